@@ -103,6 +103,11 @@ impl Applier {
         if !planted(Bug::ReplyBeforeWritten) {
             self.flush()?;
         }
+        for region in &advanced {
+            if let Some(apply) = self.regions.get_mut(region) {
+                apply.sessions.trim();
+            }
+        }
         output.results.extend(advanced.into_iter().filter_map(|region| self.result(region)));
         output.results.append(&mut lifecycle);
         Ok(output)
@@ -123,7 +128,7 @@ impl Applier {
         let id = RegionId::from(region.id);
         let stored = self.engine.snapshot();
         check_state(id, stored.as_ref(), state)?;
-        let sessions = Sessions::load(id, stored.as_ref())??;
+        let sessions = Sessions::load(id, self.engine.as_ref())?;
         let mut apply = RegionApply::new(region, peer, state, sessions);
         let record = RegionRecord::read(stored.as_ref(), id)?;
         if let Some(record) = record {
@@ -228,14 +233,16 @@ impl Applier {
             if std::mem::take(&mut apply.hash_due) {
                 output.hashes.push(self.freeze(region)?);
             }
-            if !created.is_empty() && planted(Bug::SplitNotAtomic) {
+            let has_split = !created.is_empty();
+            if has_split && planted(Bug::SplitNotAtomic) {
                 self.flush()?;
             }
             for part in created {
                 self.changed.insert(part.id());
                 self.regions.insert(part.id(), Box::new(part));
             }
-            if self.batch.size_bytes() > BATCH_BYTES_MAX {
+            // The new regions of a split read their sessions from the engine.
+            if has_split || self.batch.size_bytes() > BATCH_BYTES_MAX {
                 self.flush()?;
             }
         }

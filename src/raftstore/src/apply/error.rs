@@ -3,10 +3,16 @@
 use proto::ids::RegionId;
 use raft::LogIndex;
 
-use super::session::SessionDecodeError;
 use super::state::ApplyState;
 use crate::command::CommandDecodeError;
 use crate::records::{Corruption, ReadError};
+
+/// A stored session that cannot be decoded.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("malformed session record in region {region}")]
+pub struct SessionDecodeError {
+    pub region: RegionId,
+}
 
 /// Why the applier cannot continue. Always fatal to the store.
 #[derive(Debug, thiserror::Error)]

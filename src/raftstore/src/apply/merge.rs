@@ -28,6 +28,7 @@ use proto::ids::RegionId;
 use proto::metapb;
 use raft::{LogIndex, Term};
 
+use super::error::ApplyError;
 use super::region::{Context, RegionApply};
 use super::task::Effect;
 use crate::keys::{self, Key};
@@ -87,8 +88,12 @@ impl RegionApply {
 
     /// Merges `context.source` into this region. The source is absent if the epoch is no longer the
     /// expected one.
-    pub(super) fn commit_merge(&mut self, index: LogIndex, context: &mut Context<'_>) {
-        let Some(source) = context.source.take() else { return };
+    pub(super) fn commit_merge(
+        &mut self,
+        index: LogIndex,
+        context: &mut Context<'_>,
+    ) -> Result<(), ApplyError> {
+        let Some(source) = context.source.take() else { return Ok(()) };
         let merged = source.region().clone();
         let mut region = self.region().clone();
         assert!(!region.end_key.is_empty(), "the last region has no right neighbour");
@@ -101,11 +106,12 @@ impl RegionApply {
         self.damage = self.damage.or(source.damage);
         self.set_region(region.clone(), context);
         if !planted(Bug::SessionsNotMerged) {
-            self.sessions.absorb(&source.sessions, index, context.batch);
+            self.sessions.absorb(&source.sessions, index, context.engine, context.batch)?;
         }
         self.state.gc_safe_point = self.state.gc_safe_point.max(source.state.gc_safe_point);
         source.end(context);
         self.effects.push(Effect::Merged { region, source: merged });
+        Ok(())
     }
 
     /// Replaces the records of a merged source by a tombstone.

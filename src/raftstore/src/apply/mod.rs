@@ -57,11 +57,11 @@ mod tests;
 
 pub use crate::records::{Damage, MergeState};
 pub use applier::Applier;
-pub use error::ApplyError;
+pub use error::{ApplyError, SessionDecodeError};
 pub(crate) use lifecycle::put_tombstone;
 pub use pool::{ApplyJob, ApplyJobDone, ApplyPool, SerialApplyPool};
+pub use session::SESSIONS_MAX;
 pub(crate) use session::is_session;
-pub use session::{SESSIONS_MAX, SessionDecodeError};
 pub use state::ApplyState;
 pub use task::{
     ApplyOutput, ApplyResult, ApplyTask, Effect, Growth, HashTask, Proposal, ReplyWithResult,

@@ -213,7 +213,7 @@ impl RegionApply {
             }
             Content::Command(Command::CommitMerge { .. }) => {
                 let theirs = context.source.as_ref().map(|source| source.state.state_hash);
-                self.commit_merge(index, context);
+                self.commit_merge(index, context)?;
                 hash.number(theirs.unwrap_or_default());
                 hash.number(self.epoch().version);
             }
@@ -285,7 +285,10 @@ impl RegionApply {
     ) -> Result<WriteResult, ApplyError> {
         match request {
             Request::OpenSession { client } => {
-                self.sessions.open(client, index, context.batch);
+                let clients = self.sessions.open(client, index, context.engine, context.batch)?;
+                if !clients.is_empty() {
+                    self.effects.push(Effect::InheritedSessions { clients });
+                }
                 Ok(WriteResult::Applied)
             }
             Request::Mutate { mutations, session: None } => self.mutate(mutations, hash, context),
@@ -303,7 +306,7 @@ impl RegionApply {
         hash: &mut StateHash,
         context: &mut Context<'_>,
     ) -> Result<WriteResult, ApplyError> {
-        match self.sessions.check(session) {
+        match self.sessions.check(session, context.engine)? {
             RequestCheck::New => {
                 let result = self.mutate(mutations, hash, context)?;
                 self.sessions.record(session, kept(&result), index, context.batch);
@@ -313,11 +316,11 @@ impl RegionApply {
                 self.mutate(mutations, hash, context)
             }
             RequestCheck::Repeated(result) => {
-                self.sessions.touch(session.client, index, context.batch);
+                self.sessions.touch(session.client, index, context.engine, context.batch)?;
                 Ok(repeated(result, mutations))
             }
             RequestCheck::Refused(result) => {
-                self.sessions.touch(session.client, index, context.batch);
+                self.sessions.touch(session.client, index, context.engine, context.batch)?;
                 Ok(result)
             }
         }

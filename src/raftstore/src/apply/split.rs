@@ -133,7 +133,7 @@ impl RegionApply {
             if let Some(me) = me
                 && self.may_create(part, &me, context)?
             {
-                created.push(self.part(part, me, context));
+                created.push(self.part(part, me, context)?);
             } else {
                 for (cf, range) in keys::data_ranges(part) {
                     context.batch.delete_range(cf, range);
@@ -180,7 +180,7 @@ impl RegionApply {
         region: &metapb::Region,
         me: metapb::Peer,
         context: &mut Context<'_>,
-    ) -> RegionApply {
+    ) -> Result<RegionApply, ApplyError> {
         let id = RegionId::from(region.id);
         let mut state = ApplyState::initial(INITIAL_INDEX, INITIAL_TERM);
         state.state_hash = self.hash_of_part(id);
@@ -188,10 +188,10 @@ impl RegionApply {
         let mut record = RegionRecord::normal(region.clone(), Some(me));
         record.damage = self.damage;
         context.batch.put_local(Key::RegionState(id).encode(), record.encode().to_vec());
-        let sessions = self.sessions.copy_to(id, context.batch);
+        let sessions = self.sessions.copy_to(id, context.engine, context.batch)?;
         let mut part = RegionApply::new(region.clone(), me.id.into(), state, sessions);
         part.damage = self.damage;
-        part
+        Ok(part)
     }
 }
 

@@ -16,6 +16,7 @@ use crate::error::RegionError;
 use crate::keys::region_key;
 use crate::records::{Damage, MergeState};
 use crate::reply::Reply;
+use crate::session::ClientId;
 
 #[derive(Debug)]
 pub enum ApplyTask {
@@ -233,6 +234,10 @@ pub enum Effect {
         /// already registered.
         created: Vec<(RegionId, ApplyState)>,
     },
+    /// The session table is full, and these sessions still have the log indexes of the region from
+    /// which this one was split. The leader marks them as used, so that they are evicted before
+    /// newer ones.
+    InheritedSessions { clients: Vec<ClientId> },
     /// Answer to [`ApplyTask::Create`].
     Created {
         peer: metapb::Peer,

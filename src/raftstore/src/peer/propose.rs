@@ -13,6 +13,7 @@ use crate::error::RegionError;
 use crate::msg::{RequestHeader, WriteRequest};
 use crate::planted::{Bug, planted};
 use crate::reply::Reply;
+use crate::session::{ClientId, Session};
 
 /// The error for an admin command that cannot be carried out.
 pub(crate) fn refused(reason: impl Into<String>) -> RegionError {
@@ -67,6 +68,20 @@ impl Peer {
         self.stats.load.on_write(&request);
         self.announce_safe_point(&request);
         self.requests.writes.push(header.epoch.version, request, size_bytes, reply);
+    }
+
+    /// Marks sessions as used. A write with the sequence number 0 does that and nothing else; unlike
+    /// `OpenSession`, it does not bring back a session that was evicted meanwhile.
+    pub(super) fn touch_sessions(&mut self, clients: &[ClientId]) {
+        if !self.is_leader() || self.is_merging() {
+            return;
+        }
+        for &client in clients {
+            let session = Some(Session { client, sequence: 0 });
+            let request = Request::Mutate { mutations: Vec::new(), session };
+            let (version, size_bytes) = (self.epoch().version, entry_bytes(&request));
+            self.requests.writes.push(version, request, size_bytes, Reply::ignored());
+        }
     }
 
     /// Readers must know a raised safe point before they can see the effect of the write that

@@ -66,6 +66,7 @@ impl Peer {
         for effect in result.effects {
             match effect {
                 Effect::CompactLog { index, term } => self.log.gc.on_compacted(index, term),
+                Effect::InheritedSessions { clients } => self.touch_sessions(&clients),
                 Effect::VerifyHash { .. } => for_store.push(effect),
                 // A refused change leaves Raft's configuration as it is; the applied index tells
                 // Raft that it is over.

@@ -153,7 +153,10 @@ impl Store {
                     self.schedule_destroy(region);
                 }
             }
-            Effect::CompactLog { .. } | Effect::Created { .. } | Effect::Destroyed { .. } => {}
+            Effect::CompactLog { .. }
+            | Effect::InheritedSessions { .. }
+            | Effect::Created { .. }
+            | Effect::Destroyed { .. } => {}
             Effect::Frozen { .. }
             | Effect::NewVersion { .. }
             | Effect::AwaitsSource { .. }

@@ -155,6 +155,27 @@ pub(crate) fn open_session(client: u64) -> Request {
 }
 
 #[test]
+fn new_sessions_evict_inherited_ones_and_not_each_other() {
+    let mut cluster = Cluster::led_by(1);
+    (0..50).for_each(|_| cluster.put(1, "k", "v"));
+    for client in 1..=raftstore::apply::SESSIONS_MAX as u64 {
+        cluster.write(1, open_session(client));
+    }
+    cluster.settle();
+    cluster.split(OLD_REGION, &["m"]);
+    cluster.until_led();
+    cluster.send_anywhere("x", open_session(9000));
+    for client in 9001..9005 {
+        cluster.send_anywhere("x", open_session(client));
+    }
+    for (client, value_bytes) in (9001..9005).zip(1..) {
+        let result = cluster.send_anywhere("x", append("x", "a", client, 1));
+        assert_eq!(result, Some(Ok(WriteResult::Appended { value_bytes })));
+    }
+    cluster.until_equal();
+}
+
+#[test]
 fn a_retry_finds_its_result_in_either_region() {
     let mut cluster = Cluster::led_by(1);
     cluster.send_anywhere("x", open_session(7));
