@@ -36,6 +36,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // `region_error` of responses would save only 80 ns per get.
         .boxed(".raft_serverpb.RaftMessage.message")
         .boxed(".raft_serverpb.RaftMessage.merge_target")
+        .boxed(".kvrpcpb.KvPair.error")
         .boxed(".eraftpb.Message.snapshot")
         .build_client(services)
         .build_server(services)

@@ -107,7 +107,8 @@ pub struct Config {
     /// Bytes of a region's committed entries that are given to the applier at once. Default 4 MiB.
     pub apply_bytes_max: u64,
     /// Bytes of entries, of all regions, that wait for the applier. Above it, followers defer
-    /// acknowledgements, so that leaders send no more. Default 64 MiB.
+    /// acknowledgements, so that leaders send no more. Above twice as much, counting entries that
+    /// wait for the disk, they drop appends. Default 64 MiB.
     pub unapplied_bytes_max: u64,
     /// Number of old entries that leaders read at once from the engine for followers that lag.
     /// Meanwhile no message is handled and no heartbeat sent. Default 512.
@@ -117,6 +118,9 @@ pub struct Config {
     /// Bytes of a region's entries kept in memory, in addition to those not yet written. Default 4
     /// MiB.
     pub entry_cache_bytes_max: usize,
+    /// The same for all regions together; those that do not hibernate get equal shares. Default 32
+    /// MiB.
+    pub entry_caches_bytes_max: usize,
 
     /// Ticks between checks of the log's length. Default 20.
     pub log_gc_ticks: u32,
@@ -175,6 +179,7 @@ impl Config {
             old_entries_max: 512,
             old_entries_bytes_max: 1 << 20,
             entry_cache_bytes_max: 4 << 20,
+            entry_caches_bytes_max: 32 << 20,
             log_gc_ticks: 20,
             log_gc_settled_limit: 32,
             log_gc_count_limit: 4096,

@@ -12,6 +12,8 @@ use proto::metapb;
 use raftstore::ReadMode;
 use serde::{Deserialize, Serialize};
 
+use crate::memory_shares::MemoryShares;
+
 pub const MEMORY_BUDGET_BYTES_MIN: usize = 16 << 20;
 pub const NETWORK_THREADS_MAX: usize = 64;
 
@@ -55,9 +57,9 @@ pub struct Config {
     /// `lease` or `read-index`. Default `lease`.
     pub reads: Reads,
 
-    /// Bytes of memory for the engine's caches and write buffers. Default 128 MiB, at least 16 MiB.
+    /// Bytes of memory for the whole process. Default 256 MiB, at least 16 MiB.
     pub memory_budget_bytes: usize,
-    /// Bytes of disk space kept free: with less, writes that add data are refused. Should be eight
+    /// Bytes of disk space kept free: with less, writes that add data are refused. Should be four
     /// times `memory_budget_bytes`; at most a fifth of the disk is kept free. 0 reserves nothing.
     /// Default 1 GiB.
     pub reserve_disk_bytes: u64,
@@ -122,7 +124,7 @@ impl Default for Config {
             heartbeat_ticks: 2,
             election_ticks: 12,
             reads: Reads::Lease,
-            memory_budget_bytes: 128 << 20,
+            memory_budget_bytes: 256 << 20,
             reserve_disk_bytes: 1 << 30,
             log_gc_count: 4096,
             snapshot_bytes_per_second: 64 << 20,
@@ -236,7 +238,8 @@ impl Config {
             heartbeat_ticks: self.heartbeat_ticks,
             election_timeout_ticks: self.election_ticks,
             log_gc_count_limit: self.log_gc_count,
-            unapplied_bytes_max: self.memory_budget_bytes as u64 / 2,
+            unapplied_bytes_max: self.memory().unapplied as u64,
+            entry_caches_bytes_max: self.memory().entry_caches,
             snapshot_sends_max: self.snapshot_sends_max,
             snapshot_installs_max: self.snapshot_installs_max,
             region_max_bytes: self.region_max_bytes,
@@ -264,6 +267,10 @@ impl Config {
             "" => address.to_string(),
             advertised => advertised.to_owned(),
         }
+    }
+
+    pub(crate) fn memory(&self) -> MemoryShares {
+        MemoryShares::new(self.memory_budget_bytes)
     }
 
     pub(crate) fn drain(&self) -> Duration {

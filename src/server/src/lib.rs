@@ -8,6 +8,7 @@
 //!   health.
 //! - `disk_space`: which writes are refused when the disk is nearly full. `scheduler_client`: calls
 //!   to the scheduler.
+//! - `memory_shares`: how the memory budget is divided. `response_memory`: the share of responses.
 //!
 //! # Threads
 //! Network threads decode requests, serve lease reads and send responses. The store's own threads
@@ -24,6 +25,7 @@ mod disk_space;
 pub mod kv;
 mod led_regions;
 pub mod limits;
+mod memory_shares;
 pub mod node;
 mod response_memory;
 mod scheduler_client;

@@ -2,9 +2,9 @@
 //! wait to be sent.
 //!
 //! A long read starts once the memory for a usual response is free, and goes on while the store
-//! stays within its limit. A single response may exceed the limit if there is no other. Reads that
-//! are done within a slice of a network thread are counted but never refused: a stream starts no
-//! more of them while the memory is used up and it has responses to send.
+//! stays within its limit. One response at a time may be *oversized*: it does not count, whatever
+//! its size. Another one that outgrows the limit gives its memory back, waits for that place and
+//! starts again, so reads never wait for each other in a circle.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,8 +14,8 @@ use parking_lot::{Condvar, Mutex};
 /// Smaller responses are not counted.
 pub(crate) const LARGE_RESPONSE_BYTES: usize = 64 << 10;
 
-/// Reserved for a long read when it starts. Pages of the client library fit.
-const FIRST_BYTES: usize = 4 << 20;
+/// Reserved for a long read when it starts. Usual pages of the client library fit.
+const FIRST_BYTES: usize = 2 << 20;
 
 /// A response that grows reserves this much at once.
 const STEP_BYTES: usize = 1 << 20;
@@ -25,8 +25,21 @@ const DEFAULT_BYTES_MAX: usize = 128 << 20;
 
 pub(crate) struct ResponseMemory {
     bytes_max: usize,
-    used: Mutex<usize>,
+    used: Mutex<Used>,
     released: Condvar,
+}
+
+#[derive(Default)]
+struct Used {
+    bytes: usize,
+    has_oversized: bool,
+}
+
+/// What a long read expects of its response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ResponseSize {
+    Usual,
+    Oversized,
 }
 
 impl Default for ResponseMemory {
@@ -37,95 +50,110 @@ impl Default for ResponseMemory {
 
 impl ResponseMemory {
     pub(crate) fn new(bytes_max: usize) -> ResponseMemory {
-        ResponseMemory { bytes_max, used: Mutex::new(0), released: Condvar::new() }
+        ResponseMemory { bytes_max, used: Mutex::default(), released: Condvar::new() }
     }
 
     pub(crate) fn is_used_up(&self) -> bool {
-        *self.used.lock() >= self.bytes_max
+        self.used.lock().bytes >= self.bytes_max
     }
 
     /// Counts a complete response, whatever is free.
     pub(crate) fn count(self: &Arc<Self>, bytes: usize) -> ReservedMemory {
-        *self.used.lock() += bytes;
-        ReservedMemory { memory: self.clone(), bytes }
+        self.used.lock().bytes += bytes;
+        ReservedMemory { memory: self.clone(), bytes: Some(bytes) }
+    }
+
+    /// Counts a complete response if that leaves room for a long read, which may be waiting.
+    pub(crate) fn try_count(self: &Arc<Self>, bytes: usize) -> Option<ReservedMemory> {
+        let fits = self.used.lock().bytes + bytes + FIRST_BYTES <= self.bytes_max;
+        fits.then(|| self.count(bytes))
     }
 
     /// Waits until a long read may start. `None` if that takes longer than `timeout`.
-    pub(crate) fn reserve_first(self: &Arc<Self>, timeout: Duration) -> Option<ReservedMemory> {
+    pub(crate) fn reserve(
+        self: &Arc<Self>,
+        size: ResponseSize,
+        timeout: Duration,
+    ) -> Option<ReservedMemory> {
         let mut used = self.used.lock();
-        let is_too_much = |used: &mut usize| !self.fits(*used, FIRST_BYTES);
-        if self.released.wait_while_for(&mut used, is_too_much, timeout).timed_out() {
+        let must_wait = |used: &mut Used| match size {
+            ResponseSize::Usual => used.bytes + FIRST_BYTES > self.bytes_max,
+            ResponseSize::Oversized => used.has_oversized,
+        };
+        if self.released.wait_while_for(&mut used, must_wait, timeout).timed_out() {
             return None;
         }
-        *used += FIRST_BYTES;
-        drop(used);
-        Some(ReservedMemory { memory: self.clone(), bytes: FIRST_BYTES })
-    }
-
-    /// Whether a response of `bytes` fits when others use `used`.
-    fn fits(&self, used: usize, bytes: usize) -> bool {
-        used == 0 || used.saturating_add(bytes) <= self.bytes_max
+        let bytes = (size == ResponseSize::Usual).then_some(FIRST_BYTES);
+        used.bytes += bytes.unwrap_or(0);
+        used.has_oversized |= bytes.is_none();
+        Some(ReservedMemory { memory: self.clone(), bytes })
     }
 }
 
 /// The memory of one response, until it is dropped.
 pub(crate) struct ReservedMemory {
     memory: Arc<ResponseMemory>,
-    bytes: usize,
+    /// `None` for the oversized response.
+    bytes: Option<usize>,
 }
 
 impl ReservedMemory {
     /// The response has grown to `bytes`. Returns false if that is too much beside the others.
     pub(crate) fn grow(&mut self, bytes: usize) -> bool {
-        if bytes <= self.bytes {
-            return true;
-        }
+        let Some(reserved) = self.bytes.filter(|reserved| bytes > *reserved) else { return true };
         let bytes = bytes.next_multiple_of(STEP_BYTES);
         let mut used = self.memory.used.lock();
-        let others = *used - self.bytes;
-        if !self.memory.fits(others, bytes) {
+        let others = used.bytes - reserved;
+        if others + bytes <= self.memory.bytes_max {
+            (used.bytes, self.bytes) = (others + bytes, Some(bytes));
+        } else if used.has_oversized {
             return false;
+        } else {
+            (*used, self.bytes) = (Used { bytes: others, has_oversized: true }, None);
+            self.memory.released.notify_all();
         }
-        *used = others + bytes;
-        self.bytes = bytes;
         true
     }
 
     /// The response is complete and takes `bytes`.
     pub(crate) fn complete(&mut self, bytes: usize) {
-        let mut used = self.memory.used.lock();
-        *used = *used - self.bytes + bytes;
-        self.bytes = bytes;
-        drop(used);
-        self.memory.released.notify_all();
+        if let Some(reserved) = &mut self.bytes {
+            let mut used = self.memory.used.lock();
+            used.bytes = used.bytes - std::mem::replace(reserved, bytes) + bytes;
+            self.memory.released.notify_all();
+        }
     }
 }
 
 impl Drop for ReservedMemory {
     fn drop(&mut self) {
-        self.complete(0);
+        match self.bytes {
+            Some(bytes) => self.memory.used.lock().bytes -= bytes,
+            None => self.memory.used.lock().has_oversized = false,
+        }
+        self.memory.released.notify_all();
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::ResponseSize::{Oversized, Usual};
     use super::*;
 
     #[test]
-    fn a_response_may_exceed_the_limit_only_if_it_is_alone() {
+    fn one_response_at_a_time_may_exceed_the_limit() {
         let memory = Arc::new(ResponseMemory::new(3 * FIRST_BYTES));
-        let mut first = memory.reserve_first(Duration::ZERO).unwrap();
-        assert!(first.grow(10 * FIRST_BYTES), "it is alone");
-        assert!(memory.reserve_first(Duration::ZERO).is_none());
-        first.complete(FIRST_BYTES);
-        let mut second = memory.reserve_first(Duration::ZERO).unwrap();
-        assert!(second.grow(2 * FIRST_BYTES));
-        assert!(!second.grow(2 * FIRST_BYTES + 1));
-        assert!(memory.is_used_up());
-        drop(first);
-        assert!(second.grow(9 * FIRST_BYTES), "it is alone");
-        drop(second);
-        assert_eq!(*memory.used.lock(), 0);
+        let mut first = memory.reserve(Usual, Duration::ZERO).unwrap();
+        assert!(first.grow(10 * FIRST_BYTES));
+        assert!(memory.reserve(Oversized, Duration::ZERO).is_none());
+        let mut second = memory.reserve(Usual, Duration::ZERO).unwrap();
+        assert!(second.grow(3 * FIRST_BYTES));
+        assert!(!second.grow(3 * FIRST_BYTES + 1));
+        assert!(memory.is_used_up() && memory.try_count(1).is_none());
+        assert!(memory.reserve(Usual, Duration::ZERO).is_none());
+        drop((first, second));
+        assert!(memory.reserve(Oversized, Duration::ZERO).unwrap().grow(9 * FIRST_BYTES));
+        assert!(memory.try_count(2 * FIRST_BYTES).is_some());
     }
 
     #[test]
@@ -135,7 +163,7 @@ mod tests {
         let waiting = {
             let memory = memory.clone();
             std::thread::Builder::new()
-                .spawn(move || memory.reserve_first(Duration::from_secs(60)).is_some())
+                .spawn(move || memory.reserve(Usual, Duration::from_secs(60)).is_some())
         };
         drop(sent);
         assert!(waiting.unwrap().join().unwrap());

@@ -30,10 +30,9 @@ use crate::shared::Shared;
 /// Maximum number of messages queued for one store: many seconds of traffic of an idle store, and a
 /// few iterations of the store loop of a busy one.
 const QUEUED_MESSAGES_MAX: usize = 8 * 1024;
-/// Maximum bytes queued for one store.
-const QUEUED_BYTES_MAX: usize = 32 << 20;
-/// Maximum bytes of a batch; a single message may be larger.
-const BATCH_BYTES_MAX: usize = 4 << 20;
+/// Maximum bytes of a batch; a single message may be larger. The receiver keeps a whole batch in
+/// memory as long as any of its entries.
+const BATCH_BYTES_MAX: usize = 1 << 20;
 
 /// Timeout for making a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -60,11 +59,15 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    /// Starts the task of a link and returns its mailbox.
-    pub(crate) fn open(to: StoreId, shared: &Arc<Shared>) -> Arc<Mailbox<RaftMessage>> {
+    /// Starts the task of a link and returns its mailbox, which holds `bytes_max`.
+    pub(crate) fn open(
+        to: StoreId,
+        bytes_max: usize,
+        shared: &Arc<Shared>,
+    ) -> Arc<Mailbox<RaftMessage>> {
         let mailbox = Arc::new(Mailbox::new(MailboxLimits {
             items_max: QUEUED_MESSAGES_MAX,
-            bytes_max: QUEUED_BYTES_MAX,
+            bytes_max,
             batch_bytes_max: BATCH_BYTES_MAX,
         }));
         let link = Link { to, shared: shared.clone(), mailbox: mailbox.clone() };

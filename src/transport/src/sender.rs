@@ -17,6 +17,9 @@ use crate::resolve::AddressCache;
 use crate::shared::Shared;
 use crate::{Identity, Mailbox, OnUnreachable, RateLimiter, Resolve, snapshot_send};
 
+/// Default maximum of the bytes queued for one store.
+const QUEUED_BYTES_MAX: usize = 32 << 20;
+
 /// The settings and dependencies of a [`Transport`].
 pub struct TransportOptions {
     /// The identity of the sending store.
@@ -36,6 +39,7 @@ pub struct TransportOptions {
 pub struct Transport {
     shared: Arc<Shared>,
     links: Arc<RwLock<BTreeMap<StoreId, Arc<Mailbox<RaftMessage>>>>>,
+    queued_bytes_max: usize,
 }
 
 impl Transport {
@@ -52,7 +56,16 @@ impl Transport {
         let rate_limiter = RateLimiter::new(snapshot_bytes_per_second);
         let shared =
             Shared { identity, addresses, on_unreachable, runtime, rate_limiter, counters, log };
-        Transport { shared: Arc::new(shared), links: Arc::default() }
+        Transport {
+            shared: Arc::new(shared),
+            links: Arc::default(),
+            queued_bytes_max: QUEUED_BYTES_MAX,
+        }
+    }
+
+    /// Limits the bytes queued for each store.
+    pub fn with_queued_bytes_max(self, queued_bytes_max: usize) -> Transport {
+        Transport { queued_bytes_max, ..self }
     }
 
     /// Sends a snapshot and returns whether the receiver has confirmed it.
@@ -79,7 +92,10 @@ impl Transport {
             return mailbox.clone();
         }
         let mut links = self.links.write();
-        links.entry(to).or_insert_with(|| Link::open(to, &self.shared)).clone()
+        links
+            .entry(to)
+            .or_insert_with(|| Link::open(to, self.queued_bytes_max, &self.shared))
+            .clone()
     }
 }
 

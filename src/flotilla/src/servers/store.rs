@@ -58,8 +58,9 @@ impl SettingsTable for Store {
         },
         Setting {
             name: "memory_budget_bytes",
-            default: "134217728",
-            description: "Memory for caches and write buffers, at least 16 MiB",
+            default: "268435456",
+            description: "Memory for the whole process, at least 16 MiB; a busy store may exceed a \
+                          budget below 128 MiB",
         },
         Setting {
             name: "reserve_disk_bytes",

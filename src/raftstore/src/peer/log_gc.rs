@@ -29,7 +29,7 @@ impl Peer {
     pub(super) fn trim_entry_cache(&mut self, context: &Context<'_>) {
         let check = context.tick.is_multiple_of(u64::from(context.config.log_gc_ticks));
         let idle = check && !self.log.gc.take_active();
-        let keep_bytes = if idle { 0 } else { context.config.entry_cache_bytes_max as u64 };
+        let keep_bytes = if idle { 0 } else { context.entry_cache_bytes };
         let written = self.raft.persisted_index();
         let done = self.apply.applied_index().min(written);
         self.raft.storage_mut().trim_cache(done, keep_bytes);

@@ -70,8 +70,8 @@ impl Peer {
         self.requests.writes.push(header.epoch.version, request, size_bytes, reply);
     }
 
-    /// Marks sessions as used. A write with the sequence number 0 does that and nothing else; unlike
-    /// `OpenSession`, it does not bring back a session that was evicted meanwhile.
+    /// Marks sessions as used. A write with the sequence number 0 does that and nothing else;
+    /// unlike `OpenSession`, it does not bring back a session that was evicted meanwhile.
     pub(super) fn touch_sessions(&mut self, clients: &[ClientId]) {
         if !self.is_leader() || self.is_merging() {
             return;

@@ -28,6 +28,8 @@ impl HeldOutput {
 struct LogWriteInFlight {
     /// The tick at which it began.
     tick: u64,
+    /// Bytes of entries from other stores.
+    received_bytes: u64,
     held: HeldOutput,
 }
 
@@ -39,6 +41,8 @@ pub(crate) struct LogWrites {
     completed_tick: u64,
     /// Waits for the write that begins next.
     next: HeldOutput,
+    /// Bytes of entries from other stores for that write.
+    next_received_bytes: u64,
 }
 
 impl LogWrites {
@@ -76,7 +80,24 @@ impl LogWrites {
         assert_eq!(number, self.next_number(), "log writes are numbered without gaps");
         self.last_number = number;
         let held = std::mem::take(&mut self.next);
-        self.in_flight.push_back(LogWriteInFlight { tick, held });
+        let received_bytes = std::mem::take(&mut self.next_received_bytes);
+        self.in_flight.push_back(LogWriteInFlight { tick, received_bytes, held });
+    }
+
+    /// Entries have arrived from another store.
+    pub(crate) fn on_received(&mut self, bytes: u64) {
+        self.next_received_bytes += bytes;
+    }
+
+    /// A round has ended without a write: none of the entries that arrived was new.
+    pub(crate) fn skip(&mut self) {
+        self.next_received_bytes = 0;
+    }
+
+    /// Bytes of entries from other stores that are not durable yet.
+    pub(crate) fn received_bytes(&self) -> u64 {
+        let in_flight: u64 = self.in_flight.iter().map(|write| write.received_bytes).sum();
+        in_flight + self.next_received_bytes
     }
 
     /// The writes up to `number` are durable, at `tick`: releases the output that waited for them,

@@ -35,6 +35,7 @@ impl Store {
 
     fn on_compact_message(&mut self, store: StoreId, compact: WireBrief) -> Result<(), DropReason> {
         let region = RegionId::from(compact.region_id);
+        self.admit_entries(compact.commands.iter().map(|data| data.len()).sum())?;
         let compact = from_wire(compact).ok_or(DropReason::Malformed)?;
         let slot = self.peers.slot(region).ok_or(DropReason::UnknownRegion)?;
         let tick = self.env.clock.count();

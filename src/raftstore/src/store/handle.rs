@@ -57,6 +57,7 @@ impl Store {
         }
         self.counters.ticks += 1;
         self.check_log_writes();
+        self.share_entry_cache();
         self.tick_awake();
         self.tick_hibernated();
         self.drive_merges();

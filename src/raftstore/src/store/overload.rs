@@ -16,11 +16,16 @@
 //! defer acknowledgements, which stops the leaders' appends at their limit in flight; heartbeats
 //! and elections go on. An exception are merges that wait for a source region: what the applier
 //! waits for has yet to arrive.
+//!
+//! The limit in flight is for one region, so many regions can still send more than a store can
+//! hold, whether it applies or writes slowly. Above twice `unapplied_bytes_max` appends are
+//! dropped, as a network may do; the leaders send them again.
 
 use proto::ids::RegionId;
 
 use super::state::{Drain, Store};
 use crate::planted::{Bug, planted};
+use crate::status::DropReason;
 
 impl Store {
     /// Whether leaders have to leave this store, all or those that wait for the disk.
@@ -38,6 +43,25 @@ impl Store {
             let awake: Vec<RegionId> = self.activity.awake().collect();
             awake.into_iter().for_each(|region| self.activity.visit_next_tick(region));
         }
+    }
+
+    /// Divides the memory for applied entries among the regions that do not hibernate.
+    pub(super) fn share_entry_cache(&mut self) {
+        let config = &self.env.config;
+        let share = config.entry_caches_bytes_max / self.activity.awake().len().max(1);
+        self.env.entry_cache_bytes = share.min(config.entry_cache_bytes_max) as u64;
+    }
+
+    /// Counts the entries of a message from another store, unless too many are in memory.
+    pub(super) fn admit_entries(&mut self, bytes: usize) -> Result<(), DropReason> {
+        let unapplied =
+            if self.merges.awaited.is_empty() { self.peers.unapplied_bytes() } else { 0 };
+        let held = unapplied + self.log_writes.received_bytes();
+        if bytes > 0 && held / 2 > self.env.config.unapplied_bytes_max {
+            return Err(DropReason::NoMemory);
+        }
+        self.log_writes.on_received(bytes as u64);
+        Ok(())
     }
 
     /// Notices whether the applier keeps up.

@@ -135,6 +135,8 @@ impl Store {
             self.counters.log_write_bytes += batch.size_bytes() as u64;
             self.log_writes.begin(write_number, self.env.clock.count());
             ready.log_write = Some(LogWrite { number: write_number, batch, sync });
+        } else {
+            self.log_writes.skip();
         }
         for send in &ready.snapshots {
             self.sending.insert((send.region, send.to.id.into()));

@@ -101,7 +101,7 @@ impl Worker {
         let counters = Arc::new(Counters::default());
         let (input, inputs) = unbounded();
         let (drained_sender, drained) = bounded(1);
-        let router = Router::new(input, counters.clone());
+        let router = Router::new(input, options.raft_bytes_queued_max, counters.clone());
         let fatal = Fatal::new(router.clone(), on_fatal, log.clone());
         let reader = store.local_reader();
 

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use super::router::RAFT_BYTES_QUEUED_MAX;
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WorkerOptions {
     /// Added to every sync of the log, to simulate a slow disk. Default none.
@@ -17,6 +19,9 @@ pub struct WorkerOptions {
     /// Threads that apply committed entries. Only used when several regions have many entries; all
     /// else runs on the applier's own thread. Default 1, at least 1.
     pub apply_threads: usize,
+    /// Bytes of entries in Raft messages that wait for the store loop; further messages are
+    /// dropped. Default [`RAFT_BYTES_QUEUED_MAX`].
+    pub raft_bytes_queued_max: usize,
 }
 
 impl Default for WorkerOptions {
@@ -26,6 +31,7 @@ impl Default for WorkerOptions {
             log_writes_in_flight_max: 4,
             inputs_per_turn_max: 4096,
             apply_threads: 1,
+            raft_bytes_queued_max: RAFT_BYTES_QUEUED_MAX,
         }
     }
 }

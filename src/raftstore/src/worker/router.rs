@@ -13,7 +13,7 @@ use crate::msg::StoreMsg;
 /// Maximum number of Raft messages that wait for the store loop. Further ones are dropped: Raft
 /// resends them, and an overloaded store gains nothing from old heartbeats.
 pub const RAFT_MESSAGES_QUEUED_MAX: usize = 16 << 10;
-/// Maximum size of the entries in waiting Raft messages.
+/// Default maximum size of the entries in waiting Raft messages.
 pub const RAFT_BYTES_QUEUED_MAX: usize = 256 << 20;
 
 /// An input of the store loop.
@@ -53,6 +53,8 @@ pub struct Router {
 struct Queued {
     messages: AtomicUsize,
     bytes: AtomicUsize,
+    /// Messages that arrive while no entries wait may be larger.
+    bytes_max: usize,
 }
 
 /// State of the store that every thread can read.
@@ -68,8 +70,9 @@ impl std::fmt::Debug for Router {
 }
 
 impl Router {
-    pub(super) fn new(inputs: Sender<Input>, counters: Arc<Counters>) -> Router {
-        Router { inputs, queued: Arc::default(), health: Arc::default(), counters }
+    pub(super) fn new(inputs: Sender<Input>, bytes_max: usize, counters: Arc<Counters>) -> Router {
+        let queued = Arc::new(Queued { bytes_max, ..Queued::default() });
+        Router { inputs, queued, health: Arc::default(), counters }
     }
 
     pub fn send(&self, msg: StoreMsg) -> Result<(), SendError> {
@@ -109,8 +112,9 @@ impl Router {
     fn admit(&self, messages: Vec<RaftMessage>) -> Result<Input, SendError> {
         let bytes = messages.iter().map(entry_bytes).sum();
         let queued = self.queued.as_ref();
+        let waiting = queued.bytes.load(Ordering::Relaxed);
         let full = queued.messages.load(Ordering::Relaxed) >= RAFT_MESSAGES_QUEUED_MAX
-            || queued.bytes.load(Ordering::Relaxed) + bytes > RAFT_BYTES_QUEUED_MAX;
+            || (waiting > 0 && bytes > 0 && waiting + bytes > queued.bytes_max);
         if full {
             add(&self.counters.raft_messages_dropped, messages.len());
             return Err(SendError::Full);

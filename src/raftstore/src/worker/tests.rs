@@ -320,7 +320,7 @@ fn drain_transfers_all_leaderships() {
 #[test]
 fn only_raft_messages_are_dropped_if_too_many_wait() {
     let (sender, inputs) = unbounded();
-    let router = Router::new(sender, Arc::default());
+    let router = Router::new(sender, RAFT_BYTES_QUEUED_MAX, Arc::default());
     let message = || StoreMsg::Raft(RaftMessage::default());
     for _ in 0..RAFT_MESSAGES_QUEUED_MAX {
         router.send(message()).expect("room");
@@ -339,7 +339,7 @@ fn only_raft_messages_are_dropped_if_too_many_wait() {
 fn a_dropped_snapshot_report_counts_as_not_sent() {
     let seen = Arc::new(Mutex::new(Vec::new()));
     let (sender, inputs) = unbounded();
-    let router = Router::new(sender, Arc::default());
+    let router = Router::new(sender, RAFT_BYTES_QUEUED_MAX, Arc::default());
     let done = || SnapshotDone {
         router: router.clone(),
         region: RegionId::from(2),

@@ -179,6 +179,26 @@ fn a_follower_that_applies_slowly_receives_a_limited_number_of_entries() {
 }
 
 #[test]
+fn a_slow_follower_drops_entries_for_which_it_has_no_memory() {
+    for (stall_log, stall_apply) in [(true, false), (false, true)] {
+        let mut cluster = Cluster::led_by_with(1, |config| config.unapplied_bytes_max = 5000);
+        let (term, before) = (cluster.status(1).raft.term, cluster.status(3).raft.last_index);
+        (cluster.node(3).stall_log, cluster.node(3).stall_apply) = (stall_log, stall_apply);
+        let value = "v".repeat(1000);
+        for i in 0..100 {
+            cluster.put(1, &format!("k{i}"), &value);
+            cluster.tick(1);
+        }
+        let received = cluster.status(3).raft.last_index.distance_from(before);
+        assert!(received <= 12, "{received} entries");
+        (cluster.node(3).stall_log, cluster.node(3).stall_apply) = (false, false);
+        cluster.tick(election_timeout(&cluster));
+        assert_eq!(cluster.stored(3, "k99"), Some(value));
+        assert_eq!((cluster.leader(), cluster.status(1).raft.term), (1, term));
+    }
+}
+
+#[test]
 fn a_leader_waits_for_followers_that_all_apply_slowly() {
     let mut cluster = Cluster::led_by_with(1, |config| config.unapplied_bytes_max = 1000);
     cluster.node(2).stall_apply = true;

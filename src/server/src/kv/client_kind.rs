@@ -42,6 +42,12 @@ impl ClientKind {
         }
     }
 
+    /// Whether a read may be refused because the store is busy. TiKV's client for Rust takes a
+    /// region error of a raw scan for an empty range, so its reads wait until it ends the call.
+    pub(crate) fn retries_reads(self) -> bool {
+        self != ClientKind::Tikv
+    }
+
     /// Bytes of keys and values in one response.
     pub(crate) fn reply_bytes_max(self) -> usize {
         match self {

@@ -10,11 +10,13 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ::txn::concurrency::ConcurrencyManager;
 use ::txn::executor::Unavailable;
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use prost::Message;
 use proto::kvrpcpb::{Context, GetHealthFeedbackResponse, HealthFeedback};
 use raftstore::command::{Request, WriteResult};
 use raftstore::raw_value::UnixMs;
@@ -24,18 +26,23 @@ use transport::Identity;
 use super::client_kind::ClientKind;
 use super::context::RawRequest;
 use super::long_reads::{Limits, LongReads};
+use super::request_size::RequestMemory;
 use super::response_errors::retry_later;
 use super::sink::{KvResponse, ResponseSink};
 use super::txn::deadlock_detection::DeadlockDetection;
 use super::txn::scheduler_timestamps::TimestampOracle;
 use super::txn::{TxnRunner, WaitClock, wait_clock};
 use super::txn_requests::TxnRequest;
-use crate::backend::{Backend, LongRead, ReadError, ReadThread, RegionReader};
+use crate::backend::{Backend, LongRead, ReadError, ReadThread, RegionReader, Turns};
 use crate::counters::Counters;
 use crate::disk_space::DiskSpace;
 use crate::limits::InvalidRequest;
-use crate::response_memory::ResponseMemory;
+use crate::memory_shares::MemoryShares;
+use crate::response_memory::{LARGE_RESPONSE_BYTES, ReservedMemory, ResponseMemory, ResponseSize};
 use crate::wall_clock::unix_now;
+
+/// How often a read that waits for memory checks that its client still waits.
+const CLIENT_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A checked read of one region.
 pub(crate) trait RegionRead: Sized + Send + 'static {
@@ -92,6 +99,7 @@ pub struct KvHandlers {
     pub(super) counters: Arc<Counters>,
     pub(super) txn_runner: TxnRunner,
     long_reads: Arc<LongReads>,
+    pub(super) request_memory: Arc<RequestMemory>,
     response_memory: Arc<ResponseMemory>,
     /// `None` in standalone mode, where `delete_range` reaches all keys.
     pub(super) range_destroyer: Option<Arc<dyn DestroyRange>>,
@@ -130,6 +138,7 @@ impl KvHandlers {
             counters,
             txn_runner,
             long_reads: Arc::new(LongReads::new(Limits::default())?),
+            request_memory: Arc::new(RequestMemory::new(usize::MAX)),
             response_memory: Arc::default(),
             range_destroyer: None,
             identity: None,
@@ -152,9 +161,13 @@ impl KvHandlers {
         self.identity.is_none()
     }
 
-    /// Limits the memory of large responses.
-    pub(crate) fn with_response_bytes_max(self, bytes_max: usize) -> KvHandlers {
-        KvHandlers { response_memory: Arc::new(ResponseMemory::new(bytes_max)), ..self }
+    /// Limits the memory of large requests and responses.
+    pub(crate) fn with_memory(self, shares: MemoryShares) -> KvHandlers {
+        KvHandlers {
+            request_memory: Arc::new(RequestMemory::new(shares.requests)),
+            response_memory: Arc::new(ResponseMemory::new(shares.responses)),
+            ..self
+        }
     }
 
     pub(super) fn response_memory(&self) -> &Arc<ResponseMemory> {
@@ -254,8 +267,16 @@ impl KvHandlers {
             .at_time((self.clock)())
             .with_reply_bytes_max(client.reply_bytes_max())
             .with_slice(self.long_reads.limits().slice);
+        let long = || StartedRead::Long(Box::new(reader.start_long_read()));
         match handler.run(&reader) {
-            Err(ReadError::Interrupted) => StartedRead::Long(Box::new(reader.start_long_read())),
+            Err(ReadError::Interrupted) => long(),
+            Ok(response) => match response.encoded_len() {
+                ..LARGE_RESPONSE_BYTES => StartedRead::Done(Ok(response)),
+                bytes => match self.response_memory.try_count(bytes) {
+                    Some(memory) => StartedRead::Large(response, memory),
+                    None => long(),
+                },
+            },
             outcome => StartedRead::Done(outcome),
         }
     }
@@ -272,35 +293,52 @@ impl KvHandlers {
                 let response = self.read_response(outcome, sink.client());
                 return sink.send(response);
             }
+            Some(StartedRead::Large(response, memory)) => return sink.send_large(response, memory),
             Some(StartedRead::Long(long_read)) => long_read,
             // The backend reported success without running the closure.
             None => return sink.send(self.region_error(RegionError::StaleCommand)),
         };
-        if self.long_reads.is_full() {
+        if self.long_reads.is_full() && sink.client().retries_reads() {
             let response = self.unavailable(Unavailable::Overloaded, sink.client());
             return sink.send(response);
         }
         self.counters.long_reads.increment();
         let handlers = KvHandlers { long_reads: self.long_reads.for_read_thread(), ..self.clone() };
-        let memory_wait = self.long_reads.limits().memory_wait;
-        self.long_reads.run(move |turns| {
-            // Clients retry after a timeout. Without this check, reads that nobody waits for would
-            // delay the others until these time out too.
-            if sink.is_abandoned() {
-                return;
-            }
-            let client = sink.client();
-            let Some(memory) = handlers.response_memory.reserve_first(memory_wait) else {
-                return sink.send(handlers.unavailable(Unavailable::Overloaded, client));
+        self.long_reads.run(move |turns| handlers.run_long_read(&long_read, &handler, turns, sink));
+    }
+
+    /// Runs on a read thread.
+    fn run_long_read<H: RegionRead>(
+        &self,
+        long_read: &LongRead,
+        handler: &H,
+        turns: &Arc<Turns>,
+        sink: impl ResponseSink<H::Response>,
+    ) {
+        let (client, mut size) = (sink.client(), ResponseSize::Usual);
+        let mut wait_left = self.long_reads.limits().memory_wait;
+        // Clients retry after a timeout. Reads that nobody waits for would delay the others until
+        // these time out too.
+        while !sink.is_abandoned() {
+            let Some(memory) = self.response_memory.reserve(size, CLIENT_CHECK_INTERVAL) else {
+                wait_left = wait_left.saturating_sub(CLIENT_CHECK_INTERVAL);
+                if wait_left.is_zero() && client.retries_reads() {
+                    return sink.send(self.unavailable(Unavailable::Overloaded, client));
+                }
+                continue;
             };
             let thread = ReadThread::new(turns, memory);
             if sink.is_abandoned() {
                 return;
             }
-            let outcome = long_read.run(&thread, |reader| handler.run(reader));
-            let response = handlers.read_response(outcome, client);
-            sink.send_large(response, thread.into_memory());
-        });
+            match long_read.run(&thread, |reader| handler.run(reader)) {
+                Err(ReadError::Overloaded) => size = ResponseSize::Oversized,
+                outcome => {
+                    let response = self.read_response(outcome, client);
+                    return sink.send_large(response, thread.into_memory());
+                }
+            }
+        }
     }
 
     /// Serves a write; the apply thread sends the response.
@@ -403,5 +441,7 @@ impl KvHandlers {
 /// What a network thread has achieved within its slice.
 enum StartedRead<R> {
     Done(Result<R, ReadError>),
+    Large(R, ReservedMemory),
+    /// It takes longer, or has to wait for memory.
     Long(Box<LongRead>),
 }

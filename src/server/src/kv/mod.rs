@@ -24,6 +24,7 @@ mod key_encoding;
 mod long_reads;
 mod raw;
 mod region_rollback;
+mod request_size;
 mod response_errors;
 pub(crate) mod sent_memory;
 pub mod service;

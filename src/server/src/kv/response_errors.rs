@@ -116,7 +116,7 @@ macro_rules! key_error_pair {
 
             fn from_invalid_request(invalid: InvalidRequest) -> Self {
                 let error = Some(abort_error(&invalid));
-                let pair = KvPair { error: error.clone(), ..KvPair::default() };
+                let pair = KvPair { error: error.clone().map(Box::new), ..KvPair::default() };
                 Self { pairs: vec![pair], error, ..Self::default() }
             }
         }

@@ -1,8 +1,9 @@
-//! Keeps the memory of a large unary response reserved until the client has received it.
+//! Keeps the memory of a large response reserved until it is written to the socket.
 //!
-//! The handler puts the reservation into the response's extensions ([`keep_until_sent`]). The
-//! transport drops these before it sends the body, so this layer moves the reservation into the
-//! body, which lives until its last frame is sent.
+//! A handler cannot reach the body that tonic makes of its response. So it puts the reservation
+//! ([`keep_until_sent`]), or a body of its own ([`replace_body`]), into the extensions, where this
+//! layer finds it. The reservation then belongs to the encoded bytes: hyper drops a body as soon as
+//! it has queued its frames.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
+use parking_lot::Mutex;
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
 use tonic::server::NamedService;
@@ -19,6 +21,21 @@ use crate::response_memory::ReservedMemory;
 
 pub(crate) fn keep_until_sent<R>(response: &mut Response<R>, memory: ReservedMemory) {
     response.extensions_mut().insert(Arc::new(memory));
+}
+
+pub(crate) fn replace_body<R>(response: &mut Response<R>, body: Body) {
+    response.extensions_mut().insert(Arc::new(Mutex::new(body)));
+}
+
+/// Keeps `memory` as long as any part of `data`.
+pub(crate) fn with_memory(data: Bytes, memory: impl Send + 'static) -> Bytes {
+    struct Owner<M>(Bytes, M);
+    impl<M> AsRef<[u8]> for Owner<M> {
+        fn as_ref(&self) -> &[u8] {
+            &self.0
+        }
+    }
+    Bytes::from_owner(Owner(data, memory))
 }
 
 #[derive(Clone)]
@@ -60,15 +77,18 @@ where
 }
 
 fn move_memory(mut response: http::Response<Body>) -> http::Response<Body> {
+    if let Some(body) = response.extensions_mut().remove::<Arc<Mutex<Body>>>() {
+        return response.map(|_| std::mem::take(&mut *body.lock()));
+    }
     match response.extensions_mut().remove::<Arc<ReservedMemory>>() {
         None => response,
-        Some(memory) => response.map(|body| Body::new(BodyWithMemory { body, _memory: memory })),
+        Some(memory) => response.map(|body| Body::new(BodyWithMemory { body, memory })),
     }
 }
 
 struct BodyWithMemory {
     body: Body,
-    _memory: Arc<ReservedMemory>,
+    memory: Arc<ReservedMemory>,
 }
 
 impl http_body::Body for BodyWithMemory {
@@ -79,7 +99,8 @@ impl http_body::Body for BodyWithMemory {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        Pin::new(&mut self.body).poll_frame(cx)
+        let frame = Pin::new(&mut self.body).poll_frame(cx);
+        frame.map_ok(|frame| frame.map_data(|data| with_memory(data, self.memory.clone())))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -94,7 +115,7 @@ impl http_body::Body for BodyWithMemory {
 #[cfg(test)]
 mod tests {
     use std::convert::Infallible;
-    use std::future::{Ready, ready};
+    use std::future::{Ready, poll_fn, ready};
 
     use super::*;
     use crate::response_memory::ResponseMemory;
@@ -123,13 +144,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn memory_is_released_with_the_body() {
+    async fn memory_is_released_with_the_encoded_bytes() {
         let memory = Arc::new(ResponseMemory::new(10));
         let response = KeepMemory(Large(memory.clone())).call(http::Request::new(())).await;
-        let (head, body) = response.unwrap().into_parts();
-        drop(head);
-        assert!(memory.is_used_up());
+        let mut body = response.unwrap().into_body();
+        let frame = poll_fn(|cx| http_body::Body::poll_frame(Pin::new(&mut body), cx)).await;
         drop(body);
+        assert!(memory.is_used_up());
+        drop(frame);
         assert!(!memory.is_used_up());
     }
 }

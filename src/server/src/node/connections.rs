@@ -48,7 +48,8 @@ impl Connections {
             counters: counters.clone(),
         };
         let runtime = tokio::runtime::Handle::current();
-        let transport = Transport::new(parts, runtime, log.clone());
+        let transport = Transport::new(parts, runtime, log.clone())
+            .with_queued_bytes_max(config.memory().raft_messages);
         let store_addresses = StoreAddresses::load(&config.data_dir, transport, log);
         Connections {
             store_addresses,

@@ -15,7 +15,7 @@ pub(super) fn open_engine(
 ) -> Result<Arc<dyn Engine>, RunError> {
     super::disk_reserve::DiskReserve::new(config).release_if_needed(log);
     let options = engine::rocks::RocksConfig {
-        memory_budget_bytes: config.memory_budget_bytes,
+        memory_budget_bytes: config.memory().engine,
         open_files_max: super::open_files::OpenFiles::current().engine_max,
         ..engine::rocks::RocksConfig::default()
     };

@@ -56,6 +56,7 @@ impl DiskReserve {
     }
 
     /// Before the engine is opened: deletes the file if there is little other space.
+    #[cfg_attr(not(feature = "rocksdb"), allow(dead_code, reason = "no engine on disk"))]
     pub(super) fn release_if_needed(&self, log: &slog::Logger) {
         let available = FileSystem::of(&self.data_dir).map(|system| system.available_bytes);
         if available.is_none_or(|bytes| bytes >= self.file_bytes) {

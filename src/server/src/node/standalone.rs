@@ -76,7 +76,7 @@ async fn serve(config: &Config, engine: Arc<dyn Engine>, hooks: Hooks) -> Result
     let cluster = (Arc::new(WallClockOracle) as _, Arc::new(LocalDeadlockDetection::new()) as _);
     let handlers = KvHandlers::start(Arc::new(backend), cluster, counters)
         .map_err(|error| RunError::System { action: "start a thread", error })?
-        .with_response_bytes_max(config.memory_budget_bytes);
+        .with_memory(config.memory());
     let disk_space = Arc::new(DiskSpace::default());
     let handlers = handlers.with_disk_space(disk_space.clone());
     let routes = routes(handlers, &diagnostics, &health)?;

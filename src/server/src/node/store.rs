@@ -197,9 +197,7 @@ impl Node {
         let (handlers, deadlocks) =
             handlers(backend, &scheduler, identity, kv).map_err(no_thread)?;
         let disk_space = Arc::new(DiskSpace::default());
-        let handlers = handlers
-            .with_response_bytes_max(config.memory_budget_bytes)
-            .with_disk_space(disk_space.clone());
+        let handlers = handlers.with_memory(config.memory()).with_disk_space(disk_space.clone());
         let gc = gc::GcWorker::new(config, identity.store_id, &diagnostics, &handlers, &log);
         let routes =
             routes(handlers.with_range_destroyer(gc.cluster_client()), &diagnostics, &health)?
@@ -398,6 +396,7 @@ fn worker_options(config: &Config) -> WorkerOptions {
     WorkerOptions {
         log_sync_delay: (!delay.is_zero()).then_some(delay),
         apply_threads: apply_threads(),
+        raft_bytes_queued_max: config.memory().raft_messages,
         ..WorkerOptions::default()
     }
 }

@@ -151,7 +151,9 @@ fn pairs(found: Vec<Pair>) -> Vec<KvPair> {
             Ok(Value { bytes, commit_ts }) => {
                 KvPair { key, value: bytes, commit_ts: commit_ts.get(), error: None }
             }
-            Err(error) => KvPair { key, error: Some(key_error(error)), ..KvPair::default() },
+            Err(error) => {
+                KvPair { key, error: Some(Box::new(key_error(error))), ..KvPair::default() }
+            }
         })
         .collect()
 }
@@ -159,5 +161,5 @@ fn pairs(found: Vec<Pair>) -> Vec<KvPair> {
 /// The only pair of a response that has a top-level error.
 fn error_pair(error: proto::kvrpcpb::KeyError) -> KvPair {
     let key = error.locked.as_ref().map(|lock| lock.key.clone()).unwrap_or_default();
-    KvPair { key, error: Some(error), ..KvPair::default() }
+    KvPair { key, error: Some(Box::new(error)), ..KvPair::default() }
 }

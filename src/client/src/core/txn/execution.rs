@@ -435,7 +435,7 @@ fn locked_pairs(pairs: &mut Vec<KvPair>) -> Result<Vec<LockInfo>> {
     let mut failure = None;
     pairs.retain_mut(|pair| {
         let Some(error) = pair.error.take() else { return true };
-        match classify_key_error(error) {
+        match classify_key_error(*error) {
             KeyErrorKind::Locked(lock) => locks.push(*lock),
             KeyErrorKind::Fatal(error) => failure = Some(error),
             KeyErrorKind::AnswerTooLarge(reason) => failure = Some(Error::Refused(reason)),

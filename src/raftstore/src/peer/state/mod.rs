@@ -57,6 +57,8 @@ pub(crate) struct Context<'a> {
     pub(crate) log_stalled: bool,
     /// The store's applier is far behind: its followers must not receive more entries.
     pub(crate) apply_full: bool,
+    /// Bytes of applied entries that a region may keep in memory.
+    pub(crate) entry_cache_bytes: u64,
 }
 
 /// This store's replica of one region.

@@ -22,11 +22,14 @@ pub(crate) struct Environment {
     pub(crate) log_stalled: bool,
     /// Whether the applier is so far behind that followers defer acknowledgements.
     pub(crate) apply_full: bool,
+    /// Bytes of applied entries that each region may keep in memory.
+    pub(crate) entry_cache_bytes: u64,
 }
 
 impl Environment {
     pub(crate) fn new(config: Config) -> Environment {
         Environment {
+            entry_cache_bytes: config.entry_cache_bytes_max as u64,
             config,
             registry: Arc::default(),
             liveness: StoreLiveness::default(),
@@ -49,6 +52,7 @@ impl Environment {
             persisted_write: self.persisted_write,
             log_stalled: self.log_stalled,
             apply_full: self.apply_full,
+            entry_cache_bytes: self.entry_cache_bytes,
         }
     }
 }

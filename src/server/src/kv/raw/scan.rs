@@ -142,7 +142,8 @@ impl<'a> Rows<'a> {
                 OversizePolicy::Truncate => return Ok(Pushed::Full),
             }
         }
-        self.reader.reserve(self.buffer.len() + key.len() + value.len())?;
+        let pairs_bytes = self.ends.len() * size_of::<KvPair>();
+        self.reader.reserve(pairs_bytes + self.buffer.len() + key.len() + value.len())?;
         self.buffer.extend_from_slice(key);
         let key_end = self.buffer.len();
         self.buffer.extend_from_slice(value);

@@ -9,9 +9,9 @@
 //! # Invariants
 //! 1. Every request is answered exactly once, under its id, which the client chooses. A command
 //!    that this store does not know gets an empty response, as from TiKV.
-//! 2. At most [`IN_FLIGHT_MAX`] requests of a stream are unanswered, and large ones hold at most
-//!    [`IN_FLIGHT_BYTES_MAX`]. Beyond that the stream starts none: clients see back-pressure by
-//!    flow control, not an error, because `server_is_busy` is final to some clients.
+//! 2. At most [`IN_FLIGHT_MAX`] requests of a stream are unanswered, and the large ones of all
+//!    streams share a limit ([`LargeRequests`]). Beyond that the stream starts none: clients see
+//!    back-pressure by flow control, not an error, because `server_is_busy` is final to some.
 //! 3. No requests are read from a client that does not read responses: one poll drives both
 //!    directions.
 //! 4. After [`STARTED_PER_POLL`] requests, [`UNSENT_BYTES_MAX`] of responses or a [`TimeSlice`],
@@ -33,17 +33,15 @@ use proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
 use tonic::Status;
 
 use super::dispatch::{dispatch, is_short};
-use super::request_size::LargeRequests;
 use super::response_queue::{Message, ResponseQueue};
 use super::time_slice::TimeSlice;
 use crate::kv::KvHandlers;
 use crate::kv::client_kind::ClientKind;
+use crate::kv::request_size::LargeRequests;
 use crate::response_memory::{LARGE_RESPONSE_BYTES, ReservedMemory};
 
 /// Unanswered requests of one stream at most.
 pub(crate) const IN_FLIGHT_MAX: usize = 16 * 1024;
-/// Bytes of unanswered large requests at which no more are started.
-const IN_FLIGHT_BYTES_MAX: usize = 64 << 20;
 /// Requests started in one poll at most.
 const STARTED_PER_POLL: usize = 512;
 /// Bytes of unsent responses at which no more requests are started.
@@ -62,7 +60,7 @@ pub(crate) struct BatchStream<I> {
     in_flight: usize,
     large: LargeRequests,
     slice: TimeSlice,
-    /// The memory of the last message. It has been sent when the stream is polled for the next.
+    /// The memory of the last message, until it is taken or the next one is polled.
     sending: Vec<ReservedMemory>,
     /// The next poll only lets other tasks run.
     yields: bool,
@@ -84,12 +82,12 @@ impl<I> BatchStream<I> {
     pub(crate) fn new(handlers: KvHandlers, requests: I) -> BatchStream<I> {
         let queue = ResponseQueue::new(ClientKind::Tikv, handlers.response_memory().clone());
         BatchStream {
+            large: LargeRequests::new(handlers.request_memory.clone()),
             handlers,
             requests,
             waiting: Vec::new().into_iter().zip(Vec::new()),
             queue: Arc::new(queue),
             in_flight: 0,
-            large: LargeRequests::default(),
             slice: TimeSlice::default(),
             sending: Vec::new(),
             yields: false,
@@ -100,6 +98,11 @@ impl<I> BatchStream<I> {
     pub(crate) fn for_client(mut self, client: ClientKind) -> BatchStream<I> {
         self.queue = Arc::new(ResponseQueue::new(client, self.handlers.response_memory().clone()));
         self
+    }
+
+    /// The memory of the last message, to be kept until that is sent.
+    pub(super) fn take_memory(&mut self) -> Vec<ReservedMemory> {
+        std::mem::take(&mut self.sending)
     }
 
     fn receive(&mut self, batch: BatchCommandsRequest) -> Result<(), Status> {
@@ -126,7 +129,7 @@ impl<I> BatchStream<I> {
 
     fn is_full(&self) -> bool {
         self.in_flight >= IN_FLIGHT_MAX
-            || self.large.bytes() >= IN_FLIGHT_BYTES_MAX
+            || self.large.is_full()
             || self.queue.unsent_bytes() >= UNSENT_BYTES_MAX
             || (self.queue.unsent_bytes() >= LARGE_RESPONSE_BYTES
                 && self.handlers.response_memory().is_used_up())

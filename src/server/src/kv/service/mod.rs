@@ -4,17 +4,15 @@
 //! many requests on one stream ([`batch_stream`]); [`dispatch`] passes each to its handler.
 //! Unsupported methods, such as those of the coprocessor, return `Unimplemented` ([`unsupported`]).
 
+mod batch_body;
 mod batch_reply;
 pub(super) mod batch_stream;
 mod dispatch;
-mod request_size;
 pub(super) mod response_queue;
 mod time_slice;
 pub(crate) mod unsupported;
 
-use std::pin::Pin;
-
-use futures::Stream;
+use futures::stream::{Empty, empty};
 use proto::flotillapb::kv_server::Kv;
 use proto::flotillapb::{
     AppendRequest, AppendResponse, CompareAndSwapRequest, CompareAndSwapResponse,
@@ -23,8 +21,10 @@ use proto::flotillapb::{
 use proto::kvrpcpb::*;
 use proto::tikvpb::tikv_server::Tikv;
 use proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
+use tonic::body::Body;
 use tonic::{Request, Response, Status, Streaming};
 
+use self::batch_body::BatchBody;
 use self::batch_stream::BatchStream;
 use super::KvHandlers;
 use super::client_kind::ClientKind;
@@ -35,6 +35,7 @@ use super::raw::coprocessor;
 use super::raw::point::{Delete, Get, GetKeyTtl, Put};
 use super::raw::scan::{BatchScan, Scan};
 use super::raw::session::{Append, OpenSession, Write};
+use super::sent_memory::replace_body;
 use super::sink::unary;
 
 type RpcResult<R> = Result<Response<R>, Status>;
@@ -117,8 +118,8 @@ impl Tikv for Service {
         Ok(Response::new(coprocessor(request.get_ref())))
     }
 
-    type BatchCommandsStream =
-        Pin<Box<dyn Stream<Item = Result<BatchCommandsResponse, Status>> + Send>>;
+    /// The responses bypass tonic's encoder ([`batch_body`]).
+    type BatchCommandsStream = Empty<Result<BatchCommandsResponse, Status>>;
 
     async fn batch_commands(
         &self,
@@ -126,7 +127,9 @@ impl Tikv for Service {
     ) -> RpcResult<Self::BatchCommandsStream> {
         let client = ClientKind::of_stream(request.metadata());
         let stream = BatchStream::new(self.handlers.clone(), request.into_inner());
-        Ok(Response::new(Box::pin(stream.for_client(client))))
+        let mut response = Response::new(empty());
+        replace_body(&mut response, Body::new(BatchBody(Some(stream.for_client(client)))));
+        Ok(response)
     }
 
     async fn raw_compare_and_swap(

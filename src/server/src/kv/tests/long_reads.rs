@@ -12,6 +12,7 @@ use super::super::service::batch_stream::BatchStream;
 use super::super::service::response_queue::ResponseCmd;
 use super::*;
 use crate::kv::client_kind::ClientKind;
+use crate::memory_shares::MemoryShares;
 
 fn long_reads() -> Arc<LongReads> {
     let (slice, turn, memory_wait) = (Duration::ZERO, Duration::ZERO, Duration::ZERO);
@@ -114,7 +115,7 @@ async fn a_long_read_whose_client_has_gone_does_not_run() {
 #[tokio::test]
 async fn a_response_without_memory_is_refused_until_others_are_sent() {
     let store = store_with_rows(&long_reads(), 0).await;
-    let store = store.with_handlers(|handlers| handlers.with_response_bytes_max(5 << 20));
+    let store = store.with_handlers(|handlers| handlers.with_memory(MemoryShares::new(64 << 20)));
     let value = "x".repeat(2 << 20);
     for key in ["a", "b", "c"] {
         store.put(key, &value).await;
@@ -133,8 +134,12 @@ async fn a_response_without_memory_is_refused_until_others_are_sent() {
     };
     let mut first = scan();
     assert_eq!(response(&mut first).await.kvs.len(), 3, "a single one may exceed the limit");
+    let mut unary = store.service.raw_scan(Request::new(scan_all()));
+    assert!((&mut unary).now_or_never().is_none());
     let refused = response(&mut scan()).await.region_error.expect("an error");
     assert!(refused.server_is_busy.expect("the client waits").backoff_ms > 0);
     assert!(first.next().await.is_none(), "the first one has been sent");
+    let rows = unary.await.unwrap().into_inner().kvs.len();
+    assert_eq!(rows, 3, "a client that would not retry has waited");
     assert_eq!(response(&mut scan()).await.kvs.len(), 3);
 }

@@ -331,7 +331,11 @@ fn read_two(replaces_all_pairs: bool) -> (Vec<Bytes>, Vec<Bytes>) {
                 let error = locked(lock("k", "p", 5, 10)).filter(|_| !resolved);
                 let row = |key: &Bytes| match error.clone().filter(|_| key == "k") {
                     None => KvPair { key: key.clone(), value: "v".into(), ..KvPair::default() },
-                    error => KvPair { key: key.clone(), error, ..Default::default() },
+                    error => KvPair {
+                        key: key.clone(),
+                        error: error.map(Box::new),
+                        ..Default::default()
+                    },
                 };
                 let mut pairs: Vec<KvPair> = r.keys.iter().map(row).collect();
                 let error = error.clone().filter(|_| replaces_all_pairs);
@@ -395,7 +399,7 @@ fn values_too_large_for_one_response_are_read_one_by_one() {
             Command::BatchGet(_) => {
                 let abort = "KvBatchGet: the result exceeds 4 bytes (REPLY_BYTES_MAX)".to_owned();
                 let error = Some(KeyError { abort, ..KeyError::default() });
-                let pair = KvPair { error: error.clone(), ..KvPair::default() };
+                let pair = KvPair { error: error.clone().map(Box::new), ..KvPair::default() };
                 Answer::BatchGet(BatchGetResponse {
                     pairs: vec![pair],
                     error,

@@ -20,8 +20,8 @@ macro_rules! assert_rejected {
     (@error $response:ident, kv_prewrite) => { $response.errors.first() };
     (@error $response:ident, kv_pessimistic_lock) => { $response.errors.first() };
     (@error $response:ident, kv_pessimistic_rollback) => { $response.errors.first() };
-    (@error $response:ident, kv_scan) => { $response.pairs[0].error.as_ref() };
-    (@error $response:ident, kv_batch_get) => { $response.pairs[0].error.as_ref() };
+    (@error $response:ident, kv_scan) => { $response.pairs[0].error.as_deref() };
+    (@error $response:ident, kv_batch_get) => { $response.pairs[0].error.as_deref() };
     (@error $response:ident, $method:ident) => { $response.error.as_ref() };
 }
 

@@ -1,0 +1,44 @@
+//! Divides `memory_budget_bytes` among the parts of a store that hold data.
+//!
+//! The queues fill up under different faults, so their shares overlap. What is left is for the
+//! program, connections, regions, the copies of a write on its way, and the allocators.
+
+/// With less, most of the engine's work is flushing.
+const ENGINE_BYTES_MIN: usize = 16 << 20;
+/// Room for a few messages of the usual maximum size.
+const QUEUE_BYTES_MIN: usize = 4 << 20;
+
+/// Bytes for each part. A single request, entry or response may exceed its share.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MemoryShares {
+    /// The block cache and the memtables.
+    #[cfg_attr(
+        not(feature = "rocksdb"),
+        expect(dead_code, reason = "data in memory have no limit")
+    )]
+    pub(crate) engine: usize,
+    /// Applied entries, kept for followers that lag.
+    pub(crate) entry_caches: usize,
+    /// Entries that wait for the applier; twice as much with those that wait for the disk.
+    pub(crate) unapplied: usize,
+    /// Raft messages that wait for the store loop; as much again for those to each other store.
+    pub(crate) raft_messages: usize,
+    /// Large writes on streams that are not answered yet.
+    pub(crate) requests: usize,
+    /// Large responses that are being read or sent.
+    pub(crate) responses: usize,
+}
+
+impl MemoryShares {
+    pub(crate) fn new(budget_bytes: usize) -> MemoryShares {
+        let queue = |divisor: usize| (budget_bytes / divisor).max(QUEUE_BYTES_MIN);
+        MemoryShares {
+            engine: (budget_bytes / 8 * 3).max(ENGINE_BYTES_MIN),
+            entry_caches: budget_bytes / 64,
+            unapplied: queue(32),
+            raft_messages: queue(16),
+            requests: budget_bytes / 64,
+            responses: queue(16),
+        }
+    }
+}
