@@ -4,9 +4,12 @@
 mod admin;
 mod bank;
 mod crash;
+mod disks;
 mod gc;
 mod harness;
 mod identity;
+mod limits;
+mod namespaces;
 mod real_data;
 mod refusals;
 mod repair;

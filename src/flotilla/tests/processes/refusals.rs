@@ -5,7 +5,7 @@
 
 use std::process::{Output, Stdio};
 
-use crate::harness::{ServerProcess, command, free_ports, patient, wait_for_async};
+use crate::harness::{ServerProcess, command, free_ports, wait_for_async};
 
 /// Runs a server that must fail to start. It logs nothing, so stderr has only the error.
 fn run(dir: &std::path::Path, args: &[&str]) -> Output {
@@ -64,7 +64,7 @@ async fn a_store_refuses_unsuitable_data() {
 
     // The failed attempts have not changed the data: the store can start again.
     first.stores[0].start();
-    first.client(patient()).await;
+    first.client(crate::harness::patient()).await;
 
     second.stores[0].kill();
     let data = second.stores[0].data_dir.display().to_string();

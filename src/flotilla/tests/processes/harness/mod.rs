@@ -7,6 +7,7 @@
 pub(crate) mod bank;
 pub(crate) mod invariants;
 pub(crate) mod locks;
+pub(crate) mod machine;
 pub(crate) mod operations;
 #[path = "../../../../../tests/support/ports.rs"]
 mod ports;
@@ -37,7 +38,14 @@ pub(crate) fn patient() -> Settings {
 
 /// A command of the binary with a clean environment. Its home directory is `home`.
 pub(crate) fn command(home: &Path) -> Command {
-    let mut command = Command::new(binary());
+    command_in(&[], home)
+}
+
+/// The same, started by `launcher`: a command that sets something up and executes its arguments.
+pub(crate) fn command_in(launcher: &[String], home: &Path) -> Command {
+    let mut words = launcher.iter().map(PathBuf::from).chain([binary()]);
+    let mut command = Command::new(words.next().expect("at least the binary"));
+    command.args(words);
     command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
     command.env("HOME", home).env("XDG_STATE_HOME", home).env("XDG_DATA_HOME", home);
     command
@@ -76,6 +84,8 @@ pub(crate) fn free_ports(count: usize) -> Vec<u16> {
 pub(crate) struct ServerProcess {
     pub(crate) name: String,
     pub(crate) data_dir: PathBuf,
+    /// As for [`command_in`].
+    pub(crate) launcher: Vec<String>,
     args: Vec<String>,
     log: PathBuf,
     child: Option<Child>,
@@ -85,10 +95,11 @@ impl ServerProcess {
     pub(crate) fn new(name: &str, root: &Path, args: &[&str]) -> ServerProcess {
         let data_dir = root.join(name);
         let mut args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
-        args.extend(["--with-parent".to_owned(), format!("--data-dir={}", data_dir.display())]);
+        args.push("--with-parent".to_owned());
         ServerProcess {
             name: name.to_owned(),
             data_dir,
+            launcher: Vec::new(),
             args,
             log: root.join(format!("{name}.log")),
             child: None,
@@ -98,8 +109,10 @@ impl ServerProcess {
     pub(crate) fn start(&mut self) {
         assert!(self.child.is_none(), "{} is already running", self.name);
         let log = std::fs::File::options().create(true).append(true).open(&self.log).expect("log");
-        let mut command = command(self.log.parent().expect("the log is in a directory"));
-        command.args(&self.args).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log);
+        let mut command =
+            command_in(&self.launcher, self.log.parent().expect("the log is in a directory"));
+        command.args(&self.args).arg("--data-dir").arg(&self.data_dir);
+        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log);
         self.child = Some(command.spawn().expect("the binary starts"));
     }
 
@@ -124,6 +137,14 @@ impl ServerProcess {
         nix::unistd::Pid::from_raw(i32::try_from(id).expect("a pid"))
     }
 
+    /// The most memory that the process has had resident. It must be running.
+    pub(crate) fn peak_memory_bytes(&self) -> u64 {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid()));
+        let status = status.expect("it is running");
+        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
+        peak.and_then(|kib| kib.trim().parse::<u64>().ok()).expect("a number") << 10
+    }
+
     pub(crate) fn is_running(&mut self) -> bool {
         self.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
     }
@@ -132,6 +153,11 @@ impl ServerProcess {
     pub(crate) fn address(&self) -> &str {
         let at = self.args.iter().position(|arg| arg == "--addr").expect("there is an address");
         &self.args[at + 1]
+    }
+
+    /// For the next start.
+    pub(crate) fn add_arg(&mut self, arg: &str) {
+        self.args.push(arg.to_owned());
     }
 
     /// The next start listens there.
@@ -189,7 +215,8 @@ impl Cluster {
         cluster
     }
 
-    fn prepare(layout: &Layout<'_>) -> Cluster {
+    /// A cluster whose processes are not started yet.
+    pub(crate) fn prepare(layout: &Layout<'_>) -> Cluster {
         let dir = tempfile::tempdir().expect("a directory");
         let ports = free_ports(layout.stores + layout.schedulers);
         let mut addresses = ports.iter().map(|port| format!("127.0.0.1:{port}"));
@@ -237,6 +264,16 @@ impl Cluster {
             Some(client)
         })
         .await
+    }
+
+    /// Writes `records` generated values of 1,000 bytes with `flotilla load`.
+    pub(crate) fn load(&self, key_prefix: &str, records: u64) {
+        let mut load = command(self.dir.path());
+        load.args(["load", "--value-bytes=1000", "--key-prefix", key_prefix]);
+        load.arg(format!("--generate={records}"));
+        let output = load.env("FLOTILLA_ENDPOINTS", self.endpoints.join(",")).output();
+        let output = output.expect("the binary starts");
+        assert!(output.status.success(), "{output:?}\n{}", self.logs());
     }
 
     /// The end of the log of every process, for the message of a failed test.

@@ -1,0 +1,74 @@
+//! Every process has a file system of its own, which loses power or stops responding.
+//!
+//! `FLOTILLA_POWER_CUTS` sets the number of cuts, `FLOTILLA_CRASH_SEED` the random choices.
+#![cfg(feature = "rocksdb")]
+
+use crate::harness::machine::Disk;
+use crate::harness::random::{SeededRng, env_number};
+use crate::harness::write_load::WriteLoad;
+use crate::harness::{Cluster, Layout, ServerProcess, patient, wait_for_async};
+
+/// Returns the disks in the order of [`Cluster::processes`].
+fn start_on_disks(store_args: &[&str]) -> Option<(Vec<Disk>, Cluster)> {
+    let mut cluster = Cluster::prepare(&Layout { store_args, ..Layout::default() });
+    let disks: Vec<Disk> = cluster.processes().map(|_| Disk::new()).collect::<Option<_>>()?;
+    for (process, disk) in cluster.processes().zip(&disks) {
+        process.data_dir = disk.data_dir();
+        process.start();
+    }
+    Some((disks, cluster))
+}
+
+/// Returns the number of disks that lost power.
+fn cut_power<'a>(machines: impl Iterator<Item = (&'a mut ServerProcess, &'a Disk)>) -> u64 {
+    let mut machines: Vec<_> = machines.collect();
+    for (process, _) in &mut machines {
+        assert!(process.is_running(), "{} has ended:\n{}", process.name, process.log());
+        process.kill();
+    }
+    for (process, disk) in &mut machines {
+        disk.cut_power();
+        process.start();
+    }
+    machines.len() as u64
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn acknowledged_writes_survive_power_cuts() {
+    // Small limits, so that cuts meet flushes, splits and snapshots.
+    let small =
+        ["--memory-budget-bytes=16777216", "--region-max-bytes=4194304", "--log-gc-count=64"];
+    let Some((disks, mut cluster)) = start_on_disks(&small) else { return };
+    let client = cluster.client(patient()).await;
+    let store_ids = async || {
+        let stores = client.status().await.ok()?.stores.into_iter();
+        stores.map(|row| Some(row.answer.ok()?.store_id)).collect::<Option<Vec<u64>>>()
+    };
+    let before = wait_for_async("stores that answer", store_ids).await;
+    let load = WriteLoad::start(&client, 6, 2000);
+    let mut rng = SeededRng::new(env_number("FLOTILLA_CRASH_SEED", 1));
+    let mut cuts = 0;
+    while cuts < env_number("FLOTILLA_POWER_CUTS", 24) {
+        load.wait_for_writes(60, &cluster, &format!("after {cuts} cuts")).await;
+        cuts += cut_power(cluster.processes().zip(&disks).filter(|_| rng.index(3) > 0));
+    }
+    let writes = load.stop().await;
+    cut_power(cluster.processes().zip(&disks));
+    writes.verify(&cluster.client(patient()).await, &cluster).await;
+    assert_eq!(wait_for_async("every store back", store_ids).await, before);
+    println!("{cuts} power cuts, {} keys verified", writes.keys());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_go_on_while_the_disk_of_any_store_hangs() {
+    let Some((disks, cluster)) = start_on_disks(&[]) else { return };
+    let client = cluster.client(patient()).await;
+    let load = WriteLoad::start(&client, 4, 0);
+    // One of them leads when its turn comes.
+    for disk in &disks[1..] {
+        load.wait_for_writes(100, &cluster, "with all disks").await;
+        let _frozen = disk.freeze();
+        load.wait_for_writes(100, &cluster, "while a disk hangs").await;
+    }
+    load.stop().await.verify(&client, &cluster).await;
+}

@@ -1,0 +1,141 @@
+//! Parts of a machine that a test makes for itself: disks, memory limits, network namespaces. They
+//! need the rights of root; without them the constructors say so and return `None`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use tempfile::TempDir;
+
+use super::wait_for;
+
+/// Runs a shell script in `dir`. Returns whether it has succeeded.
+fn succeeds(dir: &Path, script: &str) -> bool {
+    let output = Command::new("sh").args(["-ec", script]).current_dir(dir).output();
+    let output = output.expect("there is a shell");
+    print!("{}", String::from_utf8_lossy(&output.stderr));
+    output.status.success()
+}
+
+fn available<T>(is_available: bool, what: &str, made: T) -> Option<T> {
+    if !is_available {
+        println!("skipped: this process cannot create {what}");
+    }
+    is_available.then_some(made)
+}
+
+/// A launcher that runs a shell command first.
+pub(crate) fn after(script: &str) -> Vec<String> {
+    ["sh", "-ec", &format!("{script}; exec \"$@\""), "sh"].map(str::to_owned).into()
+}
+
+/// An ext4 file system on a loop device. Its processes must end before it is dropped.
+pub(crate) struct Disk(TempDir);
+
+const MOUNT: &str = "mount -o loop image mounted";
+
+impl Disk {
+    pub(crate) fn new() -> Option<Disk> {
+        let disk = Disk(tempfile::tempdir().expect("a directory"));
+        let script = format!("truncate -s 2G image; mkfs.ext4 -q image; mkdir mounted; {MOUNT}");
+        available(disk.run(&script), "a loop device", disk)
+    }
+
+    fn run(&self, script: &str) -> bool {
+        succeeds(self.0.path(), script)
+    }
+
+    pub(crate) fn data_dir(&self) -> PathBuf {
+        self.0.path().join("mounted/data")
+    }
+
+    /// Loses all data and metadata that the kernel has not written, and mounts what is left.
+    pub(crate) fn cut_power(&self) {
+        // EXT4_IOC_SHUTDOWN with EXT4_GOING_FLAGS_NOLOGFLUSH. In Rust an ioctl needs `unsafe`.
+        let shutdown = r#"open(D, "mounted") && ioctl(D, 0x8004587d, $f = pack("L", 2)) or die $!"#;
+        assert!(self.run(&format!("perl -e '{shutdown}'")));
+        wait_for("a disk that is not in use", || self.run("umount mounted").then_some(()));
+        wait_for("a disk that is mounted", || self.run(MOUNT).then_some(()));
+    }
+
+    /// Blocks every write until the result is dropped.
+    pub(crate) fn freeze(&self) -> Frozen<'_> {
+        assert!(self.run("fsfreeze --freeze mounted"));
+        Frozen(self)
+    }
+}
+
+impl Drop for Disk {
+    fn drop(&mut self) {
+        self.run("umount --lazy mounted");
+    }
+}
+
+pub(crate) struct Frozen<'a>(&'a Disk);
+
+impl Drop for Frozen<'_> {
+    fn drop(&mut self) {
+        self.0.run("fsfreeze --unfreeze mounted");
+    }
+}
+
+/// A cgroup below that of the test. The kernel kills a process in it that exceeds the limit.
+pub(crate) struct MemoryLimit(PathBuf);
+
+impl MemoryLimit {
+    pub(crate) fn new(name: &str, bytes: u64) -> Option<MemoryLimit> {
+        let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+        let own = |tag| groups.lines().find_map(|line| Some(line.split_once(tag)?.1));
+        let (parent, file) = match own(":memory:") {
+            Some(own) => (format!("/memory{own}"), "memory.limit_in_bytes"),
+            None => (own("0::").unwrap_or_default().to_owned(), "memory.max"),
+        };
+        let path = format!("/sys/fs/cgroup{parent}/flotilla-{}-{name}", std::process::id());
+        let limit = MemoryLimit(path.into());
+        let file = limit.0.join(file);
+        let is_set = fs::create_dir(&limit.0).is_ok()
+            && file.exists()
+            && fs::write(file, bytes.to_string()).is_ok();
+        available(is_set, "a cgroup", limit)
+    }
+
+    pub(crate) fn launcher(&self) -> Vec<String> {
+        after(&format!("echo $$ > '{}/cgroup.procs'", self.0.display()))
+    }
+}
+
+impl Drop for MemoryLimit {
+    fn drop(&mut self) {
+        // Fails if it was never created.
+        let _ = fs::remove_dir(&self.0);
+    }
+}
+
+/// Network namespaces 1 and 2 with the addresses 10.0.0.1 and 10.0.0.2, linked only to each other.
+pub(crate) struct TwoHosts(String);
+
+impl TwoHosts {
+    pub(crate) fn new() -> Option<TwoHosts> {
+        let name = format!("flotilla-{}", std::process::id());
+        let script = format!(
+            "ip netns add {name}-1; ip netns add {name}-2
+            nsenter --net=/run/netns/{name}-1 \
+                ip link add eth0 type veth peer name eth0 netns {name}-2
+            for n in 1 2; do
+                nsenter --net=/run/netns/{name}-$n sh -ec \
+                \"ip address add 10.0.0.$n/24 dev eth0; ip link set eth0 up; ip link set lo up\"
+            done"
+        );
+        available(succeeds(Path::new("/"), &script), "network namespaces", TwoHosts(name))
+    }
+
+    pub(crate) fn launcher(&self, host: u8) -> Vec<String> {
+        vec!["nsenter".to_owned(), format!("--net=/run/netns/{}-{host}", self.0)]
+    }
+}
+
+impl Drop for TwoHosts {
+    fn drop(&mut self) {
+        succeeds(Path::new("/"), &format!("for n in 1 2; do ip netns delete {}-$n; done", self.0));
+    }
+}

@@ -1,0 +1,34 @@
+//! A cluster on two hosts with addresses of their own.
+
+use crate::harness::machine::TwoHosts;
+use crate::harness::{ServerProcess, command_in, wait_for};
+
+#[test]
+fn processes_that_listen_on_all_interfaces_are_reached_from_another_host() {
+    let Some(hosts) = TwoHosts::new() else { return };
+    let dir = tempfile::tempdir().expect("a directory");
+    let start = |name, host, args: &[&str]| {
+        let mut process = ServerProcess::new(name, dir.path(), args);
+        process.launcher = hosts.launcher(host);
+        process.start();
+        process
+    };
+    let store = ["store", "--addr=0.0.0.0:20160", "--schedulers=10.0.0.1:2379"];
+    let _processes = [
+        start("scheduler", 1, &["scheduler", "--addr=0.0.0.0:2379", "--initial-stores=2"]),
+        start("store-1", 1, &store),
+        start("store-2", 2, &store),
+    ];
+    let run = |host, args: &[&str]| {
+        wait_for("a command that succeeds", || {
+            let mut command = command_in(&hosts.launcher(host), dir.path());
+            let output = command.args(args).env("FLOTILLA_ENDPOINTS", "10.0.0.1:2379").output();
+            let output = output.expect("the binary starts");
+            output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+        })
+    };
+    run(1, &["put", "k", "v"]);
+    assert_eq!(run(2, &["get", "k", "-o", "raw"]), "v");
+    let stores = run(2, &["store", "ls"]);
+    assert!(stores.contains("10.0.0.1:20160") && stores.contains("10.0.0.2:20160"), "{stores}");
+}
