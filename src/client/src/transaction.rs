@@ -244,6 +244,7 @@ impl Transaction {
         match LockAttempt::new(client, request, &self.locked).acquire().await {
             Ok(acquired) => {
                 self.for_update_ts = self.for_update_ts.max(acquired.for_update_ts);
+                self.conflicted = false;
                 self.locked.extend(keys);
                 if self.primary.is_none() {
                     self.heartbeat = heartbeat;
@@ -252,7 +253,7 @@ impl Transaction {
                 Ok(acquired.values)
             }
             Err(error) => {
-                self.conflicted |= error.is_conflict();
+                self.conflicted = error.is_conflict();
                 Err(error)
             }
         }

@@ -96,6 +96,8 @@ impl Commit {
         let key_bytes: usize = plan.mutations.iter().map(|m| m.key.len()).sum();
         let writes_nothing = !plan.mutations.iter().any(writes_lock);
         plan.async_commit &= keys <= ASYNC_KEYS_MAX && key_bytes <= ASYNC_KEY_BYTES_MAX;
+        // An async commit is decided by its locks. A check that fails leaves none missing.
+        plan.async_commit &= plan.mutations.iter().all(writes_lock);
         if writes_nothing {
             (plan.async_commit, plan.one_pc) = (false, false);
         }

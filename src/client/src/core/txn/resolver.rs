@@ -86,7 +86,10 @@ enum Stage {
 
 impl Resolver {
     /// Resolves these locks for a reader at `caller_start_ts`, or for a writer (0).
-    pub fn new(locks: Vec<LockInfo>, caller_start_ts: u64, budget: Duration) -> Resolver {
+    pub fn new(mut locks: Vec<LockInfo>, caller_start_ts: u64, budget: Duration) -> Resolver {
+        // The primary of a transaction's first lock decides for all. A pessimistic lock may name
+        // one that the transaction has given up.
+        locks.sort_by_key(is_pessimistic);
         let mut txns: BTreeMap<u64, TxnLocks> = BTreeMap::new();
         for lock in locks {
             let txn = txns.entry(lock.lock_version).or_insert_with(|| TxnLocks {

@@ -86,6 +86,20 @@ fn two_phase_commit_waits_for_the_primary_only() {
 }
 
 #[test]
+fn a_check_without_a_lock_rules_out_an_async_commit() {
+    let mut plan = Plan { async_commit: true, ..plan(&["a", "x"]) };
+    plan.mutations[1].op = Op::CheckNotExists as i32;
+    let outcome = commit(&mut TestDriver::new(&["m"]), plan, |command, _| match command {
+        Command::Prewrite(r) => {
+            assert!(!r.use_async_commit);
+            answered(prewritten(0, 0))
+        }
+        _ => answered(committed()),
+    });
+    assert!(outcome.result.is_ok());
+}
+
+#[test]
 fn the_primary_is_prewritten_first() {
     for primary in ["a", "k", "x"] {
         let mut driver = TestDriver::new(&["c", "m"]);

@@ -101,6 +101,20 @@ fn a_lock_of_a_committed_transaction_is_resolved_and_its_status_cached() {
 }
 
 #[test]
+fn the_outdated_primary_of_a_pessimistic_lock_decides_nothing() {
+    let mut driver = TestDriver::new(&[]);
+    let lock_type = proto::kvrpcpb::Op::PessimisticLock as i32;
+    let (left, written) =
+        (LockInfo { lock_type, ..lock("a", "old", 5, 10) }, lock("k", "p", 5, 10));
+    let resolver = Resolver::rollback_all(vec![left, written.clone()], Duration::MAX);
+    let store =
+        store(written, |r| committed(if r.primary_key == "p" { 70 } else { 0 }), no_secondaries);
+    driver.drive(resolver, store).unwrap();
+    let is_commit = |command: &Command| matches!(command, Command::ResolveLock { request, .. } if request.commit_version == 70);
+    assert!(driver.commands.iter().any(is_commit), "{:?}", driver.commands);
+}
+
+#[test]
 fn all_locks_of_a_large_transaction_in_a_region_are_resolved() {
     let mut driver = TestDriver::new(&[]);
     let large = LockInfo { txn_size: 100, ..lock("k", "p", 5, 10) };
