@@ -5,9 +5,9 @@
 
 use proto::kvrpcpb::{
     BatchGetRequest, BatchRollbackRequest, CheckSecondaryLocksRequest, CheckTxnStatusRequest,
-    CommitRequest, Context, GetRequest, MvccGetByKeyRequest, PessimisticLockRequest,
-    PessimisticRollbackRequest, PrewriteRequest, ResolveLockRequest, ScanLockRequest, ScanRequest,
-    TxnHeartBeatRequest,
+    CleanupRequest, CommitRequest, Context, GetRequest, MvccGetByKeyRequest,
+    PessimisticLockRequest, PessimisticRollbackRequest, PrewriteRequest, ResolveLockRequest,
+    ScanLockRequest, ScanRequest, TxnHeartBeatRequest,
 };
 use raftstore::{RegionError, RequestHeader};
 use txn::TimeStamp;
@@ -38,6 +38,7 @@ macro_rules! impl_txn_request {
 
 impl_txn_request! {
     BatchGetRequest, BatchRollbackRequest, CheckSecondaryLocksRequest, CheckTxnStatusRequest,
+    CleanupRequest,
     CommitRequest, GetRequest, MvccGetByKeyRequest, PessimisticLockRequest,
     PessimisticRollbackRequest, PrewriteRequest,
     ResolveLockRequest, ScanLockRequest, ScanRequest, TxnHeartBeatRequest,

@@ -47,7 +47,8 @@ impl BatchRollback {
     }
 }
 
-/// Rolls back a transaction on its primary key unless its lock is still alive.
+/// Rolls back a transaction on its primary key unless its lock is still alive. An async commit
+/// stays: it may have been acknowledged with all its locks in place.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cleanup {
     pub key: Key,
@@ -66,8 +67,8 @@ impl Cleanup {
         let mut reader = MvccReader::new(snapshot);
         let (mut modifies, mut released) = (Modifies::new(), Vec::new());
         if let Some(lock) = reader.lock(&self.key)?.filter(|lock| lock.start_ts == self.start_ts)
-            && !self.current_ts.is_zero()
-            && !lock.is_expired(self.current_ts)
+            && (lock.use_async_commit
+                || !(self.current_ts.is_zero() || lock.is_expired(self.current_ts)))
         {
             let locked = KeyError::Locked { key: self.key.to_user(), lock: Box::new(lock) };
             return Ok(Reply::Cleanup(Err(locked)).into());

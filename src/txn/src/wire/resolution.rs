@@ -1,4 +1,4 @@
-//! KvCheckTxnStatus, KvCheckSecondaryLocks, KvResolveLock.
+//! KvCheckTxnStatus, KvCleanup, KvCheckSecondaryLocks, KvResolveLock.
 
 use std::collections::BTreeMap;
 
@@ -6,14 +6,15 @@ use bytes::Bytes;
 use proto::errorpb;
 use proto::kvrpcpb::{
     Action, CheckSecondaryLocksRequest, CheckSecondaryLocksResponse, CheckTxnStatusRequest,
-    CheckTxnStatusResponse, ResolveLockRequest, ResolveLockResponse,
+    CheckTxnStatusResponse, CleanupRequest, CleanupResponse, ResolveLockRequest,
+    ResolveLockResponse,
 };
 
 use super::validation::{InvalidRequest, KEYS_MAX, commit_ts, count, start_ts, unset, write_keys};
 use super::{ParsedRequest, Rpc, key_error, lock_info, mismatched};
 use crate::command::{
-    CheckSecondaryLocks, CheckTxnStatus, Command, Reply, ResolveLock, ResolveStep, SecondaryLocks,
-    TxnStatus,
+    CheckSecondaryLocks, CheckTxnStatus, Cleanup, Command, Reply, ResolveLock, ResolveStep,
+    SecondaryLocks, TxnStatus,
 };
 use crate::key::Key;
 use crate::key_error::KeyError;
@@ -81,6 +82,34 @@ impl Rpc for CheckTxnStatusRequest {
     }
 }
 
+impl Rpc for CleanupRequest {
+    type Response = CleanupResponse;
+
+    fn parse(self) -> Result<ParsedRequest, InvalidRequest> {
+        let start_ts = start_ts("start_version", self.start_version)?;
+        let (key, current_ts) = (Key::from_user(&self.key), self.current_ts.into());
+        Ok(Command::Cleanup(Cleanup { key, start_ts, current_ts }).into())
+    }
+
+    fn respond(reply: Reply) -> CleanupResponse {
+        match reply {
+            Reply::Cleanup(Ok(commit_ts)) => {
+                CleanupResponse { commit_version: commit_ts.get(), ..CleanupResponse::default() }
+            }
+            Reply::Cleanup(Err(error)) => Self::failed(error),
+            other => mismatched("cleanup", &other),
+        }
+    }
+
+    fn failed(error: KeyError) -> CleanupResponse {
+        CleanupResponse { error: Some(key_error(error)), ..CleanupResponse::default() }
+    }
+
+    fn region_error(error: errorpb::Error) -> CleanupResponse {
+        CleanupResponse { region_error: Some(error), ..CleanupResponse::default() }
+    }
+}
+
 impl Rpc for CheckSecondaryLocksRequest {
     type Response = CheckSecondaryLocksResponse;
 
@@ -130,7 +159,9 @@ impl Rpc for ResolveLockRequest {
                 outcome(("txn_infos.txn", info.txn), ("txn_infos.status", info.status))?;
             txn_status.insert(start, commit_ts);
         }
-        let step = if txn_status.is_empty() {
+        // client-go's garbage collection sends an empty list if it found only pessimistic locks.
+        let names_one = self.start_version > 0 || self.commit_version > 0 || !self.keys.is_empty();
+        let step = if txn_status.is_empty() && names_one {
             let timestamps =
                 (("start_version", self.start_version), ("commit_version", self.commit_version));
             let (start, commit_ts) = outcome(timestamps.0, timestamps.1)?;

@@ -121,7 +121,7 @@ fn about_store(handlers: &KvHandlers, queue: &Arc<ResponseQueue>, id: u64, cmd: 
         Cmd::BroadcastTxnStatus(_) => {
             queue.push(id, R::BroadcastTxnStatus(BroadcastTxnStatusResponse {}), 0);
         }
-        Cmd::Cleanup(_) => refuse(handlers, BatchReply::new(queue, id, R::Cleanup), "KvCleanup"),
+        Cmd::Cleanup(r) => handlers.command(r, BatchReply::new(queue, id, R::Cleanup)),
         Cmd::Gc(_) => refuse(handlers, BatchReply::new(queue, id, R::Gc), "KvGC"),
         Cmd::Coprocessor(_) => {
             refuse(handlers, BatchReply::new(queue, id, R::Coprocessor), "Coprocessor");

@@ -193,6 +193,10 @@ impl Tikv for Service {
         unary(request, |request, sink| self.handlers.command(request, sink)).await
     }
 
+    async fn kv_cleanup(&self, request: Request<CleanupRequest>) -> RpcResult<CleanupResponse> {
+        unary(request, |request, sink| self.handlers.command(request, sink)).await
+    }
+
     async fn kv_commit(&self, request: Request<CommitRequest>) -> RpcResult<CommitResponse> {
         unary(request, |request, sink| self.handlers.command(request, sink)).await
     }

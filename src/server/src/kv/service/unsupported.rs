@@ -12,7 +12,7 @@ fn unsupported(name: &str) -> Status {
 }
 
 /// Methods that clients of TiKV may call. The supported ones are in `proto/proto/tikvpb.proto`.
-const METHODS: [&str; 21] = [
+const METHODS: [&str; 20] = [
     "BatchCoprocessor",
     "CheckLockObserver",
     "Compact",
@@ -22,7 +22,6 @@ const METHODS: [&str; 21] = [
     "GetLockWaitHistory",
     "GetLockWaitInfo",
     "KvBufferBatchGet",
-    "KvCleanup",
     "KvFlashbackToVersion",
     "KvFlush",
     "KvGC",

@@ -172,7 +172,6 @@ async fn commands_that_are_not_executed_get_an_error_in_their_own_response() {
     let store = Store::new();
     let cases = [
         (Cmd::Coprocessor(Default::default()), "Coprocessor is not supported"),
-        (Cmd::Cleanup(CleanupRequest {}), "KvCleanup is not supported"),
         (Cmd::Gc(GcRequest {}), "KvGC is not supported"),
         (Cmd::Flush(FlushRequest {}), "KvFlush is not supported"),
         (Cmd::BufferBatchGet(BufferBatchGetRequest {}), "KvBufferBatchGet is not supported"),

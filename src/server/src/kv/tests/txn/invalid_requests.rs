@@ -38,7 +38,8 @@ async fn every_request_type_reports_invalid_fields() {
     assert_rejected!(store.kv_commit(commit(at(5), at(5), &["a"])), "commit_version");
     let rollback = BatchRollbackRequest { keys: keys.clone(), ..Default::default() };
     assert_rejected!(store.kv_batch_rollback(rollback), "start_version");
-    assert_rejected!(store.kv_resolve_lock(ResolveLockRequest::default()), "start_version");
+    let resolve = ResolveLockRequest { commit_version: at(1), ..Default::default() };
+    assert_rejected!(store.kv_resolve_lock(resolve), "start_version");
     assert_rejected!(store.kv_txn_heart_beat(TxnHeartBeatRequest::default()), "primary_lock");
     assert_rejected!(store.kv_check_txn_status(CheckTxnStatusRequest::default()), "lock_ts");
     let check = CheckSecondaryLocksRequest { keys, ..Default::default() };

@@ -145,6 +145,33 @@ async fn check_txn_status_reports_locked_committed_and_rolled_back() {
 }
 
 #[tokio::test]
+async fn cleanup_rolls_back_only_what_cannot_have_committed() {
+    let store = Store::new();
+    let cleanup = async |key: &str, start_version| {
+        let request = CleanupRequest { key: bytes(key), start_version, ..Default::default() };
+        store.service.kv_cleanup(Request::new(request)).await.unwrap().into_inner()
+    };
+    store.write(at(1), at(2), &[("a", "1")]).await;
+    assert_eq!(cleanup("a", at(1)).await.commit_version, at(2));
+    store.prewrite(prewrite(at(3), vec![put("a", "2")])).await;
+    assert_eq!(cleanup("a", at(3)).await, CleanupResponse::default());
+    assert_eq!(store.value("a", at(4)).await.as_deref(), Some("1"));
+    let request =
+        PrewriteRequest { use_async_commit: true, ..prewrite(at(5), vec![put("b", "1")]) };
+    assert!(store.prewrite(request).await.min_commit_ts > 0);
+    assert!(cleanup("b", at(5)).await.error.is_some_and(|error| error.locked.is_some()));
+}
+
+#[tokio::test]
+async fn resolving_an_empty_list_of_transactions_does_nothing() {
+    let store = Store::new();
+    store.prewrite(prewrite(at(1), vec![put("a", "1")])).await;
+    let resolved = store.service.kv_resolve_lock(Request::new(ResolveLockRequest::default())).await;
+    assert_eq!(resolved.unwrap().into_inner(), ResolveLockResponse::default());
+    assert_eq!(store.commit(commit(at(1), at(2), &["a"])).await.error, None);
+}
+
+#[tokio::test]
 async fn all_locks_of_a_transaction_are_resolved_at_once() {
     let store = Store::new();
     let names: Vec<_> = (0..600).map(|number| format!("k{number:03}")).collect();
