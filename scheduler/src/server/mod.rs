@@ -64,10 +64,11 @@ use proto::keyspacepb::keyspace_server::KeyspaceServer;
 use proto::pdpb::pd_server::PdServer;
 use slog::{Logger, info, warn};
 use tonic::service::Routes;
-use tonic::transport::server::TcpIncoming;
 use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::server::HealthReporter;
 use transport::Receiver;
+use transport::incoming::OpenConnections;
+use transport::open_files::OpenFiles;
 
 pub use self::config::Config;
 pub use self::environment::{Environment, WallClock};
@@ -125,7 +126,9 @@ pub async fn serve(
         .concurrency_limit_per_connection(CALLS_PER_CONNECTION_MAX)
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
         .add_routes(routes);
-    let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
+    OpenFiles::raise_limit(&logger);
+    let connections = OpenConnections::new(OpenFiles::current().connections_max, logger.clone());
+    let incoming = connections.accept_from(listener);
     let end = Arc::clone(&driver);
     let serving = server.serve_with_incoming_shutdown(incoming, async move {
         end.stopped().await;

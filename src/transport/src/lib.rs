@@ -4,6 +4,7 @@
 //! - *Link*: sends Raft messages to one store, with one task, one stream and a bounded [`Mailbox`].
 //! - *Snapshot stream*: sends one snapshot, in chunks with checksums.
 //! - [`Receiver`]: the gRPC service that receives both and passes them to a [`MessageHandler`].
+//! - [`incoming`], [`open_files`]: how stores and schedulers limit their connections.
 //!
 //! # Invariants
 //! 1. If a mailbox is full, further Raft messages are dropped and counted; sending never blocks.
@@ -20,8 +21,10 @@
 //! Tests: unit tests in the modules, and `tests/loopback` with real sockets.
 
 mod counters;
+pub mod incoming;
 mod link;
 pub mod mailbox;
+pub mod open_files;
 mod rate_limiter;
 mod receive;
 pub mod resolve;

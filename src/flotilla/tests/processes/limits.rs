@@ -25,11 +25,14 @@ async fn count(client: &Client, prefix: &'static str) -> usize {
 async fn idle_clients_and_a_bulk_load_fit_into_256_open_files() {
     let store_args = &["--memory-budget-bytes=16777216"];
     let mut cluster = Cluster::prepare(&Layout { stores: 1, store_args, ..Layout::default() });
-    cluster.stores[0].launcher = after("ulimit -n 256");
+    cluster.processes().for_each(|process| process.launcher = after("ulimit -n 256"));
     cluster.processes().for_each(ServerProcess::start);
     let client = cluster.client(patient()).await;
     let connect = |_| TcpStream::connect(cluster.stores[0].address()).expect("it listens");
     let _idle: Vec<TcpStream> = (0..220).map(connect).collect();
+    let connect = |_| TcpStream::connect(&cluster.endpoints[0]).expect("it listens");
+    let _idle_at_scheduler: Vec<TcpStream> = (0..250).map(connect).collect();
+    cluster.client(patient()).await;
     cluster.load("bulk/", 150_000);
     assert_eq!(count(&client, "bulk/").await, 150_000);
     assert!(cluster.stores[0].log().contains("the limit of open files is low"));

@@ -16,7 +16,7 @@ pub(super) fn open_engine(
     super::disk_reserve::DiskReserve::new(config).release_if_needed(log);
     let options = engine::rocks::RocksConfig {
         memory_budget_bytes: config.memory().engine,
-        open_files_max: super::open_files::OpenFiles::current().engine_max,
+        open_files_max: transport::open_files::OpenFiles::current().engine_max,
         ..engine::rocks::RocksConfig::default()
     };
     let path = config.data_dir.join("db");

@@ -5,7 +5,7 @@
 //! core. All threads share the listening socket.
 //!
 //! # Limits
-//! Connections are limited by the open files of the process ([`super::incoming`]). Streams per
+//! Connections are limited by the open files of the process ([`transport::incoming`]). Streams per
 //! connection, headers and messages are limited: excess streams wait, oversized messages are
 //! rejected. There is no load shedding, because TiKV's client for Rust takes `server_is_busy` as
 //! final. Calls have no timeout of their own: streams are long-lived, and unary calls carry the
@@ -19,9 +19,8 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tonic::service::Routes;
-
-use super::incoming::OpenConnections;
-use super::open_files::OpenFiles;
+use transport::incoming::OpenConnections;
+use transport::open_files::OpenFiles;
 
 /// Interval of the pings that detect dead clients.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use engine::Engine;
+use transport::open_files::OpenFiles;
 
 use super::disk_reserve::DiskReserve;
 use super::grpc_server::NetworkListener;
-use super::open_files::OpenFiles;
 use super::{Health, Hooks, Ready, RunError, block_on, routes};
 use crate::backend::standalone::StandaloneBackend;
 use crate::config::Config;

@@ -11,6 +11,7 @@ use raftstore::Store;
 use raftstore::snapshot::{ReceiveLimits, Slots, SnapshotFiles};
 use raftstore::worker::{Clock, Router, StoreParts, Worker, WorkerOptions};
 use tokio::sync::oneshot;
+use transport::open_files::OpenFiles;
 use transport::{Identity, RateLimiter, Receiver, SnapshotReceiveOptions};
 
 use super::advertised_address;
@@ -20,7 +21,6 @@ use super::disk_reserve::DiskReserve;
 use super::gc;
 use super::grpc_server::{NetworkListener, NetworkServer};
 use super::join::Identified;
-use super::open_files::OpenFiles;
 use super::region_heartbeats::RegionHeartbeats;
 use super::store_addresses::StoreAddresses;
 use super::store_heartbeat::{StatsSource, heartbeats};

@@ -1,4 +1,4 @@
-//! The limit of open files (`RLIMIT_NOFILE`), and how a store divides it.
+//! The limit of open files (`RLIMIT_NOFILE`), and how a process divides it.
 //!
 //! RocksDB keeps the files that it reads open, and every client has a connection. Both grow with
 //! use, so each gets a fixed share of the limit. A rest is kept for what must always be possible:
@@ -16,11 +16,11 @@ const OTHER_FILES_MAX: u64 = 1024;
 
 /// The shares of the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct OpenFiles {
+pub struct OpenFiles {
     /// Files that RocksDB keeps open: a third.
-    pub(super) engine_max: usize,
+    pub engine_max: usize,
     /// Accepted connections: two thirds.
-    pub(super) connections_max: usize,
+    pub connections_max: usize,
 }
 
 impl OpenFiles {
@@ -31,13 +31,13 @@ impl OpenFiles {
     }
 
     /// The shares of the limit in force.
-    pub(super) fn current() -> OpenFiles {
+    pub fn current() -> OpenFiles {
         let limit = getrlimit(Resource::RLIMIT_NOFILE).map_or(RECOMMENDED_MIN, |(soft, _)| soft);
         OpenFiles::of(limit.min(RAISED_MAX))
     }
 
     /// Raises the soft limit to the hard one, and warns if that is still low.
-    pub(super) fn raise_limit(log: &slog::Logger) {
+    pub fn raise_limit(log: &slog::Logger) {
         let raised = getrlimit(Resource::RLIMIT_NOFILE).and_then(|(soft, hard)| {
             let raised = hard.min(RAISED_MAX).max(soft);
             setrlimit(Resource::RLIMIT_NOFILE, raised, hard).map(|()| raised)

@@ -20,6 +20,7 @@ use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use tonic::transport::server::{Connected, TcpConnectInfo};
 
@@ -34,11 +35,12 @@ const PAUSE: Duration = Duration::from_millis(50);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The accepted connections of all network threads.
-pub(super) struct OpenConnections {
+pub struct OpenConnections {
     max: usize,
     idle_min: Duration,
     start: Instant,
     state: Mutex<State>,
+    closed: Notify,
     log: slog::Logger,
 }
 
@@ -66,13 +68,20 @@ impl Activity {
 }
 
 impl OpenConnections {
-    pub(super) fn new(max: usize, log: slog::Logger) -> Arc<OpenConnections> {
+    pub fn new(max: usize, log: slog::Logger) -> Arc<OpenConnections> {
         let (start, state) = (Instant::now(), Mutex::default());
-        Arc::new(OpenConnections { max, idle_min: IDLE_MIN, start, state, log })
+        Arc::new(OpenConnections {
+            max,
+            idle_min: IDLE_MIN,
+            start,
+            state,
+            closed: Notify::new(),
+            log,
+        })
     }
 
     /// The connections that `listener` accepts.
-    pub(super) fn accept_from(
+    pub fn accept_from(
         self: Arc<OpenConnections>,
         listener: TcpListener,
     ) -> impl Stream<Item = io::Result<Connection>> {
@@ -90,7 +99,7 @@ impl OpenConnections {
                     let _ = stream.set_nodelay(true);
                     while !self.has_room() {
                         self.close_idlest("the connections have reached their limit");
-                        tokio::time::sleep(PAUSE).await;
+                        let _ = tokio::time::timeout(PAUSE, self.closed.notified()).await;
                     }
                     return self.register(stream);
                 }
@@ -150,7 +159,7 @@ fn millis(duration: Duration) -> u64 {
 }
 
 /// An accepted connection.
-pub(super) struct Connection {
+pub struct Connection {
     stream: TcpStream,
     id: u64,
     activity: Arc<Activity>,
@@ -172,6 +181,7 @@ impl Connection {
 impl Drop for Connection {
     fn drop(&mut self) {
         self.connections.state.lock().open.remove(&self.id);
+        self.connections.closed.notify_one();
     }
 }
 
@@ -256,7 +266,14 @@ mod tests {
         let address = listener.local_addr().expect("an address");
         let (start, state) = (Instant::now(), Mutex::default());
         let log = slog::Logger::root(slog::Discard, slog::o!());
-        let connections = OpenConnections { max: 2, idle_min: Duration::ZERO, start, state, log };
+        let connections = OpenConnections {
+            max: 2,
+            idle_min: Duration::ZERO,
+            start,
+            state,
+            closed: Notify::new(),
+            log,
+        };
         let connections = Arc::new(connections);
         let mut accepted = pin!(connections.clone().accept_from(listener));
         let (mut clients, mut served) = (Vec::new(), Vec::new());
