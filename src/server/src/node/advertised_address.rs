@@ -2,18 +2,30 @@
 //! from which it reaches the schedulers.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
 
 use tokio::net::{UdpSocket, lookup_host};
 
 use crate::config::Config;
 
-/// The settings with an `advertise_addr` for a store that listens on `listening`.
+/// The settings with an `advertise_addr` for a store that listens on `listening`. Waits while
+/// there is no route to any scheduler, as when the machine has just started.
 pub(super) async fn resolve(config: &Config, listening: SocketAddr, log: &slog::Logger) -> Config {
     let mut advertised = config.advertised(listening);
     if is_unspecified(&advertised) {
         let mut own = Vec::new();
-        for scheduler in &config.schedulers {
-            own.extend(own_address(scheduler).await);
+        for attempt in 0_u64.. {
+            for scheduler in &config.schedulers {
+                own.extend(own_address(scheduler).await);
+            }
+            if !own.is_empty() {
+                break;
+            }
+            if attempt.is_multiple_of(60) {
+                slog::warn!(log, "waiting for a route to a scheduler, to learn the address of this \
+                    store; or set advertise_addr"; "schedulers" => config.schedulers.join(","));
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
         }
         let chosen = choose(&advertised, &own);
         advertised = chosen.map_or(advertised, |address| address.to_string());
@@ -92,6 +104,13 @@ mod tests {
         assert_eq!(resolved("0.0.0.0:5", "db1:6", local), "db1:6");
         assert_eq!(resolved("0.0.0.0:5", "", local), "127.0.0.1:5");
         assert_eq!(resolved("127.0.0.1:5", "0.0.0.0:6", local), "127.0.0.1:6");
-        assert_eq!(resolved("0.0.0.0:5", "", &["no-port"]), "0.0.0.0:5", "as it is");
+    }
+
+    #[tokio::test]
+    async fn without_a_route_nothing_is_registered() {
+        let config = Config { schedulers: vec!["no-port".to_owned()], ..Config::default() };
+        let log = slog::Logger::root(slog::Discard, slog::o!());
+        let resolving = resolve(&config, "0.0.0.0:5".parse().unwrap(), &log);
+        assert!(tokio::time::timeout(Duration::from_millis(100), resolving).await.is_err());
     }
 }

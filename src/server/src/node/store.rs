@@ -79,7 +79,10 @@ async fn run(
         identified = join::identify(&*engine, &config.schedulers, &log) => identified?,
         () = &mut shutdown => return Ok(()),
     };
-    let config = &advertised_address::resolve(config, listener.address(), &log).await;
+    let config = &tokio::select! {
+        config = advertised_address::resolve(config, listener.address(), &log) => config,
+        () = &mut shutdown => return Ok(()),
+    };
     let log = log.new(slog::o!("store_id" => identified.identity.store_id.get()));
     let mut node = Node::start(config, listener, engine, files, identified, log.clone())?;
     let failed = node.failed.take();
