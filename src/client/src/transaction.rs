@@ -57,7 +57,7 @@ pub struct Transaction {
     /// The primary key, once there is a pessimistic lock.
     primary: Option<Bytes>,
     heartbeat: Option<LockHeartbeat>,
-    /// A request for locks has failed with a conflict, so that a new transaction may succeed.
+    /// The last request for locks has failed with a conflict, so a new transaction may succeed.
     conflicted: bool,
     ended: bool,
 }

@@ -65,6 +65,11 @@ fn write(running: &RunningPlayground) -> Result<Option<PathBuf>, Failure> {
     let draft = dir.join(format!("{}.new", running.pid));
     let text = serde_json::to_string_pretty(running).map_err(|e| Failure::Input(e.to_string()))?;
     std::fs::write(&draft, text).map_err(Failure::io(shown.clone()))?;
+    // The time of the file is that of the playground's start.
+    if let Ok(started) = path.metadata().and_then(|metadata| metadata.modified()) {
+        let dated = std::fs::File::open(&draft).and_then(|file| file.set_modified(started));
+        dated.map_err(Failure::io(shown.clone()))?;
+    }
     std::fs::rename(&draft, &path).map_err(Failure::io(shown))?;
     Ok(Some(path))
 }

@@ -18,8 +18,9 @@ use proto::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use super::json::{self, ArrayState};
 use crate::escape;
 
-/// No valid line or element is longer. The limit bounds the memory used for invalid input.
-const LINE_BYTES_MAX: usize = 4 * VALUE_BYTES_MAX;
+/// No valid line or element is longer: JSON takes up to six bytes for one. The limit bounds the
+/// memory used for invalid input.
+const LINE_BYTES_MAX: usize = 7 * VALUE_BYTES_MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum InputFormat {

@@ -165,7 +165,7 @@ async fn supervise(
     tokio::select! {
         status = exec => exit_code(status?),
         () = watch(processes, start_requests, &mut running) => {
-            Err(Failure::Server("all stores of the playground have ended".to_owned()))
+            Err(Failure::Server("all processes of the playground have ended".to_owned()))
         }
         _ = interrupt.recv() => { note("stopping"); Ok(()) }
         _ = terminate.recv() => Ok(()),
@@ -212,19 +212,14 @@ async fn wait_until_ready(
     }
 }
 
-/// Reports processes that end, and restarts them on request. Returns when no store is running.
+/// Reports processes that end, and restarts them on request. Returns when none is running.
 async fn watch(
     processes: &mut [ChildProcess],
     mut start_requests: mpsc::Receiver<control::StartRequest>,
     running: &mut RunningPlayground,
 ) {
     loop {
-        let mut stores = 0;
-        for process in processes.iter_mut() {
-            let is_running = process.check();
-            stores += usize::from(is_running && process.info.name.starts_with("store"));
-        }
-        if stores == 0 {
+        if processes.iter_mut().map(ChildProcess::check).filter(|runs| *runs).count() == 0 {
             return;
         }
         match tokio::time::timeout(CHECK_INTERVAL, start_requests.recv()).await {

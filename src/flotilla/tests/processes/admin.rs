@@ -377,7 +377,10 @@ fn a_killed_store_of_a_playground_is_started_again() {
     ok(&playground, &["playground", "pause", "store-2"]);
     ok(&playground, &["playground", "resume", "store-2"]);
     // `stop` waits for the end of the process, so `start` can follow at once.
-    ok(&playground, &["playground", "stop", "store-2"]);
-    ok(&playground, &["playground", "start", "store-2"]);
+    for verb in ["stop", "start"] {
+        for store in ["store-1", "store-2", "store-3"] {
+            ok(&playground, &["playground", verb, store]);
+        }
+    }
     assert_eq!(ok(&playground, &["get", "a"]), "2\n");
 }

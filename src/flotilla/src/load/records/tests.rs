@@ -132,3 +132,11 @@ fn keys_and_values_beyond_the_limits_are_bad_records() {
     assert!(check(KEY_BYTES_MAX + 1, 1).is_err_and(|error| error.contains("8193 bytes")));
     assert!(check(1, VALUE_BYTES_MAX + 1).is_err_and(|error| error.contains("the value")));
 }
+
+#[test]
+fn the_largest_value_may_consist_of_escapes() {
+    let line = format!(r#"{{"key":"k","value":"{}"}}"#, r"\u0000".repeat(VALUE_BYTES_MAX));
+    assert!(
+        records(InputFormat::Jsonl, line.as_bytes()) == [ok("k", &"\0".repeat(VALUE_BYTES_MAX))]
+    );
+}
