@@ -138,6 +138,6 @@ pub enum DropReason {
     NotYet,
     /// The region epoch it carries is not later than the one known here.
     OldNews,
-    /// It has entries, and too many others wait for the disk or the applier.
+    /// It is an append, and too many entries wait for the disk or the applier.
     NoMemory,
 }

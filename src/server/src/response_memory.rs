@@ -5,11 +5,15 @@
 //! stays within its limit. One response at a time may be *oversized*: it does not count, whatever
 //! its size. Another one that outgrows the limit gives its memory back, waits for that place and
 //! starts again, so reads never wait for each other in a circle.
+//!
+//! A client that does not read must not stop the reads of others. So when no memory was reserved or
+//! released for some time while a read waits, what is held does not count any more.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
+use tokio::time::Instant;
 
 /// Smaller responses are not counted.
 pub(crate) const LARGE_RESPONSE_BYTES: usize = 64 << 10;
@@ -31,8 +35,49 @@ pub(crate) struct ResponseMemory {
 
 #[derive(Default)]
 struct Used {
-    bytes: usize,
-    has_oversized: bool,
+    usual: Pool,
+    /// Counts responses instead of bytes.
+    oversized: Pool,
+}
+
+#[derive(Default)]
+struct Pool {
+    amount: usize,
+    /// Reservations of earlier generations do not count.
+    generation: u64,
+    changed: Option<Instant>,
+}
+
+/// A part of a [`Pool`].
+#[derive(Clone, Copy)]
+struct Share {
+    size: ResponseSize,
+    amount: usize,
+    generation: u64,
+}
+
+impl Used {
+    fn pool(&mut self, size: ResponseSize) -> &mut Pool {
+        match size {
+            ResponseSize::Usual => &mut self.usual,
+            ResponseSize::Oversized => &mut self.oversized,
+        }
+    }
+
+    fn take(&mut self, size: ResponseSize, amount: usize) -> Share {
+        let pool = self.pool(size);
+        pool.amount += amount;
+        pool.changed = Some(Instant::now());
+        Share { size, amount, generation: pool.generation }
+    }
+
+    fn release(&mut self, share: Share) {
+        let pool = self.pool(share.size);
+        if share.generation == pool.generation {
+            pool.amount -= share.amount;
+            pool.changed = Some(Instant::now());
+        }
+    }
 }
 
 /// What a long read expects of its response.
@@ -54,18 +99,18 @@ impl ResponseMemory {
     }
 
     pub(crate) fn is_used_up(&self) -> bool {
-        self.used.lock().bytes >= self.bytes_max
+        self.used.lock().usual.amount >= self.bytes_max
     }
 
     /// Counts a complete response, whatever is free.
     pub(crate) fn count(self: &Arc<Self>, bytes: usize) -> ReservedMemory {
-        self.used.lock().bytes += bytes;
-        ReservedMemory { memory: self.clone(), bytes: Some(bytes) }
+        let share = self.used.lock().take(ResponseSize::Usual, bytes);
+        ReservedMemory { memory: self.clone(), share }
     }
 
     /// Counts a complete response if that leaves room for a long read, which may be waiting.
     pub(crate) fn try_count(self: &Arc<Self>, bytes: usize) -> Option<ReservedMemory> {
-        let fits = self.used.lock().bytes + bytes + FIRST_BYTES <= self.bytes_max;
+        let fits = self.used.lock().usual.amount + bytes + FIRST_BYTES <= self.bytes_max;
         fits.then(|| self.count(bytes))
     }
 
@@ -75,62 +120,65 @@ impl ResponseMemory {
         size: ResponseSize,
         timeout: Duration,
     ) -> Option<ReservedMemory> {
-        let mut used = self.used.lock();
-        let must_wait = |used: &mut Used| match size {
-            ResponseSize::Usual => used.bytes + FIRST_BYTES > self.bytes_max,
-            ResponseSize::Oversized => used.has_oversized,
+        let (amount, max) = match size {
+            ResponseSize::Usual => (FIRST_BYTES, self.bytes_max),
+            ResponseSize::Oversized => (1, 1),
         };
-        if self.released.wait_while_for(&mut used, must_wait, timeout).timed_out() {
-            return None;
+        let mut used = self.used.lock();
+        let must_wait = |used: &mut Used| used.pool(size).amount + amount > max;
+        let waited = self.released.wait_while_for(&mut used, must_wait, timeout);
+        (!waited.timed_out())
+            .then(|| ReservedMemory { memory: self.clone(), share: used.take(size, amount) })
+    }
+
+    /// Stops counting the responses of this size if nothing has happened to them for `stall`.
+    pub(crate) fn ignore_stalled(&self, size: ResponseSize, stall: Duration) {
+        let mut used = self.used.lock();
+        let pool = used.pool(size);
+        if pool.changed.is_some_and(|changed| changed.elapsed() >= stall) {
+            *pool = Pool { generation: pool.generation + 1, ..Pool::default() };
+            self.released.notify_all();
         }
-        let bytes = (size == ResponseSize::Usual).then_some(FIRST_BYTES);
-        used.bytes += bytes.unwrap_or(0);
-        used.has_oversized |= bytes.is_none();
-        Some(ReservedMemory { memory: self.clone(), bytes })
     }
 }
 
 /// The memory of one response, until it is dropped.
 pub(crate) struct ReservedMemory {
     memory: Arc<ResponseMemory>,
-    /// `None` for the oversized response.
-    bytes: Option<usize>,
+    share: Share,
 }
 
 impl ReservedMemory {
     /// The response has grown to `bytes`. Returns false if that is too much beside the others.
     pub(crate) fn grow(&mut self, bytes: usize) -> bool {
-        let Some(reserved) = self.bytes.filter(|reserved| bytes > *reserved) else { return true };
+        if self.share.size == ResponseSize::Oversized || bytes <= self.share.amount {
+            return true;
+        }
         let bytes = bytes.next_multiple_of(STEP_BYTES);
         let mut used = self.memory.used.lock();
-        let others = used.bytes - reserved;
-        if others + bytes <= self.memory.bytes_max {
-            (used.bytes, self.bytes) = (others + bytes, Some(bytes));
-        } else if used.has_oversized {
-            return false;
-        } else {
-            (*used, self.bytes) = (Used { bytes: others, has_oversized: true }, None);
+        let share = if used.usual.amount + bytes - self.share.amount <= self.memory.bytes_max {
+            used.take(ResponseSize::Usual, bytes)
+        } else if used.oversized.amount == 0 {
             self.memory.released.notify_all();
-        }
+            used.take(ResponseSize::Oversized, 1)
+        } else {
+            return false;
+        };
+        used.release(std::mem::replace(&mut self.share, share));
         true
     }
 
     /// The response is complete and takes `bytes`.
     pub(crate) fn complete(&mut self, bytes: usize) {
-        if let Some(reserved) = &mut self.bytes {
-            let mut used = self.memory.used.lock();
-            used.bytes = used.bytes - std::mem::replace(reserved, bytes) + bytes;
-            self.memory.released.notify_all();
+        if self.share.size == ResponseSize::Usual {
+            *self = self.memory.count(bytes);
         }
     }
 }
 
 impl Drop for ReservedMemory {
     fn drop(&mut self) {
-        match self.bytes {
-            Some(bytes) => self.memory.used.lock().bytes -= bytes,
-            None => self.memory.used.lock().has_oversized = false,
-        }
+        self.memory.used.lock().release(self.share);
         self.memory.released.notify_all();
     }
 }
@@ -154,6 +202,20 @@ mod tests {
         drop((first, second));
         assert!(memory.reserve(Oversized, Duration::ZERO).unwrap().grow(9 * FIRST_BYTES));
         assert!(memory.try_count(2 * FIRST_BYTES).is_some());
+    }
+
+    #[test]
+    fn a_response_that_nobody_reads_stops_counting() {
+        let memory = Arc::new(ResponseMemory::new(FIRST_BYTES));
+        for size in [Usual, Oversized] {
+            let unread = memory.reserve(size, Duration::ZERO).unwrap();
+            memory.ignore_stalled(size, Duration::MAX);
+            assert!(memory.reserve(size, Duration::ZERO).is_none());
+            memory.ignore_stalled(size, Duration::ZERO);
+            let _next = memory.reserve(size, Duration::ZERO).unwrap();
+            drop(unread);
+            assert!(memory.reserve(size, Duration::ZERO).is_none(), "the next one counts");
+        }
     }
 
     #[test]

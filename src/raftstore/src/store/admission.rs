@@ -48,10 +48,10 @@ impl Store {
         if !self.peers.contains(region) {
             return self.consider_creation(message);
         }
-        let entries = message.message.iter().flat_map(|message| &message.entries);
-        let bytes = entries.map(|entry| entry.data.len()).sum();
         let message = self.admit(message)?;
-        self.admit_entries(bytes)?;
+        if let MessageBody::Append(append) = &message.body {
+            self.admit_append(append.entries.iter().map(|entry| entry.data.len()).sum())?;
+        }
         // A snapshot arrives as a file, through `on_snapshot`.
         if matches!(message.body, MessageBody::Snapshot(_)) {
             return Err(DropReason::WrongKind);

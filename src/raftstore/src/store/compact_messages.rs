@@ -6,6 +6,7 @@
 
 use proto::ids::{PeerId, RegionId, StoreId};
 use proto::raft_serverpb::{Brief as WireBrief, RaftMessage};
+use raft::CompactBody;
 
 use super::state::{Handled, Store};
 use crate::peer::Peer;
@@ -35,8 +36,10 @@ impl Store {
 
     fn on_compact_message(&mut self, store: StoreId, compact: WireBrief) -> Result<(), DropReason> {
         let region = RegionId::from(compact.region_id);
-        self.admit_entries(compact.commands.iter().map(|data| data.len()).sum())?;
         let compact = from_wire(compact).ok_or(DropReason::Malformed)?;
+        if let CompactBody::Append { commands, .. } = &compact.body {
+            self.admit_append(commands.iter().map(|data| data.len()).sum())?;
+        }
         let slot = self.peers.slot(region).ok_or(DropReason::UnknownRegion)?;
         let tick = self.env.clock.count();
         let compact = match slot.deferred_messages.handle(store, compact, tick) {

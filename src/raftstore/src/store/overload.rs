@@ -19,7 +19,8 @@
 //!
 //! The limit in flight is for one region, so many regions can still send more than a store can
 //! hold, whether it applies or writes slowly. Above twice `unapplied_bytes_max` appends are
-//! dropped, as a network may do; the leaders send them again.
+//! dropped, as a network may do; the leaders send them again later. Empty appends are dropped too:
+//! a rejection would make the leader repeat its entries with every heartbeat.
 
 use proto::ids::RegionId;
 
@@ -52,12 +53,12 @@ impl Store {
         self.env.entry_cache_bytes = share.min(config.entry_cache_bytes_max) as u64;
     }
 
-    /// Counts the entries of a message from another store, unless too many are in memory.
-    pub(super) fn admit_entries(&mut self, bytes: usize) -> Result<(), DropReason> {
+    /// Counts the entries of an append from another store, unless too many are in memory.
+    pub(super) fn admit_append(&mut self, bytes: usize) -> Result<(), DropReason> {
         let unapplied =
             if self.merges.awaited.is_empty() { self.peers.unapplied_bytes() } else { 0 };
         let held = unapplied + self.log_writes.received_bytes();
-        if bytes > 0 && held / 2 > self.env.config.unapplied_bytes_max {
+        if held / 2 > self.env.config.unapplied_bytes_max {
             return Err(DropReason::NoMemory);
         }
         self.log_writes.on_received(bytes as u64);

@@ -191,6 +191,11 @@ fn a_slow_follower_drops_entries_for_which_it_has_no_memory() {
         }
         let received = cluster.status(3).raft.last_index.distance_from(before);
         assert!(received <= 12, "{received} entries");
+        let progress = cluster.status(1).raft.progress;
+        assert!(
+            progress.iter().all(|p| p.state != raft::ProgressState::Probe),
+            "nothing is repeated"
+        );
         (cluster.node(3).stall_log, cluster.node(3).stall_apply) = (false, false);
         cluster.tick(election_timeout(&cluster));
         assert_eq!(cluster.stored(3, "k99"), Some(value));

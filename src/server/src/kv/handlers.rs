@@ -321,6 +321,7 @@ impl KvHandlers {
         // these time out too.
         while !sink.is_abandoned() {
             let Some(memory) = self.response_memory.reserve(size, CLIENT_CHECK_INTERVAL) else {
+                self.response_memory.ignore_stalled(size, self.long_reads.limits().stall);
                 wait_left = wait_left.saturating_sub(CLIENT_CHECK_INTERVAL);
                 if wait_left.is_zero() && client.retries_reads() {
                     return sink.send(self.unavailable(Unavailable::Overloaded, client));

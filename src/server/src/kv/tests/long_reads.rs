@@ -16,7 +16,10 @@ use crate::memory_shares::MemoryShares;
 
 fn long_reads() -> Arc<LongReads> {
     let (slice, turn, memory_wait) = (Duration::ZERO, Duration::ZERO, Duration::ZERO);
-    Arc::new(LongReads::new(Limits { slice, turn, running_max: 1, memory_wait }).unwrap())
+    Arc::new(
+        LongReads::new(Limits { slice, turn, running_max: 1, memory_wait, stall: Duration::MAX })
+            .unwrap(),
+    )
 }
 
 impl Store {
