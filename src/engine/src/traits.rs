@@ -40,6 +40,12 @@ pub trait Engine: Send + Sync + Debug {
     /// family. Only for decisions such as when to split a region: RocksDB counts compressed bytes.
     fn approximate_size_bytes(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<u64>;
 
+    /// Starts to free the disk space of deleted data, which otherwise happens only while more is
+    /// written. May block for seconds.
+    fn reclaim_space(&self) -> Result<()> {
+        Ok(())
+    }
+
     /// Counters of the operations since the engine was opened.
     fn counters(&self) -> Counters;
 }

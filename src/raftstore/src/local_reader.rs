@@ -279,6 +279,11 @@ impl LocalReader {
 }
 
 impl LocalReader {
+    /// The region if this store leads it, as far as its loop has published.
+    pub fn led_region(&self, region: RegionId) -> Option<Arc<metapb::Region>> {
+        self.registry.find(region).map(|delegate| delegate.region.clone())
+    }
+
     /// Whether this store still leads the region in this term and version, as far as its loop has
     /// published. Does not check the lease, so it does not permit reads: it is for requests that
     /// wait for a lock.

@@ -207,6 +207,14 @@ impl Engine for RocksEngine {
         Ok(())
     }
 
+    /// RocksDB weighs a file by the data that it deletes, so compactions follow the flush. A manual
+    /// compaction could need more space than is left.
+    fn reclaim_space(&self) -> Result<()> {
+        self.check_poisoned()?;
+        let flush = |cf| self.db.flush_cf(cf_handle(&self.db, cf));
+        Cf::ALL.into_iter().try_for_each(flush).map_err(|error| self.fail("flush", error))
+    }
+
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>> {
         let family = cf_handle(&self.db, cf);
         let found = self.db.get_pinned_cf_opt(family, key, &self.read_options.0);

@@ -1,7 +1,11 @@
-//! Every process has a file system of its own, which loses power or stops responding.
+//! Every process has a file system of its own, which loses power, fills up or stops responding.
 //!
 //! `FLOTILLA_POWER_CUTS` sets the number of cuts, `FLOTILLA_CRASH_SEED` the random choices.
 #![cfg(feature = "rocksdb")]
+
+use std::time::Duration;
+
+use client::Settings;
 
 use crate::harness::machine::Disk;
 use crate::harness::random::{SeededRng, env_number};
@@ -71,4 +75,43 @@ async fn writes_go_on_while_the_disk_of_any_store_hangs() {
         load.wait_for_writes(100, &cluster, "while a disk hangs").await;
     }
     load.stop().await.verify(&client, &cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_data_are_refused_until_a_majority_has_space_again() {
+    // Writes are refused below 96 MiB, and accepted again from 108 MiB.
+    let args = [
+        "--memory-budget-bytes=16777216",
+        "--reserve-disk-bytes=134217728",
+        "--region-max-bytes=1073741824",
+    ];
+    let Some((disks, cluster)) = start_on_disks(&args) else { return };
+    let client = cluster.client(patient()).await;
+    let brief = client.with_settings(Settings { budget: Duration::from_secs(1), ..patient() });
+    let refused = async || {
+        brief.put("probe", "").await.err().filter(|error| error.to_string().contains("disk full"))
+    };
+    // One of the pairs are the followers.
+    for pair in [[1, 2], [1, 3], [2, 3]] {
+        client.put("kept", "1").await.expect("there is space");
+        pair.into_iter().for_each(|disk| disks[disk].fill(80 << 20));
+        wait_for_async("a refusal", refused).await;
+        client.delete("probe").await.expect("deletions go on");
+        pair.into_iter().for_each(|disk| disks[disk].empty());
+    }
+    cluster.load("bulk/", 60_000);
+    // The engine frees its logs meanwhile.
+    wait_for_async("a refusal", async || {
+        disks[1..].iter().for_each(|disk| disk.fill(90 << 20));
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        let refusal = refused().await;
+        if refusal.is_none() {
+            disks[1..].iter().for_each(Disk::empty);
+        }
+        refusal
+    })
+    .await;
+    assert_eq!(client.get("kept").await.expect("reads go on").as_deref(), Some(&b"1"[..]));
+    client.delete_range("bulk/", "bulk0").await.expect("deletions go on");
+    client.put("kept", "2").await.expect("the deletion frees space");
 }

@@ -28,6 +28,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use engine::{Cf, Engine, Iter, KeyRange, Snapshot};
+use proto::ids::RegionId;
 use proto::metapb;
 use raftstore::command::{Request, WriteResult};
 use raftstore::keys::{self, RawCf};
@@ -60,6 +61,9 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Whether this store still leads the region in the given term and region version.
     fn is_still_leader(&self, leadership: Leadership) -> bool;
+
+    /// The region, if this store leads it.
+    fn led_region(&self, region: RegionId) -> Option<Arc<metapb::Region>>;
 
     /// Reports an engine error: the store must stop and give the reason.
     fn engine_failed(&self, error: &engine::Error);

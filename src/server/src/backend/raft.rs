@@ -7,6 +7,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use engine::Engine;
+use proto::ids::RegionId;
+use proto::metapb;
 use raftstore::command::{Request, WriteResult};
 use raftstore::worker::{Clock, Router};
 use raftstore::{
@@ -69,6 +71,10 @@ impl Backend for RaftBackend {
 
     fn is_still_leader(&self, leadership: Leadership) -> bool {
         self.reader.leads(leadership.region, Term(leadership.term), leadership.version)
+    }
+
+    fn led_region(&self, region: RegionId) -> Option<Arc<metapb::Region>> {
+        self.reader.led_region(region)
     }
 
     fn engine_failed(&self, error: &engine::Error) {

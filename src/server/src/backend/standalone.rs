@@ -20,6 +20,7 @@ use bytes::{Bytes, BytesMut};
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use engine::{Cf, Engine, Op, WriteBatch};
 use parking_lot::Mutex;
+use proto::ids::RegionId;
 use proto::{limits, metapb};
 use raftstore::command::{Mutation, Request, WriteResult};
 use raftstore::keys::{self, Family, RawCf};
@@ -195,6 +196,10 @@ impl Backend for StandaloneBackend {
 
     fn is_still_leader(&self, _lead: Leadership) -> bool {
         self.stopped_error().is_none()
+    }
+
+    fn led_region(&self, _region: RegionId) -> Option<Arc<metapb::Region>> {
+        Some(Arc::new(self.whole_region.clone()))
     }
 
     fn engine_failed(&self, error: &engine::Error) {

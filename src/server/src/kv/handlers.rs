@@ -35,7 +35,7 @@ use super::txn::{TxnRunner, WaitClock, wait_clock};
 use super::txn_requests::TxnRequest;
 use crate::backend::{Backend, LongRead, ReadError, ReadThread, RegionReader, Turns};
 use crate::counters::Counters;
-use crate::disk_space::DiskSpace;
+use crate::disk_space::{DiskSpace, adds_data};
 use crate::limits::InvalidRequest;
 use crate::memory_shares::MemoryShares;
 use crate::response_memory::{LARGE_RESPONSE_BYTES, ReservedMemory, ResponseMemory, ResponseSize};
@@ -354,8 +354,10 @@ impl KvHandlers {
             Ok(parsed) => parsed,
             Err(invalid) => return sink.send(self.reject(invalid)),
         };
-        if self.disk_space.refuses(&request) {
-            return sink.send(self.disk_full());
+        if adds_data(&request)
+            && let Some(refusal) = self.disk_full(&header)
+        {
+            return sink.send(refusal);
         }
         self.counters.writes.increment();
         let handlers = self.clone();
@@ -412,9 +414,17 @@ impl KvHandlers {
         R::from_region_error(error.into())
     }
 
-    pub(super) fn disk_full<R: KvResponse>(&self) -> R {
-        let store = self.identity.map_or(0.into(), |identity| identity.store_id);
-        self.region_error(RegionError::DiskFull { store })
+    /// The response to a request that adds data, if the region has no space for it.
+    pub(super) fn disk_full<R: KvResponse>(&self, header: &RequestHeader) -> Option<R> {
+        let own = self.identity.map_or(0.into(), |identity| identity.store_id);
+        let is_low = self.disk_space.is_low();
+        if !is_low && !self.disk_space.is_any_other_low() {
+            return None;
+        }
+        // A store that does not lead must name the leader instead.
+        let region = self.backend.led_region(header.region)?;
+        let store = if is_low { own } else { self.disk_space.full_follower(&region)? };
+        Some(self.region_error(RegionError::DiskFull { store }))
     }
 
     /// The response to a command that was not processed: `client` retries it after a pause.

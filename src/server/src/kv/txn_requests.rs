@@ -20,6 +20,7 @@ use super::context::parse_context;
 use super::handlers::KvHandlers;
 use super::sink::{KvResponse, ResponseSink};
 use super::txn_reads::TxnRead;
+use crate::disk_space::command_adds_data;
 
 /// A transactional request with the context that names its region.
 pub(crate) trait TxnRequest: Rpc + prost::Message + 'static {
@@ -123,8 +124,10 @@ impl KvHandlers {
             }
             ParsedRequest::Command(command) => command,
         };
-        if self.disk_space.refuses_command(&command) {
-            return sink.send(self.disk_full());
+        if command_adds_data(&command)
+            && let Some(refusal) = self.disk_full(&header)
+        {
+            return sink.send(refusal);
         }
         let (handlers, client) = (self.clone(), sink.client());
         let on_result = move |answer: CommandResult<RegionError>| {

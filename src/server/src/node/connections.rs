@@ -7,9 +7,11 @@ use raftstore::StoreMsg;
 use raftstore::worker::{Router, StoreEnvironment};
 use transport::{Identity, Transport};
 
+use super::disk_reports::DiskReports;
 use super::region_heartbeats::RegionHeartbeats;
 use super::store_addresses::StoreAddresses;
 use crate::config::Config;
+use crate::disk_space::DiskSpace;
 use crate::scheduler_client::SchedulerClient;
 
 /// Called with the reason when a thread of the store has failed.
@@ -21,6 +23,7 @@ pub(super) struct Connections {
     pub(super) store_addresses: StoreAddresses,
     pub(super) region_heartbeats: Arc<RegionHeartbeats>,
     pub(super) counters: Arc<transport::Counters>,
+    pub(super) disk_space: Arc<DiskSpace>,
     router: Arc<OnceLock<Router>>,
 }
 
@@ -55,6 +58,7 @@ impl Connections {
             store_addresses,
             region_heartbeats: Arc::new(RegionHeartbeats::new()),
             counters,
+            disk_space: Arc::default(),
             router,
         }
     }
@@ -64,13 +68,17 @@ impl Connections {
         on_fatal: OnFatal,
         log: &slog::Logger,
     ) -> StoreEnvironment {
-        let transport = Arc::new(self.store_addresses.transport.clone());
+        let transport = self.with_disk_reports(self.store_addresses.transport.clone());
         StoreEnvironment {
             transport,
             placement: self.region_heartbeats.clone(),
             on_fatal,
             log: log.clone(),
         }
+    }
+
+    pub(super) fn with_disk_reports<T>(&self, inner: T) -> Arc<DiskReports<T>> {
+        Arc::new(DiskReports { inner, disk_space: self.disk_space.clone() })
     }
 
     pub(super) fn connect(&self, router: Router) {

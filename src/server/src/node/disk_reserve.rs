@@ -8,7 +8,10 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
+
+use engine::Engine;
 
 use crate::config::Config;
 use crate::disk_space::DiskSpace;
@@ -16,6 +19,8 @@ use crate::disk_space::DiskSpace;
 pub(super) const FILE_NAME: &str = "reserved_space";
 /// A disk that is written at 1 GB/s loses 100 MB between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// How often the space of deleted data is freed while the disk is nearly full.
+const RECLAIM_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The file system of a directory. Unknown values are 0.
 #[derive(Clone, Copy, Debug, Default)]
@@ -68,8 +73,27 @@ impl DiskReserve {
         }
     }
 
-    /// Updates `disk_space` for as long as the store runs.
-    pub(super) async fn watch(&self, disk_space: &DiskSpace, log: &slog::Logger) {
+    /// Updates `disk_space` for as long as the store runs, and frees space while there is little.
+    pub(super) async fn watch(
+        &self,
+        disk_space: &DiskSpace,
+        engine: &Arc<dyn Engine>,
+        log: &slog::Logger,
+    ) {
+        let reclaim = async {
+            loop {
+                tokio::time::sleep(RECLAIM_INTERVAL).await;
+                if disk_space.is_low() {
+                    let engine = engine.clone();
+                    // A failure poisons the engine; its next write reports it.
+                    let _ = tokio::task::spawn_blocking(move || engine.reclaim_space()).await;
+                }
+            }
+        };
+        tokio::join!(self.measure(disk_space, log), reclaim);
+    }
+
+    async fn measure(&self, disk_space: &DiskSpace, log: &slog::Logger) {
         let mut interval = tokio::time::interval(CHECK_INTERVAL);
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut is_settled = false;

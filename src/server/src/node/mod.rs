@@ -28,6 +28,7 @@ mod advertised_address;
 mod compression;
 mod connections;
 mod data_dir;
+mod disk_reports;
 mod disk_reserve;
 mod gc;
 mod grpc_server;

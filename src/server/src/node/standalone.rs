@@ -92,7 +92,7 @@ async fn serve(config: &Config, engine: Arc<dyn Engine>, hooks: Hooks) -> Result
     let disk_reserve = DiskReserve::new(config);
     tokio::select! {
         () = shutdown => {}
-        () = disk_reserve.watch(&disk_space, &log) => {}
+        () = disk_reserve.watch(&disk_space, &diagnostics.info.engine, &log) => {}
     }
     slog::info!(log, "stopping");
     health.set(false).await;

@@ -194,12 +194,12 @@ impl Node {
         let stats =
             stats_source(config, (identity, incarnation), &diagnostics, &connections, &slots);
         let snapshots = snapshot_receive_options(config, files, slots);
-        let deliver = Arc::new(worker.router());
+        let disk_space = connections.disk_space.clone();
+        let deliver = connections.with_disk_reports(worker.router());
         let receiver =
             Receiver::new(identity, deliver, snapshots, connections.counters.clone(), log.clone());
         let (handlers, deadlocks) =
             handlers(backend, &scheduler, identity, kv).map_err(no_thread)?;
-        let disk_space = Arc::new(DiskSpace::default());
         let handlers = handlers.with_memory(config.memory()).with_disk_space(disk_space.clone());
         let gc = gc::GcWorker::new(config, identity.store_id, &diagnostics, &handlers, &log);
         let routes =
@@ -276,7 +276,7 @@ impl Node {
             () = self.store_addresses.refresh(&self.scheduler) => {
                 RunError::Stopped("the worker for store addresses has ended".to_owned())
             }
-            () = disk_reserve.watch(&self.disk_space, &self.log) => {
+            () = disk_reserve.watch(&self.disk_space, &self.diagnostics.info.engine, &self.log) => {
                 RunError::Stopped("the watch on the disk has ended".to_owned())
             }
             () = self.gc.run(&self.scheduler) => {

@@ -1,5 +1,6 @@
 //! Parts of a machine that a test makes for itself: disks, memory limits, network namespaces. They
 //! need the rights of root; without them the constructors say so and return `None`.
+#![allow(clippy::print_stdout, reason = "the output belongs to the test")]
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -56,6 +57,16 @@ impl Disk {
         assert!(self.run(&format!("perl -e '{shutdown}'")));
         wait_for("a disk that is not in use", || self.run("umount mounted").then_some(()));
         wait_for("a disk that is mounted", || self.run(MOUNT).then_some(()));
+    }
+
+    /// Takes all free space but `left_bytes`, until [`Disk::empty`].
+    pub(crate) fn fill(&self, left_bytes: u64) {
+        let bytes = format!("$(($(stat -f -c '%a * %S' mounted) - {left_bytes}))");
+        assert!(self.run(&format!("fallocate -l {bytes} mounted/filler")));
+    }
+
+    pub(crate) fn empty(&self) {
+        assert!(self.run("rm mounted/filler"));
     }
 
     /// Blocks every write until the result is dropped.

@@ -56,7 +56,7 @@ proptest::proptest! {
         let (mut table, mut index) = (sessions(&engine, 6), LogIndex(5));
         let mut model = BTreeMap::new();
         for (action, client, entries) in steps {
-            index = index + entries;
+            index += entries;
             match action {
                 0 => {
                     let part = RegionId::from(table.region.get() + 1);

@@ -1,0 +1,44 @@
+//! Stores tell each other in their Raft messages whether their disks are nearly full.
+
+use std::sync::Arc;
+
+use proto::raft_serverpb::RaftMessage;
+use raftstore::msg::SnapshotSend;
+use raftstore::snapshot::ReceivedSnapshot;
+use raftstore::worker::{SnapshotDone, Transport};
+use transport::MessageHandler;
+
+use crate::disk_space::DiskSpace;
+
+/// Adds the report to messages that are sent, and reads it from those that arrive.
+pub(super) struct DiskReports<T> {
+    pub(super) inner: T,
+    pub(super) disk_space: Arc<DiskSpace>,
+}
+
+impl<T: Transport> Transport for DiskReports<T> {
+    fn send(&self, mut messages: Vec<RaftMessage>) {
+        if self.disk_space.is_low() {
+            messages.iter_mut().for_each(|message| message.disk_low = true);
+        }
+        self.inner.send(messages);
+    }
+
+    fn send_snapshot(&self, snapshot: SnapshotSend, done: SnapshotDone) {
+        self.inner.send_snapshot(snapshot, done);
+    }
+}
+
+impl<T: MessageHandler> MessageHandler for DiskReports<T> {
+    fn on_messages(&self, messages: Vec<RaftMessage>) -> bool {
+        // All are from one store.
+        if let Some(RaftMessage { from_peer: Some(from), disk_low, .. }) = messages.last() {
+            self.disk_space.set_other_low(from.store_id, *disk_low);
+        }
+        self.inner.on_messages(messages)
+    }
+
+    fn on_snapshot(&self, message: RaftMessage, file: ReceivedSnapshot) -> bool {
+        self.inner.on_snapshot(message, file)
+    }
+}
