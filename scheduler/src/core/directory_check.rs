@@ -101,7 +101,7 @@ impl Scheduler {
             (Verdict::Erase, reason)
         };
         if let Some(store) = self.stores.get_mut(id) {
-            // A copy that ends waits no more: the next one is judged anew.
+            // This copy exits, so forget its wait: the next copy is checked from the start.
             store.waiting_copy.take_if(|_| verdict == Verdict::End);
             if let Some(copy) = &mut store.waiting_copy {
                 copy.reason.clone_from(&reason);

@@ -125,9 +125,9 @@ pub fn cluster_with_regions(
     cluster
 }
 
-/// Retries until five seconds after `calm`, and at least ten times.
-pub fn patience(calm: Nanos) -> CallOptions {
-    CallOptions { deadline: Some(calm + Nanos::secs(5)), attempts_min: 10, repeat_writes: true }
+/// Retries until five seconds after `healed`, and at least ten times.
+pub fn patience(healed: Nanos) -> CallOptions {
+    CallOptions { deadline: Some(healed + Nanos::secs(5)), attempts_min: 10, repeat_writes: true }
 }
 
 fn timed_out(call: &Call, outcome: &Outcome) -> Failure {

@@ -70,7 +70,7 @@ fn the_safe_point_stays_below_the_newest_timestamp() {
     let later = NOW + 3 * LIFE_MS;
     let limit = core.safe_point_limit(later);
     assert_eq!(limit, at(NOW), "the only timestamp there is");
-    assert_eq!(advance(&mut core, limit, later), limit, "whoever is in charge may go there");
+    assert_eq!(advance(&mut core, limit, later), limit, "the GC leader may reach the limit");
 }
 
 #[test]

@@ -133,7 +133,7 @@ fn safe_point(timestamp: u64, now: u64) -> String {
     format!("{timestamp} ({}, {age} ago)", time(timestamp))
 }
 
-/// The transaction whose locks GC has to leave; the log of the store in charge names the key.
+/// The transaction whose locks GC cannot resolve; the log of the GC leader names the key.
 fn unresolvable(start_ts: u64) -> String {
     match start_ts {
         0 => "-".to_owned(),

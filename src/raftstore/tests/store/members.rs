@@ -74,7 +74,7 @@ impl Cluster {
         self.until("the learner's first snapshot", |cluster| cluster.follows(store));
         self.change_peers(&[voter(id, store)]).unwrap();
         self.until("the promotion", |cluster| cluster.roles().contains(&(id, PeerRole::Voter)));
-        self.until("its news", |cluster| cluster.follows(store));
+        self.until("a follower", |cluster| cluster.follows(store));
     }
 
     /// Whether a store's peer has the same data as the leader.
@@ -400,7 +400,7 @@ fn a_peer_that_has_caught_up_is_reported_at_once() {
         let report = cluster.nodes[0].seen.heartbeats.last().unwrap();
         (report.down_peers.len(), report.pending_peers.len())
     };
-    assert_eq!(pending(&cluster), (1, 1), "it is silent by now, and that is news, too");
+    assert_eq!(pending(&cluster), (1, 1), "it is silent by now, which is reported too");
     cluster.restart(4);
     cluster.until("the snapshot", |cluster| cluster.follows(4));
     cluster.tick(3);

@@ -82,7 +82,7 @@ fn an_installation_waits_for_the_applier() {
     cluster.tick(30);
     cluster.blocked_links.clear();
     cluster.tick(20);
-    assert!(cluster.status(3).installing, "the applier still has older entries in hand");
+    assert!(cluster.status(3).installing, "the applier still has older entries pending");
     assert_eq!(cluster.stored(3, "k199"), None);
     cluster.put(1, "late", "v");
     cluster.node(3).stall_apply = false;

@@ -23,9 +23,9 @@
 //! that a client has set, because that client knows its own readers. Safe point barriers are
 //! applied by the scheduler, to the limit that it sends and again to what is reported.
 //!
-//! So does a lock that cannot be resolved: the reason may be temporary, for example an unreadable
-//! record on one store, and GC would remove the record that tells the outcome of the transaction.
-//! After that hour GC leaves the key of the lock alone.
+//! A lock that cannot be resolved also holds the safe point back for an hour: the reason may be
+//! temporary, for example an unreadable record on one store, and GC would remove the record that
+//! tells the outcome of the transaction. After that hour GC skips the key of the lock.
 
 use bytes::Bytes;
 

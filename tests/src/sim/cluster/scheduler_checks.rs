@@ -158,11 +158,11 @@ mod tests {
         let timeline = Timeline::none();
         let setup = Setup { seed: 3, config, layout, store_config, timeline, record: false };
         let mut cluster = Cluster::new(setup);
-        cluster.heal().expect("calm");
+        cluster.heal().expect("no violation");
         let agrees = |cluster: &mut Cluster| {
             let end = cluster.now() + Nanos::secs(20);
             while cluster.check_agreement().is_err() && cluster.now() < end {
-                cluster.sleep(Nanos::millis(50)).expect("calm");
+                cluster.sleep(Nanos::millis(50)).expect("no violation");
             }
             cluster.check_agreement()
         };

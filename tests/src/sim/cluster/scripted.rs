@@ -25,8 +25,8 @@ impl Cluster {
 
     /// Sets the share of lost messages.
     pub fn set_loss(&mut self, loss_per_mille: u64) {
-        let calm = NetworkConfig::HEALTHY;
-        self.network.set_config(NetworkConfig { loss_per_mille, ..calm });
+        let healthy = NetworkConfig::HEALTHY;
+        self.network.set_config(NetworkConfig { loss_per_mille, ..healthy });
     }
 
     /// Restores all links and stops losing messages.

@@ -161,7 +161,7 @@ impl Cluster {
                     self.process(store, id, &target, &command);
                 }
                 Effect::Run { id, target, command } => {
-                    self.hop(store, TxnEvent::Run(id, target, command));
+                    self.run_on_worker(store, TxnEvent::Run(id, target, command));
                 }
                 Effect::Write { id, leadership, modifies, safe_point } => {
                     self.propose(store, (id, leadership), modifies, safe_point);
@@ -190,7 +190,7 @@ impl Cluster {
     }
 
     /// Schedules an event for the worker.
-    pub(super) fn hop(&mut self, store: usize, event: TxnEvent) {
+    pub(super) fn run_on_worker(&mut self, store: usize, event: TxnEvent) {
         let delay = self.process_rng.span(Nanos::micros(1), Nanos::micros(80));
         self.schedule(store, delay, StoreEvent::Txn(Box::new(event)));
     }
@@ -287,15 +287,17 @@ impl Cluster {
     pub(in crate::sim::cluster) fn said_to_transactions(&mut self, store: usize, said: TxnSaid) {
         match said {
             TxnSaid::MayRead(read, Ok(permit)) => {
-                self.hop(store, TxnEvent::ReadNow(read, permit));
+                self.run_on_worker(store, TxnEvent::ReadNow(read, permit));
             }
             TxnSaid::MayRead(read, Err(error)) => {
                 self.reply_to(read.attempt, ClientReply::Error(error));
             }
             TxnSaid::MayRun(id, command, Ok(permit)) => {
-                self.hop(store, TxnEvent::Permitted(id, command, permit));
+                self.run_on_worker(store, TxnEvent::Permitted(id, command, permit));
             }
-            TxnSaid::MayRun(id, _, Err(error)) => self.hop(store, TxnEvent::Failed(id, error)),
+            TxnSaid::MayRun(id, _, Err(error)) => {
+                self.run_on_worker(store, TxnEvent::Failed(id, error))
+            }
             TxnSaid::Wrote(id, result) => {
                 let result = result.and_then(applied);
                 self.update(store, |node| node.executor.on_written(id, result));

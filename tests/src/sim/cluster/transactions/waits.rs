@@ -76,12 +76,12 @@ impl Cluster {
     }
 
     /// Sends a message between stores.
-    fn pass(&mut self, from: usize, to: usize, word: impl Fn() -> TxnEvent) {
+    fn pass(&mut self, from: usize, to: usize, message: impl Fn() -> TxnEvent) {
         if from == to {
-            return self.hop(to, word());
+            return self.run_on_worker(to, message());
         }
         for at in self.network.deliveries(self.now(), from, to) {
-            let event = StoreEvent::Txn(Box::new(word()));
+            let event = StoreEvent::Txn(Box::new(message()));
             self.queue.at(at, Event::Store { store: to, incarnation: None, event });
         }
     }
@@ -148,6 +148,6 @@ impl Cluster {
             FetchReason::SyncMaxTs(leadership) => TxnEvent::Timestamp(leadership, timestamp),
             FetchReason::Check(ask) => TxnEvent::Check(*ask, timestamp),
         };
-        self.hop(store, event);
+        self.run_on_worker(store, event);
     }
 }
