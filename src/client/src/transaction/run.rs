@@ -18,7 +18,8 @@ impl Client {
     /// transaction until the client's time budget is used up. So it must have no side effects
     /// outside of the transaction. After any other error the transaction is rolled back and the
     /// error is returned. A commit with an unknown outcome is returned as [`Error::Undetermined`]
-    /// and not retried.
+    /// and not retried. An error of `body` counts as a conflict if its last request for locks had
+    /// one.
     ///
     /// ```no_run
     /// # async fn example(client: client::Client) -> Result<(), client::Error> {

@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 use super::context::parse_context;
 use super::handlers::KvHandlers;
 use super::key_encoding::KeyEncoding;
-use crate::limits::InvalidRequest;
+use crate::limits::{InvalidRequest, check_key};
 
 /// Pause between two checks whether a split has been applied.
 const CHECK_PERIOD: Duration = Duration::from_millis(10);
@@ -143,12 +143,12 @@ fn parse(request: SplitRegionRequest) -> Result<(RequestHeader, Vec<Bytes>), Inv
     if keys.is_empty() {
         return Err(InvalidRequest::EmptyField { field: "split_keys" });
     }
+    keys.iter().try_for_each(|key| check_key("split_keys[]", key))?;
     let boundary = |key: Bytes| match (is_raw_kv, encoding) {
-        _ if key.is_empty() => Some(Err(InvalidRequest::EmptyField { field: "split_keys[]" })),
-        (true, KeyEncoding::Plain) => codec::boundary_at_or_below(&key).map(Ok),
-        _ => Some(Ok(codec::encode(&key))),
+        (true, KeyEncoding::Plain) => codec::boundary_at_or_below(&key),
+        _ => Some(codec::encode(&key)),
     };
-    let mut boundaries = keys.into_iter().filter_map(boundary).collect::<Result<Vec<_>, _>>()?;
+    let mut boundaries = keys.into_iter().filter_map(boundary).collect::<Vec<_>>();
     boundaries.sort_unstable();
     boundaries.dedup();
     Ok((header, boundaries))

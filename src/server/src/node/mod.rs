@@ -25,7 +25,6 @@
 //! Tests: `tests/cluster` (whole processes on the in-memory engine), `tests/data_dir.rs` (RocksDB).
 
 mod advertised_address;
-mod compression;
 mod connections;
 mod data_dir;
 mod disk_reports;
@@ -54,7 +53,6 @@ use tonic::service::Routes;
 use tonic_health::ServingStatus;
 use tonic_health::server::{HealthReporter, HealthService};
 
-use self::compression::CompressLikeRequest;
 use crate::config::ConfigError;
 use crate::diagnostics::DiagnosticsService;
 use crate::kv::KvHandlers;
@@ -184,14 +182,14 @@ fn routes(
     };
     let broken = |error| RunError::Refused(format!("reflection: {error}"));
     let service = Service::new(handlers);
+    // Responses are not compressed: a large one would hold up the network thread for seconds.
     let tikv = TikvServer::new(service.clone())
         .max_decoding_message_size(REQUEST_BYTES_MAX)
-        .accept_compressed(CompressionEncoding::Gzip)
-        .send_compressed(CompressionEncoding::Gzip);
+        .accept_compressed(CompressionEncoding::Gzip);
     let kv = KvServer::new(service).max_decoding_message_size(REQUEST_BYTES_MAX);
     let health = HealthService::from_health_reporter(health.0.clone());
     let health = tonic_health::pb::health_server::HealthServer::new(health);
-    let routes = Routes::new(CompressLikeRequest(KeepMemory(tikv)))
+    let routes = Routes::new(KeepMemory(tikv))
         .add_service(kv)
         .add_service(health)
         .add_service(DiagnosticsServer::new(diagnostics.clone()))

@@ -29,7 +29,7 @@ fn scan(context: Option<Context>) -> RawScanRequest {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_of_tikv_gets_every_row_also_compressed() {
+async fn a_client_of_tikv_gets_every_row_also_for_a_compressed_request() {
     let cluster = large_cluster().await;
     for encoding in [None, Some(CompressionEncoding::Gzip)] {
         let found = cluster
@@ -40,7 +40,7 @@ async fn a_client_of_tikv_gets_every_row_also_compressed() {
                 }
                 let response = client.raw_scan(scan(context)).await.ok()?;
                 let used = response.metadata().get("grpc-encoding").is_some();
-                assert_eq!(used, encoding.is_some(), "compressed like the request");
+                assert!(!used, "responses are not compressed");
                 let found = response.into_inner();
                 found.region_error.is_none().then_some(found)
             })

@@ -68,6 +68,10 @@ impl RollbackWriter<'_, '_> {
         if planted(Bug::RollbackNotRecorded) {
             return Ok(());
         }
+        // No prewrite can follow for a key that is too long, and snapshots would refuse its record.
+        if key.to_user().len() > proto::limits::KEY_BYTES_MAX {
+            return Ok(());
+        }
         let is_unlocked = other.is_none();
         if let (Some(lock), None) = (other, &overlapped) {
             self.mark_rollback_on_lock(key, lock, start_ts);

@@ -19,6 +19,9 @@ use crate::command::{
 };
 use crate::key_error::{Assertion, KeyError};
 
+/// The primary's lock holds all secondaries, and must not exceed the largest value.
+const SECONDARY_BYTES_MAX: usize = 5 << 20;
+
 impl Rpc for PrewriteRequest {
     type Response = PrewriteResponse;
 
@@ -40,6 +43,10 @@ impl Rpc for PrewriteRequest {
             if self.use_async_commit { secondaries(&self.secondaries)? } else { 0 };
         let bytes: usize = self.mutations.iter().map(|m| m.key.len() + m.value.len()).sum();
         write_bytes("mutations", bytes + secondary_bytes)?;
+        if secondary_bytes > SECONDARY_BYTES_MAX {
+            let why = format!("{secondary_bytes} bytes; the limit is {SECONDARY_BYTES_MAX}");
+            return Err(InvalidRequest::new("secondaries", why));
+        }
         // Clients may send the actions of the whole transaction; those without a mutation in this
         // request are ignored.
         let actions =

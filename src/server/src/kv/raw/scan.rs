@@ -190,7 +190,8 @@ impl RegionRead for Scan {
     }
 }
 
-/// `RawBatchScan`: the limit applies to each range; rows are in the order of the ranges.
+/// `RawBatchScan`: the limit applies to each range; rows are in the order of the ranges. As in
+/// TiKV, a range without an end ends where the next one starts.
 pub(crate) struct BatchScan {
     options: ScanOptions,
     ranges: Vec<KeyBounds>,
@@ -200,10 +201,16 @@ impl ReadHandler for BatchScan {
     type Request = RawBatchScanRequest;
 
     fn parse(request: RawBatchScanRequest) -> Result<(RequestHeader, BatchScan), InvalidRequest> {
-        let RawBatchScanRequest { context, ranges, each_limit, key_only, cf, reverse } = request;
+        let RawBatchScanRequest { context, mut ranges, each_limit, key_only, cf, reverse } =
+            request;
         let (header, encoding) = parse_context(context)?;
         let options =
             ScanOptions { cf: check_cf(&cf)?, encoding, limit: each_limit, key_only, reverse };
+        for next in 1..ranges.len() {
+            if ranges[next - 1].end_key.is_empty() {
+                ranges[next - 1].end_key = ranges[next].start_key.clone();
+            }
+        }
         let bounds = |KeyRange { start_key, end_key }| options.bounds(start_key, end_key);
         let ranges = ranges.into_iter().map(bounds).collect();
         Ok((header, BatchScan { options, ranges }))

@@ -1,8 +1,7 @@
 //! Encodes the responses of a `BatchCommands` stream, each message in a buffer of its own.
 //!
 //! tonic has one buffer for a stream, which keeps the size of its largest message: every client
-//! that has once scanned would hold megabytes as long as it is connected. Messages are not
-//! compressed, which gRPC allows for each message whatever the headers say.
+//! that has once scanned would hold megabytes as long as it is connected.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};

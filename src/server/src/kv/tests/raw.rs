@@ -169,3 +169,16 @@ async fn acknowledged_writes_are_synced_and_a_failed_sync_stops_the_service() {
     assert!(response.region_error.is_some(), "a value that may not be durable is not returned");
     assert_eq!(store.counters.region_errors.get(), 2);
 }
+
+#[tokio::test]
+async fn a_range_without_an_end_stops_at_the_next_range() {
+    let store = Store::new();
+    for key in ["a", "b", "c"] {
+        store.put(key, "").await;
+    }
+    let ranges = ["a", "b"].map(|key| KeyRange { start_key: bytes(key), end_key: Bytes::new() });
+    let request =
+        RawBatchScanRequest { ranges: ranges.into(), each_limit: 9, ..Default::default() };
+    let rows = store.service.raw_batch_scan(Request::new(request)).await.unwrap().into_inner().kvs;
+    assert_eq!(rows.iter().map(|row| text(&row.key)).collect::<Vec<_>>(), ["a", "b", "c"]);
+}

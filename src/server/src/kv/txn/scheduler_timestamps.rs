@@ -79,8 +79,8 @@ const REFRESH_MS: u64 = 10_000;
 /// allocated ([`txn::wire::check_timestamp`]).
 ///
 /// The estimate is the last fetched timestamp plus the time since; this machine's wall clock plays
-/// no part, because that of the scheduler may differ by any amount. It is never behind by more than
-/// the drift of two clocks in [`REFRESH_MS`].
+/// no part, because that of the scheduler may differ by any amount. An estimate that is behind
+/// costs a request for a timestamp, which corrects it.
 pub(crate) struct SchedulerClock {
     oracle: Arc<dyn TimestampOracle>,
     clock: Clock,
@@ -115,12 +115,19 @@ impl SchedulerClock {
         self.requested_ms.store(sent_ms, Ordering::Relaxed);
         self.oracle.timestamp(Box::new(move |fetched| {
             if let Some(ts) = fetched {
-                let offset_ms = ts.physical_ms().saturating_sub(sent_ms);
+                let offset_ms = offset_ms(ts, sent_ms, ms(&clock.clock));
                 clock.offset_ms.store(offset_ms, Ordering::Relaxed);
             }
             then(fetched);
         }));
     }
+}
+
+/// The timestamp was allocated at some time between request and response. An estimate that is ahead
+/// lets timestamps from the future pass, so a slow response counts from shortly before its arrival.
+fn offset_ms(fetched: TimeStamp, sent_ms: u64, received_ms: u64) -> u64 {
+    const AHEAD_MS_MAX: u64 = 5;
+    fetched.physical_ms().saturating_sub(sent_ms.max(received_ms.saturating_sub(AHEAD_MS_MAX)))
 }
 
 fn ms(clock: &Clock) -> u64 {
@@ -143,6 +150,13 @@ mod tests {
     }
 
     const HOUR_MS: u64 = 60 * 60 * 1000;
+
+    #[test]
+    fn a_slow_response_does_not_put_the_estimate_ahead() {
+        let fetched = TimeStamp::compose(HOUR_MS, 0);
+        assert_eq!(offset_ms(fetched, 100, 102) + 102, HOUR_MS + 2);
+        assert_eq!(offset_ms(fetched, 100, 1900) + 1900, HOUR_MS + 5);
+    }
 
     #[test]
     fn the_estimate_follows_the_clock_of_the_scheduler() {

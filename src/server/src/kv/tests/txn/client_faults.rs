@@ -198,3 +198,32 @@ async fn locks_of_a_crashed_client_are_resolved_from_the_primary() {
         assert_eq!(late.error.is_none(), committed, "a late commit cannot change the outcome");
     }
 }
+
+/// A region with such a record or boundary could get no new replica.
+#[tokio::test]
+async fn nothing_is_stored_that_a_snapshot_would_refuse() {
+    let store = Store::new();
+    let long = Bytes::from(vec![b'k'; 20_000]);
+    let check = CheckTxnStatusRequest {
+        primary_key: long.clone(),
+        lock_ts: at(1),
+        rollback_if_not_exist: true,
+        ..Default::default()
+    };
+    let cleanup = CleanupRequest { key: long.clone(), start_version: at(1), ..Default::default() };
+    store.service.kv_cleanup(Request::new(cleanup)).await.unwrap();
+    for _ in 0..2 {
+        let status = store.service.kv_check_txn_status(Request::new(check.clone())).await.unwrap();
+        assert_eq!(status.into_inner().action(), Action::LockNotExistRollback, "it has no record");
+    }
+    let secondaries = vec![long.slice(..7000); 1000];
+    let request = PrewriteRequest {
+        use_async_commit: true,
+        secondaries,
+        ..prewrite(at(2), vec![put("a", "")])
+    };
+    assert!(store.prewrite(request).await.errors[0].abort.contains("secondaries"));
+    let split = SplitRegionRequest { split_keys: vec![long], ..Default::default() };
+    let refused = store.service.split_region(Request::new(split)).await.unwrap();
+    assert!(format!("{refused:?}").contains("KEY_BYTES_MAX"), "{refused:?}");
+}
