@@ -264,8 +264,15 @@ fn open_database(path: &Path, options: &OptionsFactory) -> Result<(DB, LastSync)
     };
     if LastSync::exists(path) {
         let last_sync = LastSync::open(path)?;
-        recovery::drop_torn_end(path, last_sync.read()?)?;
+        let synced = last_sync.read()?;
+        recovery::drop_torn_end(path, synced)?;
         let db = open(true)?;
+        // A log that ends between two records looks intact.
+        let found = db.latest_sequence_number();
+        if found < synced {
+            let detail = format!("it ends with write {found}, but write {synced} was synced");
+            return Err(Error::Corruption { action: "read the write-ahead log", detail });
+        }
         last_sync.reset()?;
         return Ok((db, last_sync));
     }
@@ -303,8 +310,17 @@ fn to_rocksdb_batch(db: &DB, batch: &WriteBatch) -> rocksdb::WriteBatch {
 /// Refuses directories that RocksDB would open while losing or ignoring data.
 fn check_layout(path: &Path) -> Result<()> {
     if path.join("CURRENT").exists() {
-        let stored = DB::list_cf(&rocksdb::Options::default(), path)
-            .map_err(|error| open_error(path, error))?;
+        let list = || DB::list_cf(&rocksdb::Options::default(), path);
+        let stored = match list() {
+            Err(error)
+                if error.kind() == rocksdb::ErrorKind::Corruption
+                    && recovery::drop_unwritten_manifest_end(path).is_ok() =>
+            {
+                list()
+            }
+            listed => listed,
+        };
+        let stored = stored.map_err(|error| open_error(path, error))?;
         let known = |name: &String| Cf::ALL.iter().any(|cf| cf.name() == name);
         return match stored.iter().find(|name| !known(name)) {
             None => Ok(()),

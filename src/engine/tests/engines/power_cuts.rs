@@ -239,3 +239,46 @@ fn damage_to_what_was_synced_is_refused() {
         }
     }
 }
+
+/// A closed database with `writes` synced writes, and the size of its log before the last one.
+fn synced_database(writes: u32) -> (TempDir, Sizes) {
+    let (directory, mut sizes) = (directory(), Sizes::new());
+    let engine = open(directory.path()).expect("opens");
+    for number in 0..writes {
+        sizes = log_sizes(directory.path());
+        write(&engine, number);
+        engine.sync().expect("sync");
+    }
+    (directory, sizes)
+}
+
+#[test]
+fn a_log_without_its_synced_end_is_refused() {
+    let damages: [fn(&mut Vec<u8>, usize); 3] =
+        [|log, bytes| log.truncate(bytes), |log, _| log.clear(), |log, _| log[..PAGE].fill(0)];
+    for damage in damages {
+        let (directory, mut sizes) = synced_database(3);
+        let (name, bytes) = sizes.pop_last().expect("a log file");
+        let path = directory.path().join(name);
+        let mut log = fs::read(&path).expect("readable");
+        damage(&mut log, bytes);
+        fs::write(path, log).expect("written");
+        for _ in 0..2 {
+            let error = open(directory.path()).expect_err("refused");
+            assert!(matches!(error, Error::Corruption { .. }), "{error}");
+        }
+    }
+}
+
+#[test]
+fn the_last_record_of_the_manifest_may_be_torn() {
+    let (directory, _) = synced_database(3);
+    let current = fs::read_to_string(directory.path().join("CURRENT")).expect("readable");
+    let path = directory.path().join(current.trim());
+    let mut manifest = fs::read(&path).expect("readable");
+    // Checksum, a length of 2048, and type.
+    manifest.extend([1, 2, 3, 4, 0, 8, 1]);
+    manifest.extend([0; 2048]);
+    fs::write(path, manifest).expect("written");
+    assert_eq!(count(&open(directory.path()).expect("opens")), 3);
+}

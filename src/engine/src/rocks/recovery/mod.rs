@@ -76,6 +76,20 @@ pub(super) fn drop_torn_end(directory: &Path, synced: u64) -> Result<()> {
         .map_err(|error| io_error("remove the torn end of the write-ahead log", &error))
 }
 
+/// Removes sectors of zeros from the end of a manifest that cannot be read: its new size reached
+/// the disk before its last record. RocksDB ignores a last record that is too short.
+pub(super) fn drop_unwritten_manifest_end(directory: &Path) -> std::io::Result<()> {
+    const SECTOR_BYTES: usize = 512;
+    let path = directory.join(fs::read_to_string(directory.join("CURRENT"))?.trim());
+    let content = fs::read(&path)?;
+    let last = content.iter().rposition(|byte| *byte != 0).unwrap_or(content.len());
+    let written = (last + 1).next_multiple_of(SECTOR_BYTES);
+    if written < content.len() && !is_in_use(directory)? {
+        OpenOptions::new().write(true).open(path)?.set_len(written as u64)?;
+    }
+    Ok(())
+}
+
 fn find_tear(logs: &[LogFile]) -> Option<Tear> {
     let mut tear: Option<Tear> = None;
     let mut next_sequence = None;
