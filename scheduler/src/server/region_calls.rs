@@ -8,8 +8,8 @@ use super::service::{ResponseError, Service};
 use crate::core::{RegionInfo, Scheduler};
 
 /// How long a lookup waits for a region that is about to be reported: at bootstrap, or after a
-/// restart. Clients retry ten times without a pause and then give up.
-const REGION_TIMEOUT: Duration = Duration::from_secs(1);
+/// restart. Clients retry ten times without a pause and then give up. Ours waits for a second.
+const REGION_TIMEOUT: Duration = Duration::from_millis(800);
 
 pub(super) fn region_response(found: Option<RegionInfo>) -> pdpb::GetRegionResponse {
     let Some(info) = found else { return Default::default() };

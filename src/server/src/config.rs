@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use proto::ids::StoreId;
+use proto::limits::STORE_LABELS_MAX;
 use proto::metapb;
 use raftstore::ReadMode;
 use serde::{Deserialize, Serialize};
@@ -178,7 +179,9 @@ impl Config {
         if !is_host_port(&self.addr) {
             return refuse("addr", "must be host:port");
         }
-        if !self.advertise_addr.is_empty() && !is_host_port(&self.advertise_addr) {
+        if !self.advertise_addr.is_empty()
+            && (!is_host_port(&self.advertise_addr) || self.advertise_addr.ends_with(":0"))
+        {
             return refuse("advertise_addr", "must be host:port");
         }
         if self.memory_budget_bytes < MEMORY_BUDGET_BYTES_MIN {
@@ -190,12 +193,15 @@ impl Config {
         if self.election_ticks <= 2 * self.heartbeat_ticks {
             return refuse("election_ticks", "must be more than twice heartbeat_ticks");
         }
+        if self.labels.len() > STORE_LABELS_MAX {
+            return refuse("labels", &format!("must be at most {STORE_LABELS_MAX}"));
+        }
         for label in &self.labels {
             let Some((name, _)) = label.split_once('=') else {
                 return refuse("labels", &format!("must be name=value, which `{label}` is not"));
             };
             let printable = |text: &str| text.chars().all(|c| !c.is_control());
-            if name.is_empty() || label.len() > LABEL_BYTES_MAX || !printable(label) {
+            if name.trim().is_empty() || label.len() > LABEL_BYTES_MAX || !printable(label) {
                 let reason = format!("must be printable and at most {LABEL_BYTES_MAX} bytes each");
                 return refuse("labels", &reason);
             }
@@ -226,8 +232,8 @@ impl Config {
     pub(crate) fn store_labels(&self) -> Vec<metapb::StoreLabel> {
         let parts = self.labels.iter().filter_map(|label| label.split_once('='));
         let label = |(key, value): (&str, &str)| metapb::StoreLabel {
-            key: key.to_owned(),
-            value: value.to_owned(),
+            key: key.trim().to_owned(),
+            value: value.trim().to_owned(),
         };
         parts.map(label).collect()
     }
@@ -280,7 +286,9 @@ impl Config {
 
 /// Whether a text is an address with a port. Port 0 is valid.
 pub fn is_host_port(address: &str) -> bool {
-    let port = address.rsplit_once(':').filter(|(host, _)| !host.is_empty());
+    let port = address
+        .rsplit_once(':')
+        .filter(|(host, _)| !host.is_empty() && !host.contains(['/', ',', ' ']));
     port.is_some_and(|(_, port)| port.parse::<u16>().is_ok())
 }
 
@@ -319,6 +327,9 @@ mod tests {
             (Config { addr: "here".to_owned(), ..Config::default() }, "addr"),
             (Config { addr: "here:65536".to_owned(), ..Config::default() }, "addr"),
             (Config { advertise_addr: ":1".to_owned(), ..Config::default() }, "advertise_addr"),
+            (Config { addr: "http://h:1".to_owned(), ..Config::default() }, "addr"),
+            (Config { advertise_addr: "h:0".to_owned(), ..Config::default() }, "advertise_addr"),
+            (Config { labels: vec!["a=b".to_owned(); 33], ..Config::default() }, "labels"),
             (Config { tick_ms: 0, ..Config::default() }, "tick_ms"),
             (Config { election_ticks: 4, ..Config::default() }, "election_ticks"),
             (Config { network_threads: 0, ..Config::default() }, "network_threads"),
@@ -342,5 +353,13 @@ mod tests {
         };
         assert!(is_valid(&["a:1", "http://[::1]:2/"]));
         assert!(!is_valid(&[]) && !is_valid(&["a:1", "b"]) && !is_valid(&["http://a"]));
+        assert!(!is_valid(&["a:1,b:2"]));
+    }
+
+    #[test]
+    fn spaces_around_names_and_values_of_labels_are_dropped() {
+        let config = Config { labels: vec!["host = h1".to_owned()], ..Config::default() };
+        let label = config.store_labels().remove(0);
+        assert_eq!((&*label.key, &*label.value), ("host", "h1"));
     }
 }

@@ -73,7 +73,7 @@ pub(crate) async fn run(verb: Verb, options: &GlobalOptions) -> Result<(), Failu
     }
 }
 
-/// The playground at one of these addresses. Without an address of this machine, the last one.
+/// The playground at one of these addresses. Without an address, the last one.
 fn choose(
     mut running: Vec<RunningPlayground>,
     endpoints: &[String],
@@ -86,7 +86,7 @@ fn choose(
             .filter_map(|own| local_port(own))
             .any(|own| ports.contains(&own))
     };
-    let chosen = match ports.is_empty() {
+    let chosen = match endpoints.iter().all(String::is_empty) {
         true => running.len().checked_sub(1),
         false => running.iter().rposition(is_named),
     };
@@ -249,13 +249,13 @@ mod tests {
         for (endpoints, expected) in [
             (&[][..], 3),
             (&[""], 3),
-            (&["10.0.0.1:2379"], 3),
             (&["127.0.0.1:2379"], 1),
             (&["http://localhost:2379/"], 1),
             (&["127.0.0.1:3001", "127.0.0.1:3000"], 2),
         ] {
             assert_eq!(chosen(endpoints).ok(), Some(expected), "{endpoints:?}");
         }
+        assert!(chosen(&["10.0.0.1:2379"]).is_err());
         let error = chosen(&["127.0.0.1:5000"]).unwrap_err();
         assert_eq!(error.code(), 3);
         assert!(error.to_string().contains("127.0.0.1:5000"), "{error}");

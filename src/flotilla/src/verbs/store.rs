@@ -325,8 +325,8 @@ async fn label(
     remove: Vec<String>,
 ) -> Result<(), Failure> {
     let label = |typed: &String| match typed.split_once('=') {
-        Some((key, value)) if !key.is_empty() => {
-            Ok(StoreLabel { key: key.to_owned(), value: value.to_owned() })
+        Some((key, value)) if !key.trim().is_empty() => {
+            Ok(StoreLabel { key: key.trim().to_owned(), value: value.trim().to_owned() })
         }
         _ => Err(Failure::Usage(format!("'{typed}' is not NAME=VALUE"))),
     };

@@ -8,24 +8,26 @@ use tokio::net::{UdpSocket, lookup_host};
 
 use crate::config::Config;
 
-/// The settings with an `advertise_addr` for a store that listens on `listening`. Waits while
-/// there is no route to any scheduler, as when the machine has just started.
+/// The address to register. Waits while there is no route to any scheduler, as when the machine has
+/// just started.
+pub(super) async fn wait(config: &Config, listening: SocketAddr, log: &slog::Logger) -> String {
+    loop {
+        let address = resolve(config, listening, log).await.advertise_addr;
+        if !is_unspecified(&address) {
+            return address;
+        }
+        tokio::time::sleep(Duration::from_secs(2)).await;
+    }
+}
+
+/// The settings with an `advertise_addr` for a store that listens on `listening`. Without a route
+/// to a scheduler the address stays unspecified.
 pub(super) async fn resolve(config: &Config, listening: SocketAddr, log: &slog::Logger) -> Config {
     let mut advertised = config.advertised(listening);
     if is_unspecified(&advertised) {
         let mut own = Vec::new();
-        for attempt in 0_u64.. {
-            for scheduler in &config.schedulers {
-                own.extend(own_address(scheduler).await);
-            }
-            if !own.is_empty() {
-                break;
-            }
-            if attempt.is_multiple_of(60) {
-                slog::warn!(log, "waiting for a route to a scheduler, to learn the address of this \
-                    store; or set advertise_addr"; "schedulers" => config.schedulers.join(","));
-            }
-            tokio::time::sleep(Duration::from_secs(1)).await;
+        for scheduler in &config.schedulers {
+            own.extend(own_address(scheduler, listening).await);
         }
         let chosen = choose(&advertised, &own);
         advertised = chosen.map_or(advertised, |address| address.to_string());
@@ -52,11 +54,12 @@ fn is_unspecified(address: &str) -> bool {
 
 /// The address of this machine that its packets to `scheduler` have. `None`: the name is unknown,
 /// or there is no route.
-async fn own_address(scheduler: &str) -> Option<IpAddr> {
+async fn own_address(scheduler: &str, listening: SocketAddr) -> Option<IpAddr> {
     let bare = scheduler.split_once("://").map_or(scheduler, |(_, bare)| bare);
     for remote in lookup_host(bare.trim_end_matches('/')).await.ok()? {
         let any: IpAddr = match remote {
             SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+            SocketAddr::V6(_) if listening.is_ipv4() => continue,
             SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
         };
         let Ok(socket) = UdpSocket::bind((any, 0)).await else { continue };
@@ -104,13 +107,14 @@ mod tests {
         assert_eq!(resolved("0.0.0.0:5", "db1:6", local), "db1:6");
         assert_eq!(resolved("0.0.0.0:5", "", local), "127.0.0.1:5");
         assert_eq!(resolved("127.0.0.1:5", "0.0.0.0:6", local), "127.0.0.1:6");
+        assert_eq!(resolved("0.0.0.0:5", "", &["[::1]:2379"]), "0.0.0.0:5", "not on IPv6");
     }
 
     #[tokio::test]
     async fn without_a_route_nothing_is_registered() {
         let config = Config { schedulers: vec!["no-port".to_owned()], ..Config::default() };
         let log = slog::Logger::root(slog::Discard, slog::o!());
-        let resolving = resolve(&config, "0.0.0.0:5".parse().unwrap(), &log);
+        let resolving = wait(&config, "0.0.0.0:5".parse().unwrap(), &log);
         assert!(tokio::time::timeout(Duration::from_millis(100), resolving).await.is_err());
     }
 }

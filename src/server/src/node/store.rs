@@ -79,10 +79,7 @@ async fn run(
         identified = join::identify(&*engine, &config.schedulers, &log) => identified?,
         () = &mut shutdown => return Ok(()),
     };
-    let config = &tokio::select! {
-        config = advertised_address::resolve(config, listener.address(), &log) => config,
-        () = &mut shutdown => return Ok(()),
-    };
+    let config = &advertised_address::resolve(config, listener.address(), &log).await;
     let log = log.new(slog::o!("store_id" => identified.identity.store_id.get()));
     let mut node = Node::start(config, listener, engine, files, identified, log.clone())?;
     let failed = node.failed.take();
@@ -252,7 +249,7 @@ impl Node {
         };
         let joining = async {
             loop {
-                if let Err(error) = self.join(&router).await {
+                if let Err(error) = self.join(config, &router).await {
                     return error;
                 }
                 self.report_ready(&mut on_ready).await;
@@ -285,8 +282,9 @@ impl Node {
         }
     }
 
-    async fn join(&self, router: &Router) -> Result<(), RunError> {
-        join::join(&self.scheduler, self.record(), router, &self.log).await?;
+    async fn join(&self, config: &Config, router: &Router) -> Result<(), RunError> {
+        let address = advertised_address::wait(config, self.address, &self.log).await;
+        join::join(&self.scheduler, self.record(address), router, &self.log).await?;
         let engine = &*self.diagnostics.info.engine;
         let confirmed = raftstore::store::confirm_start(engine);
         confirmed.map_err(|error| RunError::Refused(error.to_string()))
@@ -303,7 +301,7 @@ impl Node {
     }
 
     /// The record that the scheduler keeps of this store.
-    fn record(&self) -> metapb::Store {
+    fn record(&self, address: String) -> metapb::Store {
         let (incarnation, earlier) = match self.incarnations.split_last() {
             Some((last, earlier)) => (*last, earlier.to_vec()),
             None => (0, Vec::new()),
@@ -312,9 +310,9 @@ impl Node {
             incarnation,
             earlier_incarnations: earlier,
             id: self.identity.store_id.get(),
-            address: self.advertised.clone(),
+            address: address.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            status_address: self.advertised.clone(),
+            status_address: address,
             labels: self.labels.clone(),
             ..metapb::Store::default()
         }
