@@ -106,7 +106,7 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
 type RecordSource = Box<dyn Iterator<Item = Result<Record, RecordError>> + Send>;
 
 impl Args {
-    fn limits(&self) -> writer::Limits {
+    fn limits(&self) -> writer::Limits { budget: settings.budget,
         writer::Limits {
             writers: usize::from(self.concurrency),
             batch_records: self.batch as usize,

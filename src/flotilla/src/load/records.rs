@@ -167,8 +167,9 @@ impl<R: BufRead> Records<R> {
             self.line += element.lines;
             self.array = Some(element.next);
             if element.next == ArrayState::CutOff {
-                let reason = "the input ends within the JSON array".to_owned();
-                return Err(RecordError::Bad { line, reason });
+                // Not to be skipped: after a stray quote this is all the rest of the input.
+                let error = std::io::Error::other("the input ends within the JSON array");
+                return Err(RecordError::Io { line, error });
             }
             // Blank: an empty array, or a comma after the last element.
             if !element.text.is_empty() {

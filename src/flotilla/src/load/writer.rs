@@ -1,8 +1,10 @@
 //! The writers of `load`. Each takes records from its queue and sends them in batches, one batch at
 //! a time.
 
+use std::time::Duration;
+
 use bytes::{BufMut, Bytes, BytesMut};
-use client::{Client, Mutation};
+use client::{Class, Client, Mutation};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -19,7 +21,10 @@ const BATCH_BYTES_MAX: usize = 512 << 10;
 /// Capacity of the queue of each writer.
 const QUEUE_RECORDS: usize = 512;
 
+#[derive(Clone, Copy)]
 pub(super) struct Limits {
+    /// Time for the attempts of one batch.
+    pub(super) budget: Duration,
     pub(super) writers: usize,
     /// Maximum number of records per batch.
     pub(super) batch_records: usize,
@@ -39,7 +44,7 @@ impl Writers {
         for _ in 0..limits.writers {
             let (queue, records) = mpsc::channel(QUEUE_RECORDS);
             queues.push(queue);
-            let writer = write_all(client.clone(), records, limits.batch_records, progress.clone());
+            let writer = write_all(client.clone(), records, *limits, progress.clone());
             tasks.spawn(writer);
         }
         Writers { queues, tasks, progress: progress.clone() }
@@ -121,7 +126,7 @@ fn hash(key: &[u8]) -> u32 {
 async fn write_all(
     client: Client,
     mut records: mpsc::Receiver<Mutation>,
-    records_max: usize,
+Limits { batch_records: records_max, budget, .. }: Limits,
     progress: Progress,
 ) -> Result<(), Failure> {
     let mut waiting = Vec::with_capacity(records_max);
@@ -138,8 +143,20 @@ async fn write_all(
         });
         let count = batch_records.count();
         batch.extend(waiting.drain(..count));
-        client.write(std::mem::take(&mut batch)).await?;
+        write_batch(&client, std::mem::take(&mut batch), budget).await?;
         progress.written(count as u64, bytes as u64);
+    }
+}
+
+/// The outcome of a batch is unknown if its region splits while a response is missing. Writing the
+/// same values again does no harm.
+async fn write_batch(client: &Client, batch: Vec<Mutation>, budget: Duration) -> Result<(), client::Error> {
+    let started = tokio::time::Instant::now();
+    loop {
+        match client.write(batch.clone()).await {
+            Err(error) if error.class() == Class::Undetermined && started.elapsed() < budget => {}
+            result => return result,
+        }
     }
 }
 

@@ -140,3 +140,10 @@ fn the_largest_value_may_consist_of_escapes() {
         records(InputFormat::Jsonl, line.as_bytes()) == [ok("k", &"\0".repeat(VALUE_BYTES_MAX))]
     );
 }
+
+#[test]
+fn the_rest_of_an_array_is_never_skipped_as_one_record() {
+    let input = br#"[{"key":"a"","value":"1"},{"key":"b","value":"2"}]"#;
+    let first = Records::new(&input[..], InputFormat::Jsonl, "").next();
+    assert!(matches!(first, Some(Err(RecordError::Io { line: 1, .. }))));
+}
