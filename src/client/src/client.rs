@@ -27,7 +27,7 @@ impl Client {
     /// addresses of the others from it.
     pub async fn connect(endpoints: &[String], settings: Settings) -> Result<Client> {
         let scheduler = Arc::new(Scheduler::connect(endpoints).await?);
-        let driver = Arc::new(Driver::new(scheduler, settings, random_seed()));
+        let driver = Arc::new(Driver::new(scheduler, settings));
         Ok(Client { driver, settings })
     }
 
@@ -264,12 +264,4 @@ fn check_mutation(mutation: &Mutation) -> Result<()> {
         Mutation::Delete { key } => check_key(key),
         Mutation::DeleteRange { start, end } => check_bound(start).and_then(|()| check_bound(end)),
     }
-}
-
-/// A seed for the backoff jitter, from the operating system by way of the standard hasher.
-fn random_seed() -> u64 {
-    use std::hash::{BuildHasher, Hasher};
-    #[expect(clippy::disallowed_methods, reason = "the core needs a random seed from outside")]
-    let state = std::collections::hash_map::RandomState::new();
-    state.build_hasher().finish()
 }

@@ -59,9 +59,9 @@ impl Drop for Running<'_> {
 
 impl Driver {
     /// A driver with empty caches. Must be called within a tokio runtime.
-    pub(crate) fn new(scheduler: Arc<Scheduler>, settings: Settings, seed: u64) -> Driver {
+    pub(crate) fn new(scheduler: Arc<Scheduler>, settings: Settings) -> Driver {
         let stores = Stores::new(Arc::clone(&scheduler));
-        let core = Mutex::new(Core::new(settings, seed));
+        let core = Mutex::new(Core::new(settings, random()));
         let client_id_count = AtomicU32::new(1);
         let tso = Tso::start(Arc::clone(&scheduler));
         let origin = tokio::time::Instant::now();
@@ -198,7 +198,9 @@ impl Driver {
         let (mut ids, mut failure) = (Vec::new(), None);
         for answer in answers {
             match answer {
-                Ok(id) => ids.push(id),
+                // A scheduler that was restored from a backup hands its ids out again. A region
+                // would take the writes for retries of the earlier session, and not execute them.
+                Ok(id) => ids.push(id.wrapping_add(random() >> 1)),
                 Err(reason) => failure = Some(reason),
             }
         }
@@ -347,4 +349,12 @@ impl Driver {
     pub(crate) async fn sleep_until(&self, until: Instant) {
         tokio::time::sleep_until(self.origin + until.since(Instant(0))).await;
     }
+}
+
+/// A random number, from the operating system by way of the standard hasher.
+fn random() -> u64 {
+    use std::hash::{BuildHasher, Hasher};
+    #[expect(clippy::disallowed_methods, reason = "the core needs random numbers from outside")]
+    let state = std::collections::hash_map::RandomState::new();
+    state.build_hasher().finish()
 }

@@ -14,7 +14,7 @@
 //!    region that forgot it: a delayed copy of an old write would be applied. So the list of a
 //!    session's regions never shrinks. A session with too many regions is opened in no others, and
 //!    one whose opening got no response, or that a region forgot, is retired.
-//! 2. Client ids come from the scheduler and are never reused.
+//! 2. Client ids are never reused: each is an id of the scheduler plus 63 random bits.
 //! 3. The list of open regions may be wrong. Then the first attempt is refused without being
 //!    applied, which costs a round trip.
 //!

@@ -31,7 +31,7 @@ async fn wait_for_id(client: &Client, process: &ServerProcess) -> u64 {
     wait_for_async("a store that answers", async || id_at(client, process.address()).await).await
 }
 
-fn copy_files(from: &Path, to: &Path) {
+pub(crate) fn copy_files(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).expect("a new directory");
     for entry in std::fs::read_dir(from).expect("it exists") {
         let entry = entry.expect("it is readable");

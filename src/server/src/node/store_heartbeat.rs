@@ -50,6 +50,7 @@ pub(super) async fn heartbeats(
     let is_old = |read: Option<Instant>, age| read.is_none_or(|at| at.elapsed() >= age);
     let mut last_sent = unix_seconds();
     let mut unreachable_since: Option<Instant> = None;
+    let mut reported = std::collections::BTreeSet::new();
     let mut interval = tokio::time::interval(period);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -72,14 +73,15 @@ pub(super) async fn heartbeats(
             }
             Ok(_) => {
                 last_sent = now;
+                reported.clear();
                 if let Some(since) = unreachable_since.take() {
                     slog::info!(log, "the scheduler is reachable again";
                         "after_seconds" => since.elapsed().as_secs());
                 }
             }
             Err(error) if error.is_transient() => {
-                if unreachable_since.is_none() {
-                    unreachable_since = Some(Instant::now());
+                unreachable_since.get_or_insert_with(Instant::now);
+                if reported.insert(error.to_string()) {
                     slog::warn!(log, "the scheduler is unreachable: the store keeps serving, \
                         but regions are not moved, split or merged";
                         "reason" => %error);

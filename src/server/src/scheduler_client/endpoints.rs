@@ -88,7 +88,7 @@ impl Endpoints {
         }
     }
 
-    fn current(&self) -> ChosenEndpoint {
+    pub(super) fn current(&self) -> ChosenEndpoint {
         let state = self.state.lock();
         let address = state.addresses[state.current].clone();
         let channel = state.channels[&address].clone();
@@ -120,14 +120,20 @@ impl Endpoints {
         self.generation.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Switches to the leader named in the response of `address`, else to `address` itself.
-    fn switch_to_leader(&self, address: &str, members: &GetMembersResponse) {
+    /// Adds the members that are not known yet.
+    pub(super) fn learn(&self, members: &GetMembersResponse) {
         let mut state = self.state.lock();
         let urls = members.members.iter().flat_map(|member| &member.client_urls);
         for url in urls {
             // An invalid URL cannot be the leader's either.
             let _ = state.add(url);
         }
+    }
+
+    /// Switches to the leader named in the response of `address`, else to `address` itself.
+    fn switch_to_leader(&self, address: &str, members: &GetMembersResponse) {
+        self.learn(members);
+        let mut state = self.state.lock();
         let leader = members.leader.iter().flat_map(|leader| &leader.client_urls);
         let named = leader.map(|url| host_port(url));
         let at = |wanted: &str| state.addresses.iter().position(|known| known == wanted);

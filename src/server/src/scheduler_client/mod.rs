@@ -96,7 +96,8 @@ impl SchedulerClient {
             PdClient::new(channel).get_members(GetMembersRequest::default()).await
         };
         let members = self.call(rpc).await?;
-        match check_header(members.header)?.cluster_id {
+        self.endpoints.learn(&members);
+        match self.check(members.header)?.cluster_id {
             0 => Err(SchedulerError::Refused("its cluster has no id".to_owned())),
             id => Ok(id),
         }
@@ -106,7 +107,7 @@ impl SchedulerClient {
         let request = AllocIdRequest { header: self.header() };
         let rpc = |channel| async move { PdClient::new(channel).alloc_id(request).await };
         let response = self.call(rpc).await?;
-        check_header(response.header)?;
+        self.check(response.header)?;
         match response.id {
             0 => Err(SchedulerError::Refused("it allocated the id 0".to_owned())),
             id => Ok(id),
@@ -117,7 +118,7 @@ impl SchedulerClient {
     pub(crate) async fn put_store(&self, store: metapb::Store) -> Result<(), SchedulerError> {
         let request = PutStoreRequest { header: self.header(), store: Some(store) };
         let rpc = |channel| async move { PdClient::new(channel).put_store(request).await };
-        check_header(self.call(rpc).await?.header).map(drop)
+        self.check(self.call(rpc).await?.header).map(drop)
     }
 
     /// The initial regions that have a peer on this store, if they are planned yet.
@@ -127,7 +128,7 @@ impl SchedulerClient {
         let rpc =
             |channel| async move { BootstrapClient::new(channel).initial_regions(request).await };
         let mut response = self.call(rpc).await?;
-        check_header(response.header.take())?;
+        self.check(response.header.take())?;
         Ok(response)
     }
 
@@ -141,7 +142,7 @@ impl SchedulerClient {
         let rpc =
             |channel| async move { BootstrapClient::new(channel).check_directory(request).await };
         let mut response = self.call(rpc).await?;
-        check_header(response.header.take())?;
+        self.check(response.header.take())?;
         Ok(response)
     }
 
@@ -149,7 +150,7 @@ impl SchedulerClient {
         let request = GetStoreRequest { header: self.header(), store_id: id.get() };
         let rpc = |channel| async move { PdClient::new(channel).get_store(request).await };
         let response = self.call(rpc).await?;
-        check_header(response.header)?;
+        self.check(response.header)?;
         let store = response.store.map(metapb::Store::with_known_address);
         store.ok_or_else(|| SchedulerError::Refused(format!("store {id} is unknown")))
     }
@@ -159,7 +160,7 @@ impl SchedulerClient {
         let request = GetAllStoresRequest { header: self.header(), exclude_tombstone_stores: true };
         let rpc = |channel| async move { PdClient::new(channel).get_all_stores(request).await };
         let response = self.call(rpc).await?;
-        check_header(response.header)?;
+        self.check(response.header)?;
         Ok(response.stores.into_iter().map(metapb::Store::with_known_address).collect())
     }
 
@@ -171,7 +172,7 @@ impl SchedulerClient {
         let request = StoreHeartbeatRequest { header: self.header(), stats: Some(stats) };
         let rpc = |channel| async move { PdClient::new(channel).store_heartbeat(request).await };
         let mut response = self.call(rpc).await?;
-        check_header(response.header.take())?;
+        self.check(response.header.take())?;
         Ok(response)
     }
 
@@ -185,7 +186,7 @@ impl SchedulerClient {
         let request = AskBatchSplitRequest { header, region: Some(region), split_count: parts };
         let rpc = |channel| async move { PdClient::new(channel).ask_batch_split(request).await };
         let response = self.call(rpc).await?;
-        check_header(response.header)?;
+        self.check(response.header)?;
         Ok(response.ids)
     }
 
@@ -196,7 +197,7 @@ impl SchedulerClient {
     ) -> Result<(), SchedulerError> {
         let request = ReportBatchSplitRequest { header: self.header(), regions };
         let rpc = |channel| async move { PdClient::new(channel).report_batch_split(request).await };
-        check_header(self.call(rpc).await?.header).map(drop)
+        self.check(self.call(rpc).await?.header).map(drop)
     }
 
     /// The region that contains a key.
@@ -207,7 +208,7 @@ impl SchedulerClient {
         let request = GetRegionRequest { header: self.header(), region_key, need_buckets: false };
         let rpc = |channel| async move { PdClient::new(channel).get_region(request).await };
         let response = self.call(rpc).await?;
-        check_header(response.header)?;
+        self.check(response.header)?;
         Ok(response.region)
     }
 
@@ -219,7 +220,7 @@ impl SchedulerClient {
         let request = GetRegionRequest { header: self.header(), region_key, need_buckets: false };
         let rpc = |channel| async move { PdClient::new(channel).get_region(request).await };
         let response = self.call(rpc).await?;
-        check_header(response.header)?;
+        self.check(response.header)?;
         Ok(response.leader)
     }
 
@@ -236,7 +237,7 @@ impl SchedulerClient {
                 .ok_or_else(|| Status::unavailable("the stream ended without a timestamp"))
         };
         let response = self.call(rpc).await?;
-        check_header(response.header)?;
+        self.check(response.header)?;
         let timestamp = response.timestamp.unwrap_or_default();
         compose_timestamp(&timestamp).ok_or_else(|| {
             SchedulerError::Refused(format!("it returned an invalid timestamp: {timestamp:?}"))
@@ -253,7 +254,7 @@ impl SchedulerClient {
         let request = GcRequest { header: self.header(), change, idle };
         let rpc = |channel| async move { OperationsClient::new(channel).gc(request).await };
         let mut response = self.call(rpc).await?;
-        check_header(response.header.take())?;
+        self.check(response.header.take())?;
         Ok(response)
     }
 
@@ -270,6 +271,21 @@ impl SchedulerClient {
     /// Must be called when a long-lived stream has failed, so that the leader is looked up again.
     pub(crate) fn report_failure(&self, chosen: &ChosenEndpoint) {
         self.endpoints.report_failure(chosen);
+    }
+
+    /// Like [`check_header`]. A scheduler of another cluster, such as one that was started with an
+    /// empty directory, has no say about this store: it counts as unreachable.
+    fn check(&self, header: Option<ResponseHeader>) -> Result<ResponseHeader, SchedulerError> {
+        let (ours, theirs) =
+            (self.cluster_id, header.as_ref().map_or(0, |header| header.cluster_id));
+        if ours == 0 || theirs == 0 || ours == theirs {
+            return check_header(header);
+        }
+        let chosen = self.endpoints.current();
+        self.failed_calls.fetch_add(1, Ordering::Relaxed);
+        self.endpoints.report_failure(&chosen);
+        let reason = format!("it serves cluster {theirs}, not {ours}: check its data directory");
+        Err(SchedulerError::Unreachable { endpoint: chosen.address, reason })
     }
 
     async fn call<R, F>(&self, rpc: impl FnOnce(Channel) -> F) -> Result<R, SchedulerError>
