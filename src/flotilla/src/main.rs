@@ -46,10 +46,11 @@ use interrupt::exit_if_blocked;
 use options::GlobalOptions;
 use output::note;
 
-/// Threads of a store constantly free memory that other threads allocated, which is slow with the
-/// system's allocator. RocksDB keeps the system's: with mimalloc it is not measurably faster.
+/// Also for RocksDB. Threads of a store constantly free memory that other threads allocated. With
+/// the heaps for each thread of glibc and mimalloc, a store holds more than twice what it uses. The
+/// options are in `.cargo/config.toml`.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// How long a process that ends waits for the last reader of its database.
 #[cfg(feature = "rocksdb")]

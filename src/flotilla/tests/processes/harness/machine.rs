@@ -56,6 +56,8 @@ impl Disk {
         let shutdown = r#"open(D, "mounted") && ioctl(D, 0x8004587d, $f = pack("L", 2)) or die $!"#;
         assert!(self.run(&format!("perl -e '{shutdown}'")));
         wait_for("a disk that is not in use", || self.run("umount mounted").then_some(()));
+        // A mount namespace that was created meanwhile keeps the old file system.
+        assert!(self.run(r#"[ -z "$(losetup -j image)" ] || { cp image copy; mv copy image; }"#));
         wait_for("a disk that is mounted", || self.run(MOUNT).then_some(()));
     }
 
