@@ -40,20 +40,18 @@ impl Scheduler {
         now_ms: u64,
     ) -> Result<(Change, AddOperatorResponse), Error> {
         let now_ms = self.time.observe(now_ms);
-        let plans = match request.wish {
-            Some(OperatorRequest::Split(request)) => vec![self.split(request)?],
-            Some(OperatorRequest::Merge(request)) => vec![self.merge(request, now_ms)?],
-            Some(OperatorRequest::MovePeer(request)) => vec![self.move_peer(request, now_ms)?],
-            Some(OperatorRequest::TransferLeader(request)) => vec![self.transfer_leader(request)?],
-            Some(OperatorRequest::Scatter(request)) => self.scatter(request, now_ms)?,
+        let plan = match request.wish {
+            Some(OperatorRequest::Split(request)) => self.split(request)?,
+            Some(OperatorRequest::Merge(request)) => self.merge(request, now_ms)?,
+            Some(OperatorRequest::MovePeer(request)) => self.move_peer(request, now_ms)?,
+            Some(OperatorRequest::TransferLeader(request)) => self.transfer_leader(request)?,
+            Some(OperatorRequest::Scatter(request)) => return self.scatter(request, now_ms),
             None => return Err(Error::invalid("wish", "must be set")),
         };
-        let mut operators = Vec::new();
-        for plan in plans {
-            let id = self.start_operator(plan, now_ms).ok_or_else(no_ids)?;
-            let started = self.schedule.operators.running().find(|operator| operator.id == id);
-            operators.extend(started.map(|operator| operator.to_proto(now_ms)));
-        }
+        let region = plan.region;
+        self.start_operator(plan, now_ms).ok_or_else(no_ids)?;
+        let started = self.schedule.operators.of_region(region);
+        let operators = started.iter().map(|operator| operator.to_proto(now_ms)).collect();
         Ok((Change::default(), AddOperatorResponse { header: None, operators }))
     }
 
@@ -83,6 +81,9 @@ impl Scheduler {
         let info = self.regions.by_id(id).ok_or(Error::RegionUnknown(id))?;
         if info.leader.is_none() {
             return refused(format!("region {id} has no leader that has reported"));
+        }
+        if let Some(reason) = self.cluster_view(self.time.now_ms()).why_leaderless(info) {
+            return refused(format!("region {id} cannot be changed: {reason}"));
         }
         match self.schedule.operators.of_region(id) {
             Some(busy) if busy.plan.kind == OperatorKind::Admin => refused(format!(
@@ -175,7 +176,7 @@ impl Scheduler {
         let mut others = held;
         others.remove(&from);
         if let Some(rejection) =
-            self.stores.get(to).and_then(|store| view.isolation_conflict(store, &others))
+            self.stores.get(to).and_then(|store| view.isolation_conflict(from, store, &others))
         {
             return refused(format!("store {to} {rejection} of region {id}"));
         }
@@ -205,7 +206,13 @@ impl Scheduler {
         Ok(admin(id, description, vec![Step::TransferLeader { to, leave: None }]))
     }
 
-    fn scatter(&mut self, request: Scatter, now_ms: u64) -> Result<Vec<OperatorPlan>, Error> {
+    /// Queues the operators of all regions, or of none. Their ids may lie beyond the persisted
+    /// window: only a tick releases them, and it follows the commit of the returned change.
+    fn scatter(
+        &mut self,
+        request: Scatter,
+        now_ms: u64,
+    ) -> Result<(Change, AddOperatorResponse), Error> {
         let count = request.region_ids.len();
         if count == 0 || count > SCATTER_REGIONS_MAX {
             let reason = format!("{count} regions, not between 1 and {SCATTER_REGIONS_MAX}");
@@ -218,7 +225,16 @@ impl Scheduler {
             ids.into_iter().map(|id| self.schedulable_region(id).cloned()).collect();
         let set = set?;
         let set: Vec<&RegionInfo> = set.iter().collect();
-        Ok(self.plan(now_ms, |view, alloc_peer| view.scatter(&set, alloc_peer)))
+        let mut change = Change::default();
+        // For each region an operator and a peer.
+        let mut ids = self.ids.take(2 * set.len() as u64, &mut change);
+        let plans = self.cluster_view(now_ms).scatter(&set, &mut || ids.next().map(Into::into));
+        let mut operators = Vec::new();
+        for (plan, id) in plans.into_iter().zip(ids) {
+            self.schedule.operators.start(id, plan, &self.regions, now_ms);
+            operators.extend(self.schedule.operators.queue(id).map(|new| new.to_proto(now_ms)));
+        }
+        Ok((change, AddOperatorResponse { header: None, operators }))
     }
 }
 

@@ -1,5 +1,5 @@
 //! Balancers: `balance-leader` by number of leaders, `balance-region` by number and size of
-//! regions, `balance-hot` by the load on leaders.
+//! regions in relation to capacity, `balance-hot` by the load on leaders.
 //!
 //! **No oscillation.** A move is made only if it lowers the sum of squares of the balanced quantity
 //! by more than estimates may be off, with unfinished operators included. Hot leaders are swapped
@@ -14,16 +14,20 @@ use std::collections::BTreeMap;
 use proto::ids::{RegionId, StoreId};
 
 use super::builder::{self, Goal};
+use super::capacity::Capacities;
 use super::checkers::AllocPeerId;
 use super::operator::{OperatorKind, OperatorPlan, StoreInfluence};
 use super::placement::ClusterView;
 use super::region_info::RegionInfo;
-use super::step::{Step, can_lead, is_pending};
+use super::step::{Step, can_lead};
 use super::store_condition::StoreCondition;
-use super::store_loads::EMPTY_REGION_SCORE;
 
 /// Regions of one store that one round considers.
 const CANDIDATES: usize = 256;
+/// Difference between two stores, in average regions, below which no peer moves.
+const GAP_REGIONS: i64 = 3;
+/// A store's score may be off by this fraction (1/n).
+const ERROR_SHARE: i64 = 100;
 
 /// The result of one round of a balancer.
 #[derive(Debug, Default)]
@@ -34,6 +38,28 @@ pub(super) struct Round {
 }
 
 type Sums = BTreeMap<StoreId, i64>;
+
+/// The region scores of the balanced stores, including unfinished operators.
+struct Scores {
+    sums: Sums,
+    capacities: Capacities,
+    /// The score of an average region.
+    average: i64,
+}
+
+impl Scores {
+    /// Whether moving a region of this score gains more than the estimates may be off. With a
+    /// margin of half the region on each side the move would gain nothing.
+    fn is_worth_moving(&self, score: i64, from: StoreId, to: StoreId) -> bool {
+        let Self { sums, capacities, average } = self;
+        let margin = |store, other| {
+            let half_gap = capacities.scale_down(average * GAP_REGIONS / 2, store, other);
+            half_gap.max(score * 3 / 4).max(sums[&store] / ERROR_SHARE)
+        };
+        capacities.share(from, sums[&from] - margin(from, to))
+            >= capacities.share(to, sums[&to] + margin(to, from))
+    }
+}
 
 impl<'a> ClusterView<'a> {
     /// The stores that take part in balancing.
@@ -85,8 +111,9 @@ impl<'a> ClusterView<'a> {
             for info in self.led_by(from, round_number) {
                 for peer in info.meta.peers.iter().filter(|peer| can_lead(info, peer)) {
                     let to = StoreId::new(peer.store_id);
-                    if to != from && sums.contains_key(&to) {
-                        found.entry((from, to)).or_insert(info);
+                    let is_new = to != from && !found.contains_key(&(from, to));
+                    if is_new && sums.contains_key(&to) && self.why_unreachable(info).is_none() {
+                        found.insert((from, to), info);
                     }
                 }
             }
@@ -127,39 +154,59 @@ impl<'a> ClusterView<'a> {
         round
     }
 
-    /// Balances the score of stores, which counts the number and size of their regions.
+    fn scores(&self) -> Scores {
+        let score = |store| self.tree.load(store).map_or(0, |load| load.score as i64);
+        let sums = self.sums(score, |more| more.score);
+        let total: i64 = sums.keys().map(|&store| score(store)).sum();
+        let peers: usize = sums.keys().map(|&store| self.tree.counts(store).1).sum();
+        Scores { sums, capacities: self.capacities(), average: total / peers.max(1) as i64 }
+    }
+
+    /// Whether a store stays below its reserve of free space when its score has become `planned`.
+    fn lacks_space(&self, store: StoreId, planned: i64) -> bool {
+        let leaving = self.tree.load(store).map_or(0, |load| load.score as i64) - planned;
+        let reserve = self.settings.low_space_percent;
+        let spare = self.stores.get(store).and_then(|store| store.spare_bytes(reserve));
+        spare.is_some_and(|spare| spare + i128::from(leaving.max(0)) < 0)
+    }
+
+    /// Regions of a store that have no operator: pending peers first, leaders last.
+    fn movable(&self, from: StoreId, round_number: u64) -> Vec<&'a RegionInfo> {
+        let Some(load) = self.tree.load(from) else { return Vec::new() };
+        let mut found =
+            self.free_regions(load.regions.iter().copied(), load.regions.len(), round_number);
+        found.sort_by_cached_key(|info| {
+            let pending = info.pending_peers.iter().any(|peer| peer.store_id == from.get());
+            (!pending, info.leader.is_some_and(|leader| leader.store_id == from.get()))
+        });
+        found
+    }
+
+    /// Moves a peer away from a store that lacks space, or else balances the scores of stores in
+    /// relation to their capacities.
     pub(super) fn balance_regions(&self, round_number: u64, alloc_peer: AllocPeerId<'_>) -> Round {
-        let influence = self.operators.influence(self.tree);
-        let stores = self.balanced_stores();
-        let sums: Sums =
-            stores.iter().map(|&store| (store, self.region_score(store, &influence))).collect();
+        let scores = self.scores();
+        let mut stores = self.balanced_stores();
         let mut round = Round { view: self.show_regions(&stores), ..Round::default() };
-        let mut by_score: Vec<StoreId> = stores;
-        by_score.sort_by_key(|store| (sums[store], *store));
-        for &from in by_score.iter().rev() {
-            let Some(load) = self.tree.load(from) else { continue };
-            let candidates =
-                self.free_regions(load.regions.iter().copied(), load.regions.len(), round_number);
-            let mut movable: Vec<&RegionInfo> =
-                candidates.into_iter().filter(|info| self.can_move(info, from)).collect();
-            let rank = |info: &&RegionInfo| {
-                let pending = info
-                    .meta
-                    .peers
-                    .iter()
-                    .any(|peer| peer.store_id == from.get() && is_pending(info, peer.id));
-                let leads = info.leader.is_some_and(|leader| leader.store_id == from.get());
-                (!pending, leads)
-            };
-            movable.sort_by_key(rank);
-            for &to in by_score.iter().take_while(|&&to| to != from) {
-                let gap = sums[&from] - sums[&to];
+        let lacks_space = |store| self.lacks_space(store, scores.sums[&store]);
+        stores.retain(|&store| !self.is_at_limit(store));
+        stores.sort_by_cached_key(|&store| {
+            let share = scores.capacities.share(store, scores.sums[&store]);
+            (lacks_space(store), share, store)
+        });
+        for &from in stores.iter().rev() {
+            let must_leave = lacks_space(from);
+            let helps = |score, to| must_leave || scores.is_worth_moving(score, from, to);
+            let mut movable = None;
+            for &to in stores.iter().take_while(|&&to| to != from).filter(|&&to| helps(0, to)) {
+                let room_bytes = self.room_bytes(to, self.settings.ample_space_percent());
                 let fits = |info: &&&RegionInfo| {
-                    let score = (info.approximate_size + EMPTY_REGION_SCORE) as i64;
-                    // If the gap were no larger than the region, the move would only swap the two
-                    // stores' scores; half a region more is required.
-                    2 * gap > 3 * score && self.can_replace(info, from, to)
+                    i128::from(info.approximate_size) <= room_bytes
+                        && helps(info.score() as i64, to)
+                        && self.can_replace(info, from, to)
+                        && self.can_move(info, from)
                 };
+                let movable = movable.get_or_insert_with(|| self.movable(from, round_number));
                 let Some(info) = movable.iter().find(fits) else { continue };
                 let goal = Goal::of(info).without(from).with(to);
                 let Some(steps) = builder::steps(info, &goal, alloc_peer) else { return round };
@@ -183,7 +230,8 @@ impl<'a> ClusterView<'a> {
         let others_follow = info.pending_peers.iter().all(|peer| peer.store_id == from.get());
         let voters =
             info.meta.peers.iter().all(|peer| peer.role() == proto::metapb::PeerRole::Voter);
-        info.leader.is_some()
+        self.is_fully_reachable(info)
+            && info.is_measured()
             && info.down_peers.is_empty()
             && others_follow
             && voters
@@ -223,7 +271,8 @@ impl<'a> ClusterView<'a> {
                 continue;
             };
             // Rates are rough estimates: the gain must be at least half of the region's rate.
-            if to == from || 2 * (here - there) <= 3 * rate {
+            if to == from || 2 * (here - there) <= 3 * rate || self.why_unreachable(info).is_some()
+            {
                 continue;
             }
             if counts[&from] <= counts[&to] {
@@ -231,7 +280,9 @@ impl<'a> ClusterView<'a> {
                     let back = |peer: &proto::metapb::Peer| {
                         peer.store_id == from.get() && can_lead(cold, peer)
                     };
-                    cold.flow.bytes() as i64 * 8 < rate && cold.meta.peers.iter().any(back)
+                    cold.flow.bytes() as i64 * 8 < rate
+                        && cold.meta.peers.iter().any(back)
+                        && self.why_unreachable(cold).is_none()
                 });
                 let Some(cold) = cold else { continue };
                 round.plans.push(transfer(cold, from, "balance-hot"));

@@ -2,7 +2,7 @@
 //!
 //! In this order: leave an abandoned joint membership; replace or remove peers on dead or draining
 //! stores; promote or remove abandoned learners; add missing peers; remove surplus ones; improve
-//! the isolation.
+//! the isolation. A region that could not execute an operator gets none.
 
 use std::collections::BTreeSet;
 
@@ -12,26 +12,22 @@ use proto::pdpb;
 
 use super::builder::{self, Goal};
 use super::operator::{OperatorKind, OperatorPlan};
-use super::placement::{ClusterView, region_stores};
+use super::placement::{Blocked, ClusterView, Need, region_stores};
 use super::region_info::RegionInfo;
 use super::step::{Step, is_down, is_joint, is_pending};
 use crate::planted::{Bug, planted};
 
-/// A repair that is not possible now, with the reason.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Blocked(pub(super) String);
-
 pub(super) type AllocPeerId<'a> = &'a mut dyn FnMut() -> Option<PeerId>;
 
 impl ClusterView<'_> {
-    /// The most urgent repair that the region needs.
+    /// The most urgent repair that the region needs, apart from its isolation.
     pub(super) fn check_peers(
         &self,
         info: &RegionInfo,
         alloc_peer: AllocPeerId<'_>,
     ) -> Result<Option<OperatorPlan>, Blocked> {
-        if info.leader.is_none() {
-            return Err(Blocked("the region has no leader".into()));
+        if let Some(reason) = self.why_unreachable(info) {
+            return Err(Blocked::Reason(reason.into()));
         }
         if is_joint(info) {
             return Ok(Some(plan(
@@ -47,10 +43,13 @@ impl ClusterView<'_> {
         if let Some(plan) = self.check_learners(info, alloc_peer) {
             return Ok(Some(plan));
         }
-        if let Some(plan) = self.check_replica_count(info, alloc_peer)? {
-            return Ok(Some(plan));
-        }
-        Ok(self.check_isolation(info, alloc_peer))
+        self.check_replica_count(info, alloc_peer)
+    }
+
+    /// The description of the repair that [`Self::check_peers`] would plan; uses no ids.
+    pub(super) fn needed_repair(&self, info: &RegionInfo) -> Result<Option<String>, Blocked> {
+        let plan = self.check_peers(info, &mut || Some(PeerId::new(u64::MAX)))?;
+        Ok(plan.map(|plan| plan.description))
     }
 
     /// Whether a peer of the region has to be replaced because it is dead.
@@ -58,7 +57,7 @@ impl ClusterView<'_> {
         info.meta.peers.iter().any(|peer| self.is_lost(info, peer))
     }
 
-    fn is_lost(&self, info: &RegionInfo, peer: &metapb::Peer) -> bool {
+    pub(super) fn is_lost(&self, info: &RegionInfo, peer: &metapb::Peer) -> bool {
         if planted(Bug::DownPeersNotReplaced) {
             return false;
         }
@@ -89,7 +88,12 @@ impl ClusterView<'_> {
         info: &RegionInfo,
         alloc_peer: AllocPeerId<'_>,
     ) -> Result<Option<OperatorPlan>, Blocked> {
-        let lost = info.meta.peers.iter().find(|peer| self.is_lost(info, peer));
+        // A learner on a silent store cannot catch up, and would delay every other repair.
+        let stuck =
+            info.meta.peers.iter().find(|peer| {
+                peer.role() == PeerRole::Learner && self.is_silent(peer.store_id.into())
+            });
+        let lost = stuck.or_else(|| info.meta.peers.iter().find(|peer| self.is_lost(info, peer)));
         let leaving = || info.meta.peers.iter().find(|peer| self.is_leaving(peer));
         let (peer, origin) = match (lost, leaving()) {
             (Some(peer), _) => (peer, "replace-down-peer"),
@@ -110,16 +114,17 @@ impl ClusterView<'_> {
         }
         let mut others = region_stores(&info.meta);
         others.remove(&from);
+        let need = if lost.is_some() { Need::Copy } else { Need::Drain(from) };
         let to = match useful.first() {
             Some(&store) => store,
-            None => match self.best_target(info, &others) {
+            None => match self.best_target(info, &others, need) {
                 Ok(store) => store,
                 Err(_) if self.is_only_peer_broken(info, peer) => {
                     let description = format!("remove the broken peer on store {from}");
                     let goal = Goal::of(info).without(from);
                     return Ok(build_plan(info, origin, description, &goal, alloc_peer));
                 }
-                Err(reason) => return Err(Blocked(reason)),
+                Err(blocked) => return Err(blocked),
             },
         };
         let description = format!("replace the peer on store {from} by one on store {to}");
@@ -165,7 +170,7 @@ impl ClusterView<'_> {
     ) -> Result<Option<OperatorPlan>, Blocked> {
         let (have, wanted) = (info.meta.peers.len(), self.target_replicas());
         if have < wanted {
-            let to = self.best_target(info, &region_stores(&info.meta)).map_err(Blocked)?;
+            let to = self.best_target(info, &region_stores(&info.meta), Need::Copy)?;
             let description = format!("add a peer on store {to}: {have} of {wanted}");
             let goal = Goal::of(info).with(to);
             return Ok(build_plan(info, "add-replica", description, &goal, alloc_peer));
@@ -179,16 +184,16 @@ impl ClusterView<'_> {
         Ok(None)
     }
 
-    /// Whether any store has a location label.
+    /// Whether any store has a location label or the isolation label.
     fn has_location_labels(&self) -> bool {
-        let labels = &self.settings.location_labels;
-        self.stores.iter().any(|store| labels.iter().any(|label| !store.label(label).is_empty()))
+        let mut labels = self.settings.location_labels.iter().chain(&self.settings.isolation_label);
+        labels.any(|label| self.stores.iter().any(|store| !store.label(label).is_empty()))
     }
 
     /// The store of the peer to remove: one that is down or pending, else the one whose removal
-    /// keeps the best isolation, else not the leader, else the one with the highest score.
+    /// keeps the best isolation, else not the leader, else the one on the fullest store.
     fn peer_to_remove(&self, info: &RegionInfo) -> Option<StoreId> {
-        let influence = self.operators.influence(self.tree);
+        let (influence, capacities) = (self.operators.influence(self.tree), self.capacities());
         let held = region_stores(&info.meta);
         let leader = info.leader.map(|leader| leader.id);
         let rank = |peer: &&metapb::Peer| {
@@ -196,32 +201,29 @@ impl ClusterView<'_> {
             let mut rest = held.clone();
             rest.remove(&store);
             let broken = is_down(info, peer.id) || is_pending(info, peer.id);
-            let score = self.region_score(store, &influence);
+            let score = capacities.share(store, self.region_score(store, &influence));
             (broken, self.isolation_score(&rest), Some(peer.id) != leader, score, peer.id)
         };
         info.meta.peers.iter().max_by_key(rank).map(|peer| peer.store_id.into())
     }
 
     /// Moves a peer if that improves the isolation.
-    fn check_isolation(
+    pub(super) fn check_isolation(
         &self,
         info: &RegionInfo,
         alloc_peer: AllocPeerId<'_>,
     ) -> Option<OperatorPlan> {
         let healthy = info.down_peers.is_empty() && info.pending_peers.is_empty();
-        if !healthy
-            || !self.has_location_labels()
-            || self.operators.count(OperatorKind::Replica) >= self.settings.replica_schedule_limit
-        {
+        if !healthy || !self.has_location_labels() {
             return None;
         }
         let held = region_stores(&info.meta);
         let now = self.isolation_score(&held);
-        let mut best: Option<(u64, StoreId, StoreId)> = None;
+        let mut best: Option<(u128, StoreId, StoreId)> = None;
         for &from in &held {
             let mut others = held.clone();
             others.remove(&from);
-            let Ok(to) = self.best_target(info, &others) else { continue };
+            let Ok(to) = self.best_target(info, &others, Need::Spread(from)) else { continue };
             let mut after = others;
             after.insert(to);
             let score = self.isolation_score(&after);

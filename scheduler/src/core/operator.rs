@@ -9,11 +9,14 @@ use proto::pdpb;
 use super::region_info::RegionInfo;
 use super::regions::RegionTree;
 use super::step::Step;
-use super::store_loads::EMPTY_REGION_SCORE;
 use crate::planted::{Bug, planted};
 
 /// An instruction without effect is repeated after this time.
 const REPEAT_MS: u64 = 2000;
+/// Longest wait for a region heartbeat after an instruction; an awake leader sends one every 10 s.
+const ANSWER_TIMEOUT_MS: u64 = 15_000;
+/// The same without an instruction; a hibernated leader sends one every minute.
+const REPORT_TIMEOUT_MS: u64 = 150_000;
 
 /// Determines an operator's limit and its priority: a later kind replaces an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,6 +52,8 @@ pub(super) struct Operator {
     pub(super) plan: OperatorPlan,
     pub(super) state: OperatorState,
     pub(super) reason: String,
+    /// It holds its region, but sends no instruction and uses no slot of a store yet.
+    pub(super) is_queued: bool,
     /// The region when the operator started.
     origin: RegionInfo,
     /// Index of the current step.
@@ -56,6 +61,8 @@ pub(super) struct Operator {
     started_ms: u64,
     step_started_ms: u64,
     instructed_ms: Option<u64>,
+    /// The time of the first instruction since the region's last heartbeat.
+    pub(super) unanswered_ms: Option<u64>,
     /// For the source of a merge: its version when the merge was sent, and when the region was
     /// frozen.
     merge_sent_version: Option<u64>,
@@ -88,11 +95,13 @@ impl Operator {
             plan,
             state: OperatorState::Running,
             reason: String::new(),
+            is_queued: false,
             origin,
             at: 0,
             started_ms: now_ms,
             step_started_ms: now_ms,
             instructed_ms: None,
+            unanswered_ms: None,
             merge_sent_version: None,
             frozen_version: None,
         }
@@ -109,6 +118,15 @@ impl Operator {
 
     fn step(&self) -> Option<&Step> {
         self.plan.steps.get(self.at)
+    }
+
+    /// Whether a heartbeat of the region is overdue.
+    pub(super) fn is_unanswered(&self, info: &RegionInfo, now_ms: u64) -> bool {
+        let due_ms = match self.unanswered_ms {
+            Some(sent_ms) => sent_ms + ANSWER_TIMEOUT_MS,
+            None => info.last_heartbeat_ms.max(self.step_started_ms) + REPORT_TIMEOUT_MS,
+        };
+        now_ms >= due_ms
     }
 
     /// Stores that the remaining steps need.
@@ -139,6 +157,10 @@ impl Operator {
         {
             return Progress::Ended(OperatorState::Overtaken, reason);
         }
+        if self.is_queued {
+            self.step_started_ms = now_ms;
+            return Progress::Running(None);
+        }
         let waited_ms = now_ms.saturating_sub(self.step_started_ms);
         if waited_ms >= step.timeout_ms() {
             let reason = format!("not done after {} s: {step}", waited_ms / 1000);
@@ -159,6 +181,7 @@ impl Operator {
         let instruction = step.instruction(info, tree);
         if instruction.is_some() {
             self.instructed_ms = Some(now_ms);
+            self.unanswered_ms.get_or_insert(now_ms);
             if merging {
                 self.merge_sent_version.get_or_insert(info.epoch().version);
             }
@@ -228,7 +251,7 @@ impl Operator {
         info: &RegionInfo,
         mut add: impl FnMut(StoreId, StoreInfluence),
     ) {
-        let score = (info.approximate_size + EMPTY_REGION_SCORE) as i64;
+        let score = info.score() as i64;
         let flow = info.flow.bytes() as i64;
         let has = |peer: u64| info.meta.peers.iter().any(|known| known.id == peer);
         let mut leads = info.leader.map(|leader| StoreId::new(leader.store_id));
@@ -266,12 +289,18 @@ impl Operator {
     }
 
     /// Stores to which a remaining step adds a peer, or from which it removes one.
-    pub(super) fn stores_moved(&self) -> BTreeSet<StoreId> {
+    pub(super) fn stores_moved(&self) -> impl Iterator<Item = StoreId> {
         let moved = |step: &Step| match step {
             Step::AddLearner(location) | Step::RemovePeer(location) => Some(location.store),
             _ => None,
         };
-        self.plan.steps[self.at..].iter().filter_map(moved).collect()
+        self.plan.steps[self.at..].iter().filter_map(moved)
+    }
+
+    /// The bytes that the remaining steps copy to a store.
+    pub(super) fn incoming_bytes(&self, store: StoreId) -> u64 {
+        let adds = |step: &Step| matches!(step, Step::AddLearner(new) if new.store == store);
+        if self.plan.steps[self.at..].iter().any(adds) { self.origin.approximate_size } else { 0 }
     }
 
     pub(super) fn to_proto(&self, now_ms: u64) -> flotillapb::Operator {

@@ -3,7 +3,7 @@
 //! They are kept in memory only. A new leader of the scheduler starts without any: whatever an
 //! abandoned operator left half done is visible in its region, and the checkers repair it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use proto::flotillapb::{self, OperatorState};
 use proto::ids::{RegionId, StoreId};
@@ -12,8 +12,8 @@ use proto::pdpb;
 use super::operator::{Operator, OperatorKind, OperatorPlan, Progress, StoreInfluence};
 use super::regions::RegionTree;
 
-/// Size of the history.
-const HISTORY_MAX: usize = 256;
+/// Size of the history: twice the operators of the largest request, whose client looks them up.
+const HISTORY_MAX: usize = 2048;
 
 #[derive(Debug, Default)]
 pub(super) struct OperatorController {
@@ -22,6 +22,8 @@ pub(super) struct OperatorController {
     ended: VecDeque<(u64, Operator)>,
     /// Number of operators ever started, by origin.
     started: BTreeMap<&'static str, u64>,
+    /// Regions whose operator ended for lack of a heartbeat, until they send one.
+    unanswered: BTreeSet<RegionId>,
 }
 
 impl OperatorController {
@@ -52,7 +54,49 @@ impl OperatorController {
 
     /// Operators that still add a peer to this store or remove one from it.
     pub(super) fn count_on(&self, store: StoreId) -> u64 {
-        self.running().filter(|operator| operator.stores_moved().contains(&store)).count() as u64
+        let active = self.running().filter(|operator| !operator.is_queued);
+        active.filter(|operator| operator.stores_moved().any(|moved| moved == store)).count() as u64
+    }
+
+    /// The bytes that operators have yet to copy to a store.
+    pub(super) fn incoming_bytes(&self, store: StoreId) -> i128 {
+        self.running().map(|operator| i128::from(operator.incoming_bytes(store))).sum()
+    }
+
+    pub(super) fn is_unanswered(&self, region: RegionId) -> bool {
+        self.unanswered.contains(&region)
+    }
+
+    /// Notes that a region has sent a heartbeat, or is gone.
+    pub(super) fn on_report(&mut self, region: RegionId) {
+        self.unanswered.remove(&region);
+        let operator = self.by_region.get(&region).and_then(|id| self.running.get_mut(id));
+        if let Some(operator) = operator.filter(|operator| operator.plan.region == region) {
+            operator.unanswered_ms = None;
+        }
+    }
+
+    /// Makes an operator wait for [`Self::release_queued`].
+    pub(super) fn queue(&mut self, id: u64) -> Option<&Operator> {
+        let operator = self.running.get_mut(&id)?;
+        operator.is_queued = true;
+        Some(operator)
+    }
+
+    /// Lets queued operators begin whose stores have fewer than `store_limit` operators.
+    pub(super) fn release_queued(&mut self, store_limit: u64) {
+        let mut counts: BTreeMap<StoreId, u64> = BTreeMap::new();
+        let active = self.running().filter(|operator| !operator.is_queued);
+        for store in active.flat_map(Operator::stores_moved) {
+            *counts.entry(store).or_default() += 1;
+        }
+        for operator in self.running.values_mut().filter(|operator| operator.is_queued) {
+            let has_slot = |store| counts.get(&store).is_none_or(|count| *count < store_limit);
+            if operator.stores_moved().all(has_slot) {
+                operator.is_queued = false;
+                operator.stores_moved().for_each(|store| *counts.entry(store).or_default() += 1);
+            }
+        }
     }
 
     /// The effect of all unfinished steps on each store.
@@ -132,20 +176,23 @@ impl OperatorController {
         }
     }
 
-    /// Advances all operators. `lost` returns the reason if a store cannot be waited for.
+    /// Advances all operators, and ends automatic ones whose leader does not answer.
     pub(super) fn advance_all(
         &mut self,
         tree: &RegionTree,
-        lost: impl Fn(StoreId) -> Option<String>,
         now_ms: u64,
     ) -> Vec<pdpb::RegionHeartbeatResponse> {
         let ids: Vec<(u64, RegionId)> =
             self.running().map(|operator| (operator.id, operator.plan.region)).collect();
         let mut instructions = Vec::new();
         for (id, region) in ids {
-            let required = self.running[&id].required_stores();
-            if let Some(reason) = required.into_iter().find_map(&lost) {
-                self.end(id, OperatorState::Cancelled, reason, now_ms);
+            let operator = &self.running[&id];
+            if operator.plan.kind != OperatorKind::Admin
+                && tree.by_id(region).is_some_and(|info| operator.is_unanswered(info, now_ms))
+            {
+                self.unanswered.insert(region);
+                let reason = "the region's leader does not answer".to_owned();
+                self.end(id, OperatorState::TimedOut, reason, now_ms);
             } else {
                 instructions.extend(self.advance(region, tree, now_ms));
             }

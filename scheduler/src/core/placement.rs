@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proto::ids::StoreId;
 use proto::metapb;
 
+use super::capacity::Capacities;
 use super::operator::StoreInfluence;
 use super::operator_controller::OperatorController;
 use super::region_info::RegionInfo;
@@ -17,8 +18,29 @@ use super::stores::{StoreInfo, Stores};
 /// Replicas of each region unless `max_replicas` is set.
 const REPLICAS: usize = 3;
 
-/// Orders candidates by better isolation, then lower score, then lower id.
-type Rank = (u64, Reverse<i64>, Reverse<StoreId>);
+/// Orders candidates by better isolation, then being below the operator limit, then lower share of
+/// the capacity, then lower id.
+type Rank = (u128, bool, Reverse<i128>, Reverse<StoreId>);
+
+/// Why a region needs a new peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Need {
+    /// A copy is missing or lost: one with poor isolation is better than none.
+    Copy,
+    /// The peer on this store works, but has to leave.
+    Drain(StoreId),
+    /// The peer on this store may stay.
+    Spread(StoreId),
+}
+
+/// Why a repair is not possible now.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Blocked {
+    #[error("waiting for limits")]
+    Limits,
+    #[error("{0}")]
+    Reason(String),
+}
 
 /// The state on which a scheduling decision is based.
 #[derive(Clone, Copy, Debug)]
@@ -121,32 +143,55 @@ impl<'a> ClusterView<'a> {
             }
             _ => {}
         }
-        let under_way = self.operators.count_on(store);
-        if limits && under_way >= self.settings.store_operator_limit {
-            return Err(TargetRejection::OperatorLimit(under_way));
+        if limits && self.is_at_limit(store) {
+            return Err(TargetRejection::OperatorLimit(self.operators.count_on(store)));
         }
         Ok(info)
     }
 
-    /// Checks the isolation label: no store of `others` may share its value with `store`.
+    /// Whether no further peer may join or leave a store now.
+    pub(super) fn is_at_limit(&self, store: StoreId) -> bool {
+        self.operators.count_on(store) >= self.settings.store_operator_limit
+    }
+
+    /// The bytes that a store can take, beyond the peers on their way to it, with `percent` of its
+    /// disk left free.
+    pub(super) fn room_bytes(&self, store: StoreId, percent: u64) -> i128 {
+        let spare = self.stores.get(store).and_then(|store| store.spare_bytes(percent));
+        spare.map_or(i128::MAX, |spare| spare - self.operators.incoming_bytes(store))
+    }
+
+    pub(super) fn capacities(&self) -> Capacities {
+        Capacities::new(self.stores, self.settings)
+    }
+
+    /// Whether two stores have the same value of the isolation label.
+    fn share_label(&self, one: &StoreInfo, other: &StoreInfo) -> bool {
+        let label = self.settings.isolation_label.first();
+        label
+            .is_some_and(|name| !one.label(name).is_empty() && one.label(name) == other.label(name))
+    }
+
+    /// Checks the isolation label for a move: `to` may not share its value with more stores of
+    /// `others` than `from` does.
     pub(super) fn isolation_conflict(
         &self,
-        store: &StoreInfo,
+        from: StoreId,
+        to: &StoreInfo,
         others: &BTreeSet<StoreId>,
     ) -> Option<TargetRejection> {
         let label = self.settings.isolation_label.first()?;
-        let value = store.label(label);
-        let same = |other: &StoreId| {
-            *other != store.id()
-                && self.stores.get(*other).is_some_and(|other| other.label(label) == value)
+        let sharing = |store: &StoreInfo| {
+            let others = others.iter().filter_map(|other| self.stores.get(*other));
+            others.filter(|other| self.share_label(store, other)).count()
         };
-        let shares = !value.is_empty() && others.iter().any(same);
-        shares.then(|| TargetRejection::SharedLabel(label.clone(), value.to_owned()))
+        let worse = sharing(to) > self.stores.get(from).map_or(0, sharing);
+        worse.then(|| TargetRejection::SharedLabel(label.clone(), to.label(label).to_owned()))
     }
 
-    /// Isolation of a set of stores: every pair scores by the highest location label in which it
-    /// differs.
-    pub(super) fn isolation_score(&self, stores: &BTreeSet<StoreId>) -> u64 {
+    /// Isolation of a set of stores: every pair scores by the isolation label, then by the highest
+    /// location label in which it differs.
+    pub(super) fn isolation_score(&self, stores: &BTreeSet<StoreId>) -> u128 {
         let labels = &self.settings.location_labels;
         let known: Vec<&StoreInfo> = stores.iter().filter_map(|&id| self.stores.get(id)).collect();
         let mut sum = 0;
@@ -156,7 +201,8 @@ impl<'a> ClusterView<'a> {
                     labels.iter().position(|label| one.label(label) != other.label(label));
                 // A region has at most 64 peers, so pairs that differ at a lower level never
                 // outweigh one at a higher level.
-                sum += differs.map_or(0, |level| 1u64 << (11 * (labels.len() - 1 - level).min(4)));
+                sum += differs.map_or(0, |level| 1u128 << (11 * (labels.len() - 1 - level).min(4)));
+                sum += u128::from(!self.share_label(one, other)) << 55;
             }
         }
         sum
@@ -168,7 +214,7 @@ impl<'a> ClusterView<'a> {
         store: StoreId,
         influence: &BTreeMap<StoreId, StoreInfluence>,
     ) -> i64 {
-        let now = self.tree.load(store).map_or(0, |load| load.score() as i64);
+        let now = self.tree.load(store).map_or(0, |load| load.score as i64);
         now + influence.get(&store).map_or(0, |more| more.score)
     }
 
@@ -177,34 +223,42 @@ impl<'a> ClusterView<'a> {
         &self,
         info: &RegionInfo,
         others: &BTreeSet<StoreId>,
-    ) -> Result<StoreId, String> {
+        need: Need,
+    ) -> Result<StoreId, Blocked> {
+        let (from, free_percent) = match need {
+            Need::Copy => (None, self.settings.low_space_percent),
+            Need::Drain(from) => (Some(from), self.settings.low_space_percent),
+            Need::Spread(from) => (Some(from), self.settings.ample_space_percent()),
+        };
         let held = region_stores(&info.meta);
-        let influence = self.operators.influence(self.tree);
-        let mut best: Option<(Rank, StoreId)> = None;
+        let (influence, capacities) = (self.operators.influence(self.tree), self.capacities());
+        let mut best: Option<Rank> = None;
         let mut reasons = Vec::new();
         for store in self.stores.iter().filter(|store| !held.contains(&store.id())) {
             let id = store.id();
-            if let Err(rejection) = self.check_target(id, true) {
+            let conflict = || self.isolation_conflict(from?, store, others);
+            if let Some(rejection) = self.check_target(id, false).err().or_else(conflict) {
                 reasons.push(rejection);
-            } else if let Some(rejection) = self.isolation_conflict(store, others) {
-                reasons.push(rejection);
+            } else if self.room_bytes(id, free_percent) < info.approximate_size.into() {
+                reasons.push(TargetRejection::LowSpace(store.free_percent().unwrap_or(0)));
             } else {
                 let mut with = others.clone();
                 with.insert(id);
-                let score = self.region_score(id, &influence);
-                let rank = (self.isolation_score(&with), Reverse(score), Reverse(id));
-                if best.as_ref().is_none_or(|(known, _)| rank > *known) {
-                    best = Some((rank, id));
-                }
+                let score = self.region_score(id, &influence) + info.score() as i64;
+                let (isolation, share) = (self.isolation_score(&with), capacities.share(id, score));
+                best =
+                    best.max(Some((isolation, !self.is_at_limit(id), Reverse(share), Reverse(id))));
             }
         }
-        best.map(|(_, id)| id).ok_or_else(|| self.explain(&reasons))
+        match best {
+            Some((_, true, _, Reverse(id))) => Ok(id),
+            Some(_) => Err(Blocked::Limits),
+            None => Err(Blocked::Reason(self.explain(&reasons))),
+        }
     }
 
     fn explain(&self, reasons: &[TargetRejection]) -> String {
-        if reasons.iter().any(|reason| matches!(reason, TargetRejection::OperatorLimit(_))) {
-            "waiting for limits".into()
-        } else if let Some(label) = reasons.iter().find_map(|reason| match reason {
+        if let Some(label) = reasons.iter().find_map(|reason| match reason {
             TargetRejection::SharedLabel(label, _) => Some(label),
             _ => None,
         }) {
@@ -222,12 +276,8 @@ impl<'a> ClusterView<'a> {
         if held.contains(&store) {
             return false;
         }
-        let Ok(target) = self.check_target(store, true) else { return false };
         let mut after = held.clone();
         after.remove(&from);
-        if self.isolation_conflict(target, &after).is_some() {
-            return false;
-        }
         after.insert(store);
         self.isolation_score(&after) >= self.isolation_score(&held)
     }

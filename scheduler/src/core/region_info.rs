@@ -6,6 +6,10 @@ use proto::{metapb, pdpb};
 
 /// Largest accepted estimate of a size or rate, so that sums cannot overflow.
 const ESTIMATE_MAX: u64 = 1 << 50;
+/// Unmeasured growth counts up to this fraction (1/n) of the measured size.
+const GROWTH_SHARE: u64 = 8;
+/// Added to each region's size in its score, so that empty regions count, too.
+const EMPTY_REGION_SCORE: u64 = 1 << 20;
 
 /// A region as last reported by its leader.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -22,14 +26,20 @@ pub struct RegionInfo {
     pub pending_peers: Vec<metapb::Peer>,
     /// Estimated size in bytes.
     pub approximate_size: u64,
+    /// The part of `approximate_size` written since the last measurement, overwrites included.
+    pub unmeasured_size: u64,
+    /// The leader has yet to measure the region; the sizes are from earlier reports, if any.
+    pub size_unknown: bool,
     /// Estimated number of keys.
     pub approximate_keys: u64,
     /// Reads and writes, from the last heartbeat.
     pub flow: Flow,
     /// Time of the last heartbeat (monotonic time); 0 if there was none.
     pub last_heartbeat_ms: u64,
-    /// Since when the region has its current range (monotonic time).
+    /// Since when the region has its current version (monotonic time).
     pub range_since_ms: u64,
+    /// When a part of the range was last split, or first seen (monotonic time).
+    pub split_ms: u64,
 }
 
 /// Reads and writes of a region per second.
@@ -66,6 +76,8 @@ impl From<pdpb::RegionHeartbeatRequest> for RegionInfo {
             down_peers: request.down_peers,
             pending_peers: request.pending_peers,
             approximate_size: request.approximate_size,
+            unmeasured_size: request.unmeasured_size,
+            size_unknown: request.size_unknown,
             approximate_keys: request.approximate_keys,
             flow: Flow {
                 write_bytes: request.bytes_written / seconds,
@@ -75,6 +87,7 @@ impl From<pdpb::RegionHeartbeatRequest> for RegionInfo {
             },
             last_heartbeat_ms: 0,
             range_since_ms: 0,
+            split_ms: 0,
         }
     }
 }
@@ -95,6 +108,39 @@ impl RegionInfo {
         self.meta.region_epoch.unwrap_or_default()
     }
 
+    /// The measured size plus a bounded share of the growth since then.
+    pub(super) fn stable_size(&self) -> u64 {
+        let measured = self.approximate_size.saturating_sub(self.unmeasured_size);
+        self.approximate_size.min(measured + measured / GROWTH_SHARE)
+    }
+
+    /// What a peer of the region adds to its store's score.
+    pub(super) fn score(&self) -> u64 {
+        self.stable_size() + EMPTY_REGION_SCORE
+    }
+
+    /// Whether the sizes are based on a measurement of the current range.
+    pub(super) fn is_measured(&self) -> bool {
+        self.last_heartbeat_ms > 0 && !self.size_unknown
+    }
+
+    /// Takes over what a heartbeat does not say from the known regions that its range overlaps.
+    pub(super) fn inherit(&mut self, parts: &[&Self], now_ms: u64) {
+        let same_bounds = parts.first().zip(parts.last()).is_some_and(|(first, last)| {
+            first.meta.start_key == self.meta.start_key && last.meta.end_key == self.meta.end_key
+        });
+        let split_ms = parts.iter().map(|part| part.split_ms).max();
+        self.split_ms = split_ms.filter(|_| same_bounds).unwrap_or(now_ms);
+        let sum = |of: fn(&Self) -> u64| {
+            parts.iter().fold(0, |sum, part| (sum + of(part)).min(ESTIMATE_MAX))
+        };
+        if self.size_unknown && same_bounds {
+            self.approximate_size = sum(|part| part.approximate_size);
+            self.unmeasured_size = sum(|part| part.unmeasured_size);
+            self.approximate_keys = sum(|part| part.approximate_keys);
+        }
+    }
+
     /// Sanitizes a heartbeat: limits estimates and drops peers that the region does not have.
     pub(super) fn trim(&mut self) {
         let peers = &self.meta.peers;
@@ -112,7 +158,8 @@ impl RegionInfo {
             }
         }
         let Flow { write_bytes, read_bytes, write_keys, read_keys } = &mut self.flow;
-        let sizes = [&mut self.approximate_size, &mut self.approximate_keys];
+        let sizes =
+            [&mut self.approximate_size, &mut self.unmeasured_size, &mut self.approximate_keys];
         for estimate in sizes.into_iter().chain([write_bytes, read_bytes, write_keys, read_keys]) {
             *estimate = (*estimate).min(ESTIMATE_MAX);
         }

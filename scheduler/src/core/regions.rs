@@ -194,6 +194,9 @@ impl RegionTree {
         validate(&report.meta)?;
         self.check_stale(&report)?;
         report.trim();
+        let starts = overlapping(&self.entries, &report.meta.start_key, &report.meta.end_key);
+        let parts: Vec<_> = starts.iter().map(|start| &self.entries[start]).collect();
+        report.inherit(&parts, now_ms);
         let known = self.by_id(report.id());
         let version = |info: &RegionInfo| info.epoch().version;
         report.range_since_ms = match known {

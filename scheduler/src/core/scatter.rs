@@ -1,5 +1,5 @@
-//! Distributes the peers and leaders of a set of regions evenly over the stores, counted within the
-//! set.
+//! Distributes the peers and leaders of a set of regions over the stores, counted within the set:
+//! peers in proportion to capacity, leaders evenly. At most one peer of each region moves.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,12 +25,17 @@ impl ClusterView<'_> {
         {
             peers.insert(store.id(), 0);
         }
+        let percent = self.settings.ample_space_percent();
+        let mut room_bytes: BTreeMap<StoreId, i128> =
+            peers.keys().map(|&store| (store, self.room_bytes(store, percent))).collect();
         for store in set.iter().flat_map(|info| region_stores(&info.meta)) {
             *peers.entry(store).or_default() += 1;
         }
         let mut leaders: BTreeMap<StoreId, i64> = peers.keys().map(|&store| (store, 0)).collect();
-        let mut goals: Vec<Goal> =
-            set.iter().map(|info| self.scattered(info, &mut peers, &mut leaders)).collect();
+        let mut goals: Vec<Goal> = set
+            .iter()
+            .map(|info| self.scattered(info, &mut peers, &mut leaders, &mut room_bytes))
+            .collect();
         while self.even_out(&mut goals, &mut leaders) {}
         let mut plans = Vec::new();
         for (info, goal) in set.iter().zip(goals) {
@@ -55,20 +60,25 @@ impl ClusterView<'_> {
         info: &RegionInfo,
         peers: &mut BTreeMap<StoreId, i64>,
         leaders: &mut BTreeMap<StoreId, i64>,
+        room_bytes: &mut BTreeMap<StoreId, i128>,
     ) -> Goal {
         let mut goal = Goal::of(info);
         let settled =
             !is_joint(info) && info.meta.peers.iter().all(|peer| peer.role() == PeerRole::Voter);
         if settled {
-            let most = goal.stores.iter().copied().max_by_key(|store| (peers[store], *store));
-            let least = peers
-                .keys()
-                .copied()
+            let (capacities, bytes) = (self.capacities(), i128::from(info.approximate_size));
+            // In quarters of a peer: equal stores must differ by two peers.
+            let share = |store, quarters| capacities.share(store, 4 * peers[&store] + quarters);
+            let most = goal.stores.iter().copied().max_by_key(|&store| (share(store, -3), store));
+            let least = room_bytes
+                .iter()
+                .filter_map(|(&store, &room)| (room >= bytes).then_some(store))
                 .filter(|&store| most.is_some_and(|from| self.can_replace(info, from, store)))
-                .min_by_key(|store| (peers[store], *store));
+                .min_by_key(|&store| (share(store, 3), store));
             if let (Some(from), Some(to)) = (most, least)
-                && peers[&from] - peers[&to] >= 2
+                && share(from, -3) > share(to, 3)
             {
+                *room_bytes.entry(to).or_default() -= bytes;
                 *peers.entry(from).or_default() -= 1;
                 *peers.entry(to).or_default() += 1;
                 goal = goal.without(from).with(to);

@@ -1,5 +1,6 @@
 //! Decides when to check and balance: each region heartbeat triggers the checks of its region, and
-//! each tick checks a slice of all regions and runs the balancers that are due.
+//! each tick gives free slots to queued repairs, a slice of all regions, queued requests and the
+//! balancers that are due, in this order.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,16 +11,21 @@ use proto::pdpb;
 
 use super::Scheduler;
 use super::balance::Round;
-use super::operator::{OperatorKind, OperatorPlan};
+use super::operator::{Operator, OperatorKind, OperatorPlan};
 use super::operator_controller::OperatorController;
-use super::placement::{ClusterView, condition_name};
+use super::placement::{Blocked, ClusterView, condition_name};
 use super::record::{Change, Record};
 use super::region_info::RegionInfo;
+use super::repair_queue::RepairQueue;
 use super::store_state::{StateChange, with_state};
 
 /// Number of regions checked in one tick.
 const PATROL_REGIONS: usize = 64;
-/// Interval of a balancer that started an operator.
+/// A tick stops reading the repair queue after this many regions whose target stores are busy.
+const DEFERRED_REPAIRS_MAX: usize = 32;
+/// Most rounds of one balancer in one tick; bounds the time of a tick.
+const ROUNDS_MAX: usize = 128;
+/// Interval of a balancer that has running operators.
 const INTERVAL_MS: u64 = 50;
 /// A balancer without work increases its interval by a third each time, up to this.
 const INTERVAL_MS_MAX: u64 = 5000;
@@ -42,10 +48,10 @@ impl BalancerState {
         now_ms >= self.next_ms
     }
 
-    fn finish_round(&mut self, made: bool, view: String, now_ms: u64) {
+    fn finish_round(&mut self, busy: bool, view: String, now_ms: u64) {
         self.count += 1;
         self.view = view;
-        self.interval_ms = match made {
+        self.interval_ms = match busy {
             true => INTERVAL_MS,
             false => (self.interval_ms.max(INTERVAL_MS) * 4 / 3).min(INTERVAL_MS_MAX),
         };
@@ -59,6 +65,7 @@ pub(super) struct ScheduleState {
     pub(super) operators: OperatorController,
     /// For each draining or lost store, the number of peers when that began.
     pub(super) drains: BTreeMap<StoreId, u64>,
+    repairs: RepairQueue,
     opened_ms: u64,
     /// Whether enough regions have reported; never reset.
     prepared: bool,
@@ -73,6 +80,7 @@ impl ScheduleState {
         Self {
             operators: OperatorController::default(),
             drains: BTreeMap::new(),
+            repairs: RepairQueue::default(),
             opened_ms: now_ms,
             prepared: false,
             patrol: Bytes::new(),
@@ -131,25 +139,40 @@ impl Scheduler {
         let unix_ms = now_ms;
         let now_ms = self.time.observe(now_ms);
         let mut change = Change::default();
-        if self.is_prepared(now_ms) {
+        self.cancel_stuck_operators(now_ms);
+        let prepared = self.is_prepared(now_ms);
+        if prepared {
+            self.start_queued_repairs(unix_ms, now_ms);
             self.patrol(unix_ms, now_ms);
+        }
+        self.schedule.operators.release_queued(self.settings.store_operator_limit);
+        if prepared {
             self.balance_all(unix_ms, now_ms);
             self.update_leaving_stores(&mut change);
         }
-        let view = ClusterView {
-            settings: &self.settings,
-            stores: &self.stores,
-            tree: &self.regions,
-            operators: &OperatorController::default(),
-            first_replicas: self.config.replicas as usize,
-            now_ms,
+        (change, self.schedule.operators.advance_all(&self.regions, now_ms))
+    }
+
+    /// Cancels operators whose region or target store cannot execute them. A requested operator
+    /// waits for a silent target until that is down.
+    fn cancel_stuck_operators(&mut self, now_ms: u64) {
+        let view = self.cluster_view(now_ms);
+        let stuck = |operator: &Operator| {
+            let automatic = operator.plan.kind != OperatorKind::Admin;
+            let lost =
+                |store: &StoreId| view.is_dead(*store) || automatic && view.is_silent(*store);
+            let reason = match operator.required_stores().into_iter().find(lost) {
+                Some(store) => {
+                    format!("store {store} is {}", condition_name(view.condition(store)))
+                }
+                None => view.why_leaderless(view.tree.by_id(operator.plan.region)?)?.to_owned(),
+            };
+            Some((operator.id, reason))
         };
-        let lost = |store: StoreId| {
-            view.is_dead(store)
-                .then(|| format!("store {store} is {}", condition_name(view.condition(store))))
-        };
-        let instructions = self.schedule.operators.advance_all(&self.regions, lost, now_ms);
-        (change, instructions)
+        let stuck: Vec<_> = view.operators.running().filter_map(stuck).collect();
+        for (id, reason) in stuck {
+            self.schedule.operators.end(id, OperatorState::Cancelled, reason, now_ms);
+        }
     }
 
     /// Whether enough is known to schedule: four regions of five have reported, or `prepare_ms` is
@@ -178,9 +201,11 @@ impl Scheduler {
             true => self.schedule.hot.insert(region),
             false => self.schedule.hot.remove(&region),
         };
+        self.schedule.operators.on_report(region);
         let instruction = self.schedule.operators.advance(region, &self.regions, now_ms);
         if instruction.is_none() && self.is_prepared(now_ms) {
-            self.check_region(region, unix_ms, now_ms);
+            self.refresh_repairs(now_ms);
+            self.check_region(region, true, unix_ms, now_ms);
             return self.schedule.operators.advance(region, &self.regions, now_ms);
         }
         instruction
@@ -189,6 +214,7 @@ impl Scheduler {
     /// A region was replaced by others: advances its operator, which ends.
     pub(super) fn on_region_displaced(&mut self, region: RegionId, now_ms: u64) {
         self.schedule.hot.remove(&region);
+        self.schedule.operators.on_report(region);
         let _ = self.schedule.operators.advance(region, &self.regions, now_ms);
     }
 
@@ -204,50 +230,86 @@ impl Scheduler {
             _ => Bytes::new(),
         };
         for (region, _) in slice {
-            self.check_region(region, unix_ms, now_ms);
+            self.check_region(region, false, unix_ms, now_ms);
         }
     }
 
-    /// Starts the operator that a region needs most, if it has none.
-    fn check_region(&mut self, region: RegionId, unix_ms: u64, now_ms: u64) {
-        let Some(mut info) = self.regions.by_id(region).cloned() else { return };
-        let damaged: Vec<_> = self.stores.damaged_peers(&info.meta).collect();
-        damaged.iter().for_each(|damaged| info.count_as_down(damaged));
-        self.cancel_merge_if_peer_lost(&info, now_ms);
-        if self.schedule.operators.of_region(region).is_some() {
-            return;
+    fn refresh_repairs(&mut self, now_ms: u64) {
+        let mut repairs = std::mem::take(&mut self.schedule.repairs);
+        repairs.refresh(self.cluster_view(now_ms));
+        self.schedule.repairs = repairs;
+    }
+
+    pub(super) fn has_repair_slot(&self) -> bool {
+        self.schedule.operators.count(OperatorKind::Replica) < self.settings.replica_schedule_limit
+    }
+
+    /// Gives the free repair slots to the regions with the fewest live copies.
+    fn start_queued_repairs(&mut self, unix_ms: u64, now_ms: u64) {
+        self.refresh_repairs(now_ms);
+        let (mut last, mut deferred) = (None, 0);
+        while deferred < DEFERRED_REPAIRS_MAX
+            && self.has_repair_slot()
+            && let Some(entry) = self.schedule.repairs.take_after(last)
+        {
+            deferred += usize::from(self.check_region(entry.1, false, unix_ms, now_ms));
+            last = Some(entry);
         }
+    }
+
+    /// Starts the operator that a region needs most, if it has none; returns whether a repair was
+    /// queued instead. `between_ticks`: the queue has not been offered the free slots yet.
+    fn check_region(
+        &mut self,
+        region: RegionId,
+        between_ticks: bool,
+        unix_ms: u64,
+        now_ms: u64,
+    ) -> bool {
+        let view = self.cluster_view(now_ms);
+        let Some(info) = self.regions.by_id(region) else { return false };
+        let info = view.with_store_reports(info);
+        let entry = (view.live_copies(&info), region);
+        self.cancel_for_repair(&info, now_ms);
+        if self.schedule.operators.of_region(region).is_some() {
+            return false;
+        }
+        let yields = between_ticks && self.schedule.repairs.has_more_urgent(entry);
+        let has_slot = !yields && self.has_repair_slot();
         let paused = |name| self.is_paused(name, unix_ms);
         let (spread, merge, split) =
-            (!paused("spread"), !paused("merge-small"), !paused("split-large"));
+            (has_slot && !paused("spread"), !paused("merge-small"), !paused("split-large"));
         let plan = self.plan(now_ms, |view, alloc_peer| {
-            let limit = view.settings.replica_schedule_limit;
-            let needed = match view.operators.count(OperatorKind::Replica) < limit {
-                true => view.check_peers(&info, alloc_peer),
-                false => Ok(None),
+            let repair = match has_slot {
+                true => view.check_peers(&info, alloc_peer)?,
+                false if view.needed_repair(&info)?.is_some() => return Err(Blocked::Limits),
+                false => None,
             };
-            match needed {
-                Ok(Some(plan)) => Some(plan).filter(|plan| spread || plan.origin != "spread"),
-                Err(_) => None,
-                Ok(None) => {
-                    let large = if split { view.check_split(&info) } else { None };
-                    large.or_else(|| if merge { view.check_merge(&info, alloc_peer) } else { None })
-                }
-            }
+            Ok(repair
+                .or_else(|| spread.then(|| view.check_isolation(&info, alloc_peer))?)
+                .or_else(|| split.then(|| view.check_split(&info))?)
+                .or_else(|| merge.then(|| view.check_merge(&info, alloc_peer))?))
         });
-        if let Some(plan) = plan {
+        let deferred = matches!(plan, Err(Blocked::Limits));
+        if deferred {
+            self.schedule.repairs.push(entry);
+        } else if let Ok(Some(plan)) = plan {
             self.start_operator(plan, now_ms);
         }
+        deferred
     }
 
     /// Cancels a merge if the region has lost a peer: a region freezes only when all its peers
     /// follow, so the merge could not succeed and would block the repair of both regions. Other
-    /// repairs do not count, since a merge itself adds learners and joint memberships.
-    fn cancel_merge_if_peer_lost(&mut self, info: &RegionInfo, now_ms: u64) {
+    /// repairs do not count, since a merge itself adds learners and joint memberships. A queued
+    /// operator is cancelled as well.
+    fn cancel_for_repair(&mut self, info: &RegionInfo, now_ms: u64) {
         let busy = self.schedule.operators.of_region(info.id());
-        let Some(merge) = busy.filter(|operator| operator.is_unfrozen_merge()) else { return };
+        let Some(operator) = busy.filter(|busy| busy.is_unfrozen_merge() || busy.is_queued) else {
+            return;
+        };
         if self.cluster_view(now_ms).has_lost_peer(info) {
-            let (id, region) = (merge.id, info.id());
+            let (id, region) = (operator.id, info.id());
             let reason = format!("region {region} has lost a peer: its repair comes first");
             self.schedule.operators.end(id, OperatorState::Cancelled, reason, now_ms);
         }
@@ -260,24 +322,34 @@ impl Scheduler {
             if !due || self.is_paused(name, unix_ms) {
                 continue;
             }
-            let hot: Vec<RegionId> = self.schedule.hot.iter().copied().collect();
-            let round = self.plan(now_ms, |view, alloc_peer| {
-                let room = |kind, limit| view.operators.count(kind) < limit;
-                let leaders = room(OperatorKind::Leader, view.settings.leader_schedule_limit);
-                let regions = room(OperatorKind::Region, view.settings.region_schedule_limit);
-                match name {
-                    "balance-leader" if leaders => view.balance_leaders(round_number),
-                    "balance-region" if regions => view.balance_regions(round_number, alloc_peer),
-                    "balance-hot" if leaders => view.balance_hot(hot.into_iter(), round_number),
-                    _ => Round { view: "waiting for limits".into(), ..Round::default() },
-                }
-            });
-            let mut made = false;
-            for plan in round.plans {
-                made |= self.start_operator(plan, now_ms).is_some();
+            let (mut made, view) = self.balance_once(name, round_number, now_ms);
+            for _ in 1..ROUNDS_MAX {
+                made = made && self.balance_once(name, round_number, now_ms).0;
             }
-            self.schedule.balancers.entry(name).or_default().finish_round(made, round.view, now_ms);
+            let busy = self.schedule.operators.count_by_origin(name) > 0;
+            self.schedule.balancers.entry(name).or_default().finish_round(busy, view, now_ms);
         }
+    }
+
+    /// Runs one round of a balancer; returns whether it started an operator, and what it saw.
+    fn balance_once(&mut self, name: &str, round_number: u64, now_ms: u64) -> (bool, String) {
+        let hot: Vec<RegionId> = self.schedule.hot.iter().copied().collect();
+        let round = self.plan(now_ms, |view, alloc_peer| {
+            let room = |kind, limit| view.operators.count(kind) < limit;
+            let leaders = room(OperatorKind::Leader, view.settings.leader_schedule_limit);
+            let regions = room(OperatorKind::Region, view.settings.region_schedule_limit);
+            match name {
+                "balance-leader" if leaders => view.balance_leaders(round_number),
+                "balance-region" if regions => view.balance_regions(round_number, alloc_peer),
+                "balance-hot" if leaders => view.balance_hot(hot.into_iter(), round_number),
+                _ => Round { view: Blocked::Limits.to_string(), ..Round::default() },
+            }
+        });
+        let mut made = false;
+        for plan in round.plans {
+            made |= self.start_operator(plan, now_ms).is_some();
+        }
+        (made, round.view)
     }
 
     /// Updates the progress of draining stores; a lost store without peers becomes a tombstone.
@@ -307,11 +379,15 @@ impl Scheduler {
         let peers = self.regions.counts(store).1;
         let unheard = self.regions.len() - self.regions.led_count();
         let coming = self.schedule.operators.count_on(store);
+        let reports_empty = self.stores.get(store).is_some_and(|store| {
+            !store.is_silent(&self.settings, self.time.now_ms())
+                && store.stats.as_ref().is_some_and(|stats| stats.is_empty)
+        });
         if peers > 0 {
             Some(format!("store {store} still has {peers} peers"))
         } else if coming > 0 {
             Some(format!("{coming} operators still move peers to or from store {store}"))
-        } else if unheard > 0 || !self.regions.is_whole() {
+        } else if !reports_empty && (unheard > 0 || !self.regions.is_whole()) {
             let what = "have not reported since the scheduler started";
             Some(format!("{} regions {what}: they may have peers on store {store}", unheard.max(1)))
         } else {

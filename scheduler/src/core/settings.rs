@@ -83,7 +83,11 @@ const SETTINGS: [Setting; 18] = [
         STORE_LABELS_MAX,
         "labels that say where a store is, from the largest unit to the smallest, with commas"
     ),
-    names!(isolation_label, 1, "no two peers of a region share a value of this label; empty: none"),
+    names!(
+        isolation_label,
+        1,
+        "peers of a region avoid sharing a value of this label; empty: none"
+    ),
     number!(store_disconnect_ms, 100, DAY_MS, "silence after which a store gets nothing new"),
     number!(
         max_store_down_ms,
@@ -91,7 +95,7 @@ const SETTINGS: [Setting; 18] = [
         30 * DAY_MS,
         "silence after which a store's peers are replaced"
     ),
-    number!(low_space_percent, 0, 90, "a store with less free space than this gets no peers"),
+    number!(low_space_percent, 0, 90, "peers leave a store with less free space than this"),
     number!(leader_schedule_limit, 0, 64, "leaders moved at once to balance"),
     number!(region_schedule_limit, 0, 2048, "peers moved at once to balance"),
     number!(replica_schedule_limit, 0, 2048, "regions repaired at once"),

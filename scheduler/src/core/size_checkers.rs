@@ -4,8 +4,13 @@
 //! for life. So a small region is merged into its left neighbour, or its right neighbour is merged
 //! into it. In both cases the peers of the small region are moved to the stores of the other one
 //! first.
+//!
+//! Stores report the limits at which they split. A merged region stays well below the lowest limit
+//! of any store and of the scheduler, so no merge is undone by a split.
 
+use proto::ids::StoreId;
 use proto::metapb::PeerRole;
+use proto::pdpb::SplitLimits;
 
 use super::bootstrap::sentinel;
 use super::builder::{self, Goal};
@@ -20,11 +25,16 @@ use super::step::Step;
 const MERGED_KEYS_PER_S_MAX: u64 = 5000;
 /// Minimum age of a region's range before an operator splits it.
 const SPLIT_PAUSE_MS: u64 = 60_000;
+/// Time between two merges of a region, in which its leader reports its load.
+const MERGE_PAUSE_MS: u64 = 10_000;
+/// The same on a store of an earlier version, which reports a merged region as empty for up to a
+/// minute.
+const MERGE_PAUSE_EARLIER_STORE_MS: u64 = 90_000;
 
 impl ClusterView<'_> {
     /// Splits a region that exceeds the maximum size although its store should have split it.
     pub(super) fn check_split(&self, info: &RegionInfo) -> Option<OperatorPlan> {
-        let large = info.approximate_size > self.settings.region_max_bytes;
+        let large = info.is_measured() && info.stable_size() > self.settings.region_max_bytes;
         // Size estimates lag behind a split, and a region that cannot be split must not be asked
         // all the time.
         let settled = self.now_ms.saturating_sub(info.range_since_ms) >= SPLIT_PAUSE_MS;
@@ -55,6 +65,7 @@ impl ClusterView<'_> {
             return None;
         }
         let held = region_stores(&info.meta);
+        let limits = self.merged_limits();
         let neighbours = self.tree.neighbours(info).into_iter().flatten();
         let fitting = neighbours.filter(|other| {
             let together = other.approximate_size + info.approximate_size;
@@ -62,9 +73,9 @@ impl ClusterView<'_> {
             // The merged region must not be split again at once, for its size or for its load.
             merge_direction(info, other).is_ok()
                 && self.can_merge(other)
-                && together <= settings.region_max_bytes / 4
-                && keys <= settings.merge_max_keys.saturating_mul(4)
-                && other.flow.keys() + info.flow.keys() <= MERGED_KEYS_PER_S_MAX
+                && together <= limits.bytes
+                && keys <= limits.keys
+                && other.flow.keys() + info.flow.keys() <= limits.requests_per_second
         });
         // Prefers a neighbour on the same stores, then the smaller one.
         let rank = |other: &&RegionInfo| {
@@ -78,9 +89,32 @@ impl ClusterView<'_> {
         self.merge_plan(source, target, OperatorKind::Merge, "merge-small", alloc_peer)
     }
 
+    fn split_limits(&self, store: StoreId) -> Option<SplitLimits> {
+        self.stores.get(store)?.stats.as_ref()?.split_limits
+    }
+
+    /// The largest size and load of a merged region. All stores count, since it may move to any.
+    fn merged_limits(&self) -> SplitLimits {
+        let lowest = |of: fn(SplitLimits) -> u64| {
+            let stores = self.stores.iter().filter(|store| !self.is_dead(store.id()));
+            let limits = stores.filter_map(|store| self.split_limits(store.id())).map(of);
+            limits.filter(|limit| *limit > 0).min().unwrap_or(u64::MAX)
+        };
+        let requests_per_second = lowest(|limits| limits.requests_per_second) / 4;
+        SplitLimits {
+            bytes: (lowest(|limits| limits.bytes) / 2).min(self.settings.region_max_bytes / 4),
+            keys: (lowest(|limits| limits.keys) / 2).min(self.settings.merge_max_keys * 4),
+            requests_per_second: requests_per_second.min(MERGED_KEYS_PER_S_MAX),
+        }
+    }
+
     fn can_merge(&self, info: &RegionInfo) -> bool {
-        let settled_ms = self.now_ms.saturating_sub(info.range_since_ms);
-        settled_ms >= self.settings.split_merge_interval_ms
+        let interval_ms = self.settings.split_merge_interval_ms;
+        let limits = info.leader.and_then(|leader| self.split_limits(leader.store_id.into()));
+        let pause_ms = limits.map_or(MERGE_PAUSE_EARLIER_STORE_MS, |_| MERGE_PAUSE_MS);
+        self.now_ms.saturating_sub(info.split_ms) >= interval_ms
+            && self.now_ms.saturating_sub(info.range_since_ms) >= pause_ms.min(interval_ms)
+            && info.is_measured()
             && self.is_healthy(info)
             && info.meta.peers.len() == self.target_replicas()
             && self.operators.of_region(info.id()).is_none()
@@ -88,7 +122,7 @@ impl ClusterView<'_> {
 
     /// Whether there is a leader and all peers are voters that respond and have the data.
     pub(super) fn is_healthy(&self, info: &RegionInfo) -> bool {
-        info.leader.is_some()
+        self.is_fully_reachable(info)
             && info.down_peers.is_empty()
             && info.pending_peers.is_empty()
             && info.meta.peers.iter().all(|peer| peer.role() == PeerRole::Voter)
@@ -126,11 +160,14 @@ impl ClusterView<'_> {
         alloc_peer: AllocPeerId<'_>,
     ) -> Option<Vec<Step>> {
         let goal = Goal { stores: region_stores(&other.meta), leader: None };
-        let steps = builder::steps(moved, &goal, alloc_peer)?;
-        let mut entered =
-            goal.stores.difference(&region_stores(&moved.meta)).copied().collect::<Vec<_>>();
-        entered.retain(|&store| self.check_target(store, true).is_err());
-        (kind == OperatorKind::Admin || entered.is_empty()).then_some(steps)
+        // The stores of `other` hold the merged region, so the new ones among them need room.
+        let accepts = |&store: &StoreId| {
+            let room_bytes = self.room_bytes(store, self.settings.ample_space_percent());
+            self.check_target(store, true).is_ok() && room_bytes >= moved.approximate_size.into()
+        };
+        let accepted = goal.stores.difference(&region_stores(&moved.meta)).all(accepts);
+        (kind == OperatorKind::Admin || accepted)
+            .then(|| builder::steps(moved, &goal, alloc_peer))?
     }
 
     /// Moves the peers of the merge source to the stores of the target, then merges it.

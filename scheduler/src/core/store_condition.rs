@@ -31,6 +31,11 @@ impl StoreInfo {
         now_ms.saturating_sub(self.last_heartbeat_ms)
     }
 
+    /// Whether the store has stopped sending heartbeats, whatever its persisted state.
+    pub(super) fn is_silent(&self, settings: &Settings, now_ms: u64) -> bool {
+        !self.is_alive(now_ms, settings.store_disconnect_ms.min(settings.max_store_down_ms))
+    }
+
     /// Whether the store is draining or lost.
     pub(super) fn is_leaving(&self) -> bool {
         self.meta.state == StoreState::Offline as i32

@@ -6,9 +6,6 @@ use proto::ids::{RegionId, StoreId};
 
 use super::region_info::RegionInfo;
 
-/// Added to each region's size in a store's score, so that empty regions count, too.
-pub(super) const EMPTY_REGION_SCORE: u64 = 1 << 20;
-
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct StoreLoad {
     /// Regions with a peer on the store.
@@ -17,19 +14,14 @@ pub(super) struct StoreLoad {
     pub(super) led: BTreeSet<RegionId>,
     /// Estimated bytes of `regions`.
     pub(super) region_bytes: u64,
+    /// Sum of the scores of `regions`, which balancing compares.
+    pub(super) score: u64,
     /// Estimated bytes of `led`.
     pub(super) leader_bytes: u64,
     /// Peers that do not have their region's data yet.
     pub(super) pending: u64,
     /// Bytes per second that clients read and write in regions led by the store.
     pub(super) flow: u64,
-}
-
-impl StoreLoad {
-    /// The score that balancing compares.
-    pub(super) fn score(&self) -> u64 {
-        self.region_bytes + self.regions.len() as u64 * EMPTY_REGION_SCORE
-    }
 }
 
 #[derive(Debug, Default)]
@@ -48,6 +40,7 @@ impl StoreLoads {
             let load = self.by_store.entry(peer.store_id.into()).or_default();
             if load.regions.insert(id) {
                 load.region_bytes += info.approximate_size;
+                load.score += info.score();
             }
         }
         for peer in &info.pending_peers {
@@ -68,6 +61,7 @@ impl StoreLoads {
             let Some(load) = self.by_store.get_mut(&peer.store_id.into()) else { continue };
             if load.regions.remove(&id) {
                 load.region_bytes -= info.approximate_size;
+                load.score -= info.score();
             }
         }
         for peer in &info.pending_peers {

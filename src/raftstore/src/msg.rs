@@ -279,6 +279,12 @@ pub struct RegionHeartbeat {
     /// Estimated size of keys and values.
     pub approximate_bytes: u64,
     pub approximate_keys: u64,
+    /// The part of `approximate_bytes` written since the last size check, overwrites included.
+    pub unmeasured_bytes: u64,
+    /// The leader or the range is new, and a size check is outstanding.
+    pub size_unknown: bool,
+    /// The region is idle now, whatever `flow` says of the time since the last report.
+    pub hibernated: bool,
     pub flow: Flow,
 }
 

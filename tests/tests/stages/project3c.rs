@@ -39,7 +39,7 @@ fn with_epoch(info: &RegionInfo, conf_ver: u64, version: u64) -> RegionInfo {
 /// What is known about a region, without the times.
 fn known(cluster: &Cluster, id: u64) -> RegionInfo {
     let known = cluster.core.region_by_id(id.into()).unwrap();
-    RegionInfo { last_heartbeat_ms: 0, range_since_ms: 0, ..known.clone() }
+    RegionInfo { last_heartbeat_ms: 0, range_since_ms: 0, split_ms: 0, ..known.clone() }
 }
 
 #[track_caller]

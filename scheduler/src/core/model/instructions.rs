@@ -13,9 +13,10 @@ impl Model {
         let id = instruction.region_id;
         let Some(region) = self.regions.get(&id) else { return };
         let leads = instruction.target_peer.is_some_and(|peer| peer.id == region.leader);
-        if region.meta.region_epoch != instruction.region_epoch || !leads {
+        if region.meta.region_epoch != instruction.region_epoch || !leads || region.cut_off {
             return;
         }
+        self.changes += 1;
         let kinds = [
             instruction.change_peer_v2.is_some(),
             instruction.transfer_leader.is_some(),
@@ -80,11 +81,12 @@ impl Model {
         );
         if self.alive.contains(&candidate.store_id) && !region.pending.contains_key(&candidate.id) {
             region.leader = to.id;
+            region.measured_step = self.steps + self.measure_steps;
             region.term += 1;
         }
     }
 
-    fn split(&mut self, id: u64, keys: &[bytes::Bytes]) {
+    pub(super) fn split(&mut self, id: u64, keys: &[bytes::Bytes]) {
         let mut region = self.regions[&id].clone();
         let keys = if keys.is_empty() { vec![middle(&region.meta)] } else { keys.to_vec() };
         let (change, ids) = self.core.ask_split(&region.meta, keys.len() as u32).unwrap();
@@ -137,6 +139,7 @@ impl Model {
         let version = version(&source.meta).max(version(&target.meta)) + 2;
         target.meta.region_epoch.as_mut().unwrap().version = version;
         target.bytes += source.bytes;
+        target.measured_step = self.steps + self.measure_steps;
         self.regions.remove(&id);
         self.heartbeat(expected.id);
     }
@@ -199,12 +202,16 @@ fn leave_joint(meta: &mut metapb::Region) {
 
 /// A key inside the region.
 fn middle(meta: &metapb::Region) -> bytes::Bytes {
-    let mut key = match meta.start_key.is_empty() {
-        true => b"000000".to_vec(),
-        false => codec::decode(&meta.start_key).unwrap().to_vec(),
+    let number = |bound: &[u8], unbounded: u128| {
+        if bound.is_empty() {
+            return unbounded;
+        }
+        let mut key = codec::decode(bound).unwrap().to_vec();
+        key.resize(16, 0);
+        u128::from_be_bytes(key.try_into().unwrap())
     };
-    key.push(b'm');
-    let key = codec::encode(&key);
+    let middle = number(&meta.start_key, 0).midpoint(number(&meta.end_key, u128::MAX / 2));
+    let key = codec::encode(&middle.to_be_bytes());
     assert!(meta.end_key.is_empty() || key < meta.end_key);
     key
 }

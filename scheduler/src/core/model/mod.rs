@@ -8,6 +8,9 @@ mod instructions;
 mod merging;
 mod operators;
 mod refusals;
+mod repair;
+mod stability;
+mod store_reports;
 mod store_states;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +20,7 @@ use proto::ids::StoreId;
 use proto::metapb::{self, PeerRole};
 use proto::{codec, flotillapb, pdpb};
 
-use super::{Config, RegionInfo, Scheduler};
+use super::{Config, FORMAT, Record, RegionInfo, Scheduler};
 
 const START_MS: u64 = 1_700_000_000_000;
 const STEP_MS: u64 = 100;
@@ -38,7 +41,7 @@ impl SeededRng {
     }
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct ModelRegion {
     meta: metapb::Region,
     /// Peer id of the leader; 0 while there is none.
@@ -47,6 +50,12 @@ struct ModelRegion {
     /// Peers without the data, with the number of steps until they have it.
     pending: BTreeMap<u64, u64>,
     bytes: u64,
+    /// Overwritten bytes, which the leader takes for growth.
+    overwritten: u64,
+    /// Until this step the leader has not measured the region.
+    measured_step: u64,
+    /// Neither heartbeats nor instructions get through, although the stores are alive.
+    cut_off: bool,
     flow: u64,
 }
 
@@ -62,6 +71,14 @@ pub(super) struct Model {
     catch_up_steps: u64,
     /// Stores freeze a merge source but never merge it.
     rolls_merges_back: bool,
+    /// Number of steps until a new leader or a merged region knows its size.
+    measure_steps: u64,
+    /// For stores that report a disk: its size, and the bytes of other files on it.
+    disks: BTreeMap<u64, (u64, u64)>,
+    /// `None`: the stores do not split, and report like those of earlier versions.
+    split_limits: Option<pdpb::SplitLimits>,
+    /// Number of instructions executed and of splits by stores.
+    changes: u64,
 }
 
 impl Model {
@@ -77,6 +94,10 @@ impl Model {
             steps: 0,
             catch_up_steps: 2,
             rolls_merges_back: false,
+            measure_steps: 0,
+            disks: BTreeMap::new(),
+            split_limits: None,
+            changes: 0,
         };
         model.core.apply(change, START_MS);
         (1..=stores).for_each(|id| model.add_store(id, &[]));
@@ -97,7 +118,7 @@ impl Model {
         // Registered directly, so that no first regions are planned.
         let mut change = super::Change::default();
         for record in self.core.stores.register(store, self.now_ms, 1).unwrap() {
-            change.put(super::Record::Store(record));
+            change.put(Record::Store(record));
         }
         self.core.apply(change, self.now_ms);
         self.alive.insert(id);
@@ -128,8 +149,7 @@ impl Model {
                 peers,
             };
             let leader = meta.peers[0].id;
-            let region =
-                ModelRegion { leader, term: 5, pending: BTreeMap::new(), bytes, flow: 0, meta };
+            let region = ModelRegion { leader, term: 5, bytes, meta, ..ModelRegion::default() };
             self.regions.insert(region.meta.id, region);
         }
     }
@@ -138,18 +158,21 @@ impl Model {
         self.alive.contains(&peer.store_id)
     }
 
-    /// Elects new leaders for regions whose leader is on a dead store, if a majority is alive.
+    /// Replaces leaders on dead stores; a region without a live majority has no leader.
     fn elect(&mut self) {
         let alive = self.alive.clone();
         for region in self.regions.values_mut() {
             let lives = |peer: &metapb::Peer| alive.contains(&peer.store_id);
-            let leads = region.meta.peers.iter().find(|peer| peer.id == region.leader);
-            if leads.is_some_and(lives) {
+            if region.leader != 0 && region.meta.peers.iter().all(lives) {
                 continue;
             }
             let voters: Vec<_> =
                 region.meta.peers.iter().filter(|peer| peer.role() != PeerRole::Learner).collect();
             let living = voters.iter().filter(|peer| lives(peer)).count();
+            let leads = region.meta.peers.iter().find(|peer| peer.id == region.leader);
+            if leads.is_some_and(lives) && living * 2 > voters.len() {
+                continue;
+            }
             let candidate = voters
                 .iter()
                 .find(|peer| lives(peer) && !region.pending.contains_key(&peer.id))
@@ -165,19 +188,23 @@ impl Model {
         let down = down.map(|peer| pdpb::PeerStats { peer: Some(*peer), down_seconds: 1 });
         let pending =
             region.meta.peers.iter().filter(|peer| region.pending.contains_key(&peer.id)).copied();
+        let size_unknown = self.steps < region.measured_step;
+        let measured = if size_unknown { 0 } else { region.bytes };
         let request = pdpb::RegionHeartbeatRequest {
             region: Some(region.meta.clone()),
             leader: Some(*leader),
             term: region.term,
             down_peers: down.collect(),
             pending_peers: pending.collect(),
-            approximate_size: region.bytes,
-            approximate_keys: region.bytes / 100,
+            approximate_size: measured + region.overwritten,
+            unmeasured_size: region.overwritten,
+            size_unknown,
+            approximate_keys: measured / 100,
             bytes_written: region.flow,
             interval: Some(pdpb::TimeInterval { start_timestamp: 1, end_timestamp: 2 }),
             ..Default::default()
         };
-        Some(request.into())
+        (!region.cut_off).then(|| request.into())
     }
 
     fn heartbeat(&mut self, region: u64) {
@@ -207,7 +234,7 @@ impl Model {
         }
         if self.steps.is_multiple_of(5) {
             for &store_id in &self.alive.clone() {
-                let stats = pdpb::StoreStats { store_id, ..Default::default() };
+                let stats = self.store_stats(store_id);
                 // A tombstone's heartbeat is refused.
                 let _ = self.core.store_heartbeat(stats, self.now_ms);
             }
@@ -215,6 +242,7 @@ impl Model {
         let turn = |region: &u64| (region + self.steps).is_multiple_of(10);
         let regions: Vec<u64> = self.regions.keys().copied().filter(turn).collect();
         for region in regions {
+            self.split_if_too_large(region);
             self.heartbeat(region);
         }
         let (change, instruction) = self.core.tick(self.now_ms);
@@ -234,9 +262,10 @@ impl Model {
     pub(super) fn run_until_idle(&mut self, seconds_max: u64) -> u64 {
         let mut quiet = 0;
         for second in 0..seconds_max {
+            let before = self.changes;
             self.run(1);
-            quiet =
-                if self.core.schedule.operators.running().next().is_none() { quiet + 1 } else { 0 };
+            let idle = self.core.schedule.operators.running().next().is_none();
+            quiet = if idle && self.changes == before { quiet + 1 } else { 0 };
             if quiet == 20 {
                 return second + 1 - quiet;
             }
@@ -272,6 +301,37 @@ impl Model {
         self.core.apply(change, self.now_ms);
     }
 
+    fn pause(&mut self, balancer: &str) {
+        let request = flotillapb::BalanceRequest {
+            action: 1,
+            balancer: balancer.into(),
+            ..Default::default()
+        };
+        let (change, _) = self.core.balance(&request, self.now_ms).unwrap();
+        self.core.apply(change, self.now_ms);
+    }
+
+    /// The records of the scheduler's journal.
+    fn backup(&mut self) -> Vec<Record> {
+        let window = Record::IdWindow(self.core.try_alloc_ids(1).unwrap().end);
+        let settings = Record::Settings(self.core.settings.record(&self.core.config));
+        let mut records = vec![Record::Format(FORMAT), Record::ClusterId(7), window, settings];
+        records.extend(self.core.stores().map(|store| Record::Store(store.meta.clone())));
+        records.extend(self.regions.values().map(|region| Record::Region(region.meta.clone())));
+        records
+    }
+
+    fn restore(&mut self, records: Vec<Record>) {
+        let config = self.core.config.clone();
+        let (core, change) = Scheduler::open(config, records, 7, self.now_ms).unwrap();
+        self.core = core;
+        self.core.apply(change, self.now_ms);
+    }
+
+    fn region_views(&self) -> Vec<flotillapb::RegionView> {
+        self.core.list_regions(&Default::default(), self.now_ms).unwrap().regions
+    }
+
     fn change_store(&mut self, id: u64, change: flotillapb::change_store_request::Change) {
         let request = flotillapb::ChangeStoreRequest {
             store_id: id,
@@ -302,6 +362,7 @@ impl Model {
         }
     }
 
+    /// Leaders may differ by `within`, peers by twice as much.
     fn assert_even(&self, stores: impl Fn(u64) -> bool, within: u64) {
         let counts: Vec<_> =
             self.counts().into_iter().filter(|(store, _)| stores(*store)).map(|(_, n)| n).collect();
@@ -309,7 +370,7 @@ impl Model {
             counts.iter().map(of).max().unwrap() - counts.iter().map(of).min().unwrap()
         };
         assert!(spread(|n| n.0) <= within, "leaders and peers {:?}", self.counts());
-        assert!(spread(|n| n.1) <= within, "leaders and peers {:?}", self.counts());
+        assert!(spread(|n| n.1) <= 2 * within, "leaders and peers {:?}", self.counts());
     }
 
     fn store(id: u64) -> StoreId {

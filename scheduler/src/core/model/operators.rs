@@ -152,21 +152,18 @@ fn a_merge_that_was_rolled_back_is_not_repeated() {
 #[test]
 fn the_history_is_bounded() {
     let mut model = model();
-    for turn in 0..300 {
+    for turn in 0..2060 {
         let to_store_id = 2 + turn % 2;
         add_operator(
             &mut model,
             OperatorRequest::TransferLeader(TransferLeader { region_id: 1, to_store_id }),
         );
-        model.run_until_idle(60);
+        model.step();
         model.regions.get_mut(&1).unwrap().leader = model.regions[&1].meta.peers[0].id;
         model.heartbeat(1);
-        if turn == 270 {
-            break;
-        }
     }
     let ended = model.finished_operators();
-    assert_eq!(ended.len(), 256);
+    assert_eq!(ended.len(), 2048);
     assert!(ended.is_sorted_by(|a, b| a.operator_id > b.operator_id), "newest first");
 }
 

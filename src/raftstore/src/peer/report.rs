@@ -72,6 +72,9 @@ impl Peer {
             pending_peers: pending,
             approximate_bytes: size.bytes,
             approximate_keys: size.keys,
+            unmeasured_bytes: self.stats.size.unmeasured_bytes(),
+            size_unknown: self.stats.size.is_unknown(context.config),
+            hibernated: self.is_hibernated(),
             flow,
         }
     }

@@ -58,9 +58,15 @@ impl Store {
             // The peer has stepped all messages. Frees the memory.
             slot.deferred_messages = DeferredMessages::default();
         }
+        if info.leader.is_none()
+            && let Some(peer) = self.peers.get_mut(region)
+        {
+            // The scheduler would keep the size and the rates of the active region for a period.
+            peer.report(&self.env.context());
+            self.dirty_peers.mark(region);
+        }
         let period = self.report_period(info.leader.is_none());
-        // The last report is not long ago. Regions that hibernate together report at different
-        // times.
+        // Regions that hibernate together send their later reports at different times.
         let at = self.env.clock.count() + period / 2 + region.get() % (period / 2 + 1);
         self.activity.hibernate(region, info, at);
     }

@@ -11,6 +11,8 @@ fn small_regions() -> Cluster {
         config.region_max_bytes = 8000;
         config.region_part_bytes = 4000;
         config.region_heartbeat_ticks = 40;
+        // Only periodic reports.
+        config.hibernate_ticks = 100_000;
     })
 }
 
@@ -110,4 +112,17 @@ fn a_busy_region_is_split_where_its_load_is_halved() {
     assert!(!asked.is_empty(), "250 requests per second");
     let cut = &asked[0].keys[0];
     assert!(cut[..] > b"cold02"[..] && cut[..] < b"warm08"[..], "{cut:?}");
+}
+
+#[test]
+fn a_region_reports_when_it_hibernates_and_says_what_is_measured() {
+    let mut cluster = Cluster::led_by_with(1, |config| config.region_heartbeat_ticks = 100_000);
+    assert!(cluster.node(1).seen.heartbeats[0].size_unknown, "a new leader");
+    cluster.tick(25);
+    fill(&mut cluster, 0, 20);
+    cluster.node(1).seen.heartbeats.clear();
+    cluster.tick(100);
+    let [report] = &cluster.node(1).seen.heartbeats[..] else { panic!("one report is expected") };
+    assert!(report.hibernated && !report.size_unknown);
+    assert_eq!((report.approximate_bytes, report.unmeasured_bytes), (2000, 2000));
 }

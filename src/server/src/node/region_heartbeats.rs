@@ -172,6 +172,8 @@ fn add_flow(sum: &mut Flow, flow: &Flow) {
 
 fn to_wire(heartbeat: RegionHeartbeat) -> RegionHeartbeatRequest {
     let RegionHeartbeat { region, leader, term, down_peers, pending_peers, flow, .. } = heartbeat;
+    // The scheduler takes the flow for the current rates.
+    let flow = if heartbeat.hibernated { Flow::default() } else { flow };
     let down = |(peer, down_seconds)| PeerStats { peer: Some(peer), down_seconds };
     let end_timestamp = unix_seconds();
     let start_timestamp = end_timestamp.saturating_sub(flow.interval_ms.div_ceil(1000));
@@ -186,6 +188,8 @@ fn to_wire(heartbeat: RegionHeartbeat) -> RegionHeartbeatRequest {
         keys_written: flow.keys_written,
         keys_read: flow.keys_read,
         approximate_size: heartbeat.approximate_bytes,
+        unmeasured_size: heartbeat.unmeasured_bytes,
+        size_unknown: heartbeat.size_unknown,
         approximate_keys: heartbeat.approximate_keys,
         interval: Some(TimeInterval { start_timestamp, end_timestamp }),
         ..RegionHeartbeatRequest::default()

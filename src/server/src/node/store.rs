@@ -139,6 +139,11 @@ fn stats_source(
     StatsSource {
         store_id: identity.store_id.get(),
         incarnation,
+        split_limits: proto::pdpb::SplitLimits {
+            bytes: config.region_max_bytes,
+            keys: config.region_max_keys,
+            requests_per_second: config.split_requests_per_second,
+        },
         data_dir: config.data_dir.clone(),
         diagnostics: diagnostics.clone(),
         region_heartbeats: connections.region_heartbeats.clone(),

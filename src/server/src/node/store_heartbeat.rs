@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proto::metapb::NodeState;
-use proto::pdpb::{StoreStats, TimeInterval};
+use proto::pdpb::{SplitLimits, StoreStats, TimeInterval};
 use raftstore::RegionStatus;
 use raftstore::snapshot::Slots;
 use tokio::time::Instant;
@@ -29,6 +29,7 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(30);
 pub(super) struct StatsSource {
     pub(super) store_id: u64,
     pub(super) incarnation: u64,
+    pub(super) split_limits: SplitLimits,
     pub(super) data_dir: PathBuf,
     pub(super) diagnostics: DiagnosticsService,
     pub(super) region_heartbeats: Arc<RegionHeartbeats>,
@@ -58,7 +59,8 @@ pub(super) async fn heartbeats(
             source.read_disk_space(&mut stats).await;
             disk_read = Some(Instant::now());
         }
-        if is_old(status_read, STATUS_INTERVAL) {
+        // The scheduler removes a store on its word that it is empty, so that is never cached.
+        if stats.region_count == 0 || is_old(status_read, STATUS_INTERVAL) {
             source.read_store_status(&mut stats).await;
             status_read = Some(Instant::now());
         }
@@ -98,13 +100,16 @@ impl StatsSource {
         stats.keys_written = flow.keys_written;
         stats.bytes_read = flow.bytes_read;
         stats.keys_read = flow.keys_read;
+        stats.split_limits = Some(self.split_limits);
         stats.interval = Some(interval);
         stats.receiving_snap_count = saturate_u32(self.receiving.taken());
         stats.is_busy = self.diagnostics.is_log_stalled();
     }
 
     async fn read_store_status(&self, stats: &mut StoreStats) {
-        if let Some(store) = self.diagnostics.store_status().await {
+        let status = self.diagnostics.store_status().await;
+        stats.is_empty = status.as_ref().is_some_and(|store| store.regions.is_empty());
+        if let Some(store) = status {
             stats.region_count = saturate_u32(store.regions.len());
             stats.sending_snap_count = saturate_u32(store.snapshots_sending);
             stats.applying_snap_count = saturate_u32(store.snapshots_installing);

@@ -143,6 +143,8 @@ fn request(heartbeat: RegionHeartbeat) -> pdpb::RegionHeartbeatRequest {
         keys_written: heartbeat.flow.keys_written,
         keys_read: heartbeat.flow.keys_read,
         approximate_size: heartbeat.approximate_bytes,
+        unmeasured_size: heartbeat.unmeasured_bytes,
+        size_unknown: heartbeat.size_unknown,
         interval: None,
         approximate_keys: heartbeat.approximate_keys,
         term: heartbeat.term.0,

@@ -7,7 +7,7 @@
 //! lost.
 //!
 //! Growth is overestimated: an overwritten key counts as a new one. So checks come too early rather
-//! than too late.
+//! than too late. Region heartbeats say which part of the size is such growth.
 
 use std::sync::Arc;
 
@@ -38,6 +38,8 @@ pub(crate) struct Amount {
 pub(crate) struct RegionSize {
     /// As of the last size check.
     measured: Option<Amount>,
+    /// Whether that check was made in the current leadership and range.
+    is_current: bool,
     /// Since the last size check.
     growth: Growth,
     /// The size check under way: when it was requested, and the growth up to then.
@@ -84,6 +86,17 @@ impl RegionSize {
             bytes: bytes.saturating_sub(deleted_bytes),
             keys: keys.saturating_sub(deleted_keys),
         }
+    }
+
+    /// The part of the approximate size that no size check has confirmed.
+    pub(crate) fn unmeasured_bytes(&self) -> u64 {
+        self.approximate().bytes.saturating_sub(self.measured.unwrap_or_default().bytes)
+    }
+
+    /// Whether the estimate may be off by any amount: followers make no size checks, and a split
+    /// or merge invalidates the last one.
+    pub(crate) fn is_unknown(&self, config: &Config) -> bool {
+        !self.is_current && self.is_outdated(config)
     }
 
     pub(crate) fn grow(&mut self, growth: Growth) {
@@ -146,6 +159,7 @@ impl RegionSize {
 
     pub(crate) fn on_checked(&mut self, measured: Amount) {
         self.measured = Some(measured);
+        self.is_current = true;
         let (_, before) = self.checking.take().unwrap_or_default();
         self.growth -= before;
     }
@@ -170,6 +184,7 @@ impl RegionSize {
 
     /// Leadership is lost, or the range has changed.
     pub(crate) fn cancel_requests(&mut self) {
+        self.is_current = false;
         self.split = None;
         self.due = None;
         self.checking = None;

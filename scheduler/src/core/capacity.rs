@@ -1,0 +1,71 @@
+//! Disk space: how full stores are in relation to each other, and whether a peer fits.
+//!
+//! Peers leave a store whose free space is below the *reserve* (`low_space_percent`). Only repairs
+//! and requested moves may use the *headroom* above the reserve, so balancing does not bring back
+//! what had to leave.
+
+use std::collections::BTreeMap;
+
+use proto::ids::StoreId;
+use proto::pdpb::StoreStats;
+
+use super::settings::Settings;
+use super::stores::{StoreInfo, Stores};
+
+/// The headroom is as large as the reserve, but at most this share of the disk.
+const HEADROOM_PERCENT_MAX: u64 = 5;
+
+impl Settings {
+    /// The reserve plus the headroom.
+    pub(super) fn ample_space_percent(&self) -> u64 {
+        self.low_space_percent + self.low_space_percent.min(HEADROOM_PERCENT_MAX)
+    }
+}
+
+impl StoreInfo {
+    fn disk(&self) -> Option<&StoreStats> {
+        self.stats.as_ref().filter(|stats| stats.capacity > 0)
+    }
+
+    /// Free bytes beyond `percent` of the disk, negative if less is free; `None` if not reported.
+    pub(super) fn spare_bytes(&self, percent: u64) -> Option<i128> {
+        let disk = self.disk()?;
+        Some(i128::from(disk.available) - i128::from(disk.capacity) * i128::from(percent) / 100)
+    }
+}
+
+/// The bytes that each store can use: its own files and the free space, without reserve and
+/// headroom. Other files on the same disk reduce it.
+#[derive(Debug)]
+pub(super) struct Capacities {
+    reported: BTreeMap<StoreId, i128>,
+    /// Assumed for stores that report no disk.
+    mean: i128,
+}
+
+impl Capacities {
+    pub(super) fn new(stores: &Stores, settings: &Settings) -> Self {
+        let usable = |store: &StoreInfo| {
+            let (disk, spare) = (store.disk()?, store.spare_bytes(settings.ample_space_percent())?);
+            Some((store.id(), (spare + i128::from(disk.used_size)).clamp(1, disk.capacity.into())))
+        };
+        let members = stores.iter().filter(|store| !store.is_tombstone());
+        let reported: BTreeMap<_, _> = members.filter_map(usable).collect();
+        let mean = reported.values().sum::<i128>().checked_div(reported.len() as i128);
+        Self { reported, mean: mean.unwrap_or(1) }
+    }
+
+    fn of(&self, store: StoreId) -> i128 {
+        self.reported.get(&store).copied().unwrap_or(self.mean)
+    }
+
+    /// `amount` divided by the store's capacity, as a fixed-point number.
+    pub(super) fn share(&self, store: StoreId, amount: i64) -> i128 {
+        (i128::from(amount) << 60) / self.of(store)
+    }
+
+    /// `amount`, reduced in proportion if `store` is smaller than `other`.
+    pub(super) fn scale_down(&self, amount: i64, store: StoreId, other: StoreId) -> i64 {
+        (i128::from(amount) * self.of(store) / self.of(store).max(self.of(other))) as i64
+    }
+}

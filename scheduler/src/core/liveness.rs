@@ -1,0 +1,76 @@
+//! Which peers of a region work, and whether the region can execute an operator.
+//!
+//! A region without a leader sends no heartbeats and a hibernated one few, so its last report is
+//! combined with the heartbeats of its stores.
+
+use proto::ids::StoreId;
+use proto::metapb::{self, PeerRole};
+use proto::pdpb;
+
+use super::placement::ClusterView;
+use super::region_info::RegionInfo;
+use super::step::is_down;
+
+impl ClusterView<'_> {
+    /// Whether a store is unknown or has stopped sending heartbeats.
+    pub(super) fn is_silent(&self, store: StoreId) -> bool {
+        self.stores.get(store).is_none_or(|store| store.is_silent(self.settings, self.now_ms))
+    }
+
+    /// Whether the stores of a majority of the voters send heartbeats; in a joint membership, of
+    /// the old and of the new voters.
+    fn has_live_majority(&self, info: &RegionInfo) -> bool {
+        [PeerRole::IncomingVoter, PeerRole::DemotingVoter].into_iter().all(|joint| {
+            let votes = |peer: &&metapb::Peer| [PeerRole::Voter, joint].contains(&peer.role());
+            let voters = info.meta.peers.iter().filter(votes);
+            let live = voters.clone().filter(|peer| !self.is_silent(peer.store_id.into()));
+            2 * live.count() > voters.count()
+        })
+    }
+
+    /// Why the region cannot have the leader that reported last; `None` if it can.
+    pub(super) fn why_leaderless(&self, info: &RegionInfo) -> Option<&'static str> {
+        if !self.has_live_majority(info) {
+            Some("the region has no live majority")
+        } else if info.leader.is_none_or(|leader| self.is_silent(leader.store_id.into())) {
+            Some("the region has no leader")
+        } else {
+            None
+        }
+    }
+
+    /// Why the region gets no automatic operator; `None` if it could execute one.
+    pub(super) fn why_unreachable(&self, info: &RegionInfo) -> Option<&'static str> {
+        let unanswered = self.operators.is_unanswered(info.id());
+        self.why_leaderless(info).or(unanswered.then_some("the region's leader does not answer"))
+    }
+
+    /// Whether the stores of all peers send heartbeats, and the leader answers.
+    pub(super) fn is_fully_reachable(&self, info: &RegionInfo) -> bool {
+        info.leader.is_some()
+            && !self.operators.is_unanswered(info.id())
+            && !info.meta.peers.iter().any(|peer| self.is_silent(peer.store_id.into()))
+    }
+
+    /// The region's report, with damaged peers and those on silent stores counted as down.
+    pub(super) fn with_store_reports(&self, info: &RegionInfo) -> RegionInfo {
+        let mut known = info.clone();
+        for peer in &info.meta.peers {
+            if self.is_silent(peer.store_id.into()) && !is_down(info, peer.id) {
+                known.down_peers.push(pdpb::PeerStats { peer: Some(*peer), down_seconds: 0 });
+            }
+        }
+        self.stores.damaged_peers(&info.meta).for_each(|damaged| known.count_as_down(&damaged));
+        known
+    }
+
+    /// The number of voters that are neither lost nor on a silent store.
+    pub(super) fn live_copies(&self, info: &RegionInfo) -> usize {
+        let works = |peer: &&metapb::Peer| {
+            peer.role() != PeerRole::Learner
+                && !self.is_silent(peer.store_id.into())
+                && !self.is_lost(info, peer)
+        };
+        info.meta.peers.iter().filter(works).count()
+    }
+}
