@@ -1,8 +1,7 @@
 //! Prepares the regions of a new playground.
 //!
 //! `--regions N` splits the range of the keys that `load --generate` writes. With
-//! `--region-max-size`, the scheduler's merge threshold is lowered too; otherwise it would merge
-//! the small regions as soon as the stores have split them.
+//! `--region-max-size`, the scheduler's merge threshold is lowered in proportion.
 
 use std::time::Duration;
 

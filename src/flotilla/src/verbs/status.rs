@@ -24,6 +24,8 @@ use crate::output::note;
 const LEADERLESS_LISTED_MAX: usize = 5;
 /// Peers that do not follow and are reported one by one; of more, only the number is reported.
 const SILENT_LISTED_MAX: usize = 5;
+/// The same for regions that lack copies.
+const LACKING_LISTED_MAX: usize = 5;
 
 /// Prints schedulers, stores and totals over the regions; exit code 7 if there is a problem.
 pub(crate) async fn run(context: &mut Context) -> Result<(), Failure> {
@@ -144,7 +146,23 @@ impl Summary {
         if more > 0 {
             problems.push(format!("{more} more peers do not follow their leaders"));
         }
+        problems.extend(self.lacking_copies());
         problems
+    }
+
+    /// Regions with fewer working copies than they should have, with the scheduler's reasons.
+    fn lacking_copies(&self) -> Vec<String> {
+        let mut lacking = self.scheduler.regions.iter().filter(|view| view.lacks_copies);
+        let problem = |view: &RegionView| {
+            let id = view.region.as_ref().map_or(0, |region| region.id);
+            format!("region {id} has {}", view.placement)
+        };
+        let mut found: Vec<_> = lacking.by_ref().take(LACKING_LISTED_MAX).map(problem).collect();
+        let more = lacking.count();
+        if more > 0 {
+            found.push(format!("{more} more regions lack copies: see `region ls --unsettled`"));
+        }
+        found
     }
 
     /// Peers that do not follow although their stores answer: of the others, the stores are
@@ -375,6 +393,18 @@ mod tests {
         assert_eq!(last.as_deref(), Some("3 more peers do not follow their leaders"));
         summary.status.stores = vec![row(1, Err("no answer".to_owned()))];
         assert_eq!(summary.problems().len(), 1, "only the store is reported");
+    }
+
+    #[test]
+    fn missing_copies_are_a_problem_although_all_stores_answer() {
+        let mut summary = summary(vec![row(1, Ok(StoreStatusResponse::default()))], 0);
+        let region = Some(Region { id: 9, ..Region::default() });
+        let placement = "1 of 3 copies: no other store is up".to_owned();
+        let view = RegionView { region, placement, lacks_copies: true, ..RegionView::default() };
+        summary.scheduler.regions = vec![view; 8];
+        let problems = summary.problems();
+        assert_eq!(problems[0], "region 9 has 1 of 3 copies: no other store is up");
+        assert_eq!(problems[5..], ["3 more regions lack copies: see `region ls --unsettled`"]);
     }
 
     #[test]

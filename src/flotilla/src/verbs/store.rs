@@ -164,6 +164,9 @@ pub(super) fn notes(view: &StoreView) -> Vec<String> {
         };
         notes.push(format!("region {}: {}{more}", blocker.region_id, blocker.reason));
     }
+    if view.lacking_copies_count > 0 {
+        notes.push(format!("{} regions lack copies", view.lacking_copies_count));
+    }
     if view.pending_peer_count > 0 {
         notes.push(format!("{} peers are catching up", view.pending_peer_count));
     }
@@ -224,6 +227,9 @@ fn fields(view: &StoreView) -> Vec<(&'static str, String)> {
     for blocker in view.blockers.iter().skip(1) {
         fields.push(("note", format!("region {}: {}", blocker.region_id, blocker.reason)));
     }
+    for problem in &view.lacking_copies {
+        fields.push(("note", format!("region {}: {}", problem.region_id, problem.reason)));
+    }
     fields
 }
 
@@ -234,6 +240,9 @@ pub(super) fn json_of(view: &StoreView) -> Value {
         store.labels.iter().map(|l| (l.key.clone(), l.value.clone().into())).collect();
     let blockers = view.blockers.iter().map(
         |blocker| json!({ "region": blocker.region_id.to_string(), "reason": blocker.reason }),
+    );
+    let lacking_copies = view.lacking_copies.iter().map(
+        |problem| json!({ "region": problem.region_id.to_string(), "reason": problem.reason }),
     );
     json!({
         "id": store.id.to_string(),
@@ -253,6 +262,8 @@ pub(super) fn json_of(view: &StoreView) -> Value {
         "problem": view.problem,
         "drain_peers_total": view.drain_peers_total.to_string(),
         "drain_peers_left": view.drain_peers_left.to_string(),
+        "lacking_copies_count": view.lacking_copies_count.to_string(),
+        "lacking_copies": lacking_copies.collect::<Vec<_>>(),
         "blockers": blockers.collect::<Vec<_>>(),
     })
 }

@@ -1,9 +1,10 @@
 //! Waits for operators of the scheduler, with a progress bar on a terminal.
 //!
-//! An operator is polled by its id until it has ended. If the scheduler no longer knows it, the
-//! scheduler's leader has changed and the operator is lost; the new leader's checkers complete or
-//! undo a partial change.
+//! All operators of a request are polled together until they have ended. If the scheduler no longer
+//! knows one, the scheduler's leader has changed and the operator is lost; the new leader's
+//! checkers complete or undo a partial change.
 
+use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
@@ -19,8 +20,6 @@ use crate::output::note;
 use crate::parse::duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Finished operators searched for one that has ended.
-const HISTORY_LIMIT: u32 = 1000;
 /// Polls without a trace of an operator before it counts as lost.
 const MISSING_POLLS_MAX: u32 = 10;
 
@@ -95,16 +94,10 @@ pub(super) async fn wait_for_operators(
     args: &Args,
 ) -> Result<(), Failure> {
     let admin = context.admin().await?;
-    let mut ended = Vec::with_capacity(operators.len());
-    match args.timeout() {
-        None => ended = operators,
-        Some(timeout) => {
-            let deadline = Deadline::after(timeout);
-            for operator in operators {
-                ended.push(wait_for_end(&admin, operator, deadline).await?);
-            }
-        }
-    }
+    let ended = match args.timeout() {
+        None => operators,
+        Some(timeout) => wait_for_end(&admin, operators, Deadline::after(timeout)).await?,
+    };
     let records = ended.iter().map(format::operator).collect();
     context.output.records(&format::OPERATOR_COLUMNS, records)?;
     let failed = ended.iter().find(|operator| {
@@ -122,43 +115,49 @@ pub(super) async fn wait_for_operators(
     }
 }
 
+fn is_running(operator: &Operator) -> bool {
+    operator.state() == OperatorState::Running
+}
+
 async fn wait_for_end(
     admin: &Admin,
-    mut operator: Operator,
+    mut operators: Vec<Operator>,
     deadline: Deadline,
-) -> Result<Operator, Failure> {
-    let bar = progress_bar(operator.steps.len() as u64);
-    let (id, mut missing_polls) = (operator.operator_id, 0);
-    while operator.state() == OperatorState::Running {
-        let step = operator.steps.get(operator.step as usize);
-        let step = step.unwrap_or(&operator.description).clone();
-        bar.set_position(operator.step.into());
-        bar.set_message(format!("region {}: {step}", operator.region_id));
+) -> Result<Vec<Operator>, Failure> {
+    let bar = progress_bar(operators.iter().map(|operator| operator.steps.len() as u64).sum());
+    let mut missing_polls = vec![0; operators.len()];
+    while let Some(first) = operators.iter().find(|operator| is_running(operator)) {
+        let id = first.operator_id;
+        let step = first.steps.get(first.step as usize).unwrap_or(&first.description);
+        bar.set_position(operators.iter().map(|operator| u64::from(operator.step)).sum());
+        bar.set_message(format!("region {}: {step}", first.region_id));
         let state = || format!("operator {id} is at step '{step}' and continues in the background");
         deadline.next_poll(state).await?;
-        match find_operator(admin, id).await? {
-            Some(found) => (operator, missing_polls) = (found, 0),
-            None if missing_polls < MISSING_POLLS_MAX => missing_polls += 1,
-            None => {
-                note(&format!("operator {id} was lost because the scheduler's leader changed"));
-                operator.set_state(OperatorState::Overtaken);
-                "its outcome is unknown, see `region show`".clone_into(&mut operator.reason);
+        let mut known = list(admin, false).await?;
+        if operators.iter().any(|own| is_running(own) && !known.contains_key(&own.operator_id)) {
+            known.extend(list(admin, true).await?);
+        }
+        let polled = operators.iter_mut().zip(&mut missing_polls);
+        for (operator, missing_polls) in polled.filter(|(operator, _)| is_running(operator)) {
+            let id = operator.operator_id;
+            match known.remove(&id) {
+                Some(found) => (*operator, *missing_polls) = (found, 0),
+                None if *missing_polls < MISSING_POLLS_MAX => *missing_polls += 1,
+                None => {
+                    note(&format!("operator {id} was lost because the scheduler's leader changed"));
+                    operator.set_state(OperatorState::Overtaken);
+                    "its outcome is unknown, see `region show`".clone_into(&mut operator.reason);
+                }
             }
         }
     }
     bar.finish_and_clear();
-    Ok(operator)
+    Ok(operators)
 }
 
-/// Looks for an operator among the running and the finished ones.
-async fn find_operator(admin: &Admin, id: u64) -> Result<Option<Operator>, Failure> {
-    for (history, limit) in [(false, 0), (true, HISTORY_LIMIT)] {
-        let request = ListOperatorsRequest { header: admin.header(), history, limit };
-        let list = admin.call(|mut client| async move { client.list_operators(request).await });
-        let found = list.await?.operators.into_iter().find(|found| found.operator_id == id);
-        if found.is_some() {
-            return Ok(found);
-        }
-    }
-    Ok(None)
+/// The running or the finished operators, by id.
+async fn list(admin: &Admin, history: bool) -> Result<BTreeMap<u64, Operator>, Failure> {
+    let request = ListOperatorsRequest { header: admin.header(), history, limit: 0 };
+    let list = admin.call(|mut client| async move { client.list_operators(request).await });
+    Ok(list.await?.operators.into_iter().map(|found| (found.operator_id, found)).collect())
 }

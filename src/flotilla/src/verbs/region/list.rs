@@ -81,6 +81,9 @@ pub(super) fn notes(view: &RegionView) -> Vec<String> {
     if view.leader.is_none_or(|leader| leader.id == 0) {
         notes.push("no leader".to_owned());
     }
+    if !view.placement.is_empty() {
+        notes.push(view.placement.clone());
+    }
     for down in &view.down_peers {
         let store = down.peer.map_or(0, |peer| peer.store_id);
         notes.push(format!("store {store} down for {} s", down.down_seconds));
@@ -137,6 +140,8 @@ pub(super) fn json_of(view: &RegionView) -> Value {
         "down": down.collect::<Vec<_>>(),
         "pending": view.pending_peers.iter().map(|p| p.store_id.to_string()).collect::<Vec<_>>(),
         "damaged": damaged.collect::<Vec<_>>(),
+        "placement": view.placement,
+        "lacks_copies": view.lacks_copies,
         "bytes": view.approximate_bytes.to_string(),
         "keys": view.approximate_keys.to_string(),
         "write_bytes_per_second": view.write_bytes_rate.to_string(),
@@ -173,5 +178,8 @@ mod tests {
         view.pending_peers.clear();
         view.down_peers = vec![PeerStats { peer: Some(peer(2, 4)), down_seconds: 9 }];
         assert_eq!(notes(&view), ["store 4 down for 9 s"]);
+        view.down_peers.clear();
+        view.placement = "2 of 3 copies: no other store is up".to_owned();
+        assert_eq!(notes(&view), ["2 of 3 copies: no other store is up"]);
     }
 }
