@@ -61,6 +61,8 @@ pub(crate) struct Raft<S> {
     pub(crate) pending_conf_index: LogIndex,
     /// Leader: target of the leader transfer in progress.
     pub(crate) transferee: Option<NodeId>,
+    /// Ticks since the transfer began. A timer of its own, so that it delays no quorum check.
+    pub(crate) transfer_elapsed_ticks: u32,
     /// Leader: it has sent `TimeoutNow` in this term, so its lease is not valid any more.
     pub(crate) lease_void: bool,
     /// Leader: payload bytes proposed in this term and not yet given to the driver to apply.
@@ -111,6 +113,7 @@ impl<S: Storage> Raft<S> {
             term_start: LogIndex(0),
             pending_conf_index: LogIndex(0),
             transferee: None,
+            transfer_elapsed_ticks: 0,
             lease_void: false,
             uncommitted_bytes: 0,
             replicate_due: false,

@@ -40,8 +40,12 @@ impl<S: Storage> Raft<S> {
                 self.become_follower(self.term, None);
                 return;
             }
-            // A leader transfer fails after one election timeout.
-            self.abort_transfer();
+        }
+        if self.transferee.is_some() {
+            self.transfer_elapsed_ticks += 1;
+            if self.transfer_elapsed_ticks >= self.config.election_timeout_ticks {
+                self.abort_transfer();
+            }
         }
         if self.heartbeat_elapsed_ticks >= self.config.heartbeat_interval_ticks {
             self.heartbeat_elapsed_ticks = 0;

@@ -34,7 +34,7 @@ impl<S: Storage> Raft<S> {
         if to == self.id {
             return;
         }
-        self.election_elapsed_ticks = 0;
+        self.transfer_elapsed_ticks = 0;
         self.transferee = Some(to);
         let matched = self.tracker.get(to).map(|progress| progress.matched);
         if matched == Some(self.log.last_index()) {
