@@ -91,7 +91,7 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
             (progress, Box::new(records))
         }
     };
-    let writers = writer::Writers::start(&client, &args.limits(), &progress);
+    let writers = writer::Writers::start(&client, &args.limits(settings.budget), &progress);
     let source = if args.file == "-" { "stdin" } else { &args.file };
     let loading = writers.feed(records, prefix, args.skip_bad, source.to_owned());
     let outcome = tokio::select! {
@@ -106,8 +106,9 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
 type RecordSource = Box<dyn Iterator<Item = Result<Record, RecordError>> + Send>;
 
 impl Args {
-    fn limits(&self) -> writer::Limits { budget: settings.budget,
+    fn limits(&self, budget: Duration) -> writer::Limits {
         writer::Limits {
+            budget,
             writers: usize::from(self.concurrency),
             batch_records: self.batch as usize,
         }

@@ -126,7 +126,7 @@ fn hash(key: &[u8]) -> u32 {
 async fn write_all(
     client: Client,
     mut records: mpsc::Receiver<Mutation>,
-Limits { batch_records: records_max, budget, .. }: Limits,
+    Limits { batch_records: records_max, budget, .. }: Limits,
     progress: Progress,
 ) -> Result<(), Failure> {
     let mut waiting = Vec::with_capacity(records_max);
@@ -150,7 +150,11 @@ Limits { batch_records: records_max, budget, .. }: Limits,
 
 /// The outcome of a batch is unknown if its region splits while a response is missing. Writing the
 /// same values again does no harm.
-async fn write_batch(client: &Client, batch: Vec<Mutation>, budget: Duration) -> Result<(), client::Error> {
+async fn write_batch(
+    client: &Client,
+    batch: Vec<Mutation>,
+    budget: Duration,
+) -> Result<(), client::Error> {
     let started = tokio::time::Instant::now();
     loop {
         match client.write(batch.clone()).await {
