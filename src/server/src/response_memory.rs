@@ -7,7 +7,8 @@
 //! starts again, so reads never wait for each other in a circle.
 //!
 //! A client that does not read must not stop the reads of others. So when no memory was reserved or
-//! released for some time while a read waits, what is held does not count any more.
+//! released for some time while a read waits, what is held does not count any more. This happens
+//! again only after all of that was released, so at most twice the limit is in use.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,6 +46,8 @@ struct Pool {
     amount: usize,
     /// Reservations of earlier generations do not count.
     generation: u64,
+    /// Their sum.
+    ignored: usize,
     changed: Option<Instant>,
 }
 
@@ -76,6 +79,8 @@ impl Used {
         if share.generation == pool.generation {
             pool.amount -= share.amount;
             pool.changed = Some(Instant::now());
+        } else {
+            pool.ignored -= share.amount;
         }
     }
 }
@@ -135,8 +140,9 @@ impl ResponseMemory {
     pub(crate) fn ignore_stalled(&self, size: ResponseSize, stall: Duration) {
         let mut used = self.used.lock();
         let pool = used.pool(size);
-        if pool.changed.is_some_and(|changed| changed.elapsed() >= stall) {
-            *pool = Pool { generation: pool.generation + 1, ..Pool::default() };
+        if pool.ignored == 0 && pool.changed.is_some_and(|changed| changed.elapsed() >= stall) {
+            *pool =
+                Pool { generation: pool.generation + 1, ignored: pool.amount, ..Pool::default() };
             self.released.notify_all();
         }
     }
@@ -213,6 +219,7 @@ mod tests {
             assert!(memory.reserve(size, Duration::ZERO).is_none());
             memory.ignore_stalled(size, Duration::ZERO);
             let _next = memory.reserve(size, Duration::ZERO).unwrap();
+            memory.ignore_stalled(size, Duration::ZERO);
             drop(unread);
             assert!(memory.reserve(size, Duration::ZERO).is_none(), "the next one counts");
         }

@@ -48,7 +48,8 @@ impl<S: Storage> Raft<S> {
         }
         let prev_index = next.prev();
         // The entries first: if they are not available yet, the term need not be read.
-        let entries = if full || next > last { Ok(Vec::new()) } else { self.fetch(next, last) };
+        let is_empty = full || next > last || progress.drops_appends();
+        let entries = if is_empty { Ok(Vec::new()) } else { self.fetch(next, last) };
         let found = entries.and_then(|entries| Ok((self.log.term(prev_index)?, entries)));
         let (prev_term, entries) = match found {
             Ok(found) => found,

@@ -23,6 +23,8 @@ pub(crate) struct Progress {
     pub(crate) requested_snapshot: LogIndex,
     /// A probe was sent and not answered yet.
     pub(crate) probe_sent: bool,
+    /// Probes sent since the member last answered one.
+    pub(crate) unanswered_probes: u8,
     /// A message of the member has arrived since the last quorum check.
     pub(crate) recent_active: bool,
     /// The commit index in its last response.
@@ -46,6 +48,7 @@ impl Progress {
 
     fn enter(&mut self, state: ProgressState) {
         self.state = state;
+        self.unanswered_probes = 0;
         self.probe_sent = false;
         self.pending_snapshot = LogIndex(0);
         self.inflights.reset();
@@ -104,6 +107,7 @@ impl Progress {
                     false => self.matched.next(),
                 };
                 self.next = rejected.min(hint.next()).max(floor);
+                self.unanswered_probes = 0;
                 self.probe_sent = false;
             }
         }
@@ -119,10 +123,19 @@ impl Progress {
         }
     }
 
+    /// Whether the member answers heartbeats but no appends, as one without memory does. It is then
+    /// probed without entries.
+    pub(crate) fn drops_appends(&self) -> bool {
+        self.unanswered_probes >= 3
+    }
+
     /// Records a sent append with entries up to `last` and `bytes` in total.
     pub(crate) fn sent(&mut self, last: LogIndex, bytes: u64) {
         match self.state {
-            ProgressState::Probe => self.probe_sent = true,
+            ProgressState::Probe => {
+                self.probe_sent = true;
+                self.unanswered_probes = self.unanswered_probes.saturating_add(1);
+            }
             ProgressState::Replicate => {
                 self.next = last.next();
                 self.inflights.add(last, bytes);

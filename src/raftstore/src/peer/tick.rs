@@ -56,7 +56,8 @@ impl Peer {
     /// last visit.
     pub(crate) fn catch_up(&mut self, context: &Context<'_>) {
         self.raft.allow_campaign(!context.log_stalled || planted(Bug::StalledStoreLeads));
-        self.raft.defer_acknowledgements(context.apply_full);
+        let holds_too_much = self.snapshot.held_bytes() > context.config.unapplied_bytes_max;
+        self.raft.defer_acknowledgements(context.apply_full || holds_too_much);
         self.on_persisted(context);
         if !self.is_ticked() {
             return;

@@ -204,6 +204,29 @@ fn a_slow_follower_drops_entries_for_which_it_has_no_memory() {
 }
 
 #[test]
+fn a_follower_that_drops_appends_is_probed_without_entries() {
+    let mut cluster = Cluster::led_by_with(1, |config| config.unapplied_bytes_max = 10);
+    cluster.node(3).stall_log = true;
+    (0..5).for_each(|_| cluster.put(1, "k", "v"));
+    cluster.send(1, StoreMsg::Unreachable { store: 3.into() });
+    cluster.tick(10);
+    let mut sent = Vec::new();
+    for _ in 0..10 {
+        cluster.now = cluster.now + cluster.config.tick();
+        (1..=3).for_each(|store| cluster.send(store, StoreMsg::Tick));
+        for _ in 0..4 {
+            (1..=3).for_each(|store| cluster.turn_only(store));
+            sent.extend(cluster.wire.iter().map(|(_, message)| message.clone()));
+            cluster.deliver();
+        }
+    }
+    assert!(sent.iter().flat_map(|sent| &sent.message).all(|whole| whole.entries.is_empty()));
+    assert!(sent.iter().flat_map(|sent| &sent.briefs).all(|compact| compact.commands.is_empty()));
+    cluster.node(3).stall_log = false;
+    cluster.until_equal();
+}
+
+#[test]
 fn a_leader_waits_for_followers_that_all_apply_slowly() {
     let mut cluster = Cluster::led_by_with(1, |config| config.unapplied_bytes_max = 1000);
     cluster.node(2).stall_apply = true;

@@ -47,6 +47,7 @@ struct Install {
     handed_before: LogIndex,
     /// Entries committed behind the snapshot, for the applier.
     held: Vec<Entry>,
+    held_bytes: u64,
     /// Merge sources that are not destroyed yet; `None` until the store was asked to destroy them.
     merge_sources_left: Option<Vec<RegionId>>,
 }
@@ -108,14 +109,21 @@ impl IncomingSnapshot {
             step: Step::WritingMarker(write_number),
             handed_before,
             held: Vec::new(),
+            held_bytes: 0,
             merge_sources_left: None,
         }));
+    }
+
+    /// Size of the entries that wait for the end of the installation.
+    pub(crate) fn held_bytes(&self) -> u64 {
+        self.install.as_ref().map_or(0, |install| install.held_bytes)
     }
 
     /// Keeps committed entries for the applier; gives them back if no snapshot is being installed.
     pub(crate) fn hold(&mut self, mut entries: Vec<Entry>) -> Option<Vec<Entry>> {
         match &mut self.install {
             Some(install) => {
+                install.held_bytes += entries.iter().map(Entry::size_bytes).sum::<u64>();
                 install.held.append(&mut entries);
                 None
             }
@@ -231,7 +239,9 @@ mod tests {
         snapshot.on_merge_source_destroyed(SOURCE);
         assert!(snapshot.is_ready(&apply(9)) && !snapshot.is_ready(&apply(8)));
         assert_eq!(snapshot.start(), Some(install()));
+        assert!(snapshot.held_bytes() > 0);
         let (installed, held) = snapshot.finish();
+        assert_eq!(snapshot.held_bytes(), 0);
         assert_eq!((installed, held.len()), (install(), 1));
         assert!(snapshot.is_none());
     }
