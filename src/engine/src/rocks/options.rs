@@ -135,6 +135,8 @@ impl OptionsFactory {
         options.set_max_write_buffer_number(memtables_max);
         options.set_target_file_size_base((memtable_bytes as u64).max(4 << 20));
         options.set_max_bytes_for_level_base(4 * memtable_bytes as u64);
+        // A compaction needs as much free disk space as it reads.
+        options.set_max_compaction_bytes(2 * budget_bytes as u64);
         options.set_optimize_filters_for_hits(cf == Cf::Raft);
         options
     }

@@ -14,8 +14,14 @@ pub(super) fn open_engine(
     log: &slog::Logger,
 ) -> Result<Arc<dyn Engine>, RunError> {
     super::disk_reserve::DiskReserve::new(config).release_if_needed(log);
+    // Memtables and compactions grow with the engine's memory, and must fit into the disk reserve.
+    let disk = super::disk_reserve::FileSystem::of(&config.data_dir).unwrap_or_default();
+    let bytes_max = match usize::try_from(disk.capacity_bytes / 50) {
+        Ok(0) | Err(_) => usize::MAX,
+        Ok(bytes) => bytes.max(engine::rocks::MEMORY_BUDGET_BYTES_MIN),
+    };
     let options = engine::rocks::RocksConfig {
-        memory_budget_bytes: config.memory().engine,
+        memory_budget_bytes: config.memory().engine.min(bytes_max),
         open_files_max: transport::open_files::OpenFiles::current().engine_max,
         ..engine::rocks::RocksConfig::default()
     };

@@ -71,7 +71,6 @@ impl Store {
         let config = Config {
             addr: addr.clone(),
             data_dir: disk.0.path().join("store"),
-            memory_budget_bytes: server::config::MEMORY_BUDGET_BYTES_MIN,
             ..Config::default()
         };
         let (stop, stopped) = oneshot::channel::<()>();
