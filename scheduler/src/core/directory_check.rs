@@ -6,9 +6,9 @@
 //! start. Stores ask before they open their regions:
 //!
 //! - While the store is heard of, the copy was started beside it: the copy ends.
-//! - If the other stores go on with all its regions, and every region has reported since the
-//!   scheduler started, the copy is of no use. It is erased and joins as a new store, and the peers
-//!   of the old one are replaced, under new ids.
+//! - If the other stores go on with every region of the cluster, the copy is of no use. All regions
+//!   count, because the copy may hold some that were moved away later. It is erased and joins as a
+//!   new store, and the peers of the old one are replaced, under new ids.
 //! - If they do not, only an administrator can decide. All stores may have been put back from one
 //!   backup: then the copies are all there is.
 //!
@@ -40,6 +40,15 @@ impl StoreInfo {
     pub(super) fn copy_problem(&self, now_ms: u64, recent_ms: u64) -> Option<&str> {
         let is_recent = |copy: &&WaitingCopy| now_ms.saturating_sub(copy.last_ms) < recent_ms;
         self.waiting_copy.as_ref().filter(is_recent).map(|copy| &*copy.reason)
+    }
+
+    /// Whether a region's last report describes the data that this store runs on: it has not been
+    /// started since, and no copy waits in its place.
+    pub(super) fn is_described_by(&self, info: &RegionInfo) -> bool {
+        let is_replaced =
+            |copy: &WaitingCopy| self.last_heartbeat_ms <= copy.since_ms + HEARTBEAT_DELAY_MS;
+        info.last_heartbeat_ms >= self.registered_ms
+            && !self.waiting_copy.as_ref().is_some_and(is_replaced)
     }
 
     /// Notes that a copy asks. Returns since when it does so.
@@ -90,8 +99,11 @@ impl Scheduler {
             );
             (Verdict::Wait, reason)
         } else {
-            if !store.is_given_up() {
-                let meta = with_state(store.meta.clone(), StateChange::MarkLost);
+            if !store.is_lost() {
+                // The right directory may still exist and return, unless the store was leaving.
+                let state =
+                    if store.is_leaving() { StateChange::MarkLost } else { StateChange::Replace };
+                let meta = with_state(store.meta.clone(), state);
                 change.put(Record::Store(meta));
             }
             let reason = format!(
@@ -119,7 +131,8 @@ impl Scheduler {
         }
         let goes_on = |info: &RegionInfo| {
             let is_up = |store: u64| {
-                let known = self.stores.get(store.into());
+                let known =
+                    self.stores.get(store.into()).filter(|known| known.is_described_by(info));
                 store != id.get() && known.is_some_and(|known| known.last_heartbeat_ms > since_ms)
             };
             let is_damaged = |id: u64| {
@@ -133,8 +146,9 @@ impl Scheduler {
             let up = voters().filter(|peer| is_up(peer.store_id)).filter(has_data).count();
             info.leader.is_some_and(|leader| is_up(leader.store_id)) && up > voters().count() / 2
         };
-        let regions = self.regions.load(id).into_iter().flat_map(|load| load.regions.iter());
-        let mut regions = regions.filter_map(|&region| self.regions.by_id(region));
-        regions.find(|info| !goes_on(info)).map(|info| info.meta.id)
+        self.regions
+            .entries_from(&[], usize::MAX)
+            .find(|info| !goes_on(info))
+            .map(|info| info.meta.id)
     }
 }

@@ -44,6 +44,9 @@ pub enum Error {
          start it again, then it is checked before it serves"
     )]
     DirectoryCopied(StoreId),
+    /// The store's record was written by an earlier version, or by `store restore`.
+    #[error("the current start of store {0} is not registered")]
+    StartUnknown(StoreId),
     /// A later process has registered under the id of this one.
     #[error("store {store} was started a second time, at {address}")]
     StartedAgain {

@@ -159,6 +159,11 @@ impl Scheduler {
         scheduler.ids.skip_window();
         scheduler.timestamps.skip_window();
         scheduler.ids.maintain(&mut change);
+        if scheduler.region_count() == 0 {
+            // `initial_stores` may be lower than when the stores registered.
+            let serving: Vec<_> = scheduler.stores.serving().collect();
+            scheduler.plan_first_regions(&serving, &mut change);
+        }
         scheduler.timestamps.extend(now_ms, &mut change).map_err(OpenError::Clock)?;
         Ok((scheduler, change))
     }
@@ -260,16 +265,19 @@ impl Scheduler {
         }
         self.stores.touch(id, now_ms);
         serving.sort();
+        self.plan_first_regions(&serving, &mut change);
+        Ok(change)
+    }
+
+    fn plan_first_regions(&mut self, serving: &[StoreId], change: &mut Change) {
         if self.plan.is_none() && serving.len() >= self.config.initial_stores as usize {
-            assert!(serving.contains(&id), "only a registration completes the number");
-            let ids = self.ids.take(bootstrap::ids_wanted(self.config.replicas), &mut change);
-            let plan = bootstrap::plan(&serving, self.config.replicas, ids);
+            let ids = self.ids.take(bootstrap::ids_wanted(self.config.replicas), change);
+            let plan = bootstrap::plan(serving, self.config.replicas, ids);
             for region in &plan.regions {
                 change.put(Record::Region(region.clone()));
             }
             change.put(Record::Plan(plan));
         }
-        Ok(change)
     }
 
     /// Applies a store heartbeat; returns the state that the store should have.
@@ -384,6 +392,11 @@ impl Scheduler {
             self.unsaved.extend(accepted.displaced.into_iter().map(|id| (id, None)));
             self.unsaved.insert(id, Some(meta));
         }
+        self.save_regions(change);
+        Ok(())
+    }
+
+    fn save_regions(&mut self, change: &mut Change) {
         if self.regions.is_whole() {
             for (id, meta) in std::mem::take(&mut self.unsaved) {
                 match meta {
@@ -392,7 +405,6 @@ impl Scheduler {
                 }
             }
         }
-        Ok(())
     }
 
     fn skip_used_ids(&mut self, region: &metapb::Region) {

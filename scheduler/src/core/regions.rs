@@ -5,7 +5,7 @@
 //!   `version` below that of any region it overlaps, or equal with a lower `conf_ver`. With a
 //!   higher version it is accepted even if `conf_ver` is lower: regions that own a key one after
 //!   the other have rising versions, but a merge may leave the lower `conf_ver`. At equal epochs a
-//!   lower Raft term is rejected.
+//!   lower Raft term is rejected. Only `store restore` sets epochs back.
 //! - **Overlap.** An accepted region replaces all regions that it overlaps.
 //! - **No hole.** After a split the halves report one by one. Until the second half has reported,
 //!   its range keeps the old region's metadata, cropped to that range: a client that follows them
@@ -280,6 +280,24 @@ impl RegionTree {
             // An error means that a newer heartbeat was applied already.
             let _ = self.report(RegionInfo { meta, ..RegionInfo::default() }, now_ms);
         }
+    }
+
+    /// Sets the epochs of the remnants and of the chosen regions to 0 and forgets their reports, so
+    /// that any report replaces them. Returns the new metadata of the chosen regions.
+    pub(super) fn reset_epochs(
+        &mut self,
+        is_chosen: impl Fn(&RegionInfo) -> bool,
+    ) -> Vec<metapb::Region> {
+        let region_epoch = Some(metapb::RegionEpoch::default());
+        self.remnants.values_mut().for_each(|info| info.meta.region_epoch = region_epoch);
+        let chosen = self.entries.values().filter(|info| is_chosen(info));
+        let reset: Vec<_> =
+            chosen.map(|info| metapb::Region { region_epoch, ..info.meta.clone() }).collect();
+        for meta in &reset {
+            self.remove_entry(&meta.start_key);
+            self.insert_entry(RegionInfo { meta: meta.clone(), ..RegionInfo::default() });
+        }
+        reset
     }
 
     /// Removes a region whose record was deleted.

@@ -148,7 +148,7 @@ impl Scheduler {
         self.schedule.operators.release_queued(self.settings.store_operator_limit);
         if prepared {
             self.balance_all(unix_ms, now_ms);
-            self.update_leaving_stores(&mut change);
+            self.update_leaving_stores(&mut change, now_ms);
         }
         (change, self.schedule.operators.advance_all(&self.regions, now_ms))
     }
@@ -353,7 +353,8 @@ impl Scheduler {
     }
 
     /// Updates the progress of draining stores; a lost store without peers becomes a tombstone.
-    fn update_leaving_stores(&mut self, change: &mut Change) {
+    /// One that no administrator gave up has `max_store_down_ms` to return.
+    fn update_leaving_stores(&mut self, change: &mut Change, now_ms: u64) {
         let leaving: Vec<StoreId> = self
             .stores
             .iter()
@@ -367,6 +368,7 @@ impl Scheduler {
             *total = (*total).max(peers);
             let lost = self.stores.get(store).filter(|info| info.is_lost());
             if let Some(info) = lost
+                && (info.is_given_up() || !info.is_alive(now_ms, self.settings.max_store_down_ms))
                 && self.has_peers(store).is_none()
             {
                 change.put(Record::Store(with_state(info.meta.clone(), StateChange::Remove)));

@@ -33,6 +33,7 @@ impl Scheduler {
         if store.is_tombstone() {
             return Err(Error::StoreTombstone(id));
         }
+        let mut change = Change::default();
         let records = match request.change {
             Some(StoreChange::Drain(request)) => vec![self.drain(&store, request, now_ms)?],
             Some(StoreChange::Remove(request)) => vec![self.remove(&store, request, now_ms)?],
@@ -40,17 +41,33 @@ impl Scheduler {
             Some(StoreChange::Label(request)) => vec![label(&store, request)?],
             // The next start registers its own.
             Some(StoreChange::Restore(_)) => {
+                self.forget_epochs(id, &mut change, now_ms);
                 vec![metapb::Store { incarnation: 0, ..store.meta.clone() }]
             }
             None => return Err(Error::invalid("change", "must be set")),
         };
-        let mut change = Change::default();
         let after = StoreInfo { meta: records[0].clone(), ..store };
         for record in records {
             change.put(Record::Store(record));
         }
         let store = Some(self.store_view(&after, now_ms));
         Ok((change, ChangeStoreResponse { header: None, store }))
+    }
+
+    /// Restored stores have older epochs and terms: their reports would be rejected, and peers that
+    /// were moved since would destroy themselves. So all regions are learned anew, except those
+    /// that another running store leads.
+    fn forget_epochs(&mut self, restored: StoreId, change: &mut Change, now_ms: u64) {
+        let reset = self.regions.reset_epochs(|info| {
+            let store = info.leader.and_then(|leader| self.stores.get(leader.store_id.into()));
+            store.is_none_or(|store| {
+                store.id() == restored
+                    || store.is_silent(&self.settings, now_ms)
+                    || !store.is_described_by(info)
+            })
+        });
+        self.unsaved.extend(reset.into_iter().map(|meta| (meta.id.into(), Some(meta))));
+        self.save_regions(change);
     }
 
     fn drain(

@@ -10,8 +10,9 @@
 //!
 //! **Replacement.** A store that registers for the first time, at the address of a silent one, is
 //! taken for a new disk of the same machine: the peers of the silent store are replaced at once. It
-//! remains a member until the last of them is replaced. If it returns before that, it goes on, and
-//! the store that had taken its place is replaced in turn.
+//! remains a member until the last of them is replaced and it was silent for `max_store_down_ms`.
+//! If it returns before that, it goes on, and the store that had taken its place is replaced in
+//! turn.
 
 use std::collections::BTreeMap;
 
@@ -32,6 +33,8 @@ pub struct StoreInfo {
     pub stats: Option<pdpb::StoreStats>,
     /// When it was last heard of, in the caller's milliseconds.
     pub last_heartbeat_ms: u64,
+    /// When it last registered; 0 if not since this scheduler started.
+    pub(super) registered_ms: u64,
     /// Whether it asked for another address than the registered one and waits for it: it does not
     /// use the registered one any more.
     pub(super) is_moving: bool,
@@ -72,6 +75,7 @@ impl Stores {
                     meta,
                     stats: None,
                     last_heartbeat_ms: now_ms,
+                    registered_ms: 0,
                     is_moving: false,
                     waiting_copy: None,
                 };
@@ -84,6 +88,7 @@ impl Stores {
     pub(super) fn touch(&mut self, id: StoreId, now_ms: u64) {
         if let Some(store) = self.by_id.get_mut(&id) {
             store.last_heartbeat_ms = now_ms;
+            store.registered_ms = now_ms;
             store.is_moving = false;
             store.waiting_copy = None;
         }
@@ -232,7 +237,10 @@ impl Stores {
             return Err(Error::StoreTombstone(id));
         }
         let registered = store.meta.incarnation;
-        if stats.incarnation != registered && stats.incarnation != 0 && registered != 0 {
+        if stats.incarnation != registered && stats.incarnation != 0 {
+            if registered == 0 {
+                return Err(Error::StartUnknown(id));
+            }
             return Err(Error::StartedAgain { store: id, address: store.meta.address.clone() });
         }
         if store.meta.address.is_empty() {

@@ -23,9 +23,10 @@ pub(super) fn header_error(refusal: Refusal) -> Result<pdpb::Error, Status> {
         Error::StoreUnknown(_) => pdpb::ErrorType::EntryNotFound,
         Error::StoreTombstone(_) => pdpb::ErrorType::StoreTombstone,
         // The store registers again, which decides whether it may go on.
-        Error::AddressTaken { .. } | Error::AddressLost(_) | Error::StartedAgain { .. } => {
-            pdpb::ErrorType::DuplicatedEntry
-        }
+        Error::AddressTaken { .. }
+        | Error::AddressLost(_)
+        | Error::StartUnknown(_)
+        | Error::StartedAgain { .. } => pdpb::ErrorType::DuplicatedEntry,
         Error::DirectoryCopied(_) | Error::RegionStale { .. } | Error::Refused(_) => {
             pdpb::ErrorType::Unknown
         }

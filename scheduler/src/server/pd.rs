@@ -62,7 +62,10 @@ impl Service {
         if done {
             return Ok(());
         }
-        let message = format!("the cluster has no regions yet: {have} of {want} stores registered");
+        let message = format!(
+            "the cluster has no regions yet: {have} of {want} stores registered; start more, or \
+             start the scheduler with a lower --initial-stores"
+        );
         Err(pd_error(ErrorType::NotBootstrapped, message).into())
     }
 

@@ -230,7 +230,8 @@ async fn a_cluster_is_bootstrapped_and_survives_a_restart() {
     let early = fixture.get_region(b"k").await;
     let error = early.header.unwrap().error.unwrap();
     assert_eq!(error.r#type(), ErrorType::NotBootstrapped);
-    assert_eq!(error.message, "the cluster has no regions yet: 0 of 3 stores registered");
+    assert!(error.message.starts_with("the cluster has no regions yet: 0 of 3 stores registered"));
+    assert!(error.message.ends_with("--initial-stores"));
 
     let mut stores = Vec::new();
     for _ in 0..3 {

@@ -12,6 +12,8 @@
 //!               0x05 region                   HardState        term, vote, commit
 //!               0x06 region index             LogEntry         one entry of the Raft log
 //!               0x07 region client            Session          replicated state of one client
+//!               0x08 region                   LostEntries      peer id, last acknowledged index
+//!               0x09 store                    Incarnation      last known start of another store
 //! Cf::Raw       tag user-key                  Data(Raw(_))     raw data, by column family
 //! Cf::Default   encoded-key start-timestamp   Data(Default)    long values of transactions
 //! Cf::Lock      encoded-key                   Data(Lock)       locks of transactions
@@ -32,7 +34,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use engine::{Cf, KeyRange};
-use proto::ids::RegionId;
+use proto::ids::{RegionId, StoreId};
 use proto::metapb;
 use raft::LogIndex;
 
@@ -53,6 +55,8 @@ const KIND_APPLY_STATE: u8 = 0x04;
 const KIND_HARD_STATE: u8 = 0x05;
 const KIND_LOG_ENTRY: u8 = 0x06;
 const KIND_SESSION: u8 = 0x07;
+const KIND_LOST_ENTRIES: u8 = 0x08;
+const KIND_INCARNATION: u8 = 0x09;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Key {
@@ -68,6 +72,10 @@ pub enum Key {
     HardState(RegionId),
     LogEntry(RegionId, LogIndex),
     Session(RegionId, ClientId),
+    /// The region's peer has lost entries that it had acknowledged.
+    LostEntries(RegionId),
+    /// The last start of another store that this store has seen.
+    Incarnation(StoreId),
     /// A key of a region's data, in the format of its family.
     Data(Family, Bytes),
 }
@@ -97,6 +105,10 @@ impl Key {
             Key::HardState(region) => local(KIND_HARD_STATE, *region),
             Key::LogEntry(region, index) => local_numbered(KIND_LOG_ENTRY, *region, index.0),
             Key::Session(region, client) => local_numbered(KIND_SESSION, *region, client.0),
+            Key::LostEntries(region) => local(KIND_LOST_ENTRIES, *region),
+            Key::Incarnation(store) => {
+                [&[KIND_INCARNATION][..], &store.get().to_be_bytes()].concat().into()
+            }
             Key::Data(family, key) => family.engine_key(key),
         }
     }
@@ -130,6 +142,8 @@ impl Key {
             (KIND_SESSION, (Some(region), Some(client))) => {
                 Ok(Key::Session(region.into(), ClientId(client)))
             }
+            (KIND_LOST_ENTRIES, (Some(region), None)) => Ok(Key::LostEntries(region.into())),
+            (KIND_INCARNATION, (Some(store), None)) => Ok(Key::Incarnation(store.into())),
             _ => Err(malformed()),
         }
     }

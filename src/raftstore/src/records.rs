@@ -8,7 +8,7 @@ use bytes::Bytes;
 use engine::{Cf, Engine};
 use prost::Message as _;
 use proto::flotillapb::{self, PeerState, RegionLocalState};
-use proto::ids::RegionId;
+use proto::ids::{PeerId, RegionId};
 use proto::{eraftpb, metapb};
 use raft::{Entry, HardState, LogIndex, Term};
 
@@ -66,6 +66,27 @@ pub(crate) fn read_hard_state(
         detail: e.to_string(),
     })?;
     Ok(Some(raft::wire::hard_state_from_proto(wire)))
+}
+
+pub(crate) fn encode_lost_entries(peer: PeerId, index: LogIndex) -> Bytes {
+    [peer.get().to_be_bytes(), index.0.to_be_bytes()].concat().into()
+}
+
+/// The index up to which `peer` is recorded to have lost entries.
+pub(crate) fn read_lost_entries(
+    engine: &dyn Engine,
+    region: RegionId,
+    peer: PeerId,
+) -> Result<Option<LogIndex>, ReadError> {
+    let Some(bytes) = engine.get(Cf::Raft, &Key::LostEntries(region).encode())? else {
+        return Ok(None);
+    };
+    let (&[id, index], []) = bytes.as_chunks::<8>() else {
+        let detail = format!("it has {} bytes", bytes.len());
+        return Err(Corruption { region, what: "record of lost entries", detail }.into());
+    };
+    // An earlier version leaves the record behind when it destroys the peer.
+    Ok((u64::from_be_bytes(id) == peer.get()).then_some(LogIndex(u64::from_be_bytes(index))))
 }
 
 /// The state of a merge source from its `PrepareMerge` until it is merged or the merge is rolled

@@ -66,11 +66,15 @@ pub struct RegionStatus {
 }
 
 impl RegionStatus {
-    /// For the scheduler: this peer, if its data are known to be wrong.
+    /// For the scheduler: this peer, if its data are known to be wrong or it has lost entries.
     pub fn damaged_peer(&self) -> Option<pdpb::DamagedPeer> {
-        let Damage { index, hash, majority_hash, since_ms } = self.damage?;
         let (region_id, peer) = (self.region.id, Some(self.peer));
-        Some(pdpb::DamagedPeer { region_id, peer, index: index.0, hash, majority_hash, since_ms })
+        let named = pdpb::DamagedPeer { region_id, peer, ..Default::default() };
+        if let Some(index) = self.lost_entries {
+            return Some(pdpb::DamagedPeer { index: index.0, has_lost_entries: true, ..named });
+        }
+        let Damage { index, hash, majority_hash, since_ms } = self.damage?;
+        Some(pdpb::DamagedPeer { index: index.0, hash, majority_hash, since_ms, ..named })
     }
 }
 

@@ -14,6 +14,7 @@
 //! 3. Received messages are passed on without interpretation: their region validates them.
 //! 4. A snapshot counts as sent only when the receiver has confirmed that it is verified and
 //!    durable.
+//! 5. No message of a Raft stream is passed on if the [`IncarnationCheck`] refuses its sender.
 //!
 //! Of regions this crate only knows the ids, so the replicas of the scheduler can use the same
 //! transport.
@@ -39,4 +40,4 @@ pub use crate::rate_limiter::RateLimiter;
 pub use crate::receive::{MessageHandler, Receiver, SnapshotReceiveOptions};
 pub use crate::resolve::{Resolve, ResolveError, ResolveFuture};
 pub use crate::sender::{Transport, TransportOptions};
-pub use crate::shared::{Identity, OnUnreachable, SendError};
+pub use crate::shared::{Identity, IncarnationCheck, OnUnreachable, SendError};

@@ -105,6 +105,7 @@ impl Link {
         slog::info!(self.shared.log, "connected to store"; "to_store" => self.to.get());
         let (identity, to) = (self.shared.identity, self.to.get());
         let shared = self.shared.clone();
+        let mut incarnations = shared.incarnations.get().map(|check| check.own());
         let batches = self.mailbox.batches().map(move |messages| {
             add(&shared.counters.messages_sent, messages.len());
             add(&shared.counters.batches_sent, 1);
@@ -113,6 +114,7 @@ impl Link {
                 from_store_id: identity.store_id.get(),
                 to_store_id: to,
                 messages,
+                incarnations: incarnations.take(),
             }
         });
         match TransportClient::new(channel).raft(batches).await {

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use proto::flotillapb::transport_server::{Transport, TransportServer};
-use proto::flotillapb::{RaftBatch, RaftDone, SnapshotChunk, SnapshotDone};
+use proto::flotillapb::{Incarnations, RaftBatch, RaftDone, SnapshotChunk, SnapshotDone};
 use proto::limits::GRPC_REQUEST_BYTES_MAX;
 use proto::raft_serverpb::RaftMessage;
 use raftstore::StoreMsg;
@@ -18,7 +18,7 @@ use raftstore::worker::{Router, SendError};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::counters::{Counters, add};
-use crate::{Identity, RateLimiter};
+use crate::{Identity, IncarnationCheck, RateLimiter};
 
 /// Handles received messages and snapshots.
 pub trait MessageHandler: Send + Sync + 'static {
@@ -59,6 +59,7 @@ pub struct SnapshotReceiveOptions {
 #[derive(Clone)]
 pub struct Receiver {
     identity: Identity,
+    incarnations: Option<Arc<dyn IncarnationCheck>>,
     pub(crate) handler: Arc<dyn MessageHandler>,
     pub(crate) snapshots: SnapshotReceiveOptions,
     pub(crate) counters: Arc<Counters>,
@@ -74,7 +75,12 @@ impl Receiver {
         counters: Arc<Counters>,
         log: slog::Logger,
     ) -> Receiver {
-        Receiver { identity, handler, snapshots, counters, log }
+        Receiver { identity, incarnations: None, handler, snapshots, counters, log }
+    }
+
+    /// Refuses the Raft streams of stores that `check` does not admit.
+    pub fn with_incarnation_check(self, check: Arc<dyn IncarnationCheck>) -> Receiver {
+        Receiver { incarnations: Some(check), ..self }
     }
 
     /// Creates the gRPC service, with its message size limit.
@@ -93,6 +99,19 @@ impl Receiver {
         } else {
             return Ok(());
         };
+        self.refuse(refusal)
+    }
+
+    async fn check_incarnations(&self, from: u64, theirs: Incarnations) -> Result<(), Status> {
+        let Some(check) = self.incarnations.clone() else { return Ok(()) };
+        match tokio::task::spawn_blocking(move || check.admits(from.into(), &theirs)).await {
+            Ok(true) => Ok(()),
+            Ok(false) => self.refuse(format!("store {from} runs on an older copy of its data")),
+            Err(_) => Err(Status::unavailable("the store is shutting down")),
+        }
+    }
+
+    fn refuse(&self, refusal: String) -> Result<(), Status> {
         add(&self.counters.streams_refused, 1);
         slog::warn!(self.log, "stream of another store refused"; "reason" => &refusal);
         Err(Status::failed_precondition(refusal))
@@ -107,8 +126,12 @@ impl Transport for Receiver {
     ) -> Result<Response<RaftDone>, Status> {
         let mut batches = request.into_inner();
         while let Some(batch) = batches.message().await? {
-            let RaftBatch { cluster_id, from_store_id, to_store_id, messages } = batch;
+            let RaftBatch { cluster_id, from_store_id, to_store_id, messages, incarnations } =
+                batch;
             self.admit(cluster_id, from_store_id, to_store_id)?;
+            if let Some(theirs) = incarnations {
+                self.check_incarnations(from_store_id, theirs).await?;
+            }
             add(&self.counters.messages_received, messages.len());
             if !self.handler.on_messages(messages) {
                 return Err(Status::unavailable("the store is shutting down"));

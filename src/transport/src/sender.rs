@@ -1,7 +1,7 @@
 //! The sending half of the transport: passes each message to the link of its target store.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::RwLock;
 use proto::eraftpb::Entry;
@@ -14,7 +14,7 @@ use tokio::runtime::Handle;
 use crate::counters::{Counters, add};
 use crate::link::Link;
 use crate::resolve::AddressCache;
-use crate::shared::Shared;
+use crate::shared::{IncarnationCheck, Shared};
 use crate::{Identity, Mailbox, OnUnreachable, RateLimiter, Resolve, snapshot_send};
 
 /// Default maximum of the bytes queued for one store.
@@ -54,8 +54,16 @@ impl Transport {
         } = options;
         let addresses = AddressCache::new(resolve);
         let rate_limiter = RateLimiter::new(snapshot_bytes_per_second);
-        let shared =
-            Shared { identity, addresses, on_unreachable, runtime, rate_limiter, counters, log };
+        let shared = Shared {
+            identity,
+            incarnations: OnceLock::new(),
+            addresses,
+            on_unreachable,
+            runtime,
+            rate_limiter,
+            counters,
+            log,
+        };
         Transport {
             shared: Arc::new(shared),
             links: Arc::default(),
@@ -66,6 +74,11 @@ impl Transport {
     /// Limits the bytes queued for each store.
     pub fn with_queued_bytes_max(self, queued_bytes_max: usize) -> Transport {
         Transport { queued_bytes_max, ..self }
+    }
+
+    /// Begins every later Raft stream with this store's incarnations. Only the first call counts.
+    pub fn send_incarnations(&self, check: Arc<dyn IncarnationCheck>) {
+        self.shared.incarnations.get_or_init(|| check);
     }
 
     /// Sends a snapshot and returns whether the receiver has confirmed it.

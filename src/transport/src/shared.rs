@@ -1,8 +1,9 @@
 //! Types that the whole crate uses: the identity of a store, errors, and the state that all links
 //! and snapshot streams of a store share.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
+use proto::flotillapb::Incarnations;
 use proto::ids::StoreId;
 use tokio::runtime::Handle;
 
@@ -17,6 +18,15 @@ pub struct Identity {
     pub cluster_id: u64,
     /// The store id.
     pub store_id: StoreId,
+}
+
+/// Keeps out stores that were started from an older copy of their data.
+pub trait IncarnationCheck: Send + Sync + 'static {
+    /// What this store sends when it opens a Raft stream.
+    fn own(&self) -> Incarnations;
+
+    /// Whether the stream of another store is accepted. May block.
+    fn admits(&self, store: StoreId, theirs: &Incarnations) -> bool;
 }
 
 /// Called when messages to a store could not be delivered.
@@ -53,6 +63,7 @@ pub enum SendError {
 /// The state that all links and snapshot streams share.
 pub(crate) struct Shared {
     pub(crate) identity: Identity,
+    pub(crate) incarnations: OnceLock<Arc<dyn IncarnationCheck>>,
     pub(crate) addresses: AddressCache,
     pub(crate) on_unreachable: OnUnreachable,
     pub(crate) runtime: Handle,

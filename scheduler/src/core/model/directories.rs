@@ -164,3 +164,75 @@ fn stores_put_back_from_one_backup_are_never_erased() {
     model.run_until_idle(300);
     model.assert_replicated(3);
 }
+
+/// Store 4 has no peer now, but its copy may have the only ones.
+#[test]
+fn a_copy_is_kept_although_its_regions_were_moved_away() {
+    let mut model = started_twice();
+    model.start(4, 40);
+    model.start(4, 41);
+    model.alive.clear();
+    assert_eq!(model.store_view(4).region_count, 0);
+    assert_eq!(model.wait_with_copies(&[4], 60).remove(0).0, Verdict::Wait);
+}
+
+#[test]
+fn reports_from_before_the_other_stores_started_erase_nothing() {
+    let mut model = started_twice();
+    model.alive.clear();
+    model.regions.get_mut(&7).unwrap().cut_off = true;
+    model.run(1);
+    (1..=2).for_each(|id| model.start(id, 10 * id + 2));
+    assert_eq!(model.wait_with_copies(&[3], 60).remove(0).0, Verdict::Wait);
+    model.regions.get_mut(&7).unwrap().cut_off = false;
+    assert_eq!(model.wait_with_copies(&[3], 60).remove(0).0, Verdict::Erase);
+}
+
+#[test]
+fn a_store_returns_after_a_start_from_a_wrong_directory() {
+    for is_backup in [false, true] {
+        let mut model = started_twice();
+        model.set("max_store_down_ms", "600000");
+        model.alive.remove(&2);
+        model.run(12);
+        if is_backup {
+            assert_eq!(model.wait_with_copies(&[2], 60).remove(0).0, Verdict::Erase);
+        }
+        let new = metapb::Store { id: 9, address: "store-2:1".into(), ..Default::default() };
+        let change = model.core.put_store(new, model.now_ms).unwrap();
+        model.core.apply(change, model.now_ms);
+        model.alive.insert(9);
+        model.run_until_idle(300);
+        assert_eq!(model.store_view(2).region_count, 0);
+        model.alive.remove(&9);
+        model.run(12);
+        model.start(2, 22);
+        model.run_until_idle(300);
+        model.assert_replicated(3);
+        assert_eq!(model.store_view(2).life(), StoreLife::Up);
+    }
+}
+
+#[test]
+fn a_restore_learns_the_regions_from_before_a_split() {
+    let mut model = started_twice();
+    let backup = model.regions.clone();
+    let left = model.regions.get_mut(&30).unwrap();
+    left.meta.region_epoch.as_mut().unwrap().version += 1;
+    let mut right = left.clone();
+    (right.meta.id, right.meta.start_key) = (900, codec::encode(b"z"));
+    left.meta.end_key = right.meta.start_key.clone();
+    model.regions.insert(900, right);
+    model.run(2);
+    assert_eq!(model.core.region_count(), 31);
+    model.alive.clear();
+    model.wait_with_copies(&[1, 2, 3], 2);
+    model.regions = backup;
+    for store in 1..=3 {
+        model.change_store(store, Change::Restore(Restore {}));
+        model.start(store, 10 * store + 1);
+        model.run(2);
+    }
+    let known = model.core.scan_regions(b"", b"", 99).into_iter().map(|info| &info.meta);
+    assert!(known.eq(model.regions.values().map(|region| &region.meta)));
+}

@@ -220,3 +220,14 @@ fn a_clock_jump_makes_no_store_look_down() {
     assert_eq!(model.operator_count(), made);
     assert_eq!(model.store_view(1).life(), StoreLife::Up);
 }
+
+#[test]
+fn a_restart_with_fewer_initial_stores_plans_the_first_regions() {
+    let mut model = Model::new(1);
+    let records = model.backup();
+    model.restore(records.clone());
+    assert!(!model.core.is_bootstrapped());
+    (model.core.config.initial_stores, model.core.config.replicas) = (1, 1);
+    model.restore(records);
+    assert!(!model.core.initial_regions(1.into()).unwrap().expect("planned").is_empty());
+}

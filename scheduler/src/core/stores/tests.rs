@@ -193,3 +193,13 @@ fn bad_registrations_name_the_field() {
         assert!(error.to_string().starts_with(field), "{error}");
     }
 }
+
+#[test]
+fn a_store_whose_start_is_not_recorded_registers_again() {
+    let mut stores = Stores::default();
+    register(&mut stores, store(1, "a:1"), 0).unwrap();
+    let stats = || pdpb::StoreStats { store_id: 1, incarnation: 7, ..Default::default() };
+    assert_eq!(stores.heartbeat(stats(), 0), Err(Error::StartUnknown(1.into())));
+    register(&mut stores, metapb::Store { incarnation: 7, ..store(1, "a:1") }, 0).unwrap();
+    assert_eq!(stores.heartbeat(stats(), 0), Ok(NodeState::Serving));
+}

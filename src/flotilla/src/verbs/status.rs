@@ -3,7 +3,7 @@
 //! It combines the answers of the stores with the scheduler's view of them. `region ls` and
 //! `store status` show details.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use client::{ClusterStatus, StoreRow};
 use proto::flotillapb::{
@@ -12,7 +12,7 @@ use proto::flotillapb::{
 };
 use serde_json::{Value, json};
 
-use super::region::silent_peers::{describe, silent_peers};
+use super::region::silent_peers::{describe, lost_entries, silent_peers};
 use super::{format, members, store};
 use crate::admin::{Admin, Operations};
 use crate::context::Context;
@@ -107,6 +107,8 @@ impl Summary {
         for row in &self.status.stores {
             let view = self.view(row);
             let reason = match &row.answer {
+                // It was replaced, and no region needs it.
+                Err(_) if view.life() == StoreLife::Offline && view.region_count == 0 => continue,
                 _ if !view.problem.is_empty() => view.problem,
                 Ok(status) if !status.poisoned.is_empty() => status.poisoned.clone(),
                 Ok(_) => {
@@ -169,6 +171,7 @@ impl Summary {
     /// reported.
     fn silent_peers(&self) -> Vec<String> {
         let mut found = Vec::new();
+        let mut named = BTreeSet::new();
         for view in &self.scheduler.regions {
             let region_id = view.region.as_ref().map_or(0, |region| region.id);
             for (peer, seconds) in silent_peers(view) {
@@ -178,8 +181,20 @@ impl Summary {
                     status.region.as_ref().is_some_and(|region| region.id == region_id)
                 };
                 let status = answer.regions.iter().find(of_region);
+                named.insert((region_id, peer.store_id));
                 let peer = describe(&peer, seconds, status);
                 found.push(format!("region {region_id}: {peer}"));
+            }
+        }
+        // A peer knows of its lost entries before its leader reports it, and without a leader.
+        for row in &self.status.stores {
+            let regions = row.answer.iter().flat_map(|answer| &answer.regions);
+            for status in regions.filter(|status| status.lost_index > 0) {
+                let (id, store) =
+                    (status.region.as_ref().map_or(0, |region| region.id), row.store.id);
+                if !named.contains(&(id, store)) {
+                    found.push(format!("region {id} on store {store}: {}", lost_entries(status)));
+                }
             }
         }
         found
@@ -381,6 +396,7 @@ mod tests {
         };
         let answer = StoreStatusResponse { regions: vec![lost], ..Default::default() };
         let mut summary = summary(vec![row(1, Ok(answer))], 0);
+        assert!(summary.problems()[0].starts_with("region 9 on store 1: it had acknowledged"));
         let peer = Some(Peer { id: 7, store_id: 1, ..Peer::default() });
         let down_peers = vec![PeerStats { peer, down_seconds: 60 }];
         let view = RegionView { region: Some(region), down_peers, ..RegionView::default() };
@@ -405,6 +421,17 @@ mod tests {
         let problems = summary.problems();
         assert_eq!(problems[0], "region 9 has 1 of 3 copies: no other store is up");
         assert_eq!(problems[5..], ["3 more regions lack copies: see `region ls --unsettled`"]);
+    }
+
+    #[test]
+    fn a_replaced_store_is_a_problem_only_while_it_has_peers() {
+        let mut summary = summary(vec![row(1, Err("no answer".to_owned()))], 0);
+        for region_count in [0, 1] {
+            let life = StoreLife::Offline.into();
+            let view = StoreView { life, region_count, ..StoreView::default() };
+            summary.scheduler.stores.insert(1, view);
+            assert_eq!(summary.problems().len() as u64, region_count);
+        }
     }
 
     #[test]

@@ -115,7 +115,13 @@ fn regions_are_split_merged_and_led_manually() {
         (id(&merged) == target && id(&region_of(&playground, "user0025")) == target).then_some(())
     });
     assert_eq!(ok(&playground, &["scan"]), data);
-    let checked = ok(&playground, &["region", "check", "--all"]);
+    // A peer that is late on a busy machine makes a check incomplete.
+    let checked = wait_for("a check of all peers", || {
+        let output = playground.flotilla(&["region", "check", "--all"]);
+        let checked = String::from_utf8_lossy(&output.stdout).into_owned();
+        assert!(!checked.contains("wrong data"), "{checked}");
+        (code(&output) == 0).then_some(checked)
+    });
     assert!(checked.lines().all(|line| line.contains("compared")), "{checked}");
     assert_eq!(
         code(&playground.flotilla(&["region", "show", &source])),

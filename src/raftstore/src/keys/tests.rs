@@ -27,6 +27,8 @@ fn any_key() -> impl Strategy<Value = Key> {
     prop_oneof![
         Just(Key::StoreIdent),
         id.clone().prop_map(Key::RegionState),
+        id.clone().prop_map(Key::LostEntries),
+        number.clone().prop_map(|store| Key::Incarnation(store.into())),
         id.clone().prop_map(Key::PendingSnapshot),
         id.clone().prop_map(Key::ApplyState),
         id.clone().prop_map(Key::HardState),
@@ -127,6 +129,8 @@ fn the_layout_on_disk_is_pinned() {
     let region = RegionId::from(0x0102);
     let hex = |key: Key| key.encode().iter().map(|b| format!("{b:02x}")).collect::<String>();
     assert_eq!(hex(Key::StoreIdent), "01");
+    assert_eq!(hex(Key::LostEntries(region)), "080000000000000102");
+    assert_eq!(hex(Key::Incarnation(3.into())), "090000000000000003");
     assert_eq!(hex(Key::RegionState(region)), "020000000000000102");
     assert_eq!(hex(Key::LogEntry(region, LogIndex(5))), "0600000000000001020000000000000005");
     assert_eq!(hex(Key::Session(region, ClientId(9))), "0700000000000001020000000000000009");

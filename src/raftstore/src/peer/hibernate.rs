@@ -16,6 +16,9 @@
 //! that is only hibernated. A store that falls silent wakes all regions that it led
 //! ([`crate::store_liveness`]), and their peers campaign soon.
 //!
+//! A store that was put back from an older copy may lack a peer that has agreed to hibernate. So
+//! the leader asks a store that returns, and all stores with each report; such a store wakes it.
+//!
 //! # Invariants
 //! 1. A hibernated leader has no lease: leases rest on rounds of heartbeats, which it does not
 //!    send.
@@ -323,9 +326,24 @@ impl Peer {
     pub(crate) fn tick_hibernated(&mut self, context: &Context<'_>) {
         if self.is_leader() {
             self.report(context);
+            self.outgoing.extend(self.leader_questions());
         } else {
             self.outgoing.extend(self.stale_questions());
         }
+    }
+
+    /// The questions of a hibernated leader whether it is still a member. They carry its last
+    /// index, so that a store whose peer is missing or lacks entries wakes it.
+    pub(crate) fn leader_questions(&self) -> Vec<RaftMessage> {
+        let mut questions = self.stale_questions();
+        for extra in questions.iter_mut().filter_map(|question| question.extra_msg.as_mut()) {
+            extra.index = self.raft.last_index().0;
+        }
+        questions
+    }
+
+    pub(crate) fn has_log_up_to(&self, index: LogIndex) -> bool {
+        self.raft.last_index() >= index
     }
 
     pub(super) fn extra_message(

@@ -3,19 +3,49 @@
 //! A leader sends a peer no commit index beyond what that peer has acknowledged in this term. If
 //! the log ends before it, the peer has lost entries: the disk of its store was put back from an
 //! older copy. Entries that it helped to commit may be gone, and votes forgotten. So it takes no
-//! part any more: it neither votes nor campaigns nor acknowledges. Its leader reports it as down,
-//! and the scheduler replaces it by a peer with another id.
+//! part any more: it neither votes nor campaigns nor acknowledges. This is recorded on disk and
+//! holds after a restart. Its store reports it like a damaged peer, and the scheduler replaces it
+//! by a peer with another id.
 //!
 //! A single message may be faulty, so the heartbeats of a whole election timeout must agree.
 
+use engine::{Cf, Engine};
 use raft::{LogIndex, MessageError};
 
 use super::state::{Context, LostEntries, Peer};
+use crate::keys::Key;
+use crate::ready::ReadyBuilder;
+use crate::records::{self, ReadError};
 
 impl Peer {
     /// The index up to which this peer had acknowledged entries that it has lost.
     pub(crate) fn lost_entries(&self) -> Option<LogIndex> {
         self.lost_entries.as_ref().filter(|lost| lost.is_certain).map(|lost| lost.commit)
+    }
+
+    /// Reads what was recorded before a restart.
+    pub(super) fn load_lost_entries(&mut self, engine: &dyn Engine) -> Result<(), ReadError> {
+        let recorded = records::read_lost_entries(engine, self.region.id(), self.peer_id())?;
+        self.lost_entries = recorded.map(|commit| {
+            Box::new(LostEntries { since_tick: 0, commit, is_certain: true, is_recorded: true })
+        });
+        Ok(())
+    }
+
+    pub(super) fn has_unrecorded_loss(&self) -> bool {
+        self.lost_entries.as_ref().is_some_and(|lost| lost.is_certain && !lost.is_recorded)
+    }
+
+    /// Adds the record of a loss to the log write, once.
+    pub(super) fn record_lost_entries(&mut self, out: &mut ReadyBuilder) {
+        if self.has_unrecorded_loss()
+            && let Some(lost) = &mut self.lost_entries
+        {
+            let record = records::encode_lost_entries(self.region.peer_id(), lost.commit);
+            out.batch.put(Cf::Raft, Key::LostEntries(self.region.id()).encode(), record);
+            out.sync = true;
+            lost.is_recorded = true;
+        }
     }
 
     /// Learns from the outcome of a heartbeat.
@@ -35,6 +65,7 @@ impl Peer {
         let since_tick = self.lost_entries.as_ref().map_or(context.tick, |lost| lost.since_tick);
         let is_certain =
             context.tick >= since_tick + u64::from(context.config.election_timeout_ticks);
-        self.lost_entries = Some(Box::new(LostEntries { since_tick, commit, is_certain }));
+        self.lost_entries =
+            Some(Box::new(LostEntries { since_tick, commit, is_certain, is_recorded: false }));
     }
 }

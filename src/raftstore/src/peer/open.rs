@@ -56,7 +56,7 @@ impl Peer {
         let me = me.ok_or(PeerOpenError::NotAMember { region: id, store: config.store_id })?;
         let state = read_apply_state(engine.as_ref(), id)?;
         let storage = PeerStorage::load(
-            engine,
+            engine.clone(),
             id,
             conf_state(&region),
             log_start(&state),
@@ -65,6 +65,7 @@ impl Peer {
         let register = ApplyTask::Register { region: region.clone(), peer: me.id.into(), state };
         let apply = ApplyProgress::unregistered(&state);
         let mut peer = Peer::build(region, me, storage, apply, config)?;
+        peer.load_lost_entries(engine.as_ref())?;
         peer.region.restore_history(merging, snapshot_epoch);
         peer.apply.push_task(register);
         Ok(peer)
@@ -79,8 +80,10 @@ impl Peer {
     ) -> Result<Peer, PeerOpenError> {
         let (id, state) = (RegionId::from(region.id), ApplyState::default());
         let (members, start) = (ConfState::default(), log_start(&state));
-        let storage = PeerStorage::load(engine, id, members, start, state.applied_index)?;
-        Peer::build(region, me, storage, ApplyProgress::registered(&state), config)
+        let storage = PeerStorage::load(engine.clone(), id, members, start, state.applied_index)?;
+        let mut peer = Peer::build(region, me, storage, ApplyProgress::registered(&state), config)?;
+        peer.load_lost_entries(engine.as_ref())?;
+        Ok(peer)
     }
 
     /// Creates a peer of a region that is bootstrapped. Its records are added to `batch`; the

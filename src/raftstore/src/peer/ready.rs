@@ -42,6 +42,7 @@ impl Peer {
             || self.snapshot.is_ready(&self.apply)
             || self.snapshot.is_received()
             || self.snapshot.wants_merge_sources_destroyed(&self.apply)
+            || self.has_unrecorded_loss()
             || self.wants_snapshot()
             || self.raft.has_ready()
     }
@@ -95,6 +96,7 @@ impl Peer {
         if let Some(checks) = &mut self.stats.consistency {
             checks.move_alarms_to(&mut out.ready.alarms);
         }
+        self.record_lost_entries(out);
         self.sync_membership(out);
         if self.log.persistence.is_membership_durable()
             && self.outgoing.take_heartbeat_due()

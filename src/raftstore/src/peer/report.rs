@@ -9,17 +9,24 @@ use crate::apply::{ApplyResult, Growth};
 use crate::msg::RegionHeartbeat;
 use crate::status::RegionStatus;
 
+/// A voter that lacks committed entries and takes none for so long is reported as down.
+const STALLED_SECONDS_MIN: u64 = 30;
+
 /// The peers of a region that need attention.
 struct Unhealthy {
-    /// Peers that were not heard from lately.
-    down: Vec<metapb::Peer>,
+    /// Peers that were not heard from lately or take no entries, with the seconds since then.
+    down: Vec<(metapb::Peer, u64)>,
     /// Peers that need entries or a snapshot before they can take part in decisions.
     pending: Vec<metapb::Peer>,
 }
 
 impl Unhealthy {
     fn ids(&self) -> impl Iterator<Item = PeerId> {
-        self.down.iter().chain(&self.pending).map(|peer| PeerId::from(peer.id))
+        self.down
+            .iter()
+            .map(|(peer, _)| peer)
+            .chain(&self.pending)
+            .map(|peer| PeerId::from(peer.id))
     }
 }
 
@@ -56,6 +63,7 @@ impl Peer {
     /// The leader's report to the scheduler.
     pub(super) fn region_heartbeat(&mut self, context: &Context<'_>) -> RegionHeartbeat {
         self.collect_reads();
+        self.record_lags(context);
         let flow = self.stats.load.take_flow(context.now);
         let size = self.stats.size.approximate();
         let unhealthy = self.unhealthy(context);
@@ -65,10 +73,7 @@ impl Peer {
             region: self.region.meta().clone(),
             leader: self.me(),
             term: self.raft.term(),
-            down_peers: down
-                .into_iter()
-                .map(|peer| (peer, self.down_seconds(&peer, context)))
-                .collect(),
+            down_peers: down,
             pending_peers: pending,
             approximate_bytes: size.bytes,
             approximate_keys: size.keys,
@@ -90,9 +95,9 @@ impl Peer {
         };
         let others = || progress.iter().filter(|p| p.id.0 != self.region.me().id);
         let peer = |p: &ProgressStatus| self.find_peer(PeerId::from(p.id.0)).copied();
-        let is_down = |peer: &metapb::Peer| !self.is_live(peer.id.into(), context);
+        let down = |p: &ProgressStatus| Some((peer(p)?, self.down_seconds(p, context)?));
         Unhealthy {
-            down: others().filter_map(peer).filter(is_down).collect(),
+            down: others().filter_map(down).collect(),
             pending: others().filter(is_pending).filter_map(peer).collect(),
         }
     }
@@ -106,9 +111,29 @@ impl Peer {
         }
     }
 
-    /// For how many whole seconds a peer has been silent.
-    fn down_seconds(&self, peer: &metapb::Peer, context: &Context<'_>) -> u64 {
-        let ticks = self.members.heartbeats.silent_ticks(peer.id.into(), context.tick);
-        ticks.unwrap_or(0).saturating_mul(context.config.tick_ms) / 1000
+    /// Notes which voters answer but lack committed entries that the log still has. The others
+    /// wait for a snapshot, which may take long on a healthy store.
+    fn record_lags(&mut self, context: &Context<'_>) {
+        let status = self.raft.status();
+        for progress in &status.progress {
+            let id = PeerId::from(progress.id.0);
+            let lags = progress.matched < self.raft.commit_index()
+                && progress.next >= status.first_index
+                && progress.state != ProgressState::Snapshot
+                && !progress.is_learner
+                && self.is_live(id, context);
+            self.members.heartbeats.record_lag(id, lags.then_some(progress.matched), context.tick);
+        }
+    }
+
+    /// For how many whole seconds a peer has been silent or stalled; `None` if it follows.
+    fn down_seconds(&self, progress: &ProgressStatus, context: &Context<'_>) -> Option<u64> {
+        let (id, heartbeats) = (PeerId::from(progress.id.0), &self.members.heartbeats);
+        let seconds = |ticks: u64| ticks.saturating_mul(context.config.tick_ms) / 1000;
+        if !self.is_live(id, context) {
+            return Some(heartbeats.silent_ticks(id, context.tick).map_or(0, seconds));
+        }
+        let stalled = seconds(heartbeats.stalled_ticks(id, progress.matched, context.tick)?);
+        (stalled >= STALLED_SECONDS_MIN).then_some(stalled)
     }
 }

@@ -142,6 +142,7 @@ impl Peer {
     pub(crate) fn fast_path(&self) -> FastPath {
         if !self.activity.tick_rate.is_quiet()
             || !self.is_ticked()
+            || self.lost_entries.is_some()
             || !self.is_initialized()
             || self.snapshot.is_installing()
         {

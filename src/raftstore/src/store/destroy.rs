@@ -146,6 +146,7 @@ fn delete_log(region: RegionId, batch: &mut WriteBatch) {
     let log = keys::log_range_all(region);
     batch.delete_range(Cf::Raft, log.lower, log.upper.unwrap_or_default());
     batch.delete(Cf::Raft, Key::HardState(region).encode());
+    batch.delete(Cf::Raft, Key::LostEntries(region).encode());
 }
 
 /// Completes, when the store opens, a destruction that a crash interrupted. Returns the record if

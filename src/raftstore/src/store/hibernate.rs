@@ -188,7 +188,7 @@ impl Store {
             let is_to_store = |message: &RaftMessage| {
                 message.to_peer.is_some_and(|peer| peer.store_id == store.get())
             };
-            let questions = peer.stale_questions().into_iter().filter(is_to_store);
+            let questions = peer.leader_questions().into_iter().filter(is_to_store);
             self.output.outbox.extend(questions);
         }
     }

@@ -3,11 +3,11 @@
 //! Every start draws a number that no other start has, and records it before the store serves. A
 //! directory that does not know the last start of its store is a copy from before it, and must not
 //! take part: it has forgotten votes and entries that the store has acknowledged. The scheduler
-//! knows the last start and compares.
+//! knows the last start and compares; so do the other stores, until it has answered.
 
 use engine::{Cf, Engine, KeyRange, WriteBatch};
 use prost::Message;
-use proto::flotillapb::StoreIdent;
+use proto::flotillapb::{Incarnations, StoreIdent};
 use proto::ids::StoreId;
 
 use crate::keys::Key;
@@ -72,6 +72,27 @@ pub fn confirm_start(engine: &dyn Engine) -> Result<(), IdentError> {
         write_ident(engine, &ident)?;
     }
     Ok(())
+}
+
+/// Whether another store may take part: its directory knows the start that was last seen here, or
+/// the scheduler has accepted it. If so, its current start is recorded, and is durable with the
+/// next log write.
+pub fn admit_store(
+    engine: &dyn Engine,
+    store: StoreId,
+    theirs: &Incarnations,
+) -> Result<bool, engine::Error> {
+    let Some(current) = theirs.known.last() else { return Ok(true) };
+    let key = Key::Incarnation(store).encode();
+    let seen = engine.get(Cf::Raft, &key)?;
+    let seen = seen.and_then(|bytes| bytes[..].try_into().ok()).map(u64::from_be_bytes);
+    let admitted = theirs.is_registered || seen.is_none_or(|seen| theirs.known.contains(&seen));
+    if admitted && seen != Some(*current) {
+        let mut batch = WriteBatch::new();
+        batch.put(Cf::Raft, key, current.to_be_bytes().to_vec());
+        engine.write(&batch)?;
+    }
+    Ok(admitted)
 }
 
 /// Durably deletes all data, at once. The directory can be formatted again, for another store.

@@ -60,7 +60,9 @@ mod stale;
 mod state;
 mod status;
 
-pub use self::ident::{IdentError, confirm_start, erase, format, read_ident, record_start};
+pub use self::ident::{
+    IdentError, admit_store, confirm_start, erase, format, read_ident, record_start,
+};
 pub use self::open::OpenError;
 pub use self::state::Store;
 pub use crate::ready::unpack;

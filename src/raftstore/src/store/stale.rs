@@ -16,7 +16,7 @@
 
 use proto::ids::{PeerId, RegionId};
 use proto::metapb;
-use proto::raft_serverpb::RaftMessage;
+use proto::raft_serverpb::{ExtraMessage, ExtraMessageType, RaftMessage};
 use raft::{LogIndex, Term};
 
 use super::state::Store;
@@ -50,7 +50,23 @@ impl Store {
         if self.tell_if_removed(region, &from, &message.region_epoch.unwrap_or_default()) {
             return Ok(());
         }
-        Err(DropReason::OldNews)
+        // Only a hibernated leader sends an index.
+        let index = LogIndex(message.extra_msg.map_or(0, |extra| extra.index));
+        if index == LogIndex(0) {
+            return Err(DropReason::OldNews);
+        }
+        if !self.peers.get(region).is_some_and(|peer| peer.has_log_up_to(index)) {
+            let kind = ExtraMessageType::MsgRegionWakeUp;
+            self.output.outbox.push(RaftMessage {
+                region_id: message.region_id,
+                from_peer: message.to_peer,
+                to_peer: Some(from),
+                region_epoch: message.region_epoch,
+                extra_msg: Some(ExtraMessage { r#type: kind.into(), ..ExtraMessage::default() }),
+                ..RaftMessage::default()
+            });
+        }
+        Ok(())
     }
 
     /// Tells a sender that it was removed, if this store knows that. Returns whether it does.

@@ -112,6 +112,8 @@ pub(crate) struct Cluster {
     pub(crate) commit_hidden: Option<(u64, u64)>,
     /// This store (region, store) gets no messages of the region.
     pub(crate) region_blocked: Option<(u64, u64)>,
+    /// This store gets no messages that carry entries.
+    pub(crate) entries_blocked: Option<u64>,
     /// The last id that was allocated.
     pub(crate) last_id: u64,
 }
@@ -171,6 +173,7 @@ impl Cluster {
             blocked_links: BTreeSet::new(),
             commit_hidden: None,
             region_blocked: None,
+            entries_blocked: None,
             last_id: 100,
         };
         for store in 1..=count {
@@ -384,7 +387,10 @@ impl Cluster {
         for (from, message) in messages {
             let to = message.to_peer.as_ref().unwrap().store_id;
             let exists = self.stores().contains(&to);
-            let blocked = self.region_blocked == Some((to, message.region_id));
+            let has_entries = message.message.iter().any(|content| !content.entries.is_empty())
+                || message.briefs.iter().any(|brief| !brief.commands.is_empty());
+            let blocked = self.region_blocked == Some((to, message.region_id))
+                || has_entries && self.entries_blocked == Some(to);
             let lost = blocked || self.blocked_links.contains(&(from.get(), to));
             if exists
                 && !lost

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use raftstore::StoreMsg;
 
 use super::cluster::{Cluster, put};
+use super::members::ID;
 
 /// Store 3 has acknowledged 20 entries that it does not have any more.
 fn with_older_disk() -> Cluster {
@@ -33,12 +34,17 @@ fn its_peer_says_so_and_its_leader_reports_it_as_down() {
     let lost = cluster.status(3).lost_entries.expect("it has lost entries");
     assert!(lost > cluster.status(3).raft.last_index);
     assert_eq!(cluster.status(2).lost_entries, None);
-    cluster.node(1).seen.heartbeats.clear();
-    cluster.send(1, StoreMsg::ReportRegions);
-    cluster.tick(2);
-    let reports = &cluster.node(1).seen.heartbeats;
-    let down = &reports.last().expect("the leader reports").down_peers;
-    assert_eq!(down.iter().map(|(peer, _)| peer.store_id).collect::<Vec<_>>(), [3]);
+    assert_eq!(down_stores(&mut cluster), [3]);
+}
+
+/// The stores whose peers the leader reports as down.
+fn down_stores(cluster: &mut Cluster) -> Vec<u64> {
+    let leader = cluster.leader_of(ID).expect("led");
+    cluster.node(leader).seen.heartbeats.clear();
+    cluster.send(leader, StoreMsg::ReportRegions);
+    cluster.tick(25);
+    let report = cluster.node(leader).seen.heartbeats.last().expect("the leader reports");
+    report.down_peers.iter().map(|(peer, _)| peer.store_id).collect()
 }
 
 #[test]
@@ -56,4 +62,63 @@ fn its_peer_counts_neither_for_commits_nor_for_elections() {
     }
     cluster.blocked_links.clear();
     cluster.elect();
+}
+
+#[test]
+fn its_peer_does_not_vote_after_a_restart() {
+    let mut cluster = with_older_disk();
+    let lost = cluster.status(3).lost_entries;
+    cluster.crash(1);
+    cluster.crash(3);
+    cluster.restart(3);
+    cluster.tick(200);
+    assert_eq!(cluster.leader_of(ID), None);
+    assert_eq!(cluster.status(3).lost_entries, lost);
+}
+
+#[test]
+fn its_peer_is_reported_for_replacement_and_a_new_one_follows() {
+    let mut cluster = with_older_disk();
+    let reported = cluster.status(3).damaged_peer().expect("the scheduler is told");
+    assert!(reported.has_lost_entries);
+    cluster.remove_peer(reported.peer.unwrap().id, 3);
+    cluster.until_gone(3);
+    cluster.add_peer(900, 3);
+    cluster.crash(3);
+    cluster.restart(3);
+    cluster.until("the new peer follows", |cluster| cluster.follows(3));
+    assert_eq!(cluster.status(3).damaged_peer(), None);
+}
+
+#[test]
+fn a_peer_that_answers_but_takes_no_entries_is_reported_as_down() {
+    let mut cluster = Cluster::led_by(1);
+    cluster.entries_blocked = Some(3);
+    cluster.put(1, "k", "v");
+    cluster.tick(400);
+    assert_eq!(down_stores(&mut cluster), [], "it may only be slow");
+    cluster.tick(500);
+    assert_eq!(down_stores(&mut cluster), [3]);
+    cluster.entries_blocked = None;
+    cluster.tick(50);
+    assert_eq!(down_stores(&mut cluster), []);
+}
+
+#[test]
+fn a_missing_peer_of_a_hibernated_region_is_reported_as_down() {
+    // A restart that the leader's store notices, and one that it does not.
+    for (away_ticks, wait_ticks) in [(30, 100), (0, 1300)] {
+        let mut cluster = Cluster::with_members(3, &[1, 2]);
+        let older = cluster.node(3).engine.clone_durable();
+        cluster.add_peer(900, 3);
+        cluster.until("hibernation", |cluster| {
+            cluster.stores().all(|store| cluster.status(store).hibernating)
+        });
+        cluster.crash(3);
+        cluster.tick(away_ticks);
+        cluster.node(3).engine = Arc::new(older);
+        cluster.restart(3);
+        cluster.tick(wait_ticks);
+        assert_eq!(down_stores(&mut cluster), [3], "away for {away_ticks} ticks");
+    }
 }

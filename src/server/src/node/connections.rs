@@ -8,6 +8,7 @@ use raftstore::worker::{Router, StoreEnvironment};
 use transport::{Identity, Transport};
 
 use super::disk_reports::DiskReports;
+use super::incarnations::StoreIncarnations;
 use super::region_heartbeats::RegionHeartbeats;
 use super::store_addresses::StoreAddresses;
 use crate::config::Config;
@@ -24,6 +25,7 @@ pub(super) struct Connections {
     pub(super) region_heartbeats: Arc<RegionHeartbeats>,
     pub(super) counters: Arc<transport::Counters>,
     pub(super) disk_space: Arc<DiskSpace>,
+    pub(super) incarnations: Arc<StoreIncarnations>,
     router: Arc<OnceLock<Router>>,
 }
 
@@ -31,6 +33,7 @@ impl Connections {
     pub(super) fn new(
         config: &Config,
         identity: Identity,
+        incarnations: Arc<StoreIncarnations>,
         scheduler: &Arc<SchedulerClient>,
         log: &slog::Logger,
     ) -> Connections {
@@ -53,12 +56,14 @@ impl Connections {
         let runtime = tokio::runtime::Handle::current();
         let transport = Transport::new(parts, runtime, log.clone())
             .with_queued_bytes_max(config.memory().raft_messages);
+        transport.send_incarnations(incarnations.clone());
         let store_addresses = StoreAddresses::load(&config.data_dir, transport, log);
         Connections {
             store_addresses,
             region_heartbeats: Arc::new(RegionHeartbeats::new()),
             counters,
             disk_space: Arc::default(),
+            incarnations,
             router,
         }
     }

@@ -9,7 +9,9 @@
 //! Before the store opens its regions, the scheduler says whether the directory knows the last
 //! start. If it does not, it is an older copy, which must not vote or acknowledge entries: it
 //! waits, ends, or is erased and joins as a new store. While no scheduler answers, a store starts
-//! without this check, and ends when the registration is refused.
+//! without this check, and ends when the registration is refused; meanwhile the stores that have
+//! seen a later start refuse its messages. A clean stop is recorded and registered like a start,
+//! which makes the copies from that run older copies.
 //!
 //! The initial regions are created once the scheduler has planned them. Repeating this is harmless:
 //! a store that restarts already has them, or a record that they were removed.
@@ -29,12 +31,15 @@ use tokio::sync::oneshot;
 use transport::Identity;
 
 use super::RunError;
+use super::incarnations::{OwnAddress, refuse_second_process};
 use crate::scheduler_client::{SchedulerClient, SchedulerError};
 
 /// Pause between attempts to reach the scheduler.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Interval of the queries for the planned initial regions.
 const PLAN_PAUSE: Duration = Duration::from_millis(100);
+/// How long a store that stops waits for the scheduler to register that.
+const REGISTER_STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Log one of so many failed attempts.
 const ATTEMPTS_PER_LOG_LINE: u32 = 25;
 
@@ -67,6 +72,7 @@ pub(crate) struct Identified {
 pub(crate) async fn identify(
     engine: &dyn Engine,
     addresses: &[String],
+    own: &OwnAddress,
     log: &slog::Logger,
 ) -> Result<Identified, RunError> {
     let mut scheduler = SchedulerClient::new(addresses)?;
@@ -79,6 +85,9 @@ pub(crate) async fn identify(
         }
         scheduler = scheduler.identified(identity.cluster_id, identity.store_id);
         if theirs.is_none() || may_start(engine, &scheduler, log).await? {
+            if theirs.is_some() {
+                refuse_second_process(&scheduler, identity, own).await?;
+            }
             return Ok(Identified { identity, scheduler, incarnations: record_start(engine)? });
         }
         raftstore::store::erase(engine).map_err(unusable)?;
@@ -99,6 +108,25 @@ pub(crate) async fn identify(
 fn record_start(engine: &dyn Engine) -> Result<Vec<u64>, RunError> {
     let drawn = std::hash::RandomState::new().hash_one(std::process::id());
     raftstore::store::record_start(engine, drawn.max(1)).map_err(unusable)
+}
+
+/// A store's record with the starts that its directory knows; the last is the current one.
+pub(super) fn with_incarnations(store: metapb::Store, mut known: Vec<u64>) -> metapb::Store {
+    let incarnation = known.pop().unwrap_or_default();
+    metapb::Store { incarnation, earlier_incarnations: known, ..store }
+}
+
+/// Draws and registers another incarnation, which copies made during this run lack. It is durable
+/// before the scheduler learns it, so this may fail at any point.
+pub(super) async fn register_stop(
+    engine: &dyn Engine,
+    scheduler: &SchedulerClient,
+    store: metapb::Store,
+) {
+    if let Ok(known) = record_start(engine) {
+        let registering = scheduler.put_store(with_incarnations(store, known));
+        let _ = tokio::time::timeout(REGISTER_STOP_TIMEOUT, registering).await;
+    }
 }
 
 /// Asks the scheduler whether the store may start from its data. Returns false if they are an older
@@ -152,13 +180,17 @@ pub(crate) async fn join(
 ) -> Result<(), RunError> {
     register(scheduler, &store, log).await?;
     slog::info!(log, "registered at the scheduler"; "address" => &store.address);
+    let mut logged = None;
     let regions = loop {
         let response = retry(log, || scheduler.initial_regions()).await?;
         if response.planned {
             break response.regions;
         }
-        slog::debug!(log, "waiting for more stores to register";
-            "registered" => response.stores_registered, "wanted" => response.stores_wanted);
+        let (registered, wanted) = (response.stores_registered, response.stores_wanted);
+        if logged.replace((registered, wanted)) != Some((registered, wanted)) {
+            slog::info!(log, "waiting for more stores: see the scheduler's --initial-stores";
+                "registered" => registered, "wanted" => wanted);
+        }
         tokio::time::sleep(PLAN_PAUSE).await;
     };
     for region in regions {

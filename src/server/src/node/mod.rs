@@ -32,6 +32,7 @@ mod disk_reports;
 mod disk_reserve;
 mod gc;
 mod grpc_server;
+mod incarnations;
 mod join;
 mod region_heartbeats;
 mod scheduler_instructions;

@@ -7,9 +7,9 @@ use std::time::Duration;
 use engine::Engine;
 use proto::flotillapb::deadlock_server::DeadlockServer;
 use proto::metapb;
-use raftstore::Store;
 use raftstore::snapshot::{ReceiveLimits, Slots, SnapshotFiles};
 use raftstore::worker::{Clock, Router, StoreParts, Worker, WorkerOptions};
+use raftstore::{Store, StoreMsg};
 use tokio::sync::oneshot;
 use transport::open_files::OpenFiles;
 use transport::{Identity, RateLimiter, Receiver, SnapshotReceiveOptions};
@@ -20,6 +20,7 @@ use super::data_dir::{open_engine, open_files};
 use super::disk_reserve::DiskReserve;
 use super::gc;
 use super::grpc_server::{NetworkListener, NetworkServer};
+use super::incarnations::{OwnAddress, StoreIncarnations};
 use super::join::Identified;
 use super::region_heartbeats::RegionHeartbeats;
 use super::store_addresses::StoreAddresses;
@@ -75,8 +76,10 @@ async fn run(
     let addr = config.addr.clone();
     let listener =
         NetworkListener::bind(&addr).map_err(|error| RunError::Listen { addr, error })?;
+    let listening = listener.address();
+    let own = OwnAddress { listening, advertised: config.advertised(listening) };
     let identified = tokio::select! {
-        identified = join::identify(&*engine, &config.schedulers, &log) => identified?,
+        identified = join::identify(&*engine, &config.schedulers, &own, &log) => identified?,
         () = &mut shutdown => return Ok(()),
     };
     let config = &tokio::select! {
@@ -112,8 +115,7 @@ async fn failure_reason(failed: Option<oneshot::Receiver<String>>) -> String {
 
 struct Node {
     identity: Identity,
-    /// The starts that the data directory knows; the last is this one.
-    incarnations: Vec<u64>,
+    incarnations: Arc<StoreIncarnations>,
     scheduler: Arc<SchedulerClient>,
     worker: Worker,
     store_addresses: StoreAddresses,
@@ -134,14 +136,14 @@ struct Node {
 
 fn stats_source(
     config: &Config,
-    (identity, incarnation): (Identity, u64),
+    identity: Identity,
     diagnostics: &DiagnosticsService,
     connections: &Connections,
     receiving: &Slots,
 ) -> StatsSource {
     StatsSource {
         store_id: identity.store_id.get(),
-        incarnation,
+        incarnation: connections.incarnations.known.last().copied().unwrap_or_default(),
         split_limits: proto::pdpb::SplitLimits {
             bytes: config.region_max_bytes,
             keys: config.region_max_keys,
@@ -179,7 +181,8 @@ impl Node {
         let tick = settings.tick();
         let store = Store::open(settings, engine.clone(), &*files)?;
         let has_regions = !store.status().regions.is_empty();
-        let connections = Connections::new(config, identity, &scheduler, &log);
+        let incarnations = StoreIncarnations::new(incarnations, &engine);
+        let connections = Connections::new(config, identity, incarnations, &scheduler, &log);
         let (on_fatal, failed) = fatal_error_channel();
         let environment = connections.store_environment(on_fatal, &log);
         let clock = Clock::start();
@@ -195,14 +198,13 @@ impl Node {
         let health = Health::new();
         let backend = RaftBackend::new(engine, worker.reader(), worker.router(), clock);
         let slots = Slots::new(config.snapshot_receives_max);
-        let incarnation = incarnations.last().copied().unwrap_or_default();
-        let stats =
-            stats_source(config, (identity, incarnation), &diagnostics, &connections, &slots);
+        let stats = stats_source(config, identity, &diagnostics, &connections, &slots);
         let snapshots = snapshot_receive_options(config, files, slots);
         let disk_space = connections.disk_space.clone();
         let deliver = connections.with_disk_reports(worker.router());
         let receiver =
-            Receiver::new(identity, deliver, snapshots, connections.counters.clone(), log.clone());
+            Receiver::new(identity, deliver, snapshots, connections.counters.clone(), log.clone())
+                .with_incarnation_check(connections.incarnations.clone());
         let (handlers, deadlocks) =
             handlers(backend, &scheduler, identity, kv).map_err(no_thread)?;
         let handlers = handlers.with_memory(config.memory()).with_disk_space(disk_space.clone());
@@ -217,7 +219,7 @@ impl Node {
         let server = listener
             .serve(&routes, config.network_threads, config.streams_per_connection_max, &log)
             .map_err(no_thread)?;
-        let Connections { store_addresses, region_heartbeats, .. } = connections;
+        let Connections { store_addresses, region_heartbeats, incarnations, .. } = connections;
         Ok(Node {
             identity,
             incarnations,
@@ -291,7 +293,12 @@ impl Node {
     }
 
     async fn join(&self, router: &Router) -> Result<(), RunError> {
-        join::join(&self.scheduler, self.record(), router, &self.log).await?;
+        self.incarnations.set_registered(false);
+        let record = join::with_incarnations(self.record(), self.incarnations.known.clone());
+        join::join(&self.scheduler, record, router, &self.log).await?;
+        self.incarnations.set_registered(true);
+        // The scheduler does not rely on reports from before a registration.
+        let _ = router.send(StoreMsg::ReportRegions);
         let engine = &*self.diagnostics.info.engine;
         let confirmed = raftstore::store::confirm_start(engine);
         confirmed.map_err(|error| RunError::Refused(error.to_string()))
@@ -309,13 +316,7 @@ impl Node {
 
     /// The record that the scheduler keeps of this store.
     fn record(&self) -> metapb::Store {
-        let (incarnation, earlier) = match self.incarnations.split_last() {
-            Some((last, earlier)) => (*last, earlier.to_vec()),
-            None => (0, Vec::new()),
-        };
         metapb::Store {
-            incarnation,
-            earlier_incarnations: earlier,
             id: self.identity.store_id.get(),
             address: self.advertised.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -327,6 +328,7 @@ impl Node {
 
     /// Stops the process; transfers leadership first unless the store has failed.
     async fn stop(self, config: &Config, is_healthy: bool) {
+        let registered = (is_healthy && self.incarnations.is_registered()).then(|| self.record());
         let Node { worker, store_addresses, diagnostics, health, server, log, .. } = self;
         diagnostics.set_ready(false);
         health.set(false).await;
@@ -346,6 +348,9 @@ impl Node {
         };
         server.stop().await;
         store_addresses.transport.close();
+        if let Some(record) = registered {
+            join::register_stop(&*diagnostics.info.engine, &self.scheduler, record).await;
+        }
         let _ = tokio::task::spawn_blocking(move || worker.stop()).await;
         slog::info!(log, "stopped");
     }

@@ -127,6 +127,10 @@ impl Cluster {
         self.stores.keys().copied().collect()
     }
 
+    pub(crate) fn address(&self, store: u64) -> SocketAddr {
+        self.stores[&store].address
+    }
+
     pub(crate) fn engine(&self, store: u64) -> &MemEngine {
         &self.stores[&store].engine
     }

@@ -62,7 +62,7 @@ pub(super) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
     let outcomes: Vec<_> = checks.buffered(CONCURRENCY).collect().await;
     bar.finish_and_clear();
     let outcomes = outcomes.into_iter().collect::<Result<Vec<_>, Failure>>()?;
-    let failed = outcomes.iter().filter(|(_, outcome)| outcome.is_err()).count();
+    let failed = outcomes.iter().filter(|(_, outcome)| !is_complete(outcome)).count();
     let differs = |answer: &CheckConsistencyResponse| !answer.damaged_peers.is_empty();
     let damaged =
         outcomes.iter().filter(|(_, outcome)| outcome.as_ref().is_ok_and(differs)).count();
@@ -77,6 +77,11 @@ pub(super) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
             Err(Failure::Unhealthy(format!("{count} regions could not be checked, see above")))
         }
     }
+}
+
+/// Whether all peers were compared.
+fn is_complete(outcome: &Result<CheckConsistencyResponse, String>) -> bool {
+    outcome.as_ref().is_ok_and(|answer| answer.silent_peers.is_empty())
 }
 
 fn record(id: u64, outcome: Result<CheckConsistencyResponse, String>) -> Record {
@@ -182,6 +187,14 @@ async fn check_at_leader(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_check_without_all_peers_fails() {
+        let mut answer = CheckConsistencyResponse::default();
+        assert!(is_complete(&Ok(answer.clone())));
+        answer.silent_peers = vec![Peer::default()];
+        assert!(!is_complete(&Ok(answer)));
+    }
 
     #[test]
     fn the_outcome_names_stores_that_differ_or_are_silent() {

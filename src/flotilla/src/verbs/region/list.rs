@@ -93,7 +93,10 @@ pub(super) fn notes(view: &RegionView) -> Vec<String> {
     }
     for damaged in &view.damaged_peers {
         let (store, since) = (damaged.peer.map_or(0, |peer| peer.store_id), damaged.since_ms);
-        notes.push(format!("store {store} has wrong data since {}", format::time(since)));
+        notes.push(match damaged.has_lost_entries {
+            true => format!("store {store} has lost entries up to {}", damaged.index),
+            false => format!("store {store} has wrong data since {}", format::time(since)),
+        });
     }
     if let Some(operator) = &view.operator {
         notes.push(operator.description.clone());
@@ -122,7 +125,8 @@ pub(super) fn json_of(view: &RegionView) -> Value {
         json!({
             "peer": damaged.peer.map_or(0, |peer| peer.id).to_string(),
             "store": damaged.peer.map_or(0, |peer| peer.store_id).to_string(),
-            "since": format::time(damaged.since_ms),
+            "lost_entries": damaged.has_lost_entries,
+            "since": (!damaged.has_lost_entries).then(|| format::time(damaged.since_ms)),
             "index": damaged.index.to_string(),
             "hash": format!("{:016x}", damaged.hash),
             "majority_hash": format!("{:016x}", damaged.majority_hash),

@@ -9,7 +9,7 @@ use crate::verbs::format;
 /// A peer that is silent for less time may only have been restarted.
 const SILENT_SECONDS_MIN: u64 = 10;
 
-/// The peers of a region that its leader does not hear, with the seconds since it last did.
+/// The peers of a region that its leader reports as down, with the seconds since they followed.
 pub(crate) fn silent_peers(view: &RegionView) -> impl Iterator<Item = (Peer, u64)> {
     let silent = view.down_peers.iter().filter(|down| down.down_seconds >= SILENT_SECONDS_MIN);
     silent.filter_map(|down| Some((down.peer?, down.down_seconds + view.heard_ms_ago / 1000)))
@@ -20,14 +20,16 @@ pub(crate) fn describe(peer: &Peer, seconds: u64, status: Option<&RegionStatus>)
     let (id, store, since) = (peer.id, peer.store_id, format::duration(seconds * 1000));
     let reason = match status {
         Some(status) if status.lost_index > 0 => lost_entries(status),
-        Some(_) => "its store answers, but the leader does not hear it".to_owned(),
+        Some(_) => {
+            "its store answers, but the leader does not hear it or it takes no entries".to_owned()
+        }
         None => "its store does not answer, or has no such peer".to_owned(),
     };
     format!("peer {id} on store {store} has not followed for {since}: {reason}")
 }
 
 /// Why a peer with lost entries takes no part.
-pub(super) fn lost_entries(status: &RegionStatus) -> String {
+pub(crate) fn lost_entries(status: &RegionStatus) -> String {
     format!(
         "it had acknowledged the log up to {} and has it up to {}: the disk of its store was put \
          back from an older copy; it will be replaced",

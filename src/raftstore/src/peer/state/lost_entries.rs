@@ -9,4 +9,6 @@ pub(crate) struct LostEntries {
     pub(crate) commit: LogIndex,
     /// Whether they have arrived for an election timeout, with no other in between.
     pub(crate) is_certain: bool,
+    /// Whether that is on disk, or in a log write.
+    pub(crate) is_recorded: bool,
 }
