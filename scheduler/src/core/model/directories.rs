@@ -179,6 +179,9 @@ fn a_copy_is_kept_although_its_regions_were_moved_away() {
 #[test]
 fn reports_from_before_the_other_stores_started_erase_nothing() {
     let mut model = started_twice();
+    let region = model.regions.get_mut(&7).unwrap();
+    (region.leader, region.term) = (region.meta.peers[0].id, region.term + 1);
+    model.heartbeat(7);
     model.alive.clear();
     model.regions.get_mut(&7).unwrap().cut_off = true;
     model.run(1);
