@@ -528,7 +528,7 @@ fn persisted_messages_of_our_own() {
         },
     );
     same(
-        &[number(1, 1), number(2, 2), field(3, 7u64.to_le_bytes())],
+        &[number(1, 1), number(2, 2), field(3, [7u8])],
         flotillapb::StoreIdent { cluster_id: 1, store_id: 2, incarnations: vec![7] },
     );
     let reply =
