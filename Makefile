@@ -101,6 +101,11 @@ crash: deps ## kill -9 among real processes and their clients, CYCLES=n times, w
 	FLOTILLA_CRASH_CYCLES=$(CYCLES) FLOTILLA_STORM_CYCLES=$(CYCLES) FLOTILLA_BANK_CYCLES=$(CYCLES) \
 		$(CARGO_TEST) --test processes -- crash:: storm:: bank::
 
+CUTS ?= 200
+.PHONY: power-cuts
+power-cuts: deps ## as root: the file systems of a cluster under load lose power, CUTS=n times
+	FLOTILLA_POWER_CUTS=$(CUTS) $(CARGO_TEST) --test processes -- --nocapture power_cuts
+
 # Peers with dependency trees of their own, each a workspace apart.
 .PHONY: mixed published-client client-go-peer second-types juicefs
 BINARY = build

@@ -58,9 +58,9 @@ pub struct Config {
     /// `lease` or `read-index`. Default `lease`.
     pub reads: Reads,
 
-    /// Bytes of memory for the whole process. Default 256 MiB, at least 16 MiB.
+    /// Bytes of memory for the whole process. Default 384 MiB, at least 16 MiB.
     pub memory_budget_bytes: usize,
-    /// Bytes of disk space kept free: with less, writes that add data are refused. Should be four
+    /// Bytes of disk space kept free: with less, writes that add data are refused. Should be three
     /// times `memory_budget_bytes`; at most a fifth of the disk is kept free. 0 reserves nothing.
     /// Default 1 GiB.
     pub reserve_disk_bytes: u64,
@@ -125,7 +125,7 @@ impl Default for Config {
             heartbeat_ticks: 2,
             election_ticks: 12,
             reads: Reads::Lease,
-            memory_budget_bytes: 256 << 20,
+            memory_budget_bytes: 384 << 20,
             reserve_disk_bytes: 1 << 30,
             log_gc_count: 4096,
             snapshot_bytes_per_second: 64 << 20,

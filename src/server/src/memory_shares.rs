@@ -3,6 +3,8 @@
 //! The queues fill up under different faults, so their shares overlap. What is left is for the
 //! program, connections, regions, the copies of a write on its way, and the allocators.
 
+/// What a busy store needs whatever its budget is: the program, threads, buffers of connections.
+const BASE_BYTES: usize = 64 << 20;
 /// With less, most of the engine's work is flushing.
 const ENGINE_BYTES_MIN: usize = 16 << 20;
 /// Room for a few messages of the usual maximum size.
@@ -33,7 +35,7 @@ impl MemoryShares {
     pub(crate) fn new(budget_bytes: usize) -> MemoryShares {
         let queue = |divisor: usize| (budget_bytes / divisor).max(QUEUE_BYTES_MIN);
         MemoryShares {
-            engine: (budget_bytes / 8 * 3).max(ENGINE_BYTES_MIN),
+            engine: (budget_bytes.saturating_sub(BASE_BYTES) / 5 * 2).max(ENGINE_BYTES_MIN),
             entry_caches: budget_bytes / 64,
             unapplied: queue(32),
             raft_messages: queue(16),

@@ -58,9 +58,9 @@ impl SettingsTable for Store {
         },
         Setting {
             name: "memory_budget_bytes",
-            default: "268435456",
+            default: "402653184",
             description: "Memory for the whole process, at least 16 MiB; a busy store may exceed a \
-                          budget below 128 MiB",
+                          budget below 256 MiB",
         },
         Setting {
             name: "reserve_disk_bytes",

@@ -40,7 +40,7 @@ async fn idle_clients_and_a_bulk_load_fit_into_256_open_files() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stores_stay_within_their_budget_with_a_slow_follower_and_256_clients_that_scan() {
-    let budget = env_number("FLOTILLA_TEST_BUDGET_MIB", 256) << 20;
+    let budget = env_number("FLOTILLA_TEST_BUDGET_MIB", 384) << 20;
     let limits = ["1", "2", "3"].map(|store| MemoryLimit::new(store, budget));
     let store_args = &[&*format!("--memory-budget-bytes={budget}"), "--region-max-bytes=8388608"];
     let mut cluster = Cluster::prepare(&Layout { store_args, ..Layout::default() });
