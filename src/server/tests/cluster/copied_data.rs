@@ -107,6 +107,8 @@ async fn without_a_scheduler_the_other_stores_refuse_an_older_copy() {
     cluster.stop(from_store_id).await;
     cluster.restart(from_store_id).await;
     put(&cluster, "1").await;
+    // Its sync covers what the other store has noted of the start.
+    put(&cluster, "2").await;
     let original = incarnations(cluster.engine(from_store_id));
     let key = Key::Incarnation(from_store_id.into()).encode();
     let seen = cluster.engine(to_store_id).clone_durable().get(Cf::Raft, &key).unwrap();

@@ -37,7 +37,7 @@ pub(crate) async fn check_invariants(cluster: &Cluster, client: &Client, replica
         Ok(status)
     })
     .await;
-    compare_replicas(cluster, &status).await;
+    compare_replicas(cluster, client, &status).await;
     // The followers compare their data when they apply the check. A store that finds a difference
     // stops itself.
     wait_until(cluster, "no store has found a difference", async || {
@@ -175,10 +175,16 @@ fn check_region(
 }
 
 /// Has every region compare the data of its replicas.
-async fn compare_replicas(cluster: &Cluster, status: &ClusterStatus) {
+async fn compare_replicas(cluster: &Cluster, client: &Client, status: &ClusterStatus) {
     for row in &status.regions {
         let what = format!("region {} has compared its replicas", row.id());
-        wait_until(cluster, &what, async || check_consistency(status, row).await).await;
+        wait_until(cluster, &what, async || {
+            // The region may have been split since, or have another leader.
+            let status = client.status().await.map_err(|error| error.to_string())?;
+            let row = status.regions.iter().find(|now| now.id() == row.id()).ok_or("it is gone")?;
+            check_consistency(&status, row).await
+        })
+        .await;
     }
 }
 

@@ -191,7 +191,7 @@ impl RegionRead for Scan {
 }
 
 /// `RawBatchScan`: the limit applies to each range; rows are in the order of the ranges. As in
-/// TiKV, a range without an end ends where the next one starts.
+/// TiKV, a range without an end ends where the next one starts, if they are in order.
 pub(crate) struct BatchScan {
     options: ScanOptions,
     ranges: Vec<KeyBounds>,
@@ -207,7 +207,8 @@ impl ReadHandler for BatchScan {
         let options =
             ScanOptions { cf: check_cf(&cf)?, encoding, limit: each_limit, key_only, reverse };
         for next in 1..ranges.len() {
-            if ranges[next - 1].end_key.is_empty() {
+            let is_in_order = (ranges[next - 1].start_key < ranges[next].start_key) != reverse;
+            if ranges[next - 1].end_key.is_empty() && is_in_order {
                 ranges[next - 1].end_key = ranges[next].start_key.clone();
             }
         }
