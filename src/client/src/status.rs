@@ -114,7 +114,12 @@ impl ClusterStatus {
         if self.stores.is_empty() {
             problems.push("no store has joined yet".to_owned());
         }
-        for row in self.stores.iter().filter(|row| !row.is_up()) {
+        // A store that was replaced stays a member for some time after its last peer has moved.
+        let peers = || self.regions.iter().flat_map(|row| &row.region.peers);
+        let is_replaced = |store: &Store| {
+            store.physically_destroyed && peers().all(|peer| peer.store_id != store.id)
+        };
+        for row in self.stores.iter().filter(|row| !row.is_up() && !is_replaced(&row.store)) {
             let reason = match &row.answer {
                 Ok(status) if !status.poisoned.is_empty() => status.poisoned.clone(),
                 Ok(_) => "it is being removed from the cluster".to_owned(),

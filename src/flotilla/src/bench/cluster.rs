@@ -64,7 +64,8 @@ impl Cluster {
         let request =
             pdpb::GetAllStoresRequest { header: self.header(), exclude_tombstone_stores: true };
         let stores = pd.get_all_stores(request).await?.into_inner().stores;
-        Ok(stores.into_iter().map(|store| (store.id, store.address)).collect())
+        let present = stores.into_iter().filter(|store| !store.physically_destroyed);
+        Ok(present.map(|store| (store.id, store.address)).collect())
     }
 
     /// The scheduler's admin service.

@@ -100,6 +100,10 @@ async fn older_copies_of_a_data_directory_do_not_serve() {
         regions.iter().all(|(region, _)| is_whole(region)).then_some(())
     })
     .await;
+    wait_for_async("a healthy cluster", async || {
+        client.status().await.ok()?.problems().is_empty().then_some(())
+    })
+    .await;
     let value = client.get("k").await.expect("it serves");
     assert_eq!(value.as_deref(), Some(&b"2"[..]));
 }

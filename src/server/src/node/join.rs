@@ -19,11 +19,12 @@
 use std::hash::BuildHasher;
 use std::time::Duration;
 
-use engine::Engine;
+use engine::{Cf, Engine, WriteBatch};
 use proto::flotillapb::StoreIdent;
 use proto::flotillapb::check_directory_response::Verdict;
 use proto::ids::StoreId;
 use proto::metapb;
+use raftstore::keys::Key;
 use raftstore::store::IdentError;
 use raftstore::worker::Router;
 use raftstore::{RegionError, Reply, StoreMsg};
@@ -137,12 +138,15 @@ async fn may_start(
     log: &slog::Logger,
 ) -> Result<bool, RunError> {
     let known = raftstore::store::read_ident(engine).map_err(unusable)?;
+    let id = StoreId::new(known.as_ref().map_or(0, |ident| ident.store_id));
     let known = known.map(|ident| ident.incarnations).unwrap_or_default();
     let (mut attempts, mut logged) = (0_u32, String::new());
     loop {
         let reason = match scheduler.check_directory(known.clone()).await {
             Ok(checked) => match checked.verdict() {
-                Verdict::Start => return Ok(true),
+                Verdict::Start => {
+                    return accept_restored_peers(engine, scheduler, id).await.map(|()| true);
+                }
                 Verdict::End => return Err(RunError::Refused(checked.reason)),
                 Verdict::Erase => {
                     slog::warn!(log, "erasing an older copy of this store's data";
@@ -163,6 +167,23 @@ async fn may_start(
         attempts = attempts.wrapping_add(1);
         tokio::time::sleep(RETRY_PAUSE).await;
     }
+}
+
+/// After `store restore` the scheduler knows no start of this store. The administrator has accepted
+/// its data as they are, so peers that have lost entries take part again: their regions may have no
+/// majority without them.
+async fn accept_restored_peers(
+    engine: &dyn Engine,
+    scheduler: &SchedulerClient,
+    id: StoreId,
+) -> Result<(), RunError> {
+    if scheduler.store(id).await.is_ok_and(|store| store.incarnation == 0) {
+        let [first, end] = [0, u64::MAX].map(|region| Key::LostEntries(region.into()).encode());
+        let mut batch = WriteBatch::new();
+        batch.delete_range(Cf::Raft, first, end);
+        engine.write(&batch)?;
+    }
+    Ok(())
 }
 
 fn wrong_cluster(ours: u64, theirs: u64) -> RunError {

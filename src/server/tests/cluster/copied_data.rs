@@ -2,9 +2,11 @@
 
 use bytes::Bytes;
 use engine::mem::MemEngine;
-use engine::{Cf, Engine};
+use engine::{Cf, Engine, WriteBatch};
+use proto::flotillapb::change_store_request::{Change, Restore};
+use proto::flotillapb::operations_client::OperationsClient;
 use proto::flotillapb::transport_client::TransportClient;
-use proto::flotillapb::{Incarnations, RaftBatch};
+use proto::flotillapb::{ChangeStoreRequest, Incarnations, RaftBatch};
 use proto::kvrpcpb::RawPutRequest;
 use proto::pdpb::GetStoreRequest;
 use proto::pdpb::pd_client::PdClient;
@@ -131,4 +133,32 @@ async fn without_a_scheduler_the_other_stores_refuse_an_older_copy() {
     assert!(refusal.message().contains("older copy"), "{refusal}");
     open_stream(&original, false).await.expect("the next start of the original");
     open_stream(&copied, true).await.expect("after `store restore`");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_restore_lets_peers_with_lost_entries_take_part_again() {
+    let mut cluster = Cluster::start(1).await;
+    let (store_id, key) = (cluster.ids()[0], Key::LostEntries(999.into()).encode());
+    let mut batch = WriteBatch::new();
+    batch.put(Cf::Raft, key.clone(), "");
+    cluster.engine(store_id).write(&batch).unwrap();
+    cluster.stop(store_id).await;
+    cluster.restart(store_id).await;
+    assert!(cluster.engine(store_id).get(Cf::Raft, &key).unwrap().is_some());
+    let url = format!("http://{}", cluster.scheduler());
+    // No registration may arrive after the restore.
+    eventually("the store has registered", async || {
+        let request = GetStoreRequest { header: cluster.header(), store_id };
+        let found = PdClient::connect(url.clone()).await.ok()?.get_store(request).await.ok()?;
+        (Some(found.into_inner().store?.incarnation)
+            == incarnations(cluster.engine(store_id)).pop())
+        .then_some(())
+    })
+    .await;
+    cluster.stop(store_id).await;
+    let change = Some(Change::Restore(Restore {}));
+    let restore = ChangeStoreRequest { header: cluster.header(), store_id, change };
+    OperationsClient::connect(url).await.unwrap().change_store(restore).await.unwrap();
+    cluster.restart(store_id).await;
+    assert_eq!(cluster.engine(store_id).get(Cf::Raft, &key).unwrap(), None);
 }

@@ -10,7 +10,7 @@ use proto::flotillapb::{
     RegionView,
 };
 use proto::kvrpcpb;
-use proto::metapb::Peer;
+use proto::metapb::{Peer, PeerRole};
 use serde_json::json;
 
 use super::lookup::{region_by_id, regions};
@@ -79,9 +79,11 @@ pub(super) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
     }
 }
 
-/// Whether all peers were compared.
+/// Whether all voters were compared. A learner may still wait for its data.
 fn is_complete(outcome: &Result<CheckConsistencyResponse, String>) -> bool {
-    outcome.as_ref().is_ok_and(|answer| answer.silent_peers.is_empty())
+    outcome
+        .as_ref()
+        .is_ok_and(|answer| answer.silent_peers.iter().all(|peer| peer.role() == PeerRole::Learner))
 }
 
 fn record(id: u64, outcome: Result<CheckConsistencyResponse, String>) -> Record {
@@ -137,6 +139,11 @@ async fn check(
         let view = region_by_id(admin, id).await?;
         match check_at_leader(admin, &view).await? {
             Ok(CheckConsistencyResponse { region_error: Some(error), .. }) => last = error.message,
+            // A peer may have joined during the check.
+            Ok(answer)
+                if attempt == 0
+                    && answer.damaged_peers.is_empty()
+                    && !answer.silent_peers.is_empty() => {}
             Ok(answer) => {
                 let silent: Vec<_> = silent_peers(&view).map(silent_peer).collect();
                 return Ok(if silent.is_empty() { Ok(answer) } else { Err(silent.join("; ")) });
@@ -191,6 +198,8 @@ mod tests {
     #[test]
     fn a_check_without_all_peers_fails() {
         let mut answer = CheckConsistencyResponse::default();
+        assert!(is_complete(&Ok(answer.clone())));
+        answer.silent_peers = vec![Peer { role: PeerRole::Learner.into(), ..Peer::default() }];
         assert!(is_complete(&Ok(answer.clone())));
         answer.silent_peers = vec![Peer::default()];
         assert!(!is_complete(&Ok(answer)));
