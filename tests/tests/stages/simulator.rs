@@ -13,6 +13,13 @@ fn a_seed_runs_the_same_way_twice() {
     }
 }
 
+/// The scheduler's leader has nothing to commit, and its lease ends.
+#[test]
+fn timestamps_are_served_after_the_lease_has_ended() {
+    let report = run(477);
+    assert_eq!(report.failure, None, "{report}");
+}
+
 /// Other seeds take other courses.
 #[test]
 fn seeds_differ() {

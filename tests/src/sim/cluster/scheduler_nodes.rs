@@ -166,6 +166,9 @@ impl Cluster {
                         OutgoingReply::ToClient(attempt, ClientReply::Timestamps(..))
                             if !self.holds_lease(node, term) =>
                         {
+                            // Like the real scheduler it asks a majority, which renews the lease.
+                            let (header, reply) = (journal::header(term), Reply::ignored());
+                            self.handle_msg(node, StoreMsg::Read(ReadRequest { header, reply }));
                             OutgoingReply::ToClient(attempt, ClientReply::NotLeading(None))
                         }
                         reply => reply,
