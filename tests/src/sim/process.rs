@@ -7,7 +7,7 @@
 use super::clock::Clock;
 use super::counting_engine::CountingEngine;
 use super::event::StoreEvent;
-use super::request::ClientRequest;
+use super::request::{ClientReply, ClientRequest};
 use super::scheduler::SchedulerNode;
 use super::time::Nanos;
 use super::txn::node::{Node, TxnSaid};
@@ -38,6 +38,8 @@ pub enum StoreReply {
     SchedulerReadPermit(raft::Term, Result<ReadPermit, RegionError>),
     /// To a change of the scheduler's records.
     SchedulerCommit(raft::Term, Result<WriteResult, RegionError>),
+    /// To a scheduler node without a lease: the attempt of a client, and its answer.
+    SchedulerConfirmed(u64, ClientReply),
     /// To a transactional request.
     Txn(TxnSaid),
 }

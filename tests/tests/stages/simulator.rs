@@ -13,7 +13,7 @@ fn a_seed_runs_the_same_way_twice() {
     }
 }
 
-/// The scheduler's leader has nothing to commit, and its lease ends.
+/// The scheduler's leader gets no lease for the rest of its term.
 #[test]
 fn timestamps_are_served_after_the_lease_has_ended() {
     let report = run(477);

@@ -160,18 +160,16 @@ impl Cluster {
             match self.processes[node].scheduler_node.next_step(now_ms) {
                 Step::Idle => return Ok(()),
                 Step::Reply(term, replies) => {
-                    // Timestamps require a valid lease. Other replies may be outdated, or depend on
-                    // a committed change.
-                    let replies = replies.into_iter().map(|reply| match reply {
-                        OutgoingReply::ToClient(attempt, ClientReply::Timestamps(..))
+                    // Timestamps require a lease or a majority. Other replies may be outdated, or
+                    // depend on a committed change.
+                    let replies = replies.into_iter().filter_map(|reply| match reply {
+                        OutgoingReply::ToClient(attempt, ClientReply::Timestamps(last, count))
                             if !self.holds_lease(node, term) =>
                         {
-                            // Like the real scheduler it asks a majority, which renews the lease.
-                            let (header, reply) = (journal::header(term), Reply::ignored());
-                            self.handle_msg(node, StoreMsg::Read(ReadRequest { header, reply }));
-                            OutgoingReply::ToClient(attempt, ClientReply::NotLeading(None))
+                            self.confirm(node, term, attempt, ClientReply::Timestamps(last, count));
+                            None
                         }
-                        reply => reply,
+                        reply => Some(reply),
                     });
                     let replies = replies.collect();
                     self.deliver_replies(node, replies);
@@ -182,6 +180,16 @@ impl Cluster {
                 }
             }
         }
+    }
+
+    /// Sends `answer` once a majority has confirmed the leadership.
+    fn confirm(&mut self, node: usize, term: Term, attempt: u64, answer: ClientReply) {
+        let reply_sender = self.processes[node].reply_sender();
+        let reply = Reply::new(move |permit: Result<ReadPermit, RegionError>| {
+            let answer = if permit.is_ok() { answer } else { ClientReply::NotLeading(None) };
+            let _ = reply_sender.send(StoreReply::SchedulerConfirmed(attempt, answer));
+        });
+        self.handle_msg(node, StoreMsg::Read(ReadRequest { header: journal::header(term), reply }));
     }
 
     fn deliver_replies(&mut self, node: usize, replies: Vec<OutgoingReply>) {

@@ -429,6 +429,7 @@ impl Cluster {
                 StoreReply::SchedulerCommit(term, result) => {
                     self.on_commit_result(store, term, &result)
                 }
+                StoreReply::SchedulerConfirmed(attempt, answer) => self.reply_to(attempt, answer),
                 StoreReply::Txn(reply) => self.said_to_transactions(store, reply),
             }
         }
