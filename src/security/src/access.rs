@@ -1,0 +1,153 @@
+//! Maps the certificate of a caller to its rights, by the file in `access_path`.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+
+use crate::certificate::CertificateInfo;
+
+/// Each role may do all that the lower ones may.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Role {
+    /// A client that is read-only, or bound to a key prefix.
+    Restricted,
+    /// Reads and writes all data.
+    Client,
+    /// Changes the cluster.
+    Admin,
+    /// A store or scheduler.
+    Server,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rights {
+    pub role: Role,
+    pub read_only: bool,
+    /// The start of all permitted keys.
+    pub prefix: String,
+}
+
+impl Rights {
+    pub fn of(role: Role) -> Rights {
+        Rights { role, read_only: false, prefix: String::new() }
+    }
+
+    pub fn covers_key(&self, key: &[u8]) -> bool {
+        key.starts_with(self.prefix.as_bytes())
+    }
+
+    /// Whether all keys between two bounds are permitted. The bounds may come in either order; the
+    /// upper one is excluded, and an empty one is unbounded.
+    pub fn covers_range(&self, a: &[u8], b: &[u8]) -> bool {
+        [a, b].into_iter().all(|bound| self.covers_key(bound) || bound == self.prefix_end())
+    }
+
+    /// The first key after the permitted ones; empty if all are permitted.
+    pub fn prefix_end(&self) -> Vec<u8> {
+        let mut end = self.prefix.clone().into_bytes();
+        if let Some(last) = end.last_mut() {
+            // UTF-8 has no byte 0xff.
+            *last += 1;
+        }
+        end
+    }
+}
+
+/// The content of the file.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct AccessRules {
+    /// Unset: every certificate that a server can use.
+    servers: Option<Vec<String>>,
+    /// Unset: every name that is not in `clients`.
+    admins: Option<Vec<String>>,
+    clients: BTreeMap<String, ClientRule>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct ClientRule {
+    read_only: bool,
+    prefix: String,
+}
+
+impl AccessRules {
+    pub(crate) fn parse(text: &[u8]) -> Result<AccessRules, String> {
+        let rules: AccessRules = toml::from_slice(text).map_err(|error| {
+            let before = text.iter().take(error.span().map_or(0, |span| span.start));
+            format!("line {}: {}", before.filter(|b| **b == b'\n').count() + 1, error.message())
+        })?;
+        // A file is empty while an editor writes it. That must not lift all restrictions.
+        if rules == AccessRules::default() {
+            return Err("it names no servers, admins or clients".to_owned());
+        }
+        let mut privileged = rules.servers.iter().chain(&rules.admins).flatten();
+        match privileged.find(|name| rules.clients.contains_key(*name)) {
+            Some(name) => Err(format!("{name:?} is a client, and also a server or admin")),
+            None => Ok(rules),
+        }
+    }
+
+    pub(crate) fn rights(&self, certificate: &CertificateInfo) -> Rights {
+        if let Some(ClientRule { read_only, prefix }) = self.clients.get(&certificate.name).cloned()
+        {
+            let role =
+                if read_only || !prefix.is_empty() { Role::Restricted } else { Role::Client };
+            return Rights { role, read_only, prefix };
+        }
+        let is_in = |names: &Option<Vec<String>>| Some(names.as_ref()?.contains(&certificate.name));
+        if is_in(&self.servers).unwrap_or(certificate.for_server) {
+            Rights::of(Role::Server)
+        } else if is_in(&self.admins).unwrap_or(true) {
+            Rights::of(Role::Admin)
+        } else {
+            Rights::of(Role::Client)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_decide_before_the_usage_of_a_certificate() {
+        for (file, for_server, role) in [
+            ("[clients.b]", true, Role::Server),
+            ("[clients.b]", false, Role::Admin),
+            ("servers = ['a']", false, Role::Server),
+            ("servers = ['b']", true, Role::Admin),
+            ("admins = ['a']", false, Role::Admin),
+            ("admins = []", false, Role::Client),
+            ("[clients.a]", true, Role::Client),
+            ("clients.a.read_only = true", true, Role::Restricted),
+            ("clients.a.prefix = 'p'", true, Role::Restricted),
+        ] {
+            let holder = CertificateInfo { name: "a".into(), for_server, ..Default::default() };
+            let rights = AccessRules::parse(file.as_bytes()).unwrap().rights(&holder);
+            assert_eq!(rights.role, role, "{file}");
+        }
+    }
+
+    #[test]
+    fn a_mistake_in_the_file_grants_nothing() {
+        for (file, expected) in [
+            ("", "names no servers"),
+            ("[clients.a]\nreadonly = true", "line 2: unknown field `readonly`"),
+            ("admins = ['a']\n[clients.a]", "also a server or admin"),
+        ] {
+            let error = AccessRules::parse(file.as_bytes()).unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_range_must_lie_within_the_prefix() {
+        let rights = Rights { prefix: "b/".into(), ..Rights::of(Role::Restricted) };
+        let covers = |a: &str, b: &str| rights.covers_range(a.as_bytes(), b.as_bytes());
+        assert!(covers("b/", "b0") && covers("b0", "b/x") && covers("b/a", "b/b"));
+        assert!(!covers("b/", "") && !covers("", "b0") && !covers("b", "b0"));
+        assert!(!covers("b/", "b0\0") && !rights.covers_key(b"b0"));
+        assert!(Rights::of(Role::Client).covers_range(b"", b""));
+    }
+}

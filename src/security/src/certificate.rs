@@ -1,0 +1,81 @@
+//! What an X.509 certificate says. Nothing is verified here: rustls does that.
+
+use std::net::IpAddr;
+
+use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use x509_parser::extensions::GeneralName;
+use x509_parser::x509::X509Name;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CertificateInfo {
+    /// The common name; empty if there is none.
+    pub name: String,
+    /// The common name of the authority.
+    pub issuer: String,
+    /// DNS names and IP addresses.
+    pub hosts: Vec<String>,
+    pub is_authority: bool,
+    /// Whether a server can use it: it names a host, and its usage allows it.
+    pub for_server: bool,
+    pub for_client: bool,
+    /// Start of the validity, in Unix seconds.
+    pub not_before: i64,
+    /// End of the validity, in Unix seconds.
+    pub not_after: i64,
+}
+
+impl CertificateInfo {
+    /// All certificates of a PEM file.
+    pub fn from_pem(pem: &[u8]) -> Result<Vec<CertificateInfo>, String> {
+        parse_pem(pem)?.iter().map(|der| CertificateInfo::from_der(der)).collect()
+    }
+
+    pub fn from_der(der: &[u8]) -> Result<CertificateInfo, String> {
+        let invalid = |error: &dyn std::error::Error| format!("invalid certificate: {error}");
+        let (_, parsed) = x509_parser::parse_x509_certificate(der).map_err(|e| invalid(&e))?;
+        let usage = parsed.extended_key_usage().map_err(|e| invalid(&e))?.map(|e| e.value);
+        let names = parsed.subject_alternative_name().map_err(|e| invalid(&e))?;
+        let hosts: Vec<String> =
+            names.iter().flat_map(|names| &names.value.general_names).filter_map(host).collect();
+        let is_authority = parsed.is_ca();
+        Ok(CertificateInfo {
+            name: common_name(parsed.subject()),
+            issuer: common_name(parsed.issuer()),
+            is_authority,
+            for_server: !is_authority && !hosts.is_empty() && usage.is_none_or(|u| u.server_auth),
+            for_client: !is_authority && usage.is_none_or(|usage| usage.client_auth),
+            hosts,
+            not_before: parsed.validity().not_before.timestamp(),
+            not_after: parsed.validity().not_after.timestamp(),
+        })
+    }
+}
+
+/// The certificates of a PEM file: at least one.
+pub(crate) fn parse_pem(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
+    match CertificateDer::pem_slice_iter(without_mark(pem)).collect::<Result<Vec<_>, _>>() {
+        Ok(all) if all.is_empty() => Err("it has no certificate in PEM format".to_owned()),
+        all => all.map_err(|error| format!("invalid PEM: {error}")),
+    }
+}
+
+/// A text without its byte-order mark.
+pub(crate) fn without_mark(text: &[u8]) -> &[u8] {
+    text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text)
+}
+
+fn common_name(name: &X509Name<'_>) -> String {
+    name.iter_common_name().last().and_then(|name| name.as_str().ok()).unwrap_or("").to_owned()
+}
+
+fn host(name: &GeneralName<'_>) -> Option<String> {
+    match name {
+        GeneralName::DNSName(name) => Some((*name).to_owned()),
+        GeneralName::IPAddress(bytes) => {
+            let v4 = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
+            Some(v4.or(<[u8; 16]>::try_from(*bytes).map(IpAddr::from)).ok()?.to_string())
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,122 @@
+//! Outgoing connections.
+//!
+//! The settings decide whether a connection uses TLS, never the scheme of an address, which may
+//! come from the network. tonic's own TLS is not used, because a channel that connects again would
+//! keep the certificate with which it was created.
+
+use std::io;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_rustls::rustls::{self, CertificateError};
+use tonic::codegen::{BoxFuture, Service};
+use tonic::transport::{Channel, Endpoint, Error, Uri};
+
+use crate::state::Security;
+
+/// Time limit of [`Security::get`].
+const GET_TIMEOUT: Duration = Duration::from_secs(1);
+const PAGE_BYTES_MAX: u64 = 1 << 20;
+
+/// A connection with or without TLS.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
+impl Security {
+    /// Connects to an endpoint, whose scheme is `http` in any case.
+    pub async fn connect(&self, endpoint: &Endpoint) -> Result<Channel, Error> {
+        match self.connects_with_tls() {
+            true => Box::pin(endpoint.connect_with_connector(Connector(self.clone()))).await,
+            false => endpoint.connect().await,
+        }
+    }
+
+    /// Like [`Security::connect`], but the first call makes the connection.
+    pub fn connect_lazy(&self, endpoint: &Endpoint) -> Channel {
+        match self.connects_with_tls() {
+            true => endpoint.connect_with_connector_lazy(Connector(self.clone())),
+            false => endpoint.connect_lazy(),
+        }
+    }
+
+    /// Why TLS, or the lack of it, prevents connections to `address` (host:port). A gRPC call
+    /// reports a broken connection only: in TLS 1.3 a server refuses after the handshake has ended
+    /// for the client.
+    pub async fn diagnose(&self, address: &str) -> Option<String> {
+        let error = self.get(address, "/livez").await.err()?;
+        (error.kind() == io::ErrorKind::PermissionDenied).then(|| error.to_string())
+    }
+
+    /// Reads an HTTP page of a store or scheduler.
+    pub async fn get(&self, address: &str, path: &str) -> io::Result<String> {
+        let mut response = Vec::new();
+        let exchange = async {
+            let mut stream = self.open(address).await?;
+            stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await?;
+            stream.flush().await?;
+            stream.take(PAGE_BYTES_MAX).read_to_end(&mut response).await
+        };
+        tokio::time::timeout(GET_TIMEOUT, Box::pin(exchange)).await?.map_err(explain)?;
+        let response = String::from_utf8_lossy(&response);
+        let (head, body) = response.split_once("\r\n\r\n").unwrap_or_default();
+        match head.split(' ').nth(1) {
+            Some("200") => Ok(body.to_owned()),
+            Some("403") => {
+                let reason = body.lines().next().unwrap_or("").replace(char::is_control, "");
+                Err(io::Error::new(io::ErrorKind::PermissionDenied, reason))
+            }
+            _ => Err(io::Error::other(format!("{address} does not serve {path}"))),
+        }
+    }
+
+    async fn open(&self, address: &str) -> io::Result<Box<dyn Stream>> {
+        let stream = TcpStream::connect(address).await?;
+        stream.set_nodelay(true)?;
+        let Some(connector) = self.connector() else { return Ok(Box::new(stream)) };
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+        let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());
+        let stream = connector.connect(name.map_err(io::Error::other)?, stream).await;
+        Ok(Box::new(stream.map_err(explain)?))
+    }
+}
+
+/// Words an error of TLS for the user.
+fn explain(error: io::Error) -> io::Error {
+    let reason = match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+        None => return error,
+        Some(rustls::Error::InvalidMessage(_)) => "the server does not use TLS".to_owned(),
+        Some(rustls::Error::AlertReceived(alert)) => {
+            format!("the server refuses the certificate in cert_path: {alert:?}")
+        }
+        Some(rustls::Error::InvalidCertificate(
+            CertificateError::UnknownIssuer | CertificateError::BadSignature,
+        )) => "the certificate of the server is not from an authority in ca_path".to_owned(),
+        Some(other) => format!("TLS: {other}"),
+    };
+    io::Error::new(io::ErrorKind::PermissionDenied, reason)
+}
+
+struct Connector(Security);
+
+impl Service<Uri> for Connector {
+    type Response = TokioIo<Box<dyn Stream>>;
+    type Error = io::Error;
+    type Future = BoxFuture<Self::Response, io::Error>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let security = self.0.clone();
+        Box::pin(async move {
+            let address = uri.authority().map_or("", |authority| authority.as_str());
+            security.open(address).await.map(TokioIo::new)
+        })
+    }
+}

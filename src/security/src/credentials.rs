@@ -1,0 +1,144 @@
+//! Reads the configured files, and builds the configurations of rustls from them.
+
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use tokio_rustls::rustls::{ClientConfig, Error, RootCertStore, ServerConfig};
+
+use crate::access::{AccessRules, Role};
+use crate::certificate::{CertificateInfo, parse_pem, without_mark};
+use crate::config::{SecurityConfig, SecurityError, is_unset};
+
+#[derive(PartialEq, Eq)]
+struct File {
+    setting: &'static str,
+    path: PathBuf,
+    content: Vec<u8>,
+}
+
+impl File {
+    fn read(setting: &'static str, path: &Path) -> Result<File, SecurityError> {
+        let file = File { setting, path: path.to_owned(), content: Vec::new() };
+        let content = std::fs::read(path).map_err(|error| file.error(error))?;
+        Ok(File { content: without_mark(&content).to_vec(), ..file })
+    }
+
+    fn parse<T>(&self, parse: impl Fn(&[u8]) -> Result<T, String>) -> Result<T, SecurityError> {
+        parse(&self.content).map_err(|reason| self.error(reason))
+    }
+
+    fn error(&self, reason: impl Display) -> SecurityError {
+        SecurityError {
+            setting: self.setting,
+            reason: format!("{}: {reason}", self.path.display()),
+        }
+    }
+}
+
+/// The content of all files at one time.
+#[derive(PartialEq, Eq)]
+pub(crate) struct Files {
+    ca: File,
+    cert: File,
+    key: File,
+    access: Option<File>,
+}
+
+impl Files {
+    pub(crate) fn read(config: &SecurityConfig) -> Result<Files, SecurityError> {
+        let access = Some(&config.access_path).filter(|path| !is_unset(path));
+        Ok(Files {
+            ca: File::read("ca_path", &config.ca_path)?,
+            cert: File::read("cert_path", &config.cert_path)?,
+            key: File::read("key_path", &config.key_path)?,
+            access: access.map(|path| File::read("access_path", path)).transpose()?,
+        })
+    }
+}
+
+pub(crate) struct Credentials {
+    pub(crate) files: Files,
+    pub(crate) client: Arc<ClientConfig>,
+    pub(crate) server: Arc<ServerConfig>,
+    pub(crate) own: CertificateInfo,
+    /// When the first of the own certificate and its authorities expires, in Unix seconds.
+    pub(crate) expires_at: i64,
+    pub(crate) rules: AccessRules,
+}
+
+impl Credentials {
+    pub(crate) fn new(files: Files) -> Result<Credentials, SecurityError> {
+        let Files { ca, cert, key, access } = &files;
+        let mut roots = RootCertStore::empty();
+        for root in ca.parse(parse_pem)? {
+            roots.add(root).map_err(|error| ca.error(error))?;
+        }
+        let private = PrivateKeyDer::from_pem_slice(&key.content)
+            .map_err(|_| key.error("it has no private key in PEM format without a passphrase"))?;
+        let configs = rustls_configs(Arc::new(roots), cert.parse(parse_pem)?, private);
+        let (client, server) = configs.map_err(|error| match error {
+            Error::InconsistentKeys(_) => {
+                key.error(format!("it is not the key of {}", cert.path.display()))
+            }
+            Error::InvalidCertificate(_) => cert.error(format!("X.509 v3 is required: {error}")),
+            error => key.error(error),
+        })?;
+        let chain = cert.parse(CertificateInfo::from_pem)?;
+        let (own, top) = (chain[0].clone(), &chain[chain.len() - 1]);
+        let roots = ca.parse(CertificateInfo::from_pem)?;
+        let root = roots.iter().filter(|root| root.name == top.issuer).max_by_key(|r| r.not_after);
+        let expires_at = chain.iter().chain(root).fold(i64::MAX, |end, c| end.min(c.not_after));
+        let rules = access.as_ref().map(|file| file.parse(AccessRules::parse)).transpose()?;
+        let (client, server, rules) = (client.into(), server.into(), rules.unwrap_or_default());
+        Ok(Credentials { files, client, server, own, expires_at, rules })
+    }
+
+    /// Checks that servers with the same settings would take this process for a server.
+    pub(crate) fn check_server(&self, config: &SecurityConfig) -> Result<(), SecurityError> {
+        let Credentials { own, files, rules, .. } = self;
+        if !(own.for_server && own.for_client) {
+            let reason = "the certificate of a server must name its hosts (subjectAltName) and \
+                          allow both serverAuth and clientAuth";
+            return Err(files.cert.error(reason));
+        }
+        let reason = format!("the own common name {:?} is not among the servers", own.name);
+        if !config.allows(&own.name) {
+            return Err(SecurityError { setting: "cert_allowed_cn", reason });
+        }
+        match &files.access {
+            Some(file) if rules.rights(own).role != Role::Server => Err(file.error(reason)),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn rustls_configs(
+    roots: Arc<RootCertStore>,
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> Result<(ClientConfig, ServerConfig), Error> {
+    let mut provider = ring::default_provider();
+    // AES-128 is the fastest cipher where the processor supports AES.
+    provider.cipher_suites.sort_by_key(|s| *s != ring::cipher_suite::TLS13_AES_128_GCM_SHA256);
+    let provider = Arc::new(provider);
+    let mut client = ClientConfig::builder_with_provider(provider.clone())
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots.clone())
+        .with_client_auth_cert(chain.clone(), key.clone_key())?;
+    client.alpn_protocols = vec![b"h2".to_vec()];
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).build();
+    let mut server = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .with_client_cert_verifier(verifier.map_err(|error| Error::General(error.to_string()))?)
+        .with_single_cert(chain, key)?;
+    server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()];
+    // A resumed session is not verified again, so it would outlast its certificate.
+    server.session_storage = Arc::new(NoServerSessionStorage {});
+    server.send_tls13_tickets = 0;
+    Ok((client, server))
+}

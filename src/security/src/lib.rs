@@ -1,0 +1,21 @@
+//! Mutual TLS for all connections, and what the holder of a certificate may do.
+//!
+//! - [`config`]: the settings. [`certificate`]: what a certificate says.
+//! - [`access`]: maps a certificate to [`Rights`].
+//! - [`credentials`]: the files as rustls needs them. [`Security`] keeps them up to date.
+//! - [`connect`]: outgoing connections. Incoming ones are in `transport::incoming`.
+//!
+//! Tests: `access.rs`, and `src/flotilla/tests/processes/tls.rs` with certificates from `openssl`.
+
+mod access;
+mod certificate;
+mod config;
+mod connect;
+mod credentials;
+mod state;
+
+pub use self::access::{Rights, Role};
+pub use self::certificate::CertificateInfo;
+pub use self::config::{SecurityConfig, SecurityError, TlsMode};
+pub use self::connect::Stream;
+pub use self::state::Security;

@@ -1,0 +1,120 @@
+//! [`Security`]: the current credentials of a process or client.
+
+use std::fmt;
+use std::sync::Arc;
+
+use parking_lot::RwLock;
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+use crate::access::Rights;
+use crate::certificate::CertificateInfo;
+use crate::config::{SecurityConfig, SecurityError, TlsMode};
+use crate::credentials::{Credentials, Files};
+
+/// How connections are secured. The default is plaintext. Clones share their state.
+#[derive(Clone, Default)]
+pub struct Security(Option<Arc<Tls>>);
+
+struct Tls {
+    config: SecurityConfig,
+    is_server: bool,
+    current: RwLock<Credentials>,
+}
+
+impl Security {
+    /// Reads the files of a client. They are read again for each new connection.
+    pub fn load(config: SecurityConfig) -> Result<Security, SecurityError> {
+        Security::new(config, false)
+    }
+
+    /// Reads the files of a store or scheduler, which calls [`Security::reload`] regularly.
+    pub fn load_for_server(config: SecurityConfig) -> Result<Security, SecurityError> {
+        Security::new(config, true)
+    }
+
+    fn new(config: SecurityConfig, is_server: bool) -> Result<Security, SecurityError> {
+        if !config.is_enabled()? {
+            return Ok(Security(None));
+        }
+        let current = RwLock::new(credentials(Files::read(&config)?, &config, is_server)?);
+        Ok(Security(Some(Arc::new(Tls { config, is_server, current }))))
+    }
+
+    /// Reads the files again, and returns whether they have changed. After an error, as when only
+    /// one of certificate and key is replaced yet, the earlier credentials stay in use.
+    pub fn reload(&self) -> Result<bool, SecurityError> {
+        let Some(tls) = &self.0 else { return Ok(false) };
+        let files = Files::read(&tls.config)?;
+        if files == tls.current.read().files {
+            return Ok(false);
+        }
+        let changed = credentials(files, &tls.config, tls.is_server)?;
+        *tls.current.write() = changed;
+        Ok(true)
+    }
+
+    pub fn is_enabled(&self) -> bool {
+        self.0.is_some()
+    }
+
+    pub fn accepts_plaintext(&self) -> bool {
+        self.config().is_none_or(|config| config.tls_mode != TlsMode::Require)
+    }
+
+    /// When the first of the own certificate and its authorities expires, in Unix seconds.
+    pub fn expires_at(&self) -> Option<i64> {
+        Some(self.0.as_ref()?.current.read().expires_at)
+    }
+
+    /// Requires and verifies the certificate of the client.
+    pub fn acceptor(&self) -> Option<TlsAcceptor> {
+        Some(self.0.as_ref()?.current.read().server.clone().into())
+    }
+
+    /// The rights of a verified certificate; `None` if its name may not connect.
+    pub fn rights(&self, certificate: &CertificateInfo) -> Option<Rights> {
+        let tls = self.0.as_ref().filter(|tls| tls.config.allows(&certificate.name))?;
+        Some(tls.current.read().rules.rights(certificate))
+    }
+
+    pub(crate) fn connects_with_tls(&self) -> bool {
+        self.config().is_some_and(|config| config.tls_mode != TlsMode::Allow)
+    }
+
+    pub(crate) fn connector(&self) -> Option<TlsConnector> {
+        let tls = self.0.as_ref().filter(|_| self.connects_with_tls())?;
+        if !tls.is_server {
+            // The earlier credentials stay in use.
+            let _ = self.reload();
+        }
+        Some(tls.current.read().client.clone().into())
+    }
+
+    fn config(&self) -> Option<&SecurityConfig> {
+        self.0.as_ref().map(|tls| &tls.config)
+    }
+}
+
+fn credentials(
+    files: Files,
+    config: &SecurityConfig,
+    is_server: bool,
+) -> Result<Credentials, SecurityError> {
+    let credentials = Credentials::new(files)?;
+    if is_server {
+        credentials.check_server(config)?;
+    }
+    Ok(credentials)
+}
+
+impl PartialEq for Security {
+    fn eq(&self, other: &Security) -> bool {
+        self.config() == other.config()
+    }
+}
+
+impl fmt::Debug for Security {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_tuple("Security").field(&self.config()).finish()
+    }
+}
