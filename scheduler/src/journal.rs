@@ -30,6 +30,8 @@ pub const REGION: RegionId = RegionId::new(1);
 const EPOCH: metapb::RegionEpoch = metapb::RegionEpoch { conf_ver: 1, version: 1 };
 /// The raw column family that holds the records.
 const DATA: RawCf = RawCf::Default;
+/// Holds [`Key::ReportsTerm`]: earlier versions refuse unknown records in [`DATA`].
+const EXTENSION: RawCf = RawCf::Write;
 
 /// Why the records cannot be read. Always final.
 #[derive(Debug, thiserror::Error)]
@@ -66,7 +68,11 @@ pub fn header(term: Term) -> RequestHeader {
 pub fn request(change: &Change) -> Request {
     let batch = change.batch(Cf::Raw);
     let cf = DATA.into();
+    let extension = Key::ReportsTerm.encode();
     let mutation = |op: &Op| match op.clone() {
+        Op::Put { key, value, .. } if key == extension => {
+            Mutation::Put { cf: EXTENSION.into(), key, value }
+        }
         Op::Put { key, value, .. } => Mutation::Put { cf, key, value },
         Op::Delete { key, .. } => Mutation::Delete { cf, key },
         Op::DeleteRange { start, end, .. } => Mutation::DeleteRange { cf, start, end },
@@ -86,10 +92,15 @@ pub fn load(engine: &dyn Engine) -> Result<Vec<Record>, JournalError> {
         records.push(Record::decode(&rows.key()[1..], stored.value)?);
         valid = rows.next()?;
     }
+    let key = Key::ReportsTerm.encode();
+    if let Some(value) = snapshot.get(Cf::Raw, &keys::raw(EXTENSION, &key))? {
+        let stored = raw_value::decode_slice(&value).map_err(engine::Error::from)?;
+        records.push(Record::decode(&key, stored.value)?);
+    }
     Ok(records)
 }
 
-/// The cluster id, if there is one yet. It never changes, so any member may return it.
+/// The cluster id, if there is one yet. Only a recovery changes it, so any member may return it.
 pub fn cluster_id(engine: &dyn Engine) -> Result<Option<u64>, JournalError> {
     let key = Key::ClusterId.encode();
     let Some(value) = engine.get(Cf::Raw, &row(key.clone()))? else { return Ok(None) };

@@ -20,6 +20,8 @@
 //! 2. Nothing is served before the opening change is committed, so the windows of earlier leaders
 //!    are skipped: no id or timestamp is handed out twice.
 //! 3. At most one change is between decision and commit, so every decision sees all earlier ones.
+//! 4. After a start of all members the records may be an older copy: until the stores have reported
+//!    their checkpoints, only [`Leadership::decide_early`] changes them.
 //!
 //! Free of IO: the caller reports the role, executes each [`Task`] and reports the outcome. After
 //! it took an answer from the scheduler and before it sends it ([`Leadership::with_core`]), the
@@ -69,6 +71,9 @@ pub enum Refusal {
     /// A change is being committed; try again afterwards.
     #[error("another change is being committed")]
     Busy,
+    /// Try again when [`Scheduler::awaits_stores`] is over.
+    #[error("the stores have not reported their checkpoints yet")]
+    AwaitsStores,
     /// The scheduler refused; nothing changed.
     #[error(transparent)]
     Core(#[from] core::Error),
@@ -79,6 +84,8 @@ pub enum Refusal {
 pub struct Leadership {
     config: Config,
     fresh_cluster_id: u64,
+    /// The first term in which this process has seen a leader.
+    first_term: Option<Term>,
     phase: Phase,
 }
 
@@ -94,7 +101,12 @@ impl Leadership {
     /// Starts as a follower. `fresh_cluster_id` is random; it becomes the cluster's id if there is
     /// none yet.
     pub fn new(config: Config, fresh_cluster_id: u64) -> Leadership {
-        Leadership { config, fresh_cluster_id, phase: Phase::Following }
+        Leadership { config, fresh_cluster_id, first_term: None, phase: Phase::Following }
+    }
+
+    /// Reports that some member leads in this term.
+    pub fn observe_leader(&mut self, term: Term) {
+        self.first_term.get_or_insert(term);
     }
 
     /// Reports the term in which this member leads the scheduler's region, if it does. Repeating a
@@ -125,7 +137,8 @@ impl Leadership {
             return Ok(None);
         }
         let opened = Scheduler::open(self.config.clone(), records, self.fresh_cluster_id, now_ms);
-        let (core, change) = opened?;
+        let (mut core, mut change) = opened?;
+        core.begin_term(term.0, self.first_term.get_or_insert(term).0, &mut change);
         assert!(!change.is_empty(), "a new leader opens windows of its own");
         let request = journal::request(&change);
         self.phase = Phase::Opening { term, core: Box::new(core), change };
@@ -206,6 +219,18 @@ impl Leadership {
         &mut self,
         decide: impl FnOnce(&mut Scheduler) -> Result<(Change, R), core::Error>,
     ) -> Result<Decision<R>, Refusal> {
+        if self.core().is_some_and(Scheduler::awaits_stores) {
+            return Err(Refusal::AwaitsStores);
+        }
+        self.decide_early(decide)
+    }
+
+    /// Like [`Self::decide`], also while the stores are awaited: for their reports and for periodic
+    /// work, which hand out nothing.
+    pub fn decide_early<R>(
+        &mut self,
+        decide: impl FnOnce(&mut Scheduler) -> Result<(Change, R), core::Error>,
+    ) -> Result<Decision<R>, Refusal> {
         let Phase::Serving { term, core, committing } = &mut self.phase else {
             return Err(NotServing.into());
         };
@@ -213,7 +238,8 @@ impl Leadership {
             return Err(Refusal::Busy);
         }
         let term = *term;
-        let (change, answer) = decide(core)?;
+        let (mut change, answer) = decide(core)?;
+        core.add_revisions(&mut change);
         if change.is_empty() {
             return Ok(Decision { term, task: None, answer });
         }

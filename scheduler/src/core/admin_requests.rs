@@ -58,12 +58,13 @@ impl Scheduler {
             let id = StoreId::new(request.store_id);
             let store = self.stores.get(id).ok_or(Error::StoreUnknown(id))?;
             return Ok(ListStoresResponse {
-                header: None,
                 stores: vec![self.store_view(store, now_ms)],
+                ..ListStoresResponse::default()
             });
         }
         let stores = self.stores.iter().map(|store| self.store_view(store, now_ms)).collect();
-        Ok(ListStoresResponse { header: None, stores })
+        let recovery_advice = self.recovery_advice().unwrap_or_default();
+        Ok(ListStoresResponse { header: None, stores, recovery_advice })
     }
 
     /// Running operators, or finished ones, newest first; the age of a finished operator is how

@@ -18,7 +18,7 @@ const LOW: u64 = 200;
 /// 0 means "none" on the wire.
 const FIRST: u64 = 1;
 /// Reports of larger ids are faulty.
-const USED_MAX: u64 = 1 << 62;
+pub(super) const USED_MAX: u64 = 1 << 62;
 
 /// Invariant: an id is handed out only once `durable_end` is greater.
 #[derive(Debug)]
@@ -38,6 +38,10 @@ impl IdAllocator {
     pub(super) fn apply(&mut self, end: u64) {
         self.durable_end = self.durable_end.max(end);
         self.decided_end = self.decided_end.max(end);
+    }
+
+    pub(super) fn durable_end(&self) -> u64 {
+        self.durable_end
     }
 
     /// Skips the rest of the window after a restart: the previous leader may have used it.

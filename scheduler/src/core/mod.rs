@@ -16,6 +16,7 @@ mod bootstrap;
 mod builder;
 mod capacity;
 mod checkers;
+mod checkpoints;
 mod config;
 mod directory_check;
 mod error;
@@ -29,6 +30,7 @@ mod operator;
 mod operator_controller;
 mod placement;
 mod record;
+mod recovery;
 mod region_info;
 mod region_queries;
 mod regions;
@@ -43,6 +45,8 @@ mod store_condition;
 mod store_loads;
 mod store_state;
 mod stores;
+#[cfg(test)]
+mod test_leader;
 mod tso;
 mod views;
 mod waiting_copy;
@@ -50,7 +54,7 @@ mod waiting_copy;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use proto::flotillapb::{GcProgress, InitialPlan};
+use proto::flotillapb::{self, GcProgress, InitialPlan};
 use proto::ids::{RegionId, StoreId};
 use proto::{metapb, pdpb};
 
@@ -59,10 +63,12 @@ pub use self::config::Config;
 pub use self::error::Error;
 pub use self::ids::ID_WINDOW;
 pub use self::record::{Change, FORMAT, Key, Record, RecordError};
+pub use self::recovery::{RecoveryPlan, plan_recovery};
 pub use self::region_info::{Flow, RegionInfo};
 pub use self::stores::StoreInfo;
 pub use self::tso::{LOGICAL_BITS, TIMESTAMP_WINDOW_MS, Timestamp, TimestampError};
 
+use self::checkpoints::StoreReports;
 use self::gc::Barriers;
 use self::ids::IdAllocator;
 use self::monotonic_time::MonotonicTime;
@@ -107,6 +113,10 @@ pub struct Scheduler {
     /// Stores that reported that no data would be collected at a later safe point.
     gc_idle: BTreeSet<StoreId>,
     settings: Settings,
+    settings_record: flotillapb::Settings,
+    reports: StoreReports,
+    /// Cluster id and address of the last store of another cluster that has called.
+    foreign_store: Option<(u64, String)>,
     /// Paused balancers and when each resumes (Unix milliseconds; 0: never).
     pauses: BTreeMap<String, u64>,
     time: MonotonicTime,
@@ -149,6 +159,9 @@ impl Scheduler {
             gc_progress: GcProgress::default(),
             gc_idle: BTreeSet::new(),
             settings,
+            settings_record: flotillapb::Settings::default(),
+            reports: StoreReports::default(),
+            foreign_store: None,
             pauses: BTreeMap::new(),
             time: MonotonicTime::new(now_ms),
             schedule: ScheduleState::new(now_ms),
@@ -199,7 +212,11 @@ impl Scheduler {
                 self.skip_used_ids(&region);
                 self.regions.restore(region, now_ms);
             }
-            Record::Settings(set) => self.settings = Settings::restore(&self.config, &set),
+            Record::Settings(set) => {
+                self.settings = Settings::restore(&self.config, &set);
+                self.settings_record = set;
+            }
+            Record::ReportsTerm(term) => self.reports.apply(term),
             Record::Pauses(pauses) => {
                 let pauses = pauses.pauses.into_iter();
                 self.pauses = pauses.map(|pause| (pause.balancer, pause.until_ms)).collect();
@@ -212,6 +229,7 @@ impl Scheduler {
         let mut change = Change::default();
         self.ids.maintain(&mut change);
         self.timestamps.maintain(now_ms, &mut change)?;
+        self.check_wait(now_ms, &mut change);
         Ok(change)
     }
 
@@ -225,6 +243,9 @@ impl Scheduler {
     /// Allocates `count` timestamps and returns the largest; the others precede it without gaps in
     /// `logical`.
     pub fn timestamp(&mut self, count: u32, now_ms: u64) -> Result<Timestamp, TimestampError> {
+        if self.awaits_stores() {
+            return Err(TimestampError::AwaitsStores);
+        }
         self.timestamps.take(count, now_ms)
     }
 
@@ -234,8 +255,12 @@ impl Scheduler {
         Ok(change)
     }
 
-    /// Allocates ids from the persisted window; `None` if too few are left.
+    /// Allocates ids from the persisted window; `None` if too few are left, or the stores are
+    /// awaited.
     pub fn try_alloc_ids(&mut self, count: u64) -> Option<Range<u64>> {
+        if self.awaits_stores() {
+            return None;
+        }
         self.ids.try_take(count)
     }
 

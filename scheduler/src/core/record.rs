@@ -43,6 +43,8 @@ pub enum Key {
     /// `11 id` → `metapb.Region`: the region as last reported. A cache of what the stores know, so
     /// that clients find regions at once after a restart.
     Region(RegionId),
+    /// `20` → u64: the last term whose leader had the stores' checkpoints.
+    ReportsTerm,
 }
 
 impl Key {
@@ -60,6 +62,7 @@ impl Key {
             Self::GcProgress => (0x09, None),
             Self::Store(id) => (0x10, Some(id.get())),
             Self::Region(id) => (0x11, Some(id.get())),
+            Self::ReportsTerm => (0x20, None),
         };
         let mut key = BytesMut::with_capacity(9);
         key.put_u8(tag);
@@ -85,6 +88,7 @@ pub enum Record {
     GcProgress(flotillapb::GcProgress),
     Store(metapb::Store),
     Region(metapb::Region),
+    ReportsTerm(u64),
 }
 
 /// Data that cannot be decoded as a record.
@@ -111,6 +115,7 @@ impl Record {
             Self::GcProgress(_) => Key::GcProgress,
             Self::Store(store) => Key::Store(store.id.into()),
             Self::Region(region) => Key::Region(region.id.into()),
+            Self::ReportsTerm(_) => Key::ReportsTerm,
         }
     }
 
@@ -119,6 +124,7 @@ impl Record {
             Self::Format(value)
             | Self::ClusterId(value)
             | Self::IdWindow(value)
+            | Self::ReportsTerm(value)
             | Self::TimestampWindow(value)
             | Self::SafePoint(value) => Bytes::copy_from_slice(&value.to_be_bytes()),
             Self::Plan(plan) => plan.encode_to_vec().into(),
@@ -146,6 +152,7 @@ impl Record {
             Some(0x09) => Self::GcProgress(message(key, value)?),
             Some(0x10) => Self::Store(message(key, value)?),
             Some(0x11) => Self::Region(message(key, value)?),
+            Some(0x20) => Self::ReportsTerm(number(key, value)?),
             _ => return Err(error(key, "unknown kind of record")),
         };
         if record.key().encode() != key {
@@ -175,6 +182,8 @@ fn message<M: Message + Default>(key: &[u8], value: &[u8]) -> Result<M, RecordEr
 pub struct Change {
     pub(super) puts: Vec<Record>,
     pub(super) removals: Vec<RegionId>,
+    /// Whether the records come from checkpoints and keep their revisions.
+    pub(super) has_revisions: bool,
 }
 
 impl Change {
@@ -214,7 +223,7 @@ mod tests {
             Record::TimestampWindow(3),
             Record::SafePoint(4),
             Record::Plan(flotillapb::InitialPlan { regions: vec![region.clone()] }),
-            Record::Settings(flotillapb::Settings { items: vec![Default::default()] }),
+            Record::Settings(flotillapb::Settings { items: vec![Default::default()], revision: 1 }),
             Record::Pauses(flotillapb::Pauses { pauses: vec![Default::default()] }),
             Record::Barriers(flotillapb::Barriers { barriers: vec![Default::default()] }),
             Record::GcProgress(flotillapb::GcProgress {
@@ -225,6 +234,7 @@ mod tests {
             }),
             Record::Store(metapb::Store { id: 7, address: "a:1".into(), ..Default::default() }),
             Record::Region(region),
+            Record::ReportsTerm(9),
         ];
         for record in &records {
             let key = record.key().encode();

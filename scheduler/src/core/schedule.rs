@@ -89,6 +89,11 @@ impl ScheduleState {
         }
     }
 
+    /// Waits anew for the regions to report.
+    pub(super) fn restart_preparation(&mut self, now_ms: u64) {
+        self.opened_ms = now_ms;
+    }
+
     /// What a balancer saw in its last round.
     pub(super) fn last_view(&self, balancer: &str) -> &str {
         self.balancers.get(balancer).map_or("", |balancer| &balancer.view)
@@ -178,6 +183,9 @@ impl Scheduler {
     /// Whether enough is known to schedule: four regions of five have reported, or `prepare_ms` is
     /// over.
     fn is_prepared(&mut self, now_ms: u64) -> bool {
+        if self.awaits_stores() {
+            return false;
+        }
         let (led, all) = (self.regions.led_count(), self.regions.len());
         let heard = all > 0 && led * 5 >= all * 4;
         let waited_ms = now_ms.saturating_sub(self.schedule.opened_ms);

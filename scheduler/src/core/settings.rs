@@ -201,7 +201,7 @@ impl Settings {
             item.default_value.clear();
             item.meaning.clear();
         }
-        flotillapb::Settings { items }
+        flotillapb::Settings { items, revision: 0 }
     }
 }
 

@@ -62,6 +62,9 @@ pub enum TimestampError {
     /// Commit and apply [`super::Scheduler::extend_timestamps`], then try again.
     #[error("the durable timestamp window is used up")]
     WindowUsedUp,
+    /// Try again when [`super::Scheduler::awaits_stores`] is over.
+    #[error("the stores have not reported their checkpoints yet")]
+    AwaitsStores,
     #[error(transparent)]
     Invalid(#[from] Error),
 }
@@ -109,14 +112,23 @@ impl TimestampOracle {
         self.durable_end_ms = self.durable_end_ms.max(end_ms);
     }
 
+    pub(super) fn durable_end_ms(&self) -> u64 {
+        self.durable_end_ms
+    }
+
     /// Skips the rest of the window after a restart: the previous leader may have used it.
     pub(super) fn skip_window(&mut self) {
         if planted(Bug::TimestampsGoBack) {
             return;
         }
-        self.clock.at_least(self.durable_end_ms);
-        if let Some(physical_ms) = self.durable_end_ms.checked_sub(1) {
-            self.last = Timestamp { physical_ms, logical: LOGICAL_END - 1 };
+        self.skip_to(self.durable_end_ms);
+    }
+
+    /// Skips all timestamps before a time.
+    pub(super) fn skip_to(&mut self, time_ms: u64) {
+        self.clock.at_least(time_ms);
+        if let Some(physical_ms) = time_ms.checked_sub(1) {
+            self.last = self.last.max(Timestamp { physical_ms, logical: LOGICAL_END - 1 });
         }
     }
 

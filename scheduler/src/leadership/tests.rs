@@ -51,6 +51,28 @@ fn alloc(core: &mut Scheduler) -> Result<(Change, u64), core::Error> {
 }
 
 #[test]
+fn only_a_member_that_has_not_seen_a_current_leader_waits_for_the_stores() {
+    let mut journal = Journal::default();
+    let mut first = leadership();
+    journal.serve(&mut first, 6, 1000);
+    let report = proto::flotillapb::CheckpointReport { store_id: 1, ..Default::default() };
+    let decision = first.decide(|core| core.merge_checkpoint(report, 1000)).unwrap();
+    let Some(Task::Commit { request, .. }) = decision.task else { panic!() };
+    journal.commit(request);
+    // Two failovers, a start of all members, and a failover from the leader that still waits.
+    for (followed, term, waits) in
+        [(Some(6), 7, false), (Some(7), 8, false), (None, 9, true), (Some(9), 10, true)]
+    {
+        let mut member = leadership();
+        if let Some(followed) = followed {
+            member.observe_leader(Term(followed));
+        }
+        journal.serve(&mut member, term, 1000);
+        assert_eq!(member.decide(alloc).err(), waits.then_some(Refusal::AwaitsStores), "{term}");
+    }
+}
+
+#[test]
 fn the_next_leader_skips_the_windows_of_the_last_one() {
     let (mut first, mut second) = (leadership(), leadership());
     let mut journal = Journal::default();

@@ -1,9 +1,10 @@
 //! The services `Keyspace`, with a single default keyspace, and `Bootstrap`, which returns the
-//! first regions and checks data directories.
+//! first regions, checks data directories and exchanges checkpoints.
 
 use proto::flotillapb::bootstrap_server::Bootstrap;
 use proto::flotillapb::{
-    CheckDirectoryRequest, CheckDirectoryResponse, InitialRegionsRequest, InitialRegionsResponse,
+    CheckDirectoryRequest, CheckDirectoryResponse, ExchangeCheckpointRequest,
+    ExchangeCheckpointResponse, InitialRegionsRequest, InitialRegionsResponse,
 };
 use proto::keyspacepb::keyspace_server::Keyspace;
 use proto::keyspacepb::{KeyspaceMeta, LoadKeyspaceRequest, LoadKeyspaceResponse};
@@ -11,7 +12,7 @@ use proto::pdpb::ErrorType;
 use tonic::{Request, Response, Status};
 
 use super::error_map::pd_error;
-use super::service::Service;
+use super::service::{Service, check_cluster};
 use crate::core::Scheduler;
 
 /// The only keyspace.
@@ -67,6 +68,29 @@ impl Bootstrap for Service {
         let request = request.into_inner();
         let header = request.header;
         let check = move |core: &mut Scheduler, now_ms| core.check_directory(&request, now_ms);
-        self.respond(header.as_ref(), async { Ok(self.driver.change(check).await?) }).await
+        self.respond(header.as_ref(), async { Ok(self.driver.change_early(check).await?) }).await
+    }
+
+    async fn exchange_checkpoint(
+        &self,
+        request: Request<ExchangeCheckpointRequest>,
+    ) -> Result<Response<ExchangeCheckpointResponse>, Status> {
+        let ExchangeCheckpointRequest { header, report } = request.into_inner();
+        let report = report.unwrap_or_default();
+        if check_cluster(&self.driver, header.as_ref()).is_err() {
+            // `respond` refuses the request.
+            let _ = self.driver.with_core(|core, _| core.note_foreign_store(&report)).await;
+        }
+        let store_id = report.store_id;
+        let merge = move |core: &mut Scheduler, now_ms| core.merge_checkpoint(report, now_ms);
+        let work = async {
+            if self.driver.change_early(merge).await? {
+                slog::warn!(self.logger, "the records were an older copy: updated from a store";
+                    "store_id" => store_id);
+            }
+            let checkpoint = Some(self.driver.with_core(|core, _| core.checkpoint()).await?);
+            Ok(ExchangeCheckpointResponse { header: None, checkpoint })
+        };
+        self.respond(header.as_ref(), work).await
     }
 }

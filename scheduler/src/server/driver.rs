@@ -11,7 +11,7 @@
 //! lease, or by asking a quorum.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -41,6 +41,13 @@ const INACTIVE_AFTER: Duration = Duration::from_secs(2);
 /// Attempts to get a timestamp, each after extending the window.
 const TIMESTAMP_TRIES: usize = 3;
 
+/// Whether a change may be made before the stores have reported their checkpoints.
+#[derive(Clone, Copy)]
+enum Admission {
+    Early,
+    AfterReports,
+}
+
 pub(super) struct Driver {
     pub(super) members: Arc<Members>,
     pub(super) replica: Replica,
@@ -53,7 +60,6 @@ pub(super) struct Driver {
     /// When each member was last active.
     last_active: Mutex<BTreeMap<StoreId, Instant>>,
     role: watch::Sender<Role>,
-    cluster_id: OnceLock<u64>,
     /// Notified when regions may have become known.
     regions_changed: Notify,
     /// Notified when the role must be polled at once.
@@ -80,7 +86,6 @@ impl Driver {
             replica_status: Mutex::default(),
             last_active: Mutex::default(),
             role: watch::Sender::new(Role::NoLeader),
-            cluster_id: OnceLock::new(),
             regions_changed: Notify::new(),
             poll_role: Notify::new(),
             log,
@@ -96,6 +101,9 @@ impl Driver {
             let Some(status) = self.replica.status().await else {
                 return Err(Error::Stopped("its store has stopped".to_owned()));
             };
+            if let Some(term) = status.leader_term {
+                self.leadership.lock().observe_leader(term);
+            }
             let task = self.leadership.lock().observe(status.leading);
             let now = Instant::now();
             self.last_active.lock().extend(status.active.iter().map(|member| (*member, now)));
@@ -182,9 +190,6 @@ impl Driver {
             (None, None, Some(leader)) if leader != self.members.me() => Role::Follower(leader),
             (None, None, _) => Role::NoLeader,
         };
-        if let Some(core) = leadership.core() {
-            self.cluster_id.get_or_init(|| core.cluster_id());
-        }
         // Both locks are held, so that roles are published in order.
         self.role.send_if_modified(|published| {
             let changed = *published != role && !matches!(published, Role::Stopped(_));
@@ -238,11 +243,8 @@ impl Driver {
 
     /// The cluster's id, if this member knows it.
     pub(super) fn cluster_id(&self) -> Result<Option<u64>, journal::JournalError> {
-        if let Some(id) = self.cluster_id.get() {
-            return Ok(Some(*id));
-        }
-        let known = self.replica.cluster_id()?;
-        Ok(known.map(|id| *self.cluster_id.get_or_init(|| id)))
+        let served = self.leadership.lock().core().map(Scheduler::cluster_id);
+        served.map_or_else(|| self.replica.cluster_id(), |id| Ok(Some(id)))
     }
 
     pub(super) fn now_ms(&self) -> u64 {
@@ -285,8 +287,37 @@ impl Driver {
         self: &Arc<Self>,
         decide: impl FnOnce(&mut Scheduler, u64) -> Result<(Change, R), core::Error> + Send + 'static,
     ) -> Result<R, Refusal> {
+        self.await_stores().await;
+        self.spawn_change(Admission::AfterReports, decide).await
+    }
+
+    /// Like [`Self::change`], without waiting for the stores: see [`Leadership::decide_early`].
+    pub(super) async fn change_early<R: Send + 'static>(
+        self: &Arc<Self>,
+        decide: impl FnOnce(&mut Scheduler, u64) -> Result<(Change, R), core::Error> + Send + 'static,
+    ) -> Result<R, Refusal> {
+        self.spawn_change(Admission::Early, decide).await
+    }
+
+    /// Waits while this member leads and the stores have not reported their checkpoints.
+    pub(super) async fn await_stores(&self) {
+        loop {
+            let changed = self.regions_changed.notified();
+            let awaits = self.leadership.lock().core().is_some_and(Scheduler::awaits_stores);
+            if !awaits || matches!(&*self.role.borrow(), Role::Stopped(_)) {
+                return;
+            }
+            let _ = tokio::time::timeout(ROLE_INTERVAL, changed).await;
+        }
+    }
+
+    async fn spawn_change<R: Send + 'static>(
+        self: &Arc<Self>,
+        admission: Admission,
+        decide: impl FnOnce(&mut Scheduler, u64) -> Result<(Change, R), core::Error> + Send + 'static,
+    ) -> Result<R, Refusal> {
         let driver = Arc::clone(self);
-        let done = tokio::spawn(async move { driver.change_now(decide).await });
+        let done = tokio::spawn(async move { driver.change_now(admission, decide).await });
         done.await.unwrap_or_else(|failure| {
             let reason = format!("a change broke off: {failure}");
             self.stop(&reason);
@@ -296,6 +327,7 @@ impl Driver {
 
     async fn change_now<R>(
         &self,
+        admission: Admission,
         decide: impl FnOnce(&mut Scheduler, u64) -> Result<(Change, R), core::Error>,
     ) -> Result<R, Refusal> {
         let _order = self.change_order.lock().await;
@@ -303,10 +335,16 @@ impl Driver {
             return Err(self.refusal());
         }
         let now_ms = self.now_ms();
-        let decision = self.leadership.lock().decide(|core| decide(core, now_ms));
+        let decide = |core: &mut Scheduler| decide(core, now_ms);
+        let decision = match admission {
+            Admission::Early => self.leadership.lock().decide_early(decide),
+            Admission::AfterReports => self.leadership.lock().decide(decide),
+        };
         let Decision { term, task, answer } = decision.map_err(|refusal| match refusal {
             leadership::Refusal::Core(error) => Refusal::Core(error),
-            leadership::Refusal::NotServing(_) => self.refusal(),
+            leadership::Refusal::NotServing(_) | leadership::Refusal::AwaitsStores => {
+                self.refusal()
+            }
             leadership::Refusal::Busy => unreachable!("one change at a time holds the order"),
         })?;
         let Some(task) = task else {
@@ -320,14 +358,14 @@ impl Driver {
     /// instructions to the stores.
     pub(super) async fn tick(self: &Arc<Self>) -> Result<(), Refusal> {
         self.maintain().await?;
-        let instructions = self.change(|core, now_ms| Ok(core.tick(now_ms))).await?;
+        let instructions = self.change_early(|core, now_ms| Ok(core.tick(now_ms))).await?;
         add(&self.metrics.instructions, instructions.len() as u64);
-        self.instructions.send(instructions, self.cluster_id.get().copied().unwrap_or_default());
+        self.instructions.send(instructions, self.cluster_id().ok().flatten().unwrap_or_default());
         Ok(())
     }
 
     async fn maintain(self: &Arc<Self>) -> Result<(), Refusal> {
-        self.change(|core, now_ms| Ok((core.maintain(now_ms)?, ()))).await
+        self.change_early(|core, now_ms| Ok((core.maintain(now_ms)?, ()))).await
     }
 
     /// Allocates `count` timestamps and returns the largest.
@@ -343,6 +381,7 @@ impl Driver {
                 // Of several concurrent callers, the first extends the window and the others find
                 // it extended.
                 Err(TimestampError::WindowUsedUp) => self.maintain().await?,
+                Err(TimestampError::AwaitsStores) => self.await_stores().await,
             }
         }
         Err(Refusal::Stopped("the clock runs away from its durable window".into()))

@@ -72,6 +72,7 @@ impl Kv for Service {
         &self,
         request: Request<RangeRequest>,
     ) -> Result<Response<RangeResponse>, Status> {
+        self.driver.await_stores().await;
         let safe_point =
             self.driver.with_core(|core, _| core.safe_point()).await.map_err(status)?;
         Ok(Response::new(read(request.get_ref(), safe_point, self.etcd_header())))

@@ -6,10 +6,11 @@ use proto::flotillapb::{
     CancelOperatorRequest, CancelOperatorResponse, ChangeStoreRequest, ChangeStoreResponse,
     ConfigRequest, ConfigResponse, GcRequest, GcResponse, ListOperatorsRequest,
     ListOperatorsResponse, ListRegionsRequest, ListRegionsResponse, ListStoresRequest,
-    ListStoresResponse,
+    ListStoresResponse, RecoverSchedulerRequest, RecoverSchedulerResponse,
 };
 use tonic::{Request, Response, Status};
 
+use super::error_map::header_error;
 use super::service::Service;
 use crate::core::Scheduler;
 
@@ -33,6 +34,23 @@ impl Operations for Service {
         let header = request.header;
         let read = move |core: &mut Scheduler, now_ms| core.list_stores(&request, now_ms);
         self.respond(header.as_ref(), async { Ok(self.driver.with_core(read).await??) }).await
+    }
+
+    async fn recover_scheduler(
+        &self,
+        request: Request<RecoverSchedulerRequest>,
+    ) -> Result<Response<RecoverSchedulerResponse>, Status> {
+        let request = request.into_inner();
+        let (cluster_id, dry_run) = (request.cluster_id, request.dry_run);
+        let recover = move |core: &mut Scheduler, now_ms| core.recover(request, now_ms);
+        let (was_recovered, error) = match self.driver.change(recover).await {
+            Ok(was_recovered) => (was_recovered, None),
+            Err(refusal) => (false, Some(header_error(refusal)?)),
+        };
+        if !dry_run && !was_recovered && error.is_none() {
+            slog::warn!(self.logger, "recovered from the stores"; "cluster_id" => cluster_id);
+        }
+        Ok(Response::new(RecoverSchedulerResponse { header: self.header(error), was_recovered }))
     }
 
     async fn list_operators(

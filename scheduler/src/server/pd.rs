@@ -66,7 +66,8 @@ impl Service {
             "the cluster has no regions yet: {have} of {want} stores registered; start more, or \
              start the scheduler with a lower --initial-stores"
         );
-        Err(pd_error(ErrorType::NotBootstrapped, message).into())
+        let advice = self.driver.with_core(|core, _| core.recovery_advice()).await?;
+        Err(pd_error(ErrorType::NotBootstrapped, advice.unwrap_or(message)).into())
     }
 
     async fn put_store(
@@ -353,6 +354,7 @@ impl Pd for Service {
         &self,
         request: Request<pdpb::GetGcSafePointRequest>,
     ) -> Result<Response<pdpb::GetGcSafePointResponse>, Status> {
+        self.driver.await_stores().await;
         let work = async {
             let safe_point = self.driver.with_core(|core, _| core.safe_point()).await?;
             Ok(pdpb::GetGcSafePointResponse { safe_point, header: None })
@@ -389,6 +391,7 @@ impl Pd for Service {
         &self,
         request: Request<pdpb::GetGcStateRequest>,
     ) -> Result<Response<pdpb::GetGcStateResponse>, Status> {
+        self.driver.await_stores().await;
         let request = request.into_inner();
         let read = |core: &mut Scheduler, now_ms| core.get_gc_state(&request, now_ms);
         let work = async { Ok(self.driver.with_core(read).await??) };
@@ -399,6 +402,7 @@ impl Pd for Service {
         &self,
         request: Request<pdpb::GetAllKeyspacesGcStatesRequest>,
     ) -> Result<Response<pdpb::GetAllKeyspacesGcStatesResponse>, Status> {
+        self.driver.await_stores().await;
         let pdpb::GetAllKeyspacesGcStatesRequest { header, exclude_gc_barriers } =
             request.into_inner();
         let read =
@@ -421,6 +425,7 @@ impl Pd for Service {
         &self,
         request: Request<pdpb::AdvanceGcSafePointRequest>,
     ) -> Result<Response<pdpb::AdvanceGcSafePointResponse>, Status> {
+        self.driver.await_stores().await;
         let request = request.into_inner();
         let check = |core: &mut Scheduler, _| core.advance_gc_safe_point(&request);
         let work = async { Ok(self.driver.with_core(check).await??) };

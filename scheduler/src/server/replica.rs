@@ -44,6 +44,8 @@ pub(super) struct ReplicaStatus {
     pub(super) leading: Option<Term>,
     /// The leader, if one is known.
     pub(super) leader: Option<StoreId>,
+    /// The term of that leader.
+    pub(super) leader_term: Option<Term>,
     /// The active members as far as this one knows: on the leader all that respond, else itself and
     /// the leader.
     pub(super) active: Vec<StoreId>,
@@ -165,7 +167,8 @@ impl Replica {
         active.extend(leader);
         active.push(self.me);
         let replicating = members(|member| member.matched > raft::LogIndex(0));
-        ReplicaStatus { leading, leader, active, replicating }
+        let leader_term = leader.map(|_| raft.term);
+        ReplicaStatus { leading, leader, leader_term, active, replicating }
     }
 
     /// Resolves when the role may have changed.

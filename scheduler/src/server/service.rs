@@ -64,6 +64,7 @@ with_header!(
     proto::flotillapb::ChangeStoreResponse,
     proto::flotillapb::CheckDirectoryResponse,
     proto::flotillapb::ConfigResponse,
+    proto::flotillapb::ExchangeCheckpointResponse,
     proto::flotillapb::GcResponse,
     proto::flotillapb::InitialRegionsResponse,
     proto::flotillapb::ListOperatorsResponse,
@@ -82,7 +83,10 @@ pub(super) fn check_cluster(
     driver: &Driver,
     header: Option<&pdpb::RequestHeader>,
 ) -> Result<u64, pdpb::Error> {
-    let ours = known_cluster_id(driver);
+    check_cluster_id(known_cluster_id(driver), header)
+}
+
+fn check_cluster_id(ours: u64, header: Option<&pdpb::RequestHeader>) -> Result<u64, pdpb::Error> {
     let asked = header.map_or(0, |header| header.cluster_id);
     if asked == ours {
         return Ok(ours);
@@ -131,7 +135,9 @@ impl Service {
         header: Option<&pdpb::RequestHeader>,
         work: impl Future<Output = Result<R, ResponseError>>,
     ) -> Result<Response<R>, Status> {
-        let worked = match check_cluster(&self.driver, header) {
+        // Read once: a recovery changes it, and a store ends if its own cluster refuses it.
+        let cluster_id = known_cluster_id(&self.driver);
+        let worked = match check_cluster_id(cluster_id, header) {
             Ok(_) => work.await,
             Err(error) => Err(error.into()),
         };
@@ -143,7 +149,7 @@ impl Service {
             }
             Err(ResponseError::Transport(status)) => return Err(status),
         };
-        *response.header_mut() = self.header(error);
+        *response.header_mut() = Some(pdpb::ResponseHeader { cluster_id, error });
         Ok(Response::new(response))
     }
 }

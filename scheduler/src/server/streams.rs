@@ -185,7 +185,11 @@ async fn take_heartbeats(
         let driver = &incoming.driver;
         add(&driver.metrics.region_heartbeats, 1);
         let store = StoreId::new(request.leader.as_ref().map_or(0, |leader| leader.store_id));
-        if store != from && !store.is_none() {
+        // A store of another cluster may have the id of one of ours.
+        if store != from
+            && !store.is_none()
+            && check_cluster(driver, request.header.as_ref()).is_ok()
+        {
             from = store;
             driver.instructions.open(store, stream);
         }
@@ -235,6 +239,6 @@ async fn report(
             debug_assert!(change.is_empty(), "a region known as it stands changes nothing");
             Ok(instruction)
         }
-        None => driver.change(|core, now_ms| core.region_heartbeat(report, now_ms)).await,
+        None => driver.change_early(|core, now_ms| core.region_heartbeat(report, now_ms)).await,
     }
 }

@@ -11,6 +11,7 @@ use proto::flotillapb::operations_client::OperationsClient;
 use proto::flotillapb::{
     AddOperatorResponse, BalanceResponse, CancelOperatorResponse, ChangeStoreResponse,
     ConfigResponse, GcResponse, ListOperatorsResponse, ListRegionsResponse, ListStoresResponse,
+    RecoverSchedulerResponse,
 };
 use proto::pdpb::pd_client::PdClient;
 use proto::pdpb::{
@@ -63,6 +64,7 @@ has_header!(
     ListOperatorsResponse,
     ListRegionsResponse,
     ListStoresResponse,
+    RecoverSchedulerResponse,
 );
 
 impl Admin {

@@ -37,8 +37,8 @@ pub(crate) enum Verb {
     Cluster(verbs::ClusterVerb),
     /// Run a store; with a subcommand: list, drain or remove the stores of the cluster
     Store(Store),
-    /// Run a scheduler
-    Scheduler(servers::scheduler::Options),
+    /// Run a scheduler; with a subcommand: recover lost schedulers
+    Scheduler(Scheduler),
     /// Print or check configuration files; show or change settings of the running cluster
     #[command(subcommand)]
     Config(Config),
@@ -59,6 +59,16 @@ pub(crate) struct Store {
     pub(crate) verb: Option<verbs::store::Verb>,
     #[command(flatten)]
     pub(crate) options: servers::store::Options,
+}
+
+/// Without a verb, `scheduler` runs a scheduler.
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub(crate) struct Scheduler {
+    #[command(subcommand)]
+    pub(crate) verb: Option<verbs::scheduler::SchedulerCommand>,
+    #[command(flatten)]
+    pub(crate) options: servers::scheduler::Options,
 }
 
 #[derive(Debug, Subcommand)]

@@ -86,7 +86,10 @@ fn run(cli: Cli) -> Result<(), Failure> {
             servers::shutdown::abort_on_panic();
             with_runtime(|runtime| runtime.block_on(servers::store::run(options)))
         }
-        Some(Verb::Scheduler(options)) => {
+        Some(Verb::Scheduler(cli::Scheduler { verb: Some(verb), .. })) => {
+            run_verb(options, async |context| verbs::scheduler::run(context, verb).await)
+        }
+        Some(Verb::Scheduler(cli::Scheduler { verb: None, options })) => {
             servers::shutdown::abort_on_panic();
             with_runtime(|runtime| runtime.block_on(servers::scheduler::run(options)))
         }

@@ -14,6 +14,7 @@
 //!               0x07 region client            Session          replicated state of one client
 //!               0x08 region                   LostEntries      peer id, last acknowledged index
 //!               0x09 store                    Incarnation      last known start of another store
+//!               0x10                          SchedulerCheckpoint
 //! Cf::Raw       tag user-key                  Data(Raw(_))     raw data, by column family
 //! Cf::Default   encoded-key start-timestamp   Data(Default)    long values of transactions
 //! Cf::Lock      encoded-key                   Data(Lock)       locks of transactions
@@ -57,11 +58,14 @@ const KIND_LOG_ENTRY: u8 = 0x06;
 const KIND_SESSION: u8 = 0x07;
 const KIND_LOST_ENTRIES: u8 = 0x08;
 const KIND_INCARNATION: u8 = 0x09;
+const KIND_SCHEDULER_CHECKPOINT: u8 = 0x10;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Key {
     /// Cluster id and store id of the data directory.
     StoreIdent,
+    /// The last checkpoint of the scheduler's records.
+    SchedulerCheckpoint,
     /// Range, epoch, peers and state of a region on this store.
     RegionState(RegionId),
     /// An unfinished snapshot installation. The region must not act before it is finished.
@@ -99,6 +103,7 @@ impl Key {
     pub fn encode(&self) -> Bytes {
         match self {
             Key::StoreIdent => Bytes::from_static(&[KIND_STORE_IDENT]),
+            Key::SchedulerCheckpoint => Bytes::from_static(&[KIND_SCHEDULER_CHECKPOINT]),
             Key::RegionState(region) => local(KIND_REGION_STATE, *region),
             Key::PendingSnapshot(region) => local(KIND_PENDING_SNAPSHOT, *region),
             Key::ApplyState(region) => local(KIND_APPLY_STATE, *region),
@@ -130,6 +135,7 @@ impl Key {
         let numbers = decode_numbers(rest).ok_or_else(malformed)?;
         match (*kind, numbers) {
             (KIND_STORE_IDENT, (None, None)) => Ok(Key::StoreIdent),
+            (KIND_SCHEDULER_CHECKPOINT, (None, None)) => Ok(Key::SchedulerCheckpoint),
             (KIND_REGION_STATE, (Some(region), None)) => Ok(Key::RegionState(region.into())),
             (KIND_PENDING_SNAPSHOT, (Some(region), None)) => {
                 Ok(Key::PendingSnapshot(region.into()))

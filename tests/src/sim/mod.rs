@@ -44,6 +44,7 @@ pub mod failure;
 pub mod faults;
 pub mod invariants;
 pub mod layout;
+pub mod lost_schedulers;
 pub mod model;
 pub mod network;
 pub mod operations;

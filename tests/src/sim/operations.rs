@@ -114,6 +114,10 @@ impl OperationDriver {
         self.kinds.clear();
     }
 
+    pub fn resume(&mut self, kinds: Vec<OperationKind>) {
+        self.kinds = kinds;
+    }
+
     /// Time until the next operation; `None` if there are none.
     pub fn pause(&mut self) -> Option<Nanos> {
         (!self.kinds.is_empty()).then(|| self.rng.around(self.interval))

@@ -26,6 +26,7 @@ pub enum Stream {
     Profile = 9,
     Transactions = 10,
     Overload = 11,
+    LostSchedulers = 35,
 }
 
 impl Rng {

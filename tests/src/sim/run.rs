@@ -206,6 +206,10 @@ impl Run {
             self.check_progress(election)?;
             self.wait_for_service(election)?;
         }
+        if self.cluster.config().profile == Profile::LostSchedulers {
+            self.lose_schedulers(election)?;
+            self.wait_for_service(election)?;
+        }
         self.working = false;
         self.cluster.end_transactions();
         self.wait_until("every call ends", limit, |cluster| cluster.open_calls() == 0)?;

@@ -1,5 +1,6 @@
 //! The simulator's promises about itself, and seeds that once failed.
 
+use tests::sim::config::{Profile, SimConfig};
 use tests::sim::trace::Timeline;
 use tests::sim::{run, run_with};
 
@@ -18,6 +19,14 @@ fn a_seed_runs_the_same_way_twice() {
 fn timestamps_are_served_after_the_lease_has_ended() {
     let report = run(477);
     assert_eq!(report.failure, None, "{report}");
+}
+
+#[test]
+fn schedulers_are_restored_and_recovered() {
+    let seeds = (0..).filter(|seed| SimConfig::draw(*seed).profile == Profile::LostSchedulers);
+    for report in seeds.take(2).map(run) {
+        assert_eq!(report.failure, None, "{report}");
+    }
 }
 
 /// Other seeds take other courses.

@@ -19,6 +19,7 @@ mod op;
 mod put;
 mod region;
 pub(crate) mod scan;
+pub(crate) mod scheduler;
 mod status;
 pub(crate) mod store;
 mod tso;

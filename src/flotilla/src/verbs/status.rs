@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use client::{ClusterStatus, StoreRow};
 use proto::flotillapb::{
-    ListOperatorsRequest, ListRegionsRequest, Operator, RaftRole, RegionStatus, RegionView,
-    StoreLife, StoreView,
+    ListOperatorsRequest, ListRegionsRequest, ListStoresRequest, Operator, RaftRole, RegionStatus,
+    RegionView, StoreLife, StoreView,
 };
 use serde_json::{Value, json};
 
@@ -29,9 +29,15 @@ const LACKING_LISTED_MAX: usize = 5;
 
 /// Prints schedulers, stores and totals over the regions; exit code 7 if there is a problem.
 pub(crate) async fn run(context: &mut Context) -> Result<(), Failure> {
-    let status = context.client().await?.status().await?;
-    let admin = context.admin().await?;
-    let summary = Summary { status, scheduler: SchedulerView::request(&admin).await? };
+    let client = context.client().await?;
+    let scheduler = SchedulerView::request(&context.admin().await?).await?;
+    let status = if scheduler.recovery_advice.is_empty() {
+        client.status().await?
+    } else {
+        let (cluster_id, members) = (client.cluster_id(), client.members().await?);
+        ClusterStatus { cluster_id, members, stores: Vec::new(), regions: Vec::new() }
+    };
+    let summary = Summary { status, scheduler };
     let problems = summary.problems();
     match context.output.format {
         OutputFormat::Json | OutputFormat::Jsonl => {
@@ -56,6 +62,8 @@ struct SchedulerView {
     stores: BTreeMap<u64, StoreView>,
     regions: Vec<RegionView>,
     operators: Vec<Operator>,
+    /// Not empty if the scheduler has lost the records of the stores' cluster.
+    recovery_advice: String,
 }
 
 impl SchedulerView {
@@ -68,10 +76,13 @@ impl SchedulerView {
         let operators = ListOperatorsRequest { header: admin.header(), history: false, limit: 0 };
         let operators =
             |mut client: Operations| async move { client.list_operators(operators).await };
-        let stores = store::stores(admin, 0).await?.into_iter();
+        let stores = ListStoresRequest { header: admin.header(), store_id: 0 };
+        let stores = |mut client: Operations| async move { client.list_stores(stores).await };
+        let listed = admin.call(stores).await?;
         let by_id = |view: StoreView| (view.store.as_ref().map_or(0, |store| store.id), view);
         Ok(SchedulerView {
-            stores: stores.map(by_id).collect(),
+            stores: listed.stores.into_iter().map(by_id).collect(),
+            recovery_advice: listed.recovery_advice,
             regions: admin.call(regions).await?.regions,
             operators: admin.call(operators).await?.operators,
         })
@@ -100,6 +111,9 @@ impl Summary {
 
     /// One line per problem; empty if the cluster is healthy.
     fn problems(&self) -> Vec<String> {
+        if !self.scheduler.recovery_advice.is_empty() {
+            return vec![self.scheduler.recovery_advice.clone()];
+        }
         let mut problems = Vec::new();
         if self.status.stores.is_empty() {
             problems.push("no store has registered yet".to_owned());
@@ -111,6 +125,13 @@ impl Summary {
                 Err(_) if view.life() == StoreLife::Offline && view.region_count == 0 => continue,
                 _ if !view.problem.is_empty() => view.problem,
                 Ok(status) if !status.poisoned.is_empty() => status.poisoned.clone(),
+                Ok(_) if matches!(view.life(), StoreLife::Disconnected | StoreLife::Down) => {
+                    format!(
+                        "it runs, but has not reached the scheduler for {}: see its log and its \
+                     setting `schedulers`",
+                        format::duration(view.heard_ms_ago)
+                    )
+                }
                 Ok(_) => {
                     let Some(blocker) = view.blockers.first() else { continue };
                     let region = blocker.region_id;

@@ -51,10 +51,6 @@ async fn a_store_refuses_unsuitable_data() {
     assert_error(&run(&dir, &in_use), 1, &[&data]);
 
     first.stores[0].kill();
-    let foreign =
-        ["store", "--addr", &addr, "--schedulers", &second.endpoints[0], "--data-dir", &data];
-    assert_error(&run(&dir, &foreign), 1, &["cluster"]);
-
     let standalone = ["store", "--standalone", "--addr", &addr, "--data-dir", &data];
     assert_error(&run(&dir, &standalone), 1, &["belongs to store"]);
 

@@ -131,6 +131,7 @@ fn the_layout_on_disk_is_pinned() {
     assert_eq!(hex(Key::StoreIdent), "01");
     assert_eq!(hex(Key::LostEntries(region)), "080000000000000102");
     assert_eq!(hex(Key::Incarnation(3.into())), "090000000000000003");
+    assert_eq!(hex(Key::SchedulerCheckpoint), "10");
     assert_eq!(hex(Key::RegionState(region)), "020000000000000102");
     assert_eq!(hex(Key::LogEntry(region, LogIndex(5))), "0600000000000001020000000000000005");
     assert_eq!(hex(Key::Session(region, ClientId(9))), "0700000000000001020000000000000009");

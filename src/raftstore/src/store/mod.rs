@@ -50,6 +50,7 @@ mod destroy;
 mod handle;
 mod hibernate;
 mod ident;
+mod inventory;
 mod merge;
 mod open;
 mod overload;
@@ -63,6 +64,7 @@ mod status;
 pub use self::ident::{
     IdentError, admit_store, confirm_start, erase, format, read_ident, record_start,
 };
+pub use self::inventory::{read_inventory, save_checkpoint};
 pub use self::open::OpenError;
 pub use self::state::Store;
 pub use crate::ready::unpack;

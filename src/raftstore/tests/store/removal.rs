@@ -26,7 +26,11 @@ fn remaining_keys(cluster: &Cluster, store: u64, region: &metapb::Region) -> Vec
         let of = match &key {
             Key::PendingSnapshot(id) | Key::ApplyState(id) | Key::HardState(id) => Some(*id),
             Key::LogEntry(id, _) | Key::Session(id, _) | Key::LostEntries(id) => Some(*id),
-            Key::StoreIdent | Key::Incarnation(_) | Key::RegionState(_) | Key::Data(..) => None,
+            Key::StoreIdent
+            | Key::SchedulerCheckpoint
+            | Key::Incarnation(_)
+            | Key::RegionState(_)
+            | Key::Data(..) => None,
         };
         if of.is_some_and(|id| id.get() == region.id) {
             found.push(key);

@@ -2,8 +2,7 @@
 //!
 //! With a new data directory: ask the scheduler for the cluster's id, allocate a store id, persist
 //! both, then register. A crash in between only wastes an id. A used directory contains its
-//! identity; a scheduler of another cluster is rejected, since it would route clients to the wrong
-//! data.
+//! identity; a scheduler of another cluster counts as no scheduler.
 //!
 //! Every start is recorded in the directory and then registered (`raftstore::store::record_start`).
 //! Before the store opens its regions, the scheduler says whether the directory knows the last
@@ -17,6 +16,7 @@
 //! a store that restarts already has them, or a record that they were removed.
 
 use std::hash::BuildHasher;
+use std::sync::Arc;
 use std::time::Duration;
 
 use engine::{Cf, Engine, WriteBatch};
@@ -32,6 +32,7 @@ use tokio::sync::oneshot;
 use transport::Identity;
 
 use super::RunError;
+use super::checkpoints::Checkpoints;
 use super::incarnations::{OwnAddress, refuse_second_process};
 use crate::scheduler_client::{SchedulerClient, SchedulerError};
 
@@ -71,22 +72,28 @@ pub(crate) struct Identified {
 /// Reads the identity and checks that the data are not an older copy; or gets a new identity from
 /// the scheduler and persists it.
 pub(crate) async fn identify(
-    engine: &dyn Engine,
+    shared: &Arc<dyn Engine>,
     addresses: &[String],
     own: &OwnAddress,
     log: &slog::Logger,
 ) -> Result<Identified, RunError> {
+    let engine = &**shared;
     let mut scheduler = SchedulerClient::new(addresses)?;
     if let Some(identity) = read_identity(engine)? {
-        // Check once only: the store must start while the scheduler is down. The scheduler of
-        // another cluster will also reject the registration.
-        let theirs = scheduler.cluster_id().await.ok();
-        if let Some(theirs) = theirs.filter(|theirs| *theirs != identity.cluster_id) {
-            return Err(wrong_cluster(identity.cluster_id, theirs));
-        }
         scheduler = scheduler.identified(identity.cluster_id, identity.store_id);
-        if theirs.is_none() || may_start(engine, &scheduler, log).await? {
-            if theirs.is_some() {
+        // Ask once only: the store must start while the scheduler is down.
+        let checkpoints = Checkpoints::open(shared, &own.advertised, Arc::default(), log)?;
+        let contact = async {
+            scheduler.cluster_id().await?;
+            checkpoints.exchange(&scheduler).await
+        };
+        let contact = contact.await;
+        if let Err(error) = &contact {
+            slog::warn!(log, "no scheduler of this cluster answers: the store starts without one";
+                "reason" => %error);
+        }
+        if contact.is_err() || may_start(engine, &scheduler, log).await? {
+            if contact.is_ok() {
                 refuse_second_process(&scheduler, identity, own).await?;
             }
             return Ok(Identified { identity, scheduler, incarnations: record_start(engine)? });
@@ -186,19 +193,15 @@ async fn accept_restored_peers(
     Ok(())
 }
 
-fn wrong_cluster(ours: u64, theirs: u64) -> RunError {
-    RunError::Refused(format!(
-        "the data directory belongs to cluster {ours}, the scheduler serves cluster {theirs}"
-    ))
-}
-
 /// Registers the store and creates its initial regions.
-pub(crate) async fn join(
+pub(super) async fn join(
     scheduler: &SchedulerClient,
+    checkpoints: &Checkpoints,
     store: metapb::Store,
     router: &Router,
     log: &slog::Logger,
 ) -> Result<(), RunError> {
+    retry(log, || checkpoints.exchange(scheduler)).await?;
     register(scheduler, &store, log).await?;
     slog::info!(log, "registered at the scheduler"; "address" => &store.address);
     let mut logged = None;
@@ -214,6 +217,8 @@ pub(crate) async fn join(
         }
         tokio::time::sleep(PLAN_PAUSE).await;
     };
+    // This checkpoint has the registration, and all stores of the first regions.
+    retry(log, || checkpoints.exchange(scheduler)).await?;
     for region in regions {
         let id = region.id;
         match create(router, region).await {

@@ -13,6 +13,7 @@
 //! - `store_heartbeat`: liveness, disk space, load. `scheduler_requests`: ids for splits, region
 //!   lookups.
 //! - `gc`: how far old versions may be removed.
+//! - `checkpoints`: what a restored or lost scheduler needs to know.
 //!
 //! None of them blocks the store loop, and a store keeps serving while the scheduler is down.
 //!
@@ -25,6 +26,7 @@
 //! Tests: `tests/cluster` (whole processes on the in-memory engine), `tests/data_dir.rs` (RocksDB).
 
 mod advertised_address;
+mod checkpoints;
 mod connections;
 mod data_dir;
 mod disk_reports;

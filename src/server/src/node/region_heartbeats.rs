@@ -7,13 +7,16 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use proto::metapb;
 use proto::pdpb::pd_client::PdClient;
-use proto::pdpb::{PeerStats, RegionHeartbeatRequest, RegionHeartbeatResponse, TimeInterval};
+use proto::pdpb::{
+    ErrorType, PeerStats, RegionHeartbeatRequest, RegionHeartbeatResponse, TimeInterval,
+};
 use raftstore::StoreMsg;
 use raftstore::msg::{Flow, RegionHeartbeat, RegionQuery, SplitRequest};
 use raftstore::worker::{Router, SchedulerSender};
@@ -26,6 +29,8 @@ use crate::wall_clock::unix_seconds;
 
 /// Pause between attempts to open the stream.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Further pause after a scheduler of another cluster: every attempt sends all heartbeats.
+const FOREIGN_PAUSE: Duration = Duration::from_secs(1);
 /// Queued heartbeats at most.
 const QUEUED_MAX: usize = 64 * 1024;
 
@@ -37,6 +42,8 @@ pub(crate) struct RegionHeartbeats {
     /// Reads and writes of all regions since the last `take_flow`.
     flow: Mutex<Flow>,
     requests: SchedulerRequests,
+    /// A heartbeat was rejected by a scheduler that does not know this store.
+    was_unknown: AtomicBool,
 }
 
 impl RegionHeartbeats {
@@ -51,12 +58,22 @@ impl RegionHeartbeats {
             latest: Mutex::default(),
             flow: Mutex::default(),
             requests: SchedulerRequests::new(),
+            was_unknown: AtomicBool::new(false),
         }
     }
 
     /// Returns the reads and writes since the last call.
     pub(crate) fn take_flow(&self) -> Flow {
         std::mem::take(&mut *self.flow.lock())
+    }
+
+    /// Has all regions report again if the scheduler did not know this store. Hibernated regions
+    /// report rarely.
+    pub(crate) fn repeat_if_unknown(&self, router: &Router) {
+        if self.was_unknown.swap(false, Ordering::Relaxed) {
+            // Fails only if the store has stopped.
+            let _ = router.send(StoreMsg::ReportRegions);
+        }
     }
 
     /// Sends heartbeats and requests; never ends.
@@ -88,7 +105,8 @@ impl RegionHeartbeats {
                     // Hibernated regions report rarely, but a new leader of the scheduler needs all
                     // regions.
                     let _ = router.send(StoreMsg::ReportRegions);
-                    self.read_responses(response.into_inner(), router, log).await
+                    let cluster_id = header.map_or(0, |header| header.cluster_id);
+                    self.read_responses(response.into_inner(), cluster_id, router, log).await
                 }
                 Err(status) => status.to_string(),
             };
@@ -103,11 +121,18 @@ impl RegionHeartbeats {
     async fn read_responses(
         &self,
         mut responses: tonic::Streaming<RegionHeartbeatResponse>,
+        cluster_id: u64,
         router: &Router,
         log: &slog::Logger,
     ) -> String {
         loop {
             match responses.message().await {
+                Ok(Some(RegionHeartbeatResponse { header: Some(header), .. }))
+                    if ![0, cluster_id].contains(&header.cluster_id) =>
+                {
+                    tokio::time::sleep(FOREIGN_PAUSE).await;
+                    return "the scheduler serves another cluster".to_owned();
+                }
                 Ok(Some(response)) => self.handle_response(response, router, log),
                 Ok(None) => return "ended by the scheduler".to_owned(),
                 Err(status) => return status.to_string(),
@@ -124,6 +149,7 @@ impl RegionHeartbeats {
         let Some(error) = response.header.as_ref().and_then(|header| header.error.as_ref()) else {
             return handle_instruction(response, router, log);
         };
+        self.was_unknown.fetch_or(error.r#type() == ErrorType::EntryNotFound, Ordering::Relaxed);
         let region_id = response.region_id;
         slog::debug!(log, "region heartbeat rejected";
             "region_id" => region_id, "reason" => &error.message);

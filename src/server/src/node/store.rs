@@ -7,6 +7,7 @@ use std::time::Duration;
 use engine::Engine;
 use parking_lot::Mutex;
 use proto::flotillapb::deadlock_server::DeadlockServer;
+use proto::flotillapb::store_inventory_server::StoreInventoryServer;
 use proto::metapb;
 use raftstore::snapshot::{ReceiveLimits, Slots, SnapshotFiles};
 use raftstore::worker::{Clock, Router, StoreParts, Worker, WorkerOptions};
@@ -16,6 +17,7 @@ use transport::open_files::OpenFiles;
 use transport::{Identity, RateLimiter, Receiver, SnapshotReceiveOptions};
 
 use super::advertised_address;
+use super::checkpoints::Checkpoints;
 use super::connections::{Connections, OnFatal};
 use super::data_dir::{open_engine, open_files};
 use super::disk_reserve::DiskReserve;
@@ -80,7 +82,7 @@ async fn run(
     let listening = listener.address();
     let own = OwnAddress { listening, advertised: config.advertised(listening) };
     let identified = tokio::select! {
-        identified = join::identify(&*engine, &config.schedulers, &own, &log) => identified?,
+        identified = join::identify(&engine, &config.schedulers, &own, &log) => identified?,
         () = &mut shutdown => return Ok(()),
     };
     let config = &advertised_address::resolve(config, listener.address(), &log).await;
@@ -115,6 +117,7 @@ struct Node {
     identity: Identity,
     incarnations: Arc<StoreIncarnations>,
     scheduler: Arc<SchedulerClient>,
+    checkpoints: Arc<Checkpoints>,
     worker: Worker,
     store_addresses: StoreAddresses,
     region_heartbeats: Arc<RegionHeartbeats>,
@@ -195,11 +198,12 @@ impl Node {
         let info = process_info(identity, &advertised, &engine, &scheduler, &connections, &kv);
         let diagnostics = DiagnosticsService { info: Arc::new(info), store: Some(worker.router()) };
         let health = Health::new();
+        let disk_space = connections.disk_space.clone();
+        let checkpoints = Checkpoints::open(&engine, &advertised, disk_space.clone(), &log)?;
         let backend = RaftBackend::new(engine, worker.reader(), worker.router(), clock);
         let slots = Slots::new(config.snapshot_receives_max);
         let stats = stats_source(config, identity, &diagnostics, &connections, &slots);
         let snapshots = snapshot_receive_options(config, files, slots);
-        let disk_space = connections.disk_space.clone();
         let deliver = connections.with_disk_reports(worker.router());
         let receiver =
             Receiver::new(identity, deliver, snapshots, connections.counters.clone(), log.clone())
@@ -207,10 +211,11 @@ impl Node {
         let (handlers, deadlocks) =
             handlers(backend, &scheduler, identity, kv).map_err(no_thread)?;
         let handlers = handlers.with_memory(config.memory()).with_disk_space(disk_space.clone());
-        let gc = gc::GcWorker::new(config, identity.store_id, &diagnostics, &handlers, &log);
+        let gc = gc::GcWorker::new(config, identity, &diagnostics, &handlers, &log);
         let routes =
             routes(handlers.with_range_destroyer(gc.cluster_client()), &diagnostics, &health)?
                 .add_service(receiver.into_service())
+                .add_service(StoreInventoryServer::from_arc(checkpoints.clone()))
                 .add_service(deadlocks);
         let routes = diagnostics
             .http_routes(unsupported::with_unsupported_methods(routes.into_axum_router()))
@@ -223,6 +228,7 @@ impl Node {
             identity,
             incarnations,
             scheduler,
+            checkpoints,
             worker,
             store_addresses,
             region_heartbeats,
@@ -256,13 +262,14 @@ impl Node {
             router: router.clone(),
             round: Duration::from_millis(config.expiry_round_ms),
         };
+        let period = Duration::from_millis(config.store_heartbeat_ms);
+        let on_exchange = || self.region_heartbeats.repeat_if_unknown(&router);
         let joining = async {
             loop {
                 if let Err(error) = self.join(config, &router).await {
                     return error;
                 }
                 self.report_ready(&mut on_ready).await;
-                let period = Duration::from_millis(config.store_heartbeat_ms);
                 match heartbeats(&self.stats, &self.scheduler, period, &self.log).await {
                     SchedulerError::AddressTaken(reason)
                     | SchedulerError::NotRegistered(reason) => {
@@ -275,6 +282,9 @@ impl Node {
         let disk_reserve = DiskReserve::new(config);
         tokio::select! {
             error = joining => error,
+            () = self.checkpoints.run(&self.scheduler, period, on_exchange) => {
+                RunError::Stopped("the exchange of checkpoints has ended".to_owned())
+            }
             () = self.region_heartbeats.run(&self.scheduler, &router, &self.log) => {
                 RunError::Stopped("the region heartbeats have ended".to_owned())
             }
@@ -296,7 +306,7 @@ impl Node {
         *self.advertised.lock() = address;
         self.incarnations.set_registered(false);
         let record = join::with_incarnations(self.record(), self.incarnations.known.clone());
-        join::join(&self.scheduler, record, router, &self.log).await?;
+        join::join(&self.scheduler, &self.checkpoints, record, router, &self.log).await?;
         self.incarnations.set_registered(true);
         // The scheduler does not rely on reports from before a registration.
         let _ = router.send(StoreMsg::ReportRegions);

@@ -14,8 +14,9 @@ use futures::{StreamExt, stream};
 use proto::flotillapb::bootstrap_client::BootstrapClient;
 use proto::flotillapb::operations_client::OperationsClient;
 use proto::flotillapb::{
-    CheckDirectoryRequest, CheckDirectoryResponse, GcRequest, GcResponse, InitialRegionsRequest,
-    InitialRegionsResponse, gc_request,
+    CheckDirectoryRequest, CheckDirectoryResponse, CheckpointReport, ExchangeCheckpointRequest,
+    GcRequest, GcResponse, InitialRegionsRequest, InitialRegionsResponse, SchedulerCheckpoint,
+    gc_request,
 };
 use proto::ids::StoreId;
 use proto::metapb;
@@ -27,7 +28,7 @@ use proto::pdpb::{
     TsoRequest,
 };
 use tonic::transport::Channel;
-use tonic::{Response, Status};
+use tonic::{Code, Response, Status};
 use transport::{Resolve, ResolveError, ResolveFuture};
 use txn::TimeStamp;
 
@@ -67,13 +68,16 @@ pub(crate) struct SchedulerClient {
     store_id: StoreId,
     /// Consecutive failed calls.
     failed_calls: AtomicU64,
+    /// The highest id that was allocated for a split of this store.
+    split_id_max: AtomicU64,
 }
 
 impl SchedulerClient {
     /// Prepares connections; must be called within a runtime. Connects at the first call.
     pub(crate) fn new(addresses: &[String]) -> Result<SchedulerClient, SchedulerError> {
         let (endpoints, store_id) = (Endpoints::new(addresses)?, StoreId::default());
-        Ok(SchedulerClient { endpoints, cluster_id: 0, store_id, failed_calls: AtomicU64::new(0) })
+        let (failed_calls, split_id_max) = Default::default();
+        Ok(SchedulerClient { endpoints, cluster_id: 0, store_id, failed_calls, split_id_max })
     }
 
     /// Sets the identity that every request carries.
@@ -96,8 +100,9 @@ impl SchedulerClient {
             PdClient::new(channel).get_members(GetMembersRequest::default()).await
         };
         let members = self.call(rpc).await?;
+        let header = self.check(members.header.clone())?;
         self.endpoints.learn(&members);
-        match self.check(members.header)?.cluster_id {
+        match header.cluster_id {
             0 => Err(SchedulerError::Refused("its cluster has no id".to_owned())),
             id => Ok(id),
         }
@@ -146,6 +151,27 @@ impl SchedulerClient {
         Ok(response)
     }
 
+    /// Reports this store's checkpoint and returns the current one; `None` from a scheduler of an
+    /// earlier version.
+    pub(crate) async fn exchange_checkpoint(
+        &self,
+        mut report: CheckpointReport,
+    ) -> Result<Option<SchedulerCheckpoint>, SchedulerError> {
+        report.id_max = report.id_max.max(self.split_id_max.load(Ordering::Relaxed));
+        let request = ExchangeCheckpointRequest { header: self.header(), report: Some(report) };
+        let rpc = |channel| async move {
+            match BootstrapClient::new(channel).exchange_checkpoint(request).await {
+                Err(status) if status.code() == Code::Unimplemented => {
+                    Ok(Response::new(Default::default()))
+                }
+                response => response,
+            }
+        };
+        let response = self.call(rpc).await?;
+        self.check(response.header)?;
+        Ok(response.checkpoint)
+    }
+
     pub(crate) async fn store(&self, id: StoreId) -> Result<metapb::Store, SchedulerError> {
         let request = GetStoreRequest { header: self.header(), store_id: id.get() };
         let rpc = |channel| async move { PdClient::new(channel).get_store(request).await };
@@ -187,6 +213,8 @@ impl SchedulerClient {
         let rpc = |channel| async move { PdClient::new(channel).ask_batch_split(request).await };
         let response = self.call(rpc).await?;
         self.check(response.header)?;
+        let peer_ids = response.ids.iter().flat_map(|split| &split.new_peer_ids);
+        self.split_id_max.fetch_max(peer_ids.copied().max().unwrap_or(0), Ordering::Relaxed);
         Ok(response.ids)
     }
 
@@ -284,7 +312,7 @@ impl SchedulerClient {
         let chosen = self.endpoints.current();
         self.failed_calls.fetch_add(1, Ordering::Relaxed);
         self.endpoints.report_failure(&chosen);
-        let reason = format!("it serves cluster {theirs}, not {ours}: check its data directory");
+        let reason = foreign_cluster(ours, theirs);
         Err(SchedulerError::Unreachable { endpoint: chosen.address, reason })
     }
 
@@ -326,6 +354,14 @@ impl Resolve for SchedulerClient {
             }
         })
     }
+}
+
+/// Describes a scheduler of another cluster.
+fn foreign_cluster(ours: u64, theirs: u64) -> String {
+    format!(
+        "it serves cluster {theirs}, not {ours}: check its data directory and the setting \
+         `schedulers`; if its data are lost, run `flotilla scheduler recover`"
+    )
 }
 
 fn compose_timestamp(timestamp: &Timestamp) -> Option<TimeStamp> {

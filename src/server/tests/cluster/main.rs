@@ -132,13 +132,13 @@ async fn a_stopped_leader_transfers_leadership_and_catches_up_after_a_restart() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn data_of_another_cluster_is_rejected_in_one_line() {
+async fn a_store_starts_beside_the_scheduler_of_another_cluster() {
     let mut cluster = Cluster::start(1).await;
     let id = cluster.ids()[0];
     cluster.stop(id).await;
     let other = Cluster::start(1).await;
-    let error = cluster.restart_at(id, &other).await.expect_err("a startup error").to_string();
-    assert!(error.contains("belongs to cluster") && !error.contains('\n'), "{error}");
+    let ready = cluster.restart_at(id, &other).await.expect("it starts");
+    assert_eq!(Some(ready.cluster_id), cluster.header().map(|header| header.cluster_id));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

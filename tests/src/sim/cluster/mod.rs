@@ -29,6 +29,7 @@ mod outcome;
 mod quorum_checks;
 mod scheduler_checks;
 mod scheduler_client;
+mod scheduler_loss;
 mod scheduler_nodes;
 mod scripted;
 mod scripted_peers;
@@ -66,6 +67,7 @@ use std::rc::Rc;
 use transactions::Transactions;
 
 pub use call_state::{CallOptions, Notice};
+pub use scheduler_loss::SchedulerRecords;
 pub use view::StoreView;
 
 /// First peer id that scripted tests use, above all ids allocated by the scheduler.

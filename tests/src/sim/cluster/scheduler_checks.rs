@@ -25,6 +25,7 @@ impl Cluster {
                 self.invariants.scheduling.check_timestamp(node, physical_ms, window_end_ms);
                 self.timestamp_from(node);
             }
+            OutgoingReply::ToClient(_, ClientReply::Ids(id)) => self.invariants.unique.sent(*id),
             OutgoingReply::ToStore(_, SchedulerReply::Instruction(instruction)) => {
                 self.check_instruction(instruction)
             }
@@ -66,7 +67,7 @@ impl Cluster {
     /// Checks the state of the serving nodes.
     pub(super) fn check_scheduler_nodes(&mut self) {
         for node in self.scheduler_nodes() {
-            if self.processes[node].paused {
+            if self.processes[node].paused || self.is_foreign(node) {
                 continue;
             }
             let (at, wall_ms) = (self.now(), self.wall_ms(node));

@@ -38,7 +38,7 @@ impl Cluster {
         self.send_scheduler_call(store, call);
     }
 
-    fn send_scheduler_call(&mut self, store: usize, call: SchedulerCall) {
+    pub(super) fn send_scheduler_call(&mut self, store: usize, call: SchedulerCall) {
         let nodes = self.scheduler_nodes();
         if nodes.is_empty() {
             return;
@@ -63,6 +63,7 @@ impl Cluster {
                 self.processes[store].scheduler_leader = Some(hint.unwrap_or(next));
                 self.processes[store].asked_to_register = None;
             }
+            SchedulerReply::Checkpoint(checkpoint) => self.on_checkpoint(store, &checkpoint),
             SchedulerReply::Registered => self.processes[store].registered = true,
             SchedulerReply::SplitIds(request, ids) => {
                 self.handle_msg(store, StoreMsg::SplitIds { request, ids })
@@ -97,6 +98,7 @@ impl Cluster {
     pub(super) fn store_heartbeat(&mut self, store: usize) {
         let pause = Nanos(self.config.election_timeout().0 / 2);
         self.schedule(store, pause, StoreEvent::Heartbeat);
+        self.report_checkpoint(store);
         let (now, patience) = (self.now(), self.config.election_timeout().times(8));
         let process = &mut self.processes[store];
         let waits = process.asked_to_register.is_some_and(|at| now.saturating_sub(at) < patience);

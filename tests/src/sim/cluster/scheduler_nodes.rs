@@ -51,7 +51,8 @@ impl Cluster {
 
     pub(super) fn start_scheduler_node(&mut self, node: usize) {
         let config = self.scheduler_config();
-        let cluster_id = self.store_config.cluster_id;
+        // Without records, a node creates another cluster.
+        let cluster_id = self.store_config.cluster_id + 100;
         self.processes[node].scheduler_node.start(config, cluster_id);
         self.schedule(node, self.config.tick, StoreEvent::SchedulerTick);
     }
@@ -62,6 +63,10 @@ impl Cluster {
         node: usize,
         request: SchedulerRequest,
     ) -> Result<(), Failure> {
+        if self.is_foreign(node) && !matches!(request.call, SchedulerCall::Recover(_)) {
+            self.deliver_replies(node, redirect(request.from, None));
+            return Ok(());
+        }
         if self.processes[node].scheduler_node.serving().is_some() {
             self.processes[node].scheduler_node.enqueue(request);
             return self.run_scheduler(node);
@@ -81,6 +86,9 @@ impl Cluster {
         let pause = self.process_rng.span(Nanos(election.0 / 8), Nanos(election.0 / 2));
         self.schedule(node, pause, StoreEvent::SchedulerTick);
         let status = self.status(node, SCHEDULER_REGION);
+        if let Some(led) = status.as_ref().filter(|status| status.raft.leader.is_some()) {
+            self.processes[node].scheduler_node.observe_leader(led.raft.term);
+        }
         let leader_status = status.filter(|status| status.raft.role == raft::Role::Leader);
         let task = self.processes[node]
             .scheduler_node

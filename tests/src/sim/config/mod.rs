@@ -55,6 +55,8 @@ pub enum Profile {
     Transactions,
     /// Disks hang, and stores come back that lack many log entries, while the others must serve.
     Overload,
+    /// The scheduler's records are rolled back, then emptied and recovered, under transactions.
+    LostSchedulers,
 }
 
 /// Everything that distinguishes runs, except the random numbers drawn while they execute.
@@ -149,6 +151,10 @@ impl SimConfig {
         if config.profile == Profile::Plain && overload_rng.chance(150) {
             config.apply_overload(overload_rng);
         }
+        let loss_rng = &mut Rng::new(seed, Stream::LostSchedulers);
+        if config.profile == Profile::Plain && loss_rng.chance(100) {
+            config.apply_lost_schedulers(loss_rng);
+        }
         config.txn = TxnConfig::draw(rng, &config);
         config
     }
@@ -241,7 +247,7 @@ impl SimConfig {
         self.fault_interval = election.times(rng.between(1, 2));
         self.operation_interval = Nanos(election.0 / rng.between(1, 3));
         match self.profile {
-            Plain | Profile::Transactions | Profile::Overload => {}
+            Plain | Profile::Transactions | Profile::Overload | Profile::LostSchedulers => {}
             SplitMerge => self.apply_split_merge(rng, election),
             Hibernation => self.apply_hibernation(rng, election),
             SchedulerFailover => self.apply_scheduler_failover(rng),
@@ -393,6 +399,15 @@ impl SimConfig {
                 F::ClockJump,
             ],
         );
+    }
+
+    fn apply_lost_schedulers(&mut self, rng: &mut Rng) {
+        self.apply_transactions(rng);
+        self.profile = Profile::LostSchedulers;
+        self.operations.push(OperationKind::Merge);
+        self.operation_interval = self.election_timeout();
+        self.faults.push(FaultKind::CrashScheduler);
+        self.fault_phase = self.election_timeout().times(30);
     }
 
     /// The election timeout without its random part.

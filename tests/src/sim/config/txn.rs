@@ -77,6 +77,7 @@ impl TxnConfig {
         let is_profile = config.profile == Profile::Transactions;
         let clients = match config.profile {
             Profile::Transactions => *rng.pick(&[4, 5, 6]),
+            Profile::LostSchedulers => 3,
             Profile::Plain => *rng.pick(&[0, 0, 1, 2, 3]),
             Profile::SplitMerge
             | Profile::Hibernation

@@ -10,6 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Unique {
     ids: BTreeSet<u64>,
     twice: Option<u64>,
+    /// The highest id that was sent, and its value when the scheduler's records were last lost.
+    id_max: u64,
+    lost_id_max: u64,
     /// Last timestamp and size of each batch.
     batches: BTreeMap<u64, u32>,
     known: u64,
@@ -21,9 +24,26 @@ impl Unique {
         for region in regions {
             let peers = region.peers.iter().map(|peer| peer.get());
             for id in std::iter::once(region.region.get()).chain(peers) {
+                self.sent(id);
                 self.id(id);
             }
         }
+    }
+
+    /// Checks an id that the scheduler sends. All up to the highest before a loss count as used.
+    pub fn sent(&mut self, id: u64) {
+        if id <= self.lost_id_max {
+            self.twice.get_or_insert(id);
+        }
+        self.id_max = self.id_max.max(id);
+    }
+
+    pub fn id_max(&self) -> u64 {
+        self.id_max
+    }
+
+    pub fn on_records_lost(&mut self) {
+        self.lost_id_max = self.id_max;
     }
 
     pub fn id(&mut self, id: u64) {

@@ -29,6 +29,8 @@ pub enum SchedulerCall {
     RegionHeartbeat(Box<pdpb::RegionHeartbeatRequest>),
     StoreHeartbeat(pdpb::StoreStats),
     PutStore(metapb::Store),
+    Checkpoint(Box<flotillapb::CheckpointReport>),
+    Recover(Box<flotillapb::RecoverSchedulerRequest>),
     /// Allocates ids for a split.
     AskSplit(SplitRequest),
     /// Reports the regions created by a split.
@@ -54,6 +56,24 @@ pub enum SchedulerCall {
     Maintain,
 }
 
+impl SchedulerCall {
+    /// Whether it is served before the stores have reported their checkpoints.
+    pub fn is_early(&self) -> bool {
+        matches!(
+            self,
+            Self::Checkpoint(_)
+                | Self::RegionHeartbeat(_)
+                | Self::StoreHeartbeat(_)
+                | Self::RegionOwner(..)
+                | Self::FindRegion(_)
+                | Self::FindPreviousRegion(_)
+                | Self::Timestamps(_)
+                | Self::Tick
+                | Self::Maintain
+        )
+    }
+}
+
 /// A message to a store.
 #[derive(Clone, Debug)]
 pub enum SchedulerReply {
@@ -64,6 +84,7 @@ pub enum SchedulerReply {
     RegionOwner(RegionId, metapb::Region),
     /// The store is registered.
     Registered,
+    Checkpoint(Box<flotillapb::SchedulerCheckpoint>),
     /// The node does not lead; the leader, if it knows one.
     NotLeader(Option<usize>),
 }

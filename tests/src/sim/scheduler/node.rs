@@ -3,6 +3,7 @@
 
 use super::{Requester, SchedulerCall, SchedulerReply, SchedulerRequest};
 use crate::sim::request::ClientReply;
+use proto::flotillapb::CheckpointReport;
 use proto::metapb;
 use proto::pdpb;
 use raft::Term;
@@ -69,6 +70,12 @@ impl SchedulerNode {
         task
     }
 
+    pub fn observe_leader(&mut self, term: Term) {
+        if let Some(leadership) = &mut self.leadership {
+            leadership.observe_leader(term);
+        }
+    }
+
     /// The term in which the node serves as leader.
     pub fn serving(&self) -> Option<Term> {
         self.leadership.as_ref()?.serving()
@@ -129,13 +136,23 @@ impl SchedulerNode {
     pub fn next_step(&mut self, now_ms: u64) -> Step {
         let Some(leadership) = &mut self.leadership else { return Step::Idle };
         let Some(request) = self.queue.front().cloned() else { return Step::Idle };
-        let is_for_time = matches!(request.call, SchedulerCall::Timestamps(_));
-        match leadership.decide(|core| Ok(decide(core, request, now_ms))) {
+        let is_repeated =
+            matches!(request.call, SchedulerCall::Timestamps(_) | SchedulerCall::Checkpoint(_));
+        let decision = match request.call.is_early() {
+            true => leadership.decide_early(|core| Ok(decide(core, request, now_ms))),
+            false => leadership.decide(|core| Ok(decide(core, request, now_ms))),
+        };
+        match decision {
+            // The request times out.
+            Err(Refusal::AwaitsStores) => {
+                self.queue.pop_front();
+                leadership.serving().map_or(Step::Idle, |term| Step::Reply(term, Vec::new()))
+            }
             Err(Refusal::NotServing(_) | Refusal::Busy | Refusal::Core(_)) => Step::Idle,
             Ok(Decision { term, task, answer }) => {
                 // A request for timestamps that finds the window used up stays in the queue until
-                // there is a new one.
-                if !(is_for_time && task.is_some()) {
+                // there is a new one; a checkpoint, until it is merged.
+                if !(is_repeated && task.is_some()) {
                     self.queue.pop_front();
                 }
                 match task {
@@ -183,6 +200,8 @@ fn decide(
             (Ok(change), _) => (change, Vec::new()),
             (Err(_), _) => nothing(),
         },
+        SchedulerCall::Checkpoint(report) => exchange_checkpoint(core, *report, now_ms),
+        SchedulerCall::Recover(request) => without_reply(core.recover(*request, now_ms)),
         SchedulerCall::AskSplit(request) => ask_split(core, from, request),
         SchedulerCall::ReportSplit(regions) => {
             (core.report_split(regions).unwrap_or_default(), Vec::new())
@@ -210,26 +229,30 @@ fn decide(
             (change, to_client(from, ClientReply::Ids(ids.start)))
         }
         SchedulerCall::Timestamps(count) => timestamps(core, from, count, now_ms),
-        SchedulerCall::AddOperator(request) => (
-            core.add_operator(*request, now_ms)
-                .map_or_else(|_| Change::default(), |(change, _)| change),
-            vec![],
-        ),
-        SchedulerCall::ChangeStore(request) => (
-            core.change_store(request, now_ms)
-                .map_or_else(|_| Change::default(), |(change, _)| change),
-            vec![],
-        ),
-        SchedulerCall::Configure(request) => (
-            core.configure(&request).map_or_else(|_| Change::default(), |(change, _)| change),
-            vec![],
-        ),
+        SchedulerCall::AddOperator(request) => without_reply(core.add_operator(*request, now_ms)),
+        SchedulerCall::ChangeStore(request) => without_reply(core.change_store(request, now_ms)),
+        SchedulerCall::Configure(request) => without_reply(core.configure(&request)),
         SchedulerCall::Tick => {
             let (change, told) = core.tick(now_ms);
             (change, told.into_iter().map(instruction).collect())
         }
         SchedulerCall::Maintain => (core.maintain(now_ms).unwrap_or_default(), Vec::new()),
     }
+}
+
+fn without_reply<R, E>(decided: Result<(Change, R), E>) -> (Change, Vec<OutgoingReply>) {
+    (decided.map_or_else(|_| Change::default(), |(change, _)| change), Vec::new())
+}
+
+fn exchange_checkpoint(
+    core: &mut Scheduler,
+    report: CheckpointReport,
+    now_ms: u64,
+) -> (Change, Vec<OutgoingReply>) {
+    let store = crate::sim::layout::store_index(report.store_id);
+    let (change, _) = core.merge_checkpoint(report, now_ms).expect("a valid report");
+    let reply = change.is_empty().then(|| SchedulerReply::Checkpoint(Box::new(core.checkpoint())));
+    (change, reply.map(|reply| OutgoingReply::ToStore(store, reply)).into_iter().collect())
 }
 
 fn to_client(from: Requester, answer: ClientReply) -> Vec<OutgoingReply> {
@@ -252,7 +275,9 @@ fn timestamps(
         Err(TimestampError::WindowUsedUp) => {
             (core.extend_timestamps(now_ms).unwrap_or_default(), Vec::new())
         }
-        Err(TimestampError::Invalid(_)) => (Change::default(), Vec::new()),
+        Err(TimestampError::Invalid(_) | TimestampError::AwaitsStores) => {
+            (Change::default(), Vec::new())
+        }
     }
 }
 

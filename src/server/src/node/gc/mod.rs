@@ -25,6 +25,7 @@ use std::time::Duration;
 use proto::flotillapb::GcResponse;
 use proto::ids::StoreId;
 use tokio::sync::watch;
+use transport::Identity;
 use txn::TimeStamp;
 use txn::gc::SafePointAdvancer;
 use txn::gc::safe_point::GcStatus;
@@ -56,14 +57,14 @@ impl GcWorker {
     /// Must be called within a runtime.
     pub(super) fn new(
         config: &Config,
-        store: StoreId,
+        Identity { cluster_id, store_id: store }: Identity,
         diagnostics: &DiagnosticsService,
         handlers: &KvHandlers,
         log: &slog::Logger,
     ) -> GcWorker {
         let collector =
             Collector { diagnostics: diagnostics.clone(), txn_runner: handlers.txn_runner() };
-        let cluster_client = Arc::new(ClusterClient::new(&config.schedulers));
+        let cluster_client = Arc::new(ClusterClient::new(&config.schedulers, cluster_id));
         let round = Duration::from_millis(config.gc_round_ms);
         GcWorker { store, cluster_client, collector, round, log: log.clone() }
     }

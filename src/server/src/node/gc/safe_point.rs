@@ -81,6 +81,7 @@ impl GcWorker {
 /// A client of the own cluster, connected at its first use.
 pub(crate) struct ClusterClient {
     schedulers: Vec<String>,
+    cluster_id: u64,
     client: OnceCell<Client>,
     runtime: Handle,
     /// Destroys one range at a time: clients that time out send the same range again.
@@ -89,9 +90,10 @@ pub(crate) struct ClusterClient {
 
 impl ClusterClient {
     /// Must be called within a runtime.
-    pub(super) fn new(schedulers: &[String]) -> ClusterClient {
+    pub(super) fn new(schedulers: &[String], cluster_id: u64) -> ClusterClient {
         ClusterClient {
             schedulers: schedulers.to_vec(),
+            cluster_id,
             client: OnceCell::new(),
             runtime: Handle::current(),
             destroying: Mutex::default(),
@@ -99,7 +101,15 @@ impl ClusterClient {
     }
 
     async fn client(&self) -> client::Result<&Client> {
-        self.client.get_or_try_init(|| Client::connect(&self.schedulers, Settings::default())).await
+        let connect = || async {
+            let client = Client::connect(&self.schedulers, Settings::default()).await?;
+            if client.cluster_id() != self.cluster_id {
+                let reason = "the scheduler serves another cluster";
+                return Err(client::Error::Unreachable(reason.to_owned()));
+            }
+            Ok(client)
+        };
+        self.client.get_or_try_init(connect).await
     }
 
     async fn resolve(

@@ -1,0 +1,154 @@
+//! Leaders that start from older copies of the records.
+
+use proto::flotillapb::CheckDirectoryRequest;
+use proto::flotillapb::change_store_request::{Change as StoreChange, Drain, Restore};
+use proto::flotillapb::check_directory_response::Verdict;
+
+use super::super::store_state::{StateChange, with_state};
+use super::super::test_leader::{HOUR_MS, Leader, NOW, Records};
+use super::super::{Key, TimestampError};
+use super::*;
+
+#[test]
+fn ids_timestamps_and_the_safe_point_are_raised_before_anything_is_handed_out() {
+    let mut old = Leader::with_stores();
+    let copy = old.records.clone();
+    old.pass(HOUR_MS);
+    let safe_point = old.timestamp().unwrap();
+    old.decide(|core, now_ms| core.update_safe_point(safe_point, now_ms));
+    // The stores are cut off for a minute.
+    let reports = [1, 2, 3].map(|id| CheckpointReport { age_ms: 55_000, ..old.report(id) });
+    old.pass(60_000);
+    let (id, timestamp) = (old.ids(50_000), old.timestamp().unwrap());
+
+    let mut restored = Leader::start(&copy, 2, NOW - HOUR_MS);
+    for report in &reports {
+        assert_eq!(restored.timestamp(), Err(TimestampError::AwaitsStores));
+        assert_eq!(restored.core.try_alloc_ids(1), None);
+        assert!(restored.merge(report));
+    }
+    assert!(restored.ids(1) > id && restored.timestamp().unwrap() > timestamp);
+    assert_eq!(restored.core.safe_point(), safe_point);
+}
+
+#[test]
+fn current_records_are_not_raised() {
+    let old = Leader::with_stores();
+    let mut leader = Leader::start(&old.records, 2, NOW + HOUR_MS);
+    let before = leader.core.checkpoint();
+    for id in 1..=3 {
+        assert!(!leader.merge(&old.report(id)) && !leader.merge(&leader.report(id)));
+    }
+    assert_eq!(leader.core.checkpoint(), before);
+}
+
+#[test]
+fn the_wait_for_dead_stores_is_bounded_and_late_reports_count() {
+    for (reporting, wait_ms) in [(0, WAIT_MS_MAX), (1, WAIT_MS_MAX), (2, WAIT_AFTER_MAJORITY_MS)] {
+        let mut old = Leader::with_stores();
+        let mut leader = Leader::start(&old.records, 2, NOW);
+        (1..=reporting).for_each(|id| assert!(!leader.merge(&old.report(id))));
+        for _ in 0..wait_ms / 100 {
+            assert!(leader.core.awaits_stores());
+            leader.pass(100);
+        }
+        assert!(!leader.core.awaits_stores());
+        old.pass(HOUR_MS);
+        assert!(leader.merge(&old.report(3)));
+        assert!(leader.timestamp().unwrap() > old.timestamp().unwrap());
+    }
+}
+
+#[test]
+fn an_id_on_a_disk_counts_without_a_checkpoint() {
+    let mut leader = Leader::with_stores();
+    leader.merge(&CheckpointReport { store_id: 1, id_max: 70_000, ..Default::default() });
+    assert!(leader.ids(1) > 70_000 + ID_MARGIN);
+}
+
+#[test]
+fn the_latest_stores_and_settings_win_in_any_order() {
+    let mut old = Leader::with_stores();
+    old.change_store(1, StoreChange::Drain(Drain { cancel: false }));
+    let copy = old.records.clone();
+    old.register(4, 100);
+    old.set_gc_life(HOUR_MS);
+    let early = old.report(1);
+    old.change_store(1, StoreChange::Drain(Drain { cancel: true }));
+    old.change_store(4, StoreChange::Drain(Drain { cancel: false }));
+    old.set_gc_life(2 * HOUR_MS);
+    let late = old.report(2);
+    for reports in [[&early, &late], [&late, &early]] {
+        let mut restored = Leader::start(&copy, 2, NOW + HOUR_MS);
+        for report in reports {
+            restored.merge(report);
+        }
+        assert_eq!(restored.core.checkpoint().stores, old.core.checkpoint().stores);
+        assert_eq!(restored.core.settings.gc_life_ms, 2 * HOUR_MS);
+    }
+}
+
+#[test]
+fn a_store_whose_earlier_starts_are_gone_is_no_older_copy() {
+    let mut old = Leader::with_stores();
+    let mut restored = Leader::start(&old.records, 2, NOW);
+    old.change_store(1, StoreChange::Restore(Restore {}));
+    old.register(1, 200);
+    restored.merge(&old.report(1));
+    for (incarnation, verdict) in [(200, Verdict::Start), (100, Verdict::Wait)] {
+        let request =
+            CheckDirectoryRequest { header: None, store_id: 1, incarnations: vec![incarnation] };
+        let checked = restored.decide(|core, now_ms| core.check_directory(&request, now_ms));
+        assert_eq!(checked.verdict(), verdict);
+    }
+}
+
+#[test]
+fn a_removed_store_stays_removed_although_it_has_registered_again() {
+    let mut leader = Leader::with_stores();
+    let mut report = leader.report(1);
+    let store = &mut report.checkpoint.as_mut().unwrap().stores[2];
+    *store = with_state(store.clone(), StateChange::Remove);
+    leader.register(3, 100);
+    leader.merge(&report);
+    assert!(leader.core.store(3.into()).unwrap().is_tombstone());
+}
+
+#[test]
+fn what_an_earlier_version_wrote_is_not_undone() {
+    let mut old = Leader::with_stores();
+    let report = old.report(1);
+    old.change_store(1, StoreChange::Drain(Drain { cancel: false }));
+    let Some(Record::Store(store)) = old.records.get_mut(&Key::Store(1.into())) else { panic!() };
+    store.revision = 0;
+    let mut leader = Leader::start(&old.records, 2, NOW);
+    for _ in 0..2 {
+        leader.merge(&report);
+        assert!(leader.core.store(1.into()).unwrap().is_leaving());
+    }
+}
+
+#[test]
+fn a_copy_from_before_the_first_regions_plans_no_others() {
+    let mut restored = Leader::start(&Records::new(), 1, NOW);
+    restored.merge(&Leader::with_stores().report(1));
+    restored.register(1, 100);
+    assert_eq!(restored.core.initial_regions(1.into()), Ok(Some(vec![])));
+}
+
+#[test]
+fn numbers_out_of_range_are_refused() {
+    let mut leader = Leader::with_stores();
+    let faults: [fn(&mut CheckpointReport) -> &mut u64; 5] = [
+        |report| &mut report.id_max,
+        |report| &mut report.age_ms,
+        |report| &mut report.checkpoint.as_mut().unwrap().id_end,
+        |report| &mut report.checkpoint.as_mut().unwrap().timestamp_end_ms,
+        |report| &mut report.checkpoint.as_mut().unwrap().safe_point,
+    ];
+    for field in faults {
+        let mut report = leader.report(1);
+        *field(&mut report) = u64::MAX;
+        assert!(matches!(leader.core.merge_checkpoint(report, NOW), Err(Error::Invalid { .. })));
+    }
+}

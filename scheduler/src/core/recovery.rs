@@ -1,0 +1,249 @@
+//! Builds the records of a lost scheduler from what its stores have on disk.
+//!
+//! [`plan_recovery`] combines the stores' inventories: their checkpoints (see `checkpoints`) and
+//! their regions. [`Scheduler::recover`] writes the result to an empty scheduler, in one change
+//! that includes the cluster id: an interrupted recovery has happened completely or not at all.
+//!
+//! Of overlapping regions the one with the highest epoch is taken. A range that is left gets a
+//! *placeholder*, a region of epoch 0 that any heartbeat replaces. So the regions cover the key
+//! space, and no store is erased or removed on the strength of an incomplete list.
+//!
+//! Tests: `recovery/tests.rs`.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use prost::Message;
+use proto::flotillapb::{
+    CheckpointReport, InitialPlan, InventoryResponse, RecoverSchedulerRequest, SchedulerCheckpoint,
+};
+use proto::limits::{ADDRESS_BYTES_MAX, BATCH_OPS_MAX};
+use proto::metapb::{self, StoreState};
+
+use super::checkpoints::{ID_MARGIN, TIMESTAMP_MARGIN_MS, is_later, validate, validate_report};
+use super::record::{Change, Record};
+use super::region_info::before_end;
+use super::store_state::{StateChange, with_state};
+use super::{Error, Scheduler, regions};
+
+/// Regions in one recovery, and their size, so that it fits one request and one write. Further
+/// ones are learned from their heartbeats.
+const REGIONS_MAX: usize = BATCH_OPS_MAX / 2;
+const REGION_BYTES_MAX: usize = 2 << 20;
+
+/// What a recovery would write.
+#[derive(Clone, Debug, PartialEq)]
+pub struct RecoveryPlan {
+    pub request: RecoverSchedulerRequest,
+    /// Stores without an inventory, except those that were removed or given up.
+    pub missing_stores: Vec<u64>,
+    /// Number of regions that the stores have.
+    pub regions: usize,
+    /// Number of key ranges of which no inventory has a current region.
+    pub unknown_ranges: usize,
+    /// Without a checkpoint, timestamps follow the clock, and settings and states are lost.
+    pub has_checkpoint: bool,
+}
+
+/// Combines the inventories of the stores that answer.
+pub fn plan_recovery(inventories: &[InventoryResponse]) -> Result<RecoveryPlan, Error> {
+    let reports: Vec<_> = inventories.iter().filter_map(|store| store.report.as_ref()).collect();
+    let first = check_reports(&reports)?;
+    let found = latest_regions(inventories)?;
+    if found.is_empty() {
+        return Err(Error::Refused("the stores that answer have no regions".into()));
+    }
+    let mut checkpoint = SchedulerCheckpoint { is_bootstrapped: true, ..Default::default() };
+    for report in &reports {
+        let theirs = report.checkpoint.clone().unwrap_or_default();
+        let id_end = theirs.id_end.max(report.id_max) + ID_MARGIN;
+        checkpoint.id_end = checkpoint.id_end.max(id_end);
+        let end_ms = theirs.timestamp_end_ms + report.age_ms + TIMESTAMP_MARGIN_MS;
+        checkpoint.timestamp_end_ms = checkpoint.timestamp_end_ms.max(end_ms);
+        checkpoint.safe_point = checkpoint.safe_point.max(theirs.safe_point);
+        let settings = checkpoint.settings.into_iter().chain(theirs.settings);
+        checkpoint.settings = settings.max_by_key(|settings| settings.revision);
+    }
+    checkpoint.stores = latest_stores(&reports, &found);
+    let is_missing = |store: &&metapb::Store| {
+        store.state() != StoreState::Tombstone
+            && !store.physically_destroyed
+            && reports.iter().all(|report| report.store_id != store.id)
+    };
+    let missing_stores: Vec<_> =
+        checkpoint.stores.iter().filter(is_missing).map(|store| store.id).collect();
+    let (regions, unknown_ranges) = (found.len(), gaps(&found).len());
+    let store_id = missing_stores.first().copied().unwrap_or(first.store_id);
+    let request = RecoverSchedulerRequest {
+        cluster_id: first.cluster_id,
+        regions: cover_key_space(found, store_id, &mut checkpoint.id_end),
+        checkpoint: Some(checkpoint),
+        dry_run: false,
+    };
+    let has_checkpoint = reports.iter().any(|report| report.checkpoint.is_some());
+    Ok(RecoveryPlan { request, missing_stores, regions, unknown_ranges, has_checkpoint })
+}
+
+/// Checks that the reports are valid and of one cluster; returns the first.
+fn check_reports<'a>(reports: &[&'a CheckpointReport]) -> Result<&'a CheckpointReport, Error> {
+    let first = reports.first().ok_or_else(|| Error::Refused("no store answers".into()))?;
+    for report in reports {
+        validate_report(report)?;
+        if report.cluster_id != first.cluster_id {
+            return Err(Error::Refused(format!(
+                "the stores belong to different clusters: {} to {}, {} to {}; name only those of one",
+                first.address, first.cluster_id, report.address, report.cluster_id
+            )));
+        }
+    }
+    Ok(first)
+}
+
+/// The latest record of each store, and a new one for each store that no checkpoint has.
+fn latest_stores(reports: &[&CheckpointReport], regions: &[metapb::Region]) -> Vec<metapb::Store> {
+    let mut stores = BTreeMap::new();
+    let checkpoints = reports.iter().filter_map(|report| report.checkpoint.as_ref());
+    for store in checkpoints.flat_map(|checkpoint| &checkpoint.stores) {
+        if stores.get(&store.id).is_none_or(|known| is_later(store, known)) {
+            stores.insert(store.id, store.clone());
+        }
+    }
+    let answering = reports.iter().map(|report| (report.store_id, &*report.address));
+    let peers = regions.iter().flat_map(|region| &region.peers);
+    for (id, address) in answering.chain(peers.map(|peer| (peer.store_id, ""))) {
+        // The lowest revision: a checkpoint that is reported later knows better.
+        let new =
+            || metapb::Store { id, address: address.into(), revision: 1, ..Default::default() };
+        stores.entry(id).or_insert_with(|| with_state(new(), StateChange::Serve));
+    }
+    stores.into_values().collect()
+}
+
+/// The regions that no region of a higher epoch overlaps, in key order.
+fn latest_regions(inventories: &[InventoryResponse]) -> Result<Vec<metapb::Region>, Error> {
+    let mut all: Vec<_> = inventories.iter().flat_map(|store| &store.regions).collect();
+    all.sort_by_key(|region| Reverse(region.region_epoch.map(|at| (at.version, at.conf_ver))));
+    let mut by_start = BTreeMap::<&Bytes, &metapb::Region>::new();
+    let mut ids = BTreeSet::new();
+    for region in all {
+        regions::validate(region)?;
+        let start = &region.start_key;
+        let before = by_start.range::<Bytes, _>(..=start).next_back();
+        let after = by_start.range::<Bytes, _>(start..).next();
+        let overlaps = before.is_some_and(|(_, other)| before_end(start, &other.end_key))
+            || after.is_some_and(|(other, _)| before_end(other, &region.end_key));
+        if ids.insert(region.id) && !overlaps {
+            by_start.insert(start, region);
+        }
+    }
+    Ok(by_start.into_values().cloned().collect())
+}
+
+/// The places where regions, in key order, do not adjoin each other or the ends of the key space.
+fn gaps(regions: &[metapb::Region]) -> Vec<(Bytes, Bytes)> {
+    let ends = [Bytes::new()].into_iter().chain(regions.iter().map(|at| at.end_key.clone()));
+    let starts = regions.iter().map(|region| region.start_key.clone()).chain([Bytes::new()]);
+    ends.zip(starts).filter(|(end, start)| end != start).collect()
+}
+
+/// Adds placeholders with a peer on `store_id`: for gaps, and for regions beyond the limits.
+fn cover_key_space(
+    mut regions: Vec<metapb::Region>,
+    store_id: u64,
+    id_end: &mut u64,
+) -> Vec<metapb::Region> {
+    let mut placeholder = |(start_key, end_key)| {
+        *id_end += 2;
+        let peers = vec![metapb::Peer { id: *id_end - 1, store_id, ..Default::default() }];
+        let region_epoch = Some(metapb::RegionEpoch::default());
+        metapb::Region { id: *id_end - 2, start_key, end_key, region_epoch, peers }
+    };
+    regions.extend(gaps(&regions).into_iter().map(&mut placeholder));
+    regions.sort_by(|left, right| left.start_key.cmp(&right.start_key));
+    regions.truncate(REGIONS_MAX);
+    let mut bytes = 0;
+    regions.retain(|region| {
+        bytes += region.encoded_len();
+        bytes <= REGION_BYTES_MAX
+    });
+    regions.extend(gaps(&regions).into_iter().map(placeholder));
+    regions
+}
+
+fn validate_regions(all: &[metapb::Region]) -> Result<(), Error> {
+    all.iter().try_for_each(regions::validate)?;
+    let ids: BTreeSet<_> = all.iter().map(|region| region.id).collect();
+    let unbounded = all.iter().filter(|region| region.end_key.is_empty()).count();
+    if ids.len() < all.len() || unbounded != 1 || !gaps(all).is_empty() {
+        return Err(Error::invalid("regions", "must cover the key space once, in order"));
+    }
+    Ok(())
+}
+
+impl Scheduler {
+    /// Makes an empty scheduler that of the request's cluster. Returns whether it is that already.
+    pub fn recover(
+        &mut self,
+        request: RecoverSchedulerRequest,
+        now_ms: u64,
+    ) -> Result<(Change, bool), Error> {
+        let RecoverSchedulerRequest { cluster_id, checkpoint, regions, dry_run } = request;
+        let mut change = Change { has_revisions: true, ..Change::default() };
+        if cluster_id == self.cluster_id {
+            return Ok((change, true));
+        }
+        if !self.is_empty() {
+            return Err(Error::Refused(format!(
+                "this scheduler is in use for cluster {}, and the stores belong to cluster \
+                 {cluster_id}; recover into schedulers that were started with empty data directories",
+                self.cluster_id
+            )));
+        }
+        let checkpoint = checkpoint.filter(|_| cluster_id != 0);
+        let checkpoint =
+            checkpoint.ok_or_else(|| Error::invalid("cluster_id, checkpoint", "must be set"))?;
+        validate(&checkpoint)?;
+        validate_regions(&regions)?;
+        if dry_run {
+            return Ok((change, false));
+        }
+        self.timestamps.skip_to(checkpoint.timestamp_end_ms);
+        self.timestamps.maintain(now_ms, &mut change)?;
+        self.ids.skip_used(checkpoint.id_end);
+        self.ids.maintain(&mut change);
+        self.schedule.restart_preparation(self.time.observe(now_ms));
+        change.put(Record::ClusterId(cluster_id));
+        change.put(Record::Plan(InitialPlan::default()));
+        change.put(Record::SafePoint(checkpoint.safe_point));
+        change.put(self.reports_record());
+        change.puts.extend(checkpoint.settings.map(Record::Settings));
+        change.puts.extend(checkpoint.stores.into_iter().map(Record::Store));
+        change.puts.extend(regions.into_iter().map(Record::Region));
+        Ok((change, false))
+    }
+
+    fn is_empty(&self) -> bool {
+        self.stores.iter().next().is_none() && self.region_count() == 0 && self.safe_point == 0
+    }
+
+    /// Notes that a store of another cluster calls.
+    pub fn note_foreign_store(&mut self, report: &CheckpointReport) {
+        if report.address.len() <= ADDRESS_BYTES_MAX {
+            self.foreign_store = Some((report.cluster_id, report.address.escape_debug().collect()));
+        }
+    }
+
+    /// What to do, if this scheduler has no regions and stores of another cluster have called.
+    pub fn recovery_advice(&self) -> Option<String> {
+        let (cluster_id, address) = self.foreign_store.as_ref().filter(|_| self.plan.is_none())?;
+        Some(format!(
+            "the scheduler was started with an empty data directory, but the store at {address} \
+             belongs to cluster {cluster_id}. Start the scheduler with its own directory; if that is \
+             lost, run: flotilla scheduler recover --stores {address}"
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,120 @@
+//! Keeps the scheduler's last checkpoint: its id and timestamp windows, safe point, stores and
+//! settings.
+//!
+//! The store reports it and gets the current one: at intervals, and before it asks whether it may
+//! start or register. So a scheduler that was restored from a backup does not judge the store by
+//! old records. `flotilla scheduler recover` reads it through the service `StoreInventory`.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use engine::Engine;
+use parking_lot::Mutex;
+use proto::flotillapb::store_inventory_server::StoreInventory;
+use proto::flotillapb::{CheckpointReport, InventoryRequest, InventoryResponse};
+use raftstore::store::{read_inventory, save_checkpoint};
+use tokio::time::Instant;
+use tonic::{Request, Response, Status};
+
+use super::RunError;
+use crate::disk_space::DiskSpace;
+use crate::scheduler_client::{SchedulerClient, SchedulerError};
+
+/// The scheduler's margins and waits assume this interval.
+const INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// Pause after a failure. A scheduler that starts waits for the report.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+pub(super) struct Checkpoints {
+    /// Does not keep the engine open: connections may outlive the store.
+    engine: Weak<dyn Engine>,
+    disk_space: Arc<DiskSpace>,
+    /// With the time when its checkpoint was received or read.
+    report: Mutex<(CheckpointReport, Instant)>,
+    /// Held during an exchange, so that checkpoints are saved in order.
+    exchanging: tokio::sync::Mutex<()>,
+    log: slog::Logger,
+}
+
+impl Checkpoints {
+    pub(super) fn open(
+        engine: &Arc<dyn Engine>,
+        address: &str,
+        disk_space: Arc<DiskSpace>,
+        log: &slog::Logger,
+    ) -> Result<Arc<Checkpoints>, RunError> {
+        let inventory = read_inventory(&**engine).map_err(|e| RunError::Refused(e.to_string()))?;
+        let report = inventory.report.unwrap_or_default();
+        let report = CheckpointReport { address: address.to_owned(), ..report };
+        Ok(Arc::new(Checkpoints {
+            engine: Arc::downgrade(engine),
+            disk_space,
+            report: Mutex::new((report, Instant::now())),
+            exchanging: tokio::sync::Mutex::default(),
+            log: log.clone(),
+        }))
+    }
+
+    fn report(&self) -> CheckpointReport {
+        let (report, received) = self.report.lock().clone();
+        CheckpointReport { age_ms: received.elapsed().as_millis() as u64, ..report }
+    }
+
+    /// Reports the checkpoint and saves the current one. Fails only if no scheduler answers.
+    pub(super) async fn exchange(&self, scheduler: &SchedulerClient) -> Result<(), SchedulerError> {
+        let _order = self.exchanging.lock().await;
+        let mut report = self.report();
+        let current = match scheduler.exchange_checkpoint(report.clone()).await {
+            Ok(Some(current)) => current,
+            Ok(None) => return Ok(()),
+            Err(error) if error.is_transient() => return Err(error),
+            Err(refusal) => {
+                slog::warn!(self.log, "the checkpoint was rejected"; "reason" => %refusal);
+                return Ok(());
+            }
+        };
+        let has_changed = report.checkpoint.replace(current.clone()).as_ref() != Some(&current);
+        *self.report.lock() = (report, Instant::now());
+        if has_changed && !self.disk_space.is_low() {
+            let engine = self.engine.clone();
+            let save = move || engine.upgrade().map(|engine| save_checkpoint(&*engine, &current));
+            if let Ok(Some(Err(error))) = tokio::task::spawn_blocking(save).await {
+                slog::warn!(self.log, "cannot save the scheduler's checkpoint"; "reason" => %error);
+            }
+        }
+        Ok(())
+    }
+
+    /// Exchanges checkpoints at intervals, and calls `on_exchange` after each; never returns.
+    pub(super) async fn run(
+        &self,
+        scheduler: &SchedulerClient,
+        period: Duration,
+        on_exchange: impl Fn(),
+    ) {
+        loop {
+            tokio::time::sleep(period.min(INTERVAL_MAX)).await;
+            while self.exchange(scheduler).await.is_err() {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+            on_exchange();
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl StoreInventory for Checkpoints {
+    async fn inventory(
+        &self,
+        _: Request<InventoryRequest>,
+    ) -> Result<Response<InventoryResponse>, Status> {
+        let engine = self.engine.clone();
+        let read = move || engine.upgrade().map(|engine| read_inventory(&*engine));
+        let read = tokio::task::spawn_blocking(read).await.ok().flatten();
+        let read = read.ok_or_else(|| Status::unavailable("the store is stopping"))?;
+        let InventoryResponse { report, regions } =
+            read.map_err(|error| Status::internal(error.to_string()))?;
+        let report = report.map(|read| CheckpointReport { id_max: read.id_max, ..self.report() });
+        Ok(Response::new(InventoryResponse { report, regions }))
+    }
+}
