@@ -49,6 +49,7 @@ pub mod snapshot;
 pub mod status;
 pub mod store;
 mod store_liveness;
+mod store_reports;
 pub mod time;
 pub mod worker;
 
@@ -71,5 +72,6 @@ pub use snapshot::{
 };
 pub use status::{RegionStatus, StoreStatus};
 pub use store::Store;
+pub use store_reports::DiskUsage;
 pub use time::Instant;
 pub use worker::Worker;

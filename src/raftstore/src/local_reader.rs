@@ -51,6 +51,8 @@ pub struct ReadDelegate {
     /// Whether a read used the lease since the store loop last asked.
     used: AtomicBool,
     gc_safe_point: AtomicU64,
+    /// The store of a full follower that the region needs for a majority; 0 if there is none.
+    full_follower: AtomicU64,
     counters: ReadCounters,
 }
 
@@ -64,6 +66,7 @@ impl ReadDelegate {
             lease_until_ns: AtomicU64::new(NO_LEASE),
             used: AtomicBool::new(false),
             gc_safe_point: AtomicU64::new(0),
+            full_follower: AtomicU64::new(0),
             counters: ReadCounters::default(),
         }
     }
@@ -77,6 +80,10 @@ impl ReadDelegate {
     /// From now on reads at a lower timestamp are refused.
     pub(crate) fn raise_safe_point(&self, safe_point: u64) {
         self.gc_safe_point.fetch_max(safe_point, Ordering::SeqCst);
+    }
+
+    pub(crate) fn set_full_follower(&self, store: Option<StoreId>) {
+        self.full_follower.store(store.map_or(0, StoreId::get), Ordering::Relaxed);
     }
 
     /// Makes all further checks fail.
@@ -233,6 +240,13 @@ pub struct LocalReader {
 }
 
 impl LocalReader {
+    /// A store with a full disk that a region led here needs for a majority. The caller must refuse
+    /// new data then: the store gets all entries.
+    pub fn full_follower(&self, region: RegionId) -> Option<StoreId> {
+        let store = self.registry.find(region)?.full_follower.load(Ordering::Relaxed);
+        (store != 0).then(|| store.into())
+    }
+
     /// A reader of the regions in `registry`, which belongs to `store`.
     pub fn new(store: StoreId, registry: Arc<ReadRegistry>) -> LocalReader {
         LocalReader { store, registry }

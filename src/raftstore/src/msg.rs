@@ -18,6 +18,7 @@ use crate::local_reader::ReadPermit;
 use crate::reply::Reply;
 use crate::snapshot::{ReceivedSnapshot, SnapshotInstall};
 use crate::status::StoreStatus;
+use crate::store_reports::DiskUsage;
 
 pub use crate::region::NewRegion;
 pub use crate::request_header::RequestHeader;
@@ -60,6 +61,8 @@ pub enum StoreMsg {
     WriteFailed {
         reason: String,
     },
+    /// The free space of this store's disk has crossed a limit.
+    DiskUsage(DiskUsage),
     /// From the applier.
     Applied(Vec<ApplyResult>),
     /// From the applier: a requested snapshot.

@@ -8,6 +8,7 @@ use proto::{metapb, pdpb};
 use raft::LogIndex;
 
 use crate::records::Damage;
+use crate::store_reports::DiskUsage;
 
 /// A store's state.
 #[derive(Clone, Debug, PartialEq)]
@@ -22,6 +23,7 @@ pub struct StoreStatus {
     /// Whether log writes have not completed for an election timeout. Other stores lead the regions
     /// with writes meanwhile, if their disks respond.
     pub log_stalled: bool,
+    pub disk: DiskUsage,
     /// Bytes of entries given to the applier and not applied yet.
     pub unapplied_bytes: u64,
     pub snapshots_sending: usize,
@@ -144,4 +146,6 @@ pub enum DropReason {
     OldNews,
     /// It is an append, and too many entries wait for the disk or the applier.
     NoMemory,
+    /// It is an append for a peer that lags, and the disk has no space for it to catch up.
+    DiskFull,
 }

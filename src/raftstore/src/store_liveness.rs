@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use proto::ids::StoreId;
 
 /// Stores remembered. Clusters are smaller; a hostile sender could name more.
-const STORES_MAX: usize = 4096;
+pub(crate) const STORES_MAX: usize = 4096;
 
 #[derive(Clone, Copy, Debug)]
 struct Contact {

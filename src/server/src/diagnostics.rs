@@ -22,6 +22,7 @@ use transport::Identity;
 use txn::gc::GarbageTracker;
 
 use crate::counters::Counters;
+use crate::disk_space::disk_problem;
 use crate::scheduler_client::SchedulerClient;
 
 /// Garbage collection progress of the regions led here.
@@ -144,6 +145,7 @@ impl DiagnosticsService {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             uptime_seconds: self.info.started.elapsed().as_secs(),
             counters: counters.into_iter().map(counter).collect(),
+            disk_problem: store.as_ref().and_then(|s| disk_problem(s.disk)).unwrap_or_default(),
             poisoned: store.as_ref().and_then(|s| s.poisoned.clone()).unwrap_or_default(),
             regions: store.map_or(Vec::new(), |s| s.regions.into_iter().map(region).collect()),
         }
@@ -174,6 +176,7 @@ impl DiagnosticsService {
             gauge("regions_damaged", damaged);
             gauge("log_writes_in_flight", store.log_writes_in_flight);
             gauge("log_stalled", usize::from(store.log_stalled));
+            gauge("disk_usage_level", store.disk as usize);
             gauge("unapplied_bytes", usize::try_from(store.unapplied_bytes).unwrap_or(usize::MAX));
             gauge("snapshots_sending", store.snapshots_sending);
             gauge("snapshots_installing", store.snapshots_installing);

@@ -7,6 +7,7 @@
 //! them. One full disk of three must not stop the writes of a whole cluster.
 
 use std::collections::BTreeSet;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::RwLock;
@@ -14,20 +15,39 @@ use proto::ids::StoreId;
 use proto::metapb;
 use raftstore::command::{Mutation, Request};
 use raftstore::membership::is_voter;
+use raftstore::worker::Router;
+use raftstore::{DiskUsage, LocalReader, StoreMsg};
 use txn::command::{Command, MutationOp};
 
 /// Whether the disk has room for more data. `node::disk_reserve` keeps it up to date.
 #[derive(Debug, Default)]
 pub(crate) struct DiskSpace {
+    usage: RwLock<DiskUsage>,
+    /// Follows `usage`; every write reads it.
     is_low: AtomicBool,
+    /// Not set in standalone mode.
+    store: OnceLock<(Router, LocalReader)>,
     /// Other stores whose last message said that their disk is nearly full.
     others_low: RwLock<BTreeSet<u64>>,
 }
 
 impl DiskSpace {
-    /// Returns whether this is a change.
-    pub(crate) fn set_low(&self, is_low: bool) -> bool {
-        self.is_low.swap(is_low, Ordering::Relaxed) != is_low
+    /// The store is told of all changes from now on.
+    pub(crate) fn connect(&self, router: Router, reader: LocalReader) {
+        assert!(self.store.set((router, reader)).is_ok(), "`connect` is called once");
+    }
+
+    pub(crate) fn set_usage(&self, usage: DiskUsage) {
+        *self.usage.write() = usage;
+        self.is_low.store(usage >= DiskUsage::Low, Ordering::Relaxed);
+        if let Some((router, _)) = self.store.get() {
+            // Fails only if the store has stopped.
+            let _ = router.send(StoreMsg::DiskUsage(usage));
+        }
+    }
+
+    pub(crate) fn usage(&self) -> DiskUsage {
+        *self.usage.read()
     }
 
     pub(crate) fn is_low(&self) -> bool {
@@ -55,8 +75,23 @@ impl DiskSpace {
         let voters = || region.peers.iter().filter(|peer| is_voter(peer));
         let full = || voters().filter(|peer| others.contains(&peer.store_id));
         let is_needed = 2 * full().count() >= voters().count();
-        full().next().filter(|_| is_needed).map(|peer| peer.store_id.into())
+        if is_needed {
+            return full().next().map(|peer| peer.store_id.into());
+        }
+        // The leader knows whether a voter with space is down.
+        let (_, reader) = self.store.get()?;
+        reader.full_follower(region.id.into()).filter(|store| others.contains(&store.get()))
     }
+}
+
+/// For operators; `None` if the disk has space.
+pub(crate) fn disk_problem(usage: DiskUsage) -> Option<String> {
+    let effect = match usage {
+        DiskUsage::Normal => return None,
+        DiskUsage::Low => "the disk is nearly full: the store refuses new data of clients",
+        DiskUsage::Full | DiskUsage::Exhausted => "the disk is full: the store's peers fall behind",
+    };
+    Some(format!("{effect}; free or add space, or add a store"))
 }
 
 pub(crate) fn adds_data(request: &Request) -> bool {

@@ -5,10 +5,12 @@
 //! 1. The disk of a store that leads hangs. Others must take over its regions.
 //! 2. A store comes back that lacks many log entries, and reading them takes time. The others must
 //!    keep their leaderships.
+//! 3. The disk of a store that leads is full. Others must take over, and its logs must not grow.
 
 use super::invariants::Failure;
 use super::run::Run;
 use super::time::Nanos;
+use raftstore::DiskUsage;
 
 /// Election timeouts within which other stores must lead and serve when a disk hangs: one until it
 /// is noticed, one for each transfer that fails, and the retries of the clients.
@@ -17,6 +19,8 @@ const TAKE_OVER_ELECTIONS_MAX: u64 = 8;
 const AWAY_ELECTIONS: u64 = 8;
 /// Election timeouts after its return in which leaders are compared.
 const RETURN_ELECTIONS: u64 = 8;
+/// Election timeouts within which a store catches up.
+const CATCH_UP_ELECTIONS_MAX: u64 = 100;
 
 impl Run {
     pub(super) fn check_progress(&mut self, election: Nanos) -> Result<(), Failure> {
@@ -24,7 +28,45 @@ impl Run {
         let Some((_, (store, _))) = leaders.first().copied() else { return Ok(()) };
         self.cluster.set_disk_hangs(store, true);
         self.wait_for_others(store, election.times(TAKE_OVER_ELECTIONS_MAX))?;
-        self.return_store(store, election)
+        self.return_store(store, election)?;
+        self.fill_disk(election)
+    }
+
+    fn fill_disk(&mut self, election: Nanos) -> Result<(), Failure> {
+        let Some(store) = self.leader_without_lag(election)? else { return Ok(()) };
+        self.cluster.set_disk_usage(store, DiskUsage::Full);
+        self.wait_for_others(store, election.times(TAKE_OVER_ELECTIONS_MAX))?;
+        self.run_for(election)?;
+        let before = self.last_indexes(store);
+        self.run_for(election.times(2))?;
+        let after = self.last_indexes(store);
+        self.cluster.set_disk_usage(store, DiskUsage::Normal);
+        if before == after {
+            return Ok(());
+        }
+        let what =
+            format!("the logs of the full store {} grew from {before:?} to {after:?}", store + 1);
+        Err(Failure::new("I14 liveness during a fault", what))
+    }
+
+    /// Waits until all stores have caught up after the last fault. Returns one that leads.
+    fn leader_without_lag(&mut self, election: Nanos) -> Result<Option<usize>, Failure> {
+        let stores = 0..self.cluster.config().stores;
+        let entries = |run: &Run, store| run.last_indexes(store).iter().sum::<u64>();
+        for _ in 0..CATCH_UP_ELECTIONS_MAX {
+            let longest = stores.clone().map(|store| entries(self, store)).max();
+            self.run_for(election)?;
+            if stores.clone().map(|store| entries(self, store)).min() >= longest {
+                return Ok(self.regions_led().first().map(|(_, (store, _))| *store));
+            }
+        }
+        Err(Failure::new("I14 liveness", "a store does not catch up while clients write"))
+    }
+
+    fn last_indexes(&self, store: usize) -> Vec<u64> {
+        let regions = self.cluster.regions();
+        let statuses = regions.iter().filter_map(|region| self.cluster.status(store, region.id));
+        statuses.map(|status| status.raft.last_index.0).collect()
     }
 
     /// Waits until other stores lead all regions, and then until every client is served.
@@ -46,7 +88,7 @@ impl Run {
             }
         }
         let what = format!(
-            "{limit} after the disk of store {} began to hang, the leaders are {:?} and the clients' \
+            "{limit} after the fault of store {} began, the leaders are {:?} and the clients' \
              successful calls since others lead {:?}",
             store + 1,
             self.regions_led(),

@@ -125,6 +125,7 @@ impl Summary {
                 Err(_) if view.life() == StoreLife::Offline && view.region_count == 0 => continue,
                 _ if !view.problem.is_empty() => view.problem,
                 Ok(status) if !status.poisoned.is_empty() => status.poisoned.clone(),
+                Ok(status) if !status.disk_problem.is_empty() => status.disk_problem.clone(),
                 Ok(_) if matches!(view.life(), StoreLife::Disconnected | StoreLife::Down) => {
                     format!(
                         "it runs, but has not reached the scheduler for {}: see its log and its \

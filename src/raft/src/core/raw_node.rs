@@ -207,6 +207,19 @@ impl<S: Storage> RawNode<S> {
         self.raft.acknowledgements.has_deferred()
     }
 
+    /// Sends these members heartbeats but neither entries nor snapshots, and resumes replication
+    /// to all others. For members that cannot store more. Ends with this node's leadership.
+    pub fn suspend_replication(&mut self, members: &[NodeId]) {
+        for (id, progress) in self.raft.tracker.iter_mut() {
+            progress.suspended = members.contains(&id);
+        }
+    }
+
+    /// Whether [`RawNode::suspend_replication`] is in effect for a member.
+    pub fn is_suspended(&self, id: NodeId) -> bool {
+        self.raft.tracker.get(id).is_some_and(|progress| progress.suspended)
+    }
+
     /// Has the next Ready send the appends for which the storage could not read entries before
     /// ([`Storage::entries_to_send`]).
     pub fn retry_appends(&mut self) {

@@ -31,6 +31,9 @@ impl<S: Storage> Raft<S> {
     pub(crate) fn send_append(&mut self, id: NodeId, even_empty: bool) -> bool {
         let max = self.inflight_limits();
         let Some(progress) = self.tracker.get(id) else { return false };
+        if progress.suspended {
+            return false;
+        }
         if progress.requested_snapshot != LogIndex(0) {
             self.send_snapshot(id);
             return false;

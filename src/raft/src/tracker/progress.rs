@@ -25,6 +25,8 @@ pub(crate) struct Progress {
     pub(crate) probe_sent: bool,
     /// Probes sent since the member last answered one.
     pub(crate) unanswered_probes: u8,
+    /// The driver wants neither entries nor snapshots sent to it.
+    pub(crate) suspended: bool,
     /// A message of the member has arrived since the last quorum check.
     pub(crate) recent_active: bool,
     /// The commit index in its last response.

@@ -40,6 +40,7 @@ impl Peer {
             let first = self.raft.last_index();
             self.requests.proposals.push(first, term, context.now, Vec::new());
             self.publish_delegate(context);
+            self.suspend_full_followers(context);
         }
     }
 
@@ -119,6 +120,7 @@ impl Peer {
         let delegate = ReadDelegate::new(self.region.meta().clone(), self.peer_id(), term);
         delegate.raise_safe_point(self.apply.gc_safe_point());
         self.leadership.publish(self.region.id(), delegate, context.registry);
+        self.suspend_full_followers(context);
         self.publish_lease(context);
     }
 
@@ -199,6 +201,10 @@ impl Peer {
         if to == self.peer_id() {
             return reply.send(Ok(()));
         }
+        if self.lacks_space_to_lead(to, context) {
+            let reason = format!("the store of peer {to} lacks disk space");
+            return reply.fail(RegionError::Refused { reason });
+        }
         match self.find_peer(to).map(|peer| peer.role()) {
             Some(PeerRole::Voter | PeerRole::IncomingVoter) => {
                 self.transfer_leadership(to, context);
@@ -262,7 +268,7 @@ impl Peer {
         let progress = progress.iter().find(|progress| progress.id.0 == id.get());
         let follows =
             progress.is_some_and(|p| p.state != ProgressState::Snapshot && p.matched > LogIndex(0));
-        follows && self.is_live(id, context)
+        follows && !self.raft.is_suspended(NodeId(id.get())) && self.is_live(id, context)
     }
 
     /// This store's log writes do not complete: transfers leadership to a peer that has written

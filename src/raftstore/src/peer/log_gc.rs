@@ -86,6 +86,8 @@ impl Peer {
         let me = self.region.me().id;
         let progress = self.raft.status().progress;
         let live = progress.iter().filter(|p| p.id.0 != me && p.recent_active);
+        // One without disk space would make the log take that of the others.
+        let live = live.filter(|p| !self.raft.is_suspended(p.id));
         let needed = live.map(|p| match p.state {
             ProgressState::Snapshot => p.pending_snapshot.next(),
             ProgressState::Probe | ProgressState::Replicate => p.matched.next(),

@@ -22,6 +22,7 @@
 //! | `hibernate` | idle regions |
 //! | `removal_notices` | removed peers |
 //! | `lost_entries` | a disk that was put back from an older copy |
+//! | `full_disks` | peers on stores without space |
 //! | `region_stats` | size and load |
 //! | `consistency` | comparing the data of the peers; damaged peers |
 //! | `report` | reports to the scheduler and to operators |
@@ -37,6 +38,7 @@
 
 mod conf_change;
 mod consistency;
+mod full_disks;
 mod hibernate;
 mod install;
 mod leadership;

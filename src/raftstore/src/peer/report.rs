@@ -89,6 +89,7 @@ impl Peer {
         // A learner is pending until it replicates and has some of the log: it could not be
         // promoted before. One that has nothing may have acknowledged index 0.
         let is_pending = |p: &&ProgressStatus| match p.state {
+            _ if self.raft.is_suspended(p.id) => true,
             ProgressState::Snapshot => true,
             ProgressState::Probe => p.is_learner,
             ProgressState::Replicate => p.matched == LogIndex(0),
@@ -121,6 +122,7 @@ impl Peer {
                 && progress.next >= status.first_index
                 && progress.state != ProgressState::Snapshot
                 && !progress.is_learner
+                && !self.raft.is_suspended(progress.id)
                 && self.is_live(id, context);
             self.members.heartbeats.record_lag(id, lags.then_some(progress.matched), context.tick);
         }

@@ -89,6 +89,8 @@ impl Peer {
         let (checks_split, reports) =
             (is_turn(config.split_check_ticks), is_turn(config.region_heartbeat_ticks));
         self.tick_transfer();
+        self.suspend_full_followers(context);
+        self.leave_low_disk(context);
         self.tick_reads(context);
         self.tick_log_gc(context);
         self.tick_removal_notices();

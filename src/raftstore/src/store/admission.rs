@@ -19,6 +19,7 @@ use crate::status::DropReason;
 impl Store {
     pub(super) fn on_raft(&mut self, message: RaftMessage) {
         self.counters.messages_received += 1;
+        self.env.reports.record(&message);
         let early = self.may_be_early(&message).then(|| message.clone());
         if let Err(reason) = self.dispatch(message) {
             if let Some(early) = early
@@ -50,6 +51,7 @@ impl Store {
         }
         let message = self.admit(message)?;
         if let MessageBody::Append(append) = &message.body {
+            self.admit_catch_up(region, append.commit)?;
             self.admit_append(append.entries.iter().map(|entry| entry.data.len()).sum())?;
         }
         // A snapshot arrives as a file, through `on_snapshot`.

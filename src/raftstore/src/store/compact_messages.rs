@@ -38,6 +38,7 @@ impl Store {
         let region = RegionId::from(compact.region_id);
         let compact = from_wire(compact).ok_or(DropReason::Malformed)?;
         if let CompactBody::Append { commands, .. } = &compact.body {
+            self.admit_catch_up(region, compact.commit)?;
             self.admit_append(commands.iter().map(|data| data.len()).sum())?;
         }
         let slot = self.peers.slot(region).ok_or(DropReason::UnknownRegion)?;

@@ -26,6 +26,7 @@ impl Store {
             StoreMsg::Read(read) => self.on_read(read),
             StoreMsg::Persisted { number } => self.on_persisted(number),
             StoreMsg::WriteFailed { reason } => self.poison(reason),
+            StoreMsg::DiskUsage(usage) => self.on_disk_usage(usage),
             StoreMsg::Applied(results) => self.on_applied(results),
             StoreMsg::SnapshotReady(ready) => self.on_snapshot_made(ready),
             StoreMsg::SnapshotReceived { message, file } => self.on_snapshot(message, file),
@@ -290,6 +291,7 @@ impl Store {
             | StoreMsg::Raft(_)
             | StoreMsg::Persisted { .. }
             | StoreMsg::WriteFailed { .. }
+            | StoreMsg::DiskUsage(_)
             | StoreMsg::Applied(_)
             | StoreMsg::SnapshotReady(_)
             | StoreMsg::SnapshotReceived { .. }

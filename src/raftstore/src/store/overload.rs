@@ -21,12 +21,17 @@
 //! hold, whether it applies or writes slowly. Above twice `unapplied_bytes_max` appends are
 //! dropped, as a network may do; the leaders send them again later. Empty appends are dropped too:
 //! a rejection would make the leader repeat its entries with every heartbeat.
+//!
+//! # A full disk
+//! See `peer/full_disks.rs`.
 
 use proto::ids::RegionId;
+use raft::LogIndex;
 
 use super::state::{Drain, Store};
 use crate::planted::{Bug, planted};
 use crate::status::DropReason;
+use crate::store_reports::DiskUsage;
 
 impl Store {
     /// Whether leaders have to leave this store, all or those that wait for the disk.
@@ -51,6 +56,29 @@ impl Store {
         let config = &self.env.config;
         let share = config.entry_caches_bytes_max / self.activity.awake().len().max(1);
         self.env.entry_cache_bytes = share.min(config.entry_cache_bytes_max) as u64;
+    }
+
+    pub(super) fn on_disk_usage(&mut self, usage: DiskUsage) {
+        let before = std::mem::replace(&mut self.env.disk, usage);
+        if before == DiskUsage::Normal && usage != DiskUsage::Normal {
+            // Refused writes would not wake a hibernated leader.
+            let led: Vec<_> = self.led_regions().collect();
+            led.into_iter().for_each(|region| self.wake(region, false));
+        }
+    }
+
+    /// Keeps the last disk space for the peers that have all entries up to their leader's `commit`.
+    /// These are a majority, so deletions go on.
+    pub(super) fn admit_catch_up(
+        &self,
+        region: RegionId,
+        commit: LogIndex,
+    ) -> Result<(), DropReason> {
+        let lags = || self.peers.get(region).is_some_and(|peer| !peer.has_log_up_to(commit));
+        if self.env.disk == DiskUsage::Exhausted && lags() {
+            return Err(DropReason::DiskFull);
+        }
+        Ok(())
     }
 
     /// Counts the entries of an append from another store, unless too many are in memory.

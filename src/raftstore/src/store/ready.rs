@@ -130,6 +130,8 @@ impl Store {
         let ReadyBuilder { mut ready, outbox, write_number, batch, sync, log_writes, .. } = out;
         self.log_writes = log_writes;
         ready.messages = outbox.into_messages();
+        let report = self.env.report();
+        ready.messages.iter_mut().for_each(|message| report.write_to(message));
         if sync || !batch.is_empty() || self.log_writes.next_is_awaited() {
             self.counters.log_writes += 1;
             self.counters.log_write_bytes += batch.size_bytes() as u64;

@@ -48,6 +48,7 @@ impl Store {
             hibernated: self.activity.hibernated_count(),
             log_writes_in_flight: self.log_writes.in_flight(),
             log_stalled: self.env.log_stalled,
+            disk: self.env.disk,
             unapplied_bytes: self.peers.unapplied_bytes(),
             snapshots_sending: self.sending.len(),
             snapshots_installing: self.installing.len(),

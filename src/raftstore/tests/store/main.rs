@@ -10,6 +10,7 @@ mod compact_messages;
 mod consistency;
 mod creation;
 mod faults;
+mod full_disks;
 mod hibernate;
 mod idle_regions;
 mod invalid_messages;

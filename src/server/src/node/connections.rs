@@ -3,8 +3,8 @@
 use std::sync::{Arc, OnceLock};
 
 use proto::ids::StoreId;
-use raftstore::StoreMsg;
 use raftstore::worker::{Router, StoreEnvironment};
+use raftstore::{LocalReader, StoreMsg};
 use transport::{Identity, Transport};
 
 use super::disk_reports::DiskReports;
@@ -73,7 +73,7 @@ impl Connections {
         on_fatal: OnFatal,
         log: &slog::Logger,
     ) -> StoreEnvironment {
-        let transport = self.with_disk_reports(self.store_addresses.transport.clone());
+        let transport = Arc::new(self.store_addresses.transport.clone());
         StoreEnvironment {
             transport,
             placement: self.region_heartbeats.clone(),
@@ -86,7 +86,8 @@ impl Connections {
         Arc::new(DiskReports { inner, disk_space: self.disk_space.clone() })
     }
 
-    pub(super) fn connect(&self, router: Router) {
+    pub(super) fn connect(&self, router: Router, reader: LocalReader) {
+        self.disk_space.connect(router.clone(), reader);
         assert!(self.router.set(router).is_ok(), "`connect` is called once");
     }
 }

@@ -3,30 +3,15 @@
 use std::sync::Arc;
 
 use proto::raft_serverpb::RaftMessage;
-use raftstore::msg::SnapshotSend;
 use raftstore::snapshot::ReceivedSnapshot;
-use raftstore::worker::{SnapshotDone, Transport};
 use transport::MessageHandler;
 
 use crate::disk_space::DiskSpace;
 
-/// Adds the report to messages that are sent, and reads it from those that arrive.
+/// Reads the report from messages that arrive.
 pub(super) struct DiskReports<T> {
     pub(super) inner: T,
     pub(super) disk_space: Arc<DiskSpace>,
-}
-
-impl<T: Transport> Transport for DiskReports<T> {
-    fn send(&self, mut messages: Vec<RaftMessage>) {
-        if self.disk_space.is_low() {
-            messages.iter_mut().for_each(|message| message.disk_low = true);
-        }
-        self.inner.send(messages);
-    }
-
-    fn send_snapshot(&self, snapshot: SnapshotSend, done: SnapshotDone) {
-        self.inner.send_snapshot(snapshot, done);
-    }
 }
 
 impl<T: MessageHandler> MessageHandler for DiskReports<T> {

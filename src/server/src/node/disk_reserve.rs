@@ -4,6 +4,7 @@
 //! there to be deleted: when a store starts on a full disk, this gives it the space to replay its
 //! log and to serve deletions. While less than the other three quarters are free, writes that add
 //! data are refused ([`DiskSpace`]); the write-ahead log and compactions can still use them.
+//! With half of the reserve left, and again with an eighth, replication is limited ([`DiskUsage`]).
 
 use std::fs::{self, File};
 use std::io;
@@ -12,9 +13,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine::Engine;
+use raftstore::DiskUsage;
 
 use crate::config::Config;
-use crate::disk_space::DiskSpace;
+use crate::disk_space::{DiskSpace, disk_problem};
 
 pub(super) const FILE_NAME: &str = "reserved_space";
 /// A disk that is written at 1 GB/s loses 100 MB between two checks.
@@ -103,26 +105,46 @@ impl DiskReserve {
             let check = tokio::task::spawn_blocking(move || reserve.check(is_settled));
             let Ok(Some((available_bytes, now_settled))) = check.await else { continue };
             is_settled = now_settled;
-            let is_low = self.is_low(available_bytes, disk_space.is_low());
-            if !disk_space.set_low(is_low) {
-                continue;
-            }
-            let (low_water_bytes, data_dir) = (self.low_water_bytes, self.data_dir.display());
-            if is_low {
-                slog::error!(log, "the disk is nearly full: writes that add data are refused";
-                    "available_bytes" => available_bytes, "low_water_bytes" => low_water_bytes,
-                    "data_dir" => data_dir);
-            } else {
-                slog::info!(log, "the disk has space again: writes are accepted";
-                    "available_bytes" => available_bytes, "low_water_bytes" => low_water_bytes);
-            }
+            self.update(available_bytes, disk_space, log);
         }
     }
 
-    /// Writes are accepted again when an eighth more is available than when they were refused.
-    fn is_low(&self, available_bytes: u64, was_low: bool) -> bool {
-        let margin_bytes = if was_low { self.low_water_bytes / 8 } else { 0 };
-        available_bytes < self.low_water_bytes + margin_bytes
+    /// Measures once, before the store takes its first request.
+    pub(super) fn measure_now(&self, disk_space: &DiskSpace, log: &slog::Logger) {
+        if let Some(system) = FileSystem::of(&self.data_dir) {
+            self.update(system.available_bytes, disk_space, log);
+        }
+    }
+
+    fn update(&self, available_bytes: u64, disk_space: &DiskSpace, log: &slog::Logger) {
+        let before = disk_space.usage();
+        let usage = self.usage(available_bytes, before);
+        if usage == before {
+            return;
+        }
+        disk_space.set_usage(usage);
+        let (low_water_bytes, data_dir) = (self.low_water_bytes, self.data_dir.display());
+        if let Some(problem) = disk_problem(usage) {
+            slog::error!(log, "{}", problem; "available_bytes" => available_bytes,
+                "low_water_bytes" => low_water_bytes, "data_dir" => data_dir);
+        } else {
+            slog::info!(log, "the disk has space again: writes are accepted";
+                "available_bytes" => available_bytes, "low_water_bytes" => low_water_bytes);
+        }
+    }
+
+    /// A level ends with more space than it began with: an eighth of the low-water mark.
+    fn usage(&self, available_bytes: u64, before: DiskUsage) -> DiskUsage {
+        let low = self.low_water_bytes;
+        let levels = [
+            (DiskUsage::Exhausted, low / 6),
+            (DiskUsage::Full, low / 3 * 2),
+            (DiskUsage::Low, low),
+        ];
+        let reached = levels.into_iter().find(|(level, limit_bytes)| {
+            available_bytes < limit_bytes + if before >= *level { low / 8 } else { 0 }
+        });
+        reached.map_or(DiskUsage::Normal, |(level, _)| level)
     }
 
     /// The available space, and whether the file needs no more attention. Creates it once there is
@@ -202,10 +224,16 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_has_a_margin() {
+    fn the_limits_have_a_margin() {
+        use DiskUsage::{Exhausted, Full, Low, Normal};
         let reserve = DiskReserve { data_dir: PathBuf::new(), file_bytes: 0, low_water_bytes: 800 };
-        assert!(reserve.is_low(799, false) && !reserve.is_low(800, false));
-        assert!(reserve.is_low(899, true) && !reserve.is_low(900, true));
+        let mut usage = Normal;
+        let falling = [(800, Normal), (799, Low), (531, Full), (132, Exhausted)];
+        let rising = [(232, Exhausted), (631, Full), (899, Low), (900, Normal)];
+        for (available_bytes, expected) in falling.into_iter().chain(rising) {
+            usage = reserve.usage(available_bytes, usage);
+            assert_eq!(usage, expected, "{available_bytes}");
+        }
     }
 
     #[test]

@@ -38,6 +38,7 @@ mod join;
 mod region_heartbeats;
 mod scheduler_instructions;
 mod scheduler_requests;
+mod snapshot_space;
 pub mod standalone;
 pub mod store;
 mod store_addresses;

@@ -78,6 +78,8 @@ async fn serve(config: &Config, engine: Arc<dyn Engine>, hooks: Hooks) -> Result
         .map_err(|error| RunError::System { action: "start a thread", error })?
         .with_memory(config.memory());
     let disk_space = Arc::new(DiskSpace::default());
+    let disk_reserve = DiskReserve::new(config);
+    disk_reserve.measure_now(&disk_space, &log);
     let handlers = handlers.with_disk_space(disk_space.clone());
     let routes = routes(handlers, &diagnostics, &health)?;
     let routes = diagnostics
@@ -89,7 +91,6 @@ async fn serve(config: &Config, engine: Arc<dyn Engine>, hooks: Hooks) -> Result
     health.set(true).await;
     slog::info!(log, "ready, standalone"; "address" => %address);
     on_ready(&Ready { address, cluster_id: 0, store_id: 0 });
-    let disk_reserve = DiskReserve::new(config);
     tokio::select! {
         () = shutdown => {}
         () = disk_reserve.watch(&disk_space, &diagnostics.info.engine, &log) => {}

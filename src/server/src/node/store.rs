@@ -26,6 +26,7 @@ use super::grpc_server::{NetworkListener, NetworkServer};
 use super::incarnations::{OwnAddress, StoreIncarnations};
 use super::join::Identified;
 use super::region_heartbeats::RegionHeartbeats;
+use super::snapshot_space::SpaceChecked;
 use super::store_addresses::StoreAddresses;
 use super::store_heartbeat::{StatsSource, heartbeats};
 use super::ttl_checker::TtlChecker;
@@ -162,7 +163,9 @@ fn snapshot_receive_options(
     config: &Config,
     files: Arc<dyn SnapshotFiles>,
     slots: Slots,
+    disk_space: Arc<DiskSpace>,
 ) -> SnapshotReceiveOptions {
+    let files = Arc::new(SpaceChecked { inner: files, disk_space });
     let rate_limiter = RateLimiter::new(config.snapshot_bytes_per_second);
     SnapshotReceiveOptions { files, limits: ReceiveLimits::default(), slots, rate_limiter }
 }
@@ -191,7 +194,7 @@ impl Node {
         let parts = StoreParts { store, engine: engine.clone(), files: files.clone(), clock, tick };
         let worker =
             Worker::start(parts, environment, worker_options(config)).map_err(no_thread)?;
-        connections.connect(worker.router());
+        connections.connect(worker.router(), worker.reader());
         let address = listener.address();
         let advertised = config.advertised(address);
         let kv = Arc::new(Counters::default());
@@ -203,7 +206,8 @@ impl Node {
         let backend = RaftBackend::new(engine, worker.reader(), worker.router(), clock);
         let slots = Slots::new(config.snapshot_receives_max);
         let stats = stats_source(config, identity, &diagnostics, &connections, &slots);
-        let snapshots = snapshot_receive_options(config, files, slots);
+        DiskReserve::new(config).measure_now(&disk_space, &log);
+        let snapshots = snapshot_receive_options(config, files, slots, disk_space.clone());
         let deliver = connections.with_disk_reports(worker.router());
         let receiver =
             Receiver::new(identity, deliver, snapshots, connections.counters.clone(), log.clone())

@@ -152,8 +152,7 @@ async fn a_full_disk_refuses_new_data_and_nothing_else() {
     assert_eq!(available(disk.0.path()), 0);
     let store = Store::start(&disk).await;
     assert!(store.has(count - 1).await && !store.has(0).await, "it starts and reads");
-    // The first check of the disk runs beside the first requests.
-    eventually("it takes no data", async || (!store.put(count).await).then_some(())).await;
+    assert!(!store.put(count).await, "but takes no data");
     store.delete(1..count).await;
     assert!(!store.has(count - 1).await, "deletions go on");
     std::fs::remove_file(disk.0.path().join("everything")).unwrap();

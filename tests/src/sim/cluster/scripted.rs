@@ -9,7 +9,7 @@ use crate::sim::network::NetworkConfig;
 use crate::sim::time::Nanos;
 use bytes::Bytes;
 use engine::{Cf, Engine};
-use raftstore::keys;
+use raftstore::{DiskUsage, StoreMsg, keys};
 
 /// Client id of scripted calls.
 const SCRIPT_CLIENT: u64 = 1_000_000;
@@ -37,6 +37,10 @@ impl Cluster {
     /// While `hangs` is set, no sync of a store completes.
     pub fn set_disk_hangs(&mut self, store: usize, hangs: bool) {
         self.processes[store].disk_hangs = hangs;
+    }
+
+    pub fn set_disk_usage(&mut self, store: usize, usage: DiskUsage) {
+        self.handle_msg(store, StoreMsg::DiskUsage(usage));
     }
 
     /// Crashes a store and drops its unsynced writes.

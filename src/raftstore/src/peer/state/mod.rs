@@ -40,6 +40,7 @@ use crate::command::Epoch;
 use crate::config::Config;
 use crate::local_reader::ReadRegistry;
 use crate::store_liveness::StoreLiveness;
+use crate::store_reports::{DiskUsage, StoreReports};
 use crate::time::Instant;
 
 /// What a peer needs of its store for one step.
@@ -48,6 +49,9 @@ pub(crate) struct Context<'a> {
     pub(crate) config: &'a Config,
     pub(crate) registry: &'a ReadRegistry,
     pub(crate) stores: &'a StoreLiveness,
+    pub(crate) reports: &'a StoreReports,
+    /// Of this store.
+    pub(crate) disk: DiskUsage,
     pub(crate) now: Instant,
     /// Ticks that the store has counted.
     pub(crate) tick: u64,

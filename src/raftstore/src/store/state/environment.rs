@@ -7,6 +7,7 @@ use crate::config::Config;
 use crate::local_reader::ReadRegistry;
 use crate::peer::Context;
 use crate::store_liveness::StoreLiveness;
+use crate::store_reports::{DiskUsage, StoreReport, StoreReports};
 use crate::time::Instant;
 
 #[derive(Debug)]
@@ -14,6 +15,8 @@ pub(crate) struct Environment {
     pub(crate) config: Config,
     pub(crate) registry: Arc<ReadRegistry>,
     pub(crate) liveness: StoreLiveness,
+    pub(crate) reports: StoreReports,
+    pub(crate) disk: DiskUsage,
     pub(crate) clock: TickClock,
     pub(crate) now: Instant,
     /// The newest log write that is durable.
@@ -33,6 +36,8 @@ impl Environment {
             config,
             registry: Arc::default(),
             liveness: StoreLiveness::default(),
+            reports: StoreReports::default(),
+            disk: DiskUsage::Normal,
             clock: TickClock::default(),
             now: Instant::ZERO,
             persisted_write: 0,
@@ -41,12 +46,19 @@ impl Environment {
         }
     }
 
+    /// What this store tells the others.
+    pub(crate) fn report(&self) -> StoreReport {
+        StoreReport { disk: self.disk }
+    }
+
     /// What a peer needs for one step.
     pub(crate) fn context(&self) -> Context<'_> {
         Context {
             config: &self.config,
             registry: &self.registry,
             stores: &self.liveness,
+            reports: &self.reports,
+            disk: self.disk,
             now: self.now,
             tick: self.clock.count(),
             persisted_write: self.persisted_write,

@@ -8,7 +8,7 @@ async fn a_nearly_full_disk_refuses_only_new_data() {
     store.put("raw", "1").await;
     store.write(at(1), at(2), &[("old", "1")]).await;
     store.prewrite(prewrite(at(3), vec![put("begun", "2")])).await;
-    store.handlers.disk_space.set_low(true);
+    store.handlers.disk_space.set_usage(raftstore::DiskUsage::Low);
 
     let request = RawPutRequest { key: bytes("raw"), value: bytes("2"), ..Default::default() };
     let refused = store.service.raw_put(Request::new(request)).await.unwrap().into_inner();
@@ -29,6 +29,6 @@ async fn a_nearly_full_disk_refuses_only_new_data() {
     assert_eq!(store.value("old", at(8)).await, None);
     assert_eq!(store.value("begun", at(8)).await.as_deref(), Some("2"));
 
-    store.handlers.disk_space.set_low(false);
+    store.handlers.disk_space.set_usage(raftstore::DiskUsage::Normal);
     store.put("raw", "2").await;
 }

@@ -1,0 +1,72 @@
+//! Stores without disk space: they are not written to, and their regions go on.
+
+use raftstore::{DiskUsage, RegionError, StoreMsg};
+
+use super::cluster::{Cluster, REGION, Slot, header};
+
+fn set_disk(cluster: &mut Cluster, store: u64, usage: DiskUsage) {
+    cluster.send(store, StoreMsg::DiskUsage(usage));
+    cluster.tick(5);
+}
+
+#[test]
+fn a_full_follower_gets_nothing_until_it_has_space() {
+    // With the lower limit it needs a snapshot.
+    for limit in [4096, 4] {
+        let mut cluster = Cluster::led_by_with(1, |config| config.log_gc_count_limit = limit);
+        set_disk(&mut cluster, 3, DiskUsage::Full);
+        let before = cluster.status(3).raft;
+        (0..50).for_each(|_| cluster.put(1, "k", "v"));
+        cluster.tick(1000);
+        let after = cluster.status(3).raft;
+        assert_eq!((after.last_index, after.term), (before.last_index, before.term));
+        assert_eq!(cluster.reader(1).full_follower(REGION), None);
+        let report = cluster.node(1).seen.heartbeats.pop().unwrap();
+        assert_eq!(
+            (report.pending_peers.len(), report.down_peers.len()),
+            (1, 0),
+            "it can be moved"
+        );
+        set_disk(&mut cluster, 3, DiskUsage::Low);
+        cluster.until_equal();
+    }
+}
+
+#[test]
+fn entries_are_committed_when_all_disks_are_full() {
+    let mut cluster = Cluster::led_by(1);
+    set_disk(&mut cluster, 3, DiskUsage::Exhausted);
+    cluster.put(1, "k", "v");
+    set_disk(&mut cluster, 2, DiskUsage::Exhausted);
+    set_disk(&mut cluster, 1, DiskUsage::Exhausted);
+    cluster.put(1, "k", "w");
+    cluster.tick(10);
+    assert_eq!(cluster.stored(3, "k"), None, "it has no space to catch up");
+}
+
+#[test]
+fn a_full_follower_is_needed_while_another_one_is_down() {
+    let mut cluster = Cluster::led_by(1);
+    set_disk(&mut cluster, 3, DiskUsage::Full);
+    cluster.put(1, "k", "v");
+    cluster.isolate(2);
+    cluster.tick(20);
+    cluster.put(1, "k", "w");
+    cluster.tick(100);
+    assert_eq!(cluster.reader(1).full_follower(REGION), Some(3.into()));
+    cluster.blocked_links.clear();
+    cluster.tick(20);
+    assert_eq!(cluster.reader(1).full_follower(REGION), None);
+}
+
+#[test]
+fn a_store_without_space_gives_its_leadership_up_and_gets_none() {
+    let mut cluster = Cluster::led_by(1);
+    cluster.until("hibernation", |cluster| cluster.status(1).hibernating);
+    set_disk(&mut cluster, 1, DiskUsage::Low);
+    let leader = cluster.leader();
+    assert_ne!(leader, 1);
+    let (slot, reply) = Slot::new();
+    cluster.send(leader, StoreMsg::TransferLeader { header: header(), to: 10.into(), reply });
+    assert!(matches!(slot.take(), Some(Err(RegionError::Refused { .. }))));
+}
