@@ -7,6 +7,13 @@ pub const KEY_BYTES_MAX: usize = 8 << 10;
 /// Maximum bytes of a value, including one extended by appends.
 pub const VALUE_BYTES_MAX: usize = 6 << 20;
 
+/// Milliseconds for which a region keeps a session that is not used, unless it has too many.
+pub const SESSION_LIFE_MS: u64 = 3_600_000;
+
+/// Maximum milliseconds between an attempt that may have been applied and its last retry. Far below
+/// [`SESSION_LIFE_MS`]: after the session has expired, a merge can bring an older record of it.
+pub const SESSION_RETRY_MS_MAX: u64 = SESSION_LIFE_MS / 2;
+
 /// Maximum number of mutations in one transactional request.
 pub const BATCH_OPS_MAX: usize = 16 << 10;
 

@@ -102,6 +102,8 @@ pub enum Command {
         /// The region whose merge is abandoned.
         source: RegionId,
     },
+    /// Removes the sessions that were not used after the entry at `index`. Needs log format 1.
+    ExpireSessions { index: LogIndex },
     /// Every peer computes a hash of the region's data at this entry.
     ComputeHash,
     /// Every peer compares its hash with this one. In an entry with the context [`BY_MAJORITY`] it
@@ -112,6 +114,14 @@ pub enum Command {
         hash: u64,
     },
 }
+
+/// The newest format of entries that this version applies. A leader uses it only if the stores of
+/// all peers have reported it.
+pub(crate) const LOG_FORMAT: u32 = 1;
+
+/// The context of an entry with a `Split` whose new regions get the sessions with indexes of their
+/// own logs. Needs log format 1.
+pub(crate) const RENUMBER_SESSIONS: &[u8] = b"renumber";
 
 /// The context of an entry with a `VerifyHash` whose hash a majority of the voters has. Earlier
 /// versions ignore it.

@@ -12,6 +12,7 @@
 use std::time::Duration;
 
 use proto::ids::StoreId;
+use proto::limits::SESSION_LIFE_MS;
 
 /// A tick is accepted up to `tick / 4` early, because timers of operating systems jitter.
 pub const TICK_SLACK_DIVISOR: u32 = 4;
@@ -144,6 +145,9 @@ pub struct Config {
 
     /// Ticks after which a merge that waits for a peer is rolled back. Default 200.
     pub merge_timeout_ticks: u32,
+    /// Milliseconds after its last use until a session may expire. Clients rely on the default,
+    /// [`SESSION_LIFE_MS`].
+    pub session_life_ms: u64,
 }
 
 impl Config {
@@ -189,6 +193,7 @@ impl Config {
             snapshot_installs_max: 2,
             snapshot_keep_ticks: 100,
             merge_timeout_ticks: 200,
+            session_life_ms: SESSION_LIFE_MS,
         }
     }
 
@@ -236,6 +241,7 @@ impl Config {
     fn positive(&self) -> Vec<(&'static str, u64)> {
         vec![
             ("tick_ms", self.tick_ms),
+            ("session_life_ms", self.session_life_ms),
             ("merge_timeout_ticks", self.merge_timeout_ticks.into()),
             ("heartbeat_ticks", self.heartbeat_ticks.into()),
             ("lease_ms", self.lease_ms),

@@ -23,12 +23,15 @@ pub enum DiskUsage {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StoreReport {
     pub(crate) disk: DiskUsage,
+    /// The newest format of log entries that the store can apply.
+    pub(crate) log_format: u32,
 }
 
 impl StoreReport {
     pub(crate) fn write_to(self, message: &mut RaftMessage) {
         message.disk_low = self.disk >= DiskUsage::Low;
         message.disk_full = self.disk >= DiskUsage::Full;
+        message.log_format = self.log_format;
     }
 
     fn read_from(message: &RaftMessage) -> StoreReport {
@@ -37,7 +40,7 @@ impl StoreReport {
             (false, true) => DiskUsage::Low,
             (false, false) => DiskUsage::Normal,
         };
-        StoreReport { disk }
+        StoreReport { disk, log_format: message.log_format }
     }
 }
 

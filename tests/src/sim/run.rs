@@ -151,6 +151,8 @@ pub fn store_config(seed: u64, sim: &SimConfig) -> Config {
         config.entry_cache_bytes_max = 256;
         config.old_entries_max = 6;
         config.unapplied_bytes_max = 1000;
+        // Clients retry for longer than this, which is safe only without merges.
+        config.session_life_ms = 2 * config.tick_ms * u64::from(sim.election_timeout_ticks);
     }
     config
 }

@@ -11,7 +11,7 @@
 //! Invariants:
 //! 1. An ambiguous write is retried only with the same session and sequence number, and its session
 //!    is not opened again. It follows its keys from region to region while they stay in one region;
-//!    otherwise the call ends as `Undetermined`.
+//!    otherwise, or if its session may expire soon, the call ends as `Undetermined`.
 //! 2. A write without a session is never retried after an ambiguous attempt.
 //! 3. A session returns to the pool only when the outcome of all attempts with its sequence number
 //!    is known, and never uses that number again.
@@ -22,6 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proto::ids::{RegionId, StoreId};
+use proto::limits::SESSION_RETRY_MS_MAX;
 use proto::metapb::{Peer, Region, RegionEpoch};
 
 use super::backoff::Backoff;
@@ -92,6 +93,10 @@ pub struct Call {
     in_flight: Option<(RegionId, Peer)>,
     /// Why an attempt may have been applied although no response says so.
     ambiguous: Option<String>,
+    /// When the first ambiguous attempt was sent; without one, the last attempt.
+    sent_at: Instant,
+    /// Whether a session of this call was found to be expired.
+    met_expired_session: bool,
     /// See [`Call::is_lost`].
     lost: bool,
     /// Whether any server has responded; decides between `Timeout` and `Unreachable`.
@@ -120,6 +125,8 @@ impl Call {
             written_to: None,
             in_flight: None,
             ambiguous: None,
+            sent_at: now,
+            met_expired_session: false,
             lost: false,
             got_response: false,
             last_failure: Cow::Borrowed("no attempt was made"),
@@ -144,6 +151,13 @@ impl Call {
         assert!(self.in_flight.is_none(), "polled while an attempt is in flight");
         if self.outcome.is_none() && now >= self.deadline {
             self.expire(core);
+        }
+        if self.session.is_some()
+            && now.since(self.sent_at) >= Duration::from_millis(SESSION_RETRY_MS_MAX)
+            && let Some(reason) = self.ambiguous.take()
+        {
+            self.retire_session(core);
+            self.finish(Err(Error::Undetermined(format!("{reason}; too long ago for a retry"))));
         }
         if let Some(outcome) = self.outcome.take() {
             return Step::Done(outcome);
@@ -198,6 +212,9 @@ impl Call {
             }
             self.session_payload(core, region)
         };
+        if self.ambiguous.is_none() {
+            self.sent_at = now;
+        }
         let timeout = self.attempt_timeout(core, &payload, now);
         self.dispatch(region, epoch, peer, payload, timeout)
     }
@@ -380,6 +397,12 @@ impl Call {
     fn on_session_expired(&mut self, core: &mut Core, now: Instant, region: RegionId) {
         self.retire_session(core);
         core.sessions.retire_idle_in(region);
+        if std::mem::replace(&mut self.met_expired_session, true) {
+            // After a long pause all have expired. Trying each would use up the budget.
+            while let Some(session) = core.sessions.take(region) {
+                core.sessions.retire(session.client_id);
+            }
+        }
         match self.ambiguous.take() {
             Some(reason) => {
                 let reason = format!("{reason}; then the session expired");

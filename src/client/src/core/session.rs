@@ -21,7 +21,8 @@
 //! Known gap: a region forgets a session after some thousands of others were used there. If that
 //! happens between a write and its retry, and in between the region merges into one that remembers
 //! an older sequence number of the session, the write is applied twice. Only regions that never
-//! forget a session would prevent that.
+//! forget a session would prevent that. Sessions also expire with time, but no write is retried for
+//! so long.
 //!
 //! Memory is bounded by [`SESSIONS_MAX`] idle sessions with at most 2 × [`REGIONS_MAX`] regions
 //! each.

@@ -314,6 +314,7 @@ impl Applier {
             state_hash: apply.state.state_hash,
             gc_safe_point: apply.state.gc_safe_point,
             has_admin_entries: std::mem::take(&mut apply.has_admin_entries),
+            has_sessions: !apply.sessions.is_empty(),
             effects: std::mem::take(&mut apply.effects),
             growth: std::mem::take(&mut apply.growth),
             damage: apply.damage.map(Box::new),

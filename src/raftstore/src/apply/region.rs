@@ -14,7 +14,7 @@ use super::hash::StateHash;
 use super::session::{RequestCheck, Sessions};
 use super::state::ApplyState;
 use super::task::{Effect, Growth, Proposal, ReplyWithResult};
-use crate::command::{BY_MAJORITY, Command, Mutation, Request, WriteResult};
+use crate::command::{BY_MAJORITY, Command, Mutation, RENUMBER_SESSIONS, Request, WriteResult};
 use crate::error::RegionError;
 use crate::keys::Key;
 use crate::planted::{Bug, planted};
@@ -203,7 +203,8 @@ impl RegionApply {
             }
             Content::Command(Command::CompactLog { index, term }) => self.compact_log(index, term),
             Content::Command(Command::Split { epoch, keys, regions }) => {
-                created = self.split(epoch, &keys, &regions, context)?;
+                let renumber = entry.context == RENUMBER_SESSIONS;
+                created = self.split(epoch, &keys, &regions, renumber, context)?;
                 hash.number(self.epoch().version);
             }
             Content::Command(Command::PrepareMerge { epoch, target }) => {
@@ -224,6 +225,11 @@ impl RegionApply {
             Content::Command(Command::AbandonMerge { epoch, .. }) => {
                 self.abandon_merge(epoch, context);
                 hash.number(self.epoch().version);
+            }
+            // A merge takes its source at any entry after the `PrepareMerge`.
+            Content::Command(Command::ExpireSessions { .. }) if frozen => {}
+            Content::Command(Command::ExpireSessions { index: unused_since }) => {
+                self.sessions.expire(unused_since, index, context.engine, context.batch)?;
             }
             Content::Command(Command::ComputeHash) => self.hash_due = true,
             Content::Command(Command::VerifyHash { index, hash }) => {

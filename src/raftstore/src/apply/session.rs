@@ -13,8 +13,8 @@
 //!    not written yet is in memory.
 //!
 //! A client whose session was evicted gets `SessionExpired`; it cannot know whether its last
-//! request was applied. Sessions neither expire with time (that would need a replicated clock) nor
-//! are closed by clients: the limit replaces both.
+//! request was applied. The same holds for a session that has expired: the leader measures the time
+//! and names a log index (`store/session_expiry.rs`).
 //!
 //! # Memory
 //! Only the sessions with the highest log indexes stay in memory ([`CACHED_MAX`]); the others are
@@ -22,10 +22,12 @@
 //! with none. What is in memory changes no result.
 //!
 //! # Splits
-//! A new region inherits the table with the indexes of its parent's log, and its own log starts
-//! low. So the inherited sessions look newer than all others, and in a full table new sessions
-//! would evict each other. The leader corrects this through the log ([`Sessions::open`]), with
-//! requests that stores of all versions apply alike.
+//! The log of a new region starts low, so its copy of the table gets indexes before that start.
+//!
+//! With a store of an earlier version in the region, the copy keeps the parent's log indexes.
+//! Then the inherited sessions look newer than all others, and in a full table new sessions would
+//! evict each other. The leader corrects this through the log ([`Sessions::open`]), with requests
+//! that stores of all versions apply alike.
 
 #[cfg(test)]
 mod tests;
@@ -43,6 +45,7 @@ use super::error::{ApplyError, SessionDecodeError};
 use crate::command::WriteResult;
 use crate::keys::{self, Key};
 use crate::planted::{Bug, planted};
+use crate::records::INITIAL_INDEX;
 use crate::session::{ClientId, Session};
 
 /// Sessions of a region.
@@ -91,6 +94,22 @@ pub(super) struct Sessions {
     oldest: Vec<(LogIndex, ClientId)>,
     /// Inherited sessions are not reported before this index.
     next_report: LogIndex,
+}
+
+/// The sessions that the new regions of a split inherit.
+pub(super) struct SessionCopy {
+    records: Vec<(ClientId, SessionRecord)>,
+    records_max: usize,
+}
+
+impl SessionCopy {
+    /// The table of `region`, which may use it once `batch` is written.
+    pub(super) fn write_to(&self, region: RegionId, batch: &mut ApplyBatch) -> Sessions {
+        for (client, record) in &self.records {
+            batch.put_local(Key::Session(region, *client).encode(), record.encode());
+        }
+        Sessions { count: self.records.len(), ..Sessions::empty(region, self.records_max) }
+    }
 }
 
 /// Whether a record from a snapshot is a session that [`Sessions::load`] can read.
@@ -145,6 +164,9 @@ impl Sessions {
 
     /// Drops the least recently used records from memory. All changes must be written.
     pub(super) fn trim(&mut self) {
+        if self.is_empty() {
+            self.cached.clear();
+        }
         if self.cached.len() <= CACHED_MAX {
             return;
         }
@@ -153,22 +175,41 @@ impl Sessions {
         self.cached = records.into_iter().rev().take(CACHED_MAX / 2).collect();
     }
 
-    /// Gives the sessions to a region that is split from this one. It may use them once `batch` is
-    /// written.
-    pub(super) fn copy_to(
-        &self,
-        region: RegionId,
+    pub(super) fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    /// Reads the table once for all new regions of a split. With `renumber` the last uses are
+    /// spread, in their order, over the indexes before a new region's first entry.
+    pub(super) fn for_split(&self, renumber: bool, engine: &dyn Engine) -> Result<SessionCopy> {
+        let is_empty = self.is_empty() || planted(Bug::SessionsNotCopied);
+        let mut records = if is_empty { Vec::new() } else { self.all(engine)? };
+        if renumber {
+            records.sort_unstable_by_key(|(client, record)| (record.last_used_index, *client));
+            let count = records.len() as u64;
+            for (rank, (_, record)) in (1..).zip(&mut records) {
+                record.last_used_index = LogIndex(INITIAL_INDEX.0 * rank / count);
+            }
+        }
+        Ok(SessionCopy { records, records_max: self.records_max })
+    }
+
+    /// Removes the sessions that were not used after `unused_since`. A last use after the current
+    /// entry, `index`, is from before this region was split off.
+    pub(super) fn expire(
+        &mut self,
+        unused_since: LogIndex,
+        index: LogIndex,
         engine: &dyn Engine,
         batch: &mut ApplyBatch,
-    ) -> Result<Sessions> {
-        let empty = Sessions::empty(region, self.records_max);
-        if self.count == 0 || planted(Bug::SessionsNotCopied) {
-            return Ok(empty);
+    ) -> Result<()> {
+        for (used, client) in self.by_last_use(engine)? {
+            if used <= unused_since || used > index {
+                self.evict(client, batch);
+            }
         }
-        for (client, record) in self.all(engine)? {
-            batch.put_local(Key::Session(region, client).encode(), record.encode());
-        }
-        Ok(Sessions { count: self.count, ..empty })
+        self.oldest = Vec::new();
+        Ok(())
     }
 
     /// Adds the sessions of a merge source. If both regions know a client, the record of its later

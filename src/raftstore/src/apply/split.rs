@@ -22,6 +22,7 @@ use proto::metapb::{self, PeerRole, RegionEpoch};
 
 use super::error::ApplyError;
 use super::region::{Context, RegionApply};
+use super::session::SessionCopy;
 use super::state::ApplyState;
 use super::task::Effect;
 use crate::keys::{self, Key};
@@ -120,6 +121,7 @@ impl RegionApply {
         epoch: Epoch,
         keys: &[Bytes],
         new: &[NewRegion],
+        renumber_sessions: bool,
         context: &mut Context<'_>,
     ) -> Result<Vec<RegionApply>, ApplyError> {
         if epoch != self.epoch() || self.merging.is_some() {
@@ -127,13 +129,14 @@ impl RegionApply {
         }
         let Ok(parts) = parts(self.region(), keys, new) else { return Ok(Vec::new()) };
         let at = self.region().peers.iter().position(|peer| peer.id == self.peer.get());
+        let sessions = self.sessions.for_split(renumber_sessions, context.engine)?;
         let mut created = Vec::new();
         for part in &parts[1..] {
             let me = at.map(|at| part.peers[at]);
             if let Some(me) = me
                 && self.may_create(part, &me, context)?
             {
-                created.push(self.part(part, me, context)?);
+                created.push(self.part(part, me, &sessions, context));
             } else {
                 for (cf, range) in keys::data_ranges(part) {
                     context.batch.delete_range(cf, range);
@@ -179,8 +182,9 @@ impl RegionApply {
         &self,
         region: &metapb::Region,
         me: metapb::Peer,
+        sessions: &SessionCopy,
         context: &mut Context<'_>,
-    ) -> Result<RegionApply, ApplyError> {
+    ) -> RegionApply {
         let id = RegionId::from(region.id);
         let mut state = ApplyState::initial(INITIAL_INDEX, INITIAL_TERM);
         state.state_hash = self.hash_of_part(id);
@@ -188,10 +192,10 @@ impl RegionApply {
         let mut record = RegionRecord::normal(region.clone(), Some(me));
         record.damage = self.damage;
         context.batch.put_local(Key::RegionState(id).encode(), record.encode().to_vec());
-        let sessions = self.sessions.copy_to(id, context.engine, context.batch)?;
+        let sessions = sessions.write_to(id, context.batch);
         let mut part = RegionApply::new(region.clone(), me.id.into(), state, sessions);
         part.damage = self.damage;
-        Ok(part)
+        part
     }
 }
 

@@ -102,6 +102,7 @@ pub struct ApplyResult {
     /// Whether a split, merge, membership or consistency entry was applied, with an effect or
     /// without.
     pub has_admin_entries: bool,
+    pub has_sessions: bool,
     /// In log order.
     pub effects: Vec<Effect>,
     /// Changes of the amount of data.
@@ -173,6 +174,7 @@ impl ApplyResult {
             state_hash,
             gc_safe_point,
             has_admin_entries: true,
+            has_sessions: false,
             effects,
             growth,
             damage,

@@ -38,6 +38,10 @@ pub(super) fn to_wire(command: Command) -> flotillapb::Command {
             let abandon = admin::AbandonMerge { source_region_id: source.get() };
             (epoch, admin::Cmd::AbandonMerge(abandon))
         }
+        Command::ExpireSessions { index } => {
+            let expire = admin::ExpireSessions { index: index.0 };
+            (Epoch::default(), admin::Cmd::ExpireSessions(expire))
+        }
         Command::ComputeHash => (Epoch::default(), admin::Cmd::ComputeHash(admin::ComputeHash {})),
         Command::VerifyHash { index, hash } => {
             let verify = admin::VerifyHash { index: index.0, hash };
@@ -84,6 +88,9 @@ pub(super) fn from_wire(epoch: Epoch, cmd: admin::Cmd) -> Result<Command, Unknow
         }
         admin::Cmd::AbandonMerge(abandon) => {
             Ok(Command::AbandonMerge { epoch, source: abandon.source_region_id.into() })
+        }
+        admin::Cmd::ExpireSessions(expire) => {
+            without_epoch(Command::ExpireSessions { index: LogIndex(expire.index) })
         }
         admin::Cmd::ComputeHash(_) => without_epoch(Command::ComputeHash),
         admin::Cmd::VerifyHash(verify) => {

@@ -120,6 +120,7 @@ fn command() -> impl Strategy<Value = Command> {
         position().prop_map(|(index, _)| Command::RollbackMerge { index }),
         (epoch(), any::<u64>())
             .prop_map(|(epoch, id)| Command::AbandonMerge { epoch, source: id.into() }),
+        position().prop_map(|(index, _)| Command::ExpireSessions { index }),
         Just(Command::ComputeHash),
         (position(), any::<u64>())
             .prop_map(|((index, _), hash)| Command::VerifyHash { index, hash }),

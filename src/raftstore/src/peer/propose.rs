@@ -8,7 +8,7 @@ use proto::limits::ENTRY_BYTES_MAX;
 use raft::{Error, LogIndex};
 
 use super::state::{Context, MergedWrites, Peer, entry_bytes};
-use crate::command::{Command, Mutation, Request, WriteResult};
+use crate::command::{Command, LOG_FORMAT, Mutation, RENUMBER_SESSIONS, Request, WriteResult};
 use crate::error::RegionError;
 use crate::msg::{RequestHeader, WriteRequest};
 use crate::planted::{Bug, planted};
@@ -82,6 +82,22 @@ impl Peer {
             let (version, size_bytes) = (self.epoch().version, entry_bytes(&request));
             self.requests.writes.push(version, request, size_bytes, Reply::ignored());
         }
+    }
+
+    /// Proposes to remove the sessions that were not used after the entry at `index`.
+    pub(crate) fn expire_sessions(&mut self, index: LogIndex, context: &Context<'_>) {
+        if self.is_leader() && !self.is_merging() && self.all_know_log_format(context) {
+            // If it cannot be proposed now, the next round removes them.
+            let _ = self.propose_command(Command::ExpireSessions { index }, context);
+        }
+    }
+
+    /// Whether every peer that will apply the next entry knows [`LOG_FORMAT`]. A peer that is added
+    /// after that entry starts from a later snapshot.
+    pub(super) fn all_know_log_format(&self, context: &Context<'_>) -> bool {
+        let mut reports = self.region.others().map(|peer| context.reports.of(peer.store_id));
+        !self.raft.has_pending_conf_change()
+            && reports.all(|report| report.log_format >= LOG_FORMAT)
     }
 
     /// Readers must know a raised safe point before they can see the effect of the write that
@@ -188,7 +204,10 @@ impl Peer {
         command: Command,
         context: &Context<'_>,
     ) -> Result<(), RegionError> {
-        let index = self.propose_command(command, context)?;
+        let renumber =
+            matches!(command, Command::Split { .. }) && self.all_know_log_format(context);
+        let mark = if renumber { Bytes::from_static(RENUMBER_SESSIONS) } else { Bytes::new() };
+        let index = self.propose_with_context(mark, command, context)?;
         self.requests.proposals.set_boundary_index(index);
         Ok(())
     }

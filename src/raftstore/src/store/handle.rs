@@ -62,6 +62,7 @@ impl Store {
         self.tick_awake();
         self.tick_hibernated();
         self.drive_merges();
+        self.expire_sessions();
     }
 
     fn on_write(&mut self, write: WriteRequest) {
@@ -122,6 +123,8 @@ impl Store {
             let for_store = match self.peers.slot(region) {
                 Some(slot) => {
                     let applied = slot.unapplied.remove_to(result.applied_index);
+                    let tick = self.env.clock.count();
+                    self.session_rounds.on_applied(&mut slot.sessions, &result, tick);
                     let deferred = slot.defer_result(result);
                     self.peers.count_unapplied(0, applied);
                     match deferred {

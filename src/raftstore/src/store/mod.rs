@@ -22,6 +22,7 @@
 //! | `creation`, `stale`, `destroy` | peers: created by a message, found to be removed, destroyed |
 //! | `hibernate` | ticks, and idle regions |
 //! | `overload` | a disk or an applier that cannot keep up |
+//! | `session_expiry` | sessions that are no longer used |
 //! | `status` | reports to operators and tests |
 //!
 //! # Invariants
@@ -56,6 +57,7 @@ mod open;
 mod overload;
 mod ready;
 mod scans;
+mod session_expiry;
 mod split;
 mod stale;
 mod state;

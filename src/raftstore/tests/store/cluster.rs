@@ -114,6 +114,8 @@ pub(crate) struct Cluster {
     pub(crate) region_blocked: Option<(u64, u64)>,
     /// This store gets no messages that carry entries.
     pub(crate) entries_blocked: Option<u64>,
+    /// This store reports the log format of the first version.
+    pub(crate) earlier_version: Option<u64>,
     /// The last id that was allocated.
     pub(crate) last_id: u64,
 }
@@ -174,6 +176,7 @@ impl Cluster {
             commit_hidden: None,
             region_blocked: None,
             entries_blocked: None,
+            earlier_version: None,
             last_id: 100,
         };
         for store in 1..=count {
@@ -384,7 +387,10 @@ impl Cluster {
     pub(crate) fn deliver(&mut self) -> bool {
         let messages = std::mem::take(&mut self.wire);
         let moved = !messages.is_empty();
-        for (from, message) in messages {
+        for (from, mut message) in messages {
+            if self.earlier_version == Some(from.get()) {
+                message.log_format = 0;
+            }
             let to = message.to_peer.as_ref().unwrap().store_id;
             let exists = self.stores().contains(&to);
             let has_entries = message.message.iter().any(|content| !content.entries.is_empty())

@@ -36,6 +36,7 @@ mod reads;
 mod regions;
 mod removal;
 mod safe_point;
+mod sessions;
 mod sizes;
 mod snapshots;
 mod split_conflicts;

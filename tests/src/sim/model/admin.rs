@@ -25,6 +25,7 @@ impl ClusterModel {
         let fits = epoch == current;
         match admin {
             Cmd::CompactLog(_) | Cmd::VerifyHash(_) => {}
+            Cmd::ExpireSessions(expire) => self.model(id).expire_sessions(expire.index),
             Cmd::ComputeHash(_) => self.changes.hash_checks += 1,
             Cmd::Split(split) if fits => self.split(id, index, split),
             Cmd::PrepareMerge(prepare) if fits => self.prepare_merge(id, index, prepare),
@@ -147,8 +148,10 @@ impl ClusterModel {
         model.set_region(index, region);
         model.fill(source.data.clone());
         for (client, sequence) in source.sessions {
-            let last = model.sessions.entry(client).or_default();
-            *last = sequence.max(*last);
+            if model.sessions.get(&client).is_none_or(|last| *last < sequence) {
+                model.sessions.insert(client, sequence);
+                model.session_uses.insert(client, index);
+            }
         }
         if let Some(source) = self.regions.get_mut(&told.id) {
             source.life = RegionLife::Merged { into: id };

@@ -43,6 +43,8 @@ pub struct RegionModel {
     pub data: BTreeMap<DataKey, Bytes>,
     /// Last sequence number of each client.
     pub sessions: BTreeMap<u64, u64>,
+    /// Index of the last request of each client. Inherited sessions have none.
+    pub session_uses: BTreeMap<u64, u64>,
     /// Last applied index.
     pub applied: u64,
     pub life: RegionLife,
@@ -65,6 +67,7 @@ impl RegionModel {
             region,
             data: BTreeMap::new(),
             sessions: BTreeMap::new(),
+            session_uses: BTreeMap::new(),
             applied,
             life: RegionLife::Active,
             merging: None,
@@ -119,6 +122,7 @@ impl RegionModel {
         }
         for request in requests {
             let client = request.session.as_ref().map_or(0, |session| session.client_id);
+            self.session_uses.insert(client, self.applied + 1);
             if request.open_session {
                 self.sessions.entry(client).or_insert(0);
             } else if request.session.is_none_or(|session| self.is_fresh(session)) {
@@ -128,6 +132,13 @@ impl RegionModel {
             }
         }
         Ok(true)
+    }
+
+    pub(super) fn expire_sessions(&mut self, unused_since: u64) {
+        if self.merging.is_none() {
+            self.session_uses.retain(|_, used| *used > unused_since);
+            self.sessions.retain(|client, _| self.session_uses.contains_key(client));
+        }
     }
 
     fn is_fresh(&mut self, session: flotillapb::Session) -> bool {

@@ -35,7 +35,7 @@ fn only_the_latest_sessions_stay_in_memory() {
         table.open(ClientId(client), LogIndex(client), &engine, &mut batch).unwrap();
         table.record(session(client, 1), APPLIED, LogIndex(client), &mut batch);
     }
-    let part = table.copy_to(RegionId::from(3), &engine, &mut batch).unwrap();
+    let part = table.for_split(true, &engine).unwrap().write_to(RegionId::from(3), &mut batch);
     batch.write(&engine).expect("write");
     table.trim();
     assert!(table.cached.contains_key(&ClientId(SESSIONS_MAX as u64)));
@@ -60,7 +60,7 @@ proptest::proptest! {
             match action {
                 0 => {
                     let part = RegionId::from(table.region.get() + 1);
-                    table = table.copy_to(part, &engine, &mut batch).unwrap();
+                    table = table.for_split(false, &engine).unwrap().write_to(part, &mut batch);
                     batch.write(&engine).unwrap();
                     index = LogIndex(5);
                 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::tick_clock::TickClock;
+use crate::command::LOG_FORMAT;
 use crate::config::Config;
 use crate::local_reader::ReadRegistry;
 use crate::peer::Context;
@@ -48,7 +49,7 @@ impl Environment {
 
     /// What this store tells the others.
     pub(crate) fn report(&self) -> StoreReport {
-        StoreReport { disk: self.disk }
+        StoreReport { disk: self.disk, log_format: LOG_FORMAT }
     }
 
     /// What a peer needs for one step.

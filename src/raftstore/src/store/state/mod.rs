@@ -10,6 +10,7 @@ mod output;
 mod peer_activity;
 mod peers;
 mod pending_peers;
+mod session_rounds;
 mod tick_clock;
 mod unapplied_entries;
 
@@ -30,6 +31,7 @@ use self::early_messages::EarlyMessages;
 use self::output::PendingOutput;
 use self::peer_activity::PeerActivity;
 use self::pending_peers::PendingPeers;
+use self::session_rounds::SessionRounds;
 use crate::peer::{Context, Peer};
 use crate::ready::LogWrites;
 use crate::status::StoreCounters;
@@ -45,6 +47,7 @@ pub struct Store {
     pub(super) pending_peers: PendingPeers,
     pub(super) destroy_queue: DestroyQueue,
     pub(super) merges: Merges,
+    pub(super) session_rounds: SessionRounds,
     pub(super) early_messages: EarlyMessages,
     pub(super) log_writes: LogWrites,
     pub(super) output: PendingOutput,
@@ -79,6 +82,7 @@ impl Store {
             pending_peers: PendingPeers::default(),
             destroy_queue: DestroyQueue::default(),
             merges: Merges::default(),
+            session_rounds: SessionRounds::default(),
             early_messages: EarlyMessages::default(),
             log_writes: LogWrites::default(),
             output: PendingOutput::default(),

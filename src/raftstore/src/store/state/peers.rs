@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, VecDeque};
 use proto::ids::RegionId;
 
 use super::deferred_messages::DeferredMessages;
+use super::session_rounds::RegionSessions;
 use super::unapplied_entries::UnappliedEntries;
 use crate::apply::ApplyResult;
 use crate::peer::{AwaitedEvents, Context, Peer};
@@ -31,6 +32,7 @@ pub(crate) struct PeerSlot {
     pub(crate) deferred_messages: DeferredMessages,
     /// Changes are also counted with [`Peers::count_unapplied`].
     pub(crate) unapplied: UnappliedEntries,
+    pub(crate) sessions: RegionSessions,
 }
 
 impl PeerSlot {
@@ -137,6 +139,7 @@ impl Peers {
             deferred_result: None,
             deferred_messages: DeferredMessages::default(),
             unapplied: UnappliedEntries::default(),
+            sessions: RegionSessions::default(),
         };
         self.remove(region);
         self.slots.insert(region, Box::new(slot));
