@@ -23,6 +23,8 @@ pub struct StoreStatus {
     /// Whether log writes have not completed for an election timeout. Other stores lead the regions
     /// with writes meanwhile, if their disks respond.
     pub log_stalled: bool,
+    /// The same for the applier.
+    pub apply_stalled: bool,
     pub disk: DiskUsage,
     /// Bytes of entries given to the applier and not applied yet.
     pub unapplied_bytes: u64,

@@ -23,6 +23,8 @@ pub enum DiskUsage {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StoreReport {
     pub(crate) disk: DiskUsage,
+    /// Its log writer or applier makes no progress.
+    pub(crate) stalled: bool,
     /// The newest format of log entries that the store can apply.
     pub(crate) log_format: u32,
 }
@@ -31,6 +33,7 @@ impl StoreReport {
     pub(crate) fn write_to(self, message: &mut RaftMessage) {
         message.disk_low = self.disk >= DiskUsage::Low;
         message.disk_full = self.disk >= DiskUsage::Full;
+        message.stalled = self.stalled;
         message.log_format = self.log_format;
     }
 
@@ -40,7 +43,7 @@ impl StoreReport {
             (false, true) => DiskUsage::Low,
             (false, false) => DiskUsage::Normal,
         };
-        StoreReport { disk, log_format: message.log_format }
+        StoreReport { disk, stalled: message.stalled, log_format: message.log_format }
     }
 }
 

@@ -67,9 +67,9 @@ impl DiagnosticsService {
         receiver.await.ok()?.ok()
     }
 
-    /// Whether the store's disk does not respond.
-    pub(crate) fn is_log_stalled(&self) -> bool {
-        self.store.as_ref().is_some_and(Router::is_log_stalled)
+    /// Whether the store's log writer or applier hangs.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.store.as_ref().is_some_and(|store| store.is_log_stalled() || store.is_apply_stalled())
     }
 
     /// Runs a consistency check: all peers of the region hash their data at one index.
@@ -176,6 +176,7 @@ impl DiagnosticsService {
             gauge("regions_damaged", damaged);
             gauge("log_writes_in_flight", store.log_writes_in_flight);
             gauge("log_stalled", usize::from(store.log_stalled));
+            gauge("apply_stalled", usize::from(store.apply_stalled));
             gauge("disk_usage_level", store.disk as usize);
             gauge("unapplied_bytes", usize::try_from(store.unapplied_bytes).unwrap_or(usize::MAX));
             gauge("snapshots_sending", store.snapshots_sending);

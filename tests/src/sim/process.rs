@@ -107,6 +107,8 @@ pub struct Process {
     pub slow_disk: bool,
     /// Whether no sync completes.
     pub disk_hangs: bool,
+    /// Whether nothing is applied.
+    pub apply_hangs: bool,
     /// Whether applying is very slow.
     pub slow_apply: bool,
     /// Values that the store loop has read from the engine since this was last looked at.
@@ -141,6 +143,7 @@ impl Process {
             stalled: Vec::new(),
             slow_disk: false,
             disk_hangs: false,
+            apply_hangs: false,
             slow_apply: false,
             engine_reads: Arc::default(),
             busy_until: Nanos::ZERO,

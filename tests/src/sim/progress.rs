@@ -6,6 +6,7 @@
 //! 2. A store comes back that lacks many log entries, and reading them takes time. The others must
 //!    keep their leaderships.
 //! 3. The disk of a store that leads is full. Others must take over, and its logs must not grow.
+//! 4. The applier of a store that leads hangs. Others must take over.
 
 use super::invariants::Failure;
 use super::run::Run;
@@ -29,7 +30,13 @@ impl Run {
         self.cluster.set_disk_hangs(store, true);
         self.wait_for_others(store, election.times(TAKE_OVER_ELECTIONS_MAX))?;
         self.return_store(store, election)?;
-        self.fill_disk(election)
+        self.fill_disk(election)?;
+        let Some(store) = self.leader_without_lag(election)? else { return Ok(()) };
+        self.cluster.set_apply_hangs(store, true);
+        // Leaders wait one election timeout longer than for the log.
+        self.wait_for_others(store, election.times(TAKE_OVER_ELECTIONS_MAX + 1))?;
+        self.cluster.set_apply_hangs(store, false);
+        Ok(())
     }
 
     fn fill_disk(&mut self, election: Nanos) -> Result<(), Failure> {

@@ -205,6 +205,10 @@ impl Peer {
             let reason = format!("the store of peer {to} lacks disk space");
             return reply.fail(RegionError::Refused { reason });
         }
+        if self.is_stalled(to, context) {
+            let reason = format!("the disk or the applier of the store of peer {to} hangs");
+            return reply.fail(RegionError::Refused { reason });
+        }
         match self.find_peer(to).map(|peer| peer.role()) {
             Some(PeerRole::Voter | PeerRole::IncomingVoter) => {
                 self.transfer_leadership(to, context);
@@ -284,6 +288,22 @@ impl Peer {
             };
             self.transfer_to_best(has_more, context);
         }
+    }
+
+    /// This store's applier hangs: if this leader waits for it, transfers leadership to a peer
+    /// whose store works.
+    pub(crate) fn leave_stalled_applier(&mut self, context: &Context<'_>) {
+        let waits = self.apply.applied_index() < self.apply.handed_index();
+        if self.is_leader() && waits && !self.leadership.is_transferring() {
+            let others = self.region.others().map(|peer| PeerId::from(peer.id));
+            let working: Vec<_> = others.filter(|id| !self.is_stalled(*id, context)).collect();
+            self.transfer_to_best(|id| working.contains(&id), context);
+        }
+    }
+
+    /// Whether the store of another peer has reported that it would not campaign.
+    fn is_stalled(&self, id: PeerId, context: &Context<'_>) -> bool {
+        self.find_peer(id).is_some_and(|peer| context.reports.of(peer.store_id).stalled)
     }
 
     /// The store is shutting down: transfers leadership to any peer that can take it.

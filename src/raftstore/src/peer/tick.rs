@@ -55,7 +55,7 @@ impl Peer {
     /// Begins a visit: tells the peer which log writes are durable and gives it the ticks since the
     /// last visit.
     pub(crate) fn catch_up(&mut self, context: &Context<'_>) {
-        self.raft.allow_campaign(!context.log_stalled || planted(Bug::StalledStoreLeads));
+        self.raft.allow_campaign(!context.stalled || planted(Bug::StalledStoreLeads));
         let holds_too_much = self.snapshot.held_bytes() > context.config.unapplied_bytes_max;
         self.raft.defer_acknowledgements(context.apply_full || holds_too_much);
         self.on_persisted(context);

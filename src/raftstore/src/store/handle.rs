@@ -58,6 +58,7 @@ impl Store {
         }
         self.counters.ticks += 1;
         self.check_log_writes();
+        self.check_applier();
         self.share_entry_cache();
         self.tick_awake();
         self.tick_hibernated();
@@ -107,6 +108,7 @@ impl Store {
     }
 
     fn on_applied(&mut self, results: Vec<ApplyResult>) {
+        self.env.apply_stalled = false;
         for result in results {
             let region = result.region;
             match result.effects.as_slice() {
@@ -142,6 +144,9 @@ impl Store {
                 self.on_effect(region, effect);
             }
         }
+        // The entries of a merge target wait for its source, not for the applier.
+        let has_work = self.peers.unapplied_bytes() > 0 && self.merges.awaited.is_empty();
+        self.apply_awaited_since = has_work.then(|| self.env.clock.count());
         self.check_unapplied();
     }
 

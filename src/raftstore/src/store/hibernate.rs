@@ -94,7 +94,8 @@ impl Store {
                 // A hibernated peer would not be ticked, and its leader transfer never end.
                 peer.stay_awake();
                 match self.drain {
-                    Drain::No => peer.leave_stalled_log(&context),
+                    Drain::No if self.env.log_stalled => peer.leave_stalled_log(&context),
+                    Drain::No => peer.leave_stalled_applier(&context),
                     Drain::Running | Drain::Reported => peer.drain(&context),
                 }
             } else if let Some(info) = peer.tick_hibernation(&context) {

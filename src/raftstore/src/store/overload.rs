@@ -10,6 +10,11 @@
 //! serve reads, and follow with their next entry. Time counts in ticks: ticks missed during a pause
 //! of the process do not count.
 //!
+//! # An applier that hangs
+//! If the applier has entries and reports nothing for an election timeout, the store does not
+//! campaign either, and tells the other stores. After a second timeout the leaders that wait for it
+//! transfer their leadership. By then they know which other stores hang on the same entries.
+//!
 //! # Entries that are not applied
 //! A follower acknowledges entries when they are durable. If it applies more slowly than others
 //! commit, the entries in between stay in memory. Above `unapplied_bytes_max` the followers here
@@ -36,7 +41,8 @@ use crate::store_reports::DiskUsage;
 impl Store {
     /// Whether leaders have to leave this store, all or those that wait for the disk.
     pub(super) fn gives_leaders_up(&self) -> bool {
-        self.drain != Drain::No || (self.env.log_stalled && !planted(Bug::StalledStoreLeads))
+        let stalled = self.env.log_stalled || self.apply_stalled_ticks() >= self.apply_ticks_max();
+        self.drain != Drain::No || (stalled && !planted(Bug::StalledStoreLeads))
     }
 
     /// Notices whether log writes complete in time. To be called before peers are ticked.
@@ -45,10 +51,35 @@ impl Store {
         let stalled = stalled_ticks >= u64::from(self.env.config.election_timeout_ticks);
         let was_stalled = std::mem::replace(&mut self.env.log_stalled, stalled);
         if stalled && !was_stalled {
-            // Where many regions are active, their next visits may be far away.
-            let awake: Vec<RegionId> = self.activity.awake().collect();
-            awake.into_iter().for_each(|region| self.activity.visit_next_tick(region));
+            self.visit_awake_peers();
         }
+    }
+
+    /// Notices whether the applier makes progress. To be called before peers are ticked.
+    pub(super) fn check_applier(&mut self) {
+        if self.peers.unapplied_bytes() == 0 {
+            self.apply_awaited_since = None;
+        }
+        let ticks = self.apply_stalled_ticks();
+        self.env.apply_stalled = ticks >= u64::from(self.env.config.election_timeout_ticks);
+        if ticks == self.apply_ticks_max() {
+            self.visit_awake_peers();
+        }
+    }
+
+    fn apply_stalled_ticks(&self) -> u64 {
+        self.apply_awaited_since.map_or(0, |since| self.env.clock.count() - since)
+    }
+
+    /// For how long leaders wait for the applier.
+    fn apply_ticks_max(&self) -> u64 {
+        2 * u64::from(self.env.config.election_timeout_ticks)
+    }
+
+    /// Where many regions are active, their next visits may be far away.
+    fn visit_awake_peers(&mut self) {
+        let awake: Vec<RegionId> = self.activity.awake().collect();
+        awake.into_iter().for_each(|region| self.activity.visit_next_tick(region));
     }
 
     /// Divides the memory for applied entries among the regions that do not hibernate.

@@ -66,6 +66,9 @@ impl Store {
         self.dirty_peers.end_visit(region, slot);
         let added = slot.unapplied.add(&out.ready.apply[tasks_before..]);
         self.peers.count_unapplied(added, 0);
+        if added > 0 {
+            self.apply_awaited_since.get_or_insert(context.tick);
+        }
     }
 
     /// Lets leaders read old entries from the engine for followers that lag. The budget is for one

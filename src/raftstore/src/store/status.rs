@@ -30,6 +30,11 @@ impl Store {
         self.env.log_stalled
     }
 
+    /// Whether the applier has entries and has reported nothing for an election timeout.
+    pub fn is_apply_stalled(&self) -> bool {
+        self.env.apply_stalled
+    }
+
     /// The regions that this store leads.
     pub fn led_regions(&self) -> impl Iterator<Item = RegionId> {
         self.peers.iter().filter(|(_, peer)| peer.is_leader()).map(|(id, _)| id)
@@ -48,6 +53,7 @@ impl Store {
             hibernated: self.activity.hibernated_count(),
             log_writes_in_flight: self.log_writes.in_flight(),
             log_stalled: self.env.log_stalled,
+            apply_stalled: self.env.apply_stalled,
             disk: self.env.disk,
             unapplied_bytes: self.peers.unapplied_bytes(),
             snapshots_sending: self.sending.len(),

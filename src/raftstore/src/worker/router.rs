@@ -61,6 +61,7 @@ struct Queued {
 #[derive(Debug, Default)]
 struct Health {
     log_stalled: AtomicBool,
+    apply_stalled: AtomicBool,
 }
 
 impl std::fmt::Debug for Router {
@@ -98,6 +99,16 @@ impl Router {
     /// the store loop.
     pub fn is_log_stalled(&self) -> bool {
         self.health.log_stalled.load(Ordering::Relaxed)
+    }
+
+    /// The same for the applier.
+    pub fn is_apply_stalled(&self) -> bool {
+        self.health.apply_stalled.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether this is a change.
+    pub(super) fn set_apply_stalled(&self, stalled: bool) -> bool {
+        self.health.apply_stalled.swap(stalled, Ordering::Relaxed) != stalled
     }
 
     pub(super) fn set_log_stalled(&self, stalled: bool) {

@@ -63,6 +63,7 @@ impl StoreLoop {
             if now >= tick_at {
                 self.store.handle(StoreMsg::Tick, now);
                 self.report_stalled_log();
+                self.report_stalled_applier();
                 tick_at = next_tick(tick_at, self.tick, now);
             } else if log_writes_in_flight.count() >= self.options.log_writes_in_flight_max {
                 // The next `Persisted` wakes the loop. Until then a larger batch can form.
@@ -99,6 +100,22 @@ impl StoreLoop {
             );
         } else {
             slog::info!(self.fatal.log(), "the disk responds again: log writes complete");
+        }
+    }
+
+    fn report_stalled_applier(&self) {
+        let stalled = self.store.is_apply_stalled();
+        if !self.router.set_apply_stalled(stalled) {
+            return;
+        }
+        if stalled {
+            slog::warn!(
+                self.fatal.log(),
+                "no entries were applied for an election timeout: the engine or the disk hangs; \
+                if it lasts, other stores take over the regions that are written to"
+            );
+        } else {
+            slog::info!(self.fatal.log(), "entries are applied again");
         }
     }
 

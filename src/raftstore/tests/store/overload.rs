@@ -112,6 +112,37 @@ fn a_store_whose_disk_hangs_does_not_campaign() {
     assert_eq!(cluster.status(2).raft.role, Role::PreCandidate);
 }
 
+#[test]
+fn a_store_whose_applier_hangs_gives_its_leadership_up_and_takes_none() {
+    let mut cluster = Cluster::led_by(1);
+    (cluster.node(1).stall_apply, cluster.node(3).stall_apply) = (true, true);
+    let _waiting = cluster.write(1, put("k", "v"));
+    cluster.tick(2 * election_timeout(&cluster) - 1);
+    assert_eq!(cluster.leader(), 1, "slow is not hanging");
+    cluster.tick(3);
+    assert!(cluster.nodes[0].store.status().apply_stalled);
+    cluster.put(2, "after", "v");
+    let (slot, reply) = Slot::new();
+    cluster.send(2, StoreMsg::TransferLeader { header: header(), to: 10.into(), reply });
+    assert!(matches!(slot.take(), Some(Err(RegionError::Refused { .. }))));
+    cluster.isolate(2);
+    cluster.tick(4 * election_timeout(&cluster));
+    assert_eq!([1, 3].map(|store| cluster.status(store).raft.role), [Role::Follower; 2]);
+    cluster.node(1).stall_apply = false;
+    assert_eq!(cluster.elect(), 1);
+    assert!(!cluster.nodes[0].store.status().apply_stalled);
+}
+
+#[test]
+fn a_leader_stays_when_all_appliers_hang() {
+    let mut cluster = Cluster::led_by(1);
+    (1..=3).for_each(|store| cluster.node(store).stall_apply = true);
+    let _waiting = cluster.write(1, put("k", "v"));
+    cluster.tick(5 * election_timeout(&cluster));
+    (1..=3).for_each(|store| cluster.node(store).stall_apply = false);
+    cluster.put(1, "k", "w");
+}
+
 /// The entries that store 1 sends to store 3 in each of its next rounds.
 pub(crate) fn entries_sent(cluster: &mut Cluster) -> Vec<usize> {
     let mut sent = Vec::new();

@@ -105,7 +105,7 @@ impl StatsSource {
         stats.split_limits = Some(self.split_limits);
         stats.interval = Some(interval);
         stats.receiving_snap_count = saturate_u32(self.receiving.taken());
-        stats.is_busy = self.diagnostics.is_log_stalled();
+        stats.is_busy = self.diagnostics.is_stalled();
     }
 
     async fn read_store_status(&self, stats: &mut StoreStats) {

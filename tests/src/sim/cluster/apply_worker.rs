@@ -95,6 +95,10 @@ impl Cluster {
 
     /// Executes all queued tasks.
     pub(super) fn apply(&mut self, store: usize) -> Result<(), Failure> {
+        if self.processes[store].apply_hangs {
+            self.schedule(store, self.config.tick, StoreEvent::Apply);
+            return Ok(());
+        }
         let Some(running) = &mut self.processes[store].running else { return Ok(()) };
         running.apply_scheduled = false;
         let tasks = std::mem::take(&mut running.apply_waiting);

@@ -39,6 +39,11 @@ impl Cluster {
         self.processes[store].disk_hangs = hangs;
     }
 
+    /// While `hangs` is set, a store applies nothing.
+    pub fn set_apply_hangs(&mut self, store: usize, hangs: bool) {
+        self.processes[store].apply_hangs = hangs;
+    }
+
     pub fn set_disk_usage(&mut self, store: usize, usage: DiskUsage) {
         self.handle_msg(store, StoreMsg::DiskUsage(usage));
     }

@@ -57,8 +57,8 @@ pub(crate) struct Context<'a> {
     pub(crate) tick: u64,
     /// The newest log write that is durable, and with it all before.
     pub(crate) persisted_write: u64,
-    /// The store's log writes do not complete: its peers must not lead.
-    pub(crate) log_stalled: bool,
+    /// The store's log writer or applier makes no progress: its peers must not lead.
+    pub(crate) stalled: bool,
     /// The store's applier is far behind: its followers must not receive more entries.
     pub(crate) apply_full: bool,
     /// Bytes of applied entries that a region may keep in memory.

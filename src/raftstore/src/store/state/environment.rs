@@ -24,6 +24,8 @@ pub(crate) struct Environment {
     pub(crate) persisted_write: u64,
     /// Whether log writes are under way and none has completed for an election timeout.
     pub(crate) log_stalled: bool,
+    /// Whether the applier has entries and has reported nothing for an election timeout.
+    pub(crate) apply_stalled: bool,
     /// Whether the applier is so far behind that followers defer acknowledgements.
     pub(crate) apply_full: bool,
     /// Bytes of applied entries that each region may keep in memory.
@@ -43,13 +45,15 @@ impl Environment {
             now: Instant::ZERO,
             persisted_write: 0,
             log_stalled: false,
+            apply_stalled: false,
             apply_full: false,
         }
     }
 
     /// What this store tells the others.
     pub(crate) fn report(&self) -> StoreReport {
-        StoreReport { disk: self.disk, log_format: LOG_FORMAT }
+        let stalled = self.log_stalled || self.apply_stalled;
+        StoreReport { disk: self.disk, stalled, log_format: LOG_FORMAT }
     }
 
     /// What a peer needs for one step.
@@ -63,7 +67,7 @@ impl Environment {
             now: self.now,
             tick: self.clock.count(),
             persisted_write: self.persisted_write,
-            log_stalled: self.log_stalled,
+            stalled: self.log_stalled || self.apply_stalled,
             apply_full: self.apply_full,
             entry_cache_bytes: self.entry_cache_bytes,
         }

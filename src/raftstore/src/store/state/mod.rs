@@ -50,6 +50,8 @@ pub struct Store {
     pub(super) session_rounds: SessionRounds,
     pub(super) early_messages: EarlyMessages,
     pub(super) log_writes: LogWrites,
+    /// The tick since which a result of the applier is due.
+    pub(super) apply_awaited_since: Option<u64>,
     pub(super) output: PendingOutput,
     /// Snapshots given to the sender.
     pub(super) sending: BTreeSet<(RegionId, PeerId)>,
@@ -85,6 +87,7 @@ impl Store {
             session_rounds: SessionRounds::default(),
             early_messages: EarlyMessages::default(),
             log_writes: LogWrites::default(),
+            apply_awaited_since: None,
             output: PendingOutput::default(),
             sending: BTreeSet::new(),
             installing: BTreeSet::new(),
