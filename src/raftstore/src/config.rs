@@ -112,7 +112,7 @@ pub struct Config {
     /// wait for the disk, they drop appends. Default 64 MiB.
     pub unapplied_bytes_max: u64,
     /// Number of old entries that leaders read at once from the engine for followers that lag.
-    /// Meanwhile no message is handled and no heartbeat sent. Default 512.
+    /// Default 512.
     pub old_entries_max: usize,
     /// The same in bytes. Default 1 MiB.
     pub old_entries_bytes_max: u64,

@@ -21,7 +21,7 @@
 //! | `ready` | the outputs that peers add to a [`StoreReady`] |
 //! | [`msg`] | all inputs and outputs of a store |
 //! | [`apply`], [`snapshot`], [`scan`] | the state machine, moving a whole region, reading one |
-//! | [`local_reader`] | reads without the store loop |
+//! | [`local_reader`], [`log_read`] | reads of data and of old entries without the store loop |
 //! | [`command`], [`keys`], `records`, [`raw_value`] | what is in the log and on disk |
 //! | [`config`], [`error`], [`status`] | settings, errors for clients, reports for operators |
 
@@ -32,6 +32,7 @@ pub mod error;
 pub mod keys;
 mod lease;
 pub mod local_reader;
+pub mod log_read;
 pub mod membership;
 pub mod msg;
 mod peer;

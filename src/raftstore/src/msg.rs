@@ -15,6 +15,7 @@ use raft::{LogIndex, Term};
 use crate::apply::{ApplyResult, ApplyTask, SnapshotReady};
 use crate::command::{Request, WriteResult};
 use crate::local_reader::ReadPermit;
+use crate::log_read::{LogRead, LogReadResult};
 use crate::reply::Reply;
 use crate::snapshot::{ReceivedSnapshot, SnapshotInstall};
 use crate::status::StoreStatus;
@@ -63,6 +64,8 @@ pub enum StoreMsg {
     },
     /// The free space of this store's disk has crossed a limit.
     DiskUsage(DiskUsage),
+    /// From the log reader.
+    LogRead(LogReadResult),
     /// From the applier.
     Applied(Vec<ApplyResult>),
     /// From the applier: a requested snapshot.
@@ -296,6 +299,8 @@ pub struct RegionHeartbeat {
 pub struct StoreReady {
     /// For the log writer. The store can continue before the write is finished.
     pub log_write: Option<LogWrite>,
+    /// For the log reader; each ends with [`StoreMsg::LogRead`].
+    pub log_reads: Vec<LogRead>,
     /// For other stores, in order. Any message may be lost. They need not wait for `log_write`.
     pub messages: Vec<RaftMessage>,
     /// For the applier, in order.
@@ -331,6 +336,7 @@ impl StoreReady {
     pub fn is_empty(&self) -> bool {
         let StoreReady {
             log_write,
+            log_reads,
             messages,
             apply,
             snapshots,
@@ -346,6 +352,7 @@ impl StoreReady {
             poisoned,
         } = self;
         log_write.is_none()
+            && log_reads.is_empty()
             && messages.is_empty()
             && apply.is_empty()
             && snapshots.is_empty()

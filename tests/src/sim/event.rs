@@ -9,6 +9,7 @@ use proto::ids::{PeerId, RegionId};
 use proto::raft_serverpb::RaftMessage;
 use raftstore::ReadPermit;
 use raftstore::apply::HashTask;
+use raftstore::log_read::LogReadResult;
 use raftstore::msg::SplitCheck;
 use raftstore::snapshot::SnapshotInstall;
 
@@ -54,6 +55,8 @@ pub enum StoreEvent {
     Ready,
     /// The current sync of the log has finished.
     Synced,
+    /// A read of old log entries has finished.
+    LogRead(Box<LogReadResult>),
     /// Run the queued apply tasks.
     Apply,
     ClientRequest(ClientRequest),
@@ -106,6 +109,7 @@ impl StoreEvent {
             StoreEvent::Measure(_) => 17,
             StoreEvent::Hash(_) => 18,
             StoreEvent::Txn(_) => 19,
+            StoreEvent::LogRead(_) => 45,
         }
     }
 }

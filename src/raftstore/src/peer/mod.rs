@@ -66,4 +66,3 @@ pub(crate) use self::propose::refused;
 pub(crate) use self::ready::AwaitedEvents;
 pub(crate) use self::send::{FastPath, is_first_message};
 pub(crate) use self::state::{Context, Peer};
-pub(crate) use self::storage::ReadBudget;

@@ -9,8 +9,8 @@
 use raft::{Entry, Ready, Role};
 
 use super::state::{Context, Peer, SizeRequest};
-use super::storage::ReadBudget;
 use crate::apply::ApplyTask;
+use crate::log_read::{LogRead, LogReadResult};
 use crate::planted::{Bug, planted};
 use crate::ready::ReadyBuilder;
 
@@ -118,17 +118,46 @@ impl Peer {
         self.raft.storage_mut().take_read_request()
     }
 
-    /// Sends old entries to followers that lag, within `budget`. Returns what is left of it.
+    /// It is this peer's turn: has the entries read, if they are still of use.
+    pub(crate) fn begin_log_read(&mut self, context: &Context<'_>, out: &mut ReadyBuilder) {
+        let (Some(term), Some(wanted)) =
+            (self.leadership.term(), self.raft.storage().wanted_entries())
+        else {
+            self.raft.storage_mut().offer_old_entries(None, Vec::new());
+            return self.raft.storage_mut().release_old_entries();
+        };
+        let config = context.config;
+        out.ready.log_reads.push(LogRead {
+            region: self.region.id(),
+            term,
+            from: wanted.start,
+            to: wanted.end.min(wanted.start + config.old_entries_max as u64),
+            bytes_max: config.old_entries_bytes_max.min(config.append_bytes_max),
+        });
+    }
+
+    /// Whether the log still has the entries that it had when `read` began.
+    pub(crate) fn is_current(&self, read: &LogRead) -> bool {
+        self.leadership.term() == Some(read.term)
+            && read.from > self.raft.storage().truncated_index()
+    }
+
+    /// Sends the entries that were read to the followers that lack them.
     pub(crate) fn send_old_entries(
         &mut self,
-        budget: ReadBudget,
+        result: LogReadResult,
         context: &Context<'_>,
         out: &mut ReadyBuilder,
-    ) -> ReadBudget {
-        self.raft.storage_mut().begin_reads(budget);
-        self.raft.retry_appends();
-        self.collect_ready(context, out);
-        self.raft.storage_mut().end_reads()
+    ) {
+        let entries = result.entries.ok().filter(|_| self.is_current(&result.read));
+        self.raft
+            .storage_mut()
+            .offer_old_entries(result.previous_term, entries.unwrap_or_default());
+        if !self.is_hibernated() {
+            self.raft.retry_appends();
+            self.collect_ready(context, out);
+        }
+        self.raft.storage_mut().release_old_entries();
     }
 
     /// Makes the record of a membership change durable: a synced log write covers all that was

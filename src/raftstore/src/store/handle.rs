@@ -27,6 +27,7 @@ impl Store {
             StoreMsg::Persisted { number } => self.on_persisted(number),
             StoreMsg::WriteFailed { reason } => self.poison(reason),
             StoreMsg::DiskUsage(usage) => self.on_disk_usage(usage),
+            StoreMsg::LogRead(result) => self.on_log_read(result),
             StoreMsg::Applied(results) => self.on_applied(results),
             StoreMsg::SnapshotReady(ready) => self.on_snapshot_made(ready),
             StoreMsg::SnapshotReceived { message, file } => self.on_snapshot(message, file),
@@ -300,6 +301,7 @@ impl Store {
             | StoreMsg::Persisted { .. }
             | StoreMsg::WriteFailed { .. }
             | StoreMsg::DiskUsage(_)
+            | StoreMsg::LogRead(_)
             | StoreMsg::Applied(_)
             | StoreMsg::SnapshotReady(_)
             | StoreMsg::SnapshotReceived { .. }

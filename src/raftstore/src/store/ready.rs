@@ -3,10 +3,14 @@
 use proto::ids::RegionId;
 
 use super::state::{Drain, Store};
+use crate::log_read::LogReadResult;
 use crate::msg::{LogWrite, StoreReady};
-use crate::peer::{Context, Peer, ReadBudget};
+use crate::peer::{Context, Peer};
 use crate::ready::ReadyBuilder;
 use crate::time::Instant;
+
+/// Reads of old entries under way. Limits their memory, and what one round sends.
+const LOG_READS_MAX: usize = 4;
 
 /// What peers want from the store at the end of a round.
 #[derive(Default)]
@@ -71,27 +75,30 @@ impl Store {
         }
     }
 
-    /// Lets leaders read old entries from the engine for followers that lag. The budget is for one
-    /// round, so that messages and ticks are handled in between; regions take turns.
-    fn send_old_entries(&mut self, out: &mut ReadyBuilder, requests: &mut PeerRequests) {
-        let mut budget = ReadBudget {
-            entries: self.env.config.old_entries_max,
-            bytes: self.env.config.old_entries_bytes_max,
-        };
-        for _ in 0..self.dirty_peers.awaiting_reads() {
-            if budget.is_used_up() {
-                return;
-            }
-            let Some(region) = self.dirty_peers.next_awaiting_reads() else { return };
-            self.collect(region, out, requests, |peer, context, out| {
-                budget = peer.send_old_entries(budget, context, out);
-            });
+    pub(super) fn on_log_read(&mut self, result: LogReadResult) {
+        let region = result.read.region;
+        self.log_reads_in_flight -= 1;
+        if let Err(detail) = &result.entries
+            && self.peers.get(region).is_some_and(|peer| peer.is_current(&result.read))
+        {
+            return self.poison(format!("region {region}: Raft log: {detail}"));
         }
+        self.old_entries.push(result);
     }
 
-    /// Whether leaders still wait to read old entries: the next `StoreReady` has some of them.
-    pub fn has_old_entries_to_send(&self) -> bool {
-        self.dirty_peers.awaiting_reads() > 0
+    /// Sends the old entries that were read, and has the next ones read; regions take turns.
+    fn send_old_entries(&mut self, out: &mut ReadyBuilder, requests: &mut PeerRequests) {
+        for result in std::mem::take(&mut self.old_entries) {
+            self.collect(result.read.region, out, requests, |peer, context, out| {
+                peer.send_old_entries(result, context, out);
+            });
+        }
+        while self.log_reads_in_flight + out.ready.log_reads.len() < LOG_READS_MAX
+            && let Some(region) = self.dirty_peers.next_awaiting_reads()
+        {
+            self.collect(region, out, requests, Peer::begin_log_read);
+        }
+        self.log_reads_in_flight += out.ready.log_reads.len();
     }
 
     fn begin_ready(&mut self) -> ReadyBuilder {

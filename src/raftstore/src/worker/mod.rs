@@ -5,6 +5,7 @@
 //!  (clients,   (Store)     ├─▶ applier ─────┤   one engine write for all queued tasks; replies
 //!   transport)    ▲        ├─▶ installer ───┤   installs snapshots, deletes files
 //!                 │        ├─▶ scanner ─────┤   reads whole regions: sizes, split keys, hashes
+//!                 │        ├─▶ log reader ──┤   reads old entries for followers that lag
 //!                 │        └─▶ Transport, SchedulerSender (must not block)
 //!                 └─────────────────────────┘   Persisted, Applied, SnapshotReady,
 //!                 SnapshotInstalled, …
@@ -37,6 +38,7 @@ mod counters;
 mod fatal;
 mod installer;
 mod interfaces;
+mod log_reader;
 mod log_writer;
 mod options;
 mod router;
@@ -105,16 +107,13 @@ impl Worker {
         let fatal = Fatal::new(router.clone(), on_fatal, log.clone());
         let reader = store.local_reader();
 
-        let (log_sender, log_writes) = unbounded();
-        let (apply_sender, tasks) = unbounded();
-        let (install_sender, installs) = unbounded();
-        let (scan_sender, scans) = unbounded();
-        let queues = Queues {
-            log: log_sender,
-            apply: apply_sender,
-            install: install_sender,
-            scan: scan_sender.clone(),
-        };
+        let (log_write, log_writes) = unbounded();
+        let (log_read, log_reads) = unbounded();
+        let (apply, tasks) = unbounded();
+        let (install, installs) = unbounded();
+        let (scan, scans) = unbounded();
+        let queues = Queues { log: log_write, log_read, apply, install, scan: scan.clone() };
+        let log_reader = log_reader::LogReader { engine: engine.clone(), router: router.clone() };
         let writer = log_writer::LogWriter {
             engine: engine.clone(),
             router: router.clone(),
@@ -124,7 +123,7 @@ impl Worker {
         let (applier, workers) = apply_pool::applier(engine.clone(), options.apply_threads);
         let applier = apply_loop::ApplyLoop {
             applier,
-            scans: scan_sender,
+            scans: scan,
             router: router.clone(),
             counters: counters.clone(),
         };
@@ -155,6 +154,7 @@ impl Worker {
         };
         let mut threads = vec![
             spawn("log-writer", &fatal, move || writer.run(&log_writes))?,
+            spawn("log-reader", &fatal, move || log_reader.run(&log_reads))?,
             spawn("applier", &fatal, move || applier.run(&tasks))?,
             spawn("installer", &fatal, move || installer.run(&installs))?,
             spawn("scanner", &fatal, move || scanner.run(&scans))?,

@@ -15,6 +15,7 @@ use super::options::WorkerOptions;
 use super::router::{Input, Router};
 use super::scanner::ScannerTask;
 use crate::apply::ApplyTask;
+use crate::log_read::LogRead;
 use crate::msg::{LogWrite, StoreMsg, StoreReady};
 use crate::store::Store;
 use crate::time::Instant;
@@ -22,6 +23,7 @@ use crate::time::Instant;
 /// The queues that the store loop feeds.
 pub(super) struct Queues {
     pub(super) log: Sender<LogWrite>,
+    pub(super) log_read: Sender<LogRead>,
     pub(super) apply: Sender<Vec<ApplyTask>>,
     pub(super) install: Sender<InstallerTask>,
     pub(super) scan: Sender<ScannerTask>,
@@ -192,7 +194,7 @@ impl StoreLoop {
             return;
         }
         add(&self.counters.turns, 1);
-        let Queues { log, apply, install, scan } = &self.queues;
+        let Queues { log, log_read, apply, install, scan } = &self.queues;
         // Sending fails only if the other thread has ended. It has reported the reason.
         if let Some(write) = ready.log_write {
             let _ = log.send(write);
@@ -202,6 +204,9 @@ impl StoreLoop {
         }
         if !ready.apply.is_empty() {
             let _ = apply.send(ready.apply);
+        }
+        for read in ready.log_reads {
+            let _ = log_read.send(read);
         }
         for snapshot in ready.snapshots {
             let done = SnapshotDone::new(self.router.clone(), &snapshot);

@@ -61,6 +61,8 @@ pub(crate) struct Node {
     pub(crate) stall_log: bool,
     /// While set, apply tasks are not executed.
     pub(crate) stall_apply: bool,
+    /// While set, reads of old entries do not return.
+    pub(crate) stall_reads: bool,
     /// The process is not running.
     pub(crate) down: bool,
     /// Another node may pose as the leader and commit invalid entries. Then the process ends, as it
@@ -90,6 +92,7 @@ impl Node {
             },
             stall_log: false,
             stall_apply: false,
+            stall_reads: false,
             down: false,
             gets_invalid_entries: false,
             writes: VecDeque::new(),
@@ -422,6 +425,11 @@ impl Cluster {
         node.seen.region_queries.extend(ready.region_queries);
         node.seen.drained |= ready.drained;
         node.seen.alarms.extend(ready.alarms);
+        node.seen.log_reads.extend(ready.log_reads);
+        for read in node.seen.log_reads.extract_if(.., |_| !node.stall_reads) {
+            node.store.handle(StoreMsg::LogRead(read.run(node.engine.as_ref())), now);
+            moved = true;
+        }
         for check in ready.split_checks {
             let checked = measure(check, node.engine.snapshot().as_ref()).unwrap();
             node.store.handle(StoreMsg::SplitChecked(checked), now);

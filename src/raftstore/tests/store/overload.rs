@@ -185,6 +185,33 @@ fn a_follower_that_was_away_is_brought_up_to_date_in_small_steps() {
 }
 
 #[test]
+fn a_leader_serves_while_a_read_of_old_entries_hangs() {
+    for compacted_meanwhile in [false, true] {
+        let mut cluster = Cluster::led_by_with(1, |config| {
+            config.entry_cache_bytes_max = 0;
+            config.log_gc_count_limit = 30;
+        });
+        cluster.isolate(3);
+        (0..10).for_each(|_| cluster.put(1, "k", "v"));
+        cluster.tick(5);
+        cluster.node(1).stall_reads = true;
+        cluster.blocked_links.clear();
+        cluster.tick(3 * election_timeout(&cluster));
+        cluster.put(1, "k", "w");
+        assert_eq!((cluster.stored(3, "k"), cluster.node(1).seen.log_reads.len()), (None, 1));
+        if compacted_meanwhile {
+            (0..200).for_each(|_| cluster.put(1, "k", "v"));
+            cluster.tick(30);
+            assert!(cluster.status(1).raft.first_index > cluster.node(1).seen.log_reads[0].from);
+        }
+        cluster.node(1).stall_reads = false;
+        cluster.tick(1);
+        cluster.put(1, "k", "x");
+        cluster.until_equal();
+    }
+}
+
+#[test]
 fn a_follower_that_applies_slowly_receives_a_limited_number_of_entries() {
     let mut cluster = Cluster::led_by_with(1, |config| {
         config.unapplied_bytes_max = 1000;

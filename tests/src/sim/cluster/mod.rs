@@ -23,6 +23,7 @@ mod call_state;
 mod calls;
 mod hibernation_checks;
 mod lifecycle;
+mod log_reader;
 mod log_writer;
 mod operations;
 mod outcome;

@@ -64,6 +64,7 @@ impl Cluster {
             StoreEvent::Tick => self.tick(store),
             StoreEvent::Ready => return self.turn(store),
             StoreEvent::Synced => self.synced(store),
+            StoreEvent::LogRead(result) => self.handle_msg(store, StoreMsg::LogRead(*result)),
             StoreEvent::Apply => return self.apply(store),
             StoreEvent::ClientRequest(req) => self.on_client_request(store, req)?,
             StoreEvent::ReadPermitted(req, permit) => {
@@ -157,13 +158,11 @@ impl Cluster {
         let Some(running) = &mut self.processes[store].running else { return Ok(()) };
         running.ready_scheduled = false;
         let turn = running.store.ready(local);
-        if running.store.has_old_entries_to_send() {
-            self.schedule_ready(store);
-        }
         self.spend_engine_reads(store);
         self.handle_replies(store);
         let StoreReady {
             log_write,
+            log_reads,
             messages,
             apply,
             snapshots,
@@ -183,6 +182,7 @@ impl Cluster {
             return Ok(());
         }
         log_write.map_or(Ok(()), |write| self.write_log(store, write))?;
+        log_reads.into_iter().for_each(|read| self.read_log(store, read));
         self.check_all_sent(store, &messages)?;
         for message in messages {
             self.send(store, message)?;

@@ -1,76 +1,65 @@
-//! Old entries that a leader reads from the engine for followers that lag.
+//! Old entries that a leader needs for followers that lag.
 //!
-//! While one region reads, no other region gets its messages or ticks. So Raft gets such entries
-//! only within a budget; otherwise it is told that they are not available yet, and the store calls
-//! again when it is the region's turn ([`crate::store`], `ready`).
+//! Raft is told that entries outside the cache are not available yet. The store has them read
+//! ([`crate::log_read`]), one message's worth at a time, and lets Raft try again with them.
 
-/// How much may be read.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ReadBudget {
-    pub(crate) entries: usize,
-    pub(crate) bytes: u64,
-}
+use std::collections::VecDeque;
 
-impl ReadBudget {
-    pub(crate) fn is_used_up(&self) -> bool {
-        self.entries == 0 || self.bytes == 0
-    }
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Request {
-    #[default]
-    None,
-    /// Raft was refused; the store does not know yet.
-    New,
-    /// The store gives this region its turn.
-    Queued,
-}
+use raft::{Entry, LogIndex, Term};
 
 #[derive(Debug, Default)]
 pub(super) struct LogReads {
-    left: ReadBudget,
-    request: Request,
+    /// The first index of each wanted read; followers take turns.
+    wanted: VecDeque<LogIndex>,
+    /// The store knows of the first one: it is queued or being read.
+    requested: bool,
+    /// The result of the last read, while Raft tries again.
+    entries: Vec<Entry>,
+    previous_term: Option<Term>,
 }
 
 impl LogReads {
-    /// What may be read now; `None` if the region has to wait for its turn.
-    pub(super) fn budget(&mut self) -> Option<ReadBudget> {
-        if self.left.is_used_up() {
-            if self.request == Request::None {
-                self.request = Request::New;
-            }
-            return None;
+    /// Entries of `[from, to)` if they were read; otherwise they are wanted from now on.
+    pub(super) fn entries(&mut self, from: LogIndex, to: LogIndex) -> Option<Vec<Entry>> {
+        if self.begins_at(from) {
+            return Some(
+                self.entries.iter().take_while(|entry| entry.index < to).cloned().collect(),
+            );
         }
-        Some(self.left)
+        if !self.wanted.contains(&from) {
+            self.wanted.push_back(from);
+        }
+        None
     }
 
-    pub(super) fn on_read(&mut self, entries: usize, bytes: u64) {
-        self.left.entries = self.left.entries.saturating_sub(entries);
-        self.left.bytes = self.left.bytes.saturating_sub(bytes);
+    /// The term of the entry at `index`, if that is the one before those that were read.
+    pub(super) fn term(&self, index: LogIndex) -> Option<Term> {
+        self.previous_term.filter(|_| self.begins_at(index.next()))
+    }
+
+    fn begins_at(&self, index: LogIndex) -> bool {
+        self.entries.first().is_some_and(|entry| entry.index == index)
     }
 
     /// Whether there is a request that the store does not know of. Returns true once for each.
     pub(super) fn take_request(&mut self) -> bool {
-        let new = self.request == Request::New;
-        if new {
-            self.request = Request::Queued;
-        }
-        new
+        !self.wanted.is_empty() && !std::mem::replace(&mut self.requested, true)
     }
 
-    /// It is this region's turn.
-    pub(super) fn new(budget: ReadBudget) -> LogReads {
-        LogReads { left: budget, request: Request::None }
+    pub(super) fn first_wanted(&self) -> Option<LogIndex> {
+        self.wanted.front().copied()
     }
 
-    pub(super) fn is_idle(&self) -> bool {
-        self.left.is_used_up() && self.request == Request::None
+    /// Ends the first request.
+    pub(super) fn on_read(&mut self, previous_term: Option<Term>, entries: Vec<Entry>) {
+        self.wanted.pop_front();
+        (self.requested, self.previous_term, self.entries) = (false, previous_term, entries);
     }
 
-    /// Ends the turn. Returns what is left of the budget.
-    pub(super) fn end(&mut self) -> ReadBudget {
-        std::mem::take(&mut self.left)
+    /// Drops the entries. Returns whether no others are wanted.
+    pub(super) fn release(&mut self) -> bool {
+        self.entries = Vec::new();
+        self.wanted.is_empty()
     }
 }
 
@@ -79,18 +68,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_region_asks_once_for_each_turn() {
-        let mut reads = LogReads::default();
-        assert_eq!((reads.budget(), reads.budget()), (None, None));
+    fn two_followers_take_turns_with_one_read_at_a_time() {
+        let (mut reads, end) = (LogReads::default(), LogIndex(99));
+        for from in [7, 50, 7] {
+            assert_eq!(reads.entries(LogIndex(from), end), None);
+        }
         assert!(reads.take_request() && !reads.take_request());
-        assert_eq!(reads.budget(), None);
-        assert!(!reads.take_request(), "it is in the queue");
-        let mut reads = LogReads::new(ReadBudget { entries: 10, bytes: 100 });
-        reads.on_read(4, 60);
-        assert_eq!(reads.budget(), Some(ReadBudget { entries: 6, bytes: 40 }));
-        reads.on_read(1, 50);
-        assert_eq!(reads.budget(), None);
-        assert!(reads.end().is_used_up());
-        assert!(reads.take_request() && !reads.is_idle());
+        let read = vec![Entry { index: LogIndex(7), ..Entry::default() }];
+        reads.on_read(Some(Term(6)), read.clone());
+        assert_eq!(reads.entries(LogIndex(7), end), Some(read));
+        assert_eq!((reads.term(LogIndex(6)), reads.term(LogIndex(49))), (Some(Term(6)), None));
+        assert_eq!(reads.entries(LogIndex(8), end), None);
+        assert!(!reads.release() && reads.take_request());
+        assert_eq!(reads.first_wanted(), Some(LogIndex(50)));
     }
 }

@@ -19,10 +19,12 @@
 mod entry_cache;
 mod log_reads;
 mod snapshot_requests;
+mod term_starts;
 #[cfg(test)]
 mod tests;
 
 use std::cell::{Cell, RefCell};
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -35,10 +37,11 @@ use raft::{
 
 use self::entry_cache::EntryCache;
 use self::log_reads::LogReads;
-pub(crate) use self::log_reads::ReadBudget;
 use self::snapshot_requests::SnapshotRequests;
+use self::term_starts::TermStarts;
 use crate::apply::ApplyState;
 use crate::keys::{self, Key};
+use crate::log_read::read_entry;
 use crate::planted::{Bug, planted};
 use crate::records::{self, Corruption, INITIAL_INDEX, INITIAL_TERM, ReadError};
 
@@ -48,7 +51,7 @@ const SINGLE_DELETES_MAX: u64 = 64;
 pub(crate) struct PeerStorage {
     engine: Arc<dyn Engine>,
     region: RegionId,
-    initial: Box<InitialState>,
+    rare: Box<RarelyUsed>,
     truncated_index: LogIndex,
     truncated_term: Term,
     /// This process has deleted all entries below; `None` before its first deletion.
@@ -61,6 +64,12 @@ pub(crate) struct PeerStorage {
     snapshot_requests: RefCell<SnapshotRequests>,
     /// Boxed, because few regions read old entries.
     log_reads: Cell<Option<Box<LogReads>>>,
+}
+
+/// Kept apart, so that a visit of the peer touches less memory.
+struct RarelyUsed {
+    initial: InitialState,
+    terms: TermStarts,
 }
 
 /// The position before the first entry of a log.
@@ -106,6 +115,7 @@ impl PeerStorage {
         let mut storage = PeerStorage::initial(engine, region, conf_state, start, hard_state);
         storage.last_index = last_index;
         storage.last_term = last_term;
+        storage.rare.terms = TermStarts::new(last_index, last_term);
         Ok(storage)
     }
 
@@ -120,7 +130,10 @@ impl PeerStorage {
         PeerStorage {
             engine,
             region,
-            initial: Box::new(InitialState { hard_state, conf_state }),
+            rare: Box::new(RarelyUsed {
+                initial: InitialState { hard_state, conf_state },
+                terms: TermStarts::new(start.index, start.term),
+            }),
             truncated_index: start.index,
             truncated_term: start.term,
             deleted_below: None,
@@ -160,6 +173,9 @@ impl PeerStorage {
         }
         self.delete_suffix(last.index.next(), batch);
         self.cache.append(entries);
+        if first.index <= self.last_index || last.term != self.last_term {
+            self.rare.terms.append(entries);
+        }
         self.last_index = last.index;
         self.last_term = last.term;
     }
@@ -196,6 +212,7 @@ impl PeerStorage {
         self.truncated_index = index;
         self.truncated_term = term;
         self.cache.trim(index, 0);
+        self.rare.terms.truncate(index);
     }
 
     /// Replaces the whole log by a snapshot.
@@ -207,6 +224,7 @@ impl PeerStorage {
         self.truncated_term = start.term;
         self.last_index = start.index;
         self.last_term = start.term;
+        self.rare.terms = TermStarts::new(start.index, start.term);
         self.cache.clear();
     }
 
@@ -217,6 +235,7 @@ impl PeerStorage {
         self.truncated_term = start.term;
         self.last_index = start.index;
         self.last_term = start.term;
+        self.rare.terms = TermStarts::new(start.index, start.term);
     }
 
     /// Drops cached entries up to `last`, which must be written and applied, until `bytes_max` are
@@ -245,17 +264,27 @@ impl PeerStorage {
         self.log_reads.get_mut().as_mut().is_some_and(|reads| reads.take_request())
     }
 
-    /// From now on Raft may read old entries within `budget`.
-    pub(crate) fn begin_reads(&mut self, budget: ReadBudget) {
-        *self.log_reads.get_mut() = Some(Box::new(LogReads::new(budget)));
+    fn with_log_reads<T>(&self, act: impl FnOnce(&mut Option<Box<LogReads>>) -> T) -> T {
+        let mut reads = self.log_reads.take();
+        let value = act(&mut reads);
+        self.log_reads.set(reads);
+        value
     }
 
-    /// Ends that, and returns what is left of the budget.
-    pub(crate) fn end_reads(&mut self) -> ReadBudget {
-        let reads = self.log_reads.get_mut();
-        let left = reads.as_mut().map_or_else(ReadBudget::default, |reads| reads.end());
-        reads.take_if(|reads| reads.is_idle());
-        left
+    /// The old entries that Raft wants next; `None` if they are compacted or cached by now.
+    pub(crate) fn wanted_entries(&self) -> Option<Range<LogIndex>> {
+        let from = self.with_log_reads(|reads| reads.as_ref()?.first_wanted())?;
+        let to = self.cache.first_index().unwrap_or(self.last_index.next());
+        (self.truncated_index < from && from < to).then_some(from..to)
+    }
+
+    /// Ends that request. Raft gets `entries` until [`PeerStorage::release_old_entries`].
+    pub(crate) fn offer_old_entries(&mut self, previous_term: Option<Term>, entries: Vec<Entry>) {
+        self.log_reads.get_mut().get_or_insert_default().on_read(previous_term, entries);
+    }
+
+    pub(crate) fn release_old_entries(&mut self) {
+        self.log_reads.get_mut().take_if(|reads| reads.release());
     }
 
     #[cfg(test)]
@@ -264,25 +293,18 @@ impl PeerStorage {
     }
 
     fn read_entry(&self, index: LogIndex) -> Result<Entry, StorageError> {
-        let key = Key::LogEntry(self.region, index).encode();
-        let stored = self.engine.get(Cf::Raft, &key).map_err(|e| corrupt(&e.to_string()))?;
-        let bytes = stored.ok_or_else(|| corrupt(&format!("entry {index} is missing")))?;
-        let entry = records::decode_entry(bytes).map_err(|e| corrupt(&e))?;
-        if entry.index != index {
-            return Err(corrupt(&format!("entry {index} claims to be {}", entry.index)));
-        }
-        Ok(entry)
+        read_entry(self.engine.as_ref(), self.region, index).map_err(StorageError::Corrupt)
     }
 
     fn read_entries(
         &self,
         from: LogIndex,
         to: LogIndex,
-        max: ReadBudget,
+        bytes_max: u64,
     ) -> Result<Vec<Entry>, StorageError> {
         let mut found = Vec::new();
         let mut size_bytes = 0;
-        for index in (from.0..to.0).take(max.entries) {
+        for index in from.0..to.0 {
             // The newer part of the range may be cached, and not written yet.
             let held = self.cache.range(LogIndex(index), LogIndex(index).next(), u64::MAX);
             let entry = match held.and_then(|mut entries| entries.pop()) {
@@ -290,7 +312,7 @@ impl PeerStorage {
                 None => self.read_entry(LogIndex(index))?,
             };
             size_bytes += entry.size_bytes();
-            if size_bytes > max.bytes && !found.is_empty() {
+            if size_bytes > bytes_max && !found.is_empty() {
                 break;
             }
             found.push(entry);
@@ -319,10 +341,6 @@ impl std::fmt::Debug for PeerStorage {
     }
 }
 
-fn corrupt(detail: &str) -> StorageError {
-    StorageError::Corrupt(detail.to_owned())
-}
-
 /// The stored entry with the highest index.
 fn last_entry(engine: &dyn Engine, region: RegionId) -> Result<Option<Entry>, ReadError> {
     let snapshot = engine.snapshot();
@@ -346,7 +364,7 @@ pub(crate) fn log_start(state: &ApplyState) -> LogStart {
 
 impl Storage for PeerStorage {
     fn initial_state(&self) -> Result<InitialState, StorageError> {
-        Ok(InitialState::clone(&self.initial))
+        Ok(self.rare.initial.clone())
     }
 
     fn entries(
@@ -358,9 +376,7 @@ impl Storage for PeerStorage {
         self.check_range(from, to)?;
         match self.cache.range(from, to, max_bytes) {
             Some(entries) => Ok(entries),
-            None => {
-                self.read_entries(from, to, ReadBudget { entries: usize::MAX, bytes: max_bytes })
-            }
+            None => self.read_entries(from, to, max_bytes),
         }
     }
 
@@ -377,19 +393,8 @@ impl Storage for PeerStorage {
         if let Some(entries) = self.cache.range(from, to, max_bytes) {
             return Ok(entries);
         }
-        let mut reads = self.log_reads.take().unwrap_or_default();
-        let found = match reads.budget() {
-            Some(left) => {
-                let bytes = left.bytes.min(max_bytes);
-                self.read_entries(from, to, ReadBudget { bytes, ..left })
-            }
-            None => Err(StorageError::LogTemporarilyUnavailable),
-        };
-        if let Ok(entries) = &found {
-            reads.on_read(entries.len(), entries.iter().map(Entry::size_bytes).sum());
-        }
-        self.log_reads.set(Some(reads));
-        found
+        let found = self.with_log_reads(|reads| reads.get_or_insert_default().entries(from, to));
+        found.ok_or(StorageError::LogTemporarilyUnavailable)
     }
 
     fn term(&self, index: LogIndex) -> Result<Term, StorageError> {
@@ -405,7 +410,8 @@ impl Storage for PeerStorage {
         if index > self.last_index {
             return Err(StorageError::Unavailable);
         }
-        match self.cache.term(index) {
+        let known = self.cache.term(index).or_else(|| self.rare.terms.term(index));
+        match known.or_else(|| self.with_log_reads(|reads| reads.as_ref()?.term(index))) {
             Some(term) => Ok(term),
             None => Ok(self.read_entry(index)?.term),
         }

@@ -73,6 +73,17 @@ fn a_shorter_suffix_leaves_nothing_of_the_longer_one() {
 }
 
 #[test]
+fn the_terms_of_appended_entries_are_known_without_the_engine() {
+    let ((mut storage, _empty), mut unwritten) = (fresh(), WriteBatch::new());
+    for (from, to, term) in [(6, 10, 6), (10, 12, 7), (9, 11, 8), (11, 13, 8)] {
+        storage.append(&entries(from, to, term), &mut unwritten);
+    }
+    storage.truncate(LogIndex(7), Term(6), &mut unwritten);
+    storage.trim_cache(LogIndex(12), 0);
+    assert_eq!([8, 9, 10, 11].map(|index| storage.term(LogIndex(index)).unwrap().0), [6, 8, 8, 8]);
+}
+
+#[test]
 fn a_truncated_log_stays_truncated() {
     let (mut storage, engine) = fresh();
     append(&mut storage, &engine, &entries(6, 20, 6));

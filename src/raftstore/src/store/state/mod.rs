@@ -32,6 +32,7 @@ use self::output::PendingOutput;
 use self::peer_activity::PeerActivity;
 use self::pending_peers::PendingPeers;
 use self::session_rounds::SessionRounds;
+use crate::log_read::LogReadResult;
 use crate::peer::{Context, Peer};
 use crate::ready::LogWrites;
 use crate::status::StoreCounters;
@@ -50,6 +51,9 @@ pub struct Store {
     pub(super) session_rounds: SessionRounds,
     pub(super) early_messages: EarlyMessages,
     pub(super) log_writes: LogWrites,
+    pub(super) log_reads_in_flight: usize,
+    /// Read since the last `StoreReady`.
+    pub(super) old_entries: Vec<LogReadResult>,
     /// The tick since which a result of the applier is due.
     pub(super) apply_awaited_since: Option<u64>,
     pub(super) output: PendingOutput,
@@ -87,6 +91,8 @@ impl Store {
             session_rounds: SessionRounds::default(),
             early_messages: EarlyMessages::default(),
             log_writes: LogWrites::default(),
+            log_reads_in_flight: 0,
+            old_entries: Vec::new(),
             apply_awaited_since: None,
             output: PendingOutput::default(),
             sending: BTreeSet::new(),

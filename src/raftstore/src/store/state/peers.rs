@@ -105,10 +105,6 @@ impl DirtyPeers {
         self.awaiting_reads.pop_front()
     }
 
-    pub(crate) fn awaiting_reads(&self) -> usize {
-        self.awaiting_reads.len()
-    }
-
     /// The peers that must be told that a log write is durable.
     pub(crate) fn take_awaiting_write(&mut self) -> Vec<RegionId> {
         take_sorted(&mut self.awaiting_write)

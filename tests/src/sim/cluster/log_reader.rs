@@ -1,0 +1,20 @@
+//! The log reader: reads of old entries take time, during which the store goes on.
+
+use super::Cluster;
+use crate::sim::event::StoreEvent;
+use crate::sim::time::Nanos;
+use raftstore::log_read::LogRead;
+
+impl Cluster {
+    /// The entries are those of now; the log may have changed when the store gets them.
+    pub(super) fn read_log(&mut self, store: usize, read: LogRead) {
+        let process = &self.processes[store];
+        let result = read.run(process.engine.as_ref());
+        let count = result.entries.as_ref().map_or(0, Vec::len) as u64;
+        let mut delay = Nanos::micros(50) + self.config.engine_read.times(count);
+        if process.slow_disk {
+            delay += self.config.election_timeout().times(2);
+        }
+        self.schedule(store, delay, StoreEvent::LogRead(Box::new(result)));
+    }
+}
