@@ -112,6 +112,8 @@ pub enum Command {
         /// Index of the `ComputeHash`.
         index: LogIndex,
         hash: u64,
+        /// The peers that have sent another hash. Needs log format 1.
+        outvoted: Vec<flotillapb::admin::OutvotedPeer>,
     },
 }
 

@@ -228,10 +228,16 @@ impl Applier {
                 replies: &mut output.replies,
                 source,
             };
+            let was_damaged = apply.damage.is_some();
             let created = apply.apply(entry, content, replies, &mut context)?;
+            let is_newly_damaged = apply.damage.is_some() && !was_damaged;
             self.changed.insert(region);
             if std::mem::take(&mut apply.hash_due) {
                 output.hashes.push(self.freeze(region)?);
+            }
+            if is_newly_damaged {
+                self.flush()?;
+                self.engine.sync()?;
             }
             let has_split = !created.is_empty();
             if has_split && planted(Bug::SplitNotAtomic) {

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use engine::Engine;
 use proto::flotillapb::PeerState;
+use proto::flotillapb::admin::OutvotedPeer;
 use proto::ids::{PeerId, RegionId};
 use proto::metapb;
 use raft::{Entry, EntryKind, LogIndex, Term};
@@ -232,7 +233,8 @@ impl RegionApply {
                 self.sessions.expire(unused_since, index, context.engine, context.batch)?;
             }
             Content::Command(Command::ComputeHash) => self.hash_due = true,
-            Content::Command(Command::VerifyHash { index, hash }) => {
+            Content::Command(Command::VerifyHash { index, hash, outvoted }) => {
+                self.record_verdict(index, hash, &outvoted, context);
                 let by_majority = entry.context == BY_MAJORITY;
                 self.effects.push(Effect::VerifyHash { index, hash, by_majority });
             }
@@ -329,6 +331,24 @@ impl RegionApply {
                 self.sessions.touch(session.client, index, context.engine, context.batch)?;
                 Ok(result)
             }
+        }
+    }
+
+    /// Records the damage in the batch of the entry that names this peer, so that no restart
+    /// loses it.
+    fn record_verdict(
+        &mut self,
+        index: LogIndex,
+        majority_hash: u64,
+        outvoted: &[OutvotedPeer],
+        context: &mut Context<'_>,
+    ) {
+        if let Some(me) = outvoted.iter().find(|peer| peer.peer_id == self.peer.get())
+            && self.damage.is_none()
+        {
+            self.damage =
+                Some(Damage { index, hash: me.hash, majority_hash, since_ms: me.since_ms });
+            self.set_region(self.region.clone(), context);
         }
     }
 

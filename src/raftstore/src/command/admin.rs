@@ -43,8 +43,8 @@ pub(super) fn to_wire(command: Command) -> flotillapb::Command {
             (Epoch::default(), admin::Cmd::ExpireSessions(expire))
         }
         Command::ComputeHash => (Epoch::default(), admin::Cmd::ComputeHash(admin::ComputeHash {})),
-        Command::VerifyHash { index, hash } => {
-            let verify = admin::VerifyHash { index: index.0, hash };
+        Command::VerifyHash { index, hash, outvoted } => {
+            let verify = admin::VerifyHash { index: index.0, hash, outvoted };
             (Epoch::default(), admin::Cmd::VerifyHash(verify))
         }
     };
@@ -93,8 +93,8 @@ pub(super) fn from_wire(epoch: Epoch, cmd: admin::Cmd) -> Result<Command, Unknow
             without_epoch(Command::ExpireSessions { index: LogIndex(expire.index) })
         }
         admin::Cmd::ComputeHash(_) => without_epoch(Command::ComputeHash),
-        admin::Cmd::VerifyHash(verify) => {
-            without_epoch(Command::VerifyHash { index: LogIndex(verify.index), hash: verify.hash })
+        admin::Cmd::VerifyHash(admin::VerifyHash { index, hash, outvoted }) => {
+            without_epoch(Command::VerifyHash { index: LogIndex(index), hash, outvoted })
         }
     }
 }

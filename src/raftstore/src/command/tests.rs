@@ -122,8 +122,10 @@ fn command() -> impl Strategy<Value = Command> {
             .prop_map(|(epoch, id)| Command::AbandonMerge { epoch, source: id.into() }),
         position().prop_map(|(index, _)| Command::ExpireSessions { index }),
         Just(Command::ComputeHash),
-        (position(), any::<u64>())
-            .prop_map(|((index, _), hash)| Command::VerifyHash { index, hash }),
+        (position(), any::<u64>()).prop_map(|((index, _), hash)| {
+            let peer = flotillapb::admin::OutvotedPeer { peer_id: 3, hash: !hash, since_ms: 9 };
+            Command::VerifyHash { index, hash, outvoted: vec![peer; hash as usize % 3] }
+        }),
     ]
 }
 

@@ -7,6 +7,7 @@
 //!    is right; the leader proposes it as `VerifyHash`. If there is none, nothing is proposed and
 //!    all peers go on; if the hashes differ, an alarm is raised.
 //! 3. Every peer compares its own hash with that of the majority. One that differs is *damaged*.
+//!    The entry also names those that have sent a wrong hash, which a restart makes them forget.
 //!
 //! A damaged peer stops serving at once and has the applier record the damage, so it does not serve
 //! after a restart either. It still votes, stores the log and applies entries, because the region
@@ -134,7 +135,10 @@ impl Peer {
         for (index, verdict) in checks.decide(context.tick, &awaited, &voters) {
             let decided = match verdict {
                 Verdict::Majority(hash) => {
-                    let command = Command::VerifyHash { index, hash };
+                    let checks = self.stats.consistency.as_ref();
+                    let checks = checks.filter(|_| self.all_know_log_format(context));
+                    let outvoted = checks.map_or(Vec::new(), |checks| checks.outvoted(index, hash));
+                    let command = Command::VerifyHash { index, hash, outvoted };
                     let mark = Bytes::from_static(BY_MAJORITY);
                     self.propose_with_context(mark, command, context).map(|_| ())
                 }
@@ -181,16 +185,21 @@ impl Peer {
         if self.is_damaged() || !self.snapshot.is_none() || !self.is_initialized() {
             return;
         }
+        self.stats.consistency.get_or_insert_default().begin_recording(damage);
+        let region = self.region.id();
+        self.apply.push_task(crate::apply::ApplyTask::MarkDamaged { region, damage });
+        self.on_damage_found(damage, context);
+    }
+
+    fn on_damage_found(&mut self, damage: Damage, context: &Context<'_>) {
         let (region, peer) = (self.region.id(), self.peer_id());
         let Damage { index, hash, majority_hash, .. } = damage;
         let checks = self.stats.consistency.get_or_insert_default();
-        checks.begin_recording(damage);
         checks.alarm(format!(
             "region {region}: the data of peer {peer} differ from those of the majority at index \
              {index}: hash {hash:016x}, not {majority_hash:016x}; it serves no requests and has to \
              be replaced"
         ));
-        self.apply.push_task(crate::apply::ApplyTask::MarkDamaged { region, damage });
         self.stop_serving(context);
     }
 
@@ -198,7 +207,7 @@ impl Peer {
     /// split or merge.
     pub(super) fn on_damage_recorded(&mut self, damage: Damage, context: &Context<'_>) {
         if self.stats.consistency.get_or_insert_default().on_recorded(damage) {
-            self.stop_serving(context);
+            self.on_damage_found(damage, context);
         }
     }
 

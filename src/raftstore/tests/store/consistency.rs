@@ -72,6 +72,25 @@ fn a_flipped_byte_stops_the_peer_that_holds_it_for_good() {
 }
 
 #[test]
+fn a_restart_between_the_hash_and_the_verdict_does_not_hide_the_damage() {
+    let mut cluster = Cluster::led_by(1);
+    cluster.put(1, "k", "value");
+    cluster.tick(4);
+    flip(&mut cluster, 3, "valuf");
+    cluster.node(2).stall_apply = true;
+    let slot = check(&mut cluster, 1);
+    // The entry that asks for the hash is not applied again.
+    cluster.node(3).engine.sync().unwrap();
+    cluster.crash(3);
+    cluster.restart(3);
+    cluster.node(2).stall_apply = false;
+    cluster.tick(4);
+    assert_eq!(slot.take().unwrap().unwrap().damaged.len(), 1);
+    assert_eq!(damaged(&cluster), [3]);
+    assert_eq!(cluster.node(3).seen.alarms.len(), 1);
+}
+
+#[test]
 fn a_damaged_leader_is_outvoted_and_hands_its_leadership_over() {
     let mut cluster = Cluster::led_by(1);
     cluster.put(1, "k", "value");

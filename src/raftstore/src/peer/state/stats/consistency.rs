@@ -3,10 +3,12 @@
 //! Every peer hashes its data at the same index and sends the hash to the leader. The hash that a
 //! majority of the voters has is right. The leader puts it in the log, where every peer finds it
 //! and compares it with its own; the two become known in either order. A peer that was restarted,
-//! or got a snapshot in between, has no hash of that index and compares nothing.
+//! or got a snapshot in between, has no hash of that index and compares nothing; the entry names
+//! it if the hash that it sent was wrong.
 
 use std::collections::BTreeMap;
 
+use proto::flotillapb::admin::OutvotedPeer;
 use proto::ids::PeerId;
 use proto::metapb;
 use raft::LogIndex;
@@ -159,6 +161,15 @@ impl ConsistencyChecks {
             (request.index, verdict(&request.hashes, voters))
         })
         .collect()
+    }
+
+    /// The peers that have sent another hash than `majority` for the check at `index`.
+    pub(crate) fn outvoted(&self, index: LogIndex, majority: u64) -> Vec<OutvotedPeer> {
+        let own = self.comparisons.iter().find(|c| c.index == index).and_then(|c| c.own);
+        let since_ms = own.map_or(0, |own| own.at_ms);
+        let hashes = self.requests.iter().filter(|r| r.index == index).flat_map(|r| &r.hashes);
+        let wrong = hashes.filter(|(_, hash)| **hash != majority);
+        wrong.map(|(peer, &hash)| OutvotedPeer { peer_id: peer.get(), hash, since_ms }).collect()
     }
 
     /// The hash of the majority is committed: compares it, and answers the request.
