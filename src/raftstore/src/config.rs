@@ -23,7 +23,7 @@ pub const MERGED_BYTES_MAX: usize = 512 << 10;
 /// Maximum number of requests in such an entry.
 pub const MERGED_REQUESTS_MAX: usize = 1024;
 
-/// Maximum size of a region's writes that wait to be proposed. Further writes are refused as stale,
+/// Maximum size of a region's writes that wait to be proposed. Further writes are refused as busy,
 /// and clients retry after a pause. Reached only while Raft's limit on uncommitted entries holds
 /// proposals back.
 pub const QUEUED_WRITES_BYTES_MAX: usize = 64 << 20;

@@ -2,9 +2,10 @@
 //! `errorpb`.
 //!
 //! A client acts on the variant, never on the text: it follows a leader, refreshes its route, or
-//! waits. Two rules follow from how the published TiKV clients react. Back-pressure is a delay,
-//! never `ServerIsBusy`, because the one for Rust does not retry after that error. A leader is
-//! named only when it is known for sure, because clients contact it without a pause.
+//! waits. Two rules follow from how the published TiKV clients react. Back-pressure is a delay
+//! wherever possible, because the one for Rust does not retry after `ServerIsBusy`; the server
+//! gives it another error. A leader is named only when it is known for sure, because clients
+//! contact it without a pause.
 //!
 //! After [`RegionError::StaleCommand`] and [`RegionError::StoreStopped`] the outcome of a write is
 //! unknown: the next leader may still commit the entry. Every other variant means that nothing was
@@ -67,6 +68,9 @@ pub enum RegionError {
     /// The region is the source of a merge and serves no requests until that is decided.
     #[error("region {region} is merging")]
     Merging { region: RegionId },
+    /// Too many writes of the region wait to be proposed.
+    #[error("too many writes are waiting")]
+    ServerIsBusy,
     /// The store has too little disk space for writes that add data.
     #[error("disk full: store {store} accepts no more data")]
     DiskFull { store: StoreId },
@@ -156,6 +160,7 @@ impl From<RegionError> for errorpb::Error {
                 let (store_id, reason) = (vec![store.get()], wire.message.clone());
                 wire.disk_full = Some(errorpb::DiskFull { store_id, reason });
             }
+            RegionError::ServerIsBusy => wire.server_is_busy = Some(Default::default()),
             RegionError::Refused { .. } => {}
             // The protocol has no variant for it. After an error with only a message, clients drop
             // their route and ask again elsewhere.
@@ -202,6 +207,8 @@ impl TryFrom<errorpb::Error> for RegionError {
             RegionError::RegionNotInitialized { region: e.region_id.into() }
         } else if let Some(e) = wire.proposal_in_merging_mode {
             RegionError::Merging { region: e.region_id.into() }
+        } else if wire.server_is_busy.is_some() {
+            RegionError::ServerIsBusy
         } else if let Some(e) = wire.disk_full {
             RegionError::DiskFull { store: e.store_id.first().copied().unwrap_or_default().into() }
         } else if let Some(reason) = wire.message.strip_prefix(REFUSED) {
@@ -242,6 +249,7 @@ mod tests {
             RegionError::ReadIndexNotReady { region },
             RegionError::RegionNotInitialized { region },
             RegionError::Merging { region },
+            RegionError::ServerIsBusy,
             RegionError::DiskFull { store: 3.into() },
             RegionError::Refused { reason: "no quorum would be left".to_owned() },
             RegionError::StoreStopped { reason: "no space".to_owned() },
@@ -259,8 +267,8 @@ mod tests {
 
     #[test]
     fn an_error_that_we_never_send_is_not_converted() {
-        let busy = errorpb::ServerIsBusy::default();
-        let wire = errorpb::Error { server_is_busy: Some(busy), ..Default::default() };
+        let wire =
+            errorpb::Error { data_is_not_ready: Some(Default::default()), ..Default::default() };
         assert!(RegionError::try_from(wire).is_err());
     }
 }

@@ -63,7 +63,7 @@ impl Peer {
             return reply.fail(RegionError::RaftEntryTooLarge { region, entry_bytes });
         }
         if !self.requests.writes.has_room(size_bytes) {
-            return reply.fail(RegionError::StaleCommand);
+            return reply.fail(RegionError::ServerIsBusy);
         }
         self.stats.load.on_write(&request);
         self.announce_safe_point(&request);

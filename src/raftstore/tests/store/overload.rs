@@ -318,3 +318,11 @@ fn a_follower_that_applies_slowly_can_become_leader() {
     assert_eq!(cluster.leader(), 2);
     cluster.put(2, "k", "v");
 }
+
+#[test]
+fn a_full_write_queue_answers_that_the_store_is_busy() {
+    let mut cluster = Cluster::led_by(1);
+    let request = put("k", &"v".repeat(1 << 20));
+    let refusal = (0..100).find_map(|_| cluster.write(1, request.clone()).take());
+    assert_eq!(refusal, Some(Err(RegionError::ServerIsBusy)));
+}

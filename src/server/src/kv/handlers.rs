@@ -362,8 +362,12 @@ impl KvHandlers {
         self.counters.writes.increment();
         let handlers = self.clone();
         let reply = Reply::new(move |outcome| {
+            let client = sink.client();
             sink.send(match outcome {
                 Ok(result) => H::respond(result),
+                Err(RegionError::ServerIsBusy) => {
+                    handlers.unavailable(Unavailable::Overloaded, client)
+                }
                 Err(error) => handlers.region_error(error),
             });
         });

@@ -137,6 +137,9 @@ impl KvHandlers {
                     handlers.counters.report_corruption(&error);
                     R::failed(error)
                 }
+                CommandResult::StoreError(RegionError::ServerIsBusy) => {
+                    handlers.unavailable(Unavailable::Overloaded, client)
+                }
                 CommandResult::StoreError(error) => handlers.region_error(error),
                 CommandResult::Unavailable(why) => handlers.unavailable(why, client),
             });

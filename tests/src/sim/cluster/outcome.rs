@@ -136,6 +136,7 @@ fn after_error(open: &mut OpenCall, cache: &mut RegionCache, error: RegionError)
         RegionError::ReadIndexNotReady { .. }
         | RegionError::RegionNotInitialized { .. }
         | RegionError::Merging { .. }
+        | RegionError::ServerIsBusy
         | RegionError::DiskFull { .. }
         | RegionError::Refused { .. } => Next::RetryLater,
         RegionError::RaftEntryTooLarge { .. } => Next::Finish(Outcome::Failed),
