@@ -10,7 +10,7 @@ use proto::codec::encode;
 use proto::flotillapb::add_operator_request::{Split, Wish as OperatorRequest};
 use proto::flotillapb::gc_request::{Change, SetBarrier};
 use proto::flotillapb::operations_client::OperationsClient;
-use proto::flotillapb::{GcRequest, GcResponse, RaftRole};
+use proto::flotillapb::{ConfigItem, ConfigRequest, GcRequest, GcResponse, RaftRole};
 use proto::kvrpcpb::{CommitRequest, Mutation, PrewriteRequest, UnsafeDestroyRangeRequest};
 use server::Config;
 
@@ -241,4 +241,35 @@ async fn any_store_destroys_a_range_in_all_regions() {
     let expected = (0..5).chain(KEYS - 5..KEYS).map(key);
     assert!(left.into_iter().map(|(key, _)| key).eq(expected));
     assert_eq!(client.get("key07").await.unwrap(), Some("raw".into()), "raw keys are separate");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn transactions_and_gc_go_on_after_a_clock_that_was_a_week_ahead() {
+    const WEEK_MS: u64 = 7 * 24 * 3_600_000;
+    let (mut cluster, client) = start(1).await;
+    let before_ms = client.timestamp().await.unwrap() >> 18;
+    cluster.set_clock_ahead(WEEK_MS);
+    eventually("timestamps of next week", async || {
+        (client.timestamp().await.ok()? >> 18 >= before_ms + WEEK_MS).then_some(())
+    })
+    .await;
+    let ahead = write(&client, 1).await;
+    cluster.set_clock_ahead(0);
+    let corrected = write(&client, 1).await;
+    let leader = cluster.leader(&encode(b"key")).await;
+    cluster.stop(leader).await;
+    cluster.restart(leader).await;
+    let last = write(&client, 3).await;
+    assert!(ahead < corrected && corrected < last);
+    let life = ConfigItem { name: "gc_life_ms".into(), value: "1000".into(), ..Default::default() };
+    let url = format!("http://{}", cluster.scheduler());
+    let mut operations = OperationsClient::connect(url).await.unwrap();
+    operations.config(ConfigRequest { header: cluster.header(), set: vec![life] }).await.unwrap();
+    eventually("the safe point passes the last commit", async || {
+        // It advances only as far as timestamps were handed out.
+        client.timestamp().await.ok()?;
+        (gc(&cluster, None).await.safe_point > last).then_some(())
+    })
+    .await;
+    wait_for_records(&cluster, Cf::Write, KEYS).await;
 }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -41,6 +42,7 @@ pub(crate) struct Cluster {
     cluster_id: u64,
     stores: BTreeMap<u64, Store>,
     stop_scheduler: Option<oneshot::Sender<()>>,
+    clock_ahead_ms: Arc<AtomicU64>,
 }
 
 impl Cluster {
@@ -69,11 +71,14 @@ impl Cluster {
             replicas: stores,
             ..scheduler_settings
         };
+        let mut environment = scheduler::server::Environment::in_memory(listener, log());
+        let clock_ahead_ms = Arc::new(AtomicU64::new(0));
+        let (clock, ahead_ms) = (environment.clock.clone(), clock_ahead_ms.clone());
+        environment.clock = Arc::new(move || clock() + ahead_ms.load(Ordering::Relaxed));
         tokio::spawn(async move {
             let stopped = async {
                 let _ = stopped.await;
             };
-            let environment = scheduler::server::Environment::in_memory(listener, log());
             scheduler::server::serve(config, environment, stopped).await.unwrap();
         });
         let cluster_id = eventually("the scheduler answers", async || {
@@ -88,6 +93,7 @@ impl Cluster {
             cluster_id,
             stores: BTreeMap::new(),
             stop_scheduler: Some(stop),
+            clock_ahead_ms,
         };
         cluster.pause_balancing().await;
         let starting =
@@ -107,6 +113,11 @@ impl Cluster {
         let pause = BalanceRequest { header, action, ..Default::default() };
         let answer = operations.balance(pause).await.unwrap().into_inner();
         assert_eq!(answer.header.unwrap().error, None);
+    }
+
+    /// Sets the scheduler's wall clock ahead of that of the stores.
+    pub(crate) fn set_clock_ahead(&self, ms: u64) {
+        self.clock_ahead_ms.store(ms, Ordering::Relaxed);
     }
 
     /// Stops the scheduler.
