@@ -74,8 +74,12 @@ impl Scheduler {
         let silence_ms = self.settings.store_disconnect_ms;
         let mut change = Change::default();
         let Some(store) = self.stores.get_mut(id) else { return Ok(Default::default()) };
-        // A registration refuses tombstones, and says why.
-        if store.is_tombstone() || store.has_started_from(&request.incarnations) {
+        // After a recovery a removed store has peers, which must not be opened.
+        if store.is_tombstone() {
+            let (verdict, reason) = (Verdict::End.into(), Error::StoreTombstone(id).to_string());
+            return Ok((change, CheckDirectoryResponse { header: None, verdict, reason }));
+        }
+        if store.has_started_from(&request.incarnations) {
             store.waiting_copy = None;
             return Ok(Default::default());
         }

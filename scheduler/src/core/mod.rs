@@ -448,7 +448,9 @@ impl Scheduler {
             return Err(Error::invalid("leader", reason));
         }
         let store = StoreId::new(leader.store_id);
-        self.stores.get(store).ok_or(Error::StoreUnknown(store))?;
+        if self.stores.get(store).ok_or(Error::StoreUnknown(store))?.is_tombstone() {
+            return Err(Error::StoreTombstone(store));
+        }
         Ok(())
     }
 

@@ -1,4 +1,4 @@
-//! Administrators' changes of stores: drain, remove, replace, label, restore.
+//! Administrators' changes of stores: drain, remove, replace, label, restore, exclude.
 
 use proto::flotillapb::change_store_request::{
     Change as StoreChange, Drain, Label, Remove, Replace,
@@ -39,6 +39,10 @@ impl Scheduler {
             Some(StoreChange::Remove(request)) => vec![self.remove(&store, request, now_ms)?],
             Some(StoreChange::Replace(request)) => self.replace(&store, request, now_ms)?,
             Some(StoreChange::Label(request)) => vec![label(&store, request)?],
+            Some(StoreChange::Exclude(_)) => {
+                self.check_disconnected(&store, now_ms)?;
+                vec![with_state(store.meta.clone(), StateChange::Remove)]
+            }
             // The next start registers its own.
             Some(StoreChange::Restore(_)) => {
                 self.forget_epochs(id, &mut change, now_ms);

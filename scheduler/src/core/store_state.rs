@@ -13,7 +13,7 @@ pub(super) enum StateChange {
     MarkLost,
     /// Another store has taken its place: its peers are replaced, unless it returns before that.
     Replace,
-    /// The store has no peers and is removed for good.
+    /// The store is removed for good. It has no peers, or a recovery does without them.
     Remove,
 }
 

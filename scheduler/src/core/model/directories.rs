@@ -1,11 +1,12 @@
 //! Stores that are started from copies of their data directories.
 
-use proto::flotillapb::change_store_request::{Change, Restore};
+use proto::flotillapb::change_store_request::{Change, Exclude, Restore};
 use proto::flotillapb::check_directory_response::Verdict;
-use proto::flotillapb::{CheckDirectoryRequest, StoreLife};
+use proto::flotillapb::{ChangeStoreRequest, CheckDirectoryRequest, StoreLife};
 use proto::{codec, metapb};
 
 use super::Model;
+use crate::core::Error;
 
 /// Three stores that have started twice each: store `n` drew `10 n` and then `10 n + 1`.
 fn started_twice() -> Model {
@@ -62,6 +63,26 @@ fn the_directory_of_the_last_start_may_start() {
         let (change, checked) = model.core.check_directory(&request, model.now_ms).unwrap();
         assert!(change.is_empty() && checked.verdict() == Verdict::Start, "{checked:?}");
     }
+}
+
+#[test]
+fn an_excluded_store_neither_starts_nor_reports_and_its_peers_are_replaced() {
+    let mut model = started_twice();
+    let exclude = Change::Exclude(Exclude {});
+    let mut regions = model.core.scan_regions(&[], &[], usize::MAX).into_iter();
+    let led = regions.find(|info| info.leader.unwrap().store_id == 1).unwrap().clone();
+    let request = ChangeStoreRequest { header: None, store_id: 1, change: Some(exclude.clone()) };
+    let refusal = model.core.change_store(request, model.now_ms).unwrap_err();
+    assert!(refusal.to_string().contains("it is not lost"), "{refusal}");
+    model.alive.remove(&1);
+    model.run(12);
+    model.change_store(1, exclude);
+    assert_eq!(model.check_copy(1).0, Verdict::End);
+    let refusal = model.core.region_heartbeat(led, model.now_ms).unwrap_err();
+    assert_eq!(refusal, Error::StoreTombstone(1.into()));
+    model.add_store(4, &[]);
+    model.run_until_idle(300);
+    assert_eq!([1, 4].map(|id| model.store_view(id).region_count), [0, 30]);
 }
 
 #[test]
