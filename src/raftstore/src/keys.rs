@@ -14,6 +14,8 @@
 //!               0x07 region client            Session          replicated state of one client
 //!               0x08 region                   LostEntries      peer id, last acknowledged index
 //!               0x09 store                    Incarnation      last known start of another store
+//!               0x0a                          Fence            lost stores, suspended peers
+//!               0x0b plan                     Recovery         an executed recovery plan
 //!               0x10                          SchedulerCheckpoint
 //! Cf::Raw       tag user-key                  Data(Raw(_))     raw data, by column family
 //! Cf::Default   encoded-key start-timestamp   Data(Default)    long values of transactions
@@ -58,6 +60,8 @@ const KIND_LOG_ENTRY: u8 = 0x06;
 const KIND_SESSION: u8 = 0x07;
 const KIND_LOST_ENTRIES: u8 = 0x08;
 const KIND_INCARNATION: u8 = 0x09;
+const KIND_FENCE: u8 = 0x0a;
+const KIND_RECOVERY: u8 = 0x0b;
 const KIND_SCHEDULER_CHECKPOINT: u8 = 0x10;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,6 +84,10 @@ pub enum Key {
     LostEntries(RegionId),
     /// The last start of another store that this store has seen.
     Incarnation(StoreId),
+    /// The stores and peers that a recovery has cut off.
+    Fence,
+    /// An executed recovery plan, by its id.
+    Recovery(u64),
     /// A key of a region's data, in the format of its family.
     Data(Family, Bytes),
 }
@@ -114,6 +122,8 @@ impl Key {
             Key::Incarnation(store) => {
                 [&[KIND_INCARNATION][..], &store.get().to_be_bytes()].concat().into()
             }
+            Key::Fence => Bytes::from_static(&[KIND_FENCE]),
+            Key::Recovery(plan) => [&[KIND_RECOVERY][..], &plan.to_be_bytes()].concat().into(),
             Key::Data(family, key) => family.engine_key(key),
         }
     }
@@ -150,6 +160,8 @@ impl Key {
             }
             (KIND_LOST_ENTRIES, (Some(region), None)) => Ok(Key::LostEntries(region.into())),
             (KIND_INCARNATION, (Some(store), None)) => Ok(Key::Incarnation(store.into())),
+            (KIND_FENCE, (None, None)) => Ok(Key::Fence),
+            (KIND_RECOVERY, (Some(plan), None)) => Ok(Key::Recovery(plan)),
             _ => Err(malformed()),
         }
     }
@@ -182,6 +194,11 @@ pub fn region_state_range() -> KeyRange {
 /// All unfinished snapshot installations, by region id.
 pub fn pending_snapshot_range() -> KeyRange {
     kind_range(KIND_PENDING_SNAPSHOT)
+}
+
+/// All executed recovery plans.
+pub fn recovery_range() -> KeyRange {
+    kind_range(KIND_RECOVERY)
 }
 
 fn local(kind: u8, region: RegionId) -> Bytes {

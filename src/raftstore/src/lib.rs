@@ -20,6 +20,7 @@
 //! | `peer` | the replica of one region |
 //! | `ready` | the outputs that peers add to a [`StoreReady`] |
 //! | [`msg`] | all inputs and outputs of a store |
+//! | [`recovery`] | new regions in place of those that have lost their majority |
 //! | [`apply`], [`snapshot`], [`scan`] | the state machine, moving a whole region, reading one |
 //! | [`local_reader`], [`log_read`] | reads of data and of old entries without the store loop |
 //! | [`command`], [`keys`], `records`, [`raw_value`] | what is in the log and on disk |
@@ -41,6 +42,7 @@ pub mod raw_value;
 mod read_load;
 mod ready;
 mod records;
+pub mod recovery;
 mod region;
 pub mod reply;
 mod request_header;

@@ -133,6 +133,11 @@ pub enum StoreMsg {
     /// Every region that is led here sends a region heartbeat within some ticks, also if it
     /// hibernates.
     ReportRegions,
+    /// Replaces the fence of a recovery. The reply is sent when it is durable.
+    Fence {
+        fence: proto::flotillapb::RecoveryFence,
+        reply: Reply<()>,
+    },
     /// Starts to transfer all leaderships to other stores; [`StoreReady::drained`] tells when none
     /// is left.
     Drain,

@@ -150,4 +150,6 @@ pub enum DropReason {
     NoMemory,
     /// It is an append for a peer that lags, and the disk has no space for it to catch up.
     DiskFull,
+    /// A recovery has cut off the sending store or the receiving peer.
+    Fenced,
 }

@@ -120,6 +120,10 @@ impl ApplyBatch {
         self.overlay = None;
     }
 
+    pub(super) fn into_accepted(self) -> WriteBatch {
+        self.accepted
+    }
+
     /// Approximate size of the accepted operations.
     pub(super) fn size_bytes(&self) -> usize {
         self.accepted.size_bytes()

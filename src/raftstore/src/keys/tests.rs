@@ -29,6 +29,8 @@ fn any_key() -> impl Strategy<Value = Key> {
         id.clone().prop_map(Key::RegionState),
         id.clone().prop_map(Key::LostEntries),
         number.clone().prop_map(|store| Key::Incarnation(store.into())),
+        Just(Key::Fence),
+        number.clone().prop_map(Key::Recovery),
         id.clone().prop_map(Key::PendingSnapshot),
         id.clone().prop_map(Key::ApplyState),
         id.clone().prop_map(Key::HardState),
@@ -132,6 +134,8 @@ fn the_layout_on_disk_is_pinned() {
     assert_eq!(hex(Key::LostEntries(region)), "080000000000000102");
     assert_eq!(hex(Key::Incarnation(3.into())), "090000000000000003");
     assert_eq!(hex(Key::SchedulerCheckpoint), "10");
+    assert_eq!(hex(Key::Fence), "0a");
+    assert_eq!(hex(Key::Recovery(3)), "0b0000000000000003");
     assert_eq!(hex(Key::RegionState(region)), "020000000000000102");
     assert_eq!(hex(Key::LogEntry(region, LogIndex(5))), "0600000000000001020000000000000005");
     assert_eq!(hex(Key::Session(region, ClientId(9))), "0700000000000001020000000000000009");

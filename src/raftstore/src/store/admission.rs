@@ -37,6 +37,7 @@ impl Store {
         if to.store_id != self.env.config.store_id.get() {
             return Err(DropReason::WrongStore);
         }
+        self.check_fence(&message)?;
         if !message.briefs.is_empty() {
             return self.on_compact_messages(message);
         }
@@ -64,6 +65,10 @@ impl Store {
         outcome.map_or(Ok(()), |outcome| self.check_step(region, outcome))
     }
 
+    fn check_fence(&self, message: &RaftMessage) -> Result<(), DropReason> {
+        if self.fence.drops(message) { Err(DropReason::Fenced) } else { Ok(()) }
+    }
+
     /// Messages that are not Raft's.
     fn on_extra(
         &mut self,
@@ -86,7 +91,8 @@ impl Store {
     pub(super) fn on_snapshot(&mut self, message: RaftMessage, file: ReceivedSnapshot) {
         self.counters.messages_received += 1;
         let region = RegionId::from(message.region_id);
-        let admitted = self.admit(message).and_then(|message| {
+        let admitted = self.check_fence(&message).and_then(|()| {
+            let message = self.admit(message)?;
             let merged = self.merged_into(&message)?;
             Ok((message, merged))
         });
@@ -123,6 +129,9 @@ impl Store {
                 && (arriving.end_key.is_empty() || other.start_key < arriving.end_key);
             let peer = self.peers.get(other.id.into()).filter(|peer| peer.region() == other);
             match peer {
+                Some(peer) if self.fence.suspends(other.id.into(), peer.peer_id()) => {
+                    return Err(DropReason::Fenced);
+                }
                 Some(peer) if contains_start && version(arriving) > version(other) => {
                     merged.push(MergedAway { region: other.clone(), peer: peer.me() });
                 }

@@ -37,6 +37,9 @@ impl Store {
     fn on_compact_message(&mut self, store: StoreId, compact: WireBrief) -> Result<(), DropReason> {
         let region = RegionId::from(compact.region_id);
         let compact = from_wire(compact).ok_or(DropReason::Malformed)?;
+        if self.fence.suspends(region, compact.to.0.into()) {
+            return Err(DropReason::Fenced);
+        }
         if let CompactBody::Append { commands, .. } = &compact.body {
             self.admit_catch_up(region, compact.commit)?;
             self.admit_append(commands.iter().map(|data| data.len()).sum())?;

@@ -66,7 +66,11 @@ impl Store {
     /// Gives the scheduled peers that can end to the applier. Called at the end of a `StoreReady`,
     /// so that their last outputs are sent.
     pub(super) fn start_destroys(&mut self, out: &mut ReadyBuilder) {
-        let can_be_destroyed = |region| self.peers.get(region).is_none_or(Peer::can_be_destroyed);
+        let can_be_destroyed = |region| {
+            self.peers.get(region).is_none_or(|peer| {
+                peer.can_be_destroyed() && !self.fence.suspends(region, peer.peer_id())
+            })
+        };
         for region in self.destroy_queue.take_scheduled(can_be_destroyed) {
             let Some(peer) = self.remove_peer(region) else { continue };
             let (region, peer) = (peer.region().clone(), peer.me());

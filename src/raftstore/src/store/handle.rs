@@ -47,6 +47,10 @@ impl Store {
             StoreMsg::HashComputed(hash) => self.on_hash_computed(hash),
             StoreMsg::RegionFound { asked, holder } => self.on_region_answer(asked, &holder),
             StoreMsg::ReportRegions => self.report_all(),
+            StoreMsg::Fence { fence, reply } => {
+                self.fence.replace(fence, &mut self.output.records);
+                self.reply_when_persisted(reply);
+            }
             StoreMsg::Drain => self.on_drain(),
             StoreMsg::Status(reply) => reply.send(Ok(self.status())),
         }
@@ -212,7 +216,7 @@ impl Store {
         if self.peers.contains(id) {
             return self.reply_when_persisted(reply);
         }
-        if self.destroy_queue.tombstone(id).is_some() {
+        if self.destroy_queue.tombstone(id).is_some() || self.fence.has_ended(id) {
             // The region was bootstrapped here before, and its peer destroyed since.
             return reply.send(Ok(()));
         }
@@ -286,7 +290,9 @@ impl Store {
         match msg {
             StoreMsg::Write(write) => write.reply.fail(error),
             StoreMsg::Read(read) => read.reply.fail(error),
-            StoreMsg::Bootstrap { reply, .. } | StoreMsg::TransferLeader { reply, .. } => {
+            StoreMsg::Bootstrap { reply, .. }
+            | StoreMsg::Fence { reply, .. }
+            | StoreMsg::TransferLeader { reply, .. } => {
                 reply.fail(error);
             }
             StoreMsg::Admin(AdminRequest { reply, .. }) => reply.fail(error),

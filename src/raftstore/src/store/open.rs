@@ -14,6 +14,7 @@ use crate::config::{Config, ConfigError};
 use crate::keys::{self, Key, KeyDecodeError};
 use crate::peer::{Peer, PeerOpenError};
 use crate::records::{ReadError, RegionRecord};
+use crate::recovery::Fence;
 use crate::snapshot::{self, InstallError, SnapshotFiles};
 
 /// Why a store cannot be opened.
@@ -59,6 +60,7 @@ impl Store {
         ident::check(engine.as_ref(), config.cluster_id, config.store_id)?;
         snapshot::finish_pending(&engine, files)?;
         let mut store = Store::new(engine.clone(), Environment::new(config));
+        store.fence = Fence::load(engine.snapshot().as_ref())?;
         for record in region_records(engine.as_ref())? {
             let id = RegionId::from(record.region.id);
             let queue = &mut store.destroy_queue;

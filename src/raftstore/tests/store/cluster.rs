@@ -530,13 +530,18 @@ impl Cluster {
 
     /// Starts the process again with what is on its disk.
     pub(crate) fn restart(&mut self, store: u64) {
+        self.reopen(store);
+        self.settle();
+    }
+
+    /// The same; no message is delivered yet.
+    pub(crate) fn reopen(&mut self, store: u64) {
         let config = Config { seed: store + 100, ..self.config_of(store) };
         let (engine, files) = {
             let node = self.node(store);
             (node.engine.clone(), node.files.clone())
         };
         *self.node(store) = Node::open(StoreId::from(store), &config, engine, files);
-        self.settle();
     }
 
     pub(crate) fn lease(&self) -> Duration {

@@ -33,6 +33,7 @@ mod planted_hibernation;
 mod planted_members;
 mod random_faults;
 mod reads;
+mod recovery;
 mod regions;
 mod removal;
 mod safe_point;

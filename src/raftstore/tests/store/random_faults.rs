@@ -4,6 +4,8 @@
 //! listed by its region, every store must hold its regions' data, and every acknowledged write must
 //! be there.
 
+mod lost_stores;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use engine::{Cf, Engine};
@@ -381,6 +383,11 @@ impl Simulation {
         }
     }
 
+    fn running_peers(&self, region: &metapb::Region) -> Vec<metapb::Peer> {
+        let runs = |peer: &metapb::Peer| !self.cluster.nodes[peer.store_id as usize - 1].down;
+        region.peers.iter().copied().filter(runs).collect()
+    }
+
     /// Lists what is still wrong.
     fn unstable_reason(&self) -> Option<String> {
         let mut regions: Vec<_> = self
@@ -422,7 +429,7 @@ impl Simulation {
             }
         }
         for led in &regions {
-            for peer in &led.region.peers {
+            for peer in self.running_peers(&led.region) {
                 if self.cluster.region(peer.store_id, led.region.id).is_none() {
                     let (id, store) = (led.region.id, peer.store_id);
                     return Some(format!("region {id} has no peer on store {store}"));
@@ -472,7 +479,7 @@ impl Simulation {
     fn check_data(&self) {
         for (key, known) in &self.known {
             let holder = self.cluster.region_with(key);
-            for peer in &holder.peers {
+            for peer in self.running_peers(&holder) {
                 let found = self.cluster.stored(peer.store_id, key);
                 let fits = found == known.acknowledged
                     || found.as_ref().is_some_and(|found| known.uncertain.contains(found));

@@ -29,6 +29,8 @@ fn remaining_keys(cluster: &Cluster, store: u64, region: &metapb::Region) -> Vec
             Key::StoreIdent
             | Key::SchedulerCheckpoint
             | Key::Incarnation(_)
+            | Key::Fence
+            | Key::Recovery(_)
             | Key::RegionState(_)
             | Key::Data(..) => None,
         };

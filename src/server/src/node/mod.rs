@@ -35,6 +35,7 @@ mod gc;
 mod grpc_server;
 mod incarnations;
 mod join;
+mod recovery;
 mod region_heartbeats;
 mod scheduler_instructions;
 mod scheduler_requests;

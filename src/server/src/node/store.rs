@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use engine::Engine;
 use parking_lot::Mutex;
+use proto::flotillapb::RecoveryPlan;
 use proto::flotillapb::deadlock_server::DeadlockServer;
 use proto::flotillapb::store_inventory_server::StoreInventoryServer;
 use proto::metapb;
@@ -25,6 +26,7 @@ use super::gc;
 use super::grpc_server::{NetworkListener, NetworkServer};
 use super::incarnations::{OwnAddress, StoreIncarnations};
 use super::join::Identified;
+use super::recovery::{self, AcceptedPlans};
 use super::region_heartbeats::RegionHeartbeats;
 use super::snapshot_space::SpaceChecked;
 use super::store_addresses::StoreAddresses;
@@ -65,18 +67,23 @@ pub fn run_store_on(
     config: &Config,
     engine: Arc<dyn Engine>,
     files: Arc<dyn SnapshotFiles>,
-    hooks: Hooks,
+    mut hooks: Hooks,
 ) -> Result<(), RunError> {
-    block_on(run(config, engine, files, hooks))
+    while let Some(plan) = block_on(run(config, engine.clone(), files.clone(), &mut hooks))? {
+        recovery::execute(&*engine, &plan, &hooks.log)?;
+    }
+    Ok(())
 }
 
+/// Returns a plan if the store has stopped only to execute it.
 async fn run(
     config: &Config,
     engine: Arc<dyn Engine>,
     files: Arc<dyn SnapshotFiles>,
-    hooks: Hooks,
-) -> Result<(), RunError> {
-    let Hooks { mut shutdown, on_ready, log } = hooks;
+    hooks: &mut Hooks,
+) -> Result<Option<RecoveryPlan>, RunError> {
+    let on_ready = std::mem::replace(&mut hooks.on_ready, Box::new(|_| {}));
+    let (mut shutdown, log) = (hooks.shutdown.as_mut(), hooks.log.clone());
     let addr = config.addr.clone();
     let listener =
         NetworkListener::bind(&addr).map_err(|error| RunError::Listen { addr, error })?;
@@ -84,7 +91,7 @@ async fn run(
     let own = OwnAddress { listening, advertised: config.advertised(listening) };
     let identified = tokio::select! {
         identified = join::identify(&engine, &config.schedulers, &own, &log) => identified?,
-        () = &mut shutdown => return Ok(()),
+        () = &mut shutdown => return Ok(None),
     };
     let config = &advertised_address::resolve(config, listener.address(), &log).await;
     let log = log.new(slog::o!("store_id" => identified.identity.store_id.get()));
@@ -94,12 +101,14 @@ async fn run(
         let running = node.run(config, on_ready);
         tokio::select! {
             error = running => Err(error),
-            () = shutdown => Ok(()),
+            () = shutdown => Ok(None),
+            plan = node.plans.next() => Ok(plan),
             reason = failure_reason(failed) => Err(RunError::Stopped(reason)),
         }
     };
     match &outcome {
-        Ok(()) => slog::info!(log, "stopping"),
+        Ok(None) => slog::info!(log, "stopping"),
+        Ok(Some(_)) => slog::warn!(log, "restarting for a recovery"),
         Err(error) => slog::crit!(log, "stopping"; "reason" => %error),
     }
     node.stop(config, outcome.is_ok()).await;
@@ -133,6 +142,7 @@ struct Node {
     labels: Vec<metapb::StoreLabel>,
     address: std::net::SocketAddr,
     has_regions: bool,
+    plans: AcceptedPlans,
     failed: Option<oneshot::Receiver<String>>,
     log: slog::Logger,
 }
@@ -183,26 +193,25 @@ impl Node {
         let no_thread = |error| RunError::System { action: "start a thread", error };
         let scheduler = Arc::new(scheduler);
         let settings = config.raftstore(identity.cluster_id, identity.store_id);
-        let tick = settings.tick();
+        let (tick, clock) = (settings.tick(), Clock::start());
         let store = Store::open(settings, engine.clone(), &*files)?;
         let has_regions = !store.status().regions.is_empty();
         let incarnations = StoreIncarnations::new(incarnations, &engine);
         let connections = Connections::new(config, identity, incarnations, &scheduler, &log);
         let (on_fatal, failed) = fatal_error_channel();
         let environment = connections.store_environment(on_fatal, &log);
-        let clock = Clock::start();
         let parts = StoreParts { store, engine: engine.clone(), files: files.clone(), clock, tick };
         let worker =
             Worker::start(parts, environment, worker_options(config)).map_err(no_thread)?;
         connections.connect(worker.router(), worker.reader());
         let address = listener.address();
         let advertised = config.advertised(address);
-        let kv = Arc::new(Counters::default());
+        let (kv, health) = (Arc::new(Counters::default()), Health::new());
         let info = process_info(identity, &advertised, &engine, &scheduler, &connections, &kv);
         let diagnostics = DiagnosticsService { info: Arc::new(info), store: Some(worker.router()) };
-        let health = Health::new();
         let disk_space = connections.disk_space.clone();
         let checkpoints = Checkpoints::open(&engine, &advertised, disk_space.clone(), &log)?;
+        let (recovery, plans) = recovery::service(identity, &engine, worker.router());
         let backend = RaftBackend::new(engine, worker.reader(), worker.router(), clock);
         let slots = Slots::new(config.snapshot_receives_max);
         let stats = stats_source(config, identity, &diagnostics, &connections, &slots);
@@ -220,6 +229,7 @@ impl Node {
             routes(handlers.with_range_destroyer(gc.cluster_client()), &diagnostics, &health)?
                 .add_service(receiver.into_service())
                 .add_service(StoreInventoryServer::from_arc(checkpoints.clone()))
+                .add_service(recovery)
                 .add_service(deadlocks);
         let routes = diagnostics
             .http_routes(unsupported::with_unsupported_methods(routes.into_axum_router()))
@@ -246,6 +256,7 @@ impl Node {
             labels: config.store_labels(),
             address,
             has_regions,
+            plans,
             failed: Some(failed),
             log,
         })

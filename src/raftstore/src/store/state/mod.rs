@@ -35,6 +35,7 @@ use self::session_rounds::SessionRounds;
 use crate::log_read::LogReadResult;
 use crate::peer::{Context, Peer};
 use crate::ready::LogWrites;
+use crate::recovery::Fence;
 use crate::status::StoreCounters;
 
 /// All region peers of one process. See [`crate::store`].
@@ -49,6 +50,7 @@ pub struct Store {
     pub(super) destroy_queue: DestroyQueue,
     pub(super) merges: Merges,
     pub(super) session_rounds: SessionRounds,
+    pub(super) fence: Fence,
     pub(super) early_messages: EarlyMessages,
     pub(super) log_writes: LogWrites,
     pub(super) log_reads_in_flight: usize,
@@ -89,6 +91,7 @@ impl Store {
             destroy_queue: DestroyQueue::default(),
             merges: Merges::default(),
             session_rounds: SessionRounds::default(),
+            fence: Fence::default(),
             early_messages: EarlyMessages::default(),
             log_writes: LogWrites::default(),
             log_reads_in_flight: 0,
