@@ -13,9 +13,11 @@ use proto::flotillapb::{
     ConfigResponse, GcResponse, ListOperatorsResponse, ListRegionsResponse, ListStoresResponse,
     RecoverSchedulerResponse,
 };
+use proto::metapb::{Peer, Region};
 use proto::pdpb::pd_client::PdClient;
 use proto::pdpb::{
-    ErrorType, GetMembersRequest, GetMembersResponse, RequestHeader, ResponseHeader,
+    AskBatchSplitRequest, ErrorType, GetMembersRequest, GetMembersResponse, RequestHeader,
+    ResponseHeader, SplitId,
 };
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Response, Status};
@@ -107,6 +109,26 @@ impl Admin {
             }
         }
         Err(Failure::Client(Error::Unreachable(failures.join("; "))))
+    }
+
+    /// Allocates the ids of `count` new regions with one peer each, 1024 at most, above `used`.
+    pub(crate) async fn allocate_regions(
+        &self,
+        count: u32,
+        used: u64,
+    ) -> Result<Vec<SplitId>, Failure> {
+        let leader = self.members().await?.leader.unwrap_or_default();
+        let region =
+            Some(Region { id: used.max(1), peers: vec![Peer::default()], ..Region::default() });
+        let request = AskBatchSplitRequest { header: self.header(), region, split_count: count };
+        let answer = with_timeout(async {
+            let url = leader.client_urls.first().ok_or("the schedulers have no leader")?;
+            let answer = PdClient::new(connect_lazily(url)?).ask_batch_split(request).await;
+            answer.map_err(|status| describe(&status))
+        });
+        let answer = answer.await.map_err(Error::Unreachable)?.into_inner();
+        check(answer.header.as_ref())?;
+        Ok(answer.ids)
     }
 
     /// Calls the leader; retries while there is none or it does not answer.

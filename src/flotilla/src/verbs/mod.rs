@@ -17,6 +17,7 @@ mod mput;
 mod mvcc;
 mod op;
 mod put;
+mod recover;
 mod region;
 pub(crate) mod scan;
 pub(crate) mod scheduler;
@@ -137,6 +138,9 @@ pub(crate) enum ClusterVerb {
     /// Garbage collection of old versions of transactional data
     #[command(subcommand)]
     Gc(gc::Verb),
+    /// Make regions serve again whose majority is lost for good; may lose data
+    #[command(subcommand)]
+    Recover(recover::Verb),
     /// List the schedulers of the cluster
     Members,
     /// Print a timestamp from the scheduler, or decode one
@@ -150,6 +154,7 @@ impl ClusterVerb {
             ClusterVerb::Op(verb) => op::run(context, verb).await,
             ClusterVerb::Balance(verb) => balance::run(context, verb).await,
             ClusterVerb::Gc(verb) => gc::run(context, verb).await,
+            ClusterVerb::Recover(verb) => recover::run(context, verb).await,
             ClusterVerb::Members => members::run(context).await,
             ClusterVerb::Tso(args) => tso::run(context, args).await,
         }

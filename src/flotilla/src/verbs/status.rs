@@ -13,7 +13,7 @@ use proto::flotillapb::{
 use serde_json::{Value, json};
 
 use super::region::silent_peers::{describe, lost_entries, silent_peers};
-use super::{format, members, store};
+use super::{format, members, recover, store};
 use crate::admin::{Admin, Operations};
 use crate::context::Context;
 use crate::failure::Failure;
@@ -164,6 +164,7 @@ impl Summary {
             let problem = |id: &u64| format!("region {id} has no leader");
             problems.extend(leaderless.iter().map(problem));
         }
+        problems.extend(recover::advice(&self.status));
         let silent = self.silent_peers();
         let more = silent.len().saturating_sub(SILENT_LISTED_MAX);
         problems.extend(silent.into_iter().take(SILENT_LISTED_MAX));

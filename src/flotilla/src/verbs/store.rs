@@ -360,7 +360,7 @@ async fn change(context: &mut Context, store: u64, change: Change) -> Result<(),
     context.output.records(&COLUMNS, vec![record(&view)])
 }
 
-async fn request_change(
+pub(super) async fn request_change(
     context: &mut Context,
     store_id: u64,
     change: Change,

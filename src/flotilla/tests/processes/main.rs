@@ -9,6 +9,7 @@ mod gc;
 mod harness;
 mod identity;
 mod limits;
+mod lost_majority;
 mod lost_schedulers;
 mod namespaces;
 mod real_data;

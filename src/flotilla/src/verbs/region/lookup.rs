@@ -6,7 +6,7 @@ use crate::admin::{Admin, Operations};
 use crate::failure::Failure;
 
 /// The regions that match a request, in key order.
-pub(super) async fn regions(
+pub(crate) async fn regions(
     admin: &Admin,
     request: ListRegionsRequest,
 ) -> Result<Vec<RegionView>, Failure> {

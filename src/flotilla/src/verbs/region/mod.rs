@@ -7,7 +7,7 @@
 mod change;
 mod check;
 mod list;
-mod lookup;
+pub(super) mod lookup;
 mod show;
 pub(super) mod silent_peers;
 
