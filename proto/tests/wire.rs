@@ -529,7 +529,12 @@ fn persisted_messages_of_our_own() {
     );
     same(
         &[number(1, 1), number(2, 2), field(3, [7u8])],
-        flotillapb::StoreIdent { cluster_id: 1, store_id: 2, incarnations: vec![7] },
+        flotillapb::StoreIdent {
+            cluster_id: 1,
+            store_id: 2,
+            incarnations: vec![7],
+            scheduler: None,
+        },
     );
     let reply =
         flotillapb::WriteResult { result: Some(flotillapb::write_result::Result::AppendLength(9)) };

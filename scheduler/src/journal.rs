@@ -1,7 +1,7 @@
 //! Stores the scheduler's records as the data of one replicated region.
 //!
 //! The members of a scheduler form a small cluster of their own, with one store each and one
-//! region, [`REGION`], which spans the whole key space and never splits, moves or merges. A
+//! region, [`REGION`], which spans the whole key space and never splits or merges. A
 //! [`Change`] becomes one atomic raw write to that region ([`request`]); [`load`] reads the records
 //! back.
 //!
@@ -26,7 +26,7 @@ use raftstore::raw_value;
 use crate::core::{Change, Key, Record, RecordError};
 
 pub const REGION: RegionId = RegionId::new(1);
-/// Its epoch never changes.
+/// Its first epoch. Reads and writes depend only on `version`, which never changes.
 const EPOCH: metapb::RegionEpoch = metapb::RegionEpoch { conf_ver: 1, version: 1 };
 /// The raw column family that holds the records.
 const DATA: RawCf = RawCf::Default;

@@ -5,7 +5,8 @@
 //! be persisted is returned as a [`core::Change`]; it has no clock, thread, socket or hash map.
 //! [`journal`] maps records to writes of a replicated region and [`leadership`] follows who leads
 //! that region; both are free of IO, so the simulator runs the same code. [`server`] adds gRPC,
-//! HTTP, the clock, and an embedded store that holds the region.
+//! HTTP, the clock, and an embedded store that holds the region. [`membership`] decides how members
+//! join and leave.
 //!
 //! **Life of a change.** Decide (state → `Change`), commit in the region's log, apply (`Change` →
 //! state), respond. Recovery after a restart or a change of leader is the same `apply` over every
@@ -27,5 +28,6 @@
 pub mod core;
 pub mod journal;
 pub mod leadership;
+pub mod membership;
 pub mod planted;
 pub mod server;

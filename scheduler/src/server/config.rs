@@ -2,7 +2,7 @@
 
 use std::hash::{BuildHasher, RandomState};
 
-use super::members::{Members, MembersError};
+use super::configured_members::{ConfiguredMembers, MembersError};
 use crate::core;
 
 /// Replicas of the first regions if there are enough stores.
@@ -14,13 +14,15 @@ const REPLICAS: u32 = 3;
 pub struct Config {
     /// This member's name. Default: `scheduler`.
     pub name: String,
-    /// All members, including this one: 1, 3 or 5 entries `name=host:port`, or
-    /// `name=host:port@host:port` if clients use another address than the members. The names are
-    /// fixed for ever; addresses may change between starts. Default: none, for a scheduler of one
-    /// member.
+    /// The first members, including this one: 1, 3 or 5 entries `name=host:port`, or
+    /// `name=host:port@host:port` if clients use another address than the members. Addresses may
+    /// change between starts. Default: none, for a scheduler of one member.
     pub peers: Vec<String>,
-    /// Address that clients of a scheduler of one member connect to, `http://host:port`. Default:
-    /// the listener's address.
+    /// Addresses of members of a running group, which this process joins if its data directory is
+    /// empty. Default: none.
+    pub join: Vec<String>,
+    /// Address that clients of a member without `peers` connect to, `http://host:port`; other
+    /// members too, if it listens on all interfaces. Default: the listener's address.
     pub advertise_url: String,
     /// Number of stores that must register before the first regions are created. Default: 3.
     pub initial_stores: u32,
@@ -43,6 +45,7 @@ impl Default for Config {
         Self {
             name: "scheduler".into(),
             peers: Vec::new(),
+            join: Vec::new(),
             advertise_url: String::new(),
             initial_stores,
             replicas: 0,
@@ -66,13 +69,13 @@ impl Config {
         }
     }
 
-    pub(super) fn members(&self, address: &str) -> Result<Members, MembersError> {
+    pub(super) fn members(&self, address: &str) -> Result<ConfiguredMembers, MembersError> {
         if self.peers.is_empty() {
             let client = match self.advertise_url.as_str() {
                 "" => address,
                 url => url,
             };
-            return Members::alone(&self.name, address, client);
+            return ConfiguredMembers::alone(&self.name, address, client)?.with_join(&self.join);
         }
         if !self.advertise_url.is_empty() {
             return Err(MembersError {
@@ -80,7 +83,7 @@ impl Config {
                 reason: "has no effect beside `peers`: write name=host:port@host:port there".into(),
             });
         }
-        Members::parse(&self.name, &self.peers)
+        ConfiguredMembers::parse(&self.name, &self.peers)?.with_join(&self.join)
     }
 
     /// Checks the settings without starting a scheduler.

@@ -55,7 +55,7 @@ impl Environment {
         const MEMORY_BUDGET_BYTES: usize = 16 << 20;
         // RocksDB's own file, which earlier versions kept at the top level.
         if dir.join("CURRENT").exists() {
-            return Err(super::replica::earlier_version());
+            return Err(super::member_start::earlier_version());
         }
         let config = RocksConfig { memory_budget_bytes: MEMORY_BUDGET_BYTES, ..Default::default() };
         let engine = Arc::new(RocksEngine::open(&dir.join("db"), &config)?);

@@ -1,6 +1,6 @@
 //! Errors that end the scheduler process.
 
-use super::members::MembersError;
+use super::configured_members::MembersError;
 use crate::core;
 use crate::journal::JournalError;
 
@@ -11,6 +11,17 @@ pub enum Error {
     Members(#[from] MembersError),
     #[error("the data directory cannot be used: {0}")]
     Foreign(String),
+    #[error("the data directory cannot be used: {0}")]
+    Ident(#[from] raftstore::store::IdentError),
+    #[error("cannot join: {0}")]
+    Join(String),
+    #[error(
+        "scheduler {0} was removed from its group; to add it again, start it with --join and an \
+         empty data directory"
+    )]
+    Removed(String),
+    #[error(transparent)]
+    MemberList(#[from] crate::membership::ReadError),
     #[error("the data directory cannot be used: {0}")]
     Store(#[from] raftstore::store::OpenError),
     #[error(transparent)]

@@ -93,8 +93,7 @@ impl Cluster for Service {
         &self,
         request: Request<MemberListRequest>,
     ) -> Result<Response<MemberListResponse>, Status> {
-        let members = &self.driver.members;
-        let members = members.iter().filter_map(|(id, _)| members.to_proto(id)).map(|member| {
+        let members = self.driver.members.all_to_proto().map(|member| {
             let member = reachable(member, &request);
             let (peer_ur_ls, client_ur_ls) = (member.peer_urls, member.client_urls);
             Member { id: member.member_id, name: member.name, peer_ur_ls, client_ur_ls }

@@ -84,6 +84,7 @@ fn request_kind(path: &str) -> RequestKind {
         ["/pdpb.PD/GetMembers", "/pdpb.PD/GetClusterInfo", "/pd/api/v1/members"];
     match path {
         "/pdpb.PD/Tso" | "/pdpb.PD/QueryRegion" | "/pdpb.PD/RegionHeartbeat" => RequestKind::Stream,
+        "/flotilla.Members/Join" => RequestKind::Unary,
         "/pd/api/v1/health" => RequestKind::LeaderPreferred,
         path if LOCAL.contains(&path) => RequestKind::Local,
         path if SERVICES.iter().any(|service| path.starts_with(service)) => RequestKind::Unary,
@@ -94,8 +95,8 @@ fn request_kind(path: &str) -> RequestKind {
 /// Forwards requests to the leader.
 pub(super) struct Forwarder {
     driver: Arc<Driver>,
-    /// Connection to the last known leader.
-    channel: Mutex<Option<(StoreId, Channel)>>,
+    /// Connection to the last known leader, with its URL.
+    channel: Mutex<Option<(String, Channel)>>,
 }
 
 impl Forwarder {
@@ -104,14 +105,14 @@ impl Forwarder {
     }
 
     fn channel(&self, leader: StoreId) -> Option<Channel> {
+        let url = format!("http://{}", self.driver.members.get(leader)?.peer_address);
         let mut known = self.channel.lock();
         if let Some((to, channel)) = &*known
-            && *to == leader
+            && *to == url
         {
             return Some(channel.clone());
         }
-        let url = format!("http://{}", self.driver.members.get(leader)?.peer_address);
-        let endpoint = Endpoint::from_shared(url).ok()?;
+        let endpoint = Endpoint::from_shared(url.clone()).ok()?;
         let channel = endpoint
             .connect_timeout(CONNECT_TIMEOUT)
             .tcp_nodelay(true)
@@ -119,7 +120,7 @@ impl Forwarder {
             .keep_alive_timeout(KEEPALIVE_TIMEOUT)
             .keep_alive_while_idle(true)
             .connect_lazy();
-        *known = Some((leader, channel.clone()));
+        *known = Some((url, channel.clone()));
         Some(channel)
     }
 

@@ -92,9 +92,7 @@ async fn members(State(service): State<Service>) -> Response {
             return (StatusCode::SERVICE_UNAVAILABLE, text).into_response();
         }
     };
-    let members = &service.driver.members;
-    let all: Vec<_> =
-        members.iter().filter_map(|(id, _)| members.to_proto(id)).map(|m| member(&m)).collect();
+    let all: Vec<_> = service.driver.members.all_to_proto().map(|m| member(&m)).collect();
     page(&json!({
         "header": { "cluster_id": header.cluster_id },
         "members": all,
@@ -106,15 +104,14 @@ async fn members(State(service): State<Service>) -> Response {
 async fn health(State(driver): State<Arc<Driver>>) -> Response {
     let serves = matches!(&*driver.role().borrow(), Role::Serving(_) | Role::Follower(_));
     let active = driver.active();
-    let members = driver.members.iter().filter_map(|(id, _)| {
-        let wire = driver.members.to_proto(id)?;
-        let health = serves && active.contains(&id);
-        Some(json!({
+    let members = driver.members.all_to_proto().map(|wire| {
+        let health = serves && active.contains(&wire.member_id.into());
+        json!({
             "name": wire.name,
             "member_id": wire.member_id,
             "client_urls": wire.client_urls,
             "health": health,
-        }))
+        })
     });
     page(&members.collect())
 }

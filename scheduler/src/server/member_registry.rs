@@ -50,19 +50,25 @@ pub(super) fn registration(members: &[StoreId]) -> WriteRequest {
 /// Run before a member starts with an empty disk: fails if another member has it registered.
 pub(super) async fn check_not_registered(members: &Members) -> Result<(), Error> {
     let me = members.me();
-    let others = members.iter().filter(|(id, _)| *id != me);
-    let asked = others.map(|(_, other)| async move {
+    let others = members.all().into_iter().filter(|other| other.id != me.get());
+    let asked = others.map(|other| async move {
         let answer =
             tokio::time::timeout(ANSWER_TIMEOUT, ask_member(&other.peer_address, me)).await;
-        (answer == Ok(Some(true))).then_some(other.name.as_str())
+        (answer == Ok(Some(true))).then_some(other.name)
     });
     match join_all(asked).await.into_iter().flatten().next() {
         None => Ok(()),
-        Some(witness) => Err(Error::Foreign(format!(
-            "it is empty, but member {witness} knows that this member held data: with them it lost \
-             its votes, and must not take part again as if it never had any"
-        ))),
+        Some(witness) => Err(lost_disk(&members.own().name, &witness)),
     }
+}
+
+/// Error of member `name`, whose disk is empty although `witness` has it registered.
+pub(super) fn lost_disk(name: &str, witness: &str) -> Error {
+    Error::Foreign(format!(
+        "it is empty, but member {witness} knows that this member held data, and with them it has \
+         lost its votes; to replace it, run `flotilla scheduler remove {name}` and start it with \
+         --join"
+    ))
 }
 
 /// Whether the member at `address` has `me` registered; `None` if it does not answer.

@@ -7,15 +7,17 @@
 //!              to the leader)                                                   ▼
 //!  other members ◀──────────── transport ◀──────────────────────────────── replica: one region
 //! ```
-//! From the bottom up: `members` is the fixed list of members and `member_registry` records which
-//! of them ever took part; `replica` is this member's copy of the scheduler's region;
+//! From the bottom up: `configured_members` are those in the settings, `members` the current ones;
+//! `member_registry` records which of them ever took part, and `member_start` finds out which one
+//! this process is; `replica` is this member's copy of the scheduler's region;
 //! `instruction_streams` are the open streams to the stores; `role` says whether this member leads,
 //! and why it refuses; `driver` runs the leadership ([`crate::leadership`]); `error_map` maps
 //! refusals to wire errors; `service` checks and sets headers for `pd` (with `region_calls`),
 //! `cluster` and `operations`, which translate requests; `streams` serves the long-lived streams;
 //! `etcd` serves the safe point to clients that read it there; `http`, with `format` and `metrics`,
 //! serves HTTP/1.1; `forward` passes requests on to the leader; `unimplemented` names calls that
-//! nothing serves; `used_address` knows by which address a client came.
+//! nothing serves; `used_address` knows by which address a client came. `member_changes` adds and
+//! removes members, and `member_exchange` spreads their list.
 //!
 //! # Invariants
 //! 1. An answer is sent only if the leadership was confirmed after the answer was computed.
@@ -30,6 +32,7 @@
 
 mod cluster;
 mod config;
+mod configured_members;
 mod driver;
 mod environment;
 mod error;
@@ -39,7 +42,10 @@ mod format;
 mod forward;
 mod http;
 mod instruction_streams;
+mod member_changes;
+mod member_exchange;
 mod member_registry;
+mod member_start;
 mod members;
 mod metrics;
 mod operations;
@@ -59,6 +65,7 @@ use std::time::Duration;
 use proto::etcdserverpb::cluster_server::ClusterServer;
 use proto::etcdserverpb::kv_server::KvServer;
 use proto::flotillapb::bootstrap_server::BootstrapServer;
+use proto::flotillapb::members_server::MembersServer;
 use proto::flotillapb::operations_server::OperationsServer;
 use proto::keyspacepb::keyspace_server::KeyspaceServer;
 use proto::pdpb::pd_server::PdServer;
@@ -71,12 +78,13 @@ use transport::incoming::OpenConnections;
 use transport::open_files::OpenFiles;
 
 pub use self::config::Config;
+pub use self::configured_members::MembersError;
 pub use self::environment::{Environment, WallClock};
 pub use self::error::Error;
-pub use self::members::MembersError;
 
 use self::driver::Driver;
 use self::forward::Forwarder;
+use self::member_changes::MemberChanges;
 use self::replica::Replica;
 use self::role::{Refusal, Role};
 use self::service::Service;
@@ -105,7 +113,12 @@ pub async fn serve(
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), Error> {
     let Environment { engine, files, listener, clock, logger } = environment;
-    let members = Arc::new(config.members(&listener.local_addr()?.to_string())?);
+    let configured = config.members(&listener.local_addr()?.to_string())?;
+    tokio::pin!(shutdown);
+    let members = tokio::select! {
+        members = member_start::identify(configured, engine.as_ref(), &logger) => Arc::new(members?),
+        () = &mut shutdown => return Ok(()),
+    };
     let leadership = Leadership::new(config.core(), config.fresh_cluster_id());
     let (fatal, failed) = tokio::sync::oneshot::channel();
     let on_fatal = move |reason: &str| {
@@ -113,10 +126,14 @@ pub async fn serve(
         let _ = fatal.send(reason.to_owned());
     };
     let (replica, receiver) = Replica::start(&members, engine, files, on_fatal, &logger).await?;
+    if members.len() == 1 {
+        replica.campaign();
+    }
     let driver = Driver::new(Arc::clone(&members), replica, leadership, clock, logger.clone());
     let driver = Arc::new(driver);
     let (health, health_service) = tonic_health::server::health_reporter();
     let service = Service::new(Arc::clone(&driver), logger.clone());
+    let changes = Arc::clone(&service.member_changes);
     let routes = routes(service, health_service, receiver)?;
     info!(logger, "scheduler listens"; "name" => &config.name, "members" => members.len(),
         "address" => %listener.local_addr()?);
@@ -139,7 +156,7 @@ pub async fn serve(
             Err(_) => std::future::pending().await,
         }
     };
-    let outcome = supervise(&driver, &health, serving, (shutdown, failed), &logger).await;
+    let outcome = supervise(&driver, &changes, &health, serving, (shutdown, failed), &logger).await;
     let last = Arc::clone(&driver);
     let _ = tokio::task::spawn_blocking(move || last.replica.stop()).await;
     outcome
@@ -161,6 +178,7 @@ fn routes(
         .add_service(reflection().build_v1()?)
         .add_service(reflection().build_v1alpha()?)
         .add_service(receiver.into_service())
+        .add_service(MembersServer::from_arc(Arc::clone(&service.member_changes)))
         .add_service(PdServer::new(service.clone()))
         .add_service(KvServer::new(service.clone()))
         .add_service(ClusterServer::new(service.clone()))
@@ -176,6 +194,7 @@ fn routes(
 /// Runs the server, the leadership and its periodic tasks; ends them all when one ends.
 async fn supervise(
     driver: &Arc<Driver>,
+    changes: &MemberChanges,
     health: &HealthReporter,
     serving: impl Future<Output = Result<(), tonic::transport::Error>>,
     (shutdown, failed): (impl Future<Output = ()>, impl Future<Output = String>),
@@ -192,6 +211,10 @@ async fn supervise(
             driver.stop(&why.to_string());
             error = Some(why);
         },
+        why = Box::pin(changes.run()) => {
+            driver.stop(&why.to_string());
+            error = Some(why);
+        }
         () = tick(driver) => {}
         () = report_health(driver, health) => {}
     }

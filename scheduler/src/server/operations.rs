@@ -6,7 +6,8 @@ use proto::flotillapb::{
     CancelOperatorRequest, CancelOperatorResponse, ChangeStoreRequest, ChangeStoreResponse,
     ConfigRequest, ConfigResponse, GcRequest, GcResponse, ListOperatorsRequest,
     ListOperatorsResponse, ListRegionsRequest, ListRegionsResponse, ListStoresRequest,
-    ListStoresResponse, RecoverSchedulerRequest, RecoverSchedulerResponse,
+    ListStoresResponse, RecoverSchedulerRequest, RecoverSchedulerResponse, RemoveMemberRequest,
+    RemoveMemberResponse,
 };
 use tonic::{Request, Response, Status};
 
@@ -98,6 +99,18 @@ impl Operations for Service {
         let work = async {
             let change = move |core: &mut Scheduler, now_ms| core.change_store(request, now_ms);
             Ok(self.driver.change(change).await?)
+        };
+        self.respond(header.as_ref(), work).await
+    }
+
+    async fn remove_member(
+        &self,
+        request: Request<RemoveMemberRequest>,
+    ) -> Result<Response<RemoveMemberResponse>, Status> {
+        let RemoveMemberRequest { header, member_id } = request.into_inner();
+        let work = async {
+            self.member_changes.remove(member_id).await?;
+            Ok(RemoveMemberResponse::default())
         };
         self.respond(header.as_ref(), work).await
     }

@@ -104,8 +104,7 @@ impl Pd for Service {
     ) -> Result<Response<pdpb::GetMembersResponse>, Status> {
         let (header, leader) = self.leader().await?;
         let leader = reachable(leader, &request);
-        let members = &self.driver.members;
-        let all = members.iter().filter_map(|(id, _)| members.to_proto(id));
+        let all = self.driver.members.all_to_proto();
         Ok(Response::new(pdpb::GetMembersResponse {
             header: Some(header),
             members: all.map(|member| reachable(member, &request)).collect(),

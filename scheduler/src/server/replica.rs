@@ -8,21 +8,20 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use engine::{Cf, Engine};
+use engine::Engine;
 use parking_lot::Mutex;
 use proto::ids::StoreId;
-use proto::metapb;
+use proto::{metapb, pdpb};
 use raft::{Role, Term};
 use raftstore::command::{Request, WriteResult};
 use raftstore::msg::{RegionHeartbeat, RegionQuery, SplitRequest};
 use raftstore::snapshot::{ReceiveLimits, Slots, SnapshotFiles};
-use raftstore::store::{IdentError, format};
 use raftstore::worker::{
     Clock, Router, SchedulerSender, StoreEnvironment, StoreParts, Worker, WorkerOptions,
 };
 use raftstore::{
-    LocalReader, ReadPermit, ReadRequest, RegionError, RegionStatus, Reply, Store, StoreMsg,
-    WriteRequest,
+    AdminCommand, AdminRequest, LocalReader, ReadPermit, ReadRequest, RegionError, RegionStatus,
+    Reply, Store, StoreMsg, WriteRequest,
 };
 use slog::Logger;
 use tokio::sync::{Notify, oneshot};
@@ -33,9 +32,6 @@ use super::member_registry;
 use super::members::Members;
 use crate::core::Record;
 use crate::journal::{self, JournalError};
-
-/// Column family in which an earlier, unreplicated scheduler kept its records.
-const EARLIER_FAMILY: Cf = Cf::Default;
 
 /// Raft role of this member in the scheduler's region.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -71,28 +67,24 @@ impl std::fmt::Debug for Replica {
     }
 }
 
-/// Settings of the embedded store, with a new seed for each start. A single member has no other one
-/// to wait for: it ticks faster, to become leader soon after its start.
+/// Settings of the embedded store, with a new seed for each start. All members have the same
+/// timeouts, on which their leases rely.
 fn config(members: &Members) -> raftstore::Config {
     let identity = members.identity();
     let seed = RandomState::new().hash_one("scheduler");
-    let config = raftstore::Config {
+    raftstore::Config {
         seed,
         // The region is never split, so its size is not measured; and it is never idle for long.
         region_max_bytes: u64::MAX,
         region_max_keys: u64::MAX,
         hibernate_ticks: 0,
         ..raftstore::Config::new(identity.cluster_id, identity.store_id)
-    };
-    match members.len() {
-        1 => raftstore::Config { tick_ms: 20, election_timeout_ticks: 5, lease_ms: 50, ..config },
-        _ => config,
     }
 }
 
 impl Replica {
-    /// Opens the store, creating it if the engine is empty, and starts it. The returned receiver
-    /// takes the messages of other members.
+    /// Opens and starts the store. The engine must have this member's identity. The returned
+    /// receiver takes the messages of other members.
     pub(super) async fn start(
         members: &Arc<Members>,
         engine: Arc<dyn Engine>,
@@ -101,10 +93,6 @@ impl Replica {
         log: &Logger,
     ) -> Result<(Replica, Receiver), Error> {
         let config = config(members);
-        if members.len() > 1 && is_empty(engine.as_ref())? {
-            member_registry::check_not_registered(members).await?;
-        }
-        check_identity(engine.as_ref(), members)?;
         let tick = config.tick();
         let store = Store::open(config, engine.clone(), files.as_ref())?;
         let counters = Arc::new(transport::Counters::default());
@@ -139,7 +127,8 @@ impl Replica {
             counters,
             role_changed,
         };
-        let region = members.region();
+        // A member that joins gets the region from the leader.
+        let Some(region) = members.first_region() else { return Ok((replica, receiver)) };
         let created = replica.send(|reply| StoreMsg::Bootstrap { region, reply }).await;
         created.map_err(|error| Error::Stopped(format!("its region cannot be made: {error}")))?;
         Ok((replica, receiver))
@@ -151,7 +140,36 @@ impl Replica {
         if status.poisoned.is_some() {
             return None;
         }
-        status.regions.first().map(|region| self.describe(region))
+        // A member has no peer at the beginning of its join and at the end of its removal.
+        let Some(region) = status.regions.first() else { return Some(ReplicaStatus::default()) };
+        Some(self.describe(region))
+    }
+
+    /// The state of this member's peer, if it has one.
+    pub(super) async fn region_status(&self) -> Option<RegionStatus> {
+        self.send(StoreMsg::Status).await.ok()?.regions.pop()
+    }
+
+    /// Proposes a change of peers in the epoch and term of `status`.
+    pub(super) async fn change_peer(
+        &self,
+        status: &RegionStatus,
+        change: pdpb::ChangePeer,
+    ) -> Result<(), RegionError> {
+        let mut header = journal::header(status.raft.term);
+        header.epoch = status.region.region_epoch.unwrap_or_default();
+        let command = AdminCommand::ChangePeers(vec![change]);
+        self.send(|reply| StoreMsg::Admin(AdminRequest { header, command, reply })).await
+    }
+
+    /// Starts an election at once.
+    pub(super) fn campaign(&self) {
+        // A stopped store ignores this.
+        let _ = self.router.send(StoreMsg::Campaign { region: journal::REGION });
+    }
+
+    pub(super) fn engine(&self) -> &dyn Engine {
+        self.engine.as_ref()
     }
 
     fn describe(&self, region: &RegionStatus) -> ReplicaStatus {
@@ -274,43 +292,6 @@ pub(super) enum LoadError {
     /// The reading thread panicked.
     #[error("reading the records broke off: {0}")]
     Broken(String),
-}
-
-/// Writes this member's identity to an empty engine; refuses data of any other.
-fn check_identity(engine: &dyn Engine, members: &Members) -> Result<(), Error> {
-    let identity = members.identity();
-    let refuse = |reason: String| Err(Error::Foreign(reason));
-    match format(engine, identity.cluster_id, identity.store_id) {
-        Ok(()) => Ok(()),
-        Err(IdentError::Lost) if holds_earlier_records(engine)? => Err(earlier_version()),
-        Err(IdentError::Mismatch { .. }) => refuse(
-            "it belongs to another member, or to a scheduler of other members: the list of names, \
-             and each member's own, stay the same for ever"
-                .to_owned(),
-        ),
-        Err(error) => refuse(error.to_string()),
-    }
-}
-
-/// Error for data that an unreplicated scheduler wrote.
-pub(super) fn earlier_version() -> Error {
-    Error::Foreign(
-        "it was written by an earlier version, whose scheduler was not replicated; start with an \
-         empty directory"
-            .to_owned(),
-    )
-}
-
-fn holds_earlier_records(engine: &dyn Engine) -> Result<bool, engine::Error> {
-    Ok(!is_empty_family(engine, EARLIER_FAMILY)?)
-}
-
-fn is_empty(engine: &dyn Engine) -> Result<bool, engine::Error> {
-    Cf::ALL.into_iter().try_fold(true, |empty, cf| Ok(empty && is_empty_family(engine, cf)?))
-}
-
-fn is_empty_family(engine: &dyn Engine, cf: Cf) -> Result<bool, engine::Error> {
-    Ok(!engine.snapshot().iter(cf, engine::KeyRange::all()).seek_to_first()?)
 }
 
 fn connect(

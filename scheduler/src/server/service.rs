@@ -9,6 +9,7 @@ use tonic::{Response, Status};
 
 use super::driver::Driver;
 use super::error_map::{header_error, pd_error};
+use super::member_changes::MemberChanges;
 use super::role::Refusal;
 use crate::core;
 
@@ -16,6 +17,7 @@ use crate::core;
 #[derive(Clone)]
 pub(super) struct Service {
     pub(super) driver: Arc<Driver>,
+    pub(super) member_changes: Arc<MemberChanges>,
     pub(super) logger: Logger,
 }
 
@@ -70,6 +72,7 @@ with_header!(
     proto::flotillapb::ListOperatorsResponse,
     proto::flotillapb::ListRegionsResponse,
     proto::flotillapb::ListStoresResponse,
+    proto::flotillapb::RemoveMemberResponse,
     proto::keyspacepb::LoadKeyspaceResponse,
 );
 
@@ -121,7 +124,8 @@ impl From<pdpb::Error> for ResponseError {
 
 impl Service {
     pub(super) fn new(driver: Arc<Driver>, logger: Logger) -> Self {
-        Self { driver, logger }
+        let member_changes = Arc::new(MemberChanges::new(Arc::clone(&driver), logger.clone()));
+        Self { driver, member_changes, logger }
     }
 
     pub(super) fn header(&self, error: Option<pdpb::Error>) -> Option<pdpb::ResponseHeader> {

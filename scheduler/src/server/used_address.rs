@@ -43,7 +43,7 @@ fn with_address(mut member: Member, used: &str) -> Member {
     member
 }
 
-fn is_unspecified(address: &str) -> bool {
+pub(super) fn is_unspecified(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
 }

@@ -49,7 +49,25 @@ struct Member {
     files: MemFiles,
     /// Offset of its clock in milliseconds.
     clock_off_ms: Arc<AtomicI64>,
+    /// Whether it is in the setting `peers`, and gets that setting.
+    has_peers: bool,
+    join: Vec<String>,
     running: Option<Running>,
+}
+
+impl Member {
+    fn new(at: usize) -> Member {
+        Member {
+            name: format!("member-{at}"),
+            port: port(),
+            engine: Arc::new(MemEngine::new()),
+            files: MemFiles::new(),
+            clock_off_ms: Arc::default(),
+            has_peers: true,
+            join: Vec::new(),
+            running: None,
+        }
+    }
 }
 
 /// A proxy from one member to another, which can be closed.
@@ -83,16 +101,8 @@ impl Group {
     }
 
     /// Creates members and proxies without starting any member.
-    async fn prepare(count: usize) -> Group {
-        let member = |at| Member {
-            name: format!("member-{at}"),
-            port: port(),
-            engine: Arc::new(MemEngine::new()),
-            files: MemFiles::new(),
-            clock_off_ms: Arc::default(),
-            running: None,
-        };
-        let members: Vec<_> = (0..count).map(member).collect();
+    pub(crate) async fn prepare(count: usize) -> Group {
+        let members: Vec<_> = (0..count).map(Member::new).collect();
         let mut proxies = Vec::new();
         for from in 0..count {
             for to in (0..count).filter(|to| *to != from) {
@@ -106,9 +116,42 @@ impl Group {
         self.members.len()
     }
 
+    /// Prepares a member that will join through member `via`; returns its number.
+    pub(crate) fn add(&mut self, via: usize) -> usize {
+        let (at, join) = (self.count(), vec![self.address(via)]);
+        self.members.push(Member { has_peers: false, join, ..Member::new(at) });
+        at
+    }
+
+    pub(crate) fn set_join(&mut self, at: usize, via: Option<usize>) {
+        self.members[at].join = via.map(|via| self.address(via)).into_iter().collect();
+    }
+
+    pub(crate) fn without_peers(&mut self, at: usize) {
+        self.members[at].has_peers = false;
+    }
+
+    pub(crate) fn change_port(&mut self, at: usize) {
+        self.members[at].port = port();
+    }
+
+    pub(crate) fn engine(&self, at: usize) -> &dyn Engine {
+        self.members[at].engine.as_ref()
+    }
+
+    /// Leaves a stopped member with an empty disk.
+    pub(crate) fn take_disk(&mut self, at: usize) -> Arc<MemEngine> {
+        std::mem::take(&mut self.members[at].engine)
+    }
+
+    pub(crate) fn put_disk(&mut self, at: usize, disk: Arc<MemEngine>) {
+        self.members[at].engine = disk;
+    }
+
     /// Starts a member with the content of its disk.
     pub(crate) async fn run(&mut self, at: usize) {
-        let peers = self.members.iter().enumerate().map(|(other, member)| {
+        let is_peer = |member: &&Member| member.has_peers && self.members[at].has_peers;
+        let peers = self.members.iter().take_while(is_peer).enumerate().map(|(other, member)| {
             let proxy = self.proxies.iter().find(|proxy| (proxy.from, proxy.to) == (at, other));
             let peer = proxy.map_or(member.port, |proxy| proxy.port);
             format!("{}=127.0.0.1:{peer}@127.0.0.1:{}", member.name, member.port)
@@ -116,6 +159,7 @@ impl Group {
         let config = Config {
             name: self.members[at].name.clone(),
             peers: peers.collect(),
+            join: self.members[at].join.clone(),
             cluster_id_seed: Some(at as u64),
             ..Config::default()
         };

@@ -9,6 +9,7 @@ mod failover;
 mod followers;
 mod group;
 mod majority;
+mod members;
 mod pages;
 #[path = "../../../tests/support/ports.rs"]
 mod ports;

@@ -27,6 +27,7 @@ impl Client {
     /// addresses of the others from it.
     pub async fn connect(endpoints: &[String], settings: Settings) -> Result<Client> {
         let scheduler = Arc::new(Scheduler::connect(endpoints).await?);
+        tokio::spawn(Scheduler::follow_members(Arc::downgrade(&scheduler)));
         let driver = Arc::new(Driver::new(scheduler, settings));
         Ok(Client { driver, settings })
     }

@@ -4,8 +4,10 @@
 //! A member that is not the leader either forwards the request or refuses it; then the next member
 //! is tried. If all fail, the member list is refreshed and all are tried once more: members may
 //! have a new address or a new leader. Further retries are up to the caller and its time budget.
+//! Members that join are learned in the background.
 
 use std::collections::BTreeMap;
+use std::sync::Weak;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -31,6 +33,10 @@ use crate::link::{RESPONSE_BYTES_MAX, connect, describe};
 
 /// Timeout of one request to one member.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Interval of asking for new members. Shorter than the time for which the scheduler keeps its
+/// members after one has joined.
+const MEMBERS_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Regions per request when all regions are read.
 const PAGE_REGIONS: u32 = 1_024;
@@ -274,6 +280,29 @@ impl Scheduler {
         };
         let response = self.call(request_fn).await?;
         Ok((response.members, response.leader))
+    }
+
+    /// Learns new members until the client is dropped. A client may need no scheduler for so long
+    /// that all members that it knew are replaced.
+    pub(crate) async fn follow_members(scheduler: Weak<Scheduler>) {
+        loop {
+            tokio::time::sleep(MEMBERS_INTERVAL).await;
+            let Some(scheduler) = scheduler.upgrade() else { return };
+            let cluster_id = scheduler.cluster_id;
+            let request_fn = |mut client: PdClient<Channel>| async move {
+                let members = check_header(client.get_members(GetMembersRequest::default()).await)?;
+                match members.header().is_some_and(|header| header.cluster_id == cluster_id) {
+                    true => Ok(addresses(&members)),
+                    false => Err(Failure::Unavailable("it is of another cluster".to_owned())),
+                }
+            };
+            if let Ok(Ok(members)) = scheduler.try_each_member(&request_fn).await {
+                // The address in use stays first; those of removed members come last.
+                let mut state = scheduler.state.lock();
+                let in_use = state.order.first().cloned();
+                state.add(in_use.into_iter().chain(members).collect());
+            }
+        }
     }
 
     /// Tries all members, and once more after a refresh of the member list. The one that responds

@@ -4,6 +4,7 @@
 //! current leader until the timeout. An error returned by the scheduler is final; "not found" has
 //! an exit code of its own.
 
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use client::Error;
@@ -11,7 +12,7 @@ use proto::flotillapb::operations_client::OperationsClient;
 use proto::flotillapb::{
     AddOperatorResponse, BalanceResponse, CancelOperatorResponse, ChangeStoreResponse,
     ConfigResponse, GcResponse, ListOperatorsResponse, ListRegionsResponse, ListStoresResponse,
-    RecoverSchedulerResponse,
+    RecoverSchedulerResponse, RemoveMemberResponse,
 };
 use proto::metapb::{Peer, Region};
 use proto::pdpb::pd_client::PdClient;
@@ -33,7 +34,8 @@ const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// The schedulers of a cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct Admin {
-    endpoints: Vec<String>,
+    /// Grows with every list of members: a shell may outlive the members that it began with.
+    endpoints: Arc<Mutex<Vec<String>>>,
     cluster_id: u64,
     timeout: Duration,
 }
@@ -67,22 +69,16 @@ has_header!(
     ListRegionsResponse,
     ListStoresResponse,
     RecoverSchedulerResponse,
+    RemoveMemberResponse,
 );
 
 impl Admin {
     /// Gets the cluster id and all scheduler addresses from the first endpoint that answers.
     pub(crate) async fn connect(endpoints: &[String], timeout: Duration) -> Result<Admin, Failure> {
-        let mut admin = Admin { endpoints: endpoints.to_vec(), cluster_id: 0, timeout };
+        let endpoints = Arc::new(Mutex::new(endpoints.to_vec()));
+        let mut admin = Admin { endpoints, cluster_id: 0, timeout };
         let members = admin.members().await?;
         admin.cluster_id = members.header.as_ref().map_or(0, |header| header.cluster_id);
-        for member in &members.members {
-            for url in &member.client_urls {
-                let address = host_port(url);
-                if !admin.endpoints.contains(&address) {
-                    admin.endpoints.push(address);
-                }
-            }
-        }
         Ok(admin)
     }
 
@@ -94,7 +90,8 @@ impl Admin {
     /// The schedulers and their leader, as known by the first one that answers.
     pub(crate) async fn members(&self) -> Result<GetMembersResponse, Failure> {
         let mut failures = Vec::new();
-        for endpoint in &self.endpoints {
+        let endpoints = self.endpoints().clone();
+        for endpoint in &endpoints {
             let members = async {
                 let mut client = PdClient::new(connect_lazily(endpoint)?);
                 let answer = client.get_members(GetMembersRequest::default()).await;
@@ -103,6 +100,7 @@ impl Admin {
             match with_timeout(members).await {
                 Ok(members) => {
                     check(members.header.as_ref())?;
+                    self.learn(&members);
                     return Ok(members);
                 }
                 Err(reason) => failures.push(format!("{endpoint}: {reason}")),
@@ -129,6 +127,20 @@ impl Admin {
         let answer = answer.await.map_err(Error::Unreachable)?.into_inner();
         check(answer.header.as_ref())?;
         Ok(answer.ids)
+    }
+
+    fn endpoints(&self) -> MutexGuard<'_, Vec<String>> {
+        self.endpoints.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn learn(&self, members: &GetMembersResponse) {
+        let mut endpoints = self.endpoints();
+        for url in members.members.iter().flat_map(|member| &member.client_urls) {
+            let address = host_port(url);
+            if !endpoints.contains(&address) {
+                endpoints.push(address);
+            }
+        }
     }
 
     /// Calls the leader; retries while there is none or it does not answer.

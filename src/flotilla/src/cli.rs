@@ -37,7 +37,7 @@ pub(crate) enum Verb {
     Cluster(verbs::ClusterVerb),
     /// Run a store; with a subcommand: list, drain or remove the stores of the cluster
     Store(Store),
-    /// Run a scheduler; with a subcommand: recover lost schedulers
+    /// Run a scheduler; with a subcommand: remove one, or recover lost ones
     Scheduler(Scheduler),
     /// Print or check configuration files; show or change settings of the running cluster
     #[command(subcommand)]
@@ -99,6 +99,7 @@ mod tests {
             &["region", "move", "1", "--from", "", "--to", "2"],
             &["region", "transfer-leader", "1", ""],
             &["region", "scatter", ""],
+            &["scheduler", "remove", "", "--yes"],
             &["op", "cancel", ""],
             &["balance", "pause", ""],
             &["balance", "resume", ""],

@@ -98,6 +98,10 @@ pub enum StoreMsg {
         /// Answered when the peer is durable.
         reply: Reply<()>,
     },
+    /// Starts an election without waiting for the election timeout.
+    Campaign {
+        region: RegionId,
+    },
     /// Transfers the leadership of a region to another peer.
     TransferLeader {
         header: RequestHeader,

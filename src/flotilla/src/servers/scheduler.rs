@@ -28,7 +28,7 @@ impl SettingsTable for Scheduler {
         Setting {
             name: "advertise_url",
             default: "\"\"",
-            description: "URL that clients and stores connect to, for a single scheduler; empty: \
+            description: "URL that clients and stores connect to, if peers is empty; empty: \
                           the address it listens on, or for 0.0.0.0 the one that each client \
                           uses",
         },
@@ -37,9 +37,15 @@ impl SettingsTable for Scheduler {
         Setting {
             name: "peers",
             default: "[]",
-            description: "All schedulers of the cluster, including this one: 1, 3 or 5 times \
+            description: "The first schedulers of the cluster, with this one: 1, 3 or 5 times \
                           name=host:port, or name=host:port@host:port if clients use another \
                           address (the second); empty: a single scheduler",
+        },
+        Setting {
+            name: "join",
+            default: "[]",
+            description: "Addresses of running schedulers, host:port, whose group this one joins \
+                          if its data directory is empty",
         },
         Setting {
             name: "initial_stores",

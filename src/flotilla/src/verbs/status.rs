@@ -59,6 +59,7 @@ pub(crate) async fn run(context: &mut Context) -> Result<(), Failure> {
 /// The cluster as the scheduler knows it.
 #[derive(Debug, Default)]
 struct SchedulerView {
+    members: Vec<proto::pdpb::Member>,
     stores: BTreeMap<u64, StoreView>,
     regions: Vec<RegionView>,
     operators: Vec<Operator>,
@@ -83,6 +84,7 @@ impl SchedulerView {
         Ok(SchedulerView {
             stores: listed.stores.into_iter().map(by_id).collect(),
             recovery_advice: listed.recovery_advice,
+            members: admin.members().await?.members,
             regions: admin.call(regions).await?.regions,
             operators: admin.call(operators).await?.operators,
         })
@@ -282,7 +284,8 @@ impl Summary {
                 |row| std::iter::once(kind.to_owned()).chain::<Vec<String>>(row).collect();
             if is_table { rows } else { rows.into_iter().map(with_kind).collect() }
         };
-        let schedulers = self.status.members.iter().map(members::cells).collect();
+        let cells = |member| members::cells(member, &self.scheduler.members);
+        let schedulers = self.status.members.iter().map(cells).collect();
         context.output.rows(&members::HEADER, &rows("scheduler", schedulers))?;
         let stores = self.status.stores.iter().map(|row| self.store_cells(row)).collect();
         let header =
@@ -316,7 +319,8 @@ impl Summary {
 
     /// Ids and counters as strings: JSON numbers lose the low bits of a u64.
     fn json(&self, problems: &[String]) -> Value {
-        let schedulers = self.status.members.iter().map(members::json_of);
+        let json_of = |member| members::json_of(member, &self.scheduler.members);
+        let schedulers = self.status.members.iter().map(json_of);
         let stores = self.status.stores.iter().map(|row| {
             let (counts, view) = (row.counts(), self.view(row));
             let uptime = row.answer.as_ref().ok().map(|s| s.uptime_seconds.to_string());

@@ -15,6 +15,7 @@ mod namespaces;
 mod real_data;
 mod refusals;
 mod repair;
+mod scheduler_members;
 mod schedulers;
 mod storm;
 mod transactions;

@@ -320,8 +320,8 @@ impl Peer {
         !self.is_leader() || !self.region.others().any(can_lead)
     }
 
-    /// Campaigns at once: this store's peer led the undivided region, so it is likely to be
-    /// elected.
+    /// Campaigns at once: this store's peer led the undivided region or is the only voter, so it is
+    /// likely to be elected.
     pub(crate) fn campaign(&mut self, context: &Context<'_>) {
         self.raft.campaign();
         self.observe_leadership(context);

@@ -46,6 +46,9 @@ impl Store {
             StoreMsg::SplitChecked(checked) => self.on_split_checked(checked),
             StoreMsg::HashComputed(hash) => self.on_hash_computed(hash),
             StoreMsg::RegionFound { asked, holder } => self.on_region_answer(asked, &holder),
+            StoreMsg::Campaign { region } => {
+                self.with_peer(region, |peer, context| peer.campaign(context));
+            }
             StoreMsg::ReportRegions => self.report_all(),
             StoreMsg::Fence { fence, reply } => {
                 self.fence.replace(fence, &mut self.output.records);
@@ -314,6 +317,7 @@ impl Store {
             | StoreMsg::SnapshotSent { .. }
             | StoreMsg::SnapshotInstalled { .. }
             | StoreMsg::Unreachable { .. }
+            | StoreMsg::Campaign { .. }
             | StoreMsg::ReportRegions
             | StoreMsg::Drain => {}
         }

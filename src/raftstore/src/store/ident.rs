@@ -136,7 +136,7 @@ pub fn format(engine: &dyn Engine, cluster: u64, store: StoreId) -> Result<(), I
         }
     }
     let (cluster_id, store_id) = (cluster, store.get());
-    write_ident(engine, &StoreIdent { cluster_id, store_id, incarnations: Vec::new() })?;
+    write_ident(engine, &StoreIdent { cluster_id, store_id, ..StoreIdent::default() })?;
     Ok(engine.sync()?)
 }
 

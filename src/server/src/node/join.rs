@@ -34,6 +34,8 @@ use transport::Identity;
 use super::RunError;
 use super::checkpoints::Checkpoints;
 use super::incarnations::{OwnAddress, refuse_second_process};
+use super::scheduler_addresses;
+use crate::config::Config;
 use crate::scheduler_client::{SchedulerClient, SchedulerError};
 
 /// Pause between attempts to reach the scheduler.
@@ -73,18 +75,23 @@ pub(crate) struct Identified {
 /// the scheduler and persists it.
 pub(crate) async fn identify(
     shared: &Arc<dyn Engine>,
-    addresses: &[String],
+    config: &Config,
     own: &OwnAddress,
     log: &slog::Logger,
 ) -> Result<Identified, RunError> {
     let engine = &**shared;
-    let mut scheduler = SchedulerClient::new(addresses)?;
+    let mut scheduler = SchedulerClient::new(&config.schedulers)?;
     if let Some(identity) = read_identity(engine)? {
         scheduler = scheduler.identified(identity.cluster_id, identity.store_id);
         // Ask once only: the store must start while the scheduler is down.
         let checkpoints = Checkpoints::open(shared, &own.advertised, Arc::default(), log)?;
+        let mut answer = scheduler.cluster_id().await;
+        let saved = scheduler_addresses::load(&config.data_dir, identity.cluster_id);
+        if answer.is_err() && scheduler.set_members(&saved) {
+            answer = scheduler.cluster_id().await;
+        }
         let contact = async {
-            scheduler.cluster_id().await?;
+            answer?;
             checkpoints.exchange(&scheduler).await
         };
         let contact = contact.await;

@@ -37,6 +37,7 @@ mod incarnations;
 mod join;
 mod recovery;
 mod region_heartbeats;
+mod scheduler_addresses;
 mod scheduler_instructions;
 mod scheduler_requests;
 mod snapshot_space;

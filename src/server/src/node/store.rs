@@ -28,6 +28,7 @@ use super::incarnations::{OwnAddress, StoreIncarnations};
 use super::join::Identified;
 use super::recovery::{self, AcceptedPlans};
 use super::region_heartbeats::RegionHeartbeats;
+use super::scheduler_addresses;
 use super::snapshot_space::SpaceChecked;
 use super::store_addresses::StoreAddresses;
 use super::store_heartbeat::{StatsSource, heartbeats};
@@ -90,9 +91,10 @@ async fn run(
     let listening = listener.address();
     let own = OwnAddress { listening, advertised: config.advertised(listening) };
     let identified = tokio::select! {
-        identified = join::identify(&engine, &config.schedulers, &own, &log) => identified?,
+        identified = join::identify(&engine, config, &own, &log) => identified?,
         () = &mut shutdown => return Ok(None),
     };
+    let config = &Config { schedulers: identified.scheduler.addresses(), ..config.clone() };
     let config = &advertised_address::resolve(config, listener.address(), &log).await;
     let log = log.new(slog::o!("store_id" => identified.identity.store_id.get()));
     let mut node = Node::start(config, listener, engine, files, identified, log.clone())?;
@@ -224,7 +226,7 @@ impl Node {
         let (handlers, deadlocks) =
             handlers(backend, &scheduler, identity, kv).map_err(no_thread)?;
         let handlers = handlers.with_memory(config.memory()).with_disk_space(disk_space.clone());
-        let gc = gc::GcWorker::new(config, identity, &diagnostics, &handlers, &log);
+        let gc = gc::GcWorker::new(config, identity, &scheduler, &diagnostics, &handlers, &log);
         let routes =
             routes(handlers.with_range_destroyer(gc.cluster_client()), &diagnostics, &health)?
                 .add_service(receiver.into_service())
@@ -295,10 +297,14 @@ impl Node {
             }
         };
         let disk_reserve = DiskReserve::new(config);
+        let (data_dir, cluster_id) = (&config.data_dir, self.identity.cluster_id);
         tokio::select! {
             error = joining => error,
             () = self.checkpoints.run(&self.scheduler, period, on_exchange) => {
                 RunError::Stopped("the exchange of checkpoints has ended".to_owned())
+            }
+            () = scheduler_addresses::refresh(data_dir, cluster_id, &self.scheduler, &self.log) => {
+                RunError::Stopped("the worker for scheduler addresses has ended".to_owned())
             }
             () = self.region_heartbeats.run(&self.scheduler, &router, &self.log) => {
                 RunError::Stopped("the region heartbeats have ended".to_owned())

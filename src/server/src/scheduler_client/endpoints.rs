@@ -37,6 +37,8 @@ struct State {
     /// `host:port`; configured ones first, then those learned from members.
     addresses: Vec<String>,
     channels: BTreeMap<String, Channel>,
+    /// How many of the addresses are configured.
+    configured: usize,
     current: usize,
     /// A call to the current endpoint has failed; the leader must be looked up.
     current_failed: bool,
@@ -59,6 +61,7 @@ impl Endpoints {
         let mut state = State {
             addresses: Vec::new(),
             channels: BTreeMap::new(),
+            configured: 0,
             current: 0,
             current_failed: false,
         };
@@ -66,6 +69,7 @@ impl Endpoints {
             let added = state.add(address);
             added.map_err(|e| SchedulerError::Endpoint(format!("{address:?}: {e}")))?;
         }
+        state.configured = state.addresses.len();
         // Several endpoints: the first call looks up the leader.
         state.current_failed = state.addresses.len() > 1;
         let (state, finding_leader) = (Mutex::new(state), tokio::sync::Mutex::default());
@@ -128,6 +132,49 @@ impl Endpoints {
             // An invalid URL cannot be the leader's either.
             let _ = state.add(url);
         }
+    }
+
+    /// Replaces the learned addresses by `members`; the one in use stays. Returns whether one is
+    /// new.
+    pub(super) fn set_members(&self, members: &[String]) -> bool {
+        let state = &mut *self.state.lock();
+        for at in (state.configured..state.addresses.len()).rev() {
+            if at != state.current && !members.contains(&state.addresses[at]) {
+                state.channels.remove(&state.addresses.remove(at));
+                state.current -= usize::from(at < state.current);
+            }
+        }
+        let known = state.addresses.len();
+        for member in members {
+            // An invalid address cannot be the leader's.
+            let _ = state.add(member);
+        }
+        state.addresses.len() > known
+    }
+
+    /// Asks the endpoint in use for the members of the cluster, and returns their addresses.
+    pub(super) async fn refresh_members(&self, cluster_id: u64) -> Option<Vec<String>> {
+        let chosen = self.leader_endpoint().await;
+        let is_ours = |response: &GetMembersResponse| {
+            response.header.as_ref().is_some_and(|header| header.cluster_id == cluster_id)
+        };
+        let Some(response) = get_members(chosen.channel.clone()).await.filter(is_ours) else {
+            self.report_failure(&chosen);
+            return None;
+        };
+        let urls = response.members.iter().flat_map(|member| &member.client_urls);
+        let members: Vec<String> = urls.map(|url| host_port(url)).collect();
+        let _no_search = self.finding_leader.lock().await;
+        self.set_members(&members);
+        Some(members)
+    }
+
+    /// All known addresses, beginning with the one in use.
+    pub(super) fn addresses(&self) -> Vec<String> {
+        let state = self.state.lock();
+        let mut addresses = state.addresses.clone();
+        addresses.rotate_left(state.current);
+        addresses
     }
 
     /// Switches to the leader named in the response of `address`, else to `address` itself.
@@ -224,6 +271,19 @@ mod tests {
         assert!(!endpoints.state.lock().current_failed);
         endpoints.report_failure(&endpoints.leader_endpoint().await);
         assert!(endpoints.state.lock().current_failed);
+    }
+
+    #[tokio::test]
+    async fn removed_members_make_room_for_new_ones() {
+        let endpoints = endpoints(&["127.0.0.1:1"]);
+        for port in 2..2 * ADDRESSES_MAX {
+            let address = format!("127.0.0.1:{port}");
+            let in_use = endpoints.current().address;
+            assert!(endpoints.set_members(std::slice::from_ref(&address)));
+            assert_eq!(endpoints.current().address, in_use);
+            endpoints.switch_to_leader(&address, &GetMembersResponse::default());
+            assert_eq!(endpoints.addresses()[..2], [&address, "127.0.0.1:1"]);
+        }
     }
 
     #[test]

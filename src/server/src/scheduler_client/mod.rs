@@ -108,6 +108,21 @@ impl SchedulerClient {
         }
     }
 
+    /// Learns the current members and returns their addresses.
+    pub(crate) async fn refresh_members(&self) -> Option<Vec<String>> {
+        self.endpoints.refresh_members(self.cluster_id).await
+    }
+
+    /// Takes the members that an earlier run has learned. Returns whether one is new.
+    pub(crate) fn set_members(&mut self, addresses: &[String]) -> bool {
+        self.endpoints.set_members(addresses)
+    }
+
+    /// The configured and the learned addresses.
+    pub(crate) fn addresses(&self) -> Vec<String> {
+        self.endpoints.addresses()
+    }
+
     pub(crate) async fn alloc_id(&self) -> Result<u64, SchedulerError> {
         let request = AllocIdRequest { header: self.header() };
         let rpc = |channel| async move { PdClient::new(channel).alloc_id(request).await };

@@ -58,13 +58,14 @@ impl GcWorker {
     pub(super) fn new(
         config: &Config,
         Identity { cluster_id, store_id: store }: Identity,
+        scheduler: &Arc<SchedulerClient>,
         diagnostics: &DiagnosticsService,
         handlers: &KvHandlers,
         log: &slog::Logger,
     ) -> GcWorker {
         let collector =
             Collector { diagnostics: diagnostics.clone(), txn_runner: handlers.txn_runner() };
-        let cluster_client = Arc::new(ClusterClient::new(&config.schedulers, cluster_id));
+        let cluster_client = Arc::new(ClusterClient::new(Arc::clone(scheduler), cluster_id));
         let round = Duration::from_millis(config.gc_round_ms);
         GcWorker { store, cluster_client, collector, round, log: log.clone() }
     }

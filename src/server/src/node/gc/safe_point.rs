@@ -80,7 +80,7 @@ impl GcWorker {
 
 /// A client of the own cluster, connected at its first use.
 pub(crate) struct ClusterClient {
-    schedulers: Vec<String>,
+    scheduler: Arc<SchedulerClient>,
     cluster_id: u64,
     client: OnceCell<Client>,
     runtime: Handle,
@@ -90,9 +90,9 @@ pub(crate) struct ClusterClient {
 
 impl ClusterClient {
     /// Must be called within a runtime.
-    pub(super) fn new(schedulers: &[String], cluster_id: u64) -> ClusterClient {
+    pub(super) fn new(scheduler: Arc<SchedulerClient>, cluster_id: u64) -> ClusterClient {
         ClusterClient {
-            schedulers: schedulers.to_vec(),
+            scheduler,
             cluster_id,
             client: OnceCell::new(),
             runtime: Handle::current(),
@@ -102,7 +102,7 @@ impl ClusterClient {
 
     async fn client(&self) -> client::Result<&Client> {
         let connect = || async {
-            let client = Client::connect(&self.schedulers, Settings::default()).await?;
+            let client = Client::connect(&self.scheduler.addresses(), Settings::default()).await?;
             if client.cluster_id() != self.cluster_id {
                 let reason = "the scheduler serves another cluster";
                 return Err(client::Error::Unreachable(reason.to_owned()));
