@@ -10,7 +10,7 @@ use super::event::StoreEvent;
 use super::request::{ClientReply, ClientRequest};
 use super::scheduler::SchedulerNode;
 use super::time::Nanos;
-use super::txn::node::{Node, TxnSaid};
+use super::txn::node::{Node, TxnStoreReply};
 use engine::Engine;
 use engine::mem::{MemEngine, SyncToken};
 use raftstore::apply::{Applier, ApplyTask};
@@ -41,7 +41,7 @@ pub enum StoreReply {
     /// To a scheduler node without a lease: the attempt of a client, and its answer.
     SchedulerConfirmed(u64, ClientReply),
     /// To a transactional request.
-    Txn(TxnSaid),
+    Txn(TxnStoreReply),
 }
 
 /// The sync in progress.
@@ -117,7 +117,7 @@ pub struct Process {
     pub busy_until: Nanos,
     /// Number of jumps of the wall clock.
     pub jumps: u64,
-    said: (Sender<StoreReply>, Receiver<StoreReply>),
+    replies: (Sender<StoreReply>, Receiver<StoreReply>),
 }
 
 impl Process {
@@ -148,7 +148,7 @@ impl Process {
             engine_reads: Arc::default(),
             busy_until: Nanos::ZERO,
             jumps: 0,
-            said: channel(),
+            replies: channel(),
         }
     }
 
@@ -171,12 +171,12 @@ impl Process {
     }
 
     pub fn reply_sender(&self) -> Sender<StoreReply> {
-        self.said.0.clone()
+        self.replies.0.clone()
     }
 
     /// All replies since the last call.
     pub fn take_replies(&self) -> Vec<StoreReply> {
-        self.said.1.try_iter().collect()
+        self.replies.1.try_iter().collect()
     }
 
     /// Ends the process. Its last replies are dropped, and only the first `keep` unsynced batches

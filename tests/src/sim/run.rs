@@ -216,7 +216,7 @@ impl Run {
         self.cluster.end_transactions();
         self.wait_until("every call ends", limit, |cluster| cluster.open_calls() == 0)?;
         let ended = |cluster: &Cluster| {
-            cluster.open_transactions() == 0 && cluster.has_no_command_in_hand()
+            cluster.open_transactions() == 0 && cluster.has_no_pending_command()
         };
         self.wait_until("every transaction ends", timeout, ended)?;
         // Replacing a lost store, or a replica with wrong data, takes several steps, each of which

@@ -126,7 +126,7 @@ pub fn cluster_with_regions(
 }
 
 /// Retries until five seconds after `healed`, and at least ten times.
-pub fn patience(healed: Nanos) -> CallOptions {
+pub fn retry_options(healed: Nanos) -> CallOptions {
     CallOptions { deadline: Some(healed + Nanos::secs(5)), attempts_min: 10, repeat_writes: true }
 }
 
@@ -154,7 +154,7 @@ impl BlockingClient for Cluster {
 
     fn must_get(&mut self, key: &str, value: Option<&str>) -> Result<(), Failure> {
         let call = Call::Get { key: bytes(key) };
-        let options = patience(self.now());
+        let options = retry_options(self.now());
         match self.call_and_wait(call.clone(), options)? {
             Outcome::Value(found) if found == value.map(bytes) => Ok(()),
             Outcome::Value(found) => {
@@ -171,7 +171,7 @@ impl BlockingClient for Cluster {
 
     fn must_scan(&mut self, start: &str, end: &str) -> Result<String, Failure> {
         let call = Call::Scan { start: bytes(start), end: bytes(end) };
-        let options = patience(self.now());
+        let options = retry_options(self.now());
         match self.call_and_wait(call.clone(), options)? {
             Outcome::Pairs(pairs) => Ok(concatenated(&pairs)),
             outcome => Err(timed_out(&call, &outcome)),
@@ -196,7 +196,7 @@ fn bytes(text: &str) -> Bytes {
 }
 
 fn must_write(cluster: &mut Cluster, call: Call) -> Result<(), Failure> {
-    let options = patience(cluster.now());
+    let options = retry_options(cluster.now());
     match cluster.call_and_wait(call.clone(), options)? {
         Outcome::Written => Ok(()),
         outcome => Err(timed_out(&call, &outcome)),
@@ -339,7 +339,7 @@ impl Generic {
         } else {
             Call::Scan { start: bytes(&key(number, 0)), end: bytes(&key(number, client.written)) }
         };
-        let options = patience(self.cluster.now().max(self.reliable_at));
+        let options = retry_options(self.cluster.now().max(self.reliable_at));
         self.cluster.submit(number, call, options);
     }
 

@@ -182,7 +182,7 @@ impl Cluster {
         if self.calls.timestamps.contains_key(&attempt) {
             return self.on_timestamps(attempt, &answer);
         }
-        if self.told_transaction(attempt, &answer)? {
+        if self.on_txn_reply(attempt, &answer)? {
             return Ok(());
         }
         let Some(number) = self.calls.attempts.remove(&attempt) else { return Ok(()) };
@@ -206,7 +206,7 @@ impl Cluster {
     }
 
     pub(super) fn on_attempt_timeout(&mut self, attempt: u64) -> Result<(), Failure> {
-        if self.waited_in_vain(attempt)? {
+        if self.on_txn_timeout(attempt)? {
             return Ok(());
         }
         self.calls.timestamps.remove(&attempt);

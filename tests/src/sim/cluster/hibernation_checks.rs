@@ -9,7 +9,7 @@ use raftstore::RegionStatus;
 use std::collections::BTreeMap;
 
 /// Election timeouts within which a hibernated peer must notice a reason to wake.
-const PATIENCE_ELECTIONS: u64 = 8;
+const WAKE_ELECTIONS_MAX: u64 = 8;
 
 impl Cluster {
     /// Counts regions that hibernated or woke since the last call.
@@ -28,9 +28,9 @@ impl Cluster {
 
     /// The failure of a store must wake the peers that it leads.
     pub fn check_hibernated_peers(&self) -> Result<(), Failure> {
-        let patience = self.config.election_timeout().times(PATIENCE_ELECTIONS);
+        let timeout = self.config.election_timeout().times(WAKE_ELECTIONS_MAX);
         let now = self.now();
-        let long = |store: usize| now.saturating_sub(self.processes[store].state_since) > patience;
+        let long = |store: usize| now.saturating_sub(self.processes[store].state_since) > timeout;
         for store in
             (0..self.store_count).filter(|store| !self.processes[*store].paused && long(*store))
         {
@@ -63,7 +63,7 @@ impl Cluster {
     /// would send them. A store that restarts asks for missing entries itself.
     pub fn check_lagging_peers(&mut self) -> Result<(), Failure> {
         let now = self.now();
-        let patience = self.config.election_timeout().times(PATIENCE_ELECTIONS);
+        let timeout = self.config.election_timeout().times(WAKE_ELECTIONS_MAX);
         let mut behind = BTreeMap::new();
         for store in 0..self.store_count {
             let hibernations = |status: &RegionStatus| {
@@ -85,7 +85,7 @@ impl Cluster {
         }
         self.lagging_since = behind;
         let late =
-            self.lagging_since.iter().find(|(_, since)| now.saturating_sub(**since) > patience);
+            self.lagging_since.iter().find(|(_, since)| now.saturating_sub(**since) > timeout);
         match late {
             None => Ok(()),
             Some(((region, peer_store), _)) => {

@@ -27,10 +27,10 @@ impl Cluster {
     /// A leader that has heard from no majority for four election timeouts must have stepped down
     /// (Raft thesis §6.2), unless its region is hibernated.
     pub fn check_quorums(&mut self) -> Result<(), Failure> {
-        let (now, patience) = (self.now(), self.config.election_timeout().times(4));
+        let (now, timeout) = (self.now(), self.config.election_timeout().times(4));
         for store in 0..self.processes.len() {
             let process = &self.processes[store];
-            let rests = process.paused || now.saturating_sub(process.state_since) <= patience;
+            let rests = process.paused || now.saturating_sub(process.state_since) <= timeout;
             for status in self.statuses(store) {
                 let region = status.region.id;
                 self.record_leader(store, &status);
@@ -41,14 +41,14 @@ impl Cluster {
                 let rested = self.hibernated_at.get(&(store, region)).copied().unwrap_or_default();
                 let led =
                     self.leader_since.get(&(store, region)).map_or(now, |leader| leader.since);
-                let settled = now.saturating_sub(changed.max(rested).max(led)) > patience;
+                let settled = now.saturating_sub(changed.max(rested).max(led)) > timeout;
                 if rests || status.raft.role != raft::Role::Leader || status.hibernating || !settled
                 {
                     continue;
                 }
                 let heard = |other: usize| {
                     let last = self.last_received.get(&(region, store, other));
-                    other == store || last.is_some_and(|at| now.saturating_sub(*at) <= patience)
+                    other == store || last.is_some_and(|at| now.saturating_sub(*at) <= timeout)
                 };
                 if !has_majority(&status.region, heard) {
                     let what = format!(
@@ -84,8 +84,8 @@ impl Cluster {
     /// majority depends on them.
     pub(super) fn check_changes(&self, store: usize, write: &LogWrite) -> Result<(), Failure> {
         let now = self.now();
-        let patience = self.config.election_timeout().times(3);
-        let before = |at: Nanos| now.saturating_sub(at) > patience;
+        let timeout = self.config.election_timeout().times(3);
+        let before = |at: Nanos| now.saturating_sub(at) > timeout;
         for op in write.batch.ops() {
             let Some((region, change)) = change_in(op) else { continue };
             let Some(status) = self.status(store, region) else { continue };

@@ -99,9 +99,9 @@ impl Cluster {
         let pause = Nanos(self.config.election_timeout().0 / 2);
         self.schedule(store, pause, StoreEvent::Heartbeat);
         self.report_checkpoint(store);
-        let (now, patience) = (self.now(), self.config.election_timeout().times(8));
+        let (now, timeout) = (self.now(), self.config.election_timeout().times(8));
         let process = &mut self.processes[store];
-        let waits = process.asked_to_register.is_some_and(|at| now.saturating_sub(at) < patience);
+        let waits = process.asked_to_register.is_some_and(|at| now.saturating_sub(at) < timeout);
         if !process.registered && !waits {
             process.asked_to_register = Some(now);
             let meta = metapb::Store {

@@ -430,7 +430,7 @@ impl Cluster {
                     self.on_commit_result(store, term, &result)
                 }
                 StoreReply::SchedulerConfirmed(attempt, answer) => self.reply_to(attempt, answer),
-                StoreReply::Txn(reply) => self.said_to_transactions(store, reply),
+                StoreReply::Txn(reply) => self.on_txn_store_reply(store, reply),
             }
         }
     }

@@ -16,8 +16,8 @@ impl Cluster {
         self.calls.timestamps.insert(attempt, self.invariants.unique.known());
         let node = self.scheduler_leader();
         self.call_scheduler(attempt, node, SchedulerCall::Timestamps(count));
-        let patience = self.config.election_timeout();
-        self.queue.after(patience, Event::AttemptTimeout { attempt });
+        let timeout = self.config.election_timeout();
+        self.queue.after(timeout, Event::AttemptTimeout { attempt });
     }
 
     /// Checks the allocated timestamps.

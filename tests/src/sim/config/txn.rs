@@ -18,7 +18,7 @@ pub struct TxnConfig {
     /// Lost requests and replies while faults occur, per mille.
     pub loss_per_mille: u64,
     /// Requests delivered a second time, possibly late, whose second reply is dropped, per mille.
-    pub echo_per_mille: u64,
+    pub duplicate_per_mille: u64,
     /// Total time for the attempts of one call.
     pub budget: Nanos,
     /// Pessimistic transactions, per mille.
@@ -30,7 +30,7 @@ pub struct TxnConfig {
     /// Transactions whose client crashes at a random step, per mille.
     pub crash_per_mille: u64,
     /// Transactions that pause before they commit, per mille.
-    pub nap_per_mille: u64,
+    pub pause_per_mille: u64,
     /// Transactions that read all keys, per mille.
     pub survey_per_mille: u64,
     /// Transactions that write to a range that is destroyed meanwhile, or destroy it, per mille.
@@ -42,7 +42,7 @@ pub struct TxnConfig {
     /// Mean time between two garbage collections; `None` for none.
     pub collection: Option<Nanos>,
     /// Garbage collections whose safe point may exceed the start of running readers, per mille.
-    pub ruthless_per_mille: u64,
+    pub past_readers_per_mille: u64,
 }
 
 impl TxnConfig {
@@ -55,19 +55,19 @@ impl TxnConfig {
             lock_ttl: Nanos::secs(1),
             attempt_timeout: Nanos::millis(500),
             loss_per_mille: 0,
-            echo_per_mille: 0,
+            duplicate_per_mille: 0,
             budget: Nanos::secs(4),
             pessimistic_per_mille: 0,
             async_per_mille: 0,
             one_phase_per_mille: 0,
             crash_per_mille: 0,
-            nap_per_mille: 0,
+            pause_per_mille: 0,
             survey_per_mille: 200,
             destroy_per_mille: 0,
             faulty_per_mille: 0,
             probe_per_mille: 0,
             collection: None,
-            ruthless_per_mille: 0,
+            past_readers_per_mille: 0,
         }
     }
 
@@ -101,7 +101,7 @@ impl TxnConfig {
             lock_ttl: election.times(*rng.pick(&[1, 3, 8])).max(Nanos::millis(150)),
             attempt_timeout,
             loss_per_mille: *rng.pick(&[0, 10, 50, 100]),
-            echo_per_mille: *rng.pick(&[0, 20, 100]),
+            duplicate_per_mille: *rng.pick(&[0, 20, 100]),
             budget: election
                 .times(*rng.pick(&[5, 20]))
                 .max(attempt_timeout.times(2))
@@ -110,13 +110,13 @@ impl TxnConfig {
             async_per_mille: *rng.pick(&some),
             one_phase_per_mille: *rng.pick(&some),
             crash_per_mille: *rng.pick(&[0, 30, 100, 300]),
-            nap_per_mille: *rng.pick(&[0, 50, 200]),
+            pause_per_mille: *rng.pick(&[0, 50, 200]),
             survey_per_mille: *rng.pick(&[100, 250]),
             destroy_per_mille: *rng.pick(&[0, 50, 200]),
             faulty_per_mille: *rng.pick(&[0, 10]),
             probe_per_mille: *rng.pick(&[0, 100, 300]),
             collection: rng.chance(600).then(|| election.times(rng.between(4, 20))),
-            ruthless_per_mille: *rng.pick(&[0, 200, 1000]),
+            past_readers_per_mille: *rng.pick(&[0, 200, 1000]),
         }
     }
 }

@@ -109,7 +109,7 @@ impl Collector {
                 let work = AnyMachine::LockPage(Box::new(page));
                 let driver = MachineDriver::new(work, &self.settings, deadline);
                 self.stage = Stage::Resolve(Box::new(driver));
-                self.hear(None, IoEvent::Time, now)
+                self.on_event(None, IoEvent::Time, now)
             }
         }
     }
@@ -138,9 +138,9 @@ impl Collector {
     }
 
     /// An event for the resolver.
-    pub fn hear(&mut self, task: Option<TaskId>, io_event: IoEvent, now: Instant) -> Step {
+    pub fn on_event(&mut self, task: Option<TaskId>, io_event: IoEvent, now: Instant) -> Step {
         let Stage::Resolve(driver) = &mut self.stage else { return Step::IoRequests(Vec::new()) };
-        let io_requests = driver.hear(&mut self.core, now, task, io_event);
+        let io_requests = driver.on_event(&mut self.core, now, task, io_event);
         if !driver.is_over() {
             return Step::IoRequests(io_requests);
         }

@@ -103,14 +103,14 @@ impl AnyMachine {
 #[derive(Debug, Default)]
 pub struct FetchTimestamp {
     asked: bool,
-    told: Option<Result<u64>>,
+    result: Option<Result<u64>>,
 }
 
 impl Machine for FetchTimestamp {
     type Output = Result<u64>;
 
     fn next(&mut self, core: &mut Core, _now: Instant) -> Next {
-        match (&self.told, self.asked) {
+        match (&self.result, self.asked) {
             (Some(_), _) => Next::Done,
             (None, true) => Next::Idle(None),
             (None, false) => {
@@ -121,14 +121,14 @@ impl Machine for FetchTimestamp {
     }
 
     fn on_task(&mut self, _core: &mut Core, _now: Instant, _id: TaskId, end: Result<TaskOutput>) {
-        self.told = Some(end.map(|end| match end {
+        self.result = Some(end.map(|end| match end {
             TaskOutput::Timestamp(timestamp) => timestamp,
             other => panic!("{other:?} is no timestamp"),
         }));
     }
 
     fn finish(self) -> Result<u64> {
-        self.told.expect("it was told")
+        self.result.expect("the task has ended")
     }
 }
 
@@ -169,7 +169,7 @@ pub struct MachineDriver {
 }
 
 impl MachineDriver {
-    /// Start it by passing [`IoEvent::Time`] to [`MachineDriver::hear`].
+    /// Start it by passing [`IoEvent::Time`] to [`MachineDriver::on_event`].
     pub fn new(work: AnyMachine, settings: &Settings, deadline: Instant) -> MachineDriver {
         let (tasks, settings) = (BTreeMap::new(), *settings);
         MachineDriver { work, tasks, settings, deadline, alarm: None, over: false }
@@ -177,7 +177,7 @@ impl MachineDriver {
 
     /// Handles an event for a task, or for the machine itself, and runs the machine until it has to
     /// wait.
-    pub fn hear(
+    pub fn on_event(
         &mut self,
         core: &mut Core,
         now: Instant,
@@ -189,7 +189,7 @@ impl MachineDriver {
             None => self.alarm = self.alarm.filter(|alarm| *alarm > now),
             Some(id) => {
                 let Some(mut task_state) = self.tasks.remove(&id) else { return io_requests };
-                task_state.hear(core, now, io_event);
+                task_state.on_event(core, now, io_event);
                 self.carry_on(core, now, (id, task_state), &mut io_requests);
             }
         }
@@ -217,7 +217,7 @@ impl MachineDriver {
     }
 
     pub fn end(self) -> MachineOutput {
-        assert!(self.over, "a line that goes on");
+        assert!(self.over, "the machine has not finished");
         self.work.finish()
     }
 
@@ -251,7 +251,7 @@ impl MachineDriver {
 }
 
 impl RunningTask {
-    fn hear(&mut self, core: &mut Core, now: Instant, io_event: IoEvent) {
+    fn on_event(&mut self, core: &mut Core, now: Instant, io_event: IoEvent) {
         match (self, io_event) {
             (RunningTask::Call(call), IoEvent::Attempt(attempt)) => {
                 call.on_attempt(core, now, attempt)
@@ -260,7 +260,9 @@ impl RunningTask {
             (RunningTask::Learn(..), IoEvent::Region(Ok(found))) => {
                 core.update_regions(found);
             }
-            (RunningTask::Timestamp(_, told), IoEvent::Timestamp(timestamp)) => *told = timestamp,
+            (RunningTask::Timestamp(_, result), IoEvent::Timestamp(timestamp)) => {
+                *result = timestamp
+            }
             (RunningTask::Learn(_, asked) | RunningTask::Timestamp(asked, _), IoEvent::Time) => {
                 *asked = false
             }
@@ -283,16 +285,16 @@ impl RunningTask {
         match self {
             RunningTask::Call(call) => step_call(call, core, now),
             RunningTask::Timestamp(_, Some(timestamp)) => Ok(Ok(TaskOutput::Timestamp(*timestamp))),
-            RunningTask::Learn(anchor, _) if anchor.locate(&mut core.regions).is_some() => {
+            RunningTask::Learn(route_key, _) if route_key.locate(&mut core.regions).is_some() => {
                 Ok(Ok(TaskOutput::Learned))
             }
             _ if now >= deadline => late("the scheduler does not answer"),
             RunningTask::Learn(_, asked) | RunningTask::Timestamp(asked, _) if *asked => {
                 Err(IoRequest::Sleep(now + PAUSE))
             }
-            RunningTask::Learn(anchor, asked) => {
+            RunningTask::Learn(route_key, asked) => {
                 *asked = true;
-                Err(IoRequest::Locate(anchor.clone()))
+                Err(IoRequest::Locate(route_key.clone()))
             }
             RunningTask::Timestamp(asked, _) => {
                 *asked = true;
@@ -311,7 +313,7 @@ fn step_call(
     let lost = call.is_lost();
     match step {
         Step::Wait(until) => Err(IoRequest::Sleep(until)),
-        Step::Ask(SchedulerRequest::Region(anchor)) => Err(IoRequest::Locate(anchor)),
+        Step::Ask(SchedulerRequest::Region(route_key)) => Err(IoRequest::Locate(route_key)),
         Step::Ask(SchedulerRequest::ClientIds) => panic!("transactions use no sessions"),
         Step::Send(send) => Err(IoRequest::Send(Box::new(send))),
         Step::Regroup => Ok(Ok(TaskOutput::Regroup { lost })),

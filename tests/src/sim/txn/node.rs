@@ -88,7 +88,7 @@ pub enum TxnEvent {
 
 /// Replies of the store loop.
 #[derive(Debug)]
-pub enum TxnSaid {
+pub enum TxnStoreReply {
     /// The permit for a read.
     MayRead(TxnRead, Result<ReadPermit, RegionError>),
     /// The permit for a command.

@@ -78,7 +78,7 @@ impl Cluster {
     }
 
     /// Delivers a response. Returns false if no transactional client waits for it.
-    pub(in crate::sim::cluster) fn told_transaction(
+    pub(in crate::sim::cluster) fn on_txn_reply(
         &mut self,
         attempt: u64,
         answer: &ClientReply,
@@ -125,7 +125,7 @@ impl Cluster {
     }
 
     /// A timeout or timer. Returns false if no transactional client waits for it.
-    pub(in crate::sim::cluster) fn waited_in_vain(
+    pub(in crate::sim::cluster) fn on_txn_timeout(
         &mut self,
         attempt: u64,
     ) -> Result<bool, Failure> {
@@ -181,7 +181,7 @@ impl Cluster {
         }
         let now = self.client_now();
         if self.trace.is_on() {
-            let shown = format!("t{client} hears {io_event:?} at {at:?}");
+            let shown = format!("t{client} receives {io_event:?} at {at:?}");
             self.trace.line(self.queue.now(), |line| line.push_str(&shown));
         }
         let txns = &mut self.txns;
@@ -193,7 +193,7 @@ impl Cluster {
             keys: &txns.keys,
             config: &txns.config,
         };
-        let io_requests = txns.clients[client].hear(at, io_event, &mut context);
+        let io_requests = txns.clients[client].on_event(at, io_event, &mut context);
         let io_requests =
             io_requests.map_err(|what| Failure::new("I12 snapshot isolation", what))?;
         for (address, io_request) in io_requests {
@@ -215,10 +215,10 @@ impl Cluster {
                 let node = self.scheduler_leader();
                 self.call_scheduler(attempt, node, SchedulerCall::Timestamps(1));
             }
-            IoRequest::Locate(anchor) => {
+            IoRequest::Locate(route_key) => {
                 let attempt = self.await_event(requester, Awaited::Region, timeout);
                 let node = self.scheduler_leader();
-                let question = match anchor {
+                let question = match route_key {
                     RouteKey::At(key) => SchedulerCall::FindRegion(key),
                     RouteKey::Before(end) => SchedulerCall::FindPreviousRegion(end),
                 };
@@ -250,8 +250,8 @@ impl Cluster {
         }
         let mut delays = vec![self.client_delay()];
         let mut ask = ask;
-        let echo_per_mille = self.txns.config.echo_per_mille;
-        if self.nemesis.is_active() && self.txns.rng.chance(echo_per_mille) {
+        let duplicate_per_mille = self.txns.config.duplicate_per_mille;
+        if self.nemesis.is_active() && self.txns.rng.chance(duplicate_per_mille) {
             let latest = self.txns.config.lock_ttl.times(2);
             delays.push(self.txns.rng.span(Nanos::ZERO, latest));
             ask.attempt = 0;

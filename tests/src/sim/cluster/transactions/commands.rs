@@ -11,7 +11,7 @@ use crate::sim::invariants::Failure;
 use crate::sim::process::StoreReply;
 use crate::sim::request::ClientReply;
 use crate::sim::time::Nanos;
-use crate::sim::txn::node::{self, Callback, Effects, TxnEvent, TxnSaid};
+use crate::sim::txn::node::{self, Callback, Effects, TxnEvent, TxnStoreReply};
 use crate::sim::txn::wire::{Admitted, RequestBody, TxnRequest, admit};
 use proto::metapb;
 use raftstore::Reply;
@@ -211,8 +211,8 @@ impl Cluster {
             Err(ReadMiss::NoLease) => {
                 let (reply_sender, command) = (process.reply_sender(), command.clone());
                 let reply = Reply::new(move |permit| {
-                    let _ =
-                        reply_sender.send(StoreReply::Txn(TxnSaid::MayRun(id, command, permit)));
+                    let _ = reply_sender
+                        .send(StoreReply::Txn(TxnStoreReply::MayRun(id, command, permit)));
                 });
                 self.handle_msg(store, StoreMsg::Read(ReadRequest { header, reply }));
             }
@@ -277,28 +277,32 @@ impl Cluster {
         let mutations = deleted.chain(changes).chain(raised).collect();
         let reply_sender = self.processes[store].reply_sender();
         let reply = Reply::new(move |result| {
-            let _ = reply_sender.send(StoreReply::Txn(TxnSaid::Wrote(id, result)));
+            let _ = reply_sender.send(StoreReply::Txn(TxnStoreReply::Wrote(id, result)));
         });
         let request = Request::Mutate { mutations, session: None };
         self.handle_msg(store, StoreMsg::Write(WriteRequest { header, request, reply }));
     }
 
     /// Handles a reply of the store loop.
-    pub(in crate::sim::cluster) fn said_to_transactions(&mut self, store: usize, said: TxnSaid) {
-        match said {
-            TxnSaid::MayRead(read, Ok(permit)) => {
+    pub(in crate::sim::cluster) fn on_txn_store_reply(
+        &mut self,
+        store: usize,
+        reply: TxnStoreReply,
+    ) {
+        match reply {
+            TxnStoreReply::MayRead(read, Ok(permit)) => {
                 self.run_on_worker(store, TxnEvent::ReadNow(read, permit));
             }
-            TxnSaid::MayRead(read, Err(error)) => {
+            TxnStoreReply::MayRead(read, Err(error)) => {
                 self.reply_to(read.attempt, ClientReply::Error(error));
             }
-            TxnSaid::MayRun(id, command, Ok(permit)) => {
+            TxnStoreReply::MayRun(id, command, Ok(permit)) => {
                 self.run_on_worker(store, TxnEvent::Permitted(id, command, permit));
             }
-            TxnSaid::MayRun(id, _, Err(error)) => {
+            TxnStoreReply::MayRun(id, _, Err(error)) => {
                 self.run_on_worker(store, TxnEvent::Failed(id, error))
             }
-            TxnSaid::Wrote(id, result) => {
+            TxnStoreReply::Wrote(id, result) => {
                 let result = result.and_then(applied);
                 self.update(store, |node| node.executor.on_written(id, result));
             }

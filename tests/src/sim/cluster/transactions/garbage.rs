@@ -82,8 +82,8 @@ impl Cluster {
     /// A safe point below all active readers, or sometimes the latest timestamp.
     fn choose_safe_point(&mut self) -> u64 {
         let latest = self.invariants.unique.known();
-        let is_ruthless = self.txns.rng.chance(self.txns.config.ruthless_per_mille);
-        if self.txns.collects_all || is_ruthless {
+        let passes_readers = self.txns.rng.chance(self.txns.config.past_readers_per_mille);
+        if self.txns.collects_all || passes_readers {
             return latest;
         }
         let readers = self.txns.clients.iter().filter_map(|client| client.start_ts());
@@ -129,9 +129,9 @@ impl Cluster {
         }
         let now = self.client_now();
         self.trace.line(self.queue.now(), |line| {
-            line.push_str(&format!("collector {round} hears {io_event:?}"));
+            line.push_str(&format!("collector {round} receives {io_event:?}"));
         });
-        let step = self.txns.collector.hear(task, io_event, now);
+        let step = self.txns.collector.on_event(task, io_event, now);
         self.take_step(step)
     }
 

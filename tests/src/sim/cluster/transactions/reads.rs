@@ -6,7 +6,7 @@ use crate::sim::invariants::Failure;
 use crate::sim::invariants::fresh_reads::FreshReads;
 use crate::sim::process::StoreReply;
 use crate::sim::request::ClientReply;
-use crate::sim::txn::node::{TxnRead, TxnSaid};
+use crate::sim::txn::node::{TxnRead, TxnStoreReply};
 use crate::sim::txn::wire::{Respond, TxnRequest};
 use raftstore::Reply;
 use raftstore::error::RegionError;
@@ -45,7 +45,8 @@ impl Cluster {
             Err(ReadMiss::NoLease) => {
                 let reply_sender = process.reply_sender();
                 let reply = Reply::new(move |permit| {
-                    let _ = reply_sender.send(StoreReply::Txn(TxnSaid::MayRead(read, permit)));
+                    let _ =
+                        reply_sender.send(StoreReply::Txn(TxnStoreReply::MayRead(read, permit)));
                 });
                 self.handle_msg(store, StoreMsg::Read(ReadRequest { header, reply }));
                 Ok(())

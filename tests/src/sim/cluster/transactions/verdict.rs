@@ -19,7 +19,7 @@ impl Cluster {
 
     /// Whether no store has a pending command, a latch or a memory lock. Only meaningful when all
     /// clients are idle.
-    pub fn has_no_command_in_hand(&self) -> bool {
+    pub fn has_no_pending_command(&self) -> bool {
         let machines = self.processes.iter().filter_map(|process| process.running.as_ref());
         let mut nodes = machines.map(|running| &running.txn);
         nodes.all(|node| node.executor.is_empty() && node.concurrency.has_no_memory_locks())
@@ -46,8 +46,9 @@ impl Cluster {
     /// Reports the first violation found in a store since the last call.
     pub(super) fn check_stores(&mut self) -> Result<(), Failure> {
         let violation = self.txns.violation.take();
-        violation
-            .map_or(Ok(()), |what| Err(Failure::new("I12 the live_regions are left alone", what)))
+        violation.map_or(Ok(()), |what| {
+            Err(Failure::new("I12 live transactions are not rolled back", what))
+        })
     }
 
     /// What the last rounds of garbage collection should have removed: a lock that can be resolved,

@@ -137,7 +137,7 @@ impl Client {
         Address { life: self.life, driver: None, task: None }
     }
 
-    pub fn hear(
+    pub fn on_event(
         &mut self,
         at: Address,
         io_event: IoEvent,
@@ -159,7 +159,7 @@ impl Client {
         }
         while let Some((id, task, io_event)) = todo.pop_front() {
             let Some(driver) = self.drivers.get_mut(&id) else { continue };
-            for (task, io_request) in driver.hear(&mut self.core, context.now, task, io_event) {
+            for (task, io_request) in driver.on_event(&mut self.core, context.now, task, io_event) {
                 self.note_sent(&io_request);
                 io_requests.push((Address { life: self.life, driver: Some(id), task }, io_request));
             }

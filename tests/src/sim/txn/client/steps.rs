@@ -161,7 +161,7 @@ impl Client {
         if let Some(probe) = self.next_probe(context) {
             return Some(probe);
         }
-        if context.rng.chance(context.config.nap_per_mille) {
+        if context.rng.chance(context.config.pause_per_mille) {
             // Some pauses are longer than the lock TTL.
             let long = context.rng.chance(200);
             let longest =
@@ -193,7 +193,7 @@ impl Client {
         if values {
             current.saw(keys, &acquired.values, at, true);
         }
-        if context.rng.chance(context.config.nap_per_mille) {
+        if context.rng.chance(context.config.pause_per_mille) {
             let (start_ts, primary) = (current.record.start_ts, current.primary.clone());
             let age = context.now.since(current.began);
             let ttl = ttl_ms(age, context.config);
