@@ -83,12 +83,12 @@ project4c: ## stage 4c: rollback, status checks, resolving, scans
 
 SEEDS ?= 50
 .PHONY: sim
-sim: ## the deterministic simulator: SEED=n replays one seed (TRACE=1 shows it), SEEDS=n runs that many
+sim: ## the deterministic simulator: SEED=n replays one seed (TRACE=1 shows it), SEEDS=n runs that many; SCENARIO=name|all
 	cargo build --release -p flotilla-tests --bin sim
 ifdef SEED
-	$(SIM) --seed $(SEED) $(if $(TRACE),--trace)
+	$(SIM) --seed $(SEED) $(if $(TRACE),--trace) $(if $(SCENARIO),--scenario $(SCENARIO))
 else
-	$(SIM) --seeds $(SEEDS)
+	$(SIM) --seeds $(SEEDS) $(if $(SCENARIO),--scenario $(SCENARIO))
 endif
 
 .PHONY: planted

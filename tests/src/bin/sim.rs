@@ -4,9 +4,10 @@
 //! sim --seed N [--trace]          runs one seed; prints its report, with --trace a full timeline
 //! sim --seeds N [--from K]        runs N seeds; repeats failed ones with a timeline
 //! sim --seeds N --twice           runs each seed twice and compares the trace hashes
-//! sim --planted BUG,…|all         counts the seeds needed to detect planted bugs, hints first
-//! sim --planted … --from K        the same from seed K on, without hints
-//! sim --planted BUG --seed N      runs one seed with a planted bug
+//! sim --scenario NAME|all …       runs a scenario instead of ordinary seeds
+//! sim --planted BUG,…|all         counts the seeds needed to detect planted bugs
+//! sim --planted … --from K        the same from seed K on
+//! sim --planted BUG --seed N      runs one seed with a planted bug, in its scenario if it has one
 //! ```
 //!
 //! `--planted` needs the feature `planted`. The exit status is 0 if everything passed, 1 if
@@ -19,11 +20,12 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 use tests::sim::coverage::{Coverage, empty_cells, table};
-use tests::sim::run::record_panic;
+use tests::sim::run::{explain_with, record_panic};
+use tests::sim::scenarios::{self, Scenario};
 use tests::sim::trace::Timeline;
 use tests::sim::{Report, explain, run, run_with};
 
-/// Default number of seeds tried for a planted bug, besides its hint.
+/// Default number of seeds tried for a planted bug.
 #[cfg(feature = "planted")]
 const PLANTED_SEEDS_MAX: u64 = 400;
 /// From this number of seeds on, every kind of fault must have coincided with every kind of change.
@@ -39,6 +41,7 @@ struct Args {
     twice: bool,
     trace: bool,
     planted: Option<String>,
+    scenarios: Vec<&'static Scenario>,
     threads: Option<usize>,
 }
 
@@ -56,11 +59,23 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Args, String> {
             "--threads" => args.threads = Some(number()? as usize),
             "--twice" => args.twice = true,
             "--trace" => args.trace = true,
+            "--scenario" => {
+                args.scenarios = parse_scenarios(&arguments.next().unwrap_or_default())?
+            }
             "--planted" => args.planted = Some(arguments.next().ok_or("--planted needs a name")?),
             _ => return Err(format!("unknown argument `{argument}`")),
         }
     }
     Ok(args)
+}
+
+fn parse_scenarios(name: &str) -> Result<Vec<&'static Scenario>, String> {
+    let named: Vec<_> = scenarios::all().filter(|one| name == "all" || one.name == name).collect();
+    if named.is_empty() {
+        let names: Vec<&str> = scenarios::all().map(|one| one.name).collect();
+        return Err(format!("--scenario needs `all` or one of: {}", names.join(", ")));
+    }
+    Ok(named)
 }
 
 fn main() -> ExitCode {
@@ -77,7 +92,8 @@ fn main() -> ExitCode {
     let passed = match (&args.planted, args.seed) {
         (Some(name), Some(seed)) => planted_one(name, seed, &args),
         (Some(name), None) => planted(name, threads, &args),
-        (None, Some(seed)) => run_one(seed, &args),
+        (None, Some(seed)) => run_seed(seed, None, &args),
+        (None, None) if !args.scenarios.is_empty() => run_scenarios(&args),
         (None, None) => {
             run_many(args.from.unwrap_or(0), args.seeds.unwrap_or(100), args.twice, threads)
         }
@@ -89,14 +105,53 @@ fn default_threads() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-fn run_one(seed: u64, args: &Args) -> bool {
+/// The scenarios of the command line, or else `default`. `None` stands for ordinary seeds.
+fn selected(default: Option<&'static Scenario>, args: &Args) -> Vec<Option<&'static Scenario>> {
+    match args.scenarios.is_empty() {
+        true => vec![default],
+        false => args.scenarios.iter().copied().map(Some).collect(),
+    }
+}
+
+fn run_seed(seed: u64, default: Option<&'static Scenario>, args: &Args) -> bool {
+    selected(default, args).into_iter().all(|scenario| run_one(seed, scenario, args))
+}
+
+fn run_scenarios(args: &Args) -> bool {
+    let (from, count) = (args.from.unwrap_or(0), args.seeds.unwrap_or(100));
+    let mut passed = true;
+    for scenario in &args.scenarios {
+        let name = scenario.name;
+        let failure_of = |seed| {
+            let run = || scenario.run(seed, Timeline::none());
+            let report = run();
+            let differs = args.twice && run().hash != report.hash;
+            let differs = differs.then(|| "a second run had a different trace".to_owned());
+            Some((seed, report.failure.or(differs)?))
+        };
+        let failures: Vec<_> = (from..from + count).filter_map(failure_of).collect();
+        println!("{name}: {} of {count} seeds failed", failures.len());
+        for (seed, failure) in &failures {
+            let failure = failure.lines().next().unwrap_or_default();
+            println!("  make sim SEED={seed} SCENARIO={name}   # {failure}");
+        }
+        passed &= failures.is_empty();
+    }
+    passed
+}
+
+fn run_one(seed: u64, scenario: Option<&Scenario>, args: &Args) -> bool {
+    let run = |timeline| match scenario {
+        Some(scenario) => scenario.run(seed, timeline),
+        None => run_with(seed, timeline),
+    };
     let timeline = if args.trace { Timeline::last(usize::MAX) } else { Timeline::none() };
-    let mut report = run_with(seed, timeline);
+    let mut report = run(timeline);
     if report.failure.is_some() && !args.trace {
-        report = explain(&report);
+        report = explain_with(&report, run);
     }
     print!("{report}");
-    let same = !args.twice || run(seed).hash == report.hash;
+    let same = !args.twice || run(Timeline::none()).hash == report.hash;
     if !same {
         println!("FAILED seed {seed}: a second run had a different trace");
     }
@@ -254,12 +309,16 @@ fn planted_one(name: &str, seed: u64, args: &Args) -> bool {
         return false;
     };
     bug.activate();
-    run_one(seed, args)
+    run_seed(seed, bug.scenario(), args)
 }
 
 #[cfg(feature = "planted")]
 fn planted(name: &str, threads: usize, args: &Args) -> bool {
-    use tests::sim::planted::{Bug, find_failing_seed};
+    use tests::sim::planted::{Bug, find_failing_seed, unknown_in_scenarios};
+    if let Some(name) = unknown_in_scenarios() {
+        println!("sim: a scenario lists the unknown planted bug `{name}`");
+        return false;
+    }
     let mut bugs = Vec::new();
     for name in name.split(',') {
         match (name, Bug::named(name)) {
@@ -277,14 +336,17 @@ fn planted(name: &str, threads: usize, args: &Args) -> bool {
     in_parallel(threads, bugs.len() as u64, |number| {
         let bug = bugs[number as usize];
         let since = Instant::now();
-        let detection = find_failing_seed(bug, args.from.is_none(), first, seeds_max);
+        let detection = selected(bug.scenario(), args).into_iter().find_map(|scenario| {
+            Some((scenario, find_failing_seed(bug, scenario, first, seeds_max)?))
+        });
         let row = match &detection {
-            Some(detection) => {
+            Some((scenario, detection)) => {
+                let place = scenario.map_or(String::new(), |one| format!("[{}] ", one.name));
                 let failure = detection.failure.lines().next().unwrap_or_default();
                 let failure: String = failure.chars().take(100).collect();
                 let seconds = since.elapsed().as_secs_f64();
                 let (seed, tried) = (detection.seed, detection.tried);
-                format!("{:32} {seed:>6} {tried:>6} {seconds:>6.1}s  {failure}", bug.name())
+                format!("{:32} {seed:>6} {tried:>6} {seconds:>6.1}s  {place}{failure}", bug.name())
             }
             None => {
                 format!("{:32}      - {:>6}  NOT DETECTED", bug.name(), format!(">{seeds_max}"))

@@ -109,6 +109,8 @@ pub enum Keep {
     Prefix,
     /// All, because only the process was killed.
     All,
+    /// All but the newest.
+    AllButLast,
 }
 
 /// A single action on the cluster. Processes are identified by their numbers, links by sender and

@@ -30,6 +30,7 @@
 //! - `txn/`: the transactional clients; `scheduler/`: the scheduler nodes
 //! - `model/`: the expected state of every region
 //! - `run`, `report`: a run from its seed to its result; `progress`: service during a fault
+//! - `scenarios/`: short runs that construct rare situations
 //! - `tinykv`: harness of the stage tests
 //! - `planted`: deliberately injected bugs
 
@@ -58,6 +59,7 @@ pub mod report;
 pub mod request;
 pub mod rng;
 pub mod run;
+pub mod scenarios;
 pub mod scheduler;
 pub mod time;
 pub mod tinykv;

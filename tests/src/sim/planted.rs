@@ -1,15 +1,14 @@
 //! Planted bugs show that the simulator finds bugs: each one disables a single safeguard and must
 //! make a run fail within a number of seeds. Failed assertions of the stores count, too.
 //!
-//! The search for a bug begins with a seed that detected it before ([`hints`]), which only saves
-//! time. When the behaviour of seeds changes, hints lose their value, and the search continues with
-//! other seeds: for bugs that need a rare situation, those of a [profile](Bug::profile) that
-//! produces it.
-
-mod hints;
+//! No bug depends on a particular seed. One that random faults rarely expose names a
+//! [scenario](Bug::scenario) that constructs the situation it needs; the others are searched with
+//! ordinary seeds, of a [profile](Bug::profile) if they have one.
 
 use super::config::{Profile, SimConfig};
 use super::run::run;
+use super::scenarios::{self, Scenario};
+use super::trace::Timeline;
 
 /// A planted bug of one of the crates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,10 +92,6 @@ impl Bug {
                 "a store with two unapplied membership changes must campaign under the oldest \
                  membership, in the same term as another leader",
             ),
-            Bug::Store(raftstore::planted::Bug::ChangeWithoutQuorum) => Some(
-                "a voter must have been down for several election timeouts when the removal of a \
-                 running one is proposed; most stores restart sooner",
-            ),
             Bug::Store(raftstore::planted::Bug::OvertakenChangeApplied) => Some(
                 "a membership change must stay unapplied until a snapshot with a later \
                  membership has arrived",
@@ -106,6 +101,12 @@ impl Bug {
         }
     }
 
+    /// The scenario that constructs the situation in which the bug has an effect.
+    pub fn scenario(self) -> Option<&'static Scenario> {
+        let name = self.name();
+        scenarios::all().find(|scenario| scenario.exposes.contains(&name.as_str()))
+    }
+
     /// The profile that makes the necessary situation likely, if it is rare otherwise.
     pub fn profile(self) -> Option<Profile> {
         use raftstore::planted::Bug as Store;
@@ -113,24 +114,8 @@ impl Bug {
         match self {
             Bug::Raft(_) => None,
             Bug::Store(bug) => match bug {
-                Store::InstallWhileApplying
-                | Store::SplitForgetsVote
-                | Store::SplitIgnoresTombstone
-                | Store::SplitNotAtomic
-                | Store::SplitKeepsDelegate
-                | Store::LeaseDuringSplit
-                | Store::MergeNotAllMatched
-                | Store::RollbackUncertain
-                | Store::MergeBeforeSource
-                | Store::SessionsNotMerged
-                | Store::DestroyBeforeApplied
-                | Store::MergedRegionSurvives
-                | Store::OvertakenChangeApplied
-                | Store::TombstoneHidesRemoval => Some(Profile::SplitMerge),
-                Store::LeaseKeptWhileHibernated
-                | Store::WokenPeerNotTicked
-                | Store::HibernateWhileBehind
-                | Store::StoreFailureWakesNoPeer => Some(Profile::Hibernation),
+                Store::OvertakenChangeApplied => Some(Profile::SplitMerge),
+                Store::WokenPeerNotTicked => Some(Profile::Hibernation),
                 Store::StalledStoreLeads | Store::CatchUpWithoutLimit => Some(Profile::Overload),
                 _ => None,
             },
@@ -200,10 +185,6 @@ fn masked_txn(bug: txn::planted::Bug) -> Option<&'static str> {
 fn rare_txn(bug: txn::planted::Bug) -> Option<&'static str> {
     use txn::planted::Bug as Txn;
     match bug {
-        Txn::RollbackNotProtected => Some(
-            "another rollback must replace the record before a delayed prewrite of the rolled \
-             back transaction arrives",
-        ),
         Txn::OverlappedRollbackNotMarked | Txn::OverlappedRollbackLostAtCommit => Some(
             "a transaction must commit a key at the start timestamp of another one that was \
              rolled back there and whose prewrite is delayed",
@@ -216,6 +197,12 @@ fn rare_txn(bug: txn::planted::Bug) -> Option<&'static str> {
     }
 }
 
+/// A name that a scenario lists, but no planted bug has.
+pub fn unknown_in_scenarios() -> Option<&'static str> {
+    let mut names = scenarios::all().flat_map(|scenario| scenario.exposes).copied();
+    names.find(|name| Bug::named(name).is_none())
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Detection {
     pub seed: u64,
@@ -224,23 +211,28 @@ pub struct Detection {
     pub failure: String,
 }
 
-/// Runs seeds until one fails with `bug` and passes without it: first the hint, if `hinted`, then
-/// up to `seeds_max` seeds of the bug's profile from `first` on.
-pub fn find_failing_seed(bug: Bug, hinted: bool, first: u64, seeds_max: u64) -> Option<Detection> {
-    let hint = hints::of(&bug.name()).filter(|_| hinted);
-    let fits =
-        |seed: &u64| bug.profile().is_none_or(|profile| SimConfig::draw(*seed).profile == profile);
-    let usual = (first..).filter(fits).take(seeds_max as usize);
-    let seeds = hint.into_iter().chain(usual.filter(|seed| Some(*seed) != hint));
-    let detection = (1..).zip(seeds).find_map(|(tried, seed)| {
+/// Runs up to `seeds_max` seeds from `first` on, until one fails with `bug` and passes without it:
+/// seeds of `scenario`, or ordinary ones of the bug's profile. A scenario that only fails to reach
+/// its situation has detected nothing.
+pub fn find_failing_seed(
+    bug: Bug,
+    scenario: Option<&Scenario>,
+    first: u64,
+    seeds_max: u64,
+) -> Option<Detection> {
+    let failure_of = |seed| match scenario {
+        Some(scenario) => scenario.run(seed, Timeline::none()).failure,
+        None => run(seed).failure,
+    };
+    let profile = bug.profile().filter(|_| scenario.is_none());
+    let fits = |seed: &u64| profile.is_none_or(|profile| SimConfig::draw(*seed).profile == profile);
+    (1..=seeds_max).zip((first..).filter(fits)).find_map(|(tried, seed)| {
         bug.activate();
-        let failure = run(seed).failure;
+        let failure = failure_of(seed);
         deactivate();
-        let failure = failure.filter(|_| run(seed).failure.is_none())?;
-        Some(Detection { seed, tried, failure })
-    });
-    deactivate();
-    detection
+        let failure = failure.filter(|failure| !failure.starts_with(scenarios::NOT_REACHED))?;
+        failure_of(seed).is_none().then_some(Detection { seed, tried, failure })
+    })
 }
 
 fn deactivate() {

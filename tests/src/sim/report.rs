@@ -11,6 +11,8 @@ use std::fmt;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     pub seed: u64,
+    /// Name of the scenario, if the run is one.
+    pub scenario: Option<&'static str>,
     /// Trace hash: equal for equal runs.
     pub hash: u64,
     pub events: u64,
@@ -135,7 +137,8 @@ impl fmt::Display for Report {
         match &self.failure {
             Some(failure) => {
                 writeln!(f, "FAILED seed {seed}: {failure}")?;
-                writeln!(f, "replay: make sim SEED={seed}")
+                let scenario = self.scenario.map(|name| format!(" SCENARIO={name}"));
+                writeln!(f, "replay: make sim SEED={seed}{}", scenario.unwrap_or_default())
             }
             None => writeln!(f, "ok"),
         }

@@ -55,11 +55,16 @@ pub fn run(seed: u64) -> Report {
 /// Repeats a failed run with a timeline of the events before the failure or, if a history is not
 /// linearizable, around the violating operation.
 pub fn explain(failed: &Report) -> Report {
+    explain_with(failed, |timeline| run_with(failed.seed, timeline))
+}
+
+/// The same for any run, which `repeat` executes again.
+pub fn explain_with(failed: &Report, repeat: impl Fn(Timeline) -> Report) -> Report {
     let Some(focus) = failed.focus.clone() else {
-        return run_with(failed.seed, Timeline::last(TIMELINE_LINES_MAX));
+        return repeat(Timeline::last(TIMELINE_LINES_MAX));
     };
     let focus = Some(focus);
-    let mut report = run_with(failed.seed, Timeline { lines_max: usize::MAX, focus });
+    let mut report = repeat(Timeline { lines_max: usize::MAX, focus });
     let moment = failed.failure.as_deref().and_then(first_moment);
     let about = |line: &String| moment.as_ref().is_some_and(|moment| line.contains(moment));
     let lines = &mut report.timeline;
@@ -79,12 +84,24 @@ fn first_moment(failure: &str) -> Option<String> {
 }
 
 pub fn run_with(seed: u64, timeline: Timeline) -> Report {
+    run_configured(seed, SimConfig::draw(seed), timeline, &Run::random_faults)
+}
+
+/// The part of a run between the start of the clients and the recovery.
+type FaultPhase<'a> = &'a dyn Fn(&mut Run) -> Result<(), Failure>;
+
+pub(super) fn run_configured(
+    seed: u64,
+    config: SimConfig,
+    timeline: Timeline,
+    faults: FaultPhase<'_>,
+) -> Report {
     let shared = RefCell::new(Report { seed, ..Report::default() });
     let caught = catch_unwind(AssertUnwindSafe(|| {
-        let mut run = Run::new(seed, timeline);
+        let mut run = Run::new(seed, config, timeline);
         // Dropping this fills the report, even if the run panics.
         let guard = FillReport { run: &mut run, report: &shared };
-        guard.run.execute()
+        guard.run.execute(faults)
     }));
     let mut report = shared.into_inner();
     report.failure = match caught {
@@ -159,9 +176,11 @@ pub fn store_config(seed: u64, sim: &SimConfig) -> Config {
 
 pub(super) struct Run {
     pub(super) cluster: Cluster,
-    workload: Workload,
+    pub(super) workload: Workload,
     /// Whether clients make further calls.
     working: bool,
+    /// Whether the raw clients postpone their next calls.
+    pub(super) clients_paused: bool,
     /// The key of a violation, to select the timeline's lines.
     focus: Option<String>,
     /// Successful calls by client since the faults ended.
@@ -169,8 +188,7 @@ pub(super) struct Run {
 }
 
 impl Run {
-    fn new(seed: u64, timeline: Timeline) -> Run {
-        let config = SimConfig::draw(seed);
+    fn new(seed: u64, config: SimConfig, timeline: Timeline) -> Run {
         let replication = (config.stores, config.replicas);
         let mut layout = Layout::new(replication, (config.regions, config.groups), config.keys);
         if config.txn.clients > 0 {
@@ -181,10 +199,22 @@ impl Run {
         let store_config = store_config(seed, &config);
         let successful_calls = vec![0; config.clients];
         let setup = Setup { seed, config, layout, store_config, timeline, record: true };
-        Run { cluster: Cluster::new(setup), workload, working: true, focus: None, successful_calls }
+        Run {
+            cluster: Cluster::new(setup),
+            workload,
+            working: true,
+            clients_paused: false,
+            focus: None,
+            successful_calls,
+        }
     }
 
-    fn execute(&mut self) -> Result<(), Failure> {
+    pub(super) fn random_faults(&mut self) -> Result<(), Failure> {
+        self.cluster.begin_faults();
+        self.run_for(self.cluster.config().fault_phase)
+    }
+
+    fn execute(&mut self, faults: FaultPhase<'_>) -> Result<(), Failure> {
         let election = self.cluster.config().election_timeout();
         for client in 0..self.workload.clients() {
             let pause = self.workload.pause();
@@ -193,8 +223,7 @@ impl Run {
         self.cluster.wake_after(election, WAKE_CHECK);
         self.run_for(election.times(2))?;
         self.cluster.begin_transactions();
-        self.cluster.begin_faults();
-        self.run_for(self.cluster.config().fault_phase)?;
+        faults(self)?;
 
         self.cluster.heal()?;
         self.cluster.watch_transactions();
@@ -293,7 +322,7 @@ impl Run {
         Ok(())
     }
 
-    fn on_notice(&mut self, notice: Notice) -> Result<(), Failure> {
+    pub(super) fn on_notice(&mut self, notice: Notice) -> Result<(), Failure> {
         match notice {
             Notice::Wake(WAKE_CHECK) => {
                 self.cluster.check_logs()?;
@@ -305,6 +334,9 @@ impl Run {
                 self.cluster.track_hibernation();
                 self.cluster.request_timestamps(3);
                 self.cluster.wake_after(self.cluster.config().tick.times(3), WAKE_CHECK);
+            }
+            Notice::Wake(client) if self.clients_paused => {
+                self.cluster.wake_after(self.cluster.config().tick, client);
             }
             Notice::Wake(client) if self.working => {
                 let rest = self.cluster.idle_until.saturating_sub(self.cluster.now());

@@ -21,11 +21,9 @@
 
 use super::call::{Call, Outcome};
 use super::cluster::{CallOptions, Cluster, Notice, Setup};
-use super::config::TxnConfig;
-use super::config::{DiskConfig, Profile, ReadMode, SimConfig};
+use super::config::SimConfig;
 use super::invariants::Failure;
 use super::layout::Layout;
-use super::network::NetworkConfig;
 use super::rng::{Rng, Stream};
 use super::run::store_config;
 use super::time::Nanos;
@@ -72,45 +70,9 @@ pub fn cluster_with_regions(
     (region_max_bytes, region_part_bytes): (u64, u64),
 ) -> Cluster {
     let config = SimConfig {
-        txn: TxnConfig::none(),
-        profile: Profile::Plain,
-        stores,
-        spare_stores: 0,
-        schedulers: 1,
-        replicas: stores,
-        regions: 1,
-        groups: 1,
-        tick: Nanos::millis(50),
-        election_timeout_ticks: 10,
-        heartbeat_interval_ticks: 2,
         log_gc_entries: max_raft_log.unwrap_or(128_000),
-        message_entries_bytes_max: 1 << 20,
-        ready_committed_bytes_max: 1 << 20,
-        inflight_messages_max: 256,
-        read_mode: ReadMode::Lease,
-        clients: 0,
-        think_time: PAUSE,
-        reads_per_mille: 0,
-        misrouted_per_mille: 0,
-        short_put_timeouts: false,
-        probe_leases: false,
-        keys: 0,
-        network: NetworkConfig::HEALTHY,
-        disk: DiskConfig::HEALTHY,
-        engine_read: Nanos::ZERO,
-        drift_ppm_max: 0,
-        apply_mean: Nanos::micros(50),
-        faults: Vec::new(),
-        fault_interval: Nanos::secs(1),
-        operations: Vec::new(),
-        operation_interval: Nanos::secs(1),
         region_max_bytes,
-        hibernate_ticks: 0,
-        report_ticks: 2,
-        merge_timeout_ticks: 40,
-        balance: false,
-        merge_small: false,
-        fault_phase: Nanos::ZERO,
+        ..SimConfig::without_faults(stores)
     };
     let mut store_config = store_config(seed, &config);
     store_config.log_gc_ticks = 1;

@@ -121,7 +121,8 @@ impl Workload {
         self.rng.pick(&keys).clone()
     }
 
-    fn next_token(&mut self) -> u64 {
+    /// A number that no value has contained yet.
+    pub(super) fn next_token(&mut self) -> u64 {
         self.token += 1;
         self.token
     }

@@ -29,6 +29,18 @@ fn schedulers_are_restored_and_recovered() {
     }
 }
 
+/// Every scenario reaches its situation and passes all checks. Even seeds use the code paths for
+/// many regions.
+#[test]
+fn the_scenarios_pass() {
+    for scenario in tests::sim::scenarios::all() {
+        for seed in [0, 1] {
+            let report = scenario.run(seed, Timeline::none());
+            assert_eq!(report.failure, None, "{report}");
+        }
+    }
+}
+
 /// Other seeds take other courses.
 #[test]
 fn seeds_differ() {

@@ -68,6 +68,7 @@ impl Cluster {
             let logs: Vec<_> =
                 (0..self.processes.len()).map(|store| self.log(store, region.id)).collect();
             for (at, left) in logs.iter().enumerate() {
+                log_matching::check_terms(region.id, left)?;
                 for right in &logs[at + 1..] {
                     log_matching::check(region.id, left, right)?;
                 }

@@ -23,6 +23,11 @@ impl Cluster {
             // Scheduled before the faults ended.
             return Ok(());
         }
+        self.inject(fault)
+    }
+
+    /// Applies a fault now, also outside of the phase of random faults.
+    pub fn inject(&mut self, fault: Fault) -> Result<(), Failure> {
         let now = self.queue.now();
         self.trace.event(now, 0x300, fault_number(&fault));
         if !matches!(fault, Fault::Restart(store) if self.processes[store].is_up()) {
@@ -97,6 +102,7 @@ impl Cluster {
             Keep::None => 0,
             Keep::Prefix => self.disk_rng.below(unsynced as u64 + 1) as usize,
             Keep::All => unsynced,
+            Keep::AllButLast => unsynced.saturating_sub(1),
         };
         self.counts.crashes += u64::from(keep != Keep::All);
         self.invariants.hard_states.crashed(store);
@@ -245,6 +251,8 @@ impl Cluster {
         for store in 0..self.processes.len() {
             self.processes[store].slow_disk = false;
             self.processes[store].slow_apply = false;
+            self.processes[store].disk_hangs = false;
+            self.processes[store].apply_hangs = false;
             self.resume(store)?;
             self.processes[store].jump_ms = 0;
             self.processes[store].jumps += 1;

@@ -21,6 +21,7 @@ mod apply_worker;
 mod audit;
 mod call_state;
 mod calls;
+mod held_messages;
 mod hibernation_checks;
 mod lifecycle;
 mod log_reader;
@@ -68,6 +69,7 @@ use std::rc::Rc;
 use transactions::Transactions;
 
 pub use call_state::{CallOptions, Notice};
+pub use held_messages::Envelope;
 pub use scheduler_loss::SchedulerRecords;
 pub use view::StoreView;
 
@@ -154,6 +156,7 @@ pub struct Cluster {
     pub(super) scripted_request: Option<(u64, Option<ClientReply>)>,
     /// Stores that the scheduler was asked to drain.
     pub(super) draining_stores: BTreeSet<usize>,
+    held: held_messages::HeldMessages,
     pub(super) calls: Calls,
     pub(super) txns: Transactions,
     pub(super) notices: VecDeque<Notice>,
@@ -222,6 +225,7 @@ impl Cluster {
             ignore_instructions: false,
             next_peer_id: SCRIPT_PEER_IDS,
             scripted_request: None,
+            held: Default::default(),
             draining_stores: BTreeSet::new(),
             calls: Calls::new(Rng::new(seed, Stream::Clients), &config, record),
             txns: Transactions::new(seed, &config, &layout),
@@ -274,11 +278,16 @@ impl Cluster {
             if let Some(notice) = self.notices.pop_front() {
                 return Ok(Some(notice));
             }
-            match self.queue.next_until(end) {
-                Some(event) => self.dispatch(event)?,
-                None => return Ok(None),
+            if !self.step(end)? {
+                return Ok(None);
             }
         }
+    }
+
+    /// Processes one event. Returns false if none is due by `end`.
+    pub(super) fn step(&mut self, end: Nanos) -> Result<bool, Failure> {
+        let Some(event) = self.queue.next_until(end) else { return Ok(false) };
+        self.dispatch(event).map(|()| true)
     }
 
     /// Requests a [`Notice::Wake`] after `delay`.

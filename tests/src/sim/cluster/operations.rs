@@ -147,7 +147,7 @@ impl Cluster {
 
     /// Sends an admin command to the region's leader. Half of the commands carry the epoch that the
     /// leader has applied, which may be older than the committed one.
-    pub(super) fn send_admin(&mut self, region: &metapb::Region, command: AdminCommand) {
+    pub fn send_admin(&mut self, region: &metapb::Region, command: AdminCommand) {
         if matches!(&command, AdminCommand::ChangePeers(changes) if self.would_lose_quorum(region, changes))
         {
             return;
@@ -267,7 +267,8 @@ impl Cluster {
         }
     }
 
-    fn request_move(&mut self, region: &metapb::Region) {
+    /// Asks the scheduler to move a random peer to a store that has none.
+    pub fn request_move(&mut self, region: &metapb::Region) {
         let Some(to) = self.free_store(region) else { return };
         let from = self.operation_driver.rng.pick(&region.peers).store_id;
         let (region_id, to_store_id) = (region.id, store_id(to).get());

@@ -3,12 +3,17 @@
 
 use super::{CallOptions, Cluster, Notice};
 use crate::sim::call::{Call, Outcome};
+use crate::sim::event::{Event, StoreEvent};
 use crate::sim::faults::Keep;
 use crate::sim::invariants::Failure;
 use crate::sim::network::NetworkConfig;
+use crate::sim::scheduler::SchedulerCall;
 use crate::sim::time::Nanos;
+use crate::sim::txn::node::TxnEvent;
+use crate::sim::txn::wire::{RequestBody, TxnRequest};
 use bytes::Bytes;
 use engine::{Cf, Engine};
+use proto::metapb;
 use raftstore::{DiskUsage, StoreMsg, keys};
 
 /// Client id of scripted calls.
@@ -74,6 +79,38 @@ impl Cluster {
             }
         }
         Err(Failure::new("I14 liveness", "a call did not finish within an hour"))
+    }
+
+    /// Starts a call of a new client that takes `store` for the leader of `region`. It makes one
+    /// attempt, and waits for the reply for up to `timeout`.
+    pub fn submit_to(&mut self, store: usize, region: &metapb::Region, call: Call, timeout: Nanos) {
+        let client = SCRIPT_CLIENT + self.calls.next_number();
+        let cache = self.calls.caches.entry(client).or_default();
+        cache.insert(region.clone(), Self::peer_on(region, store));
+        let usual = std::mem::replace(&mut self.calls.attempt_timeout, timeout);
+        self.submit(client, call, CallOptions { deadline: Some(self.now()), ..Default::default() });
+        self.calls.attempt_timeout = usual;
+    }
+
+    /// Sends a transactional request. Its reply goes to `scripted_request`.
+    pub fn send_scripted(&mut self, store: usize, region: &metapb::Region, body: RequestBody) {
+        let (attempt, header) = (self.begin_scripted(), self.header(region));
+        let request = TxnRequest { attempt, header, position: 0, body };
+        let event = StoreEvent::Txn(Box::new(TxnEvent::Request(request)));
+        let delay = self.client_delay();
+        self.queue.after(delay, Event::Store { store, incarnation: None, event });
+    }
+
+    /// Requests a timestamp. The reply goes to `scripted_request`.
+    pub fn request_scripted_timestamp(&mut self) {
+        let attempt = self.begin_scripted();
+        self.call_scheduler(attempt, self.scheduler_leader(), SchedulerCall::Timestamps(1));
+    }
+
+    pub(super) fn begin_scripted(&mut self) -> u64 {
+        let attempt = self.calls.next_number();
+        self.scripted_request = Some((attempt, None));
+        attempt
     }
 
     /// The value of a key on a store's disk.

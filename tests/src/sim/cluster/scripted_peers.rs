@@ -125,8 +125,7 @@ impl Cluster {
         header: RequestHeader,
         request: Request,
     ) -> Result<Result<WriteResult, RegionError>, Failure> {
-        let attempt = self.calls.next_number();
-        self.scripted_request = Some((attempt, None));
+        let attempt = self.begin_scripted();
         let ask = ClientRequest {
             attempt,
             header,

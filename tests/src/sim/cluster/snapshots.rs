@@ -3,7 +3,7 @@
 
 use super::Cluster;
 use crate::sim::coverage::Change;
-use crate::sim::event::{Event, StoreEvent};
+use crate::sim::event::StoreEvent;
 use crate::sim::invariants::Failure;
 use crate::sim::layout::store_index;
 use crate::sim::time::Nanos;
@@ -49,7 +49,7 @@ impl Cluster {
         match self.network.deliveries(self.queue.now(), from, place).first() {
             Some(at) => {
                 let event = StoreEvent::Snapshot(Box::new(message), parts, awaited);
-                self.queue.at(*at + extra, Event::Store { store: place, incarnation: None, event });
+                self.deliver_or_hold(*at + extra, place, event);
             }
             None => self.schedule(from, extra, StoreEvent::SnapshotSent(region, peer, false)),
         }

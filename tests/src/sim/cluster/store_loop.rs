@@ -244,7 +244,7 @@ impl Cluster {
         }
         for at in arrivals {
             let event = StoreEvent::Raft(Box::new(message.clone()));
-            self.queue.at(at, Event::Store { store: to, incarnation: None, event });
+            self.deliver_or_hold(at, to, event);
         }
         Ok(())
     }

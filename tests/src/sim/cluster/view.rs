@@ -77,7 +77,7 @@ impl Cluster {
     }
 
     /// The region's peer on a store.
-    pub(super) fn peer_on(region: &metapb::Region, store: usize) -> Option<metapb::Peer> {
+    pub fn peer_on(region: &metapb::Region, store: usize) -> Option<metapb::Peer> {
         let id = store_id(store).get();
         region.peers.iter().find(|peer| peer.store_id == id).copied()
     }
@@ -133,7 +133,7 @@ impl Cluster {
     }
 
     /// Index of the snapshot that is being installed, or 0.
-    pub(super) fn pending_snapshot(&self, store: usize, region: u64) -> u64 {
+    pub fn pending_snapshot(&self, store: usize, region: u64) -> u64 {
         let key = Key::PendingSnapshot(RegionId::from(region)).encode();
         let marker = self.processes[store].engine.get(Cf::Raft, &key).ok().flatten();
         let marker = marker.and_then(|bytes| flotillapb::PendingSnapshot::decode(bytes).ok());

@@ -159,6 +159,51 @@ impl SimConfig {
         config
     }
 
+    /// One region on all stores, with TinyKV's timeouts, and no clients, faults or operations.
+    pub fn without_faults(stores: usize) -> SimConfig {
+        SimConfig {
+            txn: TxnConfig::none(),
+            profile: Profile::Plain,
+            stores,
+            spare_stores: 0,
+            schedulers: 1,
+            replicas: stores,
+            regions: 1,
+            groups: 1,
+            tick: Nanos::millis(50),
+            election_timeout_ticks: 10,
+            heartbeat_interval_ticks: 2,
+            log_gc_entries: 128_000,
+            message_entries_bytes_max: 1 << 20,
+            ready_committed_bytes_max: 1 << 20,
+            inflight_messages_max: 256,
+            read_mode: ReadMode::Lease,
+            clients: 0,
+            think_time: Nanos::millis(5),
+            reads_per_mille: 0,
+            misrouted_per_mille: 0,
+            short_put_timeouts: false,
+            probe_leases: false,
+            keys: 0,
+            network: NetworkConfig::HEALTHY,
+            disk: DiskConfig::HEALTHY,
+            engine_read: Nanos::ZERO,
+            drift_ppm_max: 0,
+            apply_mean: Nanos::micros(50),
+            faults: Vec::new(),
+            fault_interval: Nanos::secs(1),
+            operations: Vec::new(),
+            operation_interval: Nanos::secs(1),
+            region_max_bytes: 1 << 20,
+            hibernate_ticks: 0,
+            report_ticks: 2,
+            merge_timeout_ticks: 40,
+            balance: false,
+            merge_small: false,
+            fault_phase: Nanos::ZERO,
+        }
+    }
+
     /// Draws every value independently.
     fn draw_each(seed: u64) -> SimConfig {
         let rng = &mut Rng::new(seed, Stream::SimConfig);

@@ -12,6 +12,13 @@ pub struct Position {
     pub content: u64,
 }
 
+/// Terms never decrease along a log: an entry that replaces another one removes all that follow.
+pub fn check_terms(region: u64, log: &[Position]) -> Result<(), Failure> {
+    let Some(pair) = log.windows(2).find(|pair| pair[1].term < pair[0].term) else { return Ok(()) };
+    let what = format!("the term decreases in a log of region {region}: {pair:?}");
+    Err(Failure::new("I2 log matching", what))
+}
+
 /// Compares two logs of a region. Both are contiguous, and may be compacted at different indexes.
 pub fn check(region: u64, left: &[Position], right: &[Position]) -> Result<(), Failure> {
     let (Some(first), Some(other)) = (left.first(), right.first()) else { return Ok(()) };
