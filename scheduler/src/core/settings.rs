@@ -157,7 +157,14 @@ impl Settings {
             SettingKind::Number { min, max, field } => match value.trim().parse::<u64>() {
                 Ok(number) if (min..=max).contains(&number) => *field(self) = number,
                 Ok(number) => return refuse(format!("{number} is not between {min} and {max}")),
-                Err(_) => return refuse(format!("{value:?} is not a whole number")),
+                Err(_) => {
+                    let unit = match name {
+                        _ if name.ends_with("_ms") => " of milliseconds",
+                        _ if name.contains("_bytes") => " of bytes",
+                        _ => "",
+                    };
+                    return refuse(format!("{value:?} is not a whole number{unit}"));
+                }
             },
             SettingKind::Names { max, field } => {
                 let names = value.split(',').map(str::trim).filter(|name| !name.is_empty());

@@ -62,9 +62,26 @@ pub(crate) fn suggestion<'a>(name: &str, known: impl Iterator<Item = &'a str>) -
     }
 }
 
+/// The labels in `zone=a, host=h1`. A comma without a further `=` is part of a value.
+pub(crate) fn labels(typed: &str) -> Vec<&str> {
+    let parts: Vec<&str> =
+        typed.split(',').map(str::trim).filter(|part| !part.is_empty()).collect();
+    if !parts.is_empty() && parts.iter().all(|part| part.contains('=')) {
+        parts
+    } else {
+        vec![typed.trim()]
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn one_argument_may_hold_several_labels() {
+        assert_eq!(labels("zone=a, host=h1,"), ["zone=a", "host=h1"]);
+        assert_eq!(labels("city=Paris, Texas"), ["city=Paris, Texas"]);
+    }
 
     #[test]
     fn durations_have_units() {

@@ -135,6 +135,8 @@ impl<R: BufRead> Records<R> {
                 // The last line of a CRLF file that was cut off within the line end.
                 None => line.strip_suffix(b"\r").unwrap_or(&line),
             };
+            // Files that were joined have a byte-order mark at the start of each.
+            let content = content.strip_prefix("\u{feff}".as_bytes()).unwrap_or(content);
             let parsed = match self.format {
                 InputFormat::Tsv if is_blank_row(content) => None,
                 InputFormat::Tsv => Some(parse_tsv(content)),

@@ -109,7 +109,8 @@ fn read_all(
 }
 
 fn prefixed(prefix: &[u8], key: Bytes) -> Bytes {
-    if prefix.is_empty() {
+    // An empty key stays invalid.
+    if prefix.is_empty() || key.is_empty() {
         return key;
     }
     let mut whole = BytesMut::with_capacity(prefix.len() + key.len());
@@ -179,5 +180,6 @@ mod tests {
         };
         assert_eq!(writers(16).len(), 16);
         assert_eq!(prefixed(b"p/", Bytes::from("k")), "p/k");
+        assert_eq!(prefixed(b"p/", Bytes::new()), "");
     }
 }

@@ -335,13 +335,14 @@ async fn label(
     typed: &[String],
     remove: Vec<String>,
 ) -> Result<(), Failure> {
-    let label = |typed: &String| match typed.split_once('=') {
+    let label = |typed: &str| match typed.split_once('=') {
         Some((key, value)) if !key.trim().is_empty() => {
             Ok(StoreLabel { key: key.trim().to_owned(), value: value.trim().to_owned() })
         }
         _ => Err(Failure::Usage(format!("'{typed}' is not NAME=VALUE"))),
     };
-    let labels = typed.iter().map(label).collect::<Result<Vec<_>, Failure>>()?;
+    let labels = typed.iter().flat_map(|typed| crate::parse::labels(typed));
+    let labels = labels.map(label).collect::<Result<Vec<_>, Failure>>()?;
     if labels.is_empty() && remove.is_empty() {
         let admin = context.admin().await?;
         let shown = store_by_id(&admin, store).await?.store.unwrap_or_default().labels;

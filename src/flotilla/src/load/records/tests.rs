@@ -147,3 +147,10 @@ fn the_rest_of_an_array_is_never_skipped_as_one_record() {
     let first = Records::new(&input[..], InputFormat::Jsonl, "").next();
     assert!(matches!(first, Some(Err(RecordError::Io { line: 1, .. }))));
 }
+
+#[test]
+fn joined_files_may_each_have_a_byte_order_mark() {
+    let input = format!("a\t1\n\u{feff}b\t2\n{}\t3\n", escape::show("\u{feff}c".as_bytes()));
+    let expected = [ok("a", "1"), ok("b", "2"), ok("\u{feff}c", "3")];
+    assert_eq!(records(InputFormat::Tsv, input.as_bytes()), expected);
+}
