@@ -2,6 +2,8 @@
 
 use std::hash::{BuildHasher, RandomState};
 
+use security::Security;
+
 use super::configured_members::{ConfiguredMembers, MembersError};
 use crate::core;
 
@@ -36,6 +38,9 @@ pub struct Config {
     pub max_store_down_ms: u64,
     /// Seed for the id of a new cluster. Default: the operating system's randomness.
     pub cluster_id_seed: Option<u64>,
+    /// Default: plaintext.
+    #[serde(skip)]
+    pub security: Security,
 }
 
 impl Default for Config {
@@ -52,6 +57,7 @@ impl Default for Config {
             store_down_ms,
             max_store_down_ms,
             cluster_id_seed: None,
+            security: Security::default(),
         }
     }
 }

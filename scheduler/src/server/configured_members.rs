@@ -147,9 +147,13 @@ fn checked_name(setting: &'static str, name: &str) -> Result<String, MembersErro
     Ok(name.to_owned())
 }
 
-/// `host:port` of an address with or without `http://`.
+/// `host:port` of an address with or without `http://` or `https://`.
 pub(super) fn bare(address: &str) -> Result<String, String> {
-    let bare = address.strip_prefix("http://").unwrap_or(address).trim_end_matches('/');
+    let bare = address
+        .strip_prefix("http://")
+        .or(address.strip_prefix("https://"))
+        .unwrap_or(address)
+        .trim_end_matches('/');
     let port = bare.rsplit_once(':').and_then(|(host, port)| {
         (!host.is_empty() && !bare.contains("://")).then(|| port.parse::<u16>().ok()).flatten()
     });
@@ -189,7 +193,7 @@ mod tests {
             (parse("a", &["a=h:1", "b=h:1", "c=h:3"]), "twice"),
             (parse("a", &["a"]), "`a` is not name=host:port"),
             (parse("a", &["a=h"]), "`h` is not host:port"),
-            (parse("a", &["a=https://h:1"]), "is not host:port"),
+            (parse("a", &["a=ftp://h:1"]), "is not host:port"),
             (parse("a", &["a b=h:1"]), "is not a name"),
             (ConfiguredMembers::alone("", "h:1", "h:1"), "is not a name"),
             (ConfiguredMembers::alone("a", "h:1", "h:x"), "advertise_url"),

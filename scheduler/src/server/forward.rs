@@ -113,13 +113,13 @@ impl Forwarder {
             return Some(channel.clone());
         }
         let endpoint = Endpoint::from_shared(url.clone()).ok()?;
-        let channel = endpoint
+        let endpoint = endpoint
             .connect_timeout(CONNECT_TIMEOUT)
             .tcp_nodelay(true)
             .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
             .keep_alive_timeout(KEEPALIVE_TIMEOUT)
-            .keep_alive_while_idle(true)
-            .connect_lazy();
+            .keep_alive_while_idle(true);
+        let channel = self.driver.replica.security.connect_lazy(&endpoint);
         *known = Some((url, channel.clone()));
         Some(channel)
     }

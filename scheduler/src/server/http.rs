@@ -16,15 +16,16 @@
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-use axum::Router;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use axum::{Extension, Router};
 use proto::metapb::{self, StoreState};
 use proto::pdpb;
 use serde_json::{Value, json};
+use transport::incoming::{Acceptor, Caller};
 
 use super::driver::Driver;
 use super::error_map::status;
@@ -32,10 +33,11 @@ use super::format;
 use super::member_registry;
 use super::role::{Refusal, Role};
 use super::service::Service;
+use super::used_address::with_scheme;
 use crate::core::{RegionInfo, Scheduler, StoreInfo};
 
 /// Adds the HTTP routes to the gRPC services.
-pub(super) fn routes(grpc: Router, service: Service) -> Router {
+pub(super) fn routes(grpc: Router, service: Service, acceptor: &Arc<Acceptor>) -> Router {
     let driver = Arc::clone(&service.driver);
     let own = Router::new()
         .route("/pd/api/v1/regions", get(regions))
@@ -44,7 +46,7 @@ pub(super) fn routes(grpc: Router, service: Service) -> Router {
         .route(member_registry::PATH, get(is_member_registered))
         .route("/livez", get(async || "ok\n"))
         .route("/readyz", get(ready))
-        .route("/metrics", get(metrics))
+        .route("/metrics", get(metrics).layer(Extension(acceptor.clone())))
         .with_state(driver);
     let members = Router::new().route("/pd/api/v1/members", get(members)).with_state(service);
     grpc.merge(own).merge(members)
@@ -84,7 +86,8 @@ async fn stores(State(driver): State<Arc<Driver>>) -> Response {
     }
 }
 
-async fn members(State(service): State<Service>) -> Response {
+async fn members(State(service): State<Service>, caller: Extension<Caller>) -> Response {
+    let member = |wire: &pdpb::Member| member(&with_scheme(wire.clone(), &caller));
     let (header, leader) = match service.leader().await {
         Ok(known) => known,
         Err(status) => {
@@ -101,7 +104,7 @@ async fn members(State(service): State<Service>) -> Response {
     }))
 }
 
-async fn health(State(driver): State<Arc<Driver>>) -> Response {
+async fn health(State(driver): State<Arc<Driver>>, caller: Extension<Caller>) -> Response {
     let serves = matches!(&*driver.role().borrow(), Role::Serving(_) | Role::Follower(_));
     let active = driver.active();
     let members = driver.members.all_to_proto().map(|wire| {
@@ -109,7 +112,7 @@ async fn health(State(driver): State<Arc<Driver>>) -> Response {
         json!({
             "name": wire.name,
             "member_id": wire.member_id,
-            "client_urls": wire.client_urls,
+            "client_urls": with_scheme(wire.clone(), &caller).client_urls,
             "health": health,
         })
     });
@@ -128,7 +131,7 @@ async fn ready(State(driver): State<Arc<Driver>>) -> Response {
     }
 }
 
-async fn metrics(State(driver): State<Arc<Driver>>) -> String {
+async fn metrics(State(driver): State<Arc<Driver>>, acceptor: Extension<Arc<Acceptor>>) -> String {
     let mut text = String::new();
     let mut line = |kind: &str, name: &str, value: u64| {
         // Writing to a string does not fail.
@@ -142,6 +145,9 @@ async fn metrics(State(driver): State<Arc<Driver>>) -> String {
     }
     for (name, value) in driver.replica.counters() {
         line("counter", name, value);
+    }
+    for (kind, name, value) in acceptor.metrics() {
+        line(kind, name, value);
     }
     let role = driver.role().borrow().clone();
     line("gauge", "leads", matches!(role, Role::Serving(_)).into());

@@ -79,7 +79,7 @@ impl MemberExchange {
     async fn ask(&self, address: &str) -> Result<u64, Code> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"));
         let endpoint = endpoint.map_err(|_| Code::InvalidArgument)?.connect_timeout(ANSWER_TIMEOUT);
-        let connect = || endpoint.connect_lazy();
+        let connect = || self.driver.replica.security.connect_lazy(&endpoint);
         let channel =
             self.channels.lock().entry(address.to_owned()).or_insert_with(connect).clone();
         let mut client = MembersClient::new(channel);

@@ -16,6 +16,7 @@ use futures::future::join_all;
 use proto::ids::StoreId;
 use raftstore::command::{Mutation, Request as WriteRequest};
 use raftstore::keys::{self, RawCf};
+use security::Security;
 use tonic::codegen::Service as _;
 use tonic::transport::Endpoint;
 
@@ -48,12 +49,16 @@ pub(super) fn registration(members: &[StoreId]) -> WriteRequest {
 }
 
 /// Run before a member starts with an empty disk: fails if another member has it registered.
-pub(super) async fn check_not_registered(members: &Members) -> Result<(), Error> {
+pub(super) async fn check_not_registered(
+    members: &Members,
+    security: &Security,
+) -> Result<(), Error> {
     let me = members.me();
     let others = members.all().into_iter().filter(|other| other.id != me.get());
     let asked = others.map(|other| async move {
         let answer =
-            tokio::time::timeout(ANSWER_TIMEOUT, ask_member(&other.peer_address, me)).await;
+            tokio::time::timeout(ANSWER_TIMEOUT, ask_member(&other.peer_address, me, security))
+                .await;
         (answer == Ok(Some(true))).then_some(other.name)
     });
     match join_all(asked).await.into_iter().flatten().next() {
@@ -72,9 +77,9 @@ pub(super) fn lost_disk(name: &str, witness: &str) -> Error {
 }
 
 /// Whether the member at `address` has `me` registered; `None` if it does not answer.
-async fn ask_member(address: &str, me: StoreId) -> Option<bool> {
+async fn ask_member(address: &str, me: StoreId, security: &Security) -> Option<bool> {
     let endpoint = Endpoint::from_shared(format!("http://{address}")).ok()?;
-    let mut channel = endpoint.connect_timeout(ANSWER_TIMEOUT).connect().await.ok()?;
+    let mut channel = security.connect(&endpoint.connect_timeout(ANSWER_TIMEOUT)).await.ok()?;
     let mut request = Request::new(tonic::body::Body::new(Body::empty()));
     *request.version_mut() = Version::HTTP_2;
     *request.uri_mut() = PATH.replace("{member}", &me.to_string()).parse().ok()?;

@@ -8,6 +8,7 @@ use engine::{Cf, Engine};
 use proto::flotillapb::members_client::MembersClient;
 use proto::flotillapb::{JoinRequest, SchedulerIdent};
 use raftstore::store::{IdentError, format, read_ident};
+use security::Security;
 use slog::{Logger, info, warn};
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
@@ -27,14 +28,15 @@ const JOIN_PAUSE: Duration = Duration::from_secs(1);
 /// Afterwards the engine has this member's identity. Refuses the data of any other.
 pub(super) async fn identify(
     configured: ConfiguredMembers,
+    security: &Security,
     engine: &dyn Engine,
     log: &Logger,
 ) -> Result<Members, Error> {
     let Some(ident) = read_ident(engine)? else {
         check_empty(engine)?;
         return match configured.join.is_empty() {
-            true => create(configured, engine).await,
-            false => join(configured, engine, log).await,
+            true => create(configured, security, engine).await,
+            false => join(configured, security, engine, log).await,
         };
     };
     let own = configured.own();
@@ -65,7 +67,11 @@ pub(super) async fn identify(
 }
 
 /// The first start of one of the first members.
-async fn create(configured: ConfiguredMembers, engine: &dyn Engine) -> Result<Members, Error> {
+async fn create(
+    configured: ConfiguredMembers,
+    security: &Security,
+    engine: &dyn Engine,
+) -> Result<Members, Error> {
     let is_alone = configured.is_alone();
     // A single member can ask nobody whether it had a disk before. With a random id, the group that
     // has grown from an earlier one does not take it for its member.
@@ -75,7 +81,7 @@ async fn create(configured: ConfiguredMembers, engine: &dyn Engine) -> Result<Me
     if is_alone {
         members.save(engine, members.list())?;
     } else {
-        member_registry::check_not_registered(&members).await?;
+        member_registry::check_not_registered(&members, security).await?;
         format(engine, group_id, members.me())?;
     }
     Ok(members)
@@ -84,13 +90,14 @@ async fn create(configured: ConfiguredMembers, engine: &dyn Engine) -> Result<Me
 /// Asks the members in `join` in turn, until the group accepts or refuses this process.
 async fn join(
     configured: ConfiguredMembers,
+    security: &Security,
     engine: &dyn Engine,
     log: &Logger,
 ) -> Result<Members, Error> {
     let own = Member { join_token: random(), ..configured.own().clone() };
     let addresses = configured.join.clone();
     for address in addresses.iter().filter(|address| **address != own.peer_address).cycle() {
-        let answer = tokio::time::timeout(JOIN_TIMEOUT, ask_to_join(address, &own)).await;
+        let answer = tokio::time::timeout(JOIN_TIMEOUT, ask_to_join(address, &own, security)).await;
         match answer.unwrap_or_else(|_| Err(Status::unavailable("timed out"))) {
             Ok((me, list)) => {
                 let members = Members::new(configured, me, list);
@@ -115,11 +122,15 @@ async fn join(
 }
 
 /// Returns the new member's id, and a list that contains it.
-async fn ask_to_join(address: &str, own: &Member) -> Result<(u64, MemberList), Status> {
+async fn ask_to_join(
+    address: &str,
+    own: &Member,
+    security: &Security,
+) -> Result<(u64, MemberList), Status> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|error| Status::invalid_argument(format!("{address}: {error}")))?;
     let request = JoinRequest { member: Some(own.clone()), used_address: address.to_owned() };
-    let response = MembersClient::new(endpoint.connect_lazy()).join(request).await?;
+    let response = MembersClient::new(security.connect_lazy(&endpoint)).join(request).await?;
     let list = response.into_inner().list.unwrap_or_default();
     let me = list.members.iter().find(|member| member.join_token == own.join_token);
     let me = me.ok_or_else(|| Status::internal("the answer lacks the new member"))?.id;

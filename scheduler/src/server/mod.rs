@@ -17,7 +17,8 @@
 //! `etcd` serves the safe point to clients that read it there; `http`, with `format` and `metrics`,
 //! serves HTTP/1.1; `forward` passes requests on to the leader; `unimplemented` names calls that
 //! nothing serves; `used_address` knows by which address a client came. `member_changes` adds and
-//! removes members, and `member_exchange` spreads their list.
+//! removes members, and `member_exchange` spreads their list. `access` refuses changes that the
+//! caller may not make.
 //!
 //! # Invariants
 //! 1. An answer is sent only if the leadership was confirmed after the answer was computed.
@@ -30,6 +31,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "the edge reads the clock and the OS's randomness")]
 
+mod access;
 mod cluster;
 mod config;
 mod configured_members;
@@ -62,6 +64,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt;
 use proto::etcdserverpb::cluster_server::ClusterServer;
 use proto::etcdserverpb::kv_server::KvServer;
 use proto::flotillapb::bootstrap_server::BootstrapServer;
@@ -74,7 +77,7 @@ use tonic::service::Routes;
 use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::server::HealthReporter;
 use transport::Receiver;
-use transport::incoming::OpenConnections;
+use transport::incoming::{Acceptor, Authorize, EARLY_RESETS_MAX};
 use transport::open_files::OpenFiles;
 
 pub use self::config::Config;
@@ -115,8 +118,10 @@ pub async fn serve(
     let Environment { engine, files, listener, clock, logger } = environment;
     let configured = config.members(&listener.local_addr()?.to_string())?;
     tokio::pin!(shutdown);
+    let security = &config.security;
+    let identified = member_start::identify(configured, security, engine.as_ref(), &logger);
     let members = tokio::select! {
-        members = member_start::identify(configured, engine.as_ref(), &logger) => Arc::new(members?),
+        members = identified => Arc::new(members?),
         () = &mut shutdown => return Ok(()),
     };
     let leadership = Leadership::new(config.core(), config.fresh_cluster_id());
@@ -125,7 +130,8 @@ pub async fn serve(
         // Fails only if the scheduler is stopping already.
         let _ = fatal.send(reason.to_owned());
     };
-    let (replica, receiver) = Replica::start(&members, engine, files, on_fatal, &logger).await?;
+    let (replica, receiver) =
+        Replica::start(&members, security, engine, files, on_fatal, &logger).await?;
     if members.len() == 1 {
         replica.campaign();
     }
@@ -134,7 +140,9 @@ pub async fn serve(
     let (health, health_service) = tonic_health::server::health_reporter();
     let service = Service::new(Arc::clone(&driver), logger.clone());
     let changes = Arc::clone(&service.member_changes);
-    let routes = routes(service, health_service, receiver)?;
+    OpenFiles::raise_limit(&logger);
+    let acceptor = Acceptor::start(listener.local_addr()?, security, &logger);
+    let routes = Authorize(routes(service, health_service, receiver, &acceptor)?.prepare());
     info!(logger, "scheduler listens"; "name" => &config.name, "members" => members.len(),
         "address" => %listener.local_addr()?);
     let server = tonic::transport::Server::builder()
@@ -142,12 +150,10 @@ pub async fn serve(
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .concurrency_limit_per_connection(CALLS_PER_CONNECTION_MAX)
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
-        .add_routes(routes);
-    OpenFiles::raise_limit(&logger);
-    let connections = OpenConnections::new(OpenFiles::current().connections_max, logger.clone());
-    let incoming = connections.accept_from(listener);
+        .http2_max_pending_accept_reset_streams(Some(EARLY_RESETS_MAX));
+    let incoming = acceptor.accept_from(listener).map(std::io::Result::Ok).boxed();
     let end = Arc::clone(&driver);
-    let serving = server.serve_with_incoming_shutdown(incoming, async move {
+    let serving = server.serve_with_incoming_shutdown(routes, incoming, async move {
         end.stopped().await;
     });
     let failed = async {
@@ -167,6 +173,7 @@ fn routes(
     service: Service,
     health: HealthServer<impl Health>,
     receiver: Receiver,
+    acceptor: &Arc<Acceptor>,
 ) -> Result<Routes, Error> {
     let reflection = || {
         tonic_reflection::server::Builder::configure()
@@ -186,7 +193,8 @@ fn routes(
         .add_service(BootstrapServer::new(service.clone()))
         .add_service(OperationsServer::new(service.clone()));
     let layer = axum::middleware::from_fn_with_state(forwarder, forward::middleware);
-    let routes = http::routes(grpc.into_axum_router(), service).layer(layer);
+    let routes = http::routes(grpc.into_axum_router(), service, acceptor).layer(layer);
+    let routes = routes.layer(axum::middleware::from_fn(access::middleware));
     let routes = routes.layer(axum::middleware::from_fn(used_address::middleware));
     Ok(Routes::from(routes.layer(axum::middleware::from_fn(unimplemented::middleware))))
 }

@@ -23,6 +23,7 @@ use raftstore::{
     AdminCommand, AdminRequest, LocalReader, ReadPermit, ReadRequest, RegionError, RegionStatus,
     Reply, Store, StoreMsg, WriteRequest,
 };
+use security::Security;
 use slog::Logger;
 use tokio::sync::{Notify, oneshot};
 use transport::{RateLimiter, Receiver, SnapshotReceiveOptions, Transport};
@@ -50,6 +51,8 @@ pub(super) struct ReplicaStatus {
 }
 
 pub(super) struct Replica {
+    /// For all connections to other members and to stores.
+    pub(super) security: Security,
     me: StoreId,
     engine: Arc<dyn Engine>,
     router: Router,
@@ -87,6 +90,7 @@ impl Replica {
     /// receiver takes the messages of other members.
     pub(super) async fn start(
         members: &Arc<Members>,
+        security: &Security,
         engine: Arc<dyn Engine>,
         files: Arc<dyn SnapshotFiles>,
         on_fatal: impl FnOnce(&str) + Send + 'static,
@@ -98,7 +102,7 @@ impl Replica {
         let counters = Arc::new(transport::Counters::default());
         let (router_cell, role_changed) =
             (Arc::new(OnceLock::<Router>::new()), Arc::new(Notify::new()));
-        let transport = connect(members, &router_cell, &counters, log);
+        let transport = connect(members, security, &router_cell, &counters, log);
         let environment = StoreEnvironment {
             transport: Arc::new(transport.clone()),
             placement: Arc::new(RoleObserver { role_changed: role_changed.clone() }),
@@ -118,6 +122,7 @@ impl Replica {
             Receiver::new(members.identity(), deliver, space, counters.clone(), log.clone());
         let replica = Replica {
             me: members.me(),
+            security: security.clone(),
             engine,
             router,
             reader,
@@ -296,6 +301,7 @@ pub(super) enum LoadError {
 
 fn connect(
     members: &Arc<Members>,
+    security: &Security,
     to: &Arc<OnceLock<Router>>,
     counters: &Arc<transport::Counters>,
     log: &Logger,
@@ -303,6 +309,7 @@ fn connect(
     let to = to.clone();
     let parts = transport::TransportOptions {
         identity: members.identity(),
+        security: security.clone(),
         resolve: members.clone(),
         on_unreachable: Arc::new(move |store| {
             if let Some(router) = to.get() {

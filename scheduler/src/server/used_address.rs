@@ -10,6 +10,7 @@ use axum::http::uri::Authority;
 use axum::middleware::Next;
 use axum::response::Response;
 use proto::pdpb::Member;
+use transport::incoming::Caller;
 
 /// An extension of every HTTP/2 request.
 #[derive(Clone, Debug)]
@@ -24,10 +25,24 @@ pub(super) async fn middleware(mut request: Request, next: Next) -> Response {
 
 /// A member with addresses that the sender of the request can connect to.
 pub(super) fn reachable<T>(member: Member, request: &tonic::Request<T>) -> Member {
-    match request.extensions().get::<UsedAddress>() {
+    let member = match request.extensions().get::<UsedAddress>() {
         Some(UsedAddress(used)) => with_address(member, used.as_str()),
         None => member,
+    };
+    match request.extensions().get() {
+        Some(caller) => with_scheme(member, caller),
+        None => member,
     }
+}
+
+/// Callers that use TLS get `https` URLs: client-go chooses among URLs by their scheme.
+pub(super) fn with_scheme(mut member: Member, caller: &Caller) -> Member {
+    if caller.uses_tls() {
+        for url in member.client_urls.iter_mut().chain(&mut member.peer_urls) {
+            *url = url.replacen("http://", "https://", 1);
+        }
+    }
+    member
 }
 
 /// Replaces URLs of all interfaces.

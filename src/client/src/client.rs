@@ -7,6 +7,7 @@ use bytes::Bytes;
 use proto::ids::{RegionId, StoreId};
 use proto::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use proto::metapb::{Peer, Region};
+use security::Security;
 
 use crate::core::{Mutation, Pair, Reply, Request, Settings, WriteMode};
 use crate::driver::Driver;
@@ -26,7 +27,16 @@ impl Client {
     /// Connects to the first scheduler in `endpoints` (host:port) that responds, and gets the
     /// addresses of the others from it.
     pub async fn connect(endpoints: &[String], settings: Settings) -> Result<Client> {
-        let scheduler = Arc::new(Scheduler::connect(endpoints).await?);
+        Client::connect_with(endpoints, settings, &Security::default()).await
+    }
+
+    /// Like [`Client::connect`], with mutual TLS if `security` has certificates.
+    pub async fn connect_with(
+        endpoints: &[String],
+        settings: Settings,
+        security: &Security,
+    ) -> Result<Client> {
+        let scheduler = Arc::new(Scheduler::connect(endpoints, security).await?);
         tokio::spawn(Scheduler::follow_members(Arc::downgrade(&scheduler)));
         let driver = Arc::new(Driver::new(scheduler, settings));
         Ok(Client { driver, settings })

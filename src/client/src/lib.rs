@@ -58,6 +58,7 @@ pub use self::core::{Mutation, Pair, Settings, WriteMode};
 pub use client::Client;
 pub use error::{Class, Conflict, Error, Result};
 pub use scanner::{ScanOptions, Scanner};
+pub use security::{Security, SecurityConfig, SecurityError};
 pub use status::{ClusterStatus, MemberStatus, RegionRow, StoreRow};
 pub use transaction::{Mode, Snapshot, Transaction, TransactionScanner, TxnFuture, TxnOptions};
 

@@ -25,6 +25,7 @@ use proto::tikvpb::batch_commands_request::request::Cmd as RequestCmd;
 use proto::tikvpb::batch_commands_response::response::Cmd as ResponseCmd;
 use proto::tikvpb::tikv_client::TikvClient;
 use proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
+use security::{Security, host_port};
 use tokio::sync::oneshot;
 use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
@@ -92,12 +93,12 @@ struct WaitingRequest {
 
 impl Link {
     /// Connects to `address` (host:port) in the background. Must be called within a tokio runtime.
-    pub(crate) fn open(address: &str) -> Link {
+    pub(crate) fn open(address: &str, security: &Security) -> Link {
         let shared = Shared::default();
         let task = shared.clone();
-        let address = address.to_owned();
+        let (address, security) = (address.to_owned(), security.clone());
         tokio::spawn(async move {
-            let reason = task.run(&address).await;
+            let reason = task.run(&address, &security).await;
             task.fail_all(&reason);
         });
         Link(Arc::new(Handle(shared)))
@@ -162,8 +163,8 @@ impl Shared {
     }
 
     /// Connects and serves requests until the connection fails. Returns the reason.
-    async fn run(&self, address: &str) -> String {
-        let channel = match connect(address).await {
+    async fn run(&self, address: &str, security: &Security) -> String {
+        let channel = match connect(address, security).await {
             Ok(channel) => channel,
             Err(reason) => return reason,
         };
@@ -308,17 +309,14 @@ pub(crate) fn identify(mut call: tonic::Request<()>) -> Result<tonic::Request<()
 }
 
 /// Connects to host:port.
-pub(crate) async fn connect(address: &str) -> Result<Channel, String> {
+pub(crate) async fn connect(address: &str, security: &Security) -> Result<Channel, String> {
     let endpoint = endpoint(address)?;
-    endpoint.connect().await.map_err(|error| format!("{address}: {}", root_cause(&error)))
+    security.connect(&endpoint).await.map_err(|error| format!("{address}: {}", root_cause(&error)))
 }
 
 /// Connection settings, the same for stores and schedulers.
 pub(crate) fn endpoint(address: &str) -> Result<Endpoint, String> {
-    let uri = match address.contains("://") {
-        true => address.to_owned(),
-        false => format!("http://{address}"),
-    };
+    let uri = format!("http://{}", host_port(address));
     let endpoint = Endpoint::from_shared(uri).map_err(|error| format!("{address}: {error}"))?;
     Ok(endpoint
         .connect_timeout(CONNECT_TIMEOUT)

@@ -24,6 +24,7 @@ use proto::pdpb::{
     RequestHeader, ResponseHeader, ScanRegionsRequest, ScanRegionsResponse, TsoRequest,
     TsoResponse,
 };
+use security::{Security, host_port};
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status, Streaming};
 
@@ -51,6 +52,8 @@ pub(crate) type TimestampStream = (mpsc::UnboundedSender<TsoRequest>, Streaming<
 #[derive(Debug)]
 pub(crate) struct Scheduler {
     cluster_id: u64,
+    /// Also for the connections to stores.
+    pub(crate) security: Security,
     state: Mutex<Endpoints>,
 }
 
@@ -84,12 +87,14 @@ enum Failure {
 impl Scheduler {
     /// Connects to the first member in `endpoints` that responds, and gets the addresses of the
     /// others from it.
-    pub(crate) async fn connect(endpoints: &[String]) -> Result<Scheduler> {
+    pub(crate) async fn connect(endpoints: &[String], security: &Security) -> Result<Scheduler> {
         let mut failures = Vec::new();
         for endpoint in endpoints {
-            match members_of(endpoint).await {
+            match members_of(endpoint, security).await {
                 Ok((members, channel)) => {
-                    return Scheduler::from_members(endpoint, endpoints, &members, channel);
+                    return Scheduler::from_members(
+                        endpoint, endpoints, &members, channel, security,
+                    );
                 }
                 Err(reason) => failures.push(reason),
             }
@@ -105,6 +110,7 @@ impl Scheduler {
         endpoints: &[String],
         members: &GetMembersResponse,
         channel: Channel,
+        security: &Security,
     ) -> Result<Scheduler> {
         let header = members.header.as_ref();
         let header =
@@ -118,7 +124,11 @@ impl Scheduler {
         let channels = BTreeMap::from([(endpoint.to_owned(), channel)]);
         let mut state = Endpoints { order: Vec::new(), channels };
         state.add(order);
-        Ok(Scheduler { cluster_id: header.cluster_id, state: Mutex::new(state) })
+        Ok(Scheduler {
+            cluster_id: header.cluster_id,
+            security: security.clone(),
+            state: Mutex::new(state),
+        })
     }
 
     /// The cluster's id.
@@ -365,7 +375,8 @@ impl Scheduler {
     /// knows a leader.
     pub(crate) async fn refresh_members(&self) -> bool {
         let order = self.state.lock().order.clone();
-        let responses = join_all(order.iter().map(|endpoint| members_of(endpoint))).await;
+        let responses =
+            join_all(order.iter().map(|endpoint| members_of(endpoint, &self.security))).await;
         for (members, _) in responses.into_iter().flatten() {
             let same_cluster =
                 members.header.as_ref().is_some_and(|h| h.cluster_id == self.cluster_id);
@@ -382,7 +393,7 @@ impl Scheduler {
         if let Some(channel) = known {
             return Ok(channel);
         }
-        let channel = connect(endpoint).await?;
+        let channel = connect(endpoint, &self.security).await?;
         self.state.lock().channels.insert(endpoint.to_owned(), channel.clone());
         Ok(channel)
     }
@@ -410,24 +421,30 @@ impl Scheduler {
     }
 }
 
-async fn members_of(endpoint: &str) -> std::result::Result<(GetMembersResponse, Channel), String> {
-    let channel = connect(endpoint).await?;
+async fn members_of(
+    endpoint: &str,
+    security: &Security,
+) -> std::result::Result<(GetMembersResponse, Channel), String> {
+    let channel = connect(endpoint, security).await?;
     let mut client = PdClient::new(channel.clone());
     let request_fn = client.get_members(GetMembersRequest::default());
     match tokio::time::timeout(REQUEST_TIMEOUT, request_fn).await {
         Ok(Ok(response)) => Ok((response.into_inner(), channel)),
-        Ok(Err(status)) => Err(format!("{endpoint}: {}", describe(&status))),
+        Ok(Err(status)) => {
+            let cause = security.diagnose(endpoint, &status).await;
+            Err(format!("{endpoint}: {}", cause.unwrap_or_else(|| describe(&status))))
+        }
         Err(_) => Err(format!("{endpoint}: no answer within {REQUEST_TIMEOUT:?}")),
     }
 }
 
 /// Why a member responds at none of its addresses; `None` if it does respond. Uses a request that
 /// every member answers without the leader.
-pub(crate) async fn unreachable_reason(urls: &[String]) -> Option<String> {
+pub(crate) async fn unreachable_reason(urls: &[String], security: &Security) -> Option<String> {
     let mut reason = "it has no address".to_owned();
     for url in urls {
         let request_fn = async {
-            let channel = connect(&host_port(url)).await?;
+            let channel = connect(url, security).await?;
             let mut client = PdClient::new(channel);
             let response = client.get_cluster_info(GetClusterInfoRequest::default()).await;
             response.map(drop).map_err(|status| describe(&status))
@@ -469,7 +486,7 @@ fn check_header<R: HasHeader>(
     response: std::result::Result<Response<R>, Status>,
 ) -> std::result::Result<R, Failure> {
     let response = response.map_err(|status| match status.code() {
-        Code::InvalidArgument | Code::Unimplemented | Code::NotFound => {
+        Code::InvalidArgument | Code::Unimplemented | Code::NotFound | Code::PermissionDenied => {
             Failure::Rejected(describe(&status))
         }
         _ => Failure::Unavailable(describe(&status)),
@@ -503,12 +520,6 @@ fn regions_of(response: ScanRegionsResponse) -> Vec<(Region, Option<Peer>)> {
 fn addresses(members: &GetMembersResponse) -> Vec<String> {
     let leader_first = members.leader.iter().chain(&members.members);
     leader_first.flat_map(|member| &member.client_urls).map(|url| host_port(url)).collect()
-}
-
-/// `http://host:port/` as host:port.
-fn host_port(url: &str) -> String {
-    let bare = url.split_once("://").map_or(url, |(_, rest)| rest);
-    bare.trim_end_matches('/').to_owned()
 }
 
 #[cfg(test)]

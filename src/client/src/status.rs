@@ -8,6 +8,7 @@ use proto::flotillapb::{RaftRole, StoreStatusRequest, StoreStatusResponse};
 use proto::ids::{RegionId, StoreId};
 use proto::metapb::{Peer, Region, Store, StoreState};
 use proto::pdpb::Member;
+use security::Security;
 
 use crate::client::Client;
 use crate::error::{Error, Result};
@@ -144,7 +145,8 @@ impl Client {
         let members = self.members().await?;
         let stores = scheduler.stores().await.map_err(Error::Unreachable)?;
         let regions = scheduler.all_regions().await.map_err(Error::Unreachable)?;
-        let stores = join_all(stores.into_iter().map(store_row)).await;
+        let stores =
+            join_all(stores.into_iter().map(|store| store_row(store, &scheduler.security))).await;
         let regions = regions.into_iter().map(|region| region_row(region, &stores)).collect();
         Ok(ClusterStatus { cluster_id: scheduler.cluster_id(), members, stores, regions })
     }
@@ -156,7 +158,7 @@ impl Client {
         let leader_id = leader.map(|leader| leader.member_id);
         let ask = async |member: Member| MemberStatus {
             leads: leader_id == Some(member.member_id),
-            silence: unreachable_reason(&member.client_urls).await,
+            silence: unreachable_reason(&member.client_urls, &self.driver.scheduler.security).await,
             name: member.name,
             id: member.member_id,
             client_urls: member.client_urls,
@@ -165,9 +167,9 @@ impl Client {
     }
 }
 
-async fn store_row(store: Store) -> StoreRow {
+async fn store_row(store: Store, security: &Security) -> StoreRow {
     let request = async {
-        let channel = connect(&store.address).await?;
+        let channel = connect(&store.address, security).await?;
         let mut client =
             DiagnosticsClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
         let answer = client.store_status(StoreStatusRequest {}).await;

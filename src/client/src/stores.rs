@@ -76,7 +76,9 @@ impl Stores {
             return Err(format!("store {store} is unknown to the scheduler or has been removed"));
         };
         // Another task may have opened it in the meantime.
-        let link = known.open_link().unwrap_or_else(|| Link::open(&known.address));
+        let link = known
+            .open_link()
+            .unwrap_or_else(|| Link::open(&known.address, &self.scheduler.security));
         known.link = Some(link.clone());
         Ok(link)
     }

@@ -20,6 +20,7 @@ use proto::pdpb::{
     AskBatchSplitRequest, ErrorType, GetMembersRequest, GetMembersResponse, RequestHeader,
     ResponseHeader, SplitId,
 };
+use security::{Security, host_port};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Response, Status};
 
@@ -38,6 +39,8 @@ pub(crate) struct Admin {
     endpoints: Arc<Mutex<Vec<String>>>,
     cluster_id: u64,
     timeout: Duration,
+    /// Also for connections to stores.
+    pub(crate) security: Security,
 }
 
 /// A connection to the leader.
@@ -74,9 +77,13 @@ has_header!(
 
 impl Admin {
     /// Gets the cluster id and all scheduler addresses from the first endpoint that answers.
-    pub(crate) async fn connect(endpoints: &[String], timeout: Duration) -> Result<Admin, Failure> {
+    pub(crate) async fn connect(
+        endpoints: &[String],
+        timeout: Duration,
+        security: &Security,
+    ) -> Result<Admin, Failure> {
         let endpoints = Arc::new(Mutex::new(endpoints.to_vec()));
-        let mut admin = Admin { endpoints, cluster_id: 0, timeout };
+        let mut admin = Admin { endpoints, cluster_id: 0, timeout, security: security.clone() };
         let members = admin.members().await?;
         admin.cluster_id = members.header.as_ref().map_or(0, |header| header.cluster_id);
         Ok(admin)
@@ -93,9 +100,15 @@ impl Admin {
         let endpoints = self.endpoints().clone();
         for endpoint in &endpoints {
             let members = async {
-                let mut client = PdClient::new(connect_lazily(endpoint)?);
+                let mut client = PdClient::new(connect_lazily(endpoint, &self.security)?);
                 let answer = client.get_members(GetMembersRequest::default()).await;
-                Ok(answer.map_err(|status| describe(&status))?.into_inner())
+                match answer {
+                    Ok(answer) => Ok(answer.into_inner()),
+                    Err(status) => {
+                        let cause = self.security.diagnose(endpoint, &status).await;
+                        Err(cause.unwrap_or_else(|| describe(&status)))
+                    }
+                }
             };
             match with_timeout(members).await {
                 Ok(members) => {
@@ -121,7 +134,8 @@ impl Admin {
         let request = AskBatchSplitRequest { header: self.header(), region, split_count: count };
         let answer = with_timeout(async {
             let url = leader.client_urls.first().ok_or("the schedulers have no leader")?;
-            let answer = PdClient::new(connect_lazily(url)?).ask_batch_split(request).await;
+            let answer =
+                PdClient::new(connect_lazily(url, &self.security)?).ask_batch_split(request).await;
             answer.map_err(|status| describe(&status))
         });
         let answer = answer.await.map_err(Error::Unreachable)?.into_inner();
@@ -175,7 +189,7 @@ impl Admin {
         let leader =
             leader.ok_or_else(|| unreachable("the schedulers have no leader".to_owned()))?;
         let address = host_port(leader);
-        let channel = connect_lazily(&address).map_err(unreachable)?;
+        let channel = connect_lazily(&address, &self.security).map_err(unreachable)?;
         let client = OperationsClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
         let answer = tokio::time::timeout(CALL_TIMEOUT, call(client)).await;
         let mut answer = match answer {
@@ -183,6 +197,9 @@ impl Admin {
             Ok(Err(status)) if status.code() == Code::Unimplemented => {
                 let reason = format!("the scheduler at {address} is too old for this command");
                 return Err(Failure::Client(Error::Refused(reason)));
+            }
+            Ok(Err(status)) if status.code() == Code::PermissionDenied => {
+                return Err(Failure::Client(Error::Refused(describe(&status))));
             }
             Ok(Err(status)) => {
                 return Err(unreachable(format!("{address}: {}", describe(&status))));
@@ -197,17 +214,17 @@ impl Admin {
 }
 
 /// A connection to host:port that is made with the first call.
-pub(crate) fn connect_lazily(address: &str) -> Result<Channel, String> {
+pub(crate) fn connect_lazily(address: &str, security: &Security) -> Result<Channel, String> {
     let endpoint = Endpoint::from_shared(format!("http://{}", host_port(address)));
     let endpoint =
         endpoint.map_err(|error| format!("'{address}' is not a valid address: {error}"))?;
-    Ok(endpoint.connect_timeout(Duration::from_secs(1)).tcp_nodelay(true).connect_lazy())
+    Ok(security.connect_lazy(&endpoint.connect_timeout(Duration::from_secs(1)).tcp_nodelay(true)))
 }
 
 /// Whether a server answers at this address that is not a scheduler.
-pub(crate) async fn is_store(address: &str) -> bool {
+pub(crate) async fn is_store(address: &str, security: &Security) -> bool {
     let members = async {
-        let mut client = PdClient::new(connect_lazily(address).ok()?);
+        let mut client = PdClient::new(connect_lazily(address, security).ok()?);
         client.get_members(GetMembersRequest::default()).await.err()
     };
     let status = tokio::time::timeout(CALL_TIMEOUT, members).await;
@@ -238,12 +255,6 @@ fn check(header: Option<&ResponseHeader>) -> Result<(), Failure> {
         }
         _ => Failure::Client(Error::Refused(error.message.clone())),
     })
-}
-
-/// `http://host:port/` as host:port.
-fn host_port(url: &str) -> String {
-    let bare = url.split_once("://").map_or(url, |(_, rest)| rest);
-    bare.trim_end_matches('/').to_owned()
 }
 
 #[cfg(test)]

@@ -42,6 +42,9 @@ pub(crate) enum Verb {
     /// Print or check configuration files; show or change settings of the running cluster
     #[command(subcommand)]
     Config(Config),
+    /// Create or show certificates for TLS
+    #[command(subcommand)]
+    Cert(verbs::cert::Verb),
     /// Run a whole cluster on this machine; with a subcommand: kill, pause or restart its processes
     Playground(playground::Playground),
     /// Run the benchmark against etcd and against the limits of this machine

@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, IsTerminal, Read, Write};
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{Client, Error, Settings, Transaction, WriteMode};
+use client::{Client, Error, Security, Settings, Transaction, WriteMode};
 
 use crate::admin::Admin;
 use crate::failure::Failure;
@@ -53,10 +53,12 @@ impl Context {
             return Ok(client.clone());
         }
         let endpoints = endpoints::discover(&self.options.endpoints);
-        let client = match Client::connect(&endpoints, settings(&self.options)).await {
-            Ok(client) => client,
-            Err(error) => return Err(self.with_advice(error.into()).await),
-        };
+        let security = endpoints::security(&self.options)?;
+        let client =
+            match Client::connect_with(&endpoints, settings(&self.options), &security).await {
+                Ok(client) => client,
+                Err(error) => return Err(self.with_advice(error.into(), &security).await),
+            };
         self.client = Some(client.clone());
         Ok(client)
     }
@@ -67,19 +69,20 @@ impl Context {
             return Ok(admin.clone());
         }
         let endpoints = endpoints::discover(&self.options.endpoints);
-        let admin = match Admin::connect(&endpoints, self.options.timeout).await {
+        let security = endpoints::security(&self.options)?;
+        let admin = match Admin::connect(&endpoints, self.options.timeout, &security).await {
             Ok(admin) => admin,
-            Err(failure) => return Err(self.with_advice(failure).await),
+            Err(failure) => return Err(self.with_advice(failure, &security).await),
         };
         self.admin = Some(admin.clone());
         Ok(admin)
     }
 
     /// Adds to "cluster unreachable" what the user can do.
-    async fn with_advice(&self, failure: Failure) -> Failure {
+    async fn with_advice(&self, failure: Failure, security: &Security) -> Failure {
         match failure {
             Failure::Client(Error::Unreachable(reason)) => {
-                let advice = endpoints::advice(&self.options.endpoints).await;
+                let advice = endpoints::advice(&self.options.endpoints, security).await;
                 Failure::Client(Error::Unreachable(format!("{reason}\n{advice}")))
             }
             other => other,

@@ -1,7 +1,11 @@
 //! Finds the scheduler addresses to connect to, and explains why none can be reached.
 
+use security::{Security, SecurityConfig};
+
 use crate::admin::is_store;
-use crate::playground_registry;
+use crate::failure::Failure;
+use crate::options::GlobalOptions;
+use crate::{certificates, playground_registry};
 
 /// Default port of a scheduler.
 pub(crate) const SCHEDULER_PORT: u16 = 2379;
@@ -21,11 +25,26 @@ pub(crate) fn discover(given: &[String]) -> Vec<String> {
     }
 }
 
+/// The certificates given by the user. Without any, and without addresses: those of the admin of
+/// the playground that [`discover`] finds.
+pub(crate) fn security(options: &GlobalOptions) -> Result<Security, Failure> {
+    let GlobalOptions { ca_path, cert_path, key_path, endpoints, .. } = options.clone();
+    let [ca, cert, key] = [ca_path, cert_path, key_path].map(Option::unwrap_or_default);
+    let mut config = SecurityConfig::new(ca, cert, key);
+    if config == SecurityConfig::default()
+        && endpoints.iter().all(String::is_empty)
+        && let Some(dir) = playground_registry::newest_running().and_then(|p| p.certificates)
+    {
+        config = certificates::config(&dir, "admin");
+    }
+    Ok(Security::load(config)?)
+}
+
 /// What the user can do if no scheduler answers at the addresses from [`discover`]. A frequent
 /// cause is that only a store is running, such as one started with `--standalone`.
-pub(crate) async fn advice(given: &[String]) -> String {
+pub(crate) async fn advice(given: &[String], security: &Security) -> String {
     for address in discover(given) {
-        if is_store(&address).await {
+        if is_store(&address, security).await {
             return format!(
                 "{address} is a store, but commands connect to a scheduler (--endpoints). A store \
                  started with --standalone has no scheduler and cannot be used by commands: \

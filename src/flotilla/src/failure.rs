@@ -60,6 +60,12 @@ pub(crate) enum Failure {
     Child(u8),
 }
 
+impl From<security::SecurityError> for Failure {
+    fn from(error: security::SecurityError) -> Failure {
+        Failure::Usage(error.to_string())
+    }
+}
+
 impl Failure {
     /// Wraps an I/O error.
     pub(crate) fn io(context: impl Into<String>) -> impl FnOnce(io::Error) -> Failure {

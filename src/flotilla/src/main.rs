@@ -11,6 +11,7 @@ mod admin;
 #[cfg(feature = "rocksdb")]
 mod bench;
 mod boundary;
+mod certificates;
 mod cli;
 mod context;
 mod dirs;
@@ -97,6 +98,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Some(Verb::Config(cli::Config::Cluster(verb))) => {
             run_verb(options, async |context| verbs::cluster_config::run(context, verb).await)
         }
+        Some(Verb::Cert(verb)) => verbs::cert::run(&mut Context::new(options), verb),
         Some(Verb::Playground(playground::Playground { verb: Some(verb), .. })) => {
             with_runtime(|runtime| runtime.block_on(playground::control::run(verb, &options)))
         }

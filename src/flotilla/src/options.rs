@@ -47,6 +47,15 @@ pub(crate) struct GlobalOptions {
     /// (exit code 9)
     #[arg(long, global = true)]
     pub(crate) plain_writes: bool,
+    /// For TLS: certificates of the trusted authorities, PEM
+    #[arg(long, global = true, env = set_variable("FLOTILLA_CA_PATH"), value_name = "FILE")]
+    pub(crate) ca_path: Option<String>,
+    /// For TLS: own certificate, PEM
+    #[arg(long, global = true, env = set_variable("FLOTILLA_CERT_PATH"), value_name = "FILE")]
+    pub(crate) cert_path: Option<String>,
+    /// For TLS: private key, PEM
+    #[arg(long, global = true, env = set_variable("FLOTILLA_KEY_PATH"), value_name = "FILE")]
+    pub(crate) key_path: Option<String>,
 }
 
 /// An item of a list, which may have a space after each comma.

@@ -20,6 +20,8 @@ pub(crate) struct RunningPlayground {
     /// Scheduler addresses, host:port.
     pub(crate) endpoints: Vec<String>,
     pub(crate) data_dir: PathBuf,
+    /// The directory of its certificates, if it uses TLS.
+    pub(crate) certificates: Option<PathBuf>,
     /// Its child processes: schedulers and stores.
     pub(crate) processes: Vec<ProcessInfo>,
 }

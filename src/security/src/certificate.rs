@@ -15,12 +15,11 @@ pub struct CertificateInfo {
     pub issuer: String,
     /// DNS names and IP addresses.
     pub hosts: Vec<String>,
+    pub public_key: Vec<u8>,
     pub is_authority: bool,
     /// Whether a server can use it: it names a host, and its usage allows it.
     pub for_server: bool,
     pub for_client: bool,
-    /// Start of the validity, in Unix seconds.
-    pub not_before: i64,
     /// End of the validity, in Unix seconds.
     pub not_after: i64,
 }
@@ -42,11 +41,11 @@ impl CertificateInfo {
         Ok(CertificateInfo {
             name: common_name(parsed.subject()),
             issuer: common_name(parsed.issuer()),
+            public_key: parsed.public_key().subject_public_key.data.to_vec(),
             is_authority,
             for_server: !is_authority && !hosts.is_empty() && usage.is_none_or(|u| u.server_auth),
             for_client: !is_authority && usage.is_none_or(|usage| usage.client_auth),
             hosts,
-            not_before: parsed.validity().not_before.timestamp(),
             not_after: parsed.validity().not_after.timestamp(),
         })
     }

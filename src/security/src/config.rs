@@ -18,7 +18,8 @@ pub struct SecurityConfig {
     pub cert_allowed_cn: Vec<String>,
     /// TOML file that assigns rights to common names.
     pub access_path: PathBuf,
-    pub tls_mode: TlsMode,
+    /// Default: [`TlsMode::Require`].
+    pub tls_mode: Option<TlsMode>,
 }
 
 /// The steps from plaintext to TLS. Servers in adjacent steps work together.

@@ -4,6 +4,7 @@
 //! come from the network. tonic's own TLS is not used, because a channel that connects again would
 //! keep the certificate with which it was created.
 
+use std::error::Error as _;
 use std::io;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -13,6 +14,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::{self, CertificateError};
+use tonic::Status;
 use tonic::codegen::{BoxFuture, Service};
 use tonic::transport::{Channel, Endpoint, Error, Uri};
 
@@ -44,10 +46,13 @@ impl Security {
         }
     }
 
-    /// Why TLS, or the lack of it, prevents connections to `address` (host:port). A gRPC call
+    /// Why TLS, or the lack of it, has made a call to `address` fail. The status of the call
     /// reports a broken connection only: in TLS 1.3 a server refuses after the handshake has ended
     /// for the client.
-    pub async fn diagnose(&self, address: &str) -> Option<String> {
+    pub async fn diagnose(&self, address: &str, failed: &Status) -> Option<String> {
+        if !may_be_refusal(failed) {
+            return None;
+        }
         let error = self.get(address, "/livez").await.err()?;
         (error.kind() == io::ErrorKind::PermissionDenied).then(|| error.to_string())
     }
@@ -56,7 +61,7 @@ impl Security {
     pub async fn get(&self, address: &str, path: &str) -> io::Result<String> {
         let mut response = Vec::new();
         let exchange = async {
-            let mut stream = self.open(address).await?;
+            let mut stream = self.open(&host_port(address)).await?;
             stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await?;
             stream.flush().await?;
             stream.take(PAGE_BYTES_MAX).read_to_end(&mut response).await
@@ -83,6 +88,19 @@ impl Security {
         let stream = connector.connect(name.map_err(io::Error::other)?, stream).await;
         Ok(Box::new(stream.map_err(explain)?))
     }
+}
+
+/// `http://host:port/` or `https://host:port/` as host:port.
+pub fn host_port(url: &str) -> String {
+    url.split_once("://").map_or(url, |(_, rest)| rest).trim_end_matches('/').to_owned()
+}
+
+/// Whether a call has failed in a way that [`Security::diagnose`] may explain: in the transport,
+/// and not by a timeout, which would only occur again.
+fn may_be_refusal(status: &Status) -> bool {
+    let mut causes = std::iter::successors(status.source(), |cause| (*cause).source());
+    let timed_out = |error: &io::Error| error.kind() == io::ErrorKind::TimedOut;
+    status.source().is_some() && !causes.any(|cause| cause.downcast_ref().is_some_and(timed_out))
 }
 
 /// Words an error of TLS for the user.

@@ -122,6 +122,10 @@ fn rustls_configs(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 ) -> Result<(ClientConfig, ServerConfig), Error> {
+    #[allow(
+        deprecated,
+        reason = "no post-quantum key exchange; aws-lc has, but builds for minutes"
+    )]
     let mut provider = ring::default_provider();
     // AES-128 is the fastest cipher where the processor supports AES.
     provider.cipher_suites.sort_by_key(|s| *s != ring::cipher_suite::TLS13_AES_128_GCM_SHA256);

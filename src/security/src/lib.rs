@@ -17,5 +17,9 @@ mod state;
 pub use self::access::{Rights, Role};
 pub use self::certificate::CertificateInfo;
 pub use self::config::{SecurityConfig, SecurityError, TlsMode};
-pub use self::connect::Stream;
+pub use self::connect::{Stream, host_port};
 pub use self::state::Security;
+
+/// What ends plaintext.
+pub const PLAINTEXT_REMEDY: &str = "run `flotilla cert create DIR --host HOST`, then start the \
+    servers with --ca-path, --cert-path, --key-path and --tls-mode require";

@@ -58,7 +58,7 @@ impl Security {
     }
 
     pub fn accepts_plaintext(&self) -> bool {
-        self.config().is_none_or(|config| config.tls_mode != TlsMode::Require)
+        self.config().is_none_or(|config| config.tls_mode.unwrap_or_default() != TlsMode::Require)
     }
 
     /// When the first of the own certificate and its authorities expires, in Unix seconds.
@@ -78,7 +78,7 @@ impl Security {
     }
 
     pub(crate) fn connects_with_tls(&self) -> bool {
-        self.config().is_some_and(|config| config.tls_mode != TlsMode::Allow)
+        self.config().is_some_and(|config| config.tls_mode.unwrap_or_default() != TlsMode::Allow)
     }
 
     pub(crate) fn connector(&self) -> Option<TlsConnector> {

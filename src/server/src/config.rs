@@ -11,6 +11,7 @@ use proto::ids::StoreId;
 use proto::limits::STORE_LABELS_MAX;
 use proto::metapb;
 use raftstore::ReadMode;
+use security::Security;
 use serde::{Deserialize, Serialize};
 
 use crate::memory_shares::MemoryShares;
@@ -47,6 +48,9 @@ pub struct Config {
     /// Location labels, `name=value` each: `zone=a`, `host=b`. The scheduler spreads replicas by
     /// them. Default none.
     pub labels: Vec<String>,
+    /// Default: plaintext.
+    #[serde(skip)]
+    pub security: Security,
 
     /// Milliseconds between Raft ticks. Default 50, at least 1.
     pub tick_ms: u64,
@@ -121,6 +125,7 @@ impl Default for Config {
             data_dir: PathBuf::from("data/store"),
             schedulers: vec!["127.0.0.1:2379".to_owned()],
             labels: Vec::new(),
+            security: Security::default(),
             tick_ms: 50,
             heartbeat_ticks: 2,
             election_ticks: 12,

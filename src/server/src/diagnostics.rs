@@ -44,6 +44,7 @@ pub(crate) struct ProcessInfo {
     pub(crate) ready: AtomicBool,
     pub(crate) kv: Arc<Counters>,
     pub(crate) transport: Arc<transport::Counters>,
+    pub(crate) acceptor: Arc<transport::incoming::Acceptor>,
     pub(crate) engine: Arc<dyn engine::Engine>,
     /// `None` in standalone mode.
     pub(crate) scheduler: Option<Arc<SchedulerClient>>,
@@ -127,7 +128,9 @@ impl DiagnosticsService {
 
     async fn status(&self) -> StoreStatusResponse {
         let store = self.store_status().await;
-        let counters = self.counters(store.as_ref());
+        let mut counters = self.counters(store.as_ref());
+        let access = self.info.acceptor.metrics().into_iter();
+        counters.extend(access.map(|(_, name, value)| (name.to_owned(), value)));
         let (cluster_id, store_id) = match self.info.identity {
             Some(identity) => (identity.cluster_id, identity.store_id.get()),
             None => (0, 0),
@@ -157,6 +160,9 @@ impl DiagnosticsService {
         for (name, value) in self.counters(store.as_ref()) {
             // Writing to a string does not fail.
             let _ = writeln!(text, "# TYPE flotilla_{name} counter\nflotilla_{name} {value}");
+        }
+        for (kind, name, value) in self.info.acceptor.metrics() {
+            let _ = writeln!(text, "# TYPE flotilla_{name} {kind}\nflotilla_{name} {value}");
         }
         if let Some(scheduler) = &self.info.scheduler {
             let reachable = u64::from(scheduler.is_reachable());

@@ -50,6 +50,8 @@ pub enum InvalidRequest {
     ClusterMismatch { got: u64, actual: u64 },
     #[error("{field}: the range ends before it starts")]
     InvertedRange { field: &'static str },
+    #[error("{reason}")]
+    PermissionDenied { reason: String },
     #[error("{what} is not supported")]
     Unsupported { what: &'static str },
     #[error("{field} has {got} entries for {expected} keys")]

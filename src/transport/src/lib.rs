@@ -4,7 +4,7 @@
 //! - *Link*: sends Raft messages to one store, with one task, one stream and a bounded [`Mailbox`].
 //! - *Snapshot stream*: sends one snapshot, in chunks with checksums.
 //! - [`Receiver`]: the gRPC service that receives both and passes them to a [`MessageHandler`].
-//! - [`incoming`], [`open_files`]: how stores and schedulers limit their connections.
+//! - [`incoming`], [`open_files`]: who may connect to stores and schedulers, and how many.
 //!
 //! # Invariants
 //! 1. If a mailbox is full, further Raft messages are dropped and counted; sending never blocks.

@@ -24,6 +24,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::SendError;
 use crate::counters::add;
+use crate::incoming::LINK_WINDOW_BYTES;
 use crate::mailbox::{Mailbox, MailboxLimits};
 use crate::shared::Shared;
 
@@ -40,8 +41,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// A connection is closed if a keepalive ping is not answered within this time.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
-/// HTTP/2 flow control window: room for several batches.
-const WINDOW_BYTES: u32 = 16 << 20;
 
 /// The wait after the first failure; it doubles with each further one.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
@@ -146,9 +145,9 @@ pub(crate) async fn connect(shared: &Shared, to: StoreId) -> Result<Channel, Sen
         .tcp_nodelay(true)
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)
-        .initial_stream_window_size(WINDOW_BYTES)
-        .initial_connection_window_size(WINDOW_BYTES);
-    let connected = tokio::time::timeout(CONNECT_TIMEOUT, endpoint.connect()).await;
+        .initial_stream_window_size(LINK_WINDOW_BYTES)
+        .initial_connection_window_size(LINK_WINDOW_BYTES);
+    let connected = tokio::time::timeout(CONNECT_TIMEOUT, shared.security.connect(&endpoint)).await;
     match connected {
         Ok(Ok(channel)) => Ok(channel),
         Ok(Err(error)) => Err(SendError::Unreachable { address, reason: error_chain(&error) }),

@@ -9,6 +9,7 @@ use proto::ids::StoreId;
 use proto::raft_serverpb::{Brief, RaftMessage};
 use raftstore::msg::SnapshotSend;
 use raftstore::worker::SnapshotDone;
+use security::Security;
 use tokio::runtime::Handle;
 
 use crate::counters::{Counters, add};
@@ -24,6 +25,8 @@ const QUEUED_BYTES_MAX: usize = 32 << 20;
 pub struct TransportOptions {
     /// The identity of the sending store.
     pub identity: Identity,
+    /// How connections are secured.
+    pub security: Security,
     /// Finds the addresses of stores.
     pub resolve: Arc<dyn Resolve>,
     /// Called when a store cannot be reached.
@@ -47,6 +50,7 @@ impl Transport {
     pub fn new(options: TransportOptions, runtime: Handle, log: slog::Logger) -> Transport {
         let TransportOptions {
             identity,
+            security,
             resolve,
             on_unreachable,
             snapshot_bytes_per_second,
@@ -57,6 +61,7 @@ impl Transport {
         let shared = Shared {
             identity,
             incarnations: OnceLock::new(),
+            security,
             addresses,
             on_unreachable,
             runtime,

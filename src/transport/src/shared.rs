@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use proto::flotillapb::Incarnations;
 use proto::ids::StoreId;
+use security::Security;
 use tokio::runtime::Handle;
 
 use crate::RateLimiter;
@@ -64,6 +65,7 @@ pub enum SendError {
 pub(crate) struct Shared {
     pub(crate) identity: Identity,
     pub(crate) incarnations: OnceLock<Arc<dyn IncarnationCheck>>,
+    pub(crate) security: Security,
     pub(crate) addresses: AddressCache,
     pub(crate) on_unreachable: OnUnreachable,
     pub(crate) runtime: Handle,

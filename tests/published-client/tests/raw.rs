@@ -142,3 +142,21 @@ async fn no_acknowledged_write_is_lost_when_a_leader_is_killed() {
     }
     println!("{total} acknowledged writes verified after a kill -9");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn raw_calls_and_transactions_work_over_tls() {
+    let playground = Playground::start_with(&["--tls", "--schedulers", "3"]);
+    let file = |name| playground.dir().join("data/certs").join(name);
+    let config = tikv_client::Config::default();
+    let config = config.with_security(file("ca.pem"), file("client.pem"), file("client.key"));
+    let raw = RawClient::new_with_config(playground.endpoints(), config.clone()).await;
+    let raw = raw.expect("it connects");
+    raw.put("k".to_owned(), "v".to_owned()).await.expect("put");
+    assert_eq!(raw.get("k".to_owned()).await.expect("get"), Some(b"v".to_vec()));
+
+    let client = tikv_client::TransactionClient::new_with_config(playground.endpoints(), config);
+    let mut txn = client.await.expect("it connects").begin_pessimistic().await.expect("begin");
+    txn.put("k".to_owned(), "w".to_owned()).await.expect("put");
+    txn.commit().await.expect("commit");
+    assert!(RawClient::new(playground.endpoints()).await.is_err(), "plaintext is refused");
+}

@@ -144,7 +144,7 @@ async fn get(link: &Link, key: String, timeout: Duration) -> Result<String, Link
 #[tokio::test]
 async fn concurrent_requests_share_messages() {
     let (address, messages) = serve(Behavior::Echo).await;
-    let link = Link::open(&address);
+    let link = Link::open(&address, &Security::default());
     let gets = (0..1_000).map(|n| get(&link, format!("key{n}"), TIMEOUT));
     let answers = futures::future::join_all(gets).await;
     for (n, answer) in answers.into_iter().enumerate() {
@@ -158,7 +158,7 @@ async fn concurrent_requests_share_messages() {
 #[tokio::test]
 async fn stores_without_the_stream_get_unary_calls() {
     let (address, messages) = serve(Behavior::NoStream).await;
-    let link = Link::open(&address);
+    let link = Link::open(&address, &Security::default());
     // The refused stream may have taken the first request, which then fails as not sent.
     if let Err(refused) = get(&link, "first".to_owned(), TIMEOUT).await {
         assert!(!refused.sent, "{refused:?}");
@@ -173,7 +173,7 @@ async fn stores_without_the_stream_get_unary_calls() {
 #[tokio::test]
 async fn a_broken_link_reports_whether_a_request_may_have_been_sent() {
     let (address, _) = serve(Behavior::HangUp).await;
-    let link = Link::open(&address);
+    let link = Link::open(&address, &Security::default());
     let lost = get(&link, "key".to_owned(), TIMEOUT).await.unwrap_err();
     assert!(lost.sent && lost.reason.contains("enough"), "{lost:?}");
     let late = get(&link, "key".to_owned(), TIMEOUT).await.unwrap_err();
@@ -185,14 +185,16 @@ async fn a_refused_connection_means_that_nothing_was_sent() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("bound").to_string();
     drop(listener);
-    let broken = get(&Link::open(&address), "key".to_owned(), TIMEOUT).await.unwrap_err();
+    let broken = get(&Link::open(&address, &Security::default()), "key".to_owned(), TIMEOUT)
+        .await
+        .unwrap_err();
     assert!(!broken.sent && broken.reason.contains("refused"), "{broken:?}");
 }
 
 #[tokio::test]
 async fn a_timeout_removes_the_request() {
     let (address, messages) = serve(Behavior::NoResponse).await;
-    let link = Link::open(&address);
+    let link = Link::open(&address, &Security::default());
     let silent = get(&link, "key".to_owned(), Duration::from_millis(300)).await.unwrap_err();
     // The server may count a message after the timeout.
     assert!(silent.sent || messages.load(Ordering::SeqCst) == 0);

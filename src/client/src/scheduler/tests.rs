@@ -193,7 +193,7 @@ impl Members {
 
     async fn connect(&self, through: usize) -> Arc<Scheduler> {
         let endpoints = [self.address(through)];
-        Arc::new(Scheduler::connect(&endpoints).await.expect("it answers"))
+        Arc::new(Scheduler::connect(&endpoints, &Security::default()).await.expect("it answers"))
     }
 }
 

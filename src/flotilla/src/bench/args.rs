@@ -23,7 +23,7 @@ pub(crate) struct Args {
     /// Number of leader kills per system (case g14)
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) kills: u32,
-    /// Measure a running cluster, given by the address of its scheduler (without g12, g14 and
+    /// Measure a running cluster, given by the address of its scheduler (without g12, g14, tls and
     /// processor time)
     #[arg(long, value_name = "HOST:PORT")]
     pub(super) cluster: Option<String>,

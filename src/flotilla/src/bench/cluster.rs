@@ -5,15 +5,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use client::{Client, Settings};
 use proto::flotillapb::add_operator_request::Wish as OperatorRequest;
 use proto::flotillapb::operations_client::OperationsClient;
-use proto::kvrpcpb::{self, KvPair};
+use proto::kvrpcpb;
 use proto::pdpb::{self, pd_client::PdClient};
 use proto::tikvpb::tikv_client::TikvClient;
 use proto::{flotillapb, metapb};
+use security::Security;
 use tonic::transport::Channel;
 
-use super::connections::connect;
+use super::connections::endpoint;
 use super::data::{DataGenerator, key};
 use super::error::BenchError;
 
@@ -23,6 +25,7 @@ pub(super) struct Cluster {
     /// `host:port`.
     scheduler: String,
     cluster_id: u64,
+    security: Security,
 }
 
 /// A region and its leader.
@@ -46,11 +49,16 @@ impl Route {
 
 impl Cluster {
     /// Asks the scheduler at `host:port` for the id of its cluster.
-    pub(super) async fn connect(scheduler: &str) -> Result<Self, BenchError> {
-        let mut pd = PdClient::new(connect(scheduler).await?);
+    pub(super) async fn connect(scheduler: &str, security: Security) -> Result<Self, BenchError> {
+        let mut pd = PdClient::new(security.connect(&endpoint(scheduler)?).await?);
         let members = pd.get_members(pdpb::GetMembersRequest::default()).await?.into_inner();
         let cluster_id = members.header.map_or(0, |header| header.cluster_id);
-        Ok(Self { scheduler: scheduler.to_owned(), cluster_id })
+        Ok(Self { scheduler: scheduler.to_owned(), cluster_id, security })
+    }
+
+    /// Connects to a store or scheduler of the cluster.
+    pub(super) async fn channel(&self, address: &str) -> Result<Channel, BenchError> {
+        Ok(self.security.connect(&endpoint(address)?).await?)
     }
 
     /// The header of every request to the scheduler.
@@ -60,7 +68,7 @@ impl Cluster {
 
     /// Store ids and addresses.
     pub(super) async fn stores(&self) -> Result<BTreeMap<u64, String>, BenchError> {
-        let mut pd = PdClient::new(connect(&self.scheduler).await?);
+        let mut pd = PdClient::new(self.channel(&self.scheduler).await?);
         let request =
             pdpb::GetAllStoresRequest { header: self.header(), exclude_tombstone_stores: true };
         let stores = pd.get_all_stores(request).await?.into_inner().stores;
@@ -70,7 +78,7 @@ impl Cluster {
 
     /// The scheduler's admin service.
     pub(super) async fn operations(&self) -> Result<OperationsClient<Channel>, BenchError> {
-        Ok(OperationsClient::new(connect(&self.scheduler).await?))
+        Ok(OperationsClient::new(self.channel(&self.scheduler).await?))
     }
 
     pub(super) fn add_operator_request(
@@ -83,7 +91,7 @@ impl Cluster {
     /// All regions in key order, with their leaders.
     pub(super) async fn routes(&self) -> Result<Vec<Route>, BenchError> {
         const PAGE: i32 = 1024;
-        let mut pd = PdClient::new(connect(&self.scheduler).await?);
+        let mut pd = PdClient::new(self.channel(&self.scheduler).await?);
         let mut routes: Vec<Route> = Vec::new();
         loop {
             let start_key = routes.last().map_or(Bytes::new(), |r| r.region.end_key.clone());
@@ -106,7 +114,7 @@ impl Cluster {
 
     /// The region that contains the keys of the benchmark (`bench-…`).
     async fn route(&self) -> Result<Route, BenchError> {
-        let mut pd = PdClient::new(connect(&self.scheduler).await?);
+        let mut pd = PdClient::new(self.channel(&self.scheduler).await?);
         let request = pdpb::GetRegionRequest {
             header: self.header(),
             region_key: key(0),
@@ -133,7 +141,7 @@ impl Cluster {
     pub(super) async fn counters(&self, name: &str) -> Result<Vec<u64>, BenchError> {
         let mut counts = Vec::new();
         for address in self.stores().await?.into_values() {
-            let channel = connect(&address).await?;
+            let channel = self.channel(&address).await?;
             let mut client = flotillapb::diagnostics_client::DiagnosticsClient::new(channel);
             let status = client.store_status(flotillapb::StoreStatusRequest {}).await?.into_inner();
             let counter = status.counters.into_iter().find(|counter| counter.name == name);
@@ -148,7 +156,7 @@ impl Cluster {
     /// Writes one key, to test whether the cluster accepts writes.
     pub(super) async fn test_write(&self) -> Result<(), BenchError> {
         let (context, address) = self.leader().await?;
-        let mut client = TikvClient::new(connect(&address).await?);
+        let mut client = TikvClient::new(self.channel(&address).await?);
         let data = DataGenerator::new(0, 1_000);
         match try_put(&mut client, &context, &data, Duration::from_secs(1)).await {
             Ok(()) => Ok(()),
@@ -159,22 +167,13 @@ impl Cluster {
     /// Writes every key once.
     pub(super) async fn preload(&self, data: &DataGenerator) -> Result<(), BenchError> {
         const PAIRS: u64 = 256;
-        let (context, address) = self.leader().await?;
-        let mut client = TikvClient::new(connect(&address).await?);
+        let endpoints = std::slice::from_ref(&self.scheduler);
+        let client = Client::connect_with(endpoints, Settings::default(), &self.security).await?;
         for first in (0..data.keys()).step_by(PAIRS as usize) {
             let numbers = first..(first + PAIRS).min(data.keys());
-            let pair =
-                |number| KvPair { key: key(number), value: data.value(), ..KvPair::default() };
-            let request = kvrpcpb::RawBatchPutRequest {
-                context: Some(context.clone()),
-                pairs: numbers.map(pair).collect(),
-                ..Default::default()
-            };
-            let answer = client.raw_batch_put(request).await?.into_inner();
-            if answer.region_error.is_some() || !answer.error.is_empty() {
-                let reason = format!("preload failed: {:?} {}", answer.region_error, answer.error);
-                return Err(BenchError::NotReady(reason));
-            }
+            client
+                .batch_put(numbers.map(|number| (key(number), data.value())).collect::<Vec<_>>())
+                .await?;
         }
         Ok(())
     }

@@ -29,7 +29,7 @@ pub(super) fn connect_lazily(address: &str) -> Result<Channel, BenchError> {
     Ok(endpoint(address)?.connect_lazy())
 }
 
-fn endpoint(address: &str) -> Result<Endpoint, BenchError> {
+pub(super) fn endpoint(address: &str) -> Result<Endpoint, BenchError> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))?;
     Ok(endpoint.tcp_nodelay(true).connect_timeout(Duration::from_secs(1)).timeout(CALL_TIMEOUT))
 }

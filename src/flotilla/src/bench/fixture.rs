@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
+use security::Security;
+
 use super::args::Args;
 use super::cluster::Cluster;
 use super::connections::Protocol;
@@ -32,6 +34,7 @@ pub(super) struct Fixture {
     flotilla: Option<(Option<Playground>, Cluster)>,
     /// With [`SLOW_SYNC_MS`].
     slow_disk: Option<Playground>,
+    tls: Option<Playground>,
     etcd: Option<EtcdCluster>,
     etcd_binary: Option<PathBuf>,
     echo: Option<EchoProcess>,
@@ -77,6 +80,7 @@ impl Fixture {
             span,
             flotilla: None,
             slow_disk: None,
+            tls: None,
             etcd: None,
             etcd_binary: None,
             echo: None,
@@ -97,6 +101,12 @@ impl Fixture {
                     .await?,
             );
         }
+        if needs(|system| system == System::Tls) && args.cluster.is_none() {
+            let directory = fixture.directory.path().join("tls");
+            let playground = Playground::start_with(&directory, vec!["--tls".to_owned()]).await?;
+            playground.cluster.preload(&fixture.data).await?;
+            fixture.tls = Some(playground);
+        }
         if needs(|system| system == System::Etcd) {
             fixture.start_etcd().await?;
         }
@@ -108,7 +118,7 @@ impl Fixture {
 
     async fn start_flotilla(&mut self, endpoint: Option<&str>) -> Result<(), BenchError> {
         let (playground, cluster) = match endpoint {
-            Some(endpoint) => (None, Cluster::connect(endpoint).await?),
+            Some(endpoint) => (None, Cluster::connect(endpoint, Security::default()).await?),
             None => {
                 let directory = self.directory.path().join("ours");
                 let playground = Playground::start(&directory, &[]).await?;
@@ -173,6 +183,10 @@ impl Fixture {
                 let Some(slow_disk) = &self.slow_disk else { return Ok(None) };
                 return self.measure_flotilla(&slow_disk.cluster, scenario).await.map(Some);
             }
+            System::Tls => {
+                let Some(tls) = &self.tls else { return Ok(None) };
+                return self.measure_flotilla(&tls.cluster, scenario).await.map(Some);
+            }
             System::Etcd => {
                 let Some(cluster) = &self.etcd else { return Ok(None) };
                 let driver = EtcdDriver::connect(cluster).await?;
@@ -220,13 +234,15 @@ impl Fixture {
         let playground = self.flotilla.as_ref().and_then(|(playground, _)| playground.as_ref());
         let flotilla = playground.map_or(Vec::new(), Playground::pids);
         let slow_disk = self.slow_disk.as_ref().map_or(Vec::new(), Playground::pids);
+        let tls = self.tls.as_ref().map_or(Vec::new(), Playground::pids);
         let etcd = self.etcd.as_ref().map_or(Vec::new(), EtcdCluster::pids);
         let echo = self.echo.as_ref().map_or(Vec::new(), EchoProcess::pids);
         let idle: Vec<Pid> =
-            [&flotilla, &slow_disk, &etcd, &echo].into_iter().flatten().copied().collect();
+            [&flotilla, &slow_disk, &tls, &etcd, &echo].into_iter().flatten().copied().collect();
         let measured = match system {
             System::Stream | System::Unary => flotilla,
             System::SlowDisk => slow_disk,
+            System::Tls => tls,
             System::Etcd => etcd,
             System::EchoUnary | System::EchoStream => echo,
             System::SyncedPuts | System::Replicated => Vec::new(),
@@ -240,7 +256,7 @@ impl Fixture {
         if let Some((Some(playground), _)) = self.flotilla {
             playground.stop().await;
         }
-        if let Some(playground) = self.slow_disk {
+        for playground in [self.slow_disk, self.tls].into_iter().flatten() {
             playground.stop().await;
         }
         if let Some(cluster) = self.etcd {
@@ -258,6 +274,7 @@ fn protocol(system: System) -> Protocol {
         System::Unary | System::EchoUnary => Protocol::Unary,
         System::Stream
         | System::SlowDisk
+        | System::Tls
         | System::EchoStream
         | System::Etcd
         | System::SyncedPuts

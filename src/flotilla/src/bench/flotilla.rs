@@ -13,7 +13,7 @@ use proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
 use tonic::transport::Channel;
 
 use super::cluster::Cluster;
-use super::connections::{Protocol, UNARY_CONNECTIONS, connect};
+use super::connections::{Protocol, UNARY_CONNECTIONS};
 use super::data::{DataGenerator, SCAN_ROWS};
 use super::error::BenchError;
 use super::load::{Driver, Failure, Op, check_row_count, check_value};
@@ -92,7 +92,7 @@ impl LeaderConnection {
         let mut clients = Vec::new();
         let connections = if protocol == Protocol::Unary { UNARY_CONNECTIONS } else { 1 };
         for _ in 0..connections {
-            clients.push(TikvClient::new(connect(&address).await?));
+            clients.push(TikvClient::new(cluster.channel(&address).await?));
         }
         let stream = match protocol {
             Protocol::Unary => None,

@@ -15,6 +15,8 @@ pub(super) enum System {
     Unary,
     /// Flotilla with [`SLOW_SYNC_MS`] added to every sync of the log, all requests on one stream.
     SlowDisk,
+    /// Flotilla with TLS on all connections, all requests on one stream.
+    Tls,
     /// An etcd cluster of three members.
     Etcd,
     /// The echo service, one gRPC call per request.
@@ -32,7 +34,7 @@ pub(super) const SLOW_SYNC_MS: u64 = 2;
 
 impl System {
     pub(super) fn is_flotilla(self) -> bool {
-        matches!(self, Self::Stream | Self::Unary | Self::SlowDisk)
+        matches!(self, Self::Stream | Self::Unary | Self::SlowDisk | Self::Tls)
     }
 }
 
@@ -176,7 +178,7 @@ pub(super) const fn goal<S: Copy>(
 }
 
 /// The goals that compare scenarios. The leader kill (`g14`) is separate.
-pub(super) const GOALS: [Goal; 16] = [
+pub(super) const GOALS: [Goal; 18] = [
     goal(
         "g1",
         "put, 256 clients, stream / etcd",
@@ -270,6 +272,18 @@ pub(super) const GOALS: [Goal; 16] = [
         "put, 256 clients, +2 ms per log sync / without",
         (Metric::Rate, scenario(System::SlowDisk, Op::Put, 256), Some(PUT)),
         Levels::new(0.5, 0.8, 0.95),
+    ),
+    goal(
+        "tls",
+        "put, 256 clients, stream, TLS / plaintext",
+        (Metric::Rate, scenario(System::Tls, Op::Put, 256), Some(PUT)),
+        Levels::new(0.8, 0.9, 0.95),
+    ),
+    goal(
+        "tls",
+        "get, 256 clients, stream, TLS / plaintext",
+        (Metric::Rate, scenario(System::Tls, Op::Get, 256), Some(GET)),
+        Levels::new(0.8, 0.9, 0.95),
     ),
     goal(
         "g19",

@@ -5,6 +5,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use nix::sys::signal::{self, Signal};
+use security::Security;
 use serde::Deserialize;
 use tokio::process::{Child, Command};
 
@@ -31,6 +32,7 @@ pub(super) struct Playground {
 #[derive(Deserialize)]
 struct ReadyFile {
     endpoints: Vec<String>,
+    certificates: Option<PathBuf>,
     processes: Vec<Member>,
 }
 
@@ -55,16 +57,25 @@ impl Playground {
         stores: u16,
         settings: &[String],
     ) -> Result<Self, BenchError> {
+        let settings = settings.iter().map(|setting| format!("--store-setting={setting}"));
+        Self::start_with(directory, settings.chain([format!("--stores={stores}")]).collect()).await
+    }
+
+    /// Starts a new cluster with these arguments of `playground`.
+    pub(super) async fn start_with(
+        directory: &Path,
+        args: Vec<String>,
+    ) -> Result<Self, BenchError> {
         std::fs::create_dir_all(directory)?;
         let ready_file = directory.join("ready.json");
         let log = std::fs::File::create(directory.join("playground.log"))?;
         let mut command = Command::new(std::env::current_exe()?);
         command
-            .args(["playground", "--port", "0", "--stores", &stores.to_string(), "--ready-file"])
+            .args(["playground", "--port", "0", "--ready-file"])
             .arg(&ready_file)
             .arg("--data-dir")
             .arg(directory)
-            .args(settings.iter().flat_map(|setting| ["--store-setting", setting]))
+            .args(args)
             // Keeps the user's own playground the one that other commands find.
             .env("XDG_STATE_HOME", directory)
             .stdin(Stdio::null())
@@ -74,7 +85,10 @@ impl Playground {
         let mut process = command.spawn()?;
         let ready = wait_for(&mut process, &ready_file).await?;
         let scheduler = ready.endpoints.first().map_or("", String::as_str);
-        let cluster = Cluster::connect(scheduler).await?;
+        let admin = ready.certificates.map(|dir| crate::certificates::config(&dir, "admin"));
+        let security = Security::load(admin.unwrap_or_default())
+            .map_err(|error| BenchError::NotReady(error.to_string()))?;
+        let cluster = Cluster::connect(scheduler, security).await?;
         let mut last = String::new();
         for _ in 0..READY_ATTEMPTS {
             match cluster.test_write().await {

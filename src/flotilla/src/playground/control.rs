@@ -232,6 +232,7 @@ mod tests {
     #[test]
     fn the_playground_at_the_given_address_is_chosen() {
         let playground = |pid, endpoints: &[&str]| RunningPlayground {
+            certificates: None,
             pid,
             endpoints: endpoints.iter().map(|address| (*address).to_owned()).collect(),
             data_dir: PathBuf::new(),

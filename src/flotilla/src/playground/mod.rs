@@ -10,20 +10,20 @@ mod processes;
 mod regions;
 mod start;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
-use client::{Client, Settings};
+use client::{Client, Security, SecurityConfig, Settings};
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-use crate::dirs;
 use crate::failure::Failure;
 use crate::output::note;
 use crate::parse::{size, size_text};
 use crate::playground_registry::{self as registry, RunningPlayground};
+use crate::{certificates, dirs};
 use ports::{Counts, Ports};
 use processes::{ChildProcess, stop_all};
 
@@ -63,6 +63,10 @@ pub(crate) struct Options {
     /// Start with an empty temporary directory, and delete it at the end
     #[arg(long)]
     ephemeral: bool,
+    /// Use mutual TLS, with certificates that are created in the data directory. Commands that find
+    /// the playground by themselves, and that of --exec, use those of the admin
+    #[arg(long)]
+    tls: bool,
     /// Run a shell command with FLOTILLA_ENDPOINTS set, then stop the cluster and exit with the
     /// command's exit code
     #[arg(long, value_name = "COMMAND")]
@@ -88,6 +92,12 @@ enum ReportFormat {
 }
 
 impl Options {
+    /// The directory of the certificates. It is absolute, because other commands use it.
+    fn certificates(&self, data_dir: &Path) -> Option<PathBuf> {
+        let dir = data_dir.join("certs");
+        self.tls.then(|| std::path::absolute(&dir).unwrap_or(dir))
+    }
+
     /// The value of `--region-max-size`.
     fn region_max_bytes(&self) -> Option<u64> {
         self.region_max_size.as_deref().and_then(size).and_then(|bytes| u64::try_from(bytes).ok())
@@ -138,16 +148,21 @@ async fn supervise(
     #[expect(clippy::disallowed_methods, reason = "to report how long the start took")]
     let started = Instant::now();
     let endpoints = start::endpoints(ports);
+    let certificates = options.certificates(&data_dir);
+    let admin =
+        certificates.as_ref().map(|dir| certificates::config(dir, "admin")).unwrap_or_default();
+    let security = Security::load(admin.clone())?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(Failure::io("SIGINT"))?;
     let mut terminate = signal(SignalKind::terminate()).map_err(Failure::io("SIGTERM"))?;
     tokio::select! {
-        ready = wait_until_ready(&endpoints, options, processes) => ready?,
+        ready = wait_until_ready(&endpoints, &security, options, processes) => ready?,
         _ = interrupt.recv() => return Err(Failure::Interrupted),
         _ = terminate.recv() => return Ok(()),
     }
     let process_infos = processes.iter().map(|process| process.info.clone()).collect();
     let pid = i32::try_from(std::process::id()).unwrap_or_default();
-    let mut running = RunningPlayground { pid, endpoints, data_dir, processes: process_infos };
+    let mut running =
+        RunningPlayground { pid, endpoints, data_dir, certificates, processes: process_infos };
     let _registration = registry::register(&running).unwrap_or_else(|failure| {
         let endpoints = running.endpoints.join(",");
         note(&format!("{failure}\nOther commands need FLOTILLA_ENDPOINTS={endpoints}"));
@@ -158,7 +173,7 @@ async fn supervise(
     let endpoints = running.endpoints.join(",");
     let exec = async {
         match &options.exec {
-            Some(command) => exec(command, &endpoints).await,
+            Some(command) => exec(command, &endpoints, &admin).await,
             None => std::future::pending().await,
         }
     };
@@ -175,6 +190,7 @@ async fn supervise(
 /// Waits until a client write succeeds, then prepares the regions.
 async fn wait_until_ready(
     endpoints: &[String],
+    security: &Security,
     options: &Options,
     processes: &mut [ChildProcess],
 ) -> Result<(), Failure> {
@@ -182,7 +198,7 @@ async fn wait_until_ready(
     let ready = async {
         loop {
             let written = async {
-                let client = Client::connect(endpoints, settings).await?;
+                let client = Client::connect_with(endpoints, settings, security).await?;
                 client.delete(PROBE_KEY).await
             };
             if written.await.is_ok() {
@@ -191,10 +207,10 @@ async fn wait_until_ready(
             tokio::time::sleep(PROBE_INTERVAL).await;
         }
         if let Some(max_bytes) = options.region_max_bytes() {
-            regions::lower_merge_size(endpoints, max_bytes).await?;
+            regions::lower_merge_size(endpoints, security, max_bytes).await?;
         }
         match options.regions {
-            Some(count) => regions::split_into(endpoints, count).await,
+            Some(count) => regions::split_into(endpoints, security, count).await,
             None => Ok(()),
         }
     };
@@ -271,6 +287,7 @@ fn report_ready(
         "pid": running.pid.to_string(),
         "endpoints": running.endpoints,
         "data_dir": running.data_dir,
+        "certificates": running.certificates,
         "processes": processes.collect::<Vec<_>>(),
     });
     if let Some(path) = &options.ready_file {
@@ -287,6 +304,9 @@ fn report_ready(
                 note(&format!("{:12} {:21} pid {}", process.name, process.address, process.pid));
             }
             note(&format!("data and logs are in {}", running.data_dir.display()));
+            if let Some(dir) = &running.certificates {
+                note(&format!("certificates are in {}", dir.display()));
+            }
         }
     }
     let endpoints = running.endpoints.join(",");
@@ -299,10 +319,13 @@ fn print_line(line: &str) -> Result<(), Failure> {
     writeln!(std::io::stdout().lock(), "{line}").map_err(Failure::io("stdout"))
 }
 
-async fn exec(command: &str, endpoints: &str) -> Result<ExitStatus, Failure> {
+async fn exec(command: &str, endpoints: &str, tls: &SecurityConfig) -> Result<ExitStatus, Failure> {
     tokio::process::Command::new("sh")
         .args(["-c", command])
         .env("FLOTILLA_ENDPOINTS", endpoints)
+        .env("FLOTILLA_CA_PATH", &tls.ca_path)
+        .env("FLOTILLA_CERT_PATH", &tls.cert_path)
+        .env("FLOTILLA_KEY_PATH", &tls.key_path)
         .kill_on_drop(true)
         .status()
         .await

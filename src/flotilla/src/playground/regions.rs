@@ -9,6 +9,7 @@ use bytes::Bytes;
 use proto::flotillapb::add_operator_request::{Split, Wish as OperatorRequest};
 use proto::flotillapb::{AddOperatorRequest, ConfigItem, ConfigRequest, ListRegionsRequest};
 use proto::metapb::Region;
+use security::Security;
 
 use crate::admin::{Admin, Operations};
 use crate::boundary;
@@ -25,8 +26,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const MERGE_SIZE_DIVISOR: u64 = 8;
 
 /// Lowers the merge threshold to match a maximum region size.
-pub(super) async fn lower_merge_size(endpoints: &[String], max_bytes: u64) -> Result<(), Failure> {
-    let admin = Admin::connect(endpoints, TIMEOUT).await?;
+pub(super) async fn lower_merge_size(
+    endpoints: &[String],
+    security: &Security,
+    max_bytes: u64,
+) -> Result<(), Failure> {
+    let admin = Admin::connect(endpoints, TIMEOUT, security).await?;
     let item = ConfigItem {
         name: "merge_max_bytes".to_owned(),
         value: (max_bytes / MERGE_SIZE_DIVISOR).to_string(),
@@ -41,8 +46,12 @@ pub(super) async fn lower_merge_size(endpoints: &[String], max_bytes: u64) -> Re
 }
 
 /// Splits the range of generated keys evenly into `count` regions. Existing boundaries are kept.
-pub(super) async fn split_into(endpoints: &[String], count: u32) -> Result<(), Failure> {
-    let admin = Admin::connect(endpoints, TIMEOUT).await?;
+pub(super) async fn split_into(
+    endpoints: &[String],
+    security: &Security,
+    count: u32,
+) -> Result<(), Failure> {
+    let admin = Admin::connect(endpoints, TIMEOUT, security).await?;
     let step = (1_u64 << 32) / u64::from(count.max(1));
     let key = |number: u32| generated_key((u64::from(number) * step) << 32);
     let boundaries: Vec<_> = (1..count).filter_map(|n| boundary::at_or_below(&key(n))).collect();

@@ -6,6 +6,7 @@ use std::path::Path;
 use super::Options;
 use super::ports::{Counts, Ports};
 use super::processes::ChildProcess;
+use crate::certificates::{self, ACCESS_FILE, DEFAULT_DAYS, HOLDERS};
 use crate::failure::Failure;
 use crate::output::note;
 
@@ -58,17 +59,25 @@ pub(super) fn start_all(
     ports: &Ports,
     data_dir: &Path,
 ) -> Result<Vec<ChildProcess>, Failure> {
+    let certificates = options.certificates(data_dir);
+    if let Some(dir) = &certificates {
+        certificates::create(dir, &HOLDERS, &[], DEFAULT_DAYS)?;
+    }
+    let args = |verb, name: &str, address: &str, given: Settings| {
+        let tls = certificates.iter().flat_map(|dir| tls_settings(dir, verb));
+        args(verb, name, address, data_dir, tls.chain(given).collect())
+    };
     let mut processes = Vec::new();
     for (number, address) in (1..).zip(endpoints(ports)) {
         let name = format!("scheduler-{number}");
         let settings = scheduler_settings(options, ports, number)?;
-        let args = args("scheduler", &name, &address, data_dir, settings);
+        let args = args("scheduler", &name, &address, settings);
         processes.push(ChildProcess::start(name, address, data_dir, args)?);
     }
     for (number, port) in (1..).zip(&ports.stores) {
         let (name, address) = (format!("store-{number}"), format!("127.0.0.1:{port}"));
         let settings = store_settings(options, ports)?;
-        let args = args("store", &name, &address, data_dir, settings);
+        let args = args("store", &name, &address, settings);
         processes.push(ChildProcess::start(name, address, data_dir, args)?);
     }
     Ok(processes)
@@ -82,6 +91,17 @@ fn args(verb: &str, name: &str, address: &str, data_dir: &Path, settings: Settin
     let fixed = [verb, "--with-parent", "--addr", address, "--data-dir", &dir];
     let settings = settings.into_iter().map(|(name, value)| format!("--{name}={value}"));
     fixed.map(str::to_owned).into_iter().chain(settings).collect()
+}
+
+fn tls_settings(dir: &Path, holder: &str) -> Settings {
+    let files = certificates::config(dir, holder);
+    let paths = [
+        ("ca-path", files.ca_path),
+        ("cert-path", files.cert_path),
+        ("key-path", files.key_path),
+        ("access-path", dir.join(ACCESS_FILE)),
+    ];
+    paths.map(|(flag, path)| (flag.to_owned(), path.display().to_string())).into()
 }
 
 fn scheduler_settings(options: &Options, ports: &Ports, number: u16) -> Result<Settings, Failure> {

@@ -8,3 +8,4 @@ pub(crate) mod scheduler;
 pub(crate) mod settings;
 pub(crate) mod shutdown;
 pub(crate) mod store;
+mod tls;

@@ -11,7 +11,7 @@ use toml::Table;
 
 use crate::failure::Failure;
 use crate::servers::settings::{Setting, SettingsArgs, SettingsTable, into, take};
-use crate::servers::{logging, shutdown};
+use crate::servers::{logging, shutdown, tls};
 
 /// The settings of a scheduler.
 #[derive(Clone, Debug)]
@@ -75,6 +75,12 @@ impl SettingsTable for Scheduler {
             description: "Number from which the id of a new cluster is derived, for tests; unset: \
                           random",
         },
+        tls::CA_PATH,
+        tls::CERT_PATH,
+        tls::KEY_PATH,
+        tls::CERT_ALLOWED_CN,
+        tls::ACCESS_PATH,
+        tls::TLS_MODE,
         Setting {
             name: "log_level",
             default: "\"info\"",
@@ -112,7 +118,7 @@ pub(crate) fn split(mut table: Table) -> Result<Parts, String> {
     let parts = Parts {
         process: take(&mut table, &["addr", "data_dir"])?,
         logging: take(&mut table, logging::NAMES)?,
-        config: into(table)?,
+        config: scheduler::server::Config { security: tls::load(&mut table)?, ..into(table)? },
     };
     if !is_host_port(&parts.process.addr) {
         return Err(format!(

@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 use toml::{Table, Value};
 
 use crate::failure::Failure;
-use crate::parse::{set_variable, size, suggestion};
+use crate::parse::{labels, set_variable, size, suggestion};
 
 #[derive(Debug)]
 pub(crate) struct Setting {
@@ -145,6 +145,8 @@ impl<S: SettingsTable + Clone + Send + Sync + 'static> clap::Args for SettingsAr
             let arg = Arg::new(setting.name)
                 .long(flag_name(setting.name))
                 .value_name("VALUE")
+                // They replace the common options of these names, which subcommands need.
+                .global(["ca_path", "cert_path", "key_path"].contains(&setting.name))
                 .help(format!("{}{default}", setting.description));
             command.arg(arg)
         })
@@ -289,12 +291,16 @@ fn typed_value(setting: &Setting, typed: &str) -> Result<Value, String> {
 fn normalized(setting: &Setting, value: Value) -> Result<Value, String> {
     match value {
         Value::String(typed) if is_size(setting.name) => typed_value(setting, &typed),
+        Value::String(typed) if setting.default.starts_with('"') => typed_value(setting, &typed),
         Value::Array(items) => {
             let trimmed = |item| match item {
-                Value::String(item) => Value::String(item.trim().to_owned()),
-                other => other,
+                Value::String(item) if setting.name == "labels" => {
+                    labels(&item).into_iter().map(Value::from).collect()
+                }
+                Value::String(item) => vec![item.trim().into()],
+                other => vec![other],
             };
-            Ok(Value::Array(items.into_iter().map(trimmed).collect()))
+            Ok(Value::Array(items.into_iter().flat_map(trimmed).collect()))
         }
         other => Ok(other),
     }

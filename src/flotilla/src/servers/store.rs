@@ -5,7 +5,7 @@ use toml::Table;
 
 use crate::failure::Failure;
 use crate::servers::settings::{Setting, SettingsArgs, SettingsTable, into, take};
-use crate::servers::{logging, shutdown};
+use crate::servers::{logging, shutdown, tls};
 
 /// The settings of a store.
 #[derive(Clone, Debug)]
@@ -176,6 +176,12 @@ impl SettingsTable for Store {
             description: "Milliseconds added to every sync of the log, to simulate a slow disk in \
                           measurements",
         },
+        tls::CA_PATH,
+        tls::CERT_PATH,
+        tls::KEY_PATH,
+        tls::CERT_ALLOWED_CN,
+        tls::ACCESS_PATH,
+        tls::TLS_MODE,
         Setting {
             name: "log_level",
             default: "\"info\"",
@@ -208,7 +214,7 @@ pub(crate) struct Parts {
 /// Separates and validates the settings. A standalone store has no schedulers.
 pub(crate) fn split(mut table: Table, standalone: bool) -> Result<Parts, String> {
     let logging = take(&mut table, logging::NAMES)?;
-    let config: server::Config = into(table)?;
+    let config = server::Config { security: tls::load(&mut table)?, ..into(table)? };
     config.validate().map_err(|error| error.to_string())?;
     if !standalone {
         config.validate_schedulers().map_err(|error| error.to_string())?;
@@ -239,7 +245,7 @@ pub(crate) async fn run(options: Options) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::servers::settings::defaults;
+    use crate::servers::settings::{Given, defaults};
 
     #[test]
     fn the_settings_table_matches_the_configuration() {
@@ -252,7 +258,24 @@ mod tests {
                 "{name} is missing in the table"
             );
         }
-        assert!(Store::SETTINGS.len() <= 33, "too many settings");
+        assert!(Store::SETTINGS.len() <= 39, "too many settings");
+    }
+
+    #[test]
+    fn a_file_is_read_like_flags() {
+        let read = |text| Given::in_file::<Store>("f", text)?.parse(|table| split(table, false));
+        assert_eq!(
+            read("labels = ['zone=a, host=b']").unwrap().config.labels,
+            ["zone=a", "host=b"]
+        );
+        for (text, expected) in [
+            ("data_dir = ''", "line 1: `data_dir`: it must not be empty"),
+            ("tls_mode = 'require'", "`ca_path`: it is missing"),
+            ("cert_allowed_cn = ['a']", "`ca_path`: it is missing"),
+        ] {
+            let error = read(text).err().unwrap().to_string();
+            assert!(error.contains(expected), "{error}");
+        }
     }
 
     #[test]

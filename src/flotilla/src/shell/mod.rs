@@ -280,7 +280,6 @@ impl Shell<'_> {
 /// The options of a line; those it does not set are inherited from the shell.
 fn inherit(line: GlobalOptions, shell: &GlobalOptions) -> GlobalOptions {
     GlobalOptions {
-        endpoints: shell.endpoints.clone(),
         output: line.output.or(shell.output),
         timeout: if line.timeout == client::Settings::default().budget {
             shell.timeout
@@ -291,6 +290,7 @@ fn inherit(line: GlobalOptions, shell: &GlobalOptions) -> GlobalOptions {
         no_header: line.no_header || shell.no_header,
         null: line.null || shell.null,
         plain_writes: line.plain_writes || shell.plain_writes,
+        ..shell.clone()
     }
 }
 

@@ -4,6 +4,7 @@
 mod append;
 mod balance;
 mod cas;
+pub(crate) mod cert;
 pub(crate) mod cluster_config;
 mod del;
 mod del_range;
@@ -21,6 +22,7 @@ mod recover;
 mod region;
 pub(crate) mod scan;
 pub(crate) mod scheduler;
+mod security_warnings;
 mod status;
 pub(crate) mod store;
 mod tso;

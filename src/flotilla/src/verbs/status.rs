@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client::{ClusterStatus, StoreRow};
+use client::{ClusterStatus, MemberStatus, StoreRow};
 use proto::flotillapb::{
     ListOperatorsRequest, ListRegionsRequest, ListStoresRequest, Operator, RaftRole, RegionStatus,
     RegionView, StoreLife, StoreView,
@@ -13,7 +13,7 @@ use proto::flotillapb::{
 use serde_json::{Value, json};
 
 use super::region::silent_peers::{describe, lost_entries, silent_peers};
-use super::{format, members, recover, store};
+use super::{format, members, recover, security_warnings, store};
 use crate::admin::{Admin, Operations};
 use crate::context::Context;
 use crate::failure::Failure;
@@ -30,7 +30,8 @@ const LACKING_LISTED_MAX: usize = 5;
 /// Prints schedulers, stores and totals over the regions; exit code 7 if there is a problem.
 pub(crate) async fn run(context: &mut Context) -> Result<(), Failure> {
     let client = context.client().await?;
-    let scheduler = SchedulerView::request(&context.admin().await?).await?;
+    let admin = context.admin().await?;
+    let scheduler = SchedulerView::request(&admin).await?;
     let status = if scheduler.recovery_advice.is_empty() {
         client.status().await?
     } else {
@@ -39,14 +40,18 @@ pub(crate) async fn run(context: &mut Context) -> Result<(), Failure> {
     };
     let summary = Summary { status, scheduler };
     let problems = summary.problems();
+    let warnings = security_warnings::collect(&summary.status, &admin.security).await;
     match context.output.format {
         OutputFormat::Json | OutputFormat::Jsonl => {
-            context.output.value(&summary.json(&problems), "")?
+            let mut json = summary.json(&problems);
+            json["warnings"] = json!(warnings);
+            context.output.value(&json, "")?
         }
         OutputFormat::Table | OutputFormat::Plain | OutputFormat::Csv | OutputFormat::Raw => {
             summary.print(context)?
         }
     }
+    warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
     match problems.len() {
         0 => Ok(()),
         count => {
@@ -116,7 +121,9 @@ impl Summary {
         if !self.scheduler.recovery_advice.is_empty() {
             return vec![self.scheduler.recovery_advice.clone()];
         }
-        let mut problems = Vec::new();
+        let silent =
+            |m: &MemberStatus| Some(format!("scheduler {}: {}", m.name, m.silence.as_ref()?));
+        let mut problems: Vec<String> = self.status.members.iter().filter_map(silent).collect();
         if self.status.stores.is_empty() {
             problems.push("no store has registered yet".to_owned());
         }

@@ -1,6 +1,7 @@
 //! Tests against real processes of the binary: clusters that are killed, changed and read from the
 //! command line.
 
+mod access;
 mod admin;
 mod bank;
 mod crash;
@@ -18,5 +19,6 @@ mod repair;
 mod scheduler_members;
 mod schedulers;
 mod storm;
+mod tls;
 mod transactions;
 mod verbs;

@@ -14,7 +14,7 @@ fn processes_that_listen_on_all_interfaces_are_reached_from_another_host() {
         process
     };
     let store = ["store", "--addr=0.0.0.0:20160", "--schedulers=10.0.0.1:2379"];
-    let _processes = [
+    let processes = [
         start("scheduler", 1, &["scheduler", "--addr=0.0.0.0:2379", "--initial-stores=2"]),
         start("store-1", 1, &store),
         start("store-2", 2, &store),
@@ -29,6 +29,9 @@ fn processes_that_listen_on_all_interfaces_are_reached_from_another_host() {
     };
     run(1, &["put", "k", "v"]);
     assert_eq!(run(2, &["get", "k", "-o", "raw"]), "v");
+    let status = run(2, &["status", "-o", "json"]);
+    assert!(status.contains("plaintext beyond loopback at scheduler scheduler, store"), "{status}");
+    assert!(processes.iter().all(|process| process.log().contains("flotilla cert create")));
     let stores = run(2, &["store", "ls"]);
     assert!(stores.contains("10.0.0.1:20160") && stores.contains("10.0.0.2:20160"), "{stores}");
 }

@@ -17,8 +17,8 @@
 //! | `leadership` | gaining, keeping, transferring and losing it; the lease |
 //! | `propose`, `read` | client requests |
 //! | `ready`, `send` | outputs: log writes, messages, tasks |
-//! | `conf_change`, `split`, `merge` | changes of the region |
-//! | `install`, `log_gc` | snapshots from the leader, log compaction |
+//! | `conf_change`, `propose_split`, `merge` | changes of the region |
+//! | `accept_snapshot`, `log_gc` | snapshots from the leader, log compaction |
 //! | `hibernate` | idle regions |
 //! | `removal_notices` | removed peers |
 //! | `lost_entries` | a disk that was put back from an older copy |
@@ -36,24 +36,24 @@
 //!    peer ends, or the store is poisoned.
 //! 4. While a snapshot is installed, no entries are handed over.
 
+mod accept_snapshot;
 mod conf_change;
 mod consistency;
 mod full_disks;
 mod hibernate;
-mod install;
 mod leadership;
 mod log_gc;
 mod lost_entries;
 mod merge;
 mod open;
 mod propose;
+mod propose_split;
 mod read;
 mod ready;
 mod region_stats;
 mod removal_notices;
 mod report;
 mod send;
-mod split;
 mod state;
 mod step;
 mod storage;

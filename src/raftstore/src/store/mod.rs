@@ -18,7 +18,7 @@
 //! | `open`, `ident` | start: reading peers back, whose data a directory holds |
 //! | `handle`, `ready` | all inputs, and the outputs |
 //! | `admission`, `compact_messages` | messages from other stores |
-//! | `admin`, `split`, `merge`, `scans` | admin commands and what follows from them |
+//! | `admin`, `split_peers`, `merge`, `scans` | admin commands and what follows from them |
 //! | `creation`, `stale`, `destroy` | peers: created by a message, found to be removed, destroyed |
 //! | `hibernate` | ticks, and idle regions |
 //! | `overload` | a disk or an applier that cannot keep up |
@@ -58,7 +58,7 @@ mod overload;
 mod ready;
 mod scans;
 mod session_expiry;
-mod split;
+mod split_peers;
 mod stale;
 mod state;
 mod status;

@@ -27,7 +27,7 @@ use crate::store::format;
 
 const CLUSTER: u64 = 7;
 const REGION: u64 = 2;
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn region(stores: u64) -> metapb::Region {
     let peer = |id| metapb::Peer { id: id + 100, store_id: id, ..Default::default() };
@@ -148,7 +148,7 @@ fn create(id: u64, stores: u64, network: &Arc<Network>) -> Running {
     let (reply, answer) = reply();
     let bootstrap = StoreMsg::Bootstrap { region: region(stores), reply };
     running.worker.router().send(bootstrap).expect("running");
-    answer.recv_timeout(PATIENCE).expect("an answer").expect("bootstrapped");
+    answer.recv_timeout(TIMEOUT).expect("an answer").expect("bootstrapped");
     running
 }
 
@@ -173,10 +173,10 @@ fn put(router: &Router, key: &str, value: &str) -> Receiver<Result<WriteResult, 
 
 /// Writes to each of `routers` until the leader accepts it.
 fn put_somewhere(routers: &[Router], key: &str, value: &str) {
-    let deadline = std::time::Instant::now() + PATIENCE;
+    let deadline = std::time::Instant::now() + TIMEOUT;
     while std::time::Instant::now() < deadline {
         for router in routers {
-            let outcome = put(router, key, value).recv_timeout(PATIENCE).expect("an answer");
+            let outcome = put(router, key, value).recv_timeout(TIMEOUT).expect("an answer");
             if outcome.is_ok() {
                 return;
             }
@@ -191,7 +191,7 @@ fn value(engine: &MemEngine, key: &str) -> Option<Bytes> {
 }
 
 fn eventually(what: &str, mut check: impl FnMut() -> bool) {
-    let deadline = std::time::Instant::now() + PATIENCE;
+    let deadline = std::time::Instant::now() + TIMEOUT;
     while !check() {
         assert!(std::time::Instant::now() < deadline, "{what}: not in time");
         thread::sleep(Duration::from_millis(5));
@@ -207,7 +207,7 @@ fn writes_are_answered_durable_and_share_syncs() {
     let before = router.counters();
     let answers: Vec<_> = (0..500).map(|n| put(&router, &format!("k{n}"), "v")).collect();
     for answer in answers {
-        let outcome = answer.recv_timeout(PATIENCE).expect("an answer");
+        let outcome = answer.recv_timeout(TIMEOUT).expect("an answer");
         assert_eq!(outcome, Ok(WriteResult::Applied));
     }
     let counters = router.counters();
@@ -276,15 +276,15 @@ fn a_failed_sync_stops_the_store_with_a_reason() {
     let router = one.worker.router();
     put_somewhere(std::slice::from_ref(&router), "k", "v");
     one.engine.fail_next_sync("no such luck");
-    let outcome = put(&router, "k", "w").recv_timeout(PATIENCE).expect("an answer");
+    let outcome = put(&router, "k", "w").recv_timeout(TIMEOUT).expect("an answer");
     assert!(outcome.is_err(), "{outcome:?}");
-    let reason = one.fatal.recv_timeout(PATIENCE).expect("reported");
+    let reason = one.fatal.recv_timeout(TIMEOUT).expect("reported");
     assert!(reason.contains("no such luck"), "{reason}");
-    let refused = put(&router, "k", "w").recv_timeout(PATIENCE).expect("an answer");
+    let refused = put(&router, "k", "w").recv_timeout(TIMEOUT).expect("an answer");
     assert!(matches!(refused, Err(RegionError::StoreStopped { .. })), "{refused:?}");
     assert!(one.fatal.recv_timeout(Duration::from_millis(1)).is_err(), "reported once");
     one.worker.stop();
-    let late = put(&router, "k", "w").recv_timeout(PATIENCE).expect("an answer");
+    let late = put(&router, "k", "w").recv_timeout(TIMEOUT).expect("an answer");
     assert_eq!(late, Err(RegionError::StaleCommand), "dropping the reply answers it");
 }
 
@@ -295,7 +295,7 @@ fn a_panic_stops_the_store_with_a_reason() {
     let router = one.worker.router();
     // A response without a request violates an invariant of the store loop, which panics.
     router.send(StoreMsg::Persisted { number: u64::MAX }).expect("running");
-    let reason = one.fatal.recv_timeout(PATIENCE).expect("reported");
+    let reason = one.fatal.recv_timeout(TIMEOUT).expect("reported");
     assert!(reason.contains("panic"), "{reason}");
     one.worker.stop();
 }
@@ -308,7 +308,7 @@ fn drain_transfers_all_leaderships() {
     put_somewhere(&routers, "k", "v");
     for (at, store) in stores.into_iter().enumerate() {
         if at < 2 {
-            assert!(store.worker.drain(PATIENCE), "store {at} still leads a region");
+            assert!(store.worker.drain(TIMEOUT), "store {at} still leads a region");
         }
         if at == 0 {
             put_somewhere(&routers[1..], "k", "w");

@@ -115,8 +115,8 @@ fn hibernated_followers_notice_the_loss_of_the_leaders_store() {
     let mut cluster = hibernated();
     cluster.crash(1);
     let ticks = ticks_to_new_leader(&mut cluster, 1);
-    let patience = cluster.config.election_timeout_ticks as usize;
-    assert!(ticks <= patience + 6, "{ticks} ticks");
+    let election_ticks = cluster.config.election_timeout_ticks as usize;
+    assert!(ticks <= election_ticks + 6, "{ticks} ticks");
     let leader = cluster.leader();
     cluster.put(leader, "k", "w");
 }

@@ -8,27 +8,27 @@ use proto::metapb;
 use raftstore::raw_value::UnixMs;
 use raftstore::{Grant, KeptGrant};
 
-use super::turns::{Turn, Turns};
+use super::run_queue::{RunPermit, RunQueue};
 use super::{ReadError, RegionReader, Source};
 use crate::response_memory::ReservedMemory;
 
 /// What a long read has of its own: turns to run, and memory for its response.
 pub(crate) struct ReadThread {
-    turn: Arc<Turn>,
+    turn: Arc<RunPermit>,
     memory: RefCell<ReservedMemory>,
 }
 
 impl ReadThread {
     /// Waits for the first turn.
-    pub(crate) fn new(turns: &Arc<Turns>, memory: ReservedMemory) -> ReadThread {
-        ReadThread { turn: Arc::new(turns.begin()), memory: RefCell::new(memory) }
+    pub(crate) fn new(run_queue: &Arc<RunQueue>, memory: ReservedMemory) -> ReadThread {
+        ReadThread { turn: Arc::new(run_queue.begin()), memory: RefCell::new(memory) }
     }
 
     pub(crate) fn into_memory(self) -> ReservedMemory {
         self.memory.into_inner()
     }
 
-    pub(super) fn turn(&self) -> &Arc<Turn> {
+    pub(super) fn turn(&self) -> &Arc<RunPermit> {
         &self.turn
     }
 

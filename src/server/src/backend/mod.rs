@@ -5,23 +5,23 @@
 //! - *Read permit*: granted by the store loop when there is no lease, once a quorum has confirmed
 //!   leadership and everything committed before is applied. It is used on the thread that sends the
 //!   response, so the store loop never reads for a client.
-//! - *Long read* ([`LongRead`]): what a network thread has not finished within its slice ([`pace`])
+//! - *Long read* ([`LongRead`]): what a network thread has not finished within its slice ([`time_limit`])
 //!   is read again on a read thread, from a snapshot that was taken under the lease or permit.
 //!
 //! [`raft::RaftBackend`] is the replicated store, [`standalone::StandaloneBackend`] the local
 //! engine.
 
 mod long_read;
-mod pace;
 pub mod raft;
 mod read_error;
+mod run_queue;
 pub mod standalone;
-mod turns;
+mod time_limit;
 
 pub(crate) use self::long_read::{LongRead, ReadThread};
-pub(crate) use self::pace::PacedIter;
 pub(crate) use self::read_error::ReadError;
-pub(crate) use self::turns::Turns;
+pub(crate) use self::run_queue::RunQueue;
+pub(crate) use self::time_limit::InterruptibleIter;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +37,7 @@ use raftstore::{Grant, ReadMeter, ReadMiss, ReadPermit, RegionError, Reply, Requ
 use txn::concurrency::Leadership;
 use txn::{RegionSnapshot, TimeStamp};
 
-use self::pace::{Pace, PacedSnapshot};
+use self::time_limit::{InterruptibleSnapshot, TimeLimit};
 
 /// A read of a region. May run more than once: if the lease or permit expires meanwhile, the result
 /// is discarded.
@@ -161,12 +161,12 @@ impl<'a> RegionReader<'a> {
         }
     }
 
-    fn paced_snapshot(&self) -> PacedSnapshot {
-        let pace = match self.source {
-            Source::Engine { slice, .. } => Pace::slice(slice),
-            Source::Snapshot { thread, .. } => Pace::Turn(thread.turn().clone()),
+    fn paced_snapshot(&self) -> InterruptibleSnapshot {
+        let time_limit = match self.source {
+            Source::Engine { slice, .. } => TimeLimit::slice(slice),
+            Source::Snapshot { thread, .. } => TimeLimit::RoundRobin(thread.turn().clone()),
         };
-        PacedSnapshot::new(self.engine_snapshot(), pace)
+        InterruptibleSnapshot::new(self.engine_snapshot(), time_limit)
     }
 
     fn txn_view_of(&self, snapshot: Arc<dyn Snapshot>) -> RegionSnapshot {
@@ -231,7 +231,7 @@ impl<'a> RegionReader<'a> {
 
 /// A snapshot of a region's raw keys.
 pub(crate) struct RawSnapshot<'a> {
-    snapshot: PacedSnapshot,
+    snapshot: InterruptibleSnapshot,
     region: &'a metapb::Region,
     meter: Option<&'a ReadMeter>,
     now: UnixMs,
@@ -260,7 +260,7 @@ impl RawSnapshot<'_> {
     }
 
     /// Iterates over the part of `[start, end)` within the region; an empty `end` is unbounded.
-    pub(crate) fn iter(&self, cf: RawCf, start: &[u8], end: &[u8]) -> PacedIter<'_> {
+    pub(crate) fn iter(&self, cf: RawCf, start: &[u8], end: &[u8]) -> InterruptibleIter<'_> {
         let region_end = &self.region.end_key[..];
         let start = start.max(&self.region.start_key[..]);
         let end = match (end.is_empty(), region_end.is_empty()) {
@@ -268,7 +268,7 @@ impl RawSnapshot<'_> {
             (false, true) => end,
             (false, false) => end.min(region_end),
         };
-        self.snapshot.paced_iter(Cf::Raw, keys::raw_range(cf, start, end))
+        self.snapshot.interruptible_iter(Cf::Raw, keys::raw_range(cf, start, end))
     }
 }
 

@@ -62,7 +62,7 @@ impl KvHandlers {
         if let Err(invalid) = checked.and_then(|()| check_bounds(&start_key, &end_key)) {
             return Ok(Response::new(self.reject(invalid)));
         }
-        let Some(cluster) = &self.range_destroyer else {
+        let Some(cluster) = &self.cluster else {
             // Standalone: the only region holds all keys.
             let all = DeleteRangeRequest { start_key, end_key, ..DeleteRangeRequest::default() };
             let all = tonic::Request::new(all);

@@ -33,7 +33,7 @@ use super::txn::deadlock_detection::DeadlockDetection;
 use super::txn::scheduler_timestamps::TimestampOracle;
 use super::txn::{TxnRunner, WaitClock, wait_clock};
 use super::txn_requests::TxnRequest;
-use crate::backend::{Backend, LongRead, ReadError, ReadThread, RegionReader, Turns};
+use crate::backend::{Backend, LongRead, ReadError, ReadThread, RegionReader, RunQueue};
 use crate::counters::Counters;
 use crate::disk_space::{DiskSpace, adds_data};
 use crate::limits::InvalidRequest;
@@ -83,14 +83,17 @@ pub(crate) trait WriteHandler {
     fn respond(result: WriteResult) -> Self::Response;
 }
 
-/// Destroys a range of transactional keys in the whole cluster.
-pub(crate) trait DestroyRange: Send + Sync + 'static {
-    /// Starts the work; an empty `end` is unbounded. The future ends when the range is gone, or
+/// Work on transactional keys that needs the whole cluster.
+pub(crate) trait ClusterOperations: Send + Sync + 'static {
+    /// Resolves one page of the locks of transactions that have started `up_to` and have ended.
+    fn resolve_locks(&self, from: Bytes, up_to: u64) -> ClusterFuture;
+
+    /// Destroys a range; an empty `end` is unbounded. The future ends when the range is gone, or
     /// with the reason why a part is left.
-    fn destroy(&self, start: Bytes, end: Bytes) -> DestroyFuture;
+    fn destroy(&self, start: Bytes, end: Bytes) -> ClusterFuture;
 }
 
-pub(crate) type DestroyFuture = BoxFuture<'static, Result<(), String>>;
+pub(crate) type ClusterFuture = BoxFuture<'static, Result<(), String>>;
 
 /// The handlers of one store; clones share it.
 #[derive(Clone)]
@@ -102,7 +105,7 @@ pub struct KvHandlers {
     pub(super) request_memory: Arc<RequestMemory>,
     response_memory: Arc<ResponseMemory>,
     /// `None` in standalone mode, where `delete_range` reaches all keys.
-    pub(super) range_destroyer: Option<Arc<dyn DestroyRange>>,
+    pub(super) cluster: Option<Arc<dyn ClusterOperations>>,
     /// `None` in standalone mode.
     identity: Option<Identity>,
     pub(super) disk_space: Arc<DiskSpace>,
@@ -140,7 +143,7 @@ impl KvHandlers {
             long_reads: Arc::new(LongReads::new(Limits::default())?),
             request_memory: Arc::new(RequestMemory::new(usize::MAX)),
             response_memory: Arc::default(),
-            range_destroyer: None,
+            cluster: None,
             identity: None,
             disk_space: Arc::default(),
             clock: unix_now,
@@ -152,9 +155,9 @@ impl KvHandlers {
         KvHandlers { identity: Some(identity), ..self }
     }
 
-    /// For a store of a cluster: serves `UnsafeDestroyRange` through `destroyer`.
-    pub(crate) fn with_range_destroyer(self, destroyer: impl DestroyRange) -> KvHandlers {
-        KvHandlers { range_destroyer: Some(Arc::new(destroyer)), ..self }
+    /// For a store of a cluster: serves `UnsafeDestroyRange` through `cluster`.
+    pub(crate) fn with_cluster(self, cluster: impl ClusterOperations) -> KvHandlers {
+        KvHandlers { cluster: Some(Arc::new(cluster)), ..self }
     }
 
     pub(super) fn is_standalone(&self) -> bool {
@@ -304,7 +307,8 @@ impl KvHandlers {
         }
         self.counters.long_reads.increment();
         let handlers = KvHandlers { long_reads: self.long_reads.for_read_thread(), ..self.clone() };
-        self.long_reads.run(move |turns| handlers.run_long_read(&long_read, &handler, turns, sink));
+        self.long_reads
+            .run(move |run_queue| handlers.run_long_read(&long_read, &handler, run_queue, sink));
     }
 
     /// Runs on a read thread.
@@ -312,7 +316,7 @@ impl KvHandlers {
         &self,
         long_read: &LongRead,
         handler: &H,
-        turns: &Arc<Turns>,
+        run_queue: &Arc<RunQueue>,
         sink: impl ResponseSink<H::Response>,
     ) {
         let (client, mut size) = (sink.client(), ResponseSize::Usual);
@@ -328,7 +332,7 @@ impl KvHandlers {
                 }
                 continue;
             };
-            let thread = ReadThread::new(turns, memory);
+            let thread = ReadThread::new(run_queue, memory);
             if sink.is_abandoned() {
                 return;
             }

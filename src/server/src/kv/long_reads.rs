@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::runtime::{Builder, Runtime};
 
-use crate::backend::Turns;
+use crate::backend::RunQueue;
 
 /// Long reads that are under way at once. The others wait: each holds a thread, a snapshot and a
 /// part of its response.
@@ -45,7 +45,7 @@ impl Default for Limits {
 
 pub(super) struct LongReads {
     limits: Limits,
-    turns: Arc<Turns>,
+    run_queue: Arc<RunQueue>,
     /// Only its pool of threads is used.
     threads: Option<Runtime>,
 }
@@ -62,8 +62,8 @@ impl LongReads {
     }
 
     fn without_threads(limits: Limits) -> LongReads {
-        let turns = Arc::new(Turns::new(limits.running_max, limits.turn));
-        LongReads { limits, turns, threads: None }
+        let run_queue = Arc::new(RunQueue::new(limits.running_max, limits.turn));
+        LongReads { limits, run_queue, threads: None }
     }
 
     /// For the handlers that a long read keeps: it must not keep the threads alive, because they
@@ -77,28 +77,28 @@ impl LongReads {
     }
 
     #[cfg(test)]
-    pub(super) fn turns(&self) -> &Arc<Turns> {
-        &self.turns
+    pub(super) fn run_queue(&self) -> &Arc<RunQueue> {
+        &self.run_queue
     }
 
     /// Whether there are so many long reads that another one must be refused.
     pub(super) fn is_full(&self) -> bool {
         // Each of them shares the turns.
-        Arc::strong_count(&self.turns) > ACCEPTED_MAX
+        Arc::strong_count(&self.run_queue) > ACCEPTED_MAX
     }
 
     /// Runs `read` on a thread of its own.
-    pub(super) fn run(&self, read: impl FnOnce(&Arc<Turns>) + Send + 'static) {
-        let turns = self.turns.clone();
+    pub(super) fn run(&self, read: impl FnOnce(&Arc<RunQueue>) + Send + 'static) {
+        let run_queue = self.run_queue.clone();
         if let Some(threads) = &self.threads {
-            threads.spawn_blocking(move || read(&turns));
+            threads.spawn_blocking(move || read(&run_queue));
         }
     }
 }
 
 impl Drop for LongReads {
     fn drop(&mut self) {
-        self.turns.close();
+        self.run_queue.close();
         if let Some(threads) = self.threads.take() {
             // The last handler may be dropped on a network thread, which must not wait.
             threads.shutdown_background();

@@ -3,6 +3,7 @@
 //! - [`service`]: the gRPC methods, and `BatchCommands` streams.
 //! - [`raw`]: one handler for each raw request. [`txn_requests`], [`txn_reads`],
 //!   [`region_rollback`], [`delete_range`]: transactional requests. [`split_region`]: splits.
+//! - [`access`], [`restricted_resolve`]: clients that are read-only or bound to a prefix.
 //! - [`client_kind`]: which client sends a request; they differ in large results and retries.
 //! - [`handlers`]: what all requests have in common: limits, leases, replies, errors, counters.
 //! - [`long_reads`]: runs the reads that take too long for a network thread.
@@ -16,6 +17,7 @@
 //!
 //! Tests: `kv/tests.rs`.
 
+mod access;
 mod client_kind;
 mod context;
 pub(crate) mod delete_range;
@@ -26,6 +28,7 @@ mod raw;
 mod region_rollback;
 mod request_size;
 mod response_errors;
+mod restricted_resolve;
 pub(crate) mod sent_memory;
 pub mod service;
 mod sink;

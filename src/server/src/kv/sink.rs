@@ -14,6 +14,7 @@ use proto::errorpb;
 use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
 
+use super::access::{DataAccess, check, restricted_caller};
 use super::client_kind::ClientKind;
 use super::sent_memory::keep_until_sent;
 use crate::limits::InvalidRequest;
@@ -80,10 +81,15 @@ impl<R: KvResponse> ResponseSink<R> for UnaryReply<R> {
 }
 
 /// Runs a unary call: passes a sink to `start` and waits for the response.
-pub(crate) async fn unary<Q, R: KvResponse>(
-    call: Request<Q>,
+pub(crate) async fn unary<Q: DataAccess, R: KvResponse>(
+    mut call: Request<Q>,
     start: impl FnOnce(Q, UnaryReply<R>),
 ) -> Result<Response<R>, Status> {
+    if let Some(caller) = restricted_caller(&call)
+        && let Err(refusal) = check(&caller, call.get_mut())
+    {
+        return Ok(Response::new(R::from_invalid_request(refusal)));
+    }
     let client = ClientKind::of_call(call.metadata());
     let (sender, mut receiver) = oneshot::channel();
     start(call.into_inner(), UnaryReply { sender, client });

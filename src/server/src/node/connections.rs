@@ -5,9 +5,11 @@ use std::sync::{Arc, OnceLock};
 use proto::ids::StoreId;
 use raftstore::worker::{Router, StoreEnvironment};
 use raftstore::{LocalReader, StoreMsg};
+use transport::incoming::Acceptor;
 use transport::{Identity, Transport};
 
 use super::disk_reports::DiskReports;
+use super::grpc_server::NetworkListener;
 use super::incarnations::StoreIncarnations;
 use super::region_heartbeats::RegionHeartbeats;
 use super::store_addresses::StoreAddresses;
@@ -21,6 +23,7 @@ pub(super) type OnFatal = Box<dyn FnOnce(&str) + Send>;
 /// Created before the store's threads, which need them. [`Connections::connect`] then sets the
 /// router, through which they send messages to the store.
 pub(super) struct Connections {
+    pub(super) acceptor: Arc<Acceptor>,
     pub(super) store_addresses: StoreAddresses,
     pub(super) region_heartbeats: Arc<RegionHeartbeats>,
     pub(super) counters: Arc<transport::Counters>,
@@ -35,6 +38,7 @@ impl Connections {
         identity: Identity,
         incarnations: Arc<StoreIncarnations>,
         scheduler: &Arc<SchedulerClient>,
+        listener: &NetworkListener,
         log: &slog::Logger,
     ) -> Connections {
         let router = Arc::new(OnceLock::<Router>::new());
@@ -48,17 +52,18 @@ impl Connections {
         });
         let parts = transport::TransportOptions {
             identity,
+            security: config.security.clone(),
             resolve: scheduler.clone(),
             on_unreachable,
             snapshot_bytes_per_second: config.snapshot_bytes_per_second,
             counters: counters.clone(),
         };
-        let runtime = tokio::runtime::Handle::current();
-        let transport = Transport::new(parts, runtime, log.clone())
+        let transport = Transport::new(parts, listener.link_runtime(), log.clone())
             .with_queued_bytes_max(config.memory().raft_messages);
         transport.send_incarnations(incarnations.clone());
         let store_addresses = StoreAddresses::load(&config.data_dir, transport, log);
         Connections {
+            acceptor: listener.acceptor.clone(),
             store_addresses,
             region_heartbeats: Arc::new(RegionHeartbeats::new()),
             counters,

@@ -4,6 +4,9 @@
 //! work of one runtime with two threads, because the locks and wake-ups of a connection stay on one
 //! core. All threads share the listening socket.
 //!
+//! Raft links, in both directions, have a thread of their own, so that no request of a client
+//! delays heartbeats.
+//!
 //! # Limits
 //! Connections are limited by the open files of the process ([`transport::incoming`]). Streams per
 //! connection, headers and messages are limited: excess streams wait, oversized messages are
@@ -14,13 +17,18 @@
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
-use std::thread::JoinHandle;
 use std::time::Duration;
 
-use tokio::sync::watch;
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::service::Routes;
-use transport::incoming::OpenConnections;
-use transport::open_files::OpenFiles;
+use transport::incoming::{Acceptor, Authorize, Connection, EARLY_RESETS_MAX};
+
+use super::RunError;
+use crate::config::Config;
 
 /// Interval of the pings that detect dead clients.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
@@ -33,71 +41,109 @@ const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 /// Time for open calls to finish when the process stops.
 const GRACE_PERIOD: Duration = Duration::from_millis(300);
 
+/// A thread that runs a single-threaded runtime until it is dropped.
+struct NetworkThread {
+    runtime: Handle,
+    stop: oneshot::Sender<()>,
+    thread: std::thread::JoinHandle<()>,
+}
+
+impl NetworkThread {
+    fn start(name: String) -> io::Result<NetworkThread> {
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let runtime = builder.enable_all().thread_name("blocking").build()?;
+        let (handle, (stop, stopped)) = (runtime.handle().clone(), oneshot::channel());
+        let thread = std::thread::Builder::new().name(name).spawn(move || {
+            let _ = runtime.block_on(stopped);
+            runtime.shutdown_background();
+        })?;
+        Ok(NetworkThread { runtime: handle, stop, thread })
+    }
+}
+
 pub(crate) struct NetworkListener {
     listener: TcpListener,
     address: SocketAddr,
+    pub(super) acceptor: Arc<Acceptor>,
+    links: NetworkThread,
 }
 
 /// The running server threads.
 pub(crate) struct NetworkServer {
     stop: watch::Sender<bool>,
-    main: tokio::task::JoinHandle<()>,
-    others: Vec<JoinHandle<()>>,
+    servers: Vec<tokio::task::JoinHandle<()>>,
+    threads: Vec<NetworkThread>,
 }
 
 impl NetworkListener {
-    pub(crate) fn bind(addr: &str) -> io::Result<NetworkListener> {
-        let listener = TcpListener::bind(addr)?;
-        listener.set_nonblocking(true)?;
-        let address = listener.local_addr()?;
-        Ok(NetworkListener { listener, address })
+    pub(crate) fn bind(config: &Config, log: &slog::Logger) -> Result<NetworkListener, RunError> {
+        let bind = || {
+            let listener = TcpListener::bind(&config.addr)?;
+            listener.set_nonblocking(true)?;
+            let address = listener.local_addr()?;
+            let acceptor = Acceptor::start(address, &config.security, log);
+            let links = NetworkThread::start("raft-links".to_owned())?;
+            Ok(NetworkListener { listener, address, acceptor, links })
+        };
+        bind().map_err(|error| RunError::Listen { addr: config.addr.clone(), error })
     }
 
     pub(crate) fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Serves `routes` on the current runtime and on `threads - 1` further threads.
+    /// The runtime of the Raft links.
+    pub(super) fn link_runtime(&self) -> Handle {
+        self.links.runtime.clone()
+    }
+
+    /// Serves `routes` on the current runtime and on `network_threads - 1` further threads.
     pub(crate) fn serve(
         self,
         routes: &Routes,
-        threads: usize,
-        streams_max: u32,
+        config: &Config,
         log: &slog::Logger,
     ) -> io::Result<NetworkServer> {
+        let (threads, streams_max) = (config.network_threads, config.streams_per_connection_max);
         let (stop, stopped) = watch::channel(false);
-        let connections = OpenConnections::new(OpenFiles::current().connections_max, log.clone());
-        let server = AcceptLoop { routes: routes.clone(), streams_max, connections, stopped };
-        let others = (1..threads).map(|number| {
-            let listener = self.listener.try_clone()?;
-            let (server, log) = (server.clone(), log.clone());
-            std::thread::Builder::new().name(format!("network-{number}")).spawn(move || {
-                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-                match runtime {
-                    Ok(runtime) => {
-                        runtime.block_on(server.run(listener, log));
-                    }
-                    Err(error) => {
-                        slog::crit!(log, "cannot start a network runtime"; "reason" => %error);
-                    }
+        let (routes, log) = (routes.clone().prepare(), log.clone());
+        let server = HttpServer { routes, streams_max, stopped, log };
+        // Bounded by the limit of connections.
+        let (to_links, links) = mpsc::unbounded_channel();
+        let links = UnboundedReceiverStream::new(links).map(Connection::move_to_current_runtime);
+        let mut servers = vec![self.links.runtime.spawn(server.clone().run(links.boxed()))];
+        let threads = (1..threads).map(|number| NetworkThread::start(format!("network-{number}")));
+        let mut threads = threads.collect::<io::Result<Vec<_>>>()?;
+        for runtime in threads.iter().map(|thread| &thread.runtime).chain([&Handle::current()]) {
+            let _entered = runtime.enter();
+            let listener = tokio::net::TcpListener::from_std(self.listener.try_clone()?)?;
+            let to_links = to_links.clone();
+            let keep_clients = move |connection: Connection| {
+                if !connection.is_link() {
+                    return std::future::ready(Some(Ok(connection)));
                 }
-            })
-        });
-        let others = others.collect::<io::Result<_>>()?;
-        let main = tokio::spawn(server.run(self.listener, log.clone()));
-        Ok(NetworkServer { stop, main, others })
+                // Fails only while the server stops.
+                let _ = to_links.send(connection);
+                std::future::ready(None)
+            };
+            let clients = self.acceptor.clone().accept_from(listener).filter_map(keep_clients);
+            servers.push(runtime.spawn(server.clone().run(clients.boxed())));
+        }
+        threads.push(self.links);
+        Ok(NetworkServer { stop, servers, threads })
     }
 }
 
 impl NetworkServer {
     /// Closes the port, gives open calls a short grace period, then aborts them.
     pub(crate) async fn stop(self) {
-        let NetworkServer { stop, main, others } = self;
-        // Fails only if all threads have ended.
+        let NetworkServer { stop, servers, threads } = self;
+        // Fails only if all servers have ended.
         let _ = stop.send(true);
-        let _ = main.await;
+        futures::future::join_all(servers).await;
         let joined = tokio::task::spawn_blocking(move || {
-            for thread in others {
+            for NetworkThread { stop, thread, .. } in threads {
+                drop(stop);
                 // A panic of the thread was logged when it happened.
                 let _ = thread.join();
             }
@@ -108,37 +154,31 @@ impl NetworkServer {
 
 /// What each network thread needs to serve connections.
 #[derive(Clone)]
-struct AcceptLoop {
+struct HttpServer {
     routes: Routes,
     streams_max: u32,
-    connections: Arc<OpenConnections>,
     stopped: watch::Receiver<bool>,
+    log: slog::Logger,
 }
 
-impl AcceptLoop {
-    async fn run(self, listener: TcpListener, log: slog::Logger) {
-        let AcceptLoop { routes, streams_max, connections, stopped } = self;
-        let listener = match tokio::net::TcpListener::from_std(listener) {
-            Ok(listener) => listener,
-            Err(error) => {
-                slog::crit!(log, "cannot listen"; "reason" => %error);
-                return;
-            }
-        };
+impl HttpServer {
+    async fn run(self, connections: BoxStream<'static, io::Result<Connection>>) {
+        let HttpServer { routes, streams_max, stopped, log } = self;
         let until_stopped = |mut stopped: watch::Receiver<bool>| async move {
             let _ = stopped.wait_for(|stop| *stop).await;
         };
         let serving = tonic::transport::Server::builder()
             .accept_http1(true)
             .max_concurrent_streams(streams_max)
+            .http2_max_pending_accept_reset_streams(Some(EARLY_RESETS_MAX))
             .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
             .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
             .http2_max_header_list_size(HEADER_BYTES_MAX)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .add_routes(routes)
             .serve_with_incoming_shutdown(
-                connections.accept_from(listener),
+                Authorize(routes),
+                connections,
                 until_stopped(stopped.clone()),
             );
         // Streams live as long as their clients, so a graceful shutdown would never end.
@@ -152,5 +192,40 @@ impl AcceptLoop {
             },
             () = grace_period_over => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::flotillapb::StoreStatusRequest;
+    use proto::flotillapb::diagnostics_client::DiagnosticsClient;
+    use tonic::Status;
+    use tonic::transport::Endpoint;
+    use transport::incoming::LINK_WINDOW_BYTES;
+
+    use super::*;
+
+    /// The test blocks the thread for clients, as a read from a cold disk does.
+    #[tokio::test]
+    async fn links_are_served_while_the_thread_for_clients_is_blocked() {
+        let log = slog::Logger::root(slog::Discard, slog::o!());
+        let config = Config { addr: "127.0.0.1:0".to_owned(), ..Config::default() };
+        let listener = NetworkListener::bind(&config, &log).unwrap();
+        let (address, runtime) = (listener.address(), listener.link_runtime());
+        let answer = async || Status::aborted("answered").into_http::<axum::body::Body>();
+        let routes = axum::Router::new().fallback(answer).into();
+        let server = listener.serve(&routes, &config, &log).unwrap();
+        let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
+        let endpoint = endpoint.initial_stream_window_size(LINK_WINDOW_BYTES);
+        let link = runtime.spawn(DiagnosticsClient::connect(endpoint)).await.unwrap();
+        let mut link = link.unwrap();
+        link.store_status(StoreStatusRequest {}).await.unwrap_err();
+
+        let (sender, answered) = std::sync::mpsc::channel();
+        runtime
+            .spawn(async move { sender.send(link.store_status(StoreStatusRequest {}).await).ok() });
+        let answer = answered.recv_timeout(Duration::from_secs(60)).unwrap();
+        assert_eq!(answer.unwrap_err().message(), "answered");
+        server.stop().await;
     }
 }

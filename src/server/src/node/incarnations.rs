@@ -12,7 +12,9 @@ use engine::Engine;
 use proto::flotillapb::diagnostics_client::DiagnosticsClient;
 use proto::flotillapb::{Incarnations, StoreStatusRequest};
 use proto::ids::StoreId;
+use security::Security;
 use tokio::net::TcpStream;
+use tonic::transport::Endpoint;
 use transport::{Identity, IncarnationCheck, Resolve};
 
 use super::RunError;
@@ -72,7 +74,8 @@ pub(super) async fn refuse_second_process(
 ) -> Result<(), RunError> {
     let id = identity.store_id;
     let Ok(address) = scheduler.resolve(id).await else { return Ok(()) };
-    match tokio::time::timeout(ANSWER_TIMEOUT, other_store_at(&address, own)).await {
+    let other = other_store_at(&address, own, &scheduler.security);
+    match tokio::time::timeout(ANSWER_TIMEOUT, other).await {
         Ok(Some(found)) if found == identity => Err(RunError::Refused(format!(
             "this data directory is a copy of the one of store {id}, which runs at {address}. Give \
              this process an empty data directory, then it joins as a new store"
@@ -81,7 +84,7 @@ pub(super) async fn refuse_second_process(
     }
 }
 
-async fn other_store_at(address: &str, own: &OwnAddress) -> Option<Identity> {
+async fn other_store_at(address: &str, own: &OwnAddress, security: &Security) -> Option<Identity> {
     if address == own.advertised {
         return None;
     }
@@ -91,7 +94,8 @@ async fn other_store_at(address: &str, own: &OwnAddress) -> Option<Identity> {
     if (to.ip(), to.port()) == (own_ip, own.listening.port()) {
         return None;
     }
-    let client = DiagnosticsClient::connect(format!("http://{address}")).await.ok()?;
+    let endpoint = Endpoint::from_shared(format!("http://{address}")).ok()?;
+    let client = DiagnosticsClient::new(security.connect_lazy(&endpoint));
     let mut client = client.max_decoding_message_size(proto::limits::GRPC_REQUEST_BYTES_MAX);
     let status = client.store_status(StoreStatusRequest {}).await.ok()?.into_inner();
     Some(Identity { cluster_id: status.cluster_id, store_id: status.store_id.into() })

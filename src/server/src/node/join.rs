@@ -80,7 +80,7 @@ pub(crate) async fn identify(
     log: &slog::Logger,
 ) -> Result<Identified, RunError> {
     let engine = &**shared;
-    let mut scheduler = SchedulerClient::new(&config.schedulers)?;
+    let mut scheduler = SchedulerClient::new(&config.schedulers, &config.security)?;
     if let Some(identity) = read_identity(engine)? {
         scheduler = scheduler.identified(identity.cluster_id, identity.store_id);
         // Ask once only: the store must start while the scheduler is down.

@@ -63,7 +63,7 @@ use crate::config::ConfigError;
 use crate::diagnostics::DiagnosticsService;
 use crate::kv::KvHandlers;
 use crate::kv::sent_memory::KeepMemory;
-use crate::kv::service::Service;
+use crate::kv::service::{Service, unsupported};
 use crate::limits::REQUEST_BYTES_MAX;
 use crate::scheduler_client::SchedulerError;
 
@@ -173,6 +173,11 @@ impl Health {
             self.0.set_service_status(service, status).await;
         }
     }
+}
+
+/// Adds the HTTP pages, and the answers to unsupported methods.
+fn with_http_routes(routes: Routes, diagnostics: &DiagnosticsService) -> Routes {
+    diagnostics.http_routes(unsupported::with_unsupported_methods(routes.into_axum_router())).into()
 }
 
 /// The gRPC services of both modes.

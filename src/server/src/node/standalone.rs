@@ -9,14 +9,13 @@ use transport::open_files::OpenFiles;
 
 use super::disk_reserve::DiskReserve;
 use super::grpc_server::NetworkListener;
-use super::{Health, Hooks, Ready, RunError, block_on, routes};
+use super::{Health, Hooks, Ready, RunError, block_on, routes, with_http_routes};
 use crate::backend::standalone::StandaloneBackend;
 use crate::config::Config;
 use crate::counters::Counters;
 use crate::diagnostics::{DiagnosticsService, ProcessInfo};
 use crate::disk_space::DiskSpace;
 use crate::kv::KvHandlers;
-use crate::kv::service::unsupported;
 use crate::kv::txn::deadlock_detection::LocalDeadlockDetection;
 use crate::kv::txn::scheduler_timestamps::WallClockOracle;
 
@@ -53,9 +52,7 @@ pub fn run_standalone_on(
 
 async fn serve(config: &Config, engine: Arc<dyn Engine>, hooks: Hooks) -> Result<(), RunError> {
     let Hooks { shutdown, on_ready, log } = hooks;
-    let addr = config.addr.clone();
-    let listener =
-        NetworkListener::bind(&addr).map_err(|error| RunError::Listen { addr, error })?;
+    let listener = NetworkListener::bind(config, &log)?;
     let address = listener.address();
     let backend = StandaloneBackend::new(engine.clone())
         .map_err(|error| RunError::System { action: "start a thread", error })?;
@@ -67,6 +64,7 @@ async fn serve(config: &Config, engine: Arc<dyn Engine>, hooks: Hooks) -> Result
         ready: AtomicBool::new(true),
         kv: counters.clone(),
         transport: Arc::default(),
+        acceptor: listener.acceptor.clone(),
         engine,
         scheduler: None,
         gc_regions: Arc::default(),
@@ -82,11 +80,9 @@ async fn serve(config: &Config, engine: Arc<dyn Engine>, hooks: Hooks) -> Result
     disk_reserve.measure_now(&disk_space, &log);
     let handlers = handlers.with_disk_space(disk_space.clone());
     let routes = routes(handlers, &diagnostics, &health)?;
-    let routes = diagnostics
-        .http_routes(unsupported::with_unsupported_methods(routes.into_axum_router()))
-        .into();
+    let routes = with_http_routes(routes, &diagnostics);
     let server = listener
-        .serve(&routes, config.network_threads, config.streams_per_connection_max, &log)
+        .serve(&routes, config, &log)
         .map_err(|error| RunError::System { action: "start a thread", error })?;
     health.set(true).await;
     slog::info!(log, "ready, standalone"; "address" => %address);

@@ -33,14 +33,13 @@ use super::snapshot_space::SpaceChecked;
 use super::store_addresses::StoreAddresses;
 use super::store_heartbeat::{StatsSource, heartbeats};
 use super::ttl_checker::TtlChecker;
-use super::{Health, Hooks, OnReady, Ready, RunError, block_on, join, routes};
+use super::{Health, Hooks, OnReady, Ready, RunError, block_on, join, routes, with_http_routes};
 use crate::backend::raft::RaftBackend;
 use crate::config::Config;
 use crate::counters::Counters;
 use crate::diagnostics::{DiagnosticsService, ProcessInfo};
 use crate::disk_space::DiskSpace;
 use crate::kv::KvHandlers;
-use crate::kv::service::unsupported;
 use crate::kv::txn::deadlock_detection::{
     ClusterDeadlockDetection, DeadlockService, SharedDetector,
 };
@@ -85,9 +84,7 @@ async fn run(
 ) -> Result<Option<RecoveryPlan>, RunError> {
     let on_ready = std::mem::replace(&mut hooks.on_ready, Box::new(|_| {}));
     let (mut shutdown, log) = (hooks.shutdown.as_mut(), hooks.log.clone());
-    let addr = config.addr.clone();
-    let listener =
-        NetworkListener::bind(&addr).map_err(|error| RunError::Listen { addr, error })?;
+    let listener = NetworkListener::bind(config, &log)?;
     let listening = listener.address();
     let own = OwnAddress { listening, advertised: config.advertised(listening) };
     let identified = tokio::select! {
@@ -199,7 +196,8 @@ impl Node {
         let store = Store::open(settings, engine.clone(), &*files)?;
         let has_regions = !store.status().regions.is_empty();
         let incarnations = StoreIncarnations::new(incarnations, &engine);
-        let connections = Connections::new(config, identity, incarnations, &scheduler, &log);
+        let connections =
+            Connections::new(config, identity, incarnations, &scheduler, &listener, &log);
         let (on_fatal, failed) = fatal_error_channel();
         let environment = connections.store_environment(on_fatal, &log);
         let parts = StoreParts { store, engine: engine.clone(), files: files.clone(), clock, tick };
@@ -227,18 +225,13 @@ impl Node {
             handlers(backend, &scheduler, identity, kv).map_err(no_thread)?;
         let handlers = handlers.with_memory(config.memory()).with_disk_space(disk_space.clone());
         let gc = gc::GcWorker::new(config, identity, &scheduler, &diagnostics, &handlers, &log);
-        let routes =
-            routes(handlers.with_range_destroyer(gc.cluster_client()), &diagnostics, &health)?
-                .add_service(receiver.into_service())
-                .add_service(StoreInventoryServer::from_arc(checkpoints.clone()))
-                .add_service(recovery)
-                .add_service(deadlocks);
-        let routes = diagnostics
-            .http_routes(unsupported::with_unsupported_methods(routes.into_axum_router()))
-            .into();
-        let server = listener
-            .serve(&routes, config.network_threads, config.streams_per_connection_max, &log)
-            .map_err(no_thread)?;
+        let routes = routes(handlers.with_cluster(gc.cluster_client()), &diagnostics, &health)?
+            .add_service(receiver.into_service())
+            .add_service(StoreInventoryServer::from_arc(checkpoints.clone()))
+            .add_service(recovery)
+            .add_service(deadlocks);
+        let routes = with_http_routes(routes, &diagnostics);
+        let server = listener.serve(&routes, config, &log).map_err(no_thread)?;
         let Connections { store_addresses, region_heartbeats, incarnations, .. } = connections;
         Ok(Node {
             identity,
@@ -404,6 +397,7 @@ fn process_info(
         ready: AtomicBool::new(false),
         kv: kv.clone(),
         transport: connections.counters.clone(),
+        acceptor: connections.acceptor.clone(),
         engine: engine.clone(),
         scheduler: Some(scheduler.clone()),
         gc_regions: Arc::default(),

@@ -12,6 +12,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use proto::pdpb::pd_client::PdClient;
 use proto::pdpb::{GetMembersRequest, GetMembersResponse};
+use security::{Security, host_port};
 use tonic::transport::{Channel, Endpoint};
 
 use super::SchedulerError;
@@ -39,6 +40,7 @@ struct State {
     channels: BTreeMap<String, Channel>,
     /// How many of the addresses are configured.
     configured: usize,
+    security: Security,
     current: usize,
     /// A call to the current endpoint has failed; the leader must be looked up.
     current_failed: bool,
@@ -54,7 +56,10 @@ pub(crate) struct ChosenEndpoint {
 
 impl Endpoints {
     /// Prepares connections; must be called within a runtime. Connects at the first call.
-    pub(super) fn new(addresses: &[String]) -> Result<Endpoints, SchedulerError> {
+    pub(super) fn new(
+        addresses: &[String],
+        security: &Security,
+    ) -> Result<Endpoints, SchedulerError> {
         if addresses.is_empty() {
             return Err(SchedulerError::Endpoint("at least one is needed".to_owned()));
         }
@@ -62,6 +67,7 @@ impl Endpoints {
             addresses: Vec::new(),
             channels: BTreeMap::new(),
             configured: 0,
+            security: security.clone(),
             current: 0,
             current_failed: false,
         };
@@ -204,7 +210,7 @@ impl State {
             .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
             .keep_alive_timeout(KEEPALIVE_TIMEOUT)
             .keep_alive_while_idle(true);
-        self.channels.insert(bare.clone(), endpoint.connect_lazy());
+        self.channels.insert(bare.clone(), self.security.connect_lazy(&endpoint));
         self.addresses.push(bare);
         Ok(())
     }
@@ -218,12 +224,6 @@ async fn get_members(channel: Channel) -> Option<GetMembersResponse> {
     (!refused).then_some(response)
 }
 
-/// Strips the scheme and the trailing slash.
-fn host_port(url: &str) -> String {
-    let bare = url.split_once("://").map_or(url, |(_, rest)| rest);
-    bare.trim_end_matches('/').to_owned()
-}
-
 #[cfg(test)]
 mod tests {
     use proto::pdpb::Member;
@@ -232,7 +232,9 @@ mod tests {
 
     fn endpoints(addresses: &[&str]) -> Endpoints {
         let addresses: Vec<String> = addresses.iter().map(|a| (*a).to_owned()).collect();
-        Endpoints::new(&addresses).map_err(|e| e.to_string()).expect("they are addresses")
+        Endpoints::new(&addresses, &Security::default())
+            .map_err(|e| e.to_string())
+            .expect("they are addresses")
     }
 
     fn member(url: &str) -> Member {
@@ -288,6 +290,6 @@ mod tests {
 
     #[test]
     fn an_empty_list_is_rejected() {
-        assert!(Endpoints::new(&[]).is_err());
+        assert!(Endpoints::new(&[], &Security::default()).is_err());
     }
 }

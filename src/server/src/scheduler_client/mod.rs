@@ -27,6 +27,7 @@ use proto::pdpb::{
     ResponseHeader, SplitId, StoreHeartbeatRequest, StoreHeartbeatResponse, StoreStats, Timestamp,
     TsoRequest,
 };
+use security::Security;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 use transport::{Resolve, ResolveError, ResolveFuture};
@@ -64,6 +65,8 @@ impl SchedulerError {
 
 pub(crate) struct SchedulerClient {
     endpoints: Endpoints,
+    /// Also for connections to other stores.
+    pub(crate) security: Security,
     cluster_id: u64,
     store_id: StoreId,
     /// Consecutive failed calls.
@@ -74,10 +77,20 @@ pub(crate) struct SchedulerClient {
 
 impl SchedulerClient {
     /// Prepares connections; must be called within a runtime. Connects at the first call.
-    pub(crate) fn new(addresses: &[String]) -> Result<SchedulerClient, SchedulerError> {
-        let (endpoints, store_id) = (Endpoints::new(addresses)?, StoreId::default());
+    pub(crate) fn new(
+        addresses: &[String],
+        security: &Security,
+    ) -> Result<SchedulerClient, SchedulerError> {
+        let (endpoints, store_id) = (Endpoints::new(addresses, security)?, StoreId::default());
         let (failed_calls, split_id_max) = Default::default();
-        Ok(SchedulerClient { endpoints, cluster_id: 0, store_id, failed_calls, split_id_max })
+        Ok(SchedulerClient {
+            endpoints,
+            security: security.clone(),
+            cluster_id: 0,
+            store_id,
+            failed_calls,
+            split_id_max,
+        })
     }
 
     /// Sets the identity that every request carries.
@@ -342,7 +355,10 @@ impl SchedulerClient {
                 self.failed_calls.store(0, Ordering::Relaxed);
                 return Ok(response.into_inner());
             }
-            Ok(Err(status)) => format!("{}: {}", status.code(), status.message()),
+            Ok(Err(status)) => {
+                let cause = self.security.diagnose(&chosen.address, &status).await;
+                cause.unwrap_or_else(|| format!("{}: {}", status.code(), status.message()))
+            }
             Err(_) => "timed out".to_owned(),
         };
         self.failed_calls.fetch_add(1, Ordering::Relaxed);

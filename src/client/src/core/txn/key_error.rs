@@ -80,6 +80,8 @@ pub fn classify_key_error(error: KeyError) -> KeyErrorKind {
         }
         let key = failed.key.escape_ascii();
         Error::Refused(format!("an assertion about the key \"{key}\" does not hold"))
+    } else if abort.starts_with(PERMISSION_DENIED) {
+        Error::Refused(abort)
     } else if abort.contains(SAFE_POINT) {
         Error::TooOld(abort)
     } else if !abort.is_empty() {
@@ -101,6 +103,9 @@ const REPLY_TOO_LARGE: &str = "REPLY_BYTES_MAX";
 /// Appears in the `abort` text if garbage collection may have removed the requested versions: there
 /// is no variant for it.
 const SAFE_POINT: &str = "safe point";
+
+/// Begins the `abort` text if the client may not access a key.
+const PERMISSION_DENIED: &str = "permission denied";
 
 fn write_conflict(conflict: WriteConflict) -> Error {
     if conflict.reason() == write_conflict::Reason::SelfRolledBack {

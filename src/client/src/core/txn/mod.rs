@@ -37,10 +37,10 @@ pub mod heart_beat;
 pub mod key_error;
 pub mod lock_page;
 pub mod machine;
+mod partition;
 pub mod region_fanout;
 pub mod resolve_locks;
 pub mod resolver;
-mod split;
 #[cfg(test)]
 mod test_driver;
 pub(super) mod wire;

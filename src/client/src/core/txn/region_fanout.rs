@@ -14,7 +14,7 @@ use super::super::request::Request;
 use super::super::state::Core;
 use super::super::txn_command::{Answer, Command};
 use super::machine::{Task, TaskId, TaskOutput};
-use super::split::{SplitError, split};
+use super::partition::{SplitError, split};
 use crate::error::{Error, Result};
 
 /// The result of a task, as far as the owner has to act on it.

@@ -9,6 +9,7 @@ use proto::flotillapb::{
     ExecuteRecoveryRequest, FenceRequest, RecoveryFence, RecoveryPlan, StoreLife,
     StoreStatusRequest, SurvivorReport, SurvivorRequest,
 };
+use security::Security;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
@@ -44,8 +45,11 @@ impl Stores {
         for view in store::stores(admin, 0).await? {
             let (life, meta) = (view.life(), view.store.unwrap_or_default());
             let (id, is_member) = (meta.id, life != StoreLife::Tombstone);
-            let store =
-                Store { to: SurvivorRequest { cluster_id, store_id: id }, address: meta.address };
+            let store = Store {
+                to: SurvivorRequest { cluster_id, store_id: id },
+                address: meta.address,
+                security: admin.security.clone(),
+            };
             unknown.retain(|named| *named != id);
             if !lost.contains(&id) {
                 stores.surviving.extend(is_member.then_some(store));
@@ -79,6 +83,7 @@ impl Stores {
 pub(super) struct Store {
     to: SurvivorRequest,
     address: String,
+    security: Security,
 }
 
 impl Store {
@@ -87,7 +92,7 @@ impl Store {
     }
 
     async fn answers(&self) -> bool {
-        let Ok(channel) = connect_lazily(&self.address) else { return false };
+        let Ok(channel) = connect_lazily(&self.address, &self.security) else { return false };
         let mut client =
             DiagnosticsClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
         let status = client.store_status(StoreStatusRequest {});
@@ -105,7 +110,7 @@ impl Store {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let channel = connect_lazily(&self.address).map_err(Status::unavailable)?;
+        let channel = connect_lazily(&self.address, &self.security).map_err(Status::unavailable)?;
         let client =
             MajorityRecoveryClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
         match tokio::time::timeout(CALL_TIMEOUT, call(client)).await {

@@ -179,14 +179,16 @@ async fn check_at_leader(
         peer: Some(leader),
         ..kvrpcpb::Context::default()
     };
-    let check = async {
-        let mut client = DiagnosticsClient::new(connect_lazily(&store.address)?);
-        let request = CheckConsistencyRequest { context: Some(context) };
-        let answer = client.check_consistency(request).await;
-        answer.map(|answer| answer.into_inner()).map_err(|status| describe(&status))
+    let mut client = match connect_lazily(&store.address, &admin.security) {
+        Ok(channel) => DiagnosticsClient::new(channel),
+        Err(reason) => return Ok(Err(reason)),
     };
+    let check = client.check_consistency(CheckConsistencyRequest { context: Some(context) });
     Ok(match tokio::time::timeout(CHECK_TIMEOUT, check).await {
-        Ok(answer) => answer,
+        Ok(Err(status)) if status.code() == tonic::Code::PermissionDenied => {
+            return Err(client::Error::Refused(describe(&status)).into());
+        }
+        Ok(answer) => answer.map(tonic::Response::into_inner).map_err(|status| describe(&status)),
         Err(_) => Err(format!("no answer within {CHECK_TIMEOUT:?}")),
     })
 }

@@ -50,7 +50,7 @@ async fn print(context: &Context, admin: &Admin, view: RegionView) -> Result<(),
         let store = stores.iter().filter_map(|view| view.store.as_ref());
         let address = store.filter(|s| s.id == peer.store_id).map(|s| s.address.clone()).next();
         let (peer, id) = (*peer, region.id);
-        async move { PeerStatus { peer, answer: region_status(address, id).await } }
+        async move { PeerStatus { peer, answer: region_status(admin, address, id).await } }
     };
     let peers = join_all(region.peers.iter().map(status_of)).await;
     let mut json = list::json_of(&view);
@@ -108,10 +108,14 @@ async fn stores(admin: &Admin) -> Result<Vec<StoreView>, Failure> {
     Ok(admin.call(call).await?.stores)
 }
 
-async fn region_status(address: Option<String>, region_id: u64) -> Result<RegionStatus, String> {
+async fn region_status(
+    admin: &Admin,
+    address: Option<String>,
+    region_id: u64,
+) -> Result<RegionStatus, String> {
     let address = address.ok_or("the scheduler does not know this store")?;
     let status = async {
-        let client = DiagnosticsClient::new(connect_lazily(&address)?);
+        let client = DiagnosticsClient::new(connect_lazily(&address, &admin.security)?);
         let mut client = client.max_decoding_message_size(RESPONSE_BYTES_MAX);
         let answer = client.store_status(StoreStatusRequest {}).await;
         let status = answer.map_err(|status| describe(&status))?.into_inner();

@@ -43,7 +43,7 @@ pub(super) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
         context.confirm(true, "The schedulers become those of the stores' cluster.")?;
     }
     let admin = context.admin().await?;
-    let answers = Answers::collect(&args.stores).await?;
+    let answers = Answers::collect(&admin, &args.stores).await?;
     let plan = plan_recovery(&answers.inventories).map_err(|e| Error::Refused(e.to_string()))?;
     if send(&admin, &plan, true).await? {
         let cluster_id = plan.request.cluster_id;
@@ -89,12 +89,12 @@ struct Answers {
 
 impl Answers {
     /// Asks the given stores, and all that their checkpoints name.
-    async fn collect(given: &[String]) -> Result<Answers, Failure> {
+    async fn collect(admin: &Admin, given: &[String]) -> Result<Answers, Failure> {
         let mut answers = Answers::default();
         let mut next: BTreeSet<String> = given.iter().cloned().collect();
         let mut asked = BTreeSet::new();
         while !next.is_empty() {
-            let results = join_all(next.iter().map(|address| inventory(address))).await;
+            let results = join_all(next.iter().map(|address| inventory(admin, address))).await;
             for (address, result) in next.iter().zip(results) {
                 answers.add(address, result, given.contains(address));
             }
@@ -145,8 +145,8 @@ impl Answers {
     }
 }
 
-async fn inventory(address: &str) -> Result<InventoryResponse, String> {
-    let client = StoreInventoryClient::new(connect_lazily(address)?);
+async fn inventory(admin: &Admin, address: &str) -> Result<InventoryResponse, String> {
+    let client = StoreInventoryClient::new(connect_lazily(address, &admin.security)?);
     let mut client = client.max_decoding_message_size(RESPONSE_BYTES_MAX);
     match tokio::time::timeout(STORE_TIMEOUT, client.inventory(InventoryRequest {})).await {
         Ok(Ok(response)) => Ok(response.into_inner()),

@@ -5,6 +5,7 @@
 #![allow(clippy::disallowed_methods, reason = "real processes need real time")]
 
 pub(crate) mod bank;
+pub(crate) mod certificates;
 pub(crate) mod invariants;
 pub(crate) mod locks;
 pub(crate) mod machine;
@@ -158,6 +159,13 @@ impl ServerProcess {
     /// For the next start.
     pub(crate) fn add_arg(&mut self, arg: &str) {
         self.args.push(arg.to_owned());
+    }
+
+    /// For the next start: replaces an earlier `--flag=value`.
+    pub(crate) fn set_flag(&mut self, flag: &str, value: &str) {
+        let start = format!("--{flag}=");
+        self.args.retain(|arg| !arg.starts_with(&start));
+        self.args.push(start + value);
     }
 
     /// The next start listens there.

@@ -31,8 +31,9 @@ use futures::Stream;
 use proto::tikvpb::batch_commands_request::Request;
 use proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
 use tonic::Status;
+use transport::incoming::Caller;
 
-use super::dispatch::{dispatch, is_short};
+use super::dispatch::{dispatch, dispatch_restricted, is_short};
 use super::response_queue::{Message, ResponseQueue};
 use super::time_slice::TimeSlice;
 use crate::kv::KvHandlers;
@@ -53,6 +54,8 @@ const LARGE_MESSAGE_BYTES: usize = 256 << 10;
 /// The response stream of a `BatchCommands` call; polling it also reads the requests.
 pub(crate) struct BatchStream<I> {
     handlers: KvHandlers,
+    /// The caller, if its requests must be checked.
+    pub(super) restricted: Option<Caller>,
     requests: I,
     /// The rest of the last message: requests that have not been started.
     waiting: Zip<vec::IntoIter<u64>, vec::IntoIter<Request>>,
@@ -84,6 +87,7 @@ impl<I> BatchStream<I> {
         BatchStream {
             large: LargeRequests::new(handlers.request_memory.clone()),
             handlers,
+            restricted: None,
             requests,
             waiting: Vec::new().into_iter().zip(Vec::new()),
             queue: Arc::new(queue),
@@ -124,7 +128,10 @@ impl<I> BatchStream<I> {
         if !is_short(&cmd) {
             self.slice.start();
         }
-        dispatch(&self.handlers, &self.queue, id, cmd);
+        match &self.restricted {
+            None => dispatch(&self.handlers, &self.queue, id, cmd),
+            Some(caller) => dispatch_restricted(&self.handlers, &self.queue, id, cmd, caller),
+        }
     }
 
     fn is_full(&self) -> bool {

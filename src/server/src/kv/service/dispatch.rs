@@ -5,10 +5,10 @@ use std::sync::Arc;
 use proto::kvrpcpb::BroadcastTxnStatusResponse;
 use proto::tikvpb::batch_commands_request::request::Cmd;
 use proto::tikvpb::{BatchCommandsEmptyRequest, BatchCommandsEmptyResponse};
+use transport::incoming::Caller;
 
 use super::batch_reply::BatchReply;
 use super::response_queue::{ResponseCmd, ResponseQueue};
-use crate::kv::KvHandlers;
 use crate::kv::raw::batch::{BatchDelete, BatchGet, BatchPut, DeleteRange};
 use crate::kv::raw::compare_and_swap::CompareAndSwap;
 use crate::kv::raw::coprocessor;
@@ -16,6 +16,7 @@ use crate::kv::raw::point::{Delete, Get, GetKeyTtl, Put};
 use crate::kv::raw::scan::{BatchScan, Scan};
 use crate::kv::raw::session::{Append, OpenSession, Write};
 use crate::kv::sink::{KvResponse, ResponseSink};
+use crate::kv::{KvHandlers, access};
 use crate::limits::InvalidRequest;
 
 /// Starts a command; its response goes into `queue` under `id`.
@@ -62,6 +63,45 @@ pub(crate) fn dispatch(handlers: &KvHandlers, queue: &Arc<ResponseQueue>, id: u6
             queue.push(id, R::Empty(response), size_of::<u64>());
         }
         cmd => transactional(handlers, queue, id, cmd),
+    }
+}
+
+/// Like [`dispatch`], if the rights of the caller allow the command.
+pub(crate) fn dispatch_restricted(
+    handlers: &KvHandlers,
+    queue: &Arc<ResponseQueue>,
+    id: u64,
+    mut cmd: Cmd,
+    caller: &Caller,
+) {
+    macro_rules! check {
+        (with_data: $($checked:ident)*; without: $($other:ident)*) => {
+            match &mut cmd {
+                $(Cmd::$checked(request) => {
+                    if let Err(refusal) = access::check(caller, request) {
+                        let reply = BatchReply::new(queue, id, ResponseCmd::$checked);
+                        return reply.send(handlers.reject(refusal));
+                    }
+                })*
+                $(Cmd::$other(_))|* => {}
+            }
+        };
+    }
+    check! {
+        with_data: RawGet RawPut RawDelete RawBatchGet RawBatchPut RawBatchDelete RawScan
+            RawBatchScan RawDeleteRange RawGetKeyTtl Write Append CompareAndSwap OpenSession Get
+            Scan BatchGet ScanLock Prewrite Commit BatchRollback ResolveLock PessimisticLock
+            PessimisticRollback CheckTxnStatus TxnHeartBeat DeleteRange CheckSecondaryLocks
+            MvccGetByKey Cleanup;
+        without: Empty GetHealthFeedback BroadcastTxnStatus RawCoprocessor Gc Coprocessor
+            FlashbackToVersion PrepareFlashbackToVersion Flush BufferBatchGet
+    }
+    match cmd {
+        Cmd::ResolveLock(request) => {
+            let reply = BatchReply::new(queue, id, ResponseCmd::ResolveLock);
+            handlers.resolve_restricted(request, caller.rights(), reply);
+        }
+        cmd => dispatch(handlers, queue, id, cmd),
     }
 }
 

@@ -27,6 +27,7 @@ use tonic::{Request, Response, Status, Streaming};
 use self::batch_body::BatchBody;
 use self::batch_stream::BatchStream;
 use super::KvHandlers;
+use super::access::restricted_caller;
 use super::client_kind::ClientKind;
 use super::raw::batch::{BatchDelete, BatchGet, BatchPut, DeleteRange};
 use super::raw::checksum::Checksum;
@@ -126,7 +127,9 @@ impl Tikv for Service {
         request: Request<Streaming<BatchCommandsRequest>>,
     ) -> RpcResult<Self::BatchCommandsStream> {
         let client = ClientKind::of_stream(request.metadata());
-        let stream = BatchStream::new(self.handlers.clone(), request.into_inner());
+        let restricted = restricted_caller(&request);
+        let mut stream = BatchStream::new(self.handlers.clone(), request.into_inner());
+        stream.restricted = restricted;
         let mut response = Response::new(empty());
         replace_body(&mut response, Body::new(BatchBody(Some(stream.for_client(client)))));
         Ok(response)
@@ -220,7 +223,12 @@ impl Tikv for Service {
         &self,
         request: Request<ResolveLockRequest>,
     ) -> RpcResult<ResolveLockResponse> {
-        unary(request, |request, sink| self.handlers.command(request, sink)).await
+        let restricted = restricted_caller(&request);
+        unary(request, |request, sink| match restricted {
+            Some(caller) => self.handlers.resolve_restricted(request, caller.rights(), sink),
+            None => self.handlers.command(request, sink),
+        })
+        .await
     }
 
     async fn mvcc_get_by_key(

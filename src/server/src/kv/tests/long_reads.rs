@@ -83,7 +83,7 @@ async fn long_reads_return_what_short_ones_do() {
 async fn other_requests_are_served_while_a_long_read_waits() {
     let long_reads = long_reads();
     let store = store_with_rows(&long_reads, 100).await;
-    let turn = long_reads.turns().begin();
+    let turn = long_reads.run_queue().begin();
     let get = Cmd::RawGet(RawGetRequest { key: bytes("k001"), ..Default::default() });
     let requests = [Ok(message(vec![(1, Cmd::RawScan(scan_all())), (2, get)]))];
     let mut responses = BatchStream::new(store.handlers.clone(), stream::iter(requests));
@@ -103,16 +103,16 @@ async fn other_requests_are_served_while_a_long_read_waits() {
 async fn a_long_read_whose_client_has_gone_does_not_run() {
     let long_reads = long_reads();
     let store = store_with_rows(&long_reads, 100).await;
-    let turn = long_reads.turns().begin();
-    let users = Arc::strong_count(long_reads.turns());
+    let turn = long_reads.run_queue().begin();
+    let users = Arc::strong_count(long_reads.run_queue());
     let dropped = store.service.raw_scan(Request::new(scan_all())).now_or_never();
     assert!(dropped.is_none(), "it waits for its turn");
     assert_eq!(store.counters.long_reads.get(), 1);
     drop(turn);
-    while Arc::strong_count(long_reads.turns()) >= users {
+    while Arc::strong_count(long_reads.run_queue()) >= users {
         tokio::task::yield_now().await;
     }
-    assert!(long_reads.turns().asked() <= 2, "it has no use for further turns");
+    assert!(long_reads.run_queue().asked() <= 2, "it has no use for further turns");
 }
 
 #[tokio::test]

@@ -15,7 +15,7 @@ use txn::gc::SafePointAdvancer;
 use txn::gc::safe_point::{AdvanceStep, GcStatus, LockPage};
 
 use super::GcWorker;
-use crate::kv::handlers::{DestroyFuture, DestroyRange};
+use crate::kv::handlers::{ClusterFuture, ClusterOperations};
 use crate::scheduler_client::SchedulerClient;
 
 /// Pause between two batches of locks, to limit the load.
@@ -102,7 +102,8 @@ impl ClusterClient {
 
     async fn client(&self) -> client::Result<&Client> {
         let connect = || async {
-            let client = Client::connect(&self.scheduler.addresses(), Settings::default()).await?;
+            let (addresses, security) = (self.scheduler.addresses(), &self.scheduler.security);
+            let client = Client::connect_with(&addresses, Settings::default(), security).await?;
             if client.cluster_id() != self.cluster_id {
                 let reason = "the scheduler serves another cluster";
                 return Err(client::Error::Unreachable(reason.to_owned()));
@@ -122,8 +123,16 @@ impl ClusterClient {
     }
 }
 
-impl DestroyRange for Arc<ClusterClient> {
-    fn destroy(&self, start: Bytes, end: Bytes) -> DestroyFuture {
+impl ClusterOperations for Arc<ClusterClient> {
+    fn resolve_locks(&self, from: Bytes, up_to: u64) -> ClusterFuture {
+        let cluster = self.clone();
+        Box::pin(async move {
+            let page = LockPage { from, up_to: up_to.into(), end_alive: TimeStamp::new(0) };
+            cluster.resolve(page).await.map(drop).map_err(|error| error.to_string())
+        })
+    }
+
+    fn destroy(&self, start: Bytes, end: Bytes) -> ClusterFuture {
         let cluster = self.clone();
         // The task continues if the caller stops waiting.
         let work = self.runtime.spawn(async move {

@@ -130,6 +130,7 @@ impl EventSender {
         }
         let address = self.scheduler.store(leader.store_id.into()).await.ok()?.address;
         let endpoint = Endpoint::from_shared(format!("http://{address}")).ok()?;
-        Some(DetectorLocation::Remote(endpoint.connect_timeout(CALL_TIMEOUT).connect_lazy()))
+        let endpoint = endpoint.connect_timeout(CALL_TIMEOUT);
+        Some(DetectorLocation::Remote(self.scheduler.security.connect_lazy(&endpoint)))
     }
 }

@@ -1,9 +1,9 @@
 //! Snapshots and iterators that ask after each piece of work whether the read may go on.
 //!
-//! A read starts on a network thread, which also serves all other clients and the messages between
-//! stores. There it may take a short time only ([`Pace::Slice`]); then it fails with
+//! A read starts on a network thread, which also serves all other clients.
+//! There it may take a short time only ([`TimeLimit::Slice`]); then it fails with
 //! [`engine::Error::Interrupted`] and is started again on a read thread, where it pauses for others
-//! instead ([`Pace::Turn`]). So the code that reads has no positions to save, and a long read costs
+//! instead ([`TimeLimit::RoundRobin`]). So the code that reads has no positions to save, and a long read costs
 //! the network thread no more than the slice.
 
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use bytes::Bytes;
 use engine::{Cf, Error, Iter, KeyRange, Result, Snapshot};
 use tokio::time::Instant;
 
-use super::turns::Turn;
+use super::run_queue::RunPermit;
 
 /// Stepping to the next key takes about as long as copying this many bytes.
 const STEP_BYTES: usize = 512;
@@ -24,96 +24,98 @@ const DELETED_MAX: u64 = 5_000;
 
 /// How long a read may keep its thread.
 #[derive(Clone)]
-pub(super) enum Pace {
+pub(super) enum TimeLimit {
     /// Until this time; `None` is unlimited.
     Slice { ends: Option<Instant> },
     /// As long as it takes, with pauses.
-    Turn(Arc<Turn>),
+    RoundRobin(Arc<RunPermit>),
 }
 
-impl Pace {
-    pub(super) fn slice(length: Duration) -> Pace {
-        Pace::Slice { ends: Instant::now().checked_add(length) }
+impl TimeLimit {
+    pub(super) fn slice(length: Duration) -> TimeLimit {
+        TimeLimit::Slice { ends: Instant::now().checked_add(length) }
     }
 
     fn check(&self) -> Result<()> {
         match self {
-            Pace::Slice { ends: None } => Ok(()),
-            Pace::Slice { ends: Some(ends) } if Instant::now() < *ends => Ok(()),
-            Pace::Slice { .. } => Err(Error::Interrupted),
-            Pace::Turn(turn) => turn.pause_if_due(),
+            TimeLimit::Slice { ends: None } => Ok(()),
+            TimeLimit::Slice { ends: Some(ends) } if Instant::now() < *ends => Ok(()),
+            TimeLimit::Slice { .. } => Err(Error::Interrupted),
+            TimeLimit::RoundRobin(turn) => turn.pause_if_due(),
         }
     }
 }
 
-pub(super) struct PacedSnapshot {
+pub(super) struct InterruptibleSnapshot {
     snapshot: Arc<dyn Snapshot>,
-    pace: Pace,
+    time_limit: TimeLimit,
 }
 
-impl PacedSnapshot {
-    pub(super) fn new(snapshot: Arc<dyn Snapshot>, pace: Pace) -> PacedSnapshot {
-        PacedSnapshot { snapshot, pace }
+impl InterruptibleSnapshot {
+    pub(super) fn new(snapshot: Arc<dyn Snapshot>, time_limit: TimeLimit) -> InterruptibleSnapshot {
+        InterruptibleSnapshot { snapshot, time_limit }
     }
 
-    pub(super) fn paced_iter(&self, cf: Cf, range: KeyRange) -> PacedIter<'_> {
-        let inner = match self.pace {
-            Pace::Slice { ends: Some(_) } => {
+    pub(super) fn interruptible_iter(&self, cf: Cf, range: KeyRange) -> InterruptibleIter<'_> {
+        let inner = match self.time_limit {
+            TimeLimit::Slice { ends: Some(_) } => {
                 self.snapshot.iter_interruptible(cf, range, DELETED_MAX)
             }
-            Pace::Slice { ends: None } | Pace::Turn(_) => self.snapshot.iter(cf, range),
+            TimeLimit::Slice { ends: None } | TimeLimit::RoundRobin(_) => {
+                self.snapshot.iter(cf, range)
+            }
         };
-        PacedIter { inner, pace: &self.pace, work: 0 }
+        InterruptibleIter { inner, time_limit: &self.time_limit, work: 0 }
     }
 }
 
-impl Snapshot for PacedSnapshot {
+impl Snapshot for InterruptibleSnapshot {
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>> {
-        self.pace.check()?;
+        self.time_limit.check()?;
         self.snapshot.get(cf, key)
     }
 
     fn iter(&self, cf: Cf, range: KeyRange) -> Box<dyn Iter + '_> {
-        Box::new(self.paced_iter(cf, range))
+        Box::new(self.interruptible_iter(cf, range))
     }
 }
 
-pub(crate) struct PacedIter<'a> {
+pub(crate) struct InterruptibleIter<'a> {
     inner: Box<dyn Iter + 'a>,
-    pace: &'a Pace,
+    time_limit: &'a TimeLimit,
     /// Bytes read since the clock was, with [`STEP_BYTES`] for each step.
     work: usize,
 }
 
-impl PacedIter<'_> {
+impl InterruptibleIter<'_> {
     fn stepped(&mut self, found: bool) -> Result<bool> {
         self.work += STEP_BYTES + if found { self.inner.value().len() } else { 0 };
         if self.work >= CHECK_BYTES {
             self.work = 0;
-            self.pace.check()?;
+            self.time_limit.check()?;
         }
         Ok(found)
     }
 }
 
-impl Iter for PacedIter<'_> {
+impl Iter for InterruptibleIter<'_> {
     fn seek_to_first(&mut self) -> Result<bool> {
-        self.pace.check()?;
+        self.time_limit.check()?;
         self.inner.seek_to_first()
     }
 
     fn seek_to_last(&mut self) -> Result<bool> {
-        self.pace.check()?;
+        self.time_limit.check()?;
         self.inner.seek_to_last()
     }
 
     fn seek(&mut self, key: &[u8]) -> Result<bool> {
-        self.pace.check()?;
+        self.time_limit.check()?;
         self.inner.seek(key)
     }
 
     fn seek_for_prev(&mut self, key: &[u8]) -> Result<bool> {
-        self.pace.check()?;
+        self.time_limit.check()?;
         self.inner.seek_for_prev(key)
     }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 use tokio::time::Instant;
 
-pub(crate) struct Turns {
+pub(crate) struct RunQueue {
     running_max: u64,
     /// How long a read may run while others wait.
     turn: Duration,
@@ -29,9 +29,9 @@ struct State {
     closed: bool,
 }
 
-impl Turns {
-    pub(crate) fn new(running_max: u64, turn: Duration) -> Turns {
-        Turns { running_max, turn, state: Mutex::default(), changed: Condvar::new() }
+impl RunQueue {
+    pub(crate) fn new(running_max: u64, turn: Duration) -> RunQueue {
+        RunQueue { running_max, turn, state: Mutex::default(), changed: Condvar::new() }
     }
 
     /// Ends all reads at their next pause.
@@ -47,9 +47,9 @@ impl Turns {
     }
 
     /// Waits for a turn.
-    pub(crate) fn begin(self: &Arc<Self>) -> Turn {
+    pub(crate) fn begin(self: &Arc<Self>) -> RunPermit {
         self.wait();
-        Turn { turns: self.clone(), started: Mutex::new(Instant::now()) }
+        RunPermit { run_queue: self.clone(), started: Mutex::new(Instant::now()) }
     }
 
     /// Returns whether the turns are still open.
@@ -70,21 +70,21 @@ impl Turns {
 }
 
 /// The right of one read to run.
-pub(crate) struct Turn {
-    turns: Arc<Turns>,
+pub(crate) struct RunPermit {
+    run_queue: Arc<RunQueue>,
     started: Mutex<Instant>,
 }
 
-impl Turn {
+impl RunPermit {
     /// If the turn is used up, lets the reads run that wait, then returns. Fails if the store is
     /// stopping.
     pub(super) fn pause_if_due(&self) -> engine::Result<()> {
         let mut started = self.started.lock();
-        if started.elapsed() < self.turns.turn {
+        if started.elapsed() < self.run_queue.turn {
             return Ok(());
         }
-        self.turns.end();
-        if !self.turns.wait() {
+        self.run_queue.end();
+        if !self.run_queue.wait() {
             return Err(engine::Error::Interrupted);
         }
         *started = Instant::now();
@@ -92,9 +92,9 @@ impl Turn {
     }
 }
 
-impl Drop for Turn {
+impl Drop for RunPermit {
     fn drop(&mut self) {
-        self.turns.end();
+        self.run_queue.end();
     }
 }
 
@@ -106,33 +106,33 @@ mod tests {
 
     #[test]
     fn a_waiting_read_runs_between_two_pieces_of_another() {
-        let turns = Arc::new(Turns::new(1, Duration::ZERO));
+        let run_queue = Arc::new(RunQueue::new(1, Duration::ZERO));
         let order = Arc::new(Mutex::new(Vec::new()));
-        let long = turns.begin();
+        let long = run_queue.begin();
         order.lock().push("piece 1");
         let short = {
-            let (turns, order) = (turns.clone(), order.clone());
+            let (run_queue, order) = (run_queue.clone(), order.clone());
             thread::Builder::new().spawn(move || {
-                let _turn = turns.begin();
+                let _turn = run_queue.begin();
                 order.lock().push("other");
             })
         };
-        while turns.state.lock().asked < 2 {
+        while run_queue.state.lock().asked < 2 {
             thread::yield_now();
         }
         long.pause_if_due().unwrap();
         order.lock().push("piece 2");
         assert_eq!(*order.lock(), ["piece 1", "other", "piece 2"]);
         short.unwrap().join().unwrap();
-        turns.close();
+        run_queue.close();
         assert_eq!(long.pause_if_due(), Err(engine::Error::Interrupted));
     }
 
     #[test]
     fn a_read_goes_on_until_its_turn_is_used_up() {
-        let turns = Arc::new(Turns::new(2, Duration::MAX));
-        let both = [turns.begin(), turns.begin()];
+        let run_queue = Arc::new(RunQueue::new(2, Duration::MAX));
+        let both = [run_queue.begin(), run_queue.begin()];
         assert!(both.iter().all(|turn| turn.pause_if_due().is_ok()));
-        assert_eq!(turns.state.lock().asked, 2, "none has asked for another turn");
+        assert_eq!(run_queue.state.lock().asked, 2, "none has asked for another turn");
     }
 }

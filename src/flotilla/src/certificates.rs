@@ -1,0 +1,156 @@
+//! Creates a directory of certificates: an authority, and `NAME.pem` with `NAME.key` for each
+//! holder. An existing authority and existing keys are kept, so a second run renews certificates.
+
+use std::io::{ErrorKind, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose};
+use security::{CertificateInfo, SecurityConfig};
+
+use crate::failure::Failure;
+
+/// The holders of a whole set.
+pub(crate) const HOLDERS: [&str; 4] = ["store", "scheduler", "admin", "client"];
+pub(crate) const ACCESS_FILE: &str = "access.toml";
+pub(crate) const DEFAULT_DAYS: u32 = 365;
+pub(crate) const AUTHORITY_DAYS: u32 = 3650;
+const DAY: Duration = Duration::from_secs(86_400);
+
+const ACCESS_RULES: &str = "\
+# Rights by the common name of a certificate. Other names may read and write all data.
+servers = [\"store\", \"scheduler\"]
+admins = [\"admin\"]
+
+# [clients.reports]
+# read_only = true
+# prefix = \"shop/\"
+";
+
+impl From<rcgen::Error> for Failure {
+    fn from(error: rcgen::Error) -> Failure {
+        Failure::Input(format!("cannot create a certificate: {error}"))
+    }
+}
+
+/// The files of one holder.
+pub(crate) fn config(dir: &Path, name: &str) -> SecurityConfig {
+    let file = |extension| dir.join(format!("{name}.{extension}"));
+    SecurityConfig::new(dir.join("ca.pem"), file("pem"), file("key"))
+}
+
+/// Issues certificates to `holders`. Those of servers are valid for `hosts`, for the hosts of
+/// their earlier certificates, and for loopback.
+pub(crate) fn create(
+    dir: &Path,
+    holders: &[&str],
+    hosts: &[String],
+    days: u32,
+) -> Result<(), Failure> {
+    std::fs::create_dir_all(dir).map_err(io(dir))?;
+    let issuer = authority(dir)?;
+    for name in holders {
+        let SecurityConfig { cert_path, key_path, .. } = config(dir, name);
+        let is_server = HOLDERS[..2].contains(name);
+        let hosts = if is_server { all_hosts(&cert_path, hosts)? } else { Vec::new() };
+        let mut params = params(name, hosts, days)?;
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.use_authority_key_identifier_extension = true;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages =
+            if is_server { vec![ServerAuth, ClientAuth] } else { vec![ClientAuth] };
+        write(&cert_path, &params.signed_by(&key(&key_path)?, &issuer)?.pem(), 0o644)?;
+    }
+    match read(&dir.join(ACCESS_FILE))? {
+        None => write(&dir.join(ACCESS_FILE), ACCESS_RULES, 0o644),
+        Some(_) => Ok(()),
+    }
+}
+
+fn all_hosts(earlier: &Path, given: &[String]) -> Result<Vec<String>, Failure> {
+    let earlier = CertificateInfo::from_pem(read(earlier)?.unwrap_or_default().as_bytes());
+    let mut hosts = earlier.map_or(Vec::new(), |mut chain| chain.swap_remove(0).hosts);
+    hosts.extend_from_slice(given);
+    hosts.extend(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
+    hosts.sort();
+    hosts.dedup();
+    Ok(hosts)
+}
+
+fn authority(dir: &Path) -> Result<Issuer<'static, KeyPair>, Failure> {
+    let files = config(dir, "ca");
+    if let Some(pem) = read(&files.cert_path)? {
+        files.key_path.metadata().map_err(io(&files.key_path))?;
+        let key = key(&files.key_path)?;
+        // While the authority is being changed, the file has two.
+        let has_key = |pem: &&str| {
+            CertificateInfo::from_pem(pem.as_bytes())
+                .is_ok_and(|one| one[0].public_key == key.public_key_raw())
+        };
+        let Some(own) = pem.split_inclusive("-----END CERTIFICATE-----").find(has_key) else {
+            return Err(Failure::Input(format!(
+                "{}: ca.key is not the key of ca.pem",
+                dir.display()
+            )));
+        };
+        return Ok(Issuer::from_ca_cert_pem(own, key)?);
+    }
+    let key = key(&files.key_path)?;
+    // Authorities of different clusters have different names.
+    let id: String = key.public_key_raw()[1..5].iter().map(|byte| format!("{byte:02x}")).collect();
+    let mut params = params(&format!("Flotilla authority {id}"), Vec::new(), AUTHORITY_DAYS)?;
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    write(&files.cert_path, &params.self_signed(&key)?.pem(), 0o644)?;
+    Ok(Issuer::new(params, key))
+}
+
+fn params(name: &str, hosts: Vec<String>, days: u32) -> Result<CertificateParams, Failure> {
+    #[expect(clippy::disallowed_methods, reason = "certificates are valid in real time")]
+    let now = SystemTime::now();
+    let mut params = CertificateParams::new(hosts)?;
+    params.distinguished_name.push(DnType::CommonName, name);
+    // The clocks of other machines may be behind.
+    (params.not_before, params.not_after) = ((now - DAY).into(), (now + DAY * days).into());
+    // The default depends on the key, so a renewed certificate would repeat it.
+    let nanos = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_nanos();
+    params.serial_number = Some((nanos as u64).into());
+    Ok(params)
+}
+
+/// Reads the key, or creates it.
+fn key(path: &Path) -> Result<KeyPair, Failure> {
+    if let Some(pem) = read(path)? {
+        let invalid = |_| Failure::Input(format!("{}: not a PKCS #8 key in PEM", path.display()));
+        return KeyPair::from_pem(&pem).map_err(invalid);
+    }
+    let key = KeyPair::generate()?;
+    write(path, &key.serialize_pem(), 0o600)?;
+    Ok(key)
+}
+
+fn read(path: &Path) -> Result<Option<String>, Failure> {
+    match std::fs::read_to_string(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        text => text.map(Some).map_err(io(path)),
+    }
+}
+
+/// Renames the file into place, because running servers read it.
+fn write(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
+    let draft = path.with_extension(format!("new-{}", std::process::id()));
+    let write = || {
+        let mut file =
+            std::fs::File::options().write(true).create_new(true).mode(mode).open(&draft)?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        std::fs::rename(&draft, path)
+    };
+    write().map_err(io(path))
+}
+
+fn io(path: &Path) -> impl FnOnce(std::io::Error) -> Failure {
+    Failure::io(path.display().to_string())
+}

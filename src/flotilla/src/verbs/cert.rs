@@ -1,0 +1,145 @@
+//! `cert create`, `cert show`: certificates for TLS.
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use security::CertificateInfo;
+use serde_json::json;
+
+use super::format;
+use super::security_warnings::expiry;
+use crate::certificates::{self, ACCESS_FILE, AUTHORITY_DAYS, DEFAULT_DAYS, HOLDERS};
+use crate::context::Context;
+use crate::escape;
+use crate::failure::Failure;
+use crate::output::{Record, note};
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Verb {
+    /// Create an authority and certificates for store, scheduler, admin and client; in an existing
+    /// directory, renew the certificates
+    Create {
+        /// Directory for the files
+        dir: PathBuf,
+        /// DNS names and IP addresses of all stores and schedulers, separated by commas; loopback
+        /// and the hosts of earlier runs are included
+        #[arg(long, value_delimiter = ',', value_parser = host)]
+        host: Vec<String>,
+        /// Only create or renew the certificates of clients with these names
+        #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = name, conflicts_with = "host")]
+        client: Vec<String>,
+        /// Days until the certificates expire
+        #[arg(long, default_value_t = DEFAULT_DAYS,
+            value_parser = clap::value_parser!(u32).range(1..=i64::from(AUTHORITY_DAYS)))]
+        days: u32,
+    },
+    /// Show whose certificates are, what they are for, and when they expire
+    Show {
+        /// PEM files, or directories with files named *.pem or *.crt
+        #[arg(required = true)]
+        paths: Vec<PathBuf>,
+    },
+}
+
+fn host(typed: &str) -> Result<String, &'static str> {
+    let typed = typed.trim();
+    let is_label = |label: &str| !label.is_empty() && label.chars().all(is_name_char);
+    match typed.trim_matches(['[', ']']).parse::<IpAddr>() {
+        Ok(ip) if ip.is_unspecified() => Err("give the addresses that clients connect to"),
+        Ok(ip) => Ok(ip.to_string()),
+        Err(_) if typed.trim_start_matches("*.").split('.').all(is_label) => Ok(typed.to_owned()),
+        Err(_) => Err("it must be a DNS name or an IP address, without a port"),
+    }
+}
+
+fn name(typed: &str) -> Result<String, &'static str> {
+    match typed.trim() {
+        "ca" | "store" | "scheduler" => Err("this name is not for clients"),
+        name if (1..=64).contains(&name.len()) && name.chars().all(is_name_char) => Ok(name.into()),
+        _ => Err("a name has 1 to 64 letters, digits, - and _"),
+    }
+}
+
+fn is_name_char(c: char) -> bool {
+    c.is_ascii_alphanumeric() || c == '-' || c == '_'
+}
+
+pub(crate) fn run(context: &mut Context, verb: Verb) -> Result<(), Failure> {
+    let (dir, hosts, clients, days) = match verb {
+        Verb::Show { paths } => return show(context, &paths),
+        Verb::Create { dir, host, client, days } => (dir, host, client, days),
+    };
+    if !clients.is_empty() && !dir.join("ca.pem").exists() {
+        return Err(Failure::NotFound(format!("{}: no authority (ca.pem)", dir.display())));
+    }
+    let clients: Vec<&str> = clients.iter().map(String::as_str).collect();
+    let holders = if clients.is_empty() { &HOLDERS[..] } else { &clients };
+    certificates::create(&dir, holders, &hosts, days)?;
+    let created = holders.iter().map(|name| certificates::config(&dir, name).cert_path);
+    show(context, &created.collect::<Vec<_>>())?;
+    note(&format!(
+        "Each holder needs --ca-path ca.pem --cert-path NAME.pem --key-path NAME.key, servers also \
+         --access-path {ACCESS_FILE}. Only this command needs ca.key."
+    ));
+    Ok(())
+}
+
+fn show(context: &mut Context, paths: &[PathBuf]) -> Result<(), Failure> {
+    let mut records = Vec::new();
+    for path in paths {
+        let before = records.len();
+        for file in files(path).map_err(Failure::io(path.display().to_string()))? {
+            let shown = file.display().to_string();
+            let pem = std::fs::read(&file).map_err(Failure::io(shown.clone()))?;
+            match CertificateInfo::from_pem(&pem) {
+                Ok(all) => records.extend(all.iter().map(|one| record(&shown, one))),
+                // Other tools name their keys *.pem, too.
+                Err(_) if file != *path && String::from_utf8_lossy(&pem).contains("KEY-") => {}
+                Err(reason) => return Err(Failure::Input(format!("{shown}: {reason}"))),
+            }
+        }
+        if records.len() == before {
+            return Err(Failure::NotFound(format!("{}: no certificate", path.display())));
+        }
+    }
+    context.output.records(&["file", "name", "for", "hosts", "issuer", "until", "note"], records)
+}
+
+fn files(path: &Path) -> std::io::Result<Vec<PathBuf>> {
+    if !path.is_dir() {
+        return Ok(vec![path.to_owned()]);
+    }
+    let entries = std::fs::read_dir(path)?.map(|entry| Ok(entry?.path()));
+    let mut files = entries.collect::<std::io::Result<Vec<_>>>()?;
+    files.retain(|file| file.extension().is_some_and(|end| end == "pem" || end == "crt"));
+    files.sort();
+    Ok(files)
+}
+
+fn record(file: &str, certificate: &CertificateInfo) -> Record {
+    let CertificateInfo { name, issuer, hosts, .. } = certificate;
+    let uses = [
+        ("authority", certificate.is_authority),
+        ("server", certificate.for_server),
+        ("client", certificate.for_client),
+    ];
+    let uses: Vec<&str> = uses.into_iter().filter_map(|(name, is)| is.then_some(name)).collect();
+    let end = u64::try_from(certificate.not_after).unwrap_or(0);
+    let (until, warning) = (format::time(end.saturating_mul(1000)), expiry(end));
+    let cells: [&str; 7] = [
+        file,
+        name,
+        &uses.join(","),
+        &hosts.join(","),
+        issuer,
+        &until,
+        warning.as_deref().unwrap_or(""),
+    ];
+    Record {
+        cells: cells.map(|cell| escape::show(cell.as_bytes())).to_vec(),
+        json: json!({
+            "file": file, "name": name, "for": uses, "hosts": hosts, "issuer": issuer,
+            "until": until, "note": warning,
+        }),
+    }
+}

@@ -1,0 +1,150 @@
+//! Mutual TLS, with certificates from `openssl` and from `cert create`.
+
+use std::os::unix::fs::PermissionsExt;
+
+use client::TxnOptions;
+
+use crate::harness::certificates::Certificates;
+use crate::harness::{Cluster, Layout, wait_for};
+
+const SERVER: &str = "subjectAltName=IP:127.0.0.1";
+const CLIENT: &str = "extendedKeyUsage=clientAuth";
+
+/// A running cluster of one store, whose certificate expires in ten days.
+fn secured_cluster() -> (Cluster, Certificates) {
+    let mut cluster = Cluster::prepare(&Layout { stores: 1, ..Layout::default() });
+    let certs = Certificates(cluster.dir.path().to_owned());
+    certs.create_authority("ca");
+    certs.issue("server", "ca", 10, SERVER);
+    certs.issue("app", "ca", 90, CLIENT);
+    for process in cluster.processes() {
+        certs.give_to(process, "server");
+        process.set_flag("cert-allowed-cn", "server, app, expired, foreign");
+        process.start();
+    }
+    wait_for("a write", || {
+        (certs.run("app", &cluster.endpoints[0], "put k v").0 == 0).then_some(())
+    });
+    (cluster, certs)
+}
+
+#[tokio::test]
+async fn callers_without_a_valid_certificate_are_refused_and_told_why() {
+    let (mut cluster, certs) = secured_cluster();
+    certs.create_authority("other");
+    certs.issue("foreign", "other", 90, CLIENT);
+    certs.issue("expired", "ca", -1, CLIENT);
+    certs.issue("stranger", "ca", 90, CLIENT);
+    let is_refused = |name, address: &str, reason| {
+        wait_for(reason, || {
+            let (code, text) = certs.run(name, address, "get k");
+            assert_eq!(code, 4, "{text}");
+            text.contains(reason).then_some(())
+        });
+    };
+    for process in cluster.processes() {
+        let address = process.address();
+        is_refused("", address, "the server requires TLS");
+        is_refused("foreign", address, "UnknownCA");
+        is_refused("expired", address, "CertificateExpired");
+        is_refused("stranger", address, "is not in the server's cert_allowed_cn");
+        is_refused("app", &address.replace("127.0.0.1", "localhost"), "not valid for name");
+        wait_for("a line in the log", || process.log().contains("stranger").then_some(()));
+        let metrics = certs.security("app").get(address, "/metrics").await.unwrap();
+        assert!(metrics.contains("_access_refused ") && !metrics.contains("_access_refused 0"));
+        let anonymous = ["s_client", "-quiet", "-connect", address];
+        let output = std::process::Command::new("openssl").args(anonymous).output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stderr).contains("certificate required"));
+    }
+    assert!(certs.run("app", &cluster.endpoints[0], "members").1.contains("https://127.0.0.1"));
+    std::fs::copy(certs.0.join("other.pem"), certs.0.join("ca.pem")).unwrap();
+    is_refused("app", &cluster.endpoints[0], "not from an authority in ca_path");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn certificates_are_renewed_without_a_restart_and_connections_stay() {
+    let (mut cluster, certs) = secured_cluster();
+    let endpoint = cluster.endpoints[0].clone();
+    let warnings = |count| {
+        wait_for("the warnings of status", || {
+            let (code, text) = certs.run("app", &endpoint, "status");
+            (code == 0 && text.matches("expires within 10 days").count() == count).then_some(())
+        });
+    };
+    warnings(2);
+    certs.issue("expired", "ca", 90, CLIENT);
+    let client = certs.client("expired", &cluster.endpoints).await;
+    client.put("a", "1").await.unwrap();
+    // This client cannot make new connections any more.
+    certs.issue("expired", "ca", -1, CLIENT);
+
+    std::fs::copy(certs.0.join("app.key"), certs.0.join("server.key")).unwrap();
+    for process in cluster.processes() {
+        wait_for("a warning", || process.log().contains("it is not the key of").then_some(()));
+    }
+    warnings(2);
+    certs.issue("server", "ca", 90, SERVER);
+    warnings(0);
+    let mut txn = client.begin(TxnOptions::optimistic()).await.unwrap();
+    txn.put("a", "2").await.unwrap();
+    txn.commit().await.unwrap();
+}
+
+#[test]
+fn created_certificates_are_valid_for_openssl() {
+    let dir = tempfile::tempdir().unwrap();
+    let certs = Certificates(dir.path().to_owned());
+    let run = |args| certs.run("", "", args);
+    assert_eq!(run("cert create . --host db.example:2379").0, 2);
+    assert_eq!(run("cert create . --client app").0, 3, "there is no authority yet");
+    assert_eq!(run("cert create . --host db.example,10.0.0.7 --days 3").0, 0);
+    assert_eq!(run("cert create . --client app").0, 0);
+    assert_eq!(run("cert show .").1.matches("expires within 3 days").count(), 4);
+    certs.create_authority("old");
+    let both = ["old.pem", "ca.pem"].map(|name| std::fs::read(certs.0.join(name)).unwrap());
+    std::fs::write(certs.0.join("ca.pem"), both.concat()).unwrap();
+    assert_eq!(run("cert create .").0, 0);
+    let shown = run("cert show store.pem").1;
+    assert!(shown.contains("\tstore\tserver,client\t10.0.0.7,") && !shown.contains("expires"));
+    let verify = "verify -x509_strict -CAfile ca.pem -purpose";
+    certs.openssl(&format!("{verify} sslclient store.pem admin.pem client.pem app.pem"));
+    certs.openssl(&format!("{verify} sslserver -verify_hostname db.example store.pem"));
+    certs.openssl(&format!("{verify} sslserver -verify_ip 10.0.0.7 scheduler.pem"));
+    assert_eq!(certs.0.join("ca.key").metadata().unwrap().permissions().mode() & 0o077, 0);
+    let (code, text) = certs.run("client", "", "store");
+    assert!(code == 2 && text.contains("serverAuth"), "{text}");
+}
+
+#[cfg(feature = "rocksdb")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_changes_from_plaintext_to_tls_while_it_serves() {
+    use crate::harness::patient;
+    use crate::harness::write_load::WriteLoad;
+
+    let mut cluster = Cluster::start_with(Layout { schedulers: 3, ..Layout::default() }).await;
+    let certs = Certificates(cluster.dir.path().to_owned());
+    assert_eq!(certs.run("", "", "cert create .").0, 0);
+    let endpoints = cluster.endpoints.join(",");
+    assert!(certs.run("admin", &endpoints, "status").1.contains("does not use TLS"));
+    for (mode, user) in [("allow", ""), ("prefer", "admin"), ("require", "admin")] {
+        let client = match user {
+            "" => cluster.client(patient()).await,
+            user => certs.client(user, &cluster.endpoints).await,
+        };
+        client.delete_range("", "").await.unwrap();
+        let load = WriteLoad::start(&client, 2, 16);
+        for number in 0..6 {
+            let process = cluster.processes().nth(number).unwrap();
+            assert_eq!(process.stop(), Some(0));
+            certs.give_to(process, if number < 3 { "scheduler" } else { "store" });
+            process.set_flag("tls-mode", mode);
+            load.wait_for_writes(10, &cluster, mode).await;
+            client.timestamp().await.unwrap();
+            assert_ne!(certs.run(user, &endpoints, "status").0, 0, "a server is down");
+            cluster.processes().nth(number).unwrap().start();
+            wait_for(mode, || (certs.run(user, &endpoints, "status").0 == 0).then_some(()));
+        }
+        load.stop().await.verify(&client, &cluster).await;
+    }
+    assert_eq!(certs.run("", &endpoints, "get k").0, 4);
+}

@@ -1,0 +1,204 @@
+//! Accepts connections, and keeps the certificates of a server up to date.
+//!
+//! An error of `accept` that lasts, as when the whole machine has no free descriptor, closes an
+//! idle connection, and accepting pauses. tonic's own loop would try again at once and use all of
+//! the thread's time.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::task::Poll;
+use std::time::Duration;
+
+use futures::{Stream, StreamExt};
+use security::{CertificateInfo, Rights, Role, Security};
+use tokio::net::{TcpListener, TcpStream};
+
+use super::caller::{Caller, CallerInfo, Refusals};
+use super::connection::Connection;
+use super::handshake;
+use super::registry::{PAUSE, Registration, Registry};
+use crate::open_files::OpenFiles;
+
+/// Time for the TLS handshake and the first bytes of a request.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Concurrent handshakes of one thread; further connections wait in the listen queue.
+const HANDSHAKES_MAX: usize = 4096;
+/// Interval between checks whether certificates or access rules have changed.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Shared by all network threads of a server.
+pub struct Acceptor {
+    security: Security,
+    /// Whether other machines can connect without a certificate.
+    is_exposed: bool,
+    registry: Arc<Registry>,
+    refusals: Arc<Refusals>,
+    log: slog::Logger,
+}
+
+impl Acceptor {
+    /// For a server that listens on `address`. Must be called within a runtime.
+    pub fn start(address: SocketAddr, security: &Security, log: &slog::Logger) -> Arc<Acceptor> {
+        let is_exposed = security.accepts_plaintext() && !address.ip().to_canonical().is_loopback();
+        if is_exposed {
+            slog::warn!(log, "plaintext beyond loopback: whoever reaches this port can read and \
+                delete all data"; "address" => %address, "remedy" => security::PLAINTEXT_REMEDY);
+        }
+        let acceptor = Arc::new(Acceptor {
+            security: security.clone(),
+            is_exposed,
+            registry: Registry::new(OpenFiles::current().connections_max, log.clone()),
+            refusals: Refusals::new(log.clone()),
+            log: log.clone(),
+        });
+        if security.is_enabled() {
+            tokio::spawn(reload_while_alive(Arc::downgrade(&acceptor)));
+        }
+        acceptor
+    }
+
+    /// Type, name and value of each metric.
+    pub fn metrics(&self) -> Vec<(&'static str, &'static str, u64)> {
+        let mut metrics = vec![
+            ("counter", "access_refused", self.refusals.count.load(Ordering::Relaxed)),
+            ("gauge", "plaintext_exposed", self.is_exposed.into()),
+        ];
+        if let Some(end) = self.security.expires_at() {
+            metrics.push(("gauge", "certificate_expiry_seconds", end.try_into().unwrap_or(0)));
+        }
+        metrics
+    }
+
+    /// The connections of callers that may connect.
+    pub fn accept_from(
+        self: Arc<Acceptor>,
+        listener: TcpListener,
+    ) -> impl Stream<Item = Connection> + Send {
+        let handshakes = futures::stream::unfold((self, listener), |(acceptor, listener)| async {
+            let (stream, address) = acceptor.accept(&listener).await;
+            let registration = acceptor.registry.register().await;
+            let handshake = acceptor.clone().admit_in_time(stream, address, registration);
+            Some((handshake, (acceptor, listener)))
+        });
+        handshakes.buffer_unordered(HANDSHAKES_MAX).filter_map(std::future::ready)
+    }
+
+    async fn accept(&self, listener: &TcpListener) -> (TcpStream, SocketAddr) {
+        loop {
+            match listener.accept().await {
+                Ok(accepted) => return accepted,
+                // The client has gone.
+                Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
+                Err(error) => {
+                    self.registry.close_idlest(&format!("cannot accept a connection: {error}"));
+                    tokio::time::sleep(PAUSE).await;
+                }
+            }
+        }
+    }
+
+    async fn admit_in_time(
+        self: Arc<Acceptor>,
+        stream: TcpStream,
+        address: SocketAddr,
+        registration: Registration,
+    ) -> Option<Connection> {
+        let activity = registration.activity.clone();
+        let closed = std::future::poll_fn(|context| {
+            activity.reader.register(context.waker());
+            if activity.is_closing() { Poll::Ready(()) } else { Poll::Pending }
+        });
+        tokio::select! {
+            connection = Box::pin(self.admit(stream, address, registration)) => connection,
+            _ = tokio::time::timeout(HANDSHAKE_TIMEOUT, closed) => None,
+        }
+    }
+
+    async fn admit(
+        &self,
+        stream: TcpStream,
+        address: SocketAddr,
+        registration: Registration,
+    ) -> Option<Connection> {
+        stream.set_nodelay(true).ok()?;
+        let (mut socket, certificate) = match handshake::secure(stream, &self.security).await {
+            Ok(secured) => secured,
+            Err(error) => {
+                if error.kind() == io::ErrorKind::InvalidData {
+                    self.refusals.add(&address, "TLS handshake", &error.to_string());
+                }
+                return None;
+            }
+        };
+        let (unread, claims_link) = handshake::read_start(&mut socket).await.ok()?;
+        let caller = match self.identify(address, certificate) {
+            Ok(caller) => registration.activity.caller.get_or_init(|| caller).clone(),
+            Err(reason) => {
+                self.refusals.add(&address, "connection", &reason);
+                handshake::refuse(socket, &unread, "403 Forbidden", &reason).await;
+                return None;
+            }
+        };
+        // A reload before the caller was registered has not seen it.
+        if self.has_other_rights(&caller) {
+            return None;
+        }
+        let is_link = claims_link && caller.rights().role == Role::Server;
+        if !is_link && !registration.admit_client().await {
+            let reason = "too many connections: raise the server's limit of open files";
+            handshake::refuse(socket, &unread, "503 Service Unavailable", reason).await;
+            return None;
+        }
+        Some(Connection { socket, unread, caller, is_link, registration })
+    }
+
+    fn identify(
+        &self,
+        address: SocketAddr,
+        certificate: Option<CertificateInfo>,
+    ) -> Result<Caller, String> {
+        let rights = match &certificate {
+            Some(certificate) => self.security.rights(certificate).ok_or_else(|| {
+                format!("the name {:?} is not in the server's cert_allowed_cn", certificate.name)
+            })?,
+            None if self.security.accepts_plaintext() => Rights::of(Role::Server),
+            None => {
+                return Err("the server requires TLS: set ca_path, cert_path and key_path".into());
+            }
+        };
+        let refusals = self.refusals.clone();
+        Ok(Caller(Arc::new(CallerInfo { address, certificate, rights, refusals })))
+    }
+
+    fn has_other_rights(&self, caller: &Caller) -> bool {
+        let current = caller.0.certificate.as_ref().map(|own| self.security.rights(own));
+        current.is_some_and(|current| current.as_ref() != Some(caller.rights()))
+    }
+}
+
+/// New certificates apply to new connections. A caller whose rights have changed is disconnected.
+async fn reload_while_alive(acceptor: Weak<Acceptor>) {
+    let mut last_error = None;
+    loop {
+        tokio::time::sleep(RELOAD_INTERVAL).await;
+        let Some(acceptor) = acceptor.upgrade() else { return };
+        let security = acceptor.security.clone();
+        let Ok(outcome) = tokio::task::spawn_blocking(move || security.reload()).await else {
+            return;
+        };
+        match &outcome {
+            Ok(true) => {
+                acceptor.registry.close_where(|caller| acceptor.has_other_rights(caller));
+                slog::info!(acceptor.log, "certificates and access rules were read again");
+            }
+            Err(error) if last_error.as_ref() != Some(error) => {
+                slog::warn!(acceptor.log, "the earlier certificates and access rules stay in use";
+                    "reason" => %error);
+            }
+            Ok(false) | Err(_) => {}
+        }
+        last_error = outcome.err();
+    }
+}

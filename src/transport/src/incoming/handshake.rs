@@ -1,0 +1,123 @@
+//! The first bytes of a connection: TLS, the preface of HTTP/2, and the answer to a refused caller.
+//!
+//! A Raft link is recognized by the flow control window in its first SETTINGS frame. That needs no
+//! second port, and stores of earlier versions accept it.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes};
+use security::{CertificateInfo, Security};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use super::connection::Socket;
+
+/// Room for several batches; no client library uses this number.
+pub const LINK_WINDOW_BYTES: u32 = (16 << 20) - 61;
+
+const TLS_HANDSHAKE: u8 = 22;
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+const FRAME_HEADER_BYTES: usize = 9;
+const SETTINGS: u8 = 4;
+const GOAWAY: u8 = 7;
+const INITIAL_WINDOW_SIZE: [u8; 2] = [0, 4];
+const REFUSED_STREAM: u32 = 7;
+/// How long a refused caller may take to read the reason.
+const LINGER: Duration = Duration::from_millis(100);
+
+/// Runs the TLS handshake if the caller begins one. An invalid certificate is `InvalidData`.
+pub(super) async fn secure(
+    stream: TcpStream,
+    security: &Security,
+) -> io::Result<(Socket, Option<CertificateInfo>)> {
+    let mut first = [0];
+    stream.peek(&mut first).await?;
+    let Some(acceptor) = security.acceptor().filter(|_| first == [TLS_HANDSHAKE]) else {
+        return Ok((Socket::Plain(stream), None));
+    };
+    let stream = match acceptor.accept(stream).into_fallible().await {
+        Ok(stream) => stream,
+        Err((error, stream)) => {
+            close(Socket::Plain(stream), &[]).await;
+            return Err(error);
+        }
+    };
+    let own = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+    let certificate = CertificateInfo::from_der(own.map_or(&[], |der| der))
+        .map_err(|reason| io::Error::new(io::ErrorKind::InvalidData, reason))?;
+    Ok((Socket::Tls(Box::new(stream)), Some(certificate)))
+}
+
+/// Reads until it is known whether the connection claims to be a Raft link.
+pub(super) async fn read_start(socket: &mut Socket) -> io::Result<(Bytes, bool)> {
+    let mut start = Vec::with_capacity(128);
+    loop {
+        if socket.stream().read_buf(&mut start).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        if let Some(is_link) = is_link(&start) {
+            return Ok((start.into(), is_link));
+        }
+    }
+}
+
+/// `None` if more bytes are needed.
+fn is_link(start: &[u8]) -> Option<bool> {
+    let Some(frame) = start.strip_prefix(PREFACE) else {
+        return (!PREFACE.starts_with(start)).then_some(false);
+    };
+    let (header, payload) = frame.split_at_checked(FRAME_HEADER_BYTES)?;
+    let [0, 0, length, SETTINGS, ..] = *header else { return Some(false) };
+    let mut settings = payload.get(..length.into())?.chunks_exact(6);
+    Some(
+        settings
+            .any(|s| s[..2] == INITIAL_WINDOW_SIZE && s[2..] == LINK_WINDOW_BYTES.to_be_bytes()),
+    )
+}
+
+/// Tells a caller whose first bytes were `start` why it is refused. The HTTP library never sees
+/// the bytes of such a caller.
+pub(super) async fn refuse(socket: Socket, start: &[u8], status: &str, reason: &str) {
+    let mut reply = Vec::new();
+    if start.starts_with(PREFACE) {
+        let goaway = [&[0; 4], &REFUSED_STREAM.to_be_bytes(), reason.as_bytes()].concat();
+        for (kind, payload) in [(SETTINGS, &[][..]), (GOAWAY, &goaway)] {
+            reply.put_uint(payload.len() as u64, 3);
+            // No flags; stream 0.
+            reply.put_slice(&[kind, 0, 0, 0, 0, 0]);
+            reply.put_slice(payload);
+        }
+    } else {
+        reply = format!("HTTP/1.0 {status}\r\ncontent-type: text/plain\r\n\r\n{reason}\n").into();
+    }
+    close(socket, &reply).await;
+}
+
+/// Closing a socket with unread bytes resets the connection, and the caller may lose the reply.
+async fn close(mut socket: Socket, reply: &[u8]) {
+    let mut stream = socket.stream();
+    let closing = async {
+        stream.write_all(reply).await?;
+        stream.shutdown().await?;
+        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
+    };
+    let _ = tokio::time::timeout(LINGER, closing).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_is_known_by_its_window() {
+        for (window, expected) in [(LINK_WINDOW_BYTES, true), (16 << 20, false)] {
+            let frame = [0, 0, 12, SETTINGS, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 4];
+            let start = [PREFACE, &frame, &window.to_be_bytes()].concat();
+            assert!((0..start.len()).all(|read| is_link(&start[..read]).is_none()));
+            assert_eq!(is_link(&start), Some(expected));
+        }
+        assert_eq!(is_link(b"POST"), Some(false));
+        assert_eq!(is_link(&[PREFACE, &[0xff; 9]].concat()), Some(false));
+    }
+}
