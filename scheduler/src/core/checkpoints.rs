@@ -8,11 +8,14 @@
 //!   continues above it, with a margin for what was handed out after the checkpoint.
 //! - **Stores and settings.** Each record has a *revision*, and the higher one wins, so the order
 //!   of reports does not matter. A tombstone always wins. Earlier versions write no revision: their
-//!   records are kept, and get one.
+//!   records get one, and are kept unless the windows prove them old.
 //! - **Waiting.** A process cannot tell a restored data directory from a current one. So a leader
 //!   hands out and changes nothing until the stores have reported, and then records its term. A
 //!   member that was running in the recorded term does not wait when it takes over. The record is
 //!   absent, and nobody waits, until a store keeps checkpoints.
+//! - **Unconfirmed records.** If the wait ends before a majority has reported, the records may
+//!   still be old. Until it has, ids are taken from above a margin, and changes get the lowest
+//!   possible revision, so that they do not replace later records.
 //!
 //! Regions are no part of a checkpoint: their heartbeats replace older epochs.
 //!
@@ -50,6 +53,9 @@ pub(super) struct StoreReports {
     /// When the wait ends at the latest, in monotonic time; `None` if this leader does not wait.
     wait_until_ms: Option<u64>,
     reported: BTreeSet<StoreId>,
+    /// This leader has had to wait, and no majority has reported yet.
+    is_unconfirmed: bool,
+    has_skipped_ids: bool,
     /// The ends of the id and timestamp windows in the records that this leader has loaded.
     loaded_ends: (u64, u64),
 }
@@ -58,6 +64,19 @@ impl StoreReports {
     pub(super) fn apply(&mut self, term: u64) {
         self.recorded_term = Some(term);
         self.wait_until_ms = None;
+    }
+
+    /// Whether the next ids may have been handed out after the records were copied.
+    pub(super) fn needs_id_margin(&self) -> bool {
+        self.is_unconfirmed && !self.has_skipped_ids
+    }
+
+    /// Notes the checkpoint of a recovery: the reports that it was made from are not ahead.
+    pub(super) fn note_recovery(&mut self, checkpoint: &SchedulerCheckpoint) {
+        self.loaded_ends = (
+            checkpoint.id_end.saturating_sub(ID_MARGIN),
+            checkpoint.timestamp_end_ms.saturating_sub(TIMESTAMP_MARGIN_MS),
+        );
     }
 }
 
@@ -71,6 +90,18 @@ impl Scheduler {
             None => {}
             Some(recorded) if recorded >= first_term => opening.put(Record::ReportsTerm(term)),
             Some(_) => self.reports.wait_until_ms = Some(self.time.now_ms() + WAIT_MS_MAX),
+        }
+        self.reports.is_unconfirmed = self.awaits_stores();
+    }
+
+    /// Skips a margin of ids, once, if the records are unconfirmed. It grows by one per millisecond
+    /// of their age: an earlier leader may have skipped a margin from the same records.
+    pub(super) fn skip_unconfirmed_ids(&mut self) {
+        if self.reports.needs_id_margin() {
+            self.reports.has_skipped_ids = true;
+            let (id_end, end_ms) = self.window_ends();
+            let age_ms = end_ms.saturating_sub(self.reports.loaded_ends.1);
+            self.ids.skip_used(id_end + ID_MARGIN + age_ms);
         }
     }
 
@@ -121,7 +152,7 @@ impl Scheduler {
         self.ids.maintain(&mut change);
         self.add_missing_revisions(&mut change);
         let adds_stores = theirs.stores.iter().any(|store| self.store(store.id.into()).is_none());
-        self.merge_records(theirs, &mut change);
+        self.merge_records(theirs, is_ahead, &mut change);
         if self.reports.recorded_term.is_none() {
             change.put(self.reports_record());
         } else if !adds_stores {
@@ -130,7 +161,8 @@ impl Scheduler {
         Ok((change, is_ahead))
     }
 
-    fn merge_records(&self, theirs: SchedulerCheckpoint, change: &mut Change) {
+    fn merge_records(&self, theirs: SchedulerCheckpoint, is_ahead: bool, change: &mut Change) {
+        let may_replace = |own_revision: u64| own_revision != 0 || is_ahead;
         if theirs.safe_point > self.safe_point {
             change.put(Record::SafePoint(theirs.safe_point));
         }
@@ -140,14 +172,16 @@ impl Scheduler {
         for store in theirs.stores {
             let replaces = |own: &StoreInfo| {
                 is_later(&store, &own.meta)
-                    && (own.meta.revision != 0 || store.state() == StoreState::Tombstone)
+                    && (may_replace(own.meta.revision) || store.state() == StoreState::Tombstone)
             };
             if self.store(store.id.into()).is_none_or(replaces) {
                 change.put(Record::Store(store));
             }
         }
         let own = self.settings_record.revision;
-        if let Some(settings) = theirs.settings.filter(|theirs| own != 0 && theirs.revision > own) {
+        if let Some(settings) =
+            theirs.settings.filter(|theirs| may_replace(own) && theirs.revision > own)
+        {
             change.put(Record::Settings(settings));
         }
     }
@@ -159,14 +193,21 @@ impl Scheduler {
 
     /// Ends the wait with `change` if all stores have reported, or the time is up.
     pub(super) fn check_wait(&mut self, now_ms: u64, change: &mut Change) {
-        let Some(until_ms) = &mut self.reports.wait_until_ms else { return };
-        let now_ms = self.time.observe(now_ms);
+        if !self.awaits_stores() && !self.reports.is_unconfirmed {
+            return;
+        }
         let expected =
             || self.stores.iter().filter(|store| !store.is_tombstone() && !store.is_lost());
         let all = expected().count();
         let reported =
             expected().filter(|store| self.reports.reported.contains(&store.id())).count();
-        if 2 * reported > all {
+        let has_majority = 2 * reported > all;
+        if has_majority || all == 0 {
+            self.reports.is_unconfirmed = false;
+        }
+        let Some(until_ms) = &mut self.reports.wait_until_ms else { return };
+        let now_ms = self.time.observe(now_ms);
+        if has_majority {
             *until_ms = (*until_ms).min(now_ms + WAIT_AFTER_MAJORITY_MS);
         }
         if reported == all || now_ms >= *until_ms {
@@ -174,9 +215,12 @@ impl Scheduler {
         }
     }
 
-    /// A revision above `last`. Timestamps order it after those that an older copy does not know.
+    /// A revision above `last`. Timestamps order it after those that an older copy does not know,
+    /// unless the records are unconfirmed.
     fn next_revision(&self, last: u64) -> u64 {
-        self.timestamps.durable_end_ms().max(last.saturating_add(1))
+        // 1 is the revision of the records that a recovery makes up.
+        let next = last.max(1).saturating_add(1);
+        if self.reports.is_unconfirmed { next } else { next.max(self.timestamps.durable_end_ms()) }
     }
 
     /// Sets the revisions of the stores and settings that a decision has changed.
@@ -200,7 +244,7 @@ impl Scheduler {
 
     /// Gives revisions to the records that earlier versions have written.
     fn add_missing_revisions(&self, change: &mut Change) {
-        let revision = self.next_revision(0);
+        let revision = self.timestamps.durable_end_ms();
         for store in self.stores.iter().filter(|store| store.meta.revision == 0) {
             change.put(Record::Store(metapb::Store { revision, ..store.meta.clone() }));
         }

@@ -255,10 +255,10 @@ impl Scheduler {
         Ok(change)
     }
 
-    /// Allocates ids from the persisted window; `None` if too few are left, or the stores are
-    /// awaited.
+    /// Allocates ids from the persisted window; `None` if too few are left, or the window may be
+    /// old.
     pub fn try_alloc_ids(&mut self, count: u64) -> Option<Range<u64>> {
-        if self.awaits_stores() {
+        if self.awaits_stores() || self.reports.needs_id_margin() {
             return None;
         }
         self.ids.try_take(count)
@@ -267,6 +267,7 @@ impl Scheduler {
     /// Allocates ids that may be handed out once the change is applied.
     pub fn alloc_ids(&mut self, count: u64) -> (Change, Range<u64>) {
         let mut change = Change::default();
+        self.skip_unconfirmed_ids();
         let ids = self.ids.take(count, &mut change);
         (change, ids)
     }

@@ -60,6 +60,60 @@ fn the_wait_for_dead_stores_is_bounded_and_late_reports_count() {
 }
 
 #[test]
+fn a_new_store_gets_an_unused_id_before_the_others_have_reported() {
+    let first = Leader::with_stores();
+    let [mut old, mut earlier, mut restored] = [NOW, NOW, NOW + HOUR_MS].map(|now_ms| {
+        let mut leader = Leader::start(&first.records, 2, now_ms);
+        (0..WAIT_MS_MAX / 100).for_each(|_| leader.pass(100));
+        // This store has been down since the copy.
+        leader.merge(&first.report(1));
+        leader
+    });
+    old.merge(&first.report(2));
+    let used = old.ids(50_000);
+    assert!(used < ID_MARGIN, "no margin after a majority");
+    assert_eq!(restored.core.try_alloc_ids(1), None);
+    let id = restored.ids(1);
+    assert!(id > used && id > earlier.ids(50_000));
+    assert_eq!(restored.ids(1), id + 1);
+}
+
+#[test]
+fn changes_of_unconfirmed_records_do_not_replace_later_ones() {
+    let mut old = Leader::with_stores();
+    let mut restored = Leader::start(&old.records, 2, NOW + HOUR_MS);
+    old.pass(60_000);
+    old.set_gc_life(24 * HOUR_MS);
+    old.register(4, 100);
+    old.change_store(1, StoreChange::Drain(Drain { cancel: false }));
+    (0..WAIT_MS_MAX / 100).for_each(|_| restored.pass(100));
+    restored.set_gc_life(HOUR_MS);
+    restored.register(1, 100);
+    restored.register(4, 200);
+    restored.change_store(2, StoreChange::Drain(Drain { cancel: false }));
+    restored.merge(&old.report(3));
+    assert_eq!(restored.core.settings.gc_life_ms, 24 * HOUR_MS);
+    let store = |id: u64| restored.core.store(id.into()).unwrap();
+    assert!(store(1).is_leaving());
+    assert!(store(2).is_leaving(), "it has no later record");
+    assert_eq!(store(4).meta.incarnation, 100);
+}
+
+#[test]
+fn a_copy_from_an_earlier_version_does_not_replace_later_records() {
+    let mut old = Leader::start(&Records::new(), 1, NOW);
+    (1..=3).for_each(|id| old.register(id, 100));
+    let mut restored = Leader::start(&old.records, 2, NOW + HOUR_MS);
+    old.merge(&CheckpointReport { store_id: 1, ..Default::default() });
+    old.pass(60_000);
+    old.set_gc_life(HOUR_MS);
+    old.change_store(1, StoreChange::Drain(Drain { cancel: false }));
+    restored.merge(&old.report(1));
+    assert_eq!(restored.core.settings.gc_life_ms, HOUR_MS);
+    assert_eq!(restored.core.checkpoint().stores, old.core.checkpoint().stores);
+}
+
+#[test]
 fn an_id_on_a_disk_counts_without_a_checkpoint() {
     let mut leader = Leader::with_stores();
     leader.merge(&CheckpointReport { store_id: 1, id_max: 70_000, ..Default::default() });

@@ -47,7 +47,9 @@ fn the_latest_of_everything_is_recovered() {
     let plan = plan_recovery(&[lagging.clone(), inventory(&old, 2, &current), lagging]).unwrap();
     assert_eq!((&plan.missing_stores[..], plan.unknown_ranges), (&[3, 4][..], 0));
     let mut leader = recovered(&plan);
+    assert!(!leader.merge(&old.report(2)), "recovered records are no older copy");
     old.pass(5000);
+    assert!(recovered(&plan).merge(&old.report(3)), "a missing store may know more");
     assert!(leader.timestamp().unwrap() > old.timestamp().unwrap());
     assert!(leader.ids(1) > old.ids(50_000));
     let leader = Leader::start(&leader.records, 8, NOW);
