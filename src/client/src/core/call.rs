@@ -207,6 +207,7 @@ impl Call {
             let request = self.with_current_lock_ttl(now);
             Payload::Request { request, session: None }
         } else {
+            core.sessions.retire_after_pause(now);
             if !self.ensure_session(core, region) {
                 return Step::Ask(SchedulerRequest::ClientIds);
             }

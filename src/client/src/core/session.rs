@@ -28,8 +28,12 @@
 //! each.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use proto::ids::RegionId;
+use proto::limits::SESSION_LIFE_MS;
+
+use super::time::Instant;
 
 /// Earlier name of [`Session`].
 pub use self::Session as Lane;
@@ -70,6 +74,8 @@ pub struct SessionPool {
     idle_full: BTreeMap<u64, u64>,
     /// Counts uses, as a logical clock for `Idle::used`.
     uses: u64,
+    /// When a write last needed a session.
+    needed_at: Instant,
     client_ids: VecDeque<u64>,
 }
 
@@ -204,6 +210,19 @@ impl SessionPool {
         for client_id in self.idle_by_region.get(&region).cloned().unwrap_or_default() {
             self.retire(client_id);
         }
+    }
+
+    /// A write needs a session. Retires the idle ones if the last write is so long ago that
+    /// they may have expired: after such a pause the first attempt often meets a dead connection,
+    /// and its retry in an expired session would end as undetermined.
+    pub(super) fn retire_after_pause(&mut self, now: Instant) {
+        if now.since(self.needed_at) >= Duration::from_millis(SESSION_LIFE_MS) {
+            let idle = self.idle_extensible.values().chain(self.idle_full.values());
+            for client_id in idle.copied().collect::<Vec<_>>() {
+                self.retire(client_id);
+            }
+        }
+        self.needed_at = now;
     }
 
     /// Adds client ids that the scheduler has just allocated.

@@ -31,3 +31,12 @@ fn expired_sessions_are_not_tried_one_by_one() {
     }
     assert_eq!(opened(&next_send(&mut call, &mut core, &mut now)), 150);
 }
+
+#[test]
+fn the_first_write_after_a_long_pause_opens_a_new_session() {
+    let mut core = core(WriteMode::ExactlyOnce);
+    known_session(&mut core);
+    let mut now = Instant(0) + Duration::from_millis(proto::limits::SESSION_LIFE_MS);
+    let mut call = Call::new(put(), &core.settings, now);
+    assert_eq!(opened(&next_send(&mut call, &mut core, &mut now)), 100);
+}
