@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use proto::ids::StoreId;
 use proto::raft_serverpb::RaftMessage;
 
 use crate::store_liveness::STORES_MAX;
@@ -13,7 +14,7 @@ pub enum DiskUsage {
     Normal,
     /// New data of clients are refused, and leaders move to stores with space.
     Low,
-    /// The store gets no snapshots, and entries only of regions that have no majority without it.
+    /// The store gets no snapshots, and entries only of regions in which no majority has space.
     Full,
     /// Peers that lack committed entries do not catch up. Other stores see this as `Full`.
     Exhausted,
@@ -51,18 +52,31 @@ impl StoreReport {
 #[derive(Debug, Default)]
 pub(crate) struct StoreReports {
     stores: BTreeMap<u64, StoreReport>,
+    /// The tick at which each store last reported the end of a stall.
+    stall_ends: BTreeMap<u64, u64>,
     is_any_full: bool,
 }
 
 impl StoreReports {
-    pub(crate) fn record(&mut self, message: &RaftMessage) {
-        let Some(store) = message.from_peer.map(|peer| peer.store_id) else { return };
+    /// Returns the sender if its disk usage has changed.
+    pub(crate) fn record(&mut self, message: &RaftMessage, tick: u64) -> Option<StoreId> {
+        let store = message.from_peer?.store_id;
         let report = StoreReport::read_from(message);
-        let has_room = self.stores.len() < STORES_MAX;
-        if self.stores.get(&store).map_or(has_room, |known| *known != report) {
-            self.stores.insert(store, report);
-            self.is_any_full = self.stores.values().any(|report| report.disk >= DiskUsage::Full);
+        let is_at_limit = self.stores.len() >= STORES_MAX;
+        if self.stores.get(&store).map_or(is_at_limit, |known| *known == report) {
+            return None;
         }
+        let before = self.stores.insert(store, report).unwrap_or_default();
+        self.is_any_full = self.stores.values().any(|report| report.disk >= DiskUsage::Full);
+        if before.stalled && !report.stalled {
+            self.stall_ends.insert(store, tick);
+        }
+        (before.disk != report.disk).then(|| store.into())
+    }
+
+    /// Whether a stall of the store has ended after `tick`.
+    pub(crate) fn has_recovered_after(&self, store: u64, tick: u64) -> bool {
+        self.stall_ends.get(&store).is_some_and(|end| *end > tick)
     }
 
     pub(crate) fn of(&self, store: u64) -> StoreReport {

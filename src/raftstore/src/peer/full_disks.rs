@@ -1,8 +1,8 @@
 //! What a leader does about peers whose stores lack disk space.
 //!
-//! A full follower gets heartbeats but no entries, as long as the others are a majority. It is
+//! A full follower gets heartbeats but no entries, as long as a majority takes new data. It is
 //! reported as pending, and catches up when it has space unless the scheduler has moved it by then.
-//! If the region needs it, it gets entries, so that deletions are committed; the server then
+//! Otherwise it gets entries, so that deletions are committed and free its disk; the server then
 //! refuses new data ([`LocalReader::full_follower`](crate::LocalReader::full_follower)).
 //!
 //! The leader decides this because entries do not show whether they add data, and a deletion can
@@ -32,8 +32,8 @@ impl Peer {
             };
             let is_full = |peer: &metapb::Peer| self.disk_of(peer, context) >= DiskUsage::Full;
             let others_suffice = self.is_majority(|peer| {
-                peer.id == self.me().id
-                    || (!is_full(peer) && is_in_log(peer) && self.is_live(peer.id.into(), context))
+                let follows = is_in_log(peer) && self.is_live(peer.id.into(), context);
+                self.has_space(peer, context) && (peer.id == self.me().id || follows)
             });
             for peer in self.region.others().filter(|peer| is_full(peer)) {
                 let is_needed = !others_suffice && is_voter(peer);

@@ -7,6 +7,7 @@
 //! all have agreed, so does the leader. If a response does not come, the leader goes on as before,
 //! which wakes the followers that have hibernated already. Followers on silent stores are left out,
 //! as long as the others are a majority; they are brought up to date when their store is back.
+//! A follower with a full disk hibernates without all entries; the leader wakes when it has space.
 //!
 //! # Waking
 //! Any message, read, write or admin command wakes a peer. A leader wakes the followers by what it
@@ -33,6 +34,7 @@ use raft::{LogIndex, NodeId, ProgressState, ProgressStatus, Role};
 use super::state::{Context, Peer, Progress};
 use crate::config::Config;
 use crate::planted::{Bug, planted};
+use crate::store_reports::DiskUsage;
 use crate::time::Instant;
 
 /// Ticks between the first campaigns of two peers that lost the same leader.
@@ -177,8 +179,8 @@ impl Peer {
             && !self.raft.has_ready()
     }
 
-    /// Whether this leader may hibernate: nothing is under way, and every live peer has all entries
-    /// and knows that they are committed.
+    /// Whether this leader may hibernate: nothing is under way, and every live peer that gets
+    /// entries has all and knows that they are committed.
     fn may_hibernate(&mut self, context: &Context<'_>) -> bool {
         let is_plain =
             |peer: &metapb::Peer| matches!(peer.role(), PeerRole::Voter | PeerRole::Learner);
@@ -210,7 +212,9 @@ impl Peer {
                 && progress.commit == last
         };
         let progress = self.raft.status().progress;
-        let mut live_progress = progress.iter().filter(|p| live.contains(&PeerId::from(p.id.0)));
+        let mut live_progress = progress
+            .iter()
+            .filter(|p| live.contains(&PeerId::from(p.id.0)) && !self.raft.is_suspended(p.id));
         2 * live_count > count && (live_progress.all(has_all) || planted(Bug::HibernateWhileBehind))
     }
 
@@ -224,8 +228,8 @@ impl Peer {
         let follows = self.raft.role() == Role::Follower
             && self.raft.leader_id() == Some(NodeId(from.id))
             && context.config.hibernate_ticks > 0;
-        let has_all = (self.is_at_rest() && self.raft.last_index() == index)
-            || planted(Bug::HibernateWhileBehind);
+        let wants_entries = self.raft.last_index() != index && context.disk < DiskUsage::Full;
+        let has_all = (self.is_at_rest() && !wants_entries) || planted(Bug::HibernateWhileBehind);
         if !follows || !has_all {
             return None;
         }

@@ -249,7 +249,9 @@ impl Peer {
         let others = progress.iter().filter(|p| p.id.0 != self.region.me().id && !p.is_learner);
         let fit = others.filter(|p| {
             let id = PeerId::from(p.id.0);
-            may_lead(id) && self.is_live_and_replicating(id, context)
+            may_lead(id)
+                && !self.is_stalled(id, context)
+                && self.is_live_and_replicating(id, context)
         });
         let best = match self.leadership.last_transferee() {
             None => fit.max_by_key(|p| (p.matched, p.id)),
@@ -291,12 +293,14 @@ impl Peer {
     }
 
     /// This store's applier hangs: if this leader waits for it, transfers leadership to a peer
-    /// whose store works.
-    pub(crate) fn leave_stalled_applier(&mut self, context: &Context<'_>) {
+    /// whose store was not stalled after the tick `busy_after`.
+    pub(crate) fn leave_stalled_applier(&mut self, busy_after: u64, context: &Context<'_>) {
         let waits = self.apply.applied_index() < self.apply.handed_index();
         if self.is_leader() && waits && !self.leadership.is_transferring() {
-            let others = self.region.others().map(|peer| PeerId::from(peer.id));
-            let working: Vec<_> = others.filter(|id| !self.is_stalled(*id, context)).collect();
+            let others = self.region.others();
+            let working =
+                others.filter(|p| !context.reports.has_recovered_after(p.store_id, busy_after));
+            let working: Vec<_> = working.map(|peer| PeerId::from(peer.id)).collect();
             self.transfer_to_best(|id| working.contains(&id), context);
         }
     }

@@ -19,7 +19,9 @@ use crate::status::DropReason;
 impl Store {
     pub(super) fn on_raft(&mut self, message: RaftMessage) {
         self.counters.messages_received += 1;
-        self.env.reports.record(&message);
+        if let Some(store) = self.env.reports.record(&message, self.env.clock.count()) {
+            self.wake_leaders_with_peer_on(store);
+        }
         let early = self.may_be_early(&message).then(|| message.clone());
         if let Err(reason) = self.dispatch(message) {
             if let Some(early) = early

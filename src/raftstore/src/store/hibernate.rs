@@ -82,6 +82,7 @@ impl Store {
     pub(super) fn tick_awake(&mut self) {
         let context = self.env.context();
         let (many_regions, gives_leaders_up) = (self.has_many_regions(), self.gives_leaders_up());
+        let busy_after = self.busy_after_tick();
         let mut hibernated = Vec::new();
         for (region, period) in self.activity.visit_periods() {
             if !(context.tick + region.get()).is_multiple_of(u64::from(*period)) {
@@ -95,7 +96,7 @@ impl Store {
                 peer.stay_awake();
                 match self.drain {
                     Drain::No if self.env.log_stalled => peer.leave_stalled_log(&context),
-                    Drain::No => peer.leave_stalled_applier(&context),
+                    Drain::No => peer.leave_stalled_applier(busy_after, &context),
                     Drain::Running | Drain::Reported => peer.drain(&context),
                 }
             } else if let Some(info) = peer.tick_hibernation(&context) {

@@ -14,6 +14,8 @@
 //! If the applier has entries and reports nothing for an election timeout, the store does not
 //! campaign either, and tells the other stores. After a second timeout the leaders that wait for it
 //! transfer their leadership. By then they know which other stores hang on the same entries.
+//! A store that was stalled a moment ago is probably as busy as this one, and is passed over unless
+//! the stall here lasts much longer: else overload would move leaderships in a circle.
 //!
 //! # Entries that are not applied
 //! A follower acknowledges entries when they are durable. If it applies more slowly than others
@@ -30,13 +32,19 @@
 //! # A full disk
 //! See `peer/full_disks.rs`.
 
-use proto::ids::RegionId;
+use proto::ids::{RegionId, StoreId};
 use raft::LogIndex;
 
 use super::state::{Drain, Store};
 use crate::planted::{Bug, planted};
 use crate::status::DropReason;
 use crate::store_reports::DiskUsage;
+
+/// Election timeouts after the end of its stall in which a store counts as busy.
+const BUSY_TIMEOUTS: u64 = 4;
+
+/// Election timeouts without a result of the applier after which a busy store is the better leader.
+const LONG_STALL_TIMEOUTS: u64 = 16;
 
 impl Store {
     /// Whether leaders have to leave this store, all or those that wait for the disk.
@@ -71,6 +79,13 @@ impl Store {
         self.apply_awaited_since.map_or(0, |since| self.env.clock.count() - since)
     }
 
+    /// Stores that were stalled after this tick do not take over from a stalled applier.
+    pub(super) fn busy_after_tick(&self) -> u64 {
+        let timeout = u64::from(self.env.config.election_timeout_ticks);
+        let is_long = self.apply_stalled_ticks() >= LONG_STALL_TIMEOUTS * timeout;
+        self.env.clock.count().saturating_sub(if is_long { 0 } else { BUSY_TIMEOUTS * timeout })
+    }
+
     /// For how long leaders wait for the applier.
     fn apply_ticks_max(&self) -> u64 {
         2 * u64::from(self.env.config.election_timeout_ticks)
@@ -90,11 +105,19 @@ impl Store {
     }
 
     pub(super) fn on_disk_usage(&mut self, usage: DiskUsage) {
-        let before = std::mem::replace(&mut self.env.disk, usage);
-        if before == DiskUsage::Normal && usage != DiskUsage::Normal {
-            // Refused writes would not wake a hibernated leader.
-            let led: Vec<_> = self.led_regions().collect();
-            led.into_iter().for_each(|region| self.wake(region, false));
+        if std::mem::replace(&mut self.env.disk, usage) != usage {
+            self.wake_leaders_with_peer_on(self.env.config.store_id);
+        }
+    }
+
+    /// The disk usage of `store` has changed. Leaders act on it with their next tick; refused
+    /// writes would not wake a hibernated one.
+    pub(super) fn wake_leaders_with_peer_on(&mut self, store: StoreId) {
+        let affected = self.peers.iter().filter(|(_, peer)| {
+            peer.is_leader() && peer.region().peers.iter().any(|p| p.store_id == store.get())
+        });
+        for region in affected.map(|(region, _)| region).collect::<Vec<_>>() {
+            self.with_peer(region, |peer, _| peer.stay_awake());
         }
     }
 

@@ -22,6 +22,7 @@ use raft::{LogIndex, Term};
 use super::state::Store;
 use crate::records::RegionRecord;
 use crate::status::DropReason;
+use crate::store_reports::DiskUsage;
 
 impl Store {
     /// Another store says that a peer here is no longer a member.
@@ -55,7 +56,8 @@ impl Store {
         if index == LogIndex(0) {
             return Err(DropReason::OldNews);
         }
-        if !self.peers.get(region).is_some_and(|peer| peer.has_log_up_to(index)) {
+        let has_all = self.peers.get(region).is_some_and(|peer| peer.has_log_up_to(index));
+        if !has_all && self.env.disk < DiskUsage::Full {
             let kind = ExtraMessageType::MsgRegionWakeUp;
             self.output.outbox.push(RaftMessage {
                 region_id: message.region_id,

@@ -70,3 +70,64 @@ fn a_store_without_space_gives_its_leadership_up_and_gets_none() {
     cluster.send(leader, StoreMsg::TransferLeader { header: header(), to: 10.into(), reply });
     assert!(matches!(slot.take(), Some(Err(RegionError::Refused { .. }))));
 }
+
+fn until_hibernated(cluster: &mut Cluster) {
+    cluster.until("hibernation", |cluster| cluster.stores().all(|s| cluster.status(s).hibernating));
+}
+
+#[test]
+fn a_hibernated_region_takes_data_again_when_a_majority_has_space() {
+    let mut cluster = Cluster::led_by(1);
+    set_disk(&mut cluster, 2, DiskUsage::Full);
+    set_disk(&mut cluster, 3, DiskUsage::Full);
+    until_hibernated(&mut cluster);
+    assert_eq!(cluster.reader(1).full_follower(REGION), Some(3.into()));
+    set_disk(&mut cluster, 2, DiskUsage::Normal);
+    assert_eq!(cluster.reader(1).full_follower(REGION), None);
+}
+
+#[test]
+fn a_hibernated_leader_without_space_leaves_when_the_others_have_some() {
+    let mut cluster = Cluster::led_by(1);
+    (1..=3).rev().for_each(|store| set_disk(&mut cluster, store, DiskUsage::Low));
+    until_hibernated(&mut cluster);
+    (2..=3).for_each(|store| set_disk(&mut cluster, store, DiskUsage::Normal));
+    assert_ne!(cluster.leader(), 1);
+}
+
+#[test]
+fn a_hibernated_leader_reports_a_follower_as_pending_while_it_is_full() {
+    let mut cluster = Cluster::led_by(1);
+    for (usage, pending) in [(DiskUsage::Full, 1), (DiskUsage::Normal, 0), (DiskUsage::Full, 1)] {
+        set_disk(&mut cluster, 3, usage);
+        cluster.tick(cluster.config.sleeping_heartbeat_ticks as usize);
+        assert_eq!(cluster.node(1).seen.heartbeats.pop().unwrap().pending_peers.len(), pending);
+    }
+}
+
+#[test]
+fn a_region_hibernates_while_a_full_follower_lags() {
+    let mut cluster = Cluster::led_by(1);
+    set_disk(&mut cluster, 1, DiskUsage::Full);
+    let leader = cluster.leader();
+    cluster.put(leader, "k", "v");
+    until_hibernated(&mut cluster);
+    for _ in 0..cluster.config.sleeping_heartbeat_ticks {
+        cluster.tick(1);
+        assert!(cluster.status(leader).hibernating);
+    }
+    assert_eq!(cluster.stored(1, "k"), None);
+    set_disk(&mut cluster, 1, DiskUsage::Normal);
+    cluster.until_equal();
+}
+
+#[test]
+fn a_full_follower_gets_the_entries_of_a_region_that_takes_only_deletions() {
+    let mut cluster = Cluster::led_by(1);
+    for (store, usage) in [(3, DiskUsage::Full), (2, DiskUsage::Low), (1, DiskUsage::Low)] {
+        set_disk(&mut cluster, store, usage);
+    }
+    cluster.put(1, "k", "v");
+    cluster.until_equal();
+    assert_eq!(cluster.reader(1).full_follower(REGION), Some(3.into()), "new data are refused");
+}

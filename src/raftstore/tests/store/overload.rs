@@ -143,6 +143,42 @@ fn a_leader_stays_when_all_appliers_hang() {
     cluster.put(1, "k", "w");
 }
 
+/// Writes with every tick. Each of the `slow` appliers reports every third election timeout, at
+/// another time than the others; the remaining ones never do.
+fn write_with_slow_appliers(cluster: &mut Cluster, slow: &[u64]) {
+    let timeout = election_timeout(cluster) as u64;
+    for tick in 0..24 * timeout {
+        for store in 1..=3 {
+            let reports =
+                tick > timeout + 4 && (tick + store * timeout).is_multiple_of(3 * timeout);
+            cluster.node(store).stall_apply = !(reports && slow.contains(&store));
+            cluster.write(store, put("k", "v"));
+        }
+        cluster.tick(1);
+    }
+}
+
+#[test]
+fn a_leader_stays_when_all_appliers_are_slow_but_not_when_its_own_hangs() {
+    let mut cluster = Cluster::led_by(1);
+    let term = cluster.status(1).raft.term;
+    write_with_slow_appliers(&mut cluster, &[1, 2, 3]);
+    assert_eq!(cluster.status(1).raft.term, term);
+    write_with_slow_appliers(&mut cluster, &[2, 3]);
+    assert_ne!(cluster.leader(), 1);
+}
+
+#[test]
+fn a_store_that_shuts_down_passes_over_one_whose_applier_hangs() {
+    let mut cluster = Cluster::led_by(1);
+    cluster.node(3).stall_apply = true;
+    cluster.put(1, "k", "v");
+    cluster.tick(2 * election_timeout(&cluster));
+    cluster.send(1, StoreMsg::Drain);
+    cluster.tick(2);
+    assert_eq!(cluster.leader(), 2);
+}
+
 /// The entries that store 1 sends to store 3 in each of its next rounds.
 pub(crate) fn entries_sent(cluster: &mut Cluster) -> Vec<usize> {
     let mut sent = Vec::new();

@@ -5,7 +5,7 @@ use super::Cluster;
 use crate::sim::coverage::Change;
 use crate::sim::invariants::Failure;
 use crate::sim::layout::store_index;
-use raftstore::RegionStatus;
+use raftstore::{DiskUsage, RegionStatus};
 use std::collections::BTreeMap;
 
 /// Election timeouts within which a hibernated peer must notice a reason to wake.
@@ -60,7 +60,8 @@ impl Cluster {
     }
 
     /// A leader may hibernate only when all reachable peers have all entries, since nothing else
-    /// would send them. A store that restarts asks for missing entries itself.
+    /// would send them. A store that restarts asks for missing entries itself, and one with a full
+    /// disk gets none.
     pub fn check_lagging_peers(&mut self) -> Result<(), Failure> {
         let now = self.now();
         let timeout = self.config.election_timeout().times(WAKE_ELECTIONS_MAX);
@@ -76,6 +77,7 @@ impl Cluster {
                 {
                     if self.are_connected(store, peer_store)
                         && self.lacks_entries(peer_store, &status)
+                        && !self.has_full_disk(peer_store)
                     {
                         let since = self.lagging_since.get(&(region, peer_store)).copied();
                         behind.insert((region, peer_store), since.unwrap_or(now));
@@ -106,6 +108,11 @@ impl Cluster {
             !self.network.is_cut(from, to) && !self.network.is_clogged(from, to, self.now())
         };
         runs(one) && runs(other) && passes(one, other) && passes(other, one)
+    }
+
+    fn has_full_disk(&self, store: usize) -> bool {
+        let running = self.processes[store].running.as_ref();
+        running.is_some_and(|running| running.store.status().disk >= DiskUsage::Full)
     }
 
     fn lacks_entries(&self, store: usize, leader: &RegionStatus) -> bool {
