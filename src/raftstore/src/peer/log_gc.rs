@@ -35,9 +35,15 @@ impl Peer {
         self.raft.storage_mut().trim_cache(done, keep_bytes);
     }
 
+    /// Whether the entry at `index` is neither compacted nor proposed for compaction here.
+    pub(super) fn keeps_entry(&self, index: LogIndex) -> bool {
+        index > self.raft.storage().truncated_index() && !self.log.gc.is_proposed(index)
+    }
+
     fn propose_compaction(&mut self, context: &Context<'_>) {
-        // The peers of a frozen region must find every entry: it makes no snapshots.
-        if self.is_merging() {
+        // The peers of a frozen region must find every entry: it makes no snapshots. A proposed
+        // boundary change may be the freeze.
+        if self.is_merging() || self.is_changing_boundaries() {
             return;
         }
         let truncated = self.raft.storage().truncated_index();

@@ -121,7 +121,10 @@ impl Peer {
             return Err(refused(reason));
         }
         for progress in self.raft.status().progress {
-            let replicating = progress.recent_active && progress.state != ProgressState::Snapshot;
+            // A frozen region makes no snapshots, and a peer in any state may turn out to need one.
+            let replicating = progress.recent_active
+                && progress.state != ProgressState::Snapshot
+                && self.keeps_entry(progress.matched.next());
             let me = progress.id.0 == self.region.me().id;
             if !me && !replicating && !planted(Bug::MergeNotAllMatched) {
                 let peer = progress.id;

@@ -233,6 +233,55 @@ fn a_merge_with_an_unreachable_peer_is_rolled_back() {
     check_merged(&mut cluster, right, LEFT);
 }
 
+/// Store 3 lags far behind in the source, whose leader has not checked its log for compaction yet.
+fn source_with_lagging_peer() -> (Cluster, u64) {
+    let (mut cluster, right) = two_regions_with(|config| {
+        config.log_gc_count_limit = 10;
+        config.log_gc_ticks = 2;
+    });
+    cluster.region_blocked = Some((3, right));
+    for i in 0..100 {
+        cluster.put_anywhere(&format!("p{i}"), "v");
+    }
+    (cluster, right)
+}
+
+fn check_serves_without_store_2(mut cluster: Cluster, source: u64) {
+    cluster.node(1).stall_apply = false;
+    cluster.settle();
+    cluster.crash(2);
+    cluster.region_blocked = None;
+    cluster.until("store 3 catches up and the merge ends", |cluster| {
+        cluster.stored(3, "p99").is_some() && !is_merging(cluster, 1, source)
+    });
+    cluster.until("a leader that serves", |cluster| {
+        cluster.try_region_with("pear").is_some_and(|region| !cluster.has_pending(region.id))
+    });
+    cluster.put_anywhere("pear", "v");
+}
+
+#[test]
+fn a_source_is_not_frozen_while_a_peer_needs_compacted_entries() {
+    for is_compaction_applied in [true, false] {
+        let (mut cluster, right) = source_with_lagging_peer();
+        let (header, target) = (cluster.header_of(right), target(&cluster, LEFT));
+        cluster.node(1).stall_apply = !is_compaction_applied;
+        cluster.tick(2);
+        let outcome = cluster.send_admin(1, header, AdminCommand::Merge { target }).take();
+        check_serves_without_store_2(cluster, right);
+        assert!(matches!(outcome, Some(Err(RegionError::Refused { .. }))), "{outcome:?}");
+    }
+}
+
+#[test]
+fn the_log_of_a_source_is_not_compacted_once_its_freeze_is_proposed() {
+    let (mut cluster, right) = source_with_lagging_peer();
+    cluster.node(1).stall_apply = true;
+    assert_eq!(request_merge(&mut cluster, right, LEFT), Ok(()));
+    cluster.tick(2);
+    check_serves_without_store_2(cluster, right);
+}
+
 /// The source's leadership cannot move to the target's leader: the source's peer there does not
 /// answer.
 #[test]
