@@ -97,6 +97,26 @@ async fn two_of_three_stores_are_lost_and_replaced() {
     assert_eq!(run(&cluster, "recover show"), Ok(Value::Array(vec![record])));
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn after_the_loss_of_all_stores_a_new_one_keeps_its_port_and_gets_both_first_regions() {
+    let (mut cluster, client, ids) = start(1).await;
+    client.put("k", "v").await.expect("it serves");
+    let end_keys = async || {
+        let regions = client.regions().await.expect("it answers");
+        regions.into_iter().map(|(region, _)| region.end_key.clone()).collect::<Vec<_>>()
+    };
+    let before = end_keys().await;
+    let store = &mut cluster.stores[0];
+    store.kill();
+    store.data_dir.set_extension("empty");
+    store.set_address("127.0.0.1:0");
+    store.start();
+    let (_, apply) = plan(&cluster, &ids[0].to_string()).await;
+    run(&cluster, &format!("{apply} --yes")).expect("it recovers");
+    assert_eq!(client.get("k").await.expect("it serves"), None);
+    assert_eq!(end_keys().await, before);
+}
+
 /// Moves the peers of the region at this position to `stores`.
 async fn place(cluster: &Cluster, client: &Client, at: usize, stores: &[u64]) {
     wait_until(cluster, "a region is moved", async || {

@@ -69,23 +69,29 @@ pub fn run_store_on(
     files: Arc<dyn SnapshotFiles>,
     mut hooks: Hooks,
 ) -> Result<(), RunError> {
-    while let Some(plan) = block_on(run(config, engine.clone(), files.clone(), &mut hooks))? {
+    let mut addr = config.addr.clone();
+    while let Some(plan) =
+        block_on(run(config, &mut addr, engine.clone(), files.clone(), &mut hooks))?
+    {
         recovery::execute(&*engine, &plan, &hooks.log)?;
     }
     Ok(())
 }
 
-/// Returns a plan if the store has stopped only to execute it.
+/// Returns a plan if the store has stopped only to execute it. Sets `addr` to the bound address, so
+/// that the next run keeps a port that the system has chosen.
 async fn run(
     config: &Config,
+    addr: &mut String,
     engine: Arc<dyn Engine>,
     files: Arc<dyn SnapshotFiles>,
     hooks: &mut Hooks,
 ) -> Result<Option<RecoveryPlan>, RunError> {
     let on_ready = std::mem::replace(&mut hooks.on_ready, Box::new(|_| {}));
     let (mut shutdown, log) = (hooks.shutdown.as_mut(), hooks.log.clone());
-    let listener = NetworkListener::bind(config, &log)?;
+    let listener = NetworkListener::bind(&Config { addr: addr.clone(), ..config.clone() }, &log)?;
     let listening = listener.address();
+    *addr = listening.to_string();
     let own = OwnAddress { listening, advertised: config.advertised(listening) };
     let identified = tokio::select! {
         identified = join::identify(&engine, config, &own, &log) => identified?,

@@ -244,6 +244,9 @@ impl<'a> Planner<'a> {
     /// Neighbouring segments with the same survivor form one range. Empty ranges go to the stores
     /// in turn.
     fn ranges(&self, stores: &[u64]) -> Vec<RecoveredRange> {
+        // The boundary between the first two regions of a cluster must stay: some TiKV clients scan
+        // in a circle if the region of their keys has no end key.
+        let sentinel = proto::codec::encode(&[0xff; 16]);
         let mut ranges: Vec<RecoveredRange> = Vec::new();
         for (at, segment) in self.segments.iter().enumerate() {
             if segment.live_version.is_some() {
@@ -251,8 +254,11 @@ impl<'a> Planner<'a> {
             }
             let (best, loss) = segment.best_copy();
             let survivor = best.map(Survivor::id);
-            let continued =
-                ranges.pop_if(|last| last.end_key == segment.start && last.survivor == survivor);
+            let continued = ranges.pop_if(|last| {
+                last.end_key == segment.start
+                    && last.survivor == survivor
+                    && segment.start != sentinel
+            });
             let mut range = continued.unwrap_or_else(|| RecoveredRange {
                 start_key: segment.start.clone(),
                 store_id: best.map_or(stores[ranges.len() % stores.len()], |best| best.store),
