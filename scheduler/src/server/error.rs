@@ -20,6 +20,12 @@ pub enum Error {
          empty data directory"
     )]
     Removed(String),
+    #[error(
+        "the data directory is a copy from before a change of the members. If a majority of the \
+         later members is left, run `flotilla scheduler remove {0}` there, and start this one with \
+         --join and an empty directory; otherwise stop them permanently and restore the backup again"
+    )]
+    OldCopy(String),
     #[error(transparent)]
     MemberList(#[from] crate::membership::ReadError),
     #[error("the data directory cannot be used: {0}")]

@@ -16,6 +16,7 @@ use super::driver::Driver;
 use super::error::Error;
 use super::error_map::status;
 use super::member_exchange::MemberExchange;
+use super::member_registry;
 use super::role::{Refusal, Role};
 use super::used_address::is_unspecified;
 use crate::core;
@@ -36,7 +37,7 @@ impl MemberChanges {
         MemberChanges { exchange: MemberExchange::new(Arc::clone(&driver), log), driver }
     }
 
-    /// Returns when this member was removed, or cannot read the list.
+    /// Returns when this member was removed, runs on an old copy, or cannot read the list.
     pub(super) async fn run(&self) -> Error {
         let stepping = async {
             loop {
@@ -64,6 +65,7 @@ impl MemberChanges {
         if self.serving() != Some(term) || list.version == 0 {
             return Ok(());
         }
+        self.check_not_old_copy(term).await?;
         let deferred: Vec<u64> = match members.since_last_join() < REMOVAL_DELAY {
             true => self.driver.active().iter().map(|id| id.get()).collect(),
             false => Vec::new(),
@@ -82,6 +84,38 @@ impl MemberChanges {
             }
         }
         Ok(())
+    }
+
+    /// Fails if this leader's log lacks a committed list. Then its data are from before that
+    /// change, and the later members can elect a second leader.
+    async fn check_not_old_copy(&self, term: Term) -> Result<(), Error> {
+        let Driver { members, replica, .. } = &*self.driver;
+        let known = members.list().version;
+        let is_behind = || -> Result<bool, ReadError> {
+            Ok(membership::read(replica.engine())?.map_or(0, |list| list.version) < known)
+        };
+        if !is_behind()? {
+            return Ok(());
+        }
+        // A follower may apply a list first. After any write, all earlier entries are applied here.
+        let barrier = member_registry::registration(&[members.me()]);
+        if replica.write(term, barrier).await.is_ok() && is_behind()? {
+            return Err(Error::OldCopy(members.own().name));
+        }
+        Ok(())
+    }
+
+    /// Refuses the recovery of a cluster of which another group is known to be running.
+    pub(super) fn check_no_other_group(&self, cluster_id: u64) -> Result<(), Refusal> {
+        let Some(Member { name, peer_address, .. }) = self.exchange.foreign_member(cluster_id)
+        else {
+            return Ok(());
+        };
+        Err(refused(format!(
+            "scheduler {name} of cluster {cluster_id} is still running at {peer_address}. If \
+             `flotilla members` shows a leader there, remove the lost member there and start it \
+             with --join and an empty directory; otherwise stop all earlier members first"
+        )))
     }
 
     fn serving(&self) -> Option<Term> {
@@ -155,7 +189,7 @@ impl MembersService for MemberChanges {
             let mut list = list.clone();
             // A single member on all interfaces is known by the address that has reached it.
             if let [Member { peer_address, client_url, .. }] = &mut list.members[..]
-                && is_unspecified(peer_address)
+                && is_unspecified(&self.driver.members.own().peer_address)
             {
                 (*client_url, *peer_address) = (format!("http://{used}"), used);
             }

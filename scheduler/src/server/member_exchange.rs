@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use proto::flotillapb::MemberView;
 use proto::flotillapb::members_client::MembersClient;
 use slog::{Logger, info};
+use tokio::time::Instant;
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
@@ -23,11 +24,15 @@ use crate::membership::{self, Member, MemberList};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// For this long after its last view a member of another group counts as running.
+const FOREIGN_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct MemberExchange {
     driver: Arc<Driver>,
     /// Connections that have worked, by address.
     channels: Mutex<BTreeMap<String, Channel>>,
+    /// The last view from another cluster: its id, the sender, and when it came.
+    foreign: Mutex<Option<(u64, Member, Instant)>>,
     log: Logger,
 }
 
@@ -42,7 +47,7 @@ pub(super) struct Answers {
 
 impl MemberExchange {
     pub(super) fn new(driver: Arc<Driver>, log: Logger) -> MemberExchange {
-        MemberExchange { driver, channels: Mutex::default(), log }
+        MemberExchange { driver, channels: Mutex::default(), foreign: Mutex::default(), log }
     }
 
     /// Never returns.
@@ -97,6 +102,12 @@ impl MemberExchange {
         MemberView { cluster_id, sender: Some(members.own()), list: Some(list), registered }
     }
 
+    /// A running scheduler of that other cluster, which has this address in its list.
+    pub(super) fn foreign_member(&self, cluster_id: u64) -> Option<Member> {
+        let (cluster, member, seen_at) = self.foreign.lock().clone()?;
+        (cluster == cluster_id && seen_at.elapsed() < FOREIGN_TIMEOUT).then_some(member)
+    }
+
     /// 0 while this member holds no records.
     fn cluster_id(&self) -> u64 {
         self.driver.cluster_id().ok().flatten().unwrap_or_default()
@@ -111,7 +122,11 @@ impl MemberExchange {
         // Groups whose first members have the same names have the same id.
         let is_foreign = list.group_id != known.group_id
             || (ours != 0 && view.cluster_id != 0 && ours != view.cluster_id);
-        if is_foreign || sender.id == me || check_member(&sender).is_err() {
+        check_member(&sender).ok()?;
+        if is_foreign && view.cluster_id != 0 {
+            *self.foreign.lock() = Some((view.cluster_id, sender.clone(), Instant::now()));
+        }
+        if is_foreign || sender.id == me {
             return None;
         }
         // All members that this one could ask at its start, or answer since, are gone. So an

@@ -82,11 +82,18 @@ impl Members {
 
     /// All members with their current addresses.
     pub(super) fn all(&self) -> Vec<Member> {
+        let list = self.list();
+        // Alone on all interfaces, it is no longer tied to the address that a joining member used.
+        if let [only] = &list.members[..]
+            && only.id == self.me().get()
+        {
+            return vec![at_address_of(only, self.configured.own())];
+        }
         let locate = |member: &Member| match self.configured.peer(&member.name) {
             Some(peer) if member.join_token == 0 => at_address_of(member, peer),
             _ => self.as_announced(member),
         };
-        self.list().members.iter().map(locate).collect()
+        list.members.iter().map(locate).collect()
     }
 
     pub(super) fn get(&self, id: StoreId) -> Option<Member> {

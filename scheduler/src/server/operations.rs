@@ -44,7 +44,11 @@ impl Operations for Service {
         let request = request.into_inner();
         let (cluster_id, dry_run) = (request.cluster_id, request.dry_run);
         let recover = move |core: &mut Scheduler, now_ms| core.recover(request, now_ms);
-        let (was_recovered, error) = match self.driver.change(recover).await {
+        let outcome = match self.member_changes.check_no_other_group(cluster_id) {
+            Ok(()) => self.driver.change(recover).await,
+            Err(refusal) => Err(refusal),
+        };
+        let (was_recovered, error) = match outcome {
             Ok(was_recovered) => (was_recovered, None),
             Err(refusal) => (false, Some(header_error(refusal)?)),
         };

@@ -44,6 +44,7 @@ impl Drop for Running {
 /// A member, running or not, and its disk.
 struct Member {
     name: String,
+    listen_host: &'static str,
     port: u16,
     engine: Arc<MemEngine>,
     files: MemFiles,
@@ -51,6 +52,7 @@ struct Member {
     clock_off_ms: Arc<AtomicI64>,
     /// Whether it is in the setting `peers`, and gets that setting.
     has_peers: bool,
+    cluster_id_seed: u64,
     join: Vec<String>,
     running: Option<Running>,
 }
@@ -59,11 +61,13 @@ impl Member {
     fn new(at: usize) -> Member {
         Member {
             name: format!("member-{at}"),
+            listen_host: "127.0.0.1",
             port: port(),
             engine: Arc::new(MemEngine::new()),
             files: MemFiles::new(),
             clock_off_ms: Arc::default(),
             has_peers: true,
+            cluster_id_seed: at as u64,
             join: Vec::new(),
             running: None,
         }
@@ -131,6 +135,15 @@ impl Group {
         self.members[at].has_peers = false;
     }
 
+    pub(crate) fn listen_on_all_interfaces(&mut self, at: usize) {
+        self.members[at].listen_host = "0.0.0.0";
+    }
+
+    /// Makes a member with an empty disk create a cluster with another id than before.
+    pub(crate) fn change_cluster_id_seed(&mut self, at: usize) {
+        self.members[at].cluster_id_seed += 100;
+    }
+
     pub(crate) fn change_port(&mut self, at: usize) {
         self.members[at].port = port();
     }
@@ -142,6 +155,22 @@ impl Group {
     /// Leaves a stopped member with an empty disk.
     pub(crate) fn take_disk(&mut self, at: usize) -> Arc<MemEngine> {
         std::mem::take(&mut self.members[at].engine)
+    }
+
+    /// A backup of a stopped member.
+    pub(crate) fn copy_disk(&self, at: usize) -> Arc<MemEngine> {
+        let (snapshot, mut batch) = (self.engine(at).snapshot(), engine::WriteBatch::new());
+        for cf in Cf::ALL {
+            let mut rows = snapshot.iter(cf, engine::KeyRange::all());
+            let mut is_valid = rows.seek_to_first().unwrap();
+            while is_valid {
+                batch.put(cf, rows.key().to_vec(), rows.value().to_vec());
+                is_valid = rows.next().unwrap();
+            }
+        }
+        let copy = MemEngine::new();
+        copy.write(&batch).unwrap();
+        Arc::new(copy)
     }
 
     pub(crate) fn put_disk(&mut self, at: usize, disk: Arc<MemEngine>) {
@@ -160,11 +189,11 @@ impl Group {
             name: self.members[at].name.clone(),
             peers: peers.collect(),
             join: self.members[at].join.clone(),
-            cluster_id_seed: Some(at as u64),
+            cluster_id_seed: Some(self.members[at].cluster_id_seed),
             ..Config::default()
         };
         let member = &mut self.members[at];
-        let listener = bind(member.port).await;
+        let listener = bind(member.listen_host, member.port).await;
         let (engine, files) = (member.engine.clone(), member.files.clone());
         let off = member.clock_off_ms.clone();
         let clock = Arc::new(move || {
@@ -348,10 +377,10 @@ pub(crate) fn number(response: &pdpb::TsoResponse) -> u64 {
 }
 
 /// The port of a killed member is free as soon as its tasks have ended.
-async fn bind(port: u16) -> StdListener {
+async fn bind(host: &str, port: u16) -> StdListener {
     let start = Instant::now();
     loop {
-        let bound = TcpListener::bind(("127.0.0.1", port)).await;
+        let bound = TcpListener::bind((host, port)).await;
         if let Ok(listener) = bound {
             return listener.into_std().unwrap();
         }

@@ -4,7 +4,9 @@ use std::time::{Duration, Instant};
 
 use proto::flotillapb::members_client::MembersClient;
 use proto::flotillapb::operations_client::OperationsClient;
-use proto::flotillapb::{JoinRequest, MemberView, RemoveMemberRequest, SchedulerMember};
+use proto::flotillapb::{
+    JoinRequest, MemberView, RecoverSchedulerRequest, RemoveMemberRequest, SchedulerMember,
+};
 use proto::pdpb::{Member, MemberState};
 use tonic::Code;
 
@@ -230,4 +232,67 @@ async fn a_single_member_that_starts_empty_again_is_of_another_group() {
     group.run(0).await;
     group.leader().await;
     assert_ne!(ident(&group).cluster_id, first.cluster_id);
+}
+
+#[tokio::test]
+async fn a_backup_from_before_a_join_does_not_lead_beside_the_later_members() {
+    let mut group = Group::start(1).await;
+    group.stop(0).await;
+    let backup = group.copy_disk(0);
+    group.run(0).await;
+    join(&mut group, 0).await;
+    group.stop(1).await;
+    group.stop(0).await;
+    group.put_disk(0, backup);
+    group.run(0).await;
+    group.leader().await;
+    group.run(1).await;
+    assert_ends(&mut group, 0, "a copy from before a change of the members").await;
+}
+
+#[tokio::test]
+async fn a_cluster_is_not_recovered_beside_its_running_members() {
+    let mut group = Group::start(1).await;
+    let cluster_id = group.header().await.unwrap().cluster_id;
+    join(&mut group, 0).await;
+    group.stop(0).await;
+    group.empty(0);
+    group.change_cluster_id_seed(0);
+    group.run(0).await;
+    wait_for_recovery_refusal(&group, cluster_id, "member-1 of cluster").await;
+    group.stop(1).await;
+    // Now the request itself is examined.
+    wait_for_recovery_refusal(&group, cluster_id, "must be set").await;
+}
+
+/// Asks member 0 to recover without a checkpoint, until the answer contains `reason`.
+async fn wait_for_recovery_refusal(group: &Group, cluster_id: u64, reason: &str) {
+    let (start, mut client) = (Instant::now(), OperationsClient::new(group.channel(0)));
+    loop {
+        let request = RecoverSchedulerRequest { cluster_id, ..Default::default() };
+        let answer = format!("{:?}", client.recover_scheduler(request).await);
+        if answer.contains(reason) {
+            return;
+        }
+        assert!(start.elapsed() < DEADLINE, "{answer}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+#[tokio::test]
+async fn a_member_on_all_interfaces_that_is_alone_again_may_change_its_address() {
+    let mut group = Group::prepare(1).await;
+    group.without_peers(0);
+    group.listen_on_all_interfaces(0);
+    group.run(0).await;
+    join(&mut group, 0).await;
+    remove(&group, 2).await;
+    wait_for_voters(&group, 0, &[1]).await;
+    group.stop(0).await;
+    group.change_port(0);
+    group.run(0).await;
+    let url = format!("http://{}", group.address(0));
+    wait_for_list(&group, 0, |members| members[0].client_urls == [url.as_str()]).await;
+    join(&mut group, 0).await;
+    wait_for_list(&group, 2, |members| members[0].client_urls == [url.as_str()]).await;
 }
