@@ -62,7 +62,7 @@ fn commands_need_their_rights() {
         ("balance pause", "client", "admin"),
         ("store label 1 zone=a", "client", "admin"),
         ("region check --all", "client", "admin"),
-        ("region split --at mmmmmmmmmm", "client", "admin"),
+        ("region split mmmmmmmmmm", "client", "admin"),
     ] {
         for name in refused.split_whitespace() {
             let (code, text) = certs.run(name, &playground.endpoints[0], args);
