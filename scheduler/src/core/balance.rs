@@ -19,7 +19,7 @@ use super::checkers::AllocPeerId;
 use super::operator::{OperatorKind, OperatorPlan, StoreInfluence};
 use super::placement::ClusterView;
 use super::region_info::RegionInfo;
-use super::step::{Step, can_lead};
+use super::step::Step;
 use super::store_condition::StoreCondition;
 
 /// Regions of one store that one round considers.
@@ -109,7 +109,8 @@ impl<'a> ClusterView<'a> {
         let mut found = BTreeMap::new();
         for &from in sums.keys() {
             for info in self.led_by(from, round_number) {
-                for peer in info.meta.peers.iter().filter(|peer| can_lead(info, peer)) {
+                for peer in info.meta.peers.iter().filter(|peer| self.is_leader_target(info, peer))
+                {
                     let to = StoreId::new(peer.store_id);
                     let is_new = to != from && !found.contains_key(&(from, to));
                     if is_new && sums.contains_key(&to) && self.why_unreachable(info).is_none() {
@@ -264,7 +265,8 @@ impl<'a> ClusterView<'a> {
                 continue;
             };
             let Some(&here) = sums.get(&from) else { continue };
-            let candidates = info.meta.peers.iter().filter(|peer| can_lead(info, peer));
+            let candidates =
+                info.meta.peers.iter().filter(|peer| self.is_leader_target(info, peer));
             let candidates =
                 candidates.filter_map(|peer| sums.get_key_value(&peer.store_id.into()));
             let Some((&to, &there)) = candidates.min_by_key(|(store, sum)| (**sum, **store)) else {
@@ -278,7 +280,7 @@ impl<'a> ClusterView<'a> {
             if counts[&from] <= counts[&to] {
                 let cold = self.led_by(to, round_number).into_iter().find(|cold| {
                     let back = |peer: &proto::metapb::Peer| {
-                        peer.store_id == from.get() && can_lead(cold, peer)
+                        peer.store_id == from.get() && self.is_leader_target(cold, peer)
                     };
                     cold.flow.bytes() as i64 * 8 < rate
                         && cold.meta.peers.iter().any(back)

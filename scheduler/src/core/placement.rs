@@ -7,11 +7,12 @@ use proto::ids::StoreId;
 use proto::metapb;
 
 use super::capacity::Capacities;
-use super::operator::StoreInfluence;
+use super::operator::{OperatorPlan, StoreInfluence};
 use super::operator_controller::OperatorController;
 use super::region_info::RegionInfo;
 use super::regions::RegionTree;
 use super::settings::Settings;
+use super::step::{Step, can_lead};
 use super::store_condition::StoreCondition;
 use super::stores::{StoreInfo, Stores};
 
@@ -159,6 +160,41 @@ impl<'a> ClusterView<'a> {
     pub(super) fn room_bytes(&self, store: StoreId, percent: u64) -> i128 {
         let spare = self.stores.get(store).and_then(|store| store.spare_bytes(percent));
         spare.map_or(i128::MAX, |spare| spare - self.operators.incoming_bytes(store))
+    }
+
+    /// Whether a store is below its reserve while most stores of the region are not. The region's
+    /// leader may refuse a transfer to it.
+    fn lacks_space_to_lead(&self, info: &RegionInfo, store: StoreId) -> bool {
+        let reserve = self.settings.low_space_percent;
+        let is_low = |store: StoreId| {
+            let spare = self.stores.get(store).and_then(|store| store.spare_bytes(reserve));
+            spare.is_some_and(|spare| spare < 0)
+        };
+        let low = info.meta.peers.iter().filter(|peer| is_low(peer.store_id.into()));
+        is_low(store) && 2 * low.count() < info.meta.peers.len()
+    }
+
+    pub(super) fn is_leader_target(&self, info: &RegionInfo, peer: &metapb::Peer) -> bool {
+        can_lead(info, peer) && !self.lacks_space_to_lead(info, peer.store_id.into())
+    }
+
+    /// Replaces the successor of a leaving leader if its store lacks space.
+    pub(super) fn choose_successor_with_space(&self, plan: &mut OperatorPlan) {
+        let Some(info) = self.tree.by_id(plan.region) else { return };
+        let stays = |store: &StoreId| {
+            let removes =
+                |step: &Step| matches!(step, Step::RemovePeer(old) if old.store == *store);
+            !plan.steps.iter().any(removes)
+        };
+        let targets = info.meta.peers.iter().filter(|peer| self.is_leader_target(info, peer));
+        let successor = targets.map(|peer| StoreId::new(peer.store_id)).find(stays);
+        for step in &mut plan.steps {
+            if let Step::TransferLeader { to, leave: Some(leave) } = step
+                && self.lacks_space_to_lead(info, *to)
+            {
+                *to = successor.filter(|store| *store != *leave).unwrap_or(*to);
+            }
+        }
     }
 
     pub(super) fn capacities(&self) -> Capacities {

@@ -133,7 +133,8 @@ impl Scheduler {
 
     /// Starts an operator and returns its id; `None` if one of its regions is busy or no id is
     /// available.
-    pub(super) fn start_operator(&mut self, plan: OperatorPlan, now_ms: u64) -> Option<u64> {
+    pub(super) fn start_operator(&mut self, mut plan: OperatorPlan, now_ms: u64) -> Option<u64> {
+        self.cluster_view(now_ms).choose_successor_with_space(&mut plan);
         let id = self.ids.try_take(1)?.start;
         self.schedule.operators.start(id, plan, &self.regions, now_ms).then_some(id)
     }

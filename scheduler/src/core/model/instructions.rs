@@ -67,6 +67,12 @@ impl Model {
     }
 
     fn transfer(&mut self, id: u64, to: metapb::Peer) {
+        let is_full =
+            |store| self.disks.contains_key(&store) && self.store_stats(store).available == 0;
+        // A leader refuses a transfer to a store without space.
+        if is_full(to.store_id) {
+            return;
+        }
         let region = self.regions.get_mut(&id).unwrap();
         let candidate = region
             .meta

@@ -73,6 +73,38 @@ fn peers_leave_a_store_below_its_reserve_and_do_not_return() {
 }
 
 #[test]
+fn a_full_store_gets_no_leaders_and_the_others_are_balanced() {
+    let mut model = with_disks(&[2000; 3], 0, 0);
+    model.disks.insert(3, (2000 * MIB, 2000 * MIB));
+    model.run(1);
+    model.create_regions(&vec![vec![1, 2, 3]; 60], 0);
+    model.run(30);
+    assert_eq!(model.core.schedule.operators.started("balance-leader"), 30);
+    assert_eq!(model.counts()[&2].0, 30);
+}
+
+#[test]
+fn leaders_are_balanced_if_all_stores_are_below_the_reserve() {
+    let mut model = with_disks(&[2000; 3], 0, 0);
+    model.disks.values_mut().for_each(|disk| disk.1 = 1990 * MIB);
+    model.run(1);
+    model.create_regions(&vec![vec![1, 2, 3]; 60], 0);
+    model.run(30);
+    assert!(model.counts().values().all(|count| count.0 == 20));
+}
+
+#[test]
+fn a_drain_transfers_no_leadership_to_a_full_store() {
+    let mut model = with_disks(&[2000; 4], 6, 0);
+    model.pause("");
+    model.disks.insert(2, (2000 * MIB, 2000 * MIB));
+    model.run(2);
+    model.change_store(1, Change::Drain(Drain { cancel: false }));
+    model.run(60);
+    assert_eq!(model.counts().get(&1).map_or(0, |count| count.1), 0);
+}
+
+#[test]
 fn overwrites_move_nothing() {
     let mut model = with_disks(&[8000; 5], 30, 2 * MIB);
     overwrite(&mut model, 60);
