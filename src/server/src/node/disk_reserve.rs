@@ -50,7 +50,7 @@ pub(super) struct DiskReserve {
     data_dir: PathBuf,
     file_bytes: u64,
     /// With less available, writes that add data are refused.
-    low_water_bytes: u64,
+    pub(super) low_water_bytes: u64,
 }
 
 impl DiskReserve {

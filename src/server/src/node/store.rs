@@ -168,6 +168,7 @@ fn stats_source(
             requests_per_second: config.split_requests_per_second,
         },
         data_dir: config.data_dir.clone(),
+        low_water_bytes: DiskReserve::new(config).low_water_bytes,
         diagnostics: diagnostics.clone(),
         region_heartbeats: connections.region_heartbeats.clone(),
         receiving: receiving.clone(),

@@ -31,6 +31,8 @@ pub(super) struct StatsSource {
     pub(super) incarnation: u64,
     pub(super) split_limits: SplitLimits,
     pub(super) data_dir: PathBuf,
+    /// Free space that takes no new data, and so is not reported as available.
+    pub(super) low_water_bytes: u64,
     pub(super) diagnostics: DiagnosticsService,
     pub(super) region_heartbeats: Arc<RegionHeartbeats>,
     /// Snapshots being received.
@@ -124,7 +126,7 @@ impl StatsSource {
         let dir = self.data_dir.clone();
         if let Ok(space) = tokio::task::spawn_blocking(move || Space::of(&dir)).await {
             stats.capacity = space.capacity_bytes;
-            stats.available = space.available_bytes;
+            stats.available = space.available_bytes.saturating_sub(self.low_water_bytes);
             stats.used_size = space.used_bytes;
         }
     }
