@@ -47,10 +47,11 @@ impl Capacities {
     pub(super) fn new(stores: &Stores, settings: &Settings) -> Self {
         let usable = |store: &StoreInfo| {
             let (disk, spare) = (store.disk()?, store.spare_bytes(settings.ample_space_percent())?);
-            Some((store.id(), (spare + i128::from(disk.used_size)).clamp(1, disk.capacity.into())))
+            let usable = (spare + i128::from(disk.used_size)).clamp(1, disk.capacity.into());
+            Some((disk.capacity, usable, store.id()))
         };
         let members = stores.iter().filter(|store| !store.is_tombstone());
-        let reported: BTreeMap<_, _> = members.filter_map(usable).collect();
+        let reported = without_noise(members.filter_map(usable).collect());
         let mean = reported.values().sum::<i128>().checked_div(reported.len() as i128);
         Self { reported, mean: mean.unwrap_or(1) }
     }
@@ -67,5 +68,37 @@ impl Capacities {
     /// `amount`, reduced in proportion if `store` is smaller than `other`.
     pub(super) fn scale_down(&self, amount: i64, store: StoreId, other: StoreId) -> i64 {
         (i128::from(amount) * self.of(store) / self.of(store).max(self.of(other))) as i64
+    }
+}
+
+/// Takes disk size, usable bytes and id of each store.
+///
+/// Stores measure at different moments, while compactions and other programs write. So among disks
+/// of one size, what is within an eighth of their median counts as the median. From a quarter on a
+/// difference counts in full; a step in between would turn noise into moves again.
+fn without_noise(mut stores: Vec<(u64, i128, StoreId)>) -> BTreeMap<StoreId, i128> {
+    stores.sort_unstable();
+    let mut capacities = BTreeMap::new();
+    for equal_disks in stores.chunk_by(|a, b| a.0 == b.0) {
+        let median = equal_disks[equal_disks.len() / 2].1;
+        for (_, usable, store) in equal_disks {
+            let difference = usable - median;
+            let counted = (2 * (difference.abs() - median / 8)).clamp(0, difference.abs());
+            capacities.insert(*store, median + counted * difference.signum());
+        }
+    }
+    capacities
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_differences_between_equal_disks_are_ignored() {
+        let disks = [(999, 400), (999, 650), (999, 800), (999, 810), (999, 900), (888, 790)];
+        let stores = (1..).zip(disks).map(|(id, (size, usable))| (size, usable, StoreId::new(id)));
+        let capacities: Vec<i128> = without_noise(stores.collect()).into_values().collect();
+        assert_eq!(capacities, [400, 700, 800, 800, 800, 790]);
     }
 }
