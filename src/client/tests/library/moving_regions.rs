@@ -431,7 +431,7 @@ fn results_are_exact_when_messages_get_lost() {
 
 #[test]
 fn results_are_exact_when_regions_forget_sessions() {
-    let faults = Faults { reshape: 150, loss: 100, refusal: 50, sessions_max: 3 };
+    let faults = Faults { reshape: 180, loss: 100, refusal: 50, sessions_max: 3 };
     let total = all(seeds(150), faults);
     assert!(total.answered > 20 * total.undetermined, "{total:?}");
 }

@@ -20,8 +20,8 @@ pub(super) fn endpoints(ports: &Ports) -> Vec<String> {
 }
 
 /// How many schedulers and stores to start. If the directory has the data of an earlier run, its
-/// cluster is continued: with the same schedulers, because their number is fixed when a cluster is
-/// created, and with at least the same stores, because each may be needed for a majority.
+/// cluster is continued: with the same schedulers, because the playground does not change their
+/// group, and with at least the same stores, because each may be needed for a majority.
 /// Additional stores join the cluster.
 pub(super) fn process_counts(requested: Counts, data_dir: &Path) -> Counts {
     let existing = |name: &str| {

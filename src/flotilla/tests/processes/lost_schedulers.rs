@@ -65,7 +65,9 @@ async fn a_store_and_a_client_that_were_given_one_of_three_schedulers_find_the_o
 
 /// Runs a command, checks its exit code, and returns stdout and stderr.
 fn run(cluster: &Cluster, line: &str, code: i32) -> String {
-    let (found, text) = attempt(cluster, line);
+    // `status` asks the stores, so it sees a leader before the scheduler does.
+    let has_leader = |(_, text): &(_, String)| !text.contains("no leader that has reported");
+    let (found, text) = wait_for(line, || Some(attempt(cluster, line)).filter(has_leader));
     assert_eq!(found, Some(code), "{line}: {text}\n{}", cluster.logs());
     text
 }

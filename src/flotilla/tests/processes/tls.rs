@@ -34,7 +34,7 @@ async fn callers_without_a_valid_certificate_are_refused_and_told_why() {
     certs.create_authority("other");
     certs.issue("foreign", "other", 90, CLIENT);
     certs.issue("expired", "ca", -1, CLIENT);
-    certs.issue("stranger", "ca", 90, CLIENT);
+    certs.issue("unlisted", "ca", 90, CLIENT);
     let is_refused = |name, address: &str, reason| {
         wait_for(reason, || {
             let (code, text) = certs.run(name, address, "get k");
@@ -47,9 +47,9 @@ async fn callers_without_a_valid_certificate_are_refused_and_told_why() {
         is_refused("", address, "the server requires TLS");
         is_refused("foreign", address, "UnknownCA");
         is_refused("expired", address, "CertificateExpired");
-        is_refused("stranger", address, "is not in the server's cert_allowed_cn");
+        is_refused("unlisted", address, "is not in the server's cert_allowed_cn");
         is_refused("app", &address.replace("127.0.0.1", "localhost"), "not valid for name");
-        wait_for("a line in the log", || process.log().contains("stranger").then_some(()));
+        wait_for("a line in the log", || process.log().contains("unlisted").then_some(()));
         let metrics = certs.security("app").get(address, "/metrics").await.unwrap();
         assert!(metrics.contains("_access_refused ") && !metrics.contains("_access_refused 0"));
         let anonymous = ["s_client", "-quiet", "-connect", address];

@@ -5,8 +5,9 @@
 //! - *Read permit*: granted by the store loop when there is no lease, once a quorum has confirmed
 //!   leadership and everything committed before is applied. It is used on the thread that sends the
 //!   response, so the store loop never reads for a client.
-//! - *Long read* ([`LongRead`]): what a network thread has not finished within its slice ([`time_limit`])
-//!   is read again on a read thread, from a snapshot that was taken under the lease or permit.
+//! - *Long read* ([`LongRead`]): what a network thread has not finished within its slice
+//!   ([`time_limit`]) is read again on a read thread, from a snapshot that was taken under the
+//!   lease or permit.
 //!
 //! [`raft::RaftBackend`] is the replicated store, [`standalone::StandaloneBackend`] the local
 //! engine.

@@ -1,10 +1,10 @@
 //! Snapshots and iterators that ask after each piece of work whether the read may go on.
 //!
-//! A read starts on a network thread, which also serves all other clients.
-//! There it may take a short time only ([`TimeLimit::Slice`]); then it fails with
-//! [`engine::Error::Interrupted`] and is started again on a read thread, where it pauses for others
-//! instead ([`TimeLimit::RoundRobin`]). So the code that reads has no positions to save, and a long read costs
-//! the network thread no more than the slice.
+//! A read starts on a network thread, which also serves all other clients. There it may take a
+//! short time only ([`TimeLimit::Slice`]); then it fails with [`engine::Error::Interrupted`] and is
+//! started again on a read thread, where it pauses for others instead ([`TimeLimit::RoundRobin`]).
+//! So the code that reads has no positions to save, and a long read costs the network thread no
+//! more than the slice.
 
 use std::sync::Arc;
 use std::time::Duration;
