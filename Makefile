@@ -51,11 +51,16 @@ playground: build ## a real cluster of child processes: STORES=3 SCHEDULERS=1 RE
 
 .PHONY: test
 test: deps ## every test: units, stages, real processes, simulator seeds, raft-rs, TiKV's clients, JuiceFS
+	$(CARGO_TEST) --no-run
+	@# JuiceFS mostly waits. The tests have built the binary; `build` would compile most of it again, because test
+	@# dependencies select other features.
+	$(MAKE) --no-print-directory BINARY= -j2 workspace-tests juicefs
+	$(MAKE) --no-print-directory BINARY= -j2 published-client client-go-peer mixed second-types
+
+.PHONY: workspace-tests
+workspace-tests:
 	$(CARGO_TEST)
 	$(SIM) --seeds 60
-	@# Two at a time, because JuiceFS mostly waits. The tests have built the binary; `build` would compile most of it again,
-	@# because test dependencies select other features.
-	$(MAKE) --no-print-directory BINARY= -j2 juicefs mixed published-client client-go-peer second-types
 
 .PHONY: project1 project2a project2b project2c
 project1: ## stage 1: a standalone key-value service
