@@ -54,13 +54,16 @@ test: deps ## every test: units, stages, real processes, simulator seeds, raft-r
 	$(CARGO_TEST) --no-run
 	@# JuiceFS mostly waits. The tests have built the binary; `build` would compile most of it again, because test
 	@# dependencies select other features.
-	$(MAKE) --no-print-directory BINARY= -j2 workspace-tests juicefs
-	$(MAKE) --no-print-directory BINARY= -j2 published-client client-go-peer mixed second-types
+	$(MAKE) --no-print-directory BINARY= -j2 workspace-tests juicefs published-client-build
+	$(MAKE) --no-print-directory BINARY= -j2 published-client client-go-peer mixed second-types some-seeds
 
-.PHONY: workspace-tests
+.PHONY: workspace-tests some-seeds published-client-build
 workspace-tests:
 	$(CARGO_TEST)
+some-seeds:
 	$(SIM) --seeds 60
+published-client-build:
+	cd tests/published-client && CARGO_TARGET_DIR=$(CACHE)/published-client nice cargo test --no-run
 
 .PHONY: project1 project2a project2b project2c
 project1: ## stage 1: a standalone key-value service
