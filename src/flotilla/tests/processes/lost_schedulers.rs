@@ -215,10 +215,6 @@ async fn three_empty_schedulers_are_recovered_from_the_stores() {
     let plan = run(&cluster, &format!("{recover} --allow-missing"), 0);
     assert!(plan.contains("dry run") && plan.contains("GC barriers"), "{plan}");
     assert!(run(&cluster, &format!("{recover} --allow-missing --yes"), 0).contains("recovered;"));
-    assert!(run(&cluster, &format!("{recover} --yes"), 0).contains("nothing to recover"));
-    progress.check(&cluster, &client).await;
-    cluster.stores[2].start();
-    wait_for_status(&cluster, 0, "\"healthy\":true");
     for endpoint in cluster.endpoints.chunks(1) {
         wait_for_async("the cluster id at every member", async || {
             let other = Client::connect(endpoint, patient()).await.ok()?;
@@ -226,6 +222,10 @@ async fn three_empty_schedulers_are_recovered_from_the_stores() {
         })
         .await;
     }
+    assert!(run(&cluster, &format!("{recover} --yes"), 0).contains("nothing to recover"));
+    progress.check(&cluster, &client).await;
+    cluster.stores[2].start();
+    wait_for_status(&cluster, 0, "\"healthy\":true");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
