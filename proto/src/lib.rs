@@ -6,8 +6,8 @@
 //!   numbers of kvproto, `eraftpb` those of raft-rs 0.7, `etcdserverpb` those of etcd;
 //!   [`flotillapb`] is specific to this project. Every `bytes` field is a [`bytes::Bytes`]. Service
 //!   stubs exist only with the feature `grpc`.
-//! - **Written by hand**: [`ids`] (typed ids), [`codec`] (memcomparable keys) and [`limits`]
-//!   (limits of requests and messages).
+//! - **Written by hand**: [`ids`] (typed ids), [`codec`] (memcomparable keys), [`escape`] (keys as
+//!   text) and [`limits`] (limits of requests and messages).
 //!
 //! Invariant: a field number never changes and is never reused. `tests/wire.rs` checks this with
 //! encodings written by hand.
@@ -18,6 +18,7 @@
 #![warn(missing_docs)]
 
 pub mod codec;
+pub mod escape;
 pub mod ids;
 pub mod limits;
 mod store_address;

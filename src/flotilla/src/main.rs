@@ -16,7 +16,6 @@ mod cli;
 mod context;
 mod dirs;
 mod endpoints;
-mod escape;
 mod explain;
 mod failure;
 mod interrupt;
@@ -38,6 +37,7 @@ use std::io::IsTerminal;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser};
+use proto::escape;
 use tokio::runtime::{Builder, Runtime};
 
 use cli::{Cli, Verb};

@@ -16,17 +16,20 @@ use bytes::Bytes;
 
 /// Why a typed key or value cannot be parsed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum EscapeError {
+pub enum EscapeError {
+    /// A backslash is followed by this character.
     #[error("unknown escape '\\{0}' (valid escapes: \\xNN \\0 \\t \\n \\r \\\\)")]
     UnknownEscape(char),
+    /// The text ends with a backslash.
     #[error("incomplete escape at the end (for a literal backslash, type '\\\\')")]
     Unfinished,
+    /// This text stands where two hex digits are expected.
     #[error("'{0}' is not a pair of hex digits")]
     NotHex(String),
 }
 
 /// Parses a typed key or value.
-pub(crate) fn parse(typed: &str) -> Result<Bytes, EscapeError> {
+pub fn parse(typed: &str) -> Result<Bytes, EscapeError> {
     if let Some(digits) = typed.strip_prefix("x'").and_then(|rest| rest.strip_suffix('\'')) {
         return parse_hex(digits);
     }
@@ -54,7 +57,7 @@ pub(crate) fn parse(typed: &str) -> Result<Bytes, EscapeError> {
 }
 
 /// Parses a string of hex digits.
-pub(crate) fn parse_hex(digits: &str) -> Result<Bytes, EscapeError> {
+pub fn parse_hex(digits: &str) -> Result<Bytes, EscapeError> {
     let pairs = digits.as_bytes().chunks(2);
     pairs.map(|pair| hex_byte(&String::from_utf8_lossy(pair))).collect()
 }
@@ -66,7 +69,7 @@ fn hex_byte(digits: &str) -> Result<u8, EscapeError> {
 }
 
 /// Escapes bytes, so that the text is safe to print on a terminal and `parse` restores the bytes.
-pub(crate) fn show(bytes: &[u8]) -> String {
+pub fn show(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for c in chunk.valid().chars() {
