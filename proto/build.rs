@@ -38,6 +38,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".raft_serverpb.RaftMessage.merge_target")
         .boxed(".kvrpcpb.KvPair.error")
         .boxed(".eraftpb.Message.snapshot")
+        .boxed(".pdpb.StoreStats.activity")
         .build_client(services)
         .build_server(services)
         .emit_rerun_if_changed(false)
