@@ -16,6 +16,7 @@ use proto::kvrpcpb::{
 };
 use raftstore::RequestHeader;
 use raftstore::keys::{RawCf, raw_user_key};
+use raftstore::raw_value;
 
 use crate::backend::ReadError;
 use crate::backend::{RawSnapshot, RegionReader};
@@ -70,6 +71,9 @@ impl ScanOptions {
             match rows.push(self.encoding, raw_user_key(iter.key()), value)? {
                 Pushed::Added => {
                     snapshot.count(raw_user_key(iter.key()), value.len());
+                    if let Some(expiries) = &mut rows.expiries {
+                        expiries.push(expires_at_ms(iter.value())?);
+                    }
                     left -= 1;
                 }
                 Pushed::Skipped => {}
@@ -82,6 +86,11 @@ impl ScanOptions {
         }
         Ok(())
     }
+}
+
+/// The expiry of a stored value; 0 if it has none.
+fn expires_at_ms(stored: &[u8]) -> engine::Result<u64> {
+    Ok(raw_value::decode_slice(stored)?.expires_at.map_or(0, |at| at.0))
 }
 
 /// What happens to the result of a scan that exceeds the limit of one response.
@@ -103,6 +112,8 @@ struct Rows<'a> {
     buffer: BytesMut,
     /// End offsets of each row's key and value in `buffer`.
     ends: Vec<(usize, usize)>,
+    /// The expiry of each row, if the request asks for it.
+    expiries: Option<Vec<u64>>,
 }
 
 enum Pushed {
@@ -116,7 +127,8 @@ enum Pushed {
 impl<'a> Rows<'a> {
     fn new(rpc: &'static str, oversize: OversizePolicy, reader: &'a RegionReader<'a>) -> Rows<'a> {
         let bytes_max = reader.reply_bytes_max();
-        Rows { rpc, oversize, reader, bytes_max, buffer: BytesMut::new(), ends: Vec::new() }
+        let (buffer, ends) = (BytesMut::new(), Vec::new());
+        Rows { rpc, oversize, reader, bytes_max, buffer, ends, expiries: None }
     }
 
     fn push(
@@ -166,17 +178,27 @@ impl<'a> Rows<'a> {
 pub(crate) struct Scan {
     options: ScanOptions,
     bounds: KeyBounds,
+    with_expiry: bool,
 }
 
 impl ReadHandler for Scan {
     type Request = RawScanRequest;
 
     fn parse(request: RawScanRequest) -> Result<(RequestHeader, Scan), InvalidRequest> {
-        let RawScanRequest { context, start_key, limit, key_only, cf, reverse, end_key } = request;
+        let RawScanRequest {
+            context,
+            start_key,
+            limit,
+            key_only,
+            cf,
+            reverse,
+            end_key,
+            with_expiry,
+        } = request;
         let (header, encoding) = parse_context(context)?;
         let options = ScanOptions { cf: check_cf(&cf)?, encoding, limit, key_only, reverse };
         let bounds = options.bounds(start_key, end_key);
-        Ok((header, Scan { options, bounds }))
+        Ok((header, Scan { options, bounds, with_expiry }))
     }
 }
 
@@ -185,8 +207,10 @@ impl RegionRead for Scan {
 
     fn run(&self, reader: &RegionReader<'_>) -> Result<RawScanResponse, ReadError> {
         let mut rows = Rows::new("RawScan", OversizePolicy::Truncate, reader);
+        rows.expiries = self.with_expiry.then(Vec::new);
         self.options.scan(&reader.snapshot(), &self.bounds, &mut rows)?;
-        Ok(RawScanResponse { region_error: None, kvs: rows.into_pairs() })
+        let expires_at_ms = rows.expiries.take().unwrap_or_default();
+        Ok(RawScanResponse { region_error: None, kvs: rows.into_pairs(), expires_at_ms })
     }
 }
 

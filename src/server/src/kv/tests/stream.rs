@@ -131,7 +131,7 @@ async fn a_large_scan_is_truncated_only_for_our_own_client() {
     }
     let scan = || Cmd::RawScan(RawScanRequest { limit: 5, ..Default::default() });
     let keys = |response| match response {
-        ResponseCmd::RawScan(RawScanResponse { region_error: None, kvs }) => {
+        ResponseCmd::RawScan(RawScanResponse { region_error: None, kvs, .. }) => {
             kvs.iter().map(|pair| text(&pair.key)).collect::<String>()
         }
         other => panic!("{other:?}"),
