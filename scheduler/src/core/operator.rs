@@ -314,6 +314,7 @@ impl Operator {
             state: self.state as i32,
             reason: self.reason.clone(),
             age_ms: now_ms.saturating_sub(self.started_ms),
+            step_age_ms: Some(now_ms.saturating_sub(self.step_started_ms)),
         }
     }
 }

@@ -19,7 +19,7 @@ fn required_role(path: &str) -> Option<Role> {
     let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or((path, ""));
     Some(match (service, method) {
         ("tikvpb.Tikv", "UnsafeDestroyRange") => Role::Admin,
-        ("tikvpb.Tikv", "SplitRegion") => Role::Client,
+        ("tikvpb.Tikv", "SplitRegion") | ("flotilla.Locks", _) => Role::Client,
         ("tikvpb.Tikv" | "flotilla.Kv" | "keyspacepb.Keyspace", _) => Role::Restricted,
         ("pdpb.PD", _) => return pd_role(method),
         ("etcdserverpb.KV", "Put" | "Txn") => Role::Client,
