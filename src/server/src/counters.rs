@@ -2,8 +2,11 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use metrics::Histogram;
 use parking_lot::Mutex;
 use txn::KeyError;
+
+use crate::request_times::RequestTimes;
 
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
@@ -50,6 +53,11 @@ pub struct Counters {
     pub corrupt_keys: Counter,
     /// The last of these errors.
     last_corruption: Mutex<String>,
+    pub(crate) request_times: RequestTimes,
+    /// Jobs that the transaction worker finds when it takes work.
+    pub(crate) txn_queue: Histogram,
+    /// Lag of the followers of the regions led here, at each scrape.
+    pub(crate) follower_lag: Histogram,
 }
 
 impl Counters {

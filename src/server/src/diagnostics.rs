@@ -1,11 +1,13 @@
 //! Status of a process: `flotilla.Diagnostics` over gRPC; `/livez`, `/readyz`, `/metrics` over
 //! HTTP/1.1 on the same port. No keys or values are shown.
 
-use std::fmt::Write as _;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
+use metrics::{Exposition, Histogram};
 use parking_lot::Mutex;
 use proto::flotillapb::diagnostics_server::Diagnostics;
 use proto::flotillapb::{
@@ -156,24 +158,23 @@ impl DiagnosticsService {
 
     async fn metrics(&self) -> String {
         let store = self.store_status().await;
-        let mut text = String::new();
+        let (mut page, kv) = (Exposition::new("flotilla_"), &self.info.kv);
         for (name, value) in self.counters(store.as_ref()) {
-            // Writing to a string does not fail.
-            let _ = writeln!(text, "# TYPE flotilla_{name} counter\nflotilla_{name} {value}");
+            page.counter(&name, value);
         }
-        for (kind, name, value) in self.info.acceptor.metrics() {
-            let _ = writeln!(text, "# TYPE flotilla_{name} {kind}\nflotilla_{name} {value}");
+        page.extend(&self.info.acceptor.metrics());
+        kv.request_times.expose(&mut page);
+        if let Some(router) = &self.store {
+            router.histograms().expose(&mut page);
         }
+        page.histogram("queue_length", Some(("queue", "txn")), &kv.txn_queue);
         if let Some(scheduler) = &self.info.scheduler {
-            let reachable = u64::from(scheduler.is_reachable());
-            let _ = writeln!(text, "# TYPE flotilla_scheduler_reachable gauge");
-            let _ = writeln!(text, "flotilla_scheduler_reachable {reachable}");
+            page.gauge("scheduler_reachable", scheduler.is_reachable().into());
         }
         if let Some(store) = store {
+            expose_follower_lag(&store, &kv.follower_lag, &mut page);
             let led = store.regions.iter().filter(|r| r.raft.role == Role::Leader).count();
-            let mut gauge = |name: &str, value: usize| {
-                let _ = writeln!(text, "# TYPE flotilla_{name} gauge\nflotilla_{name} {value}");
-            };
+            let mut gauge = |name: &str, value: usize| page.gauge(name, value as u64);
             gauge("regions", store.regions.len());
             gauge("regions_led", led);
             let hibernated = store.regions.iter().filter(|r| r.hibernating).count();
@@ -188,7 +189,7 @@ impl DiagnosticsService {
             gauge("snapshots_sending", store.snapshots_sending);
             gauge("snapshots_installing", store.snapshots_installing);
         }
-        text
+        page.finish()
     }
 
     /// Adds the HTTP/1.1 routes to `router`.
@@ -211,9 +212,27 @@ impl DiagnosticsService {
                 "/metrics",
                 get(move || {
                     let metrics = metrics.clone();
-                    async move { metrics.metrics().await }
+                    async move { ([(CONTENT_TYPE, metrics::CONTENT_TYPE)], metrics.metrics().await) }
                 }),
             )
+    }
+}
+
+/// How many committed entries the followers of the regions led here have not acknowledged.
+fn expose_follower_lag(store: &StoreStatus, lags: &Histogram, page: &mut Exposition) {
+    let mut by_store = BTreeMap::<u64, u64>::new();
+    for led in store.regions.iter().filter(|region| region.raft.role == Role::Leader) {
+        for peer in led.region.peers.iter().filter(|peer| peer.id != led.peer.id) {
+            let progress = led.raft.progress.iter().find(|progress| progress.id.0 == peer.id);
+            let lag = progress.map_or(0, |known| led.raft.commit.0.saturating_sub(known.matched.0));
+            lags.record(lag);
+            let most = by_store.entry(peer.store_id).or_default();
+            *most = lag.max(*most);
+        }
+    }
+    page.histogram("follower_lag_entries", None, lags);
+    for (store, lag) in by_store {
+        page.labelled_gauge("follower_lag_max_entries", Some(("store", &store.to_string())), lag);
     }
 }
 

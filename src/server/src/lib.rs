@@ -5,7 +5,7 @@
 //! - [`kv`]: the key-value services. [`backend`]: the store or engine that serves them.
 //! - [`node`]: starts and stops a process, talks to the scheduler, runs background workers.
 //! - [`config`]: settings. [`limits`]: the checks on requests. [`diagnostics`]: status, metrics,
-//!   health.
+//!   health. `request_times`: latencies.
 //! - `disk_space`: which writes are refused when the disk is nearly full. `scheduler_client`: calls
 //!   to the scheduler.
 //! - `memory_shares`: how the memory budget is divided. `response_memory`: the share of responses.
@@ -27,6 +27,7 @@ mod led_regions;
 pub mod limits;
 mod memory_shares;
 pub mod node;
+mod request_times;
 mod response_memory;
 mod scheduler_client;
 mod wall_clock;

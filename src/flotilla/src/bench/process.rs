@@ -2,40 +2,14 @@
 
 use std::fs;
 
-/// Clock ticks per second in `/proc`: 100 on every Linux.
-const TICKS_PER_SECOND: f64 = 100.0;
+use metrics::process::{TICKS_PER_SECOND, cpu_seconds, resident_bytes};
 
 /// A process id.
 pub(super) type Pid = u32;
 
-/// User and system time of a process in seconds; 0 if it has ended.
-fn cpu_seconds(pid: Pid) -> f64 {
-    let Some(stat) = Stat::read(pid) else { return 0.0 };
-    stat.cpu_ticks as f64 / TICKS_PER_SECOND
-}
-
 /// Resident memory of a process in KiB; 0 if it has ended.
 pub(super) fn resident_kib(pid: Pid) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    line.and_then(|line| line.split_whitespace().next()?.parse().ok()).unwrap_or_default()
-}
-
-struct Stat {
-    cpu_ticks: u64,
-}
-
-impl Stat {
-    fn read(pid: Pid) -> Option<Self> {
-        Self::parse(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
-    }
-
-    fn parse(stat: &str) -> Option<Self> {
-        // The process name, in parentheses, may contain spaces and parentheses.
-        let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
-        let number = |index: usize| fields.get(index)?.parse::<u64>().ok();
-        Some(Self { cpu_ticks: number(11)? + number(12)? })
-    }
+    resident_bytes(pid) >> 10
 }
 
 /// Non-idle time of all processors in seconds.
@@ -88,13 +62,6 @@ impl CpuMeter {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_process_name_may_contain_parentheses() {
-        let line = "17 (a) b (c)) S 5 17 17 0 -1 4194560 1 0 0 0 120 30 0 0 20 0 1 0 1 1";
-        let stat = Stat::parse(line).expect("a stat line");
-        assert_eq!(stat.cpu_ticks, 150);
-    }
 
     #[test]
     fn processor_time_increases_while_computing() {

@@ -23,6 +23,7 @@ pub(super) struct ApplyLoop {
 impl ApplyLoop {
     pub(super) fn run(mut self, queue: &Receiver<Vec<ApplyTask>>) -> Result<(), String> {
         while let Ok(mut tasks) = queue.recv() {
+            self.counters.histograms.apply_queue.record(1 + queue.len() as u64);
             while tasks.len() < TASKS_MAX
                 && let Ok(more) = queue.try_recv()
             {

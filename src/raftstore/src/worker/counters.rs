@@ -2,12 +2,34 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use metrics::{Exposition, Histogram};
+
+/// Durations and queue lengths. A thread records the length of its queue when it takes work.
+#[derive(Debug, Default)]
+pub struct Histograms {
+    pub log_sync: Histogram,
+    pub(super) store_queue: Histogram,
+    pub(super) log_queue: Histogram,
+    pub(super) apply_queue: Histogram,
+}
+
+impl Histograms {
+    /// Ends with the queues, so that the caller can add its own.
+    pub fn expose(&self, page: &mut Exposition) {
+        page.histogram("log_sync_duration_seconds", None, &self.log_sync);
+        page.histogram("queue_length", Some(("queue", "store")), &self.store_queue);
+        page.histogram("queue_length", Some(("queue", "log")), &self.log_queue);
+        page.histogram("queue_length", Some(("queue", "apply")), &self.apply_queue);
+    }
+}
+
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {
         /// Counters that only grow; shared by the threads.
         #[derive(Debug, Default)]
         pub struct Counters {
             $($(#[$doc])* pub(super) $name: AtomicU64,)*
+            pub(super) histograms: Histograms,
         }
 
         /// The values of [`Counters`] at one time.

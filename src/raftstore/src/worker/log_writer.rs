@@ -5,7 +5,7 @@
 //! log writer starts as soon as a write arrives.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::Receiver;
 use engine::Engine;
@@ -28,6 +28,7 @@ impl LogWriter {
     pub(super) fn run(self, writes: &Receiver<LogWrite>) -> Result<(), String> {
         let mut last_number = 0;
         while let Ok(first) = writes.recv() {
+            self.counters.histograms.log_queue.record(1 + writes.len() as u64);
             let LogWrite { mut number, mut batch, mut sync } = first;
             assert!(number > last_number, "log writes come in order");
             let mut merged = 1;
@@ -43,10 +44,12 @@ impl LogWriter {
             let bytes = batch.size_bytes();
             self.engine.write(&batch).map_err(|error| format!("log write: {error}"))?;
             if sync {
+                let started = Instant::now();
                 self.engine.sync().map_err(|error| format!("log sync: {error}"))?;
                 if let Some(delay) = self.delay {
                     std::thread::sleep(delay);
                 }
+                self.counters.histograms.log_sync.record_duration(started.elapsed());
                 add(&self.counters.log_syncs, 1);
             }
             add(&self.counters.log_writes, merged);

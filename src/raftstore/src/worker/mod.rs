@@ -61,7 +61,7 @@ use crate::snapshot::SnapshotFiles;
 use crate::store::Store;
 
 pub use clock::Clock;
-pub use counters::{Counters, CountersView};
+pub use counters::{Counters, CountersView, Histograms};
 pub use interfaces::{SchedulerSender, SnapshotDone, StoreEnvironment, Transport};
 pub use options::WorkerOptions;
 pub use router::{RAFT_BYTES_QUEUED_MAX, RAFT_MESSAGES_QUEUED_MAX, Router, SendError};

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crossbeam_channel::Sender;
 use proto::raft_serverpb::RaftMessage;
 
-use super::counters::{Counters, CountersView, add};
+use super::counters::{Counters, CountersView, Histograms, add};
 use crate::msg::StoreMsg;
 
 /// Maximum number of Raft messages that wait for the store loop. Further ones are dropped: Raft
@@ -93,6 +93,10 @@ impl Router {
     /// The work of the threads so far.
     pub fn counters(&self) -> CountersView {
         self.counters.view()
+    }
+
+    pub fn histograms(&self) -> &Histograms {
+        &self.counters.histograms
     }
 
     /// Whether the store's log writes have not completed for an election timeout. Does not wait for

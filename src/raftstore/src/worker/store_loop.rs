@@ -148,6 +148,9 @@ impl StoreLoop {
         inputs: &Receiver<Input>,
         in_flight: &mut LogWritesInFlight,
     ) -> bool {
+        if first.is_ok() {
+            self.counters.histograms.store_queue.record(1 + inputs.len() as u64);
+        }
         let (mut arrival, mut taken) = (first, 0);
         loop {
             match arrival {

@@ -18,6 +18,7 @@ use super::access::{DataAccess, check, restricted_caller};
 use super::client_kind::ClientKind;
 use super::sent_memory::keep_until_sent;
 use crate::limits::InvalidRequest;
+use crate::request_times::Timed;
 use crate::response_memory::ReservedMemory;
 
 /// Takes the response to one request.
@@ -39,7 +40,9 @@ pub(crate) trait ResponseSink<R>: Sized + Send + 'static {
 }
 
 /// A response message that can carry errors.
-pub(crate) trait KvResponse: prost::Message + Default + Sized + Send + 'static {
+pub(crate) trait KvResponse:
+    prost::Message + Timed + Default + Sized + Send + 'static
+{
     fn from_region_error(error: errorpb::Error) -> Self;
 
     /// A final error: clients must not retry.

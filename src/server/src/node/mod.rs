@@ -25,6 +25,7 @@
 //!
 //! Tests: `tests/cluster` (whole processes on the in-memory engine), `tests/data_dir.rs` (RocksDB).
 
+mod activity;
 mod advertised_address;
 mod checkpoints;
 mod connections;

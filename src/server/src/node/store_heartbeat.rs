@@ -14,6 +14,7 @@ use raftstore::RegionStatus;
 use raftstore::snapshot::Slots;
 use tokio::time::Instant;
 
+use super::activity::Reading;
 use super::disk_reserve::{self, FileSystem};
 use super::region_heartbeats::RegionHeartbeats;
 use crate::diagnostics::DiagnosticsService;
@@ -54,6 +55,7 @@ pub(super) async fn heartbeats(
     let mut last_sent = unix_seconds();
     let mut unreachable_since: Option<Instant> = None;
     let mut reported = std::collections::BTreeSet::new();
+    let mut reading = Reading::take(&source.diagnostics);
     let mut interval = tokio::time::interval(period);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -69,6 +71,8 @@ pub(super) async fn heartbeats(
         }
         let now = unix_seconds();
         source.update(&mut stats, TimeInterval { start_timestamp: last_sent, end_timestamp: now });
+        let earlier = std::mem::replace(&mut reading, Reading::take(&source.diagnostics));
+        stats.activity = Some(Box::new(reading.since(&earlier, period)));
         match scheduler.heartbeat(stats.clone()).await {
             Ok(response) if response.state() == NodeState::Removed => {
                 let reason = "this store was removed from the cluster permanently; to join again, \

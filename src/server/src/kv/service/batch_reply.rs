@@ -10,6 +10,7 @@ use crate::response_memory::ReservedMemory;
 pub(crate) struct BatchReply<R> {
     queue: Arc<ResponseQueue>,
     id: u64,
+    received_us: u64,
     wrap: fn(R) -> ResponseCmd,
 }
 
@@ -19,7 +20,7 @@ impl<R> BatchReply<R> {
         id: u64,
         wrap: fn(R) -> ResponseCmd,
     ) -> BatchReply<R> {
-        BatchReply { queue: queue.clone(), id, wrap }
+        BatchReply { queue: queue.clone(), id, received_us: queue.received_us(), wrap }
     }
 }
 
@@ -33,11 +34,13 @@ impl<R: KvResponse> ResponseSink<R> for BatchReply<R> {
     }
 
     fn send(self, response: R) {
+        self.queue.times().record::<R>(self.received_us);
         let bytes = response.encoded_len();
         self.queue.push(self.id, (self.wrap)(response), bytes);
     }
 
     fn send_large(self, response: R, mut memory: ReservedMemory) {
+        self.queue.times().record::<R>(self.received_us);
         let bytes = response.encoded_len();
         memory.complete(bytes);
         self.queue.push_large(self.id, (self.wrap)(response), bytes, memory);

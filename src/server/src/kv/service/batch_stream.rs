@@ -80,10 +80,14 @@ enum Stopped {
     UsedUp,
 }
 
+fn new_queue(client: ClientKind, handlers: &KvHandlers) -> ResponseQueue {
+    ResponseQueue::new(client, handlers.response_memory().clone(), handlers.counters.clone())
+}
+
 impl<I> BatchStream<I> {
     /// Serves a client of TiKV.
     pub(crate) fn new(handlers: KvHandlers, requests: I) -> BatchStream<I> {
-        let queue = ResponseQueue::new(ClientKind::Tikv, handlers.response_memory().clone());
+        let queue = new_queue(ClientKind::Tikv, &handlers);
         BatchStream {
             large: LargeRequests::new(handlers.request_memory.clone()),
             handlers,
@@ -100,7 +104,7 @@ impl<I> BatchStream<I> {
     }
 
     pub(crate) fn for_client(mut self, client: ClientKind) -> BatchStream<I> {
-        self.queue = Arc::new(ResponseQueue::new(client, self.handlers.response_memory().clone()));
+        self.queue = Arc::new(new_queue(client, &self.handlers));
         self
     }
 
@@ -117,6 +121,7 @@ impl<I> BatchStream<I> {
                 batch.requests.len()
             )));
         }
+        self.queue.note_received();
         self.waiting = batch.request_ids.into_iter().zip(batch.requests);
         Ok(())
     }

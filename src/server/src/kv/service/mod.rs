@@ -27,7 +27,7 @@ use tonic::{Request, Response, Status, Streaming};
 use self::batch_body::BatchBody;
 use self::batch_stream::BatchStream;
 use super::KvHandlers;
-use super::access::restricted_caller;
+use super::access::{DataAccess, restricted_caller};
 use super::client_kind::ClientKind;
 use super::raw::batch::{BatchDelete, BatchGet, BatchPut, DeleteRange};
 use super::raw::checksum::Checksum;
@@ -37,7 +37,7 @@ use super::raw::point::{Delete, Get, GetKeyTtl, Put};
 use super::raw::scan::{BatchScan, Scan};
 use super::raw::session::{Append, OpenSession, Write};
 use super::sent_memory::replace_body;
-use super::sink::unary;
+use super::sink::{KvResponse, UnaryReply, unary};
 
 type RpcResult<R> = Result<Response<R>, Status>;
 
@@ -50,66 +50,75 @@ impl Service {
     pub fn new(handlers: KvHandlers) -> Service {
         Service { handlers }
     }
+
+    async fn unary<Q: DataAccess, R: KvResponse>(
+        &self,
+        call: Request<Q>,
+        start: impl FnOnce(Q, UnaryReply<R>),
+    ) -> RpcResult<R> {
+        let _timer = self.handlers.counters.request_times.start::<R>();
+        unary(call, start).await
+    }
 }
 
 #[tonic::async_trait]
 impl Tikv for Service {
     async fn raw_get(&self, request: Request<RawGetRequest>) -> RpcResult<RawGetResponse> {
-        unary(request, |request, sink| self.handlers.read::<Get>(request, sink)).await
+        self.unary(request, |request, sink| self.handlers.read::<Get>(request, sink)).await
     }
 
     async fn raw_batch_get(
         &self,
         request: Request<RawBatchGetRequest>,
     ) -> RpcResult<RawBatchGetResponse> {
-        unary(request, |request, sink| self.handlers.read::<BatchGet>(request, sink)).await
+        self.unary(request, |request, sink| self.handlers.read::<BatchGet>(request, sink)).await
     }
 
     async fn raw_put(&self, request: Request<RawPutRequest>) -> RpcResult<RawPutResponse> {
-        unary(request, |request, sink| self.handlers.write::<Put>(request, sink)).await
+        self.unary(request, |request, sink| self.handlers.write::<Put>(request, sink)).await
     }
 
     async fn raw_batch_put(
         &self,
         request: Request<RawBatchPutRequest>,
     ) -> RpcResult<RawBatchPutResponse> {
-        unary(request, |request, sink| self.handlers.write::<BatchPut>(request, sink)).await
+        self.unary(request, |request, sink| self.handlers.write::<BatchPut>(request, sink)).await
     }
 
     async fn raw_delete(&self, request: Request<RawDeleteRequest>) -> RpcResult<RawDeleteResponse> {
-        unary(request, |request, sink| self.handlers.write::<Delete>(request, sink)).await
+        self.unary(request, |request, sink| self.handlers.write::<Delete>(request, sink)).await
     }
 
     async fn raw_batch_delete(
         &self,
         request: Request<RawBatchDeleteRequest>,
     ) -> RpcResult<RawBatchDeleteResponse> {
-        unary(request, |request, sink| self.handlers.write::<BatchDelete>(request, sink)).await
+        self.unary(request, |request, sink| self.handlers.write::<BatchDelete>(request, sink)).await
     }
 
     async fn raw_scan(&self, request: Request<RawScanRequest>) -> RpcResult<RawScanResponse> {
-        unary(request, |request, sink| self.handlers.read::<Scan>(request, sink)).await
+        self.unary(request, |request, sink| self.handlers.read::<Scan>(request, sink)).await
     }
 
     async fn raw_delete_range(
         &self,
         request: Request<RawDeleteRangeRequest>,
     ) -> RpcResult<RawDeleteRangeResponse> {
-        unary(request, |request, sink| self.handlers.write::<DeleteRange>(request, sink)).await
+        self.unary(request, |request, sink| self.handlers.write::<DeleteRange>(request, sink)).await
     }
 
     async fn raw_batch_scan(
         &self,
         request: Request<RawBatchScanRequest>,
     ) -> RpcResult<RawBatchScanResponse> {
-        unary(request, |request, sink| self.handlers.read::<BatchScan>(request, sink)).await
+        self.unary(request, |request, sink| self.handlers.read::<BatchScan>(request, sink)).await
     }
 
     async fn raw_get_key_ttl(
         &self,
         request: Request<RawGetKeyTtlRequest>,
     ) -> RpcResult<RawGetKeyTtlResponse> {
-        unary(request, |request, sink| self.handlers.read::<GetKeyTtl>(request, sink)).await
+        self.unary(request, |request, sink| self.handlers.read::<GetKeyTtl>(request, sink)).await
     }
 
     async fn raw_coprocessor(
@@ -139,84 +148,84 @@ impl Tikv for Service {
         &self,
         request: Request<RawCasRequest>,
     ) -> RpcResult<RawCasResponse> {
-        unary(request, |request, sink| self.handlers.write::<RawSwap>(request, sink)).await
+        self.unary(request, |request, sink| self.handlers.write::<RawSwap>(request, sink)).await
     }
 
     async fn raw_checksum(
         &self,
         request: Request<RawChecksumRequest>,
     ) -> RpcResult<RawChecksumResponse> {
-        unary(request, |request, sink| self.handlers.read::<Checksum>(request, sink)).await
+        self.unary(request, |request, sink| self.handlers.read::<Checksum>(request, sink)).await
     }
 
     async fn kv_get(&self, request: Request<GetRequest>) -> RpcResult<GetResponse> {
-        unary(request, |request, sink| self.handlers.command(request, sink)).await
+        self.unary(request, |request, sink| self.handlers.command(request, sink)).await
     }
 
     async fn kv_scan(&self, request: Request<ScanRequest>) -> RpcResult<ScanResponse> {
-        unary(request, |request, sink| self.handlers.command(request, sink)).await
+        self.unary(request, |request, sink| self.handlers.command(request, sink)).await
     }
 
     async fn kv_prewrite(&self, request: Request<PrewriteRequest>) -> RpcResult<PrewriteResponse> {
-        unary(request, |request, sink| self.handlers.command(request, sink)).await
+        self.unary(request, |request, sink| self.handlers.command(request, sink)).await
     }
 
     async fn kv_pessimistic_lock(
         &self,
         request: Request<PessimisticLockRequest>,
     ) -> RpcResult<PessimisticLockResponse> {
-        unary(request, |request, sink| self.handlers.command(request, sink)).await
+        self.unary(request, |request, sink| self.handlers.command(request, sink)).await
     }
 
     async fn kv_pessimistic_rollback(
         &self,
         request: Request<PessimisticRollbackRequest>,
     ) -> RpcResult<PessimisticRollbackResponse> {
-        unary(request, |request, sink| self.handlers.pessimistic_rollback(request, sink)).await
+        self.unary(request, |request, sink| self.handlers.pessimistic_rollback(request, sink)).await
     }
 
     async fn kv_txn_heart_beat(
         &self,
         request: Request<TxnHeartBeatRequest>,
     ) -> RpcResult<TxnHeartBeatResponse> {
-        unary(request, |request, sink| self.handlers.command(request, sink)).await
+        self.unary(request, |request, sink| self.handlers.command(request, sink)).await
     }
 
     async fn kv_check_txn_status(
         &self,
         request: Request<CheckTxnStatusRequest>,
     ) -> RpcResult<CheckTxnStatusResponse> {
-        unary(request, |request, sink| self.handlers.command(request, sink)).await
+        self.unary(request, |request, sink| self.handlers.command(request, sink)).await
     }
 
     async fn kv_check_secondary_locks(
         &self,
         request: Request<CheckSecondaryLocksRequest>,
     ) -> RpcResult<CheckSecondaryLocksResponse> {
-        unary(request, |request, sink| self.handlers.command(request, sink)).await
+        self.unary(request, |request, sink| self.handlers.command(request, sink)).await
     }
 
     async fn kv_cleanup(&self, request: Request<CleanupRequest>) -> RpcResult<CleanupResponse> {
-        unary(request, |request, sink| self.handlers.command(request, sink)).await
+        self.unary(request, |request, sink| self.handlers.command(request, sink)).await
     }
 
     async fn kv_commit(&self, request: Request<CommitRequest>) -> RpcResult<CommitResponse> {
-        unary(request, |request, sink| self.handlers.command(request, sink)).await
+        self.unary(request, |request, sink| self.handlers.command(request, sink)).await
     }
 
     async fn kv_batch_get(&self, request: Request<BatchGetRequest>) -> RpcResult<BatchGetResponse> {
-        unary(request, |request, sink| self.handlers.command(request, sink)).await
+        self.unary(request, |request, sink| self.handlers.command(request, sink)).await
     }
 
     async fn kv_batch_rollback(
         &self,
         request: Request<BatchRollbackRequest>,
     ) -> RpcResult<BatchRollbackResponse> {
-        unary(request, |request, sink| self.handlers.command(request, sink)).await
+        self.unary(request, |request, sink| self.handlers.command(request, sink)).await
     }
 
     async fn kv_scan_lock(&self, request: Request<ScanLockRequest>) -> RpcResult<ScanLockResponse> {
-        unary(request, |request, sink| self.handlers.command(request, sink)).await
+        self.unary(request, |request, sink| self.handlers.command(request, sink)).await
     }
 
     async fn kv_resolve_lock(
@@ -224,7 +233,7 @@ impl Tikv for Service {
         request: Request<ResolveLockRequest>,
     ) -> RpcResult<ResolveLockResponse> {
         let restricted = restricted_caller(&request);
-        unary(request, |request, sink| match restricted {
+        self.unary(request, |request, sink| match restricted {
             Some(caller) => self.handlers.resolve_restricted(request, caller.rights(), sink),
             None => self.handlers.command(request, sink),
         })
@@ -235,20 +244,21 @@ impl Tikv for Service {
         &self,
         request: Request<MvccGetByKeyRequest>,
     ) -> RpcResult<MvccGetByKeyResponse> {
-        unary(request, |request, sink| self.handlers.command(request, sink)).await
+        self.unary(request, |request, sink| self.handlers.command(request, sink)).await
     }
 
     async fn kv_delete_range(
         &self,
         request: Request<DeleteRangeRequest>,
     ) -> RpcResult<DeleteRangeResponse> {
-        unary(request, |request, sink| self.handlers.delete_range(request, sink)).await
+        self.unary(request, |request, sink| self.handlers.delete_range(request, sink)).await
     }
 
     async fn split_region(
         &self,
         request: Request<SplitRegionRequest>,
     ) -> RpcResult<SplitRegionResponse> {
+        let _timer = self.handlers.counters.request_times.start::<SplitRegionResponse>();
         Ok(Response::new(self.handlers.split_region(request.into_inner()).await))
     }
 
@@ -256,6 +266,7 @@ impl Tikv for Service {
         &self,
         request: Request<UnsafeDestroyRangeRequest>,
     ) -> RpcResult<UnsafeDestroyRangeResponse> {
+        let _timer = self.handlers.counters.request_times.start::<UnsafeDestroyRangeResponse>();
         self.handlers.destroy_range(request.into_inner()).await
     }
 
@@ -286,24 +297,25 @@ impl Tikv for Service {
 #[tonic::async_trait]
 impl Kv for Service {
     async fn write(&self, request: Request<WriteRequest>) -> RpcResult<WriteResponse> {
-        unary(request, |request, sink| self.handlers.write::<Write>(request, sink)).await
+        self.unary(request, |request, sink| self.handlers.write::<Write>(request, sink)).await
     }
 
     async fn open_session(
         &self,
         request: Request<OpenSessionRequest>,
     ) -> RpcResult<OpenSessionResponse> {
-        unary(request, |request, sink| self.handlers.write::<OpenSession>(request, sink)).await
+        self.unary(request, |request, sink| self.handlers.write::<OpenSession>(request, sink)).await
     }
 
     async fn append(&self, request: Request<AppendRequest>) -> RpcResult<AppendResponse> {
-        unary(request, |request, sink| self.handlers.write::<Append>(request, sink)).await
+        self.unary(request, |request, sink| self.handlers.write::<Append>(request, sink)).await
     }
 
     async fn compare_and_swap(
         &self,
         request: Request<CompareAndSwapRequest>,
     ) -> RpcResult<CompareAndSwapResponse> {
-        unary(request, |request, sink| self.handlers.write::<CompareAndSwap>(request, sink)).await
+        self.unary(request, |request, sink| self.handlers.write::<CompareAndSwap>(request, sink))
+            .await
     }
 }

@@ -12,7 +12,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
@@ -20,7 +20,9 @@ use proto::tikvpb::BatchCommandsResponse;
 use proto::tikvpb::batch_commands_response as response;
 
 use super::time_slice::TimeSlice;
+use crate::counters::Counters;
 use crate::kv::client_kind::ClientKind;
+use crate::request_times::{RequestTimes, now_us};
 use crate::response_memory::{LARGE_RESPONSE_BYTES, ReservedMemory, ResponseMemory};
 
 /// Responses are merged into messages up to this size; a single one may be larger. Clients accept 4
@@ -45,6 +47,9 @@ pub(crate) struct Message {
 pub(crate) struct ResponseQueue {
     client: ClientKind,
     memory: Arc<ResponseMemory>,
+    counters: Arc<Counters>,
+    /// When the last message of requests was read: one reading of the clock serves them all.
+    received_us: AtomicU64,
     /// Encoded size of all queued responses; changed under the lock of `state`.
     unsent_bytes: AtomicUsize,
     state: Mutex<State>,
@@ -52,7 +57,7 @@ pub(crate) struct ResponseQueue {
 
 impl Default for ResponseQueue {
     fn default() -> ResponseQueue {
-        ResponseQueue::new(ClientKind::Tikv, Arc::default())
+        ResponseQueue::new(ClientKind::Tikv, Arc::default(), Arc::default())
     }
 }
 
@@ -66,14 +71,30 @@ struct State {
 }
 
 impl ResponseQueue {
-    pub(crate) fn new(client: ClientKind, memory: Arc<ResponseMemory>) -> ResponseQueue {
+    pub(crate) fn new(
+        client: ClientKind,
+        memory: Arc<ResponseMemory>,
+        counters: Arc<Counters>,
+    ) -> ResponseQueue {
         let (unsent_bytes, state) = (AtomicUsize::new(0), Mutex::default());
-        ResponseQueue { client, memory, unsent_bytes, state }
+        ResponseQueue { client, memory, counters, received_us: 0.into(), unsent_bytes, state }
     }
 
     /// The client that reads the stream.
     pub(crate) fn client(&self) -> ClientKind {
         self.client
+    }
+
+    pub(crate) fn note_received(&self) {
+        self.received_us.store(now_us(), Ordering::Relaxed);
+    }
+
+    pub(crate) fn received_us(&self) -> u64 {
+        self.received_us.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn times(&self) -> &RequestTimes {
+        &self.counters.request_times
     }
 
     pub(crate) fn unsent_bytes(&self) -> usize {

@@ -73,6 +73,10 @@ fn run(inner: &Weak<Inner>, jobs: &Receiver<Job>) {
             return;
         }
         let Some(inner) = inner.upgrade() else { return };
+        let queued = usize::from(job.is_ok()) + jobs.len() + large.len();
+        if queued > 0 {
+            inner.counters.txn_queue.record(queued as u64);
+        }
         let arrived = job.into_iter().chain(jobs.try_iter().take(JOBS_PER_CHECK));
         for job in next_jobs(arrived, &mut large) {
             inner.run_job(job);

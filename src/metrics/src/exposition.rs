@@ -1,0 +1,124 @@
+//! Writes metrics in Prometheus's text format.
+
+use std::fmt::{Display, Write as _};
+
+use crate::help::help;
+use crate::histogram::{BOUNDS, Histogram};
+use crate::process;
+
+pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+/// Name and value. Neither is escaped: both come from the program, never from users.
+type Label<'a> = Option<(&'a str, &'a str)>;
+
+/// A page of metrics. The series of one name must be added one after the other.
+pub struct Exposition {
+    prefix: &'static str,
+    /// The full name that was declared last.
+    family: String,
+    text: String,
+}
+
+impl Exposition {
+    pub fn new(prefix: &'static str) -> Exposition {
+        Exposition { prefix, family: String::new(), text: String::new() }
+    }
+
+    /// Adds `NAME_total`, and `NAME` for the queries that use it. That one has no type, because
+    /// Prometheus wants the names of counters to end in `_total`.
+    pub fn counter(&mut self, name: &str, value: u64) {
+        self.declare(&format!("{name}_total"), "counter", help(name));
+        self.sample("", &[], value);
+        self.declare(name, "untyped", &format!("The same as {}.", self.family));
+        self.sample("", &[], value);
+    }
+
+    pub fn gauge(&mut self, name: &str, value: u64) {
+        self.labelled_gauge(name, None, value);
+    }
+
+    pub fn labelled_gauge(&mut self, name: &str, label: Label<'_>, value: u64) {
+        self.declare(name, "gauge", help(name));
+        self.sample("", &[label], value);
+    }
+
+    /// Adds metrics given as type ("counter" or "gauge"), name and value.
+    pub fn extend(&mut self, metrics: &[(&str, &str, u64)]) {
+        for &(kind, name, value) in metrics {
+            match kind {
+                "counter" => self.counter(name, value),
+                _ => self.gauge(name, value),
+            }
+        }
+    }
+
+    /// If the name ends in `_seconds`, the recorded values are microseconds.
+    pub fn histogram(&mut self, name: &str, label: Label<'_>, histogram: &Histogram) {
+        let (unit, lowest) = if name.ends_with("_seconds") { (1e6, 10) } else { (1.0, 0) };
+        let (values, mut below) = (histogram.distribution(), 0);
+        self.declare(name, "histogram", help(name));
+        for (bound, count) in BOUNDS.into_iter().zip(values.counts) {
+            below += count;
+            if bound >= lowest {
+                let bound = (bound as f64 / unit).to_string();
+                self.sample("_bucket", &[label, Some(("le", &bound))], below);
+            }
+        }
+        self.sample("_bucket", &[label, Some(("le", "+Inf"))], values.count());
+        self.sample("_sum", &[label], values.sum as f64 / unit);
+        self.sample("_count", &[label], values.count());
+    }
+
+    /// Adds the metrics of the process, under their customary names.
+    pub fn finish(mut self) -> String {
+        self.prefix = "process_";
+        self.gauge("resident_memory_bytes", process::resident_bytes(std::process::id()));
+        self.declare("cpu_seconds_total", "counter", help("cpu_seconds"));
+        self.sample("", &[], process::cpu_seconds(std::process::id()));
+        self.text
+    }
+
+    fn declare(&mut self, name: &str, kind: &str, help: &str) {
+        let family = format!("{}{name}", self.prefix);
+        if family != self.family {
+            // Writing to a string does not fail.
+            let _ = writeln!(self.text, "# HELP {family} {help}\n# TYPE {family} {kind}");
+            self.family = family;
+        }
+    }
+
+    fn sample(&mut self, suffix: &str, labels: &[Label<'_>], value: impl Display) {
+        let pairs = labels.iter().flatten().map(|(name, value)| format!("{name}=\"{value}\""));
+        let pairs = pairs.collect::<Vec<_>>().join(",");
+        let labels = if pairs.is_empty() { pairs } else { format!("{{{pairs}}}") };
+        let _ = writeln!(self.text, "{}{suffix}{labels} {value}", self.family);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn buckets_are_cumulative_and_in_seconds() {
+        let histogram = Histogram::default();
+        [3, 1_000, 60_000_000].into_iter().for_each(|us| histogram.record(us));
+        let mut page = Exposition::new("f_");
+        page.histogram("t_seconds", Some(("a", "b")), &histogram);
+        page.histogram("t_seconds", Some(("a", "c")), &histogram);
+        page.counter("writes", 7);
+        let text = page.finish();
+        for line in [
+            "# TYPE f_t_seconds histogram",
+            r#"f_t_seconds_bucket{a="b",le="0.00001"} 1"#,
+            r#"f_t_seconds_bucket{a="b",le="0.001"} 2"#,
+            r#"f_t_seconds_bucket{a="b",le="10"} 2"#,
+            r#"f_t_seconds_bucket{a="b",le="+Inf"} 3"#,
+            r#"f_t_seconds_sum{a="c"} 60.001003"#,
+            "f_writes_total 7",
+            "f_writes 7",
+        ] {
+            assert_eq!(text.lines().filter(|found| *found == line).count(), 1, "{line}\n{text}");
+        }
+    }
+}
