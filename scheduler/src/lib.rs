@@ -6,7 +6,7 @@
 //! [`journal`] maps records to writes of a replicated region and [`leadership`] follows who leads
 //! that region; both are free of IO, so the simulator runs the same code. [`server`] adds gRPC,
 //! HTTP, the clock, and an embedded store that holds the region. [`membership`] decides how members
-//! join and leave.
+//! join and leave. [`overview`] is the JSON of the status page.
 //!
 //! **Life of a change.** Decide (state → `Change`), commit in the region's log, apply (`Change` →
 //! state), respond. Recovery after a restart or a change of leader is the same `apply` over every
@@ -29,5 +29,6 @@ pub mod core;
 pub mod journal;
 pub mod leadership;
 pub mod membership;
+pub mod overview;
 pub mod planted;
 pub mod server;

@@ -11,26 +11,24 @@ use super::placement::ClusterView;
 use super::region_info::RegionInfo;
 use super::step::is_down;
 
+/// Whether a majority of the voters is live; in a joint membership, of the old and of the new ones.
+pub(super) fn has_majority(info: &RegionInfo, is_live: impl Fn(&metapb::Peer) -> bool) -> bool {
+    [PeerRole::IncomingVoter, PeerRole::DemotingVoter].into_iter().all(|joint| {
+        let votes = |peer: &&metapb::Peer| [PeerRole::Voter, joint].contains(&peer.role());
+        let voters = info.meta.peers.iter().filter(votes);
+        2 * voters.clone().filter(|peer| is_live(peer)).count() > voters.count()
+    })
+}
+
 impl ClusterView<'_> {
     /// Whether a store is unknown or has stopped sending heartbeats.
     pub(super) fn is_silent(&self, store: StoreId) -> bool {
         self.stores.get(store).is_none_or(|store| store.is_silent(self.settings, self.now_ms))
     }
 
-    /// Whether the stores of a majority of the voters send heartbeats; in a joint membership, of
-    /// the old and of the new voters.
-    fn has_live_majority(&self, info: &RegionInfo) -> bool {
-        [PeerRole::IncomingVoter, PeerRole::DemotingVoter].into_iter().all(|joint| {
-            let votes = |peer: &&metapb::Peer| [PeerRole::Voter, joint].contains(&peer.role());
-            let voters = info.meta.peers.iter().filter(votes);
-            let live = voters.clone().filter(|peer| !self.is_silent(peer.store_id.into()));
-            2 * live.count() > voters.count()
-        })
-    }
-
     /// Why the region cannot have the leader that reported last; `None` if it can.
     pub(super) fn why_leaderless(&self, info: &RegionInfo) -> Option<&'static str> {
-        if !self.has_live_majority(info) {
+        if !has_majority(info, |peer| !self.is_silent(peer.store_id.into())) {
             Some("the region has no live majority")
         } else if info.leader.is_none_or(|leader| self.is_silent(leader.store_id.into())) {
             Some("the region has no leader")

@@ -21,6 +21,7 @@ mod config;
 mod directory_check;
 mod error;
 mod gc;
+mod history;
 mod ids;
 mod liveness;
 #[cfg(test)]
@@ -28,9 +29,11 @@ mod model;
 mod monotonic_time;
 mod operator;
 mod operator_controller;
+mod overview;
 mod placement;
 mod record;
 mod recovery;
+mod region_events;
 mod region_info;
 mod region_queries;
 mod regions;
@@ -40,6 +43,7 @@ mod schedule;
 mod settings;
 mod size_checkers;
 mod step;
+mod store_activity;
 mod store_changes;
 mod store_condition;
 mod store_loads;
@@ -70,6 +74,7 @@ pub use self::tso::{LOGICAL_BITS, TIMESTAMP_WINDOW_MS, Timestamp, TimestampError
 
 use self::checkpoints::StoreReports;
 use self::gc::Barriers;
+use self::history::History;
 use self::ids::IdAllocator;
 use self::monotonic_time::MonotonicTime;
 use self::regions::RegionTree;
@@ -121,6 +126,7 @@ pub struct Scheduler {
     pauses: BTreeMap<String, u64>,
     time: MonotonicTime,
     schedule: ScheduleState,
+    history: History,
 }
 
 impl Scheduler {
@@ -165,10 +171,12 @@ impl Scheduler {
             pauses: BTreeMap::new(),
             time: MonotonicTime::new(now_ms),
             schedule: ScheduleState::new(now_ms),
+            history: History::default(),
         };
         for record in records {
             scheduler.apply_record(record, now_ms);
         }
+        scheduler.history.begin(&scheduler.stores, &scheduler.settings, now_ms);
         scheduler.ids.skip_window();
         scheduler.timestamps.skip_window();
         scheduler.ids.maintain(&mut change);
@@ -408,7 +416,9 @@ impl Scheduler {
         now_ms: u64,
     ) -> Result<(), Error> {
         let (id, meta) = (report.id(), report.meta.clone());
+        let events = self.events_of(&report);
         let accepted = self.regions.report(report, now_ms)?;
+        self.record_events(id, &events, &accepted.displaced);
         for &region in &accepted.displaced {
             self.on_region_displaced(region, now_ms);
         }

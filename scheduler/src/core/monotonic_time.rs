@@ -28,6 +28,11 @@ impl MonotonicTime {
         self.now_ms
     }
 
+    /// The last reading of the caller's clock.
+    pub(super) fn unix_ms(self) -> u64 {
+        self.seen_ms
+    }
+
     /// The monotonic time of the last reading.
     pub(super) fn now_ms(self) -> u64 {
         self.now_ms

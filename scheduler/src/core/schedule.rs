@@ -145,6 +145,7 @@ impl Scheduler {
         let unix_ms = now_ms;
         let now_ms = self.time.observe(now_ms);
         let mut change = Change::default();
+        self.history.tick(&self.stores, &self.settings, unix_ms, now_ms);
         self.cancel_stuck_operators(now_ms);
         let prepared = self.is_prepared(now_ms);
         if prepared {

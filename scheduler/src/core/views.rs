@@ -77,7 +77,7 @@ impl Scheduler {
     }
 
     /// Why a store does not start, or cannot be reached; empty if there is no such reason.
-    fn store_problem(&self, store: &StoreInfo, now_ms: u64) -> String {
+    pub(super) fn store_problem(&self, store: &StoreInfo, now_ms: u64) -> String {
         if let Some(reason) = store.copy_problem(now_ms, self.settings.store_disconnect_ms) {
             return reason.to_owned();
         }

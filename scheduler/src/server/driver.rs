@@ -32,6 +32,7 @@ use super::role::{Refusal, Role};
 use crate::core::{self, Change, Scheduler, Timestamp, TimestampError};
 use crate::journal;
 use crate::leadership::{self, Decision, Leadership, Task};
+use crate::overview::{Overview, Selection};
 
 /// Interval of polling the role. A new leader is notified at once; polling finds the end of a
 /// leadership and changes at other members.
@@ -212,6 +213,11 @@ impl Driver {
         recent.map(|(member, _)| *member).collect()
     }
 
+    pub(super) fn no_leader_text(&self) -> String {
+        let (active, all) = (self.active().len(), self.members.len());
+        format!("no member leads the scheduler: this one hears {active} of {all} members")
+    }
+
     /// Ends all streams and refuses all further requests. The first reason is kept.
     pub(super) fn stop(&self, reason: &str) {
         self.role.send_if_modified(|role| {
@@ -251,9 +257,22 @@ impl Driver {
         (self.clock)()
     }
 
-    /// The numbers of regions and stores, if this member serves.
-    pub(super) fn sizes(&self) -> Option<(usize, usize)> {
-        self.leadership.lock().core().map(|core| (core.region_count(), core.stores().count()))
+    /// The gauges of the cluster, if this member serves. Does not wait for a quorum.
+    pub(super) fn gauges(&self) -> Option<[(&'static str, usize); 7]> {
+        let (streams, leadership) = (self.instructions.len(), self.leadership.lock());
+        let core = leadership.core()?;
+        let no_band = Selection { count: Some(0), ..Selection::default() };
+        let Overview { regions, stores, operator_count, .. } =
+            core.overview(no_band, self.now_ms());
+        Some([
+            ("regions", regions.count),
+            ("regions_without_leader", regions.without_leader),
+            ("regions_lacking_copies", regions.lacking_copies),
+            ("stores", core.stores().count()),
+            ("stores_silent", stores.iter().filter(|store| store.is_silent).count()),
+            ("operators", operator_count),
+            ("heartbeat_streams", streams),
+        ])
     }
 
     // ---- access to the scheduler

@@ -85,7 +85,7 @@ fn request_kind(path: &str) -> RequestKind {
     match path {
         "/pdpb.PD/Tso" | "/pdpb.PD/QueryRegion" | "/pdpb.PD/RegionHeartbeat" => RequestKind::Stream,
         "/flotilla.Members/Join" => RequestKind::Unary,
-        "/pd/api/v1/health" => RequestKind::LeaderPreferred,
+        "/pd/api/v1/health" | crate::overview::PATH => RequestKind::LeaderPreferred,
         path if LOCAL.contains(&path) => RequestKind::Local,
         path if SERVICES.iter().any(|service| path.starts_with(service)) => RequestKind::Unary,
         _ => RequestKind::Local,
@@ -229,10 +229,7 @@ impl Forwarder {
     }
 
     fn no_leader(&self) -> Status {
-        let (active, all) = (self.driver.active().len(), self.driver.members.len());
-        Status::unavailable(format!(
-            "no member leads the scheduler: this one hears {active} of {all} members"
-        ))
+        Status::unavailable(self.driver.no_leader_text())
     }
 }
 

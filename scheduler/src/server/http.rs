@@ -5,6 +5,7 @@
 //!     /pd/api/v1/stores    all stores but tombstones         answered by the leader
 //!     /pd/api/v1/members   the members and the leader        answered by any member
 //!     /pd/api/v1/health    the active members                answered by the leader if known
+//!     / /api/v1/status     the status page and its data      see `page`
 //!     /livez /readyz       whether this member runs; whether a leader is known
 //!     /metrics             counters of this member
 //!     /flotilla/roll/{id}  whether a member ever took part   asked by members
@@ -13,7 +14,6 @@
 //! text. Fields without a meaning here are omitted. All other paths go to gRPC, which answers
 //! "unimplemented" to unknown ones.
 
-use std::fmt::Write as _;
 use std::sync::Arc;
 
 use axum::extract::{Path, State};
@@ -22,6 +22,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
+use metrics::Exposition;
 use proto::metapb::{self, StoreState};
 use proto::pdpb;
 use serde_json::{Value, json};
@@ -39,7 +40,7 @@ use crate::core::{RegionInfo, Scheduler, StoreInfo};
 /// Adds the HTTP routes to the gRPC services.
 pub(super) fn routes(grpc: Router, service: Service, acceptor: &Arc<Acceptor>) -> Router {
     let driver = Arc::clone(&service.driver);
-    let own = Router::new()
+    let own = super::page::routes()
         .route("/pd/api/v1/regions", get(regions))
         .route("/pd/api/v1/stores", get(stores))
         .route("/pd/api/v1/health", get(health))
@@ -131,35 +132,26 @@ async fn ready(State(driver): State<Arc<Driver>>) -> Response {
     }
 }
 
-async fn metrics(State(driver): State<Arc<Driver>>, acceptor: Extension<Arc<Acceptor>>) -> String {
-    let mut text = String::new();
-    let mut line = |kind: &str, name: &str, value: u64| {
-        // Writing to a string does not fail.
-        let _ = writeln!(
-            text,
-            "# TYPE flotilla_scheduler_{name} {kind}\nflotilla_scheduler_{name} {value}"
-        );
-    };
-    for (name, value) in driver.metrics.list() {
-        line("counter", name, value);
+async fn metrics(
+    State(driver): State<Arc<Driver>>,
+    acceptor: Extension<Arc<Acceptor>>,
+) -> Response {
+    let mut page = Exposition::new("flotilla_scheduler_");
+    for (name, value) in driver.metrics.list().into_iter().chain(driver.replica.counters()) {
+        page.counter(name, value);
     }
-    for (name, value) in driver.replica.counters() {
-        line("counter", name, value);
-    }
-    for (kind, name, value) in acceptor.metrics() {
-        line(kind, name, value);
-    }
+    page.extend(&acceptor.metrics());
     let role = driver.role().borrow().clone();
-    line("gauge", "leads", matches!(role, Role::Serving(_)).into());
-    line("gauge", "has_leader", matches!(role, Role::Serving(_) | Role::Follower(_)).into());
-    line("gauge", "members", driver.members.len() as u64);
-    line("gauge", "members_active", driver.active().len() as u64);
-    if let Some((regions, stores)) = driver.sizes() {
-        line("gauge", "regions", regions as u64);
-        line("gauge", "stores", stores as u64);
-        line("gauge", "heartbeat_streams", driver.instructions.len() as u64);
+    page.gauge("leads", matches!(role, Role::Serving(_)).into());
+    page.gauge("has_leader", matches!(role, Role::Serving(_) | Role::Follower(_)).into());
+    page.gauge("members", driver.members.len() as u64);
+    page.gauge("members_active", driver.active().len() as u64);
+    for (name, value) in driver.gauges().into_iter().flatten() {
+        page.gauge(name, value as u64);
     }
-    text
+    driver.metrics.expose_times(&mut page);
+    driver.replica.histograms().expose(&mut page);
+    ([(CONTENT_TYPE, metrics::CONTENT_TYPE)], page.finish()).into_response()
 }
 
 /// Tells another member whether a member is registered.

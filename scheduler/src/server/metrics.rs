@@ -1,6 +1,11 @@
 //! Counters of this member, shown at `/metrics`.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use metrics::{Exposition, Histogram};
+use parking_lot::Mutex;
 
 /// Counts since the start of the process.
 #[derive(Debug, Default)]
@@ -13,6 +18,9 @@ pub(super) struct Metrics {
     pub(super) region_heartbeats: AtomicU64,
     pub(super) instructions: AtomicU64,
     pub(super) forwarded: AtomicU64,
+    pub(super) timestamp_times: Histogram,
+    /// Durations of unary calls, by the path of their response type.
+    call_times: Mutex<BTreeMap<&'static str, Histogram>>,
 }
 
 pub(super) fn add(counter: &AtomicU64, count: u64) {
@@ -20,6 +28,18 @@ pub(super) fn add(counter: &AtomicU64, count: u64) {
 }
 
 impl Metrics {
+    pub(super) fn record_call(&self, response: &'static str, duration: Duration) {
+        self.call_times.lock().entry(response).or_default().record_duration(duration);
+    }
+
+    pub(super) fn expose_times(&self, page: &mut Exposition) {
+        let calls = self.call_times.lock();
+        for (path, times) in calls.iter().chain([(&"Tso", &self.timestamp_times)]) {
+            let name = path.rsplit([':', ' ']).next().unwrap_or(path).trim_end_matches("Response");
+            page.histogram("request_duration_seconds", Some(("request", name)), times);
+        }
+    }
+
     /// Names and values.
     pub(super) fn list(&self) -> [(&'static str, u64); 8] {
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);

@@ -18,7 +18,7 @@
 //! serves HTTP/1.1; `forward` passes requests on to the leader; `unimplemented` names calls that
 //! nothing serves; `used_address` knows by which address a client came. `member_changes` adds and
 //! removes members, and `member_exchange` spreads their list. `access` refuses changes that the
-//! caller may not make.
+//! caller may not make. `page` is the status page.
 //!
 //! # Invariants
 //! 1. An answer is sent only if the leadership was confirmed after the answer was computed.
@@ -51,6 +51,7 @@ mod member_start;
 mod members;
 mod metrics;
 mod operations;
+mod page;
 mod pd;
 mod region_calls;
 mod replica;

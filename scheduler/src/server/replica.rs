@@ -252,6 +252,10 @@ impl Replica {
         worker.pairs().into_iter().chain(self.counters.list()).collect()
     }
 
+    pub(super) fn histograms(&self) -> &raftstore::worker::Histograms {
+        self.router.histograms()
+    }
+
     /// Transfers the leadership, if this member has it. Blocks for at most `timeout`.
     pub(super) fn transfer_leadership(&self, timeout: Duration) -> bool {
         self.worker.lock().as_ref().is_none_or(|worker| worker.drain(timeout))

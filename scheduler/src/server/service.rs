@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::sync::Arc;
+use std::time::Instant;
 
 use proto::pdpb::{self, ErrorType};
 use slog::{Logger, debug};
@@ -22,12 +23,16 @@ pub(super) struct Service {
 }
 
 pub(super) trait WithHeader: Default {
+    const PATH: &str;
+
     fn header_mut(&mut self) -> &mut Option<pdpb::ResponseHeader>;
 }
 
 macro_rules! with_header {
     ($($response:path),+ $(,)?) => {
         $(impl WithHeader for $response {
+            const PATH: &str = stringify!($response);
+
             fn header_mut(&mut self) -> &mut Option<pdpb::ResponseHeader> {
                 &mut self.header
             }
@@ -139,12 +144,14 @@ impl Service {
         header: Option<&pdpb::RequestHeader>,
         work: impl Future<Output = Result<R, ResponseError>>,
     ) -> Result<Response<R>, Status> {
+        let started = Instant::now();
         // Read once: a recovery changes it, and a store ends if its own cluster refuses it.
         let cluster_id = known_cluster_id(&self.driver);
         let worked = match check_cluster_id(cluster_id, header) {
             Ok(_) => work.await,
             Err(error) => Err(error.into()),
         };
+        self.driver.metrics.record_call(R::PATH, started.elapsed());
         let (mut response, error) = match worked {
             Ok(response) => (response, None),
             Err(ResponseError::Header(error)) => {

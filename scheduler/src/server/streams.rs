@@ -2,6 +2,7 @@
 //! error when this member stops serving, because clients wait for timestamps without a time limit.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use futures::stream::{self, BoxStream, StreamExt};
 use proto::ids::StoreId;
@@ -145,7 +146,9 @@ async fn timestamp(
     // Clients ignore the headers of these responses, so every refusal ends the stream.
     let cluster_id = check_cluster(&driver, request.header.as_ref())
         .map_err(|error| Status::failed_precondition(error.message))?;
+    let started = Instant::now();
     let largest = driver.timestamp(request.count).await.map_err(status)?;
+    driver.metrics.timestamp_times.record_duration(started.elapsed());
     Ok(pdpb::TsoResponse {
         header: Some(pdpb::ResponseHeader { cluster_id, error: None }),
         count: request.count,

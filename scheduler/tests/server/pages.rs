@@ -90,6 +90,18 @@ async fn regions_have_the_shape_of_pd() {
 }
 
 #[tokio::test]
+async fn the_status_route_selects_regions_and_names_bad_parameters() {
+    let (group, region) = populated().await;
+    let band = &page(&group, 0, "/api/v1/status?first=0&count=1").await["band"];
+    assert_eq!((&band[0]["id"], &band[1]), (&json!(region.id), &Value::Null));
+    assert_eq!(band[0]["regions"]["bytes"], json!(3 << 20));
+    for (query, part) in [("first=-1", "first: "), ("region", "region: "), ("x=1", "unknown")] {
+        let (status, body) = get(&group.address(0), &format!("/api/v1/status?{query}")).await;
+        assert!(status == 400 && body.contains(part), "{query}: {status} {body}");
+    }
+}
+
+#[tokio::test]
 async fn stores_have_the_shape_of_pd() {
     let (group, _) = populated().await;
     let stores = page(&group, 0, "/pd/api/v1/stores").await;
@@ -157,6 +169,8 @@ async fn tools_find_their_pages_at_every_member() {
             ("/pd/api/v1/stores", "\"count\": 3"),
             ("/pd/api/v1/members", "\"name\": \"member-2\""),
             ("/metrics", "flotilla_scheduler_has_leader 1"),
+            ("/", "<title>Flotilla"),
+            ("/api/v1/status", "\"regions\":{\"count\":2"),
             ("/readyz", "ok"),
         ] {
             let (status, body) = get(&address, path).await;

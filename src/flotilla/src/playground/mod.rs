@@ -283,9 +283,12 @@ fn report_ready(
             "log": process.log,
         })
     });
+    let scheme = if options.tls { "https" } else { "http" };
+    let page = format!("{scheme}://{}/", running.endpoints[0]);
     let report = json!({
         "pid": running.pid.to_string(),
         "endpoints": running.endpoints,
+        "status_page": page,
         "data_dir": running.data_dir,
         "certificates": running.certificates,
         "processes": processes.collect::<Vec<_>>(),
@@ -310,6 +313,7 @@ fn report_ready(
         }
     }
     let endpoints = running.endpoints.join(",");
+    note(&format!("status page: {page}"));
     note(&format!("ready in {:.1} s: {endpoints} (Ctrl-C stops)", start_time.as_secs_f64()));
     Ok(())
 }

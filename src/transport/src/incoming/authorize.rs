@@ -21,6 +21,7 @@ fn required_role(path: &str) -> Option<Role> {
         ("tikvpb.Tikv", "UnsafeDestroyRange") => Role::Admin,
         ("tikvpb.Tikv", "SplitRegion") | ("flotilla.Locks", _) => Role::Client,
         ("tikvpb.Tikv" | "flotilla.Kv" | "keyspacepb.Keyspace", _) => Role::Restricted,
+        ("/" | "/page.css" | "/page.js" | "/icon.svg" | "api", _) => Role::Restricted,
         ("pdpb.PD", _) => return pd_role(method),
         ("etcdserverpb.KV", "Put" | "Txn") => Role::Client,
         ("etcdserverpb.KV", "Range") | ("etcdserverpb.Cluster" | "etcdserverpb.Maintenance", _) => {

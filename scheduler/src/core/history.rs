@@ -1,0 +1,157 @@
+//! What this leader has seen: recent events, and the load of the last two minutes. It is kept in
+//! memory, and no decision depends on it.
+//!
+//! Events of stores have a list of their own, because a lost store causes thousands of elections.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
+
+use proto::ids::{RegionId, StoreId};
+
+use super::region_events::RegionEvent;
+use super::settings::Settings;
+use super::store_activity::HEARTBEAT_GRACE_MS;
+use super::store_condition::StoreCondition;
+use super::stores::{StoreInfo, Stores};
+use crate::overview::{Event, Sample};
+
+const REGION_EVENTS_KEPT: usize = 4096;
+const REGION_EVENTS_LISTED: usize = 50;
+const STORE_EVENTS_KEPT: usize = 50;
+const SAMPLES_KEPT: usize = 120;
+
+/// Unix milliseconds, the region, and what happened to it.
+type Entry = (u64, RegionId, RegionEvent);
+
+/// A store at the last tick.
+#[derive(Clone, Copy, Debug)]
+struct Seen {
+    condition: StoreCondition,
+    is_silent: bool,
+    heartbeat_ms: u64,
+    start_time: Option<u32>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct History {
+    pub(super) since_ms: u64,
+    pub(super) samples: VecDeque<Sample>,
+    of_regions: VecDeque<Entry>,
+    last_leader_changes: BTreeMap<RegionId, Entry>,
+    of_stores: VecDeque<Event>,
+    stores: BTreeMap<StoreId, Seen>,
+    /// Monotonic time of the last tick.
+    tick_ms: u64,
+}
+
+fn push<T>(list: &mut VecDeque<T>, item: T, most: usize) {
+    if list.len() == most {
+        list.pop_front();
+    }
+    list.push_back(item);
+}
+
+impl History {
+    /// Begins a leadership with the stores in the records.
+    pub(super) fn begin(&mut self, stores: &Stores, settings: &Settings, now_ms: u64) {
+        self.since_ms = now_ms;
+        self.stores = stores.iter().map(|s| (s.id(), Seen::of(s, settings, now_ms))).collect();
+        self.of_stores.push_back(Event {
+            time_ms: now_ms,
+            kind: "scheduler_leader".to_owned(),
+            text: "the schedulers elected a leader; its events begin here".to_owned(),
+            ..Event::default()
+        });
+    }
+
+    pub(super) fn record(&mut self, time_ms: u64, region: RegionId, event: RegionEvent) {
+        let entry = (time_ms, region, event);
+        if let RegionEvent::Election { .. } | RegionEvent::Transfer { .. } = event {
+            self.last_leader_changes.insert(region, entry);
+        } else if let RegionEvent::Merge { source } = event {
+            self.last_leader_changes.remove(&source);
+        }
+        push(&mut self.of_regions, entry, REGION_EVENTS_KEPT);
+    }
+
+    /// Records changes of stores, and one sample per second.
+    pub(super) fn tick(&mut self, stores: &Stores, settings: &Settings, time_ms: u64, now_ms: u64) {
+        // After a pause of this process, heartbeats may still wait in their sockets.
+        let was_paused = now_ms - std::mem::replace(&mut self.tick_ms, now_ms) > HEARTBEAT_GRACE_MS;
+        let mut sample = Sample { time_ms, ..Sample::default() };
+        for store in stores.iter() {
+            let (id, now) = (store.id(), Seen::of(store, settings, now_ms));
+            if !now.is_silent {
+                store.add_to(&mut sample);
+            } else if was_paused && !store.is_silent(settings, now_ms) {
+                continue;
+            }
+            if let Some((kind, what)) = now.change_from(self.stores.insert(id, now)) {
+                let (kind, text) = (kind.to_owned(), format!("store {id} {what}"));
+                let event = Event { time_ms, kind, region: None, store: Some(id.get()), text };
+                push(&mut self.of_stores, event, STORE_EVENTS_KEPT);
+            }
+        }
+        if self.samples.back().is_none_or(|last| last.time_ms / 1000 != time_ms / 1000) {
+            // The clock may have been set back.
+            self.samples.retain(|earlier| earlier.time_ms < time_ms);
+            push(&mut self.samples, sample, SAMPLES_KEPT);
+        }
+    }
+
+    /// Newest first. Those of one region include its last change of leader, however old.
+    pub(super) fn events(&self, of: Option<RegionId>) -> Vec<Event> {
+        let wanted = |(_, region, event): &&Entry| {
+            of.is_none() || of == Some(*region) || of == event.other_region()
+        };
+        let mut entries: Vec<_> =
+            self.of_regions.iter().rev().filter(wanted).take(REGION_EVENTS_LISTED).collect();
+        let last = of.and_then(|region| self.last_leader_changes.get(&region));
+        entries.extend(last.filter(|last| !entries.contains(last)));
+        let describe = |&(time_ms, region, event): &Entry| {
+            let (kind, store, what) = event.describe();
+            let text = format!("region {region} {what}");
+            Event { time_ms, kind: kind.to_owned(), region: Some(region.get()), store, text }
+        };
+        let mut events: Vec<_> = entries.into_iter().map(describe).collect();
+        if of.is_none() {
+            events.extend(self.of_stores.iter().rev().cloned());
+            events.sort_by_key(|event| Reverse(event.time_ms));
+        }
+        events
+    }
+}
+
+impl Seen {
+    fn of(store: &StoreInfo, settings: &Settings, now_ms: u64) -> Seen {
+        Seen {
+            condition: store.condition(settings, now_ms),
+            is_silent: store.overdue_in_ms(settings, now_ms) == 0,
+            heartbeat_ms: store.last_heartbeat_ms,
+            start_time: store.stats.as_ref().map(|stats| stats.start_time),
+        }
+    }
+
+    /// The kind of event, and a sentence without its subject.
+    fn change_from(self, before: Option<Seen>) -> Option<(&'static str, String)> {
+        let Some(before) = before else { return Some(("store_joined", "joined".to_owned())) };
+        let has_restarted = before.start_time.is_some() && before.start_time != self.start_time;
+        let (kind, what) = match (before.condition != self.condition).then_some(self.condition) {
+            Some(StoreCondition::Tombstone) => ("store_state", "was removed"),
+            Some(StoreCondition::Draining) => ("store_state", "is being drained"),
+            Some(StoreCondition::Offline) => ("store_state", "was given up or replaced"),
+            _ if self.is_silent && !before.is_silent => {
+                ("store_lost", "stopped sending heartbeats")
+            }
+            _ if before.is_silent && !self.is_silent => {
+                let seconds = self.heartbeat_ms.saturating_sub(before.heartbeat_ms).div_ceil(1000);
+                return Some(("store_back", format!("is back after {seconds} s")));
+            }
+            Some(StoreCondition::Down) => ("store_state", "is down: its copies are to be replaced"),
+            Some(StoreCondition::Up) => ("store_state", "is in service again"),
+            _ if has_restarted => ("store_restarted", "was restarted"),
+            _ => return None,
+        };
+        Some((kind, what.to_owned()))
+    }
+}

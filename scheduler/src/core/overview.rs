@@ -1,0 +1,194 @@
+//! Builds the [`Overview`], in one pass over the regions that allocates only for each segment.
+
+use proto::flotillapb;
+use proto::ids::RegionId;
+use proto::metapb::{Peer, PeerRole};
+use proto::{codec, escape};
+
+use super::Scheduler;
+use super::liveness::has_majority;
+use super::placement::condition_name;
+use super::region_events::{self, RegionEvent};
+use super::region_info::RegionInfo;
+use super::step::{Step, is_down};
+use super::store_condition::StoreCondition;
+use super::stores::StoreInfo;
+use crate::overview::{Operator, Overview, RegionTotals, Segment, Selection, Store};
+
+const SEGMENTS_MAX: usize = 64;
+const OPERATORS_MAX: usize = 50;
+const KEY_BYTES_MAX: usize = 96;
+const REFRESH_MS_MIN: u64 = 100;
+const REFRESH_MS_MAX: u64 = 1000;
+
+impl Scheduler {
+    /// Everything but the members of the scheduler.
+    pub fn overview(&self, selection: Selection, time_ms: u64) -> Overview {
+        let now_ms = self.time.at(time_ms);
+        let members = || self.stores.iter().filter(|store| !store.is_tombstone());
+        let stores: Vec<_> = members().map(|store| self.store_overview(store, now_ms)).collect();
+        let live: Vec<_> = stores.iter().filter(|s| !s.is_silent).map(|store| store.id).collect();
+        let (regions, band) = self.band(selection, &live, now_ms);
+        let deadlines = members().map(|store| store.overdue_in_ms(&self.settings, now_ms));
+        let refresh_ms = deadlines.filter(|ms| *ms > 0).fold(REFRESH_MS_MAX, u64::min);
+        let operators = self.schedule.operators.to_proto(false, OPERATORS_MAX, now_ms);
+        let waiting = (!self.is_bootstrapped()).then(|| {
+            let (started, wanted) = self.stores_awaited();
+            format!("waiting for stores: {started} of {wanted} have started")
+        });
+        Overview {
+            cluster_id: self.cluster_id.to_string(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            time_ms,
+            leader_since_ms: self.history.since_ms,
+            refresh_ms: refresh_ms.max(REFRESH_MS_MIN),
+            notice: self.recovery_advice().or(waiting).unwrap_or_default(),
+            schedulers: Vec::new(),
+            stores,
+            regions,
+            band,
+            operator_count: self.schedule.operators.running().count(),
+            operators: operators.into_iter().map(operator).collect(),
+            events: self.history.events(selection.region.map(RegionId::new)),
+            history: self.history.samples.iter().copied().collect(),
+        }
+    }
+
+    fn store_overview(&self, store: &StoreInfo, now_ms: u64) -> Store {
+        let is_silent = store.overdue_in_ms(&self.settings, now_ms) == 0;
+        let state = match store.condition(&self.settings, now_ms) {
+            StoreCondition::Up if is_silent => "silent",
+            StoreCondition::Up if store.stats.is_none() => "waiting",
+            condition => condition_name(condition),
+        };
+        let stats = store.stats.clone().unwrap_or_default();
+        let (leaders, peers) = self.regions.counts(store.id());
+        let [reads, writes, syncs] = if is_silent { Default::default() } else { store.rates() };
+        Store {
+            id: store.meta.id,
+            address: store.meta.address.clone(),
+            labels: store.meta.labels.iter().map(|l| (l.key.clone(), l.value.clone())).collect(),
+            state: state.to_owned(),
+            is_silent,
+            is_busy: stats.is_busy && !is_silent,
+            problem: self.store_problem(store, now_ms),
+            heard_ms_ago: store.heartbeat_age_ms(now_ms),
+            leaders: if is_silent { 0 } else { leaders },
+            peers,
+            disk_capacity_bytes: stats.capacity,
+            disk_available_bytes: stats.available,
+            disk_used_bytes: stats.used_size,
+            memory_bytes: stats.activity.map_or(0, |activity| activity.memory_bytes),
+            reads,
+            writes,
+            syncs,
+        }
+    }
+
+    /// The totals of all regions, and the selected ones as segments. `live`: sorted store ids.
+    fn band(
+        &self,
+        selection: Selection,
+        live: &[u64],
+        now_ms: u64,
+    ) -> (RegionTotals, Vec<Segment>) {
+        let first = selection.first.min(self.regions.len());
+        let count = selection.count.unwrap_or(usize::MAX).min(self.regions.len() - first);
+        let per_segment = count.div_ceil(SEGMENTS_MAX);
+        let replicas = self.cluster_view(now_ms).target_replicas();
+        let is_live = |peer: &Peer| live.binary_search(&peer.store_id).is_ok();
+        let stats = self.stores.iter().filter_map(|store| store.stats.as_ref());
+        let damaged = stats.flat_map(|stats| &stats.damaged_peers).filter_map(|d| Some(d.peer?.id));
+        let damaged: std::collections::BTreeSet<u64> = damaged.collect();
+        let (mut totals, mut band) = (RegionTotals::default(), Vec::new());
+        let mut segment = Segment::default();
+        for (at, info) in self.regions.entries_from(b"", usize::MAX).enumerate() {
+            let leader = info.leader.filter(|peer| is_live(peer) && has_majority(info, is_live));
+            let voters = info.meta.peers.iter().filter(|peer| peer.role() != PeerRole::Learner);
+            let copies =
+                voters.filter(|p| is_live(p) && !is_down(info, p.id) && !damaged.contains(&p.id));
+            let lacks_copies = copies.count() < replicas;
+            add(&mut totals, info, leader.is_some(), lacks_copies);
+            if !(first..first + count).contains(&at) {
+                continue;
+            }
+            if segment.regions.count == 0 {
+                (segment.first, segment.id) = (at, info.meta.id);
+                segment.start = boundary_text(&info.meta.start_key);
+                segment.peers = info.meta.peers.iter().map(|peer| peer.store_id).collect();
+            }
+            add(&mut segment.regions, info, leader.is_some(), lacks_copies);
+            if let Some(leader) = leader {
+                *segment.leaders.entry(leader.store_id).or_default() += 1;
+            }
+            if segment.regions.count == per_segment || at + 1 == first + count {
+                segment.end = boundary_text(&info.meta.end_key);
+                band.push(std::mem::take(&mut segment));
+            }
+        }
+        (totals, band)
+    }
+
+    /// The events that a report shows, if it is accepted.
+    pub(super) fn events_of(&self, report: &RegionInfo) -> Vec<RegionEvent> {
+        let Some(before) = self.regions.by_key(&report.meta.start_key) else { return Vec::new() };
+        let operator = self.schedule.operators.of_region(report.id());
+        let mut steps = operator.into_iter().flat_map(|operator| &operator.plan.steps);
+        let transfers = steps.any(|step| matches!(step, Step::TransferLeader { .. }));
+        region_events::between(before, report, transfers)
+    }
+
+    /// Records the events of an accepted report. What a region displaces without being new, it has
+    /// absorbed.
+    pub(super) fn record_events(
+        &mut self,
+        id: RegionId,
+        events: &[RegionEvent],
+        gone: &[RegionId],
+    ) {
+        let is_new = matches!(events, [RegionEvent::Split { .. }]);
+        let merges = gone.iter().filter(|_| !is_new).map(|&source| RegionEvent::Merge { source });
+        for event in events.iter().copied().chain(merges) {
+            self.history.record(self.time.unix_ms(), id, event);
+        }
+    }
+}
+
+fn add(totals: &mut RegionTotals, info: &RegionInfo, has_leader: bool, lacks_copies: bool) {
+    let add = |sum: &mut u64, value| *sum = sum.saturating_add(value);
+    totals.count += 1;
+    totals.without_leader += usize::from(!has_leader);
+    totals.lacking_copies += usize::from(lacks_copies);
+    add(&mut totals.bytes, info.approximate_size);
+    add(&mut totals.keys, info.approximate_keys);
+    if has_leader {
+        add(&mut totals.keys_read_per_second, info.flow.read_keys);
+        add(&mut totals.keys_written_per_second, info.flow.write_keys);
+    }
+}
+
+fn operator(operator: flotillapb::Operator) -> Operator {
+    let flotillapb::Operator { origin, description, steps, step, age_ms, .. } = operator;
+    let (id, region) = (operator.operator_id, operator.region_id);
+    Operator { id, region, origin, description, steps, step, age_ms }
+}
+
+/// A boundary as the key that it encodes. A split at `m` makes the boundary `l\xff…\xff`
+/// ([`codec::boundary_at_or_below`]), which is shown as `m`.
+fn boundary_text(boundary: &[u8]) -> String {
+    let mut key = codec::decode(boundary).unwrap_or_default().to_vec();
+    if let [_, _, _, _, _, _, _, 0xff] = key[..]
+        && let Some(last) = key.iter().rposition(|byte| *byte != 0xff)
+    {
+        key.truncate(last + 1);
+        key[last] += 1;
+    }
+    match key.len() {
+        0 => escape::show(boundary),
+        1..=KEY_BYTES_MAX => escape::show(&key),
+        _ => escape::show(&key[..KEY_BYTES_MAX]) + "…",
+    }
+}
+
+#[cfg(test)]
+mod tests;

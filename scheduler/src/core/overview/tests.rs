@@ -1,0 +1,133 @@
+//! Events, silence and the band, in virtual time.
+
+use proto::{metapb, pdpb};
+
+use super::super::test_leader::Leader;
+use super::*;
+
+/// A report of the range between two numbers, 0 being unbounded. The first store leads.
+fn report(
+    leader: &mut Leader,
+    id: u64,
+    range: [u64; 2],
+    stores: [u64; 3],
+    [epoch, term]: [u64; 2],
+) {
+    let key = |n| if n == 0 { [][..].into() } else { codec::encode(format!("{n:05}").as_bytes()) };
+    let peers = stores.map(|store_id| Peer { id: id * 10 + store_id, store_id, ..Peer::default() });
+    let meta = metapb::Region {
+        id,
+        start_key: key(range[0]),
+        end_key: key(range[1]),
+        region_epoch: Some(metapb::RegionEpoch { conf_ver: epoch, version: epoch }),
+        peers: peers.to_vec(),
+    };
+    let info = RegionInfo { meta, leader: Some(peers[0]), term, ..RegionInfo::default() };
+    let _ = leader.core.region_heartbeat(info, leader.now_ms);
+}
+
+fn heartbeat(leader: &mut Leader, store_id: u64) {
+    let writes = Some(pdpb::Timings { count: 100, p50_us: 1, p99_us: store_id });
+    let activity =
+        pdpb::StoreActivity { heartbeat_ms: 1000, interval_ms: 2000, writes, ..Default::default() };
+    let stats =
+        pdpb::StoreStats { store_id, activity: Some(activity.into()), ..Default::default() };
+    leader.core.store_heartbeat(stats, leader.now_ms).unwrap();
+}
+
+fn run(leader: &mut Leader, ms: u64, stores: &[u64]) -> Overview {
+    for _ in 0..ms / 100 {
+        leader.now_ms += 100;
+        stores.iter().for_each(|store| heartbeat(leader, *store));
+        let _ = leader.core.tick(leader.now_ms);
+    }
+    leader.core.overview(Selection::default(), leader.now_ms)
+}
+
+fn events_of(leader: &Leader, region: u64) -> Vec<String> {
+    let selection = Selection { region: Some(region), ..Selection::default() };
+    leader.core.overview(selection, leader.now_ms).events.into_iter().map(|e| e.text).collect()
+}
+
+#[test]
+fn each_change_of_a_region_is_one_event() {
+    for order in [[0, 1], [1, 0]] {
+        let leader = &mut Leader::with_stores();
+        report(leader, 100, [0, 0], [1, 2, 3], [2, 6]);
+        for (id, range) in order.map(|half| [(100, [0, 5]), (101, [5, 0])][half]) {
+            report(leader, id, range, [1, 2, 3], [3, 6]);
+        }
+        report(leader, 101, [5, 0], [2, 1, 3], [3, 7]);
+        // Stale, so refused.
+        report(leader, 101, [5, 0], [3, 1, 5], [2, 9]);
+        report(leader, 101, [5, 0], [2, 1, 4], [4, 7]);
+        report(leader, 100, [0, 0], [1, 2, 3], [5, 6]);
+        let expected = [
+            "region 100 absorbed region 101",
+            "region 101 moved a copy from store 3 to store 4",
+            "region 101 elected store 2 after store 1, term 7",
+            "region 101 split off from region 100",
+        ];
+        assert_eq!(events_of(leader, 101), expected);
+    }
+}
+
+#[test]
+fn a_reader_sees_a_lost_store_1500_ms_after_its_last_heartbeat() {
+    for first_request_ms in (0..1500).step_by(100) {
+        let leader = &mut Leader::with_stores();
+        report(leader, 100, [0, 0], [3, 1, 2], [2, 6]);
+        let healthy = run(leader, 1000, &[1, 2, 3]);
+        assert_eq!(healthy.history.last().map(|s| (s.writes, s.write_p99_us)), Some((150, 3)));
+        let mut seen = run(leader, first_request_ms, &[1, 2]);
+        while !seen.stores[2].is_silent {
+            seen = run(leader, seen.refresh_ms, &[1, 2]);
+        }
+        assert_eq!(seen.time_ms - healthy.time_ms, 1500);
+        assert_eq!((seen.regions.without_leader, seen.regions.lacking_copies), (1, 1));
+        assert_eq!(seen.events[0].text, "store 3 stopped sending heartbeats");
+        assert_eq!(run(leader, 100, &[1, 2, 3]).events[0].text, "store 3 is back after 2 s");
+    }
+}
+
+#[test]
+fn a_pause_of_the_scheduler_loses_no_store() {
+    let leader = &mut Leader::with_stores();
+    let before = run(leader, 1000, &[1, 2, 3]).events;
+    leader.now_ms += 60_000;
+    run(leader, 100, &[]);
+    assert_eq!(run(leader, 100, &[1, 2, 3]).events, before);
+}
+
+#[test]
+fn ten_thousand_regions_make_a_small_answer() {
+    let leader = &mut Leader::with_stores();
+    run(leader, 100, &[1, 2, 3]);
+    for at in 0..10_000 {
+        for term in [6, 7] {
+            report(leader, 100 + at, [at, (at + 1) % 10_000], [1, 2, 3], [2, term]);
+        }
+    }
+    let all = run(leader, 0, &[]);
+    assert_eq!(all.band.iter().map(|segment| segment.leaders[&1]).sum::<usize>(), 10_000);
+    assert!(all.band.windows(2).all(|pair| pair[0].end == pair[1].start));
+    assert!(serde_json::to_string(&all).unwrap().len() < 32 << 10);
+    assert!(all.events.iter().any(|event| event.text == "store 1 joined"));
+    assert_eq!(events_of(leader, 100), ["region 100 elected store 1 again, term 7"]);
+    let ids = |first, count| -> Vec<u64> {
+        let selection = Selection { first, count: Some(count), region: None };
+        leader.core.overview(selection, 0).band.iter().map(|segment| segment.id).collect()
+    };
+    assert_eq!(ids(7, 2), [107, 108]);
+    assert_eq!(ids(9_999, usize::MAX), [10_099]);
+    assert!(ids(usize::MAX, usize::MAX).is_empty() && ids(0, 0).is_empty());
+}
+
+#[test]
+fn boundaries_read_as_keys() {
+    assert_eq!(boundary_text(b""), "");
+    assert_eq!(boundary_text(&codec::boundary_at_or_below(b"m").unwrap()), "m");
+    assert_eq!(boundary_text(&codec::encode(b"a\n\xff")), "a\\n\\xff");
+    assert_eq!(boundary_text(&codec::encode(&[0xff; 8])), "\\xff".repeat(8));
+    assert_eq!(boundary_text(&codec::encode(&[b'a'; 4000])), "a".repeat(96) + "…");
+}

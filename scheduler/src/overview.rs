@@ -1,0 +1,156 @@
+//! The JSON at [`PATH`]: what the status page shows. `docs/watching.md` describes the fields.
+//!
+//! Times are Unix milliseconds by the leader's clock. The size does not grow with the number of
+//! regions. Fields may be added; readers take missing ones as empty.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+pub const PATH: &str = "/api/v1/status";
+
+/// The parameters of a request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Selection {
+    /// Position, in key order, of the first region of the band.
+    pub first: usize,
+    /// Regions in the band; `None`: all from `first` on.
+    pub count: Option<usize>,
+    /// List only the events of this region.
+    pub region: Option<u64>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Overview {
+    /// Text, because JavaScript would round the number.
+    pub cluster_id: String,
+    pub version: String,
+    pub time_ms: u64,
+    /// Events and history begin here.
+    pub leader_since_ms: u64,
+    /// When to ask again so as to see a missing heartbeat at once.
+    pub refresh_ms: u64,
+    /// Why the cluster has no regions; empty if it has.
+    pub notice: String,
+    pub schedulers: Vec<Member>,
+    pub stores: Vec<Store>,
+    pub regions: RegionTotals,
+    /// In key order.
+    pub band: Vec<Segment>,
+    pub operator_count: usize,
+    pub operators: Vec<Operator>,
+    /// Newest first.
+    pub events: Vec<Event>,
+    /// Oldest first.
+    pub history: Vec<Sample>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Member {
+    pub name: String,
+    pub address: String,
+    pub is_leader: bool,
+    pub is_active: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Store {
+    pub id: u64,
+    pub address: String,
+    pub labels: BTreeMap<String, String>,
+    pub state: String,
+    /// Its heartbeat is overdue, whatever its state.
+    pub is_silent: bool,
+    /// Its disk does not respond.
+    pub is_busy: bool,
+    pub problem: String,
+    pub heard_ms_ago: u64,
+    pub leaders: usize,
+    pub peers: usize,
+    pub disk_capacity_bytes: u64,
+    pub disk_available_bytes: u64,
+    /// The store's own files.
+    pub disk_used_bytes: u64,
+    pub memory_bytes: u64,
+    pub reads: Rate,
+    pub writes: Rate,
+    /// Syncs of the Raft log.
+    pub syncs: Rate,
+}
+
+/// Operations between a store's last two heartbeats.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Rate {
+    pub per_second: u64,
+    pub p50_us: u64,
+    pub p99_us: u64,
+}
+
+/// Sums over regions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RegionTotals {
+    pub count: usize,
+    pub without_leader: usize,
+    pub lacking_copies: usize,
+    pub bytes: u64,
+    pub keys: u64,
+    pub keys_read_per_second: u64,
+    pub keys_written_per_second: u64,
+}
+
+/// One region, or several adjacent ones.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Segment {
+    /// Position and id of the first region.
+    pub first: usize,
+    pub id: u64,
+    /// For display: escaped and shortened. Empty means unbounded.
+    pub start: String,
+    pub end: String,
+    pub regions: RegionTotals,
+    /// Number of regions by leading store.
+    pub leaders: BTreeMap<u64, usize>,
+    /// The stores of the first region's peers.
+    pub peers: Vec<u64>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Operator {
+    pub id: u64,
+    pub region: u64,
+    pub origin: String,
+    pub description: String,
+    pub steps: Vec<String>,
+    /// Number of finished steps.
+    pub step: u32,
+    pub age_ms: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Event {
+    pub time_ms: u64,
+    pub kind: String,
+    pub region: Option<u64>,
+    /// The store that it is about: the new leader, or the target of a move.
+    pub store: Option<u64>,
+    pub text: String,
+}
+
+/// Requests per second of all stores, and the latencies of the slowest one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Sample {
+    pub time_ms: u64,
+    pub reads: u64,
+    pub writes: u64,
+    pub read_p99_us: u64,
+    pub write_p99_us: u64,
+}

@@ -1,0 +1,80 @@
+//! The status page, whose files are compiled in, and its JSON route. Every member serves the files;
+//! the JSON comes from the leader.
+//!
+//! Tests: `tests/server/pages.rs`; in a browser, `tests/watching` of the workspace.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::{StatusCode, Uri, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+
+use super::driver::Driver;
+use crate::overview::{self, Member, Overview, Selection};
+
+/// Path, content type and content.
+const FILES: [(&str, &str, &str); 4] = [
+    ("/", "text/html; charset=utf-8", include_str!("index.html")),
+    ("/page.css", "text/css; charset=utf-8", include_str!("page.css")),
+    ("/page.js", "text/javascript; charset=utf-8", include_str!("page.js")),
+    ("/icon.svg", "image/svg+xml", include_str!("icon.svg")),
+];
+/// Browsers load nothing from elsewhere, and refuse to turn strings into markup.
+const POLICY: &str = "default-src 'self'; base-uri 'none'; require-trusted-types-for 'script'";
+const TEXT: &str = "text/plain; charset=utf-8";
+
+pub(super) fn routes() -> Router<Arc<Driver>> {
+    let mut router = Router::new().route(overview::PATH, get(status));
+    for (path, kind, content) in FILES {
+        router = router.route(path, get(async move || respond(StatusCode::OK, kind, content)));
+    }
+    router
+}
+
+fn respond(status: StatusCode, content_type: &'static str, body: impl IntoResponse) -> Response {
+    let headers = [
+        (header::CONTENT_TYPE, content_type),
+        (header::CONTENT_SECURITY_POLICY, POLICY),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::CACHE_CONTROL, "no-store"),
+    ];
+    (status, headers, body).into_response()
+}
+
+fn parse(query: &str) -> Result<Selection, String> {
+    let mut selection = Selection::default();
+    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+        let invalid = |_| format!("{name}: {value:?} is not a number from 0 to 2^64 - 1\n");
+        match name {
+            "first" => selection.first = value.parse().map_err(invalid)?,
+            "count" => selection.count = Some(value.parse().map_err(invalid)?),
+            "region" => selection.region = Some(value.parse().map_err(invalid)?),
+            _ => return Err(format!("unknown parameter {name:?}: use first, count or region\n")),
+        }
+    }
+    Ok(selection)
+}
+
+async fn status(State(driver): State<Arc<Driver>>, uri: Uri) -> Response {
+    let selection = match parse(uri.query().unwrap_or_default()) {
+        Ok(selection) => selection,
+        Err(reason) => return respond(StatusCode::BAD_REQUEST, TEXT, reason),
+    };
+    let Ok(overview) = driver.with_core(|core, now| core.overview(selection, now)).await else {
+        return respond(StatusCode::SERVICE_UNAVAILABLE, TEXT, driver.no_leader_text() + "\n");
+    };
+    let active = driver.active();
+    let members = driver.members.all_to_proto().map(|member| Member {
+        is_leader: driver.members.me().get() == member.member_id,
+        is_active: active.contains(&member.member_id.into()),
+        address: security::host_port(member.client_urls.first().map_or("", String::as_str)),
+        name: member.name,
+    });
+    match serde_json::to_string(&Overview { schedulers: members.collect(), ..overview }) {
+        Ok(json) => respond(StatusCode::OK, "application/json", json + "\n"),
+        Err(error) => respond(StatusCode::INTERNAL_SERVER_ERROR, TEXT, error.to_string()),
+    }
+}
