@@ -65,11 +65,7 @@ async fn draining_a_store_causes_no_errors() {
     operations.change_store(leaving, removal).await.expect("it is empty");
     load.wait_for_writes(WRITES, &cluster, "after the drain").await;
     let writes = load.stop().await;
-    // A former leader can be removed before it learns whether its last entries were committed. A
-    // write without a session then ends like this; all others are retried.
-    let unknown = "undetermined, the write may or may not have been applied: stale command";
-    let errors = writes.errors();
-    assert!(errors.len() <= 2 && errors.iter().all(|error| *error == unknown), "{errors:?}");
+    assert!(writes.errors().is_empty(), "{:?}", writes.errors());
     writes.verify(&client, &cluster).await;
     check_invariants(&cluster, &client, REPLICAS).await;
 }

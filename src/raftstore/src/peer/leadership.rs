@@ -3,7 +3,8 @@
 //! After everything that may change Raft's role, [`Peer::observe_leadership`] compares it with what
 //! was last seen. When leadership is lost the read delegate is withdrawn first, then all requests
 //! are answered: those that were not proposed with "not leader" (they had no effect), those that
-//! were with "stale command" (the next leader may still commit them).
+//! were with "stale command" (the next leader may still commit them). After a leader transfer the
+//! next leader has all of them, so they wait for their outcome, for an election timeout at most.
 
 use proto::ids::{PeerId, StoreId};
 use proto::metapb::{self, PeerRole};
@@ -46,13 +47,17 @@ impl Peer {
 
     fn step_down(&mut self, context: &Context<'_>) {
         self.withdraw_delegate(context);
+        let transferred = self.leadership.is_transferring();
         self.leadership.end();
         self.requests.proposals.set_boundary_index(LogIndex(0));
         self.members.removal_notices.clear();
         let error = self.not_leader();
         self.requests.fail_unproposed(&error);
         self.fail_consistency_requests(&error);
-        if !planted(Bug::ProposalMatchedByIndexOnly) {
+        if transferred {
+            let timeout_ticks = u64::from(context.config.election_timeout_ticks);
+            self.requests.proposals.keep_until(context.tick + timeout_ticks);
+        } else if !planted(Bug::ProposalMatchedByIndexOnly) {
             self.requests.proposals.give_up();
         }
         self.raft.storage_mut().snapshot_requests_mut().clear();

@@ -88,6 +88,7 @@ impl Peer {
             self.handle_raft_ready(ready, context, out);
         }
         let defer = self.raft.role() == Role::Follower
+            && self.requests.is_idle()
             && self.activity.tick_rate.may_defer_apply(self.apply.handed_index());
         self.raft.defer_apply(defer);
         out.ready.discarded_snapshots.extend(self.take_refused_snapshot());

@@ -76,6 +76,7 @@ impl Peer {
         if self.is_leader() {
             self.tick_leader(context);
         } else {
+            self.requests.proposals.give_up_if_due(context.tick);
             self.tick_stale_check(context);
         }
         self.trim_entry_cache(context);
@@ -211,6 +212,7 @@ impl Peer {
             Role::Follower
                 if self.raft.leader_id().is_some()
                     && self.relies_on_leader_store(config)
+                    && self.requests.is_idle()
                     && !self.raft.has_deferred_acknowledgements() =>
             {
                 2 * quiet_heartbeat_ticks(config)

@@ -54,6 +54,37 @@ fn during_a_transfer_requests_are_refused_without_a_leader_hint() {
     cluster.put(1, "k", "v");
 }
 
+/// Store 1 transfers its leadership to store 2, which alone has got its last write, and steps down.
+fn transfer_with_an_uncommitted_write() -> (Cluster, Slot<WriteResult>) {
+    let mut cluster = Cluster::led_by(1);
+    cluster.node(1).stall_log = true;
+    cluster.entries_blocked = Some(3);
+    let write = cluster.write(1, put("k", "v"));
+    cluster.settle();
+    let (to, reply) = (proto::ids::PeerId::from(20), Slot::new().1);
+    cluster.send(1, StoreMsg::TransferLeader { header: header(), to, reply });
+    cluster.settle();
+    assert_eq!(cluster.leader(), 2);
+    assert_eq!(write.take(), None);
+    (cluster, write)
+}
+
+#[test]
+fn a_write_that_is_committed_after_a_transfer_is_acknowledged() {
+    let (mut cluster, write) = transfer_with_an_uncommitted_write();
+    cluster.node(1).stall_log = false;
+    cluster.tick(4);
+    assert_eq!(write.take(), Some(Ok(WriteResult::Applied)));
+}
+
+#[test]
+fn after_a_transfer_a_write_waits_for_an_election_timeout_at_most() {
+    let (mut cluster, write) = transfer_with_an_uncommitted_write();
+    cluster.isolate(1);
+    cluster.tick(cluster.config.election_timeout_ticks as usize);
+    assert_eq!(write.take(), Some(Err(RegionError::StaleCommand)));
+}
+
 #[test]
 fn a_transfer_to_a_store_without_a_peer_is_refused() {
     let mut cluster = Cluster::led_by(1);

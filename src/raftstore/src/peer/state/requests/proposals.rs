@@ -3,8 +3,8 @@
 //!
 //! Invariants:
 //! 1. Indexes grow, terms never decrease.
-//! 2. All proposals are of one leadership: they are given up when it is lost, because a later
-//!    leader may put another entry at the same index.
+//! 2. All proposals are of one leadership: they are given up before the next one begins. Another
+//!    leader may put another entry at the same index, so the applier compares the terms.
 
 use std::collections::VecDeque;
 
@@ -27,6 +27,8 @@ pub(crate) struct Proposals {
     pending: VecDeque<PendingProposal>,
     /// The last change of the region's boundaries proposed by this leadership.
     boundary_index: LogIndex,
+    /// After a leader transfer: the tick at which the proposals are given up.
+    deadline_tick: Option<u64>,
 }
 
 impl Proposals {
@@ -73,6 +75,18 @@ impl Proposals {
     /// Drops all proposals, which answers `StaleCommand`: a later leader may still commit them.
     pub(crate) fn give_up(&mut self) {
         self.pending.clear();
+        self.deadline_tick = None;
+    }
+
+    /// The leadership was transferred: the proposals wait for their outcome until `tick`.
+    pub(crate) fn keep_until(&mut self, tick: u64) {
+        self.deadline_tick = Some(tick);
+    }
+
+    pub(crate) fn give_up_if_due(&mut self, tick: u64) {
+        if self.deadline_tick.is_some_and(|deadline| deadline <= tick) {
+            self.give_up();
+        }
     }
 
     /// Takes all replies, for another answer than `StaleCommand`.
