@@ -3,8 +3,6 @@
 
 use clap::{Args, Parser, Subcommand};
 
-#[cfg(feature = "rocksdb")]
-use crate::bench;
 use crate::options::GlobalOptions;
 use crate::{playground, servers, verbs};
 

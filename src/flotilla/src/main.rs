@@ -9,7 +9,7 @@
 
 mod admin;
 #[cfg(feature = "rocksdb")]
-mod bench;
+mod benchmark;
 mod boundary;
 mod certificates;
 mod cli;
@@ -60,10 +60,6 @@ const CLOSE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 fn main() -> ExitCode {
     let cli = Cli::parse();
     servers::environment::warn_of_misspelt_names();
-    #[cfg(feature = "rocksdb")]
-    if let Some(Verb::Bench(args)) = &cli.verb {
-        return bench::run(args);
-    }
     match run(cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
@@ -106,7 +102,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
             with_runtime(|runtime| runtime.block_on(playground::run(options)))
         }
         #[cfg(feature = "rocksdb")]
-        Some(Verb::Bench(_)) => unreachable!("handled by main"),
+        Some(Verb::Bench(args)) => benchmark::run(&args, options),
         Some(Verb::Shell) => with_runtime(|runtime| shell::run(runtime, Context::new(options))),
         None if std::io::stdin().is_terminal() => {
             with_runtime(|runtime| shell::run(runtime, Context::new(options)))

@@ -4,6 +4,7 @@
 mod access;
 mod admin;
 mod bank;
+mod benchmark;
 mod crash;
 mod disks;
 mod gc;

@@ -1,0 +1,55 @@
+//! The one interface through which all systems get their load.
+
+pub(crate) mod etcd;
+pub(crate) mod flotilla;
+pub(crate) mod storage;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use client::Pair;
+
+use crate::error::{Result, failed};
+
+pub(crate) const SCAN_ROWS: u64 = 100;
+
+/// The connections to a system. Each client always uses the same one.
+pub(crate) type Drivers = Vec<Arc<dyn Driver>>;
+
+/// Computes the new value of a key from its old one.
+pub(crate) type Change = fn(Option<&Bytes>) -> Result<Bytes>;
+
+/// Reads are linearizable; writes are durable when they return.
+#[tonic::async_trait]
+pub(crate) trait Driver: Send + Sync {
+    async fn get(&self, key: Bytes) -> Result<Option<Bytes>>;
+
+    async fn put(&self, key: Bytes, value: Bytes) -> Result {
+        self.write(vec![(key, value)]).await
+    }
+
+    /// Reads a range of [`SCAN_ROWS`] keys with their values. Returns how many it found.
+    async fn scan(&self, start: Bytes, end: Bytes) -> Result<usize>;
+
+    async fn write(&self, pairs: Vec<Pair>) -> Result;
+
+    /// Writes an existing key in the cheapest transaction that the system has.
+    async fn overwrite(&self, key: Bytes, value: Bytes) -> Result {
+        self.put(key, value).await
+    }
+
+    /// Reads keys from one snapshot.
+    async fn read(&self, _keys: Vec<Bytes>) -> Result<Vec<Pair>> {
+        Err(failed("the system has no transactions"))
+    }
+
+    /// Reads and writes keys atomically; repeats this after a conflict.
+    async fn update(&self, _keys: Vec<Bytes>, _change: Change) -> Result {
+        Err(failed("the system has no transactions"))
+    }
+
+    /// Whether calls block, so that each client needs a thread.
+    fn blocks(&self) -> bool {
+        false
+    }
+}

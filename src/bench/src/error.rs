@@ -1,0 +1,35 @@
+//! Errors and progress messages.
+
+use std::io::Write as _;
+
+pub(crate) type Result<T = ()> = std::result::Result<T, Error>;
+
+/// Why a request or the whole benchmark failed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("unknown case {name:?}; the cases are {known}")]
+    UnknownCase { name: String, known: String },
+    #[error("interrupted")]
+    Interrupted,
+    #[error("{0}")]
+    Failed(String),
+    #[error("storage: {0}")]
+    Storage(#[from] rocksdb::Error),
+    #[error("call failed: {0}")]
+    Client(#[from] client::Error),
+    #[error("call failed: {0}")]
+    Call(#[from] tonic::Status),
+    #[error("connection failed: {0:?}")]
+    Connection(#[from] tonic::transport::Error),
+    #[error("{0}")]
+    Io(#[from] std::io::Error),
+}
+
+pub(crate) fn failed(reason: impl ToString) -> Error {
+    Error::Failed(reason.to_string())
+}
+
+pub(crate) fn note(text: &str) {
+    // If stderr is closed, nobody can read the message.
+    let _ = writeln!(std::io::stderr().lock(), "{text}");
+}

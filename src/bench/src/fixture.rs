@@ -1,0 +1,204 @@
+//! Gives each scenario its servers, its data and its drivers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::{ScanOptions, Security, Settings, WriteMode};
+
+use crate::args::Args;
+use crate::cluster::{CALL_TIMEOUT, Cluster, READY_TIMEOUT, retry};
+use crate::driver::etcd::{self, Etcd};
+use crate::driver::flotilla::{Transactions, Unary};
+use crate::driver::{Driver, Drivers};
+use crate::error::{Result, note};
+use crate::load::RETRY_DELAY;
+use crate::procedure::Run;
+use crate::scenario::{Measurement, Procedure, Scenario, System};
+use crate::server::{Access, Server, find_etcd};
+use crate::workload::{Keys, Op, VALUE_BYTES};
+
+const UNARY_CONNECTIONS: usize = 16;
+/// Timeout of a request to any system while a process is killed.
+const FAILOVER_TIMEOUT: Duration = Duration::from_millis(300);
+/// Concurrent writes while the keys are loaded.
+const LOADERS: usize = 8;
+
+pub(crate) struct Fixture<'a> {
+    args: &'a Args,
+    /// The cluster of `--cluster`.
+    given: Option<Cluster>,
+    /// Of the keys in one region. With `--cluster` it is unique, so that no other data have it.
+    prefix: String,
+    /// `None` until it is needed.
+    has_etcd: Option<bool>,
+    /// By [`System::host`].
+    servers: BTreeMap<System, Server>,
+}
+
+impl<'a> Fixture<'a> {
+    pub(crate) async fn connect(args: &'a Args, security: Security) -> Result<Self> {
+        let (mut given, mut prefix) = (None, "bench-".to_owned());
+        if let Some(scheduler) = &args.cluster {
+            let cluster = Cluster::connect(scheduler, security).await?;
+            prefix = format!("bench-{:x}-", cluster.client.timestamp().await?);
+            note(&format!("writing keys with the prefix {prefix}; they are deleted at the end"));
+            given = Some(cluster);
+        }
+        let has_etcd = args.no_etcd.then_some(false);
+        Ok(Self { args, given, prefix, has_etcd, servers: BTreeMap::new() })
+    }
+
+    /// Starts and loads the shared servers. Returns the scenarios that can be measured.
+    pub(crate) async fn prepare_all(&mut self, mut all: Vec<Scenario>) -> Result<Vec<Scenario>> {
+        if self.has_etcd.is_none() && all.iter().any(|scenario| scenario.system == System::Etcd) {
+            let found = find_etcd(self.args).await.inspect_err(|error| {
+                note(&format!("etcd is not available, so nothing is compared with it: {error}"));
+            });
+            self.has_etcd = Some(found.is_ok());
+        }
+        all.retain(|scenario| match scenario.system.host() {
+            System::Etcd => self.has_etcd == Some(true),
+            host if host == System::EchoStream || host.is_rocksdb() => true,
+            host => !self.args.reference_only && (host == System::Stream || self.given.is_none()),
+        });
+        let mut loaded = BTreeSet::new();
+        for &scenario in all.iter().filter(|scenario| !scenario.needs_own_servers()) {
+            let is_transactional = scenario.system.txn_options().is_some();
+            if loaded.insert((scenario.system.host(), is_transactional, self.keys(scenario))) {
+                self.prepare(scenario).await?;
+            }
+        }
+        Ok(all)
+    }
+
+    async fn prepare(&mut self, scenario: Scenario) -> Result {
+        let (host, keys) = (scenario.system.host(), self.keys(scenario));
+        let is_new = !self.servers.contains_key(&host);
+        if is_new {
+            let server = match self.given.clone().filter(|_| host == System::Stream) {
+                Some(cluster) => Server::new(Access::Cluster(cluster), Vec::new()),
+                None => Server::start(host, self.args).await?,
+            };
+            self.servers.insert(host, server);
+        }
+        let versions = versions_to_load(scenario);
+        if versions > 0 {
+            note(&format!("{host:?}: loading {} keys", keys.count));
+            let drivers = self.drivers(scenario).await?;
+            for _ in 0..versions {
+                keys.fill(&*drivers[0], 0..keys.count, LOADERS).await?;
+            }
+        }
+        if let Some(regions) = host.regions().filter(|_| is_new) {
+            note(&format!("{host:?}: splitting into {regions} regions"));
+            let (cluster, parts) = (self.servers[&host].cluster()?, Keys::spread(regions));
+            cluster.split((1..regions).map(|part| parts.key(part))).await?;
+            // Fills the region cache of the client.
+            let keys = Keys::spread(2 * regions).one_per_part(regions);
+            retry(READY_TIMEOUT, async || Ok(cluster.client.batch_get(keys.clone()).await?))
+                .await?;
+        }
+        Ok(())
+    }
+
+    fn keys(&self, scenario: Scenario) -> Keys {
+        let named = |name: &str, count| Keys { prefix: Some(self.prefix.clone() + name), count };
+        match (scenario.procedure, scenario.system, scenario.op) {
+            (Procedure::LeaderKill, ..) => named("", 10_000),
+            (Procedure::Loading, ..) => Keys::spread(self.args.records),
+            (Procedure::LongRun, ..) => {
+                Keys::spread((10 * self.args.memory_bytes() / VALUE_BYTES) as u64)
+            }
+            (_, System::FourStores, _) => Keys::spread(100_000),
+            (_, System::Regions(_) | System::SlowDiskRegions(_) | System::Failover(_), _) => {
+                Keys::spread(40_000)
+            }
+            (.., Op::PutInRegions) => Keys::spread(self.args.keys),
+            (.., Op::Increment) => named("counter-", 8),
+            (.., Op::ScanVersions(versions)) => named(&format!("versions-{versions:02}-"), 2_000),
+            _ => named("", self.args.keys),
+        }
+    }
+
+    async fn drivers(&self, scenario: Scenario) -> Result<Drivers> {
+        let cluster = match &self.servers[&scenario.system.host()].access {
+            Access::Cluster(cluster) => cluster,
+            Access::Storage(drivers) => return Ok(drivers.clone()),
+            Access::Etcd(addresses) => {
+                let (leader, _) =
+                    retry(READY_TIMEOUT, async || etcd::leader(addresses).await).await?;
+                return match scenario.kills() {
+                    true => Ok(vec![Arc::new(Etcd::new(addresses, leader, FAILOVER_TIMEOUT)?)]),
+                    false => unary_connections(|| Etcd::new(addresses, leader, CALL_TIMEOUT)),
+                };
+            }
+        };
+        let client = cluster.client.clone();
+        if matches!(scenario.system, System::Unary | System::EchoUnary) {
+            let key = self.keys(scenario).key(0);
+            let leader = retry(READY_TIMEOUT, async || cluster.leader(&key).await).await?;
+            unary_connections(|| Unary::new(cluster, key.clone(), &leader))
+        } else if let Some(options) = scenario.system.txn_options() {
+            Ok(vec![Arc::new(Transactions { client, options })])
+        } else if scenario.kills() {
+            Ok(vec![Arc::new(client.with_settings(Settings {
+                budget: FAILOVER_TIMEOUT,
+                backoff_max: RETRY_DELAY,
+                write_mode: WriteMode::Plain,
+                ..Settings::default()
+            }))])
+        } else {
+            Ok(vec![Arc::new(client)])
+        }
+    }
+
+    pub(crate) async fn measure(&mut self, scenario: Scenario, round: u32) -> Result<Measurement> {
+        let host = scenario.system.host();
+        if scenario.needs_own_servers() {
+            self.prepare(scenario).await?;
+        }
+        let (keys, drivers) = (self.keys(scenario), self.drivers(scenario).await?);
+        let all_pids = self.servers.values().flat_map(Server::pids).collect();
+        let server = &self.servers[&host];
+        let run = Run { args: self.args, scenario, round, server, all_pids, keys, drivers };
+        let measured = run.measure().await?;
+        if scenario.needs_own_servers()
+            && let Some(server) = self.servers.remove(&host)
+        {
+            server.stop().await;
+        }
+        Ok(measured)
+    }
+
+    pub(crate) async fn stop_servers(&mut self) {
+        while let Some((_, server)) = self.servers.pop_first() {
+            server.stop().await;
+        }
+    }
+
+    /// Deletes what was written to the cluster of `--cluster`.
+    pub(crate) async fn delete_keys(&self) {
+        let Some(cluster) = &self.given else { return };
+        let ScanOptions { start, end, .. } = ScanOptions::prefix(self.prefix.clone());
+        let client = cluster.client.with_write_mode(WriteMode::ExactlyOnce);
+        if let Err(error) = client.delete_range(start, end).await {
+            note(&format!("warning: keys with the prefix {} may be left: {error}", self.prefix));
+        }
+    }
+}
+
+/// How often each key is written before the first measurement.
+fn versions_to_load(scenario: Scenario) -> u32 {
+    match (scenario.procedure, scenario.system.host(), scenario.op) {
+        (Procedure::LeaderKill | Procedure::StoreKill | Procedure::Loading, ..)
+        | (_, System::EchoStream | System::SyncedPuts | System::Replicated, _)
+        | (.., Op::Increment | Op::PutInRegions) => 0,
+        (.., Op::ScanVersions(versions)) => versions,
+        _ => 1,
+    }
+}
+
+fn unary_connections<D: Driver + 'static>(connect: impl Fn() -> Result<D>) -> Result<Drivers> {
+    (0..UNARY_CONNECTIONS).map(|_| Ok(Arc::new(connect()?) as Arc<dyn Driver>)).collect()
+}

@@ -1,0 +1,237 @@
+//! Computes the results, and prints them as Markdown tables.
+//!
+//! The result of a goal is the median over the rounds. A round is *noisy* if other programs used
+//! more than [`OTHER_CORES_MAX`] cores. Noisy rounds are ignored, unless all are noisy.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use comfy_table::{CellAlignment, Table, presets};
+
+use crate::args::Args;
+use crate::cases::Goal;
+use crate::scenario::{Measurement, Metric, Procedure, Scenario, System};
+use crate::workload::{BATCH_PAIRS, Op};
+
+const OTHER_CORES_MAX: f64 = 0.25;
+/// The share of the level *must* that `--check` accepts, because machines differ.
+const TOLERANCE: f64 = 0.7;
+const FAILS: &str = "FAILS";
+
+pub(crate) type Round = BTreeMap<Scenario, Measurement>;
+
+/// The results of a run. `Display` prints them.
+pub struct Report {
+    /// With `--check`: the goals that miss their minimum by more than the tolerance.
+    pub missed: Vec<String>,
+    args: Args,
+    scenarios: Table,
+    series: String,
+    goals: Table,
+}
+
+impl Report {
+    pub(crate) fn new(args: &Args) -> Self {
+        let scenarios = table("system,load,clients,rate/s,p50 µs,p99 µs,CPU µs,other,failures");
+        let mut goals = table("case,goal,ours,reference,ratio,range,must,target,stretch,reached,");
+        for column in goals.column_iter_mut().skip(2).take(4) {
+            column.set_cell_alignment(CellAlignment::Right);
+        }
+        Self { missed: Vec::new(), args: args.clone(), scenarios, series: String::new(), goals }
+    }
+
+    pub(crate) fn add(&mut self, goals: &[Goal], rounds: &[Round]) {
+        for (&scenario, measured) in rounds.iter().take(1).flatten() {
+            self.series += &measured.series;
+            if scenario.procedure == Procedure::Steady {
+                self.scenarios.add_row(scenario_row(scenario, rounds));
+            }
+        }
+        for goal in goals {
+            if self.args.reference_only && goal.flotilla.procedure == Procedure::Steady {
+                continue;
+            }
+            let row = goal_row(goal, rounds);
+            if self.args.check && row.iter().any(|cell| cell == FAILS) {
+                self.missed.push(format!("{} ({})", goal.case, goal.title));
+            }
+            self.goals.add_row(row);
+        }
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.series)?;
+        if self.args.verbose || self.args.reference_only {
+            writeln!(f, "{}", self.scenarios)?;
+        }
+        writeln!(f, "{}", self.goals)
+    }
+}
+
+fn scenario_row(scenario: Scenario, rounds: &[Round]) -> Vec<String> {
+    let (op, clients) = match scenario.op {
+        // A batch stands for the concurrent puts that share a sync.
+        Op::Batch => (Op::Put, BATCH_PAIRS as usize),
+        op => (op, scenario.clients),
+    };
+    let mut row = vec![format!("{:?}", scenario.system), format!("{op:?}"), clients.to_string()];
+    let metrics = [Metric::Rate, Metric::P50, Metric::P99, Metric::Cpu, Metric::OtherCores];
+    row.extend(metrics.map(|metric| cell(median(&figures(rounds, Some(scenario), metric)))));
+    let failures = failures(rounds, scenario);
+    row.push(failures.map_or(cell(None), |(count, reason)| format!("{count} ({reason})")));
+    row
+}
+
+pub(crate) fn goal_row(goal: &Goal, rounds: &[Round]) -> Vec<String> {
+    let sides = [Some(goal.flotilla), goal.reference];
+    let is_quiet = |round: &&Round| {
+        let mut both = sides.iter().flatten().filter_map(|side| round.get(side));
+        both.all(|measured| measured.get(Metric::OtherCores) <= Some(OTHER_CORES_MAX))
+    };
+    let quiet: Vec<Round> = rounds.iter().filter(is_quiet).cloned().collect();
+    let counted = if quiet.is_empty() { rounds } else { &quiet };
+    let results: Vec<f64> = counted.iter().filter_map(|round| result(goal, round)).collect();
+    let middle = median(&results);
+    let minimum = results.iter().copied().reduce(f64::min);
+    let range = minimum.map(|minimum| format!("{}–{}", short(minimum), short(maximum(&results))));
+    let sign = if less_is_better(goal) { "≤" } else { "≥" };
+    let caveat = match rounds.len() - quiet.len() {
+        _ if results.is_empty() => Some("not measured".to_owned()),
+        0 => None,
+        _ if quiet.is_empty() => Some("every round was noisy".to_owned()),
+        noisy => Some(format!("{noisy} noisy rounds ignored")),
+    };
+    let failed = sides.iter().flatten().filter_map(|side| failures(rounds, *side));
+    let failed = failed.map(|(count, reason)| format!("{count} requests failed: {reason}"));
+    let notes: Vec<String> =
+        detail(goal, counted).into_iter().chain(caveat).chain(failed).collect();
+
+    let mut row = vec![goal.case.to_owned(), goal.title.to_owned()];
+    row.extend(sides.map(|side| median_text(counted, side, goal.metric)));
+    row.extend([middle.map(short), range].map(Option::unwrap_or_default));
+    row.extend(goal.levels.map(|level| format!("{sign} {level}")));
+    row.extend([middle.map_or("–", |middle| verdict(goal, middle)).to_owned(), notes.join("; ")]);
+    row
+}
+
+/// The number that is compared with the levels.
+fn result(goal: &Goal, round: &Round) -> Option<f64> {
+    let figure = |scenario| round.get(&scenario)?.get(goal.metric);
+    let ours = figure(goal.flotilla)?;
+    let result = match (goal.metric, goal.reference) {
+        (Metric::Stalls, _) | (_, None) => ours,
+        (Metric::Resident, Some(one_region)) => {
+            (ours - figure(one_region)?).max(0.0) / goal.flotilla.system.regions()? as f64
+        }
+        (_, Some(reference)) => ours / figure(reference)?,
+    };
+    result.is_finite().then_some(result)
+}
+
+fn less_is_better(goal: &Goal) -> bool {
+    !matches!(goal.metric, Metric::Rate | Metric::Linearity)
+}
+
+/// The level that a result reaches. Counts are exact, so there is no tolerance for them.
+pub(crate) fn verdict(goal: &Goal, result: f64) -> &'static str {
+    let [must, target, stretch] = goal.levels;
+    let tolerance = if goal.metric == Metric::Syncs { 1.0 } else { TOLERANCE };
+    let floor = if less_is_better(goal) { must / tolerance } else { must * tolerance };
+    let reaches = |level| if less_is_better(goal) { result <= level } else { result >= level };
+    let levels = [(stretch, "stretch"), (target, "target"), (must, "must"), (floor, "below must")];
+    levels.into_iter().find(|(level, _)| reaches(*level)).map_or(FAILS, |(_, name)| name)
+}
+
+fn detail(goal: &Goal, rounds: &[Round]) -> Option<String> {
+    let sides = [Some(goal.flotilla), goal.reference];
+    match (goal.flotilla.procedure, goal.flotilla.system) {
+        (Procedure::LeaderKill, _) => {
+            let gaps = sides.map(|side| figures(rounds, side, Metric::Gap)).concat();
+            let gaps: Vec<String> = gaps.iter().map(|gap| format!("{gap:.0}")).collect();
+            Some(format!("all gaps, Flotilla first: {}", gaps.join(" ")))
+        }
+        (Procedure::Transfers, _) => {
+            Some(format!("median {}", median_text(rounds, sides[0], Metric::MedianGap)))
+        }
+        (Procedure::Steady, System::Regions(_) | System::SlowDiskRegions(_)) => {
+            let [many, one] = sides.map(|side| median_text(rounds, side, Metric::Cpu));
+            Some(format!("processor time per put: {many} / {one}"))
+        }
+        _ => None,
+    }
+}
+
+fn figures(rounds: &[Round], scenario: Option<Scenario>, metric: Metric) -> Vec<f64> {
+    rounds.iter().filter_map(|round| round.get(&scenario?)?.get(metric)).collect()
+}
+
+/// The number of failed requests and one reason, if there were any.
+fn failures(rounds: &[Round], scenario: Scenario) -> Option<(u64, &str)> {
+    let runs = || rounds.iter().filter_map(move |round| round.get(&scenario));
+    let reason = &runs().find(|run| run.failures > 0)?.last_failure;
+    Some((runs().map(|run| run.failures).sum(), reason))
+}
+
+fn median_text(rounds: &[Round], scenario: Option<Scenario>, metric: Metric) -> String {
+    median(&figures(rounds, scenario, metric)).map_or(String::new(), |m| with_unit(metric, m))
+}
+
+/// For progress messages.
+pub(crate) fn first_figure(measured: &Measurement) -> String {
+    match measured.figures.first_key_value() {
+        Some((Metric::Rate, rate)) => format!("{rate:.0}/s"),
+        first => first.map_or(String::new(), |(metric, figure)| with_unit(*metric, *figure)),
+    }
+}
+
+fn with_unit(metric: Metric, figure: f64) -> String {
+    let (figure, unit) = match metric {
+        Metric::Rate => (figure, " /s"),
+        Metric::P50 | Metric::P99 | Metric::P999 | Metric::Cpu if figure < 1e3 => (figure, " µs"),
+        Metric::P50 | Metric::P99 | Metric::P999 | Metric::Cpu => (figure / 1e3, " ms"),
+        Metric::Gap | Metric::MedianGap => (figure, " ms"),
+        Metric::Stalls => (figure, " s"),
+        Metric::Cores | Metric::OtherCores => (figure, " cores"),
+        Metric::Resident => (figure, " KiB"),
+        Metric::Syncs | Metric::BudgetUse | Metric::Linearity => (figure, ""),
+    };
+    short(figure) + unit
+}
+
+/// An empty table. The names of the columns are separated by commas.
+pub(crate) fn table(columns: &str) -> Table {
+    let mut table = Table::new();
+    table.load_style(presets::ASCII_MARKDOWN);
+    table.set_header(columns.split(','));
+    table
+}
+
+pub(crate) fn cell(figure: Option<f64>) -> String {
+    figure.filter(|figure| *figure > 0.0).map_or("–".to_owned(), short)
+}
+
+/// Rounds to three significant digits, with `k` for thousands.
+pub(crate) fn short(figure: f64) -> String {
+    match figure {
+        f if f >= 99_950.0 => format!("{:.0}k", f / 1e3),
+        f if f >= 9_995.0 => format!("{:.1}k", f / 1e3),
+        f if f >= 100.0 || f == 0.0 => format!("{f:.0}"),
+        f if f >= 10.0 => format!("{f:.1}"),
+        f if f >= 0.1 => format!("{f:.2}"),
+        f => format!("{f:.4}"),
+    }
+}
+
+pub(crate) fn median(figures: &[f64]) -> Option<f64> {
+    let mut sorted = figures.to_vec();
+    sorted.sort_by(f64::total_cmp);
+    let last = sorted.len().checked_sub(1)?;
+    Some(f64::midpoint(sorted[last / 2], sorted[sorted.len() / 2]))
+}
+
+/// Not a number if there are no figures.
+pub(crate) fn maximum(figures: &[f64]) -> f64 {
+    figures.iter().copied().fold(f64::NAN, f64::max)
+}

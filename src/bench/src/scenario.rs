@@ -1,0 +1,191 @@
+//! What is measured: systems, procedures and their figures.
+
+use std::collections::BTreeMap;
+
+use client::TxnOptions;
+
+use crate::args::Args;
+use crate::workload::Op;
+
+/// Servers, and how clients talk to them. Unless noted: three stores and the client library.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum System {
+    Stream,
+    /// One gRPC call per request.
+    Unary,
+    /// Every log sync takes 2 ms longer.
+    SlowDisk,
+    Tls,
+    Etcd,
+    EchoUnary,
+    EchoStream,
+    /// RocksDB alone; every put is synced.
+    SyncedPuts,
+    /// RocksDB alone: the synced logs and the data of three replicas.
+    Replicated,
+    /// The keys are distributed over this number of regions.
+    Regions(u64),
+    SlowDiskRegions(u64),
+    /// This number of regions, with the heartbeat interval and election timeout of etcd.
+    Failover(u64),
+    /// 100 regions on four stores.
+    FourStores,
+    /// Optimistic transactions on 16 regions; a commit within one region has a single phase.
+    OnePhase,
+    AsyncCommit,
+    TwoPhase,
+    Pessimistic,
+    /// Raw data in the cluster of the transactions.
+    Raw,
+    /// Stores with the budget of `--memory-mib`; regions split by themselves.
+    Flotilla,
+    /// RocksDB alone with the same budget.
+    RocksDb,
+}
+
+impl System {
+    /// The system whose servers this one shares.
+    pub(crate) fn host(self) -> Self {
+        match self {
+            Self::Unary => Self::Stream,
+            Self::EchoUnary => Self::EchoStream,
+            Self::AsyncCommit | Self::TwoPhase | Self::Pessimistic | Self::Raw => Self::OnePhase,
+            other => other,
+        }
+    }
+
+    /// The number of regions, if the benchmark and not the scheduler decides it.
+    pub(crate) fn regions(self) -> Option<u64> {
+        match self.host() {
+            Self::Regions(count) | Self::SlowDiskRegions(count) | Self::Failover(count) => {
+                Some(count)
+            }
+            Self::FourStores => Some(100),
+            Self::OnePhase => Some(16),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn txn_options(self) -> Option<TxnOptions> {
+        match self {
+            Self::OnePhase => Some(TxnOptions::optimistic()),
+            Self::AsyncCommit => Some(TxnOptions { one_pc: false, ..TxnOptions::optimistic() }),
+            Self::TwoPhase => Some(TxnOptions::optimistic().two_phase()),
+            Self::Pessimistic => Some(TxnOptions::pessimistic()),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn is_rocksdb(self) -> bool {
+        matches!(self, Self::SyncedPuts | Self::Replicated | Self::RocksDb)
+    }
+
+    pub(crate) const fn under(self, op: Op, clients: usize) -> Scenario {
+        Scenario { system: self, op, clients, procedure: Procedure::Steady }
+    }
+}
+
+/// What happens during a measurement; see [`crate::procedure`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Procedure {
+    Steady,
+    /// Steady load while overwritten versions are kept for this number of seconds.
+    VersionLife(u64),
+    LeaderKill,
+    StoreKill,
+    Moves,
+    Transfers,
+    Idle,
+    IdleStoreDown,
+    LongRun,
+    Loading,
+}
+
+/// One system under one load.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Scenario {
+    pub(crate) system: System,
+    pub(crate) op: Op,
+    pub(crate) clients: usize,
+    pub(crate) procedure: Procedure,
+}
+
+impl Scenario {
+    pub(crate) const fn on(self, system: System) -> Self {
+        Self { system, ..self }
+    }
+
+    pub(crate) const fn with(self, procedure: Procedure) -> Self {
+        Self { procedure, ..self }
+    }
+
+    pub(crate) fn kills(self) -> bool {
+        matches!(self.procedure, Procedure::LeaderKill | Procedure::StoreKill)
+    }
+
+    /// Whether its servers run for one measurement only: they lose a process, or their compactions
+    /// would slow the next system down.
+    pub(crate) fn needs_own_servers(self) -> bool {
+        self.kills() || self.system.is_rocksdb() || self.system == System::Flotilla
+    }
+
+    pub(crate) fn rounds(self, args: &Args) -> u32 {
+        match (self.procedure, self.system) {
+            (Procedure::LeaderKill, _) => args.kills,
+            (Procedure::StoreKill, _) => args.kills.min(3),
+            (Procedure::Steady, System::Regions(_) | System::SlowDiskRegions(_))
+            | (Procedure::Moves, _) => args.rounds.min(3),
+            (Procedure::Steady | Procedure::VersionLife(_), _) => args.rounds,
+            _ => 1,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Metric {
+    /// Successful requests per second.
+    Rate,
+    /// Percentiles of the latency, in µs.
+    P50,
+    P99,
+    P999,
+    /// Processor time per request in µs, of servers and clients.
+    Cpu,
+    /// Log syncs per request, on the store with the most.
+    Syncs,
+    /// Longest time without a successful request, in ms.
+    Gap,
+    MedianGap,
+    /// Whole seconds without a successful request.
+    Stalls,
+    Cores,
+    /// Cores used by processes that do not belong to the benchmark.
+    OtherCores,
+    /// Resident memory of the median store, in KiB.
+    Resident,
+    /// Peak resident memory of the largest store, divided by its budget.
+    BudgetUse,
+    /// Rate of the last step of a load, divided by that of the first.
+    Linearity,
+}
+
+pub(crate) type Figures = BTreeMap<Metric, f64>;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Measurement {
+    pub(crate) figures: Figures,
+    pub(crate) failures: u64,
+    pub(crate) last_failure: String,
+    /// A table of figures over time, or empty.
+    pub(crate) series: String,
+}
+
+impl Measurement {
+    pub(crate) fn of(figures: impl Into<Figures>) -> Self {
+        Self { figures: figures.into(), ..Self::default() }
+    }
+
+    pub(crate) fn get(&self, metric: Metric) -> Option<f64> {
+        self.figures.get(&metric).copied()
+    }
+}

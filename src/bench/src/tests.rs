@@ -1,0 +1,148 @@
+//! Tests of the table, the arithmetic and the workload. Whole runs are among the process tests.
+
+use std::time::{Duration, Instant};
+
+use clap::{Args as _, FromArgMatches as _};
+use client::core::backoff::Jitter;
+use nix::unistd::Pid;
+
+use crate::cases::{self, GROUPS, Goal};
+use crate::driver::{Driver, storage::Storage};
+use crate::error::failed;
+use crate::load::Recorder;
+use crate::report::{Round, goal_row, median, short, verdict};
+use crate::scenario::{Measurement, Metric};
+use crate::workload::{Keys, Op, count};
+use crate::{Args, Report, process};
+
+fn args(flags: &str) -> Args {
+    let command = Args::augment_args(clap::Command::new("bench").no_binary_name(true));
+    Args::from_arg_matches(&command.try_get_matches_from(flags.split_whitespace()).unwrap())
+        .unwrap()
+}
+
+fn goal(case: &str) -> Goal {
+    GROUPS.concat().into_iter().find(|goal| goal.case == case).unwrap()
+}
+
+/// Each round has the figure of Flotilla, that of the reference, and the cores of other programs.
+fn rounds(goal: &Goal, rounds: &[[f64; 3]]) -> Vec<Round> {
+    let round = |&[ours, reference, others]: &[f64; 3]| {
+        let of = |figure| Measurement::of([(goal.metric, figure), (Metric::OtherCores, others)]);
+        Round::from([(goal.flotilla, of(ours)), (goal.reference.unwrap(), of(reference))])
+    };
+    rounds.iter().map(round).collect()
+}
+
+/// Result, range, verdict and note.
+fn result(case: &str, figures: &[[f64; 3]]) -> [String; 4] {
+    let row = goal_row(&goal(case), &rounds(&goal(case), figures));
+    [4, 5, 9, 10].map(|column| row[column].clone())
+}
+
+#[test]
+fn flags_select_cases() {
+    let selected = |flags| {
+        let goals = cases::select(&args(flags)).unwrap().concat();
+        let mut names: Vec<_> = goals.iter().map(|goal| goal.case).collect();
+        names.dedup();
+        names.join(" ")
+    };
+    let basic = "g1 g2 g3 g4 g5 g6 g7 g8 g9 g10 g11 g12 tls g19 g20";
+    let regions = "g14-many g17 g18 g15 g16 g17-disk moving transfer";
+    let transactions = "g13 txn-get txn-regions txn-counters txn-bank txn-scan txn-gc";
+    assert_eq!(selected(""), format!("{basic} g14 {regions} {transactions}"));
+    assert_eq!(selected("--reference-only"), format!("{basic} g14"));
+    assert_eq!(selected("--cluster=a:1"), basic);
+    assert_eq!(selected("--cluster=a:1 --cases=g1,g14,txn-gc,load"), "g1");
+    assert_eq!(selected("--cases=load,large,g15 --max-regions=1000"), "large load");
+    assert!(cases::select(&args("--cases=g99")).is_err());
+}
+
+#[test]
+fn every_scenario_is_measured_once_per_round() {
+    let (g1, g2) = (goal("g1"), goal("g2"));
+    let expected = [g1.flotilla, g1.reference.unwrap(), g2.flotilla];
+    assert_eq!(cases::scenarios(&[g1, g2, goal("g19")]), expected);
+}
+
+#[test]
+fn levels_are_ordered_and_only_counts_have_no_tolerance() {
+    for goal in GROUPS.concat().iter().filter(|goal| goal.metric != Metric::Stalls) {
+        let verdicts = goal.levels.map(|level| verdict(goal, level));
+        assert_eq!(verdicts, ["must", "target", "stretch"], "{}", goal.title);
+    }
+    assert_eq!([1.2, 0.9].map(|ratio| verdict(&goal("g1"), ratio)), ["below must", "FAILS"]);
+    assert_eq!([0.9, 1.1].map(|ratio| verdict(&goal("g20"), ratio)), ["below must", "FAILS"]);
+    assert_eq!(verdict(&goal("g19"), 0.21), "FAILS");
+}
+
+#[test]
+fn the_result_is_the_median_of_the_ratios_of_quiet_rounds() {
+    let all = [[99.0, 1.0, 0.5], [10.0, 1.0, 0.0], [20.0, 10.0, 0.1], [90.0, 30.0, 0.0]];
+    assert_eq!(result("g1", &all), ["3.00", "2.00–10.0", "target", "1 noisy rounds ignored"]);
+    assert_eq!(result("g1", &all[..1]), ["99.0", "99.0–99.0", "stretch", "every round was noisy"]);
+    assert_eq!(result("g1", &[]), ["", "", "–", "not measured"]);
+    assert_eq!(result("g18", &[[150_000.0, 30_000.0, 0.0]])[0], "12.0");
+    assert_eq!(median(&[4.0, 1.0, 3.0, 2.0]), Some(2.5));
+    let shown = [123_456.0, 12_345.0, 1_234.0, 12.34, 1.234, 0.0123].map(short);
+    assert_eq!(shown, ["123k", "12.3k", "1234", "12.3", "1.23", "0.0123"]);
+}
+
+#[test]
+fn one_second_without_progress_fails_the_check() {
+    for (flags, stalls, missed) in [("--check", 0.0, 0), ("--check", 1.0, 1), ("", 1.0, 0)] {
+        let mut report = Report::new(&args(flags));
+        report.add(&[goal("large")], &rounds(&goal("large"), &[[stalls, 0.0, 0.0]]));
+        assert_eq!(report.missed.len(), missed);
+    }
+}
+
+#[test]
+fn gaps_end_with_their_window_and_stalls_do_not() {
+    let zero = Instant::now();
+    let at = |ms| zero + Duration::from_millis(ms);
+    let mut recorder = Recorder::new(zero);
+    recorder.record(&Ok(()), zero, at(250));
+    assert_eq!(recorder.end_window(at(1000))[&Metric::Gap], 750.0);
+    recorder.record(&Err(failed("no leader")), zero, at(1100));
+    recorder.record(&Ok(()), zero, at(1500));
+    assert_eq!(recorder.end_window(at(1750))[&Metric::Gap], 500.0);
+    assert_eq!(recorder.end_window(at(3750)), [(Metric::Rate, 0.0), (Metric::Gap, 2000.0)].into());
+    let totals = recorder.totals(at(3750));
+    assert_eq!((totals.successes, totals.failures, totals.stalled_seconds), (2, 1, 3));
+}
+
+#[tokio::test]
+async fn reads_fail_until_every_key_is_loaded() {
+    for keys in [Keys::spread(1_234), Keys { prefix: Some("k".to_owned()), count: 1_234 }] {
+        let directory = tempfile::tempdir().unwrap();
+        let storage = Storage::open(directory.path(), 16 << 20).unwrap();
+        let mut rng = Jitter::new(1);
+        assert!(Op::Get.run(&storage, &keys, &mut rng).await.is_err());
+        keys.fill(&storage, 0..99, 2).await.unwrap();
+        assert!(Op::Scan.run(&storage, &keys, &mut rng).await.is_err());
+        keys.fill(&storage, 99..keys.count, 2).await.unwrap();
+        assert_eq!(storage.scan("0".into(), "z".into()).await.unwrap(), 1_234);
+        for op in [Op::Get, Op::Scan].repeat(100) {
+            op.run(&storage, &keys, &mut rng).await.unwrap();
+        }
+    }
+    assert_eq!((count(None).ok(), count(Some(&"x".into())).ok()), (Some(0), None));
+}
+
+#[test]
+fn one_key_per_part_is_one_key_per_region() {
+    let (keys, parts) = (Keys::spread(40_000).one_per_part(10_000), Keys::spread(10_000));
+    for (part, pair) in (1..).zip(keys.windows(2)) {
+        let boundary = proto::codec::encode(&parts.key(part)[..8]);
+        assert!(pair[0] < boundary && boundary < pair[1], "{part}");
+    }
+}
+
+#[test]
+fn processor_time_and_memory_are_read() {
+    let before = process::cpu_seconds(&[Pid::this()]);
+    assert!((0..1_000_000).any(|_| process::cpu_seconds(&[Pid::this()]) > before));
+    assert!(process::memory_kib(Pid::this(), "VmRSS") > 0.0);
+}

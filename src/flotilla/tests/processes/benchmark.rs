@@ -1,0 +1,78 @@
+//! `flotilla bench --cluster`. No test looks at how large a figure is.
+#![cfg(feature = "rocksdb")]
+
+use std::process::Stdio;
+
+use client::ScanOptions;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use crate::harness::certificates::Certificates;
+use crate::harness::{Cluster, Layout, Playground, command, patient, wait_for, wait_for_async};
+
+const BENCH: &str = "bench --no-etcd --verbose --rounds=1 --seconds=0.1 --warmup=0 --keys=1000";
+
+/// A scenario has a row only if a request of it has succeeded, with the right data.
+fn assert_measured(output: &str, scenarios: &[&str]) {
+    for scenario in scenarios {
+        assert!(
+            output.replace(' ', "").contains(&format!("\n|{scenario}|")),
+            "{scenario}: {output}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn data_in_several_regions_stay_as_they_are_over_tls() {
+    let dir = tempfile::tempdir().unwrap();
+    let playground = Playground::start(dir.path(), &["--tls", "--regions=8"]);
+    let certs = Certificates(dir.path().join("data/certs"));
+    let scheduler = &playground.endpoints[0];
+    let client = certs.client("admin", &playground.endpoints).await;
+    assert_eq!(certs.run("admin", scheduler, "load --generate=200").0, 0);
+    for key in ["bench-", "bench-0000000000", "bench-0000000999", "bench-z"] {
+        client.put(key, "of the user").await.unwrap();
+    }
+    let data = async || client.scan(ScanOptions::default()).collect().await.unwrap();
+    let before = data().await;
+    assert!(before.len() == 204 && client.regions().await.unwrap().len() > 1);
+
+    let bench = format!("{BENCH} --cluster={scheduler} --cases=g1,g2,g8,g9,g11,g14,txn-gc");
+    let (code, output) = certs.run("admin", scheduler, &bench);
+    assert_eq!(code, 0, "{output}");
+    assert_measured(&output, &["Stream|Put", "Stream|Get", "Unary|Put", "Unary|Get", "Unary|Scan"]);
+    assert_measured(&output, &["EchoStream|Get", "EchoUnary|Get", "EchoUnary|Scan"]);
+    assert!(output.contains("left out because of --cluster: txn-gc"), "{output}");
+    assert_eq!(data().await, before);
+}
+
+#[tokio::test]
+async fn a_new_cluster_is_measured_and_left_empty_even_after_an_interrupt() {
+    let mut cluster = Cluster::prepare(&Layout::default());
+    cluster.schedulers[0].start();
+    let (home, scheduler) = (cluster.dir.path().to_owned(), cluster.endpoints[0].clone());
+    let flotilla = |args: String| {
+        let mut flotilla = command(&home);
+        flotilla.args(args.split(' ')).stdout(Stdio::piped()).stderr(Stdio::piped());
+        flotilla.spawn().unwrap()
+    };
+    wait_for("a scheduler", || {
+        flotilla(format!("tso -e {scheduler}")).wait().unwrap().success().then_some(())
+    });
+    // The benchmark starts before there is a region or a leader.
+    let bench = flotilla(format!("{BENCH} --cluster={scheduler} --cases=g2,g7"));
+    cluster.stores.iter_mut().for_each(|store| store.start());
+    let output = bench.wait_with_output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert_measured(&String::from_utf8_lossy(&output.stdout), &["Unary|Put", "Stream|Get"]);
+    let client = cluster.client(patient()).await;
+    let keys = async || client.scan(ScanOptions::default()).collect().await.unwrap().len();
+    assert_eq!(keys().await, 0);
+
+    let long = "bench --no-etcd --cases=g3 --keys=1000 --rounds=1 --seconds=300";
+    let mut bench = flotilla(format!("{long} --cluster={scheduler}"));
+    wait_for_async("the keys", async || (keys().await == 1000).then_some(())).await;
+    kill(Pid::from_raw(bench.id().cast_signed()), Signal::SIGINT).unwrap();
+    assert_eq!(bench.wait().unwrap().code(), Some(130));
+    assert_eq!(keys().await, 0);
+}
