@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::{StreamExt, stream};
+use futures::{TryStreamExt, stream};
 use proto::flotillapb::bootstrap_client::BootstrapClient;
 use proto::flotillapb::operations_client::OperationsClient;
 use proto::flotillapb::{
@@ -284,11 +284,11 @@ impl SchedulerClient {
     pub(crate) async fn timestamp(&self) -> Result<TimeStamp, SchedulerError> {
         let request = TsoRequest { header: self.header(), count: 1, ..TsoRequest::default() };
         let rpc = |channel| async move {
-            // The request stream must stay open until the response arrives.
-            let requests = stream::once(async { request }).chain(stream::pending());
-            let mut responses = PdClient::new(channel).tso(requests).await?.into_inner();
-            let response = responses.message().await?;
-            response
+            // Both directions must end: dropping the responses does not close the requests.
+            let responses = PdClient::new(channel).tso(stream::iter([request])).await?.into_inner();
+            let mut responses: Vec<_> = responses.try_collect().await?;
+            responses
+                .pop()
                 .map(Response::new)
                 .ok_or_else(|| Status::unavailable("the stream ended without a timestamp"))
         };
@@ -421,6 +421,29 @@ pub(crate) fn check_header(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_timestamp_leaves_no_stream_open() {
+        use scheduler::server::{Config, Environment, serve};
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addresses = [listener.local_addr().unwrap().to_string()];
+        let environment =
+            Environment::in_memory(listener, slog::Logger::root(slog::Discard, slog::o!()));
+        tokio::spawn(serve(Config::default(), environment, std::future::pending()));
+        let mut client = SchedulerClient::new(&addresses, &Security::default()).unwrap();
+        let timestamps = async {
+            for _ in 0..200 {
+                while client.timestamp().await.is_err() {
+                    tokio::time::sleep(Duration::from_millis(10)).await;
+                    client.cluster_id = client.cluster_id().await.unwrap_or_default();
+                }
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(120), timestamps).await.unwrap();
+        // An open stream is a task at each end.
+        let tasks = tokio::runtime::Handle::current().metrics().num_alive_tasks();
+        assert!(tasks < 100, "{tasks} tasks");
+    }
 
     #[test]
     fn an_unknown_store_registers_again() {
