@@ -126,13 +126,15 @@ impl Transport for Receiver {
     ) -> Result<Response<RaftDone>, Status> {
         let mut batches = request.into_inner();
         while let Some(batch) = batches.message().await? {
-            let RaftBatch { cluster_id, from_store_id, to_store_id, messages, incarnations } =
+            let RaftBatch { cluster_id, from_store_id, to_store_id, mut messages, incarnations } =
                 batch;
             self.admit(cluster_id, from_store_id, to_store_id)?;
             if let Some(theirs) = incarnations {
                 self.check_incarnations(from_store_id, theirs).await?;
             }
             add(&self.counters.messages_received, messages.len());
+            // What they report about their sender, such as a full disk, would never be revoked.
+            messages.retain(|m| m.from_peer.is_none_or(|from| from.store_id != to_store_id));
             if !self.handler.on_messages(messages) {
                 return Err(Status::unavailable("the store is shutting down"));
             }

@@ -6,7 +6,7 @@ use proto::ids::StoreId;
 use proto::raft_serverpb::RaftMessage;
 use raftstore::worker::Transport as _;
 
-use crate::harness::{RECEIVER, SENDER, Sender, Server, count, eventually, identity};
+use crate::harness::{RECEIVER, SENDER, Sender, Server, count, eventually, identity, message};
 
 #[tokio::test]
 async fn messages_arrive_in_order_and_in_batches() {
@@ -20,6 +20,17 @@ async fn messages_arrive_in_order_and_in_batches() {
     let batches = count(&sender.counters, "message_batches_sent");
     assert!(batches <= 2, "what is queued leaves together, not in {batches} batches");
     assert_eq!((sender.dropped(), count(&server.counters, "messages_received")), (0, 1003));
+}
+
+#[tokio::test]
+async fn a_message_in_the_name_of_its_receiver_is_dropped() {
+    let server = Server::start(identity(7, RECEIVER));
+    let sender = Sender::start(identity(7, SENDER));
+    sender.resolve_to(&server);
+    let forged = RaftMessage { from_peer: message(1).to_peer, disk_low: true, ..message(1) };
+    sender.transport.send(vec![forged, message(2)]);
+    eventually("the second arrives", || server.inbox.regions().contains(&2)).await;
+    assert_eq!(server.inbox.regions(), [2]);
 }
 
 #[tokio::test]
