@@ -225,7 +225,7 @@ impl Operator {
             return (!near).then(|| format!("region {target} is not its left neighbour any more"));
         }
         let explained: u64 = self.plan.steps[..=self.at].iter().map(Step::conf_changes).sum();
-        if now.conf_ver > before.conf_ver + explained {
+        if now.conf_ver > before.conf_ver.saturating_add(explained) {
             return Some(format!(
                 "its peers changed in another way: conf_ver {} after {}, {explained} explained",
                 now.conf_ver, before.conf_ver

@@ -12,6 +12,13 @@ pub struct Epoch {
     pub version: u64,
 }
 
+impl Epoch {
+    /// Whether counting from 1 can reach it. Later changes cannot overflow such an epoch.
+    pub(crate) fn is_possible(self) -> bool {
+        self.conf_ver.max(self.version) < 1 << 63
+    }
+}
+
 impl From<&RegionEpoch> for Epoch {
     fn from(epoch: &RegionEpoch) -> Epoch {
         Epoch { conf_ver: epoch.conf_ver, version: epoch.version }

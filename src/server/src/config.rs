@@ -20,6 +20,10 @@ pub const MEMORY_BUDGET_BYTES_MIN: usize = 16 << 20;
 pub const NETWORK_THREADS_MAX: usize = 64;
 
 pub const LABEL_BYTES_MAX: usize = 128;
+/// Small multiples of the election timeout must fit into 32 bits as ticks.
+const ELECTION_TICKS_MAX: u32 = 1_000_000_000;
+/// Small multiples of the election timeout must fit into 64 bits as nanoseconds.
+const ELECTION_MS_MAX: u64 = 1_000_000_000_000;
 
 /// How a store serves linearizable reads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -195,8 +199,15 @@ impl Config {
         if !(1..=NETWORK_THREADS_MAX).contains(&self.network_threads) {
             return refuse("network_threads", "must be from 1 to 64");
         }
-        if self.election_ticks <= 2 * self.heartbeat_ticks {
+        if self.election_ticks <= self.heartbeat_ticks.saturating_mul(2) {
             return refuse("election_ticks", "must be more than twice heartbeat_ticks");
+        }
+        if self.election_ticks > ELECTION_TICKS_MAX {
+            return refuse("election_ticks", &format!("must be at most {ELECTION_TICKS_MAX}"));
+        }
+        let tick_ms_max = ELECTION_MS_MAX / u64::from(self.election_ticks);
+        if self.tick_ms > tick_ms_max {
+            return refuse("tick_ms", &format!("must be at most {tick_ms_max}"));
         }
         if self.labels.len() > STORE_LABELS_MAX {
             return refuse("labels", &format!("must be at most {STORE_LABELS_MAX}"));

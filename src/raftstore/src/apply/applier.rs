@@ -205,7 +205,7 @@ impl Applier {
             if content.concerns_other_regions() {
                 self.flush()?;
             }
-            let source = match self.source_of(region, &content) {
+            let source = match self.source_of(region, &content)? {
                 Source::None => None,
                 Source::Ready(source) => self.take_source(source, output),
                 Source::Behind { source, index, term } => {

@@ -27,6 +27,9 @@ pub enum ApplyError {
         index: LogIndex,
         source: CommandDecodeError,
     },
+    /// A committed entry that no correct leader proposes. Skipping it would hide the fault.
+    #[error("region {region}, log entry {index}: {reason}")]
+    InvalidEntry { region: RegionId, index: LogIndex, reason: String },
     /// A region's record cannot be decoded.
     #[error(transparent)]
     UnknownRecord(#[from] Corruption),

@@ -47,11 +47,14 @@ impl RegionApply {
         epoch: Epoch,
         merging: MergeState,
         context: &mut Context<'_>,
-    ) {
+    ) -> Result<(), ApplyError> {
         if epoch != self.epoch() || self.merging.is_some() {
-            return;
+            return Ok(());
         }
         let target = Epoch::from(&merging.target.region_epoch.unwrap_or_default());
+        if !target.is_possible() {
+            return Err(self.invalid_entry("the target of the merge has an impossible epoch"));
+        }
         let mut region = self.region().clone();
         region.region_epoch = Some(metapb::RegionEpoch {
             conf_ver: epoch.conf_ver + 1,
@@ -60,6 +63,7 @@ impl RegionApply {
         self.merging = Some(merging.clone());
         self.set_region(region.clone(), context);
         self.effects.push(Effect::Frozen { region, merging });
+        Ok(())
     }
 
     /// Lets the region serve again, if its merge was prepared at `index`.
@@ -96,8 +100,9 @@ impl RegionApply {
         let Some(source) = context.source.take() else { return Ok(()) };
         let merged = source.region().clone();
         let mut region = self.region().clone();
-        assert!(!region.end_key.is_empty(), "the last region has no right neighbour");
-        assert_eq!(region.end_key, merged.start_key, "only the right neighbour can be merged");
+        if region.end_key.is_empty() || region.end_key != merged.start_key {
+            return Err(self.invalid_entry("the source of the merge is not the right neighbour"));
+        }
         region.end_key = merged.end_key.clone();
         let mut epoch = region.region_epoch.unwrap_or_default();
         epoch.version = epoch.version.max(source.epoch().version) + 1;
@@ -127,20 +132,9 @@ impl RegionApply {
     }
 
     /// Whether this region has applied the `PrepareMerge` at `index` and is still frozen by it.
-    ///
-    /// # Panics
-    /// If it was applied and the region is no longer frozen: then the merge was both rolled back
-    /// and committed.
     pub(super) fn is_frozen_at(&self, index: LogIndex) -> bool {
-        if planted(Bug::MergeBeforeSource) {
-            return true;
-        }
-        if self.state.applied_index < index {
-            return false;
-        }
-        let frozen = self.merging.as_ref().is_some_and(|merging| merging.index == index);
-        assert!(frozen, "region {} is merged although it is no longer frozen", self.id());
-        true
+        self.merging.as_ref().is_some_and(|merging| merging.index == index)
+            || planted(Bug::MergeBeforeSource)
     }
 }
 

@@ -15,23 +15,32 @@ use crate::command::Command;
 
 impl Applier {
     /// What `content`, the next entry of `region`, needs from another region.
-    pub(super) fn source_of(&self, region: RegionId, content: &Content) -> Source {
+    pub(super) fn source_of(
+        &self,
+        region: RegionId,
+        content: &Content,
+    ) -> Result<Source, ApplyError> {
         let Content::Command(Command::CommitMerge { epoch, source, index, term }) = content else {
-            return Source::None;
+            return Ok(Source::None);
         };
         if self.regions.get(&region).is_none_or(|target| target.epoch() != *epoch) {
-            return Source::None;
+            return Ok(Source::None);
         }
         let source = RegionId::from(source.id);
-        if self.is_source_ready(source, *index) {
-            Source::Ready(source)
-        } else {
-            Source::Behind { source, index: *index, term: *term }
+        if !self.is_source_ready(source, *index) {
+            return Ok(Source::Behind { source, index: *index, term: *term });
         }
+        if source == region || !self.regions[&source].is_frozen_at(*index) {
+            let reason = format!("it merges region {source}, which is not frozen for this merge");
+            return Err(self.regions[&region].invalid_entry(&reason));
+        }
+        Ok(Source::Ready(source))
     }
 
     fn is_source_ready(&self, source: RegionId, index: LogIndex) -> bool {
-        self.regions.get(&source).is_some_and(|source| source.is_frozen_at(index))
+        self.regions
+            .get(&source)
+            .is_some_and(|source| source.state.applied_index >= index || source.is_frozen_at(index))
     }
 
     /// Removes a source that is being merged. Its unreported results go first: they may tell of

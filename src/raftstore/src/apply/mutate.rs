@@ -25,17 +25,17 @@ impl RegionApply {
         for mutation in mutations {
             match mutation {
                 Mutation::Put { cf: Family::Raw(cf), key, value } => {
-                    self.put_raw(cf, &key, value, None, context);
+                    self.put_raw(cf, &key, value, None, context)?;
                 }
                 Mutation::PutExpiring { cf, key, value, expires_at } => {
-                    self.put_raw(cf, &key, value, Some(expires_at), context);
+                    self.put_raw(cf, &key, value, Some(expires_at), context)?;
                 }
                 Mutation::Put { cf, key, value } => {
-                    let (cf, key) = self.engine_key(cf, &key);
+                    let (cf, key) = self.engine_key(cf, &key)?;
                     context.batch.stage(Op::Put { cf, key, value });
                 }
                 Mutation::Delete { cf, key } => {
-                    let (cf, key) = self.engine_key(cf, &key);
+                    let (cf, key) = self.engine_key(cf, &key)?;
                     context.batch.stage(Op::Delete { cf, key });
                 }
                 Mutation::DeleteRange { cf, start, end } => {
@@ -46,7 +46,7 @@ impl RegionApply {
                     safe_point = safe_point.max(Some(raised));
                 }
                 Mutation::DeleteExpired { cf, key, now } => {
-                    let (engine_cf, engine_key) = self.engine_key(cf.into(), &key);
+                    let (engine_cf, engine_key) = self.engine_key(cf.into(), &key)?;
                     let old = read_raw(&engine_key, context)?;
                     if old.is_some_and(|old| old.is_expired(now)) {
                         context.batch.stage(Op::Delete { cf: engine_cf, key: engine_key });
@@ -59,7 +59,7 @@ impl RegionApply {
                         Ok(value) => {
                             let value_bytes = value.len() as u64;
                             result = WriteResult::Appended { value_bytes };
-                            self.put_raw(cf, &key, value, expires_at, context);
+                            self.put_raw(cf, &key, value, expires_at, context)?;
                         }
                         Err(reason) => {
                             context.batch.refuse();
@@ -74,7 +74,7 @@ impl RegionApply {
                         context.batch.refuse();
                         return Ok(WriteResult::Swapped { swapped, previous });
                     }
-                    self.put_raw(cf, &key, value, expires_at, context);
+                    self.put_raw(cf, &key, value, expires_at, context)?;
                     result = WriteResult::Swapped { swapped, previous };
                 }
             }
@@ -95,10 +95,11 @@ impl RegionApply {
         value: Bytes,
         expires_at: Option<UnixMs>,
         context: &mut Context<'_>,
-    ) {
-        let (cf, key) = self.engine_key(cf.into(), key);
+    ) -> Result<(), ApplyError> {
+        let (cf, key) = self.engine_key(cf.into(), key)?;
         let value = raw_value::encode(value, expires_at);
         context.batch.stage(Op::Put { cf, key, value });
+        Ok(())
     }
 
     /// Reads a raw value; one that has expired by the proposer's clock counts as missing.
@@ -109,22 +110,22 @@ impl RegionApply {
         now: UnixMs,
         context: &mut Context<'_>,
     ) -> Result<Option<RawValue<Bytes>>, ApplyError> {
-        let (_, key) = self.engine_key(cf.into(), key);
+        let (_, key) = self.engine_key(cf.into(), key)?;
         Ok(read_raw(&key, context)?.and_then(|old| old.alive(now)))
     }
 
     /// The engine's column family and key. The proposer has checked that the key belongs to this
     /// region.
-    fn engine_key(&self, family: Family, key: &Bytes) -> (Cf, Bytes) {
+    fn engine_key(&self, family: Family, key: &Bytes) -> Result<(Cf, Bytes), ApplyError> {
         let metapb::Region { start_key, end_key, .. } = self.region();
         let inside = key >= start_key && (end_key.is_empty() || key < end_key);
-        assert!(
-            inside || planted(Bug::EpochNotCheckedAtApply),
-            "a write to region {} lies outside of its range",
-            self.id()
-        );
-        debug_assert!(family.is_well_formed(key), "{key:?} is no key of {family:?}");
-        (family.cf(), family.engine_key(key))
+        if !inside && !planted(Bug::EpochNotCheckedAtApply) {
+            return Err(self.invalid_entry("it writes outside of the region"));
+        }
+        if cfg!(debug_assertions) && !family.is_well_formed(key) {
+            return Err(self.invalid_entry("it writes a malformed key"));
+        }
+        Ok((family.cf(), family.engine_key(key)))
     }
 
     /// The engine's bounds of the part of `[start, end)` that belongs to this region.

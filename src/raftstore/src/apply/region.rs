@@ -202,7 +202,9 @@ impl RegionApply {
                 let at = Position { index, epoch };
                 self.write(at, requests, replies, &mut hash, context)?;
             }
-            Content::Command(Command::CompactLog { index, term }) => self.compact_log(index, term),
+            Content::Command(Command::CompactLog { index, term }) => {
+                self.compact_log(index, term)?
+            }
             Content::Command(Command::Split { epoch, keys, regions }) => {
                 let renumber = entry.context == RENUMBER_SESSIONS;
                 created = self.split(epoch, &keys, &regions, renumber, context)?;
@@ -210,7 +212,7 @@ impl RegionApply {
             }
             Content::Command(Command::PrepareMerge { epoch, target }) => {
                 let merging = MergeState { target, index, term };
-                self.prepare_merge(epoch, merging, context);
+                self.prepare_merge(epoch, merging, context)?;
                 hash.number(self.epoch().version);
             }
             Content::Command(Command::CommitMerge { .. }) => {
@@ -352,18 +354,25 @@ impl RegionApply {
         }
     }
 
-    fn compact_log(&mut self, index: LogIndex, term: Term) {
+    /// The error for the entry that is being applied.
+    #[cold]
+    pub(super) fn invalid_entry(&self, reason: &str) -> ApplyError {
+        let index = self.state.applied_index.next();
+        ApplyError::InvalidEntry { region: self.id, index, reason: reason.to_owned() }
+    }
+
+    fn compact_log(&mut self, index: LogIndex, term: Term) -> Result<(), ApplyError> {
         // Two leaders may each have proposed a compaction, the later one with the lower index.
         if index <= self.state.truncated_index {
-            return;
+            return Ok(());
         }
-        assert!(
-            index <= self.state.applied_index,
-            "an entry not applied yet must not be compacted"
-        );
+        if index > self.state.applied_index || term > self.state.applied_term {
+            return Err(self.invalid_entry("it compacts entries that are not applied"));
+        }
         self.state.truncated_index = index;
         self.state.truncated_term = term;
         self.effects.push(Effect::CompactLog { index, term });
+        Ok(())
     }
 }
 

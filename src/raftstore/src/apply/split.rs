@@ -15,6 +15,8 @@
 //! sessions, so that a retry finds its result on either side, and the safe point. Its state hash is
 //! derived from the old region's, equally on all peers.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use proto::flotillapb::PeerState;
 use proto::ids::RegionId;
@@ -45,7 +47,7 @@ pub(crate) enum SplitRefusal {
     Joint,
     #[error("{regions} new regions for {keys} keys")]
     Count { keys: usize, regions: usize },
-    #[error("a new region lacks an id, or a peer for each peer of the old region")]
+    #[error("a new region lacks an id of its own, or a peer for each peer of the old region")]
     Ids,
 }
 
@@ -87,9 +89,11 @@ pub(crate) fn parts(
     if keys.len() != new.len() {
         return Err(SplitRefusal::Count { keys: keys.len(), regions: new.len() });
     }
+    let mut ids = BTreeSet::from([region.id]);
     let complete = |new: &NewRegion| {
         let named = !new.region.is_none() && new.peers.iter().all(|peer| !peer.is_none());
-        named && new.region.get() != region.id && new.peers.len() == region.peers.len()
+        let distinct = BTreeSet::from_iter(&new.peers).len() == new.peers.len();
+        named && distinct && ids.insert(new.region.get()) && new.peers.len() == region.peers.len()
     };
     if !new.iter().all(complete) {
         return Err(SplitRefusal::Ids);
@@ -170,11 +174,10 @@ impl RegionApply {
             PeerState::Tombstone => Ok(known_id < me.id),
             // Created by a message: the same peer, or a newer one, added after `me` was removed.
             PeerState::Normal if known.region.peers.is_empty() => Ok(known_id <= me.id),
-            state => panic!(
-                "region {}: the split creates region {}, which exists already ({state:?})",
-                self.id(),
-                part.id
-            ),
+            state => {
+                let reason = format!("it creates region {}, which exists ({state:?})", part.id);
+                Err(self.invalid_entry(&reason))
+            }
         }
     }
 

@@ -57,7 +57,9 @@ impl ApplyState {
             state_hash: stored.state_hash,
             gc_safe_point: stored.gc_safe_point,
         };
-        (state.truncated_index <= state.applied_index).then_some(state)
+        // Counting never reaches the upper half, and the next index must not overflow.
+        let is_possible = stored.applied_index < 1 << 63;
+        (is_possible && state.truncated_index <= state.applied_index).then_some(state)
     }
 }
 

@@ -20,7 +20,7 @@ impl Peer {
     /// A tick has passed at the leader.
     pub(super) fn tick_log_gc(&mut self, context: &Context<'_>) {
         let period = u64::from(context.config.log_gc_ticks);
-        if (context.tick + self.region.id().get()).is_multiple_of(period) {
+        if context.tick.wrapping_add(self.region.id().get()).is_multiple_of(period) {
             self.propose_compaction(context);
         }
     }

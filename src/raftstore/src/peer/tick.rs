@@ -85,8 +85,9 @@ impl Peer {
     fn tick_leader(&mut self, context: &Context<'_>) {
         let config = context.config;
         // Regions take turns, so that their work is spread over the period.
-        let is_turn =
-            |period: u32| (context.tick + self.region.id().get()).is_multiple_of(u64::from(period));
+        let is_turn = |period: u32| {
+            context.tick.wrapping_add(self.region.id().get()).is_multiple_of(u64::from(period))
+        };
         let (checks_split, reports) =
             (is_turn(config.split_check_ticks), is_turn(config.region_heartbeat_ticks));
         self.tick_transfer();

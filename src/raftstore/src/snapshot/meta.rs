@@ -7,6 +7,7 @@ use raft::{ConfState, LogIndex, NodeId, Term};
 
 use super::files::ReceivedSnapshot;
 use crate::apply::SnapshotMeta;
+use crate::region::Epoch;
 
 /// Version of the content's format ([`super::records`]).
 pub(super) const FORMAT_VERSION: u32 = 1;
@@ -75,6 +76,9 @@ pub(super) fn from_wire(wire: flotillapb::SnapshotMeta) -> Result<SnapshotMeta, 
     }
     if !region.end_key.is_empty() && region.start_key >= region.end_key {
         return Err(MetaError::Impossible("region.end_key"));
+    }
+    if !Epoch::from(&region.region_epoch.unwrap_or_default()).is_possible() {
+        return Err(MetaError::Impossible("region.region_epoch"));
     }
     for (field, number) in [("index", wire.index), ("term", wire.term)] {
         if !(1..=POSITION_MAX).contains(&number) {

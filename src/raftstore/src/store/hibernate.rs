@@ -85,7 +85,7 @@ impl Store {
         let busy_after = self.busy_after_tick();
         let mut hibernated = Vec::new();
         for (region, period) in self.activity.visit_periods() {
-            if !(context.tick + region.get()).is_multiple_of(u64::from(*period)) {
+            if !context.tick.wrapping_add(region.get()).is_multiple_of(u64::from(*period)) {
                 continue;
             }
             let Some(slot) = self.peers.slot(region) else { continue };

@@ -349,11 +349,11 @@ fn last_entry(engine: &dyn Engine, region: RegionId) -> Result<Option<Entry>, Re
         return Ok(None);
     }
     let bytes = Bytes::copy_from_slice(iter.value());
-    let entry = records::decode_entry(bytes).map_err(|detail| Corruption {
-        region,
-        what: "last log entry",
-        detail,
-    })?;
+    let damaged = |detail| Corruption { region, what: "last log entry", detail };
+    let entry = records::decode_entry(bytes).map_err(damaged)?;
+    if Key::LogEntry(region, entry.index).encode() != iter.key() {
+        return Err(damaged(format!("its index {} is not that of its key", entry.index)).into());
+    }
     Ok(Some(entry))
 }
 
