@@ -103,6 +103,17 @@ endif
 planted: ## every planted bug must be caught: prints bug -> seeds needed
 	cd tests && CARGO_TARGET_DIR=$(CACHE)/planted cargo run --release --features planted --bin sim -- --planted all
 
+FUZZ_SECONDS ?= 3600
+.PHONY: fuzz
+fuzz: ## the parsers under libFuzzer, side by side: FUZZ_SECONDS=n TARGETS="keys load"
+	cd tests/libfuzzer && CARGO_TARGET_DIR=$(CACHE)/libfuzzer cargo build
+	tests/libfuzzer/run $(CACHE)/libfuzzer/debug/flotilla-libfuzzer $(CACHE)/fuzz $(FUZZ_SECONDS) $(TARGETS)
+
+.PHONY: fuzz-services
+fuzz-services: deps ## generated messages: 10 million to a store in process, 100 000 each to a store and a scheduler over TCP
+	FLOTILLA_FUZZ_MESSAGES=10000000 $(CARGO_TEST) --test generated -- --nocapture in_process
+	FLOTILLA_FUZZ_MESSAGES=100000 $(CARGO_TEST) --test generated -- --nocapture on_the_wire
+
 CYCLES ?= 50
 .PHONY: crash
 crash: deps ## kill -9 among real processes and their clients, CYCLES=n times, while regions split, merge and move

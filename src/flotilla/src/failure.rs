@@ -17,6 +17,7 @@ use std::io;
 use std::process::ExitCode;
 
 use client::Class;
+use input::settings::SettingsError;
 
 use crate::escape::EscapeError;
 use crate::explain::explain;
@@ -110,6 +111,15 @@ impl Failure {
 impl From<&Failure> for ExitCode {
     fn from(failure: &Failure) -> ExitCode {
         ExitCode::from(failure.code())
+    }
+}
+
+impl From<SettingsError> for Failure {
+    fn from(error: SettingsError) -> Failure {
+        match error {
+            SettingsError::Invalid(reason) => Failure::Usage(reason),
+            SettingsError::Io { path, error } => Failure::io(path)(error),
+        }
     }
 }
 

@@ -22,7 +22,6 @@ mod interrupt;
 mod load;
 mod options;
 mod output;
-mod parse;
 mod playground;
 mod playground_registry;
 mod servers;
@@ -37,6 +36,7 @@ use std::io::IsTerminal;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser};
+use input::parse;
 use proto::escape;
 use tokio::runtime::{Builder, Runtime};
 

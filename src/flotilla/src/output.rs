@@ -7,9 +7,8 @@ use std::cell::RefCell;
 use std::io::{self, BufWriter, IsTerminal, Write};
 use std::rc::Rc;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+pub(crate) use input::json::insert_bytes;
 use serde_json::{Map, Value};
 
 use crate::escape::show;
@@ -346,29 +345,6 @@ pub(crate) fn json_pair(columns: Columns, key: &[u8], value: &[u8]) -> Value {
         insert_bytes(&mut object, "value", value);
     }
     Value::Object(object)
-}
-
-/// Adds bytes to a JSON object: as text if they are UTF-8, else as base64 with `_b64` appended to
-/// the name.
-pub(crate) fn insert_bytes(object: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => object.insert(name.to_owned(), text.into()),
-        Err(_) => object.insert(format!("{name}_b64"), STANDARD.encode(bytes).into()),
-    };
-}
-
-/// Reads a field written by [`insert_bytes`]; `None` if it is missing.
-pub(crate) fn json_bytes(object: &Map<String, Value>, name: &str) -> Result<Option<Bytes>, String> {
-    match (object.get(name), object.get(&format!("{name}_b64"))) {
-        (None, None) => Ok(None),
-        (Some(Value::String(text)), None) => Ok(Some(Bytes::copy_from_slice(text.as_bytes()))),
-        (None, Some(Value::String(text))) => match STANDARD.decode(text) {
-            Ok(bytes) => Ok(Some(bytes.into())),
-            Err(error) => Err(format!("\"{name}_b64\": {error}")),
-        },
-        (Some(_), Some(_)) => Err(format!("both \"{name}\" and \"{name}_b64\" are given")),
-        _ => Err(format!("\"{name}\" is not a string")),
-    }
 }
 
 fn csv_cell(text: &str) -> String {

@@ -56,7 +56,7 @@ impl Rights {
 /// The content of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct AccessRules {
+pub struct AccessRules {
     /// Unset: every certificate that a server can use.
     servers: Option<Vec<String>>,
     /// Unset: every name that is not in `clients`.
@@ -72,7 +72,7 @@ struct ClientRule {
 }
 
 impl AccessRules {
-    pub(crate) fn parse(text: &[u8]) -> Result<AccessRules, String> {
+    pub fn parse(text: &[u8]) -> Result<AccessRules, String> {
         let rules: AccessRules = toml::from_slice(text).map_err(|error| {
             let before = text.iter().take(error.span().map_or(0, |span| span.start));
             format!("line {}: {}", before.filter(|b| **b == b'\n').count() + 1, error.message())
@@ -88,7 +88,7 @@ impl AccessRules {
         }
     }
 
-    pub(crate) fn rights(&self, certificate: &CertificateInfo) -> Rights {
+    pub fn rights(&self, certificate: &CertificateInfo) -> Rights {
         if let Some(ClientRule { read_only, prefix }) = self.clients.get(&certificate.name).cloned()
         {
             let role =

@@ -34,7 +34,7 @@ mod wall_clock;
 
 pub use config::{Config, ConfigError, Reads};
 pub use node::standalone::run_standalone_on;
-pub use node::store::run_store_on;
+pub use node::store::{run_store_on, run_store_with_routes};
 pub use node::{Hooks, Ready, RunError};
 pub use node::{standalone::run_standalone, store::run_store};
 pub use scheduler_client::SchedulerError;

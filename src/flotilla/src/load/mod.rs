@@ -12,10 +12,7 @@
 //! load.
 
 mod generate;
-mod json;
 mod progress;
-mod records;
-mod text;
 mod writer;
 
 use std::fs::File;
@@ -23,6 +20,7 @@ use std::io::{BufReader, Read};
 use std::time::Duration;
 
 use client::Settings;
+use input::{records, text};
 
 use crate::context::{Context, settings};
 use crate::failure::Failure;

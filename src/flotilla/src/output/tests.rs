@@ -1,5 +1,7 @@
 //! Tests of the output formats.
 
+use input::json::json_bytes;
+
 use super::*;
 
 fn output(format: OutputFormat) -> Output {

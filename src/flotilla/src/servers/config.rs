@@ -53,6 +53,7 @@ impl ServerKind {
             ServerKind::Scheduler => Given::in_file::<scheduler::Scheduler>(path, text)?
                 .parse(|table| scheduler::split(table).map(drop)),
         }
+        .map_err(Failure::from)
     }
 }
 

@@ -5,7 +5,8 @@ pub(crate) mod config;
 pub(crate) mod environment;
 pub(crate) mod logging;
 pub(crate) mod scheduler;
-pub(crate) mod settings;
 pub(crate) mod shutdown;
 pub(crate) mod store;
 mod tls;
+
+pub(crate) use input::settings;

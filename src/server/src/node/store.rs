@@ -14,6 +14,7 @@ use raftstore::snapshot::{ReceiveLimits, Slots, SnapshotFiles};
 use raftstore::worker::{Clock, Router, StoreParts, Worker, WorkerOptions};
 use raftstore::{Store, StoreMsg};
 use tokio::sync::oneshot;
+use tonic::service::Routes;
 use transport::open_files::OpenFiles;
 use transport::{Identity, RateLimiter, Receiver, SnapshotReceiveOptions};
 
@@ -67,11 +68,23 @@ pub fn run_store_on(
     config: &Config,
     engine: Arc<dyn Engine>,
     files: Arc<dyn SnapshotFiles>,
+    hooks: Hooks,
+) -> Result<(), RunError> {
+    run_store_with_routes(config, engine, files, hooks, &drop)
+}
+
+/// Like [`run_store_on`]. `on_routes` gets the services whenever the store starts, to call them
+/// without a connection.
+pub fn run_store_with_routes(
+    config: &Config,
+    engine: Arc<dyn Engine>,
+    files: Arc<dyn SnapshotFiles>,
     mut hooks: Hooks,
+    on_routes: &dyn Fn(Routes),
 ) -> Result<(), RunError> {
     let mut addr = config.addr.clone();
     while let Some(plan) =
-        block_on(run(config, &mut addr, engine.clone(), files.clone(), &mut hooks))?
+        block_on(run(config, &mut addr, engine.clone(), files.clone(), &mut hooks, on_routes))?
     {
         recovery::execute(&*engine, &plan, &hooks.log)?;
     }
@@ -86,6 +99,7 @@ async fn run(
     engine: Arc<dyn Engine>,
     files: Arc<dyn SnapshotFiles>,
     hooks: &mut Hooks,
+    on_routes: &dyn Fn(Routes),
 ) -> Result<Option<RecoveryPlan>, RunError> {
     let on_ready = std::mem::replace(&mut hooks.on_ready, Box::new(|_| {}));
     let (mut shutdown, log) = (hooks.shutdown.as_mut(), hooks.log.clone());
@@ -100,7 +114,8 @@ async fn run(
     let config = &Config { schedulers: identified.scheduler.addresses(), ..config.clone() };
     let config = &advertised_address::resolve(config, listener.address(), &log).await;
     let log = log.new(slog::o!("store_id" => identified.identity.store_id.get()));
-    let mut node = Node::start(config, listener, engine, files, identified, log.clone())?;
+    let (mut node, routes) = Node::start(config, listener, engine, files, identified, log.clone())?;
+    on_routes(routes);
     let failed = node.failed.take();
     let outcome = {
         let running = node.run(config, on_ready);
@@ -195,7 +210,7 @@ impl Node {
         files: Arc<dyn SnapshotFiles>,
         Identified { identity, scheduler, incarnations }: Identified,
         log: slog::Logger,
-    ) -> Result<Node, RunError> {
+    ) -> Result<(Node, Routes), RunError> {
         let no_thread = |error| RunError::System { action: "start a thread", error };
         let scheduler = Arc::new(scheduler);
         let settings = config.raftstore(identity.cluster_id, identity.store_id);
@@ -240,7 +255,7 @@ impl Node {
         let routes = with_http_routes(routes, &diagnostics);
         let server = listener.serve(&routes, config, &log).map_err(no_thread)?;
         let Connections { store_addresses, region_heartbeats, incarnations, .. } = connections;
-        Ok(Node {
+        let node = Node {
             identity,
             incarnations,
             scheduler,
@@ -261,7 +276,8 @@ impl Node {
             plans,
             failed: Some(failed),
             log,
-        })
+        };
+        Ok((node, routes))
     }
 
     /// Joins the cluster and runs the background workers. Returns only if one of them fails, or if

@@ -21,7 +21,7 @@ enum Encoding {
 }
 
 /// Reads an input as UTF-8. The encoding is recognized at the first read.
-pub(super) struct TextReader<R> {
+pub struct TextReader<R> {
     input: R,
     encoding: Option<Encoding>,
     /// Bytes of the input that are not converted yet.
@@ -32,7 +32,7 @@ pub(super) struct TextReader<R> {
 }
 
 impl<R: Read> TextReader<R> {
-    pub(super) fn new(input: R) -> TextReader<R> {
+    pub fn new(input: R) -> TextReader<R> {
         TextReader { input, encoding: None, raw: Vec::new(), text: Vec::new(), returned: 0 }
     }
 

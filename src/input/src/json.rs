@@ -2,10 +2,10 @@
 
 use std::io::{self, BufRead};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde_json::{Map, Value};
-
-use crate::output::json_bytes;
 
 /// A key, its value, and its time to live in seconds (0: none).
 type Fields = (Bytes, Bytes, u64);
@@ -24,6 +24,29 @@ pub(super) fn parse(text: &[u8]) -> Result<Fields, String> {
     let key = json_bytes(&object, "key")?.ok_or("missing field \"key\"")?;
     let value = json_bytes(&object, "value")?.ok_or("missing field \"value\"")?;
     Ok((key, value, ttl(&object)?))
+}
+
+/// Adds bytes to a JSON object: as text if they are UTF-8, else as base64 with `_b64` appended to
+/// the name.
+pub fn insert_bytes(object: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => object.insert(name.to_owned(), text.into()),
+        Err(_) => object.insert(format!("{name}_b64"), STANDARD.encode(bytes).into()),
+    };
+}
+
+/// Reads a field written by [`insert_bytes`]; `None` if it is missing.
+pub fn json_bytes(object: &Map<String, Value>, name: &str) -> Result<Option<Bytes>, String> {
+    match (object.get(name), object.get(&format!("{name}_b64"))) {
+        (None, None) => Ok(None),
+        (Some(Value::String(text)), None) => Ok(Some(Bytes::copy_from_slice(text.as_bytes()))),
+        (None, Some(Value::String(text))) => match STANDARD.decode(text) {
+            Ok(bytes) => Ok(Some(bytes.into())),
+            Err(error) => Err(format!("\"{name}_b64\": {error}")),
+        },
+        (Some(_), Some(_)) => Err(format!("both \"{name}\" and \"{name}_b64\" are given")),
+        _ => Err(format!("\"{name}\" is not a string")),
+    }
 }
 
 fn ttl(object: &Map<String, Value>) -> Result<u64, String> {

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 /// Parses a duration: `500ms`, `2s`, `1m`, `1h`; a bare number is seconds. Zero is refused.
-pub(crate) fn duration(typed: &str) -> Result<Duration, String> {
+pub fn duration(typed: &str) -> Result<Duration, String> {
     let digits_end = typed.find(|c: char| !c.is_ascii_digit()).unwrap_or(typed.len());
     let (digits, unit) = typed.split_at(digits_end);
     let number: u64 = digits
@@ -25,7 +25,7 @@ pub(crate) fn duration(typed: &str) -> Result<Duration, String> {
 }
 
 /// Parses a size in bytes: `4096`, `64KiB`, `1MiB`, `2GiB`.
-pub(crate) fn size(typed: &str) -> Option<i64> {
+pub fn size(typed: &str) -> Option<i64> {
     let digits_end = typed.find(|c: char| !c.is_ascii_digit() && c != '_').unwrap_or(typed.len());
     let (digits, unit) = typed.split_at(digits_end);
     let shift = match unit.trim() {
@@ -39,7 +39,7 @@ pub(crate) fn size(typed: &str) -> Option<i64> {
 }
 
 /// A size that [`size`] can parse, as typed.
-pub(crate) fn size_text(typed: &str) -> Result<String, String> {
+pub fn size_text(typed: &str) -> Result<String, String> {
     match size(typed) {
         Some(_) => Ok(typed.to_owned()),
         None => Err("not a size such as 4096, 64KiB, 1MiB or 2GiB".to_owned()),
@@ -48,12 +48,12 @@ pub(crate) fn size_text(typed: &str) -> Result<String, String> {
 
 /// The name of an environment variable for an option; `None` if the variable is empty, which counts
 /// as unset.
-pub(crate) fn set_variable(name: &'static str) -> Option<&'static str> {
+pub fn set_variable(name: &'static str) -> Option<&'static str> {
     std::env::var_os(name).is_none_or(|value| !value.is_empty()).then_some(name)
 }
 
 /// `, did you mean …?` with the most similar known name; empty if none is similar.
-pub(crate) fn suggestion<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> String {
+pub fn suggestion<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> String {
     const SIMILARITY_MIN: f64 = 0.75;
     let scored = known.map(|known| (strsim::jaro_winkler(name, known), known));
     match scored.max_by(|a, b| a.0.total_cmp(&b.0)) {
@@ -63,7 +63,7 @@ pub(crate) fn suggestion<'a>(name: &str, known: impl Iterator<Item = &'a str>) -
 }
 
 /// The labels in `zone=a, host=h1`. A comma without a further `=` is part of a value.
-pub(crate) fn labels(typed: &str) -> Vec<&str> {
+pub fn labels(typed: &str) -> Vec<&str> {
     let parts: Vec<&str> =
         typed.split(',').map(str::trim).filter(|part| !part.is_empty()).collect();
     if !parts.is_empty() && parts.iter().all(|part| part.contains('=')) {

@@ -17,20 +17,27 @@ use clap::{Arg, ArgMatches, Command};
 use serde::de::DeserializeOwned;
 use toml::{Table, Value};
 
-use crate::failure::Failure;
 use crate::parse::{labels, set_variable, size, suggestion};
 
+#[derive(Debug, thiserror::Error)]
+pub enum SettingsError {
+    #[error("{0}")]
+    Invalid(String),
+    #[error("{path}: {error}")]
+    Io { path: String, error: std::io::Error },
+}
+
 #[derive(Debug)]
-pub(crate) struct Setting {
-    pub(crate) name: &'static str,
+pub struct Setting {
+    pub name: &'static str,
     /// The default as TOML; empty if there is none.
-    pub(crate) default: &'static str,
+    pub default: &'static str,
     /// One line, without a period.
-    pub(crate) description: &'static str,
+    pub description: &'static str,
 }
 
 /// The settings of one kind of server process.
-pub(crate) trait SettingsTable {
+pub trait SettingsTable {
     /// The verb that runs the process.
     const VERB: &'static str;
     const SETTINGS: &'static [Setting];
@@ -38,7 +45,7 @@ pub(crate) trait SettingsTable {
 
 /// The settings given as flags, and the path of the configuration file.
 #[derive(Clone, Debug)]
-pub(crate) struct SettingsArgs<S> {
+pub struct SettingsArgs<S> {
     file: Option<PathBuf>,
     flags: BTreeMap<&'static str, String>,
     table: std::marker::PhantomData<S>,
@@ -46,7 +53,7 @@ pub(crate) struct SettingsArgs<S> {
 
 /// The settings of a process, and where those without their default value were given.
 #[derive(Debug)]
-pub(crate) struct Given {
+pub struct Given {
     table: Table,
     /// `--tick-ms`, `FLOTILLA_TICK_MS`, or the file and line.
     origins: BTreeMap<&'static str, String>,
@@ -58,15 +65,15 @@ impl Given {
     }
 
     /// Defaults and the text of a configuration file.
-    pub(crate) fn in_file<S: SettingsTable>(path: &str, text: &str) -> Result<Given, Failure> {
+    pub fn in_file<S: SettingsTable>(path: &str, text: &str) -> Result<Given, SettingsError> {
         let mut given = Given::defaults::<S>();
         given.add_file::<S>(path, text)?;
         Ok(given)
     }
 
-    fn add_file<S: SettingsTable>(&mut self, path: &str, text: &str) -> Result<(), Failure> {
+    fn add_file<S: SettingsTable>(&mut self, path: &str, text: &str) -> Result<(), SettingsError> {
         let file = parse_file::<S>(text);
-        let file = file.map_err(|error| Failure::Usage(format!("{path}: {error}")))?;
+        let file = file.map_err(|error| SettingsError::Invalid(format!("{path}: {error}")))?;
         for (setting, value) in file {
             let origin = match line_of(text, setting.name) {
                 Some(line) => format!("{path}: line {line}"),
@@ -89,13 +96,13 @@ impl Given {
 
     /// Parses and checks the values. An error of `parse` names a setting in backticks; where it was
     /// given is added.
-    pub(crate) fn parse<T>(
+    pub fn parse<T>(
         self,
         parse: impl FnOnce(Table) -> Result<T, String>,
-    ) -> Result<T, Failure> {
+    ) -> Result<T, SettingsError> {
         parse(self.table).map_err(|error| {
             let mut named = error.split('`').skip(1).step_by(2);
-            Failure::Usage(match named.find_map(|name| self.origins.get(name)) {
+            SettingsError::Invalid(match named.find_map(|name| self.origins.get(name)) {
                 Some(origin) => format!("{origin}: {error}"),
                 None => error,
             })
@@ -105,11 +112,12 @@ impl Given {
 
 impl<S: SettingsTable> SettingsArgs<S> {
     /// Combines defaults, file, environment and flags.
-    pub(crate) fn resolve(&self) -> Result<Given, Failure> {
+    pub fn resolve(&self) -> Result<Given, SettingsError> {
         let mut given = Given::defaults::<S>();
         if let Some(path) = &self.file {
             let shown = path.display().to_string();
-            let text = std::fs::read_to_string(path).map_err(Failure::io(shown.clone()))?;
+            let text = std::fs::read_to_string(path)
+                .map_err(|error| SettingsError::Io { path: shown.clone(), error })?;
             given.add_file::<S>(&shown, &text)?;
         }
         for setting in S::SETTINGS {
@@ -121,7 +129,7 @@ impl<S: SettingsTable> SettingsArgs<S> {
                 flag.map(|typed| (format!("--{}", flag_name(setting.name)), typed.clone()));
             for (origin, typed) in from_variable.into_iter().chain(from_flag) {
                 let value = typed_value(setting, &typed);
-                let value = value.map_err(|e| Failure::Usage(format!("{origin}: {e}")))?;
+                let value = value.map_err(|e| SettingsError::Invalid(format!("{origin}: {e}")))?;
                 given.set(setting, value, origin);
             }
         }
@@ -208,19 +216,19 @@ fn line_of(text: &str, name: &str) -> Option<usize> {
 }
 
 /// The number of settings in the table that the process does not know.
-pub(crate) fn unknown_keys<S: SettingsTable>(table: &Table) -> usize {
+pub fn unknown_keys<S: SettingsTable>(table: &Table) -> usize {
     let is_known = |name: &String| S::SETTINGS.iter().any(|setting| setting.name == name);
     table.keys().filter(|name| !is_known(name)).count()
 }
 
 /// Removes the settings with these names from the table, and converts them to a typed value.
-pub(crate) fn take<T: DeserializeOwned>(table: &mut Table, names: &[&str]) -> Result<T, String> {
+pub fn take<T: DeserializeOwned>(table: &mut Table, names: &[&str]) -> Result<T, String> {
     let part: Table = names.iter().filter_map(|name| table.remove_entry(*name)).collect();
     into(part)
 }
 
 /// Converts the table to a typed value; the error names the setting.
-pub(crate) fn into<T: DeserializeOwned>(table: Table) -> Result<T, String> {
+pub fn into<T: DeserializeOwned>(table: Table) -> Result<T, String> {
     table.try_into().map_err(|error: toml::de::Error| {
         let lines = error.to_string();
         let words: Vec<&str> = lines.split_whitespace().collect();
@@ -229,13 +237,13 @@ pub(crate) fn into<T: DeserializeOwned>(table: Table) -> Result<T, String> {
 }
 
 /// All settings that have a default.
-pub(crate) fn defaults(settings: &[Setting]) -> Table {
+pub fn defaults(settings: &[Setting]) -> Table {
     let given = settings.iter().filter(|setting| !setting.default.is_empty());
     given.map(|setting| (setting.name.to_owned(), literal(setting.default))).collect()
 }
 
 /// A configuration file with all settings and their defaults, commented out.
-pub(crate) fn commented_file<S: SettingsTable>() -> String {
+pub fn commented_file<S: SettingsTable>() -> String {
     let mut text = format!(
         "# Settings of `flotilla {}`. Lines that are commented out show the defaults.\n",
         S::VERB
@@ -314,13 +322,12 @@ fn flag_name(name: &str) -> String {
     name.replace('_', "-")
 }
 
-pub(super) fn variable(name: &str) -> String {
+pub fn variable(name: &str) -> String {
     format!("FLOTILLA_{}", name.to_ascii_uppercase())
 }
 
 /// The file of [`commented_file`] with all settings enabled.
-#[cfg(test)]
-pub(super) fn uncommented_file<S: SettingsTable>() -> String {
+pub fn uncommented_file<S: SettingsTable>() -> String {
     let text = commented_file::<S>();
     let setting =
         |line: &str| line.strip_prefix("# ").filter(|l| l.contains(" = ")).map(str::to_owned);

@@ -15,9 +15,10 @@ impl SettingsTable for Example {
     ];
 }
 
-fn resolve(args: &[&str]) -> Result<Table, Failure> {
+fn resolve(args: &[&str]) -> Result<Table, SettingsError> {
     let command = <SettingsArgs<Example> as clap::Args>::augment_args(Command::new("example"));
-    let matches = command.try_get_matches_from(args).map_err(|e| Failure::Usage(e.to_string()))?;
+    let matches =
+        command.try_get_matches_from(args).map_err(|e| SettingsError::Invalid(e.to_string()))?;
     let args = <SettingsArgs<Example> as clap::FromArgMatches>::from_arg_matches(&matches).unwrap();
     args.resolve().map(|given| given.table)
 }
@@ -87,7 +88,7 @@ fn lists_may_have_spaces_after_commas() {
 
 #[test]
 fn a_type_error_names_the_flag() {
-    let Err(Failure::Usage(error)) = resolve(&["example", "--tick-ms", "often"]) else {
+    let Err(SettingsError::Invalid(error)) = resolve(&["example", "--tick-ms", "often"]) else {
         panic!("'often' is not a number");
     };
     assert!(error.contains("--tick-ms") && error.contains("often"), "{error}");
@@ -95,7 +96,7 @@ fn a_type_error_names_the_flag() {
 
 #[test]
 fn an_empty_flag_is_refused_unless_the_default_is_empty() {
-    let Err(Failure::Usage(error)) = resolve(&["example", "--addr", ""]) else {
+    let Err(SettingsError::Invalid(error)) = resolve(&["example", "--addr", ""]) else {
         panic!("an address is needed");
     };
     assert!(error.contains("--addr") && error.contains("empty"), "{error}");

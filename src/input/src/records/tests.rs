@@ -110,9 +110,11 @@ fn line_ends_and_blank_rows_are_no_part_of_values() {
 /// Both outputs that `load` reads escape a carriage return, so that none is taken for a line end.
 #[test]
 fn every_value_survives_a_round_trip() {
-    use crate::output::{Columns, json_pair};
     for value in ["\r", "a\r\n", "\u{feff}", " ", "\\r"] {
-        let json = format!("{}\n", json_pair(Columns::Pair, b"k", value.as_bytes()));
+        let mut object = serde_json::Map::new();
+        json::insert_bytes(&mut object, "key", b"k");
+        json::insert_bytes(&mut object, "value", value.as_bytes());
+        let json = format!("{}\n", serde_json::Value::Object(object));
         assert_eq!(records(InputFormat::Jsonl, json.as_bytes()), [ok("k", value)]);
         let tsv = format!("k\t{}\n", escape::show(value.as_bytes()));
         assert_eq!(records(InputFormat::Tsv, tsv.as_bytes()), [ok("k", value)]);

@@ -16,14 +16,14 @@ use bytes::Bytes;
 use proto::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
 use super::json::{self, ArrayState};
-use crate::escape;
+use proto::escape;
 
 /// No valid line or element is longer: JSON takes up to six bytes for one. The limit bounds the
 /// memory used for invalid input.
 const LINE_BYTES_MAX: usize = 7 * VALUE_BYTES_MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum InputFormat {
+pub enum InputFormat {
     /// Paragraphs of `Field: content`, as in a Debian package index
     DebianStanzas,
     /// One JSON object per line, or one JSON array of objects
@@ -34,7 +34,7 @@ pub(crate) enum InputFormat {
 
 impl InputFormat {
     /// The format that a file has by its extension.
-    pub(super) fn of(path: &str) -> InputFormat {
+    pub fn of(path: &str) -> InputFormat {
         let extension = Path::new(path).extension().unwrap_or_default();
         match extension.to_string_lossy().to_ascii_lowercase().as_str() {
             "tsv" | "tab" => InputFormat::Tsv,
@@ -44,18 +44,18 @@ impl InputFormat {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Record {
+pub struct Record {
     /// First line of the record.
-    pub(super) line: u64,
-    pub(super) key: Bytes,
-    pub(super) value: Bytes,
+    pub line: u64,
+    pub key: Bytes,
+    pub value: Bytes,
     /// 0: the value does not expire.
-    pub(super) ttl_seconds: u64,
+    pub ttl_seconds: u64,
 }
 
 impl Record {
     /// Checks the limits that the stores enforce.
-    pub(super) fn check(&self) -> Result<(), RecordError> {
+    pub fn check(&self) -> Result<(), RecordError> {
         let reason = if self.key.is_empty() {
             "the key is empty".to_owned()
         } else if self.key.len() > KEY_BYTES_MAX {
@@ -70,7 +70,7 @@ impl Record {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum RecordError {
+pub enum RecordError {
     /// The input cannot be read.
     #[error("line {line}: {error}")]
     Io { line: u64, error: std::io::Error },
@@ -84,7 +84,7 @@ pub(super) enum RecordError {
 }
 
 /// An iterator over the records of an input.
-pub(super) struct Records<R> {
+pub struct Records<R> {
     input: R,
     format: InputFormat,
     key_field: Vec<u8>,
@@ -95,7 +95,7 @@ pub(super) struct Records<R> {
 }
 
 impl<R: BufRead> Records<R> {
-    pub(super) fn new(input: R, format: InputFormat, key_field: &str) -> Records<R> {
+    pub fn new(input: R, format: InputFormat, key_field: &str) -> Records<R> {
         let key_field = format!("{key_field}:").to_ascii_lowercase().into_bytes();
         Records { input, format, key_field, line: 0, array: None }
     }
