@@ -54,7 +54,7 @@ impl StoreAddresses {
             if addresses == written {
                 continue;
             }
-            match self.write(&addresses) {
+            match self.write(&addresses).await {
                 Ok(()) => written = addresses,
                 Err(error) => {
                     slog::warn!(self.log, "cannot save the addresses of the other stores";
@@ -65,10 +65,15 @@ impl StoreAddresses {
     }
 
     /// Not synced: losing the file in a machine crash does no harm.
-    fn write(&self, addresses: &Addresses) -> std::io::Result<()> {
-        let temporary = self.file.with_extension("draft");
-        std::fs::write(&temporary, render(addresses))?;
-        std::fs::rename(&temporary, &self.file)
+    async fn write(&self, addresses: &Addresses) -> std::io::Result<()> {
+        let (file, text) = (self.file.clone(), render(addresses));
+        let write = move || {
+            let temporary = file.with_extension("draft");
+            std::fs::write(&temporary, text)?;
+            std::fs::rename(&temporary, &file)
+        };
+        // A disk that hangs must not stop the network thread.
+        tokio::task::spawn_blocking(write).await?
     }
 }
 
