@@ -1,5 +1,6 @@
 //! The status of a cluster, collected from the scheduler and from all stores.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -147,7 +148,8 @@ impl Client {
         let regions = scheduler.all_regions().await.map_err(Error::Unreachable)?;
         let stores =
             join_all(stores.into_iter().map(|store| store_row(store, &scheduler.security))).await;
-        let regions = regions.into_iter().map(|region| region_row(region, &stores)).collect();
+        let leaders = leaders(&stores);
+        let regions = regions.into_iter().map(|region| region_row(region, &leaders)).collect();
         Ok(ClusterStatus { cluster_id: scheduler.cluster_id(), members, stores, regions })
     }
 
@@ -183,13 +185,18 @@ async fn store_row(store: Store, security: &Security) -> StoreRow {
 }
 
 /// If several peers report that they are the leader, the one with the highest term is.
-fn region_row((region, known_leader): (Region, Option<Peer>), stores: &[StoreRow]) -> RegionRow {
+fn leaders(stores: &[StoreRow]) -> BTreeMap<u64, Peer> {
     let reports = stores.iter().filter_map(|row| row.answer.as_ref().ok());
-    let leading = reports
-        .flat_map(|status| &status.regions)
-        .filter(|status| status.role() == RaftRole::Leader)
-        .filter(|status| status.region.as_ref().is_some_and(|r| r.id == region.id))
-        .max_by_key(|status| status.term);
-    let confirmed = leading.and_then(|status| status.peer);
+    let peers = reports.flat_map(|status| &status.regions);
+    let mut leading: Vec<_> = peers.filter(|status| status.role() == RaftRole::Leader).collect();
+    leading.sort_by_key(|status| status.term);
+    leading.iter().filter_map(|status| Some((status.region.as_ref()?.id, status.peer?))).collect()
+}
+
+fn region_row(
+    (region, known_leader): (Region, Option<Peer>),
+    leaders: &BTreeMap<u64, Peer>,
+) -> RegionRow {
+    let confirmed = leaders.get(&region.id).copied();
     RegionRow { region, leader: confirmed.or(known_leader), confirmed: confirmed.is_some() }
 }
