@@ -61,6 +61,8 @@ pub(super) struct Driver {
     /// When each member was last active.
     last_active: Mutex<BTreeMap<StoreId, Instant>>,
     role: watch::Sender<Role>,
+    /// When this member last knew a leader, or started.
+    had_leader: Mutex<Instant>,
     /// Notified when regions may have become known.
     regions_changed: Notify,
     /// Notified when the role must be polled at once.
@@ -87,6 +89,7 @@ impl Driver {
             replica_status: Mutex::default(),
             last_active: Mutex::default(),
             role: watch::Sender::new(Role::NoLeader),
+            had_leader: Mutex::new(Instant::now()),
             regions_changed: Notify::new(),
             poll_role: Notify::new(),
             log,
@@ -191,6 +194,9 @@ impl Driver {
             (None, None, Some(leader)) if leader != self.members.me() => Role::Follower(leader),
             (None, None, _) => Role::NoLeader,
         };
+        if role != Role::NoLeader {
+            *self.had_leader.lock() = Instant::now();
+        }
         // Both locks are held, so that roles are published in order.
         self.role.send_if_modified(|published| {
             let changed = *published != role && !matches!(published, Role::Stopped(_));
@@ -204,6 +210,15 @@ impl Driver {
 
     pub(super) fn role(&self) -> watch::Receiver<Role> {
         self.role.subscribe()
+    }
+
+    pub(super) fn leaderless_for(&self) -> Duration {
+        self.had_leader.lock().elapsed()
+    }
+
+    /// For how long a member has not been active, if it ever was.
+    pub(super) fn inactive_for(&self, member: StoreId) -> Option<Duration> {
+        self.last_active.lock().get(&member).map(Instant::elapsed)
     }
 
     /// The members that were active recently, as far as this one knows.

@@ -110,12 +110,16 @@ async fn health(State(driver): State<Arc<Driver>>, caller: Extension<Caller>) ->
     let active = driver.active();
     let members = driver.members.all_to_proto().map(|wire| {
         let health = serves && active.contains(&wire.member_id.into());
-        json!({
+        let mut item = json!({
             "name": wire.name,
             "member_id": wire.member_id,
             "client_urls": with_scheme(wire.clone(), &caller).client_urls,
             "health": health,
-        })
+        });
+        if !health && let Some(time) = driver.inactive_for(wire.member_id.into()) {
+            item["inactive_seconds"] = time.as_secs().into();
+        }
+        item
     });
     page(&members.collect())
 }
@@ -144,6 +148,7 @@ async fn metrics(
     let role = driver.role().borrow().clone();
     page.gauge("leads", matches!(role, Role::Serving(_)).into());
     page.gauge("has_leader", matches!(role, Role::Serving(_) | Role::Follower(_)).into());
+    page.gauge("leaderless_seconds", driver.leaderless_for().as_secs());
     page.gauge("members", driver.members.len() as u64);
     page.gauge("members_active", driver.active().len() as u64);
     for (name, value) in driver.gauges().into_iter().flatten() {

@@ -83,7 +83,12 @@ const TEXTS: &[(&str, &str)] = &[
     ("access_refused", "Connections and requests refused for lack of rights."),
     ("plaintext_exposed", "1 if plaintext is accepted beyond loopback."),
     ("certificate_expiry_seconds", "Unix time at which the certificate or its authority expires."),
+    ("open_files_limit", "Limit of open files at the start of the process."),
+    ("uptime_seconds", "Time since the server began to listen."),
+    ("clock_seconds", "Unix time by the clock of the server."),
+    ("clock_steady_seconds", "Time since the clock was last set, at most the uptime."),
     // Schedulers.
+    ("leaderless_seconds", "Time since this member last knew a leader."),
     ("timestamp_requests", "Requests for timestamps."),
     ("timestamps", "Timestamps allocated."),
     ("changes", "Changes of the scheduler's records that were committed."),

@@ -25,6 +25,7 @@ mod disk_space;
 pub mod kv;
 mod led_regions;
 pub mod limits;
+mod lock_count;
 mod memory_shares;
 pub mod node;
 mod request_times;

@@ -22,6 +22,7 @@
 //!
 //! Tests: unit tests in the modules, and `tests/loopback` with real sockets.
 
+mod clock_watch;
 mod counters;
 pub mod incoming;
 mod link;

@@ -32,8 +32,11 @@ impl OpenFiles {
 
     /// The shares of the limit in force.
     pub fn current() -> OpenFiles {
-        let limit = getrlimit(Resource::RLIMIT_NOFILE).map_or(RECOMMENDED_MIN, |(soft, _)| soft);
-        OpenFiles::of(limit.min(RAISED_MAX))
+        OpenFiles::of(OpenFiles::limit())
+    }
+
+    pub(crate) fn limit() -> u64 {
+        getrlimit(Resource::RLIMIT_NOFILE).map_or(RECOMMENDED_MIN, |(soft, _)| soft.min(RAISED_MAX))
     }
 
     /// Raises the soft limit to the hard one, and warns if that is still low.

@@ -30,6 +30,7 @@ mod advertised_address;
 mod checkpoints;
 mod connections;
 mod data_dir;
+mod disk_conditions;
 mod disk_reports;
 mod disk_reserve;
 mod gc;
@@ -54,6 +55,7 @@ use std::pin::Pin;
 
 use proto::flotillapb::diagnostics_server::DiagnosticsServer;
 use proto::flotillapb::kv_server::KvServer;
+use proto::flotillapb::locks_server::LocksServer;
 use proto::tikvpb::tikv_server::TikvServer;
 use tonic::codec::CompressionEncoding;
 use tonic::service::Routes;
@@ -204,6 +206,7 @@ fn routes(
     let routes = Routes::new(KeepMemory(tikv))
         .add_service(kv)
         .add_service(health)
+        .add_service(LocksServer::new(diagnostics.clone()))
         .add_service(DiagnosticsServer::new(diagnostics.clone()))
         .add_service(reflection().build_v1().map_err(broken)?)
         .add_service(reflection().build_v1alpha().map_err(broken)?);

@@ -15,6 +15,7 @@ use raftstore::snapshot::Slots;
 use tokio::time::Instant;
 
 use super::activity::Reading;
+use super::disk_conditions::DiskHistory;
 use super::disk_reserve::{self, FileSystem};
 use super::region_heartbeats::RegionHeartbeats;
 use crate::diagnostics::DiagnosticsService;
@@ -54,6 +55,7 @@ pub(super) async fn heartbeats(
     let is_old = |read: Option<Instant>, age| read.is_none_or(|at| at.elapsed() >= age);
     let mut last_sent = unix_seconds();
     let mut unreachable_since: Option<Instant> = None;
+    let (mut disk, started) = (DiskHistory::default(), Instant::now());
     let mut reported = std::collections::BTreeSet::new();
     let mut reading = Reading::take(&source.diagnostics);
     let mut interval = tokio::time::interval(period);
@@ -73,6 +75,7 @@ pub(super) async fn heartbeats(
         source.update(&mut stats, TimeInterval { start_timestamp: last_sent, end_timestamp: now });
         let earlier = std::mem::replace(&mut reading, Reading::take(&source.diagnostics));
         stats.activity = Some(Box::new(reading.since(&earlier, period)));
+        stats.disk_conditions = Some(disk.observe(&stats, started.elapsed().as_millis() as u64));
         match scheduler.heartbeat(stats.clone()).await {
             Ok(response) if response.state() == NodeState::Removed => {
                 let reason = "this store was removed from the cluster permanently; to join again, \

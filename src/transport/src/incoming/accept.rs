@@ -19,6 +19,7 @@ use super::caller::{Caller, CallerInfo, Refusals};
 use super::connection::Connection;
 use super::handshake;
 use super::registry::{PAUSE, Registration, Registry};
+use crate::clock_watch::ClockWatch;
 use crate::open_files::OpenFiles;
 
 /// Time for the TLS handshake and the first bytes of a request.
@@ -33,6 +34,9 @@ pub struct Acceptor {
     security: Security,
     /// Whether other machines can connect without a certificate.
     is_exposed: bool,
+    /// As at the start, when it was divided.
+    open_files_limit: u64,
+    clock: Arc<ClockWatch>,
     registry: Arc<Registry>,
     refusals: Arc<Refusals>,
     log: slog::Logger,
@@ -49,6 +53,8 @@ impl Acceptor {
         let acceptor = Arc::new(Acceptor {
             security: security.clone(),
             is_exposed,
+            open_files_limit: OpenFiles::limit(),
+            clock: ClockWatch::start(),
             registry: Registry::new(OpenFiles::current().connections_max, log.clone()),
             refusals: Refusals::new(log.clone()),
             log: log.clone(),
@@ -61,9 +67,14 @@ impl Acceptor {
 
     /// Type, name and value of each metric.
     pub fn metrics(&self) -> Vec<(&'static str, &'static str, u64)> {
+        let clock = self.clock.read();
         let mut metrics = vec![
             ("counter", "access_refused", self.refusals.count.load(Ordering::Relaxed)),
             ("gauge", "plaintext_exposed", self.is_exposed.into()),
+            ("gauge", "open_files_limit", self.open_files_limit),
+            ("gauge", "uptime_seconds", clock.uptime.as_secs()),
+            ("gauge", "clock_seconds", clock.unix_time.as_secs()),
+            ("gauge", "clock_steady_seconds", clock.steady.as_secs()),
         ];
         if let Some(end) = self.security.expires_at() {
             metrics.push(("gauge", "certificate_expiry_seconds", end.try_into().unwrap_or(0)));

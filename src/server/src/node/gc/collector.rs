@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine::KeyRange;
 use proto::metapb;
 use raftstore::{RegionStatus, StoreMsg};
 use tokio::sync::watch;
@@ -23,7 +22,7 @@ use super::GcState;
 use crate::counters::Counters;
 use crate::diagnostics::DiagnosticsService;
 use crate::kv::txn::TxnRunner;
-use crate::led_regions::{led_regions, request_header};
+use crate::led_regions::{key_range, led_regions, request_header};
 
 /// Bounds of the pause after a batch.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
@@ -62,7 +61,7 @@ impl Collector {
             let served = led_regions(status);
             let led = served.iter().map(|(id, status)| LedRegion {
                 id: *id,
-                range: range(&status.region),
+                range: key_range(&status.region),
                 state_hash: status.state_hash,
             });
             let due = gc_regions.lock().due(led, safe_point);
@@ -108,7 +107,7 @@ impl Collector {
     ) -> Option<FoundGarbage> {
         let engine = self.diagnostics.info.engine.clone();
         let search = move || {
-            let view = RegionSnapshot::new(engine.snapshot(), range(&region), TimeStamp::ZERO);
+            let view = RegionSnapshot::new(engine.snapshot(), key_range(&region), TimeStamp::ZERO);
             find_garbage(&view, &from, safe_point)
         };
         let found = tokio::task::spawn_blocking(search).await.ok()?;
@@ -135,9 +134,4 @@ impl Collector {
         }
         collected.ok()
     }
-}
-
-fn range(region: &metapb::Region) -> KeyRange {
-    let upper = (!region.end_key.is_empty()).then(|| region.end_key.clone());
-    KeyRange { lower: region.start_key.clone(), upper }
 }
