@@ -143,6 +143,20 @@ impl Output {
         }
     }
 
+    /// Prints one of several tables. In the formats with one record per line, each line begins with
+    /// `kind`.
+    pub(crate) fn section(
+        &self,
+        kind: &str,
+        header: &[&str],
+        mut rows: Vec<Vec<String>>,
+    ) -> Result<(), Failure> {
+        if self.format != OutputFormat::Table {
+            rows.iter_mut().for_each(|row| row.insert(0, kind.to_owned()));
+        }
+        self.rows(header, &rows)
+    }
+
     /// Prints rows of cells under a header, whatever the format.
     pub(crate) fn rows(&self, header: &[&str], rows: &[Vec<String>]) -> Result<(), Failure> {
         let mut out = BufWriter::new(io::stdout());

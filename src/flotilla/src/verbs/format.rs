@@ -10,6 +10,7 @@ use chrono::{DateTime, SecondsFormat};
 use indicatif::{BinaryBytes, HumanCount};
 use proto::flotillapb::{Damage, Operator, OperatorState, StoreLife};
 use proto::metapb::{Peer, PeerRole, Region, StoreLabel};
+use scheduler::overview::Event;
 use serde_json::{Value, json};
 
 use crate::escape::show;
@@ -43,6 +44,16 @@ pub(super) fn duration(ms: u64) -> String {
 pub(super) fn time(unix_ms: u64) -> String {
     let time = i64::try_from(unix_ms).ok().and_then(DateTime::from_timestamp_millis);
     time.map_or("-".to_owned(), |time| time.to_rfc3339_opts(SecondsFormat::Secs, true))
+}
+
+/// A moment, and how long before `now_ms` it was.
+pub(super) fn time_ago(unix_ms: u64, now_ms: u64) -> String {
+    format!("{} ({} ago)", time(unix_ms), duration(now_ms.saturating_sub(unix_ms)))
+}
+
+/// Text from a server, safe for one line of a terminal.
+pub(super) fn line(text: &str) -> String {
+    text.replace(char::is_control, " ")
 }
 
 /// Since when and why a peer serves no requests.
@@ -133,6 +144,16 @@ pub(super) fn operator_json(operator: &Operator) -> Value {
         "state": operator_state(operator.state()),
         "reason": operator.reason,
         "age_ms": operator.age_ms.to_string(),
+    })
+}
+
+pub(super) fn event_json(event: &Event) -> Value {
+    json!({
+        "time": time(event.time_ms),
+        "kind": event.kind,
+        "region": event.region.map(|id| id.to_string()),
+        "store": event.store.map(|id| id.to_string()),
+        "text": event.text,
     })
 }
 

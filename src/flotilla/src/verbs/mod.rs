@@ -8,6 +8,7 @@ pub(crate) mod cert;
 pub(crate) mod cluster_config;
 mod del;
 mod del_range;
+mod doctor;
 mod export;
 mod format;
 mod gc;
@@ -17,6 +18,7 @@ mod mget;
 mod mput;
 mod mvcc;
 mod op;
+mod pages;
 mod put;
 mod recover;
 mod region;
@@ -25,6 +27,7 @@ pub(crate) mod scheduler;
 mod security_warnings;
 mod status;
 pub(crate) mod store;
+mod top;
 mod tso;
 mod ttl;
 pub(crate) mod txn;
@@ -128,6 +131,12 @@ impl DataVerb {
 /// store and check files.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterVerb {
+    /// Find what is wrong, since when, and what to do next; exit code 7 if anything is
+    Doctor(doctor::Args),
+    /// Explain a key: its region, peers, leader, lock and last versions
+    Why(region::why::Args),
+    /// Watch the load of the stores and the busiest regions
+    Top(top::Args),
     /// List, split, merge and move regions
     #[command(subcommand)]
     Region(region::Verb),
@@ -152,6 +161,9 @@ pub(crate) enum ClusterVerb {
 impl ClusterVerb {
     pub(crate) async fn run(self, context: &mut Context) -> Result<(), Failure> {
         match self {
+            ClusterVerb::Doctor(args) => Box::pin(doctor::run(context, args)).await,
+            ClusterVerb::Why(args) => Box::pin(region::why::run(context, args)).await,
+            ClusterVerb::Top(args) => top::run(context, args).await,
             ClusterVerb::Region(verb) => region::run(context, verb).await,
             ClusterVerb::Op(verb) => op::run(context, verb).await,
             ClusterVerb::Balance(verb) => balance::run(context, verb).await,

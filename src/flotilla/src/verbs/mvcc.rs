@@ -2,6 +2,7 @@
 //! and when, and why a key is locked.
 
 use bytes::Bytes;
+use client::Client;
 use client::core::txn::physical_ms;
 use proto::kvrpcpb::{MvccInfo, MvccLock, MvccValue, MvccWrite, Op};
 use serde_json::{Map, Value, json};
@@ -18,7 +19,8 @@ const RECORDS_SHOWN: usize = 10;
 /// Bytes of a value that are shown in a cell.
 const CELL_BYTES: usize = 48;
 
-const COLUMNS: [&str; 6] = ["what", "when", "timestamp", "transaction", "value", "remark"];
+pub(super) const COLUMNS: [&str; 6] =
+    ["what", "when", "timestamp", "transaction", "value", "remark"];
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -40,24 +42,9 @@ pub(crate) struct Args {
 pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure> {
     let key = context.key(&args.key)?;
     let client = context.client().await?;
-    let mut info = client.mvcc(key.clone(), None).await?;
-    let now = client.timestamp().await?;
     let limit = if args.all { usize::MAX } else { RECORDS_SHOWN };
-    let mut records = Vec::new();
-    if let Some(lock) = info.lock.take() {
-        records.push(lock_record(&lock, &info.values, now));
-    }
-    let (locks, mut more) = (records.len(), false);
-    while let Some(last) = info.writes.last() {
-        let below = last.commit_ts;
-        let room = limit - (records.len() - locks);
-        more = info.writes.len() > room;
-        records.extend(info.writes.iter().take(room).map(|write| write_record(write, &info)));
-        if more {
-            break;
-        }
-        info = client.mvcc(key.clone(), Some(below)).await?;
-    }
+    let (lock, records, more) = read(&client, &key, limit).await?;
+    let records: Vec<_> = lock.into_iter().chain(records).collect();
     if records.is_empty() {
         return Err(Failure::NotFound(format!(
             "no transaction has written the key '{}'",
@@ -69,6 +56,27 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
         note("only the newest records are shown: see --all");
     }
     Ok(())
+}
+
+/// The lock, the newest `limit` records, and whether there are more.
+pub(super) async fn read(
+    client: &Client,
+    key: &Bytes,
+    limit: usize,
+) -> client::Result<(Option<Record>, Vec<Record>, bool)> {
+    let mut info = client.mvcc(key.clone(), None).await?;
+    let now = client.timestamp().await?;
+    let lock = info.lock.take().map(|lock| lock_record(&lock, &info.values, now));
+    let mut records = Vec::new();
+    while let Some(last) = info.writes.last() {
+        let room = limit - records.len();
+        records.extend(info.writes.iter().take(room).map(|write| write_record(write, &info)));
+        if info.writes.len() > room {
+            return Ok((lock, records, true));
+        }
+        info = client.mvcc(key.clone(), Some(last.commit_ts)).await?;
+    }
+    Ok((lock, records, false))
 }
 
 fn write_record(write: &MvccWrite, info: &MvccInfo) -> Record {
@@ -150,7 +158,7 @@ fn value(short: &Bytes, start_ts: u64, values: &[MvccValue]) -> Bytes {
 }
 
 /// A value, truncated to fit into a cell.
-fn cell(value: &[u8]) -> String {
+pub(super) fn cell(value: &[u8]) -> String {
     if value.len() <= CELL_BYTES {
         return show(value);
     }

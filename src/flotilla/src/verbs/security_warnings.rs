@@ -7,12 +7,18 @@ use client::{ClusterStatus, MemberStatus};
 use futures::future::join_all;
 use security::{PLAINTEXT_REMEDY, Security};
 
+use super::pages;
+
 const DAY_SECONDS: u64 = 86_400;
 const WARNING_DAYS: u64 = 30;
 
 /// A warning for a certificate that ends at this Unix time.
 pub(super) fn expiry(end_seconds: u64) -> Option<String> {
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    expiry_at(end_seconds, now)
+}
+
+pub(super) fn expiry_at(end_seconds: u64, now: u64) -> Option<String> {
     match end_seconds.saturating_sub(now).div_ceil(DAY_SECONDS) {
         0 => Some("has expired".to_owned()),
         1 => Some("expires within a day".to_owned()),
@@ -58,10 +64,6 @@ pub(super) async fn collect(status: &ClusterStatus, security: &Security) -> Vec<
 
 async fn of_scheduler(member: &MemberStatus, security: &Security) -> Metrics {
     let url = member.client_urls.first().map_or("", String::as_str);
-    let page = security.get(url, "/metrics").await.unwrap_or_default();
-    let metric = |line: &str| {
-        let (name, value) = line.strip_prefix("flotilla_scheduler_")?.split_once(' ')?;
-        Some((name.to_owned(), value.parse().ok()?))
-    };
-    (format!("scheduler {}", member.name), page.lines().filter_map(metric).collect())
+    let metrics = pages::metrics(url, security).await.unwrap_or_default();
+    (format!("scheduler {}", member.name), metrics.into_iter().collect())
 }

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client::{ClusterStatus, MemberStatus, StoreRow};
+use client::{Client, ClusterStatus, MemberStatus, StoreRow};
 use proto::flotillapb::{
     ListOperatorsRequest, ListRegionsRequest, ListStoresRequest, Operator, RaftRole, RegionStatus,
     RegionView, StoreLife, StoreView,
@@ -32,13 +32,10 @@ pub(crate) async fn run(context: &mut Context) -> Result<(), Failure> {
     let client = context.client().await?;
     let admin = context.admin().await?;
     let scheduler = SchedulerView::request(&admin).await?;
-    let status = if scheduler.recovery_advice.is_empty() {
-        client.status().await?
-    } else {
-        let (cluster_id, members) = (client.cluster_id(), client.members().await?);
-        ClusterStatus { cluster_id, members, stores: Vec::new(), regions: Vec::new() }
+    let summary = match scheduler.recovery_advice.is_empty() {
+        true => Summary { status: client.status().await?, scheduler },
+        false => Summary::of_schedulers(&client, scheduler).await?,
     };
-    let summary = Summary { status, scheduler };
     let problems = summary.problems();
     let warnings = security_warnings::collect(&summary.status, &admin.security).await;
     match context.output.format {
@@ -63,17 +60,17 @@ pub(crate) async fn run(context: &mut Context) -> Result<(), Failure> {
 
 /// The cluster as the scheduler knows it.
 #[derive(Debug, Default)]
-struct SchedulerView {
+pub(super) struct SchedulerView {
     members: Vec<proto::pdpb::Member>,
-    stores: BTreeMap<u64, StoreView>,
-    regions: Vec<RegionView>,
-    operators: Vec<Operator>,
+    pub(super) stores: BTreeMap<u64, StoreView>,
+    pub(super) regions: Vec<RegionView>,
+    pub(super) operators: Vec<Operator>,
     /// Not empty if the scheduler has lost the records of the stores' cluster.
-    recovery_advice: String,
+    pub(super) recovery_advice: String,
 }
 
 impl SchedulerView {
-    async fn request(admin: &Admin) -> Result<SchedulerView, Failure> {
+    pub(super) async fn request(admin: &Admin) -> Result<SchedulerView, Failure> {
         let regions = ListRegionsRequest { header: admin.header(), ..Default::default() };
         let regions = |mut client: Operations| {
             let request = regions.clone();
@@ -106,13 +103,23 @@ struct Total {
     number: u64,
 }
 
-struct Summary {
-    status: ClusterStatus,
-    scheduler: SchedulerView,
+pub(super) struct Summary {
+    pub(super) status: ClusterStatus,
+    pub(super) scheduler: SchedulerView,
 }
 
 impl Summary {
-    fn view(&self, row: &StoreRow) -> StoreView {
+    /// For a cluster whose regions cannot be listed.
+    pub(super) async fn of_schedulers(
+        client: &Client,
+        scheduler: SchedulerView,
+    ) -> Result<Summary, Failure> {
+        let (cluster_id, members) = (client.cluster_id(), client.members().await?);
+        let status = ClusterStatus { cluster_id, members, stores: Vec::new(), regions: Vec::new() };
+        Ok(Summary { status, scheduler })
+    }
+
+    pub(super) fn view(&self, row: &StoreRow) -> StoreView {
         self.scheduler.stores.get(&row.store.id).cloned().unwrap_or_default()
     }
 
@@ -157,14 +164,7 @@ impl Summary {
         if self.status.regions.is_empty() {
             problems.push("there are no regions yet".to_owned());
         }
-        let answers = self.status.stores.iter().filter_map(|row| row.answer.as_ref().ok());
-        for status in answers.flat_map(|answer| &answer.regions) {
-            if let (Some(damage), Some(region)) = (&status.damage, &status.region) {
-                let store = status.peer.map_or(0, |peer| peer.store_id);
-                let what = format::damage(damage);
-                problems.push(format!("region {} on store {store}: {what}", region.id));
-            }
-        }
+        problems.extend(self.damaged_peers());
         let leaderless = self.leaderless();
         if leaderless.len() > LEADERLESS_LISTED_MAX {
             let count = leaderless.len();
@@ -184,8 +184,21 @@ impl Summary {
         problems
     }
 
+    pub(super) fn damaged_peers(&self) -> Vec<String> {
+        let mut problems = Vec::new();
+        let answers = self.status.stores.iter().filter_map(|row| row.answer.as_ref().ok());
+        for status in answers.flat_map(|answer| &answer.regions) {
+            if let (Some(damage), Some(region)) = (&status.damage, &status.region) {
+                let store = status.peer.map_or(0, |peer| peer.store_id);
+                let what = format::damage(damage);
+                problems.push(format!("region {} on store {store}: {what}", region.id));
+            }
+        }
+        problems
+    }
+
     /// Regions with fewer working copies than they should have, with the scheduler's reasons.
-    fn lacking_copies(&self) -> Vec<String> {
+    pub(super) fn lacking_copies(&self) -> Vec<String> {
         let mut lacking = self.scheduler.regions.iter().filter(|view| view.lacks_copies);
         let problem = |view: &RegionView| {
             let id = view.region.as_ref().map_or(0, |region| region.id);
@@ -201,7 +214,7 @@ impl Summary {
 
     /// Peers that do not follow although their stores answer: of the others, the stores are
     /// reported.
-    fn silent_peers(&self) -> Vec<String> {
+    pub(super) fn silent_peers(&self) -> Vec<String> {
         let mut found = Vec::new();
         let mut named = BTreeSet::new();
         for view in &self.scheduler.regions {
@@ -232,7 +245,7 @@ impl Summary {
         found
     }
 
-    fn leaderless(&self) -> Vec<u64> {
+    pub(super) fn leaderless(&self) -> Vec<u64> {
         let regions = self.status.regions.iter();
         regions.filter(|row| !row.confirmed).map(|row| row.region.id).collect()
     }
@@ -284,23 +297,16 @@ impl Summary {
     }
 
     fn print(&self, context: &Context) -> Result<(), Failure> {
-        let is_table = context.output.format == OutputFormat::Table;
-        // Without separate tables, the first cell of each line says what the line describes.
-        let rows = |kind: &str, rows: Vec<Vec<String>>| -> Vec<Vec<String>> {
-            let with_kind =
-                |row| std::iter::once(kind.to_owned()).chain::<Vec<String>>(row).collect();
-            if is_table { rows } else { rows.into_iter().map(with_kind).collect() }
-        };
         let cells = |member| members::cells(member, &self.scheduler.members);
         let schedulers = self.status.members.iter().map(cells).collect();
-        context.output.rows(&members::HEADER, &rows("scheduler", schedulers))?;
+        context.output.section("scheduler", &members::HEADER, schedulers)?;
         let stores = self.status.stores.iter().map(|row| self.store_cells(row)).collect();
         let header =
             ["store", "address", "state", "leaders", "regions", "size", "free", "up", "notes"];
-        context.output.rows(&header, &rows("store", stores))?;
+        context.output.section("store", &header, stores)?;
         let totals = self.totals().into_iter();
         let totals = totals.map(|total| vec![total.label.to_owned(), total.shown]).collect();
-        context.output.rows(&["total", ""], &rows("total", totals))
+        context.output.section("total", &["total", ""], totals)
     }
 
     fn store_cells(&self, row: &StoreRow) -> Vec<String> {

@@ -7,6 +7,7 @@ mod bank;
 mod benchmark;
 mod crash;
 mod disks;
+mod doctor;
 mod gc;
 mod harness;
 mod identity;

@@ -104,7 +104,7 @@ pub(super) fn notes(view: &RegionView) -> Vec<String> {
     notes
 }
 
-pub(super) fn json_of(view: &RegionView) -> Value {
+pub(crate) fn json_of(view: &RegionView) -> Value {
     let region = view.region.clone().unwrap_or_default();
     let epoch = region.region_epoch.unwrap_or_default();
     let peers = region.peers.iter().map(|peer| {

@@ -6,10 +6,11 @@
 
 mod change;
 mod check;
-mod list;
+pub(super) mod list;
 pub(super) mod lookup;
 mod show;
 pub(super) mod silent_peers;
+pub(super) mod why;
 
 use crate::context::Context;
 use crate::failure::Failure;

@@ -38,12 +38,17 @@ pub(super) async fn by_key(context: &mut Context, typed: &str) -> Result<(), Fai
 }
 
 /// The state of a peer on its store, or why it is unknown.
-struct PeerStatus {
-    peer: proto::metapb::Peer,
-    answer: Result<RegionStatus, String>,
+pub(super) struct PeerStatus {
+    pub(super) peer: proto::metapb::Peer,
+    pub(super) answer: Result<RegionStatus, String>,
 }
 
-async fn print(context: &Context, admin: &Admin, view: RegionView) -> Result<(), Failure> {
+/// The columns of [`PeerStatus::cells`].
+pub(super) const PEER_COLUMNS: [&str; 9] =
+    ["peer", "store", "role", "term", "last", "committed", "applied", "log from", "state"];
+
+/// Asks the stores of a region.
+pub(super) async fn peers(admin: &Admin, view: &RegionView) -> Result<Vec<PeerStatus>, Failure> {
     let stores = stores(admin).await?;
     let region = view.region.clone().unwrap_or_default();
     let status_of = |peer: &proto::metapb::Peer| {
@@ -52,25 +57,21 @@ async fn print(context: &Context, admin: &Admin, view: RegionView) -> Result<(),
         let (peer, id) = (*peer, region.id);
         async move { PeerStatus { peer, answer: region_status(admin, address, id).await } }
     };
-    let peers = join_all(region.peers.iter().map(status_of)).await;
+    Ok(join_all(region.peers.iter().map(status_of)).await)
+}
+
+async fn print(context: &Context, admin: &Admin, view: RegionView) -> Result<(), Failure> {
+    let peers = peers(admin, &view).await?;
     let mut json = list::json_of(&view);
     json["on_stores"] = Value::Array(peers.iter().map(PeerStatus::json).collect());
     if matches!(context.output.format, OutputFormat::Json | OutputFormat::Jsonl) {
         return context.output.value(&json, "");
     }
     context.output.fields(&fields(&view), &json)?;
-    let header =
-        ["peer", "store", "role", "term", "last", "committed", "applied", "log from", "state"];
-    let rows: Vec<_> = peers.iter().map(PeerStatus::cells).collect();
-    // Without a header, the first cell tells the rows of peers from those of fields.
-    let rows = rows.into_iter().map(|row| match context.output.format {
-        OutputFormat::Table => row,
-        _ => std::iter::once("peer".to_owned()).chain(row).collect(),
-    });
-    context.output.rows(&header, &rows.collect::<Vec<_>>())
+    context.output.section("peer", &PEER_COLUMNS, peers.iter().map(PeerStatus::cells).collect())
 }
 
-fn fields(view: &RegionView) -> Vec<(&'static str, String)> {
+pub(super) fn fields(view: &RegionView) -> Vec<(&'static str, String)> {
     let region = view.region.clone().unwrap_or_default();
     let leader = view.leader.filter(|leader| leader.id != 0);
     let rate = |bytes, ops| format!("{}/s in {ops} operations/s", format::size(bytes));
@@ -134,7 +135,7 @@ async fn region_status(
 }
 
 impl PeerStatus {
-    fn cells(&self) -> Vec<String> {
+    pub(super) fn cells(&self) -> Vec<String> {
         let who = [self.peer.id.to_string(), format::peer(&self.peer)];
         let rest = match &self.answer {
             Ok(status) => vec![
@@ -155,7 +156,7 @@ impl PeerStatus {
         who.into_iter().chain(rest).collect()
     }
 
-    fn json(&self) -> Value {
+    pub(super) fn json(&self) -> Value {
         let (peer, store) = (self.peer.id.to_string(), self.peer.store_id.to_string());
         match &self.answer {
             Ok(status) => json!({

@@ -30,6 +30,34 @@ pub(crate) fn after(script: &str) -> Vec<String> {
     ["sh", "-ec", &format!("{script}; exec \"$@\""), "sh"].map(str::to_owned).into()
 }
 
+/// A wall clock that can be an hour ahead: a preloaded library replaces `clock_gettime`.
+pub(crate) struct WallClock(TempDir);
+
+impl WallClock {
+    pub(crate) fn new() -> Option<WallClock> {
+        let clock = WallClock(tempfile::tempdir().expect("a directory"));
+        let source = "#include <sys/syscall.h>\n#include <time.h>\n#include <unistd.h>
+            #include <errno.h>
+            int clock_gettime(clockid_t id, struct timespec *time) {
+                int result = syscall(SYS_clock_gettime, id, time), error = errno;
+                if (id == CLOCK_REALTIME && access(AHEAD, F_OK) == 0) time->tv_sec += 3600;
+                errno = error;
+                return result;
+            }";
+        fs::write(clock.0.path().join("clock.c"), source).expect("a file");
+        let compile = r#"cc -shared -fPIC -DAHEAD="\"$PWD/ahead\"" -o clock.so clock.c"#;
+        available(succeeds(clock.0.path(), compile), "a shared library", clock)
+    }
+
+    pub(crate) fn launcher(&self) -> Vec<String> {
+        vec!["env".to_owned(), format!("LD_PRELOAD={}/clock.so", self.0.path().display())]
+    }
+
+    pub(crate) fn set_ahead(&self, is_ahead: bool) {
+        assert!(succeeds(self.0.path(), if is_ahead { "touch ahead" } else { "rm ahead" }));
+    }
+}
+
 /// An ext4 file system on a loop device. Its processes must end before it is dropped.
 pub(crate) struct Disk(TempDir);
 

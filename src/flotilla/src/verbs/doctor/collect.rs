@@ -1,0 +1,201 @@
+//! Collects the facts. Servers are asked at the same time and every request has a time limit, so
+//! the duration does not grow with the number of servers that hang.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::time::{Duration, UNIX_EPOCH};
+
+use client::{Client, StoreRow};
+use futures::future::join_all;
+use nix::sys::signal::kill;
+use nix::unistd::Pid;
+use proto::flotillapb::locks_client::LocksClient;
+use proto::flotillapb::{CountLocksRequest, CountLocksResponse, GcRequest, TransactionLocks};
+use security::{Security, host_port};
+
+use super::facts::{Cluster, Facts, Interval, Server};
+use crate::admin::{Admin, Operations, connect_lazily, describe};
+use crate::context::settings;
+use crate::failure::Failure;
+use crate::options::GlobalOptions;
+use crate::verbs::pages;
+use crate::verbs::status::{SchedulerView, Summary};
+use crate::{endpoints, playground_registry};
+
+/// Time limit for a fact without which the others are still of use.
+const DETAIL_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) struct Collector<'a> {
+    options: &'a GlobalOptions,
+    pub(super) security: Security,
+}
+
+/// An item of `/pd/api/v1/health`, which lists the members also without a leader.
+#[derive(serde::Deserialize)]
+struct MemberHealth {
+    name: String,
+    client_urls: Vec<String>,
+    inactive_seconds: Option<u64>,
+}
+
+impl Collector<'_> {
+    pub(super) fn new(options: &GlobalOptions) -> Result<Collector<'_>, Failure> {
+        Ok(Collector { options, security: endpoints::security(options)? })
+    }
+
+    pub(super) async fn collect(&self) -> Facts {
+        let schedulers = self.schedulers().await;
+        let led = schedulers.iter().filter(|server| server.metric("has_leader") == Some(1));
+        let cluster = match led.max_by_key(|server| server.metric("leads")) {
+            Some(server) => within(self.options.timeout, Box::pin(self.cluster(server))).await,
+            None => Err("the schedulers have no leader".to_owned()),
+        };
+        let certificate_end = self.security.expires_at().map(|end| end.try_into().unwrap_or(0));
+        Facts { now_ms: now_ms(), schedulers, cluster, restarts: restarts(), certificate_end }
+    }
+
+    /// All members; the given addresses if none of them lists the members.
+    async fn schedulers(&self) -> Vec<Server> {
+        let given = endpoints::discover(&self.options.endpoints);
+        let health = async |address: &String| {
+            let page = self.security.get(address, "/pd/api/v1/health").await.ok()?;
+            Some((address.clone(), serde_json::from_str::<Vec<MemberHealth>>(&page).ok()?))
+        };
+        let lists = join_all(given.iter().map(health)).await;
+        let Some((used, members)) = lists.into_iter().flatten().next() else {
+            let unnamed = |address| self.scheduler("a scheduler".to_owned(), address, None);
+            return join_all(given.iter().map(String::as_str).map(unnamed)).await;
+        };
+        let ask = async |member: &MemberHealth| {
+            // A single member may listen on all interfaces and know no address of its own.
+            let url = member.client_urls.first().filter(|_| members.len() > 1).unwrap_or(&used);
+            let silent_ms = member.inactive_seconds.map(|seconds| seconds.saturating_mul(1000));
+            self.scheduler(format!("scheduler {}", member.name), url, silent_ms).await
+        };
+        join_all(members.iter().map(ask)).await
+    }
+
+    async fn scheduler(&self, name: String, url: &str, silent_ms: Option<u64>) -> Server {
+        let (answer, asked) = timed(pages::metrics(url, &self.security)).await;
+        Server { name, address: host_port(url), answer, asked, silent_ms }
+    }
+
+    /// Makes its own connections: those of a shell may try a member that hangs first.
+    async fn cluster(&self, scheduler: &Server) -> Result<Cluster, Failure> {
+        let at = std::slice::from_ref(&scheduler.address);
+        let client = Client::connect_with(at, settings(self.options), &self.security).await?;
+        let admin = Admin::connect(at, self.options.timeout, &self.security).await?;
+        let scheduler = SchedulerView::request(&admin).await?;
+        let (summary, asked) = if scheduler.regions.is_empty() {
+            (Summary::of_schedulers(&client, scheduler).await?, Interval::default())
+        } else {
+            let (status, asked) = timed(client.status()).await;
+            (Summary { status: status?, scheduler }, asked)
+        };
+        let header = admin.header();
+        let gc = |mut scheduler: Operations| async move {
+            scheduler.gc(GcRequest { header, ..Default::default() }).await
+        };
+        let mut missing = Vec::new();
+        let ((timestamp, taken), gc, overview, locks) = tokio::join!(
+            timed(within(DETAIL_TIMEOUT, client.timestamp())),
+            within(DETAIL_TIMEOUT, admin.call(gc)),
+            within(DETAIL_TIMEOUT, pages::overview(&admin, None)),
+            self.locks(&summary.status.stores, &mut missing),
+        );
+        let store = |row: &StoreRow| Server {
+            name: format!("store {}", row.id()),
+            address: row.store.address.clone(),
+            answer: row.answer.as_ref().map_err(String::clone).map(|status| {
+                status
+                    .counters
+                    .iter()
+                    .map(|counter| (counter.name.clone(), counter.value))
+                    .collect()
+            }),
+            asked,
+            silent_ms: Some(summary.view(row).heard_ms_ago),
+        };
+        Ok(Cluster {
+            stores: summary.status.stores.iter().map(store).collect(),
+            leaderless: summary.leaderless().into_iter().collect(),
+            timestamp: known(timestamp, "timestamps and locks", &mut missing).zip(Some(taken)),
+            gc: known(gc, "garbage collection", &mut missing),
+            overview: known(overview, "recent events", &mut missing),
+            locks,
+            missing,
+            summary,
+        })
+    }
+
+    async fn locks(
+        &self,
+        stores: &[StoreRow],
+        missing: &mut Vec<String>,
+    ) -> BTreeMap<u64, TransactionLocks> {
+        let ask = async |row: &StoreRow| {
+            (row.id(), within(DETAIL_TIMEOUT, self.count_locks(&row.store.address)).await)
+        };
+        let mut all: BTreeMap<u64, TransactionLocks> = BTreeMap::new();
+        for (id, answer) in join_all(stores.iter().filter(|row| row.answer.is_ok()).map(ask)).await
+        {
+            let answer =
+                known(answer, &format!("locks on store {id}"), missing).unwrap_or_default();
+            if answer.is_partial {
+                missing.push(format!("some locks on store {id}: there are too many to count"));
+            }
+            for part in answer.transactions {
+                let sum = all.entry(part.start_ts).or_default();
+                sum.start_ts = part.start_ts;
+                sum.count = sum.count.saturating_add(part.count);
+                sum.ttl_ms = sum.ttl_ms.max(part.ttl_ms);
+                let keys = [sum.key.clone(), part.key].into_iter().filter(|key| !key.is_empty());
+                sum.key = keys.min().unwrap_or_default();
+            }
+        }
+        all
+    }
+
+    async fn count_locks(&self, address: &str) -> Result<CountLocksResponse, String> {
+        let mut store = LocksClient::new(connect_lazily(address, &self.security)?);
+        let answer = store.count_locks(CountLocksRequest {}).await;
+        answer.map(tonic::Response::into_inner).map_err(|status| match status.code() {
+            tonic::Code::Unimplemented => "it runs an earlier version".to_owned(),
+            _ => describe(&status),
+        })
+    }
+}
+
+fn restarts() -> BTreeMap<String, String> {
+    let processes = playground_registry::running().into_iter().flat_map(|found| found.processes);
+    let restart = |process: playground_registry::ProcessInfo| {
+        // Without a signal, `kill` only checks that the process exists.
+        let exists = |pid| pid > 0 && kill(Pid::from_raw(pid), None).is_ok();
+        let verb = if i32::try_from(process.pid).is_ok_and(exists) { "resume" } else { "start" };
+        (process.address, format!("playground {verb} {}", process.name))
+    };
+    processes.map(restart).collect()
+}
+
+fn known<T>(answer: Result<T, String>, what: &str, missing: &mut Vec<String>) -> Option<T> {
+    answer.map_err(|reason| missing.push(format!("{what}: {reason}"))).ok()
+}
+
+async fn within<T>(
+    limit: Duration,
+    request: impl Future<Output = Result<T, impl Display>>,
+) -> Result<T, String> {
+    match tokio::time::timeout(limit, Box::pin(request)).await {
+        Ok(answer) => answer.map_err(|error| error.to_string()),
+        Err(_) => Err(format!("no answer within {limit:?}")),
+    }
+}
+
+async fn timed<T>(request: impl Future<Output = T>) -> (T, Interval) {
+    let from_ms = now_ms();
+    (Box::pin(request).await, Interval { from_ms, to_ms: now_ms() })
+}
+
+fn now_ms() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
+}

@@ -1,0 +1,97 @@
+//! What is known of a cluster at one time.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proto::flotillapb::{GcResponse, TransactionLocks};
+use scheduler::overview::Overview;
+
+use crate::verbs::pages::Metrics;
+use crate::verbs::status::Summary;
+
+pub(super) struct Facts {
+    /// Unix time by this machine's clock.
+    pub(super) now_ms: u64,
+    pub(super) schedulers: Vec<Server>,
+    /// Or why the schedulers do not tell.
+    pub(super) cluster: Result<Cluster, String>,
+    /// By address: the command that brings back a process of a playground on this machine.
+    pub(super) restarts: BTreeMap<String, String>,
+    /// Unix time in seconds at which this client's certificate expires.
+    pub(super) certificate_end: Option<u64>,
+}
+
+/// A store or a scheduler.
+pub(super) struct Server {
+    /// `store 1`, `scheduler a`.
+    pub(super) name: String,
+    pub(super) address: String,
+    pub(super) answer: Result<Metrics, String>,
+    pub(super) asked: Interval,
+    /// Time since the leader of the schedulers has heard of it.
+    pub(super) silent_ms: Option<u64>,
+}
+
+/// From a request to its answer, in Unix time by this machine's clock.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Interval {
+    pub(super) from_ms: u64,
+    pub(super) to_ms: u64,
+}
+
+pub(super) struct Cluster {
+    pub(super) summary: Summary,
+    pub(super) stores: Vec<Server>,
+    /// Regions of which no store has claimed the leadership in any collection so far.
+    pub(super) leaderless: BTreeSet<u64>,
+    /// A new timestamp.
+    pub(super) timestamp: Option<(u64, Interval)>,
+    pub(super) gc: Option<GcResponse>,
+    /// By start timestamp.
+    pub(super) locks: BTreeMap<u64, TransactionLocks>,
+    pub(super) overview: Option<Overview>,
+    /// What could not be collected, and why.
+    pub(super) missing: Vec<String>,
+}
+
+impl Server {
+    pub(super) fn metric(&self, name: &str) -> Option<u64> {
+        self.answer.as_ref().ok()?.get(name).copied()
+    }
+
+    /// A metric in seconds, as milliseconds.
+    pub(super) fn metric_ms(&self, name: &str) -> Option<u64> {
+        Some(self.metric(name)?.saturating_mul(1000))
+    }
+}
+
+impl Facts {
+    pub(super) fn servers(&self) -> impl Iterator<Item = &Server> {
+        self.schedulers.iter().chain(self.cluster.iter().flat_map(|cluster| &cluster.stores))
+    }
+
+    /// Takes an earlier collection into account: in a busy cluster, some region is always between
+    /// two leaders.
+    pub(super) fn after(mut self, earlier: &Facts) -> Facts {
+        if let (Ok(now), Ok(earlier)) = (&mut self.cluster, &earlier.cluster) {
+            now.leaderless.retain(|region| earlier.leaderless.contains(region));
+        }
+        self
+    }
+
+    /// What the rules cannot judge.
+    pub(super) fn unchecked(&self) -> Vec<String> {
+        let is_old =
+            |server: &&Server| server.answer.is_ok() && server.metric("clock_seconds").is_none();
+        let old = self.servers().filter(is_old).map(|server| {
+            format!(
+                "clock and limits of the machine of {}: it runs an earlier version",
+                server.name
+            )
+        });
+        let missing = match &self.cluster {
+            Ok(cluster) => cluster.missing.clone(),
+            Err(_) => vec!["stores, regions and transactions: no scheduler lists them".to_owned()],
+        };
+        missing.into_iter().chain(old).collect()
+    }
+}

@@ -1,0 +1,93 @@
+//! A finding, and the parts of its sentences.
+
+use std::fmt::Display;
+
+/// Items of a list that are named; of more, only the number is.
+const LISTED_MAX: usize = 5;
+
+/// The most urgent first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Rule {
+    Unreachable,
+    NoQuorum,
+    NoRegions,
+    NoLeader,
+    SilentStore,
+    SilentScheduler,
+    Replicas,
+    LowSpace,
+    SlowDisk,
+    Clock,
+    StuckOperator,
+    LongTransaction,
+    LockPile,
+    FileLimit,
+    Plaintext,
+}
+
+impl Rule {
+    /// Scripts compare these.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Rule::Unreachable => "unreachable",
+            Rule::NoQuorum => "no-quorum",
+            Rule::NoRegions => "no-regions",
+            Rule::NoLeader => "no-leader",
+            Rule::SilentStore => "silent-store",
+            Rule::SilentScheduler => "silent-scheduler",
+            Rule::Replicas => "replicas",
+            Rule::LowSpace => "low-space",
+            Rule::SlowDisk => "slow-disk",
+            Rule::Clock => "clock",
+            Rule::StuckOperator => "stuck-operator",
+            Rule::LongTransaction => "long-transaction",
+            Rule::LockPile => "lock-pile",
+            Rule::FileLimit => "file-limit",
+            Rule::Plaintext => "plaintext",
+        }
+    }
+
+    /// Whether it holds for a moment in a healthy cluster, too.
+    pub(super) fn may_be_transient(self) -> bool {
+        self <= Rule::Replicas
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Finding {
+    pub(super) rule: Rule,
+    pub(super) what: String,
+    /// For how long it has held, if a server knows.
+    pub(super) age_ms: Option<u64>,
+    pub(super) why: &'static str,
+    pub(super) remedy: String,
+    /// Arguments of `flotilla`, quoted for a POSIX shell. Never a command that can lose data.
+    pub(super) next: String,
+}
+
+/// `1 region`, `2 regions`.
+pub(super) fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+pub(super) fn joined(items: impl IntoIterator<Item = impl Display>, separator: &str) -> String {
+    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(separator)
+}
+
+/// The first items, and the number of the others.
+pub(super) fn listed(items: impl IntoIterator<Item = impl Display>, separator: &str) -> String {
+    let mut items = items.into_iter().fuse();
+    let first = joined(items.by_ref().take(LISTED_MAX), separator);
+    match items.count() {
+        0 => first,
+        more => format!("{first} and {more} more"),
+    }
+}
+
+/// One word for a POSIX shell.
+pub(super) fn quoted(word: &str) -> String {
+    match word.chars().all(|c| c.is_ascii_alphanumeric() || "_-.,:/".contains(c)) {
+        true => word.to_owned(),
+        false => format!("'{}'", word.replace('\'', r"'\''")),
+    }
+}

@@ -1,0 +1,249 @@
+//! Rules for servers that do not answer, and for regions that do not serve or lack copies.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use client::StoreRow;
+use proto::flotillapb::{RegionView, StoreLife, StoreView};
+use proto::metapb::Region;
+use raftstore::recovery::has_majority;
+
+use crate::verbs::doctor::facts::{Cluster, Facts, Server};
+use crate::verbs::doctor::finding::{Finding, Rule, counted, joined, listed};
+
+/// A store with a more recent heartbeat runs, even if this client cannot reach it.
+const HEARTBEAT_RECENT_MS: u64 = 2500;
+
+const WITHOUT_SCHEDULER: &str = "without a leading scheduler there are no transactions, new clients \
+    or repairs; connected clients go on with raw data";
+
+pub(super) fn schedulers(facts: &Facts) -> Option<Finding> {
+    let all = &facts.schedulers;
+    let silent: Vec<&Server> = all.iter().filter(|server| server.answer.is_err()).collect();
+    let reasons = all.iter().filter_map(|Server { name, address, answer, .. }| {
+        Some(format!("{name} at {address} does not answer: {}", answer.as_ref().err()?))
+    });
+    let reasons: Vec<String> = reasons.collect();
+    let restart = silent.iter().find_map(|server| facts.restarts.get(&server.address)).cloned();
+    let Err(failure) = &facts.cluster else {
+        return (!silent.is_empty()).then(|| Finding {
+            rule: Rule::SilentScheduler,
+            what: reasons.join("; "),
+            age_ms: silent.iter().filter_map(|server| server.silent_ms).max(),
+            why: "transactions stop if a majority of the schedulers fails",
+            remedy:
+                "start it; if it is lost for good, `flotilla scheduler remove` it and let a new \
+                one join"
+                    .to_owned(),
+            next: restart.unwrap_or_else(|| "members".to_owned()),
+        });
+    };
+    let next = restart.unwrap_or_else(|| "doctor".to_owned());
+    let answering = all.len() - silent.len();
+    if answering == 0 || all.iter().any(|server| server.metric("has_leader") == Some(1)) {
+        return Some(Finding {
+            rule: Rule::Unreachable,
+            what: if answering == 0 { reasons.join("; ") } else { failure.clone() },
+            age_ms: None,
+            why: WITHOUT_SCHEDULER,
+            remedy:
+                "start the schedulers; if they run, check --endpoints, the certificates and the \
+                network"
+                    .to_owned(),
+            next,
+        });
+    }
+    let count = format!("the schedulers have no leader, with {answering} of {} running", all.len());
+    Some(Finding {
+        rule: Rule::NoQuorum,
+        what: joined([count].iter().chain(&reasons), "; "),
+        age_ms: all.iter().filter_map(|server| server.metric_ms("leaderless_seconds")).max(),
+        why: WITHOUT_SCHEDULER,
+        remedy:
+            "start a majority of them, and let them reach each other; if their disks are lost, \
+            see `flotilla scheduler recover --help`"
+                .to_owned(),
+        next,
+    })
+}
+
+/// For how long each store has been down. Unknown stores of peers are not included.
+fn down_stores(cluster: &Cluster) -> BTreeMap<u64, u64> {
+    let summary = &cluster.summary;
+    let answering = summary.status.stores.iter().filter(|row| row.answer.is_ok());
+    let answering: BTreeSet<u64> = answering.map(|row| row.store.id).collect();
+    let ages = summary.scheduler.stores.iter().map(|(id, view)| (*id, view.heard_ms_ago));
+    ages.filter(|(id, age_ms)| !answering.contains(id) && *age_ms >= HEARTBEAT_RECENT_MS).collect()
+}
+
+/// For how long a region has been without a majority; `None` if it has one.
+fn without_majority_ms(region: &Region, down: &BTreeMap<u64, u64>) -> Option<u64> {
+    let had_majority = |ago_ms: &u64| {
+        has_majority(region, |peer| down.get(&peer.store_id).is_none_or(|age_ms| age_ms < ago_ms))
+    };
+    let failures = region.peers.iter().filter_map(|peer| down.get(&peer.store_id).copied());
+    failures.filter(|ago_ms| !had_majority(ago_ms)).max()
+}
+
+fn regions(cluster: &Cluster) -> impl Iterator<Item = (&Region, &RegionView)> {
+    cluster.summary.scheduler.regions.iter().filter_map(|view| Some((view.region.as_ref()?, view)))
+}
+
+pub(super) fn no_quorum(facts: &Facts, cluster: &Cluster) -> Option<Finding> {
+    let down = down_stores(cluster);
+    let aged = regions(cluster)
+        .filter_map(|(region, _)| Some((region, without_majority_ms(region, &down)?)));
+    let (affected, ages): (Vec<&Region>, Vec<u64>) = aged.unzip();
+    let age_ms = ages.into_iter().max()?;
+    let members = affected.iter().flat_map(|region| &region.peers).map(|peer| peer.store_id);
+    let needed: BTreeSet<u64> = members.filter(|store| down.contains_key(store)).collect();
+    let stores = || cluster.summary.status.stores.iter().map(|row| &row.store);
+    let mut restartable = stores().filter(|store| needed.contains(&store.id));
+    let restart = restartable.find_map(|store| facts.restarts.get(&store.address));
+    // A plan needs the answers of all stores that it does not give up.
+    let mut lost = needed.clone();
+    lost.extend(stores().map(|store| store.id).filter(|id| down.contains_key(id)));
+    Some(Finding {
+        rule: Rule::NoQuorum,
+        what: format!(
+            "no majority in {} ({}); stores down: {}",
+            counted(affected.len(), "region"),
+            listed(affected.iter().map(|region| region.id), ", "),
+            listed(&needed, ", ")
+        ),
+        age_ms: Some(age_ms),
+        why: "their keys can be neither read nor written, and the cluster cannot repair this itself",
+        remedy: format!(
+            "start these stores; only if they are lost for good, see `flotilla recover plan --lost {}`",
+            joined(&lost, ",")
+        ),
+        next: restart.cloned().unwrap_or_else(|| "store ls".to_owned()),
+    })
+}
+
+pub(super) fn no_regions(facts: &Facts, cluster: &Cluster) -> Option<Finding> {
+    let advice = &cluster.summary.scheduler.recovery_advice;
+    cluster.summary.status.regions.is_empty().then(|| Finding {
+        rule: Rule::NoRegions,
+        what: format!(
+            "there are no regions; {} registered",
+            counted(cluster.summary.scheduler.stores.len(), "store")
+        ),
+        age_ms: scheduler_uptime_ms(facts),
+        why: "nothing can be read or written",
+        remedy: match advice.is_empty() {
+            true => "start as many stores as the scheduler's `initial_stores` says".to_owned(),
+            false => advice.clone(),
+        },
+        next: "store ls".to_owned(),
+    })
+}
+
+fn scheduler_uptime_ms(facts: &Facts) -> Option<u64> {
+    facts.schedulers.iter().filter_map(|server| server.metric_ms("uptime_seconds")).max()
+}
+
+pub(super) fn no_leader(facts: &Facts, cluster: &Cluster) -> Option<Finding> {
+    let down = down_stores(cluster);
+    let stores = &cluster.summary.status.stores;
+    // Such a store may well lead; `silent_store` reports it.
+    let runs_unseen = |id: u64| {
+        !down.contains_key(&id)
+            && stores.iter().any(|row| row.store.id == id && row.answer.is_err())
+    };
+    let affected = regions(cluster).filter(|(region, view)| {
+        cluster.leaderless.contains(&region.id)
+            && without_majority_ms(region, &down).is_none()
+            && !view.leader.is_some_and(|leader| runs_unseen(leader.store_id))
+    });
+    let (ids, ages): (Vec<u64>, Vec<u64>) =
+        affected.map(|(region, view)| (region.id, view.heard_ms_ago)).unzip();
+    Some(Finding {
+        rule: Rule::NoLeader,
+        next: format!("region show {}", ids.first()?),
+        what: format!(
+            "no leader in {} ({}), although a majority of the stores runs",
+            counted(ids.len(), "region"),
+            listed(&ids, ", ")
+        ),
+        // 0: no leader has reported to this scheduler.
+        age_ms: ages.into_iter().max().filter(|ms| *ms > 0).or(scheduler_uptime_ms(facts)),
+        why: "their keys can be neither read nor written until a leader is elected",
+        remedy: "check that the stores reach each other at their addresses, that their disks \
+            respond, and their setting `election_ticks`"
+            .to_owned(),
+    })
+}
+
+pub(super) fn silent_store(facts: &Facts, row: &StoreRow, view: &StoreView) -> Option<Finding> {
+    let (id, address) = (row.id(), &row.store.address);
+    let is_heard = view.heard_ms_ago < HEARTBEAT_RECENT_MS;
+    let mut why = "its regions have one copy less, so a further failure may stop them";
+    let (what, remedy) = match &row.answer {
+        // It was replaced, and no region needs it.
+        Err(_) if view.life() == StoreLife::Offline && view.region_count == 0 => return None,
+        _ if !view.problem.is_empty() => {
+            (format!("does not serve: {}", view.problem), "see its log".to_owned())
+        }
+        Err(reason) if is_heard => {
+            why = "clients on this machine cannot use the regions that it leads";
+            let what = format!("reaches the scheduler, but does not answer here: {reason}");
+            (what, "check its `advertise_addr`, its load and the network".to_owned())
+        }
+        Err(reason) => (
+            format!("does not answer: {}", reason.trim_start_matches(&format!("{address}: "))),
+            format!("start it; if it is lost for good, `flotilla store remove {id} --lost`"),
+        ),
+        Ok(status) if !status.poisoned.is_empty() => {
+            (format!("has stopped: {}", status.poisoned), "see its log, and restart it".to_owned())
+        }
+        Ok(_) if matches!(view.life(), StoreLife::Disconnected | StoreLife::Down) => {
+            why = "the scheduler takes it for down, and replaces its peers";
+            let remedy = "see its log and its setting `schedulers`";
+            ("runs, but does not reach the scheduler".to_owned(), remedy.to_owned())
+        }
+        Ok(_) => return None,
+    };
+    let restart = facts.restarts.get(address).filter(|_| row.answer.is_err());
+    let at = match restart.and_then(|command| command.rsplit(' ').next()) {
+        // The number in that name is not the id.
+        Some(name) => format!(" at {address} (process {name})"),
+        None if address.is_empty() => String::new(),
+        None => format!(" at {address}"),
+    };
+    Some(Finding {
+        rule: Rule::SilentStore,
+        what: format!("store {id}{at} {what}"),
+        age_ms: (!is_heard).then_some(view.heard_ms_ago),
+        why,
+        remedy,
+        next: restart.cloned().unwrap_or_else(|| format!("store status {id}")),
+    })
+}
+
+/// The other problems of `status`.
+pub(super) fn replicas(cluster: &Cluster) -> Option<Finding> {
+    let summary = &cluster.summary;
+    let mut problems = [summary.damaged_peers(), summary.silent_peers()].concat();
+    // A silent store explains missing copies.
+    if summary
+        .status
+        .stores
+        .iter()
+        .all(|row| row.answer.is_ok() || summary.view(row).region_count == 0)
+    {
+        problems.extend(summary.lacking_copies());
+    }
+    problems.extend(summary.scheduler.stores.iter().filter_map(|(id, view)| {
+        let blocker = view.blockers.first()?;
+        Some(format!("region {} cannot leave store {id}: {}", blocker.region_id, blocker.reason))
+    }));
+    let down = summary.scheduler.regions.iter().flat_map(|view| &view.down_peers);
+    (!problems.is_empty()).then(|| Finding {
+        rule: Rule::Replicas,
+        what: listed(&problems, "; "),
+        age_ms: down.filter_map(|peer| peer.down_seconds.checked_mul(1000)).max(),
+        why: "these regions survive fewer failures than they should, or keep a store from leaving",
+        remedy: "the scheduler replaces such peers; add a store if none can take them".to_owned(),
+        next: "region ls --unsettled".to_owned(),
+    })
+}

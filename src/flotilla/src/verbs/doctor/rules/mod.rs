@@ -1,0 +1,41 @@
+//! The rules: pure functions from facts to findings. `docs/doctor.md` lists them with their limits.
+
+mod availability;
+mod clocks;
+mod machines;
+mod notes;
+mod progress;
+
+pub(super) use self::notes::notes;
+use super::facts::Facts;
+use super::finding::Finding;
+
+/// The most urgent first. Locks and steps of operators are stuck from the age `stuck_ms`.
+pub(super) fn findings(facts: &Facts, stuck_ms: u64) -> Vec<Finding> {
+    let mut found = Vec::new();
+    found.extend(availability::schedulers(facts));
+    found.extend(machines::file_limit(facts));
+    found.extend(machines::plaintext(facts));
+    found.extend(clocks::wrong_clocks(facts));
+    if let Ok(cluster) = &facts.cluster {
+        found.extend(availability::no_quorum(facts, cluster));
+        found.extend(availability::no_regions(facts, cluster));
+        found.extend(availability::no_leader(facts, cluster));
+        found.extend(availability::replicas(cluster));
+        found.extend(clocks::timestamps_ahead(facts, cluster));
+        found.extend(progress::stuck_operator(cluster, stuck_ms));
+        found.extend(progress::long_transaction(cluster));
+        found.extend(progress::lock_pile(cluster, stuck_ms));
+        for row in &cluster.summary.status.stores {
+            let view = cluster.summary.view(row);
+            found.extend(availability::silent_store(facts, row, &view));
+            found.extend(machines::slow_disk(row, &view));
+            found.extend(machines::low_space(row, &view));
+        }
+    }
+    found.sort_by_key(|finding| finding.rule);
+    found
+}
+
+#[cfg(test)]
+mod tests;

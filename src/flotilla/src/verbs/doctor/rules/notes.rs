@@ -1,0 +1,71 @@
+//! What is worth knowing of a cluster, but does not make it unhealthy.
+
+use client::core::txn::physical_ms;
+use scheduler::overview::Overview;
+
+use crate::verbs::doctor::facts::{Cluster, Facts};
+use crate::verbs::format;
+use crate::verbs::security_warnings::expiry_at;
+
+const RECENT_MS: u64 = 3_600_000;
+/// A store is back when it registers; its first heartbeat then shows the restart.
+const SAME_RETURN_MS: u64 = 10_000;
+
+pub(in crate::verbs::doctor) fn notes(facts: &Facts) -> Vec<String> {
+    let mut notes = Vec::new();
+    if let Ok(cluster) = &facts.cluster {
+        let answering = cluster.summary.status.stores.iter().filter(|row| row.answer.is_ok());
+        notes
+            .extend(answering.filter_map(|row| returned(row.store.id, cluster.overview.as_ref()?)));
+        notes.extend(barrier(cluster));
+    }
+    let ends =
+        facts.servers().map(|server| (&*server.name, server.metric("certificate_expiry_seconds")));
+    notes.extend(ends.chain([("this client", facts.certificate_end)]).filter_map(
+        |(holder, end)| {
+            let expiry = expiry_at(end?, facts.now_ms / 1000)?;
+            Some(format!("the certificate of {holder}, or its authority, {expiry}: renew it"))
+        },
+    ));
+    notes
+}
+
+/// The last absence of a store that answers now.
+fn returned(store: u64, overview: &Overview) -> Option<String> {
+    let kinds = ["store_lost", "store_back", "store_restarted"];
+    let events = overview.events.iter().filter(|event| event.store == Some(store));
+    let mut events = events.filter(|event| kinds.contains(&&*event.kind));
+    let last = events.next()?;
+    let when = format::time_ago(last.time_ms, overview.time_ms);
+    if last.kind == "store_lost" {
+        return Some(format!("store {store} was lost at {when} and answers again"));
+    }
+    if overview.time_ms.saturating_sub(last.time_ms) > RECENT_MS {
+        return None;
+    }
+    let before = events.find(|event| {
+        event.kind != "store_back" || last.time_ms.abs_diff(event.time_ms) > SAME_RETURN_MS
+    });
+    Some(match before.filter(|event| event.kind == "store_lost") {
+        Some(lost) => {
+            format!(
+                "store {store} was lost at {} and is back since {when}",
+                format::time(lost.time_ms)
+            )
+        }
+        None if last.kind == "store_back" => format!("store {store} is back since {when}"),
+        None => format!("store {store} was restarted and is back since {when}"),
+    })
+}
+
+fn barrier(cluster: &Cluster) -> Option<String> {
+    let (gc, (now, _)) = (cluster.gc.as_ref()?, cluster.timestamp?);
+    // TiKV's clients advance the safe point under this name.
+    let barriers =
+        gc.barriers.as_ref()?.barriers.iter().filter(|barrier| barrier.name != "gc_worker");
+    let lowest = barriers.min_by_key(|barrier| barrier.timestamp)?;
+    (physical_ms(now).saturating_sub(physical_ms(lowest.timestamp)) > gc.life_ms).then(|| {
+        let name = &lowest.name;
+        format!("the barrier {name:?} holds back garbage collection: see `flotilla gc barriers`")
+    })
+}

@@ -1,0 +1,102 @@
+//! Rules for work that does not end: operators and transactions.
+
+use client::core::txn::physical_ms;
+use proto::flotillapb::TransactionLocks;
+
+use crate::escape::show;
+use crate::verbs::doctor::facts::Cluster;
+use crate::verbs::doctor::finding::{Finding, Rule, counted, listed, quoted};
+use crate::verbs::format;
+
+const PILE_LOCKS_MIN: u64 = 1000;
+
+pub(super) fn stuck_operator(cluster: &Cluster, stuck_ms: u64) -> Option<Finding> {
+    let operators = cluster.summary.scheduler.operators.iter();
+    let mut stuck: Vec<_> =
+        operators.filter(|operator| operator.step_age_ms >= Some(stuck_ms)).collect();
+    stuck.sort_by_key(|operator| std::cmp::Reverse(operator.step_age_ms));
+    let oldest = stuck.first()?;
+    let described = stuck.iter().map(|operator| {
+        let step = operator.steps.get(operator.step as usize).map_or("", String::as_str);
+        format!("operator {} ({}) stays at: {step}", operator.operator_id, operator.description)
+    });
+    Some(Finding {
+        rule: Rule::StuckOperator,
+        what: listed(described, "; "),
+        age_ms: oldest.step_age_ms,
+        why: "other changes of its region wait for it",
+        remedy: "bring back the store that the step needs, or cancel the operator".to_owned(),
+        next: format!("op cancel {}", oldest.region_id),
+    })
+}
+
+/// The transactions that hold locks, with their ages; the oldest first.
+fn transactions(cluster: &Cluster) -> impl Iterator<Item = (&TransactionLocks, u64)> {
+    cluster.locks.values().filter_map(|locks| {
+        let (now, _) = cluster.timestamp?;
+        Some((locks, physical_ms(now).saturating_sub(physical_ms(locks.start_ts))))
+    })
+}
+
+/// The command that shows one of the locks.
+fn show_lock(locks: &TransactionLocks) -> String {
+    match show(&locks.key) {
+        key if key.is_empty() => "gc status".to_owned(),
+        key if key.starts_with('-') => format!("why {}", quoted(&format!("\\{key}"))),
+        key => format!("why {}", quoted(&key)),
+    }
+}
+
+/// Judges by the locks: the scheduler's record of what held back the last round may be outdated by
+/// a whole life time.
+pub(super) fn long_transaction(cluster: &Cluster) -> Option<Finding> {
+    let gc = cluster.gc.as_ref()?;
+    let progress = gc.progress.unwrap_or_default();
+    // Garbage collection removes expired locks, unless it cannot resolve them.
+    let is_unresolvable = |start_ts| start_ts == progress.stuck && start_ts == progress.held_by;
+    let (locks, age_ms) = transactions(cluster).find(|(locks, age_ms)| {
+        *age_ms > gc.life_ms && (*age_ms <= locks.ttl_ms || is_unresolvable(locks.start_ts))
+    })?;
+    Some(Finding {
+        rule: Rule::LongTransaction,
+        what: format!(
+            "transaction {} holds {} and is older than the life time of versions, {}",
+            locks.start_ts,
+            counted(locks.count as usize, "lock"),
+            format::duration(gc.life_ms)
+        ),
+        age_ms: Some(age_ms),
+        why: "it holds back garbage collection in the whole cluster: old versions take space and \
+            slow down scans",
+        remedy: format!(
+            "end it in its client, or roll it back with `flotilla gc run --safe-point {}`",
+            locks.start_ts.saturating_add(1)
+        ),
+        next: show_lock(locks),
+    })
+}
+
+pub(super) fn lock_pile(cluster: &Cluster, stuck_ms: u64) -> Option<Finding> {
+    let old: Vec<_> = transactions(cluster).filter(|(_, age_ms)| *age_ms >= stuck_ms).collect();
+    let add = |sum: u64, (locks, _): &(&TransactionLocks, u64)| sum.saturating_add(locks.count);
+    let all = old.iter().fold(0, add);
+    let expired = old.iter().filter(|(locks, age_ms)| *age_ms > locks.ttl_ms).fold(0, add);
+    let (largest, age_ms) = old.iter().max_by_key(|(locks, _)| locks.count)?;
+    (all >= PILE_LOCKS_MIN).then(|| Finding {
+        rule: Rule::LockPile,
+        what: format!(
+            "{} locks of {} older than {}, {} of them expired; transaction {} has the most",
+            format::count(all),
+            counted(old.len(), "transaction"),
+            format::duration(stuck_ms),
+            format::count(expired),
+            largest.start_ts
+        ),
+        age_ms: Some(*age_ms),
+        why: "other transactions wait for these keys, or have to resolve each expired lock first",
+        remedy: "end the transactions in their clients; `flotilla gc run` removes all locks that \
+            are older than the life time of versions"
+            .to_owned(),
+        next: show_lock(largest),
+    })
+}

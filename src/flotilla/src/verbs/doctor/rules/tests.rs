@@ -1,0 +1,136 @@
+//! The limits of the rules, and situations that only resemble a problem.
+
+use client::{ClusterStatus, RegionRow, StoreRow};
+use proto::flotillapb::{GcResponse, Operator, RegionView, StoreView, TransactionLocks};
+use proto::metapb::{Peer, Region, Store};
+
+use crate::verbs::doctor::facts::{Cluster, Facts, Interval, Server};
+use crate::verbs::status::{SchedulerView, Summary};
+
+const NOW_MS: u64 = 1_800_000_000_000;
+const ASKED: Interval = Interval { from_ms: NOW_MS, to_ms: NOW_MS };
+
+fn server(ahead_seconds: i64) -> Server {
+    let clock = (NOW_MS / 1000).saturating_add_signed(ahead_seconds);
+    let metrics = [("clock_seconds", clock), ("leads", 1), ("clock_steady_seconds", 9)];
+    let answer = Ok(metrics.map(|(name, value)| (name.to_owned(), value)).into());
+    Server { name: String::new(), address: String::new(), answer, asked: ASKED, silent_ms: None }
+}
+
+/// Region 7 on stores 1 to 3, led by store 1, after a change.
+fn facts(change: impl FnOnce(&mut Cluster)) -> Facts {
+    let peer = |id| Peer { id, store_id: id, ..Default::default() };
+    let region = Region { id: 7, peers: (1..=3).map(peer).collect(), ..Default::default() };
+    let leader = Some(peer(1));
+    let mut scheduler = SchedulerView::default();
+    scheduler.regions.push(RegionView {
+        region: Some(region.clone()),
+        leader,
+        ..Default::default()
+    });
+    scheduler.stores.extend((1..=3).map(|id| (id, StoreView::default())));
+    let row =
+        |id| StoreRow { store: Store { id, ..Default::default() }, answer: Ok(Default::default()) };
+    let (stores, regions) =
+        ((1..=3).map(row).collect(), vec![RegionRow { region, leader, confirmed: true }]);
+    let status = ClusterStatus { cluster_id: 1, members: Vec::new(), stores, regions };
+    let mut cluster = Cluster {
+        summary: Summary { status, scheduler },
+        stores: [0; 3].map(server).into(),
+        leaderless: [].into(),
+        timestamp: Some((NOW_MS << 18, ASKED)),
+        gc: Some(GcResponse { life_ms: 600_000, ..Default::default() }),
+        locks: [].into(),
+        overview: None,
+        missing: Vec::new(),
+    };
+    change(&mut cluster);
+    let (schedulers, cluster) = (vec![server(0)], Ok(cluster));
+    Facts { now_ms: NOW_MS, schedulers, cluster, restarts: [].into(), certificate_end: None }
+}
+
+/// Rule and age of each finding.
+fn found(facts: &Facts) -> Vec<(&'static str, Option<u64>)> {
+    super::findings(facts, 30_000).iter().map(|found| (found.rule.name(), found.age_ms)).collect()
+}
+
+fn with_silent_stores(ages_ms: &[u64]) -> Facts {
+    facts(|cluster| {
+        cluster.leaderless.insert(7);
+        let Summary { status, scheduler } = &mut cluster.summary;
+        for (row, age_ms) in status.stores.iter_mut().zip(ages_ms) {
+            row.answer = Err("refused".to_owned());
+            scheduler.stores.entry(row.store.id).or_default().heard_ms_ago = *age_ms;
+        }
+    })
+}
+
+#[test]
+fn a_quorum_is_lost_since_the_failure_that_ended_the_majority() {
+    let all = found(&with_silent_stores(&[5000, 90_000, 20_000]));
+    assert_eq!(all[..2], [("no-quorum", Some(20_000)), ("silent-store", Some(5000))]);
+    assert_eq!(found(&with_silent_stores(&[5000]))[0].0, "no-leader");
+}
+
+#[test]
+fn stores_that_only_this_client_cannot_reach_have_quorum_and_leaders() {
+    assert_eq!(found(&with_silent_stores(&[900; 3])), [("silent-store", None); 3]);
+}
+
+#[test]
+fn a_region_must_lack_a_leader_in_every_collection() {
+    let without = |region| facts(|cluster| cluster.leaderless = [region].into());
+    assert_eq!(found(&without(7).after(&without(8))), []);
+    assert_eq!(found(&without(7).after(&without(7)))[0].0, "no-leader");
+}
+
+#[test]
+fn a_clock_is_wrong_only_beyond_the_tolerance_and_the_time_of_the_request() {
+    let with = |store| found(&facts(|cluster| cluster.stores[0] = store)).len();
+    assert_eq!([4, 6, -4, -6].map(server).map(with), [0, 1, 0, 1]);
+    assert_eq!(
+        with(Server { asked: Interval { to_ms: NOW_MS + 20_000, ..ASKED }, ..server(20) }),
+        0
+    );
+    let mut only_this_machine = facts(|cluster| cluster.stores = [3600; 3].map(server).into());
+    only_this_machine.schedulers = vec![server(3600)];
+    assert_eq!(found(&only_this_machine), []);
+}
+
+#[test]
+fn timestamps_may_be_ahead_by_what_failovers_skip() {
+    let ahead =
+        |ms: u64| found(&facts(|cluster| cluster.timestamp = Some(((NOW_MS + ms) << 18, ASKED))));
+    assert_eq!(ahead(16_000), []);
+    assert_eq!(ahead(31_000), [("clock", Some(9000))]);
+}
+
+#[test]
+fn locks_count_by_number_age_and_expiry() {
+    let with = |count, age_ms: u64, ttl_ms| {
+        let start_ts = (NOW_MS - age_ms) << 18;
+        let locks = TransactionLocks { start_ts, count, ttl_ms, key: "k".into() };
+        found(&facts(|cluster| cluster.locks = [(start_ts, locks)].into()))
+    };
+    assert_eq!(with(50_000, 29_000, 3000), []);
+    assert_eq!(with(999, 30_000, 3000), []);
+    assert_eq!(with(1000, 30_000, 3000), [("lock-pile", Some(30_000))]);
+    assert_eq!(with(1, 599_000, 610_000), []);
+    assert_eq!(with(1, 601_000, 3000), [], "garbage collection removes it");
+    assert_eq!(with(1, 601_000, 610_000), [("long-transaction", Some(601_000))]);
+}
+
+#[test]
+fn an_old_operator_that_advances_is_not_stuck() {
+    let with = |step_age_ms| {
+        let operator = Operator { age_ms: 500_000, step_age_ms, ..Default::default() };
+        found(&facts(|cluster| cluster.summary.scheduler.operators.push(operator))).len()
+    };
+    assert_eq!([None, Some(29_000), Some(30_000)].map(with), [0, 0, 1]);
+}
+
+#[test]
+fn missing_copies_are_a_finding_although_all_stores_answer() {
+    let lacking = facts(|cluster| cluster.summary.scheduler.regions[0].lacks_copies = true);
+    assert_eq!(found(&lacking), [("replicas", None)]);
+}

@@ -1,0 +1,221 @@
+//! `why KEY`: all that decides what happens to a request for one key.
+//!
+//! Raw data are located by the key itself and transactional data by its encoding, so a key may have
+//! two regions. If a region does not serve, its data are missing and the rest is still shown.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::{Client, Error, Settings};
+use proto::flotillapb::{RaftRole, RegionView};
+use proto::limits::KEY_BYTES_MAX;
+use scheduler::overview::{Event, Overview};
+use serde_json::{Map, Value, json};
+
+use super::list;
+use super::lookup::region_by_key;
+use super::show::{self, PEER_COLUMNS, PeerStatus};
+use crate::admin::Admin;
+use crate::context::{Context, settings};
+use crate::escape;
+use crate::failure::Failure;
+use crate::options::OutputFormat;
+use crate::output::{Output, Record, insert_bytes};
+use crate::verbs::{format, mvcc, pages};
+
+const VERSIONS_SHOWN: usize = 5;
+/// Longer than an election.
+const READ_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Key
+    key: String,
+}
+
+/// Exit code 7 if the key cannot be read in time.
+pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure> {
+    let key = context.key(&args.key)?;
+    if key.is_empty() || key.len() > KEY_BYTES_MAX {
+        let reason = format!("a key has 1 to {KEY_BYTES_MAX} bytes, not {}", key.len());
+        return Err(Failure::Usage(reason));
+    }
+    // Before the reads, which wake a hibernated region.
+    let regions = locate(&context.admin().await?, &key).await?;
+    let budget = context.options.timeout.min(READ_TIMEOUT);
+    let client = context.client().await?;
+    let client = client.with_settings(Settings { budget, ..settings(&context.options) });
+    let (raw, history) = tokio::join!(client.get(key.clone()), History::read(&client, &key));
+    let report = Report { key, regions, raw, history };
+    match context.output.format {
+        OutputFormat::Json | OutputFormat::Jsonl => context.output.value(&report.json(), "")?,
+        _ => report.print(&context.output)?,
+    }
+    match report.raw.err().or(report.history.err()) {
+        None => Ok(()),
+        Some(error) if error.class() == client::Class::Refused => Err(error.into()),
+        Some(error) => {
+            Err(Failure::Unhealthy(format!("the key cannot be read (see `doctor`): {error}")))
+        }
+    }
+}
+
+struct Report {
+    key: Bytes,
+    regions: Vec<KeyRegion>,
+    raw: Result<Option<Bytes>, Error>,
+    history: Result<History, Error>,
+}
+
+/// The transactional data of a key.
+struct History {
+    lock: Option<Record>,
+    versions: Vec<Record>,
+}
+
+struct KeyRegion {
+    /// The kinds of the key's data that are in this region.
+    holds: &'static [&'static str],
+    view: RegionView,
+    peers: Vec<PeerStatus>,
+    events: Result<Overview, Failure>,
+}
+
+async fn locate(admin: &Admin, key: &Bytes) -> Result<Vec<KeyRegion>, Failure> {
+    let encoded = proto::codec::encode(key);
+    let (raw, txn) =
+        tokio::try_join!(region_by_key(admin, key.clone()), region_by_key(admin, encoded))?;
+    let id = |view: &RegionView| view.region.as_ref().map(|region| region.id);
+    let found: Vec<(&'static [&'static str], _)> = match id(&raw) == id(&txn) {
+        true => vec![(&["raw", "transactional"], raw)],
+        false => vec![(&["raw"], raw), (&["transactional"], txn)],
+    };
+    let mut regions = Vec::new();
+    for (holds, view) in found {
+        let (peers, events) =
+            tokio::join!(show::peers(admin, &view), pages::overview(admin, id(&view)));
+        regions.push(KeyRegion { holds, view, peers: peers?, events });
+    }
+    Ok(regions)
+}
+
+impl History {
+    async fn read(client: &Client, key: &Bytes) -> Result<History, Error> {
+        let (lock, versions, _) = mvcc::read(client, key, VERSIONS_SHOWN).await?;
+        Ok(History { lock, versions })
+    }
+}
+
+impl Report {
+    fn print(&self, output: &Output) -> Result<(), Failure> {
+        let raw = match &self.raw {
+            Ok(Some(value)) => format!("'{}'", mvcc::cell(value)),
+            Ok(None) => "none".to_owned(),
+            Err(_) => "unknown".to_owned(),
+        };
+        let lock = match self.history.as_ref().map(|history| &history.lock) {
+            Ok(Some(lock)) => {
+                format!("transaction {}", lock.json["transaction"].as_str().unwrap_or_default())
+            }
+            Ok(None) => "none".to_owned(),
+            Err(_) => "unknown".to_owned(),
+        };
+        let mut fields = vec![("key", escape::show(&self.key)), ("raw value", raw), ("lock", lock)];
+        if self.history.as_ref().is_ok_and(|history| history.versions.is_empty()) {
+            fields.push(("versions", "none".to_owned()));
+        }
+        for region in &self.regions {
+            region.print(std::mem::take(&mut fields), output)?;
+        }
+        let records = self.history.iter().flat_map(|all| all.lock.iter().chain(&all.versions));
+        let rows: Vec<_> = records.map(|record| record.cells.clone()).collect();
+        if rows.is_empty() { Ok(()) } else { output.section("version", &mvcc::COLUMNS, rows) }
+    }
+
+    /// What could not be read is left out.
+    fn json(&self) -> Value {
+        let mut object = Map::new();
+        insert_bytes(&mut object, "key", &self.key);
+        if let Ok(Some(value)) = &self.raw {
+            insert_bytes(&mut object, "raw_value", value);
+        }
+        let mut json = Value::Object(object);
+        json["regions"] = self.regions.iter().map(KeyRegion::json).collect();
+        if let Ok(History { lock, versions }) = &self.history {
+            json["lock"] = json!(lock.as_ref().map(|lock| &lock.json));
+            json["versions"] = versions.iter().map(|version| version.json.clone()).collect();
+        }
+        let error = self.raw.as_ref().err().or(self.history.as_ref().err());
+        json["error"] = json!(error.map(Error::to_string));
+        json
+    }
+}
+
+impl KeyRegion {
+    /// The log entries that a peer lacks. Of a silent peer only the leader knows that.
+    fn behind(&self, peer: &PeerStatus) -> Option<u64> {
+        let answers = || self.peers.iter().filter_map(|peer| peer.answer.as_ref().ok());
+        let leaders = answers().filter(|status| status.role() == RaftRole::Leader);
+        let Some(leader) = leaders.max_by_key(|status| status.term) else {
+            let longest = answers().map(|status| status.last_index).max()?;
+            return Some(longest - peer.answer.as_ref().ok()?.last_index);
+        };
+        let progress = leader.progress.iter().find(|known| known.peer_id == peer.peer.id);
+        // 0: the peer has not answered this leader yet.
+        let matched = progress.map(|known| known.match_index).filter(|index| *index > 0);
+        let reached = matched.or(peer.answer.as_ref().ok().map(|status| status.last_index))?;
+        Some(leader.last_index.saturating_sub(reached))
+    }
+
+    fn leader_change(&self) -> Option<&Event> {
+        let mut events = self.events.iter().flat_map(|overview| &overview.events);
+        events.find(|event| matches!(&*event.kind, "election" | "transfer"))
+    }
+
+    fn print(&self, mut fields: Vec<(&str, String)>, output: &Output) -> Result<(), Failure> {
+        let mut own = show::fields(&self.view);
+        own.insert(1, ("holds its", format!("{} data", self.holds.join(" and "))));
+        fields.extend(own);
+        let operator = self.view.operator.as_ref().map_or("none".to_owned(), |operator| {
+            let age = format::duration(operator.age_ms);
+            format!("{} by {}, running for {age}", operator.operator_id, operator.origin)
+        });
+        let change = match (&self.events, self.leader_change()) {
+            (Ok(all), Some(event)) => {
+                format!("{}: {}", format::time_ago(event.time_ms, all.time_ms), event.text)
+            }
+            (Ok(all), None) => {
+                format!("none seen since {}", format::time_ago(all.leader_since_ms, all.time_ms))
+            }
+            (Err(failure), _) => format!("unknown: {failure}"),
+        };
+        fields.extend([("operator", operator), ("leader change", format::line(&change))]);
+        output.fields(&fields, &Value::Null)?;
+        let row = |peer: &PeerStatus| {
+            let mut cells = narrow(peer.cells());
+            cells.push(self.behind(peer).map_or("-".to_owned(), |entries| entries.to_string()));
+            cells
+        };
+        let header = [narrow(PEER_COLUMNS), vec!["behind"]].concat();
+        output.section("peer", &header, self.peers.iter().map(row).collect())
+    }
+
+    fn json(&self) -> Value {
+        let peer = |peer: &PeerStatus| {
+            let mut json = peer.json();
+            json["behind"] = json!(self.behind(peer).map(|entries| entries.to_string()));
+            json
+        };
+        let mut json = list::json_of(&self.view);
+        json["holds"] = json!(self.holds);
+        json["on_stores"] = self.peers.iter().map(peer).collect();
+        json["leader_change"] = json!(self.leader_change().map(format::event_json));
+        json
+    }
+}
+
+/// Leaves out columns of a peer, so that the table fits into 80 characters.
+fn narrow<T>(cells: impl IntoIterator<Item = T>) -> Vec<T> {
+    let named = PEER_COLUMNS.into_iter().zip(cells);
+    named.filter(|(name, _)| !["peer", "log from"].contains(name)).map(|(_, cell)| cell).collect()
+}
