@@ -86,8 +86,16 @@ impl History {
             } else if was_paused && !store.is_silent(settings, now_ms) {
                 continue;
             }
+            // A store is back with its first heartbeat, which follows its registration.
+            let was_silent = self.stores.get(&id).is_some_and(|before| before.is_silent);
+            if was_silent && !now.is_silent && store.last_heartbeat_ms == store.registered_ms {
+                continue;
+            }
             if let Some((kind, what)) = now.change_from(self.stores.insert(id, now)) {
                 let (kind, text) = (kind.to_owned(), format!("store {id} {what}"));
+                // A loss is dated at the last heartbeat: before the elections that it causes.
+                let age_ms = if kind == "store_lost" { store.heartbeat_age_ms(now_ms) } else { 0 };
+                let time_ms = time_ms.saturating_sub(age_ms);
                 let event = Event { time_ms, kind, region: None, store: Some(id.get()), text };
                 push(&mut self.of_stores, event, STORE_EVENTS_KEPT);
             }

@@ -86,7 +86,25 @@ fn a_reader_sees_a_lost_store_1500_ms_after_its_last_heartbeat() {
         assert_eq!(seen.time_ms - healthy.time_ms, 1500);
         assert_eq!((seen.regions.without_leader, seen.regions.lacking_copies), (1, 1));
         assert_eq!(seen.events[0].text, "store 3 stopped sending heartbeats");
+        assert_eq!(seen.events[0].time_ms, healthy.time_ms);
         assert_eq!(run(leader, 100, &[1, 2, 3]).events[0].text, "store 3 is back after 2 s");
+    }
+}
+
+#[test]
+fn a_restart_is_one_event() {
+    for (away_ms, kinds) in
+        [(0, ["store_restarted", "store_joined"]), (3000, ["store_back", "store_lost"])]
+    {
+        let leader = &mut Leader::with_stores();
+        run(leader, 1000, &[1, 2, 3]);
+        run(leader, away_ms, &[1, 2]);
+        leader.register(3, 100);
+        run(leader, 200, &[1, 2]);
+        let stats = pdpb::StoreStats { store_id: 3, start_time: 9, ..Default::default() };
+        leader.core.store_heartbeat(stats, leader.now_ms).unwrap();
+        let events = run(leader, 200, &[1, 2]).events;
+        assert_eq!([&events[0].kind, &events[1].kind], kinds);
     }
 }
 

@@ -91,11 +91,11 @@ function scaled(value, step, units) {
 
 const bytes = (n) => scaled(n, 1024, ["B", "KiB", "MiB", "GiB", "TiB", "PiB"]);
 const latency = (us) => (us ? scaled(us, 1000, ["µs", "ms", "s"]) : "–");
-const age = (ms) => scaled(Math.round(ms / 1000), 60, ["s", "min", "h"]);
+const age = (ms) => (ms < 100_000 ? `${Math.round(ms / 1000)} s` : scaled(ms / 60_000, 60, ["min", "h"]));
 
 // ---- health ----
 
-const isLowOnSpace = (store) => store.disk_available_bytes < store.disk_capacity_bytes / 20;
+const isLowOnSpace = (store) => store.disk_available_bytes < store.disk_capacity_bytes / 10;
 
 function storeState(store) {
   if (store.is_silent) return ["bad", store.state];
@@ -115,7 +115,8 @@ function health({ data, failure, paused }) {
   const problems = [
     ...data.stores.filter((store) => storeState(store)[0] !== "good")
       .map((store) => `Store ${store.id} is ${storeState(store)[1]}`),
-    ...data.schedulers.filter((member) => !member.is_active).map(({ name }) => `${name} is silent`),
+    ...data.schedulers.filter((member) => !member.is_active)
+      .map(({ name }) => `Scheduler ${name} is silent`),
     without_leader && `${count(without_leader, "region")} without a leader`,
     lacking_copies && `${count(lacking_copies, "region")} short of copies`,
   ].filter(Boolean);
