@@ -76,7 +76,9 @@ pub(super) fn start_all(
     }
     for (number, port) in (1..).zip(&ports.stores) {
         let (name, address) = (format!("store-{number}"), format!("127.0.0.1:{port}"));
-        let settings = store_settings(options, ports)?;
+        let mut settings = store_settings(options, ports)?;
+        // Stores get their ids in any order, so the status page needs the name, too.
+        settings.entry("labels".to_owned()).or_insert_with(|| format!("process={name}"));
         let args = args("store", &name, &address, settings);
         processes.push(ChildProcess::start(name, address, data_dir, args)?);
     }
