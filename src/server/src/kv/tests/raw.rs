@@ -4,6 +4,7 @@ use proto::flotillapb::kv_server::Kv;
 use proto::flotillapb::{OpenSessionRequest, WriteRequest, mutation, write_result};
 
 use super::*;
+use crate::request_times::Class;
 
 #[tokio::test]
 async fn put_get_and_delete() {
@@ -17,6 +18,8 @@ async fn put_get_and_delete() {
     assert_eq!(store.get("k").await, None);
     store.put("k", "").await;
     assert_eq!(store.get("k").await.as_deref(), Some(""), "an empty value is a value");
+    let timed = |class| store.counters.request_times.of_class(class).count();
+    assert_eq!([Class::Read, Class::Write, Class::Other].map(timed), [4, 4, 0]);
 }
 
 #[tokio::test]

@@ -1,0 +1,168 @@
+"""A playground and a headless Chromium, on free ports of the loopback interface."""
+
+import base64
+import contextlib
+import json
+import os
+import pathlib
+import re
+import shutil
+import signal
+import subprocess
+import tempfile
+import time
+import unittest
+import urllib.error
+import urllib.request
+
+BINARY = os.environ.get("FLOTILLA_BIN", "flotilla")
+DEADLINE_SECONDS = 120
+# WebDriver's codes of keys.
+TAB, ENTER, ESCAPE, HOME, RIGHT = "\ue004", "\ue007", "\ue00c", "\ue011", "\ue014"
+
+
+def require(*tools):
+    for tool in tools:
+        if not shutil.which(tool):
+            raise unittest.SkipTest(f"{tool} is not installed")
+
+
+def wait_for(ready, describe):
+    deadline = time.monotonic() + DEADLINE_SECONDS
+    while not (found := ready()):
+        assert time.monotonic() < deadline, f"timed out: {describe()}"
+        time.sleep(0.05)
+    return found
+
+
+def http(url, body=None, method=None, tls=None):
+    opener = urllib.request.build_opener(
+        urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=tls))
+    data = None if body is None else json.dumps(body).encode()
+    request = urllib.request.Request(url, data, method=method)
+    try:
+        with opener.open(request, timeout=DEADLINE_SECONDS) as response:
+            return response.read().decode()
+    except urllib.error.HTTPError as error:
+        raise OSError(f"{url}: {error.code} {error.read().decode()}") from None
+
+
+def boundary(key):
+    """The memcomparable encoding of a key, as a literal of the command line."""
+    groups = [key[at:at + 8].encode() for at in range(0, len(key) + 1, 8)]
+    return "x'" + "".join(g.ljust(8, b"\0").hex() + f"{247 + len(g):x}" for g in groups) + "'"
+
+
+class Program(contextlib.ExitStack):
+    """A process group with a temporary home directory; both end with the `with` block."""
+
+    def __init__(self):
+        super().__init__()
+        directory = tempfile.TemporaryDirectory(ignore_cleanup_errors=True)
+        self.dir = pathlib.Path(self.enter_context(directory))
+        self.env = {"PATH": os.environ["PATH"], "HOME": str(self.dir), "TMPDIR": str(self.dir)}
+
+    def start(self, command, ready):
+        """Waits until the output matches `ready`, and returns the match."""
+        log = self.dir / "log"
+        with log.open("w") as out:
+            process = subprocess.Popen(
+                command, env=self.env, cwd=self.dir, stdout=out, stderr=out, start_new_session=True)
+
+        @self.callback
+        def stop():
+            if process.poll() is None:
+                os.killpg(process.pid, signal.SIGTERM)
+                process.wait()
+
+        def started():
+            assert process.poll() is None, log.read_text()
+            return re.search(ready, log.read_text())
+
+        try:
+            return wait_for(started, log.read_text)
+        except BaseException:
+            self.close()
+            raise
+
+
+class Playground(Program):
+    def __init__(self, *args):
+        super().__init__()
+        command = [BINARY, "playground", "--port=0", "--ephemeral", "--ready-file=ready", *args]
+        self.url = self.start(command, r"status page: (\S+)\n")[1]
+        self.report = json.loads((self.dir / "ready").read_text())
+        self.addresses = {p["name"]: p["address"] for p in self.report["processes"]}
+        self.env["FLOTILLA_ENDPOINTS"] = ",".join(self.report["endpoints"])
+
+    def attempt(self, *args):
+        return subprocess.run([BINARY, *map(str, args)], env=self.env, capture_output=True)
+
+    def run(self, *args):
+        """Repeats a command until it succeeds: a region may be busy or between two leaders."""
+        wait_for(lambda: self.attempt(*args).returncode == 0, lambda: self.attempt(*args))
+
+    def status(self, url=None, tls=None):
+        """Waits until the schedulers have a leader."""
+        url = (url or self.url) + "api/v1/status"
+
+        def read():
+            with contextlib.suppress(OSError):
+                return json.loads(http(url, tls=tls))
+
+        return wait_for(read, lambda: http(url, tls=tls))
+
+    def store_id(self, name):
+        return next(s["id"] for s in self.status()["stores"] if s["address"] == self.addresses[name])
+
+
+class Browser(Program):
+    def __init__(self):
+        require("chromium", "chromedriver")
+        super().__init__()
+        port = self.start(["chromedriver", "--port=0"], r"successfully on port (\d+)\.")[1]
+        self.url = f"http://127.0.0.1:{port}/session"
+        # Chromium's sandbox does not start as root or in most containers. No name resolves.
+        args = ["--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage",
+                "--no-proxy-server", "--disable-background-networking", "--disable-component-update",
+                "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1", "--hide-scrollbars"]
+        options = {"goog:chromeOptions": {"binary": shutil.which("chromium"), "args": args}}
+        try:
+            self.url += "/" + self.call("", capabilities={"alwaysMatch": options})["sessionId"]
+        except BaseException:
+            self.close()
+            raise
+        self.callback(http, self.url, method="DELETE")
+
+    def call(self, path, **body):
+        return json.loads(http(self.url + path, body))["value"]
+
+    def devtools(self, command, **params):
+        return self.call("/goog/cdp/execute", cmd=command, params=params)
+
+    def open(self, url):
+        self.call("/url", url=url)
+
+    def evaluate(self, expression):
+        return self.call("/execute/sync", script=f"return {expression}", args=[])
+
+    def text(self, selector):
+        return self.evaluate(f"document.querySelector({json.dumps(selector)})?.innerText ?? ''")
+
+    def expect(self, selector, pattern):
+        return wait_for(lambda: re.search(pattern, self.text(selector)),
+                        lambda: f"{pattern} in {selector}:\n{self.text('body')}")
+
+    def press(self, *keys):
+        actions = [{"type": kind, "value": key} for key in keys for kind in ("keyDown", "keyUp")]
+        self.call("/actions", actions=[{"type": "key", "id": "keyboard", "actions": actions}])
+
+    def emulate(self, width, scheme):
+        self.devtools("Emulation.setDeviceMetricsOverride",
+                      width=width, height=600, deviceScaleFactor=1, mobile=False)
+        features = [{"name": "prefers-color-scheme", "value": scheme}]
+        self.devtools("Emulation.setEmulatedMedia", features=features)
+
+    def screenshot(self, path):
+        shot = self.devtools("Page.captureScreenshot", captureBeyondViewport=True)
+        pathlib.Path(path).write_bytes(base64.b64decode(shot["data"]))

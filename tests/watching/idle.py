@@ -1,0 +1,53 @@
+"""Processor time and memory of three idle stores and a scheduler, with the status page open in
+Chromium. Exits with 1 if a process uses 1 % of a core or 64 MiB."""
+
+import argparse
+import os
+import pathlib
+import sys
+import time
+
+from harness import Browser, Playground, boundary, wait_for
+
+
+def usage(process):
+    """Processor seconds and resident MiB."""
+    fields = pathlib.Path(f"/proc/{process['pid']}/stat").read_text().rsplit(")", 1)[1].split()
+    seconds = (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    return seconds, int(fields[21]) * os.sysconf("SC_PAGE_SIZE") / 2**20
+
+
+def split(cluster, regions):
+    cluster.run("balance", "pause", "merge-small")
+    for have in range(2, regions, 64):
+        wanted = min(have + 64, regions)
+        cluster.run("region", "split", *(f"--at={boundary(f'k{n:06}')}" for n in range(have, wanted)))
+        wait_for(lambda: cluster.status()["regions"]["count"] >= wanted, lambda: f"{wanted} regions")
+
+
+parser = argparse.ArgumentParser(description=__doc__)
+parser.add_argument("--regions", type=int, default=2)
+parser.add_argument("--seconds", type=int, default=60)
+args = parser.parse_args()
+
+with Playground() as cluster, Browser() as page:
+    split(cluster, args.regions)
+    page.open(cluster.url)
+    page.expect("#totals", "regions")
+    # Leaders are balanced first, then the regions hibernate.
+    while (status := cluster.status())["operator_count"] or any(
+            event["region"] and status["time_ms"] - event["time_ms"] < 6000 for event in status["events"]):
+        time.sleep(1)
+    time.sleep(15)
+    processes = cluster.report["processes"]
+    polls, before = page.evaluate("state.request"), list(map(usage, processes))
+    time.sleep(args.seconds)
+    after, polls = list(map(usage, processes)), page.evaluate("state.request") - polls
+    print(f"{page.text('#totals')}; {polls} requests of the page in {args.seconds} s")
+
+is_met = polls >= args.seconds / 2
+for process, (earlier, _), (seconds, mib) in zip(processes, before, after):
+    percent = 100 * (seconds - earlier) / args.seconds
+    is_met &= percent < 1 and mib < 64
+    print(f"{process['name']:12} {percent:5.2f} % of a core {mib:6.1f} MiB")
+sys.exit(0 if is_met else 1)

@@ -1,0 +1,78 @@
+"""The metrics and the dashboard, with Prometheus and promtool."""
+
+import json
+import pathlib
+import subprocess
+import unittest
+import urllib.parse
+
+from harness import Playground, Program, http, require, wait_for
+
+DASHBOARD = pathlib.Path(__file__).parents[2] / "docs/dashboard.json"
+SYNC_DELAY_MS = 20
+
+
+class Prometheus(Program):
+    def __init__(self, targets):
+        super().__init__()
+        job = {"job_name": "flotilla", "scrape_interval": "1s", "static_configs": [{"targets": targets}]}
+        (self.dir / "config.yml").write_text(json.dumps({"scrape_configs": [job]}))
+        command = ["prometheus", "--config.file=config.yml", "--storage.tsdb.path=data",
+                   "--web.listen-address=127.0.0.1:0"]
+        self.address = self.start(command, r'(?s)(?=.*is ready to).*"Listening on".*?address=(\S+)')[1]
+
+    def values(self, query):
+        answer = json.loads(http(f"http://{self.address}/api/v1/query?query={urllib.parse.quote(query)}"))
+        return [series["value"][1] for series in answer["data"]["result"] if series["value"][1] != "NaN"]
+
+
+class Metrics(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        require("prometheus", "promtool")
+        slow_disks = f"--store-setting=log_sync_delay_ms={SYNC_DELAY_MS}"
+        cls.cluster = cls.enterClassContext(Playground("--schedulers=3", slow_disks))
+        cls.prometheus = cls.enterClassContext(Prometheus(list(cls.cluster.addresses.values())))
+
+    def send_requests(self):
+        for command in (["put", "a", "1"], ["get", "a"], ["txn", "put b 2"]):
+            self.cluster.run(*command)
+
+    def expect(self, query):
+        wait_for(lambda: self.prometheus.values(query) or self.send_requests(), lambda: query)
+
+    def test_promtool_has_no_complaint(self):
+        self.expect("sum(up) == 6")
+        self.send_requests()
+        for name, address in self.cluster.addresses.items():
+            text = http(f"http://{address}/metrics")
+            self.assertNotRegex(text, r"(?m)^# HELP \S+ *$", "add it to src/metrics/src/help.rs")
+            check = subprocess.run(["promtool", "check", "metrics"], input=text, text=True, capture_output=True)
+            self.assertEqual((check.returncode, check.stdout + check.stderr), (0, ""), name)
+
+    def test_every_query_of_the_dashboard_has_data(self):
+        dashboard = json.loads(DASHBOARD.read_text())
+        queries = [target["expr"] for panel in dashboard["panels"] for target in panel["targets"]]
+        self.assertGreater(len(queries), 10)
+        for query in queries:
+            self.expect(query.replace("$__rate_interval", "1m").replace("$job", "flotilla"))
+
+    def test_histograms_show_slow_disks(self):
+        delay = SYNC_DELAY_MS / 1000
+        median = 'histogram_quantile(0.5, flotilla_request_duration_seconds_bucket{request="%s"})'
+        self.expect(f"histogram_quantile(0.5, flotilla_log_sync_duration_seconds_bucket) > {delay} < 5")
+        self.expect(f"{median % 'KvPrewrite'} > {delay} < 5")
+        self.expect(f"{median % 'RawGet'} < {delay}")
+        self.expect('flotilla_scheduler_request_duration_seconds_count{request="StoreHeartbeat"} > 0')
+        for queue in ("store", "log", "apply"):
+            self.expect(f'flotilla_queue_length_sum{{queue="{queue}"}} > 0')
+        self.expect("flotilla_writes == flotilla_writes_total > 0")
+
+    def test_a_lost_follower_lags_until_it_is_back(self):
+        lag = f'max(flotilla_follower_lag_max_entries{{store="{self.cluster.store_id("store-3")}"}})'
+        self.cluster.run("playground", "kill", "store-3")
+        self.expect(f"{lag} > 10")
+        self.expect("histogram_quantile(1, flotilla_follower_lag_entries_bucket) > 10")
+        self.expect("flotilla_scheduler_stores_silent == 1")
+        self.cluster.run("playground", "start", "store-3")
+        self.expect(f"{lag} < 3")

@@ -1,0 +1,178 @@
+"""The status page in Chromium. With SCREENSHOTS=DIR, its four layouts are saved there."""
+
+import itertools
+import os
+import ssl
+import time
+import unittest
+
+from harness import ENTER, ESCAPE, HOME, RIGHT, TAB, Browser, Playground, boundary, http, wait_for
+
+MARKUP = "<img src=x onerror=alert(1)>\"'&amp;" + "w" * 25
+
+# The lowest contrast ratio (WCAG) of any text against the nearest opaque background.
+CONTRAST = r"""(() => {
+  const luminance = (colour) => colour.match(/[\d.]+/g).slice(0, 3)
+    .map((c) => c <= 10 ? c / 3294 : ((c / 255 + 0.055) / 1.055) ** 2.4)
+    .reduce((sum, c, at) => sum + c * [0.2126, 0.7152, 0.0722][at], 0.05);
+  const behind = (node, colour = getComputedStyle(node).backgroundColor) =>
+    colour.startsWith("rgb(") ? colour : behind(node.parentElement);
+  return Math.min(...[...document.querySelectorAll("body *")]
+    .filter((node) => node.lastChild?.data?.trim() && !node.closest("[style*=no-leader]"))
+    .map((node) => luminance(getComputedStyle(node).color) / luminance(behind(node)))
+    .map((ratio) => Math.max(ratio, 1 / ratio)));
+})()"""
+
+
+class Page(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.page = cls.enterClassContext(Browser())
+
+    def start(self, *args):
+        self.cluster = self.enterContext(Playground(*args))
+        self.addCleanup(self.page.open, "about:blank")
+        self.cluster.run("balance", "pause")
+        self.page.call("/se/log", type="browser")
+        self.page.open(self.cluster.url)
+        self.expect_all_well()
+        return self.cluster, self.page
+
+    def expect_all_well(self):
+        # The disk of the machine may be nearly full.
+        self.page.expect("#health", r"^(Healthy|(Store \d+ is low on space( · )?)+)$")
+
+    def within_two_seconds(self, attempt):
+        """A loaded machine gets more attempts. The scheduler's unit tests check the worst case."""
+        for number in range(5):
+            seconds = attempt(number)
+            print(f"{attempt.__name__} shown after {seconds:.2f} s", end="; ", flush=True)
+            if seconds < 2:
+                return
+        self.fail("never within two seconds")
+
+    def split(self, number):
+        before = self.cluster.status()["regions"]["count"]
+        started = time.monotonic()
+        self.cluster.run("region", "split", f"m{number}")
+        self.page.expect("#totals", f"^{before + 1} regions")
+        seconds = time.monotonic() - started
+        self.assertIn(f"From m{number};", self.page.evaluate("band.innerHTML"))
+        return seconds
+
+    def kill(self, _):
+        self.expect_all_well()
+        leaders = self.cluster.status()["band"][0]["leaders"]
+        stores = {str(self.cluster.store_id(f"store-{n}")): f"store-{n}" for n in (1, 2, 3)}
+        store = next(iter(leaders or stores))
+        started = time.monotonic()
+        self.cluster.run("playground", "kill", stores[store])
+        self.page.expect("#health", f"Store {store} is (silent|disconnected)")
+        seconds = time.monotonic() - started
+        self.page.expect(f"#store-{store}", f"(?s)(silent|disconnected).*process={stores[store]}")
+        self.page.expect("#events", f"store {store} stopped sending heartbeats")
+        self.cluster.run("put", "a", "1")
+        self.page.expect("#events", rf"elected store \d+ after store {store}")
+        self.cluster.run("playground", "start", stores[store])
+        self.page.expect("#events", f"store {store} is back")
+        return seconds
+
+    def test_a_split_a_killed_store_and_requests_show(self):
+        cluster, page = self.start()
+        self.within_two_seconds(self.split)
+        page.expect("#events", "split off from region")
+        self.within_two_seconds(self.kill)
+
+        def all_plots_have_a_peak():
+            cluster.run("put", "a", "1")
+            cluster.run("get", "a")
+            return not any(empty in page.text("#plots") for empty in ("peak 0/s", "peak –"))
+
+        wait_for(all_plots_have_a_peak, lambda: page.text("#plots"))
+        page.expect("#stores", r"(?s)Memory\s+[1-9][\d.]* MiB.*Disk: [1-9].*iB free")
+
+    def test_an_operator_shows_until_its_move_is_done(self):
+        cluster, page = self.start("--stores=4", "--scheduler-setting=store_down_ms=50000")
+        cluster.run("config", "set", "low_space_percent", 0)
+        region = cluster.status()["band"][0]
+        names = {cluster.store_id(f"store-{n}"): f"store-{n}" for n in (1, 2, 3, 4)}
+        source, (target,) = region["peers"][0], names.keys() - region["peers"]
+        cluster.run("playground", "kill", names[target])
+        cluster.run("region", "move", region["id"], "--from", source, "--to", target, "--no-wait")
+        page.expect("#operators", rf"(?s)Region {region['id']}: move.*0 of \d steps")
+        cluster.run("playground", "start", names[target])
+        page.expect("#events", f"moved a copy from store {source} to store {target}")
+        page.expect("#operators", "^None$")
+
+    def test_keyboard_screen_reader_layouts_and_keys_as_text(self):
+        cluster, page = self.start("--regions=65")
+        cluster.run("region", "split", "--at", boundary("!" + MARKUP))
+        cluster.run("store", "label", cluster.store_id("store-1"), "zone=<b>x</b>")
+        page.expect("#totals", "^67 regions")
+        page.expect("#stores", "zone=<b>x</b>")
+        page.press(TAB, TAB, RIGHT, HOME, ENTER)
+        page.expect("#totals", "^1 to 2 of 67 regions")
+        page.press(RIGHT)
+        self.assertIn("From\n!" + MARKUP, page.text("#detail"))
+        self.assertEqual(page.evaluate("document.querySelectorAll('main img, main b').length"), 0)
+
+        nodes = [n for n in page.devtools("Accessibility.getFullAXTree")["nodes"] if not n["ignored"]]
+        for role in ("button", "checkbox", "heading", "image", "listbox", "meter", "region", "option"):
+            names = [node["name"]["value"] for node in nodes if node["role"]["value"] == role]
+            self.assertTrue(names and all(names), (role, names))
+        self.assertIn(MARKUP, names[1])
+        self.assertTrue(page.text("#health[role=status]"))
+
+        page.emulate(400, "light")
+        self.assertEqual(page.evaluate("document.documentElement.scrollWidth"), 400)
+        page.press(ESCAPE)
+        page.expect("#totals", "^67 regions")
+        backgrounds = set()
+        for width, scheme in itertools.product((400, 1200), ("dark", "light")):
+            page.emulate(width, scheme)
+            self.assertEqual(page.evaluate("document.documentElement.scrollWidth"), width)
+            self.assertGreaterEqual(page.evaluate(CONTRAST), 4.5, scheme)
+            backgrounds.add(page.evaluate("getComputedStyle(document.body).backgroundColor"))
+            if directory := os.environ.get("SCREENSHOTS"):
+                page.screenshot(f"{directory}/{width}-{scheme}.png")
+        self.assertEqual(len(backgrounds), 2)
+        self.assertEqual(page.evaluate("document.activeElement.id"), "band")
+
+        page.evaluate("pause.focus()")
+        page.press(ENTER)
+        page.expect("#health", "Paused")
+        page.press(ENTER)
+        self.expect_all_well()
+        loaded = page.evaluate("performance.getEntriesByType('resource').map((r) => r.name)")
+        self.assertEqual([url for url in loaded if not url.startswith(cluster.url)], [])
+        self.assertEqual(page.call("/se/log", type="browser"), [])
+
+    def test_a_follower_serves_and_says_when_it_cannot(self):
+        cluster, page = self.start("--schedulers=3", "--stores=1")
+        members = sorted(cluster.status()["schedulers"], key=lambda member: member["is_leader"])
+        names = {address: name for name, address in cluster.addresses.items()}
+        follower, *others = [names[member["address"]] for member in members]
+        page.open(f"http://{cluster.addresses[follower]}/")
+        self.expect_all_well()
+        for name in others:
+            cluster.run("playground", "kill", name)
+        page.expect("#health", "The schedulers have no leader")
+        page.expect("#advice", "This is the state at")
+        cluster.run("playground", "kill", follower)
+        page.expect("#health", "The scheduler is unreachable")
+        for name in (follower, others[0]):
+            cluster.run("playground", "start", name)
+        page.expect("#health", f"Scheduler {members[2]['name']} is silent")
+
+
+class Tls(unittest.TestCase):
+    def test_the_page_needs_a_certificate(self):
+        cluster = self.enterContext(Playground("--tls", "--schedulers=3", "--stores=1"))
+        certs = cluster.report["certificates"]
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        tls.load_verify_locations(f"{certs}/ca.pem")
+        self.assertRaises(OSError, http, cluster.url + "api/v1/status", tls=tls)
+        tls.load_cert_chain(f"{certs}/client.pem", f"{certs}/client.key")
+        self.assertIn("<title>Flotilla", http(cluster.url, tls=tls))
+        for address in cluster.report["endpoints"]:
+            self.assertIn("band", cluster.status(f"https://{address}/", tls))
