@@ -26,9 +26,9 @@ impl Scheduler {
     pub fn overview(&self, selection: Selection, time_ms: u64) -> Overview {
         let now_ms = self.time.at(time_ms);
         let members = || self.stores.iter().filter(|store| !store.is_tombstone());
-        let stores: Vec<_> = members().map(|store| self.store_overview(store, now_ms)).collect();
-        let live: Vec<_> = stores.iter().filter(|s| !s.is_silent).map(|store| store.id).collect();
-        let (regions, band) = self.band(selection, &live, now_ms);
+        let mut stores: Vec<_> =
+            members().map(|store| self.store_overview(store, now_ms)).collect();
+        let (regions, band) = self.band(selection, &mut stores, now_ms);
         let deadlines = members().map(|store| store.overdue_in_ms(&self.settings, now_ms));
         let refresh_ms = deadlines.filter(|ms| *ms > 0).fold(REFRESH_MS_MAX, u64::min);
         let operators = self.schedule.operators.to_proto(false, OPERATORS_MAX, now_ms);
@@ -62,7 +62,6 @@ impl Scheduler {
             condition => condition_name(condition),
         };
         let stats = store.stats.clone().unwrap_or_default();
-        let (leaders, peers) = self.regions.counts(store.id());
         let [reads, writes, syncs] = if is_silent { Default::default() } else { store.rates() };
         Store {
             id: store.meta.id,
@@ -73,8 +72,8 @@ impl Scheduler {
             is_busy: stats.is_busy && !is_silent,
             problem: self.store_problem(store, now_ms),
             heard_ms_ago: store.heartbeat_age_ms(now_ms),
-            leaders: if is_silent { 0 } else { leaders },
-            peers,
+            leaders: 0,
+            peers: self.regions.counts(store.id()).1,
             disk_capacity_bytes: stats.capacity,
             disk_available_bytes: stats.available,
             disk_used_bytes: stats.used_size,
@@ -85,17 +84,18 @@ impl Scheduler {
         }
     }
 
-    /// The totals of all regions, and the selected ones as segments. `live`: sorted store ids.
+    /// The totals of all regions, and the selected ones as segments. Counts the stores' leaders.
     fn band(
         &self,
         selection: Selection,
-        live: &[u64],
+        stores: &mut [Store],
         now_ms: u64,
     ) -> (RegionTotals, Vec<Segment>) {
         let first = selection.first.min(self.regions.len());
         let count = selection.count.unwrap_or(usize::MAX).min(self.regions.len() - first);
         let per_segment = count.div_ceil(SEGMENTS_MAX);
         let replicas = self.cluster_view(now_ms).target_replicas();
+        let live: Vec<_> = stores.iter().filter(|s| !s.is_silent).map(|store| store.id).collect();
         let is_live = |peer: &Peer| live.binary_search(&peer.store_id).is_ok();
         let stats = self.stores.iter().filter_map(|store| store.stats.as_ref());
         let damaged = stats.flat_map(|stats| &stats.damaged_peers).filter_map(|d| Some(d.peer?.id));
@@ -104,6 +104,11 @@ impl Scheduler {
         let mut segment = Segment::default();
         for (at, info) in self.regions.entries_from(b"", usize::MAX).enumerate() {
             let leader = info.leader.filter(|peer| is_live(peer) && has_majority(info, is_live));
+            if let Some(Ok(led)) =
+                leader.map(|l| stores.binary_search_by_key(&l.store_id, |s| s.id))
+            {
+                stores[led].leaders += 1;
+            }
             let voters = info.meta.peers.iter().filter(|peer| peer.role() != PeerRole::Learner);
             let copies =
                 voters.filter(|p| is_live(p) && !is_down(info, p.id) && !damaged.contains(&p.id));

@@ -109,6 +109,16 @@ fn a_restart_is_one_event() {
 }
 
 #[test]
+fn a_store_leads_only_with_a_majority() {
+    let leader = &mut Leader::with_stores();
+    report(leader, 100, [0, 0], [1, 2, 3], [2, 6]);
+    for (live, leaders) in [(&[1, 2, 3][..], 1), (&[1, 2], 1), (&[1], 0)] {
+        let seen = run(leader, 2000, live);
+        assert_eq!((seen.stores[0].leaders, seen.regions.without_leader), (leaders, 1 - leaders));
+    }
+}
+
+#[test]
 fn a_pause_of_the_scheduler_loses_no_store() {
     let leader = &mut Leader::with_stores();
     let before = run(leader, 1000, &[1, 2, 3]).events;
