@@ -55,7 +55,7 @@ test: deps ## every test: units, stages, real processes, simulator seeds, raft-r
 	@# JuiceFS mostly waits. The tests have built the binary; `build` would compile most of it again, because test
 	@# dependencies select other features.
 	$(MAKE) --no-print-directory BINARY= -j2 workspace-tests juicefs published-client-build
-	$(MAKE) --no-print-directory BINARY= -j2 published-client client-go-peer mixed second-types some-seeds
+	$(MAKE) --no-print-directory BINARY= -j2 watching published-client client-go-peer mixed second-types some-seeds
 
 .PHONY: workspace-tests some-seeds published-client-build
 workspace-tests:
@@ -142,6 +142,12 @@ juicefs: $(BINARY) ## JuiceFS, which embeds client-go, mounted on a playground f
 .PHONY: bench
 bench: build ## beside etcd and this machine's limits, interleaved in one run; prints ratios
 	$(FLOTILLA) bench
+
+.PHONY: watching idle
+watching: $(BINARY) ## the status page in Chromium; metrics and dashboard in Prometheus
+	FLOTILLA_BIN=$(FLOTILLA) python3 -B -m unittest discover -v -s tests/watching
+idle: $(BINARY) ## processor time and memory of an idle cluster with the status page open: REGIONS=n
+	FLOTILLA_BIN=$(FLOTILLA) python3 -B tests/watching/idle.py $(addprefix --regions ,$(REGIONS))
 
 .PHONY: bench-raft
 bench-raft: ## CPU per entry of the raft core, beside raft-rs in the same run
