@@ -95,7 +95,9 @@ const age = (ms) => (ms < 100_000 ? `${Math.round(ms / 1000)} s` : scaled(ms / 6
 
 // ---- health ----
 
-const isLowOnSpace = (store) => store.disk_available_bytes < store.disk_capacity_bytes / 10;
+// The same limits as in `flotilla doctor`.
+const isLowOnSpace = ({ disk_available_bytes: free, disk_capacity_bytes: capacity }) =>
+  free < capacity / 20 || free < Math.min(capacity / 10, 10 * 2 ** 30);
 
 function storeState(store) {
   if (store.is_silent) return ["bad", store.state];
