@@ -13,6 +13,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
 use serde::de::DeserializeOwned;
 use toml::{Table, Value};
@@ -57,11 +58,17 @@ pub struct Given {
     table: Table,
     /// `--tick-ms`, `FLOTILLA_TICK_MS`, or the file and line.
     origins: BTreeMap<&'static str, String>,
+    /// The file and line of the settings that a variable overrides.
+    overridden: BTreeMap<&'static str, String>,
 }
 
 impl Given {
     fn defaults<S: SettingsTable>() -> Given {
-        Given { table: defaults(S::SETTINGS), origins: BTreeMap::new() }
+        Given {
+            table: defaults(S::SETTINGS),
+            origins: BTreeMap::new(),
+            overridden: BTreeMap::new(),
+        }
     }
 
     /// Defaults and the text of a configuration file.
@@ -91,7 +98,11 @@ impl Given {
         } else {
             self.table.insert(setting.name.to_owned(), value);
         }
-        self.origins.insert(setting.name, origin);
+        let is_variable = origin == variable(setting.name);
+        match self.origins.insert(setting.name, origin) {
+            Some(earlier) if is_variable => self.overridden.insert(setting.name, earlier),
+            _ => self.overridden.remove(setting.name),
+        };
     }
 
     /// Parses and checks the values. An error of `parse` names a setting in backticks; where it was
@@ -102,8 +113,12 @@ impl Given {
     ) -> Result<T, SettingsError> {
         parse(self.table).map_err(|error| {
             let mut named = error.split('`').skip(1).step_by(2);
+            let overridden = named.clone().find_map(|name| self.overridden.get_key_value(name));
+            let hint = overridden.map_or(String::new(), |(name, place)| {
+                format!("; {} in the environment overrides {place}", variable(name))
+            });
             SettingsError::Invalid(match named.find_map(|name| self.origins.get(name)) {
-                Some(origin) => format!("{origin}: {error}"),
+                Some(origin) => format!("{origin}: {error}{hint}"),
                 None => error,
             })
         })
@@ -168,7 +183,12 @@ impl<S: SettingsTable + Clone + Send + Sync + 'static> clap::Args for SettingsAr
 impl<S: SettingsTable> clap::FromArgMatches for SettingsArgs<S> {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let typed = |setting: &Setting| matches.get_one::<String>(setting.name).cloned();
-        let flags = S::SETTINGS.iter().filter_map(|s| typed(s).map(|value| (s.name, value)));
+        // clap fills the common options for TLS from the environment.
+        let is_flag = |s: &&Setting| matches.value_source(s.name) == Some(ValueSource::CommandLine);
+        let flags = S::SETTINGS
+            .iter()
+            .filter(is_flag)
+            .filter_map(|s| typed(s).map(|value| (s.name, value)));
         Ok(SettingsArgs {
             file: matches.get_one::<PathBuf>("config").cloned(),
             flags: flags.collect(),

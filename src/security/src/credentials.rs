@@ -102,11 +102,17 @@ impl Credentials {
     pub(crate) fn check_server(&self, config: &SecurityConfig) -> Result<(), SecurityError> {
         let Credentials { own, files, rules, .. } = self;
         if !(own.for_server && own.for_client) {
-            let reason = "the certificate of a server must name its hosts (subjectAltName) and \
-                          allow both serverAuth and clientAuth";
-            return Err(files.cert.error(reason));
+            let holder = if own.for_client { "is for a client or admin" } else { "does not fit" };
+            return Err(files.cert.error(format!(
+                "the certificate of {:?} {holder}: the certificate of a server must name its \
+                 hosts (subjectAltName) and allow both serverAuth and clientAuth",
+                own.name
+            )));
         }
-        let reason = format!("the own common name {:?} is not among the servers", own.name);
+        let (name, path) = (&own.name, files.cert.path.display());
+        let reason = format!(
+            "the own common name {name:?} is not among the servers (`cert_path` is {path})"
+        );
         if !config.allows(&own.name) {
             return Err(SecurityError { setting: "cert_allowed_cn", reason });
         }
