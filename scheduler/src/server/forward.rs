@@ -7,7 +7,11 @@
 //!
 //! A forwarded request is marked and not forwarded again: a member that does not lead refuses it at
 //! once, and the first member looks up the leader again.
+//!
+//! Each caller gets its own connection to the leader, so that one that does not read its responses
+//! cannot use up the flow control window or the streams of others.
 
+use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -29,6 +33,8 @@ use tokio::time::Instant;
 use tonic::Status;
 use tonic::codegen::Service as _;
 use tonic::transport::{Channel, Endpoint};
+use transport::incoming::{Caller, ConnectionKind};
+use transport::limits::CallerId;
 
 use super::driver::Driver;
 use super::error_map::{NOT_LEADER, not_leader};
@@ -46,6 +52,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// Time to wait for the reply to a ping before the connection is closed.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A connection without new calls for this long is dropped when the next one is made. It stays open
+/// until its streams have ended.
+const UNUSED_TIMEOUT: Duration = Duration::from_secs(60);
 /// Marks a forwarded request.
 const FORWARDED: HeaderName = HeaderName::from_static("flotilla-forwarded");
 
@@ -95,23 +104,33 @@ fn request_kind(path: &str) -> RequestKind {
 /// Forwards requests to the leader.
 pub(super) struct Forwarder {
     driver: Arc<Driver>,
-    /// Connection to the last known leader, with its URL.
-    channel: Mutex<Option<(String, Channel)>>,
+    connections: Mutex<BTreeMap<CallerId, LeaderConnection>>,
+}
+
+/// A connection to the last known leader.
+struct LeaderConnection {
+    url: String,
+    channel: Channel,
+    used: Instant,
 }
 
 impl Forwarder {
     pub(super) fn new(driver: Arc<Driver>) -> Forwarder {
-        Forwarder { driver, channel: Mutex::new(None) }
+        Forwarder { driver, connections: Mutex::default() }
     }
 
-    fn channel(&self, leader: StoreId) -> Option<Channel> {
+    fn channel(&self, leader: StoreId, caller: &CallerId) -> Option<Channel> {
         let url = format!("http://{}", self.driver.members.get(leader)?.peer_address);
-        let mut known = self.channel.lock();
-        if let Some((to, channel)) = &*known
-            && *to == url
-        {
-            return Some(channel.clone());
+        let (mut connections, now) = (self.connections.lock(), Instant::now());
+        if let Some(known) = connections.get_mut(caller).filter(|known| known.url == url) {
+            known.used = now;
+            return Some(known.channel.clone());
         }
+        connections.retain(|_, known| known.url == url && now < known.used + UNUSED_TIMEOUT);
+        let kind = match caller {
+            CallerId::Server(_) => ConnectionKind::Server,
+            _ => ConnectionKind::Forwarded,
+        };
         let endpoint = Endpoint::from_shared(url.clone()).ok()?;
         let endpoint = endpoint
             .connect_timeout(CONNECT_TIMEOUT)
@@ -119,15 +138,23 @@ impl Forwarder {
             .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
             .keep_alive_timeout(KEEPALIVE_TIMEOUT)
             .keep_alive_while_idle(true);
-        let channel = self.driver.replica.security.connect_lazy(&endpoint);
-        *known = Some((url, channel.clone()));
+        let channel = self.driver.replica.security.connect_lazy(&kind.mark(endpoint));
+        connections
+            .insert(caller.clone(), LeaderConnection { url, channel: channel.clone(), used: now });
         Some(channel)
     }
 
     /// Sends a request to the leader; `None` if it fails or that member does not lead.
-    async fn send_to(&self, leader: StoreId, request: Request) -> Option<Response> {
+    async fn send_to(
+        &self,
+        leader: StoreId,
+        parts: &request::Parts,
+        body: Body,
+    ) -> Option<Response> {
         add(&self.driver.metrics.forwarded, 1);
-        let mut channel = self.channel(leader)?;
+        let caller = parts.extensions.get::<Caller>()?.id(parts.uri.path());
+        let (mut channel, request) =
+            (self.channel(leader, caller)?, forwarded_request(parts, body));
         std::future::poll_fn(|context| channel.poll_ready(context)).await.ok()?;
         let response = channel.call(request.map(tonic::body::Body::new)).await.ok()?;
         let response = response.map(Body::new);
@@ -156,8 +183,7 @@ impl Forwarder {
                 }
                 Role::Follower(_) if forwarded => return refuse(&parts, not_leader()),
                 Role::Follower(leader) => {
-                    let forwarded_call =
-                        self.send_to(leader, forwarded_request(&parts, Body::from(body.clone())));
+                    let forwarded_call = self.send_to(leader, &parts, Body::from(body.clone()));
                     tokio::select! {
                         response = forwarded_call => if let Some(response) = response {
                             return response;
@@ -188,7 +214,7 @@ impl Forwarder {
         if let Role::Follower(leader) = role
             && !parts.headers.contains_key(FORWARDED)
         {
-            let forwarded_call = self.send_to(leader, forwarded_request(&parts, Body::empty()));
+            let forwarded_call = self.send_to(leader, &parts, Body::empty());
             if let Ok(Some(response)) =
                 tokio::time::timeout(LEADER_TIMEOUT / 3, forwarded_call).await
             {
@@ -215,7 +241,7 @@ impl Forwarder {
             _ => return refuse(&parts, not_leader()),
         };
         let opened = Role::Follower(leader);
-        let forwarded_call = self.send_to(leader, forwarded_request(&parts, body));
+        let forwarded_call = self.send_to(leader, &parts, body);
         tokio::select! {
             response = forwarded_call => if let Some(response) = response {
                 return response.map(|body| Body::new(StreamBody::new(body, role, opened)));

@@ -15,6 +15,7 @@ use slog::{Logger, info};
 use tokio::time::Instant;
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
+use transport::incoming::ConnectionKind;
 
 use super::configured_members::check_member;
 use super::driver::Driver;
@@ -84,6 +85,7 @@ impl MemberExchange {
     async fn ask(&self, address: &str) -> Result<u64, Code> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"));
         let endpoint = endpoint.map_err(|_| Code::InvalidArgument)?.connect_timeout(ANSWER_TIMEOUT);
+        let endpoint = ConnectionKind::Server.mark(endpoint);
         let connect = || self.driver.replica.security.connect_lazy(&endpoint);
         let channel =
             self.channels.lock().entry(address.to_owned()).or_insert_with(connect).clone();

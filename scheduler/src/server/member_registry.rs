@@ -19,6 +19,7 @@ use raftstore::keys::{self, RawCf};
 use security::Security;
 use tonic::codegen::Service as _;
 use tonic::transport::Endpoint;
+use transport::incoming::ConnectionKind;
 
 use super::error::Error;
 use super::members::Members;
@@ -79,6 +80,7 @@ pub(super) fn lost_disk(name: &str, witness: &str) -> Error {
 /// Whether the member at `address` has `me` registered; `None` if it does not answer.
 async fn ask_member(address: &str, me: StoreId, security: &Security) -> Option<bool> {
     let endpoint = Endpoint::from_shared(format!("http://{address}")).ok()?;
+    let endpoint = ConnectionKind::Server.mark(endpoint);
     let mut channel = security.connect(&endpoint.connect_timeout(ANSWER_TIMEOUT)).await.ok()?;
     let mut request = Request::new(tonic::body::Body::new(Body::empty()));
     *request.version_mut() = Version::HTTP_2;

@@ -12,6 +12,7 @@ use security::Security;
 use slog::{Logger, info, warn};
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
+use transport::incoming::ConnectionKind;
 
 use super::configured_members::ConfiguredMembers;
 use super::error::Error;
@@ -130,6 +131,7 @@ async fn ask_to_join(
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|error| Status::invalid_argument(format!("{address}: {error}")))?;
     let request = JoinRequest { member: Some(own.clone()), used_address: address.to_owned() };
+    let endpoint = ConnectionKind::Server.mark(endpoint);
     let response = MembersClient::new(security.connect_lazy(&endpoint)).join(request).await?;
     let list = response.into_inner().list.unwrap_or_default();
     let me = list.members.iter().find(|member| member.join_token == own.join_token);

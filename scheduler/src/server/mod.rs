@@ -78,7 +78,7 @@ use tonic::service::Routes;
 use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::server::HealthReporter;
 use transport::Receiver;
-use transport::incoming::{Acceptor, Authorize, EARLY_RESETS_MAX};
+use transport::incoming::{Acceptor, Authorize, Limit, http_server};
 use transport::open_files::OpenFiles;
 
 pub use self::config::Config;
@@ -100,9 +100,7 @@ const TICK_INTERVAL: Duration = Duration::from_millis(200);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long open calls may take to end after the scheduler stopped.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
-/// Concurrent calls on one connection.
-const CALLS_PER_CONNECTION_MAX: usize = 1024;
-/// Concurrent streams on one connection: a member forwards all its clients over one connection.
+/// Concurrent streams on one connection: a member forwards all calls of a caller over one.
 const STREAMS_PER_CONNECTION_MAX: u32 = 8192;
 /// Reason given to open streams on a regular shutdown.
 const SHUTDOWN: &str = "the scheduler is shutting down";
@@ -143,15 +141,11 @@ pub async fn serve(
     let changes = Arc::clone(&service.member_changes);
     OpenFiles::raise_limit(&logger);
     let acceptor = Acceptor::start(listener.local_addr()?, security, &logger);
-    let routes = Authorize(routes(service, health_service, receiver, &acceptor)?.prepare());
+    let routes = Limit(Authorize(routes(service, health_service, receiver, &acceptor)?.prepare()));
     info!(logger, "scheduler listens"; "name" => &config.name, "members" => members.len(),
         "address" => %listener.local_addr()?);
-    let server = tonic::transport::Server::builder()
-        .accept_http1(true)
-        .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
-        .concurrency_limit_per_connection(CALLS_PER_CONNECTION_MAX)
-        .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
-        .http2_max_pending_accept_reset_streams(Some(EARLY_RESETS_MAX));
+    let server =
+        http_server(STREAMS_PER_CONNECTION_MAX).http2_keepalive_interval(Some(KEEPALIVE_INTERVAL));
     let incoming = acceptor.accept_from(listener).map(std::io::Result::Ok).boxed();
     let end = Arc::clone(&driver);
     let serving = server.serve_with_incoming_shutdown(routes, incoming, async move {

@@ -1,6 +1,7 @@
-//! Maps the certificate of a caller to its rights, by the file in `access_path`.
+//! Maps the certificate of a caller to its rights and limits, by the file in `access_path`.
 
 use std::collections::BTreeMap;
+use std::num::NonZero;
 
 use serde::Deserialize;
 
@@ -53,6 +54,34 @@ impl Rights {
     }
 }
 
+/// What one client may use of each server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct CallerLimits {
+    pub requests_per_second: NonZero<u64>,
+    pub connections_max: NonZero<usize>,
+    /// Open calls and streams, on all connections.
+    pub calls_max: NonZero<usize>,
+}
+
+impl CallerLimits {
+    pub const UNLIMITED: CallerLimits = CallerLimits {
+        requests_per_second: NonZero::<u64>::MAX,
+        connections_max: NonZero::<usize>::MAX,
+        calls_max: NonZero::<usize>::MAX,
+    };
+}
+
+impl Default for CallerLimits {
+    fn default() -> CallerLimits {
+        CallerLimits {
+            requests_per_second: NonZero::new(5_000_000).expect("it is not 0"),
+            connections_max: NonZero::new(4096).expect("it is not 0"),
+            calls_max: NonZero::new(8192).expect("it is not 0"),
+        }
+    }
+}
+
 /// The content of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -62,6 +91,7 @@ pub struct AccessRules {
     /// Unset: every name that is not in `clients`.
     admins: Option<Vec<String>>,
     clients: BTreeMap<String, ClientRule>,
+    pub(crate) limits: BTreeMap<String, CallerLimits>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -133,6 +163,7 @@ mod tests {
     fn a_mistake_in_the_file_grants_nothing() {
         for (file, expected) in [
             ("", "names no servers"),
+            ("[limits.a]\ncalls_max = 0", "line 2: invalid value"),
             ("[clients.a]\nreadonly = true", "line 2: unknown field `readonly`"),
             ("admins = ['a']\n[clients.a]", "also a server or admin"),
         ] {

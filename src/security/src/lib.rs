@@ -14,7 +14,7 @@ mod connect;
 mod credentials;
 mod state;
 
-pub use self::access::{AccessRules, Rights, Role};
+pub use self::access::{AccessRules, CallerLimits, Rights, Role};
 pub use self::certificate::CertificateInfo;
 pub use self::config::{SecurityConfig, SecurityError, TlsMode};
 pub use self::connect::{Stream, host_port};

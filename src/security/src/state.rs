@@ -1,12 +1,13 @@
 //! [`Security`]: the current credentials of a process or client.
 
 use std::fmt;
+use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use crate::access::Rights;
+use crate::access::{CallerLimits, Rights};
 use crate::certificate::CertificateInfo;
 use crate::config::{SecurityConfig, SecurityError, TlsMode};
 use crate::credentials::{Credentials, Files};
@@ -75,6 +76,19 @@ impl Security {
     pub fn rights(&self, certificate: &CertificateInfo) -> Option<Rights> {
         let tls = self.0.as_ref().filter(|tls| tls.config.allows(&certificate.name))?;
         Some(tls.current.read().rules.rights(certificate))
+    }
+
+    /// The limits of the client with this common name.
+    pub fn limits(&self, name: &str) -> CallerLimits {
+        let own =
+            self.0.as_ref().and_then(|tls| tls.current.read().rules.limits.get(name).copied());
+        own.unwrap_or_default()
+    }
+
+    /// Its common name and file.
+    pub fn own_certificate(&self) -> Option<(String, &Path)> {
+        let tls = self.0.as_ref()?;
+        Some((tls.current.read().own.name.clone(), &tls.config.cert_path))
     }
 
     pub(crate) fn connects_with_tls(&self) -> bool {

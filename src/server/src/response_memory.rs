@@ -9,12 +9,15 @@
 //! A client that does not read must not stop the reads of others. So when no memory was reserved or
 //! released for some time while a read waits, what is held does not count any more. This happens
 //! again only after all of that was released, so at most twice the limit is in use.
+//! Clients that do not read are then disconnected ([`ResponseMemory::on_stall`]).
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 use tokio::time::Instant;
+
+use crate::memory_shares::{BATCH_RESULT_BYTES_MIN, MemoryShares};
 
 /// Smaller responses are not counted.
 pub(crate) const LARGE_RESPONSE_BYTES: usize = 64 << 10;
@@ -30,8 +33,10 @@ const DEFAULT_BYTES_MAX: usize = 128 << 20;
 
 pub(crate) struct ResponseMemory {
     bytes_max: usize,
+    batch_bytes_max: usize,
     used: Mutex<Used>,
     released: Condvar,
+    on_stall: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
 
 #[derive(Default)]
@@ -100,7 +105,25 @@ impl Default for ResponseMemory {
 
 impl ResponseMemory {
     pub(crate) fn new(bytes_max: usize) -> ResponseMemory {
-        ResponseMemory { bytes_max, used: Mutex::default(), released: Condvar::new() }
+        ResponseMemory {
+            bytes_max,
+            used: Mutex::default(),
+            released: Condvar::new(),
+            on_stall: OnceLock::new(),
+            batch_bytes_max: BATCH_RESULT_BYTES_MIN,
+        }
+    }
+
+    pub(crate) fn of(shares: MemoryShares) -> ResponseMemory {
+        ResponseMemory {
+            batch_bytes_max: shares.batch_result,
+            ..ResponseMemory::new(shares.responses)
+        }
+    }
+
+    /// Sets what is called while a read waits for responses that are not being read.
+    pub(crate) fn on_stall(&self, report: impl Fn() + Send + Sync + 'static) {
+        self.on_stall.get_or_init(|| Box::new(report));
     }
 
     pub(crate) fn is_used_up(&self) -> bool {
@@ -140,7 +163,13 @@ impl ResponseMemory {
     pub(crate) fn ignore_stalled(&self, size: ResponseSize, stall: Duration) {
         let mut used = self.used.lock();
         let pool = used.pool(size);
-        if pool.ignored == 0 && pool.changed.is_some_and(|changed| changed.elapsed() >= stall) {
+        if pool.changed.is_none_or(|changed| changed.elapsed() < stall) {
+            return;
+        }
+        if let Some(report) = self.on_stall.get() {
+            report();
+        }
+        if pool.ignored == 0 {
             *pool =
                 Pool { generation: pool.generation + 1, ignored: pool.amount, ..Pool::default() };
             self.released.notify_all();
@@ -155,6 +184,10 @@ pub(crate) struct ReservedMemory {
 }
 
 impl ReservedMemory {
+    pub(crate) fn batch_bytes_max(&self) -> usize {
+        self.memory.batch_bytes_max
+    }
+
     /// The response has grown to `bytes`. Returns false if that is too much beside the others.
     pub(crate) fn grow(&mut self, bytes: usize) -> bool {
         if self.share.size == ResponseSize::Oversized || bytes <= self.share.amount {

@@ -5,6 +5,7 @@
 //! - *Snapshot stream*: sends one snapshot, in chunks with checksums.
 //! - [`Receiver`]: the gRPC service that receives both and passes them to a [`MessageHandler`].
 //! - [`incoming`], [`open_files`]: who may connect to stores and schedulers, and how many.
+//! - [`limits`]: what each caller can use of them.
 //!
 //! # Invariants
 //! 1. If a mailbox is full, further Raft messages are dropped and counted; sending never blocks.
@@ -25,11 +26,13 @@
 mod clock_watch;
 mod counters;
 pub mod incoming;
+pub mod limits;
 mod link;
 pub mod mailbox;
 pub mod open_files;
 mod rate_limiter;
 mod receive;
+mod refusals;
 pub mod resolve;
 mod sender;
 mod shared;

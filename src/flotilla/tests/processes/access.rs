@@ -29,7 +29,7 @@ fn start(dir: &TempDir, schedulers: &str) -> (Playground, Certificates) {
 }
 
 /// The address of the only store, and the context of the only region.
-async fn only_region(client: &Client) -> (String, Option<Context>) {
+pub(crate) async fn only_region(client: &Client) -> (String, Option<Context>) {
     let (region, _) = client.regions().await.expect("regions").remove(0);
     let store = client.store(region.peers[0].store_id.into()).await.expect("an answer");
     let (region_id, region_epoch, peer) = (region.id, region.region_epoch, Some(region.peers[0]));

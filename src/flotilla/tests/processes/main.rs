@@ -5,6 +5,7 @@ mod access;
 mod admin;
 mod bank;
 mod benchmark;
+mod caller_limits;
 mod crash;
 mod disks;
 mod doctor;

@@ -32,6 +32,10 @@ impl ReadThread {
         &self.turn
     }
 
+    pub(super) fn batch_bytes_max(&self) -> usize {
+        self.memory.borrow().batch_bytes_max()
+    }
+
     pub(super) fn reserve(&self, response_bytes: usize) -> Result<(), ReadError> {
         match self.memory.borrow_mut().grow(response_bytes) {
             true => Ok(()),

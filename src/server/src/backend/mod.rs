@@ -125,6 +125,18 @@ impl<'a> RegionReader<'a> {
         }
     }
 
+    /// The same for a read of many keys or ranges. They may repeat, so the size of the region does
+    /// not bound the result.
+    pub(crate) fn reserve_batch(&self, rpc: &'static str, bytes: usize) -> Result<(), ReadError> {
+        if let Source::Snapshot { thread, .. } = self.source
+            && bytes > thread.batch_bytes_max()
+        {
+            let (limit, max) = ("a third of memory_budget_bytes", thread.batch_bytes_max() as u64);
+            return Err(crate::limits::InvalidRequest::ReplyTooLarge { rpc, limit, max }.into());
+        }
+        self.reserve(bytes)
+    }
+
     pub(crate) fn now(&self) -> UnixMs {
         self.now
     }

@@ -168,12 +168,12 @@ impl KvHandlers {
     pub(crate) fn with_memory(self, shares: MemoryShares) -> KvHandlers {
         KvHandlers {
             request_memory: Arc::new(RequestMemory::new(shares.requests)),
-            response_memory: Arc::new(ResponseMemory::new(shares.responses)),
+            response_memory: Arc::new(ResponseMemory::of(shares)),
             ..self
         }
     }
 
-    pub(super) fn response_memory(&self) -> &Arc<ResponseMemory> {
+    pub(crate) fn response_memory(&self) -> &Arc<ResponseMemory> {
         &self.response_memory
     }
 

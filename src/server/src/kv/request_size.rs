@@ -38,6 +38,10 @@ impl LargeRequests {
         !self.by_id.is_empty() && self.store.bytes.load(Ordering::Relaxed) >= self.store.bytes_max
     }
 
+    pub(crate) fn bytes(&self) -> usize {
+        self.by_id.values().sum()
+    }
+
     pub(crate) fn add(&mut self, id: u64, cmd: &Cmd) {
         let bytes = write_bytes(cmd);
         if bytes >= LARGE_BYTES {
@@ -59,7 +63,7 @@ impl LargeRequests {
 
 impl Drop for LargeRequests {
     fn drop(&mut self) {
-        self.store.bytes.fetch_sub(self.by_id.values().sum(), Ordering::Relaxed);
+        self.store.bytes.fetch_sub(self.bytes(), Ordering::Relaxed);
     }
 }
 

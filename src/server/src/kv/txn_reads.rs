@@ -60,7 +60,10 @@ where
         };
         let mut reserved = Ok(());
         let mut reserve = |bytes| {
-            reserved = reader.reserve(bytes);
+            reserved = match self.read {
+                Read::BatchGet(_) => reader.reserve_batch("KvBatchGet", bytes),
+                _ => reader.reserve(bytes),
+            };
             reserved.is_ok()
         };
         let reply = read_pages(&self.read, &view, bytes_max, &mut reserve);

@@ -8,11 +8,9 @@
 //! delays heartbeats.
 //!
 //! # Limits
-//! Connections are limited by the open files of the process ([`transport::incoming`]). Streams per
-//! connection, headers and messages are limited: excess streams wait, oversized messages are
-//! rejected. There is no load shedding, because TiKV's client for Rust takes `server_is_busy` as
-//! final. Calls have no timeout of their own: streams are long-lived, and unary calls carry the
-//! client's deadline.
+//! Connections are limited by the open files of the process ([`transport::incoming`]), and calls
+//! for each caller ([`transport::limits`]). Excess streams of a connection wait. Calls have no
+//! timeout of their own: streams are long-lived, and unary calls carry the client's deadline.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -25,16 +23,17 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::service::Routes;
-use transport::incoming::{Acceptor, Authorize, Connection, EARLY_RESETS_MAX};
+use transport::incoming::{Acceptor, Authorize, Connection, Limit, http_server};
+use transport::limits::MemoryLimits;
 
 use super::RunError;
 use crate::config::Config;
+use crate::limits::REQUEST_BYTES_MAX;
 
 /// Interval of the pings that detect dead clients.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// Time to answer a ping.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
-const HEADER_BYTES_MAX: u32 = 16 << 10;
 /// Flow control window of one stream: room for several full batches.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
@@ -81,7 +80,8 @@ impl NetworkListener {
             let listener = TcpListener::bind(&config.addr)?;
             listener.set_nonblocking(true)?;
             let address = listener.local_addr()?;
-            let acceptor = Acceptor::start(address, &config.security, log);
+            let memory = MemoryLimits::new(config.memory().calls, REQUEST_BYTES_MAX);
+            let acceptor = Acceptor::start_with(address, &config.security, memory, log);
             let links = NetworkThread::start("raft-links".to_owned())?;
             Ok(NetworkListener { listener, address, acceptor, links })
         };
@@ -167,17 +167,13 @@ impl HttpServer {
         let until_stopped = |mut stopped: watch::Receiver<bool>| async move {
             let _ = stopped.wait_for(|stop| *stop).await;
         };
-        let serving = tonic::transport::Server::builder()
-            .accept_http1(true)
-            .max_concurrent_streams(streams_max)
-            .http2_max_pending_accept_reset_streams(Some(EARLY_RESETS_MAX))
+        let serving = http_server(streams_max)
             .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
             .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-            .http2_max_header_list_size(HEADER_BYTES_MAX)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .serve_with_incoming_shutdown(
-                Authorize(routes),
+                Limit(Authorize(routes)),
                 connections,
                 until_stopped(stopped.clone()),
             );

@@ -15,6 +15,7 @@ use proto::ids::StoreId;
 use security::Security;
 use tokio::net::TcpStream;
 use tonic::transport::Endpoint;
+use transport::incoming::ConnectionKind;
 use transport::{Identity, IncarnationCheck, Resolve};
 
 use super::RunError;
@@ -95,6 +96,7 @@ async fn other_store_at(address: &str, own: &OwnAddress, security: &Security) ->
         return None;
     }
     let endpoint = Endpoint::from_shared(format!("http://{address}")).ok()?;
+    let endpoint = ConnectionKind::Server.mark(endpoint);
     let client = DiagnosticsClient::new(security.connect_lazy(&endpoint));
     let mut client = client.max_decoding_message_size(proto::limits::GRPC_REQUEST_BYTES_MAX);
     let status = client.store_status(StoreStatusRequest {}).await.ok()?.into_inner();

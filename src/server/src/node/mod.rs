@@ -195,6 +195,8 @@ fn routes(
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
     let broken = |error| RunError::Refused(format!("reflection: {error}"));
+    let acceptor = diagnostics.info.acceptor.clone();
+    handlers.response_memory().on_stall(move || acceptor.note_memory_short());
     let service = Service::new(handlers);
     // Responses are not compressed: a large one would hold up the network thread for seconds.
     let tikv = TikvServer::new(service.clone())

@@ -14,6 +14,7 @@ use proto::pdpb::pd_client::PdClient;
 use proto::pdpb::{GetMembersRequest, GetMembersResponse};
 use security::{Security, host_port};
 use tonic::transport::{Channel, Endpoint};
+use transport::incoming::ConnectionKind;
 
 use super::SchedulerError;
 
@@ -210,6 +211,7 @@ impl State {
             .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
             .keep_alive_timeout(KEEPALIVE_TIMEOUT)
             .keep_alive_while_idle(true);
+        let endpoint = ConnectionKind::Server.mark(endpoint);
         self.channels.insert(bare.clone(), self.security.connect_lazy(&endpoint));
         self.addresses.push(bare);
         Ok(())

@@ -6,26 +6,30 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
-use security::{CertificateInfo, Rights, Role, Security};
+use security::{CallerLimits, CertificateInfo, Rights, Role, Security};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::caller::{Caller, CallerInfo, Refusals};
+use super::caller::{Caller, CallerInfo};
 use super::connection::Connection;
 use super::handshake;
+use super::kind::ConnectionKind;
 use super::registry::{PAUSE, Registration, Registry};
 use crate::clock_watch::ClockWatch;
+use crate::limits::MemoryLimits;
+use crate::limits::account::{Account, Accounts, CallerId};
+use crate::limits::exceeded::Exceeded;
+use crate::limits::progress::CHECK_INTERVAL;
+use crate::limits::traffic::Traffic;
 use crate::open_files::OpenFiles;
+use crate::refusals::Refusals;
 
 /// Time for the TLS handshake and the first bytes of a request.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Concurrent handshakes of one thread; further connections wait in the listen queue.
-const HANDSHAKES_MAX: usize = 4096;
 /// Interval between checks whether certificates or access rules have changed.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -38,6 +42,7 @@ pub struct Acceptor {
     open_files_limit: u64,
     clock: Arc<ClockWatch>,
     registry: Arc<Registry>,
+    accounts: Accounts,
     refusals: Arc<Refusals>,
     log: slog::Logger,
 }
@@ -45,6 +50,19 @@ pub struct Acceptor {
 impl Acceptor {
     /// For a server that listens on `address`. Must be called within a runtime.
     pub fn start(address: SocketAddr, security: &Security, log: &slog::Logger) -> Arc<Acceptor> {
+        Acceptor::start_with(address, security, MemoryLimits::default(), log)
+    }
+
+    /// The same with other limits of memory.
+    pub fn start_with(
+        address: SocketAddr,
+        security: &Security,
+        memory: MemoryLimits,
+        log: &slog::Logger,
+    ) -> Arc<Acceptor> {
+        if let Some((name, path)) = security.own_certificate() {
+            slog::info!(log, "TLS is on"; "common_name" => ?name, "cert_path" => %path.display());
+        }
         let is_exposed = security.accepts_plaintext() && !address.ip().to_canonical().is_loopback();
         if is_exposed {
             slog::warn!(log, "plaintext beyond loopback: whoever reaches this port can read and \
@@ -56,9 +74,11 @@ impl Acceptor {
             open_files_limit: OpenFiles::limit(),
             clock: ClockWatch::start(),
             registry: Registry::new(OpenFiles::current().connections_max, log.clone()),
-            refusals: Refusals::new(log.clone()),
+            accounts: Accounts::new(memory, log.clone()),
+            refusals: Refusals::new("access refused", log.clone()),
             log: log.clone(),
         });
+        tokio::spawn(check_while_alive(Arc::downgrade(&acceptor)));
         if security.is_enabled() {
             tokio::spawn(reload_while_alive(Arc::downgrade(&acceptor)));
         }
@@ -69,17 +89,23 @@ impl Acceptor {
     pub fn metrics(&self) -> Vec<(&'static str, &'static str, u64)> {
         let clock = self.clock.read();
         let mut metrics = vec![
-            ("counter", "access_refused", self.refusals.count.load(Ordering::Relaxed)),
+            ("counter", "access_refused", self.refusals.count()),
             ("gauge", "plaintext_exposed", self.is_exposed.into()),
             ("gauge", "open_files_limit", self.open_files_limit),
             ("gauge", "uptime_seconds", clock.uptime.as_secs()),
             ("gauge", "clock_seconds", clock.unix_time.as_secs()),
             ("gauge", "clock_steady_seconds", clock.steady.as_secs()),
         ];
+        metrics.extend(self.accounts.metrics());
         if let Some(end) = self.security.expires_at() {
             metrics.push(("gauge", "certificate_expiry_seconds", end.try_into().unwrap_or(0)));
         }
         metrics
+    }
+
+    /// Requests wait for memory that slow callers may hold: these get less time.
+    pub fn note_memory_short(&self) {
+        self.accounts.shared.note_memory_short();
     }
 
     /// The connections of callers that may connect.
@@ -93,7 +119,8 @@ impl Acceptor {
             let handshake = acceptor.clone().admit_in_time(stream, address, registration);
             Some((handshake, (acceptor, listener)))
         });
-        handshakes.buffer_unordered(HANDSHAKES_MAX).filter_map(std::future::ready)
+        // The registry limits their number.
+        handshakes.buffer_unordered(usize::MAX).filter_map(std::future::ready)
     }
 
     async fn accept(&self, listener: &TcpListener) -> (TcpStream, SocketAddr) {
@@ -143,9 +170,10 @@ impl Acceptor {
                 return None;
             }
         };
-        let (unread, claims_link) = handshake::read_start(&mut socket).await.ok()?;
-        let caller = match self.identify(address, certificate) {
-            Ok(caller) => registration.activity.caller.get_or_init(|| caller).clone(),
+        let (unread, claimed) = handshake::read_start(&mut socket).await.ok()?;
+        let is_http2 = unread.starts_with(handshake::PREFACE);
+        let caller = match self.identify(address, certificate, claimed, is_http2) {
+            Ok(caller) => registration.identify(caller),
             Err(reason) => {
                 self.refusals.add(&address, "connection", &reason);
                 handshake::refuse(socket, &unread, "403 Forbidden", &reason).await;
@@ -156,19 +184,25 @@ impl Acceptor {
         if self.has_other_rights(&caller) {
             return None;
         }
-        let is_link = claims_link && caller.rights().role == Role::Server;
-        if !is_link && !registration.admit_client().await {
-            let reason = "too many connections: raise the server's limit of open files";
-            handshake::refuse(socket, &unread, "503 Service Unavailable", reason).await;
+        let account = &caller.0.traffic.account;
+        if !caller.0.kind.is_of_server()
+            && let Err(exceeded) =
+                registration.admit_client(&account.id, account.limits.connections_max.get()).await
+        {
+            account.refuse("connection", exceeded);
+            let status = exceeded.http_status().to_string();
+            handshake::refuse(socket, &unread, &status, &exceeded.to_string()).await;
             return None;
         }
-        Some(Connection { socket, unread, caller, is_link, registration })
+        Some(Connection { socket, unread, caller, pause: None, registration })
     }
 
     fn identify(
         &self,
         address: SocketAddr,
         certificate: Option<CertificateInfo>,
+        claimed: ConnectionKind,
+        is_http2: bool,
     ) -> Result<Caller, String> {
         let rights = match &certificate {
             Some(certificate) => self.security.rights(certificate).ok_or_else(|| {
@@ -179,13 +213,76 @@ impl Acceptor {
                 return Err("the server requires TLS: set ca_path, cert_path and key_path".into());
             }
         };
+        let may_be_server = rights.role == Role::Server;
+        let kind = match claimed {
+            _ if !may_be_server => ConnectionKind::Client,
+            ConnectionKind::Client if certificate.is_some() => ConnectionKind::Server,
+            claimed => claimed,
+        };
+        let name = certificate.as_ref().map_or("", |own| &own.name);
+        let traffic = Traffic::new(self.account(kind, name, address));
+        let server_account =
+            may_be_server.then(|| self.account(ConnectionKind::Server, name, address));
         let refusals = self.refusals.clone();
-        Ok(Caller(Arc::new(CallerInfo { address, certificate, rights, refusals })))
+        Ok(Caller(Arc::new(CallerInfo {
+            address,
+            certificate,
+            rights,
+            refusals,
+            kind,
+            is_http2,
+            traffic,
+            server_account,
+        })))
     }
 
+    fn account(&self, kind: ConnectionKind, name: &str, address: SocketAddr) -> Arc<Account> {
+        let ip = address.ip().to_canonical();
+        let id = match kind {
+            ConnectionKind::Client if name.is_empty() => CallerId::Address(ip),
+            ConnectionKind::Client => CallerId::Name(name.to_owned()),
+            ConnectionKind::Forwarded => CallerId::Forwarded(address),
+            ConnectionKind::Server | ConnectionKind::Link => CallerId::Server(ip),
+        };
+        let limits = self.limits(&id);
+        self.accounts.get(id, limits)
+    }
+
+    fn limits(&self, id: &CallerId) -> CallerLimits {
+        match id {
+            CallerId::Name(name) => self.security.limits(name),
+            CallerId::Address(_) => CallerLimits::default(),
+            // The scheduler that forwards has applied the limits of the client.
+            CallerId::Forwarded(_) | CallerId::Server(_) => CallerLimits::UNLIMITED,
+        }
+    }
+
+    /// Whether the rights or limits of a caller have changed since it has connected.
     fn has_other_rights(&self, caller: &Caller) -> bool {
         let current = caller.0.certificate.as_ref().map(|own| self.security.rights(own));
+        let account = &caller.0.traffic.account;
         current.is_some_and(|current| current.as_ref() != Some(caller.rights()))
+            || self.limits(&account.id) != account.limits
+    }
+}
+
+/// Disconnects callers that do not read their responses.
+async fn check_while_alive(acceptor: Weak<Acceptor>) {
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let Some(acceptor) = acceptor.upgrade() else { return };
+        acceptor.registry.close_where(|caller| {
+            let traffic = &caller.0.traffic;
+            if caller.0.is_http2 {
+                traffic.forget_unclaimed();
+            }
+            let is_too_slow = traffic.is_too_slow();
+            if is_too_slow {
+                traffic.account.refuse("connection", Exceeded::SlowResponse);
+            }
+            is_too_slow
+        });
+        acceptor.accounts.tick();
     }
 }
 

@@ -59,6 +59,10 @@ fn pd_role(method: &str) -> Option<Role> {
     })
 }
 
+pub(super) fn is_for_servers(path: &str) -> bool {
+    required_role(path) == Some(Role::Server)
+}
+
 fn check<B>(request: &http::Request<B>) -> Result<(), Status> {
     let caller = request.extensions().get::<Caller>();
     let caller = caller.ok_or_else(|| Status::unauthenticated("the caller is unknown"))?;

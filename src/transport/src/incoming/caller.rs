@@ -1,45 +1,16 @@
-//! Who is at the other end of a connection, and the log of what was refused.
+//! Who is at the other end of a connection.
 
 use std::fmt::{self, Display};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
-use parking_lot::Mutex;
 use security::{CertificateInfo, Rights, Role};
-use tokio::time::Instant;
 use tonic::Status;
 
-/// Refusals that are logged in one interval; further ones are only counted.
-const LOGGED_MAX: u64 = 50;
-const LOG_INTERVAL: Duration = Duration::from_secs(10);
-
-/// Counts and logs refused connections and calls.
-pub(super) struct Refusals {
-    pub(super) count: AtomicU64,
-    /// The start of the current interval, and the count at that time.
-    interval: Mutex<(Instant, u64)>,
-    log: slog::Logger,
-}
-
-impl Refusals {
-    pub(super) fn new(log: slog::Logger) -> Arc<Refusals> {
-        Arc::new(Refusals { count: 0.into(), interval: Mutex::new((Instant::now(), 0)), log })
-    }
-
-    pub(super) fn add(&self, who: &dyn Display, what: &str, reason: &str) {
-        let mut interval = self.interval.lock();
-        let before = self.count.fetch_add(1, Ordering::Relaxed);
-        if interval.0.elapsed() >= LOG_INTERVAL {
-            *interval = (Instant::now(), before);
-        }
-        if before - interval.1 < LOGGED_MAX {
-            slog::warn!(self.log, "access refused";
-                "who" => %who, "what" => what, "reason" => reason, "refusals" => before + 1);
-        }
-    }
-}
+use super::kind::ConnectionKind;
+use crate::limits::account::Account;
+use crate::limits::traffic::Traffic;
+use crate::refusals::Refusals;
 
 /// An extension of every request.
 #[derive(Clone)]
@@ -51,6 +22,11 @@ pub(super) struct CallerInfo {
     pub(super) certificate: Option<CertificateInfo>,
     pub(super) rights: Rights,
     pub(super) refusals: Arc<Refusals>,
+    pub(super) kind: ConnectionKind,
+    pub(super) is_http2: bool,
+    pub(super) traffic: Arc<Traffic>,
+    /// For the calls that only servers make, if the caller may make them.
+    pub(super) server_account: Option<Arc<Account>>,
 }
 
 impl Caller {

@@ -4,16 +4,22 @@ use std::io;
 use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::Bytes;
 use security::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::time::Sleep;
 use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
 
 use super::caller::Caller;
+use super::handshake::http_refusal;
+use super::kind::ConnectionKind;
 use super::registry::Registration;
+use crate::limits::exceeded::Exceeded;
+use crate::limits::traffic::{UNREAD_BYTES_FREE, Unread};
 
 pub(super) enum Socket {
     Plain(TcpStream),
@@ -34,14 +40,15 @@ pub struct Connection {
     /// What the handshake has read of the first request.
     pub(super) unread: Bytes,
     pub(super) caller: Caller,
-    pub(super) is_link: bool,
+    /// Lets the tasks of new calls start, and take their data.
+    pub(super) pause: Option<Pin<Box<Sleep>>>,
     pub(super) registration: Registration,
 }
 
 impl Connection {
     /// Whether another server has opened it for Raft messages or a snapshot.
     pub fn is_link(&self) -> bool {
-        self.is_link
+        self.caller.0.kind == ConnectionKind::Link
     }
 
     /// Registers the socket with the current runtime, in place of the one that has accepted it.
@@ -52,6 +59,31 @@ impl Connection {
         };
         *stream = TcpStream::from_std(stream.as_fd().try_clone_to_owned()?.into())?;
         Ok(self)
+    }
+
+    /// Waits while the caller has too many bytes that no call has taken.
+    fn poll_may_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let traffic = &self.caller.0.traffic;
+        match traffic.unread(context.waker()) {
+            Unread::Allowed => {}
+            Unread::TooMany => return Poll::Pending,
+            Unread::Unclaimed if self.caller.0.is_http2 => {
+                let sleep = || Box::pin(tokio::time::sleep(Duration::from_millis(1)));
+                ready!(self.pause.get_or_insert_with(sleep).as_mut().poll(context));
+                traffic.forget_unclaimed();
+            }
+            Unread::Unclaimed => {
+                let exceeded = Exceeded::Headers { max: UNREAD_BYTES_FREE };
+                traffic.account.refuse("connection", exceeded);
+                let reply =
+                    http_refusal(&exceeded.http_status().to_string(), &exceeded.to_string());
+                // The connection is closed whether or not the caller takes it.
+                let _ = self.socket.stream().poll_write(context, reply.as_bytes());
+                return Poll::Ready(Err(io::Error::other(exceeded)));
+            }
+        }
+        self.pause = None;
+        Poll::Ready(Ok(()))
     }
 
     /// Fails if the connection is to be closed, so that it does not wait for the client to read.
@@ -82,12 +114,17 @@ impl AsyncRead for Connection {
         if self.registration.activity.is_closing() {
             return Poll::Ready(Ok(()));
         }
+        ready!(self.poll_may_read(context))?;
         let before = buffer.filled().len();
         match self.unread.len().min(buffer.remaining()) {
             0 => ready!(self.socket.stream().poll_read(context, buffer))?,
             bytes => buffer.put_slice(&self.unread.split_to(bytes)),
         }
-        self.registration.count(buffer.filled().len() - before);
+        let read = buffer.filled().len() - before;
+        self.registration.count(read);
+        if !self.is_link() {
+            self.caller.0.traffic.count_read(read);
+        }
         Poll::Ready(Ok(()))
     }
 }
@@ -108,6 +145,7 @@ impl AsyncWrite for Connection {
     ) -> Poll<io::Result<usize>> {
         let written = ready!(self.writer()?.poll_write_vectored(context, slices))?;
         self.registration.count(written);
+        self.caller.0.traffic.count_written(written);
         Poll::Ready(Ok(written))
     }
 

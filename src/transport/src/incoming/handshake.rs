@@ -1,7 +1,4 @@
 //! The first bytes of a connection: TLS, the preface of HTTP/2, and the answer to a refused caller.
-//!
-//! A Raft link is recognized by the flow control window in its first SETTINGS frame. That needs no
-//! second port, and stores of earlier versions accept it.
 
 use std::io;
 use std::time::Duration;
@@ -12,12 +9,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::connection::Socket;
-
-/// Room for several batches; no client library uses this number.
-pub const LINK_WINDOW_BYTES: u32 = (16 << 20) - 61;
+use super::kind::ConnectionKind;
 
 const TLS_HANDSHAKE: u8 = 22;
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEADER_BYTES: usize = 9;
 const SETTINGS: u8 = 4;
 const GOAWAY: u8 = 7;
@@ -49,31 +44,29 @@ pub(super) async fn secure(
     Ok((Socket::Tls(Box::new(stream)), Some(certificate)))
 }
 
-/// Reads until it is known whether the connection claims to be a Raft link.
-pub(super) async fn read_start(socket: &mut Socket) -> io::Result<(Bytes, bool)> {
+/// Reads until it is known what the connection claims to be.
+pub(super) async fn read_start(socket: &mut Socket) -> io::Result<(Bytes, ConnectionKind)> {
     let mut start = Vec::with_capacity(128);
     loop {
         if socket.stream().read_buf(&mut start).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        if let Some(is_link) = is_link(&start) {
-            return Ok((start.into(), is_link));
+        if let Some(kind) = kind(&start) {
+            return Ok((start.into(), kind));
         }
     }
 }
 
 /// `None` if more bytes are needed.
-fn is_link(start: &[u8]) -> Option<bool> {
+fn kind(start: &[u8]) -> Option<ConnectionKind> {
     let Some(frame) = start.strip_prefix(PREFACE) else {
-        return (!PREFACE.starts_with(start)).then_some(false);
+        return (!PREFACE.starts_with(start)).then_some(ConnectionKind::Client);
     };
     let (header, payload) = frame.split_at_checked(FRAME_HEADER_BYTES)?;
-    let [0, 0, length, SETTINGS, ..] = *header else { return Some(false) };
+    let [0, 0, length, SETTINGS, ..] = *header else { return Some(ConnectionKind::Client) };
     let mut settings = payload.get(..length.into())?.chunks_exact(6);
-    Some(
-        settings
-            .any(|s| s[..2] == INITIAL_WINDOW_SIZE && s[2..] == LINK_WINDOW_BYTES.to_be_bytes()),
-    )
+    let window = settings.find_map(|s| s.strip_prefix(&INITIAL_WINDOW_SIZE)?.try_into().ok());
+    Some(ConnectionKind::of_window(window.map_or(0, u32::from_be_bytes)))
 }
 
 /// Tells a caller whose first bytes were `start` why it is refused. The HTTP library never sees
@@ -89,9 +82,13 @@ pub(super) async fn refuse(socket: Socket, start: &[u8], status: &str, reason: &
             reply.put_slice(payload);
         }
     } else {
-        reply = format!("HTTP/1.0 {status}\r\ncontent-type: text/plain\r\n\r\n{reason}\n").into();
+        reply = http_refusal(status, reason).into();
     }
     close(socket, &reply).await;
+}
+
+pub(super) fn http_refusal(status: &str, reason: &str) -> String {
+    format!("HTTP/1.0 {status}\r\ncontent-type: text/plain\r\n\r\n{reason}\n")
 }
 
 /// Closing a socket with unread bytes resets the connection, and the caller may lose the reply.
@@ -107,17 +104,19 @@ async fn close(mut socket: Socket, reply: &[u8]) {
 
 #[cfg(test)]
 mod tests {
+    use super::ConnectionKind::{Client, Link};
     use super::*;
+    use crate::incoming::LINK_WINDOW_BYTES;
 
     #[test]
     fn a_link_is_known_by_its_window() {
-        for (window, expected) in [(LINK_WINDOW_BYTES, true), (16 << 20, false)] {
+        for (window, expected) in [(LINK_WINDOW_BYTES, Link), (16 << 20, Client)] {
             let frame = [0, 0, 12, SETTINGS, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 4];
             let start = [PREFACE, &frame, &window.to_be_bytes()].concat();
-            assert!((0..start.len()).all(|read| is_link(&start[..read]).is_none()));
-            assert_eq!(is_link(&start), Some(expected));
+            assert!((0..start.len()).all(|read| kind(&start[..read]).is_none()));
+            assert_eq!(kind(&start), Some(expected));
         }
-        assert_eq!(is_link(b"POST"), Some(false));
-        assert_eq!(is_link(&[PREFACE, &[0xff; 9]].concat()), Some(false));
+        assert_eq!(kind(b"POST"), Some(Client));
+        assert_eq!(kind(&[PREFACE, &[0xff; 9]].concat()), Some(Client));
     }
 }

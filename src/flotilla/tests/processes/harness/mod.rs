@@ -6,6 +6,7 @@
 
 pub(crate) mod bank;
 pub(crate) mod certificates;
+pub(crate) mod http2;
 pub(crate) mod invariants;
 pub(crate) mod locks;
 pub(crate) mod machine;

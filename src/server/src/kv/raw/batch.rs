@@ -54,7 +54,7 @@ impl RegionRead for BatchGet {
             if bytes > reader.reply_bytes_max() {
                 return Err(InvalidRequest::reply_too_large("RawBatchGet").into());
             }
-            reader.reserve(bytes)?;
+            reader.reserve_batch("RawBatchGet", bytes)?;
             pairs.push(KvPair { key: key.clone(), value, ..KvPair::default() });
         }
         Ok(RawBatchGetResponse { region_error: None, pairs })

@@ -155,7 +155,11 @@ impl<'a> Rows<'a> {
             }
         }
         let pairs_bytes = self.ends.len() * size_of::<KvPair>();
-        self.reader.reserve(pairs_bytes + self.buffer.len() + key.len() + value.len())?;
+        let bytes = pairs_bytes + self.buffer.len() + key.len() + value.len();
+        match self.oversize {
+            OversizePolicy::Reject => self.reader.reserve_batch(self.rpc, bytes)?,
+            OversizePolicy::Truncate => self.reader.reserve(bytes)?,
+        }
         self.buffer.extend_from_slice(key);
         let key_end = self.buffer.len();
         self.buffer.extend_from_slice(value);

@@ -10,10 +10,11 @@ use bytes::{BufMut, Bytes};
 use futures::StreamExt;
 use http_body::Frame;
 use prost::Message;
-use proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
+use proto::tikvpb::BatchCommandsResponse;
+use tonic::Status;
 use tonic::codegen::http::HeaderMap;
-use tonic::{Status, Streaming};
 
+use super::batch_requests::BatchRequests;
 use super::batch_stream::BatchStream;
 use crate::kv::sent_memory::with_memory;
 
@@ -21,7 +22,7 @@ use crate::kv::sent_memory::with_memory;
 const PREFIX_BYTES: usize = 5;
 
 /// `None` after the trailers.
-pub(super) struct BatchBody(pub(super) Option<BatchStream<Streaming<BatchCommandsRequest>>>);
+pub(super) struct BatchBody(pub(super) Option<BatchStream<BatchRequests>>);
 
 impl http_body::Body for BatchBody {
     type Data = Bytes;
@@ -32,7 +33,9 @@ impl http_body::Body for BatchBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let Some(stream) = &mut self.0 else { return Poll::Ready(None) };
-        let status = match ready!(stream.poll_next_unpin(cx)).map(|message| encode(&message?)) {
+        let next = stream.poll_next_unpin(cx);
+        stream.count_memory();
+        let status = match ready!(next).map(|message| encode(&message?)) {
             Some(Ok(data)) => {
                 let memory = stream.take_memory();
                 let data = if memory.is_empty() { data } else { with_memory(data, memory) };

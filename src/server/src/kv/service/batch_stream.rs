@@ -33,6 +33,7 @@ use proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
 use tonic::Status;
 use transport::incoming::Caller;
 
+use super::batch_requests::{BatchRequests, Held};
 use super::dispatch::{dispatch, dispatch_restricted, is_short};
 use super::response_queue::{Message, ResponseQueue};
 use super::time_slice::TimeSlice;
@@ -145,6 +146,21 @@ impl<I> BatchStream<I> {
             || self.queue.unsent_bytes() >= UNSENT_BYTES_MAX
             || (self.queue.unsent_bytes() >= LARGE_RESPONSE_BYTES
                 && self.handlers.response_memory().is_used_up())
+    }
+}
+
+impl BatchStream<BatchRequests> {
+    /// Updates what the stream counts for the memory of its caller.
+    pub(super) fn count_memory(&mut self) {
+        if self.waiting.len() == 0 {
+            // Frees the lists of the last message.
+            self.waiting = Vec::new().into_iter().zip(Vec::new());
+        }
+        self.requests.keep(&Held {
+            requests: self.in_flight + self.waiting.len(),
+            request_bytes: self.large.bytes(),
+            response_bytes: self.queue.unsent_bytes(),
+        });
     }
 }
 

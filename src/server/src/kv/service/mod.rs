@@ -6,6 +6,7 @@
 
 mod batch_body;
 mod batch_reply;
+mod batch_requests;
 pub(super) mod batch_stream;
 mod dispatch;
 pub(super) mod response_queue;
@@ -25,6 +26,7 @@ use tonic::body::Body;
 use tonic::{Request, Response, Status, Streaming};
 
 use self::batch_body::BatchBody;
+use self::batch_requests::BatchRequests;
 use self::batch_stream::BatchStream;
 use super::KvHandlers;
 use super::access::{DataAccess, restricted_caller};
@@ -137,7 +139,7 @@ impl Tikv for Service {
     ) -> RpcResult<Self::BatchCommandsStream> {
         let client = ClientKind::of_stream(request.metadata());
         let restricted = restricted_caller(&request);
-        let mut stream = BatchStream::new(self.handlers.clone(), request.into_inner());
+        let mut stream = BatchStream::new(self.handlers.clone(), BatchRequests::new(request));
         stream.restricted = restricted;
         let mut response = Response::new(empty());
         replace_body(&mut response, Body::new(BatchBody(Some(stream.for_client(client)))));

@@ -12,6 +12,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
+use transport::incoming::ConnectionKind;
 use txn::deadlock::Deadlock;
 
 use super::service::{deadlock_from_wire, event_to_wire};
@@ -131,6 +132,7 @@ impl EventSender {
         let address = self.scheduler.store(leader.store_id.into()).await.ok()?.address;
         let endpoint = Endpoint::from_shared(format!("http://{address}")).ok()?;
         let endpoint = endpoint.connect_timeout(CALL_TIMEOUT);
+        let endpoint = ConnectionKind::Server.mark(endpoint);
         Some(DetectorLocation::Remote(self.scheduler.security.connect_lazy(&endpoint)))
     }
 }

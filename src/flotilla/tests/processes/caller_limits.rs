@@ -1,0 +1,435 @@
+//! What one caller can use of a store or scheduler, and what is left for the others.
+#![cfg(feature = "rocksdb")]
+
+use std::io::Write;
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::{Client, Security};
+use futures::future::join_all;
+use prost::Message;
+use proto::kvrpcpb::*;
+use proto::pdpb::pd_client::PdClient;
+use proto::pdpb::{GetMembersRequest, RequestHeader, TsoRequest};
+use proto::tikvpb::BatchCommandsRequest;
+use proto::tikvpb::batch_commands_request::Request;
+use proto::tikvpb::batch_commands_request::request::Cmd;
+use proto::tikvpb::tikv_client::TikvClient;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::Instant;
+use tonic::{Code, Status};
+
+use crate::access::only_region;
+use crate::harness::certificates::Certificates;
+use crate::harness::http2::{Http2, OpenCall, framed, prefix};
+use crate::harness::{Cluster, Layout, ServerProcess, command, patient, wait_for, wait_for_async};
+
+const MIB: usize = 1 << 20;
+const WINDOW: u32 = 1 << 20;
+const BATCH: &str = "/tikvpb.Tikv/BatchCommands";
+const GET: &str = "/tikvpb.Tikv/RawGet";
+const PUT: &str = "/tikvpb.Tikv/RawPut";
+const TSO: &str = "/pdpb.PD/Tso";
+const REGION: &str = "/pdpb.PD/GetRegion";
+
+/// A cluster whose only region does not split, and the context of that region.
+async fn start(schedulers: usize) -> (Cluster, Client, Option<Context>) {
+    let store_args = &["--region-max-bytes=10GiB"];
+    let layout = Layout { stores: 1, schedulers, store_args, ..Layout::default() };
+    let cluster = Cluster::start_with(layout).await;
+    let client = cluster.client(patient()).await;
+    let (_, context) = only_region(&client).await;
+    (cluster, client, context)
+}
+
+/// Sends bytes, and reads until the server closes the connection.
+async fn http(process: &ServerProcess, request: &str) -> String {
+    let mut stream = tokio::net::TcpStream::connect(process.address()).await.expect("it listens");
+    let mut response = Vec::new();
+    // Both fail if the server closes the connection with unread bytes.
+    let _ = stream.write_all(request.as_bytes()).await;
+    let _ = stream.read_to_end(&mut response).await;
+    String::from_utf8_lossy(&response).into_owned()
+}
+
+async fn metric(process: &ServerProcess, name: &str) -> usize {
+    wait_for_async(name, async || {
+        let page = Security::default().get(process.address(), "/metrics").await.ok()?;
+        page.lines().find_map(|line| line.split_once(&format!("_{name} "))?.1.parse().ok())
+    })
+    .await
+}
+
+fn wait_for_log(process: &ServerProcess, text: &str) {
+    wait_for(text, || process.log().contains(text).then_some(()));
+}
+
+#[track_caller]
+fn assert_refused(status: &Status, reason: &str) {
+    assert!(status.message().contains(reason), "{reason}: {status}");
+    assert_eq!(status.code(), Code::ResourceExhausted);
+}
+
+/// Checks the peak of the resident memory, and that the reservations are released.
+#[expect(clippy::print_stdout, reason = "`--nocapture` shows the figures")]
+async fn assert_memory(process: &ServerProcess, peak_mib_max: u64) {
+    let peak = process.peak_memory_bytes() >> 20;
+    println!("peak memory of {}: {peak} MiB", process.name);
+    assert!(peak <= peak_mib_max, "{}: {peak} MiB", process.name);
+    let is_released = async || (metric(process, "call_memory_bytes").await < MIB).then_some(());
+    wait_for_async("the release of all memory", is_released).await;
+}
+
+fn batch(commands: Vec<Cmd>) -> Bytes {
+    let request_ids = (0..commands.len() as u64).collect();
+    let requests = commands.into_iter().map(|cmd| Request { cmd: Some(cmd) }).collect();
+    framed(&BatchCommandsRequest { requests, request_ids }.encode_to_vec())
+}
+
+fn put(context: &Option<Context>, bytes: usize) -> RawPutRequest {
+    let (context, value) = (context.clone(), vec![7; bytes].into());
+    RawPutRequest { context, key: "k".into(), value, ..Default::default() }
+}
+
+fn timestamp_request(client: &Client) -> Bytes {
+    let header = Some(RequestHeader { cluster_id: client.cluster_id(), ..Default::default() });
+    framed(&TsoRequest { header, count: 1, ..Default::default() }.encode_to_vec())
+}
+
+/// A compressed message that claims to have `length` bytes.
+fn gzip(content: &[u8], length: usize) -> Bytes {
+    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    encoder.write_all(content).expect("memory");
+    let mut data = encoder.finish().expect("memory");
+    *data.last_chunk_mut().expect("a trailer") = (length as u32).to_le_bytes();
+    [prefix(true, data.len()), data].concat().into()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_that_are_too_large_or_too_deep_are_refused_before_they_take_memory() {
+    let (mut cluster, client, _) = start(1).await;
+    let (store, scheduler) = (&cluster.stores[0], &cluster.schedulers[0]);
+    let (commands, nested) = ([0x0a, 0].repeat(MIB), framed(&[0x7b; 40]));
+    for (process, path, data, reason) in [
+        (store, BATCH, prefix(false, 1 << 30).into(), "the limit is 142606336"),
+        (store, PUT, prefix(false, 65 * MIB).into(), "the limit is 67108864"),
+        (store, PUT, gzip(&[0; 99], 1 << 30), "has 1073741824 bytes"),
+        (store, BATCH, framed(&commands), "the decoded request needs"),
+        (store, BATCH, gzip(&commands, 2 * MIB), "the decoded request needs"),
+        (store, "/tikvpb.Tikv/KvPrewrite", framed(&[0x12, 0].repeat(5 * MIB)), "elements"),
+        (store, GET, nested.clone(), "nested"),
+        (scheduler, REGION, prefix(false, 5 * MIB).into(), "the limit is 4194304"),
+        (scheduler, "/pdpb.PD/QueryRegion", framed(&[0x22, 0].repeat(2 * MIB)), "elements"),
+        (scheduler, TSO, nested, "nested"),
+    ] {
+        let before = metric(process, "limit_refused").await;
+        let connection = Http2::connect(process.address(), 2, WINDOW).await;
+        assert_refused(&connection.open(path, data, false).await.status().await, reason);
+        assert_eq!(metric(process, "limit_refused").await, before + 1);
+        wait_for_log(process, reason);
+    }
+    let connection = Http2::connect(store.address(), 2, WINDOW).await;
+    let understated = connection.call(BATCH, gzip(&commands, 10)).await;
+    assert_eq!(understated.message(), "the request is not valid gzip");
+    let head = format!("POST /pd/api/v1/stores HTTP/1.0\r\ncontent-length: {}\r\n\r\n", 5 * MIB);
+    let response = http(scheduler, &(head + &"x".repeat(4 * MIB + 1))).await;
+    assert!(response.contains(" 413 "), "{response}");
+    client.put("k", "v").await.unwrap();
+    for process in cluster.processes() {
+        let response = http(process, &format!("GET / HTTP/1.1\r\na: {}", "x".repeat(65_536))).await;
+        assert!(response.contains(" 431 "), "{response}");
+        assert!(process.log().contains("127.0.0.2"));
+        assert_memory(process, 128).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_largest_usual_requests_are_served() {
+    let (cluster, client, context) = start(1).await;
+    let connection = Http2::connect(cluster.stores[0].address(), 2, WINDOW).await;
+    // A full batch of client-go.
+    let data = batch(vec![Cmd::RawPut(put(&context, MIB)); 128]);
+    let stream = connection.open(BATCH, data, false).await;
+    wait_for_async("the puts", async || client.get("k").await.unwrap()).await;
+    assert_memory(&cluster.stores[0], 384).await;
+    drop(stream);
+
+    let mut call = connection.open(PUT, Bytes::new(), false).await;
+    for byte in framed(&put(&context, 3).encode_to_vec()) {
+        call.body.send_data(vec![byte].into(), false).unwrap();
+    }
+    call.body.send_data(Bytes::new(), true).unwrap();
+    assert_eq!(call.status().await.code(), Code::Ok);
+    assert_eq!(client.get("k").await.unwrap().unwrap(), [7; 3][..]);
+
+    let url = format!("http://{}", cluster.stores[0].address());
+    let mut store = TikvClient::connect(url).await.unwrap();
+    let pair = |key| KvPair { key: format!("{key:0128}").into(), ..KvPair::default() };
+    let pairs = (0..8 * MIB / 128).map(pair).collect();
+    let request = RawBatchPutRequest { context, pairs, ..Default::default() };
+    assert_eq!(store.raw_batch_put(request).await.unwrap().into_inner(), Default::default());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_read_that_repeats_a_key_has_a_bounded_result() {
+    let (mut cluster, client, context) = start(1).await;
+    client.put("k", vec![7; MIB]).await.unwrap();
+    let mut txn = client.begin(client::TxnOptions::optimistic()).await.unwrap();
+    txn.put("k", vec![7; MIB]).await.unwrap();
+    txn.commit().await.unwrap();
+    let (keys, context) = (|| vec![Bytes::from("k"); 500], || context.clone());
+    let (ranges, version) = (vec![KeyRange::default(); 500], client.timestamp().await.unwrap());
+    let get = RawBatchGetRequest { context: context(), keys: keys(), cf: String::new() };
+    let scan =
+        RawBatchScanRequest { context: context(), ranges, each_limit: 1, ..Default::default() };
+    let txn_get =
+        BatchGetRequest { context: context(), keys: keys(), version, need_commit_ts: false };
+    for read in 0..3 {
+        // The allocator keeps what the last read has freed.
+        cluster.stores[0].kill();
+        cluster.stores[0].start();
+        client.get("k").await.unwrap();
+        let url = format!("http://{}", cluster.stores[0].address());
+        let mut store = TikvClient::connect(url).await.unwrap();
+        let response = match read {
+            0 => format!("{:?}", store.raw_batch_get(get.clone()).await),
+            1 => format!("{:?}", store.raw_batch_scan(scan.clone()).await),
+            _ => format!("{:?}", store.kv_batch_get(txn_get.clone()).await),
+        };
+        assert!(response.contains("the result exceeds 134217728 bytes"), "{response:.999}");
+        assert_memory(&cluster.stores[0], 384).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_writes_wait_on_streams_and_are_repeated_as_unary_calls() {
+    let (cluster, _, context) = start(1).await;
+    let (store, request) = (&cluster.stores[0], put(&context, 5 * MIB));
+    let (data, unary) =
+        (batch(vec![Cmd::RawPut(request.clone())]), framed(&request.encode_to_vec()));
+    let streams = (0..120).map(async |_| {
+        Http2::connect(store.address(), 2, WINDOW).await.call(BATCH, data.clone()).await
+    });
+    // Fewer than 30 fit at once. On a slow machine the last ones may wait too long.
+    let ends = join_all(streams).await;
+    assert!(ends.iter().filter(|end| end.code() == Code::Ok).count() >= 60, "{ends:?}");
+    let connection = Http2::connect(store.address(), 2, WINDOW).await;
+    let attempt = async || {
+        let status = connection.call(PUT, unary.clone()).await;
+        assert!([Code::Ok, Code::ResourceExhausted].contains(&status.code()), "{status}");
+        (status.code() == Code::Ok).then_some(())
+    };
+    join_all((0..30).map(|_| wait_for_async("a put", attempt))).await;
+    wait_for_log(store, "its share of the server's memory");
+    // The engine has filled its share too.
+    assert_memory(store, 544).await;
+}
+
+/// Opens a call on each of 150 connections that sends all but the end of a message of 4 MiB.
+async fn half_sent(process: &ServerProcess, paths: [&str; 2]) -> (Vec<Http2>, Vec<OpenCall>) {
+    let data = framed(&vec![7; 4 * MIB]).slice(..4 * MIB);
+    let open = async |number: usize| {
+        let connection = Http2::connect(process.address(), 2, WINDOW).await;
+        let call = connection.open(paths[usize::from(number > 20)], data.clone(), false).await;
+        (connection, call)
+    };
+    join_all((0..150).map(open)).await.into_iter().unzip()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn half_sent_requests_take_bounded_memory_and_are_ended() {
+    let (cluster, client, _) = start(1).await;
+    let check = async |process: &ServerProcess, paths| {
+        let (connections, mut calls) = half_sent(process, paths).await;
+        let is_full = async || (metric(process, "limit_delayed").await > 0).then_some(());
+        wait_for_async("streams that wait", is_full).await;
+        let other = Http2::connect(process.address(), 3, WINDOW).await;
+        // One unknown field of 2 MiB.
+        let large = framed(&[&[0x7a, 0x80, 0x80, 0x80, 1][..], &vec![0; 2 * MIB]].concat());
+        assert_eq!(other.call(paths[0], large).await.code(), Code::Ok);
+        client.put("k", "v").await.unwrap();
+        for status in join_all(calls.drain(..20).map(OpenCall::status)).await {
+            assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
+        }
+        wait_for_log(process, "the request arrives too slowly");
+        drop((connections, calls));
+        assert_memory(process, 320).await;
+    };
+    tokio::join!(
+        check(&cluster.stores[0], [PUT, BATCH]),
+        check(&cluster.schedulers[0], [REGION, TSO])
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn callers_that_do_not_read_take_bounded_memory_and_are_disconnected() {
+    let (mut cluster, client, context) = start(3).await;
+    client.put("large", vec![7; MIB]).await.unwrap();
+    client.put("small", vec![7; 60_000]).await.unwrap();
+    let get = |key: &'static str| RawGetRequest {
+        context: context.clone(),
+        key: key.into(),
+        ..Default::default()
+    };
+    let timestamp = timestamp_request(&client);
+    let mut loads = vec![
+        (&cluster.stores[0], GET, framed(&get("large").encode_to_vec()), 500),
+        (&cluster.stores[0], BATCH, batch(vec![Cmd::RawGet(get("small")); 100]), 200),
+    ];
+    for scheduler in &cluster.schedulers {
+        loads.push((scheduler, TSO, timestamp.repeat(20_000).into(), 3));
+        loads.push((scheduler, "/pdpb.PD/RegionHeartbeat", framed(&[]).repeat(20_000).into(), 3));
+    }
+    let (mut connections, mut calls) = (Vec::new(), Vec::new());
+    for (process, path, data, count) in loads {
+        let connection = Http2::connect(process.address(), 10 + connections.len() as u8, 0).await;
+        calls.extend(
+            join_all((0..count).map(|_| connection.open(path, data.clone(), path == GET))).await,
+        );
+        connections.push(connection);
+    }
+    let half_body = "POST /pd/api/v1/stores HTTP/1.0\r\ncontent-length: 9\r\n\r\nx";
+    let others_are_served = wait_for_async("disconnections", async || {
+        for scheduler in &cluster.schedulers {
+            let other = Http2::connect(scheduler.address(), 3, WINDOW).await;
+            // Unavailable during an election.
+            let code = other.call(TSO, timestamp.clone()).await.code();
+            assert!([Code::Ok, Code::Unavailable].contains(&code), "{code}");
+        }
+        assert_eq!(client.get("large").await.unwrap().unwrap().len(), MIB);
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        connections.iter().all(Http2::is_closed).then_some(())
+    });
+    let (response, ()) = tokio::join!(http(&cluster.schedulers[0], half_body), others_are_served);
+    assert!(response.contains(" 408 "), "{response}");
+    for process in cluster.processes() {
+        assert_memory(process, if process.name == "store-1" { 448 } else { 128 }).await;
+    }
+    wait_for_log(&cluster.schedulers[0], "reads its responses too slowly");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_store_starts_beside_a_client_on_its_host_that_has_used_up_its_streams() {
+    let (mut cluster, client, _) = start(1).await;
+    drop(client);
+    cluster.stores[0].kill();
+    let (scheduler, mut held) = (&cluster.schedulers[0], Vec::new());
+    for _ in 0..3 {
+        let connection = Http2::connect(scheduler.address(), 1, WINDOW).await;
+        let calls = join_all((0..3000).map(|_| connection.open(TSO, Bytes::new(), false))).await;
+        held.push((connection, calls));
+    }
+    wait_for_log(scheduler, "8192 calls and streams open");
+    assert_refused(&held[0].0.call(REGION, framed(&[])).await, "calls_max");
+    let response = http(scheduler, "GET /metrics HTTP/1.0\r\n\r\n").await;
+    assert!(response.contains(" 429 ") && response.contains("retry-after"), "{response}");
+    let other = Http2::connect(scheduler.address(), 2, WINDOW).await;
+    assert_eq!(other.call(REGION, framed(&[])).await.code(), Code::Ok);
+
+    // A new store cannot start without the calls that clients make too.
+    let store = &mut cluster.stores[0];
+    store.data_dir.set_file_name("new");
+    store.set_address(&format!("127.0.0.1:{}", crate::harness::free_ports(1)[0]));
+    store.start();
+    let is_ready = async || Security::default().get(store.address(), "/readyz").await.ok();
+    wait_for_async("a store that has joined", is_ready).await;
+    drop(held);
+    assert_memory(scheduler, 256).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn followers_forward_bursts_of_small_messages_and_name_their_refusals() {
+    let (cluster, client, _) = start(3).await;
+    let burst = Bytes::from(timestamp_request(&client).repeat(20_000));
+    for scheduler in &cluster.schedulers {
+        let connection = Http2::connect(scheduler.address(), 2, WINDOW).await;
+        let call = async |data: Bytes| {
+            let attempt = async || {
+                Some(connection.call(TSO, data.clone()).await)
+                    .filter(|end| end.code() != Code::Unavailable)
+            };
+            wait_for_async("a leader", attempt).await
+        };
+        let end = call(burst.clone()).await;
+        assert_eq!(end.code(), Code::Ok, "{end}");
+        assert_refused(&call(framed(&[0x7b; 40])).await, "nested");
+    }
+}
+
+fn with_certificates(rules: &str) -> (Cluster, Certificates) {
+    let mut cluster = Cluster::prepare(&Layout { stores: 1, ..Layout::default() });
+    let certs = Certificates(cluster.dir.path().to_owned());
+    assert_eq!(certs.run("", "", "cert create . --host 127.0.0.1").0, 0);
+    let access = certs.0.join("access.toml");
+    std::fs::write(&access, rules).expect("a file");
+    for process in cluster.processes() {
+        certs.give_to(process, "store");
+        process.set_flag("access-path", access.to_str().expect("text"));
+    }
+    (cluster, certs)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rate_and_connections_are_limited_by_the_name_in_the_certificate() {
+    let rules = "limits.client.requests_per_second = 20\nlimits.admin.connections_max = 2";
+    let (mut cluster, certs) = with_certificates(rules);
+    cluster.processes().for_each(ServerProcess::start);
+    let client = certs.client("client", &cluster.endpoints).await;
+    client.put("k", "v").await.unwrap();
+    let started = Instant::now();
+    assert!(join_all((0..40).map(|_| client.get("k"))).await.iter().all(Result::is_ok));
+    client.get("k").await.unwrap();
+    assert!(started.elapsed() >= Duration::from_secs(1), "a stream is slowed down");
+
+    let refusals = async |name, address: &str| {
+        let server = PdClient::new(certs.channel(name, address));
+        let call = async |_| server.clone().get_members(GetMembersRequest::default()).await.err();
+        let errors = join_all((0..500).map(call)).await.into_iter().flatten();
+        errors.filter(|status| status.message().contains("requests_per_second")).count()
+    };
+    for process in cluster.processes() {
+        let address = process.address();
+        let (limited, other) =
+            tokio::join!(refusals("client", address), refusals("admin", address));
+        assert!((1..=460).contains(&limited) && other == 0, "{limited}, {other}");
+        let (admin, held) =
+            (certs.security("admin"), [(); 2].map(|()| certs.channel("admin", address)));
+        wait_for_async("a refused connection", async || {
+            for channel in &held {
+                let _ =
+                    PdClient::new(channel.clone()).get_members(GetMembersRequest::default()).await;
+            }
+            admin
+                .get(address, "/livez")
+                .await
+                .err()
+                .filter(|e| e.to_string().contains("does not serve"))
+        })
+        .await;
+    }
+    std::fs::write(certs.0.join("access.toml"), "admins = ['admin']").unwrap();
+    wait_for_log(&cluster.schedulers[0], "were read again");
+    assert_eq!(refusals("client", &cluster.endpoints[0]).await, 0);
+}
+
+#[test]
+fn a_server_says_that_the_environment_has_given_it_the_certificate_of_an_admin() {
+    let (_cluster, certs) = with_certificates("servers = ['store']");
+    let file = "ca_path = 'ca.pem'\ncert_path = 'store.pem'\nkey_path = 'store.key'\n\
+                access_path = 'access.toml'";
+    std::fs::write(certs.0.join("server.toml"), file).unwrap();
+    for (verb, name, reason) in [
+        ("store", "admin", "\"admin\" is for a client or admin"),
+        ("scheduler", "client", "\"client\" is for a client or admin"),
+        ("store", "scheduler", "\"scheduler\" is not among the servers"),
+    ] {
+        let mut server = command(&certs.0);
+        server.args([verb, "--config=server.toml", "--with-parent"]).current_dir(&certs.0);
+        server.env("FLOTILLA_CERT_PATH", format!("{name}.pem"));
+        let output = server.env("FLOTILLA_KEY_PATH", format!("{name}.key")).output().unwrap();
+        let text = String::from_utf8_lossy(&output.stderr);
+        let hint = "FLOTILLA_CERT_PATH in the environment overrides server.toml: line 2";
+        assert!(text.contains(reason) && text.contains(hint), "{text}");
+        assert_eq!(output.status.code(), Some(2));
+    }
+}

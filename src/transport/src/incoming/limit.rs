@@ -1,0 +1,96 @@
+//! Applies the [`crate::limits`] of its caller to each call.
+
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http::header::CONTENT_TYPE;
+use tonic::codegen::http::{Request, Response};
+use tonic::codegen::{BoxFuture, Service};
+
+use super::authorize::is_for_servers;
+use super::caller::Caller;
+use super::kind::ConnectionKind;
+use crate::limits::account::{Account, CallerId};
+use crate::limits::call::Call;
+use crate::limits::exceeded::Exceeded;
+use crate::limits::messages::limit_body;
+use crate::limits::response::ResponseBody;
+use crate::limits::schema::Method;
+
+/// Before the answer to a request that has found no memory. TiKV's client for Rust makes ten
+/// attempts, the first ones almost without a pause.
+const REFUSAL_PAUSE: Duration = Duration::from_millis(250);
+
+impl Caller {
+    /// Whose limits apply to a call of this path.
+    pub fn id(&self, path: &str) -> &CallerId {
+        &self.account(path).id
+    }
+
+    /// Servers of earlier versions do not mark their connections, so the path counts too.
+    fn account(&self, path: &str) -> &Arc<Account> {
+        let of_server = self.0.server_account.as_ref().filter(|_| is_for_servers(path));
+        of_server.unwrap_or(&self.0.traffic.account)
+    }
+}
+
+/// A service in front of all routes of a server.
+#[derive(Clone)]
+pub struct Limit<S>(pub S);
+
+impl<S> Service<Request<Body>> for Limit<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>>,
+    S::Future: Send + 'static,
+{
+    type Response = Response<Body>;
+    type Error = S::Error;
+    type Future = BoxFuture<Response<Body>, S::Error>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.0.poll_ready(context)
+    }
+
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        let Some(caller) = request.extensions().get::<Caller>() else {
+            let refusal = Status::unauthenticated("the caller is unknown");
+            return Box::pin(async { Ok(refusal.into_http()) });
+        };
+        let (uri, headers) = (request.uri(), request.headers());
+        let method = Method::of(uri.path());
+        // Raft messages and snapshots have their own limits.
+        if method.is_raft && caller.0.kind == ConnectionKind::Link {
+            return Box::pin(self.0.call(request));
+        }
+        let content_type = headers.get(CONTENT_TYPE).map_or(&[][..], |value| value.as_bytes());
+        let is_grpc = content_type.starts_with(b"application/grpc");
+        let account = caller.account(uri.path()).clone();
+        let mut call = Call::new(account, caller.0.traffic.clone(), uri.clone());
+        if let Err(exceeded) = call.admit(headers) {
+            call.refuse(exceeded);
+            caller.0.traffic.forget_unclaimed();
+            return Box::pin(async move { Ok(exceeded.response(is_grpc)) });
+        }
+        let call = Arc::new(call);
+        limit_body(&mut request, &call, method);
+        // Routes do nothing until they are polled.
+        let response = self.0.call(request);
+        Box::pin(async move {
+            if let Err(exceeded) = call.pace().await {
+                call.refuse(exceeded);
+                return Ok(exceeded.response(is_grpc));
+            }
+            let response = response.await?;
+            let Some(exceeded) = call.refusal() else {
+                return Ok(response.map(|body| ResponseBody::wrap(body, call, method.framing)));
+            };
+            if exceeded == Exceeded::Memory {
+                tokio::time::sleep(REFUSAL_PAUSE).await;
+            }
+            Ok(exceeded.response(is_grpc))
+        })
+    }
+}

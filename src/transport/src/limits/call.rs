@@ -1,0 +1,83 @@
+//! One gRPC call or HTTP request, from its headers until its response is written.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tonic::Status;
+use tonic::codegen::http::{HeaderMap, Uri};
+
+use super::account::Account;
+use super::exceeded::Exceeded;
+use super::memory::{Fraction, Reservation};
+use super::traffic::Traffic;
+
+/// The task of a call, and tonic's buffers.
+const CALL_BYTES: usize = 16 << 10;
+/// What a header needs besides its name and value.
+const HEADER_BYTES: usize = 128;
+/// A call that would have to wait longer for its caller's rate is refused.
+const DELAY_MAX: Duration = Duration::from_secs(1);
+/// Characters of a path that the log repeats.
+const PATH_CHARS_MAX: usize = 100;
+
+pub(crate) struct Call {
+    pub(super) account: Arc<Account>,
+    pub(super) traffic: Arc<Traffic>,
+    uri: Uri,
+    memory: Reservation,
+    /// The memory of the largest request. tonic's buffer keeps that size as long as the call.
+    largest: Mutex<Option<Arc<Reservation>>>,
+    refusal: OnceLock<Exceeded>,
+}
+
+impl Call {
+    pub(crate) fn new(account: Arc<Account>, traffic: Arc<Traffic>, uri: Uri) -> Call {
+        account.calls.fetch_add(1, Relaxed);
+        let memory = account.memory.count(0);
+        Call { account, traffic, uri, memory, largest: Mutex::default(), refusal: OnceLock::new() }
+    }
+
+    /// Checks the number of calls, and reserves their memory.
+    pub(crate) fn admit(&mut self, headers: &HeaderMap) -> Result<(), Exceeded> {
+        let max = self.account.limits.calls_max.get();
+        if self.account.calls.load(Relaxed) > max {
+            return Err(Exceeded::Calls { max });
+        }
+        let headers = headers.iter().map(|(name, value)| name.as_str().len() + value.len());
+        let headers: usize = headers.map(|bytes| bytes + HEADER_BYTES).sum();
+        let path = self.uri.path_and_query().map_or(0, |path| path.as_str().len());
+        let fits = self.memory.try_add(CALL_BYTES + headers + path, Fraction::Small);
+        if fits { Ok(()) } else { Err(Exceeded::Memory) }
+    }
+
+    /// Waits until the rate of the caller allows the call.
+    pub(crate) async fn pace(&self) -> Result<(), Exceeded> {
+        self.account.pace(1, DELAY_MAX).await
+    }
+
+    /// Logs and counts the refusal, and remembers it for the response.
+    pub(crate) fn refuse(&self, exceeded: Exceeded) -> Status {
+        let path = self.uri.path().chars().take(PATH_CHARS_MAX).flat_map(char::escape_default);
+        self.account.refuse(&path.collect::<String>(), exceeded);
+        self.refusal.get_or_init(|| exceeded).status()
+    }
+
+    pub(crate) fn refusal(&self) -> Option<Exceeded> {
+        self.refusal.get().copied()
+    }
+
+    pub(super) fn keep_if_largest(&self, memory: &Arc<Reservation>) {
+        let mut largest = self.largest.lock();
+        if largest.as_ref().is_none_or(|largest| largest.bytes() < memory.bytes()) {
+            *largest = Some(memory.clone());
+        }
+    }
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        self.account.calls.fetch_sub(1, Relaxed);
+    }
+}

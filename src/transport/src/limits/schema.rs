@@ -1,0 +1,305 @@
+//! Finds out what a request needs in memory, without decoding it.
+//!
+//! An empty element of a list has two bytes on the wire, and hundreds when it is decoded. The sizes
+//! of the types are estimated from their protobuf descriptors, so a new method needs nothing here.
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use prost::Message;
+use prost_types::field_descriptor_proto::{Label, Type};
+use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
+
+use super::exceeded::Exceeded;
+
+const DEPTH_MAX: usize = 32;
+/// Messages, strings and byte strings in all lists of a request.
+const ELEMENTS_MAX: usize = 1 << 20;
+const NUMBER_BYTES: usize = 8;
+/// Of a `Bytes`; a `String` or `Vec` is smaller.
+const HANDLE_BYTES: usize = 32;
+/// The boxed field (`proto/build.rs`) that matters: every pair of a batch put has it.
+const BOXED: (&str, &str) = ("KvPair", "error");
+
+static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
+    Schema::new(&Message::decode(proto::FILE_DESCRIPTOR_SET).expect("the build has written them"))
+});
+
+/// What the body of a request consists of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Framing {
+    Unary,
+    Stream,
+    /// `BatchCommands`: a stream with many requests in each message.
+    Batches,
+    /// No gRPC method that a server has.
+    Opaque,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Method {
+    pub(crate) framing: Framing,
+    /// Whether it carries Raft messages or snapshots.
+    pub(crate) is_raft: bool,
+    /// Index of the request's type.
+    input: Option<usize>,
+}
+
+impl Method {
+    pub(crate) fn of(path: &str) -> Method {
+        SCHEMA.methods.get(path).copied().unwrap_or_else(|| {
+            // The requests for health and reflection have no lists.
+            let framing =
+                if path.starts_with("/grpc.") { Framing::Stream } else { Framing::Opaque };
+            Method { framing, is_raft: false, input: None }
+        })
+    }
+
+    pub(super) fn measure(self, mut message: &[u8]) -> Result<Decoded, Rejected> {
+        let mut decoded = Decoded::default();
+        let fields = self.input.map_or(&[][..], |input| &SCHEMA.types[input]);
+        decoded.add(&SCHEMA, fields, &mut message, 1)?;
+        Ok(decoded)
+    }
+}
+
+#[derive(Clone, Copy, Default)]
+enum Content {
+    #[default]
+    Shared,
+    Copied,
+    Numbers,
+    Message(usize),
+}
+
+#[derive(Clone, Copy, Default)]
+struct Field {
+    content: Content,
+    /// Allocated each time the field occurs: 0 unless it is repeated or boxed.
+    bytes: usize,
+}
+
+struct Schema {
+    methods: BTreeMap<String, Method>,
+    /// The fields of each type, indexed by their numbers.
+    types: Vec<Vec<Field>>,
+}
+
+/// Message types by their full names.
+#[derive(Default)]
+struct Descriptors<'a>(BTreeMap<String, &'a DescriptorProto>);
+
+impl<'a> Descriptors<'a> {
+    fn add(&mut self, scope: &str, messages: &'a [DescriptorProto]) {
+        for message in messages {
+            let name = format!("{scope}.{}", message.name());
+            self.add(&name, &message.nested_type);
+            self.0.insert(name, message);
+        }
+    }
+
+    fn index(&self, name: &str) -> Option<usize> {
+        self.0.keys().position(|known| known == name)
+    }
+
+    fn value_bytes(&self, field: &FieldDescriptorProto) -> usize {
+        let message = match field.r#type() {
+            Type::Message => self.0[field.type_name()],
+            Type::Bytes | Type::String => return HANDLE_BYTES,
+            _ => return NUMBER_BYTES,
+        };
+        let (mut bytes, mut oneofs) = (NUMBER_BYTES, vec![0; message.oneof_decl.len()]);
+        for field in &message.field {
+            let own =
+                if is_on_heap(message, field) { HANDLE_BYTES } else { self.value_bytes(field) };
+            match field.oneof_index.map(|oneof| &mut oneofs[oneof as usize]) {
+                Some(largest) => *largest = own.max(*largest),
+                None => bytes += own,
+            }
+        }
+        bytes + oneofs.iter().sum::<usize>()
+    }
+
+    fn fields(&self, message: &DescriptorProto) -> Vec<Field> {
+        let last = message.field.iter().map(|field| field.number() as usize).max();
+        let mut fields = vec![Field::default(); last.unwrap_or(0) + 1];
+        for field in &message.field {
+            let content = match field.r#type() {
+                Type::Message => self.index(field.type_name()).map(Content::Message),
+                Type::Bytes => None,
+                Type::String => Some(Content::Copied),
+                _ => Some(Content::Numbers),
+            };
+            let bytes = if is_on_heap(message, field) { self.value_bytes(field) } else { 0 };
+            fields[field.number() as usize] = Field { content: content.unwrap_or_default(), bytes };
+        }
+        fields
+    }
+}
+
+fn is_on_heap(message: &DescriptorProto, field: &FieldDescriptorProto) -> bool {
+    field.label() == Label::Repeated || (message.name(), field.name()) == BOXED
+}
+
+impl Schema {
+    fn new(files: &FileDescriptorSet) -> Schema {
+        let (mut descriptors, mut methods) = (Descriptors::default(), BTreeMap::new());
+        for file in &files.file {
+            descriptors.add(&format!(".{}", file.package()), &file.message_type);
+        }
+        for file in &files.file {
+            for service in &file.service {
+                for method in &service.method {
+                    let framing = match method.name() {
+                        "BatchCommands" => Framing::Batches,
+                        _ if method.client_streaming() => Framing::Stream,
+                        _ => Framing::Unary,
+                    };
+                    let is_raft = service.name() == "Transport";
+                    let input = descriptors.index(method.input_type());
+                    let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
+                    methods.insert(path, Method { framing, is_raft, input });
+                }
+            }
+        }
+        let types = descriptors.0.values().map(|message| descriptors.fields(message)).collect();
+        Schema { methods, types }
+    }
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Rejected {
+    /// The decoder must not see it: it may allocate much before it finds the fault.
+    Malformed,
+    Exceeded(Exceeded),
+}
+
+/// The size of a message after decoding.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Decoded {
+    /// Without keys and values, which stay in the encoded message.
+    pub(super) bytes: usize,
+    /// Elements of the lists of the outermost message.
+    pub(super) outer_elements: usize,
+    elements: usize,
+}
+
+impl Decoded {
+    /// Adds the fields up to the end of `rest`, or of a group. The decoder stops at the end of a
+    /// group that has not begun.
+    fn add(
+        &mut self,
+        schema: &Schema,
+        fields: &[Field],
+        rest: &mut &[u8],
+        depth: usize,
+    ) -> Result<(), Rejected> {
+        const VARINT: usize = 0;
+        const FIXED_64: usize = 1;
+        const DELIMITED: usize = 2;
+        const GROUP_START: usize = 3;
+        const GROUP_END: usize = 4;
+        const FIXED_32: usize = 5;
+        if depth > DEPTH_MAX {
+            return Err(Rejected::Exceeded(Exceeded::Nesting { max: DEPTH_MAX }));
+        }
+        while !rest.is_empty() {
+            let key = varint(rest)?;
+            let field = fields.get(key >> 3).copied().unwrap_or_default();
+            self.bytes += field.bytes;
+            let length = match key & 7 {
+                VARINT => {
+                    varint(rest)?;
+                    continue;
+                }
+                FIXED_64 => 8,
+                FIXED_32 => 4,
+                DELIMITED => varint(rest)?,
+                GROUP_START => {
+                    self.add(schema, &[], rest, depth + 1)?;
+                    continue;
+                }
+                GROUP_END => break,
+                _ => return Err(Rejected::Malformed),
+            };
+            let mut value = rest.split_off(..length).ok_or(Rejected::Malformed)?;
+            match field.content {
+                Content::Shared => {}
+                Content::Copied => self.bytes += length,
+                Content::Message(of) => {
+                    self.add(schema, &schema.types[of], &mut value, depth + 1)?
+                }
+                Content::Numbers => {
+                    self.bytes += length * field.bytes;
+                    continue;
+                }
+            }
+            if field.bytes > 0 {
+                self.elements += 1;
+                self.outer_elements += usize::from(depth == 1);
+                if self.elements > ELEMENTS_MAX {
+                    return Err(Rejected::Exceeded(Exceeded::Elements { max: ELEMENTS_MAX }));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+#[inline]
+fn varint(rest: &mut &[u8]) -> Result<usize, Rejected> {
+    if let [byte @ ..0x80, after @ ..] = *rest {
+        *rest = after;
+        return Ok((*byte).into());
+    }
+    let number = prost::encoding::decode_varint(rest).map_err(|_| Rejected::Malformed)?;
+    Ok(number.try_into().unwrap_or(usize::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::kvrpcpb::{KeyError, KvPair, Mutation, RawPutRequest};
+    use proto::tikvpb::BatchCommandsRequest;
+    use proto::tikvpb::batch_commands_request::Request;
+    use proto::tikvpb::batch_commands_request::request::Cmd;
+
+    use super::*;
+
+    fn measure(method: &str, message: &[u8]) -> Result<Decoded, Rejected> {
+        Method::of(&format!("/tikvpb.Tikv/{method}")).measure(message)
+    }
+
+    #[test]
+    fn estimates_are_between_the_size_of_a_type_and_twice_that() {
+        for (method, element, bytes) in [
+            ("BatchCommands", &[0x0a, 0][..], size_of::<Request>()),
+            ("BatchCommands", &[0x12, 3, 1, 1, 1], 3 * size_of::<u64>()),
+            ("RawBatchGet", &[0x12, 0], size_of::<bytes::Bytes>()),
+            ("RawBatchPut", &[0x12, 0], size_of::<KvPair>()),
+            ("RawBatchPut", &[0x12, 2, 0x0a, 0], size_of::<(KvPair, KeyError)>()),
+            ("KvPrewrite", &[0x12, 0], size_of::<Mutation>()),
+        ] {
+            let estimate = measure(method, element).unwrap().bytes;
+            assert!((bytes..2 * bytes).contains(&estimate), "{method}: {estimate} for {bytes}");
+        }
+    }
+
+    #[test]
+    fn commands_are_counted_and_values_are_not_parsed() {
+        let put = RawPutRequest { value: [0x0a, 0].repeat(9999).into(), ..Default::default() };
+        let requests = vec![Request { cmd: Some(Cmd::RawPut(put)) }; 3];
+        let batch = BatchCommandsRequest { requests, request_ids: vec![1, 2, u64::MAX] };
+        let batch = batch.encode_to_vec();
+        let decoded = measure("BatchCommands", &batch).unwrap();
+        assert_eq!((decoded.outer_elements, decoded.elements), (3, 3));
+        assert_eq!(measure("BatchCommands", &batch[..100]), Err(Rejected::Malformed));
+    }
+
+    #[test]
+    fn the_limits_are_exact() {
+        let keys = |count| measure("RawBatchGet", &[0x12, 0].repeat(count));
+        assert!(keys(ELEMENTS_MAX).is_ok() && keys(ELEMENTS_MAX + 1).is_err());
+        let groups = |count| measure("RawGet", &[vec![0x7b; count], vec![0x7c; count]].concat());
+        assert!(groups(DEPTH_MAX - 1).is_ok() && groups(DEPTH_MAX).is_err());
+    }
+}

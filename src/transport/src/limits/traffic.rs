@@ -1,0 +1,175 @@
+//! Counts what the HTTP library buffers for a connection, in both directions.
+//!
+//! Flow control bounds the unread bytes of one connection, but not those of many. The library does
+//! not tell their number, so it is estimated: what was read from the socket, less what request
+//! bodies have taken, since the last time that no body had data waiting. While its caller has too
+//! many, a connection is not read, and TCP stops the sender.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll, Wake, Waker};
+
+use bytes::Bytes;
+use futures::task::AtomicWaker;
+use http_body::Body as _;
+use parking_lot::Mutex;
+use tonic::Status;
+use tonic::body::Body;
+
+use super::account::Account;
+use super::memory::Reservation;
+use super::progress::Progress;
+
+/// Size of two pings, which idle connections exchange too. Requests, responses and the heartbeats
+/// of other stores are larger.
+pub(crate) const PING_BYTES_MAX: usize = 2 * 17;
+/// A connection with fewer unread bytes is always read.
+pub(crate) const UNREAD_BYTES_FREE: usize = 64 << 10;
+
+pub(crate) struct Traffic {
+    pub(crate) account: Arc<Account>,
+    /// Shared only by the tasks of one connection.
+    state: Mutex<State>,
+}
+
+struct State {
+    unread: Reservation,
+    /// Request bodies that may have data waiting.
+    backlogs: usize,
+    paused_reader: Option<Waker>,
+    unsent_bytes: usize,
+    sending: Progress,
+}
+
+impl State {
+    fn take(&mut self, bytes: usize) {
+        let left = if self.backlogs == 0 { 0 } else { self.unread.bytes().saturating_sub(bytes) };
+        self.unread.resize(left);
+        if let Some(reader) = self.paused_reader.take() {
+            reader.wake();
+        }
+    }
+}
+
+/// The unread bytes of a connection.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Unread {
+    Allowed,
+    TooMany,
+    /// Many, and of no request body: headers, or data of calls that have ended or not yet begun.
+    Unclaimed,
+}
+
+impl Traffic {
+    pub(crate) fn new(account: Arc<Account>) -> Arc<Traffic> {
+        let (unread, sending) = (account.unread.count(0), Progress::default());
+        let state = State { unread, backlogs: 0, paused_reader: None, unsent_bytes: 0, sending };
+        Arc::new(Traffic { account, state: Mutex::new(state) })
+    }
+
+    /// Unless they are allowed, `reader` is woken when there may be fewer.
+    pub(crate) fn unread(&self, reader: &Waker) -> Unread {
+        let mut state = self.state.lock();
+        let unread = match state.backlogs {
+            _ if state.unread.bytes() <= UNREAD_BYTES_FREE => return Unread::Allowed,
+            0 => Unread::Unclaimed,
+            _ if self.account.unread.is_used_up() => Unread::TooMany,
+            _ => return Unread::Allowed,
+        };
+        state.paused_reader = Some(reader.clone());
+        unread
+    }
+
+    /// Stops counting the unread bytes if they belong to no request body.
+    pub(crate) fn forget_unclaimed(&self) {
+        self.state.lock().take(0);
+    }
+
+    pub(crate) fn count_read(&self, bytes: usize) {
+        let unread = &mut self.state.lock().unread;
+        unread.resize(unread.bytes() + bytes);
+    }
+
+    pub(crate) fn count_written(&self, bytes: usize) {
+        if bytes > PING_BYTES_MAX {
+            self.state.lock().sending.add(bytes);
+        }
+    }
+
+    pub(super) fn add_unsent(&self, bytes: usize) {
+        self.state.lock().unsent_bytes += bytes;
+    }
+
+    pub(super) fn remove_unsent(&self, bytes: usize) {
+        let mut state = self.state.lock();
+        state.unsent_bytes -= bytes;
+        if bytes <= PING_BYTES_MAX {
+            state.sending.add(bytes);
+        }
+    }
+
+    /// The periodic check: returns whether the caller reads too slowly.
+    pub(crate) fn is_too_slow(&self) -> bool {
+        let State { sending, unsent_bytes, .. } = &mut *self.state.lock();
+        sending.is_too_slow(*unsent_bytes, self.account.shared.is_memory_short())
+    }
+}
+
+/// The waker of a request body. It learns that data have arrived even if nobody reads them.
+struct Backlog {
+    traffic: Arc<Traffic>,
+    /// Changed under the lock of `traffic`. Stays set after the body is dropped.
+    is_counted: AtomicBool,
+    task: AtomicWaker,
+}
+
+impl Backlog {
+    fn set(&self, state: &mut State, is_counted: bool) {
+        state.backlogs += usize::from(is_counted);
+        state.backlogs -= usize::from(self.is_counted.swap(is_counted, Relaxed));
+    }
+}
+
+impl Wake for Backlog {
+    fn wake(self: Arc<Backlog>) {
+        self.set(&mut self.traffic.state.lock(), true);
+        self.task.wake();
+    }
+}
+
+/// A request body that reports to the [`Traffic`] of its connection.
+pub(super) struct CountedBody {
+    body: Body,
+    backlog: Arc<Backlog>,
+    waker: Waker,
+}
+
+impl CountedBody {
+    pub(super) fn new(body: Body, traffic: Arc<Traffic>) -> CountedBody {
+        traffic.state.lock().backlogs += 1;
+        let backlog = Backlog { traffic, is_counted: true.into(), task: AtomicWaker::new() };
+        let backlog = Arc::new(backlog);
+        CountedBody { body, waker: backlog.clone().into(), backlog }
+    }
+
+    /// `None` at the end of the body. Trailers are ignored.
+    pub(super) fn poll_data(&mut self, task: &Waker) -> Poll<Result<Option<Bytes>, Status>> {
+        self.backlog.task.register(task);
+        let frame = Pin::new(&mut self.body).poll_frame(&mut Context::from_waker(&self.waker))?;
+        let data = frame.map(|frame| frame?.into_data().ok());
+        let mut state = self.backlog.traffic.state.lock();
+        self.backlog.set(&mut state, data.is_ready());
+        state.take(if let Poll::Ready(Some(data)) = &data { data.len() } else { 0 });
+        data.map(Ok)
+    }
+}
+
+impl Drop for CountedBody {
+    fn drop(&mut self) {
+        let mut state = self.backlog.traffic.state.lock();
+        state.backlogs -= usize::from(self.backlog.is_counted.swap(true, Relaxed));
+        state.take(0);
+    }
+}
