@@ -12,6 +12,7 @@ use proto::metapb::{Peer, Region};
 use crate::background::Background;
 use crate::core::backoff::Backoff;
 use crate::core::batch::{Batch, Next, PartOutput};
+use crate::core::raw_extension::RawExtension;
 use crate::core::scan::Missing;
 use crate::core::txn::{self, Machine, Task};
 use crate::core::{
@@ -103,7 +104,18 @@ impl Driver {
         settings: &Settings,
         deadline: Instant,
     ) -> Result<PartOutput> {
-        self.run_call(request, settings, deadline).await.0
+        self.run_call(request, settings, deadline, None).await.0
+    }
+
+    /// Runs a raw request to a single region, in the column family of `extension`.
+    pub(crate) async fn run_extended(
+        &self,
+        request: Arc<Request>,
+        settings: &Settings,
+        deadline: Instant,
+        extension: &mut RawExtension,
+    ) -> Result<PartOutput> {
+        self.run_call(request, settings, deadline, Some(extension)).await.0
     }
 
     /// Runs one call. Also returns whether one of its attempts may have been applied without a
@@ -113,6 +125,7 @@ impl Driver {
         request: Arc<Request>,
         settings: &Settings,
         deadline: Instant,
+        mut extension: Option<&mut RawExtension>,
     ) -> (Result<PartOutput>, bool) {
         let call = Call::new(request, settings, self.now()).with_deadline(deadline);
         let mut running = Running { driver: self, call };
@@ -132,7 +145,7 @@ impl Driver {
                     call.on_client_ids(&mut self.core.lock(), self.now(), answer);
                 }
                 Step::Send(send) => {
-                    let attempt = self.stores.attempt(&send).await;
+                    let attempt = self.stores.attempt(&send, extension.as_deref_mut()).await;
                     call.on_attempt(&mut self.core.lock(), self.now(), attempt);
                 }
             }
@@ -181,7 +194,7 @@ impl Driver {
         settings: &Settings,
         deadline: Instant,
     ) -> Result<txn::TaskOutput> {
-        let (result, lost) = self.run_call(request, settings, deadline).await;
+        let (result, lost) = self.run_call(request, settings, deadline, None).await;
         match result? {
             PartOutput::Reply(Reply::Txn(answer)) => Ok(txn::TaskOutput::Answer { answer, lost }),
             PartOutput::Reply(other) => Err(other.unexpected()),
@@ -285,7 +298,7 @@ impl Driver {
     }
 
     /// Looks up the regions of a range and caches them, at least the first one.
-    async fn look_up(
+    pub(crate) async fn look_up(
         &self,
         wanted: &LookupRange,
         settings: &Settings,

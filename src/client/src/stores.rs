@@ -11,6 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use proto::ids::StoreId;
 
+use crate::core::raw_extension::RawExtension;
 use crate::core::wire::{decode, encode};
 use crate::core::{Attempt, StoreRequest};
 use crate::link::Link;
@@ -46,13 +47,28 @@ impl Stores {
     }
 
     /// Sends one request and waits for the response.
-    pub(crate) async fn attempt(&self, send: &StoreRequest) -> Attempt {
+    pub(crate) async fn attempt(
+        &self,
+        send: &StoreRequest,
+        extension: Option<&mut RawExtension>,
+    ) -> Attempt {
         let store = StoreId::from(send.peer.store_id);
         let link = match self.link(store).await {
             Ok(link) => link,
             Err(reason) => return Attempt::Lost { sent: false, reason },
         };
-        match link.send(encode(send), send.body.size_bytes(), send.timeout).await {
+        let command = || {
+            let mut command = encode(send);
+            if let Some(extension) = &extension {
+                extension.on_request(&mut command);
+            }
+            command
+        };
+        let mut response = link.send(command(), send.body.size_bytes(), send.timeout).await;
+        if let (Some(extension), Ok(response)) = (extension, &mut response) {
+            extension.on_response(response);
+        }
+        match response {
             Ok(answer) => decode(answer).unwrap_or_else(|| Attempt::Lost {
                 sent: true,
                 reason: "a response to another command".to_owned(),

@@ -21,6 +21,7 @@ pub mod batch;
 pub mod cache;
 pub mod call;
 pub mod classify;
+pub(crate) mod raw_extension;
 pub mod request;
 pub mod route_key;
 pub mod scan;

@@ -1,0 +1,169 @@
+//! Copies raw data: reads and writes any column family, with the expiry of each value.
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use futures::stream::{self, StreamExt, TryStreamExt};
+use proto::flotillapb::RawCf;
+
+use crate::client::{Client, check_key, check_value};
+use crate::core::batch::{self, Batch, PartOutput};
+use crate::core::raw_extension::RawExtension;
+use crate::core::scan::{Next, Scan};
+use crate::core::{Mutation, Pair, Reply, Request, WriteMode};
+use crate::error::{Error, Result};
+use crate::scanner::ScanOptions;
+
+/// Concurrent reads of times to live, from a store whose scans do not return them.
+const TTL_READS: usize = 256;
+
+/// A key with its value and expiry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
+    /// The key as it is stored: that of a client of API version 2 is encoded.
+    pub key: Bytes,
+    /// The value, which may be empty.
+    pub value: Bytes,
+    /// Milliseconds since 1970; 0 if the value does not expire.
+    pub expires_at_ms: u64,
+}
+
+impl Entry {
+    /// The put that writes this entry at `now_ms`; `None` if it has expired.
+    fn put(&self, now_ms: u64) -> Option<Mutation> {
+        let ttl_seconds = self.expires_at_ms.saturating_sub(now_ms).div_ceil(1000);
+        let (key, value) = (self.key.clone(), self.value.clone());
+        let is_alive = self.expires_at_ms == 0 || ttl_seconds > 0;
+        is_alive.then_some(Mutation::PutFor { key, value, ttl_seconds })
+    }
+}
+
+/// A running scan over one raw column family. The time budget of the client applies to each page.
+#[derive(Debug)]
+pub struct EntryScanner {
+    client: Client,
+    cf: RawCf,
+    scan: Scan,
+}
+
+impl Client {
+    /// Like [`Client::scan`], for any column family and with the expiry of each value.
+    pub fn scan_entries(&self, cf: RawCf, options: ScanOptions) -> EntryScanner {
+        let ScanOptions { start, end, limit, reverse, keys_only } = options;
+        let scan = Scan::new(start, end, limit).reverse(reverse).keys_only(keys_only);
+        EntryScanner { client: self.clone(), cf, scan }
+    }
+
+    /// Writes the entries that have not expired by this machine's clock, and returns their number.
+    /// The time that each has left is rounded up to seconds. Atomic per region and message.
+    pub async fn put_entries(&self, cf: RawCf, entries: &[Entry]) -> Result<usize> {
+        entries
+            .iter()
+            .try_for_each(|entry| check_key(&entry.key).and(check_value(&entry.value)))?;
+        let now_ms = unix_ms();
+        let puts: Vec<Mutation> = entries.iter().filter_map(|entry| entry.put(now_ms)).collect();
+        let count = puts.len();
+        if count == 0 {
+            return Ok(0);
+        }
+        let Client { driver, settings } = &self.with_write_mode(WriteMode::ExactlyOnce);
+        let deadline = driver.deadline(settings);
+        let (mut batch, mut extension) = (Batch::new(Request::Write(puts)), RawExtension::new(cf));
+        loop {
+            match driver.with_core(|core| batch.next(&mut core.regions)) {
+                batch::Next::Missing(wanted) => {
+                    let found = driver.look_up(&wanted, settings, deadline).await;
+                    found.unwrap_or_else(|error| batch.fail(error));
+                }
+                batch::Next::Part(part) => {
+                    let call =
+                        driver.run_extended(part.clone(), settings, deadline, &mut extension);
+                    batch.on_part(part, call.await);
+                }
+                batch::Next::Running | batch::Next::Finished => {
+                    return batch.finish().map(|_| count);
+                }
+            }
+        }
+    }
+}
+
+impl EntryScanner {
+    /// Reads the next entries in scan order; `None` at the end. The list is never empty.
+    pub async fn next_page(&mut self) -> Result<Option<Vec<Entry>>> {
+        let Client { driver, settings } = &self.client;
+        loop {
+            let deadline = driver.deadline(settings);
+            let page = match driver.with_core(|core| self.scan.next(&mut core.regions)) {
+                Next::Page(page) => page,
+                Next::Missing(missing) => {
+                    driver.look_up_for_scan(&missing, settings, deadline).await?;
+                    continue;
+                }
+                Next::Finished => return Ok(None),
+            };
+            let (pairs, expiries) = match self.read(Request::Scan(page.clone())).await? {
+                (PartOutput::Reply(Reply::Pairs(pairs)), expiries) => (pairs, expiries),
+                (PartOutput::Reply(other), _) => return Err(other.unexpected()),
+                (PartOutput::Regroup, _) => continue,
+            };
+            let entries = self.entries(pairs.clone(), expiries).await?;
+            self.scan.on_page(&page, &pairs);
+            if !entries.is_empty() {
+                return Ok(Some(entries));
+            }
+        }
+    }
+
+    async fn read(&self, request: Request) -> Result<(PartOutput, Vec<u64>)> {
+        let Client { driver, settings } = &self.client;
+        let (mut extension, deadline) = (RawExtension::new(self.cf), driver.deadline(settings));
+        let output = driver.run_extended(Arc::new(request), settings, deadline, &mut extension);
+        Ok((output.await?, extension.expiries))
+    }
+
+    async fn entries(&self, pairs: Vec<Pair>, expiries: Vec<u64>) -> Result<Vec<Entry>> {
+        if expiries.len() == pairs.len() {
+            let entry = |((key, value), expires_at_ms)| Entry { key, value, expires_at_ms };
+            return Ok(pairs.into_iter().zip(expiries).map(entry).collect());
+        }
+        let reads = stream::iter(pairs).map(|pair| self.read_expiry(pair)).buffered(TTL_READS);
+        Ok(reads.try_collect::<Vec<_>>().await?.into_iter().flatten().collect())
+    }
+
+    /// `None` if the key was deleted or has expired since its page was read.
+    async fn read_expiry(&self, (key, value): Pair) -> Result<Option<Entry>> {
+        let expires_at_ms = match self.read(Request::GetTtl { key: key.clone() }).await?.0 {
+            PartOutput::Reply(Reply::Ttl(None)) => return Ok(None),
+            PartOutput::Reply(Reply::Ttl(Some(0))) => 0,
+            PartOutput::Reply(Reply::Ttl(Some(seconds))) => {
+                unix_ms().saturating_add(seconds.saturating_mul(1000))
+            }
+            other => return Err(Error::Malformed(format!("{other:?} is no time to live"))),
+        };
+        Ok(Some(Entry { key, value, expires_at_ms }))
+    }
+}
+
+fn unix_ms() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_that_expires_is_never_written_without_a_limit() {
+        let ttl =
+            |expires_at_ms| match (Entry { key: "k".into(), value: "v".into(), expires_at_ms })
+                .put(5_000)?
+            {
+                Mutation::PutFor { ttl_seconds, .. } => Some(ttl_seconds),
+                other => panic!("{other:?}"),
+            };
+        let ttls = [0, 4_999, 5_000, 5_001, 6_001].map(ttl);
+        assert_eq!(ttls, [Some(0), None, None, Some(1), Some(2)]);
+    }
+}
