@@ -2,6 +2,7 @@
 //! the open transaction.
 
 use std::io::{BufRead, BufReader, IsTerminal, Read, Write};
+use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +17,11 @@ use crate::timestamp_arg::TimestampArg;
 use crate::transaction::{self, OpenTxn, ReadSource};
 use crate::{endpoints, escape};
 
+/// Shows a question, and reads the user's answer.
+pub(crate) trait Ask: std::fmt::Debug {
+    fn ask(&self, question: &str) -> Result<String, Failure>;
+}
+
 /// What a verb runs with. Connections are made on first use.
 #[derive(Debug)]
 pub(crate) struct Context {
@@ -23,6 +29,8 @@ pub(crate) struct Context {
     pub(crate) output: Output,
     /// The transaction that `begin` opened.
     pub(crate) txn: Option<OpenTxn>,
+    /// The line editor of the shell, which may have read an answer already.
+    pub(crate) editor: Option<Rc<dyn Ask>>,
     client: Option<Client>,
     admin: Option<Admin>,
 }
@@ -30,7 +38,7 @@ pub(crate) struct Context {
 impl Context {
     pub(crate) fn new(options: GlobalOptions) -> Context {
         let output = Output::new(&options);
-        Context { options, output, txn: None, client: None, admin: None }
+        Context { options, output, txn: None, editor: None, client: None, admin: None }
     }
 
     /// The context of one shell line: the same connections with the options of that line. It takes
@@ -38,11 +46,13 @@ impl Context {
     pub(crate) fn for_line(&mut self, options: GlobalOptions) -> Context {
         let output = Output::new(&options);
         let client = self.client.as_ref().map(|client| client.with_settings(settings(&options)));
-        Context { options, output, txn: self.txn.take(), client, admin: self.admin.clone() }
+        let editor = self.editor.clone();
+        Context { options, output, txn: self.txn.take(), editor, client, admin: self.admin.clone() }
     }
 
-    /// Takes back the open transaction, and a connection made by the line.
+    /// Takes back the open transaction, and the connections made by the line.
     pub(crate) fn restore(&mut self, line: Context) {
+        self.client = self.client.take().or(line.client);
         self.admin = self.admin.take().or(line.admin);
         self.txn = line.txn;
     }
@@ -166,17 +176,24 @@ impl Context {
         if !std::io::stdin().is_terminal() {
             return Err(Failure::Usage(format!("{action} Confirm with --yes.")));
         }
-        let mut stderr = std::io::stderr().lock();
-        write!(stderr, "{action} Continue? [y/N] ").map_err(Failure::io("stderr"))?;
-        stderr.flush().map_err(Failure::io("stderr"))?;
-        let mut answer = String::new();
-        let read = Stdin::open().and_then(|stdin| BufReader::new(stdin).read_line(&mut answer));
-        read.map_err(Failure::io("stdin"))?;
+        let question = format!("{action} Continue? [y/N] ");
+        let answer = match &self.editor {
+            // The editor writes to stdout, where the user may not see the question.
+            Some(editor) if std::io::stdout().is_terminal() => editor.ask(&question)?,
+            _ => ask_on_stdin(&question)?,
+        };
         match answer.trim() {
             "y" | "Y" | "yes" => Ok(()),
             _ => Err(Failure::Usage("cancelled, nothing was changed".to_owned())),
         }
     }
+}
+
+fn ask_on_stdin(question: &str) -> Result<String, Failure> {
+    write!(std::io::stderr(), "{question}").map_err(Failure::io("stderr"))?;
+    let mut answer = String::new();
+    let read = Stdin::open().and_then(|stdin| BufReader::new(stdin).read_line(&mut answer));
+    read.map(|_| answer).map_err(Failure::io("stdin"))
 }
 
 /// The client settings that correspond to the options.

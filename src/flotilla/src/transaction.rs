@@ -68,7 +68,7 @@ impl OpenTxn {
         Ok(OpenTxn::ReadWrite(Box::new(client.begin(options).await?)))
     }
 
-    /// The state after a `begin` in a script has failed: the script continues, and its writes must
+    /// The state after a `begin` has failed: the lines after it still run, and their writes must
     /// not go to raw data.
     pub(crate) fn not_started(failure: &Failure) -> OpenTxn {
         OpenTxn::Failed { start_ts: 0, reason: format!("it was not started ({failure})") }

@@ -29,6 +29,7 @@ impl CommandWords {
     }
 }
 
+#[derive(Clone)]
 pub(super) struct Completion {
     /// The verbs of the shell.
     root: CommandWords,
@@ -96,8 +97,8 @@ mod tests {
             let (at, found) = completion.candidates(line);
             (at, found.join(" "))
         };
-        assert_eq!(complete("sc"), (0, "scan".to_owned()));
-        assert_eq!(complete("get a; sc"), (7, "scan".to_owned()));
+        assert_eq!(complete("sc"), (0, "scan scheduler".to_owned()));
+        assert_eq!(complete("get a; sc"), (7, "scan scheduler".to_owned()));
         assert_eq!(complete("scan --p"), (5, "--prefix --plain-writes".to_owned()));
         assert_eq!(complete("help sta"), (5, "status".to_owned()));
         assert_eq!(complete("scan a"), (5, String::new()));

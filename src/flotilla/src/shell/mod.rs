@@ -1,27 +1,28 @@
 //! The interactive shell: the verbs of the command line, over one connection.
 //!
-//! `;` separates commands on a line. The shell adds `help [verb]`, `timing on|off`, `echo` and
-//! `exit`. Ctrl-C cancels the running command or clears the line; Ctrl-D exits. Ctrl-C ends a
-//! script on stdin. The history file is readable only by the user (mode 0600); lines that begin
-//! with a space are not recorded.
+//! `;` separates commands on a line. The shell adds `help [verb]`, `timing on|off`, `echo`, `clear`
+//! and `exit`. Lines that are typed ahead or pasted run one after the other. Ctrl-C cancels the
+//! running command and the lines that wait, or clears the line; Ctrl-D exits. Ctrl-C ends a script
+//! on stdin. The history file is readable only by the user (mode 0600); lines that begin with a
+//! space are not recorded.
 //!
 //! `begin` opens a transaction, which the prompt shows until it ends. If it is still open at exit,
 //! it is rolled back.
 
 mod complete;
+mod help;
+mod input;
 
 use std::io::{IsTerminal, Write};
-use std::path::PathBuf;
+use std::rc::Rc;
 use std::time::Instant;
 
-use clap::{CommandFactory, Parser};
-use rustyline::error::ReadlineError;
-use rustyline::history::FileHistory;
-use rustyline::{Config, Editor};
+use clap::{CommandFactory, FromArgMatches, Parser};
+use futures::FutureExt;
 use tokio::runtime::Runtime;
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::context::Context;
-use crate::dirs;
 use crate::failure::Failure;
 use crate::interrupt::exit_if_blocked;
 use crate::options::GlobalOptions;
@@ -31,20 +32,17 @@ use crate::transaction::OpenTxn;
 use crate::verbs::txn::TxnVerb;
 use crate::verbs::{self, ClusterVerb, DataVerb};
 use complete::Completion;
+use input::Input;
 
 #[derive(Debug, Parser)]
 #[command(name = "", multicall = false, no_binary_name = true, disable_version_flag = true)]
-#[command(max_term_width = 100, override_usage = "<COMMAND> …", after_help = NOTES)]
+#[command(max_term_width = 100, override_usage = "<COMMAND> …")]
 pub(crate) struct Line {
     #[command(flatten)]
     global: GlobalOptions,
     #[command(subcommand)]
     verb: ShellVerb,
 }
-
-const NOTES: &str = "Raw data and transactional data are separate: a key can have a value in each. \
-                     get, put, del, scan, … use raw data; between `begin` and `commit` or \
-                     `rollback`, and with --at, they use transactional data.";
 
 #[derive(Debug, clap::Subcommand)]
 enum ShellVerb {
@@ -57,6 +55,9 @@ enum ShellVerb {
     /// List, drain, remove and label the stores of the cluster
     #[command(subcommand)]
     Store(verbs::store::Verb),
+    /// Remove a scheduler, or recover lost ones
+    #[command(subcommand)]
+    Scheduler(verbs::scheduler::SchedulerCommand),
     /// Show or change settings of the running cluster
     #[command(subcommand)]
     Config(verbs::cluster_config::Verb),
@@ -71,6 +72,8 @@ enum ShellVerb {
         /// Text to print
         words: Vec<String>,
     },
+    /// Clear the screen, as Ctrl-L does
+    Clear,
     /// Exit the shell; an open transaction is rolled back
     #[command(alias = "quit")]
     Exit,
@@ -90,8 +93,12 @@ impl ShellVerb {
             ShellVerb::Cluster(verb) => verb.run(context).await,
             ShellVerb::Store(verb) => verbs::store::run(context, verb).await,
             ShellVerb::Config(verb) => verbs::cluster_config::run(context, verb).await,
+            ShellVerb::Scheduler(verb) => verbs::scheduler::run(context, verb).await,
             // Handled by `Shell::command`.
-            ShellVerb::Timing { .. } | ShellVerb::Echo { .. } | ShellVerb::Exit => Ok(()),
+            ShellVerb::Timing { .. }
+            | ShellVerb::Echo { .. }
+            | ShellVerb::Clear
+            | ShellVerb::Exit => Ok(()),
         }
     }
 }
@@ -108,52 +115,37 @@ struct Shell<'a> {
     /// The prompt without an open transaction.
     cluster_prompt: String,
     timing: bool,
+    /// Stdin is not a terminal.
+    is_script: bool,
+    input: Rc<Input>,
+    /// One listener for the whole session, so that no Ctrl-C between two commands is missed.
+    ctrl_c: Signal,
+    /// Ctrl-C has ended a command of the current line.
+    is_interrupted: bool,
 }
 
 /// Reads and runs lines until the end of input or `exit`. Returns the outcome of the last command,
 /// so that a script on stdin has an exit code.
-pub(crate) fn run(runtime: &Runtime, context: Context) -> Result<(), Failure> {
-    let mut shell = Shell { runtime, context, cluster_prompt: String::new(), timing: false };
-    shell.connect();
-    let mut editor = editor()?;
-    let history = history_file();
-    if let Some(path) = &history {
-        // The file does not exist before the first session.
-        let _ = editor.load_history(path);
-    }
+pub(crate) fn run(runtime: &Runtime, mut context: Context) -> Result<(), Failure> {
+    let ctrl_c = runtime.block_on(async { signal(SignalKind::interrupt()) });
+    let input = Rc::new(Input::open(Completion::new(&Line::command()))?);
+    context.editor = Some(input.clone());
     let is_script = !std::io::stdin().is_terminal();
+    let mut shell = Shell {
+        runtime,
+        context,
+        cluster_prompt: String::new(),
+        timing: false,
+        is_script,
+        input,
+        ctrl_c: ctrl_c.map_err(Failure::io("cannot listen for Ctrl-C"))?,
+        is_interrupted: false,
+    };
     let reacted = is_script.then(|| exit_if_blocked(runtime));
-    let mut last = Ok(());
-    loop {
-        match editor.readline(&shell.prompt()) {
-            Ok(line) => {
-                let _ = editor.add_history_entry(&line);
-                match shell.line(&line) {
-                    Ok(Next::Continue) => last = Ok(()),
-                    Ok(Next::Exit) => break,
-                    Err(failure) => {
-                        note(&format!("error: {failure}"));
-                        let is_interrupted = matches!(failure, Failure::Interrupted);
-                        last = Err(failure);
-                        if is_script && is_interrupted {
-                            break;
-                        }
-                    }
-                }
-            }
-            Err(ReadlineError::Interrupted) => {}
-            Err(ReadlineError::Eof) => break,
-            Err(error) => {
-                last = Err(Failure::Input(error.to_string()));
-                break;
-            }
-        }
-    }
+    let last = shell.connect().and_then(|()| shell.run_lines());
     drop(reacted);
     runtime.block_on(verbs::txn::end_session(&mut shell.context));
-    if let Some(path) = &history
-        && let Err(error) = save_history(&mut editor, path)
-    {
+    if let Err(error) = shell.input.save_history() {
         note(&format!("the history was not saved: {error}"));
     }
     match last {
@@ -172,13 +164,40 @@ fn interrupted(is_commit: bool) -> Failure {
 }
 
 impl Shell<'_> {
-    /// Connects, and prints the cluster id. The shell also starts if this fails.
-    fn connect(&mut self) {
+    /// Prints errors, and returns the outcome of the last line.
+    fn run_lines(&mut self) -> Result<(), Failure> {
+        let report = |failure: &Failure| note(&format!("error: {failure}"));
+        let mut last = Ok(());
+        while let Some(line) = self.input.next_line(&self.prompt()).inspect_err(report)? {
+            last = match self.line(&line).inspect_err(report) {
+                Ok(Next::Exit) => break,
+                outcome => outcome.map(drop),
+            };
+            let is_pending = self.ctrl_c.recv().now_or_never().is_some();
+            if std::mem::take(&mut self.is_interrupted)
+                || is_pending
+                || matches!(last, Err(Failure::Interrupted))
+            {
+                if self.is_script {
+                    return last.and(Err(Failure::Interrupted));
+                }
+                self.input.discard_pending().inspect_err(report)?;
+            }
+        }
+        last
+    }
+
+    /// Connects, and prints the cluster id. The shell also starts if this fails, except for a
+    /// script that is interrupted.
+    fn connect(&mut self) -> Result<(), Failure> {
         let status = self.runtime.block_on(async {
-            let client = self.context.client().await?;
-            Ok::<_, Failure>(client.status().await?)
+            tokio::select! {
+                status = async { Ok(self.context.client().await?.status().await?) } => status,
+                _ = self.ctrl_c.recv() => Err(Failure::Interrupted),
+            }
         });
         self.cluster_prompt = match status {
+            Err(Failure::Interrupted) if self.is_script => return Err(Failure::Interrupted),
             Ok(status) => {
                 let up = status.stores.iter().filter(|store| store.is_up()).count();
                 note(&format!(
@@ -193,6 +212,7 @@ impl Shell<'_> {
                 "(not connected)> ".to_owned()
             }
         };
+        Ok(())
     }
 
     fn prompt(&self) -> String {
@@ -207,9 +227,9 @@ impl Shell<'_> {
             if let Err(failure) = &outcome
                 && is_begin
                 && self.context.txn.is_none()
-                && !std::io::stdin().is_terminal()
+                && !matches!(failure, Failure::Interrupted)
             {
-                // A script continues with the next line, whose writes must not go to raw data.
+                // The next line may be waiting already, and its writes must not go to raw data.
                 self.context.txn = Some(OpenTxn::not_started(failure));
             }
             if let Next::Exit = outcome? {
@@ -220,7 +240,11 @@ impl Shell<'_> {
     }
 
     fn parse_and_run(&mut self, words: Vec<String>) -> Result<Next, Failure> {
-        match Line::try_parse_from(words) {
+        if words == ["help", "options"] {
+            return print_line(help::options().trim_end());
+        }
+        let matches = help::shorten(Line::command()).try_get_matches_from(words);
+        match matches.and_then(|matches| Line::from_arg_matches(&matches)) {
             Ok(line) => self.command(line),
             Err(error) => {
                 let _ = error.print();
@@ -240,27 +264,26 @@ impl Shell<'_> {
                 self.timing = matches!(switch, Switch::On);
                 return Ok(Next::Continue);
             }
-            ShellVerb::Echo { words } => {
-                let mut stdout = std::io::stdout().lock();
-                writeln!(stdout, "{}", words.join(" ")).map_err(Failure::io("stdout"))?;
-                return Ok(Next::Continue);
-            }
+            ShellVerb::Echo { words } => return print_line(&words.join(" ")),
+            ShellVerb::Clear => return self.input.clear_screen().map(|()| Next::Continue),
             verb => verb,
         };
+        // Ctrl-C since the last command.
+        if self.ctrl_c.recv().now_or_never().is_some() {
+            return Err(Failure::Interrupted);
+        }
         let is_commit = matches!(verb, ShellVerb::Txn(TxnVerb::Commit));
         let global = inherit(line.global, &self.context.options);
         #[expect(clippy::disallowed_methods, reason = "for `timing on`")]
         let started = Instant::now();
         let outcome = self.runtime.block_on(async {
-            // Connects the shell's own context, so that later lines use the same connection.
-            tokio::select! {
-                connected = self.context.client() => drop(connected?),
-                _ = tokio::signal::ctrl_c() => return Err(Failure::Interrupted),
-            }
             let mut context = self.context.for_line(global);
             let outcome = tokio::select! {
                 outcome = verb.run(&mut context) => outcome,
-                _ = tokio::signal::ctrl_c() => Err(interrupted(is_commit)),
+                _ = self.ctrl_c.recv() => {
+                    self.is_interrupted = true;
+                    Err(interrupted(is_commit))
+                }
             };
             if let Err(failure) = &outcome
                 && let Some(open) = context.txn.take()
@@ -294,29 +317,8 @@ fn inherit(line: GlobalOptions, shell: &GlobalOptions) -> GlobalOptions {
     }
 }
 
-fn editor() -> Result<Editor<Completion, FileHistory>, Failure> {
-    let config = Config::builder().history_ignore_space(true).auto_add_history(false).build();
-    let mut editor =
-        Editor::with_config(config).map_err(|error| Failure::Input(error.to_string()))?;
-    editor.set_helper(Some(Completion::new(&Line::command())));
-    Ok(editor)
-}
-
-fn history_file() -> Option<PathBuf> {
-    let dir = dirs::state_dir()?;
-    std::fs::create_dir_all(&dir).ok()?;
-    Some(dir.join("history"))
-}
-
-/// Writes the history so that only its owner can read it.
-fn save_history(
-    editor: &mut Editor<Completion, FileHistory>,
-    path: &PathBuf,
-) -> Result<(), ReadlineError> {
-    use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
-    let file = std::fs::OpenOptions::new().create(true).append(true).mode(0o600).open(path)?;
-    file.set_permissions(std::fs::Permissions::from_mode(0o600))?;
-    editor.save_history(path)
+fn print_line(text: &str) -> Result<Next, Failure> {
+    writeln!(std::io::stdout(), "{text}").map(|()| Next::Continue).map_err(Failure::io("stdout"))
 }
 
 #[cfg(test)]

@@ -17,7 +17,10 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure> {
-    if let Some(txn) = &context.txn {
+    // One whose `begin` has failed is replaced.
+    if let Some(txn) = &context.txn
+        && !matches!(txn, OpenTxn::Failed { start_ts: 0, .. })
+    {
         let start_ts = txn.timestamp();
         let reason = format!("the transaction {start_ts} is open: `commit` or `rollback` first");
         return Err(Failure::Usage(reason));
