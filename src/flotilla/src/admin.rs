@@ -8,11 +8,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use client::Error;
+use proto::flotillapb::gc_request::Change;
 use proto::flotillapb::operations_client::OperationsClient;
 use proto::flotillapb::{
     AddOperatorResponse, BalanceResponse, CancelOperatorResponse, ChangeStoreResponse,
-    ConfigResponse, GcResponse, ListOperatorsResponse, ListRegionsResponse, ListStoresResponse,
-    RecoverSchedulerResponse, RemoveMemberResponse,
+    ConfigResponse, GcRequest, GcResponse, ListOperatorsResponse, ListRegionsResponse,
+    ListStoresResponse, RecoverSchedulerResponse, RemoveMemberResponse,
 };
 use proto::metapb::{Peer, Region};
 use proto::pdpb::pd_client::PdClient;
@@ -141,6 +142,17 @@ impl Admin {
         let answer = answer.await.map_err(Error::Unreachable)?.into_inner();
         check(answer.header.as_ref())?;
         Ok(answer.ids)
+    }
+
+    /// Asks for the state of garbage collection, and for a change if there is one.
+    pub(crate) async fn gc(&self, change: Option<Change>) -> Result<GcResponse, Failure> {
+        let request = &GcRequest { header: self.header(), change, idle: false };
+        self.call(|mut client: Operations| async move { client.gc(request.clone()).await }).await
+    }
+
+    /// The same schedulers, with another time limit for the attempts of a call.
+    pub(crate) fn with_time_limit(self, timeout: Duration) -> Admin {
+        Admin { timeout, ..self }
     }
 
     fn endpoints(&self) -> MutexGuard<'_, Vec<String>> {

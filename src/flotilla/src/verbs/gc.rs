@@ -11,7 +11,7 @@ use client::ClusterStatus;
 use client::core::txn::{LOGICAL_BITS, physical_ms};
 use proto::flotillapb::barriers::Barrier;
 use proto::flotillapb::gc_request::{Change, SetBarrier};
-use proto::flotillapb::{ConfigItem, ConfigRequest, GcRequest, GcResponse, RaftRole};
+use proto::flotillapb::{ConfigItem, ConfigRequest, GcResponse, RaftRole};
 use serde_json::json;
 
 use super::{format, wait};
@@ -81,13 +81,7 @@ pub(crate) async fn run(context: &mut Context, verb: Verb) -> Result<(), Failure
 
 /// Asks the scheduler for the state of garbage collection, and for a change if there is one.
 async fn request(context: &mut Context, change: Option<Change>) -> Result<GcResponse, Failure> {
-    let admin = context.admin().await?;
-    let request = GcRequest { header: admin.header(), change, idle: false };
-    let call = |mut client: Operations| {
-        let request = request.clone();
-        async move { client.gc(request).await }
-    };
-    admin.call(call).await
+    context.admin().await?.gc(change).await
 }
 
 async fn status(context: &mut Context) -> Result<(), Failure> {

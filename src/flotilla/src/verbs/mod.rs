@@ -2,6 +2,7 @@
 //! them.
 
 mod append;
+mod backup;
 mod balance;
 mod cas;
 pub(crate) mod cert;
@@ -71,6 +72,9 @@ pub(crate) enum DataVerb {
     Load(load::Args),
     /// Print all raw data as JSON lines, which `load` reads
     Export(export::Args),
+    /// Save, verify and restore backups of all data
+    #[command(subcommand)]
+    Backup(backup::Verb),
     /// Show the state of the cluster; exit code 7 if it is not healthy
     Status,
 }
@@ -98,6 +102,7 @@ impl DataVerb {
             DataVerb::Txn(args) => txn::script::run(context, args).await,
             DataVerb::Mvcc(args) => mvcc::run(context, args).await,
             DataVerb::Load(args) => load::run(context, args).await,
+            DataVerb::Backup(verb) => backup::run(context, verb).await,
             DataVerb::Export(args) => export::run(context, args).await,
             DataVerb::Status => status::run(context).await,
         }
@@ -112,6 +117,7 @@ impl DataVerb {
             DataVerb::Cas(_) => Some("cas"),
             DataVerb::Ttl(_) => Some("ttl"),
             DataVerb::Load(_) => Some("load"),
+            DataVerb::Backup(_) => Some("backup"),
             DataVerb::Export(_) => Some("export"),
             DataVerb::Txn(_) => Some("txn"),
             DataVerb::Get(_)

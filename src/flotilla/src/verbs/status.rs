@@ -13,7 +13,7 @@ use proto::flotillapb::{
 use serde_json::{Value, json};
 
 use super::region::silent_peers::{describe, lost_entries, silent_peers};
-use super::{format, members, recover, security_warnings, store};
+use super::{backup, format, members, recover, security_warnings, store};
 use crate::admin::{Admin, Operations};
 use crate::context::Context;
 use crate::failure::Failure;
@@ -36,7 +36,10 @@ pub(crate) async fn run(context: &mut Context) -> Result<(), Failure> {
         true => Summary { status: client.status().await?, scheduler },
         false => Summary::of_schedulers(&client, scheduler).await?,
     };
-    let problems = summary.problems();
+    let mut problems = summary.problems();
+    if !summary.status.regions.is_empty() {
+        problems.extend(backup::unfinished_restores(&admin.gc(None).await?));
+    }
     let warnings = security_warnings::collect(&summary.status, &admin.security).await;
     match context.output.format {
         OutputFormat::Json | OutputFormat::Jsonl => {

@@ -3,6 +3,7 @@
 
 mod access;
 mod admin;
+mod backup;
 mod bank;
 mod benchmark;
 mod caller_limits;
@@ -22,6 +23,7 @@ mod repair;
 mod scheduler_members;
 mod schedulers;
 mod storm;
+mod terminal;
 mod tls;
 mod transactions;
 mod verbs;

@@ -3,6 +3,7 @@
 use client::core::txn::physical_ms;
 use scheduler::overview::Overview;
 
+use crate::verbs::backup::unfinished_restores;
 use crate::verbs::doctor::facts::{Cluster, Facts};
 use crate::verbs::format;
 use crate::verbs::security_warnings::expiry_at;
@@ -18,6 +19,7 @@ pub(in crate::verbs::doctor) fn notes(facts: &Facts) -> Vec<String> {
         notes
             .extend(answering.filter_map(|row| returned(row.store.id, cluster.overview.as_ref()?)));
         notes.extend(barrier(cluster));
+        notes.extend(cluster.gc.iter().flat_map(unfinished_restores));
     }
     let ends =
         facts.servers().map(|server| (&*server.name, server.metric("certificate_expiry_seconds")));

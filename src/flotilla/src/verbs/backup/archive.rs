@@ -1,0 +1,309 @@
+//! The format of a backup file, as `docs/backup.md` specifies it: a header, compressed blocks of
+//! entries, and an end with the totals.
+//!
+//! Each frame ends with a checksum of the file so far, so a missing, repeated or moved frame is
+//! found like a changed byte. Reader and writer hold one block in memory. Tests:
+//! `archive/tests.rs`.
+
+use std::io::{self, ErrorKind, Read, Write};
+
+use bytes::{Buf, BufMut, Bytes};
+use client::{Entry, RawCf};
+use crc32fast::Hasher;
+use flate2::Compression;
+use flate2::read::ZlibDecoder;
+use flate2::write::ZlibEncoder;
+use proto::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+
+const MAGIC: &[u8; 16] = b"FLOTILLA BACKUP\n";
+const VERSION: u32 = 1;
+const HEADER_FRAME: u8 = b'H';
+const END_FRAME: u8 = b'E';
+
+/// Most bytes of a frame's payload, before and after compression.
+const PAYLOAD_BYTES_MAX: usize = 8 << 20;
+/// A block ends when it has reached this size or this many entries. It is restored as one write.
+const BLOCK_BYTES: usize = 512 << 10;
+const BLOCK_ENTRIES: usize = 1024;
+
+/// The separate sets of keys of a cluster, in the order of the file. Transactional data are first,
+/// so that garbage collection is held back only while they are read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Section {
+    Transactional,
+    Raw,
+    RawLock,
+    RawWrite,
+}
+
+impl Section {
+    pub(super) const ALL: [Section; 4] =
+        [Section::Transactional, Section::Raw, Section::RawLock, Section::RawWrite];
+
+    pub(super) fn name(self) -> &'static str {
+        ["transactional", "raw", "raw_lock", "raw_write"][self as usize]
+    }
+
+    pub(super) fn raw_cf(self) -> Option<RawCf> {
+        [None, Some(RawCf::Default), Some(RawCf::Lock), Some(RawCf::Write)][self as usize]
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Header {
+    pub(super) cluster_id: u64,
+    /// The timestamp at which the save began. With the cluster id it identifies the backup.
+    pub(super) created: u64,
+    /// The timestamp of the transactional data.
+    pub(super) timestamp: u64,
+    /// Of all keys; empty for a whole cluster.
+    pub(super) prefix: Bytes,
+}
+
+impl Header {
+    /// Whether both are backups of the same keys of one cluster.
+    pub(super) fn has_same_source(&self, other: &Header) -> bool {
+        self.cluster_id == other.cluster_id && self.prefix == other.prefix
+    }
+}
+
+/// The contents of one section, independent of regions, blocks and expiry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Totals {
+    pub(super) keys: u64,
+    /// Of keys and values.
+    pub(super) bytes: u64,
+    pub(super) checksum: u32,
+}
+
+/// The part of a file that has been read or written.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Summary {
+    pub(super) header: Header,
+    /// By section.
+    pub(super) totals: [Totals; 4],
+    pub(super) last_key: Option<(Section, Bytes)>,
+    pub(super) file_bytes: u64,
+    file_checksum: u32,
+}
+
+impl Summary {
+    pub(super) fn keys(&self) -> u64 {
+        self.totals.iter().map(|totals| totals.keys).sum()
+    }
+
+    pub(super) fn data_bytes(&self) -> u64 {
+        self.totals.iter().map(|totals| totals.bytes).sum()
+    }
+
+    /// Returns the checksum that ends the frame.
+    fn add_frame(&mut self, head: &[u8], payload: &[u8]) -> [u8; 4] {
+        self.file_bytes += (head.len() + payload.len() + 4) as u64;
+        self.file_checksum = crc(self.file_checksum, &[head, payload]);
+        self.file_checksum.to_be_bytes()
+    }
+
+    /// `None` if the entry is out of order or could not be restored.
+    fn add_entry(&mut self, section: Section, entry: &Entry) -> Option<()> {
+        let Entry { key, value, .. } = entry;
+        let previous = self.last_key.replace((section, key.clone()));
+        let totals = &mut self.totals[section as usize];
+        totals.keys += 1;
+        totals.bytes += (key.len() + value.len()) as u64;
+        totals.checksum = crc(totals.checksum, &[&length(key), key, &length(value), value]);
+        let fits = (1..=KEY_BYTES_MAX).contains(&key.len()) && value.len() <= VALUE_BYTES_MAX;
+        (fits && previous < self.last_key && key.starts_with(&self.header.prefix)).then_some(())
+    }
+
+    fn end_payload(&self) -> Vec<u8> {
+        let mut payload = Vec::new();
+        for totals in &self.totals {
+            payload.put_u64(totals.keys);
+            payload.put_u64(totals.bytes);
+            payload.put_u32(totals.checksum);
+        }
+        payload
+    }
+}
+
+fn crc(so_far: u32, parts: &[&[u8]]) -> u32 {
+    let mut hasher = Hasher::new_with_initial(so_far);
+    parts.iter().for_each(|part| hasher.update(part));
+    hasher.finalize()
+}
+
+fn length(bytes: &[u8]) -> [u8; 4] {
+    (bytes.len() as u32).to_be_bytes()
+}
+
+pub(super) struct Writer<W> {
+    output: W,
+    pub(super) summary: Summary,
+}
+
+impl<W: Write> Writer<W> {
+    pub(super) fn start(mut output: W, header: Header) -> io::Result<Writer<W>> {
+        output.write_all(MAGIC)?;
+        let mut payload = VERSION.to_be_bytes().to_vec();
+        payload.put_u64(header.cluster_id);
+        payload.put_u64(header.created);
+        payload.put_u64(header.timestamp);
+        payload.put_slice(&header.prefix);
+        let summary = Summary { header, file_bytes: MAGIC.len() as u64, ..Summary::default() };
+        let mut writer = Writer { output, summary };
+        writer.frame(HEADER_FRAME, &payload)?;
+        Ok(writer)
+    }
+
+    /// Continues a file; `output` is positioned after the part that `summary` describes.
+    pub(super) fn resume(output: W, summary: Summary) -> Writer<W> {
+        Writer { output, summary }
+    }
+
+    pub(super) fn append(&mut self, section: Section, entries: &[Entry]) -> io::Result<()> {
+        let mut block = Vec::new();
+        for (count, entry) in (1..).zip(entries) {
+            let invalid = || io::Error::other("a store sent a key out of order or beyond a limit");
+            self.summary.add_entry(section, entry).ok_or_else(invalid)?;
+            for field in [&entry.key, &entry.value] {
+                block.put_slice(&length(field));
+                block.put_slice(field);
+            }
+            block.put_u64(entry.expires_at_ms);
+            if block.len() >= BLOCK_BYTES || count % BLOCK_ENTRIES == 0 || count == entries.len() {
+                let mut encoder = ZlibEncoder::new(Vec::new(), Compression::fast());
+                encoder.write_all(&block)?;
+                self.frame(section as u8, &encoder.finish()?)?;
+                block.clear();
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn finish(&mut self) -> io::Result<()> {
+        self.frame(END_FRAME, &self.summary.end_payload())
+    }
+
+    fn frame(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {
+        let head = [&[kind][..], &length(payload)].concat();
+        let checksum = self.summary.add_frame(&head, payload);
+        self.output.write_all(&[&head, payload, &checksum].concat())
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ReadError {
+    #[error("not a backup of Flotilla")]
+    NoBackup,
+    #[error("the backup has format {0}; this release reads format {VERSION}")]
+    Version(u32),
+    #[error("the backup is incomplete: it was cut off, or its save did not finish")]
+    Incomplete,
+    #[error("the backup is damaged in the frame at byte {0}: {1}")]
+    Damaged(u64, &'static str),
+    #[error(transparent)]
+    Io(io::Error),
+}
+
+impl From<io::Error> for ReadError {
+    fn from(error: io::Error) -> ReadError {
+        match error.kind() {
+            ErrorKind::UnexpectedEof => ReadError::Incomplete,
+            _ => ReadError::Io(error),
+        }
+    }
+}
+
+pub(super) struct Block {
+    pub(super) section: Section,
+    pub(super) entries: Vec<Entry>,
+}
+
+pub(super) struct Reader<R> {
+    input: R,
+    pub(super) summary: Summary,
+}
+
+impl<R: Read> Reader<R> {
+    /// Reads the header.
+    pub(super) fn start(mut input: R) -> Result<Reader<R>, ReadError> {
+        let mut magic = Vec::new();
+        let file_bytes = input.by_ref().take(MAGIC.len() as u64).read_to_end(&mut magic)? as u64;
+        if !MAGIC.starts_with(&magic) {
+            return Err(ReadError::NoBackup);
+        }
+        let mut reader = Reader { input, summary: Summary { file_bytes, ..Summary::default() } };
+        let (kind, mut payload) = reader.frame()?;
+        match (kind, payload.try_get_u32()) {
+            (HEADER_FRAME, Ok(version)) if version != VERSION => Err(ReadError::Version(version)),
+            (HEADER_FRAME, Ok(_)) if payload.len() >= 3 * size_of::<u64>() => {
+                let [cluster_id, created, timestamp] = std::array::from_fn(|_| payload.get_u64());
+                reader.summary.header = Header { cluster_id, created, timestamp, prefix: payload };
+                Ok(reader)
+            }
+            _ => Err(ReadError::Damaged(file_bytes, "it is no header")),
+        }
+    }
+
+    /// `None` at the end of a complete file.
+    pub(super) fn next_block(&mut self) -> Result<Option<Block>, ReadError> {
+        let at = self.summary.file_bytes;
+        let (kind, payload) = self.frame()?;
+        if kind != END_FRAME {
+            let block = self.block(kind, &payload);
+            block.map(Some).ok_or(ReadError::Damaged(at, "it is no valid block"))
+        } else if payload != self.summary.end_payload() {
+            Err(ReadError::Damaged(at, "its totals differ from the data"))
+        } else if self.input.read(&mut [0])? > 0 {
+            Err(ReadError::Damaged(at, "data follow the end"))
+        } else {
+            Ok(None)
+        }
+    }
+
+    fn frame(&mut self) -> Result<(u8, Bytes), ReadError> {
+        let at = self.summary.file_bytes;
+        let (mut head, mut checksum) = ([0; 5], [0; 4]);
+        self.input.read_exact(&mut head)?;
+        let [kind, length @ ..] = head;
+        let length = u32::from_be_bytes(length) as usize;
+        if length > PAYLOAD_BYTES_MAX {
+            return Err(ReadError::Damaged(at, "it is too long"));
+        }
+        let mut payload = vec![0; length];
+        self.input.read_exact(&mut payload)?;
+        self.input.read_exact(&mut checksum)?;
+        if self.summary.add_frame(&head, &payload) != checksum {
+            return Err(ReadError::Damaged(at, "its checksum is wrong"));
+        }
+        Ok((kind, payload.into()))
+    }
+
+    fn block(&mut self, kind: u8, payload: &[u8]) -> Option<Block> {
+        let section = *Section::ALL.get(usize::from(kind))?;
+        let mut plain = Vec::new();
+        ZlibDecoder::new(payload)
+            .take(PAYLOAD_BYTES_MAX as u64 + 1)
+            .read_to_end(&mut plain)
+            .ok()?;
+        if plain.len() > PAYLOAD_BYTES_MAX {
+            return None;
+        }
+        let (mut rest, mut entries) = (Bytes::from(plain), Vec::new());
+        while !rest.is_empty() && entries.len() < BLOCK_ENTRIES {
+            let (key, value) = (take_field(&mut rest)?, take_field(&mut rest)?);
+            let entry = Entry { key, value, expires_at_ms: rest.try_get_u64().ok()? };
+            self.summary.add_entry(section, &entry)?;
+            entries.push(entry);
+        }
+        rest.is_empty().then_some(Block { section, entries })
+    }
+}
+
+fn take_field(rest: &mut Bytes) -> Option<Bytes> {
+    let length = rest.try_get_u32().ok()? as usize;
+    (length <= rest.len()).then(|| rest.split_to(length))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,73 @@
+//! `backup save|verify|restore`: all data of a cluster in one file.
+//!
+//! A backup holds keys and values, and nothing about regions or stores. It is read and written with
+//! the calls of a client, which follow splits and leaders and resolve locks.
+//!
+//! Invariants:
+//! 1. A file gets its name only when it is complete and synced ([`files`]).
+//! 2. A restore checks the whole file before its first write ([`verify`]).
+//! 3. From before that write until after the last one, the cluster is marked ([`barriers`]).
+//!
+//! Tests: `tests/processes/backup/`.
+
+mod archive;
+mod barriers;
+mod files;
+mod pages;
+mod report;
+mod restore;
+mod save;
+mod verify;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+pub(super) use barriers::unfinished_restores;
+use client::{Client, Settings};
+
+use crate::admin::Admin;
+use crate::context::Context;
+use crate::failure::Failure;
+
+/// Replaces the default of `--timeout`, which is shorter than the life of a dead client's locks.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Verb {
+    /// Save raw and transactional data while clients write
+    Save(save::Args),
+    /// Check that a backup is complete and undamaged; needs no cluster
+    Verify {
+        /// A backup, or a directory, whose newest backup is checked
+        path: PathBuf,
+    },
+    /// Check a backup, then write it into an empty cluster of any shape
+    Restore(restore::Args),
+}
+
+pub(super) async fn run(context: &mut Context, verb: Verb) -> Result<(), Failure> {
+    match verb {
+        Verb::Save(args) => {
+            let (client, admin, _) = connect(context).await?;
+            Box::pin(save::run(context, &client, &admin, args)).await
+        }
+        Verb::Verify { path } => {
+            let backup = verify::open(&path).await?;
+            report::print(&context.output, &backup.path, &backup.summary)
+        }
+        Verb::Restore(args) => {
+            // Asks nothing, but refuses an empty list of endpoints.
+            context.confirm(true, "")?;
+            let (client, admin, timeout) = connect(context).await?;
+            Box::pin(restore::Target { client, admin, timeout }.run(&context.output, args)).await
+        }
+    }
+}
+
+/// Connections, and the time limit of each of their operations.
+async fn connect(context: &mut Context) -> Result<(Client, Admin, Duration), Failure> {
+    let (defaults, timeout) = (Settings::default(), context.options.timeout);
+    let budget = if timeout == defaults.budget { DEFAULT_TIMEOUT } else { timeout };
+    let client = context.client().await?.with_settings(Settings { budget, ..defaults });
+    Ok((client, context.admin().await?.with_time_limit(budget), budget))
+}

@@ -1,0 +1,74 @@
+//! The progress bar of the backup verbs, and the description of a backup that they print.
+
+use std::path::Path;
+
+use indicatif::{ProgressBar, ProgressStyle};
+use serde_json::json;
+
+use super::archive::{Section, Summary};
+use crate::escape::show;
+use crate::failure::Failure;
+use crate::output::Output;
+use crate::timestamp_arg;
+use crate::verbs::{format, wait};
+
+/// A bar on a terminal, which is removed when it is dropped.
+pub(super) struct Progress(ProgressBar);
+
+impl Progress {
+    /// `length` may be an estimate.
+    pub(super) fn new(action: &'static str, length: u64) -> Progress {
+        let style =
+            ProgressStyle::with_template("{prefix} {bar:32} {percent:>3}%  {msg}  {elapsed}");
+        let bar = wait::progress_bar(length.max(1)).with_prefix(action);
+        Progress(bar.with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar())))
+    }
+
+    /// Never shows 100 %: only the result says that the work is complete.
+    pub(super) fn set(&self, position: u64, keys: u64) {
+        self.0.set_position(position.min(self.0.length().unwrap_or(0).saturating_mul(99) / 100));
+        self.0.set_message(format!("{} keys", format::count(keys)));
+    }
+}
+
+impl Drop for Progress {
+    fn drop(&mut self) {
+        self.0.finish_and_clear();
+    }
+}
+
+/// A path that is safe to print on a terminal.
+pub(super) fn shown(path: &Path) -> String {
+    show(path.as_os_str().as_encoded_bytes())
+}
+
+pub(super) fn print(output: &Output, path: &Path, summary: &Summary) -> Result<(), Failure> {
+    let header = &summary.header;
+    let time = timestamp_arg::show(header.timestamp);
+    let mut fields = vec![
+        ("file", shown(path)),
+        ("size", format::size(summary.file_bytes)),
+        ("cluster", header.cluster_id.to_string()),
+        ("as of", format!("{time} ({})", header.timestamp)),
+    ];
+    fields.extend((!header.prefix.is_empty()).then(|| ("prefix", show(&header.prefix))));
+    let mut json = json!({
+        "file": path.to_string_lossy(),
+        "file_bytes": summary.file_bytes,
+        "cluster_id": header.cluster_id.to_string(),
+        "timestamp": header.timestamp.to_string(),
+        "time": time,
+        "prefix": show(&header.prefix),
+    });
+    for (section, totals) in Section::ALL.into_iter().zip(summary.totals) {
+        let checksum = format!("{:08x}", totals.checksum);
+        if section <= Section::Raw || totals.keys > 0 {
+            let (keys, size) = (format::count(totals.keys), format::size(totals.bytes));
+            let unit = if totals.keys == 1 { "key" } else { "keys" };
+            fields.push((section.name(), format!("{keys} {unit}, {size}, checksum {checksum}")));
+        }
+        json[section.name()] =
+            json!({ "keys": totals.keys, "bytes": totals.bytes, "checksum": checksum });
+    }
+    output.fields(&fields, &json)
+}

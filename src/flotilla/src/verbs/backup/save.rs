@@ -1,0 +1,173 @@
+//! `backup save`: reads one section after the other into a partial file, then publishes it.
+
+use std::fs::File;
+use std::path::PathBuf;
+
+use clap::builder::NonEmptyStringValueParser;
+use client::{Client, ScanOptions};
+use proto::flotillapb::ListRegionsRequest;
+
+use super::archive::{Header, Reader, Section, Summary, Writer};
+use super::barriers::{SnapshotHold, unfinished_restores};
+use super::files::PartialFile;
+use super::pages::Pages;
+use super::report::{self, Progress, shown};
+use crate::admin::{Admin, Operations};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::output::note;
+use crate::timestamp_arg::{self, TimestampArg};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// A file, or a directory (one that exists, or with a final /), which gets a new file each time
+    path: PathBuf,
+    /// Only keys with this prefix
+    #[arg(long, short, value_parser = NonEmptyStringValueParser::new())]
+    prefix: Option<String>,
+    /// Transactional data as of this time: '5m ago', a time, or a timestamp [default: now]
+    #[arg(long, value_name = "TIME", value_parser = timestamp_arg::parse)]
+    at: Option<TimestampArg>,
+    /// Continue an interrupted save, if there is one, as of its time
+    #[arg(long, conflicts_with = "at")]
+    resume: bool,
+    /// Replace the file even if it is not an earlier backup of the same cluster and prefix
+    #[arg(long)]
+    overwrite: bool,
+}
+
+pub(super) async fn run(
+    context: &Context,
+    client: &Client,
+    admin: &Admin,
+    args: Args,
+) -> Result<(), Failure> {
+    let prefix = context.key(args.prefix.as_deref().unwrap_or_default())?;
+    if let Some(problem) = unfinished_restores(&admin.gc(None).await?).pop() {
+        return Err(Failure::Unhealthy(format!("nothing was saved: {problem}")));
+    }
+    let created = client.timestamp().await?;
+    let timestamp = args.at.map_or(Ok(created), |at| at.timestamp(created));
+    let timestamp = timestamp.map_err(|why| Failure::Usage(format!("--at: {why}")))?;
+    let header = Header { cluster_id: client.cluster_id(), created, timestamp, prefix };
+    let partial = PartialFile::open(&args.path)?;
+    match (Save { client, admin, partial: &partial }).run(header, &args).await {
+        Ok((path, summary)) => report::print(&context.output, &path, &summary),
+        Err(failure) => {
+            // A full disk gets its space back, and data whose sync has failed are not continued.
+            if matches!(failure, Failure::Io { .. }) || partial.is_empty() {
+                partial.remove();
+            } else {
+                let path = shown(&partial.path);
+                note(&format!("{path} is unfinished: save again, or continue it with --resume"));
+            }
+            Err(failure)
+        }
+    }
+}
+
+struct Save<'a> {
+    client: &'a Client,
+    admin: &'a Admin,
+    partial: &'a PartialFile,
+}
+
+impl<'a> Save<'a> {
+    async fn run(&self, header: Header, args: &Args) -> Result<(PathBuf, Summary), Failure> {
+        if !args.overwrite {
+            self.partial.check_replacement(&header)?;
+        }
+        let saved = if args.resume { self.saved_part().await } else { None };
+        let mut writer = self.writer(header, saved)?;
+        if let Err(failure) = self.copy_sections(&mut writer).await {
+            if writer.summary.keys() == 0 {
+                self.partial.truncate(0).map_err(self.write_failure())?;
+            }
+            return Err(failure);
+        }
+        writer.finish().map_err(self.write_failure())?;
+        let path = self.partial.publish(&writer.summary.header).map_err(self.write_failure())?;
+        Ok((path, writer.summary))
+    }
+
+    fn write_failure(&self) -> impl FnOnce(std::io::Error) -> Failure {
+        Failure::io(format!("cannot write {}", shown(&self.partial.path)))
+    }
+
+    /// The partial file up to its last intact block; `None` if it has none.
+    async fn saved_part(&self) -> Option<Summary> {
+        let (mut reader, mut intact) = (Reader::start(&*self.partial.file).ok()?, None);
+        while let Ok(Some(_)) = reader.next_block() {
+            intact = Some(reader.summary.clone());
+            // Lets Ctrl-C end the command.
+            tokio::task::yield_now().await;
+        }
+        intact
+    }
+
+    fn writer(&self, header: Header, saved: Option<Summary>) -> Result<Writer<&'a File>, Failure> {
+        let writer = match saved {
+            None => self.partial.truncate(0).and_then(|file| Writer::start(file, header)),
+            Some(saved) if saved.header.has_same_source(&header) => {
+                note(&format!("continuing after {} keys", saved.keys()));
+                self.partial.truncate(saved.file_bytes).map(|file| Writer::resume(file, saved))
+            }
+            Some(_) => {
+                let reason = "--resume: the interrupted save is of another cluster or prefix";
+                return Err(Failure::Usage(reason.to_owned()));
+            }
+        };
+        writer.map_err(self.write_failure())
+    }
+
+    async fn copy_sections(&self, writer: &mut Writer<&File>) -> Result<(), Failure> {
+        let estimate = self.estimated_bytes(&writer.summary.header).await?;
+        let first = writer.summary.last_key.as_ref().map_or(Section::Transactional, |last| last.0);
+        let mut hold = match first {
+            Section::Transactional => {
+                SnapshotHold::take(self.admin, &writer.summary.header).await?
+            }
+            _ => None,
+        };
+        let progress = Progress::new("saving", estimate);
+        for section in Section::ALL.into_iter().filter(|section| *section >= first) {
+            let copied = self.copy(section, writer, &progress).await;
+            if let Some(hold) = hold.take() {
+                hold.release(self.admin).await;
+            }
+            copied?;
+        }
+        Ok(())
+    }
+
+    async fn copy(
+        &self,
+        section: Section,
+        writer: &mut Writer<&File>,
+        progress: &Progress,
+    ) -> Result<(), Failure> {
+        let Summary { header, last_key, .. } = writer.summary.clone();
+        let saved = last_key.filter(|last| last.0 == section).map(|last| last.1);
+        let mut options = ScanOptions::prefix(header.prefix);
+        // Not the successor of the saved key, which may be too long for a bound.
+        options.start = saved.clone().unwrap_or(options.start);
+        let snapshot = self.client.snapshot(header.timestamp);
+        let mut pages = Pages::new(self.client, &snapshot, section, options);
+        while let Some(mut entries) = pages.next().await? {
+            entries.retain(|entry| Some(&entry.key) != saved.as_ref());
+            writer.append(section, &entries).map_err(self.write_failure())?;
+            progress.set(writer.summary.data_bytes(), writer.summary.keys());
+        }
+        Ok(())
+    }
+
+    /// The size of the regions as last reported, old versions included.
+    async fn estimated_bytes(&self, header: &Header) -> Result<u64, Failure> {
+        let range = ScanOptions::prefix(header.prefix.clone());
+        let (header, start_key, end_key) = (self.admin.header(), range.start, range.end);
+        let request = &ListRegionsRequest { header, start_key, end_key, ..Default::default() };
+        let list =
+            |mut client: Operations| async move { client.list_regions(request.clone()).await };
+        Ok(self.admin.call(list).await?.regions.iter().map(|view| view.approximate_bytes).sum())
+    }
+}

@@ -1,0 +1,115 @@
+//! What a backup holds: unusual keys and values, column families, expiry, a past time.
+
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use client::{Pair, ScanOptions, TxnOptions};
+use proto::kvrpcpb::{RawGetKeyTtlRequest, RawGetRequest, RawGetResponse, RawPutRequest};
+use proto::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+
+use super::{leader_of, start};
+use crate::harness::random::SeededRng;
+use crate::harness::{Cluster, patient};
+
+/// In key order.
+fn unusual_pairs(name: &'static str) -> Vec<Pair> {
+    let mut rng = SeededRng::new(1);
+    let large_bytes = if matches!(name, "default" | "txn") { VALUE_BYTES_MAX } else { 800 };
+    let large = (0..large_bytes / 8).flat_map(|_| rng.next_u64().to_be_bytes()).collect();
+    vec![
+        ("\0".into(), (0..=255).collect()),
+        ("empty".into(), Bytes::new()),
+        ("expires".into(), name.into()),
+        ("large".into(), large),
+        (vec![0xff; KEY_BYTES_MAX].into(), name.into()),
+    ]
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_kind_of_key_and_value_is_restored() {
+    let (source, target) = tokio::join!(Cluster::start(1), Cluster::start(1));
+    let (dir, client) = (source.dir.path(), source.client(patient()).await);
+    let families = [("default", 10_000), ("lock", 20_000), ("write", 30_000)];
+    for (cf, ttl) in families {
+        for (key, value) in unusual_pairs(cf) {
+            let (mut store, context) = leader_of(&client, &key).await.unwrap();
+            let (cf, ttl) = (cf.to_owned(), ttl * u64::from(key == "expires"));
+            let put = store.raw_put(RawPutRequest { context, key, value, cf, ttl, for_cas: false });
+            assert_eq!(put.await.unwrap().into_inner(), Default::default());
+        }
+    }
+    let mut txn = client.begin(TxnOptions::optimistic()).await.unwrap();
+    for (key, value) in unusual_pairs("txn") {
+        txn.put(key, value).await.unwrap();
+    }
+    txn.commit().await.unwrap();
+    let at = client.timestamp().await.unwrap();
+    let mut later = client.begin(TxnOptions::optimistic()).await.unwrap();
+    later.delete("empty").await.unwrap();
+    later.commit().await.unwrap();
+
+    let saved = start(&source, dir, &format!("backup save b --at {at}")).ok();
+    assert_eq!(start(&target, dir, "backup restore b").ok(), saved);
+
+    let client = target.client(patient()).await;
+    for (cf, ttl) in families {
+        for (key, value) in unusual_pairs(cf) {
+            let (mut store, context) = leader_of(&client, &key).await.unwrap();
+            let get = RawGetRequest { context: context.clone(), key: key.clone(), cf: cf.into() };
+            let found = store.raw_get(get).await.unwrap().into_inner();
+            assert!(found == RawGetResponse { value, ..Default::default() }, "{cf}, {key:?}");
+            let expected = if key == "expires" { ttl - 1000..ttl + 1000 } else { 0..1 };
+            let get = RawGetKeyTtlRequest { context, key, cf: cf.into() };
+            let left = store.raw_get_key_ttl(get).await.unwrap().into_inner().ttl;
+            assert!(expected.contains(&left), "{cf}: {left}, not {expected:?}");
+        }
+    }
+    let snapshot = client.snapshot(client.timestamp().await.unwrap());
+    assert!(snapshot.scan(ScanOptions::default()).collect().await.unwrap() == unusual_pairs("txn"));
+}
+
+/// A file as `docs/backup.md` specifies it. Entries are (section, key, expiry); values are `v`.
+fn documented_file(timestamp: u64, entries: &[(u8, &str, u64)]) -> Vec<u8> {
+    let header = [7, timestamp, timestamp].map(u64::to_be_bytes).concat();
+    let mut frames = vec![(b'H', [&[0, 0, 0, 1], &header[..]].concat())];
+    let mut end = Vec::new();
+    for section in 0..4 {
+        let (mut keys, mut pairs) = (0_u64, Vec::new());
+        for (_, key, expiry) in entries.iter().filter(|entry| entry.0 == section) {
+            let pair = [&[0, 0, 0, key.len() as u8], key.as_bytes(), b"\0\0\0\x01v"].concat();
+            let (plain, mut block) = ([&pair[..], &expiry.to_be_bytes()].concat(), Vec::new());
+            let mut encoder = flate2::read::ZlibEncoder::new(&plain[..], Default::default());
+            std::io::copy(&mut encoder, &mut block).expect("in memory");
+            frames.push((section, block));
+            pairs.extend(pair);
+            keys += 1;
+        }
+        end.extend([keys, pairs.len() as u64 - 8 * keys].map(u64::to_be_bytes).concat());
+        end.extend(crc32fast::hash(&pairs).to_be_bytes());
+    }
+    frames.push((b'E', end));
+    let (mut file, mut summed) = (b"FLOTILLA BACKUP\n".to_vec(), Vec::new());
+    for (kind, payload) in frames {
+        let frame = [&[kind][..], &(payload.len() as u32).to_be_bytes(), &payload].concat();
+        summed.extend(&frame);
+        file.extend(frame.into_iter().chain(crc32fast::hash(&summed).to_be_bytes()));
+    }
+    file
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_file_in_the_documented_format_from_a_cluster_whose_clock_is_ahead_is_restored() {
+    let target = Cluster::start(1).await;
+    let (dir, client) = (target.dir.path(), target.client(patient()).await);
+    let tomorrow_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64 + 86_400_000;
+    let entries = [(0, "t", 0), (1, "expired", 1_000), (1, "expires", tomorrow_ms)];
+    std::fs::write(dir.join("b"), documented_file(tomorrow_ms << 18, &entries)).unwrap();
+    start(&target, dir, "backup restore b").ends(0, "are behind");
+    start(&target, dir, "backup restore b --overwrite").ends(0, "left out: 1");
+    assert_eq!(client.get("expired").await.unwrap(), None);
+    assert!(client.ttl("expires").await.unwrap().unwrap().abs_diff(86_400) < 1000);
+    let mut txn = client.begin(TxnOptions::optimistic()).await.unwrap();
+    assert_eq!(txn.get("t").await.unwrap().unwrap(), "v");
+    txn.put("t", "changed").await.unwrap();
+    txn.commit().await.unwrap();
+}

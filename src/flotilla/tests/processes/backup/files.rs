@@ -1,0 +1,77 @@
+//! Files and directories of backups: what is refused, a full disk, a loss of power.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use client::ScanOptions;
+
+use super::start;
+use crate::harness::machine::Disk;
+use crate::harness::{Cluster, patient};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bad_files_and_wrong_clusters_are_refused_before_anything_is_written() {
+    let (source, target) = tokio::join!(Cluster::start(1), Cluster::start(1));
+    let (dir, client) = (source.dir.path(), target.client(patient()).await);
+    let (on_source, on_target) =
+        (|line| start(&source, dir, line), |line| start(&target, dir, line));
+    source.load("k", 800);
+    on_source("put a saved").ok();
+    let saved = on_source("backup save b").ok();
+    assert_eq!(on_source("backup verify b").ok(), saved);
+    assert_eq!(fs::metadata(dir.join("b")).unwrap().permissions().mode() & 0o777, 0o600);
+    let good = fs::read(dir.join("b")).unwrap();
+    let mut flipped = good.clone();
+    flipped[good.len() - 200] ^= 1;
+    let cut = &good[..good.len() - 1];
+    for (bad, cause) in [(cut, "incomplete"), (&flipped, "damaged"), (b"notes", "not a backup")] {
+        fs::write(dir.join("bad"), bad).unwrap();
+        on_target("backup verify bad").ends(1, cause);
+        on_target("backup restore bad").ends(1, cause);
+    }
+    on_target("backup restore none").ends(3, "no backup at none");
+    on_target("backup save none/b").ends(1, "No such file");
+    on_target("backup save -").ends(2, "neither a file");
+    on_target("backup save bad").ends(2, "--overwrite");
+    on_target("backup save b").ends(2, "another cluster");
+    assert!(!dir.join("b.partial").exists());
+    assert_eq!(on_target("backup save bad --overwrite").ok()["raw"]["keys"], 0);
+    on_target("backup restore bad").ok();
+
+    on_target("mput a mine b mine").ok();
+    on_target("backup restore b").ends(2, "not empty");
+    assert_eq!(client.scan(ScanOptions::default()).collect().await.unwrap().len(), 2);
+    on_target("backup restore b --overwrite").ok();
+    assert_eq!(client.get("a").await.unwrap().unwrap(), "saved");
+    assert_eq!(client.get("b").await.unwrap().unwrap(), "mine");
+
+    for bytes in [good.len() * 2 / 3, good.len()] {
+        fs::write(dir.join("b.partial"), &good[..bytes]).unwrap();
+        on_target("backup save b --resume --overwrite").ends(2, "another cluster");
+        assert_eq!(on_source("backup save b --resume").ends(0, "continuing")["raw"], saved["raw"]);
+        assert_eq!(on_source("backup verify b").ok()["timestamp"], saved["timestamp"]);
+    }
+
+    let first = on_source("backup save all/new/").ok();
+    let second = on_source("backup save all/new").ok();
+    assert!(first["file"] != second["file"] && dir.join(first["file"].as_str().unwrap()).exists());
+    assert_eq!(on_target("backup verify all/new").ok(), second);
+    on_target("backup save all/new").ok();
+    on_target("backup restore all/new").ends(2, "several clusters");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_survives_a_loss_of_power_and_a_save_that_fills_the_disk() {
+    let Some(disk) = Disk::new() else { return };
+    let (source, dir) = (Cluster::start(1).await, &disk.data_dir());
+    fs::create_dir(dir).unwrap();
+    source.load("k", 2000);
+    let saved = start(&source, dir, "backup save b").ok();
+    disk.cut_power();
+    // Also takes the blocks that are reserved for root, and fails when none is left.
+    let fill = "head -c 32K /dev/zero > spare; fallocate -l 2G all; cat /dev/zero > rest; rm spare";
+    std::process::Command::new("sh").args(["-c", fill]).current_dir(dir).output().unwrap();
+    start(&source, dir, "backup save b").ends(1, "No space left");
+    assert!(!dir.join("b.partial").exists());
+    assert_eq!(start(&source, dir, "backup verify b").ok(), saved);
+}

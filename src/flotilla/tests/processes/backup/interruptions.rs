@@ -1,0 +1,232 @@
+//! Saves and restores while clients write, regions split, and stores or the command are killed.
+//!
+//! `FLOTILLA_BACKUP_KEYS` sets the number of keys that move into a cluster of another shape.
+
+#![allow(clippy::print_stdout, reason = "the output belongs to the test")]
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::Instant;
+
+use client::{Client, Pair, ScanOptions, Transaction, TxnOptions};
+use proto::kvrpcpb::{CommitRequest, Mutation, PrewriteRequest};
+use serde_json::Value;
+
+use super::{leader_of, start};
+use crate::harness::bank::Bank;
+use crate::harness::operations::Operations;
+use crate::harness::random::{SeededRng, env_number};
+use crate::harness::write_load::WriteLoad;
+use crate::harness::{Cluster, Layout, patient, wait_for, wait_for_async};
+
+/// Sorts after the keys of the other workloads.
+fn key(number: u64) -> String {
+    format!("k{number:07}")
+}
+
+/// Writes `count` raw and `count` transactional keys, with 100 bytes each.
+async fn fill(client: &Client, count: u64, seed: u64) {
+    let mut rng = SeededRng::new(seed);
+    let mut value = || format!("{:0100}", rng.next_u64());
+    for first in (0..count).step_by(1000) {
+        let mut txn = client.begin(TxnOptions::optimistic()).await.expect("begun");
+        let mut raw = Vec::new();
+        for number in first..count.min(first + 1000) {
+            txn.put(key(number), value()).await.expect("put");
+            raw.push((key(number).into(), value().into()));
+        }
+        txn.commit().await.expect("committed");
+        client.batch_put(raw).await.expect("written");
+    }
+}
+
+/// Count and hash of the raw keys of [`fill`], and of all transactional keys.
+async fn checksums(client: &Client, at: Option<u64>) -> [(usize, u64); 2] {
+    let snapshot = client.snapshot(at.unwrap_or(client.timestamp().await.expect("a timestamp")));
+    let checksum = |pairs: client::Result<Vec<Pair>>| {
+        let (pairs, mut hasher) = (pairs.expect("read"), DefaultHasher::new());
+        pairs.hash(&mut hasher);
+        (pairs.len(), hasher.finish())
+    };
+    let raw = checksum(client.scan(ScanOptions::prefix("k")).collect().await);
+    [raw, checksum(snapshot.scan(ScanOptions::default()).collect().await)]
+}
+
+fn number(text: &Value) -> u64 {
+    text.as_str().and_then(|text| text.parse().ok()).expect("a number as text")
+}
+
+fn barriers(cluster: &Cluster) -> Vec<Value> {
+    let list = start(cluster, cluster.dir.path(), "gc barriers").ok();
+    list.as_array().expect("a list").clone()
+}
+
+/// Leaves a lock for which readers must wait. Returns its commit, with a timestamp from now.
+async fn prewrite(client: &Client, key: &str, lock_ttl: u64) -> CommitRequest {
+    let (key, value) = (key.to_owned().into(), "prewritten".into());
+    let put = Mutation { key, value, ..Mutation::default() };
+    let start_version = client.timestamp().await.expect("a timestamp");
+    wait_for_async("a prewrite", async || {
+        let (mut store, context) = leader_of(client, &put.key).await?;
+        let (mutations, primary_lock) = (vec![put.clone()], put.key.clone());
+        let request = PrewriteRequest {
+            context,
+            mutations,
+            primary_lock,
+            start_version,
+            lock_ttl,
+            ..Default::default()
+        };
+        let answer = store.kv_prewrite(request).await.ok()?.into_inner();
+        (answer.region_error.is_none() && answer.errors.is_empty()).then_some(())
+    })
+    .await;
+    let commit_version = client.timestamp().await.expect("a timestamp");
+    CommitRequest { start_version, commit_version, keys: vec![put.key], ..Default::default() }
+}
+
+async fn commit(client: &Client, request: CommitRequest) {
+    let answer = wait_for_async("a commit", async || {
+        let (mut store, context) = leader_of(client, &request.keys[0]).await?;
+        let answer = store.kv_commit(CommitRequest { context, ..request.clone() }).await.ok()?;
+        Some(answer.into_inner()).filter(|answer| answer.region_error.is_none())
+    });
+    assert_eq!(answer.await.error, None);
+}
+
+/// Writers of the key wait until the result ends; readers do not.
+async fn lock(client: &Client, key: String) -> Transaction {
+    let mut txn = client.begin(TxnOptions::pessimistic()).await.expect("begun");
+    txn.put(key, "never committed").await.expect("locked");
+    txn
+}
+
+fn wait_for_saved_keys(source: &Cluster) {
+    let partial = source.dir.path().join("b.partial");
+    wait_for("saved keys", || partial.metadata().ok().filter(|file| file.len() > 12_000));
+}
+
+fn wait_for_restored_keys(target: &Cluster) {
+    wait_for("restored keys", || match &barriers(target)[..] {
+        [mark] => (!mark["name"].as_str()?.ends_with("/0")).then_some(()),
+        _ => None,
+    });
+}
+
+/// Splits the region of a key, and kills the store that leads it.
+async fn split_and_kill(cluster: &mut Cluster, client: &Client, key: String) {
+    start(cluster, cluster.dir.path(), &format!("region split {key}")).ok();
+    let leader =
+        wait_for_async("a leader", async || leader_of(client, key.as_bytes()).await?.1?.peer);
+    let store = client.store(leader.await.store_id.into()).await.expect("an answer");
+    let address = store.expect("a store").address;
+    cluster.stores.iter_mut().find(|store| store.address() == address).expect("a process").kill();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn many_keys_move_into_another_shape_while_clients_write_and_stores_are_killed() {
+    let half = env_number("FLOTILLA_BACKUP_KEYS", 12_000) / 2;
+    let mut source = Cluster::start(3).await;
+    let (dir, client) = (&source.dir.path().to_owned(), source.client(patient()).await);
+    start(&source, dir, "balance pause").ok();
+    fill(&client, half, 1).await;
+    let bank = Bank::create(&source, &client).await;
+    start(&source, dir, "region split 80000000").ok();
+    let (transfers, writes) = (bank.start_client(0), WriteLoad::start(&client, 2, 100));
+    wait_for("transfers", || (bank.counts()[0] > 20).then_some(()));
+    let open = lock(&client, key(1)).await;
+    let _abandoned = prewrite(&client, "z-abandoned", 1).await;
+    let slow = prewrite(&client, &key(half / 2), 600_000).await;
+
+    let (started, save) = (Instant::now(), start(&source, dir, "backup save b"));
+    wait_for_saved_keys(&source);
+    open.rollback().await.unwrap();
+    let mut later = client.begin(TxnOptions::optimistic()).await.unwrap();
+    later.delete(key(half - 1)).await.unwrap();
+    later.commit().await.unwrap();
+    split_and_kill(&mut source, &client, key(half * 3 / 4)).await;
+    commit(&client, slow).await;
+    let saved = save.ok();
+    println!("saved in {:.1?}: {saved}", started.elapsed());
+    assert_eq!(barriers(&source).len(), 0);
+    drop((transfers, writes.stop().await));
+    let expected = checksums(&client, Some(number(&saved["timestamp"]))).await;
+    assert!(expected[0].0 as u64 == half && expected[1].0 as u64 > half, "{expected:?}");
+    source.processes().for_each(|process| process.kill());
+
+    let mut target = Cluster::start_with(Layout { stores: 4, ..Layout::default() }).await;
+    let client = target.client(patient()).await;
+    start(&target, dir, "balance pause").ok();
+    start(&target, dir, &format!("region split {}", key(half / 3))).ok();
+    Operations::new(&client, &target.endpoints).split_until(4).await;
+    let open = lock(&client, key(half / 2)).await;
+    let (started, restore) = (Instant::now(), start(&target, dir, "backup restore b"));
+    wait_for_restored_keys(&target);
+    split_and_kill(&mut target, &client, key(half * 2 / 3)).await;
+    open.rollback().await.unwrap();
+    restore.ok();
+    println!("restored in {:.1?}: {expected:?}", started.elapsed());
+    assert_eq!(checksums(&client, None).await, expected);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_killed_save_keeps_the_old_backup_and_is_continued_as_of_its_time() {
+    let source = Cluster::start(1).await;
+    let (dir, client) = (source.dir.path(), source.client(patient()).await);
+    let run = |line| start(&source, dir, line);
+    let old = run("backup save b").ok();
+    fill(&client, 3000, 1).await;
+    let slow = prewrite(&client, &key(2900), 600_000).await;
+    let save = run("backup save b");
+    wait_for_saved_keys(&source);
+    run("backup save b").ends(1, "another save");
+    let first = barriers(&source).remove(0);
+    wait_for("a renewed barrier", || {
+        std::thread::sleep(std::time::Duration::from_millis(250));
+        (barriers(&source)[0] != first).then_some(())
+    });
+    drop(save);
+    let until_ms = number(&barriers(&source)[0]["until_ms"]);
+    assert!(until_ms < (client.timestamp().await.unwrap() >> 18) + 70_000, "it expires");
+    assert_eq!(run("backup verify b").ends(0, "unfinished save"), old);
+    run("backup restore b.partial").ends(1, "incomplete");
+    std::fs::copy(dir.join("b.partial"), dir.join("late.partial")).unwrap();
+
+    commit(&client, slow).await;
+    let expected = run("backup save whole").ok();
+    fill(&client, 3000, 2).await;
+    run("gc run --safe-point now").ends(0, "barrier \"backup/");
+    run("backup save b --resume").ends(0, "continuing after");
+    assert_eq!(run("backup verify b").ok()["transactional"], expected["transactional"]);
+
+    run("gc run --safe-point now --no-wait").ok();
+    run("backup save late --resume").ends(1, "cannot keep the data");
+    assert_ne!(run("backup save late").ok()["transactional"], expected["transactional"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_killed_restore_is_reported_until_it_is_continued_or_repeated() {
+    let (source, target) = tokio::join!(Cluster::start(1), Cluster::start(1));
+    let (dir, client) = (source.dir.path(), source.client(patient()).await);
+    fill(&client, 2000, 1).await;
+    start(&source, dir, "backup save b").ok();
+    start(&source, dir, "backup save other").ok();
+    let expected = checksums(&client, None).await;
+    let (client, run) = (target.client(patient()).await, |line| start(&target, dir, line));
+    for (again, skips) in [("backup restore b --resume", true), ("backup restore b", false)] {
+        let open = lock(&client, key(1999)).await;
+        let restore = run("backup restore b");
+        wait_for_restored_keys(&target);
+        drop(restore);
+        open.rollback().await.unwrap();
+        run("status").ends(7, "is unfinished");
+        run("backup save copy").ends(7, "is unfinished");
+        run("backup restore other").ends(2, "not empty");
+        let before = client.mvcc(key(0), None).await.unwrap().writes;
+        run(again).ok();
+        assert_eq!(client.mvcc(key(0), None).await.unwrap().writes == before, skips);
+        assert_eq!(checksums(&client, None).await, expected);
+        assert_eq!(barriers(&target).len(), 0);
+        client.destroy_range("", "").await.unwrap();
+        client.delete_range("", "").await.unwrap();
+    }
+}

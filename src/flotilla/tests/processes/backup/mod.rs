@@ -1,0 +1,68 @@
+//! `backup save|verify|restore`. Data are compared by ordinary reads, never by the backup's code.
+//!
+//! A save or restore is stopped at a known point by a lock on one of its keys.
+
+#![allow(clippy::disallowed_methods, reason = "real processes need real time")]
+
+mod contents;
+mod files;
+mod interruptions;
+
+use std::path::Path;
+use std::process::{Child, Stdio};
+
+use client::Client;
+use proto::kvrpcpb::Context;
+use proto::tikvpb::tikv_client::TikvClient;
+use serde_json::Value;
+use tonic::transport::Channel;
+
+use crate::harness::{Cluster, command};
+
+/// A command of the binary; killed when dropped.
+struct Running(Option<Child>);
+
+/// Starts a command for a cluster in `dir`.
+fn start(cluster: &Cluster, dir: &Path, line: &str) -> Running {
+    let mut command = command(dir);
+    command.args(line.split(' ')).args(["-o", "json"]).current_dir(dir);
+    command.env("FLOTILLA_ENDPOINTS", cluster.endpoints.join(",")).env("FLOTILLA_TIMEOUT", "150s");
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    Running(Some(command.spawn().expect("the binary starts")))
+}
+
+impl Running {
+    /// Checks the exit code and a part of stderr. Returns stdout.
+    #[track_caller]
+    fn ends(mut self, code: i32, message: &str) -> Value {
+        let output = self.0.take().expect("it runs").wait_with_output().expect("it ends");
+        let is_said = String::from_utf8_lossy(&output.stderr).contains(message);
+        assert!(output.status.code() == Some(code) && is_said, "{code}, {message:?}: {output:?}");
+        serde_json::from_slice(&output.stdout).unwrap_or_default()
+    }
+
+    #[track_caller]
+    fn ok(self) -> Value {
+        self.ends(0, "")
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        if let Some(child) = &mut self.0 {
+            let _ = child.kill().and_then(|()| child.wait());
+        }
+    }
+}
+
+/// A connection to the presumed leader of the region of a key, and the context for requests.
+async fn leader_of(client: &Client, key: &[u8]) -> Option<(TikvClient<Channel>, Option<Context>)> {
+    let (regions, key) = (client.regions().await.ok()?, proto::codec::encode(key));
+    let (region, leader) = regions.into_iter().rfind(|(region, _)| region.start_key <= key)?;
+    let peer = leader.unwrap_or(region.peers[0]);
+    let address = client.store(peer.store_id.into()).await.ok()??.address;
+    let store = TikvClient::connect(format!("http://{address}")).await.ok()?;
+    let (region_id, region_epoch) = (region.id, region.region_epoch);
+    let context = Context { region_id, region_epoch, peer: Some(peer), ..Context::default() };
+    Some((store.max_decoding_message_size(64 << 20), Some(context)))
+}

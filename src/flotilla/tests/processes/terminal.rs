@@ -1,0 +1,164 @@
+//! The shell in a real terminal: a tmux server of the test's own.
+
+#![allow(clippy::print_stdout, reason = "the output belongs to the test")]
+
+use std::process::Command;
+
+use nix::sys::signal::{Signal, kill};
+
+use crate::harness::{Cluster, binary, command, wait_for};
+
+struct Terminal(Cluster);
+
+impl Terminal {
+    /// A shell at its first prompt. When it ends, the screen shows its exit code.
+    async fn start() -> Option<Terminal> {
+        if Command::new("tmux").arg("-V").output().is_err() {
+            println!("skipped: tmux is not installed");
+            return None;
+        }
+        let terminal = Terminal(Cluster::start(1).await);
+        let script = r#"trap : INT; "$0" -e "$1" -o plain --timeout 10m; echo "code $?"; read end"#;
+        let (binary, endpoint) = (binary().display().to_string(), &terminal.0.endpoints[0]);
+        terminal.tmux(&[
+            "new-session",
+            "-d",
+            "-x80",
+            "-y60",
+            "sh",
+            "-c",
+            script,
+            &binary,
+            endpoint,
+        ]);
+        terminal.prompt_after("connected to cluster");
+        Some(terminal)
+    }
+
+    fn tmux(&self, args: &[&str]) -> String {
+        let (dir, mut tmux) = (self.0.dir.path(), Command::new("tmux"));
+        let clean = command(dir);
+        tmux.env_clear().envs(clean.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        tmux.args(["-u", "-f", "/dev/null", "-S"]).arg(dir.join("tmux")).current_dir(dir);
+        let output = tmux.args(args).output().expect("tmux starts");
+        assert!(output.status.success() || std::thread::panicking(), "{args:?}: {output:?}");
+        String::from_utf8_lossy(&output.stdout).trim_end().to_owned()
+    }
+
+    /// Types all keys at once.
+    fn send(&self, keys: &str) {
+        self.tmux(&["send-keys", "-l", keys]);
+    }
+
+    /// A bracketed paste, then Enter.
+    fn paste(&self, text: &str) {
+        self.tmux(&["set-buffer", text, ";", "paste-buffer", "-p", ";", "send-keys", "Enter"]);
+    }
+
+    fn screen(&self) -> String {
+        self.tmux(&["capture-pane", "-p"])
+    }
+
+    fn wait(&self, what: &str, is_shown: impl Fn(&str) -> bool) -> String {
+        wait_for(what, || Some(self.screen()).filter(|screen| is_shown(screen)))
+    }
+
+    fn prompt_after(&self, text: &str) -> String {
+        self.wait(text, |screen| screen.contains(text) && screen.ends_with('>'))
+    }
+
+    fn clear_with(&self, keys: &str) {
+        self.send(keys);
+        self.wait("only a prompt", |screen| screen.lines().count() == 1 && screen.ends_with('>'));
+    }
+
+    /// Reads a raw value, apart from the shell.
+    fn value(&self, key: &str) -> String {
+        let get =
+            command(self.0.dir.path()).args(["get", key, "-e", &self.0.endpoints[0]]).output();
+        String::from_utf8_lossy(&get.expect("the binary starts").stdout).trim_end().to_owned()
+    }
+}
+
+impl Drop for Terminal {
+    fn drop(&mut self) {
+        println!("{}", self.screen());
+        self.tmux(&["kill-server"]);
+    }
+}
+
+#[tokio::test]
+async fn lines_that_are_typed_ahead_run_in_order() {
+    let Some(terminal) = Terminal::start().await else { return };
+    terminal.send("put a 1\rput b 2\rput c 3\rscan\r");
+    terminal.prompt_after("c       3");
+    // More than the buffers of the editor and of the terminal hold.
+    let parts: Vec<String> = (0..150).map(|number| format!("é{number:030}")).collect();
+    terminal.send(&format!("append log {}\rget end\r", parts.join("\rappend log ")));
+    terminal.prompt_after("not found");
+    assert_eq!(terminal.value("log"), parts.concat());
+    terminal.send("del-range a b\ry\rdel-range b c\rn\rput c 4\rexit\r");
+    terminal.wait("the end", |screen| screen.ends_with("code 0"));
+    assert_eq!(["a", "b", "c"].map(|key| terminal.value(key)), ["", "2", "4"]);
+}
+
+#[tokio::test]
+async fn pasted_lines_run_in_order() {
+    let Some(terminal) = Terminal::start().await else { return };
+    terminal.paste("put a 1\n\nnonsense\nappend\ta 2\n put secret 'x\ny'\nget end\n");
+    terminal.prompt_after("not found");
+    assert_eq!(["a", "secret"].map(|key| terminal.value(key)), ["12", "x\\ny"]);
+    terminal.paste("begin --typo\nput a raw\nbegin\nput a txn\ncommit\nget a --at now");
+    terminal.prompt_after("\ntxn\n");
+    terminal.paste("del-range --all\nput b 1");
+    terminal.wait("a question", |screen| screen.replace('\n', "").ends_with("[y/N]"));
+    terminal.send("n\r\x04");
+    terminal.wait("the end", |screen| screen.ends_with("code 0"));
+    assert_eq!(["a", "b"].map(|key| terminal.value(key)), ["12", "1"]);
+    let history = std::fs::read_to_string(terminal.0.dir.path().join("flotilla/history")).unwrap();
+    assert!(history.contains("\nnonsense\n") && !history.contains("secret"), "{history}");
+}
+
+#[tokio::test]
+async fn help_is_short_and_the_screen_is_cleared() {
+    let Some(terminal) = Terminal::start().await else { return };
+    terminal.clear_with("clear\r");
+    terminal.send("help\r");
+    let help = terminal.prompt_after("help options");
+    let listed = help.lines().skip(1).take_while(|line| !line.is_empty());
+    let verbs = listed.map(|line| line.strip_prefix("  ")?.split(' ').next());
+    let verbs: Vec<&str> = verbs.collect::<Option<_>>().expect("no line is wrapped");
+    assert!(["get", "begin", "backup", "clear", "exit"].iter().all(|verb| verbs.contains(verb)));
+    assert!(!verbs.contains(&"") && !help.contains("--timeout"));
+    terminal.clear_with("\x0c");
+    terminal.send("help put\r");
+    assert!(!terminal.prompt_after("--ttl").contains("--timeout"));
+    terminal.send("help options\r");
+    terminal.prompt_after("--timeout");
+    terminal.send("scheduler remove nobody\r");
+    terminal.prompt_after("there are scheduler-1");
+}
+
+#[tokio::test]
+async fn ctrl_c_ends_the_request_and_the_waiting_lines_but_not_the_shell() {
+    let Some(terminal) = Terminal::start().await else { return };
+    let store = terminal.0.stores[0].pid();
+    kill(store, Signal::SIGSTOP).unwrap();
+    for enter in [Terminal::send, Terminal::paste] {
+        enter(&terminal, "echo waiting; get a\rput a waited\r");
+        terminal.wait("a request", |screen| screen.lines().any(|line| line == "waiting"));
+        terminal.send("\x03");
+        terminal.prompt_after("error: interrupted");
+        terminal.clear_with("\x0c");
+    }
+    terminal.send("backup save b\r");
+    terminal.wait("a progress bar", |screen| screen.contains("saving ") && screen.contains('%'));
+    terminal.send("\x03");
+    terminal.prompt_after("error: interrupted");
+    kill(store, Signal::SIGCONT).unwrap();
+    terminal.send("backup verify b\rput a cancelled\x03put b 1\rdel-range --all\r\x03");
+    terminal
+        .wait("a cancelled question", |screen| screen.matches("error: interrupted").count() == 2);
+    terminal.prompt_after("no backup at b");
+    assert_eq!(["a", "b"].map(|key| terminal.value(key)), ["", "1"]);
+}
