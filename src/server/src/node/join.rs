@@ -38,14 +38,20 @@ use super::scheduler_addresses;
 use crate::config::Config;
 use crate::scheduler_client::{SchedulerClient, SchedulerError};
 
-/// Pause between attempts to reach the scheduler.
+/// Longest pause between attempts to reach the scheduler.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// Interval of the queries for the planned initial regions.
+/// Longest interval of the queries for the planned initial regions.
 const PLAN_PAUSE: Duration = Duration::from_millis(100);
 /// How long a store that stops waits for the scheduler to register that.
 const REGISTER_STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Log one of so many failed attempts.
 const ATTEMPTS_PER_LOG_LINE: u32 = 25;
+
+/// The pause after so many attempts. The first ones are short, because processes that are started
+/// together wait for each other for milliseconds only.
+pub(super) fn pause(attempts: u32, longest: Duration) -> Duration {
+    Duration::from_millis(4 * u64::from(attempts)).min(longest)
+}
 
 /// The identity stored in `engine`, if any.
 pub(crate) fn read_identity(engine: &dyn Engine) -> Result<Option<Identity>, RunError> {
@@ -200,18 +206,18 @@ async fn accept_restored_peers(
     Ok(())
 }
 
-/// Registers the store and creates its initial regions.
+/// Registers the store and creates its initial regions, which it returns.
 pub(super) async fn join(
     scheduler: &SchedulerClient,
     checkpoints: &Checkpoints,
     store: metapb::Store,
     router: &Router,
     log: &slog::Logger,
-) -> Result<(), RunError> {
+) -> Result<Vec<metapb::Region>, RunError> {
     retry(log, || checkpoints.exchange(scheduler)).await?;
     register(scheduler, &store, log).await?;
     slog::info!(log, "registered at the scheduler"; "address" => &store.address);
-    let mut logged = None;
+    let (mut attempts, mut logged) = (0_u32, None);
     let regions = loop {
         let response = retry(log, || scheduler.initial_regions()).await?;
         if response.planned {
@@ -222,13 +228,14 @@ pub(super) async fn join(
             slog::info!(log, "waiting for more stores: see the scheduler's --initial-stores";
                 "registered" => registered, "wanted" => wanted);
         }
-        tokio::time::sleep(PLAN_PAUSE).await;
+        attempts = attempts.wrapping_add(1);
+        tokio::time::sleep(pause(attempts, PLAN_PAUSE)).await;
     };
     // This checkpoint has the registration, and all stores of the first regions.
     retry(log, || checkpoints.exchange(scheduler)).await?;
-    for region in regions {
+    for region in &regions {
         let id = region.id;
-        match create(router, region).await {
+        match create(router, region.clone()).await {
             Ok(()) => slog::debug!(log, "created an initial region"; "region_id" => id),
             Err(RegionError::RegionNotFound { .. }) => {
                 slog::debug!(log, "an initial region was removed from this store before";
@@ -237,7 +244,7 @@ pub(super) async fn join(
             Err(error) => return Err(RunError::Refused(format!("region {id}: {error}"))),
         }
     }
-    Ok(())
+    Ok(regions)
 }
 
 /// Registers the store. While another store is registered under its address, it waits: an operator
@@ -288,7 +295,7 @@ async fn retry<R>(
                     slog::warn!(log, "waiting for the scheduler"; "reason" => %error);
                 }
                 attempts = attempts.wrapping_add(1);
-                tokio::time::sleep(RETRY_PAUSE).await;
+                tokio::time::sleep(pause(attempts, RETRY_PAUSE)).await;
             }
             Err(error) => return Err(error.into()),
         }

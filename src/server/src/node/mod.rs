@@ -33,6 +33,7 @@ mod data_dir;
 mod disk_conditions;
 mod disk_reports;
 mod disk_reserve;
+mod first_election;
 mod gc;
 mod grpc_server;
 mod incarnations;

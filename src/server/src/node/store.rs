@@ -34,7 +34,10 @@ use super::snapshot_space::SpaceChecked;
 use super::store_addresses::StoreAddresses;
 use super::store_heartbeat::{StatsSource, heartbeats};
 use super::ttl_checker::TtlChecker;
-use super::{Health, Hooks, OnReady, Ready, RunError, block_on, join, routes, with_http_routes};
+use super::{
+    Health, Hooks, OnReady, Ready, RunError, block_on, first_election, join, routes,
+    with_http_routes,
+};
 use crate::backend::raft::RaftBackend;
 use crate::config::Config;
 use crate::counters::Counters;
@@ -343,7 +346,11 @@ impl Node {
         *self.advertised.lock() = address;
         self.incarnations.set_registered(false);
         let record = join::with_incarnations(self.record(), self.incarnations.known.clone());
-        join::join(&self.scheduler, &self.checkpoints, record, router, &self.log).await?;
+        let regions =
+            join::join(&self.scheduler, &self.checkpoints, record, router, &self.log).await?;
+        if !self.has_regions {
+            first_election::start(regions, self.identity.store_id, &self.scheduler, router);
+        }
         self.incarnations.set_registered(true);
         // The scheduler does not rely on reports from before a registration.
         let _ = router.send(StoreMsg::ReportRegions);

@@ -23,9 +23,9 @@ use proto::metapb;
 use proto::pdpb::pd_client::PdClient;
 use proto::pdpb::{
     AllocIdRequest, AskBatchSplitRequest, ErrorType, GetAllStoresRequest, GetMembersRequest,
-    GetRegionRequest, GetStoreRequest, PutStoreRequest, ReportBatchSplitRequest, RequestHeader,
-    ResponseHeader, SplitId, StoreHeartbeatRequest, StoreHeartbeatResponse, StoreStats, Timestamp,
-    TsoRequest,
+    GetRegionRequest, GetStoreRequest, GetStoreResponse, PutStoreRequest, ReportBatchSplitRequest,
+    RequestHeader, ResponseHeader, SplitId, StoreHeartbeatRequest, StoreHeartbeatResponse,
+    StoreStats, Timestamp, TsoRequest,
 };
 use security::Security;
 use tonic::transport::Channel;
@@ -200,12 +200,21 @@ impl SchedulerClient {
         Ok(response.checkpoint)
     }
 
-    pub(crate) async fn store(&self, id: StoreId) -> Result<metapb::Store, SchedulerError> {
+    async fn get_store(&self, id: StoreId) -> Result<GetStoreResponse, SchedulerError> {
         let request = GetStoreRequest { header: self.header(), store_id: id.get() };
         let rpc = |channel| async move { PdClient::new(channel).get_store(request).await };
-        let response = self.call(rpc).await?;
-        self.check(response.header)?;
-        let store = response.store.map(metapb::Store::with_known_address);
+        let mut response = self.call(rpc).await?;
+        self.check(response.header.take())?;
+        Ok(response)
+    }
+
+    /// Whether the last heartbeat of a store has reported any region.
+    pub(crate) async fn has_regions(&self, id: StoreId) -> Result<bool, SchedulerError> {
+        Ok(self.get_store(id).await?.stats.is_some_and(|stats| stats.region_count > 0))
+    }
+
+    pub(crate) async fn store(&self, id: StoreId) -> Result<metapb::Store, SchedulerError> {
+        let store = self.get_store(id).await?.store.map(metapb::Store::with_known_address);
         store.ok_or_else(|| SchedulerError::Refused(format!("store {id} is unknown")))
     }
 
