@@ -128,9 +128,11 @@ async fn region_status(
             .find(here)
             .ok_or_else(|| "the store has no peer of this region (yet)".to_owned())
     };
+    let started = tokio::time::Instant::now();
     match tokio::time::timeout(STATUS_TIMEOUT, status).await {
-        Ok(answer) => answer,
-        Err(_) => Err("the store does not respond".to_owned()),
+        // The timeout of a TLS handshake expires at the same time, with an error that says nothing.
+        Ok(answer) if answer.is_ok() || started.elapsed() < STATUS_TIMEOUT => answer,
+        _ => Err("the store does not respond".to_owned()),
     }
 }
 
