@@ -4,7 +4,7 @@
 use clap::{Args, Parser, Subcommand};
 
 use crate::options::GlobalOptions;
-use crate::{playground, servers, verbs};
+use crate::{manual, playground, servers, verbs};
 
 /// Flotilla: a sharded, replicated, transactional key-value store. Without a command, starts the
 /// interactive shell.
@@ -48,6 +48,8 @@ pub(crate) enum Verb {
     /// Run the benchmark against etcd and against the limits of this machine
     #[cfg(feature = "rocksdb")]
     Bench(bench::Args),
+    #[command(flatten)]
+    Manual(manual::Verb),
     /// Start the interactive shell
     Shell,
 }

@@ -20,6 +20,7 @@ mod explain;
 mod failure;
 mod interrupt;
 mod load;
+mod manual;
 mod options;
 mod output;
 mod playground;
@@ -94,6 +95,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Some(Verb::Config(cli::Config::Cluster(verb))) => {
             run_verb(options, async |context| verbs::cluster_config::run(context, verb).await)
         }
+        Some(Verb::Manual(verb)) => manual::run(verb, Cli::command()),
         Some(Verb::Cert(verb)) => verbs::cert::run(&mut Context::new(options), verb),
         Some(Verb::Playground(playground::Playground { verb: Some(verb), .. })) => {
             with_runtime(|runtime| runtime.block_on(playground::control::run(verb, &options)))

@@ -24,6 +24,9 @@ pub(crate) struct RunningPlayground {
     pub(crate) certificates: Option<PathBuf>,
     /// Its child processes: schedulers and stores.
     pub(crate) processes: Vec<ProcessInfo>,
+    /// It belongs to the program that has started it: commands use it only if given its address.
+    #[serde(default)]
+    pub(crate) with_parent: bool,
 }
 
 /// One child process of a playground.
@@ -84,7 +87,7 @@ pub(crate) fn socket_path(pid: i32) -> Option<PathBuf> {
 
 /// The playground that was started last and is still running.
 pub(crate) fn newest_running() -> Option<RunningPlayground> {
-    running().pop()
+    running().into_iter().rfind(|playground| !playground.with_parent)
 }
 
 /// The running playgrounds, the newest last.

@@ -87,13 +87,13 @@ fn choose(
             .any(|own| ports.contains(&own))
     };
     let chosen = match endpoints.iter().all(String::is_empty) {
-        true => running.len().checked_sub(1),
+        true => running.iter().rposition(|playground| !playground.with_parent),
         false => running.iter().rposition(is_named),
     };
     if let Some(chosen) = chosen {
         return Ok(running.swap_remove(chosen));
     }
-    Err(Failure::NotFound(match running.last() {
+    Err(Failure::NotFound(match running.iter().rfind(|playground| !playground.with_parent) {
         None => {
             "no playground is running on this machine (`flotilla playground` starts one)".into()
         }
@@ -237,11 +237,13 @@ mod tests {
             endpoints: endpoints.iter().map(|address| (*address).to_owned()).collect(),
             data_dir: PathBuf::new(),
             processes: Vec::new(),
+            with_parent: pid == 4,
         };
         let running = [
             playground(1, &["127.0.0.1:2379"]),
             playground(2, &["127.0.0.1:3000", "127.0.0.1:3001"]),
             playground(3, &["127.0.0.1:4000"]),
+            playground(4, &["127.0.0.1:4001"]),
         ];
         let chosen = |endpoints: &[&str]| {
             let endpoints: Vec<String> = endpoints.iter().map(|e| (*e).to_owned()).collect();
@@ -250,6 +252,7 @@ mod tests {
         for (endpoints, expected) in [
             (&[][..], 3),
             (&[""], 3),
+            (&["127.0.0.1:4001"], 4),
             (&["127.0.0.1:2379"], 1),
             (&["http://localhost:2379/"], 1),
             (&["127.0.0.1:3001", "127.0.0.1:3000"], 2),

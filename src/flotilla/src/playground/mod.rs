@@ -23,9 +23,10 @@ use crate::failure::Failure;
 use crate::output::note;
 use crate::parse::{size, size_text};
 use crate::playground_registry::{self as registry, RunningPlayground};
+use crate::servers::shutdown::parent_ended;
 use crate::{certificates, dirs};
 use ports::{Counts, Ports};
-use processes::{ChildProcess, stop_all};
+use processes::{ChildProcess, kill_all, stop_all};
 
 /// The start has failed if the cluster is not ready after this time.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -71,6 +72,10 @@ pub(crate) struct Options {
     /// command's exit code
     #[arg(long, value_name = "COMMAND")]
     exec: Option<String>,
+    /// For programs that start a cluster of their own: stop when stdin is closed, as a pipe is when
+    /// the program ends. Other commands find this cluster only with --endpoints
+    #[arg(long, conflicts_with = "exec")]
+    with_parent: bool,
     /// When the cluster is ready, write its addresses and processes to this file, as JSON
     #[arg(long, value_name = "FILE")]
     ready_file: Option<PathBuf>,
@@ -134,8 +139,14 @@ pub(crate) async fn run(options: Options) -> Result<(), Failure> {
     let counts = start::process_counts(requested, &data_dir);
     let ports = Ports::choose(options.port, counts)?;
     let mut processes = start::start_all(&options, &ports, &data_dir)?;
-    let outcome = supervise(&options, &ports, data_dir, &mut processes).await;
-    stop_all(&mut processes).await;
+    let outcome = tokio::select! {
+        outcome = supervise(&options, &ports, data_dir, &mut processes) => outcome,
+        () = parent_ended(options.with_parent) => Ok(()),
+    };
+    match options.ephemeral {
+        true => kill_all(&mut processes).await,
+        false => stop_all(&mut processes).await,
+    }
     outcome
 }
 
@@ -161,8 +172,14 @@ async fn supervise(
     }
     let process_infos = processes.iter().map(|process| process.info.clone()).collect();
     let pid = i32::try_from(std::process::id()).unwrap_or_default();
-    let mut running =
-        RunningPlayground { pid, endpoints, data_dir, certificates, processes: process_infos };
+    let mut running = RunningPlayground {
+        pid,
+        endpoints,
+        data_dir,
+        certificates,
+        processes: process_infos,
+        with_parent: options.with_parent,
+    };
     let _registration = registry::register(&running).unwrap_or_else(|failure| {
         let endpoints = running.endpoints.join(",");
         note(&format!("{failure}\nOther commands need FLOTILLA_ENDPOINTS={endpoints}"));
@@ -349,7 +366,10 @@ struct EphemeralDir(PathBuf);
 
 impl EphemeralDir {
     fn create() -> Result<EphemeralDir, Failure> {
-        let dir = std::env::temp_dir().join(format!("flotilla-playground-{}", std::process::id()));
+        // A killed playground with the same process id may have left its data.
+        let name = |number| format!("flotilla-playground-{}-{number}", std::process::id());
+        let mut dirs = (0_u64..).map(|number| std::env::temp_dir().join(name(number)));
+        let dir = dirs.find(|dir| !dir.exists()).expect("the numbers do not end");
         std::fs::create_dir_all(&dir).map_err(Failure::io(dir.display().to_string()))?;
         Ok(EphemeralDir(dir))
     }

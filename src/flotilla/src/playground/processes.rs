@@ -134,6 +134,14 @@ pub(crate) async fn stop_all(processes: &mut [ChildProcess]) {
     }
 }
 
+/// Ends the processes at once, for a cluster whose data are deleted next.
+pub(crate) async fn kill_all(processes: &mut [ChildProcess]) {
+    for process in processes {
+        // An error means that it has already ended.
+        let _ = process.child.kill().await;
+    }
+}
+
 fn last_lines(log: &PathBuf) -> Vec<String> {
     let text = std::fs::read(log).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);

@@ -21,7 +21,7 @@ pub(crate) async fn requested(with_parent: bool) -> Result<&'static str, Failure
 
 /// Waits for the end of stdin. The parent process holds the write end, so it is closed when the
 /// parent has ended.
-async fn parent_ended(with_parent: bool) {
+pub(crate) async fn parent_ended(with_parent: bool) {
     if !with_parent {
         return std::future::pending().await;
     }

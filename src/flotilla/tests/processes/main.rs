@@ -24,6 +24,7 @@ mod scheduler_members;
 mod schedulers;
 mod storm;
 mod terminal;
+mod test_cluster;
 mod tls;
 mod transactions;
 mod verbs;

@@ -1,0 +1,57 @@
+"""A Flotilla cluster for one test. Copy this file beside your tests.
+
+    with Cluster(stores=3) as cluster:
+        connect(cluster.endpoint)
+
+The cluster runs until its stdin is closed, so it also ends if the test process is killed.
+"""
+
+import json
+import os
+import subprocess
+import tempfile
+import weakref
+
+# Another process may take a free port before the cluster listens on it.
+ATTEMPTS_MAX = 3
+
+
+class Cluster:
+    """Real processes on free ports, with empty data. `args` are options of `flotilla playground`.
+
+    `stop()` ends the processes and deletes the data; so does the end of `with`, or of the object.
+    """
+
+    def __init__(self, stores=3, args=(), binary=None):
+        binary = binary or os.environ.get("FLOTILLA_BIN") or "flotilla"
+        command = [binary, "playground", "--with-parent", "--ephemeral", "--port=0", "--print=json",
+                   "--store-setting=reserve_disk_bytes=0", f"--stores={stores}", *args]
+        for _ in range(ATTEMPTS_MAX):
+            with tempfile.TemporaryFile("w+") as log:
+                process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE,
+                                           stderr=log, start_new_session=True)
+                self.stop = weakref.finalize(self, _stop, process, os.getpid())
+                if line := process.stdout.readline():
+                    report = json.loads(line)
+                    self.endpoints, self.data_dir = report["endpoints"], report["data_dir"]
+                    self.endpoint = self.endpoints[0]
+                    return
+                self.stop()
+                log.seek(0)
+                printed = log.read().strip()
+            if "in use" not in printed:
+                break
+        raise RuntimeError(f"the cluster did not start: {printed}")
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self.stop()
+
+
+def _stop(process, owner):
+    # A forked child must not stop the cluster. It keeps stdin open, so the owner sends a signal.
+    if os.getpid() == owner:
+        process.terminate()
+        process.communicate()
