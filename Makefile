@@ -42,6 +42,10 @@ PREFIX ?= /usr/local
 install: build ## copies the binary to PREFIX=/usr/local
 	install -D -m 755 $(FLOTILLA) $(DESTDIR)$(PREFIX)/bin/flotilla
 
+.PHONY: package
+package: build ## a Debian package and an archive, in target/package
+	FLOTILLA_BIN=$(FLOTILLA) scripts/package target/package
+
 .PHONY: playground
 playground: build ## a real cluster of child processes: STORES=3 SCHEDULERS=1 REGIONS=n REGION_MAX_SIZE=1MiB PORT=n DATA=dir
 	$(FLOTILLA) playground --stores $(STORES) --schedulers $(SCHEDULERS) $(addprefix --port ,$(PORT)) --data-dir $(DATA) \
@@ -50,12 +54,14 @@ playground: build ## a real cluster of child processes: STORES=3 SCHEDULERS=1 RE
 # --- tests --------------------------------------------------------------------------------------------------------------
 
 .PHONY: test
-test: deps ## every test: units, stages, real processes, simulator seeds, raft-rs, TiKV's clients, JuiceFS
+test: deps ## every test: units, stages, real processes, simulator seeds, raft-rs, TiKV's clients, JuiceFS, containers
+	@scripts/test-deps
 	$(CARGO_TEST) --no-run
 	@# JuiceFS mostly waits. The tests have built the binary; `build` would compile most of it again, because test
 	@# dependencies select other features.
 	$(MAKE) --no-print-directory BINARY= -j2 workspace-tests juicefs published-client-build
 	$(MAKE) --no-print-directory BINARY= -j2 watching published-client client-go-peer mixed second-types some-seeds
+	$(MAKE) --no-print-directory BINARY= containers
 
 .PHONY: workspace-tests some-seeds published-client-build
 workspace-tests:
@@ -138,6 +144,12 @@ second-types: ## every message beside the types of another generator
 	cd tests/second-types && CARGO_TARGET_DIR=$(CACHE)/second-types cargo test
 juicefs: $(BINARY) ## JuiceFS, which embeds client-go, mounted on a playground for three minutes
 	FLOTILLA_BIN=$(FLOTILLA) CACHE=$(CACHE) tests/juicefs/run
+
+.PHONY: containers cargo-install
+containers: $(BINARY) ## in clean containers: the packages, their units, the README's commands, compose.yaml under faults
+	FLOTILLA_BIN=$(FLOTILLA) CACHE=$(CACHE) tests/containers/run test_packages test_readme test_compose
+cargo-install: ## in a clean container: `cargo install --git` of the last commit, without RocksDB; not part of `test`
+	CACHE=$(CACHE) tests/containers/run test_cargo_install
 
 .PHONY: bench
 bench: build ## beside etcd and this machine's limits, interleaved in one run; prints ratios

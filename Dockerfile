@@ -1,0 +1,24 @@
+# `docker build .` compiles Flotilla; `--target prebuilt` takes the binary of `make package`. See docs/containers.md.
+ARG BASE_IMAGE=debian:bookworm-slim
+ARG RUST_IMAGE=rust:1-bookworm
+
+FROM ${BASE_IMAGE} AS runtime
+RUN useradd --uid 10001 --user-group --create-home flotilla && install -d -o flotilla -g flotilla /var/lib/flotilla
+USER 10001:10001
+WORKDIR /var/lib/flotilla
+EXPOSE 2379 20160
+ENTRYPOINT ["flotilla"]
+
+# Before the stage `build`, because a builder without BuildKit runs all stages up to its target.
+FROM runtime AS prebuilt
+COPY target/package/flotilla /usr/local/bin/
+
+FROM ${RUST_IMAGE} AS build
+RUN apt-get update && apt-get install -y --no-install-recommends libclang-dev
+WORKDIR /flotilla
+COPY . .
+RUN CARGO_PROFILE_RELEASE_DEBUG=false cargo build --release --locked --package flotilla \
+    && install --strip target/release/flotilla /usr/local/bin/ && rm -r target
+
+FROM runtime AS source
+COPY --from=build /usr/local/bin/flotilla /usr/local/bin/
