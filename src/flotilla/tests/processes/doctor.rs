@@ -167,7 +167,7 @@ fn failures_of_a_playground_with_tls_are_found_and_repaired() {
     user.ok("playground pause scheduler-1");
     user.ok("playground kill scheduler-2");
     let report = wait_for("schedulers without a quorum", || {
-        let (code, report) = user.run("doctor");
+        let (code, report) = user.sh(&format!("echo doctor | flotilla shell {}", user.flags));
         report.starts_with("no-quorum\t").then(|| assert_eq!(code, 7)).and(Some(report))
     });
     assert!(report.contains("1 of 3 running") && report.contains(" s ago)"));
