@@ -227,7 +227,11 @@ impl Machine for Execution {
                     let resolver = self.resolver.take().expect("it has just been used");
                     match resolver.finish() {
                         Ok(resolution) => self.on_resolved(core, now, resolution),
-                        Err(error) => self.fail_externally(error),
+                        Err(error) => self.fail_externally(match (error, &self.live_lock) {
+                            // The deadline came during one more check of this lock.
+                            (Error::Timeout { .. }, Some(lock)) => still_locked(lock),
+                            (error, _) => error,
+                        }),
                     }
                     return self.next(core, now);
                 }
