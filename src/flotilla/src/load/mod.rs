@@ -5,7 +5,7 @@
 //! in the order of the input, and the last one wins. All queues are bounded. Batches are retried
 //! until `--timeout` (here 60 s by default), for example while a leader is elected.
 //!
-//! The reader decodes the text ([`text`]), splits it into records ([`records`], [`json`]), and
+//! The reader decodes the text, splits it into records (crate `input`), and
 //! checks their size, so that an invalid one is reported with its line.
 //!
 //! Only acknowledged records are counted. The first batch that fails after its retries ends the
