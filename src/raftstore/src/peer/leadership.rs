@@ -47,23 +47,32 @@ impl Peer {
 
     fn step_down(&mut self, context: &Context<'_>) {
         self.withdraw_delegate(context);
-        let transferred = self.leadership.is_transferring();
+        // A stalled store would not apply the entries.
+        let awaits_outcome = self.leadership.is_transferring() && !context.stalled;
         self.leadership.end();
         self.requests.proposals.set_boundary_index(LogIndex(0));
         self.members.removal_notices.clear();
         let error = self.not_leader();
         self.requests.fail_unproposed(&error);
         self.fail_consistency_requests(&error);
-        if transferred {
-            let timeout_ticks = u64::from(context.config.election_timeout_ticks);
-            self.requests.proposals.keep_until(context.tick + timeout_ticks);
-        } else if !planted(Bug::ProposalMatchedByIndexOnly) {
+        if !awaits_outcome && !planted(Bug::ProposalMatchedByIndexOnly) {
             self.requests.proposals.give_up();
         }
         self.raft.storage_mut().snapshot_requests_mut().clear();
         self.log.gc.on_leadership_lost();
         self.stats.size.cancel_requests();
         self.activity.hibernation.stop_asking();
+    }
+
+    /// Ends the wait of a former leader's proposals an election timeout after the last of them.
+    pub(super) fn expire_proposals(&mut self, context: &Context<'_>) {
+        let timeout_ms = context.config.tick_ms * u64::from(context.config.election_timeout_ticks);
+        let is_due = |proposed| context.now.since(proposed).as_millis() >= u128::from(timeout_ms);
+        if self.requests.proposals.last_proposed_at().is_some_and(is_due)
+            && !planted(Bug::ProposalMatchedByIndexOnly)
+        {
+            self.requests.proposals.give_up();
+        }
     }
 
     /// This peer's data are wrong. Requests are answered as if the leadership were lost, which soon

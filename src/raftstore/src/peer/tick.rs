@@ -76,7 +76,7 @@ impl Peer {
         if self.is_leader() {
             self.tick_leader(context);
         } else {
-            self.requests.proposals.give_up_if_due(context.tick);
+            self.expire_proposals(context);
             self.tick_stale_check(context);
         }
         self.trim_entry_cache(context);

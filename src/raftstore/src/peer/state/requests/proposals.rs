@@ -27,8 +27,6 @@ pub(crate) struct Proposals {
     pending: VecDeque<PendingProposal>,
     /// The last change of the region's boundaries proposed by this leadership.
     boundary_index: LogIndex,
-    /// After a leader transfer: the tick at which the proposals are given up.
-    deadline_tick: Option<u64>,
 }
 
 impl Proposals {
@@ -75,18 +73,10 @@ impl Proposals {
     /// Drops all proposals, which answers `StaleCommand`: a later leader may still commit them.
     pub(crate) fn give_up(&mut self) {
         self.pending.clear();
-        self.deadline_tick = None;
     }
 
-    /// The leadership was transferred: the proposals wait for their outcome until `tick`.
-    pub(crate) fn keep_until(&mut self, tick: u64) {
-        self.deadline_tick = Some(tick);
-    }
-
-    pub(crate) fn give_up_if_due(&mut self, tick: u64) {
-        if self.deadline_tick.is_some_and(|deadline| deadline <= tick) {
-            self.give_up();
-        }
+    pub(crate) fn last_proposed_at(&self) -> Option<Instant> {
+        self.pending.back().map(|pending| pending.proposed_at)
     }
 
     /// Takes all replies, for another answer than `StaleCommand`.
