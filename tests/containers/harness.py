@@ -148,7 +148,8 @@ class Container:
         self.sh('cd; sudo() { "$@"; }')
 
     def copy(self, source, directory):
-        self.sh(f"mkdir -p {directory}")
+        """Copies the contents of `source` to `directory`, as the container's shell resolves it."""
+        directory = self.sh(f"mkdir -p {directory} && realpath {directory}").strip()
         run("docker", "cp", f"{source}/.", f"{self.id}:{directory}")
 
     def sh(self, command, code=0, expect="", **options):

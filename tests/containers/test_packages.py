@@ -20,7 +20,7 @@ class Checks:
     """What holds for both. `install` and `remove` are headings of the manual."""
 
     def installed_in(self, container):
-        container.copy(packages(), "/root")
+        container.copy(packages(), ".")
         container.follow(self.install)
         return container
 

@@ -29,7 +29,7 @@ class Readme(TestCase):
         steps = documented("README.md", "Install and run it")
         self.page = re.search(r"http://([^/]+)/", str(steps))[1]
         container = self.container = Container(self, base_image())
-        container.copy(packages(), "/root/target/package")
+        container.copy(packages(), "target/package")
         # What must come true after some of the commands, in their order.
         checks = [
             ("playground kill", lambda: self.check_page([KILLED_STORE], "store_lost")),
