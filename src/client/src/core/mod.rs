@@ -12,7 +12,7 @@
 //!
 //! Not implemented: follower reads, request hedging.
 //!
-//! Tests are next to each file. `call/tests.rs` runs calls against a model of regions that fail in
+//! Tests are next to each file. `call/tests/` runs calls against a model of regions that fail in
 //! every way the protocol allows. `tests/library/moving_regions.rs` runs whole clients while
 //! regions split, merge and move.
 

@@ -33,7 +33,7 @@
 //! The applier does not delete compacted log entries: only the store loop knows which records are
 //! durable.
 //!
-//! Tests: `apply/tests.rs`, and beside each part.
+//! Tests: `apply/tests/mod.rs`, and beside each part.
 
 mod applier;
 mod batch;

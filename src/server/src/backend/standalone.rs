@@ -11,7 +11,7 @@
 //!
 //! After the first failed write or sync every request fails with [`RegionError::StoreStopped`].
 //!
-//! Tests: `kv/tests.rs`.
+//! Tests: `kv/tests/mod.rs`.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;

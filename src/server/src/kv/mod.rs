@@ -15,7 +15,7 @@
 //! Region errors and invalid requests are reported inside the response message. `tonic::Status` is
 //! used for transport errors and unsupported methods only. A failed engine stops the store.
 //!
-//! Tests: `kv/tests.rs`.
+//! Tests: `kv/tests/mod.rs`.
 
 mod access;
 mod client_kind;

@@ -8,7 +8,7 @@
 //! A read whose permit was granted by the store loop is deferred: it runs on the thread that sends
 //! the response, so that the store's threads never read for a client.
 //!
-//! Tests: `kv/tests.rs`, through the services.
+//! Tests: `kv/tests/mod.rs`, through the services.
 
 use proto::errorpb;
 use tokio::sync::oneshot;

@@ -36,7 +36,7 @@
 //! under any other. When a leadership ends, its waiting commands get a reply
 //! ([`Executor::on_leadership_lost`]), because the lock may now be released on another store.
 //!
-//! Tests: `executor/tests.rs` step by step, `executor/tests/random.rs` many commands over few keys
+//! Tests: `executor/tests/` step by step, `executor/tests/random.rs` many commands over few keys
 //! and an unreliable store.
 
 mod task;

@@ -355,5 +355,4 @@ pub fn uncommented_file<S: SettingsTable>() -> String {
 }
 
 #[cfg(test)]
-#[path = "settings/tests.rs"]
 mod tests;

@@ -570,5 +570,4 @@ impl Call {
 }
 
 #[cfg(test)]
-#[path = "call/tests.rs"]
 mod tests;

@@ -1,7 +1,6 @@
 //! Calls with prepared responses, and against a model of a region with faults: responses lost
 //! before or after the write was applied, delayed requests, leader changes, forgotten sessions.
 
-#[path = "tests/expiry.rs"]
 mod expiry;
 
 use std::collections::BTreeMap;

@@ -281,5 +281,4 @@ fn parse_tsv(line: &[u8]) -> Result<(Bytes, Bytes, u64), String> {
 }
 
 #[cfg(test)]
-#[path = "records/tests.rs"]
 mod tests;

@@ -523,5 +523,4 @@ fn addresses(members: &GetMembersResponse) -> Vec<String> {
 }
 
 #[cfg(test)]
-#[path = "scheduler/tests.rs"]
 mod tests;

@@ -474,5 +474,4 @@ fn classify_batch_get(
 }
 
 #[cfg(test)]
-#[path = "execution/tests.rs"]
 mod tests;

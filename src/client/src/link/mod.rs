@@ -345,5 +345,4 @@ fn root_cause(error: &dyn std::error::Error) -> String {
 }
 
 #[cfg(test)]
-#[path = "link/tests.rs"]
 mod tests;

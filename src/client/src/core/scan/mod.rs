@@ -161,5 +161,4 @@ pub fn prefix_range(prefix: Bytes) -> (Bytes, Bytes) {
 }
 
 #[cfg(test)]
-#[path = "scan/tests.rs"]
 mod tests;

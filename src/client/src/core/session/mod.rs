@@ -232,5 +232,4 @@ impl SessionPool {
 }
 
 #[cfg(test)]
-#[path = "session/tests.rs"]
 mod tests;

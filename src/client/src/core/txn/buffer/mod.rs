@@ -194,5 +194,4 @@ fn too_large(unit: &'static str, size: usize, limit: usize) -> Result<()> {
 }
 
 #[cfg(test)]
-#[path = "buffer/tests.rs"]
 mod tests;

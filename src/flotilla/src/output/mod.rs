@@ -369,5 +369,4 @@ fn csv_cell(text: &str) -> String {
 }
 
 #[cfg(test)]
-#[path = "output/tests.rs"]
 mod tests;

@@ -250,5 +250,4 @@ fn is_newer(id: RegionId, epoch: RegionEpoch, known: &Route) -> bool {
 }
 
 #[cfg(test)]
-#[path = "cache/tests.rs"]
 mod tests;

@@ -322,5 +322,4 @@ impl Commit {
 }
 
 #[cfg(test)]
-#[path = "commit/tests.rs"]
 mod tests;

@@ -262,5 +262,4 @@ impl Machine for Acquire {
 pub const LOCK_TTL: Duration = Duration::from_secs(20);
 
 #[cfg(test)]
-#[path = "acquire/tests.rs"]
 mod tests;

@@ -113,5 +113,4 @@ impl Cursor {
 }
 
 #[cfg(test)]
-#[path = "cursor/tests.rs"]
 mod tests;
