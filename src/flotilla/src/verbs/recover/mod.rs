@@ -266,7 +266,7 @@ async fn show(context: &Context, admin: &Admin) -> Result<(), Failure> {
         }
     }
     if reports.is_empty() {
-        return Err(client::Error::Unreachable("no store answers".to_owned()).into());
+        return Err(client::Error::Unreachable("no store shows its records".to_owned()).into());
     }
     note_unfinished(&reports);
     let executed = reports.iter().flat_map(|report| &report.executed);

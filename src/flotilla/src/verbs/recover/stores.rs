@@ -123,6 +123,7 @@ impl Store {
         let (id, address, reason) = (self.id(), &self.address, describe(status));
         refused(match status.code() {
             Code::Unimplemented => format!("store {id} is too old for this command: upgrade it"),
+            Code::PermissionDenied => format!("store {id}: {reason}"),
             Code::FailedPrecondition => {
                 format!("store {id}: {reason}; see `flotilla recover plan`")
             }

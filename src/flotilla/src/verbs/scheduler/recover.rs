@@ -109,7 +109,10 @@ impl Answers {
         if answers.inventories.is_empty() {
             let failures = answers.failures.iter().map(|(at, reason)| format!("{at}: {reason}"));
             let failures = failures.collect::<Vec<_>>().join("; ");
-            let reason = format!("no store answers ({failures}); start the stores first");
+            let reason = match failures.contains("permission denied") {
+                true => failures,
+                false => format!("no store answers ({failures}); start the stores first"),
+            };
             return Err(Error::Refused(reason).into());
         }
         Ok(answers)
