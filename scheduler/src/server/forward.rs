@@ -55,7 +55,7 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A connection without new calls for this long is dropped when the next one is made. It stays open
 /// until its streams have ended.
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(60);
-/// Marks a forwarded request.
+/// Marks a forwarded request. The value is the scheme that its client uses.
 const FORWARDED: HeaderName = HeaderName::from_static("flotilla-forwarded");
 
 /// Headers that apply to a single connection and are not forwarded.
@@ -277,13 +277,23 @@ fn is_not_leader(response: &Response) -> bool {
     response.headers().contains_key(NOT_LEADER)
 }
 
+/// While a cluster changes to TLS, a client and the member that forwards for it may differ in this.
+pub(super) fn client_uses_tls(parts: &request::Parts) -> bool {
+    match parts.headers.get(FORWARDED).map(HeaderValue::as_bytes) {
+        Some(b"https") => true,
+        Some(b"http") => false,
+        _ => parts.extensions.get().is_some_and(Caller::uses_tls),
+    }
+}
+
 /// Copies a request for another member.
 fn forwarded_request(parts: &request::Parts, body: Body) -> Request {
     let mut headers: HeaderMap = parts.headers.clone();
     for name in HOP_BY_HOP {
         headers.remove(name);
     }
-    headers.insert(FORWARDED, HeaderValue::from_static("1"));
+    let scheme = if client_uses_tls(parts) { "https" } else { "http" };
+    headers.insert(FORWARDED, HeaderValue::from_static(scheme));
     let mut request = Request::new(body);
     *request.method_mut() = parts.method.clone();
     *request.uri_mut() = parts.uri.clone();

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
+use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
@@ -31,6 +32,7 @@ use transport::incoming::{Acceptor, Caller};
 use super::driver::Driver;
 use super::error_map::status;
 use super::format;
+use super::forward::client_uses_tls;
 use super::member_registry;
 use super::role::{Refusal, Role};
 use super::service::Service;
@@ -88,7 +90,7 @@ async fn stores(State(driver): State<Arc<Driver>>) -> Response {
 }
 
 async fn members(State(service): State<Service>, caller: Extension<Caller>) -> Response {
-    let member = |wire: &pdpb::Member| member(&with_scheme(wire.clone(), &caller));
+    let member = |wire: &pdpb::Member| member(&with_scheme(wire.clone(), caller.uses_tls()));
     let (header, leader) = match service.leader().await {
         Ok(known) => known,
         Err(status) => {
@@ -105,7 +107,8 @@ async fn members(State(service): State<Service>, caller: Extension<Caller>) -> R
     }))
 }
 
-async fn health(State(driver): State<Arc<Driver>>, caller: Extension<Caller>) -> Response {
+async fn health(State(driver): State<Arc<Driver>>, request: Parts) -> Response {
+    let uses_tls = client_uses_tls(&request);
     let serves = matches!(&*driver.role().borrow(), Role::Serving(_) | Role::Follower(_));
     let active = driver.active();
     let members = driver.members.all_to_proto().map(|wire| {
@@ -113,7 +116,7 @@ async fn health(State(driver): State<Arc<Driver>>, caller: Extension<Caller>) ->
         let mut item = json!({
             "name": wire.name,
             "member_id": wire.member_id,
-            "client_urls": with_scheme(wire.clone(), &caller).client_urls,
+            "client_urls": with_scheme(wire.clone(), uses_tls).client_urls,
             "health": health,
         });
         if !health && let Some(time) = driver.inactive_for(wire.member_id.into()) {

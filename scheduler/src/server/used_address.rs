@@ -29,15 +29,15 @@ pub(super) fn reachable<T>(member: Member, request: &tonic::Request<T>) -> Membe
         Some(UsedAddress(used)) => with_address(member, used.as_str()),
         None => member,
     };
-    match request.extensions().get() {
-        Some(caller) => with_scheme(member, caller),
+    match request.extensions().get::<Caller>() {
+        Some(caller) => with_scheme(member, caller.uses_tls()),
         None => member,
     }
 }
 
 /// Callers that use TLS get `https` URLs: client-go chooses among URLs by their scheme.
-pub(super) fn with_scheme(mut member: Member, caller: &Caller) -> Member {
-    if caller.uses_tls() {
+pub(super) fn with_scheme(mut member: Member, uses_tls: bool) -> Member {
+    if uses_tls {
         for url in member.client_urls.iter_mut().chain(&mut member.peer_urls) {
             *url = url.replacen("http://", "https://", 1);
         }

@@ -70,6 +70,16 @@ fn check<B>(request: &http::Request<B>) -> Result<(), Status> {
     required_role(path).map_or(Ok(()), |role| caller.require(role, path))
 }
 
+/// A refusal of gRPC has the HTTP status 200, which the reader of a page would take for success.
+fn refuse<B>(request: &http::Request<B>, refusal: Status) -> http::Response<Body> {
+    if request.method() == http::Method::POST {
+        return refusal.into_http();
+    }
+    let mut response = http::Response::new(Body::new(format!("{}\n", refusal.message())));
+    *response.status_mut() = http::StatusCode::FORBIDDEN;
+    response
+}
+
 /// A service in front of all routes of a server.
 #[derive(Clone)]
 pub struct Authorize<S>(pub S);
@@ -89,7 +99,7 @@ where
     fn call(&mut self, request: http::Request<B>) -> Self::Future {
         match check(&request) {
             Ok(()) => Either::Left(self.0.call(request)),
-            Err(refusal) => Either::Right(ready(Ok(refusal.into_http()))),
+            Err(refusal) => Either::Right(ready(Ok(refuse(&request, refusal)))),
         }
     }
 }
