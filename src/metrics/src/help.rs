@@ -86,6 +86,7 @@ const TEXTS: &[(&str, &str)] = &[
     ("call_memory_bytes", "Memory reserved for calls, their requests and their responses."),
     ("plaintext_exposed", "1 if plaintext is accepted beyond loopback."),
     ("certificate_expiry_seconds", "Unix time at which the certificate or its authority expires."),
+    ("security_reload_failed", "1 if changed certificates or access rules cannot be used."),
     ("open_files_limit", "Limit of open files at the start of the process."),
     ("uptime_seconds", "Time since the server began to listen."),
     ("clock_seconds", "Unix time by the clock of the server."),

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
+use x509_parser::asn1_rs::Tag;
 use x509_parser::extensions::GeneralName;
 use x509_parser::x509::X509Name;
 
@@ -64,8 +65,18 @@ pub(crate) fn without_mark(text: &[u8]) -> &[u8] {
     text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text)
 }
 
+/// In any of X.509's string types: a name that is not read would escape the rules for it.
 fn common_name(name: &X509Name<'_>) -> String {
-    name.iter_common_name().last().and_then(|name| name.as_str().ok()).unwrap_or("").to_owned()
+    let Some(name) = name.iter_common_name().last() else { return String::new() };
+    let char_bytes = match name.attr_value().tag() {
+        Tag::TeletexString => 1,
+        Tag::BmpString => 2,
+        Tag::UniversalString => 4,
+        _ => return String::from_utf8_lossy(name.as_slice()).into_owned(),
+    };
+    let code = |bytes: &[u8]| bytes.iter().fold(0, |code, byte| (code << 8) | u32::from(*byte));
+    let chars = name.as_slice().chunks(char_bytes).map(code).map(char::from_u32);
+    chars.map(|valid| valid.unwrap_or(char::REPLACEMENT_CHARACTER)).collect()
 }
 
 fn host(name: &GeneralName<'_>) -> Option<String> {

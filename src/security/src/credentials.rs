@@ -6,30 +6,32 @@ use std::sync::Arc;
 
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
-use tokio_rustls::rustls::{ClientConfig, Error, RootCertStore, ServerConfig};
+use tokio_rustls::rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
 
 use crate::access::{AccessRules, Role};
 use crate::certificate::{CertificateInfo, parse_pem, without_mark};
 use crate::config::{SecurityConfig, SecurityError, is_unset};
 
-#[derive(PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 struct File {
     setting: &'static str,
     path: PathBuf,
-    content: Vec<u8>,
+    /// Or why it cannot be read.
+    content: Result<Vec<u8>, String>,
 }
 
 impl File {
-    fn read(setting: &'static str, path: &Path) -> Result<File, SecurityError> {
-        let file = File { setting, path: path.to_owned(), content: Vec::new() };
-        let content = std::fs::read(path).map_err(|error| file.error(error))?;
-        Ok(File { content: without_mark(&content).to_vec(), ..file })
+    fn read(setting: &'static str, path: &Path) -> File {
+        let content = std::fs::read(path).map(|content| without_mark(&content).to_vec());
+        File { setting, path: path.to_owned(), content: content.map_err(|e| e.to_string()) }
     }
 
     fn parse<T>(&self, parse: impl Fn(&[u8]) -> Result<T, String>) -> Result<T, SecurityError> {
-        parse(&self.content).map_err(|reason| self.error(reason))
+        let content = self.content.as_ref().map_err(|reason| self.error(reason))?;
+        parse(content).map_err(|reason| self.error(reason))
     }
 
     fn error(&self, reason: impl Display) -> SecurityError {
@@ -41,7 +43,7 @@ impl File {
 }
 
 /// The content of all files at one time.
-#[derive(PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Files {
     ca: File,
     cert: File,
@@ -50,14 +52,18 @@ pub(crate) struct Files {
 }
 
 impl Files {
-    pub(crate) fn read(config: &SecurityConfig) -> Result<Files, SecurityError> {
+    pub(crate) fn read(config: &SecurityConfig) -> Files {
         let access = Some(&config.access_path).filter(|path| !is_unset(path));
-        Ok(Files {
-            ca: File::read("ca_path", &config.ca_path)?,
-            cert: File::read("cert_path", &config.cert_path)?,
-            key: File::read("key_path", &config.key_path)?,
-            access: access.map(|path| File::read("access_path", path)).transpose()?,
-        })
+        Files {
+            ca: File::read("ca_path", &config.ca_path),
+            cert: File::read("cert_path", &config.cert_path),
+            key: File::read("key_path", &config.key_path),
+            access: access.map(|path| File::read("access_path", path)),
+        }
+    }
+
+    pub(crate) fn with_access_of(&self, other: &Files) -> Files {
+        Files { access: other.access.clone(), ..self.clone() }
     }
 }
 
@@ -65,6 +71,7 @@ pub(crate) struct Credentials {
     pub(crate) files: Files,
     pub(crate) client: Arc<ClientConfig>,
     pub(crate) server: Arc<ServerConfig>,
+    verifier: Arc<dyn ClientCertVerifier>,
     pub(crate) own: CertificateInfo,
     /// When the first of the own certificate and its authorities expires, in Unix seconds.
     pub(crate) expires_at: i64,
@@ -78,15 +85,21 @@ impl Credentials {
         for root in ca.parse(parse_pem)? {
             roots.add(root).map_err(|error| ca.error(error))?;
         }
-        let private = PrivateKeyDer::from_pem_slice(&key.content)
-            .map_err(|_| key.error("it has no private key in PEM format without a passphrase"))?;
-        let configs = rustls_configs(Arc::new(roots), cert.parse(parse_pem)?, private);
-        let (client, server) = configs.map_err(|error| match error {
+        let certificates = cert.parse(parse_pem)?;
+        let private = key.parse(|pem| {
+            PrivateKeyDer::from_pem_slice(pem)
+                .map_err(|_| "it has no private key in PEM format without a passphrase".to_owned())
+        })?;
+        let configs = rustls_configs(Arc::new(roots), certificates, private);
+        let (client, server, verifier) = configs.map_err(|error| match error {
             Error::InconsistentKeys(_) => {
                 key.error(format!("it is not the key of {}", cert.path.display()))
             }
             Error::InvalidCertificate(_) => cert.error(format!("X.509 v3 is required: {error}")),
-            error => key.error(error),
+            error => key.error(format!(
+                "keys must be RSA with 2048 to 4096 bits, ECDSA with P-256 or P-384, or Ed25519 \
+                 ({error})"
+            )),
         })?;
         let chain = cert.parse(CertificateInfo::from_pem)?;
         let (own, top) = (chain[0].clone(), &chain[chain.len() - 1]);
@@ -95,7 +108,29 @@ impl Credentials {
         let expires_at = chain.iter().chain(root).fold(i64::MAX, |end, c| end.min(c.not_after));
         let rules = access.as_ref().map(|file| file.parse(AccessRules::parse)).transpose()?;
         let (client, server, rules) = (client.into(), server.into(), rules.unwrap_or_default());
-        Ok(Credentials { files, client, server, own, expires_at, rules })
+        Ok(Credentials { files, client, server, verifier, own, expires_at, rules })
+    }
+
+    /// Checks that servers with the same authorities would accept the own certificate now.
+    pub(crate) fn verify(&self) -> Result<(), SecurityError> {
+        let Files { ca, cert, .. } = &self.files;
+        let chain = cert.parse(parse_pem)?;
+        match self.verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()) {
+            Ok(_) => Ok(()),
+            Err(Error::InvalidCertificate(error)) => Err(cert.error(match error {
+                CertificateError::UnknownIssuer | CertificateError::BadSignature => format!(
+                    "it is not from an authority in {}, or lacks an intermediate certificate",
+                    ca.path.display()
+                ),
+                // The texts of rustls contain the time, and a changed reason is logged again.
+                CertificateError::ExpiredContext { .. } | CertificateError::Expired => {
+                    "it has expired".to_owned()
+                }
+                CertificateError::NotValidYetContext { .. } => "it is not valid yet".to_owned(),
+                other => other.to_string(),
+            })),
+            Err(error) => Err(cert.error(error)),
+        }
     }
 
     /// Checks that servers with the same settings would take this process for a server.
@@ -127,7 +162,7 @@ fn rustls_configs(
     roots: Arc<RootCertStore>,
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
-) -> Result<(ClientConfig, ServerConfig), Error> {
+) -> Result<(ClientConfig, ServerConfig, Arc<dyn ClientCertVerifier>), Error> {
     #[allow(
         deprecated,
         reason = "no post-quantum key exchange; aws-lc has, but builds for minutes"
@@ -142,13 +177,14 @@ fn rustls_configs(
         .with_client_auth_cert(chain.clone(), key.clone_key())?;
     client.alpn_protocols = vec![b"h2".to_vec()];
     let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).build();
+    let verifier = verifier.map_err(|error| Error::General(error.to_string()))?;
     let mut server = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
-        .with_client_cert_verifier(verifier.map_err(|error| Error::General(error.to_string()))?)
+        .with_client_cert_verifier(verifier.clone())
         .with_single_cert(chain, key)?;
     server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()];
     // A resumed session is not verified again, so it would outlast its certificate.
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.send_tls13_tickets = 0;
-    Ok((client, server))
+    Ok((client, server, verifier))
 }

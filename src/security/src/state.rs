@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::access::{CallerLimits, Rights};
@@ -20,6 +20,34 @@ struct Tls {
     config: SecurityConfig,
     is_server: bool,
     current: RwLock<Credentials>,
+    /// As [`Security::reload_if_stable`] has last read them.
+    last_read: Mutex<Files>,
+}
+
+impl Tls {
+    fn update(&self, files: &Files) -> Result<bool, SecurityError> {
+        let old = self.current.read().files.clone();
+        if *files == old {
+            return Ok(false);
+        }
+        let Err(error) = self.replace(files.clone()) else { return Ok(true) };
+        // A mistake in the rules must not hold back a renewal, nor the reverse.
+        for part in [files.with_access_of(&old), old.with_access_of(files)] {
+            if part != old && part != *files && self.replace(part).is_ok() {
+                break;
+            }
+        }
+        Err(error)
+    }
+
+    fn replace(&self, files: Files) -> Result<(), SecurityError> {
+        let new = credentials(files, &self.config, self.is_server)?;
+        if self.is_server && self.current.read().verify().is_ok() {
+            new.verify()?;
+        }
+        *self.current.write() = new;
+        Ok(())
+    }
 }
 
 impl Security {
@@ -28,7 +56,7 @@ impl Security {
         Security::new(config, false)
     }
 
-    /// Reads the files of a store or scheduler, which calls [`Security::reload`] regularly.
+    /// Reads the files of a store or scheduler, which reloads them regularly.
     pub fn load_for_server(config: SecurityConfig) -> Result<Security, SecurityError> {
         Security::new(config, true)
     }
@@ -37,21 +65,30 @@ impl Security {
         if !config.is_enabled()? {
             return Ok(Security(None));
         }
-        let current = RwLock::new(credentials(Files::read(&config)?, &config, is_server)?);
-        Ok(Security(Some(Arc::new(Tls { config, is_server, current }))))
+        let files = Files::read(&config);
+        let current = RwLock::new(credentials(files.clone(), &config, is_server)?);
+        Ok(Security(Some(Arc::new(Tls { config, is_server, current, last_read: files.into() }))))
     }
 
     /// Reads the files again, and returns whether they have changed. After an error, as when only
-    /// one of certificate and key is replaced yet, the earlier credentials stay in use.
+    /// one of certificate and key is replaced yet, the invalid part stays as it was: the
+    /// certificates, the access rules, or both.
     pub fn reload(&self) -> Result<bool, SecurityError> {
-        let Some(tls) = &self.0 else { return Ok(false) };
-        let files = Files::read(&tls.config)?;
-        if files == tls.current.read().files {
-            return Ok(false);
-        }
-        let changed = credentials(files, &tls.config, tls.is_server)?;
-        *tls.current.write() = changed;
-        Ok(true)
+        self.0.as_ref().map_or(Ok(false), |tls| tls.update(&Files::read(&tls.config)))
+    }
+
+    /// Like [`Security::reload`], but `None` if the files differ from those of the previous call:
+    /// the first half of a file that is being written can be valid, and grant more than the whole.
+    pub fn reload_if_stable(&self) -> Option<Result<bool, SecurityError>> {
+        let tls = self.0.as_ref()?;
+        let files = Files::read(&tls.config);
+        let previous = std::mem::replace(&mut *tls.last_read.lock(), files.clone());
+        (files == previous).then(|| tls.update(&files))
+    }
+
+    /// Checks that servers with the same authorities would accept the own certificate now.
+    pub fn verify_own_certificate(&self) -> Result<(), SecurityError> {
+        self.0.as_ref().map_or(Ok(()), |tls| tls.current.read().verify())
     }
 
     pub fn is_enabled(&self) -> bool {

@@ -1,5 +1,5 @@
-//! What `status` warns of without calling the cluster unhealthy: plaintext beyond loopback, and
-//! certificates that expire soon.
+//! What `status` warns of without calling the cluster unhealthy: plaintext beyond loopback,
+//! certificates that expire soon, and changed files that a server cannot use.
 
 use std::time::SystemTime;
 
@@ -27,6 +27,13 @@ pub(super) fn expiry_at(end_seconds: u64, now: u64) -> Option<String> {
     }
 }
 
+pub(super) fn reload_failed(server: &str) -> String {
+    format!(
+        "{server} cannot use its changed certificates or access rules, and keeps the earlier ones \
+         until it stops: its log says why"
+    )
+}
+
 /// The name of a server, and its metrics.
 type Metrics = (String, Vec<(String, u64)>);
 
@@ -38,12 +45,13 @@ pub(super) async fn collect(status: &ClusterStatus, security: &Security) -> Vec<
         let metrics = counters.map(|counter| (counter.name.clone(), counter.value));
         servers.push((format!("store {}", row.id()), metrics.collect()));
     }
-    let (mut exposed, mut ends) = (Vec::new(), Vec::new());
+    let (mut exposed, mut ends, mut failed) = (Vec::new(), Vec::new(), Vec::new());
     for (server, metrics) in &servers {
         for (name, value) in metrics {
             match (name.as_str(), *value) {
                 ("plaintext_exposed", 1) => exposed.push(server.as_str()),
                 ("certificate_expiry_seconds", end) => ends.push((server.as_str(), end)),
+                ("security_reload_failed", 1) => failed.push(reload_failed(server)),
                 _ => {}
             }
         }
@@ -59,7 +67,7 @@ pub(super) async fn collect(status: &ClusterStatus, security: &Security) -> Vec<
             exposed.join(", ")
         )
     });
-    plaintext.into_iter().chain(expiring).collect()
+    plaintext.into_iter().chain(expiring).chain(failed).collect()
 }
 
 async fn of_scheduler(member: &MemberStatus, security: &Security) -> Metrics {

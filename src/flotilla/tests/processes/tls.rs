@@ -3,6 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 
 use client::TxnOptions;
+use security::{CertificateInfo, Security, SecurityConfig};
 
 use crate::harness::certificates::Certificates;
 use crate::harness::{Cluster, Layout, wait_for};
@@ -83,11 +84,104 @@ async fn certificates_are_renewed_without_a_restart_and_connections_stay() {
         wait_for("a warning", || process.log().contains("it is not the key of").then_some(()));
     }
     warnings(2);
+    let failed_reloads = |verb, count| {
+        let found = || certs.run("app", &endpoint, verb).1.matches("cannot use its").count();
+        wait_for("the warnings of failed reloads", || (found() == count).then_some(()));
+    };
+    failed_reloads("status", 2);
+    failed_reloads("doctor", 2);
     certs.issue("server", "ca", 90, SERVER);
     warnings(0);
+    failed_reloads("status", 0);
     let mut txn = client.begin(TxnOptions::optimistic()).await.unwrap();
     txn.put("a", "2").await.unwrap();
     txn.commit().await.unwrap();
+}
+
+const READ_ONLY: &str = "servers = ['server']\nclients.app.read_only = true";
+const READ_WRITE: &str = "servers = ['server']\n";
+
+/// The credentials of a server whose rules are [`READ_ONLY`].
+fn server_files(dir: &tempfile::TempDir) -> (Certificates, Security) {
+    let certs = Certificates(dir.path().to_owned());
+    certs.create_authority("ca");
+    certs.issue("server", "ca", 10, SERVER);
+    write_rules(&certs, READ_ONLY);
+    let [ca, cert, key, access_path] =
+        ["ca.pem", "server.pem", "server.key", "access.toml"].map(|name| certs.0.join(name));
+    let config = SecurityConfig { access_path, ..SecurityConfig::new(ca, cert, key) };
+    (certs, Security::load_for_server(config).expect("the files are valid"))
+}
+
+fn write_rules(certs: &Certificates, rules: &str) {
+    std::fs::write(certs.0.join("access.toml"), rules).expect("a file");
+}
+
+fn is_read_only(security: &Security) -> bool {
+    let app = CertificateInfo { name: "app".into(), ..Default::default() };
+    security.rights(&app).expect("all names may connect").read_only
+}
+
+#[test]
+fn a_server_keeps_its_certificate_if_others_would_refuse_the_new_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let (certs, security) = server_files(&dir);
+    let end = security.expires_at();
+    certs.create_authority("other");
+    certs.issue("middle", "ca", 90, "basicConstraints=CA:TRUE");
+    for (authority, days, reason) in [
+        ("ca", -1, "has expired"),
+        ("other", 90, "not from an authority"),
+        ("middle", 90, "lacks an intermediate"),
+    ] {
+        certs.issue("server", authority, days, SERVER);
+        let error = security.reload().unwrap_err();
+        assert!(error.reason.contains(reason) && security.expires_at() == end, "{error}");
+    }
+    let read = |name| std::fs::read_to_string(certs.0.join(name)).unwrap();
+    let chain = ["server.pem", "middle.pem"].map(read).concat().replace('\n', "\r\n");
+    std::fs::write(certs.0.join("server.pem"), chain).unwrap();
+    assert_eq!(security.reload(), Ok(true));
+}
+
+#[test]
+fn certificates_and_rules_are_reloaded_independently() {
+    let dir = tempfile::tempdir().unwrap();
+    let (certs, security) = server_files(&dir);
+    let end = security.expires_at();
+    write_rules(&certs, "clients.app.readonly = false");
+    certs.issue("server", "ca", 90, SERVER);
+    assert_eq!(security.reload().unwrap_err().setting, "access_path");
+    assert!(security.expires_at() > end && is_read_only(&security));
+    write_rules(&certs, READ_WRITE);
+    std::fs::remove_file(certs.0.join("server.key")).unwrap();
+    assert_eq!(security.reload().unwrap_err().setting, "key_path");
+    assert!(!is_read_only(&security));
+}
+
+#[test]
+fn half_written_rules_grant_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let (certs, security) = server_files(&dir);
+    for rules in [READ_WRITE, READ_ONLY, READ_WRITE] {
+        write_rules(&certs, rules);
+        assert!(security.reload_if_stable().is_none() && is_read_only(&security));
+    }
+    assert!(security.reload_if_stable() == Some(Ok(true)) && !is_read_only(&security));
+}
+
+#[test]
+fn common_names_are_read_in_every_string_type() {
+    let dir = tempfile::tempdir().unwrap();
+    let certs = Certificates(dir.path().to_owned());
+    // TeletexString, BMPString, UTF8String.
+    for mask in ["nombstr", "pkix", "utf8only"] {
+        let config = format!("[req]\nstring_mask={mask}\ndistinguished_name=name\n[name]\n");
+        std::fs::write(certs.0.join("config"), config).unwrap();
+        let key = "-newkey ed25519 -nodes -keyout a.key";
+        certs.openssl(&format!("req -x509 -config config {key} -subj /CN=my_app -out a.pem"));
+        assert!(certs.run("", "", "cert show a.pem").1.contains("a.pem\tmy_app\t"), "{mask}");
+    }
 }
 
 #[test]
@@ -145,6 +239,12 @@ async fn a_cluster_changes_from_plaintext_to_tls_while_it_serves() {
             wait_for(mode, || (certs.run(user, &endpoints, "status").0 == 0).then_some(()));
         }
         load.stop().await.verify(&client, &cluster).await;
+        for address in &cluster.endpoints {
+            let page =
+                async || certs.security("admin").get(address, "/pd/api/v1/health").await.ok();
+            let page = crate::harness::wait_for_async("the page", page).await;
+            assert!(!page.contains("http://"), "{mode}: {page}");
+        }
     }
     assert_eq!(certs.run("", &endpoints, "get k").0, 4);
 }

@@ -6,6 +6,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
@@ -38,6 +39,8 @@ pub struct Acceptor {
     security: Security,
     /// Whether other machines can connect without a certificate.
     is_exposed: bool,
+    /// Whether the last reload of certificates and access rules has failed.
+    reload_failed: AtomicBool,
     /// As at the start, when it was divided.
     open_files_limit: u64,
     clock: Arc<ClockWatch>,
@@ -63,6 +66,9 @@ impl Acceptor {
         if let Some((name, path)) = security.own_certificate() {
             slog::info!(log, "TLS is on"; "common_name" => ?name, "cert_path" => %path.display());
         }
+        if let Err(error) = security.verify_own_certificate() {
+            slog::warn!(log, "others may refuse this server's certificate"; "reason" => %error);
+        }
         let is_exposed = security.accepts_plaintext() && !address.ip().to_canonical().is_loopback();
         if is_exposed {
             slog::warn!(log, "plaintext beyond loopback: whoever reaches this port can read and \
@@ -71,6 +77,7 @@ impl Acceptor {
         let acceptor = Arc::new(Acceptor {
             security: security.clone(),
             is_exposed,
+            reload_failed: false.into(),
             open_files_limit: OpenFiles::limit(),
             clock: ClockWatch::start(),
             registry: Registry::new(OpenFiles::current().connections_max, log.clone()),
@@ -99,6 +106,8 @@ impl Acceptor {
         metrics.extend(self.accounts.metrics());
         if let Some(end) = self.security.expires_at() {
             metrics.push(("gauge", "certificate_expiry_seconds", end.try_into().unwrap_or(0)));
+            let failed = self.reload_failed.load(Ordering::Relaxed);
+            metrics.push(("gauge", "security_reload_failed", failed.into()));
         }
         metrics
     }
@@ -293,16 +302,18 @@ async fn reload_while_alive(acceptor: Weak<Acceptor>) {
         tokio::time::sleep(RELOAD_INTERVAL).await;
         let Some(acceptor) = acceptor.upgrade() else { return };
         let security = acceptor.security.clone();
-        let Ok(outcome) = tokio::task::spawn_blocking(move || security.reload()).await else {
-            return;
-        };
+        let reload = tokio::task::spawn_blocking(move || security.reload_if_stable());
+        let Ok(Some(outcome)) = reload.await else { continue };
+        acceptor.reload_failed.store(outcome.is_err(), Ordering::Relaxed);
+        if outcome != Ok(false) {
+            acceptor.registry.close_where(|caller| acceptor.has_other_rights(caller));
+        }
         match &outcome {
             Ok(true) => {
-                acceptor.registry.close_where(|caller| acceptor.has_other_rights(caller));
                 slog::info!(acceptor.log, "certificates and access rules were read again");
             }
             Err(error) if last_error.as_ref() != Some(error) => {
-                slog::warn!(acceptor.log, "the earlier certificates and access rules stay in use";
+                slog::warn!(acceptor.log, "the earlier certificates or access rules stay in use";
                     "reason" => %error);
             }
             Ok(false) | Err(_) => {}

@@ -6,7 +6,7 @@ use scheduler::overview::Overview;
 use crate::verbs::backup::unfinished_restores;
 use crate::verbs::doctor::facts::{Cluster, Facts};
 use crate::verbs::format;
-use crate::verbs::security_warnings::expiry_at;
+use crate::verbs::security_warnings::{expiry_at, reload_failed};
 
 const RECENT_MS: u64 = 3_600_000;
 /// A store is back when it registers; its first heartbeat then shows the restart.
@@ -29,6 +29,8 @@ pub(in crate::verbs::doctor) fn notes(facts: &Facts) -> Vec<String> {
             Some(format!("the certificate of {holder}, or its authority, {expiry}: renew it"))
         },
     ));
+    let failed = facts.servers().filter(|s| s.metric("security_reload_failed") == Some(1));
+    notes.extend(failed.map(|server| reload_failed(&server.name)));
     notes
 }
 
