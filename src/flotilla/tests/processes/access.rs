@@ -8,9 +8,12 @@ use proto::flotillapb::{ConfigItem, ConfigRequest};
 use proto::kvrpcpb::*;
 use proto::pdpb::PutStoreRequest;
 use proto::pdpb::pd_client::PdClient;
+use proto::tikvpb::BatchCommandsRequest;
+use proto::tikvpb::batch_commands_request::{self, request::Cmd};
 use proto::tikvpb::tikv_client::TikvClient;
 use tempfile::TempDir;
 use tonic::Code;
+use tonic::transport::Channel;
 
 use crate::harness::certificates::Certificates;
 use crate::harness::{Playground, command, wait_for_async};
@@ -102,6 +105,9 @@ async fn calls_need_their_role_at_every_server_and_changed_rules_apply_to_open_c
         .push(tikv.unsafe_destroy_range(UnsafeDestroyRangeRequest::default()).await.unwrap_err());
     assert!(refusals.iter().all(|status| status.code() == Code::PermissionDenied), "{refusals:?}");
 
+    let page = certs.security("admin").get(&playground.endpoints[0], "/flotilla/roll/1").await;
+    assert!(page.unwrap_err().to_string().contains("permission denied"));
+
     client.put("k", "v").await.unwrap();
     let rules = format!("{RULES}clients.client.read_only = true");
     std::fs::write(certs.0.join("access.toml"), rules).unwrap();
@@ -175,4 +181,217 @@ async fn a_restricted_client_gets_past_locks_but_cannot_undo_a_commit() {
     let mut txn = shop.begin(TxnOptions::optimistic()).await.unwrap();
     txn.put("other", "w").await.unwrap();
     assert!(txn.commit().await.unwrap_err().to_string().contains("within the prefix"));
+}
+
+/// A cluster of one region, for requests as TiKV's clients send them.
+struct Fixture {
+    certs: Certificates,
+    client: Client,
+    store: String,
+    context: Option<Context>,
+    playground: Playground,
+    _dir: TempDir,
+}
+
+impl Fixture {
+    async fn start() -> Fixture {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (playground, certs) = start(&dir, "1");
+        let client = certs.client("client", &playground.endpoints).await;
+        let (store, context) = only_region(&client).await;
+        Fixture { certs, client, store, context, playground, _dir: dir }
+    }
+
+    fn tikv(&self, name: &str) -> TikvClient<Channel> {
+        TikvClient::new(self.certs.channel(name, &self.store))
+    }
+
+    async fn now(&self) -> u64 {
+        self.client.timestamp().await.expect("a timestamp")
+    }
+
+    /// Sends one request on a stream, and waits for its response.
+    async fn batch(&self, name: &str, cmd: Cmd) {
+        let requests = vec![batch_commands_request::Request { cmd: Some(cmd) }];
+        let batch = BatchCommandsRequest { requests, request_ids: vec![1] };
+        let stream = self.tikv(name).batch_commands(futures::stream::iter([batch])).await;
+        stream.expect("a stream").get_mut().message().await.expect("a response");
+    }
+
+    /// Prewrites `keys`; `txn` has the other fields.
+    async fn prewrite(&self, keys: &[&str], txn: &PrewriteRequest) {
+        let (context, mutations) = (self.context.clone(), mutations(Op::Put, keys));
+        let request = PrewriteRequest { context, mutations, ..txn.clone() };
+        let response = self.tikv("client").kv_prewrite(request).await.expect("a response");
+        assert_eq!(
+            (&response.get_ref().errors, &response.get_ref().region_error),
+            (&vec![], &None)
+        );
+    }
+
+    async fn begin(&self, primary: &'static str, lock_ttl: u64) -> PrewriteRequest {
+        let (primary_lock, start_version) = (primary.into(), self.now().await);
+        PrewriteRequest { primary_lock, start_version, lock_ttl, ..Default::default() }
+    }
+
+    async fn locked_keys(&self) -> Vec<Bytes> {
+        let (context, max_version) = (self.context.clone(), u64::MAX);
+        let scan = ScanLockRequest { context, max_version, ..Default::default() };
+        let found = self.tikv("client").kv_scan_lock(scan).await.expect("a response");
+        found.into_inner().locks.into_iter().map(|lock| lock.key).collect()
+    }
+}
+
+fn mutations(op: Op, keys: &[&str]) -> Vec<Mutation> {
+    let keys = keys.iter().map(|key| Bytes::copy_from_slice(key.as_bytes()));
+    keys.map(|key| Mutation { op: op.into(), key, value: "v".into(), ..Default::default() })
+        .collect()
+}
+
+const HOUR_MS: u64 = 3_600_000;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_read_only_client_cleans_up_primary_keys_only() {
+    let f = Fixture::start().await;
+    let txn = f.begin("a", HOUR_MS).await;
+    f.prewrite(&["a", "b"], &txn).await;
+    let request = |key: &'static str, start_version, current_ts| CleanupRequest {
+        context: f.context.clone(),
+        key: key.into(),
+        start_version,
+        current_ts,
+    };
+    let cleanup = async |request| f.tikv("reader").kv_cleanup(request).await.unwrap().into_inner();
+    let (start_version, commit_version) = (txn.start_version, f.now().await);
+    let alive = cleanup(request("a", start_version, commit_version)).await;
+    assert!(alive.error.unwrap().locked.is_some());
+    let (context, keys) = (f.context.clone(), vec!["a".into()]);
+    let commit =
+        CommitRequest { context, keys, start_version, commit_version, ..Default::default() };
+    f.batch("client", Cmd::Commit(commit)).await;
+    assert_eq!(cleanup(request("a", start_version, 0)).await.commit_version, commit_version);
+    assert!(cleanup(request("b", start_version, 0)).await.error.is_some());
+    f.batch("reader", Cmd::Cleanup(request("b", start_version, 0))).await;
+
+    let abandoned = f.begin("c", HOUR_MS).await;
+    f.prewrite(&["c"], &abandoned).await;
+    assert_eq!(cleanup(request("c", abandoned.start_version, 0)).await, CleanupResponse::default());
+    assert_eq!(f.locked_keys().await, ["b"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_read_only_client_rolls_back_an_async_commit_only_if_it_fell_back() {
+    let f = Fixture::start().await;
+    let reader = f.certs.client("reader", &f.playground.endpoints).await;
+    for (primary, secondary, is_committed) in [("a", "b", false), ("c", "d", true)] {
+        let mut txn = f.begin(primary, 1).await;
+        (txn.use_async_commit, txn.secondaries) = (true, vec![secondary.into()]);
+        f.prewrite(&[primary], &txn).await;
+        (txn.use_async_commit, txn.secondaries) = (is_committed, Vec::new());
+        f.prewrite(&[secondary], &txn).await;
+        if is_committed {
+            let forced = CheckTxnStatusRequest {
+                context: f.context.clone(),
+                primary_key: primary.into(),
+                lock_ts: txn.start_version,
+                current_ts: u64::MAX,
+                force_sync_commit: true,
+                ..Default::default()
+            };
+            f.tikv("reader").kv_check_txn_status(forced).await.unwrap();
+        }
+        let read = reader.begin(TxnOptions::optimistic()).await.unwrap();
+        for key in [secondary, primary] {
+            assert_eq!(read.get(key).await.unwrap().is_some(), is_committed, "{key}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restricted_client_resolves_a_lock_behind_many_others() {
+    let f = Fixture::start().await;
+    let keys: Vec<_> = (0..proto::limits::SCAN_LIMIT_MAX).map(|n| format!("a{n}")).collect();
+    let large = f.begin("a0", HOUR_MS).await;
+    for keys in keys.iter().map(String::as_str).collect::<Vec<_>>().chunks(1024) {
+        f.prewrite(keys, &large).await;
+    }
+    let abandoned = f.begin("b", 0).await;
+    f.prewrite(&["b"], &abandoned).await;
+    let (context, start_version) = (f.context.clone(), abandoned.start_version);
+    let resolve = ResolveLockRequest { context, start_version, ..Default::default() };
+    f.batch("reader", Cmd::ResolveLock(resolve)).await;
+    assert_eq!(f.locked_keys().await.len(), keys.len());
+}
+
+/// client-go sends this request when a write meets an abandoned pessimistic lock.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rollback_without_keys_releases_the_locks_within_the_prefix() {
+    let f = Fixture::start().await;
+    let (start_version, for_update_ts) = (f.now().await, f.now().await);
+    for on_stream in [true, false] {
+        let lock = PessimisticLockRequest {
+            context: f.context.clone(),
+            mutations: mutations(Op::PessimisticLock, &["shop", "shop/", "shop/a", "shop0"]),
+            primary_lock: "shop/".into(),
+            start_version,
+            for_update_ts,
+            lock_ttl: HOUR_MS,
+            ..Default::default()
+        };
+        f.batch("client", Cmd::PessimisticLock(lock)).await;
+        assert_eq!(f.locked_keys().await.len(), 4);
+        let (context, keys) = (f.context.clone(), Vec::new());
+        let all = PessimisticRollbackRequest { context, start_version, for_update_ts, keys };
+        match on_stream {
+            true => f.batch("shop", Cmd::PessimisticRollback(all)).await,
+            false => drop(f.tikv("shop").kv_pessimistic_rollback(all).await.unwrap()),
+        }
+        assert_eq!(f.locked_keys().await, ["shop", "shop0"]);
+    }
+}
+
+/// client-java never sends the end of a scan.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_scan_without_an_end_stops_at_the_end_of_the_prefix() {
+    let f = Fixture::start().await;
+    let mut txn = f.client.begin(TxnOptions::optimistic()).await.unwrap();
+    for key in ["shop", "shop/a", "shop0"] {
+        f.client.put(key, "v").await.unwrap();
+        txn.put(key, "v").await.unwrap();
+    }
+    txn.commit().await.unwrap();
+    let keys = |pairs: Vec<KvPair>| pairs.into_iter().map(|pair| pair.key).collect::<Vec<_>>();
+    let raw = async |start: &'static str, reverse| {
+        let (context, start_key) = (f.context.clone(), start.into());
+        let scan = RawScanRequest { context, start_key, reverse, limit: 9, ..Default::default() };
+        f.tikv("shop").raw_scan(scan).await.unwrap().into_inner()
+    };
+    assert_eq!(keys(raw("shop/", false).await.kvs), ["shop/a"]);
+    for (start, reverse) in [("", false), ("shop", false), ("shop0", false), ("shop/z", true)] {
+        assert!(raw(start, reverse).await.region_error.is_some(), "{start}");
+    }
+    let (context, start_key, version) = (f.context.clone(), "shop/".into(), f.now().await);
+    let scan = ScanRequest { context, start_key, version, limit: 9, ..Default::default() };
+    assert_eq!(keys(f.tikv("shop").kv_scan(scan).await.unwrap().into_inner().pairs), ["shop/a"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_range_of_api_version_2_does_not_reach_the_key_after_the_prefix() {
+    let f = Fixture::start().await;
+    f.client.put("shop0", "v").await.unwrap();
+    let api_version = ApiVersion::V2.into();
+    let context = f.context.clone().map(|context| Context { api_version, ..context });
+    let (start_key, end_key) = ("shop/".into(), "shop0".into());
+    let delete = RawDeleteRangeRequest { context, start_key, end_key, ..Default::default() };
+    f.tikv("shop").raw_delete_range(delete).await.unwrap();
+    assert!(f.client.get("shop0").await.unwrap().is_some());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recovery_does_not_take_a_store_that_refuses_it_for_stopped() {
+    let f = Fixture::start().await;
+    for args in ["recover show", &format!("scheduler recover --stores {}", f.store)] {
+        let (_, text) = f.certs.run("client", &f.playground.endpoints[0], args);
+        assert!(text.contains("permission denied") && !text.contains("answer"), "{args}: {text}");
+    }
 }

@@ -3,14 +3,16 @@
 //!
 //! Clients send it when they resolve the locks of a transaction that has ended. The locks are
 //! looked up first, then released like those of a request with keys, at most [`BATCH_OPS_MAX`] at
-//! a time.
+//! a time. A restricted client releases only those within its prefix.
 
 use engine::KeyRange;
+use proto::codec;
 use proto::kvrpcpb::{
     LockInfo, Op, PessimisticRollbackRequest, PessimisticRollbackResponse, ScanLockRequest,
     ScanLockResponse,
 };
 use proto::limits::BATCH_OPS_MAX;
+use security::Rights;
 use tokio::runtime::Handle;
 use txn::read::{Read, ScanLock};
 
@@ -29,6 +31,26 @@ impl KvHandlers {
         request: PessimisticRollbackRequest,
         sink: impl ResponseSink<PessimisticRollbackResponse>,
     ) {
+        self.release_within(request, KeyRange::all(), sink);
+    }
+
+    pub(super) fn rollback_restricted(
+        &self,
+        request: PessimisticRollbackRequest,
+        rights: &Rights,
+        sink: impl ResponseSink<PessimisticRollbackResponse>,
+    ) {
+        let lower = codec::encode(rights.prefix.as_bytes());
+        let upper = (!rights.prefix.is_empty()).then(|| codec::encode(&rights.prefix_end()));
+        self.release_within(request, KeyRange { lower, upper }, sink);
+    }
+
+    fn release_within(
+        &self,
+        request: PessimisticRollbackRequest,
+        range: KeyRange,
+        sink: impl ResponseSink<PessimisticRollbackResponse>,
+    ) {
         if !request.keys.is_empty() {
             return self.command(request, sink);
         }
@@ -39,15 +61,15 @@ impl KvHandlers {
                 Err(invalid) => return sink.send(self.reject(invalid)),
             };
         let PessimisticRollbackRequest { start_version, for_update_ts, .. } = request;
-        let (range, max_ts) = (KeyRange::all(), start_version.into());
-        let scan = Read::ScanLock(ScanLock { range, max_ts, limit: usize::MAX });
+        let max_ts = start_version.into();
+        let scan = Read::ScanLock(ScanLock { range: range.clone(), max_ts, limit: usize::MAX });
         let read = TxnRead::new(scan, self.counters.clone());
         let find = FindLocks { read, start_version, for_update_ts };
         let (handlers, runtime) = (self.clone(), Handle::current());
         let client = sink.client();
         let then = {
             let runtime = runtime.clone();
-            move |found| handlers.release_found(request, found, runtime, sink)
+            move |found| handlers.release_found(request, range, found, runtime, sink)
         };
         self.read_granted(header, find, Step { client, runtime, then });
     }
@@ -55,6 +77,7 @@ impl KvHandlers {
     fn release_found(
         &self,
         request: PessimisticRollbackRequest,
+        range: KeyRange,
         found: ScanLockResponse,
         runtime: Handle,
         sink: impl ResponseSink<PessimisticRollbackResponse>,
@@ -76,7 +99,7 @@ impl KvHandlers {
                 return sink.send(response);
             }
             // This is a thread of the store, which must not read.
-            later.spawn(async move { handlers.pessimistic_rollback(request, sink) });
+            later.spawn(async move { handlers.release_within(request, range, sink) });
         };
         self.handle_txn(release, Step { client, runtime, then });
     }

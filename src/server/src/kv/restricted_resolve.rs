@@ -1,16 +1,25 @@
-//! `ResolveLock` of a restricted client.
+//! The requests by which a restricted client gets past locks.
 //!
-//! The request states the outcome of transactions, and may mean a whole region. A restricted client
-//! is trusted with neither: the store finds the outcome itself, as garbage collection does. It
-//! resolves one page of locks; the client asks again if it meets more.
+//! `ResolveLock` states the outcome of transactions, and may mean a whole region. A restricted
+//! client is trusted with neither: the store finds the outcome itself, as garbage collection does.
+//! It resolves one page of locks; the client asks again if it meets more.
+//!
+//! `CheckTxnStatus` and `Cleanup` could roll back a committed write: on a secondary key, or forced
+//! on an async commit. For a read-only client the store excludes both.
 
-use proto::kvrpcpb::{ResolveLockRequest, ResolveLockResponse, ScanLockRequest};
+use bytes::Bytes;
+use proto::kvrpcpb::{
+    CheckTxnStatusRequest, CheckTxnStatusResponse, CleanupRequest, CleanupResponse, KeyError,
+    ResolveLockRequest, ResolveLockResponse, ScanLockRequest,
+};
 use proto::limits::SCAN_LIMIT_MAX;
 use raftstore::RegionError;
 use security::Rights;
 
+use super::access::DataAccess;
 use super::handlers::KvHandlers;
-use super::sink::{ResponseSink, unary};
+use super::sink::{KvResponse, ResponseSink, unary};
+use super::txn_requests::TxnRequest;
 use crate::limits::InvalidRequest;
 
 impl KvHandlers {
@@ -33,25 +42,108 @@ impl KvHandlers {
         tokio::spawn(async move { sink.send(handlers.resolve_from_first_lock(scan, &txns).await) });
     }
 
+    pub(super) fn check_status_restricted(
+        &self,
+        mut request: CheckTxnStatusRequest,
+        rights: &Rights,
+        sink: impl ResponseSink<CheckTxnStatusResponse>,
+    ) {
+        request.verify_is_primary |= rights.read_only;
+        if !(rights.read_only && request.force_sync_commit) {
+            return self.command(request, sink);
+        }
+        // The store finds out itself whether the transaction fell back to two phases.
+        request.force_sync_commit = false;
+        let scan = ScanLockRequest {
+            context: request.context.clone(),
+            max_version: request.lock_ts,
+            start_key: request.primary_key.clone(),
+            end_key: successor(&request.primary_key),
+            limit: SCAN_LIMIT_MAX,
+        };
+        let handlers = self.clone();
+        tokio::spawn(async move {
+            match handlers.resolve_from_first_lock(scan, &[request.lock_ts]).await {
+                ResolveLockResponse { region_error: None, error: None } => {
+                    sink.send(handlers.response_to(request).await);
+                }
+                ResolveLockResponse { region_error, error } => {
+                    sink.send(CheckTxnStatusResponse { region_error, error, ..Default::default() });
+                }
+            }
+        });
+    }
+
+    pub(super) fn cleanup_restricted(
+        &self,
+        request: CleanupRequest,
+        rights: &Rights,
+        sink: impl ResponseSink<CleanupResponse>,
+    ) {
+        if !rights.read_only {
+            return self.command(request, sink);
+        }
+        let check = CheckTxnStatusRequest {
+            context: request.context,
+            primary_key: request.key,
+            lock_ts: request.start_version,
+            current_ts: if request.current_ts == 0 { u64::MAX } else { request.current_ts },
+            rollback_if_not_exist: true,
+            verify_is_primary: true,
+            ..Default::default()
+        };
+        let handlers = self.clone();
+        tokio::spawn(async move {
+            let CheckTxnStatusResponse { region_error, error, commit_version, lock_info, .. } =
+                handlers.response_to(check).await;
+            let alive = lock_info.map(|lock| KeyError { locked: Some(lock), ..Default::default() });
+            sink.send(CleanupResponse { region_error, error: error.or(alive), commit_version });
+        });
+    }
+
+    async fn response_to<Q: TxnRequest + DataAccess>(&self, request: Q) -> Q::Response
+    where
+        Q::Response: KvResponse,
+    {
+        let call = tonic::Request::new(request);
+        match unary(call, |request, sink| self.command(request, sink)).await {
+            Ok(response) => response.into_inner(),
+            Err(_) => self.region_error(RegionError::StaleCommand),
+        }
+    }
+
     async fn resolve_from_first_lock(
         &self,
-        scan: ScanLockRequest,
+        mut scan: ScanLockRequest,
         txns: &[u64],
     ) -> ResolveLockResponse {
         let Some(cluster) = &self.cluster else {
             let what = "ResolveLock of a restricted client on a standalone store";
             return self.reject(InvalidRequest::Unsupported { what });
         };
-        let up_to = scan.max_version;
-        let found = unary(tonic::Request::new(scan), |scan, sink| self.command(scan, sink)).await;
-        let Ok(found) = found.map(tonic::Response::into_inner) else {
-            return self.region_error(RegionError::StaleCommand);
-        };
-        if let Some(lock) = found.locks.iter().find(|lock| txns.contains(&lock.lock_version))
-            && cluster.resolve_locks(lock.key.clone(), up_to).await.is_err()
-        {
-            return self.region_error(RegionError::StaleCommand);
+        loop {
+            let found = self.response_to(scan.clone()).await;
+            if let Some(lock) = found.locks.iter().find(|lock| txns.contains(&lock.lock_version)) {
+                return match cluster.resolve_locks(lock.key.clone(), scan.max_version).await {
+                    Ok(()) => ResolveLockResponse::default(),
+                    Err(_) => self.region_error(RegionError::StaleCommand),
+                };
+            }
+            // A prewrite is under way. Clients take a key error of this request as final.
+            if found.error.as_ref().is_some_and(|error| error.locked.is_some()) {
+                return self.region_error(RegionError::StaleCommand);
+            }
+            let Some(last) = found.locks.last() else {
+                return ResolveLockResponse {
+                    region_error: found.region_error,
+                    error: found.error,
+                };
+            };
+            scan.start_key = successor(&last.key);
         }
-        ResolveLockResponse { region_error: found.region_error, error: found.error }
     }
+}
+
+fn successor(key: &[u8]) -> Bytes {
+    [key, &[0]].concat().into()
 }

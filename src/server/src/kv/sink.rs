@@ -88,12 +88,15 @@ pub(crate) async fn unary<Q: DataAccess, R: KvResponse>(
     mut call: Request<Q>,
     start: impl FnOnce(Q, UnaryReply<R>),
 ) -> Result<Response<R>, Status> {
-    if let Some(caller) = restricted_caller(&call)
-        && let Err(refusal) = check(&caller, call.get_mut())
-    {
-        return Ok(Response::new(R::from_invalid_request(refusal)));
-    }
     let client = ClientKind::of_call(call.metadata());
+    if let Some(caller) = restricted_caller(&call) {
+        if client == ClientKind::Tikv {
+            call.get_mut().bound_open_scan(caller.rights());
+        }
+        if let Err(refusal) = check(&caller, call.get_ref()) {
+            return Ok(Response::new(R::from_invalid_request(refusal)));
+        }
+    }
     let (sender, mut receiver) = oneshot::channel();
     start(call.into_inner(), UnaryReply { sender, client });
     loop {

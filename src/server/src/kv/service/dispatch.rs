@@ -71,12 +71,12 @@ pub(crate) fn dispatch_restricted(
     handlers: &KvHandlers,
     queue: &Arc<ResponseQueue>,
     id: u64,
-    mut cmd: Cmd,
+    cmd: Cmd,
     caller: &Caller,
 ) {
     macro_rules! check {
         (with_data: $($checked:ident)*; without: $($other:ident)*) => {
-            match &mut cmd {
+            match &cmd {
                 $(Cmd::$checked(request) => {
                     if let Err(refusal) = access::check(caller, request) {
                         let reply = BatchReply::new(queue, id, ResponseCmd::$checked);
@@ -100,6 +100,18 @@ pub(crate) fn dispatch_restricted(
         Cmd::ResolveLock(request) => {
             let reply = BatchReply::new(queue, id, ResponseCmd::ResolveLock);
             handlers.resolve_restricted(request, caller.rights(), reply);
+        }
+        Cmd::PessimisticRollback(request) => {
+            let reply = BatchReply::new(queue, id, ResponseCmd::PessimisticRollback);
+            handlers.rollback_restricted(request, caller.rights(), reply);
+        }
+        Cmd::CheckTxnStatus(request) => {
+            let reply = BatchReply::new(queue, id, ResponseCmd::CheckTxnStatus);
+            handlers.check_status_restricted(request, caller.rights(), reply);
+        }
+        Cmd::Cleanup(request) => {
+            let reply = BatchReply::new(queue, id, ResponseCmd::Cleanup);
+            handlers.cleanup_restricted(request, caller.rights(), reply);
         }
         cmd => dispatch(handlers, queue, id, cmd),
     }

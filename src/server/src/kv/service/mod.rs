@@ -183,7 +183,12 @@ impl Tikv for Service {
         &self,
         request: Request<PessimisticRollbackRequest>,
     ) -> RpcResult<PessimisticRollbackResponse> {
-        self.unary(request, |request, sink| self.handlers.pessimistic_rollback(request, sink)).await
+        let restricted = restricted_caller(&request);
+        self.unary(request, |request, sink| match restricted {
+            Some(caller) => self.handlers.rollback_restricted(request, caller.rights(), sink),
+            None => self.handlers.pessimistic_rollback(request, sink),
+        })
+        .await
     }
 
     async fn kv_txn_heart_beat(
@@ -197,7 +202,12 @@ impl Tikv for Service {
         &self,
         request: Request<CheckTxnStatusRequest>,
     ) -> RpcResult<CheckTxnStatusResponse> {
-        self.unary(request, |request, sink| self.handlers.command(request, sink)).await
+        let restricted = restricted_caller(&request);
+        self.unary(request, |request, sink| match restricted {
+            Some(caller) => self.handlers.check_status_restricted(request, caller.rights(), sink),
+            None => self.handlers.command(request, sink),
+        })
+        .await
     }
 
     async fn kv_check_secondary_locks(
@@ -208,7 +218,12 @@ impl Tikv for Service {
     }
 
     async fn kv_cleanup(&self, request: Request<CleanupRequest>) -> RpcResult<CleanupResponse> {
-        self.unary(request, |request, sink| self.handlers.command(request, sink)).await
+        let restricted = restricted_caller(&request);
+        self.unary(request, |request, sink| match restricted {
+            Some(caller) => self.handlers.cleanup_restricted(request, caller.rights(), sink),
+            None => self.handlers.command(request, sink),
+        })
+        .await
     }
 
     async fn kv_commit(&self, request: Request<CommitRequest>) -> RpcResult<CommitResponse> {
