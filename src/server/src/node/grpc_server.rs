@@ -2,7 +2,7 @@
 //!
 //! Each network thread runs a single-threaded runtime: for this load that does 1.5 to 2 times the
 //! work of one runtime with two threads, because the locks and wake-ups of a connection stay on one
-//! core. All threads share the listening socket.
+//! core. The first thread accepts all connections and assigns them to the threads in turn.
 //!
 //! Raft links, in both directions, have a thread of their own, so that no request of a client
 //! delays heartbeats.
@@ -108,27 +108,35 @@ impl NetworkListener {
         let (stop, stopped) = watch::channel(false);
         let (routes, log) = (routes.clone().prepare(), log.clone());
         let server = HttpServer { routes, streams_max, stopped, log };
-        // Bounded by the limit of connections.
-        let (to_links, links) = mpsc::unbounded_channel();
-        let links = UnboundedReceiverStream::new(links).map(Connection::move_to_current_runtime);
-        let mut servers = vec![self.links.runtime.spawn(server.clone().run(links.boxed()))];
         let threads = (1..threads).map(|number| NetworkThread::start(format!("network-{number}")));
         let mut threads = threads.collect::<io::Result<Vec<_>>>()?;
-        for runtime in threads.iter().map(|thread| &thread.runtime).chain([&Handle::current()]) {
-            let _entered = runtime.enter();
-            let listener = tokio::net::TcpListener::from_std(self.listener.try_clone()?)?;
-            let to_links = to_links.clone();
-            let keep_clients = move |connection: Connection| {
-                if !connection.is_link() {
-                    return std::future::ready(Some(Ok(connection)));
-                }
-                // Fails only while the server stops.
-                let _ = to_links.send(connection);
-                std::future::ready(None)
+        let mut servers = Vec::new();
+        let mut serve_on = |thread: &NetworkThread| {
+            // Bounded by the limit of connections.
+            let (sender, received) = mpsc::unbounded_channel();
+            let moved =
+                UnboundedReceiverStream::new(received).map(Connection::move_to_current_runtime);
+            servers.push(thread.runtime.spawn(server.clone().run(moved.boxed())));
+            sender
+        };
+        let to_links = serve_on(&self.links);
+        let to_others: Vec<_> = threads.iter().map(serve_on).collect();
+        let mut turn = to_others.len();
+        let assign = move |connection: Connection| {
+            let other = if connection.is_link() {
+                Some(&to_links)
+            } else {
+                turn = (turn + 1) % (to_others.len() + 1);
+                to_others.get(turn)
             };
-            let clients = self.acceptor.clone().accept_from(listener).filter_map(keep_clients);
-            servers.push(runtime.spawn(server.clone().run(clients.boxed())));
-        }
+            let Some(other) = other else { return std::future::ready(Some(Ok(connection))) };
+            // Fails only while the server stops.
+            let _ = other.send(connection);
+            std::future::ready(None)
+        };
+        let listener = tokio::net::TcpListener::from_std(self.listener)?;
+        let own = self.acceptor.accept_from(listener).filter_map(assign);
+        servers.push(tokio::spawn(server.run(own.boxed())));
         threads.push(self.links);
         Ok(NetworkServer { stop, servers, threads })
     }
@@ -200,6 +208,29 @@ mod tests {
     use transport::incoming::LINK_WINDOW_BYTES;
 
     use super::*;
+
+    #[tokio::test]
+    async fn connections_are_spread_evenly_over_the_threads() {
+        let log = slog::Logger::root(slog::Discard, slog::o!());
+        let addr = "127.0.0.1:0".to_owned();
+        let config = Config { addr, network_threads: 3, ..Config::default() };
+        let listener = NetworkListener::bind(&config, &log).unwrap();
+        let address = format!("http://{}", listener.address());
+        let answer = async || {
+            let thread = format!("{:?}", std::thread::current().id());
+            Status::aborted(thread).into_http::<axum::body::Body>()
+        };
+        let routes = axum::Router::new().fallback(answer).into();
+        let server = listener.serve(&routes, &config, &log).unwrap();
+        let mut served = std::collections::BTreeMap::new();
+        for _ in 0..12 {
+            let mut client = DiagnosticsClient::connect(address.clone()).await.unwrap();
+            let status = client.store_status(StoreStatusRequest {}).await.unwrap_err();
+            *served.entry(status.message().to_owned()).or_insert(0) += 1;
+        }
+        assert_eq!(Vec::from_iter(served.into_values()), [4, 4, 4]);
+        server.stop().await;
+    }
 
     /// The test blocks the thread for clients, as a read from a cold disk does.
     #[tokio::test]
