@@ -104,7 +104,8 @@ pub struct Config {
     /// Ticks between the region heartbeats of a hibernated leader. Default 1200, at least 1.
     pub sleeping_heartbeat_ticks: u32,
 
-    /// Network threads, each with a runtime of its own. Default 1, at most 64.
+    /// Network threads, each with a runtime of its own; at most 64. Default 0: half of the cores,
+    /// from 2 to 8, and 1 on a single core.
     pub network_threads: usize,
     /// Concurrent calls on one connection; further ones wait. Default 1024, at least 1.
     pub streams_per_connection_max: u32,
@@ -149,7 +150,7 @@ impl Default for Config {
             region_heartbeat_ticks: 200,
             hibernate_ticks: 40,
             sleeping_heartbeat_ticks: 1200,
-            network_threads: 1,
+            network_threads: 0,
             streams_per_connection_max: 1024,
             store_heartbeat_ms: 1000,
             expiry_round_ms: 10_000,
@@ -167,7 +168,19 @@ pub struct ConfigError {
     pub reason: String,
 }
 
+/// The other half of the cores is for the store loop, the log writer, the applier and RocksDB.
+fn network_threads_for(cores: usize) -> usize {
+    (cores / 2).clamp(2, 8).min(cores)
+}
+
 impl Config {
+    pub(crate) fn network_thread_count(&self) -> usize {
+        match self.network_threads {
+            0 => network_threads_for(std::thread::available_parallelism().map_or(1, usize::from)),
+            threads => threads,
+        }
+    }
+
     pub fn validate(&self) -> Result<(), ConfigError> {
         let refuse = |field, reason: &str| Err(ConfigError { field, reason: reason.to_owned() });
         let positive = [
@@ -196,8 +209,8 @@ impl Config {
         if self.memory_budget_bytes < MEMORY_BUDGET_BYTES_MIN {
             return refuse("memory_budget_bytes", "must be at least 16777216");
         }
-        if !(1..=NETWORK_THREADS_MAX).contains(&self.network_threads) {
-            return refuse("network_threads", "must be from 1 to 64");
+        if self.network_threads > NETWORK_THREADS_MAX {
+            return refuse("network_threads", "must be at most 64");
         }
         if self.election_ticks <= self.heartbeat_ticks.saturating_mul(2) {
             return refuse("election_ticks", "must be more than twice heartbeat_ticks");
@@ -324,6 +337,12 @@ mod tests {
     use super::*;
 
     #[test]
+    fn network_threads_follow_the_cores_unless_they_are_set() {
+        assert_eq!([1, 2, 4, 8, 16, 128].map(network_threads_for), [1, 2, 2, 4, 8, 8]);
+        assert_eq!(Config { network_threads: 64, ..Config::default() }.network_thread_count(), 64);
+    }
+
+    #[test]
     fn defaults_are_valid() {
         assert_eq!(Config::default().validate(), Ok(()));
     }
@@ -348,7 +367,7 @@ mod tests {
             (Config { labels: vec!["a=b".to_owned(); 33], ..Config::default() }, "labels"),
             (Config { tick_ms: 0, ..Config::default() }, "tick_ms"),
             (Config { election_ticks: 4, ..Config::default() }, "election_ticks"),
-            (Config { network_threads: 0, ..Config::default() }, "network_threads"),
+            (Config { network_threads: 65, ..Config::default() }, "network_threads"),
             (Config { memory_budget_bytes: 1, ..Config::default() }, "memory_budget_bytes"),
             (Config { log_gc_count: 0, ..Config::default() }, "log_gc_count"),
             (Config { region_max_bytes: 0, ..Config::default() }, "region_max_bytes"),

@@ -140,8 +140,9 @@ impl SettingsTable for Store {
         },
         Setting {
             name: "network_threads",
-            default: "1",
-            description: "Threads that serve the network, at most 64",
+            default: "0",
+            description: "Threads that serve clients, at most 64; 0 is half of the cores, from 2 \
+                          to 8, and 1 on a single core",
         },
         Setting {
             name: "streams_per_connection_max",

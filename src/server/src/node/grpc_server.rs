@@ -104,7 +104,8 @@ impl NetworkListener {
         config: &Config,
         log: &slog::Logger,
     ) -> io::Result<NetworkServer> {
-        let (threads, streams_max) = (config.network_threads, config.streams_per_connection_max);
+        let (threads, streams_max) =
+            (config.network_thread_count(), config.streams_per_connection_max);
         let (stop, stopped) = watch::channel(false);
         let (routes, log) = (routes.clone().prepare(), log.clone());
         let server = HttpServer { routes, streams_max, stopped, log };
