@@ -74,19 +74,21 @@ impl RocksSnapshot {
         }
         let family = cf_handle(self.borrow_owner(), cf);
         let inner = self.borrow_dependent().snapshot.raw_iterator_cf_opt(family, options);
-        Box::new(RocksIter { inner })
+        Box::new(RocksIter { inner, is_valid: false })
     }
 }
 
 struct RocksIter<'a> {
     inner: DBRawIterator<'a>,
+    is_valid: bool,
 }
 
 impl RocksIter<'_> {
     /// Whether the iterator is on a key. A failed iterator looks like one at the end, so its status
     /// is checked too.
-    fn check_valid(&self) -> Result<bool> {
-        if self.inner.valid() {
+    fn check_valid(&mut self) -> Result<bool> {
+        self.is_valid = self.inner.valid();
+        if self.is_valid {
             return Ok(true);
         }
         self.inner.status().map_err(|error| classify("iterate", error))?;
@@ -116,19 +118,19 @@ impl Iter for RocksIter<'_> {
     }
 
     fn next(&mut self) -> Result<bool> {
-        assert!(self.inner.valid(), "the iterator must be valid");
+        assert!(self.is_valid, "the iterator must be valid");
         self.inner.next();
         self.check_valid()
     }
 
     fn prev(&mut self) -> Result<bool> {
-        assert!(self.inner.valid(), "the iterator must be valid");
+        assert!(self.is_valid, "the iterator must be valid");
         self.inner.prev();
         self.check_valid()
     }
 
     fn valid(&self) -> bool {
-        self.inner.valid()
+        self.is_valid
     }
 
     fn key(&self) -> &[u8] {

@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine::{Cf, Engine, Iter, KeyRange, Snapshot};
+use engine::{Cf, Engine, KeyRange, Snapshot};
 use proto::ids::RegionId;
 use proto::metapb;
 use raftstore::command::{Request, WriteResult};
@@ -261,10 +261,9 @@ impl RawSnapshot<'_> {
         Ok(alive(stored, self.now)?.map(|found| found.value))
     }
 
-    /// The value at the iterator's position, unless it has expired.
-    pub(crate) fn value<'i>(&self, iter: &'i dyn Iter) -> engine::Result<Option<&'i [u8]>> {
-        let found = raw_value::decode_slice(iter.value())?;
-        Ok(found.alive(self.now).map(|found| found.value))
+    /// Decodes a stored value; `None` if it has expired.
+    pub(crate) fn alive<'v>(&self, stored: &'v [u8]) -> engine::Result<Option<RawValue<&'v [u8]>>> {
+        Ok(raw_value::decode_slice(stored)?.alive(self.now))
     }
 
     /// Counts a row that a scan returns.

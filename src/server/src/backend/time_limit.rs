@@ -6,6 +6,7 @@
 //! So the code that reads has no positions to save, and a long read costs the network thread no
 //! more than the slice.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -65,7 +66,7 @@ impl InterruptibleSnapshot {
                 self.snapshot.iter(cf, range)
             }
         };
-        InterruptibleIter { inner, time_limit: &self.time_limit, work: 0 }
+        InterruptibleIter { inner, time_limit: &self.time_limit, work: Cell::new(0) }
     }
 }
 
@@ -84,14 +85,14 @@ pub(crate) struct InterruptibleIter<'a> {
     inner: Box<dyn Iter + 'a>,
     time_limit: &'a TimeLimit,
     /// Bytes read since the clock was, with [`STEP_BYTES`] for each step.
-    work: usize,
+    work: Cell<usize>,
 }
 
 impl InterruptibleIter<'_> {
     fn stepped(&mut self, found: bool) -> Result<bool> {
-        self.work += STEP_BYTES + if found { self.inner.value().len() } else { 0 };
-        if self.work >= CHECK_BYTES {
-            self.work = 0;
+        self.work.update(|work| work + STEP_BYTES);
+        if self.work.get() >= CHECK_BYTES {
+            self.work.set(0);
             self.time_limit.check()?;
         }
         Ok(found)
@@ -138,6 +139,8 @@ impl Iter for InterruptibleIter<'_> {
     }
 
     fn value(&self) -> &[u8] {
-        self.inner.value()
+        let value = self.inner.value();
+        self.work.update(|work| work + value.len());
+        value
     }
 }

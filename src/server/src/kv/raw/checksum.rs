@@ -62,7 +62,8 @@ impl RegionRead for Checksum {
                     None => Some(stored),
                     Some(key) => key.as_deref(),
                 };
-                if let (Some(key), Some(value)) = (key, snapshot.value(&iter)?) {
+                let value = snapshot.alive(iter.value())?.map(|found| found.value);
+                if let (Some(key), Some(value)) = (key, value) {
                     response.checksum ^= crc64(&[key, value]);
                     response.total_kvs += 1;
                     response.total_bytes += (key.len() + value.len()) as u64;

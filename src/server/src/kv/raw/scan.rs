@@ -16,7 +16,7 @@ use proto::kvrpcpb::{
 };
 use raftstore::RequestHeader;
 use raftstore::keys::{RawCf, raw_user_key};
-use raftstore::raw_value;
+use raftstore::raw_value::RawValue;
 
 use crate::backend::ReadError;
 use crate::backend::{RawSnapshot, RegionReader};
@@ -62,17 +62,17 @@ impl ScanOptions {
         }
         let mut valid = if self.reverse { iter.seek_to_last()? } else { iter.seek_to_first()? };
         while valid {
-            let value = snapshot.value(&iter)?.map(|value| if self.key_only { &[] } else { value });
-            let Some(value) = value else {
-                // Expired values are invisible.
+            let (key, stored) = (raw_user_key(iter.key()), iter.value());
+            let Some(RawValue { value, expires_at }) = snapshot.alive(stored)? else {
                 valid = if self.reverse { iter.prev()? } else { iter.next()? };
                 continue;
             };
-            match rows.push(self.encoding, raw_user_key(iter.key()), value)? {
+            let value = if self.key_only { &[] } else { value };
+            match rows.push(self.encoding, key, value)? {
                 Pushed::Added => {
-                    snapshot.count(raw_user_key(iter.key()), value.len());
+                    snapshot.count(key, value.len());
                     if let Some(expiries) = &mut rows.expiries {
-                        expiries.push(expires_at_ms(iter.value())?);
+                        expiries.push(expires_at.map_or(0, |at| at.0));
                     }
                     left -= 1;
                 }
@@ -86,11 +86,6 @@ impl ScanOptions {
         }
         Ok(())
     }
-}
-
-/// The expiry of a stored value; 0 if it has none.
-fn expires_at_ms(stored: &[u8]) -> engine::Result<u64> {
-    Ok(raw_value::decode_slice(stored)?.expires_at.map_or(0, |at| at.0))
 }
 
 /// What happens to the result of a scan that exceeds the limit of one response.
