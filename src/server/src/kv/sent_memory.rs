@@ -78,7 +78,7 @@ where
 
 fn move_memory(mut response: http::Response<Body>) -> http::Response<Body> {
     if let Some(body) = response.extensions_mut().remove::<Arc<Mutex<Body>>>() {
-        return response.map(|_| std::mem::take(&mut *body.lock()));
+        *response.body_mut() = std::mem::take(&mut *body.lock());
     }
     match response.extensions_mut().remove::<Arc<ReservedMemory>>() {
         None => response,

@@ -39,10 +39,19 @@ pub(crate) trait ResponseSink<R>: Sized + Send + 'static {
     fn defer(self, work: impl FnOnce(Self) + Send + 'static);
 }
 
+/// The size of a response on the wire.
+pub(crate) trait EncodedLen {
+    fn encoded_len(&self) -> usize;
+}
+
+impl<M: prost::Message> EncodedLen for M {
+    fn encoded_len(&self) -> usize {
+        prost::Message::encoded_len(self)
+    }
+}
+
 /// A response message that can carry errors.
-pub(crate) trait KvResponse:
-    prost::Message + Timed + Default + Sized + Send + 'static
-{
+pub(crate) trait KvResponse: EncodedLen + Timed + Sized + Send + 'static {
     fn from_region_error(error: errorpb::Error) -> Self;
 
     /// A final error: clients must not retry.

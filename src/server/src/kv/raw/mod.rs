@@ -9,6 +9,7 @@ pub(super) mod compare_and_swap;
 pub(super) mod point;
 pub(super) mod scan;
 pub(super) mod session;
+pub(super) mod wire_rows;
 
 use proto::kvrpcpb::{RawCoprocessorRequest, RawCoprocessorResponse};
 

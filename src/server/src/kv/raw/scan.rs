@@ -9,15 +9,14 @@
 //! the client library of this project it is truncated after the last row that fits (at least one),
 //! as the library continues there.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use engine::Iter as _;
-use proto::kvrpcpb::{
-    KeyRange, KvPair, RawBatchScanRequest, RawBatchScanResponse, RawScanRequest, RawScanResponse,
-};
+use proto::kvrpcpb::{KeyRange, KvPair, RawBatchScanRequest, RawBatchScanResponse, RawScanRequest};
 use raftstore::RequestHeader;
 use raftstore::keys::{RawCf, raw_user_key};
 use raftstore::raw_value::RawValue;
 
+use super::wire_rows::WireRows;
 use crate::backend::ReadError;
 use crate::backend::{RawSnapshot, RegionReader};
 use crate::kv::context::parse_context;
@@ -97,16 +96,15 @@ enum OversizePolicy {
     Truncate,
 }
 
-/// The rows of one response. Keys and values share one buffer, so a row needs no allocation of its
-/// own.
+/// The rows of one response.
 struct Rows<'a> {
     rpc: &'static str,
     oversize: OversizePolicy,
     reader: &'a RegionReader<'a>,
     bytes_max: usize,
-    buffer: BytesMut,
-    /// End offsets of each row's key and value in `buffer`.
-    ends: Vec<(usize, usize)>,
+    /// Size of the keys and values.
+    bytes: usize,
+    wire: WireRows,
     /// The expiry of each row, if the request asks for it.
     expiries: Option<Vec<u64>>,
 }
@@ -120,10 +118,22 @@ enum Pushed {
 }
 
 impl<'a> Rows<'a> {
-    fn new(rpc: &'static str, oversize: OversizePolicy, reader: &'a RegionReader<'a>) -> Rows<'a> {
+    fn new(
+        rpc: &'static str,
+        oversize: OversizePolicy,
+        limit: u32,
+        reader: &'a RegionReader<'a>,
+    ) -> Rows<'a> {
         let bytes_max = reader.reply_bytes_max();
-        let (buffer, ends) = (BytesMut::new(), Vec::new());
-        Rows { rpc, oversize, reader, bytes_max, buffer, ends, expiries: None }
+        Rows {
+            rpc,
+            oversize,
+            reader,
+            bytes_max,
+            bytes: 0,
+            wire: WireRows::new(limit),
+            expiries: None,
+        }
     }
 
     fn push(
@@ -140,37 +150,24 @@ impl<'a> Rows<'a> {
             },
         };
         let key = decoded.as_deref().unwrap_or(key);
-        if self.buffer.len() + key.len() + value.len() > self.bytes_max {
+        if self.bytes + key.len() + value.len() > self.bytes_max {
             match self.oversize {
                 OversizePolicy::Reject => {
                     return Err(InvalidRequest::reply_too_large(self.rpc).into());
                 }
-                OversizePolicy::Truncate if self.ends.is_empty() => {}
+                OversizePolicy::Truncate if self.wire.count() == 0 => {}
                 OversizePolicy::Truncate => return Ok(Pushed::Full),
             }
         }
-        let pairs_bytes = self.ends.len() * size_of::<KvPair>();
-        let bytes = pairs_bytes + self.buffer.len() + key.len() + value.len();
+        let pairs_bytes = self.wire.count() * size_of::<KvPair>();
+        let bytes = pairs_bytes + self.bytes + key.len() + value.len();
         match self.oversize {
             OversizePolicy::Reject => self.reader.reserve_batch(self.rpc, bytes)?,
             OversizePolicy::Truncate => self.reader.reserve(bytes)?,
         }
-        self.buffer.extend_from_slice(key);
-        let key_end = self.buffer.len();
-        self.buffer.extend_from_slice(value);
-        self.ends.push((key_end, self.buffer.len()));
+        self.wire.push(key, value);
+        self.bytes += key.len() + value.len();
         Ok(Pushed::Added)
-    }
-
-    fn into_pairs(self) -> Vec<KvPair> {
-        let buffer = self.buffer.freeze();
-        let mut start = 0;
-        let pair = |(key_end, end)| {
-            let (key, value) = (buffer.slice(start..key_end), buffer.slice(key_end..end));
-            start = end;
-            KvPair { key, value, ..KvPair::default() }
-        };
-        self.ends.into_iter().map(pair).collect()
     }
 }
 
@@ -202,14 +199,14 @@ impl ReadHandler for Scan {
 }
 
 impl RegionRead for Scan {
-    type Response = RawScanResponse;
+    type Response = WireRows;
 
-    fn run(&self, reader: &RegionReader<'_>) -> Result<RawScanResponse, ReadError> {
-        let mut rows = Rows::new("RawScan", OversizePolicy::Truncate, reader);
+    fn run(&self, reader: &RegionReader<'_>) -> Result<WireRows, ReadError> {
+        let mut rows = Rows::new("RawScan", OversizePolicy::Truncate, self.options.limit, reader);
         rows.expiries = self.with_expiry.then(Vec::new);
         self.options.scan(&reader.snapshot(), &self.bounds, &mut rows)?;
-        let expires_at_ms = rows.expiries.take().unwrap_or_default();
-        Ok(RawScanResponse { region_error: None, kvs: rows.into_pairs(), expires_at_ms })
+        rows.wire.rest.expires_at_ms = rows.expiries.unwrap_or_default();
+        Ok(rows.wire)
     }
 }
 
@@ -246,10 +243,11 @@ impl RegionRead for BatchScan {
 
     fn run(&self, reader: &RegionReader<'_>) -> Result<RawBatchScanResponse, ReadError> {
         let snapshot = reader.snapshot();
-        let mut rows = Rows::new("RawBatchScan", OversizePolicy::Reject, reader);
+        let mut rows =
+            Rows::new("RawBatchScan", OversizePolicy::Reject, self.options.limit, reader);
         for bounds in &self.ranges {
             self.options.scan(&snapshot, bounds, &mut rows)?;
         }
-        Ok(RawBatchScanResponse { region_error: None, kvs: rows.into_pairs() })
+        Ok(RawBatchScanResponse { region_error: None, kvs: rows.wire.into_message().kvs })
     }
 }

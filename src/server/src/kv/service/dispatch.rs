@@ -15,6 +15,7 @@ use crate::kv::raw::coprocessor;
 use crate::kv::raw::point::{Delete, Get, GetKeyTtl, Put};
 use crate::kv::raw::scan::{BatchScan, Scan};
 use crate::kv::raw::session::{Append, OpenSession, Write};
+use crate::kv::raw::wire_rows::WireRows;
 use crate::kv::sink::{KvResponse, ResponseSink};
 use crate::kv::{KvHandlers, access};
 use crate::limits::InvalidRequest;
@@ -35,7 +36,10 @@ pub(crate) fn dispatch(handlers: &KvHandlers, queue: &Arc<ResponseQueue>, id: u6
         Cmd::RawBatchDelete(r) => {
             handlers.write::<BatchDelete>(r, BatchReply::new(queue, id, R::RawBatchDelete));
         }
-        Cmd::RawScan(r) => handlers.read::<Scan>(r, BatchReply::new(queue, id, R::RawScan)),
+        Cmd::RawScan(r) => {
+            let wrap = |rows: WireRows| R::RawScan(rows.into_message());
+            handlers.read::<Scan>(r, BatchReply::new(queue, id, wrap));
+        }
         Cmd::RawBatchScan(r) => {
             handlers.read::<BatchScan>(r, BatchReply::new(queue, id, R::RawBatchScan))
         }

@@ -9,6 +9,7 @@ mod batch_reply;
 mod batch_requests;
 pub(super) mod batch_stream;
 mod dispatch;
+mod encoded_body;
 pub(super) mod response_queue;
 mod time_slice;
 pub(crate) mod unsupported;
@@ -28,6 +29,7 @@ use tonic::{Request, Response, Status, Streaming};
 use self::batch_body::BatchBody;
 use self::batch_requests::BatchRequests;
 use self::batch_stream::BatchStream;
+use self::encoded_body::EncodedBody;
 use super::KvHandlers;
 use super::access::{DataAccess, restricted_caller};
 use super::client_kind::ClientKind;
@@ -98,8 +100,13 @@ impl Tikv for Service {
         self.unary(request, |request, sink| self.handlers.write::<BatchDelete>(request, sink)).await
     }
 
+    /// The response bypasses tonic's encoder ([`encoded_body`]).
     async fn raw_scan(&self, request: Request<RawScanRequest>) -> RpcResult<RawScanResponse> {
-        self.unary(request, |request, sink| self.handlers.read::<Scan>(request, sink)).await
+        let scan = self.unary(request, |request, sink| self.handlers.read::<Scan>(request, sink));
+        let (metadata, rows, extensions) = scan.await?.into_parts();
+        let mut response = Response::from_parts(metadata, RawScanResponse::default(), extensions);
+        replace_body(&mut response, Body::new(EncodedBody::Message(rows.into_frame()?)));
+        Ok(response)
     }
 
     async fn raw_delete_range(

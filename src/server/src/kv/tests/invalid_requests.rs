@@ -117,7 +117,7 @@ async fn large_results_are_complete_except_for_our_own_client() {
     }
     let scan = RawScanRequest { limit: 4, ..Default::default() };
     assert_eq!(store.scan(scan.clone()).await.len(), 4);
-    let page = store.service.raw_scan(own_call(scan)).await.unwrap().into_inner();
+    let page = scanned(store.service.raw_scan(own_call(scan)).await.unwrap()).await;
     assert_eq!((page.region_error, page.kvs.len()), (None, 3));
     let keys = ["a", "b", "c", "d"].map(bytes).to_vec();
     let get = RawBatchGetRequest { keys, ..Default::default() };

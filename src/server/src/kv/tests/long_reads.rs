@@ -142,7 +142,7 @@ async fn a_response_without_memory_is_refused_until_others_are_sent() {
     let refused = response(&mut scan()).await.region_error.expect("an error");
     assert!(refused.server_is_busy.expect("the client waits").backoff_ms > 0);
     assert!(first.next().await.is_none(), "the first one has been sent");
-    let rows = unary.await.unwrap().into_inner().kvs.len();
+    let rows = scanned(unary.await.unwrap()).await.kvs.len();
     assert_eq!(rows, 3, "a client that would not retry has waited");
     assert_eq!(response(&mut scan()).await.kvs.len(), 3);
 }

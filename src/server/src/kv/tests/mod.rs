@@ -84,10 +84,18 @@ impl Store {
     }
 
     async fn scan(&self, request: RawScanRequest) -> Vec<(String, String)> {
-        let response = self.service.raw_scan(Request::new(request)).await.unwrap().into_inner();
+        let response = scanned(self.service.raw_scan(Request::new(request)).await.unwrap()).await;
         assert_eq!(response.region_error, None);
         rows(response.kvs)
     }
+}
+
+/// Decodes the body that replaces the response to a unary scan.
+async fn scanned(response: tonic::Response<RawScanResponse>) -> RawScanResponse {
+    let body = response.extensions().get::<Arc<parking_lot::Mutex<tonic::body::Body>>>();
+    let body = axum::body::Body::new(std::mem::take(&mut *body.unwrap().lock()));
+    let frame = axum::body::to_bytes(body, usize::MAX).await.unwrap();
+    prost::Message::decode(frame.slice(5..)).unwrap()
 }
 
 /// A call of the client library of this project.
