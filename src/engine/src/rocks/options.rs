@@ -28,6 +28,9 @@ use crate::{Cf, Error, Result};
 /// Bits per key of the bloom filters, for about 1 % false positives.
 const BLOOM_BITS: f64 = 10.0;
 
+/// The part of a memtable that is its bloom filter: 10 bits for an entry of 64 bytes.
+const MEMTABLE_BLOOM_RATIO: f64 = 0.02;
+
 /// Size of a data block, four times RocksDB's default. A scan of a hundred small rows then needs
 /// two cache look-ups per file instead of eight, while a point read searches only slightly longer.
 const BLOCK_BYTES: usize = 16 << 10;
@@ -138,6 +141,11 @@ impl OptionsFactory {
         // A compaction needs as much free disk space as it reads.
         options.set_max_compaction_bytes(2 * budget_bytes as u64);
         options.set_optimize_filters_for_hits(cf == Cf::Raft);
+        // Point reads skip the memtables that lack their key. `write` is read with iterators only.
+        if matches!(cf, Cf::Raw | Cf::Default | Cf::Lock) {
+            options.set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_RATIO);
+            options.set_memtable_whole_key_filtering(true);
+        }
         options
     }
 
