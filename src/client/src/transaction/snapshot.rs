@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use super::scanner::TransactionScanner;
 use crate::client::{Client, check_key};
-use crate::core::Pair;
 use crate::core::txn::{Answer, Command, Execution};
+use crate::core::{Instant, Pair, Reply, Request};
 use crate::error::{Error, Result};
 use crate::scanner::ScanOptions;
 
@@ -46,7 +46,18 @@ impl Snapshot {
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Bytes>> {
         let key = key.into();
         check_key(&key)?;
-        let answers = self.read(Command::get(key, self.timestamp)).await?;
+        let Client { driver, settings } = &self.client;
+        let deadline = driver.deadline(settings);
+        // Most reads meet no lock and need no `Execution`.
+        let request = Request::Txn(Box::new(Command::get(key.clone(), self.timestamp)));
+        if let Some(Reply::Txn(answer)) = driver.run_single(request, settings, deadline).await?
+            && let Answer::Get(answer) = *answer
+            && answer.error.is_none()
+        {
+            return Ok((!answer.not_found).then_some(answer.value));
+        }
+        let command = Command::get(key, self.timestamp);
+        let answers = Box::pin(self.read_until(command, deadline)).await?;
         match answers.into_iter().next() {
             Some((_, Answer::Get(answer))) => Ok((!answer.not_found).then_some(answer.value)),
             other => Err(Error::Malformed(format!("{other:?} is no answer to a read"))),
@@ -85,7 +96,15 @@ impl Snapshot {
 
     pub(super) async fn read(&self, command: Command) -> Result<Vec<(Command, Answer)>> {
         let Client { driver, settings } = &self.client;
-        let deadline = driver.deadline(settings);
+        self.read_until(command, driver.deadline(settings)).await
+    }
+
+    async fn read_until(
+        &self,
+        command: Command,
+        deadline: Instant,
+    ) -> Result<Vec<(Command, Answer)>> {
+        let Client { driver, settings } = &self.client;
         let execution = Execution::new([command], self.timestamp, settings, deadline);
         driver.drive(execution, settings, deadline).await.result
     }
