@@ -103,7 +103,9 @@ impl OptionsFactory {
         // There are two writers (log writer and apply worker). In measurements, serial memtable
         // writes were 50 % faster than concurrent ones.
         options.set_allow_concurrent_memtable_write(false);
-        options.set_max_background_jobs(2);
+        // One flush and two compactions; RocksDB starts the second only when it falls behind. With
+        // one, level 0 fills up during a long compaction of lower levels, and writes are delayed.
+        options.set_max_background_jobs(3);
         // Sync files gradually while they are written, so that a WAL sync does not have to wait for
         // the whole output of a compaction.
         options.set_bytes_per_sync(1 << 20);
@@ -138,8 +140,8 @@ impl OptionsFactory {
         options.set_max_write_buffer_number(memtables_max);
         options.set_target_file_size_base((memtable_bytes as u64).max(4 << 20));
         options.set_max_bytes_for_level_base(4 * memtable_bytes as u64);
-        // A compaction needs as much free disk space as it reads.
-        options.set_max_compaction_bytes(2 * budget_bytes as u64);
+        // A compaction needs as much free disk space as it reads: twice the budget for both.
+        options.set_max_compaction_bytes(budget_bytes as u64);
         options.set_optimize_filters_for_hits(cf == Cf::Raft);
         // Point reads skip the memtables that lack their key. `write` is read with iterators only.
         if matches!(cf, Cf::Raw | Cf::Default | Cf::Lock) {
