@@ -2,12 +2,14 @@
 //! memory, and no decision depends on it.
 //!
 //! Events of stores have a list of their own, because a lost store causes thousands of elections.
+//! The lists are merged by monotonic time, so a clock that is set back does not reorder them.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
 use proto::ids::{RegionId, StoreId};
 
+use super::monotonic_time::MonotonicTime;
 use super::region_events::RegionEvent;
 use super::settings::Settings;
 use super::store_activity::HEARTBEAT_GRACE_MS;
@@ -20,8 +22,13 @@ const REGION_EVENTS_LISTED: usize = 50;
 const STORE_EVENTS_KEPT: usize = 50;
 const SAMPLES_KEPT: usize = 120;
 
-/// Unix milliseconds, the region, and what happened to it.
-type Entry = (u64, RegionId, RegionEvent);
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Entry {
+    monotonic_ms: u64,
+    unix_ms: u64,
+    region: RegionId,
+    event: RegionEvent,
+}
 
 /// A store at the last tick.
 #[derive(Clone, Copy, Debug)]
@@ -29,6 +36,8 @@ struct Seen {
     condition: StoreCondition,
     is_silent: bool,
     heartbeat_ms: u64,
+    /// See [`History::paused_ms`].
+    paused_ms: u64,
     start_time: Option<u32>,
 }
 
@@ -38,7 +47,8 @@ pub(super) struct History {
     pub(super) samples: VecDeque<Sample>,
     of_regions: VecDeque<Entry>,
     last_leader_changes: BTreeMap<RegionId, Entry>,
-    of_stores: VecDeque<Event>,
+    /// With their monotonic time.
+    of_stores: VecDeque<(u64, Event)>,
     stores: BTreeMap<StoreId, Seen>,
     /// Monotonic time of the last tick.
     tick_ms: u64,
@@ -54,18 +64,19 @@ fn push<T>(list: &mut VecDeque<T>, item: T, most: usize) {
 impl History {
     /// Begins a leadership with the stores in the records.
     pub(super) fn begin(&mut self, stores: &Stores, settings: &Settings, now_ms: u64) {
-        self.since_ms = now_ms;
-        self.stores = stores.iter().map(|s| (s.id(), Seen::of(s, settings, now_ms))).collect();
-        self.of_stores.push_back(Event {
+        (self.since_ms, self.tick_ms) = (now_ms, now_ms);
+        self.stores = stores.iter().map(|s| (s.id(), self.observe(s, settings, now_ms))).collect();
+        let event = Event {
             time_ms: now_ms,
             kind: "scheduler_leader".to_owned(),
             text: "the schedulers elected a leader; its events begin here".to_owned(),
             ..Event::default()
-        });
+        };
+        self.of_stores.push_back((now_ms, event));
     }
 
-    pub(super) fn record(&mut self, time_ms: u64, region: RegionId, event: RegionEvent) {
-        let entry = (time_ms, region, event);
+    pub(super) fn record(&mut self, time: MonotonicTime, region: RegionId, event: RegionEvent) {
+        let entry = Entry { monotonic_ms: time.now_ms(), unix_ms: time.unix_ms(), region, event };
         if let RegionEvent::Election { .. } | RegionEvent::Transfer { .. } = event {
             self.last_leader_changes.insert(region, entry);
         } else if let RegionEvent::Merge { source } = event {
@@ -74,22 +85,43 @@ impl History {
         push(&mut self.of_regions, entry, REGION_EVENTS_KEPT);
     }
 
+    /// The time since a store's last heartbeat that lies in long gaps between ticks. In such a gap
+    /// the clock has jumped, or this process was paused while heartbeats waited in their sockets.
+    fn paused_ms(&self, store: &StoreInfo, now_ms: u64) -> u64 {
+        let seen = self.stores.get(&store.id());
+        let seen = seen.filter(|seen| seen.heartbeat_ms == store.last_heartbeat_ms);
+        let gap_ms = now_ms.saturating_sub(self.tick_ms);
+        let pause_ms = if gap_ms > HEARTBEAT_GRACE_MS { gap_ms } else { 0 };
+        seen.map_or(0, |seen| seen.paused_ms) + pause_ms.min(store.heartbeat_age_ms(now_ms))
+    }
+
+    /// Time until a store's next heartbeat is overdue; 0 if it is.
+    pub(super) fn overdue_in_ms(&self, store: &StoreInfo, settings: &Settings, now_ms: u64) -> u64 {
+        store.overdue_in_ms(settings, now_ms, self.paused_ms(store, now_ms))
+    }
+
+    fn observe(&self, store: &StoreInfo, settings: &Settings, now_ms: u64) -> Seen {
+        Seen {
+            condition: store.condition(settings, now_ms),
+            is_silent: self.overdue_in_ms(store, settings, now_ms) == 0,
+            heartbeat_ms: store.last_heartbeat_ms,
+            paused_ms: self.paused_ms(store, now_ms),
+            start_time: store.stats.as_ref().map(|stats| stats.start_time),
+        }
+    }
+
     /// Records changes of stores, and one sample per second.
     pub(super) fn tick(&mut self, stores: &Stores, settings: &Settings, time_ms: u64, now_ms: u64) {
-        // After a pause of this process, heartbeats may still wait in their sockets.
-        let was_paused = now_ms - std::mem::replace(&mut self.tick_ms, now_ms) > HEARTBEAT_GRACE_MS;
         let mut sample = Sample { time_ms, ..Sample::default() };
         for store in stores.iter() {
-            let (id, now) = (store.id(), Seen::of(store, settings, now_ms));
-            if !now.is_silent {
-                store.add_to(&mut sample);
-            } else if was_paused && !store.is_silent(settings, now_ms) {
-                continue;
-            }
+            let (id, now) = (store.id(), self.observe(store, settings, now_ms));
             // A store is back with its first heartbeat, which follows its registration.
             let was_silent = self.stores.get(&id).is_some_and(|before| before.is_silent);
             if was_silent && !now.is_silent && store.last_heartbeat_ms == store.registered_ms {
                 continue;
+            }
+            if !now.is_silent {
+                store.add_to(&mut sample);
             }
             if let Some((kind, what)) = now.change_from(self.stores.insert(id, now)) {
                 let (kind, text) = (kind.to_owned(), format!("store {id} {what}"));
@@ -97,9 +129,10 @@ impl History {
                 let age_ms = if kind == "store_lost" { store.heartbeat_age_ms(now_ms) } else { 0 };
                 let time_ms = time_ms.saturating_sub(age_ms);
                 let event = Event { time_ms, kind, region: None, store: Some(id.get()), text };
-                push(&mut self.of_stores, event, STORE_EVENTS_KEPT);
+                push(&mut self.of_stores, (now_ms - age_ms, event), STORE_EVENTS_KEPT);
             }
         }
+        self.tick_ms = now_ms;
         if self.samples.back().is_none_or(|last| last.time_ms / 1000 != time_ms / 1000) {
             // The clock may have been set back.
             self.samples.retain(|earlier| earlier.time_ms < time_ms);
@@ -109,37 +142,29 @@ impl History {
 
     /// Newest first. Those of one region include its last change of leader, however old.
     pub(super) fn events(&self, of: Option<RegionId>) -> Vec<Event> {
-        let wanted = |(_, region, event): &&Entry| {
+        let wanted = |Entry { region, event, .. }: &&Entry| {
             of.is_none() || of == Some(*region) || of == event.other_region()
         };
         let mut entries: Vec<_> =
             self.of_regions.iter().rev().filter(wanted).take(REGION_EVENTS_LISTED).collect();
         let last = of.and_then(|region| self.last_leader_changes.get(&region));
         entries.extend(last.filter(|last| !entries.contains(last)));
-        let describe = |&(time_ms, region, event): &Entry| {
+        let describe = |&Entry { monotonic_ms, unix_ms: time_ms, region, event }: &Entry| {
             let (kind, store, what) = event.describe();
             let text = format!("region {region} {what}");
-            Event { time_ms, kind: kind.to_owned(), region: Some(region.get()), store, text }
+            let (kind, region) = (kind.to_owned(), Some(region.get()));
+            (monotonic_ms, Event { time_ms, kind, region, store, text })
         };
         let mut events: Vec<_> = entries.into_iter().map(describe).collect();
         if of.is_none() {
             events.extend(self.of_stores.iter().rev().cloned());
-            events.sort_by_key(|event| Reverse(event.time_ms));
+            events.sort_by_key(|(monotonic_ms, _)| Reverse(*monotonic_ms));
         }
-        events
+        events.into_iter().map(|(_, event)| event).collect()
     }
 }
 
 impl Seen {
-    fn of(store: &StoreInfo, settings: &Settings, now_ms: u64) -> Seen {
-        Seen {
-            condition: store.condition(settings, now_ms),
-            is_silent: store.overdue_in_ms(settings, now_ms) == 0,
-            heartbeat_ms: store.last_heartbeat_ms,
-            start_time: store.stats.as_ref().map(|stats| stats.start_time),
-        }
-    }
-
     /// The kind of event, and a sentence without its subject.
     fn change_from(self, before: Option<Seen>) -> Option<(&'static str, String)> {
         let Some(before) = before else { return Some(("store_joined", "joined".to_owned())) };
@@ -148,9 +173,10 @@ impl Seen {
             Some(StoreCondition::Tombstone) => ("store_state", "was removed"),
             Some(StoreCondition::Draining) => ("store_state", "is being drained"),
             Some(StoreCondition::Offline) => ("store_state", "was given up or replaced"),
-            _ if self.is_silent && !before.is_silent => {
-                ("store_lost", "stopped sending heartbeats")
-            }
+            _ if self.is_silent && !before.is_silent => match self.start_time {
+                Some(_) => ("store_lost", "stopped sending heartbeats"),
+                None => ("store_lost", "has sent no heartbeat to this leader"),
+            },
             _ if before.is_silent && !self.is_silent => {
                 let seconds = self.heartbeat_ms.saturating_sub(before.heartbeat_ms).div_ceil(1000);
                 return Some(("store_back", format!("is back after {seconds} s")));

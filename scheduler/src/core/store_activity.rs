@@ -14,13 +14,15 @@ impl StoreInfo {
         self.stats.as_ref()?.activity.as_deref()
     }
 
-    /// Time until the next heartbeat is overdue; 0 if it is.
-    pub(super) fn overdue_in_ms(&self, settings: &Settings, now_ms: u64) -> u64 {
+    /// Time until the next heartbeat is overdue; 0 if it is. `paused_ms` of the time since the last
+    /// one do not count.
+    pub(super) fn overdue_in_ms(&self, settings: &Settings, now_ms: u64, paused_ms: u64) -> u64 {
         if self.is_silent(settings, now_ms) {
             return 0;
         }
         let period_ms = self.activity().map_or(u64::MAX, |activity| activity.heartbeat_ms);
-        period_ms.saturating_add(HEARTBEAT_GRACE_MS).saturating_sub(self.heartbeat_age_ms(now_ms))
+        let age_ms = self.heartbeat_age_ms(now_ms).saturating_sub(paused_ms);
+        period_ms.saturating_add(HEARTBEAT_GRACE_MS).saturating_sub(age_ms)
     }
 
     /// Reads, writes and log syncs.

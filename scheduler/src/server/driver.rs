@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use proto::ids::StoreId;
 use raft::Term;
 use slog::{Logger, info, warn};
@@ -272,21 +272,44 @@ impl Driver {
         (self.clock)()
     }
 
+    /// The overview and its term, if this member serves. Timestamps wait for one step at most.
+    async fn unconfirmed_overview(&self, selection: Selection) -> Option<(Term, Overview)> {
+        let begin = |core: &mut Scheduler| core.begin_overview(selection, self.now_ms());
+        let (term, mut builder) = self.leadership.lock().with_core(begin).ok()?;
+        loop {
+            let (now, has_more) = {
+                let mut leadership = self.leadership.lock();
+                let stepped = leadership.with_core(|core| builder.step(core));
+                MutexGuard::unlock_fair(leadership);
+                stepped.ok()?
+            };
+            if !has_more {
+                return (now == term).then(|| (term, builder.finish()));
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// `None` unless this member leads.
+    pub(super) async fn overview(&self, selection: Selection) -> Option<Overview> {
+        let (term, overview) = self.unconfirmed_overview(selection).await?;
+        self.confirm(term).await.ok().map(|()| overview)
+    }
+
     /// The gauges of the cluster, if this member serves. Does not wait for a quorum.
-    pub(super) fn gauges(&self) -> Option<[(&'static str, usize); 7]> {
-        let (streams, leadership) = (self.instructions.len(), self.leadership.lock());
-        let core = leadership.core()?;
+    pub(super) async fn gauges(&self) -> Option<[(&'static str, usize); 7]> {
         let no_band = Selection { count: Some(0), ..Selection::default() };
         let Overview { regions, stores, operator_count, .. } =
-            core.overview(no_band, self.now_ms());
+            self.unconfirmed_overview(no_band).await?.1;
+        let registered = self.leadership.lock().core()?.stores().count();
         Some([
             ("regions", regions.count),
             ("regions_without_leader", regions.without_leader),
             ("regions_lacking_copies", regions.lacking_copies),
-            ("stores", core.stores().count()),
+            ("stores", registered),
             ("stores_silent", stores.iter().filter(|store| store.is_silent).count()),
             ("operators", operator_count),
-            ("heartbeat_streams", streams),
+            ("heartbeat_streams", self.instructions.len()),
         ])
     }
 

@@ -70,10 +70,14 @@ fn refused(refusal: Refusal) -> Response {
 
 async fn regions(State(driver): State<Arc<Driver>>) -> Response {
     let read = |core: &mut Scheduler, _| {
-        core.scan_regions(b"", b"", usize::MAX).into_iter().map(region).collect::<Vec<_>>()
+        core.scan_regions(b"", b"", usize::MAX).into_iter().cloned().collect::<Vec<_>>()
     };
     match driver.with_core(read).await {
-        Ok(regions) => page(&json!({ "count": regions.len(), "regions": regions })),
+        // Formatting takes far longer than copying, and timestamps wait for the core.
+        Ok(regions) => {
+            let regions: Vec<_> = regions.iter().map(region).collect();
+            page(&json!({ "count": regions.len(), "regions": regions }))
+        }
         Err(refusal) => refused(refusal),
     }
 }
@@ -154,7 +158,7 @@ async fn metrics(
     page.gauge("leaderless_seconds", driver.leaderless_for().as_secs());
     page.gauge("members", driver.members.len() as u64);
     page.gauge("members_active", driver.active().len() as u64);
-    for (name, value) in driver.gauges().into_iter().flatten() {
+    for (name, value) in driver.gauges().await.into_iter().flatten() {
         page.gauge(name, value as u64);
     }
     driver.metrics.expose_times(&mut page);

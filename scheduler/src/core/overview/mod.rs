@@ -1,5 +1,11 @@
 //! Builds the [`Overview`], in one pass over the regions that allocates only for each segment.
+//!
+//! The pass goes in short steps, between which the scheduler serves timestamps. It is no snapshot:
+//! a region that splits or merges at the position of the pass is missing from this one answer.
 
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
 use proto::flotillapb;
 use proto::ids::RegionId;
 use proto::metapb::{Peer, PeerRole};
@@ -15,28 +21,48 @@ use super::store_condition::StoreCondition;
 use super::stores::StoreInfo;
 use crate::overview::{Operator, Overview, RegionTotals, Segment, Selection, Store};
 
+const REGIONS_PER_STEP: usize = 256;
 const SEGMENTS_MAX: usize = 64;
 const OPERATORS_MAX: usize = 50;
 const KEY_BYTES_MAX: usize = 96;
 const REFRESH_MS_MIN: u64 = 100;
 const REFRESH_MS_MAX: u64 = 1000;
 
+/// An overview to which the regions are being added.
+pub(crate) struct OverviewBuilder {
+    overview: Overview,
+    selection: Selection,
+    per_segment: usize,
+    replicas: usize,
+    /// Sorted.
+    live_stores: Vec<u64>,
+    damaged_peers: BTreeSet<u64>,
+    /// Where the next step starts.
+    next_key: Bytes,
+}
+
 impl Scheduler {
     /// Everything but the members of the scheduler.
     pub fn overview(&self, selection: Selection, time_ms: u64) -> Overview {
+        let mut builder = self.begin_overview(selection, time_ms);
+        while builder.step(self) {}
+        builder.finish()
+    }
+
+    pub(crate) fn begin_overview(&self, selection: Selection, time_ms: u64) -> OverviewBuilder {
         let now_ms = self.time.at(time_ms);
         let members = || self.stores.iter().filter(|store| !store.is_tombstone());
-        let mut stores: Vec<_> =
-            members().map(|store| self.store_overview(store, now_ms)).collect();
-        let (regions, band) = self.band(selection, &mut stores, now_ms);
-        let deadlines = members().map(|store| store.overdue_in_ms(&self.settings, now_ms));
+        let stores: Vec<_> = members().map(|store| self.store_overview(store, now_ms)).collect();
+        let live_stores = stores.iter().filter(|s| !s.is_silent).map(|store| store.id).collect();
+        let deadlines =
+            members().map(|store| self.history.overdue_in_ms(store, &self.settings, now_ms));
         let refresh_ms = deadlines.filter(|ms| *ms > 0).fold(REFRESH_MS_MAX, u64::min);
         let operators = self.schedule.operators.to_proto(false, OPERATORS_MAX, now_ms);
         let waiting = (!self.is_bootstrapped()).then(|| {
             let (started, wanted) = self.stores_awaited();
             format!("waiting for stores: {started} of {wanted} have started")
         });
-        Overview {
+        let overview = Overview {
             cluster_id: self.cluster_id.to_string(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             time_ms,
@@ -45,17 +71,29 @@ impl Scheduler {
             notice: self.recovery_advice().or(waiting).unwrap_or_default(),
             schedulers: Vec::new(),
             stores,
-            regions,
-            band,
+            regions: RegionTotals::default(),
+            band: Vec::new(),
             operator_count: self.schedule.operators.running().count(),
             operators: operators.into_iter().map(operator).collect(),
             events: self.history.events(selection.region.map(RegionId::new)),
             history: self.history.samples.iter().copied().collect(),
+        };
+        let rest = self.regions.len().saturating_sub(selection.first);
+        let stats = members().filter_map(|store| store.stats.as_ref());
+        let damaged = stats.flat_map(|stats| &stats.damaged_peers).filter_map(|d| Some(d.peer?.id));
+        OverviewBuilder {
+            overview,
+            selection,
+            per_segment: selection.count.unwrap_or(rest).min(rest).div_ceil(SEGMENTS_MAX).max(1),
+            replicas: self.cluster_view(now_ms).target_replicas(),
+            live_stores,
+            damaged_peers: damaged.collect(),
+            next_key: Bytes::new(),
         }
     }
 
     fn store_overview(&self, store: &StoreInfo, now_ms: u64) -> Store {
-        let is_silent = store.overdue_in_ms(&self.settings, now_ms) == 0;
+        let is_silent = self.history.overdue_in_ms(store, &self.settings, now_ms) == 0;
         let state = match store.condition(&self.settings, now_ms) {
             StoreCondition::Up if is_silent => "silent",
             StoreCondition::Up if store.stats.is_none() => "waiting",
@@ -84,56 +122,6 @@ impl Scheduler {
         }
     }
 
-    /// The totals of all regions, and the selected ones as segments. Counts the stores' leaders.
-    fn band(
-        &self,
-        selection: Selection,
-        stores: &mut [Store],
-        now_ms: u64,
-    ) -> (RegionTotals, Vec<Segment>) {
-        let first = selection.first.min(self.regions.len());
-        let count = selection.count.unwrap_or(usize::MAX).min(self.regions.len() - first);
-        let per_segment = count.div_ceil(SEGMENTS_MAX);
-        let replicas = self.cluster_view(now_ms).target_replicas();
-        let live: Vec<_> = stores.iter().filter(|s| !s.is_silent).map(|store| store.id).collect();
-        let is_live = |peer: &Peer| live.binary_search(&peer.store_id).is_ok();
-        let stats = self.stores.iter().filter_map(|store| store.stats.as_ref());
-        let damaged = stats.flat_map(|stats| &stats.damaged_peers).filter_map(|d| Some(d.peer?.id));
-        let damaged: std::collections::BTreeSet<u64> = damaged.collect();
-        let (mut totals, mut band) = (RegionTotals::default(), Vec::new());
-        let mut segment = Segment::default();
-        for (at, info) in self.regions.entries_from(b"", usize::MAX).enumerate() {
-            let leader = info.leader.filter(|peer| is_live(peer) && has_majority(info, is_live));
-            if let Some(Ok(led)) =
-                leader.map(|l| stores.binary_search_by_key(&l.store_id, |s| s.id))
-            {
-                stores[led].leaders += 1;
-            }
-            let voters = info.meta.peers.iter().filter(|peer| peer.role() != PeerRole::Learner);
-            let copies =
-                voters.filter(|p| is_live(p) && !is_down(info, p.id) && !damaged.contains(&p.id));
-            let lacks_copies = copies.count() < replicas;
-            add(&mut totals, info, leader.is_some(), lacks_copies);
-            if !(first..first + count).contains(&at) {
-                continue;
-            }
-            if segment.regions.count == 0 {
-                (segment.first, segment.id) = (at, info.meta.id);
-                segment.start = boundary_text(&info.meta.start_key);
-                segment.peers = info.meta.peers.iter().map(|peer| peer.store_id).collect();
-            }
-            add(&mut segment.regions, info, leader.is_some(), lacks_copies);
-            if let Some(leader) = leader {
-                *segment.leaders.entry(leader.store_id).or_default() += 1;
-            }
-            if segment.regions.count == per_segment || at + 1 == first + count {
-                segment.end = boundary_text(&info.meta.end_key);
-                band.push(std::mem::take(&mut segment));
-            }
-        }
-        (totals, band)
-    }
-
     /// The events that a report shows, if it is accepted.
     pub(super) fn events_of(&self, report: &RegionInfo) -> Vec<RegionEvent> {
         let Some(before) = self.regions.by_key(&report.meta.start_key) else { return Vec::new() };
@@ -154,7 +142,61 @@ impl Scheduler {
         let is_new = matches!(events, [RegionEvent::Split { .. }]);
         let merges = gone.iter().filter(|_| !is_new).map(|&source| RegionEvent::Merge { source });
         for event in events.iter().copied().chain(merges) {
-            self.history.record(self.time.unix_ms(), id, event);
+            self.history.record(self.time, id, event);
+        }
+    }
+}
+
+impl OverviewBuilder {
+    /// Adds the next regions. Returns whether more follow.
+    pub(crate) fn step(&mut self, core: &Scheduler) -> bool {
+        let from = std::mem::take(&mut self.next_key);
+        let mut regions = core.regions.entries_from(&from, REGIONS_PER_STEP).peekable();
+        while let Some(info) = regions.next() {
+            let ends_step = regions.peek().is_none();
+            self.add_region(info, ends_step);
+            if ends_step {
+                self.next_key = info.meta.end_key.clone();
+            }
+        }
+        !self.next_key.is_empty()
+    }
+
+    pub(crate) fn finish(self) -> Overview {
+        self.overview
+    }
+
+    fn add_region(&mut self, info: &RegionInfo, ends_step: bool) {
+        let Overview { stores, regions: totals, band, .. } = &mut self.overview;
+        let is_live = |peer: &Peer| self.live_stores.binary_search(&peer.store_id).is_ok();
+        let leader = info.leader.filter(|peer| is_live(peer) && has_majority(info, is_live));
+        if let Some(Ok(led)) = leader.map(|l| stores.binary_search_by_key(&l.store_id, |s| s.id)) {
+            stores[led].leaders += 1;
+        }
+        let voters = info.meta.peers.iter().filter(|peer| peer.role() != PeerRole::Learner);
+        let copies = voters
+            .filter(|p| is_live(p) && !is_down(info, p.id) && !self.damaged_peers.contains(&p.id));
+        let (at, lacks_copies) = (totals.count, copies.count() < self.replicas);
+        add(totals, info, leader.is_some(), lacks_copies);
+        let Selection { first, count, .. } = self.selection;
+        let end = first.saturating_add(count.unwrap_or(usize::MAX));
+        if !(first..end).contains(&at) {
+            return;
+        }
+        // Splits during the pass may make the last segment longer.
+        let index = ((at - first) / self.per_segment).min(SEGMENTS_MAX - 1);
+        if index == band.len() {
+            let start = boundary_text(&info.meta.start_key);
+            let peers = info.meta.peers.iter().map(|peer| peer.store_id).collect();
+            band.push(Segment { first: at, id: info.meta.id, start, peers, ..Segment::default() });
+        }
+        let segment = &mut band[index];
+        add(&mut segment.regions, info, leader.is_some(), lacks_copies);
+        if let Some(leader) = leader {
+            *segment.leaders.entry(leader.store_id).or_default() += 1;
+        }
+        if ends_step || segment.regions.count == self.per_segment || at + 1 == end {
+            segment.end = boundary_text(&info.meta.end_key);
         }
     }
 }

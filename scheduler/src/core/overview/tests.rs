@@ -128,6 +128,62 @@ fn a_pause_of_the_scheduler_loses_no_store() {
 }
 
 #[test]
+fn a_jump_of_the_clock_loses_no_store_and_brings_none_back() {
+    for jump_ms in [700, 3_600_000] {
+        let leader = &mut Leader::with_stores();
+        run(leader, 100, &[1, 2, 3]);
+        let before = run(leader, 2000, &[1, 2]).events;
+        leader.now_ms += jump_ms;
+        // Before the next tick, and until the next heartbeats are due.
+        for ms in [0, 100, 900] {
+            let seen = run(leader, ms, &[]);
+            assert!(seen.stores.iter().map(|store| store.is_silent).eq([false, false, true]));
+            assert_eq!(seen.events, before);
+        }
+        assert_eq!(run(leader, 600, &[1]).events[0].text, "store 2 stopped sending heartbeats");
+    }
+}
+
+#[test]
+fn events_keep_their_order_when_the_clock_is_set_back() {
+    let leader = &mut Leader::with_stores();
+    run(leader, 100, &[1, 2, 3]);
+    run(leader, 2000, &[1, 2]);
+    leader.now_ms -= 3_600_000;
+    let events = run(leader, 200, &[1, 2, 3]).events;
+    assert_eq!([&events[0].kind, &events[1].kind], ["store_back", "store_lost"]);
+}
+
+#[test]
+fn a_new_leader_does_not_claim_to_know_when_a_store_stopped() {
+    let old = Leader::with_stores();
+    let leader = &mut Leader::start(&old.records, 2, old.now_ms);
+    let events = run(leader, leader.core.settings.store_disconnect_ms, &[1, 2]).events;
+    assert_eq!(events[0].text, "store 3 has sent no heartbeat to this leader");
+}
+
+#[test]
+fn regions_may_split_and_merge_between_the_steps_of_an_overview() {
+    for (width, count) in [(1, 256 + 1536), (4, 256 + 384)] {
+        let leader = &mut Leader::with_stores();
+        for at in (0..2048).step_by(2) {
+            report(leader, 100 + at, [at, (at + 2) % 2048], [1, 2, 3], [2, 6]);
+        }
+        let mut builder = leader.core.begin_overview(Selection::default(), leader.now_ms);
+        assert!(builder.step(&leader.core));
+        assert_eq!(builder.overview.regions.count, REGIONS_PER_STEP);
+        for at in (0..2048).step_by(width as usize) {
+            report(leader, 100 + at, [at, (at + width) % 2048], [1, 2, 3], [3, 6]);
+        }
+        while builder.step(&leader.core) {}
+        let Overview { band, regions, .. } = builder.finish();
+        assert_eq!([regions.count, band.iter().map(|part| part.regions.count).sum()], [count; 2]);
+        assert!(band.len() <= SEGMENTS_MAX && band.last().unwrap().end.is_empty());
+        assert!(band.windows(2).all(|pair| pair[0].end == pair[1].start));
+    }
+}
+
+#[test]
 fn ten_thousand_regions_make_a_small_answer() {
     let leader = &mut Leader::with_stores();
     run(leader, 100, &[1, 2, 3]);

@@ -63,7 +63,7 @@ async fn status(State(driver): State<Arc<Driver>>, uri: Uri) -> Response {
         Ok(selection) => selection,
         Err(reason) => return respond(StatusCode::BAD_REQUEST, TEXT, reason),
     };
-    let Ok(overview) = driver.with_core(|core, now| core.overview(selection, now)).await else {
+    let Some(overview) = driver.overview(selection).await else {
         return respond(StatusCode::SERVICE_UNAVAILABLE, TEXT, driver.no_leader_text() + "\n");
     };
     let active = driver.active();
