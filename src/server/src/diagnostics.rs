@@ -60,14 +60,7 @@ impl DiagnosticsService {
 
     /// Asks the store loop for its status. `None` if the store has stopped.
     pub(crate) async fn store_status(&self) -> Option<StoreStatus> {
-        let router = self.store.as_ref()?;
-        let (sender, receiver) = oneshot::channel();
-        let reply = Reply::new(move |status| {
-            let _ = sender.send(status);
-        });
-        // If the store has stopped, the reply has been answered.
-        let _ = router.send(StoreMsg::Status(reply));
-        receiver.await.ok()?.ok()
+        store_status(self.store.as_ref()?).await
     }
 
     /// Whether the store's log writer or applier hangs.
@@ -216,6 +209,17 @@ impl DiagnosticsService {
                 }),
             )
     }
+}
+
+/// `None` if the store has stopped.
+pub(crate) async fn store_status(router: &Router) -> Option<StoreStatus> {
+    let (sender, receiver) = oneshot::channel();
+    let reply = Reply::new(move |status| {
+        let _ = sender.send(status);
+    });
+    // If the store has stopped, the reply has been answered.
+    let _ = router.send(StoreMsg::Status(reply));
+    receiver.await.ok()?.ok()
 }
 
 /// How many committed entries the followers of the regions led here have not acknowledged.

@@ -10,6 +10,7 @@ mod caller_limits;
 mod crash;
 mod disks;
 mod doctor;
+mod events;
 mod gc;
 mod harness;
 mod identity;

@@ -1,9 +1,9 @@
 //! Region heartbeats to the scheduler, and the instructions that come back on the same stream.
 //!
 //! All heartbeats use one long-lived stream. While it is broken, only the latest heartbeat of each
-//! region is kept; all of them are sent again on the next stream, so that a restarted scheduler
-//! learns every leader at once. Heartbeats carry the term: the scheduler rejects stale ones, which
-//! are then not sent again.
+//! region is kept; those of regions still led here are sent again on the next stream, so that a
+//! restarted scheduler learns every leader at once. Heartbeats carry the term: the scheduler
+//! rejects stale ones, which are then not sent again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,6 +24,8 @@ use transport::{Mailbox, MailboxLimits};
 
 use super::scheduler_instructions::handle_instruction;
 use super::scheduler_requests::{SchedulerRequest, SchedulerRequests};
+use crate::diagnostics::store_status;
+use crate::led_regions::led_regions;
 use crate::scheduler_client::SchedulerClient;
 use crate::wall_clock::unix_seconds;
 
@@ -93,8 +95,6 @@ impl RegionHeartbeats {
         loop {
             let chosen = scheduler.leader_endpoint().await;
             self.queue.clear();
-            let again: Vec<_> = self.latest.lock().values().cloned().collect();
-            self.queue.push_all(again.into_iter().map(|heartbeat| (heartbeat, 0)));
             let header = scheduler.header();
             let heartbeats = self.queue.batches().flat_map(stream::iter);
             let heartbeats =
@@ -102,6 +102,7 @@ impl RegionHeartbeats {
             let stream = PdClient::new(chosen.channel.clone()).region_heartbeat(heartbeats).await;
             let ended = match stream {
                 Ok(response) => {
+                    self.repeat_latest(router).await;
                     // Hibernated regions report rarely, but a new leader of the scheduler needs all
                     // regions.
                     let _ = router.send(StoreMsg::ReportRegions);
@@ -115,6 +116,18 @@ impl RegionHeartbeats {
             scheduler.report_failure(&chosen);
             tokio::time::sleep(RETRY_PAUSE).await;
         }
+    }
+
+    /// Queues the latest heartbeats again, and forgets those of ended leaderships. A new leader of
+    /// the scheduler would accept these, and take the next report for an election.
+    async fn repeat_latest(&self, router: &Router) {
+        let led = store_status(router).await.map(led_regions).unwrap_or_default();
+        let mut latest = self.latest.lock();
+        latest.retain(|id, heartbeat| {
+            led.get(&(*id).into()).is_some_and(|now| now.raft.term.0 == heartbeat.term)
+        });
+        // Under the lock, so that none follows a newer one.
+        self.queue.push_all(latest.values().map(|heartbeat| (heartbeat.clone(), 0)));
     }
 
     /// Handles responses until the stream ends. Returns the reason.
