@@ -20,7 +20,9 @@ use futures::{Stream, StreamExt};
 use parking_lot::Mutex;
 use proto::codec::encode;
 use proto::errorpb;
-use proto::kvrpcpb::PrewriteRequest;
+use proto::kvrpcpb::{
+    KvPair, PrewriteRequest, RawGetKeyTtlResponse, RawScanRequest, RawScanResponse,
+};
 use proto::metapb::{Peer, Region, Store};
 use proto::pdpb::{
     GetAllStoresRequest, GetAllStoresResponse, GetMembersRequest, GetMembersResponse,
@@ -229,6 +231,19 @@ fn header() -> Option<ResponseHeader> {
     Some(ResponseHeader { cluster_id: 7, error: None })
 }
 
+/// The raw keys of the column family `write`, with their time to live in seconds; `None` for one
+/// that is deleted after a scan has returned it.
+const RAW_KEYS: [(&str, Option<u64>); 3] = [("a", None), ("b", Some(0)), ("z", Some(500))];
+
+/// Pages of one pair, without its expiry, as from a store of an earlier release.
+fn raw_scan(scan: &RawScanRequest) -> RawScanResponse {
+    let mut keys = RAW_KEYS.into_iter().map(|(key, _)| Bytes::from(key));
+    let key = keys.find(|key| scan.cf == "write" && *key >= scan.start_key);
+    let key = key.filter(|key| scan.end_key.is_empty() || *key < scan.end_key);
+    let kvs = key.into_iter().map(|key| KvPair { key, ..Default::default() }).collect();
+    RawScanResponse { kvs, ..Default::default() }
+}
+
 fn process(cluster: &mut Cluster, cmd: RequestCmd) -> ResponseCmd {
     macro_rules! process {
         ($request:ident, $cmd:ident) => {{
@@ -253,6 +268,13 @@ fn process(cluster: &mut Cluster, cmd: RequestCmd) -> ResponseCmd {
         RequestCmd::CheckTxnStatus(r) => process!(r, CheckTxnStatus),
         RequestCmd::CheckSecondaryLocks(r) => process!(r, CheckSecondaryLocks),
         RequestCmd::ResolveLock(r) => process!(r, ResolveLock),
+        RequestCmd::RawScan(r) => ResponseCmd::RawScan(raw_scan(&r)),
+        RequestCmd::RawGetKeyTtl(r) => {
+            let found = RAW_KEYS.iter().find(|(key, _)| r.cf == "write" && r.key == key.as_bytes());
+            let ttl = found.and_then(|(_, ttl)| *ttl);
+            let (not_found, ttl) = (ttl.is_none(), ttl.unwrap_or(0));
+            ResponseCmd::RawGetKeyTtl(RawGetKeyTtlResponse { ttl, not_found, ..Default::default() })
+        }
         other => panic!("{other:?} is not served here"),
     }
 }

@@ -5,6 +5,7 @@ mod cancelled_futures;
 mod grpc_cluster;
 mod lock_lifetimes;
 mod moving_regions;
+mod older_stores;
 mod operation_orders;
 mod published_names;
 mod raw_cluster;

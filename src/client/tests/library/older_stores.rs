@@ -1,0 +1,21 @@
+//! Stores of earlier releases, which ignore newer fields of requests.
+
+use std::time::SystemTime;
+
+use client::{RawCf, ScanOptions, Settings};
+
+use crate::grpc_cluster::GrpcCluster;
+
+#[tokio::test]
+async fn expiries_that_a_scan_lacks_are_read_key_by_key() {
+    let client = GrpcCluster::start().await.client(Settings::default()).await;
+    let in_500_seconds = || SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64 + 500_000;
+    let (earliest, mut found) = (in_500_seconds(), Vec::new());
+    let mut scanner = client.scan_entries(RawCf::Write, ScanOptions::default());
+    while let Some(page) = scanner.next_page().await.unwrap() {
+        found.extend(page);
+    }
+    let [stays, expires] = &found[..] else { panic!("{found:?}") };
+    assert!(stays.key == "b" && stays.expires_at_ms == 0, "{stays:?}");
+    assert!((earliest..=in_500_seconds()).contains(&expires.expires_at_ms), "{expires:?}");
+}
