@@ -4,6 +4,9 @@
 //! - A restore marks its cluster with `restore/CLUSTER-CREATED/KEYS`, where `KEYS` is the number of
 //!   keys that are written. The timestamp of this barrier holds nothing back. Unlike a key, it is
 //!   invisible to programs and can be read while regions are unavailable.
+//!
+//! A restore removes the earlier marks of its backup, and stops when its own is gone. So of two
+//! commands that restore the same backup only one goes on.
 
 use std::time::Duration;
 
@@ -26,13 +29,18 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(5);
 const MARK_TIMESTAMP: u64 = i64::MAX as u64;
 const MARK_SECONDS: u64 = 100 * 365 * 24 * 3600;
 
-async fn set(admin: &Admin, name: &str, timestamp: u64, ttl_seconds: u64) -> Result<(), Failure> {
+async fn set(
+    admin: &Admin,
+    name: &str,
+    timestamp: u64,
+    ttl_seconds: u64,
+) -> Result<GcResponse, Failure> {
     let barrier = SetBarrier { name: name.to_owned(), timestamp, ttl_seconds };
-    admin.gc(Some(Change::Barrier(barrier))).await.map(drop)
+    admin.gc(Some(Change::Barrier(barrier))).await
 }
 
 async fn remove(admin: &Admin, name: &str) -> Result<(), Failure> {
-    set(admin, name, 0, 0).await
+    set(admin, name, 0, 0).await.map(drop)
 }
 
 /// Keeps the snapshot of a save readable. If the barrier lapses and the safe point passes it,
@@ -61,7 +69,7 @@ impl SnapshotHold {
                     Error::Refused(format!("cannot keep the data as of {time}: {why}")).into()
                 );
             }
-            outcome => outcome?,
+            outcome => drop(outcome?),
         }
         let mut hold = SnapshotHold { name: name.clone(), renewal: JoinSet::new() };
         let admin = admin.clone();
@@ -88,6 +96,8 @@ struct RestoreMark {
     backup: (u64, u64),
     /// So many keys from the start of the file are written.
     keys: u64,
+    /// Tells apart marks of one name that were set at different times.
+    until_ms: u64,
 }
 
 impl RestoreMark {
@@ -95,49 +105,108 @@ impl RestoreMark {
         format!("restore/{}-{}/{}", self.backup.0, self.backup.1, self.keys)
     }
 
-    fn parse(name: &str) -> Option<RestoreMark> {
+    fn parse(name: &str, until_ms: u64) -> Option<RestoreMark> {
         let (cluster_id, rest) = name.strip_prefix("restore/")?.split_once('-')?;
         let (created, keys) = rest.split_once('/')?;
         let backup = (cluster_id.parse().ok()?, created.parse().ok()?);
-        Some(RestoreMark { backup, keys: keys.parse().ok()? })
+        Some(RestoreMark { backup, keys: keys.parse().ok()?, until_ms })
     }
 
     fn all(gc: &GcResponse) -> Vec<RestoreMark> {
         let barriers = gc.barriers.iter().flat_map(|list| &list.barriers);
         let marks = barriers.filter(|barrier| barrier.timestamp == MARK_TIMESTAMP);
-        marks.filter_map(|barrier| RestoreMark::parse(&barrier.name)).collect()
+        marks.filter_map(|barrier| RestoreMark::parse(&barrier.name, barrier.until_ms)).collect()
+    }
+
+    /// Returns the new mark, and all others at that moment.
+    async fn set(
+        admin: &Admin,
+        backup: (u64, u64),
+        keys: u64,
+    ) -> Result<(RestoreMark, Vec<RestoreMark>), Failure> {
+        let name = RestoreMark { backup, keys, until_ms: 0 }.name();
+        let mut all = RestoreMark::all(&set(admin, &name, MARK_TIMESTAMP, MARK_SECONDS).await?);
+        let at = all.iter().position(|mark| mark.name() == name).ok_or_else(superseded)?;
+        Ok((all.remove(at), all))
+    }
+
+    fn describe(&self) -> String {
+        format!(
+            "the restore of the backup of {} is unfinished (at least {} keys written). If it is not \
+             running, continue it with `backup restore PATH --resume`, or accept the partial data \
+             with `gc barriers rm {}`",
+            timestamp_arg::show(self.backup.1),
+            format::count(self.keys),
+            self.name()
+        )
     }
 }
 
-/// The marks of one backup in a cluster. There are two while one replaces the other.
-pub(super) struct RestoreMarks<'a> {
+pub(super) fn superseded() -> Failure {
+    let reason = "this restore has stopped, because its mark is gone: another command has taken it \
+                  over, or the barrier was removed or lost";
+    Error::Refused(reason.to_owned()).into()
+}
+
+/// The keys that an unfinished restore of this backup has written; `None` if there is none.
+pub(super) fn restored_keys(gc: &GcResponse, header: &Header) -> Option<u64> {
+    let marks = RestoreMark::all(gc).into_iter();
+    marks.filter(|mark| mark.backup == header.id()).map(|mark| mark.keys).min()
+}
+
+/// The mark of the restore that this command runs.
+pub(super) struct OwnMark<'a> {
     admin: &'a Admin,
-    backup: (u64, u64),
+    mark: RestoreMark,
 }
 
-impl<'a> RestoreMarks<'a> {
-    pub(super) fn of(admin: &'a Admin, header: &Header) -> RestoreMarks<'a> {
-        RestoreMarks { admin, backup: (header.cluster_id, header.created) }
-    }
-
-    async fn list(&self) -> Result<impl Iterator<Item = RestoreMark>, Failure> {
-        let all = RestoreMark::all(&self.admin.gc(None).await?);
-        Ok(all.into_iter().filter(|mark| mark.backup == self.backup))
-    }
-
-    /// The keys that an unfinished restore has written; `None` if there is no such restore.
-    pub(super) async fn written(&self) -> Result<Option<u64>, Failure> {
-        Ok(self.list().await?.map(|mark| mark.keys).min())
-    }
-
-    /// Records the written keys; `None` when the restore is complete.
-    pub(super) async fn set_written(&self, written: Option<u64>) -> Result<(), Failure> {
-        if let Some(keys) = written {
-            let name = RestoreMark { backup: self.backup, keys }.name();
-            set(self.admin, &name, MARK_TIMESTAMP, MARK_SECONDS).await?;
+impl<'a> OwnMark<'a> {
+    /// Replaces the earlier marks of the backup. If `is_exclusive`, any other mark is a failure.
+    pub(super) async fn take(
+        admin: &'a Admin,
+        header: &Header,
+        keys: u64,
+        is_exclusive: bool,
+    ) -> Result<OwnMark<'a>, Failure> {
+        let (mark, others) = RestoreMark::set(admin, header.id(), keys).await?;
+        if is_exclusive && let Some(other) = others.first() {
+            remove(admin, &mark.name()).await?;
+            return Err(Failure::Usage(format!("nothing was written: {}", other.describe())));
         }
-        for old in self.list().await?.filter(|mark| Some(mark.keys) != written) {
-            remove(self.admin, &old.name()).await?;
+        let own = OwnMark { admin, mark };
+        own.remove_earlier(&others).await?;
+        Ok(own)
+    }
+
+    /// Records the written keys. Fails if the mark is gone.
+    pub(super) async fn advance(&mut self, keys: u64) -> Result<(), Failure> {
+        self.check().await?;
+        if keys > self.mark.keys {
+            let (mark, others) = RestoreMark::set(self.admin, self.mark.backup, keys).await?;
+            // If it went since the check, the new one stays: it may be the only one.
+            if !others.contains(&self.mark) {
+                return Err(superseded());
+            }
+            self.mark = mark;
+            self.remove_earlier(&others).await?;
+        }
+        Ok(())
+    }
+
+    /// Records that the restore is complete. Fails if the mark is gone.
+    pub(super) async fn finish(self) -> Result<(), Failure> {
+        self.remove_earlier(&self.check().await?).await
+    }
+
+    /// All marks, if this is one of them.
+    async fn check(&self) -> Result<Vec<RestoreMark>, Failure> {
+        let all = RestoreMark::all(&self.admin.gc(None).await?);
+        all.contains(&self.mark).then_some(all).ok_or_else(superseded)
+    }
+
+    async fn remove_earlier(&self, marks: &[RestoreMark]) -> Result<(), Failure> {
+        for mark in marks.iter().filter(|mark| mark.backup == self.mark.backup) {
+            remove(self.admin, &mark.name()).await?;
         }
         Ok(())
     }
@@ -145,15 +214,5 @@ impl<'a> RestoreMarks<'a> {
 
 /// A line for the user about each restore that is running or was interrupted.
 pub(crate) fn unfinished_restores(gc: &GcResponse) -> Vec<String> {
-    let describe = |mark: &RestoreMark| {
-        format!(
-            "the restore of the backup of {} is unfinished (at least {} keys written). If it is not \
-             running, continue it with `backup restore PATH --resume`, or accept the partial data \
-             with `gc barriers rm {}`",
-            timestamp_arg::show(mark.backup.1),
-            format::count(mark.keys),
-            mark.name()
-        )
-    };
-    RestoreMark::all(gc).iter().map(describe).collect()
+    RestoreMark::all(gc).iter().map(RestoreMark::describe).collect()
 }

@@ -126,8 +126,13 @@ impl PartialFile {
             return Ok(());
         }
         let reason = match read_header(&self.destination) {
-            Ok(old) if old.has_same_source(header) => return Ok(()),
-            Ok(_) => "a backup of another cluster or prefix".to_owned(),
+            Ok(old) if !old.has_same_source(header) => {
+                "a backup of another cluster or prefix".to_owned()
+            }
+            Ok(old) if old.created > header.created => {
+                format!("a later backup, of {}", timestamp_arg::show(old.created))
+            }
+            Ok(_) => return Ok(()),
             Err(error) => error.to_string(),
         };
         let name = shown(&self.destination);

@@ -7,11 +7,13 @@
 //! 1. A file gets its name only when it is complete and synced ([`files`]).
 //! 2. A restore checks the whole file before its first write ([`verify`]).
 //! 3. From before that write until after the last one, the cluster is marked ([`barriers`]).
+//! 4. A restore skips only keys that it has found in the cluster ([`compare`]).
 //!
 //! Tests: `tests/processes/backup/`.
 
 mod archive;
 mod barriers;
+mod compare;
 mod files;
 mod pages;
 mod report;

@@ -3,7 +3,6 @@
 //! Writing a block twice does no harm, so a write with an unknown outcome is repeated. Transactions
 //! get their timestamps from the target, whose clock may therefore be behind that of the source.
 
-use std::io::Seek;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -11,11 +10,12 @@ use client::{Class, Client, ScanOptions, TxnOptions};
 use futures::stream::{self, StreamExt};
 use tokio::time::Instant;
 
-use super::archive::{Block, Header, Reader, Section};
-use super::barriers::RestoreMarks;
+use super::archive::{Block, Header, Section};
+use super::barriers::{OwnMark, restored_keys, superseded};
+use super::compare::first_difference;
 use super::files::unreadable;
 use super::pages::Pages;
-use super::report::{self, Progress, shown};
+use super::report::{self, Progress};
 use super::verify::{self, Verified};
 use crate::admin::Admin;
 use crate::escape::show;
@@ -24,7 +24,7 @@ use crate::output::{Output, note};
 use crate::timestamp_arg;
 
 const CONCURRENT_BLOCKS: usize = 4;
-/// Interval at which the progress is recorded in the cluster.
+/// Interval at which the progress is recorded in the cluster, and the mark is checked.
 const MARK_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -52,10 +52,10 @@ impl Target {
     pub(super) async fn run(&self, output: &Output, args: Args) -> Result<(), Failure> {
         let backup = verify::open(&args.path).await?;
         let header = &backup.summary.header;
-        let marks = RestoreMarks::of(&self.admin, header);
-        let written = marks.written().await?;
+        let written = restored_keys(&self.admin.gc(None).await?, header);
         let now = self.client.timestamp().await?;
-        if written.is_none() && !args.overwrite {
+        let needs_empty = written.is_none() && !args.overwrite;
+        if needs_empty {
             self.check_empty(header, now).await?;
         }
         if now < header.timestamp {
@@ -65,17 +65,17 @@ impl Target {
                 timestamp_arg::show(now)
             ));
         }
-        let skip = written.filter(|_| args.resume).unwrap_or(0);
-        if skip > 0 {
-            note(&format!("continuing after {skip} keys"));
-        }
-        marks.set_written(Some(skip)).await?;
-        let expired = self.write_blocks(&backup, &marks, skip).await.inspect_err(|_| {
-            note("the restore is unfinished: run it again, or continue it with --resume");
-        })?;
+        let skip = match written {
+            Some(keys @ 1..) if args.resume => self.keys_to_skip(&backup, keys, &args).await?,
+            _ => 0,
+        };
+        // Another restore may be about to write its first key. Prefixes may run in parallel.
+        let is_exclusive = needs_empty && header.prefix.is_empty();
+        let mut mark = OwnMark::take(&self.admin, header, skip, is_exclusive).await?;
+        let expired = self.write_blocks(&backup, &mut mark, skip).await?;
         // Commits the remaining keys of transactions, which readers would have to do otherwise.
         self.client.wait_for_background_tasks(self.timeout).await;
-        marks.set_written(None).await?;
+        mark.finish().await?;
         if expired > 0 {
             note(&format!("values that have expired since the save were left out: {expired}"));
         }
@@ -101,16 +101,39 @@ impl Target {
         Ok(())
     }
 
+    /// The `written` keys of an interrupted restore, if they are still in the cluster.
+    async fn keys_to_skip(
+        &self,
+        backup: &Verified,
+        written: u64,
+        args: &Args,
+    ) -> Result<u64, Failure> {
+        let difference = first_difference(&self.client, backup, written).await?;
+        // The restore may have been running, and have finished meanwhile.
+        restored_keys(&self.admin.gc(None).await?, &backup.summary.header)
+            .ok_or_else(superseded)?;
+        let Some((section, key)) = difference else {
+            note(&format!("continuing after {written} keys"));
+            return Ok(written);
+        };
+        let (section, key) = (section.name(), show(&key));
+        let change = format!("the {section} key \"{key}\" has changed since it was restored");
+        if !args.overwrite {
+            let advice = "Nothing was written; --overwrite writes all keys of the backup again";
+            return Err(Failure::Usage(format!("{change}. {advice}")));
+        }
+        note(&format!("{change}: writing everything again"));
+        Ok(0)
+    }
+
     /// Writes the blocks after the first `skip` keys. Returns the number of expired entries.
     async fn write_blocks(
         &self,
         backup: &Verified,
-        marks: &RestoreMarks<'_>,
+        mark: &mut OwnMark<'_>,
         skip: u64,
     ) -> Result<usize, Failure> {
-        let (mut file, path) = (&backup.file, &backup.path);
-        file.rewind().map_err(Failure::io(shown(path)))?;
-        let mut reader = Reader::start(file).map_err(unreadable(path))?;
+        let (mut reader, path) = (backup.reader()?, &backup.path);
         let blocks = std::iter::from_fn(|| {
             Some((
                 reader.next_block().transpose()?,
@@ -126,19 +149,28 @@ impl Target {
         // Results come in the order of the file, so all keys before a result are written.
         let mut writes = writes.buffered(CONCURRENT_BLOCKS);
         let progress = Progress::new("restoring", backup.summary.file_bytes);
-        let (mut all_expired, mut next_mark) = (0, Instant::now());
-        while let Some(written) = writes.next().await {
-            let (expired, keys, file_bytes) = written?;
-            all_expired += expired;
-            progress.set(file_bytes, keys);
-            if keys > skip && Instant::now() >= next_mark {
-                marks.set_written(Some(keys)).await?;
+        let (mut all_expired, mut written, mut next_mark) =
+            (0, skip, Instant::now() + MARK_INTERVAL);
+        loop {
+            // Also while writes wait, and before they go on after this process was suspended.
+            if Instant::now() >= next_mark {
+                mark.advance(written).await?;
                 next_mark = Instant::now() + MARK_INTERVAL;
             }
+            let next = tokio::select! {
+                biased;
+                () = tokio::time::sleep_until(next_mark) => continue,
+                next = writes.next() => next,
+            };
+            let Some(outcome) = next else { return Ok(all_expired) };
+            let (expired, keys, file_bytes) = outcome.inspect_err(|_| {
+                note("the restore is unfinished: run it again, or continue it with --resume");
+            })?;
+            (all_expired, written) = (all_expired + expired, keys);
+            progress.set(file_bytes, keys);
             // Lets Ctrl-C end the command while blocks are skipped.
             tokio::task::yield_now().await;
         }
-        Ok(all_expired)
     }
 
     async fn write_with_retries(&self, block: &Block) -> client::Result<usize> {

@@ -43,9 +43,7 @@ pub(super) async fn run(
     args: Args,
 ) -> Result<(), Failure> {
     let prefix = context.key(args.prefix.as_deref().unwrap_or_default())?;
-    if let Some(problem) = unfinished_restores(&admin.gc(None).await?).pop() {
-        return Err(Failure::Unhealthy(format!("nothing was saved: {problem}")));
-    }
+    check_no_restore(admin).await?;
     let created = client.timestamp().await?;
     let timestamp = args.at.map_or(Ok(created), |at| at.timestamp(created));
     let timestamp = timestamp.map_err(|why| Failure::Usage(format!("--at: {why}")))?;
@@ -59,10 +57,35 @@ pub(super) async fn run(
                 partial.remove();
             } else {
                 let path = shown(&partial.path);
-                note(&format!("{path} is unfinished: save again, or continue it with --resume"));
+                let advice = match &failure {
+                    Failure::Client(error) if error.is_retryable() => {
+                        "save again, or continue it with --resume"
+                    }
+                    _ => "a save without --resume starts anew",
+                };
+                note(&format!("{path} is unfinished: {advice}"));
             }
             Err(failure)
         }
+    }
+}
+
+fn check_continuation(saved: &Header, now: &Header) -> Result<(), Failure> {
+    let reason = if !saved.has_same_source(now) {
+        "is of another cluster or prefix"
+    } else if saved.created > now.created {
+        // The cluster was put back from a copy; transactions may still commit below the snapshot.
+        "is ahead of the cluster's timestamps"
+    } else {
+        return Ok(());
+    };
+    Err(Failure::Usage(format!("--resume: the interrupted save {reason}")))
+}
+
+async fn check_no_restore(admin: &Admin) -> Result<(), Failure> {
+    match unfinished_restores(&admin.gc(None).await?).pop() {
+        Some(problem) => Err(Failure::Unhealthy(format!("nothing was saved: {problem}"))),
+        None => Ok(()),
     }
 }
 
@@ -74,10 +97,11 @@ struct Save<'a> {
 
 impl<'a> Save<'a> {
     async fn run(&self, header: Header, args: &Args) -> Result<(PathBuf, Summary), Failure> {
-        if !args.overwrite {
-            self.partial.check_replacement(&header)?;
-        }
         let saved = if args.resume { self.saved_part().await } else { None };
+        if !args.overwrite {
+            self.partial
+                .check_replacement(saved.as_ref().map_or(&header, |saved| &saved.header))?;
+        }
         let mut writer = self.writer(header, saved)?;
         if let Err(failure) = self.copy_sections(&mut writer).await {
             if writer.summary.keys() == 0 {
@@ -85,6 +109,12 @@ impl<'a> Save<'a> {
             }
             return Err(failure);
         }
+        // A restore that has begun meanwhile may be in the raw data in part.
+        let checked = check_no_restore(self.admin).await;
+        if let Err(Failure::Unhealthy(_)) = checked {
+            self.partial.truncate(0).map_err(self.write_failure())?;
+        }
+        checked?;
         writer.finish().map_err(self.write_failure())?;
         let path = self.partial.publish(&writer.summary.header).map_err(self.write_failure())?;
         Ok((path, writer.summary))
@@ -108,13 +138,11 @@ impl<'a> Save<'a> {
     fn writer(&self, header: Header, saved: Option<Summary>) -> Result<Writer<&'a File>, Failure> {
         let writer = match saved {
             None => self.partial.truncate(0).and_then(|file| Writer::start(file, header)),
-            Some(saved) if saved.header.has_same_source(&header) => {
-                note(&format!("continuing after {} keys", saved.keys()));
+            Some(saved) => {
+                check_continuation(&saved.header, &header)?;
+                let time = timestamp_arg::show(saved.header.timestamp);
+                note(&format!("continuing after {} keys, as of {time}", saved.keys()));
                 self.partial.truncate(saved.file_bytes).map(|file| Writer::resume(file, saved))
-            }
-            Some(_) => {
-                let reason = "--resume: the interrupted save is of another cluster or prefix";
-                return Err(Failure::Usage(reason.to_owned()));
             }
         };
         writer.map_err(self.write_failure())

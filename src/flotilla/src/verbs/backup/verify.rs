@@ -1,6 +1,7 @@
 //! Reads a whole backup to check it.
 
 use std::fs::File;
+use std::io::Seek;
 use std::path::{Path, PathBuf};
 
 use super::archive::{Reader, Summary};
@@ -12,8 +13,22 @@ use crate::failure::Failure;
 pub(super) struct Verified {
     pub(super) path: PathBuf,
     /// Stays open, because a save may replace the file at `path`.
-    pub(super) file: File,
+    file: File,
     pub(super) summary: Summary,
+}
+
+impl Verified {
+    /// Reads the file again from its start.
+    pub(super) fn reader(&self) -> Result<Reader<&File>, Failure> {
+        (&self.file).rewind().map_err(Failure::io(shown(&self.path)))?;
+        let reader = Reader::start(&self.file).map_err(unreadable(&self.path))?;
+        // A file that is overwritten later fails the checksums, which include the header.
+        if reader.summary.header != self.summary.header {
+            let name = shown(&self.path);
+            return Err(Failure::Input(format!("{name} was overwritten after it was verified")));
+        }
+        Ok(reader)
+    }
 }
 
 pub(super) async fn open(path: &Path) -> Result<Verified, Failure> {
@@ -28,4 +43,24 @@ pub(super) async fn open(path: &Path) -> Result<Verified, Failure> {
     }
     let summary = reader.summary;
     Ok(Verified { path, file, summary })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::archive::{Header, Writer};
+    use super::*;
+
+    #[tokio::test]
+    async fn a_file_that_was_overwritten_in_place_is_not_taken_for_the_verified_one() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let save = |created| {
+            let header = Header { created, ..Header::default() };
+            Writer::start(File::create(&file).unwrap(), header).unwrap().finish().unwrap();
+        };
+        save(1);
+        let backup = open(file.path()).await.unwrap();
+        assert!(backup.reader().is_ok());
+        save(2);
+        assert!(backup.reader().is_err());
+    }
 }

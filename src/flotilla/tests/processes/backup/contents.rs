@@ -7,7 +7,7 @@ use client::{Pair, ScanOptions, TxnOptions};
 use proto::kvrpcpb::{RawGetKeyTtlRequest, RawGetRequest, RawGetResponse, RawPutRequest};
 use proto::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
-use super::{leader_of, start};
+use super::{leader_of, mark_restore, start};
 use crate::harness::random::SeededRng;
 use crate::harness::{Cluster, patient};
 
@@ -50,6 +50,10 @@ async fn every_kind_of_key_and_value_is_restored() {
 
     let saved = start(&source, dir, &format!("backup save b --at {at}")).ok();
     assert_eq!(start(&target, dir, "backup restore b").ok(), saved);
+    let copy = start(&target, dir, "backup save copy").ok();
+    let [cluster, created] = ["cluster_id", "timestamp"].map(|name| copy[name].as_str().unwrap());
+    mark_restore(&target, &format!("{cluster}-{created}/20")).await;
+    start(&target, dir, "backup restore copy --resume").ends(0, "continuing after 20 keys");
 
     let client = target.client(patient()).await;
     for (cf, ttl) in families {
@@ -69,8 +73,8 @@ async fn every_kind_of_key_and_value_is_restored() {
 }
 
 /// A file as `docs/backup.md` specifies it. Entries are (section, key, expiry); values are `v`.
-fn documented_file(timestamp: u64, entries: &[(u8, &str, u64)]) -> Vec<u8> {
-    let header = [7, timestamp, timestamp].map(u64::to_be_bytes).concat();
+fn documented_file(cluster_id: u64, timestamp: u64, entries: &[(u8, &str, u64)]) -> Vec<u8> {
+    let header = [cluster_id, timestamp, timestamp].map(u64::to_be_bytes).concat();
     let mut frames = vec![(b'H', [&[0, 0, 0, 1], &header[..]].concat())];
     let mut end = Vec::new();
     for section in 0..4 {
@@ -103,9 +107,14 @@ async fn a_file_in_the_documented_format_from_a_cluster_whose_clock_is_ahead_is_
     let (dir, client) = (target.dir.path(), target.client(patient()).await);
     let tomorrow_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64 + 86_400_000;
     let entries = [(0, "t", 0), (1, "expired", 1_000), (1, "expires", tomorrow_ms)];
-    std::fs::write(dir.join("b"), documented_file(tomorrow_ms << 18, &entries)).unwrap();
+    std::fs::write(dir.join("b"), documented_file(7, tomorrow_ms << 18, &entries)).unwrap();
     start(&target, dir, "backup restore b").ends(0, "are behind");
     start(&target, dir, "backup restore b --overwrite").ends(0, "left out: 1");
+    mark_restore(&target, &format!("7-{}/3", tomorrow_ms << 18)).await;
+    start(&target, dir, "backup restore b --resume").ends(0, "continuing after 3 keys");
+    let own = documented_file(client.cluster_id(), tomorrow_ms << 18, &entries);
+    std::fs::write(dir.join("own.partial"), own).unwrap();
+    start(&target, dir, "backup save own --resume").ends(2, "ahead of the cluster");
     assert_eq!(client.get("expired").await.unwrap(), None);
     assert!(client.ttl("expires").await.unwrap().unwrap().abs_diff(86_400) < 1000);
     let mut txn = client.begin(TxnOptions::optimistic()).await.unwrap();

@@ -52,6 +52,11 @@ async fn bad_files_and_wrong_clusters_are_refused_before_anything_is_written() {
         assert_eq!(on_source("backup verify b").ok()["timestamp"], saved["timestamp"]);
     }
 
+    let later = on_source("backup save b").ok();
+    fs::write(dir.join("b.partial"), &good[..good.len() * 2 / 3]).unwrap();
+    on_source("backup save b --resume").ends(2, "a later backup");
+    assert_eq!(on_source("backup verify b").ok(), later);
+
     let first = on_source("backup save all/new/").ok();
     let second = on_source("backup save all/new").ok();
     assert!(first["file"] != second["file"] && dir.join(first["file"].as_str().unwrap()).exists());

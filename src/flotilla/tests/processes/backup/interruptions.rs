@@ -11,7 +11,7 @@ use client::{Client, Pair, ScanOptions, Transaction, TxnOptions};
 use proto::kvrpcpb::{CommitRequest, Mutation, PrewriteRequest};
 use serde_json::Value;
 
-use super::{leader_of, start};
+use super::{leader_of, mark_restore, start};
 use crate::harness::bank::Bank;
 use crate::harness::operations::Operations;
 use crate::harness::random::{SeededRng, env_number};
@@ -200,6 +200,7 @@ async fn a_killed_save_keeps_the_old_backup_and_is_continued_as_of_its_time() {
 
     run("gc run --safe-point now --no-wait").ok();
     run("backup save late --resume").ends(1, "cannot keep the data");
+    run("backup save late --resume").ends(1, "without --resume starts anew");
     assert_ne!(run("backup save late").ok()["transactional"], expected["transactional"]);
 }
 
@@ -229,4 +230,101 @@ async fn a_killed_restore_is_reported_until_it_is_continued_or_repeated() {
         client.destroy_range("", "").await.unwrap();
         client.delete_range("", "").await.unwrap();
     }
+}
+
+/// An empty cluster with the backups `b` and `other` of the same keys, and the checksums of `b`.
+async fn with_two_backups() -> (Cluster, Client, [(usize, u64); 2]) {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(patient()).await;
+    for (name, seed) in [("other", 2), ("b", 1)] {
+        fill(&client, 600, seed).await;
+        start(&cluster, cluster.dir.path(), &format!("backup save {name}")).ok();
+    }
+    let expected = checksums(&client, None).await;
+    client.destroy_range("", "").await.expect("destroyed");
+    client.delete_range("", "").await.expect("deleted");
+    (cluster, client, expected)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_is_not_continued_over_data_that_were_deleted_or_replaced() {
+    let (target, client, expected) = with_two_backups().await;
+    let run = |line| start(&target, target.dir.path(), line);
+    let open = lock(&client, key(599)).await;
+    let restore = run("backup restore b");
+    wait_for_restored_keys(&target);
+    drop(restore);
+    open.rollback().await.unwrap();
+    client.destroy_range("", "").await.unwrap();
+    run("backup restore b --resume").ends(2, "\"k0000000\" has changed");
+    run("backup restore other --overwrite").ok();
+    let other = checksums(&client, None).await;
+    run("backup restore b --resume").ends(2, "\"k0000000\" has changed");
+    assert_eq!(checksums(&client, None).await, other);
+    run("backup restore b --resume --overwrite").ends(0, "everything again");
+    assert_eq!((checksums(&client, None).await, barriers(&target).len()), (expected, 0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn of_two_restores_of_one_backup_the_earlier_stops() {
+    let (target, client, expected) = with_two_backups().await;
+    let run = |line| start(&target, target.dir.path(), line);
+    let open = lock(&client, key(599)).await;
+    let first = run("backup restore b");
+    wait_for_restored_keys(&target);
+    let second = run("backup restore b --resume");
+    first.ends(1, "taken it over");
+    run("status").ends(7, "is unfinished");
+    open.rollback().await.unwrap();
+    second.ok();
+    assert_eq!((checksums(&client, None).await, barriers(&target).len()), (expected, 0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_that_has_written_nothing_yet_refuses_another_backup() {
+    let (target, client, _) = with_two_backups().await;
+    mark_restore(&target, "7-7/0").await;
+    start(&target, target.dir.path(), "backup restore b").ends(2, "gc barriers rm restore/7-7/0");
+    assert_eq!((client.get(key(0)).await.unwrap(), barriers(&target).len()), (None, 1));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_save_during_which_a_restore_begins_keeps_the_old_backup() {
+    let (source, client, _) = with_two_backups().await;
+    let run = |line| start(&source, source.dir.path(), line);
+    let old = run("backup verify b").ok();
+    let slow = prewrite(&client, "k", 600_000).await;
+    let save = run("backup save b");
+    wait_for("its barrier", || barriers(&source).pop());
+    mark_restore(&source, "7-7/0").await;
+    commit(&client, slow).await;
+    save.ends(7, "nothing was saved");
+    assert_eq!(run("backup verify b").ok(), old);
+    assert!(!source.dir.path().join("b.partial").exists());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn abandoned_async_commits_are_saved_whole_or_not_at_all() {
+    let source = Cluster::start(1).await;
+    let (dir, client) = (source.dir.path(), source.client(patient()).await);
+    for (keys, prewritten) in [(["a1", "a2"], 2), (["b1", "b2"], 1)] {
+        let (mut store, context) = leader_of(&client, b"a").await.unwrap();
+        let puts = keys.map(|key| Mutation { key: key.into(), ..Mutation::default() });
+        let request = PrewriteRequest {
+            context,
+            mutations: puts[..prewritten].to_vec(),
+            primary_lock: keys[0].into(),
+            secondaries: vec![keys[1].into()],
+            start_version: client.timestamp().await.unwrap(),
+            lock_ttl: 1,
+            use_async_commit: true,
+            ..Default::default()
+        };
+        wait_for_async("a prewrite", async || {
+            let answer = store.kv_prewrite(request.clone()).await.ok()?.into_inner();
+            (answer.min_commit_ts > 0).then_some(())
+        })
+        .await;
+    }
+    assert_eq!(start(&source, dir, "backup save b").ok()["transactional"]["keys"], 2);
 }

@@ -12,12 +12,16 @@ use std::path::Path;
 use std::process::{Child, Stdio};
 
 use client::Client;
+use proto::flotillapb::GcRequest;
+use proto::flotillapb::gc_request::{Change, SetBarrier};
+use proto::flotillapb::operations_client::OperationsClient;
 use proto::kvrpcpb::Context;
+use proto::pdpb::RequestHeader;
 use proto::tikvpb::tikv_client::TikvClient;
 use serde_json::Value;
 use tonic::transport::Channel;
 
-use crate::harness::{Cluster, command};
+use crate::harness::{Cluster, command, patient};
 
 /// A command of the binary; killed when dropped.
 struct Running(Option<Child>);
@@ -65,4 +69,14 @@ async fn leader_of(client: &Client, key: &[u8]) -> Option<(TikvClient<Channel>, 
     let (region_id, region_epoch) = (region.id, region.region_epoch);
     let context = Context { region_id, region_epoch, peer: Some(peer), ..Context::default() };
     Some((store.max_decoding_message_size(64 << 20), Some(context)))
+}
+
+/// Leaves the mark `restore/NAME` of an interrupted restore, for points at which no lock stops one.
+async fn mark_restore(cluster: &Cluster, name: &str) {
+    let cluster_id = cluster.client(patient()).await.cluster_id();
+    let header = Some(RequestHeader { cluster_id, sender_id: 0 });
+    let (name, timestamp) = (format!("restore/{name}"), i64::MAX as u64);
+    let change = Some(Change::Barrier(SetBarrier { name, timestamp, ttl_seconds: 3600 }));
+    let scheduler = OperationsClient::connect(format!("http://{}", cluster.endpoints[0])).await;
+    scheduler.expect("connected").gc(GcRequest { header, change, idle: false }).await.expect("set");
 }

@@ -61,6 +61,10 @@ pub(super) struct Header {
 }
 
 impl Header {
+    pub(super) fn id(&self) -> (u64, u64) {
+        (self.cluster_id, self.created)
+    }
+
     /// Whether both are backups of the same keys of one cluster.
     pub(super) fn has_same_source(&self, other: &Header) -> bool {
         self.cluster_id == other.cluster_id && self.prefix == other.prefix

@@ -1,9 +1,20 @@
 //! Round trips of the file format, and damage of every byte and frame.
 
+use proptest::collection::vec;
+use proptest::prelude::any;
+use proptest::sample::Index;
+use proptest::test_runner::{Config, TestRng, TestRunner};
+
 use super::*;
 
 fn entry(key: &str) -> Entry {
     Entry { key: key.to_owned().into(), value: "value".into(), expires_at_ms: 7 }
+}
+
+fn block(plain: &[u8]) -> Vec<u8> {
+    let mut encoder = ZlibEncoder::new(Vec::new(), Compression::fast());
+    encoder.write_all(plain).unwrap();
+    encoder.finish().unwrap()
 }
 
 fn writer() -> Writer<Vec<u8>> {
@@ -71,11 +82,6 @@ fn missing_repeated_and_additional_frames_are_found() {
 
 #[test]
 fn invalid_frames_with_right_checksums_are_refused() {
-    let block = |plain: &[u8]| {
-        let mut encoder = ZlibEncoder::new(Vec::new(), Compression::fast());
-        encoder.write_all(plain).unwrap();
-        encoder.finish().unwrap()
-    };
     let record = |key: u8| [&[0, 0, 0, 1, key][..], &[0; 12]].concat();
     for (what, kind, payload) in [
         ("an unknown section", 4, block(&record(b'k'))),
@@ -92,4 +98,38 @@ fn invalid_frames_with_right_checksums_are_refused() {
     let mut newer = Writer::resume(MAGIC.to_vec(), Summary::default());
     newer.frame(HEADER_FRAME, &2_u32.to_be_bytes()).unwrap();
     assert!(matches!(read(&newer.output), Err(ReadError::Version(2))));
+}
+
+/// Damage below the checksums reaches the parsers of the header, of zlib and of the entries.
+#[test]
+fn mutated_payloads_with_right_checksums_give_an_error_or_the_saved_pairs() {
+    let (file, _) = small_file();
+    let pairs = |entries: Vec<Entry>| entries.into_iter().map(|entry| (entry.key, entry.value));
+    let (_, saved) = read(&file).unwrap();
+    let mut reader = Reader { input: &file[MAGIC.len()..], summary: Summary::default() };
+    let frames: Vec<_> = std::iter::from_fn(|| reader.frame().ok()).collect();
+    let edits = vec((any::<Index>(), 0..3_usize, vec(any::<u8>(), 0..3)), 1..3);
+    let config = Config { cases: 3000, failure_persistence: None, ..Config::default() };
+    let rng = TestRng::deterministic_rng(config.rng_algorithm);
+    let damage = (0..frames.len(), any::<bool>(), edits);
+    let outcome = TestRunner::new_with_rng(config, rng).run(&damage, |(frame, unpack, edits)| {
+        let (mut frames, mut bytes) = (frames.clone(), Vec::new());
+        let payload = &mut frames[frame].1;
+        let is_unpacked = unpack && ZlibDecoder::new(&payload[..]).read_to_end(&mut bytes).is_ok();
+        if !is_unpacked {
+            bytes = payload.to_vec();
+        }
+        for (at, removed, inserted) in edits {
+            let at = at.index(bytes.len());
+            bytes.splice(at..bytes.len().min(at + removed), inserted);
+        }
+        *payload = if is_unpacked { block(&bytes) } else { bytes }.into();
+        let mut writer = Writer::resume(MAGIC.to_vec(), Summary::default());
+        frames.iter().for_each(|(kind, payload)| writer.frame(*kind, payload).unwrap());
+        if let Ok((_, found)) = read(&writer.output) {
+            assert!(pairs(found).eq(pairs(saved.clone())));
+        }
+        Ok(())
+    });
+    outcome.unwrap();
 }
