@@ -1,118 +1,85 @@
-//! A bounded queue between threads that push single items and a stream that takes them in batches.
+//! A [`Queue`] with a lock of its own, which outlives the streams that take from it.
 //!
-//! - Pushing never blocks: a full mailbox returns the item, and the caller drops or retries it.
-//! - When the stream is polled, it takes all queued items as one batch of at most
-//!   `batch_bytes_max`. There is no timer that delays items to make batches larger.
-//! - Only the first push into an empty mailbox wakes the task of the stream.
+//! Pushing never blocks: a full mailbox refuses the item, and the caller drops or retries it.
 //!
-//! Invariants: 1. items are taken in the order in which they were pushed; 2. `bytes` is the sum of
-//! the sizes of the queued items; 3. at most one [`Batches`] is active: creating a new one ends the
-//! earlier one, so that a broken connection cannot take items meant for its successor.
+//! Invariant: at most one [`Batches`] is active. Creating a new one ends the earlier one, so that a
+//! broken connection cannot take items meant for its successor.
 
-use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 
 use futures::Stream;
 use parking_lot::Mutex;
-
-/// The limits of a [`Mailbox`].
-#[derive(Clone, Copy, Debug)]
-pub struct MailboxLimits {
-    /// Maximum number of queued items.
-    pub items_max: usize,
-    /// Maximum total size of the queued items; a single item may be larger.
-    pub bytes_max: usize,
-    /// Maximum size of one batch; a single item may be larger.
-    pub batch_bytes_max: usize,
-}
+pub use queue::Limits as MailboxLimits;
+use queue::{Queue, Wakeup};
 
 /// A bounded queue of items, taken in batches.
 #[derive(Debug)]
 pub struct Mailbox<T> {
-    limits: MailboxLimits,
     state: Mutex<State<T>>,
 }
 
 #[derive(Debug)]
 struct State<T> {
-    items: VecDeque<(T, usize)>,
-    bytes: usize,
-    waker: Option<Waker>,
+    queue: Queue<T>,
     /// Number of the active [`Batches`]; earlier ones have ended.
     generation: u64,
-    closed: bool,
 }
 
 impl<T> Mailbox<T> {
     /// Creates an empty mailbox.
     pub fn new(limits: MailboxLimits) -> Mailbox<T> {
-        assert!(limits.items_max > 0 && limits.bytes_max > 0 && limits.batch_bytes_max > 0);
-        let state =
-            State { items: VecDeque::new(), bytes: 0, waker: None, generation: 0, closed: false };
-        Mailbox { limits, state: Mutex::new(state) }
+        Mailbox { state: Mutex::new(State { queue: Queue::new(limits), generation: 0 }) }
     }
 
     /// Queues an item of `bytes` bytes. Returns the item if the mailbox is full or closed.
     pub fn push(&self, item: T, bytes: usize) -> Result<(), T> {
         let mut state = self.state.lock();
-        let waker = match state.push(&self.limits, item, bytes) {
-            Ok(()) => state.waker.take(),
-            Err(item) => return Err(item),
-        };
+        state.queue.push(item, bytes)?;
+        let wakeup = state.queue.take_wakeup();
         drop(state);
-        if let Some(waker) = waker {
-            waker.wake();
-        }
+        wakeup.wake();
         Ok(())
     }
 
     /// Queues several items, with one lock and one wake-up; returns how many were refused.
     pub fn push_all(&self, items: impl Iterator<Item = (T, usize)>) -> usize {
-        let mut refused = 0;
-        let mut state = self.state.lock();
-        for (item, bytes) in items {
-            if state.push(&self.limits, item, bytes).is_err() {
-                refused += 1;
-            }
-        }
-        let waker = if state.items.is_empty() { None } else { state.waker.take() };
-        drop(state);
-        if let Some(waker) = waker {
-            waker.wake();
-        }
+        let (refused, wakeup) = self.push_all_without_waking(items);
+        wakeup.wake();
         refused
+    }
+
+    /// Like [`Mailbox::push_all`], but leaves the wake-up to the caller.
+    pub fn push_all_without_waking(
+        &self,
+        items: impl Iterator<Item = (T, usize)>,
+    ) -> (usize, Wakeup) {
+        let queue = &mut self.state.lock().queue;
+        let refused = items.filter_map(|(item, bytes)| queue.push(item, bytes).err()).count();
+        (refused, if queue.is_empty() { Wakeup::default() } else { queue.take_wakeup() })
     }
 
     /// Removes all queued items; returns their number.
     pub fn clear(&self) -> usize {
-        let mut state = self.state.lock();
-        state.bytes = 0;
-        let cleared = std::mem::take(&mut state.items);
-        drop(state);
+        let cleared = self.state.lock().queue.take_all();
         cleared.len()
     }
 
     /// Refuses later pushes, and ends the stream after it has taken the queued items.
     pub fn close(&self) {
-        let mut state = self.state.lock();
-        state.closed = true;
-        let waker = state.waker.take();
-        drop(state);
-        if let Some(waker) = waker {
-            waker.wake();
-        }
+        let wakeup = self.state.lock().queue.close();
+        wakeup.wake();
     }
 
     /// Whether [`Mailbox::close`] was called.
     pub fn is_closed(&self) -> bool {
-        self.state.lock().closed
+        self.state.lock().queue.is_closed()
     }
 
     /// Number of queued items.
     pub fn len(&self) -> usize {
-        self.state.lock().items.len()
+        self.state.lock().queue.len()
     }
 
     /// Whether nothing is queued.
@@ -124,75 +91,27 @@ impl<T> Mailbox<T> {
     pub fn batches(self: &Arc<Self>) -> Batches<T> {
         let mut state = self.state.lock();
         state.generation += 1;
-        let (generation, waker) = (state.generation, state.waker.take());
+        let (generation, wakeup) = (state.generation, state.queue.take_wakeup());
         drop(state);
-        if let Some(waker) = waker {
-            waker.wake();
-        }
+        wakeup.wake();
         Batches { mailbox: self.clone(), generation }
     }
 
     /// Waits until an item is queued or the mailbox is closed. Takes nothing.
     pub async fn wait(&self) {
-        std::future::poll_fn(|cx| {
-            let mut state = self.state.lock();
-            if state.closed || !state.items.is_empty() {
-                return Poll::Ready(());
-            }
-            state.waker = Some(cx.waker().clone());
-            Poll::Pending
-        })
-        .await;
+        std::future::poll_fn(|cx| self.state.lock().queue.poll_ready(cx)).await;
     }
 
     /// Takes one batch, or registers the task to be woken by the next push. Returns `None` if the
     /// mailbox is closed and empty.
     pub fn poll_take(&self, cx: &mut Context<'_>) -> Poll<Option<Vec<T>>> {
-        self.state.lock().poll_take(&self.limits, cx)
+        self.state.lock().poll_take(cx)
     }
 }
 
 impl<T> State<T> {
-    fn push(&mut self, limits: &MailboxLimits, item: T, bytes: usize) -> Result<(), T> {
-        let full = self.items.len() >= limits.items_max
-            || (!self.items.is_empty() && self.bytes.saturating_add(bytes) > limits.bytes_max);
-        if self.closed || full {
-            return Err(item);
-        }
-        self.bytes = self.bytes.saturating_add(bytes);
-        self.items.push_back((item, bytes));
-        Ok(())
-    }
-
-    fn poll_take(&mut self, limits: &MailboxLimits, cx: &mut Context<'_>) -> Poll<Option<Vec<T>>> {
-        if self.items.is_empty() {
-            if self.closed {
-                return Poll::Ready(None);
-            }
-            match &mut self.waker {
-                Some(waker) => waker.clone_from(cx.waker()),
-                empty => *empty = Some(cx.waker().clone()),
-            }
-            return Poll::Pending;
-        }
-        self.waker = None;
-        let mut batch = Vec::new();
-        if self.bytes <= limits.batch_bytes_max {
-            self.bytes = 0;
-            batch.extend(self.items.drain(..).map(|(item, _)| item));
-            return Poll::Ready(Some(batch));
-        }
-        let mut taken_bytes = 0_usize;
-        while let Some((_, bytes)) = self.items.front() {
-            if !batch.is_empty() && taken_bytes.saturating_add(*bytes) > limits.batch_bytes_max {
-                break;
-            }
-            let Some((item, bytes)) = self.items.pop_front() else { break };
-            taken_bytes = taken_bytes.saturating_add(bytes);
-            self.bytes -= bytes;
-            batch.push(item);
-        }
-        Poll::Ready(Some(batch))
+    fn poll_take(&mut self, cx: &Context<'_>) -> Poll<Option<Vec<T>>> {
+        self.queue.poll_batch(cx, usize::MAX).map(|batch| batch.map(Iterator::collect))
     }
 }
 
@@ -212,7 +131,7 @@ impl<T> Stream for Batches<T> {
         if state.generation != self.generation {
             return Poll::Ready(None);
         }
-        state.poll_take(&self.mailbox.limits, cx)
+        state.poll_take(cx)
     }
 }
 

@@ -10,10 +10,10 @@
 //!    flight* (it may have been sent). When the link breaks, the caller is told which.
 //! 2. A broken link stays broken; the next request opens a new one.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures::Stream;
@@ -25,6 +25,7 @@ use proto::tikvpb::batch_commands_request::request::Cmd as RequestCmd;
 use proto::tikvpb::batch_commands_response::response::Cmd as ResponseCmd;
 use proto::tikvpb::tikv_client::TikvClient;
 use proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
+use queue::Queue;
 use security::{Security, host_port};
 use tokio::sync::oneshot;
 use tonic::metadata::MetadataValue;
@@ -33,8 +34,8 @@ use tonic::{Code, Streaming};
 
 use crate::unary;
 
-/// Size at which a message takes no more requests.
-const MESSAGE_BYTES_TARGET: usize = 1 << 20;
+/// Requests are merged into messages up to this size; a single one may be larger.
+const MESSAGE_BYTES_MAX: usize = 1 << 20;
 
 /// Largest response: must exceed the largest value.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 64 << 20;
@@ -69,15 +70,16 @@ impl Drop for Handle {
 }
 
 /// State that the handles share with the task that serves the connection.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 struct Shared(Arc<Mutex<Outbox>>);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Outbox {
-    waiting: VecDeque<WaitingRequest>,
+    /// Closed and empty when the link is broken.
+    waiting: Queue<WaitingRequest>,
     in_flight: BTreeMap<u64, oneshot::Sender<LinkResult>>,
     next_id: u64,
-    waker: Option<Waker>,
+    /// Why the link is broken.
     broken: Option<String>,
     /// The store does not implement the stream: it must not take any more requests.
     unary: bool,
@@ -86,7 +88,6 @@ struct Outbox {
 #[derive(Debug)]
 struct WaitingRequest {
     id: u64,
-    bytes: usize,
     cmd: RequestCmd,
     reply: oneshot::Sender<LinkResult>,
 }
@@ -94,7 +95,13 @@ struct WaitingRequest {
 impl Link {
     /// Connects to `address` (host:port) in the background. Must be called within a tokio runtime.
     pub(crate) fn open(address: &str, security: &Security) -> Link {
-        let shared = Shared::default();
+        let shared = Shared(Arc::new(Mutex::new(Outbox {
+            waiting: Queue::unbounded(MESSAGE_BYTES_MAX),
+            in_flight: BTreeMap::new(),
+            next_id: 0,
+            broken: None,
+            unary: false,
+        })));
         let task = shared.clone();
         let (address, security) = (address.to_owned(), security.clone());
         tokio::spawn(async move {
@@ -138,28 +145,23 @@ impl Shared {
         reply: oneshot::Sender<LinkResult>,
     ) -> Result<u64, LinkError> {
         let mut outbox = self.0.lock();
-        if let Some(reason) = &outbox.broken {
-            return Err(LinkError { sent: false, reason: reason.clone() });
-        }
         let id = outbox.next_id;
         outbox.next_id += 1;
-        outbox.waiting.push_back(WaitingRequest { id, bytes, cmd, reply });
-        let waker = outbox.waker.take();
-        drop(outbox);
-        if let Some(waker) = waker {
-            waker.wake();
+        if outbox.waiting.push(WaitingRequest { id, cmd, reply }, bytes).is_err() {
+            let reason = outbox.broken.clone().unwrap_or_default();
+            return Err(LinkError { sent: false, reason });
         }
+        let wakeup = outbox.waiting.take_wakeup();
+        drop(outbox);
+        wakeup.wake();
         Ok(id)
     }
 
     /// Removes a request whose caller has stopped waiting. Returns whether it may have been sent.
     fn cancel(&self, id: u64) -> bool {
         let mut outbox = self.0.lock();
-        let before = outbox.waiting.len();
-        outbox.waiting.retain(|request| request.id != id);
-        let was_waiting = outbox.waiting.len() < before;
         outbox.in_flight.remove(&id);
-        !was_waiting
+        outbox.waiting.remove(|request| request.id == id).is_none()
     }
 
     /// Connects and serves requests until the connection fails. Returns the reason.
@@ -230,19 +232,17 @@ impl Shared {
 
     /// Takes all waiting requests, up to the limits of one message. `None` once the link is broken.
     fn poll_take_batch(&self, cx: &mut Context<'_>) -> Poll<Option<Vec<WaitingRequest>>> {
-        self.0.lock().poll_take_batch(cx)
+        let waiting = &mut self.0.lock().waiting;
+        waiting.poll_batch(cx, BATCH_COMMANDS_MAX).map(|batch| batch.map(Iterator::collect))
     }
 
     fn fail_all(&self, reason: &str) {
         let mut outbox = self.0.lock();
         outbox.broken.get_or_insert_with(|| reason.to_owned());
-        let waker = outbox.waker.take();
-        let waiting = std::mem::take(&mut outbox.waiting);
+        let (wakeup, waiting) = (outbox.waiting.close(), outbox.waiting.take_all());
         let in_flight = std::mem::take(&mut outbox.in_flight);
         drop(outbox);
-        if let Some(waker) = waker {
-            waker.wake();
-        }
+        wakeup.wake();
         let broken = |sent| Err(LinkError { sent, reason: reason.to_owned() });
         for request in waiting {
             let _ = request.reply.send(broken(false));
@@ -253,26 +253,6 @@ impl Shared {
     }
 }
 
-impl Outbox {
-    fn poll_take_batch(&mut self, cx: &mut Context<'_>) -> Poll<Option<Vec<WaitingRequest>>> {
-        if self.broken.is_some() {
-            return Poll::Ready(None);
-        }
-        if self.waiting.is_empty() {
-            self.waker = Some(cx.waker().clone());
-            return Poll::Pending;
-        }
-        let mut bytes = 0;
-        let fitting = self.waiting.iter().take(BATCH_COMMANDS_MAX).take_while(|request| {
-            let room = bytes < MESSAGE_BYTES_TARGET;
-            bytes += request.bytes;
-            room
-        });
-        let count = fitting.count();
-        Poll::Ready(Some(self.waiting.drain(..count).collect()))
-    }
-}
-
 /// The request half of the stream, polled by the connection whenever it can send.
 struct Requests(Shared);
 
@@ -280,20 +260,18 @@ impl Stream for Requests {
     type Item = BatchCommandsRequest;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<BatchCommandsRequest>> {
-        let mut outbox = self.0.0.lock();
+        let outbox = &mut *self.0.0.lock();
         if outbox.unary {
             return Poll::Ready(None);
         }
-        let taken = match outbox.poll_take_batch(cx) {
-            Poll::Ready(Some(taken)) => taken,
-            Poll::Ready(None) => return Poll::Ready(None),
-            Poll::Pending => return Poll::Pending,
+        let Some(taken) = ready!(outbox.waiting.poll_batch(cx, BATCH_COMMANDS_MAX)) else {
+            return Poll::Ready(None);
         };
         let mut batch = BatchCommandsRequest {
             requests: Vec::with_capacity(taken.len()),
             request_ids: Vec::with_capacity(taken.len()),
         };
-        for WaitingRequest { id, cmd, reply, .. } in taken {
+        for WaitingRequest { id, cmd, reply } in taken {
             batch.requests.push(Request { cmd: Some(cmd) });
             batch.request_ids.push(id);
             outbox.in_flight.insert(id, reply);

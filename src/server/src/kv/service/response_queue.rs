@@ -13,11 +13,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, ready};
 
 use parking_lot::Mutex;
 use proto::tikvpb::BatchCommandsResponse;
 use proto::tikvpb::batch_commands_response as response;
+use queue::Queue;
 
 use super::time_slice::TimeSlice;
 use crate::counters::Counters;
@@ -61,13 +62,10 @@ impl Default for ResponseQueue {
     }
 }
 
-#[derive(Default)]
 struct State {
     /// The last one is still being filled.
-    messages: VecDeque<Message>,
+    messages: Queue<Message>,
     deferred: VecDeque<Deferred>,
-    waker: Option<Waker>,
-    closed: bool,
 }
 
 impl ResponseQueue {
@@ -76,7 +74,9 @@ impl ResponseQueue {
         memory: Arc<ResponseMemory>,
         counters: Arc<Counters>,
     ) -> ResponseQueue {
-        let (unsent_bytes, state) = (AtomicUsize::new(0), Mutex::default());
+        let messages = Queue::unbounded(RESPONSE_BYTES_MAX);
+        let state = Mutex::new(State { messages, deferred: VecDeque::new() });
+        let unsent_bytes = AtomicUsize::new(0);
         ResponseQueue { client, memory, counters, received_us: 0.into(), unsent_bytes, state }
     }
 
@@ -125,29 +125,31 @@ impl ResponseQueue {
 
     fn add(&self, id: u64, cmd: Option<ResponseCmd>, bytes: usize, memory: Option<ReservedMemory>) {
         let mut state = self.state.lock();
-        if state.closed {
-            return;
+        let Some(message) = state.messages.grow_last(bytes) else { return };
+        message.bytes += bytes;
+        message.memory.extend(memory);
+        let batch = &mut message.response;
+        if let Some(ResponseCmd::GetHealthFeedback(feedback)) = &cmd {
+            // Go's client reads it from the message, not from the response.
+            batch.health_feedback = feedback.health_feedback;
         }
-        state.push(id, cmd, bytes, memory);
+        batch.request_ids.push(id);
+        batch.responses.push(response::Response { cmd });
         self.unsent_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let waker = state.waker.take();
+        let wakeup = state.messages.take_wakeup();
         drop(state);
-        if let Some(waker) = waker {
-            waker.wake();
-        }
+        wakeup.wake();
     }
 
     pub(crate) fn defer(&self, read: Deferred) {
         let mut state = self.state.lock();
-        if state.closed {
+        if state.messages.is_closed() {
             return;
         }
         state.deferred.push_back(read);
-        let waker = state.waker.take();
+        let wakeup = state.messages.take_wakeup();
         drop(state);
-        if let Some(waker) = waker {
-            waker.wake();
-        }
+        wakeup.wake();
     }
 
     /// Runs deferred reads until `slice` is used up or a message is full, then returns the next
@@ -157,7 +159,7 @@ impl ResponseQueue {
         let mut state = self.state.lock();
         while let Some(read) = state.deferred.pop_front() {
             // The responses that the reads add are found below.
-            state.waker = None;
+            drop(state.messages.take_wakeup());
             drop(state);
             slice.start();
             read();
@@ -166,56 +168,25 @@ impl ResponseQueue {
                 break;
             }
         }
-        match state.messages.pop_front() {
-            Some(message) => {
-                self.unsent_bytes.fetch_sub(message.bytes, Ordering::Relaxed);
-                Poll::Ready(message)
-            }
-            None => {
-                state.waker = Some(cx.waker().clone());
-                Poll::Pending
-            }
-        }
+        let next = ready!(state.messages.poll_batch(cx, 1)).and_then(|mut batch| batch.next());
+        let Some(message) = next else { return Poll::Pending };
+        self.unsent_bytes.fetch_sub(message.bytes, Ordering::Relaxed);
+        Poll::Ready(message)
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.state.lock().closed
+        self.state.lock().messages.is_closed()
     }
 
     /// Drops the queued responses and ignores later ones: the client has gone.
     pub(crate) fn close(&self) {
         let mut state = self.state.lock();
-        state.closed = true;
-        let dropped = std::mem::take(&mut state.messages);
+        // The caller is the stream: it needs no wake-up.
+        drop(state.messages.close());
+        let dropped = state.messages.take_all();
         let deferred = std::mem::take(&mut state.deferred);
         drop(state);
         drop((dropped, deferred));
-    }
-}
-
-impl State {
-    fn push(
-        &mut self,
-        id: u64,
-        cmd: Option<ResponseCmd>,
-        bytes: usize,
-        memory: Option<ReservedMemory>,
-    ) {
-        let fits = |last: &Message| last.bytes.saturating_add(bytes) <= RESPONSE_BYTES_MAX;
-        if !self.messages.back().is_some_and(fits) {
-            self.messages.push_back(Message::default());
-        }
-        if let Some(message) = self.messages.back_mut() {
-            message.bytes += bytes;
-            message.memory.extend(memory);
-            let batch = &mut message.response;
-            if let Some(ResponseCmd::GetHealthFeedback(feedback)) = &cmd {
-                // Go's client reads it from the message, not from the response.
-                batch.health_feedback = feedback.health_feedback;
-            }
-            batch.request_ids.push(id);
-            batch.responses.push(response::Response { cmd });
-        }
     }
 }
 
