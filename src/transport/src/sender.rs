@@ -7,6 +7,7 @@ use parking_lot::RwLock;
 use proto::eraftpb::Entry;
 use proto::ids::StoreId;
 use proto::raft_serverpb::{Brief, RaftMessage};
+use queue::Wakeup;
 use raftstore::msg::SnapshotSend;
 use raftstore::worker::SnapshotDone;
 use security::Security;
@@ -121,23 +122,24 @@ impl raftstore::worker::Transport for Transport {
     /// Queues messages for their target stores, without blocking. If a queue is full, messages are
     /// dropped and counted.
     fn send(&self, messages: Vec<RaftMessage>) {
-        let mut by_store: Vec<(StoreId, Vec<(RaftMessage, usize)>)> = Vec::new();
+        let mut by_store: Vec<(StoreId, Vec<_>, Wakeup)> = Vec::new();
         for message in messages {
             let to = StoreId::from(message.to_peer.map_or(0, |peer| peer.store_id));
             let bytes = estimated_bytes(&message);
-            match by_store.iter_mut().find(|(store, _)| *store == to) {
-                Some((_, queue)) => queue.push((message, bytes)),
-                None => by_store.push((to, vec![(message, bytes)])),
+            match by_store.iter_mut().find(|(store, ..)| *store == to) {
+                Some((_, queue, _)) => queue.push((message, bytes)),
+                None => by_store.push((to, vec![(message, bytes)], Wakeup::default())),
             }
         }
-        for (to, messages) in by_store {
-            let dropped = if to.is_none() || to == self.shared.identity.store_id {
-                messages.len()
-            } else {
-                self.link(to).push_all(messages.into_iter())
-            };
+        for (to, messages, wakeup) in &mut by_store {
+            let mut dropped = messages.len();
+            if !to.is_none() && *to != self.shared.identity.store_id {
+                (dropped, *wakeup) = self.link(*to).push_all_without_waking(messages.drain(..));
+            }
             add(&self.shared.counters.messages_dropped, dropped);
         }
+        // The links share a thread. Woken earlier, it may sleep again before the next is filled.
+        by_store.into_iter().for_each(|(.., wakeup)| wakeup.wake());
     }
 
     fn send_snapshot(&self, snapshot: SnapshotSend, done: SnapshotDone) {
