@@ -47,7 +47,7 @@ mod machine_run;
 mod maintenance;
 mod mvcc;
 mod scanner;
-mod scheduler;
+pub mod scheduler;
 mod status;
 mod stores;
 mod transaction;

@@ -8,13 +8,13 @@ use proto::flotillapb::diagnostics_client::DiagnosticsClient;
 use proto::flotillapb::{RaftRole, StoreStatusRequest, StoreStatusResponse};
 use proto::ids::{RegionId, StoreId};
 use proto::metapb::{Peer, Region, Store, StoreState};
-use proto::pdpb::Member;
+use proto::pdpb::{GetMembersResponse, Member};
 use security::Security;
 
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::link::{RESPONSE_BYTES_MAX, connect, describe};
-use crate::scheduler::unreachable_reason;
+use crate::scheduler::requests::unreachable_reason;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -155,8 +155,8 @@ impl Client {
 
     /// Gets the status of all scheduler members.
     pub async fn members(&self) -> Result<Vec<MemberStatus>> {
-        let (members, leader) =
-            self.driver.scheduler.members().await.map_err(Error::Unreachable)?;
+        let GetMembersResponse { members, leader, .. } =
+            self.driver.scheduler.member_list().await.map_err(Error::Unreachable)?;
         let leader_id = leader.map(|leader| leader.member_id);
         let ask = async |member: Member| MemberStatus {
             leads: leader_id == Some(member.member_id),

@@ -92,7 +92,7 @@ impl Task {
                 Some(Ok(Some(response))) => self.distribute(&response),
                 _ => {
                     stream = None;
-                    self.scheduler.refresh_members().await;
+                    self.scheduler.find_leader().await;
                 }
             }
         }

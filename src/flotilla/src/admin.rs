@@ -4,30 +4,23 @@
 //! current leader until the timeout. An error returned by the scheduler is final; "not found" has
 //! an exit code of its own.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
 use client::Error;
+use client::scheduler::{CallError, HasHeader, Rpc, Scheduler, get_members};
 use proto::flotillapb::gc_request::Change;
 use proto::flotillapb::operations_client::OperationsClient;
-use proto::flotillapb::{
-    AddOperatorResponse, BalanceResponse, CancelOperatorResponse, ChangeStoreResponse,
-    ConfigResponse, GcRequest, GcResponse, ListOperatorsResponse, ListRegionsResponse,
-    ListStoresResponse, RecoverSchedulerResponse, RemoveMemberResponse,
-};
+use proto::flotillapb::{GcRequest, GcResponse};
 use proto::metapb::{Peer, Region};
 use proto::pdpb::pd_client::PdClient;
-use proto::pdpb::{
-    AskBatchSplitRequest, ErrorType, GetMembersRequest, GetMembersResponse, RequestHeader,
-    ResponseHeader, SplitId,
-};
+use proto::pdpb::{AskBatchSplitRequest, ErrorType, GetMembersResponse, RequestHeader, SplitId};
 use security::{Security, host_port};
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Response, Status};
+use tonic::{Code, Status};
 
 use crate::failure::Failure;
 
-const RETRY_DELAY: Duration = Duration::from_millis(150);
 /// Time limit of one call to one scheduler.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// A list of many regions is large.
@@ -36,8 +29,9 @@ const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// The schedulers of a cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct Admin {
-    /// Grows with every list of members: a shell may outlive the members that it began with.
-    endpoints: Arc<Mutex<Vec<String>>>,
+    /// Accepts responses of any cluster: `scheduler recover` changes the id. The scheduler checks
+    /// the id in each request.
+    scheduler: Arc<Scheduler>,
     cluster_id: u64,
     timeout: Duration,
     /// Also for connections to stores.
@@ -47,35 +41,6 @@ pub(crate) struct Admin {
 /// A connection to the leader.
 pub(crate) type Operations = OperationsClient<Channel>;
 
-/// A response with a header.
-pub(crate) trait HasHeader {
-    fn take_header(&mut self) -> Option<ResponseHeader>;
-}
-
-macro_rules! has_header {
-    ($($response:ty),+ $(,)?) => {
-        $(impl HasHeader for $response {
-            fn take_header(&mut self) -> Option<ResponseHeader> {
-                self.header.take()
-            }
-        })+
-    };
-}
-
-has_header!(
-    AddOperatorResponse,
-    BalanceResponse,
-    CancelOperatorResponse,
-    ChangeStoreResponse,
-    ConfigResponse,
-    GcResponse,
-    ListOperatorsResponse,
-    ListRegionsResponse,
-    ListStoresResponse,
-    RecoverSchedulerResponse,
-    RemoveMemberResponse,
-);
-
 impl Admin {
     /// Gets the cluster id and all scheduler addresses from the first endpoint that answers.
     pub(crate) async fn connect(
@@ -83,11 +48,12 @@ impl Admin {
         timeout: Duration,
         security: &Security,
     ) -> Result<Admin, Failure> {
-        let endpoints = Arc::new(Mutex::new(endpoints.to_vec()));
-        let mut admin = Admin { endpoints, cluster_id: 0, timeout, security: security.clone() };
-        let members = admin.members().await?;
-        admin.cluster_id = members.header.as_ref().map_or(0, |header| header.cluster_id);
-        Ok(admin)
+        // A shell may be idle for long.
+        let configure = |endpoint: Endpoint| endpoint.keep_alive_while_idle(true);
+        let scheduler = Scheduler::new(endpoints, security, configure).map_err(failure)?;
+        let members = scheduler.members(CALL_TIMEOUT).await.map_err(failure)?;
+        let cluster_id = members.header.map_or(0, |header| header.cluster_id);
+        Ok(Admin { scheduler: scheduler.into(), cluster_id, timeout, security: security.clone() })
     }
 
     /// The header of every request.
@@ -97,30 +63,7 @@ impl Admin {
 
     /// The schedulers and their leader, as known by the first one that answers.
     pub(crate) async fn members(&self) -> Result<GetMembersResponse, Failure> {
-        let mut failures = Vec::new();
-        let endpoints = self.endpoints().clone();
-        for endpoint in &endpoints {
-            let members = async {
-                let mut client = PdClient::new(connect_lazily(endpoint, &self.security)?);
-                let answer = client.get_members(GetMembersRequest::default()).await;
-                match answer {
-                    Ok(answer) => Ok(answer.into_inner()),
-                    Err(status) => {
-                        let cause = self.security.diagnose(endpoint, &status).await;
-                        Err(cause.unwrap_or_else(|| describe(&status)))
-                    }
-                }
-            };
-            match with_timeout(members).await {
-                Ok(members) => {
-                    check(members.header.as_ref())?;
-                    self.learn(&members);
-                    return Ok(members);
-                }
-                Err(reason) => failures.push(format!("{endpoint}: {reason}")),
-            }
-        }
-        Err(Failure::Client(Error::Unreachable(failures.join("; "))))
+        self.scheduler.members(CALL_TIMEOUT).await.map_err(failure)
     }
 
     /// Allocates the ids of `count` new regions with one peer each, 1024 at most, above `used`.
@@ -129,19 +72,12 @@ impl Admin {
         count: u32,
         used: u64,
     ) -> Result<Vec<SplitId>, Failure> {
-        let leader = self.members().await?.leader.unwrap_or_default();
         let region =
             Some(Region { id: used.max(1), peers: vec![Peer::default()], ..Region::default() });
-        let request = AskBatchSplitRequest { header: self.header(), region, split_count: count };
-        let answer = with_timeout(async {
-            let url = leader.client_urls.first().ok_or("the schedulers have no leader")?;
-            let answer =
-                PdClient::new(connect_lazily(url, &self.security)?).ask_batch_split(request).await;
-            answer.map_err(|status| describe(&status))
-        });
-        let answer = answer.await.map_err(Error::Unreachable)?.into_inner();
-        check(answer.header.as_ref())?;
-        Ok(answer.ids)
+        let request = &AskBatchSplitRequest { header: self.header(), region, split_count: count };
+        let rpc =
+            |channel| async move { PdClient::new(channel).ask_batch_split(request.clone()).await };
+        Ok(self.scheduler.call_within(self.timeout, CALL_TIMEOUT, rpc).await.map_err(failure)?.ids)
     }
 
     /// Asks for the state of garbage collection, and for a change if there is one.
@@ -155,73 +91,14 @@ impl Admin {
         Admin { timeout, ..self }
     }
 
-    fn endpoints(&self) -> MutexGuard<'_, Vec<String>> {
-        self.endpoints.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn learn(&self, members: &GetMembersResponse) {
-        let mut endpoints = self.endpoints();
-        for url in members.members.iter().flat_map(|member| &member.client_urls) {
-            let address = host_port(url);
-            if !endpoints.contains(&address) {
-                endpoints.push(address);
-            }
-        }
-    }
-
     /// Calls the leader; retries while there is none or it does not answer.
-    pub(crate) async fn call<R, F>(&self, call: impl Fn(Operations) -> F) -> Result<R, Failure>
-    where
-        R: HasHeader,
-        F: Future<Output = Result<Response<R>, Status>>,
-    {
-        #[expect(clippy::disallowed_methods, reason = "the user's timeout in real time")]
-        let started = Instant::now();
-        loop {
-            let reason = match self.attempt(&call).await {
-                Ok(answer) => return Ok(answer),
-                Err(Failure::Client(Error::Unreachable(reason))) => reason,
-                Err(other) => return Err(other),
-            };
-            if started.elapsed() + RETRY_DELAY >= self.timeout {
-                return Err(Failure::Client(Error::Unreachable(reason)));
-            }
-            tokio::time::sleep(RETRY_DELAY).await;
-        }
-    }
-
-    async fn attempt<R, F>(&self, call: impl Fn(Operations) -> F) -> Result<R, Failure>
-    where
-        R: HasHeader,
-        F: Future<Output = Result<Response<R>, Status>>,
-    {
-        let members = self.members().await?;
-        let leader = members.leader.iter().flat_map(|leader| &leader.client_urls).next();
-        let unreachable = |reason| Failure::Client(Error::Unreachable(reason));
-        let leader =
-            leader.ok_or_else(|| unreachable("the schedulers have no leader".to_owned()))?;
-        let address = host_port(leader);
-        let channel = connect_lazily(&address, &self.security).map_err(unreachable)?;
-        let client = OperationsClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
-        let answer = tokio::time::timeout(CALL_TIMEOUT, call(client)).await;
-        let mut answer = match answer {
-            Ok(Ok(answer)) => answer.into_inner(),
-            Ok(Err(status)) if status.code() == Code::Unimplemented => {
-                let reason = format!("the scheduler at {address} is too old for this command");
-                return Err(Failure::Client(Error::Refused(reason)));
-            }
-            Ok(Err(status)) if status.code() == Code::PermissionDenied => {
-                return Err(Failure::Client(Error::Refused(describe(&status))));
-            }
-            Ok(Err(status)) => {
-                return Err(unreachable(format!("{address}: {}", describe(&status))));
-            }
-            Err(_) => {
-                return Err(unreachable(format!("{address}: no answer within {CALL_TIMEOUT:?}")));
-            }
-        };
-        check(answer.take_header().as_ref())?;
-        Ok(answer)
+    pub(crate) async fn call<R: HasHeader, F: Rpc<R>>(
+        &self,
+        call: impl Fn(Operations) -> F,
+    ) -> Result<R, Failure> {
+        let rpc =
+            |channel| call(Operations::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX));
+        self.scheduler.call_within(self.timeout, CALL_TIMEOUT, rpc).await.map_err(failure)
     }
 }
 
@@ -235,10 +112,7 @@ pub(crate) fn connect_lazily(address: &str, security: &Security) -> Result<Chann
 
 /// Whether a server answers at this address that is not a scheduler.
 pub(crate) async fn is_store(address: &str, security: &Security) -> bool {
-    let members = async {
-        let mut client = PdClient::new(connect_lazily(address, security).ok()?);
-        client.get_members(GetMembersRequest::default()).await.err()
-    };
+    let members = async { get_members(connect_lazily(address, security).ok()?).await.err() };
     let status = tokio::time::timeout(CALL_TIMEOUT, members).await;
     matches!(status, Ok(Some(status)) if status.code() == Code::Unimplemented)
 }
@@ -251,21 +125,21 @@ pub(crate) fn describe(status: &Status) -> String {
     }
 }
 
-async fn with_timeout<T>(call: impl Future<Output = Result<T, String>>) -> Result<T, String> {
-    match tokio::time::timeout(CALL_TIMEOUT, call).await {
-        Ok(answer) => answer,
-        Err(_) => Err(format!("no answer within {CALL_TIMEOUT:?}")),
-    }
-}
-
-/// Turns an error in a response header into a failure.
-fn check(header: Option<&ResponseHeader>) -> Result<(), Failure> {
-    let Some(error) = header.and_then(|header| header.error.as_ref()) else { return Ok(()) };
-    Err(match error.r#type() {
-        ErrorType::RegionNotFound | ErrorType::EntryNotFound => {
-            Failure::NotFound(error.message.clone())
+fn failure(error: CallError) -> Failure {
+    Failure::Client(match error {
+        CallError::Refused(error) => match error.r#type() {
+            ErrorType::RegionNotFound | ErrorType::EntryNotFound => {
+                return Failure::NotFound(error.message);
+            }
+            _ => Error::Refused(error.message),
+        },
+        CallError::Status(address, status) if status.code() == Code::Unimplemented => {
+            Error::Refused(format!("the scheduler at {address} is too old for this command"))
         }
-        _ => Failure::Client(Error::Refused(error.message.clone())),
+        CallError::Status(_, status) if status.code() == Code::PermissionDenied => {
+            Error::Refused(describe(&status))
+        }
+        error => Error::Unreachable(error.to_string()),
     })
 }
 
@@ -275,8 +149,7 @@ mod tests {
 
     fn refused(kind: ErrorType) -> Failure {
         let error = proto::pdpb::Error { r#type: kind as i32, message: "no".to_owned() };
-        let header = ResponseHeader { cluster_id: 1, error: Some(error) };
-        check(Some(&header)).expect_err("an error")
+        failure(CallError::Refused(error))
     }
 
     #[test]
@@ -285,6 +158,5 @@ mod tests {
         assert_eq!(refused(ErrorType::EntryNotFound).code(), 3);
         assert_eq!(refused(ErrorType::InvalidValue).code(), 1);
         assert!(refused(ErrorType::Unknown).to_string().contains("no"));
-        assert!(check(Some(&ResponseHeader::default())).is_ok());
     }
 }

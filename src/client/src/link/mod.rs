@@ -314,7 +314,7 @@ pub(crate) fn describe(status: &tonic::Status) -> String {
 }
 
 /// The innermost cause of an error: "connection refused" instead of "transport error".
-fn root_cause(error: &dyn std::error::Error) -> String {
+pub(crate) fn root_cause(error: &dyn std::error::Error) -> String {
     let mut cause = error;
     while let Some(source) = cause.source() {
         cause = source;

@@ -1,525 +1,252 @@
-//! The client of the scheduler. Its members are tried in order until one responds, starting with
-//! the one that responded last.
+//! The client of the scheduler, for this library, for stores and for the command line. It learns
+//! the members, finds their leader, reconnects and checks the cluster id.
 //!
-//! A member that is not the leader either forwards the request or refuses it; then the next member
-//! is tried. If all fail, the member list is refreshed and all are tried once more: members may
-//! have a new address or a new leader. Further retries are up to the caller and its time budget.
-//! Members that join are learned in the background.
+//! A member that is not the leader forwards a request or refuses it. Callers choose how to retry:
+//!
+//! | call | attempts | used by |
+//! |---|---|---|
+//! | [`Scheduler::call_leader`] | one, at the last known leader | stores |
+//! | [`Scheduler::call_any`] | each member; again if a leader is then found | this library |
+//! | [`Scheduler::call_within`] | the current leader, until a budget is used | the command line |
+//!
+//! `timeout` is always that of one attempt at one member.
 
-use std::collections::BTreeMap;
-use std::sync::Weak;
+mod connection;
+mod endpoints;
+pub(crate) mod requests;
+
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::channel::mpsc;
-use futures::future::join_all;
 use parking_lot::Mutex;
-use proto::ids::{RegionId, StoreId};
-use proto::limits::KEY_BYTES_MAX;
-use proto::metapb::{Peer, Region, Store};
 use proto::pdpb::pd_client::PdClient;
-use proto::pdpb::{
-    AllocIdRequest, GetAllStoresRequest, GetClusterInfoRequest, GetMembersRequest,
-    GetMembersResponse, GetRegionByIdRequest, GetRegionRequest, GetStoreRequest, Member,
-    RequestHeader, ResponseHeader, ScanRegionsRequest, ScanRegionsResponse, TsoRequest,
-    TsoResponse,
-};
-use security::{Security, host_port};
-use tonic::transport::Channel;
-use tonic::{Code, Response, Status, Streaming};
+use proto::pdpb::{GetMembersRequest, GetMembersResponse, RequestHeader};
+use security::Security;
+use tokio::time::Instant;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Response, Status};
 
-use crate::core::{LookupRange, RouteKey};
-use crate::error::{Error, Result};
-use crate::link::{RESPONSE_BYTES_MAX, connect, describe};
+pub use self::connection::{CallError, Connection, HasHeader, Rpc};
+use self::endpoints::Endpoints;
 
-/// Timeout of one request to one member.
+/// Timeout of this library's requests, and of the search for the leader.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_millis(150);
+/// Appears in the refusal of a member that neither leads nor forwards the request.
+const NOT_LEADER: &str = "not the leader";
 
-/// Interval of asking for new members. Shorter than the time for which the scheduler keeps its
-/// members after one has joined.
-const MEMBERS_INTERVAL: Duration = Duration::from_secs(3);
-
-/// Regions per request when all regions are read.
-const PAGE_REGIONS: u32 = 1_024;
-
-/// A region and its leader, or `None` if the scheduler knows no such region.
-pub(crate) type RegionAndLeader = Option<(Region, Option<Peer>)>;
-
-/// The two halves of a timestamp stream.
-pub(crate) type TimestampStream = (mpsc::UnboundedSender<TsoRequest>, Streaming<TsoResponse>);
-
-/// A client of the scheduler, which uses any of its members.
+/// The members of one scheduler.
 #[derive(Debug)]
-pub(crate) struct Scheduler {
-    cluster_id: u64,
+pub struct Scheduler {
+    header: RequestHeader,
     /// Also for the connections to stores.
     pub(crate) security: Security,
-    state: Mutex<Endpoints>,
-}
-
-#[derive(Debug)]
-struct Endpoints {
-    /// Addresses (host:port) in the order in which they are tried.
-    order: Vec<String>,
-    channels: BTreeMap<String, Channel>,
-}
-
-impl Endpoints {
-    /// Puts addresses at the front, in the given order.
-    fn add(&mut self, mut addresses: Vec<String>) {
-        addresses.append(&mut self.order);
-        for address in addresses {
-            if !self.order.contains(&address) {
-                self.order.push(address);
-            }
-        }
-    }
-}
-
-/// Why a request to a member failed.
-enum Failure {
-    /// The member does not respond or is not the leader: try the next one.
-    Unavailable(String),
-    /// The scheduler returned an error: the other members would return the same.
-    Rejected(String),
+    endpoints: Mutex<Endpoints>,
+    /// Locked during a search for the leader; then its result, unless it was cancelled.
+    search: tokio::sync::Mutex<Option<bool>>,
 }
 
 impl Scheduler {
-    /// Connects to the first member in `endpoints` that responds, and gets the addresses of the
-    /// others from it.
-    pub(crate) async fn connect(endpoints: &[String], security: &Security) -> Result<Scheduler> {
-        let mut failures = Vec::new();
-        for endpoint in endpoints {
-            match members_of(endpoint, security).await {
-                Ok((members, channel)) => {
-                    return Scheduler::from_members(
-                        endpoint, endpoints, &members, channel, security,
-                    );
-                }
-                Err(reason) => failures.push(reason),
-            }
-        }
-        if failures.is_empty() {
-            failures.push("no endpoint given".to_owned());
-        }
-        Err(Error::Unreachable(failures.join("; ")))
-    }
-
-    fn from_members(
-        endpoint: &str,
-        endpoints: &[String],
-        members: &GetMembersResponse,
-        channel: Channel,
+    /// Connects at the first call. `configure` may change the settings of each connection.
+    pub fn new(
+        addresses: &[String],
         security: &Security,
-    ) -> Result<Scheduler> {
-        let header = members.header.as_ref();
-        let header =
-            header.ok_or_else(|| Error::Malformed("GetMembers without a header".to_owned()))?;
-        if let Some(error) = &header.error {
-            return Err(Error::Refused(error.message.clone()));
-        }
-        let mut order = vec![endpoint.to_owned()];
-        order.extend(addresses(members));
-        order.extend(endpoints.iter().cloned());
-        let channels = BTreeMap::from([(endpoint.to_owned(), channel)]);
-        let mut state = Endpoints { order: Vec::new(), channels };
-        state.add(order);
-        Ok(Scheduler {
-            cluster_id: header.cluster_id,
-            security: security.clone(),
-            state: Mutex::new(state),
-        })
+        configure: fn(Endpoint) -> Endpoint,
+    ) -> Result<Scheduler, CallError> {
+        let none = || CallError::NoMember("no endpoint given".to_owned());
+        let first = Connection::new(addresses.first().ok_or_else(none)?, security, configure);
+        let endpoints = Mutex::new(Endpoints::new(first, addresses));
+        let (header, search) = Default::default();
+        Ok(Scheduler { header, security: security.clone(), endpoints, search })
     }
 
-    /// The cluster's id.
-    pub(crate) fn cluster_id(&self) -> u64 {
-        self.cluster_id
+    /// Sets the header of requests. From now on a member of another cluster counts as failed.
+    pub fn identified(self, cluster_id: u64, sender_id: u64) -> Scheduler {
+        Scheduler { header: RequestHeader { cluster_id, sender_id }, ..self }
+    }
+
+    /// The cluster's id; 0 before [`Scheduler::identified`].
+    pub fn cluster_id(&self) -> u64 {
+        self.header.cluster_id
     }
 
     /// The header of every request.
-    pub(crate) fn header(&self) -> Option<RequestHeader> {
-        Some(RequestHeader { cluster_id: self.cluster_id, sender_id: 0 })
+    pub fn header(&self) -> Option<RequestHeader> {
+        Some(self.header)
     }
 
-    /// The region of a route key, and its leader.
-    pub(crate) async fn region(
-        &self,
-        route_key: &RouteKey,
-    ) -> std::result::Result<RegionAndLeader, String> {
-        match route_key {
-            RouteKey::At(key) => self.region_at(key.clone(), false).await,
-            RouteKey::Before(end) if end.is_empty() => {
-                // The highest possible key.
-                self.region_at(Bytes::from(vec![0xff; KEY_BYTES_MAX]), false).await
-            }
-            RouteKey::Before(end) => match self.region_at(end.clone(), false).await? {
-                Some((region, _)) if region.start_key == *end => {
-                    self.region_at(end.clone(), true).await
-                }
-                other => Ok(other),
-            },
+    /// The configured and the learned addresses, beginning with the one in use.
+    pub fn addresses(&self) -> Vec<String> {
+        self.endpoints.lock().addresses()
+    }
+
+    /// Replaces the learned addresses; the one in use stays. Returns whether one is new.
+    pub fn set_members(&self, addresses: &[String]) -> bool {
+        self.endpoints.lock().set_members(addresses)
+    }
+
+    /// Learns the members and their leader from the first member that responds.
+    pub async fn members(&self, timeout: Duration) -> Result<GetMembersResponse, CallError> {
+        let is_final = |error: &CallError| matches!(error, CallError::Refused(_));
+        let members = self.try_each(timeout, is_final, &get_members).await?;
+        self.endpoints.lock().learn(&members);
+        Ok(members)
+    }
+
+    /// The last known leader; it is looked up after a failure. While there is none, the members
+    /// are used in turn.
+    pub async fn leader(&self) -> Arc<Connection> {
+        if self.endpoints.lock().leader_unknown {
+            self.find_leader().await;
         }
+        self.endpoints.lock().in_use()
     }
 
-    async fn region_at(
+    /// Must be called when a stream on the connection from [`Scheduler::leader`] has failed.
+    pub fn report_failure(&self, connection: &Arc<Connection>) {
+        self.endpoints.lock().report_failure(connection);
+    }
+
+    /// Makes one attempt at [`Scheduler::leader`].
+    pub async fn call_leader<R: HasHeader, F: Rpc<R>>(
         &self,
-        key: Bytes,
-        previous: bool,
-    ) -> std::result::Result<RegionAndLeader, String> {
-        let request =
-            GetRegionRequest { header: self.header(), region_key: key, need_buckets: false };
-        let request_fn = |mut client: PdClient<Channel>| {
-            let request = request.clone();
-            async move {
-                match previous {
-                    false => check_header(client.get_region(request).await),
-                    true => check_header(client.get_prev_region(request).await),
-                }
+        timeout: Duration,
+        rpc: impl FnOnce(Channel) -> F,
+    ) -> Result<R, CallError> {
+        let leader = self.leader().await;
+        self.attempt(&leader, timeout, rpc).await
+    }
+
+    /// Tries all members, beginning with the one that responded last, and once more if a leader is
+    /// then found: it may be a new member.
+    pub async fn call_any<R: HasHeader, F: Rpc<R>>(
+        &self,
+        timeout: Duration,
+        rpc: impl Fn(Channel) -> F,
+    ) -> Result<R, CallError> {
+        let is_final = |error: &CallError| match error {
+            CallError::Refused(error) => !error.message.contains(NOT_LEADER),
+            error => {
+                has_code(error, &[Code::InvalidArgument, Code::NotFound, Code::PermissionDenied])
             }
         };
-        let response = self.call(request_fn).await?;
-        Ok(response.region.map(|region| (region, response.leader)))
-    }
-
-    /// A region by its id.
-    pub(crate) async fn region_by_id(
-        &self,
-        id: RegionId,
-    ) -> std::result::Result<RegionAndLeader, String> {
-        let request = GetRegionByIdRequest {
-            header: self.header(),
-            region_id: id.get(),
-            need_buckets: false,
+        let failures = match self.try_each(timeout, is_final, &rpc).await {
+            Err(failures @ CallError::NoMember(_)) => failures,
+            outcome => return outcome,
         };
-        let request_fn = |mut client: PdClient<Channel>| async move {
-            check_header(client.get_region_by_id(request).await)
-        };
-        let response = self.call(request_fn).await?;
-        Ok(response.region.map(|region| (region, response.leader)))
-    }
-
-    /// Allocates an id that is unique in the cluster.
-    pub(crate) async fn alloc_id(&self) -> std::result::Result<u64, String> {
-        let request = AllocIdRequest { header: self.header() };
-        let request_fn = |mut client: PdClient<Channel>| async move {
-            check_header(client.alloc_id(request).await)
-        };
-        let response = self.call(request_fn).await?;
-        match response.id {
-            0 => Err("the scheduler returned id 0".to_owned()),
-            id => Ok(id),
+        if !self.find_leader().await {
+            return Err(failures);
         }
+        self.try_each(timeout, is_final, &rpc).await
     }
 
-    /// Opens a stream for timestamps.
-    pub(crate) async fn timestamps(&self) -> std::result::Result<TimestampStream, String> {
-        let request_fn = |mut client: PdClient<Channel>| async move {
-            let (requests, sent) = mpsc::unbounded();
-            let responses = client.tso(sent).await;
-            let responses = responses.map_err(|status| Failure::Unavailable(describe(&status)))?;
-            Ok((requests, responses.into_inner()))
-        };
-        self.call(request_fn).await
-    }
-
-    /// The description of a store.
-    pub(crate) async fn store(&self, id: StoreId) -> std::result::Result<Option<Store>, String> {
-        let request = GetStoreRequest { header: self.header(), store_id: id.get() };
-        let request_fn = |mut client: PdClient<Channel>| async move {
-            check_header(client.get_store(request).await)
-        };
-        let response = self.call(request_fn).await?;
-        Ok(response.store.map(Store::with_known_address))
-    }
-
-    /// All stores that have not been removed.
-    pub(crate) async fn stores(&self) -> std::result::Result<Vec<Store>, String> {
-        let request = GetAllStoresRequest { header: self.header(), exclude_tombstone_stores: true };
-        let request_fn = |mut client: PdClient<Channel>| async move {
-            check_header(client.get_all_stores(request).await)
-        };
-        let response = self.call(request_fn).await?;
-        Ok(response.stores.into_iter().map(Store::with_known_address).collect())
-    }
-
-    /// The first `limit` regions of a range with their leaders, in key order.
-    pub(crate) async fn regions(
+    /// Asks who leads and calls that member. While there is none or it does not respond, this is
+    /// repeated until `budget` has passed.
+    pub async fn call_within<R: HasHeader, F: Rpc<R>>(
         &self,
-        wanted: &LookupRange,
-        limit: u32,
-    ) -> std::result::Result<Vec<(Region, Option<Peer>)>, String> {
-        let request = ScanRegionsRequest {
-            header: self.header(),
-            start_key: wanted.from.clone(),
-            limit: i32::try_from(limit).unwrap_or(i32::MAX),
-            end_key: wanted.to.clone(),
+        budget: Duration,
+        timeout: Duration,
+        rpc: impl Fn(Channel) -> F,
+    ) -> Result<R, CallError> {
+        let is_final = |error: &CallError| {
+            matches!(error, CallError::Refused(_))
+                || has_code(error, &[Code::Unimplemented, Code::PermissionDenied])
         };
-        let request_fn = |client: PdClient<Channel>| {
-            let request = request.clone();
-            let mut client = client.max_decoding_message_size(RESPONSE_BYTES_MAX);
-            async move { check_header(client.scan_regions(request).await) }
-        };
-        Ok(regions_of(self.call(request_fn).await?))
-    }
-
-    /// All regions with their leaders, in key order.
-    pub(crate) async fn all_regions(
-        &self,
-    ) -> std::result::Result<Vec<(Region, Option<Peer>)>, String> {
-        let mut all: Vec<(Region, Option<Peer>)> = Vec::new();
-        let mut wanted = LookupRange { from: Bytes::new(), to: Bytes::new() };
+        let started = Instant::now();
         loop {
-            let page = self.regions(&wanted, PAGE_REGIONS).await?;
-            let end = page.last().map_or_else(Bytes::new, |(region, _)| region.end_key.clone());
-            all.extend(page);
-            // Also stops if a wrong response would repeat the same page.
-            if end.is_empty() || end <= wanted.from {
-                return Ok(all);
-            }
-            wanted.from = end;
-        }
-    }
-
-    /// The members and their leader.
-    pub(crate) async fn members(
-        &self,
-    ) -> std::result::Result<(Vec<Member>, Option<Member>), String> {
-        let request = GetMembersRequest { header: self.header() };
-        let request_fn = |mut client: PdClient<Channel>| async move {
-            check_header(client.get_members(request).await)
-        };
-        let response = self.call(request_fn).await?;
-        Ok((response.members, response.leader))
-    }
-
-    /// Learns new members until the client is dropped. A client may need no scheduler for so long
-    /// that all members that it knew are replaced.
-    pub(crate) async fn follow_members(scheduler: Weak<Scheduler>) {
-        loop {
-            tokio::time::sleep(MEMBERS_INTERVAL).await;
-            let Some(scheduler) = scheduler.upgrade() else { return };
-            let cluster_id = scheduler.cluster_id;
-            let request_fn = |mut client: PdClient<Channel>| async move {
-                let members = check_header(client.get_members(GetMembersRequest::default()).await)?;
-                match members.header().is_some_and(|header| header.cluster_id == cluster_id) {
-                    true => Ok(addresses(&members)),
-                    false => Err(Failure::Unavailable("it is of another cluster".to_owned())),
-                }
+            let attempt = async {
+                let members = self.members(timeout).await?;
+                let leader = self.endpoints.lock().switch_to_leader(&members);
+                let none = || CallError::NoMember("the schedulers have no leader".to_owned());
+                self.attempt(&leader.ok_or_else(none)?, timeout, &rpc).await
             };
-            if let Ok(Ok(members)) = scheduler.try_each_member(&request_fn).await {
-                // The address in use stays first; those of removed members come last.
-                let mut state = scheduler.state.lock();
-                let in_use = state.order.first().cloned();
-                state.add(in_use.into_iter().chain(members).collect());
+            match attempt.await {
+                Err(error) if !is_final(&error) && started.elapsed() + RETRY_PAUSE < budget => {}
+                outcome => return outcome,
             }
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 
-    /// Tries all members, and once more after a refresh of the member list. The one that responds
-    /// is tried first from then on.
-    async fn call<R, F>(
+    /// Tries each member once, until one responds or fails with an error that all would return.
+    async fn try_each<R: HasHeader, F: Rpc<R>>(
         &self,
-        request_fn: impl Fn(PdClient<Channel>) -> F,
-    ) -> std::result::Result<R, String>
-    where
-        F: Future<Output = std::result::Result<R, Failure>>,
-    {
-        let first = match self.try_each_member(&request_fn).await {
-            Ok(response) => return response,
-            Err(failures) => failures,
-        };
-        if !self.refresh_members().await {
-            return Err(format!("scheduler: {first}"));
-        }
-        match self.try_each_member(&request_fn).await {
-            Ok(response) => response,
-            Err(failures) => Err(format!("scheduler: {failures}")),
-        }
-    }
-
-    /// Tries each member once. Returns the first response or scheduler error, or else why no member
-    /// responds.
-    async fn try_each_member<R, F>(
-        &self,
-        request_fn: &impl Fn(PdClient<Channel>) -> F,
-    ) -> std::result::Result<std::result::Result<R, String>, String>
-    where
-        F: Future<Output = std::result::Result<R, Failure>>,
-    {
-        let order = self.state.lock().order.clone();
+        timeout: Duration,
+        is_final: fn(&CallError) -> bool,
+        rpc: &impl Fn(Channel) -> F,
+    ) -> Result<R, CallError> {
         let mut failures = Vec::new();
-        for (tried, endpoint) in order.iter().enumerate() {
-            let response = match self.channel(endpoint).await {
-                Ok(channel) => {
-                    self.with_timeout(endpoint, request_fn(PdClient::new(channel))).await
+        for address in self.addresses() {
+            let Some(member) = self.endpoints.lock().get(&address) else { continue };
+            match self.attempt(&member, timeout, rpc).await {
+                Err(error) if !is_final(&error) => failures.push(error.to_string()),
+                outcome => {
+                    if !failures.is_empty() {
+                        self.endpoints.lock().switch_to(&address);
+                    }
+                    return outcome;
                 }
-                Err(reason) => Err(Failure::Unavailable(reason)),
-            };
-            let response = match response {
-                Ok(response) => Ok(response),
-                Err(Failure::Rejected(reason)) => Err(reason),
-                Err(Failure::Unavailable(reason)) => {
-                    failures.push(reason);
-                    continue;
-                }
-            };
-            if tried > 0 {
-                self.prefer(endpoint);
             }
-            return Ok(response);
         }
-        Err(failures.join("; "))
+        Err(CallError::NoMember(failures.join("; ")))
     }
 
-    /// Refreshes the member list; the leader is tried first from then on. Returns whether a member
-    /// knows a leader.
-    pub(crate) async fn refresh_members(&self) -> bool {
-        let order = self.state.lock().order.clone();
-        let responses =
-            join_all(order.iter().map(|endpoint| members_of(endpoint, &self.security))).await;
-        for (members, _) in responses.into_iter().flatten() {
-            let same_cluster =
-                members.header.as_ref().is_some_and(|h| h.cluster_id == self.cluster_id);
-            if same_cluster && members.leader.is_some() {
-                self.state.lock().add(addresses(&members));
+    async fn attempt<R: HasHeader, F: Rpc<R>>(
+        &self,
+        member: &Arc<Connection>,
+        timeout: Duration,
+        rpc: impl FnOnce(Channel) -> F,
+    ) -> Result<R, CallError> {
+        let outcome = member.call(self.cluster_id(), timeout, rpc).await;
+        if !matches!(outcome, Ok(_) | Err(CallError::Refused(_))) {
+            self.report_failure(member);
+        }
+        outcome
+    }
+
+    /// Returns whether there is a leader. Concurrent callers share one search.
+    pub(crate) async fn find_leader(&self) -> bool {
+        if let Ok(mut earlier) = self.search.try_lock() {
+            *earlier = None;
+        }
+        let mut result = self.search.lock().await;
+        if result.is_none() {
+            *result = Some(self.ask_for_leader().await);
+        }
+        *result == Some(true)
+    }
+
+    /// Asks all members at once, and switches to the leader, or else to the next member.
+    async fn ask_for_leader(&self) -> bool {
+        let (in_use, cluster_id) = (self.endpoints.lock().in_use(), self.cluster_id());
+        let mut responses = Vec::new();
+        for address in self.addresses() {
+            // A new connection, since an old one may be dead without an error. A task, so that no
+            // handshake is broken off when another member has responded.
+            let member = in_use.to(&address);
+            let ask = async move { member.call(cluster_id, REQUEST_TIMEOUT, get_members).await };
+            responses.push(tokio::spawn(ask));
+        }
+        // The member in use has failed, and its view may be stale: it counts last.
+        responses.rotate_left(1);
+        for response in responses {
+            let Ok(Ok(members)) = response.await else { continue };
+            if self.endpoints.lock().switch_to_leader(&members).is_some() {
                 return true;
             }
         }
+        self.endpoints.lock().switch_to_next();
         false
     }
-
-    async fn channel(&self, endpoint: &str) -> std::result::Result<Channel, String> {
-        let known = self.state.lock().channels.get(endpoint).cloned();
-        if let Some(channel) = known {
-            return Ok(channel);
-        }
-        let channel = connect(endpoint, &self.security).await?;
-        self.state.lock().channels.insert(endpoint.to_owned(), channel.clone());
-        Ok(channel)
-    }
-
-    async fn with_timeout<R>(
-        &self,
-        endpoint: &str,
-        request_fn: impl Future<Output = std::result::Result<R, Failure>>,
-    ) -> std::result::Result<R, Failure> {
-        let reason = match tokio::time::timeout(REQUEST_TIMEOUT, request_fn).await {
-            Ok(Err(Failure::Unavailable(reason))) => reason,
-            Ok(answered) => return answered,
-            Err(_) => format!("no answer within {REQUEST_TIMEOUT:?}"),
-        };
-        self.state.lock().channels.remove(endpoint);
-        Err(Failure::Unavailable(format!("{endpoint}: {reason}")))
-    }
-
-    fn prefer(&self, endpoint: &str) {
-        let mut state = self.state.lock();
-        if let Some(at) = state.order.iter().position(|other| other == endpoint) {
-            let endpoint = state.order.remove(at);
-            state.order.insert(0, endpoint);
-        }
-    }
 }
 
-async fn members_of(
-    endpoint: &str,
-    security: &Security,
-) -> std::result::Result<(GetMembersResponse, Channel), String> {
-    let channel = connect(endpoint, security).await?;
-    let mut client = PdClient::new(channel.clone());
-    let request_fn = client.get_members(GetMembersRequest::default());
-    match tokio::time::timeout(REQUEST_TIMEOUT, request_fn).await {
-        Ok(Ok(response)) => Ok((response.into_inner(), channel)),
-        Ok(Err(status)) => {
-            let cause = security.diagnose(endpoint, &status).await;
-            Err(format!("{endpoint}: {}", cause.unwrap_or_else(|| describe(&status))))
-        }
-        Err(_) => Err(format!("{endpoint}: no answer within {REQUEST_TIMEOUT:?}")),
-    }
+/// The call that asks a member for all members and their leader.
+pub async fn get_members(channel: Channel) -> Result<Response<GetMembersResponse>, Status> {
+    PdClient::new(channel).get_members(GetMembersRequest::default()).await
 }
 
-/// Why a member responds at none of its addresses; `None` if it does respond. Uses a request that
-/// every member answers without the leader.
-pub(crate) async fn unreachable_reason(urls: &[String], security: &Security) -> Option<String> {
-    let mut reason = "it has no address".to_owned();
-    for url in urls {
-        let request_fn = async {
-            let channel = connect(url, security).await?;
-            let mut client = PdClient::new(channel);
-            let response = client.get_cluster_info(GetClusterInfoRequest::default()).await;
-            response.map(drop).map_err(|status| describe(&status))
-        };
-        match tokio::time::timeout(REQUEST_TIMEOUT, request_fn).await {
-            Ok(Ok(())) => return None,
-            Ok(Err(error)) => reason = error,
-            Err(_) => reason = format!("{url}: no answer within {REQUEST_TIMEOUT:?}"),
-        }
-    }
-    Some(reason)
-}
-
-/// Responses with a header, which may contain an error.
-trait HasHeader {
-    fn header(&self) -> Option<&ResponseHeader>;
-}
-
-macro_rules! impl_has_header {
-    ($($response:path),+ $(,)?) => {
-        $(impl HasHeader for $response {
-            fn header(&self) -> Option<&ResponseHeader> {
-                self.header.as_ref()
-            }
-        })+
-    };
-}
-
-impl_has_header!(
-    proto::pdpb::AllocIdResponse,
-    proto::pdpb::GetAllStoresResponse,
-    GetMembersResponse,
-    proto::pdpb::GetRegionResponse,
-    proto::pdpb::GetStoreResponse,
-    ScanRegionsResponse,
-);
-
-fn check_header<R: HasHeader>(
-    response: std::result::Result<Response<R>, Status>,
-) -> std::result::Result<R, Failure> {
-    let response = response.map_err(|status| match status.code() {
-        Code::InvalidArgument | Code::Unimplemented | Code::NotFound | Code::PermissionDenied => {
-            Failure::Rejected(describe(&status))
-        }
-        _ => Failure::Unavailable(describe(&status)),
-    })?;
-    let response = response.into_inner();
-    let Some(error) = response.header().and_then(|header| header.error.as_ref()) else {
-        return Ok(response);
-    };
-    Err(match &error.message[..] {
-        "" => Failure::Rejected(format!("{:?}", error.r#type())),
-        message if message.contains(NOT_LEADER) => Failure::Unavailable(message.to_owned()),
-        message => Failure::Rejected(message.to_owned()),
-    })
-}
-
-/// Appears in the error message of a member that is not the leader and does not forward the
-/// request.
-const NOT_LEADER: &str = "not the leader";
-
-/// Reads the field `regions`, or else the two older fields that it replaces.
-fn regions_of(response: ScanRegionsResponse) -> Vec<(Region, Option<Peer>)> {
-    let ScanRegionsResponse { header: _, region_metas, leaders, regions } = response;
-    if regions.is_empty() {
-        let known = leaders.into_iter().map(|leader| (leader.id != 0).then_some(leader));
-        return region_metas.into_iter().zip(known.chain(std::iter::repeat(None))).collect();
-    }
-    regions.into_iter().filter_map(|r| r.region.map(|region| (region, r.leader))).collect()
-}
-
-/// Client addresses of the members, the leader first.
-fn addresses(members: &GetMembersResponse) -> Vec<String> {
-    let leader_first = members.leader.iter().chain(&members.members);
-    leader_first.flat_map(|member| &member.client_urls).map(|url| host_port(url)).collect()
+fn has_code(error: &CallError, codes: &[Code]) -> bool {
+    matches!(error, CallError::Status(_, status) if codes.contains(&status.code()))
 }
 
 #[cfg(test)]

@@ -3,20 +3,27 @@
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::pin::Pin;
-use std::result::Result;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use futures::{Stream, StreamExt};
-use proto::pdpb::{AllocIdResponse, GetMembersResponse, Timestamp};
+use futures::future::join_all;
+use futures::{FutureExt, Stream, StreamExt};
+use proto::metapb::{Peer, Region};
+use proto::pdpb::{
+    AllocIdRequest, AllocIdResponse, ResponseHeader, ScanRegionsResponse, Timestamp, TsoRequest,
+    TsoResponse,
+};
+use security::host_port;
 use tokio::net::TcpListener;
-use tonic::Request as GrpcRequest;
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
 use tonic::server::{Grpc, NamedService, StreamingService, UnaryService};
+use tonic::{Request as GrpcRequest, Streaming};
 use tonic_prost::ProstCodec;
 
+use super::requests::regions_of;
 use super::*;
+use crate::error::Error;
 use crate::tso::Tso;
 
 const CLUSTER: u64 = 7;
@@ -30,6 +37,7 @@ struct SharedState {
     last_id: u64,
     clock: u64,
     timestamp_messages: u32,
+    member_requests: u32,
 }
 
 #[derive(Clone)]
@@ -63,7 +71,8 @@ impl UnaryService<GetMembersRequest> for Member {
     type Future = BoxFuture<Result<Response<GetMembersResponse>, Status>>;
 
     fn call(&mut self, _: GrpcRequest<GetMembersRequest>) -> Self::Future {
-        let state = self.state.lock();
+        let mut state = self.state.lock();
+        state.member_requests += 1;
         let member = |(id, address): (u64, &String)| proto::pdpb::Member {
             member_id: id,
             client_urls: vec![format!("http://{address}")],
@@ -225,14 +234,14 @@ async fn a_new_leader_is_found() {
     members.set_leader(1);
     let scheduler = members.connect(0).await;
     assert_eq!(scheduler.alloc_id().await, Ok(1));
-    assert_eq!(scheduler.state.lock().order[0], members.address(1), "asked first from now on");
+    assert_eq!(scheduler.addresses()[0], members.address(1), "asked first from now on");
     members.set_leader(2);
     assert_eq!(scheduler.alloc_id().await, Ok(2));
     // A member that the client does not know yet.
     members.add().await;
     members.set_leader(3);
     assert_eq!(scheduler.alloc_id().await, Ok(3));
-    assert_eq!(scheduler.state.lock().order[0], members.address(3));
+    assert_eq!(scheduler.addresses()[0], members.address(3));
 }
 
 #[tokio::test]
@@ -246,6 +255,61 @@ async fn requests_fail_only_until_there_is_a_new_leader() {
     assert!(error.contains("another member is the leader"), "{error}");
     members.set_leader(2);
     assert_eq!(scheduler.alloc_id().await, Ok(2));
+}
+
+fn lazy(addresses: &[String], cluster_id: u64) -> Scheduler {
+    let scheduler = Scheduler::new(addresses, &Security::default(), |endpoint| endpoint);
+    scheduler.unwrap().identified(cluster_id, 0)
+}
+
+async fn alloc_id(channel: Channel) -> Result<Response<AllocIdResponse>, Status> {
+    PdClient::new(channel).alloc_id(AllocIdRequest::default()).await
+}
+
+#[tokio::test]
+async fn after_a_failure_one_search_finds_a_leader_that_was_not_configured() {
+    let members = Members::start(3).await;
+    members.set_leader(2);
+    let scheduler = lazy(&[members.address(0)], CLUSTER);
+    scheduler.call_leader(TIMEOUT, alloc_id).await.expect_err("there is one attempt");
+    assert!(scheduler.leader().now_or_never().is_none(), "this search is cancelled");
+    let ids = join_all((0..20).map(|_| scheduler.call_leader(TIMEOUT, alloc_id))).await;
+    assert!(ids.iter().all(Result::is_ok), "{ids:?}");
+    assert!(members.state.lock().member_requests <= 2);
+}
+
+#[tokio::test]
+async fn endpoints_are_used_in_turn_while_none_responds() {
+    let scheduler = lazy(&["not valid", "nor this", "http://not valid"].map(String::from), CLUSTER);
+    for expected in ["nor this", "not valid", "nor this"] {
+        let error = scheduler.call_leader(TIMEOUT, alloc_id).await.unwrap_err();
+        assert_eq!(error.to_string(), format!("{expected}: not a valid address"));
+    }
+}
+
+#[tokio::test]
+async fn nothing_is_taken_from_another_cluster() {
+    let members = Members::start(3).await;
+    let scheduler = lazy(&[members.address(0)], CLUSTER + 1);
+    let error = scheduler.call_leader(TIMEOUT, alloc_id).await.unwrap_err();
+    assert!(matches!(error, CallError::OtherCluster(_, CLUSTER, _)), "{error}");
+    scheduler.call_any(TIMEOUT, alloc_id).await.unwrap_err();
+    scheduler.members(TIMEOUT).await.unwrap_err();
+    assert_eq!(scheduler.addresses(), [members.address(0)]);
+}
+
+#[tokio::test]
+async fn a_call_with_a_budget_follows_the_leader_and_ends_at_a_denial() {
+    let members = Members::start(3).await;
+    let scheduler = lazy(&["not valid".to_owned(), members.address(0)], CLUSTER);
+    let deposing = |channel| {
+        members.set_leader(2);
+        alloc_id(channel)
+    };
+    assert_eq!(scheduler.call_within(TIMEOUT, TIMEOUT, deposing).await.unwrap().id, 1);
+    let denied = |_| ready(Err::<Response<AllocIdResponse>, _>(Status::permission_denied("")));
+    scheduler.call_within(TIMEOUT, TIMEOUT, denied).await.unwrap_err();
+    assert_eq!(members.state.lock().member_requests, 3, "one for each attempt");
 }
 
 #[tokio::test]

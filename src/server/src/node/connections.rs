@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use proto::ids::StoreId;
 use raftstore::worker::{Router, StoreEnvironment};
 use raftstore::{LocalReader, StoreMsg};
+use tokio::runtime::Handle;
 use transport::incoming::Acceptor;
 use transport::{Identity, Transport};
 
@@ -15,7 +16,7 @@ use super::region_heartbeats::RegionHeartbeats;
 use super::store_addresses::StoreAddresses;
 use crate::config::Config;
 use crate::disk_space::DiskSpace;
-use crate::scheduler_client::SchedulerClient;
+use crate::scheduler_client::{SchedulerClient, StoreResolver};
 
 /// Called with the reason when a thread of the store has failed.
 pub(super) type OnFatal = Box<dyn FnOnce(&str) + Send>;
@@ -53,7 +54,7 @@ impl Connections {
         let parts = transport::TransportOptions {
             identity,
             security: config.security.clone(),
-            resolve: scheduler.clone(),
+            resolve: Arc::new(StoreResolver(scheduler.clone(), Handle::current())),
             on_unreachable,
             snapshot_bytes_per_second: config.snapshot_bytes_per_second,
             counters: counters.clone(),

@@ -16,7 +16,7 @@ use security::Security;
 use tokio::net::TcpStream;
 use tonic::transport::Endpoint;
 use transport::incoming::ConnectionKind;
-use transport::{Identity, IncarnationCheck, Resolve};
+use transport::{Identity, IncarnationCheck};
 
 use super::RunError;
 use crate::scheduler_client::SchedulerClient;

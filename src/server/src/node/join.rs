@@ -93,7 +93,7 @@ pub(crate) async fn identify(
         let checkpoints = Checkpoints::open(shared, &own.advertised, Arc::default(), log)?;
         let mut answer = scheduler.cluster_id().await;
         let saved = scheduler_addresses::load(&config.data_dir, identity.cluster_id);
-        if answer.is_err() && scheduler.set_members(&saved) {
+        if answer.is_err() && scheduler.members.set_members(&saved) {
             answer = scheduler.cluster_id().await;
         }
         let contact = async {

@@ -93,13 +93,16 @@ impl RegionHeartbeats {
 
     async fn run_stream(&self, scheduler: &SchedulerClient, router: &Router, log: &slog::Logger) {
         loop {
-            let chosen = scheduler.leader_endpoint().await;
+            let chosen = scheduler.members.leader().await;
             self.queue.clear();
             let header = scheduler.header();
             let heartbeats = self.queue.batches().flat_map(stream::iter);
             let heartbeats =
                 heartbeats.map(move |heartbeat| RegionHeartbeatRequest { header, ..heartbeat });
-            let stream = PdClient::new(chosen.channel.clone()).region_heartbeat(heartbeats).await;
+            let stream = match chosen.channel().await {
+                Ok(channel) => PdClient::new(channel).region_heartbeat(heartbeats).await,
+                Err(reason) => Err(tonic::Status::unavailable(reason)),
+            };
             let ended = match stream {
                 Ok(response) => {
                     self.repeat_latest(router).await;
@@ -113,7 +116,7 @@ impl RegionHeartbeats {
             };
             slog::debug!(log, "region heartbeat stream ended";
                 "scheduler" => &chosen.address, "reason" => ended);
-            scheduler.report_failure(&chosen);
+            scheduler.members.report_failure(&chosen);
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }

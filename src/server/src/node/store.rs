@@ -114,7 +114,7 @@ async fn run(
         identified = join::identify(&engine, config, &own, &log) => identified?,
         () = &mut shutdown => return Ok(None),
     };
-    let config = &Config { schedulers: identified.scheduler.addresses(), ..config.clone() };
+    let config = &Config { schedulers: identified.scheduler.members.addresses(), ..config.clone() };
     let config = &advertised_address::resolve(config, listener.address(), &log).await;
     let log = log.new(slog::o!("store_id" => identified.identity.store_id.get()));
     let (mut node, routes) = Node::start(config, listener, engine, files, identified, log.clone())?;

@@ -102,7 +102,8 @@ impl ClusterClient {
 
     async fn client(&self) -> client::Result<&Client> {
         let connect = || async {
-            let (addresses, security) = (self.scheduler.addresses(), &self.scheduler.security);
+            let (addresses, security) =
+                (self.scheduler.members.addresses(), &self.scheduler.security);
             let client = Client::connect_with(&addresses, Settings::default(), security).await?;
             if client.cluster_id() != self.cluster_id {
                 let reason = "the scheduler serves another cluster";

@@ -1,15 +1,13 @@
 //! Calls from a store to the scheduler: ids, first regions, store addresses, split ids, timestamps.
 //!
-//! Calls go to the scheduler's leader ([`endpoints`]). Each has a timeout and is not retried here;
-//! callers decide how long to try.
+//! Each call is one attempt at the scheduler's leader; callers decide how long to try.
 
-mod endpoints;
-
-use std::future::Future;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use client::scheduler::{CallError, HasHeader, Rpc, Scheduler, get_members};
 use futures::{TryStreamExt, stream};
 use proto::flotillapb::bootstrap_client::BootstrapClient;
 use proto::flotillapb::operations_client::OperationsClient;
@@ -22,21 +20,21 @@ use proto::ids::StoreId;
 use proto::metapb;
 use proto::pdpb::pd_client::PdClient;
 use proto::pdpb::{
-    AllocIdRequest, AskBatchSplitRequest, ErrorType, GetAllStoresRequest, GetMembersRequest,
+    AllocIdRequest, AskBatchSplitRequest, ErrorType, GetAllStoresRequest, GetMembersResponse,
     GetRegionRequest, GetStoreRequest, GetStoreResponse, PutStoreRequest, ReportBatchSplitRequest,
-    RequestHeader, ResponseHeader, SplitId, StoreHeartbeatRequest, StoreHeartbeatResponse,
-    StoreStats, Timestamp, TsoRequest,
+    RequestHeader, SplitId, StoreHeartbeatRequest, StoreHeartbeatResponse, StoreStats, Timestamp,
+    TsoRequest,
 };
-use security::Security;
-use tonic::transport::Channel;
+use security::{Security, host_port};
+use tokio::runtime::Handle;
+use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Response, Status};
+use transport::incoming::ConnectionKind;
 use transport::{Resolve, ResolveError, ResolveFuture};
 use txn::TimeStamp;
 
-pub(crate) use self::endpoints::ChosenEndpoint;
-use self::endpoints::Endpoints;
-
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
 pub enum SchedulerError {
@@ -64,10 +62,9 @@ impl SchedulerError {
 }
 
 pub(crate) struct SchedulerClient {
-    endpoints: Endpoints,
+    pub(crate) members: Scheduler,
     /// Also for connections to other stores.
     pub(crate) security: Security,
-    cluster_id: u64,
     store_id: StoreId,
     /// Consecutive failed calls.
     failed_calls: AtomicU64,
@@ -76,26 +73,28 @@ pub(crate) struct SchedulerClient {
 }
 
 impl SchedulerClient {
-    /// Prepares connections; must be called within a runtime. Connects at the first call.
+    /// Connects at the first call.
     pub(crate) fn new(
         addresses: &[String],
         security: &Security,
     ) -> Result<SchedulerClient, SchedulerError> {
-        let (endpoints, store_id) = (Endpoints::new(addresses, security)?, StoreId::default());
-        let (failed_calls, split_id_max) = Default::default();
-        Ok(SchedulerClient {
-            endpoints,
-            security: security.clone(),
-            cluster_id: 0,
-            store_id,
-            failed_calls,
-            split_id_max,
-        })
+        for address in addresses {
+            let parsed = Endpoint::from_shared(format!("http://{}", host_port(address)));
+            parsed.map_err(|error| SchedulerError::Endpoint(format!("{address:?}: {error}")))?;
+        }
+        let configure =
+            |endpoint| ConnectionKind::Server.mark(endpoint).keep_alive_while_idle(true);
+        let members = Scheduler::new(addresses, security, configure)
+            .map_err(|_| SchedulerError::Endpoint("at least one is needed".to_owned()))?;
+        let (store_id, failed_calls, split_id_max) = Default::default();
+        let security = security.clone();
+        Ok(SchedulerClient { members, security, store_id, failed_calls, split_id_max })
     }
 
     /// Sets the identity that every request carries.
     pub(crate) fn identified(self, cluster_id: u64, store_id: StoreId) -> SchedulerClient {
-        SchedulerClient { cluster_id, store_id, ..self }
+        let members = self.members.identified(cluster_id, store_id.get());
+        SchedulerClient { members, store_id, ..self }
     }
 
     /// Whether the last call succeeded.
@@ -109,13 +108,9 @@ impl SchedulerClient {
     }
 
     pub(crate) async fn cluster_id(&self) -> Result<u64, SchedulerError> {
-        let rpc = |channel| async move {
-            PdClient::new(channel).get_members(GetMembersRequest::default()).await
-        };
-        let members = self.call(rpc).await?;
-        let header = self.check(members.header.clone())?;
-        self.endpoints.learn(&members);
-        match header.cluster_id {
+        let response = self.call(get_members).await?;
+        self.learn(&response);
+        match response.header.unwrap_or_default().cluster_id {
             0 => Err(SchedulerError::Refused("its cluster has no id".to_owned())),
             id => Ok(id),
         }
@@ -123,25 +118,21 @@ impl SchedulerClient {
 
     /// Learns the current members and returns their addresses.
     pub(crate) async fn refresh_members(&self) -> Option<Vec<String>> {
-        self.endpoints.refresh_members(self.cluster_id).await
+        let response = self.members.call_leader(MEMBERS_TIMEOUT, get_members).await.ok()?;
+        Some(self.learn(&response))
     }
 
-    /// Takes the members that an earlier run has learned. Returns whether one is new.
-    pub(crate) fn set_members(&mut self, addresses: &[String]) -> bool {
-        self.endpoints.set_members(addresses)
-    }
-
-    /// The configured and the learned addresses.
-    pub(crate) fn addresses(&self) -> Vec<String> {
-        self.endpoints.addresses()
+    fn learn(&self, response: &GetMembersResponse) -> Vec<String> {
+        let urls = response.members.iter().flat_map(|member| &member.client_urls);
+        let addresses: Vec<String> = urls.map(|url| host_port(url)).collect();
+        self.members.set_members(&addresses);
+        addresses
     }
 
     pub(crate) async fn alloc_id(&self) -> Result<u64, SchedulerError> {
         let request = AllocIdRequest { header: self.header() };
         let rpc = |channel| async move { PdClient::new(channel).alloc_id(request).await };
-        let response = self.call(rpc).await?;
-        self.check(response.header)?;
-        match response.id {
+        match self.call(rpc).await?.id {
             0 => Err(SchedulerError::Refused("it allocated the id 0".to_owned())),
             id => Ok(id),
         }
@@ -151,7 +142,7 @@ impl SchedulerClient {
     pub(crate) async fn put_store(&self, store: metapb::Store) -> Result<(), SchedulerError> {
         let request = PutStoreRequest { header: self.header(), store: Some(store) };
         let rpc = |channel| async move { PdClient::new(channel).put_store(request).await };
-        self.check(self.call(rpc).await?.header).map(drop)
+        self.call(rpc).await.map(drop)
     }
 
     /// The initial regions that have a peer on this store, if they are planned yet.
@@ -160,9 +151,7 @@ impl SchedulerClient {
         let request = InitialRegionsRequest { header: self.header(), store_id };
         let rpc =
             |channel| async move { BootstrapClient::new(channel).initial_regions(request).await };
-        let mut response = self.call(rpc).await?;
-        self.check(response.header.take())?;
-        Ok(response)
+        self.call(rpc).await
     }
 
     /// Whether this store may start from a data directory that knows these starts.
@@ -174,9 +163,7 @@ impl SchedulerClient {
         let request = CheckDirectoryRequest { header, store_id, incarnations };
         let rpc =
             |channel| async move { BootstrapClient::new(channel).check_directory(request).await };
-        let mut response = self.call(rpc).await?;
-        self.check(response.header.take())?;
-        Ok(response)
+        self.call(rpc).await
     }
 
     /// Reports this store's checkpoint and returns the current one; `None` from a scheduler of an
@@ -195,17 +182,13 @@ impl SchedulerClient {
                 response => response,
             }
         };
-        let response = self.call(rpc).await?;
-        self.check(response.header)?;
-        Ok(response.checkpoint)
+        Ok(self.call(rpc).await?.checkpoint)
     }
 
     async fn get_store(&self, id: StoreId) -> Result<GetStoreResponse, SchedulerError> {
         let request = GetStoreRequest { header: self.header(), store_id: id.get() };
         let rpc = |channel| async move { PdClient::new(channel).get_store(request).await };
-        let mut response = self.call(rpc).await?;
-        self.check(response.header.take())?;
-        Ok(response)
+        self.call(rpc).await
     }
 
     /// Whether the last heartbeat of a store has reported any region.
@@ -218,12 +201,28 @@ impl SchedulerClient {
         store.ok_or_else(|| SchedulerError::Refused(format!("store {id} is unknown")))
     }
 
+    /// The address at which other stores reach a store.
+    pub(crate) async fn resolve(&self, store: StoreId) -> Result<String, ResolveError> {
+        match self.store(store).await {
+            Ok(found) if found.state == metapb::StoreState::Tombstone as i32 => {
+                Err(ResolveError::Unknown(store))
+            }
+            Ok(found) if found.address.is_empty() => {
+                let reason = "another store was started at its address".to_owned();
+                Err(ResolveError::Unavailable { store, reason })
+            }
+            Ok(found) if found.peer_address.is_empty() => Ok(found.address),
+            Ok(found) => Ok(found.peer_address),
+            Err(error) if !error.is_transient() => Err(ResolveError::Unknown(store)),
+            Err(error) => Err(ResolveError::Unavailable { store, reason: error.to_string() }),
+        }
+    }
+
     /// All stores but tombstones.
     pub(crate) async fn stores(&self) -> Result<Vec<metapb::Store>, SchedulerError> {
         let request = GetAllStoresRequest { header: self.header(), exclude_tombstone_stores: true };
         let rpc = |channel| async move { PdClient::new(channel).get_all_stores(request).await };
         let response = self.call(rpc).await?;
-        self.check(response.header)?;
         Ok(response.stores.into_iter().map(metapb::Store::with_known_address).collect())
     }
 
@@ -234,9 +233,7 @@ impl SchedulerClient {
     ) -> Result<StoreHeartbeatResponse, SchedulerError> {
         let request = StoreHeartbeatRequest { header: self.header(), stats: Some(stats) };
         let rpc = |channel| async move { PdClient::new(channel).store_heartbeat(request).await };
-        let mut response = self.call(rpc).await?;
-        self.check(response.header.take())?;
-        Ok(response)
+        self.call(rpc).await
     }
 
     /// Allocates ids for the `parts` new regions of a split of `region`.
@@ -249,7 +246,6 @@ impl SchedulerClient {
         let request = AskBatchSplitRequest { header, region: Some(region), split_count: parts };
         let rpc = |channel| async move { PdClient::new(channel).ask_batch_split(request).await };
         let response = self.call(rpc).await?;
-        self.check(response.header)?;
         let peer_ids = response.ids.iter().flat_map(|split| &split.new_peer_ids);
         self.split_id_max.fetch_max(peer_ids.copied().max().unwrap_or(0), Ordering::Relaxed);
         Ok(response.ids)
@@ -262,7 +258,7 @@ impl SchedulerClient {
     ) -> Result<(), SchedulerError> {
         let request = ReportBatchSplitRequest { header: self.header(), regions };
         let rpc = |channel| async move { PdClient::new(channel).report_batch_split(request).await };
-        self.check(self.call(rpc).await?.header).map(drop)
+        self.call(rpc).await.map(drop)
     }
 
     /// The region that contains a key.
@@ -272,9 +268,7 @@ impl SchedulerClient {
     ) -> Result<Option<metapb::Region>, SchedulerError> {
         let request = GetRegionRequest { header: self.header(), region_key, need_buckets: false };
         let rpc = |channel| async move { PdClient::new(channel).get_region(request).await };
-        let response = self.call(rpc).await?;
-        self.check(response.header)?;
-        Ok(response.region)
+        Ok(self.call(rpc).await?.region)
     }
 
     /// The leader of the region that contains a key, if the scheduler knows it.
@@ -284,9 +278,7 @@ impl SchedulerClient {
     ) -> Result<Option<metapb::Peer>, SchedulerError> {
         let request = GetRegionRequest { header: self.header(), region_key, need_buckets: false };
         let rpc = |channel| async move { PdClient::new(channel).get_region(request).await };
-        let response = self.call(rpc).await?;
-        self.check(response.header)?;
-        Ok(response.leader)
+        Ok(self.call(rpc).await?.leader)
     }
 
     /// A timestamp greater than all allocated before this call.
@@ -301,9 +293,7 @@ impl SchedulerClient {
                 .map(Response::new)
                 .ok_or_else(|| Status::unavailable("the stream ended without a timestamp"))
         };
-        let response = self.call(rpc).await?;
-        self.check(response.header)?;
-        let timestamp = response.timestamp.unwrap_or_default();
+        let timestamp = self.call(rpc).await?.timestamp.unwrap_or_default();
         compose_timestamp(&timestamp).ok_or_else(|| {
             SchedulerError::Refused(format!("it returned an invalid timestamp: {timestamp:?}"))
         })
@@ -318,80 +308,36 @@ impl SchedulerClient {
     ) -> Result<GcResponse, SchedulerError> {
         let request = GcRequest { header: self.header(), change, idle };
         let rpc = |channel| async move { OperationsClient::new(channel).gc(request).await };
-        let mut response = self.call(rpc).await?;
-        self.check(response.header.take())?;
-        Ok(response)
+        self.call(rpc).await
     }
 
     pub(crate) fn header(&self) -> Option<RequestHeader> {
-        let (cluster_id, sender_id) = (self.cluster_id, self.store_id.get());
-        Some(RequestHeader { cluster_id, sender_id })
+        self.members.header()
     }
 
-    /// The endpoint for a long-lived stream.
-    pub(crate) async fn leader_endpoint(&self) -> ChosenEndpoint {
-        self.endpoints.leader_endpoint().await
-    }
-
-    /// Must be called when a long-lived stream has failed, so that the leader is looked up again.
-    pub(crate) fn report_failure(&self, chosen: &ChosenEndpoint) {
-        self.endpoints.report_failure(chosen);
-    }
-
-    /// Like [`check_header`]. A scheduler of another cluster, such as one that was started with an
-    /// empty directory, has no say about this store: it counts as unreachable.
-    fn check(&self, header: Option<ResponseHeader>) -> Result<ResponseHeader, SchedulerError> {
-        let (ours, theirs) =
-            (self.cluster_id, header.as_ref().map_or(0, |header| header.cluster_id));
-        if ours == 0 || theirs == 0 || ours == theirs {
-            return check_header(header);
+    async fn call<R: HasHeader, F: Rpc<R>>(
+        &self,
+        rpc: impl FnOnce(Channel) -> F,
+    ) -> Result<R, SchedulerError> {
+        let outcome = self.members.call_leader(CALL_TIMEOUT, rpc).await.map_err(scheduler_error);
+        if outcome.as_ref().is_err_and(SchedulerError::is_transient) {
+            self.failed_calls.fetch_add(1, Ordering::Relaxed);
+        } else {
+            self.failed_calls.store(0, Ordering::Relaxed);
         }
-        let chosen = self.endpoints.current();
-        self.failed_calls.fetch_add(1, Ordering::Relaxed);
-        self.endpoints.report_failure(&chosen);
-        let reason = foreign_cluster(ours, theirs);
-        Err(SchedulerError::Unreachable { endpoint: chosen.address, reason })
-    }
-
-    async fn call<R, F>(&self, rpc: impl FnOnce(Channel) -> F) -> Result<R, SchedulerError>
-    where
-        F: Future<Output = Result<Response<R>, Status>>,
-    {
-        let chosen = self.endpoints.leader_endpoint().await;
-        let response = tokio::time::timeout(CALL_TIMEOUT, rpc(chosen.channel.clone())).await;
-        let reason = match response {
-            Ok(Ok(response)) => {
-                self.failed_calls.store(0, Ordering::Relaxed);
-                return Ok(response.into_inner());
-            }
-            Ok(Err(status)) => {
-                let cause = self.security.diagnose(&chosen.address, &status).await;
-                cause.unwrap_or_else(|| format!("{}: {}", status.code(), status.message()))
-            }
-            Err(_) => "timed out".to_owned(),
-        };
-        self.failed_calls.fetch_add(1, Ordering::Relaxed);
-        self.endpoints.report_failure(&chosen);
-        Err(SchedulerError::Unreachable { endpoint: chosen.address, reason })
+        outcome
     }
 }
 
-impl Resolve for SchedulerClient {
+/// Asks on the given runtime, so that the thread of the links never serves the connection.
+pub(crate) struct StoreResolver(pub(crate) Arc<SchedulerClient>, pub(crate) Handle);
+
+impl Resolve for StoreResolver {
     fn resolve(&self, store: StoreId) -> ResolveFuture<'_> {
         Box::pin(async move {
-            match self.store(store).await {
-                Ok(found) if found.state == metapb::StoreState::Tombstone as i32 => {
-                    Err(ResolveError::Unknown(store))
-                }
-                Ok(found) if found.address.is_empty() => {
-                    let reason = "another store was started at its address".to_owned();
-                    Err(ResolveError::Unavailable { store, reason })
-                }
-                Ok(found) if found.peer_address.is_empty() => Ok(found.address),
-                Ok(found) => Ok(found.peer_address),
-                Err(error) if !error.is_transient() => Err(ResolveError::Unknown(store)),
-                Err(error) => Err(ResolveError::Unavailable { store, reason: error.to_string() }),
-            }
+            let scheduler = self.0.clone();
+            let asked = self.1.spawn(async move { scheduler.resolve(store).await }).await;
+            asked.map_err(|error| ResolveError::Unavailable { store, reason: error.to_string() })?
         })
     }
 }
@@ -410,20 +356,21 @@ fn compose_timestamp(timestamp: &Timestamp) -> Option<TimeStamp> {
     (physical_ms < 1 << 46 && logical < 1 << 18).then(|| TimeStamp::compose(physical_ms, logical))
 }
 
-/// Returns the header unless it holds an error.
-pub(crate) fn check_header(
-    header: Option<ResponseHeader>,
-) -> Result<ResponseHeader, SchedulerError> {
-    let header = header.unwrap_or_default();
-    match header.error {
-        Some(error) if error.r#type() == ErrorType::DuplicatedEntry => {
-            Err(SchedulerError::AddressTaken(error.message))
+/// Only a refusal by the store's own cluster is final.
+fn scheduler_error(error: CallError) -> SchedulerError {
+    let unreachable = |endpoint, reason| SchedulerError::Unreachable { endpoint, reason };
+    match error {
+        CallError::Refused(error) => match error.r#type() {
+            ErrorType::DuplicatedEntry => SchedulerError::AddressTaken(error.message),
+            ErrorType::EntryNotFound => SchedulerError::NotRegistered(error.message),
+            _ => SchedulerError::Refused(error.message),
+        },
+        CallError::Unreachable(at, reason) => unreachable(at, reason),
+        CallError::Status(at, status) => {
+            unreachable(at, format!("{}: {}", status.code(), status.message()))
         }
-        Some(error) if error.r#type() == ErrorType::EntryNotFound => {
-            Err(SchedulerError::NotRegistered(error.message))
-        }
-        Some(error) => Err(SchedulerError::Refused(error.message)),
-        None => Ok(header),
+        CallError::OtherCluster(at, theirs, ours) => unreachable(at, foreign_cluster(ours, theirs)),
+        CallError::NoMember(reason) => unreachable("any address".to_owned(), reason),
     }
 }
 
@@ -444,13 +391,16 @@ mod tests {
             for _ in 0..200 {
                 while client.timestamp().await.is_err() {
                     tokio::time::sleep(Duration::from_millis(10)).await;
-                    client.cluster_id = client.cluster_id().await.unwrap_or_default();
+                    let cluster_id = client.cluster_id().await.unwrap_or_default();
+                    client = client.identified(cluster_id, StoreId::default());
                 }
             }
+            client
         };
-        tokio::time::timeout(Duration::from_secs(120), timestamps).await.unwrap();
+        let _still_connected =
+            tokio::time::timeout(Duration::from_secs(120), timestamps).await.unwrap();
         // An open stream is a task at each end.
-        let tasks = tokio::runtime::Handle::current().metrics().num_alive_tasks();
+        let tasks = Handle::current().metrics().num_alive_tasks();
         assert!(tasks < 100, "{tasks} tasks");
     }
 
@@ -460,8 +410,14 @@ mod tests {
             r#type: ErrorType::EntryNotFound.into(),
             message: "store 5 is not registered".to_owned(),
         };
-        let header = ResponseHeader { error: Some(error), ..ResponseHeader::default() };
-        assert!(matches!(check_header(Some(header)), Err(SchedulerError::NotRegistered(_))));
+        let error = scheduler_error(CallError::Refused(error));
+        assert!(matches!(error, SchedulerError::NotRegistered(_)));
+    }
+
+    #[test]
+    fn an_empty_list_and_an_invalid_address_are_rejected() {
+        assert!(SchedulerClient::new(&[], &Security::default()).is_err());
+        assert!(SchedulerClient::new(&["not valid".to_owned()], &Security::default()).is_err());
     }
 
     #[test]

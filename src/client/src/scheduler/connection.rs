@@ -1,0 +1,140 @@
+//! One call to one member of the scheduler, and why it may fail.
+
+use std::time::Duration;
+
+use proto::flotillapb;
+use proto::pdpb::{self, ResponseHeader};
+use security::{Security, host_port};
+use tokio::sync::OnceCell;
+use tokio::time::timeout;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Response, Status, Streaming};
+
+use crate::link::{describe, endpoint, root_cause};
+
+/// Why a call to the scheduler failed. The first three begin with the member's address.
+#[derive(Debug, thiserror::Error)]
+pub enum CallError {
+    /// There is no connection, or no response in time.
+    #[error("{0}: {1}")]
+    Unreachable(String, String),
+    /// The call ended with a gRPC status.
+    #[error("{}: {}", .0, describe(.1))]
+    Status(String, Status),
+    /// The member serves the first of these clusters instead of the second.
+    #[error("{0}: it serves cluster {1}, not {2}")]
+    OtherCluster(String, u64, u64),
+    /// The header of the response has an error.
+    #[error("{}", .0.message)]
+    Refused(pdpb::Error),
+    /// All members have failed, or none leads.
+    #[error("{0}")]
+    NoMember(String),
+}
+
+/// A connection to one member, made at its first use and on the runtime of that caller.
+#[derive(Debug)]
+pub struct Connection {
+    /// `host:port`
+    pub address: String,
+    security: Security,
+    configure: fn(Endpoint) -> Endpoint,
+    channel: OnceCell<Result<Channel, String>>,
+}
+
+impl Connection {
+    pub(super) fn new(url: &str, security: &Security, configure: fn(Endpoint) -> Endpoint) -> Self {
+        let (address, security) = (host_port(url), security.clone());
+        Connection { address, security, configure, channel: OnceCell::new() }
+    }
+
+    /// A new connection with the same settings.
+    pub(super) fn to(&self, url: &str) -> Connection {
+        Connection::new(url, &self.security, self.configure)
+    }
+
+    /// The channel, or why connecting has failed. All callers share one attempt.
+    pub async fn channel(&self) -> Result<Channel, String> {
+        self.channel.get_or_init(|| Box::pin(self.connect())).await.clone()
+    }
+
+    async fn connect(&self) -> Result<Channel, String> {
+        let endpoint = endpoint(&self.address).map_err(|_| "not a valid address")?;
+        self.security.connect(&(self.configure)(endpoint)).await.map_err(|error| root_cause(&error))
+    }
+
+    /// Makes a call and checks the header of the response. The cluster id 0 matches any.
+    pub(super) async fn call<R: HasHeader, F: Rpc<R>>(
+        &self,
+        cluster_id: u64,
+        limit: Duration,
+        rpc: impl FnOnce(Channel) -> F,
+    ) -> Result<R, CallError> {
+        let unreachable = |reason| CallError::Unreachable(self.address.clone(), reason);
+        let channel = self.channel().await.map_err(unreachable)?;
+        let status = match timeout(limit, Box::pin(rpc(channel))).await {
+            Ok(Ok(response)) => return self.check(cluster_id, response.into_inner()),
+            Ok(Err(status)) => status,
+            Err(_) => return Err(unreachable(format!("no answer within {limit:?}"))),
+        };
+        let cause = timeout(limit, self.security.diagnose(&self.address, &status)).await;
+        Err(match cause {
+            Ok(Some(cause)) => unreachable(cause),
+            _ => CallError::Status(self.address.clone(), status),
+        })
+    }
+
+    /// The cluster comes first: a refusal by another one, such as a scheduler that was started
+    /// with an empty directory, says nothing about the request.
+    fn check<R: HasHeader>(&self, ours: u64, response: R) -> Result<R, CallError> {
+        match response.header() {
+            Some(header) if ours != 0 && ![0, ours].contains(&header.cluster_id) => {
+                Err(CallError::OtherCluster(self.address.clone(), header.cluster_id, ours))
+            }
+            Some(ResponseHeader { error: Some(error), .. }) => {
+                Err(CallError::Refused(error.clone()))
+            }
+            _ => Ok(response),
+        }
+    }
+}
+
+/// A call of a generated gRPC client that returns `R`.
+pub trait Rpc<R>: Future<Output = Result<Response<R>, Status>> {}
+
+impl<R, F: Future<Output = Result<Response<R>, Status>>> Rpc<R> for F {}
+
+/// A response of the scheduler.
+pub trait HasHeader {
+    /// The header, with the cluster id and possibly an error.
+    fn header(&self) -> Option<&ResponseHeader>;
+}
+
+/// The two halves of a stream that was just opened.
+impl<S, R> HasHeader for (S, Streaming<R>) {
+    fn header(&self) -> Option<&ResponseHeader> {
+        None
+    }
+}
+
+macro_rules! has_header {
+    ($package:ident: $($response:ident),+) => {
+        $(impl HasHeader for $package::$response {
+            fn header(&self) -> Option<&ResponseHeader> {
+                self.header.as_ref()
+            }
+        })+
+    };
+}
+
+has_header! {
+    pdpb: AllocIdResponse, AskBatchSplitResponse, GetAllStoresResponse, GetClusterInfoResponse,
+    GetMembersResponse, GetRegionResponse, GetStoreResponse, PutStoreResponse,
+    ReportBatchSplitResponse, ScanRegionsResponse, StoreHeartbeatResponse, TsoResponse
+}
+has_header! {
+    flotillapb: AddOperatorResponse, BalanceResponse, CancelOperatorResponse, ChangeStoreResponse,
+    CheckDirectoryResponse, ConfigResponse, ExchangeCheckpointResponse, GcResponse,
+    InitialRegionsResponse, ListOperatorsResponse, ListRegionsResponse, ListStoresResponse,
+    RecoverSchedulerResponse, RemoveMemberResponse
+}

@@ -1,0 +1,222 @@
+//! What this library asks of the scheduler. Retries beyond those of [`Scheduler::call_any`] are up
+//! to the caller and its time budget.
+
+use std::sync::Weak;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::channel::mpsc;
+use proto::ids::{RegionId, StoreId};
+use proto::limits::KEY_BYTES_MAX;
+use proto::metapb::{Peer, Region, Store};
+use proto::pdpb::pd_client::PdClient;
+use proto::pdpb::{
+    AllocIdRequest, GetAllStoresRequest, GetClusterInfoRequest, GetMembersResponse,
+    GetRegionByIdRequest, GetRegionRequest, GetStoreRequest, ScanRegionsRequest,
+    ScanRegionsResponse, TsoRequest, TsoResponse,
+};
+use security::Security;
+use tonic::Streaming;
+use tonic::transport::Channel;
+
+use super::{CallError, Connection, HasHeader, REQUEST_TIMEOUT, Rpc, Scheduler, get_members};
+use crate::core::{LookupRange, RouteKey};
+use crate::error::Error;
+use crate::link::{RESPONSE_BYTES_MAX, describe};
+
+/// Interval of asking for new members. Shorter than the time for which the scheduler keeps its
+/// members after one has joined.
+const MEMBERS_INTERVAL: Duration = Duration::from_secs(3);
+
+/// Regions per request when all regions are read.
+const PAGE_REGIONS: u32 = 1_024;
+
+/// A region and its leader, or `None` if the scheduler knows no such region.
+pub(crate) type RegionAndLeader = Option<(Region, Option<Peer>)>;
+
+/// The two halves of a timestamp stream.
+pub(crate) type TimestampStream = (mpsc::UnboundedSender<TsoRequest>, Streaming<TsoResponse>);
+
+impl Scheduler {
+    /// Connects to the first member in `endpoints` that responds, and gets the addresses of the
+    /// others from it.
+    pub(crate) async fn connect(
+        endpoints: &[String],
+        security: &Security,
+    ) -> Result<Scheduler, Error> {
+        let failed = |error| match error {
+            CallError::Refused(error) => Error::Refused(error.message),
+            error => Error::Unreachable(error.to_string()),
+        };
+        let scheduler = Scheduler::new(endpoints, security, |endpoint| endpoint).map_err(failed)?;
+        match scheduler.members(REQUEST_TIMEOUT).await.map_err(failed)?.header {
+            Some(header) => Ok(scheduler.identified(header.cluster_id, 0)),
+            None => Err(Error::Malformed("GetMembers without a header".to_owned())),
+        }
+    }
+
+    /// The region of a route key, and its leader.
+    pub(crate) async fn region(&self, route_key: &RouteKey) -> Result<RegionAndLeader, String> {
+        match route_key {
+            RouteKey::At(key) => self.region_at(key.clone(), false).await,
+            RouteKey::Before(end) if end.is_empty() => {
+                // The highest possible key.
+                self.region_at(Bytes::from(vec![0xff; KEY_BYTES_MAX]), false).await
+            }
+            RouteKey::Before(end) => match self.region_at(end.clone(), false).await? {
+                Some((region, _)) if region.start_key == *end => {
+                    self.region_at(end.clone(), true).await
+                }
+                other => Ok(other),
+            },
+        }
+    }
+
+    async fn region_at(&self, key: Bytes, previous: bool) -> Result<RegionAndLeader, String> {
+        let request =
+            &GetRegionRequest { header: self.header(), region_key: key, need_buckets: false };
+        let rpc = |channel| async move {
+            match previous {
+                false => pd(channel).get_region(request.clone()).await,
+                true => pd(channel).get_prev_region(request.clone()).await,
+            }
+        };
+        let response = self.call(rpc).await?;
+        Ok(response.region.map(|region| (region, response.leader)))
+    }
+
+    /// A region by its id.
+    pub(crate) async fn region_by_id(&self, id: RegionId) -> Result<RegionAndLeader, String> {
+        let request = GetRegionByIdRequest {
+            header: self.header(),
+            region_id: id.get(),
+            need_buckets: false,
+        };
+        let rpc = |channel| async move { pd(channel).get_region_by_id(request).await };
+        let response = self.call(rpc).await?;
+        Ok(response.region.map(|region| (region, response.leader)))
+    }
+
+    /// Allocates an id that is unique in the cluster.
+    pub(crate) async fn alloc_id(&self) -> Result<u64, String> {
+        let request = AllocIdRequest { header: self.header() };
+        let rpc = |channel| async move { pd(channel).alloc_id(request).await };
+        let response = self.call(rpc).await?;
+        match response.id {
+            0 => Err("the scheduler returned id 0".to_owned()),
+            id => Ok(id),
+        }
+    }
+
+    /// Opens a stream for timestamps.
+    pub(crate) async fn timestamps(&self) -> Result<TimestampStream, String> {
+        let rpc = |channel| async move {
+            let (requests, sent) = mpsc::unbounded();
+            Ok(pd(channel).tso(sent).await?.map(|responses| (requests, responses)))
+        };
+        self.call(rpc).await
+    }
+
+    /// The description of a store.
+    pub(crate) async fn store(&self, id: StoreId) -> Result<Option<Store>, String> {
+        let request = GetStoreRequest { header: self.header(), store_id: id.get() };
+        let rpc = |channel| async move { pd(channel).get_store(request).await };
+        let response = self.call(rpc).await?;
+        Ok(response.store.map(Store::with_known_address))
+    }
+
+    /// All stores that have not been removed.
+    pub(crate) async fn stores(&self) -> Result<Vec<Store>, String> {
+        let request = GetAllStoresRequest { header: self.header(), exclude_tombstone_stores: true };
+        let rpc = |channel| async move { pd(channel).get_all_stores(request).await };
+        let response = self.call(rpc).await?;
+        Ok(response.stores.into_iter().map(Store::with_known_address).collect())
+    }
+
+    /// The first `limit` regions of a range with their leaders, in key order.
+    pub(crate) async fn regions(
+        &self,
+        wanted: &LookupRange,
+        limit: u32,
+    ) -> Result<Vec<(Region, Option<Peer>)>, String> {
+        let request = &ScanRegionsRequest {
+            header: self.header(),
+            start_key: wanted.from.clone(),
+            limit: i32::try_from(limit).unwrap_or(i32::MAX),
+            end_key: wanted.to.clone(),
+        };
+        let rpc = |channel| async move { pd(channel).scan_regions(request.clone()).await };
+        Ok(regions_of(self.call(rpc).await?))
+    }
+
+    /// All regions with their leaders, in key order.
+    pub(crate) async fn all_regions(&self) -> Result<Vec<(Region, Option<Peer>)>, String> {
+        let mut all: Vec<(Region, Option<Peer>)> = Vec::new();
+        let mut wanted = LookupRange { from: Bytes::new(), to: Bytes::new() };
+        loop {
+            let page = self.regions(&wanted, PAGE_REGIONS).await?;
+            let end = page.last().map_or_else(Bytes::new, |(region, _)| region.end_key.clone());
+            all.extend(page);
+            // Also stops if a wrong response would repeat the same page.
+            if end.is_empty() || end <= wanted.from {
+                return Ok(all);
+            }
+            wanted.from = end;
+        }
+    }
+
+    /// The members and their leader.
+    pub(crate) async fn member_list(&self) -> Result<GetMembersResponse, String> {
+        self.call(get_members).await
+    }
+
+    /// Learns new members until the client is dropped. A client may need no scheduler for so long
+    /// that all members that it knew are replaced.
+    pub(crate) async fn follow_members(scheduler: Weak<Scheduler>) {
+        loop {
+            tokio::time::sleep(MEMBERS_INTERVAL).await;
+            let Some(scheduler) = scheduler.upgrade() else { return };
+            // After a failure the known members stay.
+            let _ = scheduler.members(REQUEST_TIMEOUT).await;
+        }
+    }
+
+    async fn call<R: HasHeader, F: Rpc<R>>(&self, rpc: impl Fn(Channel) -> F) -> Result<R, String> {
+        self.call_any(REQUEST_TIMEOUT, rpc).await.map_err(|error| match error {
+            CallError::Refused(error) if error.message.is_empty() => {
+                format!("{:?}", error.r#type())
+            }
+            CallError::Refused(error) => error.message,
+            CallError::Status(_, status) => describe(&status),
+            error => format!("scheduler: {error}"),
+        })
+    }
+}
+
+fn pd(channel: Channel) -> PdClient<Channel> {
+    PdClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
+}
+
+/// Why a member responds at none of its addresses; `None` if it does respond. Uses a request that
+/// every member answers without the leader.
+pub(crate) async fn unreachable_reason(urls: &[String], security: &Security) -> Option<String> {
+    let mut reason = "it has no address".to_owned();
+    let rpc = |channel| async move {
+        pd(channel).get_cluster_info(GetClusterInfoRequest::default()).await
+    };
+    for url in urls {
+        let member = Connection::new(url, security, |endpoint| endpoint);
+        reason = member.call(0, REQUEST_TIMEOUT, rpc).await.err()?.to_string();
+    }
+    Some(reason)
+}
+
+/// Reads the field `regions`, or else the two older fields that it replaces.
+pub(super) fn regions_of(response: ScanRegionsResponse) -> Vec<(Region, Option<Peer>)> {
+    let ScanRegionsResponse { header: _, region_metas, leaders, regions } = response;
+    if regions.is_empty() {
+        let known = leaders.into_iter().map(|leader| (leader.id != 0).then_some(leader));
+        return region_metas.into_iter().zip(known.chain(std::iter::repeat(None))).collect();
+    }
+    regions.into_iter().filter_map(|r| r.region.map(|region| (region, r.leader))).collect()
+}
