@@ -9,7 +9,7 @@ use crate::key::Key;
 use crate::record::{Lock, Write};
 use crate::time_stamp::TimeStamp;
 
-/// A change of one column family.
+/// A change of one key. Unlike [`engine::Op`] it is never a range: see [`Modifies::delete_range`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Modify {
     Put { cf: Cf, key: Bytes, value: Bytes },

@@ -64,7 +64,7 @@ use crate::planted::{Bug, planted};
 use crate::time_stamp::TimeStamp;
 use crate::wait::WaitQueue;
 
-/// The region that the client addressed, as in the context of its request.
+/// The request header of callers that name none. Stores use `raftstore::RequestHeader`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Target {
     pub region: RegionId,
@@ -91,12 +91,13 @@ impl Default for Limits {
     }
 }
 
-/// What the caller must do. `T` is the callback type, `E` the store's error type.
+/// What the caller must do. `T` is the callback type, `E` the store's error type, `H` its request
+/// header, which the executor only passes on.
 #[derive(Debug, PartialEq)]
-pub enum Effect<T, E> {
+pub enum Effect<T, E, H = Target> {
     /// Take a snapshot of the region and process the command. Ends with [`Executor::on_processed`],
     /// [`Executor::on_max_ts_unsynced`], [`Executor::on_corrupt`] or [`Executor::on_failed`].
-    Run { id: CommandId, target: Arc<Target>, command: Arc<Command> },
+    Run { id: CommandId, target: Arc<H>, command: Arc<Command> },
     /// Replicate and apply the changes, under this leadership only. Ends with
     /// [`Executor::on_written`].
     Write {
@@ -142,23 +143,23 @@ pub enum Unavailable {
 }
 
 #[derive(Debug)]
-pub struct Executor<T, E> {
+pub struct Executor<T, E, H = Target> {
     concurrency: Arc<ConcurrencyManager>,
     limits: Limits,
     latches: Latches,
     queue: WaitQueue,
-    tasks: BTreeMap<CommandId, Task<T>>,
+    tasks: BTreeMap<CommandId, Task<T, H>>,
     /// Commands that wait until `max_ts` is synced for their leadership.
     syncing: BTreeMap<Leadership, Vec<CommandId>>,
     /// Request size of all commands that do not wait for a lock.
     bytes: usize,
     last: CommandId,
-    effects: Vec<Effect<T, E>>,
+    effects: Vec<Effect<T, E, H>>,
 }
 
-impl<T, E> Executor<T, E> {
+impl<T, E, H> Executor<T, E, H> {
     /// `concurrency` is shared with the readers.
-    pub fn new(concurrency: Arc<ConcurrencyManager>, limits: Limits) -> Executor<T, E> {
+    pub fn new(concurrency: Arc<ConcurrencyManager>, limits: Limits) -> Executor<T, E, H> {
         Executor {
             concurrency,
             limits,
@@ -175,11 +176,11 @@ impl<T, E> Executor<T, E> {
     /// Accepts a command. `bytes` is the size of its request.
     pub fn submit(
         &mut self,
-        target: Target,
+        target: H,
         command: Command,
         bytes: usize,
         callback: T,
-    ) -> Vec<Effect<T, E>> {
+    ) -> Vec<Effect<T, E, H>> {
         let active = self.tasks.len() - self.queue.len();
         let too_many = active >= self.limits.commands_max;
         let too_large = self.bytes > 0 && self.bytes.saturating_add(bytes) > self.limits.bytes_max;
@@ -202,7 +203,7 @@ impl<T, E> Executor<T, E> {
         leadership: Leadership,
         outcome: Outcome,
         now: Duration,
-    ) -> Vec<Effect<T, E>> {
+    ) -> Vec<Effect<T, E, H>> {
         match outcome {
             Outcome::Wait(wait) => self.wait(id, leadership, wait, now),
             Outcome::Done(Done { modifies, next, released, safe_point, memory_locks: _ }) => {
@@ -226,7 +227,7 @@ impl<T, E> Executor<T, E> {
         &mut self,
         id: CommandId,
         leadership: Leadership,
-    ) -> Vec<Effect<T, E>> {
+    ) -> Vec<Effect<T, E, H>> {
         self.running(id).stage = Stage::Syncing;
         let waiting = self.syncing.entry(leadership).or_default();
         let is_first = waiting.is_empty();
@@ -238,21 +239,21 @@ impl<T, E> Executor<T, E> {
     }
 
     /// The command could not be processed.
-    pub fn on_failed(&mut self, id: CommandId, error: E) -> Vec<Effect<T, E>> {
+    pub fn on_failed(&mut self, id: CommandId, error: E) -> Vec<Effect<T, E, H>> {
         self.running(id);
         self.finish(id, CommandResult::StoreError(error), LockChanges::default());
         self.take_effects()
     }
 
     /// The command needs stored data that are corrupt.
-    pub fn on_corrupt(&mut self, id: CommandId, error: KeyError) -> Vec<Effect<T, E>> {
+    pub fn on_corrupt(&mut self, id: CommandId, error: KeyError) -> Vec<Effect<T, E, H>> {
         self.running(id);
         self.finish(id, CommandResult::Corrupt(error), LockChanges::default());
         self.take_effects()
     }
 
     /// The changes were applied, or failed, or their outcome is unknown.
-    pub fn on_written(&mut self, id: CommandId, result: Result<(), E>) -> Vec<Effect<T, E>> {
+    pub fn on_written(&mut self, id: CommandId, result: Result<(), E>) -> Vec<Effect<T, E, H>> {
         let task = self.task(id);
         let Stage::Writing(next, changed) = std::mem::replace(&mut task.stage, Stage::Running)
         else {
@@ -270,7 +271,7 @@ impl<T, E> Executor<T, E> {
         &mut self,
         leadership: Leadership,
         ts: Option<TimeStamp>,
-    ) -> Vec<Effect<T, E>> {
+    ) -> Vec<Effect<T, E, H>> {
         if let Some(ts) = ts {
             self.concurrency.set_max_ts_synced(leadership, ts);
         }
@@ -374,20 +375,20 @@ impl<T, E> Executor<T, E> {
         self.effects.push(effect);
     }
 
-    fn task(&mut self, id: CommandId) -> &mut Task<T> {
+    fn task(&mut self, id: CommandId) -> &mut Task<T, H> {
         match self.tasks.get_mut(&id) {
             Some(task) => task,
             None => unreachable!("{id:?} is not pending"),
         }
     }
 
-    fn running(&mut self, id: CommandId) -> &mut Task<T> {
+    fn running(&mut self, id: CommandId) -> &mut Task<T, H> {
         let task = self.task(id);
         assert!(matches!(task.stage, Stage::Running), "{id:?} was not to be processed");
         task
     }
 
-    fn take_effects(&mut self) -> Vec<Effect<T, E>> {
+    fn take_effects(&mut self) -> Vec<Effect<T, E, H>> {
         std::mem::take(&mut self.effects)
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use engine::Cf;
 
-use super::{CommandId, Effect, Target};
+use super::{CommandId, Effect};
 use crate::command::{Command, Next, ReleasedLock, Reply};
 use crate::key::Key;
 use crate::modify::{Modifies, Modify};
@@ -14,8 +14,8 @@ use crate::record::Lock;
 use crate::time_stamp::TimeStamp;
 
 #[derive(Debug)]
-pub(super) struct Task<T> {
-    target: Arc<Target>,
+pub(super) struct Task<T, H> {
+    target: Arc<H>,
     pub(super) command: Arc<Command>,
     /// Keys to latch.
     pub(super) keys: Vec<Key>,
@@ -45,8 +45,8 @@ pub(super) enum Stage {
     Waiting(Reply),
 }
 
-impl<T> Task<T> {
-    pub(super) fn new(target: Target, command: Command, bytes: usize, callback: T) -> Task<T> {
+impl<T, H> Task<T, H> {
+    pub(super) fn new(target: H, command: Command, bytes: usize, callback: T) -> Task<T, H> {
         let keys = command.latch_keys();
         Task {
             target: Arc::new(target),
@@ -60,7 +60,7 @@ impl<T> Task<T> {
         }
     }
 
-    pub(super) fn run<E>(&self, id: CommandId) -> Effect<T, E> {
+    pub(super) fn run<E>(&self, id: CommandId) -> Effect<T, E, H> {
         Effect::Run { id, target: self.target.clone(), command: self.command.clone() }
     }
 

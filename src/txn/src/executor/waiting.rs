@@ -21,9 +21,9 @@ pub(super) const WAIT_DEFAULT: Duration = Duration::from_millis(1_000);
 /// Maximum wait time: clients give up after two seconds and must get a reply before.
 pub(super) const WAIT_MAX: Duration = Duration::from_millis(1_500);
 
-impl<T, E> Executor<T, E> {
+impl<T, E, H> Executor<T, E, H> {
     /// Ends waits whose deadline has passed.
-    pub fn tick(&mut self, now: Duration) -> Vec<Effect<T, E>> {
+    pub fn tick(&mut self, now: Duration) -> Vec<Effect<T, E, H>> {
         for waiter in self.queue.expired(now) {
             self.reply_to_waiter(waiter, CommandResult::Reply);
         }
@@ -43,7 +43,7 @@ impl<T, E> Executor<T, E> {
 
     /// Ends the waits under a leadership that is over: the lock may now be released on another
     /// store.
-    pub fn on_leadership_lost(&mut self, leadership: Leadership) -> Vec<Effect<T, E>> {
+    pub fn on_leadership_lost(&mut self, leadership: Leadership) -> Vec<Effect<T, E, H>> {
         self.concurrency.clear_max_ts_synced(leadership);
         for waiter in self.queue.take_of_leadership(leadership) {
             self.reply_to_waiter(waiter, |_| {
@@ -54,7 +54,7 @@ impl<T, E> Executor<T, E> {
     }
 
     /// The detector has found a deadlock. Ignored if the wait is already over.
-    pub fn on_deadlock(&mut self, found: &Deadlock) -> Vec<Effect<T, E>> {
+    pub fn on_deadlock(&mut self, found: &Deadlock) -> Vec<Effect<T, E, H>> {
         let deadlock::WaitForEdge { waiter, holder, key } = &found.closed_by;
         for waiter in self.queue.take_waiting_for(*waiter, *holder, &Key::from_user(key)) {
             let error = KeyError::Deadlock {

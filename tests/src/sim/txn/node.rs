@@ -15,7 +15,7 @@ use txn::TimeStamp;
 use txn::command::Command;
 use txn::concurrency::{ConcurrencyManager, Leadership};
 use txn::deadlock::{Deadlock, Detector, WaitForEdge};
-use txn::executor::{CommandId, Effect, Executor, Limits, Target};
+use txn::executor::{CommandId, Effect, Executor, Limits};
 use txn::read::Read;
 
 /// Where the result of a command goes.
@@ -25,10 +25,10 @@ pub struct Callback {
     pub respond: Respond,
 }
 
-pub type Effects = Vec<Effect<Callback, RegionError>>;
+pub type Effects = Vec<Effect<Callback, RegionError, RequestHeader>>;
 
 pub struct Node {
-    pub executor: Executor<Callback, RegionError>,
+    pub executor: Executor<Callback, RegionError, RequestHeader>,
     pub concurrency: Arc<ConcurrencyManager>,
     /// The deadlock detector; used if this store leads the first region.
     pub detector: Detector,
@@ -71,7 +71,7 @@ pub enum TxnEvent {
     /// A read has its permit.
     ReadNow(TxnRead, ReadPermit),
     /// The worker processes a command that was woken.
-    Run(CommandId, Arc<Target>, Arc<Command>),
+    Run(CommandId, Arc<RequestHeader>, Arc<Command>),
     /// The worker processes a command that has its read permit.
     Permitted(CommandId, Arc<Command>, ReadPermit),
     /// A command got no permit.
@@ -95,15 +95,4 @@ pub enum TxnStoreReply {
     MayRun(CommandId, Arc<Command>, Result<ReadPermit, RegionError>),
     /// The result of a write.
     Wrote(CommandId, Result<WriteResult, RegionError>),
-}
-
-pub fn target(header: RequestHeader) -> Target {
-    let RequestHeader { region, epoch, peer, store, term } = header;
-    Target { region, epoch, peer, store, term: term.map(|term| term.0) }
-}
-
-pub fn header(target: &Target) -> RequestHeader {
-    let Target { region, epoch, peer, store, term } = target;
-    let term = term.map(raft::Term);
-    RequestHeader { region: *region, epoch: *epoch, peer: *peer, store: *store, term }
 }

@@ -38,7 +38,7 @@ use raftstore::worker::Clock;
 use raftstore::{ReadMiss, RegionError, Reply, RequestHeader};
 use txn::command::{Command, Outcome};
 use txn::concurrency::{ConcurrencyManager, Leadership};
-use txn::executor::{CommandId, CommandResult, Effect, Executor, Limits, Target};
+use txn::executor::{CommandId, CommandResult, Effect, Executor, Limits};
 use txn::{KeyError, Modifies, Modify, RegionSnapshot, TimeStamp};
 
 use self::deadlock_detection::{DeadlockDetection, WaitEvent};
@@ -54,14 +54,14 @@ const LARGE_COMMAND_BYTES: usize = 64 << 10;
 
 /// Receives the result of a command.
 pub(super) type CommandCallback = Box<dyn FnOnce(CommandResult<RegionError>) + Send>;
-type Effects = Vec<Effect<CommandCallback, RegionError>>;
+type Effects = Vec<Effect<CommandCallback, RegionError, RequestHeader>>;
 
 /// Runs the commands of one store; clones share it.
 #[derive(Clone)]
 pub(crate) struct TxnRunner(Arc<Inner>);
 
 struct Inner {
-    executor: Mutex<Executor<CommandCallback, RegionError>>,
+    executor: Mutex<Executor<CommandCallback, RegionError, RequestHeader>>,
     concurrency: Arc<ConcurrencyManager>,
     backend: Arc<dyn Backend>,
     scheduler_clock: Arc<SchedulerClock>,
@@ -143,7 +143,7 @@ impl TxnRunner {
         on_result: CommandCallback,
     ) {
         self.0.counters.txn_commands.increment();
-        let effects = self.0.executor.lock().submit(target(header), command, bytes, on_result);
+        let effects = self.0.executor.lock().submit(header, command, bytes, on_result);
         let is_large = bytes >= LARGE_COMMAND_BYTES;
         let run_on = if is_large { RunOn::WorkerLast } else { RunOn::CurrentThread };
         self.0.run_effects(effects, run_on);
@@ -179,12 +179,11 @@ impl Inner {
     }
 
     /// Takes a snapshot of the command's region and processes the command.
-    fn run(self: &Arc<Self>, id: CommandId, target: &Arc<Target>, command: &Arc<Command>) {
-        let header = header(target);
+    fn run(self: &Arc<Self>, id: CommandId, header: &RequestHeader, command: &Arc<Command>) {
         let mut snapshot = None;
         let mut read =
             |reader: &RegionReader<'_>| snapshot = Some((reader.leadership(), reader.txn_view()));
-        match (self.backend.read_now(&header, &mut read), snapshot) {
+        match (self.backend.read_now(header, &mut read), snapshot) {
             (Ok(()), Some((leadership, view))) => self.process(id, command, leadership, &view),
             (Err(ReadMiss::Refused(error)), _) => self.failed(id, error),
             // `read_now` succeeded without running the closure.
@@ -196,7 +195,7 @@ impl Inner {
                     // The callback may wake other commands, which must not run on the store loop.
                     Err(error) => inner.run_on_worker(Job::Failed { id, error }),
                 });
-                self.backend.request_permit(header, reply);
+                self.backend.request_permit(header.clone(), reply);
             }
         }
     }
@@ -333,15 +332,4 @@ fn applied(result: WriteResult) -> Result<(), RegionError> {
         }
         WriteResult::Swapped { .. } => unreachable!("no command compares and swaps"),
     }
-}
-
-fn target(header: RequestHeader) -> Target {
-    let RequestHeader { region, epoch, peer, store, term } = header;
-    Target { region, epoch, peer, store, term: term.map(|term| term.0) }
-}
-
-fn header(target: &Target) -> RequestHeader {
-    let Target { region, epoch, peer, store, term } = target;
-    let term = term.map(raft::Term);
-    RequestHeader { region: *region, epoch: *epoch, peer: *peer, store: *store, term }
 }

@@ -13,10 +13,10 @@ use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
-use raftstore::{ReadPermit, RegionError};
+use raftstore::{ReadPermit, RegionError, RequestHeader};
 use txn::command::Command;
 use txn::deadlock::Deadlock;
-use txn::executor::{CommandId, Target};
+use txn::executor::CommandId;
 
 use super::{Inner, RunOn};
 use crate::backend::RegionReader;
@@ -33,13 +33,13 @@ const JOBS_PER_CHECK: usize = 256;
 pub(super) enum Job {
     Run {
         id: CommandId,
-        target: Arc<Target>,
+        target: Arc<RequestHeader>,
         command: Arc<Command>,
     },
     /// Like `Run`, after the other jobs.
     RunLarge {
         id: CommandId,
-        target: Arc<Target>,
+        target: Arc<RequestHeader>,
         command: Arc<Command>,
     },
     /// Process a command with its read permit.
@@ -155,7 +155,8 @@ mod tests {
     fn job(id: u64, is_large: bool) -> Job {
         let primary = Key::from_user(b"k");
         let command = TxnHeartBeat { primary, start_ts: 1.into(), advise_ttl_ms: 1 };
-        let (id, target) = (CommandId(id), Arc::new(Target::default()));
+        let header = RequestHeader::new(1.into(), Default::default());
+        let (id, target) = (CommandId(id), Arc::new(header));
         let command = Arc::new(Command::TxnHeartBeat(command));
         match is_large {
             true => Job::RunLarge { id, target, command },

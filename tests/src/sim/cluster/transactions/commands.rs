@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use txn::command::{Command, Outcome};
 use txn::concurrency::Leadership;
-use txn::executor::{CommandId, CommandResult, Effect, Target};
+use txn::executor::{CommandId, CommandResult, Effect};
 use txn::gc::find_garbage;
 use txn::wire::{ParsedRequest, SchedulerTime, TimestampCheck, check_timestamp};
 use txn::{Key, Modifies, Modify, RegionSnapshot, TimeStamp};
@@ -122,9 +122,8 @@ impl Cluster {
             ParsedRequest::Read(read) => self.read_versions(store, ask, (read, respond)),
             ParsedRequest::Command(command) => {
                 let callback = Callback { attempt: ask.attempt, respond };
-                let target = node::target(ask.header);
                 let Some(running) = &mut self.processes[store].running else { return Ok(()) };
-                let effects = running.txn.executor.submit(target, command, 1, callback);
+                let effects = running.txn.executor.submit(ask.header, command, 1, callback);
                 self.carry_effects_out(store, effects, Thread::Here);
                 Ok(())
             }
@@ -196,10 +195,10 @@ impl Cluster {
     }
 
     /// Takes a snapshot of the command's region and processes it.
-    fn process(&mut self, store: usize, id: CommandId, to: &Arc<Target>, command: &Arc<Command>) {
+    fn process(&mut self, store: usize, id: CommandId, to: &RequestHeader, command: &Arc<Command>) {
         let (process, now) = (&self.processes[store], self.queue.now());
         let Some(running) = &process.running else { return };
-        let (header, clock, engine) = (node::header(to), process.clock, process.engine());
+        let (header, clock, engine) = (to.clone(), process.clock, process.engine());
         let taken = running.reader.read_granted(
             &header,
             || clock.read(now),
