@@ -52,7 +52,6 @@ mod status;
 mod stores;
 mod transaction;
 mod tso;
-mod unary;
 
 pub use self::core::txn::resolve_locks::{ResolveLocksOptions, ResolveLocksReport, StuckLock};
 pub use self::core::{Mutation, Pair, Settings, WriteMode};

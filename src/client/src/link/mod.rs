@@ -10,6 +10,8 @@
 //!    flight* (it may have been sent). When the link breaks, the caller is told which.
 //! 2. A broken link stays broken; the next request opens a new one.
 
+mod unary;
+
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -31,8 +33,6 @@ use tokio::sync::oneshot;
 use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Streaming};
-
-use crate::unary;
 
 /// Requests are merged into messages up to this size; a single one may be larger.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;

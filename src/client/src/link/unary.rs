@@ -7,7 +7,7 @@ use proto::tikvpb::tikv_client::TikvClient;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use crate::link::{LinkError, LinkResult, RESPONSE_BYTES_MAX, describe, identify};
+use super::{LinkError, LinkResult, RESPONSE_BYTES_MAX, describe, identify};
 
 /// Sends a request as a unary call. After an error status it is unknown whether the store has
 /// processed the request.
