@@ -124,7 +124,7 @@ impl Run<'_> {
     /// The longest time without a successful put in the six seconds after the leader was killed.
     async fn leader_kill(&self) -> Result<Measurement> {
         let load = self.warm_up(Duration::from_millis(1500)).await?;
-        let [.., leader] = self.server.by_leaders().await?;
+        let leader = self.server.leader_of(&self.keys.key(0)).await?;
         kill(leader, Signal::SIGKILL).map_err(failed)?;
         load.end_window();
         let gap = load.end_window_after(Duration::from_secs(6)).await[&Metric::Gap];

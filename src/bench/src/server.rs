@@ -102,19 +102,27 @@ impl Server {
         stores.filter_map(Member::pid).map(|pid| memory_kib(pid, field)).collect()
     }
 
-    /// The stores or members, from the one that leads the fewest regions to the one with the most.
-    pub(crate) async fn by_leaders(&self) -> Result<[Pid; 3]> {
-        let mut pids = self.pids();
+    /// The store or member that leads a raw key.
+    pub(crate) async fn leader_of(&self, key: &[u8]) -> Result<Pid> {
         if let Access::Etcd(addresses) = &self.access {
-            pids.swap(etcd::leader(addresses).await?.0, 2);
-        } else {
-            let mut status = self.cluster()?.client.status().await?;
-            let leaders = || status.regions.iter().filter_map(|row| row.leader);
-            let led = |store| leaders().filter(|peer| peer.store_id == store).count();
-            status.stores.sort_by_key(|row| led(row.store.id));
-            let at = |address| self.members.iter().find(|member| &member.address == address);
-            pids = status.stores.iter().filter_map(|row| at(&row.store.address)?.pid()).collect();
+            return Ok(self.pids()[etcd::leader(addresses).await?.0]);
         }
+        let address = self.cluster()?.leader(key).await?.address;
+        self.pid_at(&address).ok_or_else(|| failed(format!("no store listens on {address}")))
+    }
+
+    fn pid_at(&self, address: &str) -> Option<Pid> {
+        self.members.iter().find(|member| member.address == address)?.pid()
+    }
+
+    /// The stores, from the one that leads the fewest regions to the one with the most.
+    pub(crate) async fn by_leaders(&self) -> Result<[Pid; 3]> {
+        let mut status = self.cluster()?.client.status().await?;
+        let leaders = || status.regions.iter().filter_map(|row| row.leader);
+        let led = |store| leaders().filter(|peer| peer.store_id == store).count();
+        status.stores.sort_by_key(|row| led(row.store.id));
+        let pids: Vec<Pid> =
+            status.stores.iter().filter_map(|row| self.pid_at(&row.store.address)).collect();
         pids.try_into().map_err(|_| failed("the cluster does not have three stores"))
     }
 
