@@ -131,18 +131,34 @@ impl Core {
     }
 }
 
+#[derive(Debug)]
+struct Suspicion {
+    until: Instant,
+    /// The store was asked as a follower, which keeps requests while a leader is elected.
+    may_await_leader: bool,
+}
+
 /// Stores that did not respond lately, and until when each is avoided.
 #[derive(Debug, Default)]
-pub(super) struct UnresponsiveStores(BTreeMap<StoreId, Instant>);
+pub(super) struct UnresponsiveStores(BTreeMap<StoreId, Suspicion>);
 
 impl UnresponsiveStores {
     /// Whether the peer's store is being avoided.
     pub(super) fn contains(&self, peer: &Peer, now: Instant) -> bool {
-        self.0.get(&StoreId::from(peer.store_id)).is_some_and(|until| now < *until)
+        self.0.get(&StoreId::from(peer.store_id)).is_some_and(|suspicion| now < suspicion.until)
     }
 
-    pub(super) fn add(&mut self, store: StoreId, until: Instant) {
-        self.0.insert(store, until);
+    pub(super) fn add(&mut self, store: StoreId, until: Instant, may_await_leader: bool) {
+        let suspicion = self.0.entry(store).or_insert(Suspicion { until, may_await_leader });
+        suspicion.until = until;
+        suspicion.may_await_leader &= may_await_leader;
+    }
+
+    /// Another store has named a leader on `store`.
+    pub(super) fn on_named_leader(&mut self, store: StoreId) {
+        if self.0.get(&store).is_some_and(|suspicion| suspicion.may_await_leader) {
+            self.remove(store);
+        }
     }
 
     pub(super) fn remove(&mut self, store: StoreId) {

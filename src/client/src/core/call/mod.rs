@@ -91,6 +91,8 @@ pub struct Call {
     /// The region to which the session's current sequence number was sent last.
     written_to: Option<RegionId>,
     in_flight: Option<(RegionId, Peer)>,
+    /// Whether the last attempt went to the presumed leader.
+    asked_leader: bool,
     /// Why an attempt may have been applied although no response says so.
     ambiguous: Option<String>,
     /// When the first ambiguous attempt was sent; without one, the last attempt.
@@ -124,6 +126,7 @@ impl Call {
             opening: None,
             written_to: None,
             in_flight: None,
+            asked_leader: false,
             ambiguous: None,
             sent_at: now,
             met_expired_session: false,
@@ -203,6 +206,7 @@ impl Call {
         let route = route_key.locate(regions).expect("located by the caller");
         let (region, epoch) = (route.id(), route.epoch);
         let peer = unresponsive.choose_peer(&route.region.peers, route.leader, self.backoffs, now);
+        self.asked_leader = route.leader == Some(peer);
         let payload = if !self.request.is_write() || self.mode == WriteMode::Plain {
             let request = self.with_current_lock_ttl(now);
             Payload::Request { request, session: None }
@@ -365,7 +369,8 @@ impl Call {
             }
             Attempt::Refused(reason) => self.on_refused(core, reason),
             Attempt::Lost { sent, reason } => {
-                core.unresponsive.add(store, now + core.settings.suspicion);
+                let may_await_leader = sent && !self.asked_leader;
+                core.unresponsive.add(store, now + core.settings.suspicion, may_await_leader);
                 core.regions.unset_leader(region, store);
                 core.regions.mark_stale(region);
                 self.last_failure = format!("store {store}: {reason}").into();
@@ -465,6 +470,7 @@ impl Call {
         match action {
             Action::FollowLeader(leader) => {
                 core.regions.unset_leader(region, store);
+                core.unresponsive.on_named_leader(leader.store_id.into());
                 let unresponsive = core.unresponsive.contains(&leader, now);
                 let known = core.regions.set_leader(region, leader);
                 if !known {

@@ -2,6 +2,7 @@
 //! before or after the write was applied, delayed requests, leader changes, forgotten sessions.
 
 mod expiry;
+mod failover;
 
 use std::collections::BTreeMap;
 

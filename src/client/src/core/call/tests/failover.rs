@@ -1,0 +1,21 @@
+//! Calls while a region replaces its leader.
+
+use super::*;
+
+#[test]
+fn a_follower_that_kept_a_request_too_long_is_asked_once_it_is_named_as_leader() {
+    let (mut core, mut now) = (core(WriteMode::Plain), Instant(0));
+    let mut call = Call::new(get(), &core.settings, now);
+    let [old, new] = [(); 2].map(|()| {
+        let asked = next_send(&mut call, &mut core, &mut now).peer;
+        call.on_attempt(&mut core, now, lost(true));
+        asked
+    });
+    let third = next_send(&mut call, &mut core, &mut now).peer;
+    call.on_attempt(&mut core, now, not_leader(Some(old.id)));
+    assert_eq!(next_send(&mut call, &mut core, &mut now).peer, third, "the old one is avoided");
+    let named_at = now;
+    call.on_attempt(&mut core, now, not_leader(Some(new.id)));
+    assert_eq!(next_send(&mut call, &mut core, &mut now).peer, new);
+    assert_eq!(now, named_at);
+}
