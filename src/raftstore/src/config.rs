@@ -8,6 +8,9 @@
 //! by *its* clock. Both clocks may be off by `clock_drift_percent_max`, in opposite directions.
 //! Hence
 //! `lease_ms <= (election_timeout_ticks - 1.5) * tick_ms * (100 - drift) / (100 + drift)`.
+//!
+//! A shorter lease makes failover faster: the followers of a store that has failed wait only for
+//! its lease, not for their election timeout.
 
 use std::time::Duration;
 
@@ -283,6 +286,17 @@ impl Config {
 
     pub fn lease(&self) -> Duration {
         Duration::from_millis(self.lease_ms)
+    }
+
+    pub(crate) fn election_timeout(&self) -> Duration {
+        self.tick().saturating_mul(self.election_timeout_ticks)
+    }
+
+    /// How long another store's `lease` may last by this store's clock.
+    pub(crate) fn with_drift(&self, lease: Duration) -> Duration {
+        let drift = self.clock_drift_percent_max.min(99);
+        let lease_ms = u64::try_from(lease.as_millis()).unwrap_or(u64::MAX);
+        Duration::from_millis(lease_ms.saturating_mul(100 + drift).div_ceil(100 - drift))
     }
 }
 

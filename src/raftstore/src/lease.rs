@@ -1,7 +1,8 @@
 //! How long a leader may serve reads without asking a quorum.
 //!
 //! A quorum that answered a message sent at time `t` elects no other leader before `t` plus the
-//! election timeout (ensured by check-quorum and pre-vote). So the lease starts when the message
+//! election timeout (ensured by check-quorum and pre-vote), or plus the lease that the leader's
+//! store has announced (`store_liveness.rs`). So the lease starts when the message
 //! was *sent*, by the leader's monotonic clock, and is shorter than that timeout ([`crate::config`]
 //! has the limit). The clock must go on while the process is paused or the machine is suspended
 //! ([`crate::worker::Clock`]), because the followers' clocks do.
@@ -48,6 +49,11 @@ impl Lease {
             self.until = Some(until);
         }
         longer
+    }
+
+    /// Applies to later renewals.
+    pub(crate) fn set_duration(&mut self, duration: Duration) {
+        self.duration = duration;
     }
 
     /// A leader transfer has started.

@@ -87,7 +87,7 @@ pub enum StoreMsg {
     SnapshotInstalled {
         region: RegionId,
     },
-    /// Messages to this store could not be delivered.
+    /// The connection to this store was closed or cannot be made. The store may still run.
     Unreachable {
         store: StoreId,
     },

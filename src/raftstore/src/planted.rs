@@ -109,6 +109,8 @@ pub enum Bug {
     StalledStoreLeads,
     /// Leaders read any number of old entries at once for followers that lag.
     CatchUpWithoutLimit,
+    /// Followers vote as soon as their leader's store is suspected, while it may hold a lease.
+    SuspicionEndsPromise,
 }
 
 impl Bug {
@@ -163,6 +165,7 @@ impl Bug {
         Bug::TombstoneHidesRemoval,
         Bug::StalledStoreLeads,
         Bug::CatchUpWithoutLimit,
+        Bug::SuspicionEndsPromise,
     ];
 }
 

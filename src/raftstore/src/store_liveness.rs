@@ -1,20 +1,68 @@
-//! Which other stores are alive, that is, were heard from within an election timeout.
+//! Which other stores are alive. Any message from a store counts, also a ping.
 //!
-//! Any message from a store counts, also a ping. Hibernated regions rely on the converse: if a
-//! store has been silent for an election timeout, no peer here has heard from a leader on that
-//! store for as long, whether the peer is hibernated or not, and may campaign.
+//! | state | begins | effect |
+//! |---|---|---|
+//! | suspected | its connection fails, or half an election timeout without a message | pings |
+//! | lost | suspected for one lease, and the promise to it has ended | its leaders are replaced |
+//! | silent | an election timeout without a message | the same; regions hibernate without it |
+//!
+//! A failed connection does not prove that a process has ended: it may still serve reads. So each
+//! message renews a *promise* to its store, which lasts as long as a lease that rests on the
+//! message. When a store is lost or silent, no peer here has a part in a lease of that store,
+//! whether the peer is hibernated or not, and it may vote and campaign.
+//!
+//! The promise counts in time. Waiting for an answer counts in ticks, so that a pause of this
+//! process is not taken for a failure of another.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use proto::ids::StoreId;
+
+use crate::config::Config;
+use crate::planted::{Bug, planted};
+use crate::time::Instant;
 
 /// Stores remembered. Clusters are smaller; a hostile sender could name more.
 pub(crate) const STORES_MAX: usize = 4096;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Live,
+    Suspected { since_tick: u64 },
+    Lost,
+    Silent,
+}
+
 #[derive(Clone, Copy, Debug)]
 struct Contact {
     tick: u64,
-    silent: bool,
+    promised_until: Instant,
+    state: State,
+}
+
+impl Contact {
+    fn next_state(&self, tick: u64, now: Instant, config: &Config) -> State {
+        let timeout_ticks = u64::from(config.election_timeout_ticks);
+        match self.state {
+            _ if tick >= self.tick + timeout_ticks => State::Silent,
+            State::Live if tick >= self.tick + timeout_ticks.div_ceil(2) => {
+                State::Suspected { since_tick: tick }
+            }
+            State::Suspected { since_tick } => {
+                let unanswered = tick - since_tick > config.lease_ms.div_ceil(config.tick_ms);
+                let lost = unanswered && now >= self.promised_until;
+                if lost || planted(Bug::SuspicionEndsPromise) { State::Lost } else { self.state }
+            }
+            state => state,
+        }
+    }
+}
+
+/// How long after a message the promise to its store lasts. A store of an earlier version announces
+/// no `lease`, and relies on the election timeout.
+pub(crate) fn promise(lease: Option<Duration>, config: &Config) -> Duration {
+    lease.map_or_else(|| config.election_timeout(), |lease| config.with_drift(lease))
 }
 
 #[derive(Debug, Default)]
@@ -24,37 +72,70 @@ pub(crate) struct StoreLiveness {
 
 impl StoreLiveness {
     /// Notes a message from `store`. Returns whether the store had been silent before, or unknown.
-    pub(crate) fn record_contact(&mut self, store: StoreId, tick: u64) -> bool {
+    pub(crate) fn record_contact(
+        &mut self,
+        store: StoreId,
+        tick: u64,
+        promised_until: Instant,
+    ) -> bool {
         if let Some(contact) = self.stores.get_mut(&store) {
             contact.tick = tick;
-            return std::mem::take(&mut contact.silent);
+            contact.promised_until = contact.promised_until.max(promised_until);
+            return std::mem::replace(&mut contact.state, State::Live) == State::Silent;
         }
         if self.stores.len() < STORES_MAX {
-            self.stores.insert(store, Contact { tick, silent: false });
+            self.stores.insert(store, Contact { tick, promised_until, state: State::Live });
         }
         true
     }
 
-    /// Returns the stores that became silent with this tick: the last message is `timeout_ticks`
-    /// old.
-    pub(crate) fn tick(&mut self, tick: u64, timeout_ticks: u32) -> Vec<StoreId> {
-        let mut silent = Vec::new();
-        for (store, contact) in &mut self.stores {
-            if !contact.silent && tick >= contact.tick + u64::from(timeout_ticks) {
-                contact.silent = true;
-                silent.push(*store);
-            }
+    /// The connection to `store` was closed, or cannot be made.
+    pub(crate) fn suspect(&mut self, store: StoreId, tick: u64) {
+        if let Some(contact) = self.stores.get_mut(&store)
+            && contact.state == State::Live
+        {
+            contact.state = State::Suspected { since_tick: tick };
         }
-        silent
+    }
+
+    /// Returns the stores that became lost or silent with this tick.
+    pub(crate) fn tick(&mut self, tick: u64, now: Instant, config: &Config) -> Vec<StoreId> {
+        let mut failed = Vec::new();
+        for (store, contact) in &mut self.stores {
+            let state = contact.next_state(tick, now, config);
+            if state != contact.state && matches!(state, State::Lost | State::Silent) {
+                failed.push(*store);
+            }
+            contact.state = state;
+        }
+        failed
+    }
+
+    fn state(&self, store: StoreId) -> State {
+        self.stores.get(&store).map_or(State::Silent, |contact| contact.state)
+    }
+
+    pub(crate) fn is_suspected(&self, store: StoreId) -> bool {
+        matches!(self.state(store), State::Suspected { .. })
+    }
+
+    /// Whether a store is lost or silent.
+    pub(crate) fn has_failed(&self, store: StoreId) -> bool {
+        matches!(self.state(store), State::Lost | State::Silent)
     }
 
     /// Whether a store has been silent for an election timeout, or was never heard from.
     pub(crate) fn is_silent(&self, store: StoreId) -> bool {
-        self.stores.get(&store).is_none_or(|contact| contact.silent)
+        self.state(store) == State::Silent
     }
 
+    /// The stores that are not silent.
     pub(crate) fn live(&self) -> impl Iterator<Item = StoreId> + '_ {
-        self.stores.iter().filter(|(_, contact)| !contact.silent).map(|(store, _)| *store)
+        self.stores.keys().copied().filter(|store| !self.is_silent(*store))
+    }
+
+    pub(crate) fn suspected(&self) -> impl Iterator<Item = StoreId> + '_ {
+        self.stores.keys().copied().filter(|store| self.is_suspected(*store))
     }
 
     /// The tick of the last message from a store; 0 if there was none.
@@ -67,25 +148,55 @@ impl StoreLiveness {
 mod tests {
     use super::*;
 
+    const STORE: StoreId = StoreId::new(2);
+
+    fn config() -> Config {
+        Config { lease_ms: 100, ..Config::new(1, StoreId::new(1)) }
+    }
+
+    fn tick(liveness: &mut StoreLiveness, tick: u64, now_ms: u64) -> Vec<StoreId> {
+        liveness.tick(tick, Instant::from_ms(now_ms), &config())
+    }
+
     #[test]
     fn silence_is_reported_once_and_ends_with_a_message() {
-        let (mut liveness, store) = (StoreLiveness::default(), StoreId::from(2));
-        assert!(liveness.is_silent(store), "never heard from");
-        assert!(liveness.record_contact(store, 5));
-        assert!(!liveness.record_contact(store, 6));
-        assert_eq!(liveness.tick(17, 12), []);
-        assert_eq!(liveness.tick(18, 12), [store]);
-        assert_eq!(liveness.tick(19, 12), [], "reported already");
-        assert!(liveness.is_silent(store));
-        assert!(liveness.record_contact(store, 20) && !liveness.is_silent(store));
-        assert_eq!(liveness.last_contact_tick(store), 20);
+        let mut liveness = StoreLiveness::default();
+        assert!(liveness.is_silent(STORE), "never heard from");
+        assert!(liveness.record_contact(STORE, 5, Instant::ZERO));
+        assert!(!liveness.record_contact(STORE, 6, Instant::ZERO));
+        assert_eq!(tick(&mut liveness, 17, 0), []);
+        assert_eq!(tick(&mut liveness, 18, 0), [STORE]);
+        assert_eq!(tick(&mut liveness, 19, 0), [], "reported already");
+        assert!(liveness.is_silent(STORE));
+        assert!(liveness.record_contact(STORE, 20, Instant::ZERO) && !liveness.is_silent(STORE));
+        assert_eq!(liveness.last_contact_tick(STORE), 20);
+    }
+
+    #[test]
+    fn a_store_is_not_lost_before_the_longest_promise_has_ended() {
+        let mut liveness = StoreLiveness::default();
+        for lease_ms in [300, 100] {
+            let promise = promise(Some(Duration::from_millis(lease_ms)), &config());
+            liveness.record_contact(STORE, 0, Instant::ZERO + promise);
+        }
+        liveness.suspect(STORE, 0);
+        assert_eq!(tick(&mut liveness, 7, 366), [], "its clock is 10 % slow, this one 10 % fast");
+        assert_eq!(tick(&mut liveness, 8, 367), [STORE]);
+    }
+
+    #[test]
+    fn a_pause_of_this_process_does_not_count_as_waiting_for_an_answer() {
+        let mut liveness = StoreLiveness::default();
+        liveness.record_contact(STORE, 0, Instant::ZERO);
+        liveness.suspect(STORE, 0);
+        assert_eq!(tick(&mut liveness, 1, 60_000), []);
     }
 
     #[test]
     fn the_number_of_stores_is_bounded() {
         let mut liveness = StoreLiveness::default();
         for id in 1..10_000 {
-            liveness.record_contact(StoreId::from(id), 1);
+            liveness.record_contact(StoreId::from(id), 1, Instant::ZERO);
         }
         assert_eq!(liveness.stores.len(), STORES_MAX);
     }

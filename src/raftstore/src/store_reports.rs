@@ -1,6 +1,7 @@
 //! What stores tell each other about themselves, in the envelope of every message.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use proto::ids::StoreId;
 use proto::raft_serverpb::RaftMessage;
@@ -28,14 +29,21 @@ pub(crate) struct StoreReport {
     pub(crate) stalled: bool,
     /// The newest format of log entries that the store can apply.
     pub(crate) log_format: u32,
+    /// The longest lease that the store holds, and that its election timeout covers; 0 if unknown.
+    pub(crate) lease_ms: u32,
 }
 
 impl StoreReport {
+    pub(crate) fn lease(self) -> Option<Duration> {
+        (self.lease_ms > 0).then(|| Duration::from_millis(self.lease_ms.into()))
+    }
+
     pub(crate) fn write_to(self, message: &mut RaftMessage) {
         message.disk_low = self.disk >= DiskUsage::Low;
         message.disk_full = self.disk >= DiskUsage::Full;
         message.stalled = self.stalled;
         message.log_format = self.log_format;
+        message.lease_ms = self.lease_ms;
     }
 
     fn read_from(message: &RaftMessage) -> StoreReport {
@@ -44,7 +52,12 @@ impl StoreReport {
             (false, true) => DiskUsage::Low,
             (false, false) => DiskUsage::Normal,
         };
-        StoreReport { disk, stalled: message.stalled, log_format: message.log_format }
+        StoreReport {
+            disk,
+            stalled: message.stalled,
+            log_format: message.log_format,
+            lease_ms: message.lease_ms,
+        }
     }
 }
 

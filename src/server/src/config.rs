@@ -61,7 +61,7 @@ pub struct Config {
     /// Ticks between a leader's heartbeats. Default 2, at least 1.
     pub heartbeat_ticks: u32,
     /// Ticks without a leader before an election; randomized in [n, 2n). Default 12, more than
-    /// twice `heartbeat_ticks`.
+    /// twice `heartbeat_ticks`. The leaders of a store that has failed are replaced sooner.
     pub election_ticks: u32,
     /// `lease` or `read-index`. Default `lease`.
     pub reads: Reads,
@@ -291,8 +291,11 @@ impl Config {
             },
             ..raftstore::Config::new(cluster_id, store_id)
         };
-        // The longest lease that these timeouts allow, less 10 % for clock drift.
-        config.lease_ms = config.lease_ms_max() * 9 / 10;
+        // Failover waits for the lease, so it is short: with many regions it is renewed every two
+        // heartbeat intervals. A long election timeout asks for patience, and lengthens it.
+        let lease_ticks =
+            (3 * u64::from(self.heartbeat_ticks)).max(u64::from(self.election_ticks) / 4);
+        config.lease_ms = (lease_ticks * self.tick_ms).min(config.lease_ms_max() * 9 / 10);
         config
     }
 
@@ -345,6 +348,14 @@ mod tests {
     #[test]
     fn defaults_are_valid() {
         assert_eq!(Config::default().validate(), Ok(()));
+    }
+
+    #[test]
+    fn the_lease_follows_the_timeouts() {
+        let lease_ms = |election_ticks| {
+            Config { election_ticks, ..Config::default() }.raftstore(1, StoreId::new(1)).lease_ms
+        };
+        assert_eq!([5, 12, 20, 100].map(lease_ms), [128, 300, 300, 1250]);
     }
 
     #[test]

@@ -47,8 +47,9 @@ const BACKOFF_MIN: Duration = Duration::from_millis(20);
 /// The longest wait between attempts. It is short, so that a restarted store is connected again
 /// within an election timeout.
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
-/// A connection that lasted this long resets the backoff.
-const STABLE_AFTER: Duration = Duration::from_secs(5);
+/// A connection that lasted this long resets the backoff: the next one must be there within a
+/// lease, or the target replaces this store's leaders.
+const STABLE_AFTER: Duration = BACKOFF_MAX;
 
 /// The connection to one target store.
 pub(crate) struct Link {

@@ -67,10 +67,12 @@ pub enum FaultKind {
     /// The wall clock of the scheduler's leader jumps. In some cases the node then crashes and
     /// restarts with the correct time.
     ClockJump,
+    /// The connections of a running leader are closed. They are back at once, or stay cut.
+    CloseConnections,
 }
 
 impl FaultKind {
-    pub const ALL: [FaultKind; 27] = [
+    pub const ALL: [FaultKind; 28] = [
         FaultKind::Isolate,
         FaultKind::Partition,
         FaultKind::OneWay,
@@ -98,6 +100,7 @@ impl FaultKind {
         FaultKind::PauseScheduler,
         FaultKind::IsolateScheduler,
         FaultKind::ClockJump,
+        FaultKind::CloseConnections,
     ];
 }
 
@@ -122,6 +125,8 @@ pub enum Fault {
     Restore(Vec<(usize, usize)>),
     /// Delays all messages of the links for this time.
     Clog(Vec<(usize, usize)>, Nanos),
+    /// Tells all other processes that their connection to this one was closed.
+    Close(usize),
     Crash(usize, Keep),
     Restart(usize),
     Pause(usize),
@@ -152,6 +157,7 @@ impl Fault {
         match self {
             Fault::Cut(_)
             | Fault::Clog(..)
+            | Fault::Close(_)
             | Fault::Crash(..)
             | Fault::Pause(_)
             | Fault::SlowDisk(_, true)
@@ -289,6 +295,15 @@ impl Nemesis {
             FaultKind::PauseScheduler => pause(self.a_node(view), span),
             FaultKind::IsolateScheduler => self.isolate_node(view, span),
             FaultKind::ClockJump => self.clock_jump(view, span),
+            FaultKind::CloseConnections => {
+                let mut plan = if self.rng.chance(700) {
+                    self.isolate(view, leader, span)
+                } else {
+                    Vec::new()
+                };
+                plan.push((self.elections(view, 0, 1), Fault::Close(leader)));
+                plan
+            }
         }
     }
 

@@ -47,8 +47,8 @@ impl SettingsTable for Store {
         Setting {
             name: "election_ticks",
             default: "12",
-            description: "Minimum ticks without a leader before an election; the actual number is \
-                          random, up to twice this",
+            description: "Ticks without a leader before an election; the actual number is random, \
+                          up to twice this, and less if the leader's store has failed",
         },
         Setting {
             name: "reads",

@@ -14,7 +14,7 @@
 //! sends next. A follower that something else than its leader woke tells the leader
 //! (`MsgRegionWakeUp`), and so does one that has not heard from its leader for most of an election
 //! timeout. The leader responds with heartbeats at once, so no follower campaigns against a leader
-//! that is only hibernated. A store that falls silent wakes all regions that it led
+//! that is only hibernated. A store that fails wakes all regions that it led
 //! ([`crate::store_liveness`]), and their peers campaign soon.
 //!
 //! A store that was put back from an older copy may lack a peer that has agreed to hibernate. So
@@ -36,9 +36,6 @@ use crate::config::Config;
 use crate::planted::{Bug, planted};
 use crate::store_reports::DiskUsage;
 use crate::time::Instant;
-
-/// Ticks between the first campaigns of two peers that lost the same leader.
-const CAMPAIGN_STEP_TICKS: u32 = 3;
 
 /// Ticks that a leader waits for the followers' responses: a few heartbeats, but less than an
 /// election timeout.
@@ -297,22 +294,6 @@ impl Peer {
         if self.activity.hibernation.is_asking() {
             self.withdraw_hibernate_request();
         }
-    }
-
-    /// The store of this peer's leader has been silent for an election timeout. The peers that
-    /// could take over campaign one after the other.
-    pub(crate) fn forget_leader(&mut self, context: &Context<'_>) {
-        self.activity.hibernation.wake_to_campaign();
-        let rank = {
-            let voters = self.live_others(context).filter(|peer| peer.role() == PeerRole::Voter);
-            // Another order in each region, so that the stores share the new leaders.
-            let region = self.region.id().get();
-            let order = |peer: u64| peer.wrapping_add(region).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-            let me = order(self.region.me().id);
-            voters.filter(|peer| order(peer.id) < me).count()
-        };
-        self.raft.forget_leader(1 + rank as u32 * CAMPAIGN_STEP_TICKS);
-        self.observe_leadership(context);
     }
 
     /// Requests a region heartbeat. The peers of a hibernated region send nothing, but their stores

@@ -170,6 +170,9 @@ impl Peer {
         if changing || (self.is_merging() && !planted(Bug::SourceServesWhileMerging)) {
             return;
         }
+        // A store with shorter timeouts would vote before a longer lease has ended.
+        let limits = self.region.others().filter_map(|p| context.reports.of(p.store_id).lease());
+        self.leadership.set_lease_duration(limits.fold(context.config.lease(), Ord::min));
         if self.leadership.renew_lease(sent, context.now) {
             self.publish_lease(context);
         }

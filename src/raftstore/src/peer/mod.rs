@@ -15,6 +15,7 @@
 //! | `step` | inputs: messages, results of the applier; the end of a peer |
 //! | `tick` | time, and how often the peer is visited |
 //! | `leadership` | gaining, keeping, transferring and losing it; the lease |
+//! | `failover` | the election after the leader's store has failed |
 //! | `propose`, `read` | client requests |
 //! | `ready`, `send` | outputs: log writes, messages, tasks |
 //! | `conf_change`, `propose_split`, `merge` | changes of the region |
@@ -39,6 +40,7 @@
 mod accept_snapshot;
 mod conf_change;
 mod consistency;
+mod failover;
 mod full_disks;
 mod hibernate;
 mod leadership;
@@ -65,4 +67,4 @@ pub use self::open::PeerOpenError;
 pub(crate) use self::propose::refused;
 pub(crate) use self::ready::AwaitedEvents;
 pub(crate) use self::send::{FastPath, is_first_message};
-pub(crate) use self::state::{Context, Peer};
+pub(crate) use self::state::{Context, Peer, entry_bytes};

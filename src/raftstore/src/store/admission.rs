@@ -63,7 +63,12 @@ impl Store {
         }
         let (from, term) = (message.from, message.term);
         let by_leader = |peer: &Peer| peer.follows(from, term);
+        let pre_vote =
+            matches!(message.body, MessageBody::RequestPreVote(_)).then(|| message.clone());
         let outcome = self.visit(region, by_leader, |peer, context| peer.step(message, context));
+        if let (Some(pre_vote), Some(Ok(()))) = (pre_vote, &outcome) {
+            self.after_pre_vote(region, pre_vote);
+        }
         outcome.map_or(Ok(()), |outcome| self.check_step(region, outcome))
     }
 

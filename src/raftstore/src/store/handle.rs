@@ -3,10 +3,10 @@
 use proto::ids::{PeerId, RegionId, StoreId};
 use proto::metapb;
 
-use super::state::{Drain, Store};
+use super::state::{ClientRequest, Drain, Store};
 use crate::apply::{ApplyResult, Effect, SnapshotReady};
 use crate::error::RegionError;
-use crate::msg::{AdminRequest, ReadRequest, RequestHeader, StoreMsg, WriteRequest};
+use crate::msg::{AdminRequest, RequestHeader, StoreMsg};
 use crate::peer::Peer;
 use crate::ready::Outbox;
 use crate::reply::Reply;
@@ -22,8 +22,8 @@ impl Store {
         match msg {
             StoreMsg::Tick => self.on_tick(),
             StoreMsg::Raft(message) => self.on_raft(message),
-            StoreMsg::Write(write) => self.on_write(write),
-            StoreMsg::Read(read) => self.on_read(read),
+            StoreMsg::Write(write) => self.on_request(ClientRequest::Write(write)),
+            StoreMsg::Read(read) => self.on_request(ClientRequest::Read(read)),
             StoreMsg::Persisted { number } => self.on_persisted(number),
             StoreMsg::WriteFailed { reason } => self.poison(reason),
             StoreMsg::DiskUsage(usage) => self.on_disk_usage(usage),
@@ -70,26 +70,21 @@ impl Store {
         self.share_entry_cache();
         self.tick_awake();
         self.tick_hibernated();
+        self.tick_failover();
         self.drive_merges();
         self.expire_sessions();
     }
 
-    fn on_write(&mut self, write: WriteRequest) {
-        let region = write.header.region;
+    pub(super) fn queue_request(&mut self, request: ClientRequest) {
+        let region = request.header().region;
         if !self.peers.contains(region) {
-            let error = self.no_peer(&write.header);
-            return write.reply.fail(error);
+            let error = self.no_peer(request.header());
+            return request.fail(error);
         }
-        self.with_peer(region, |peer, context| peer.queue_write(write, context));
-    }
-
-    fn on_read(&mut self, read: ReadRequest) {
-        let region = read.header.region;
-        if !self.peers.contains(region) {
-            let error = self.no_peer(&read.header);
-            return read.reply.fail(error);
-        }
-        self.with_peer(region, |peer, context| peer.queue_read(read, context));
+        self.with_peer(region, |peer, context| match request {
+            ClientRequest::Read(read) => peer.queue_read(read, context),
+            ClientRequest::Write(write) => peer.queue_write(write, context),
+        });
     }
 
     /// The error for a region without a peer on this store. The store is checked first: a client
@@ -200,6 +195,7 @@ impl Store {
     /// messages at once.
     fn on_unreachable(&mut self, store: StoreId) {
         let tick = self.env.clock.count();
+        self.env.liveness.suspect(store, tick);
         let period = u64::from(self.env.config.unreachable_report_ticks);
         let last = self.unreachable.get(&store);
         if last.is_some_and(|last| tick < last + period) {
@@ -278,6 +274,7 @@ impl Store {
         for peer in self.peers.values_mut() {
             peer.fail_all(&error);
         }
+        self.failover.requests.fail_all(&error);
         for reply in self.log_writes.abandon() {
             reply.fail(error.clone());
         }

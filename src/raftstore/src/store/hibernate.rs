@@ -18,6 +18,7 @@ use crate::peer::HibernateInfo;
 use crate::planted::{Bug, planted};
 use crate::ready::between_stores;
 use crate::status::DropReason;
+use crate::store_liveness::promise;
 
 /// Reports that are requested all at once are spread over this many ticks.
 const REPORT_SPREAD_TICKS: u64 = 20;
@@ -114,7 +115,7 @@ impl Store {
         }
     }
 
-    /// Does the periodic work for hibernated peers, and notices silent stores.
+    /// Does the periodic work for hibernated peers.
     pub(super) fn tick_hibernated(&mut self) {
         let tick = self.env.clock.count();
         let periods = (self.report_period(true), self.report_period(false));
@@ -127,12 +128,6 @@ impl Store {
         if tick.is_multiple_of(self.env.config.heartbeat_ticks.into()) {
             self.ping_stores();
         }
-        let timeout_ticks = self.env.config.election_timeout_ticks;
-        for store in self.env.liveness.tick(tick, timeout_ticks) {
-            if !planted(Bug::StoreFailureWakesNoPeer) {
-                self.on_silent_store(store);
-            }
-        }
     }
 
     /// Whether so many peers are awake that quiet ones are visited less often.
@@ -144,6 +139,10 @@ impl Store {
     fn ping_stores(&mut self) {
         let live = self.env.liveness.live().filter(|_| self.has_many_regions());
         let stores: BTreeSet<StoreId> = self.activity.sharing().chain(live).collect();
+        self.send_pings(stores);
+    }
+
+    pub(super) fn send_pings(&mut self, stores: BTreeSet<StoreId>) {
         for store in stores {
             let ping = self.ping(store, PING);
             self.output.outbox.push(ping);
@@ -158,23 +157,12 @@ impl Store {
         }
     }
 
-    /// A store has been silent for an election timeout: the peers here give up the leaders on that
-    /// store.
-    fn on_silent_store(&mut self, store: StoreId) {
-        let mut led = self.activity.led_by(store);
-        led.extend(self.activity.awake().filter(|region| {
-            self.peers.get(*region).is_some_and(|peer| peer.leader_store() == Some(store))
-        }));
-        for region in led {
-            self.with_peer(region, |peer, context| peer.forget_leader(context));
-        }
-    }
-
     /// A store was heard from. If it had been silent, the regions that hibernated without it bring
     /// its peers up to date.
     pub(super) fn on_store_contact(&mut self, store: StoreId) {
         let tick = self.env.clock.count();
-        if self.env.liveness.record_contact(store, tick) {
+        let promise = promise(self.env.reports.of(store.get()).lease(), &self.env.config);
+        if self.env.liveness.record_contact(store, tick, self.env.now + promise) {
             for region in self.activity.without(store) {
                 self.wake(region, false);
             }

@@ -21,6 +21,7 @@
 //! | `admin`, `split_peers`, `merge`, `scans` | admin commands and what follows from them |
 //! | `creation`, `stale`, `destroy` | peers: created by a message, found to be removed, destroyed |
 //! | `hibernate` | ticks, and idle regions |
+//! | `failover` | another store fails: pings, elections, requests that wait for a leader |
 //! | `overload` | a disk or an applier that cannot keep up |
 //! | `session_expiry` | sessions that are no longer used |
 //! | `status` | reports to operators and tests |
@@ -48,6 +49,7 @@ mod admission;
 mod compact_messages;
 mod creation;
 mod destroy;
+mod failover;
 mod handle;
 mod hibernate;
 mod ident;

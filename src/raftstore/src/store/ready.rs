@@ -27,6 +27,7 @@ impl Store {
         if self.poisoned.is_some() {
             return StoreReady { poisoned: self.poisoned.clone(), ..StoreReady::default() };
         }
+        self.release_requests();
         let mut out = self.begin_ready();
         let mut requests = PeerRequests::default();
         // Prefetching the memory of the next peers has no measurable effect.

@@ -4,6 +4,7 @@ use proto::ids::PeerId;
 use raftstore::{RequestHeader, StoreMsg, StoreStatus};
 
 use super::cluster::{Cluster, Slot};
+use super::failover::kill_first;
 use super::key_space::region;
 
 const REGIONS: u64 = 400;
@@ -72,6 +73,21 @@ fn regions_of_a_lost_store_get_new_leaders_and_the_others_stay_hibernated() {
     cluster.restart(1);
     cluster.tick(200);
     assert!((1..=3).all(|store| status(&cluster, store).hibernated as u64 == REGIONS));
+}
+
+#[test]
+fn the_elections_of_a_killed_store_share_one_tick_and_a_few_log_writes() {
+    let mut cluster = all_hibernated(REGIONS);
+    let led = |cluster: &Cluster| leads(cluster, 2) + leads(cluster, 3);
+    let (before, log_writes) = (led(&cluster), status(&cluster, 2).counters.log_writes);
+    kill_first(&mut cluster);
+    let ticks = (1..cluster.config.election_timeout_ticks).find(|_| {
+        cluster.tick(1);
+        led(&cluster) > before
+    });
+    assert_eq!(led(&cluster), REGIONS as usize, "after {ticks:?} ticks");
+    let log_writes = status(&cluster, 2).counters.log_writes - log_writes;
+    assert!(log_writes <= 6, "{log_writes} log writes");
 }
 
 #[test]

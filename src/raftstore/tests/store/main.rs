@@ -9,6 +9,7 @@ mod column_families;
 mod compact_messages;
 mod consistency;
 mod creation;
+mod failover;
 mod faults;
 mod full_disks;
 mod hibernate;

@@ -43,6 +43,7 @@ impl Cluster {
             Fault::Clog(links, span) => {
                 links.into_iter().for_each(|(from, to)| self.network.clog(from, to, now + span));
             }
+            Fault::Close(store) => self.close_connections(store),
             Fault::Crash(store, keep) => self.crash(store, keep),
             Fault::Restart(store) => self.start(store)?,
             Fault::Pause(store) => self.processes[store].paused = self.processes[store].is_up(),
@@ -112,6 +113,16 @@ impl Cluster {
         for event in process.end(kept) {
             self.on_undeliverable(event);
         }
+        // A machine that loses power closes nothing.
+        if keep != Keep::None {
+            self.close_connections(store);
+        }
+    }
+
+    fn close_connections(&mut self, store: usize) {
+        for other in (0..self.processes.len()).filter(|other| *other != store) {
+            self.schedule(other, Nanos::millis(2), StoreEvent::Unreachable(store));
+        }
     }
 
     /// Stops a store that cannot write any more, and restarts it later from its disk.
@@ -164,7 +175,10 @@ impl Cluster {
         // Allocating timestamps requires a lease, whatever read mode the stores use.
         let reads = if is_scheduler_node { ReadMode::Lease } else { self.store_config.reads };
         let process = &mut self.processes[store];
+        let is_mixed = self.config.mixed_leases && !is_scheduler_node;
+        let divisor = if is_mixed { 1 + (store as u64 + process.incarnation) % 4 } else { 1 };
         let config = Config {
+            lease_ms: self.store_config.lease_ms.div_ceil(divisor),
             hibernate_ticks,
             reads,
             cluster_id,
@@ -281,6 +295,7 @@ fn fault_number(fault: &Fault) -> u64 {
         Fault::Restore(links) => 0x100 + links.len() as u64,
         Fault::Clog(links, span) => 0x200 + links.len() as u64 + span.0,
         Fault::Crash(store, keep) => 0x300 + 16 * *store as u64 + *keep as u64,
+        Fault::Close(store) => 0x1000 + *store as u64,
         Fault::Restart(store) => 0x400 + *store as u64,
         Fault::Pause(store) => 0x500 + *store as u64,
         Fault::Resume(store) => 0x600 + *store as u64,

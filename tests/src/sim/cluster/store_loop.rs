@@ -232,11 +232,14 @@ impl Cluster {
         }
     }
 
-    fn send(&mut self, from: usize, message: RaftMessage) -> Result<(), Failure> {
+    fn send(&mut self, from: usize, mut message: RaftMessage) -> Result<(), Failure> {
         let to = store_index(message.to_peer.as_ref().map_or(0, |peer| peer.store_id));
         if to >= self.processes.len() || to == from {
             let what = format!("store {} sends to store {}: {message:?}", from + 1, to + 1);
             return Err(Failure::new("I16 message to an invalid store", what));
+        }
+        if self.config.mixed_leases && (from == 0 || to == 0) {
+            message.lease_ms = 0;
         }
         let arrivals = self.network.deliveries(self.queue.now(), from, to);
         if arrivals.is_empty() && self.network.is_cut(from, to) && self.process_rng.chance(50) {

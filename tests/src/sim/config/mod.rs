@@ -108,6 +108,9 @@ pub struct SimConfig {
     pub disk: DiskConfig,
     /// Time for which a store loop does nothing else when it reads a value from the engine.
     pub engine_read: Nanos,
+    /// Stores have leases of different lengths, which change with each start. The first store
+    /// neither announces its lease nor learns those of others, like an earlier version.
+    pub mixed_leases: bool,
     /// Largest clock drift, in parts per million.
     pub drift_ppm_max: u64,
     /// Mean duration of an apply batch.
@@ -188,6 +191,7 @@ impl SimConfig {
             network: NetworkConfig::HEALTHY,
             disk: DiskConfig::HEALTHY,
             engine_read: Nanos::ZERO,
+            mixed_leases: false,
             drift_ppm_max: 0,
             apply_mean: Nanos::micros(50),
             faults: Vec::new(),
@@ -261,6 +265,7 @@ impl SimConfig {
             merge_timeout_ticks: election_timeout_ticks * *rng.pick(&[2, 5, 10]),
             balance: rng.chance(500),
             merge_small: rng.chance(250),
+            mixed_leases: rng.chance(400),
             fault_phase: election.times(150).max(Nanos::secs(10)).min(Nanos::secs(60)),
             txn: TxnConfig::none(),
         }

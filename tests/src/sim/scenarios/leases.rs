@@ -1,7 +1,7 @@
 //! Scenarios in which an election comes as early as possible after the renewal of a lease.
 
 use super::script::{LEFT, Result, Scenario, TICK};
-use crate::sim::faults::Keep;
+use crate::sim::faults::{Fault, Keep};
 use crate::sim::run::Run;
 use crate::sim::time::Nanos;
 use proto::eraftpb::MessageType::MsgRequestPreVote;
@@ -25,7 +25,23 @@ pub(super) const ALL: &[Scenario] = &[
         configure: |_| {},
         script: late_heartbeat_responses,
     },
+    Scenario {
+        name: "closed-connections",
+        exposes: &["SuspicionEndsPromise"],
+        configure: |config| config.drift_ppm_max = 100_000,
+        script: closed_connections,
+    },
 ];
+
+/// The connections of a leader are closed just after it has renewed its lease, and it goes on.
+fn closed_connections(run: &mut Run) -> Result {
+    run.put(0, LEFT);
+    run.finish_calls()?;
+    run.cluster.partition(&[0], &[1, 2]);
+    run.cluster.inject(Fault::Close(0))?;
+    run.await_new_leader()?;
+    run.run_for(TICK)
+}
 
 /// The last acknowledgements reach a partitioned leader shortly before the others campaign.
 fn late_acknowledgements(run: &mut Run) -> Result {

@@ -68,6 +68,12 @@ impl Leadership {
         }
     }
 
+    pub(crate) fn set_lease_duration(&mut self, duration: Duration) {
+        if let Some(lease) = &mut self.lease {
+            lease.set_duration(duration);
+        }
+    }
+
     /// Extends the lease after a quorum has confirmed a message sent at `sent`. Returns whether it
     /// became longer.
     pub(crate) fn renew_lease(&mut self, sent: Instant, now: Instant) -> bool {

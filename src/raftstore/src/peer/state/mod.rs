@@ -24,7 +24,8 @@ pub(super) use self::log::compact_index;
 pub(super) use self::lost_entries::LostEntries;
 pub(super) use self::members::Ask;
 pub(super) use self::region::RegionState;
-pub(super) use self::requests::{MergedWrites, entry_bytes};
+pub(super) use self::requests::MergedWrites;
+pub(crate) use self::requests::entry_bytes;
 pub(super) use self::stats::{Amount, Mismatch, SizeRequest, Verdict};
 
 use self::activity::Activity;

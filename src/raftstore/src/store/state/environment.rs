@@ -53,7 +53,10 @@ impl Environment {
     /// What this store tells the others.
     pub(crate) fn report(&self) -> StoreReport {
         let stalled = self.log_stalled || self.apply_stalled;
-        StoreReport { disk: self.disk, stalled, log_format: LOG_FORMAT }
+        // A store that reads without leases may have any `lease_ms`.
+        let lease_ms = self.config.lease_ms.min(self.config.lease_ms_max());
+        let lease_ms = u32::try_from(lease_ms).unwrap_or(0);
+        StoreReport { disk: self.disk, stalled, log_format: LOG_FORMAT, lease_ms }
     }
 
     /// What a peer needs for one step.

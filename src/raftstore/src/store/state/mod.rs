@@ -5,6 +5,7 @@ mod deferred_messages;
 mod destroy_queue;
 mod early_messages;
 mod environment;
+mod failover;
 mod merges;
 mod output;
 mod peer_activity;
@@ -23,11 +24,13 @@ use proto::ids::{PeerId, RegionId, StoreId};
 pub(super) use self::deferred_messages::{DeferredMessages, Handled};
 pub(super) use self::destroy_queue::{DestroyQueue, Tombstone};
 pub(super) use self::environment::Environment;
+pub(super) use self::failover::ClientRequest;
 pub(super) use self::merges::{AwaitedSource, Merges};
 pub(super) use self::peers::{DirtyPeers, Peers};
 pub(super) use self::pending_peers::PendingPeer;
 
 use self::early_messages::EarlyMessages;
+use self::failover::Failover;
 use self::output::PendingOutput;
 use self::peer_activity::PeerActivity;
 use self::pending_peers::PendingPeers;
@@ -50,6 +53,7 @@ pub struct Store {
     pub(super) destroy_queue: DestroyQueue,
     pub(super) merges: Merges,
     pub(super) session_rounds: SessionRounds,
+    pub(super) failover: Failover,
     pub(super) fence: Fence,
     pub(super) early_messages: EarlyMessages,
     pub(super) log_writes: LogWrites,
@@ -91,6 +95,7 @@ impl Store {
             destroy_queue: DestroyQueue::default(),
             merges: Merges::default(),
             session_rounds: SessionRounds::default(),
+            failover: Failover::default(),
             fence: Fence::default(),
             early_messages: EarlyMessages::default(),
             log_writes: LogWrites::default(),

@@ -1,0 +1,118 @@
+//! Replacing the leaders of a store that has failed ([`crate::store_liveness`]).
+//!
+//! All regions give up their leader in the same tick, so their elections share each log write and
+//! each batch of messages. Meanwhile requests wait here: the answer "not leader" could name only
+//! the failed store, and the client would have to poll.
+//!
+//! Tests: `tests/store/failover.rs`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use proto::ids::{RegionId, StoreId};
+
+use super::state::{ClientRequest, Drain, Store};
+use crate::planted::{Bug, planted};
+
+/// The longest wait of a request for a leader: half of what clients give an attempt by default.
+const REQUEST_WAIT_MAX: Duration = Duration::from_secs(1);
+
+impl Store {
+    pub(super) fn tick_failover(&mut self) {
+        let tick = self.env.clock.count();
+        self.failover.elections.retain(|_, until| tick < *until);
+        for store in self.env.liveness.tick(tick, self.env.now, &self.env.config) {
+            if !planted(Bug::StoreFailureWakesNoPeer) {
+                self.replace_leaders(store);
+            }
+        }
+        let mut pre_votes = std::mem::take(&mut self.failover.pre_votes);
+        pre_votes.retain(|region, _| self.suspects_leader(*region));
+        self.failover.pre_votes = pre_votes;
+        self.ping_suspected();
+    }
+
+    /// Pings the suspected stores that lead regions here, and the other stores of these regions.
+    /// Followers exchange no messages otherwise, and an election needs to know which are alive.
+    fn ping_suspected(&mut self) {
+        let mut stores = BTreeSet::new();
+        for store in self.env.liveness.suspected() {
+            for peer in self.led_by(store).into_iter().filter_map(|id| self.peers.get(id)) {
+                stores.extend(peer.region().peers.iter().map(|peer| StoreId::from(peer.store_id)));
+            }
+        }
+        stores.remove(&self.env.config.store_id);
+        self.send_pings(stores);
+    }
+
+    fn led_by(&self, store: StoreId) -> Vec<RegionId> {
+        let mut led = self.activity.led_by(store);
+        led.extend(self.activity.awake().filter(|id| self.leader_store(*id) == Some(store)));
+        led
+    }
+
+    fn leader_store(&self, region: RegionId) -> Option<StoreId> {
+        self.peers.get(region)?.leader_store()
+    }
+
+    fn suspects_leader(&self, region: RegionId) -> bool {
+        self.leader_store(region).is_some_and(|store| self.env.liveness.is_suspected(store))
+    }
+
+    fn replace_leaders(&mut self, store: StoreId) {
+        let until = self.env.clock.count() + u64::from(self.env.config.election_timeout_ticks);
+        for region in self.led_by(store) {
+            self.failover.elections.insert(region, until);
+            let pre_vote = self.failover.pre_votes.remove(&region);
+            self.with_peer(region, |peer, context| peer.forget_leader(pre_vote, context));
+        }
+    }
+
+    /// A peer has stepped a request for a pre-vote. The promises of two followers end at different
+    /// times, so a request that was too early is stepped again when the promise here has ended.
+    pub(super) fn after_pre_vote(&mut self, region: RegionId, pre_vote: raft::Message) {
+        if self.suspects_leader(region) {
+            self.failover.pre_votes.insert(region, pre_vote);
+        } else if self.failover.elections.contains_key(&region) {
+            self.with_peer(region, |peer, context| peer.campaign_if_ahead(&pre_vote, context));
+        }
+    }
+
+    /// Whether the region may be about to get a new leader.
+    fn awaits_leader(&self, region: RegionId) -> bool {
+        let Some(peer) = self.peers.get(region) else { return false };
+        if peer.is_leader() || self.drain != Drain::No {
+            return false;
+        }
+        match peer.leader_store() {
+            Some(store) => self.env.liveness.is_suspected(store),
+            None => self.failover.elections.contains_key(&region),
+        }
+    }
+
+    pub(super) fn on_request(&mut self, request: ClientRequest) {
+        let header = request.header();
+        // A request for one term cannot succeed in the next.
+        if header.term.is_none()
+            && self.awaits_leader(header.region)
+            && self.failover.requests.has_room(&request)
+        {
+            self.failover.requests.push(request, self.env.now);
+        } else {
+            self.queue_request(request);
+        }
+    }
+
+    /// Passes on the requests whose wait is over. Their peer serves them or names the leader.
+    pub(super) fn release_requests(&mut self) {
+        let wait_max = self.env.config.election_timeout().min(REQUEST_WAIT_MAX);
+        let due = self.failover.requests.regions().filter(|(region, since)| {
+            self.env.now.since(*since) >= wait_max || !self.awaits_leader(*region)
+        });
+        for (region, _) in due.collect::<Vec<_>>() {
+            for request in self.failover.requests.take(region) {
+                self.queue_request(request);
+            }
+        }
+    }
+}

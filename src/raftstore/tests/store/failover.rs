@@ -1,0 +1,219 @@
+//! The leader's store fails, or only seems to: when the others elect a leader, and what becomes of
+//! requests meanwhile.
+
+use raftstore::command::WriteResult;
+use raftstore::{RegionError, StoreMsg};
+
+use super::cluster::{Cluster, put};
+
+const ELECTION_TICKS: usize = 20;
+/// A lease of 300 ms with the allowed clock drift.
+const PROMISE_TICKS: usize = 8;
+
+/// Store 1 leads and has just renewed its lease. The followers have long sent each other nothing.
+fn serving() -> Cluster {
+    let mut cluster = Cluster::led_by_with(1, |config| {
+        (config.election_timeout_ticks, config.lease_ms) = (ELECTION_TICKS as u32, 300);
+    });
+    cluster.tick(ELECTION_TICKS);
+    cluster.put(1, "k", "v");
+    cluster
+}
+
+fn close_connections(cluster: &mut Cluster) {
+    for store in [2, 3] {
+        cluster.send(store, StoreMsg::Unreachable { store: 1.into() });
+    }
+}
+
+pub(crate) fn kill_first(cluster: &mut Cluster) {
+    cluster.crash(1);
+    close_connections(cluster);
+}
+
+/// Cuts off store 1, which goes on running. Returns the ticks until another store leads.
+fn disconnect_first(cluster: &mut Cluster) -> usize {
+    cluster.isolate(1);
+    close_connections(cluster);
+    ticks_to_new_leader(cluster)
+}
+
+fn ticks_to_new_leader(cluster: &mut Cluster) -> usize {
+    let ticks = (1..100).find(|_| {
+        cluster.tick(1);
+        (2..=3).any(|store| cluster.status(store).raft.role == raft::Role::Leader)
+    });
+    assert_eq!(cluster.lease_read(1, "k"), None, "two leaders serve");
+    ticks.expect("another store leads")
+}
+
+/// Restarts store 1 with other settings, and makes it the leader again.
+fn reconfigure_first(cluster: &mut Cluster, election_ticks: u32, lease_ms: u64) {
+    cluster.move_lead(2);
+    (cluster.config.election_timeout_ticks, cluster.config.lease_ms) = (election_ticks, lease_ms);
+    cluster.crash(1);
+    cluster.restart(1);
+    cluster.tick(4);
+    cluster.move_lead(1);
+    cluster.put(1, "k", "v");
+    assert!(cluster.lease_read(1, "k").is_some());
+}
+
+#[test]
+fn after_a_closed_connection_a_leader_is_elected_when_the_promise_ends() {
+    assert_eq!(disconnect_first(&mut serving()), PROMISE_TICKS);
+}
+
+#[cfg(feature = "planted")]
+#[test]
+#[should_panic(expected = "two leaders serve")]
+fn votes_before_the_promise_ends_allow_stale_reads() {
+    let mut cluster = serving();
+    // The followers learn of each other, so that they do not split the votes.
+    close_connections(&mut cluster);
+    cluster.tick(1);
+    let _bug = super::planted::Planted::new(raftstore::planted::Bug::SuspicionEndsPromise);
+    disconnect_first(&mut cluster);
+}
+
+#[test]
+fn a_store_that_answers_no_ping_for_a_lease_is_replaced() {
+    let mut cluster = serving();
+    cluster.isolate(1);
+    assert_eq!(ticks_to_new_leader(&mut cluster), ELECTION_TICKS / 2 + 7);
+}
+
+#[test]
+fn a_follower_that_heard_the_leader_later_keeps_its_promise_and_loses_no_time() {
+    for (early, is_behind) in [(2, false), (3, false), (2, true), (3, true)] {
+        let mut cluster = serving();
+        cluster.blocked_links.insert((1, early));
+        cluster.send(early, StoreMsg::Unreachable { store: 1.into() });
+        cluster.tick(5);
+        if is_behind {
+            cluster.put(1, "k", "w");
+        }
+        cluster.ask_read(1);
+        cluster.settle();
+        assert_eq!(disconnect_first(&mut cluster), PROMISE_TICKS, "{early} {is_behind}");
+    }
+}
+
+#[test]
+fn a_candidate_with_a_shorter_log_costs_no_time() {
+    for behind in [2, 3] {
+        let mut cluster = serving();
+        cluster.blocked_links.insert((1, behind));
+        cluster.put(1, "k", "w");
+        assert_eq!(disconnect_first(&mut cluster), PROMISE_TICKS);
+    }
+}
+
+#[test]
+fn a_restarted_follower_waits_for_the_election_timeout() {
+    let mut cluster = serving();
+    cluster.isolate(1);
+    cluster.crash(2);
+    cluster.restart(2);
+    assert!(disconnect_first(&mut cluster) >= ELECTION_TICKS);
+}
+
+#[test]
+fn a_leader_that_announces_no_lease_gets_the_election_timeout() {
+    let mut cluster = serving();
+    cluster.earlier_version = Some(1);
+    cluster.put(1, "k", "v");
+    assert_eq!(disconnect_first(&mut cluster), ELECTION_TICKS + 1);
+}
+
+#[test]
+fn followers_wait_for_the_longer_lease_of_their_leader() {
+    let mut cluster = serving();
+    reconfigure_first(&mut cluster, 20, 600);
+    assert_eq!(disconnect_first(&mut cluster), 15);
+}
+
+#[test]
+fn a_lease_does_not_outlast_the_shorter_election_timeout_of_the_followers() {
+    let mut cluster = serving();
+    reconfigure_first(&mut cluster, 100, 4000);
+    assert_eq!(disconnect_first(&mut cluster), ELECTION_TICKS + 1);
+}
+
+#[test]
+fn reconnections_and_short_stalls_cause_no_election() {
+    for idle_ticks in [0, 100] {
+        let mut cluster = serving();
+        let term = cluster.status(1).raft.term;
+        for (closes, ticks) in [(true, 0), (true, 4), (false, 13)] {
+            cluster.put(1, "k", "v");
+            cluster.tick(idle_ticks);
+            cluster.node(1).down = true;
+            if closes {
+                close_connections(&mut cluster);
+            }
+            cluster.tick(ticks);
+            cluster.node(1).down = false;
+            cluster.tick(ELECTION_TICKS);
+            assert_eq!(cluster.status(2).raft.term, term);
+            assert_eq!(cluster.status(2).hibernating, idle_ticks > 0);
+        }
+    }
+}
+
+fn named_leader<T>(outcome: Option<Result<T, RegionError>>) -> Option<u64> {
+    match outcome.expect("answered").err() {
+        Some(RegionError::NotLeader { leader, .. }) => leader.map(|peer| peer.store_id),
+        other => panic!("expected `NotLeader`, got {other:?}"),
+    }
+}
+
+#[test]
+fn requests_wait_and_are_served_or_told_the_new_leader() {
+    let mut cluster = serving();
+    kill_first(&mut cluster);
+    let asked =
+        [2, 3].map(|store| (store, cluster.write(store, put("k", "w")), cluster.ask_read(store)));
+    cluster.tick(PROMISE_TICKS);
+    let leader = cluster.leader();
+    for (store, write, read) in asked {
+        if store == leader {
+            assert_eq!(write.take(), Some(Ok(WriteResult::Applied)));
+            assert!(matches!(read.take(), Some(Ok(_))));
+        } else {
+            assert_eq!([named_leader(write.take()), named_leader(read.take())], [Some(leader); 2]);
+        }
+    }
+}
+
+#[test]
+fn the_wait_ends_when_the_leader_answers_or_the_store_stops() {
+    let mut cluster = serving();
+    close_connections(&mut cluster);
+    let read = cluster.ask_read(2);
+    cluster.tick(1);
+    assert_eq!(named_leader(read.take()), Some(1));
+    kill_first(&mut cluster);
+    let [drained, failed] = [2, 3].map(|store| cluster.ask_read(store));
+    cluster.send(2, StoreMsg::Drain);
+    cluster.send(3, StoreMsg::WriteFailed { reason: "the disk is gone".to_owned() });
+    cluster.settle();
+    assert_eq!(named_leader(drained.take()), Some(1));
+    assert!(matches!(failed.take(), Some(Err(RegionError::StoreStopped { .. }))));
+}
+
+#[test]
+fn without_a_majority_the_wait_is_bounded_in_time_and_memory() {
+    let mut cluster = serving();
+    kill_first(&mut cluster);
+    cluster.crash(3);
+    let value = "v".repeat(3 << 20);
+    let [first, _, third] = [(); 3].map(|()| cluster.write(2, put("k", &value)));
+    assert_eq!(named_leader(third.take()), Some(1));
+    cluster.tick(ELECTION_TICKS - 1);
+    assert_eq!(first.take(), None);
+    cluster.tick(1);
+    assert_eq!(named_leader(first.take()), None);
+    cluster.tick(PROMISE_TICKS);
+    assert_eq!(named_leader(cluster.ask_read(2).take()), None, "no leader is expected any more");
+}
