@@ -40,6 +40,22 @@ pub(crate) fn security(options: &GlobalOptions) -> Result<Security, Failure> {
     Ok(Security::load(config)?)
 }
 
+/// Writes the playground that would be found now into the options, so that later connections do
+/// not go to one that is started meanwhile.
+pub(crate) fn pin_playground(options: &mut GlobalOptions) {
+    let found = options.endpoints.is_empty().then(playground_registry::newest_running);
+    let Some(playground) = found.flatten() else { return };
+    options.endpoints = playground.endpoints;
+    if let Some(dir) = playground.certificates
+        && let (None, None, None) = (&options.ca_path, &options.cert_path, &options.key_path)
+    {
+        let files = certificates::config(&dir, "admin");
+        [options.ca_path, options.cert_path, options.key_path] =
+            [files.ca_path, files.cert_path, files.key_path]
+                .map(|path| Some(path.display().to_string()));
+    }
+}
+
 /// What the user can do if no scheduler answers at the addresses from [`discover`]. A frequent
 /// cause is that only a store is running, such as one started with `--standalone`.
 pub(crate) async fn advice(given: &[String], security: &Security) -> String {

@@ -46,8 +46,9 @@ pub(super) struct Input {
 }
 
 impl Input {
-    pub(super) fn open(completion: Completion) -> Result<Input, Failure> {
-        let (cancel, history_file) = (CancelKey::default(), history_file());
+    pub(super) fn open(completion: Completion, is_script: bool) -> Result<Input, Failure> {
+        let cancel = CancelKey::default();
+        let history_file = if is_script { None } else { history_file() };
         let mut editor = editor(Some(completion), &cancel)?;
         if let Some(path) = &history_file {
             // The file does not exist before the first session.
@@ -80,12 +81,17 @@ impl Input {
         }
     }
 
-    /// Drops the lines that wait, as the terminal drops its own at Ctrl-C.
-    pub(super) fn discard_pending(&self) -> Result<(), Failure> {
+    /// Drops the rest of a pasted block.
+    pub(super) fn discard_pasted(&self) {
         let count = self.pasted.take().iter().filter(|line| !line.trim().is_empty()).count();
         if count > 0 {
             note(&format!("pasted lines that were not run: {count}"));
         }
+    }
+
+    /// Drops the lines that wait, as the terminal drops its own at Ctrl-C.
+    pub(super) fn discard_pending(&self) -> Result<(), Failure> {
+        self.discard_pasted();
         // An editor cannot be made to drop what it has read ahead.
         let mut old = self.editor.borrow_mut();
         let mut new = editor(old.helper().cloned(), &self.cancel)?;

@@ -4,21 +4,24 @@
 //! and `exit`. Lines that are typed ahead or pasted run one after the other. Ctrl-C cancels the
 //! running command and the lines that wait, or clears the line; Ctrl-D exits. Ctrl-C ends a script
 //! on stdin. The history file is readable only by the user (mode 0600); lines that begin with a
-//! space are not recorded.
+//! space, and scripts, are not recorded.
 //!
 //! `begin` opens a transaction, which the prompt shows until it ends. If it is still open at exit,
-//! it is rolled back.
+//! it is rolled back. So it is at `commit` if one of its writes has failed and was not repeated.
 
 mod complete;
 mod help;
 mod input;
 
+use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write};
 use std::rc::Rc;
 use std::time::Instant;
 
-use clap::{CommandFactory, FromArgMatches, Parser};
+use clap::parser::ValueSource;
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser};
 use futures::FutureExt;
+use security::host_port;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -27,10 +30,10 @@ use crate::failure::Failure;
 use crate::interrupt::exit_if_blocked;
 use crate::options::GlobalOptions;
 use crate::output::note;
-use crate::tokenizer;
 use crate::transaction::OpenTxn;
 use crate::verbs::txn::TxnVerb;
 use crate::verbs::{self, ClusterVerb, DataVerb};
+use crate::{endpoints, tokenizer};
 use complete::Completion;
 use input::Input;
 
@@ -122,15 +125,18 @@ struct Shell<'a> {
     ctrl_c: Signal,
     /// Ctrl-C has ended a command of the current line.
     is_interrupted: bool,
+    /// The words of the writes that the open transaction lacks, in whole or in part.
+    failed_writes: BTreeSet<Vec<String>>,
 }
 
 /// Reads and runs lines until the end of input or `exit`. Returns the outcome of the last command,
 /// so that a script on stdin has an exit code.
 pub(crate) fn run(runtime: &Runtime, mut context: Context) -> Result<(), Failure> {
     let ctrl_c = runtime.block_on(async { signal(SignalKind::interrupt()) });
-    let input = Rc::new(Input::open(Completion::new(&Line::command()))?);
-    context.editor = Some(input.clone());
     let is_script = !std::io::stdin().is_terminal();
+    let input = Rc::new(Input::open(Completion::new(&Line::command()), is_script)?);
+    endpoints::pin_playground(&mut context.options);
+    context.editor = Some(input.clone());
     let mut shell = Shell {
         runtime,
         context,
@@ -140,6 +146,7 @@ pub(crate) fn run(runtime: &Runtime, mut context: Context) -> Result<(), Failure
         input,
         ctrl_c: ctrl_c.map_err(Failure::io("cannot listen for Ctrl-C"))?,
         is_interrupted: false,
+        failed_writes: BTreeSet::new(),
     };
     let reacted = is_script.then(|| exit_if_blocked(runtime));
     let last = shell.connect().and_then(|()| shell.run_lines());
@@ -182,6 +189,9 @@ impl Shell<'_> {
                     return last.and(Err(Failure::Interrupted));
                 }
                 self.input.discard_pending().inspect_err(report)?;
+            } else if !matches!(last, Ok(()) | Err(Failure::NotFound(_))) && self.can_write() {
+                // The rest of the block would commit a part of the transaction.
+                self.input.discard_pasted();
             }
         }
         last
@@ -199,6 +209,10 @@ impl Shell<'_> {
         self.cluster_prompt = match status {
             Err(Failure::Interrupted) if self.is_script => return Err(Failure::Interrupted),
             Ok(status) => {
+                // Also the default address must not give way to a later playground.
+                if self.context.options.endpoints.is_empty() {
+                    self.context.options.endpoints = endpoints::discover(&[]);
+                }
                 let up = status.stores.iter().filter(|store| store.is_up()).count();
                 note(&format!(
                     "connected to cluster {}; `help` lists the commands",
@@ -220,17 +234,24 @@ impl Shell<'_> {
         format!("flotilla{}", state.as_ref().unwrap_or(&self.cluster_prompt))
     }
 
+    /// Whether a transaction is open that takes writes.
+    fn can_write(&self) -> bool {
+        matches!(self.context.txn, Some(OpenTxn::ReadWrite(_)))
+    }
+
     fn line(&mut self, line: &str) -> Result<Next, Failure> {
-        for words in tokenizer::split(line).map_err(Failure::Usage)? {
-            let is_begin = words.first().is_some_and(|verb| verb == "begin");
-            let outcome = self.parse_and_run(words);
-            if let Err(failure) = &outcome
-                && is_begin
-                && self.context.txn.is_none()
-                && !matches!(failure, Failure::Interrupted)
-            {
-                // The next line may be waiting already, and its writes must not go to raw data.
-                self.context.txn = Some(OpenTxn::not_started(failure));
+        let commands = tokenizer::split(line).map_err(Failure::Usage).inspect_err(|failure| {
+            let verbs = line.split(';').filter_map(|command| command.split_whitespace().next());
+            self.skip_commands(verbs.collect(), failure);
+        })?;
+        for (at, words) in commands.iter().enumerate() {
+            let outcome = self.parse_and_run(words.clone());
+            self.record_write(words, outcome.as_ref().err());
+            if let Err(failure) = &outcome {
+                self.skip_commands(
+                    commands[at..].iter().map(|words| &*words[0]).collect(),
+                    failure,
+                );
             }
             if let Next::Exit = outcome? {
                 return Ok(Next::Exit);
@@ -239,13 +260,45 @@ impl Shell<'_> {
         Ok(Next::Continue)
     }
 
+    /// If the commands with these verbs would have left a transaction open, opens a failed one: the
+    /// next line may be waiting already, and its writes must not go to raw data.
+    fn skip_commands(&mut self, verbs: Vec<&str>, failure: &Failure) {
+        let last = verbs.iter().rfind(|verb| ["begin", "commit", "rollback"].contains(verb));
+        if [verbs.first(), last].contains(&Some(&"begin"))
+            && self.context.txn.is_none()
+            && !matches!(failure, Failure::Interrupted)
+        {
+            self.context.txn = Some(OpenTxn::not_started(failure));
+        }
+    }
+
+    fn record_write(&mut self, words: &[String], failure: Option<&Failure>) {
+        if !self.can_write() {
+            return self.failed_writes.clear();
+        }
+        match failure {
+            Some(Failure::Usage(_)) => {}
+            None | Some(Failure::Client(client::Error::AlreadyExists { .. })) => {
+                self.failed_writes.remove(words);
+            }
+            Some(_) if ["put", "mput", "insert", "del"].contains(&&*words[0]) => {
+                note("repeat this write, or else `commit` will roll the transaction back");
+                self.failed_writes.insert(words.to_vec());
+            }
+            Some(_) => {}
+        }
+    }
+
     fn parse_and_run(&mut self, words: Vec<String>) -> Result<Next, Failure> {
         if words == ["help", "options"] {
             return print_line(help::options().trim_end());
         }
         let matches = help::shorten(Line::command()).try_get_matches_from(words);
-        match matches.and_then(|matches| Line::from_arg_matches(&matches)) {
-            Ok(line) => self.command(line),
+        match matches.and_then(|matches| Ok((Line::from_arg_matches(&matches)?, matches))) {
+            Ok((Line { global, verb }, matches)) => {
+                let global = inherit(global, &matches, &self.context.options)?;
+                self.command(Line { global, verb })
+            }
             Err(error) => {
                 let _ = error.print();
                 // clap returns the text of `help` as an error for stdout.
@@ -266,6 +319,14 @@ impl Shell<'_> {
             }
             ShellVerb::Echo { words } => return print_line(&words.join(" ")),
             ShellVerb::Clear => return self.input.clear_screen().map(|()| Next::Continue),
+            ShellVerb::Txn(TxnVerb::Commit) if !self.failed_writes.is_empty() => {
+                self.command(Line {
+                    global: line.global,
+                    verb: ShellVerb::Txn(TxnVerb::Rollback),
+                })?;
+                let reason = "a write has failed and was not repeated, so nothing was written";
+                return Err(Failure::TransactionFailed(reason.to_owned()));
+            }
             verb => verb,
         };
         // Ctrl-C since the last command.
@@ -273,7 +334,7 @@ impl Shell<'_> {
             return Err(Failure::Interrupted);
         }
         let is_commit = matches!(verb, ShellVerb::Txn(TxnVerb::Commit));
-        let global = inherit(line.global, &self.context.options);
+        let global = line.global;
         #[expect(clippy::disallowed_methods, reason = "for `timing on`")]
         let started = Instant::now();
         let outcome = self.runtime.block_on(async {
@@ -301,20 +362,31 @@ impl Shell<'_> {
 }
 
 /// The options of a line; those it does not set are inherited from the shell.
-fn inherit(line: GlobalOptions, shell: &GlobalOptions) -> GlobalOptions {
-    GlobalOptions {
-        output: line.output.or(shell.output),
-        timeout: if line.timeout == client::Settings::default().budget {
-            shell.timeout
-        } else {
-            line.timeout
-        },
+fn inherit(
+    line: GlobalOptions,
+    matches: &ArgMatches,
+    shell: &GlobalOptions,
+) -> Result<GlobalOptions, Failure> {
+    let is_typed = |option| matches.value_source(option) == Some(ValueSource::CommandLine);
+    if is_typed("endpoints") {
+        let own: Vec<_> =
+            endpoints::discover(&shell.endpoints).iter().map(|at| host_port(at)).collect();
+        if !line.endpoints.iter().any(|at| own.contains(&host_port(at))) {
+            let own = own.join(",");
+            return Err(Failure::Usage(format!(
+                "this shell uses {own}: other --endpoints need another shell"
+            )));
+        }
+    }
+    Ok(GlobalOptions {
+        output: if is_typed("output") { line.output } else { shell.output },
+        timeout: if is_typed("timeout") { line.timeout } else { shell.timeout },
         hex: line.hex || shell.hex,
         no_header: line.no_header || shell.no_header,
         null: line.null || shell.null,
         plain_writes: line.plain_writes || shell.plain_writes,
         ..shell.clone()
-    }
+    })
 }
 
 fn print_line(text: &str) -> Result<Next, Failure> {

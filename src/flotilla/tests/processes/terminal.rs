@@ -162,3 +162,40 @@ async fn ctrl_c_ends_the_request_and_the_waiting_lines_but_not_the_shell() {
     terminal.prompt_after("no backup at b");
     assert_eq!(["a", "b"].map(|key| terminal.value(key)), ["", "1"]);
 }
+
+#[tokio::test]
+async fn a_part_of_a_transaction_is_not_committed_after_a_mistake_or_ctrl_c() {
+    let Some(terminal) = Terminal::start().await else { return };
+    terminal.paste("begin --pessimistic\nget a\nput a 1\nputt b 1\ncommit");
+    let screen = terminal.prompt_after("the command was not run");
+    assert!(screen.contains("lines that were not run: 1") && screen.ends_with("]*>"));
+    let store = terminal.0.stores[0].pid();
+    kill(store, Signal::SIGSTOP).unwrap();
+    terminal.send("echo waiting; mput a 2 b 2\r");
+    terminal.wait("a request", |screen| screen.lines().any(|line| line == "waiting"));
+    terminal.send("\x03");
+    terminal.prompt_after("error: interrupted");
+    kill(store, Signal::SIGCONT).unwrap();
+    terminal.send("commit\r");
+    terminal.prompt_after("the transaction has failed");
+}
+
+#[tokio::test]
+async fn top_fits_the_window_and_outlasts_its_scheduler() {
+    let Some(mut terminal) = Terminal::start().await else { return };
+    terminal.send("top -o table -i 100ms\r");
+    let is_frame = |screen: &str| {
+        screen.lines().next().is_some_and(|first| first.contains("Z  regions "))
+            && screen.lines().nth(2).is_some_and(|third| third.starts_with("store  "))
+    };
+    terminal.wait("all columns", |screen| is_frame(screen) && screen.contains("memory"));
+    terminal.tmux(&["resize-window", "-x40", "-y6"]);
+    terminal.wait("cut lines", |screen| is_frame(screen) && screen.contains('…'));
+    terminal.tmux(&["resize-window", "-x100", "-y30"]);
+    terminal.0.schedulers[0].kill();
+    terminal.wait("a failure", |screen| screen.starts_with("no update"));
+    terminal.0.schedulers[0].start();
+    terminal.wait("an update", |screen| is_frame(screen) && screen.contains("keys read/s"));
+    terminal.send("\x03");
+    terminal.prompt_after("interrupted");
+}

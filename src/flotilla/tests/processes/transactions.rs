@@ -21,9 +21,13 @@ struct Shell {
 
 impl Shell {
     fn start(playground: &Playground) -> Shell {
+        Shell::start_with(playground, &["-e", &playground.endpoints.join(",")])
+    }
+
+    fn start_with(playground: &Playground, args: &[&str]) -> Shell {
         let (reader, writer) = std::io::pipe().expect("a pipe");
         let mut command = command(&playground.dir);
-        command.arg("shell").env("FLOTILLA_ENDPOINTS", playground.endpoints.join(","));
+        command.arg("shell").args(args);
         command.stdin(Stdio::piped()).stdout(writer.try_clone().expect("a pipe")).stderr(writer);
         let mut child = command.spawn().expect("the binary starts");
         // Closes the write end in this process, so that the pipe ends with the shell.
@@ -396,4 +400,54 @@ fn the_locks_of_a_killed_shell_expire() {
     let args = ["txn", "--pessimistic", "--timeout=60s", "insert k alive", "get k"];
     assert_eq!(ok(&playground, &args), "k\talive\n");
     assert_eq!(playground.stop(), Some(0));
+}
+
+#[test]
+fn a_shell_does_not_commit_without_a_write_that_has_failed() {
+    let dir = tempfile::tempdir().unwrap();
+    let playground = Playground::start(dir.path(), &["--stores", "1"]);
+    let (mut holder, mut shell) = (Shell::start(&playground), Shell::start(&playground));
+    holder.run("begin --pessimistic; lock to");
+    let output = shell.run("begin --pessimistic --timeout 1s\nput from 0\nput to 1\ncommit");
+    assert_contains(&output, &["was not repeated"]);
+    assert_eq!(ok(&playground, &["scan", "--at", "now"]), "");
+    holder.run("rollback");
+
+    let file = dir.path().join("value");
+    let put = format!("put to @{}", file.display());
+    shell.run(&format!("begin\nput from 0\n{put}"));
+    std::fs::write(file, "1").unwrap();
+    assert_contains(&shell.run(&format!("{put}\ncommit")), &["committed 2 keys"]);
+}
+
+#[test]
+fn a_shell_writes_no_raw_data_after_a_skipped_begin() {
+    let dir = tempfile::tempdir().unwrap();
+    let playground = Playground::start(dir.path(), &["--stores", "1"]);
+    let mut shell = Shell::start(&playground);
+    for line in ["commit; begin", "get missing; begin; put a 1", "begin; put a 'open"] {
+        shell.run(&format!("{line}\nput astray 1\ncommit"));
+    }
+    shell.run("get missing; begin; commit\nput raw 1");
+    assert_eq!(shell.run("scan"), "raw\t1\n");
+    shell.exit();
+    assert!(!dir.path().join("flotilla/history").exists(), "scripts have no history");
+}
+
+#[test]
+fn a_shell_stays_with_its_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = Playground::start(dir.path(), &["--stores=1", "--tls"]);
+    let mut shell = Shell::start_with(&first, &["--timeout=1m"]);
+    shell.run("put kept 1");
+
+    // Both register in one directory.
+    let other = tempfile::tempdir().unwrap();
+    std::os::unix::fs::symlink(dir.path().join("flotilla"), other.path().join("flotilla")).unwrap();
+    let second = Playground::start(other.path(), &["--stores=1"]);
+    let store = first.report["processes"][1]["address"].as_str().unwrap();
+    assert_contains(&shell.run("store ls"), &[store]);
+    let refused = shell.run(&format!("del-range --all --yes -e {}", second.endpoints[0]));
+    assert_contains(&refused, &["another shell"]);
+    assert_contains(&shell.run(&format!("get kept -o csv -e {}", first.endpoints[0])), &["kept,1"]);
 }
