@@ -3,6 +3,8 @@
 //! Each running playground has one JSON file in the user's state directory and removes it when it
 //! stops. If it was killed, the next command that reads the directory removes the file.
 
+use std::io::ErrorKind;
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 
 use nix::sys::signal::kill;
@@ -106,7 +108,11 @@ pub(crate) fn running() -> Vec<RunningPlayground> {
         };
         // Without a signal, `kill` only checks that the process exists.
         if kill(Pid::from_raw(running.pid), None).is_ok() {
-            found.push((started, running));
+            // Another process may have got the id, as after a reboot. Then nobody listens.
+            let control = UnixStream::connect(path.with_extension("sock"));
+            if !control.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused) {
+                found.push((started, running));
+            }
         } else {
             let _ = std::fs::remove_file(&path);
             let _ = std::fs::remove_file(path.with_extension("sock"));

@@ -1,16 +1,21 @@
 //! Chooses the ports of a playground.
 
-use std::net::TcpListener;
+use std::net::{Ipv4Addr, TcpListener};
+
+use tokio::net::TcpSocket;
 
 use crate::endpoints::{SCHEDULER_PORT, STORE_PORT};
 use crate::failure::Failure;
 use crate::output::note;
 
 /// The port of each process.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(crate) struct Ports {
     pub(crate) schedulers: Vec<u16>,
     pub(crate) stores: Vec<u16>,
+    /// Bound, but not listening. Linux lets a server listen on such a port, and gives it to nobody
+    /// who asks for a free one: neither before the server has started, nor after it was killed.
+    _reserved: Vec<TcpSocket>,
 }
 
 /// The number of processes of each kind.
@@ -63,21 +68,24 @@ impl Ports {
         Ok(Ports {
             schedulers: take(first_scheduler, counts.schedulers),
             stores: take(first_store, counts.stores),
+            _reserved: Vec::new(),
         })
     }
 
-    /// Free ports chosen by the system. All listeners stay open until the last port is known, so
-    /// that the ports differ.
+    /// Free ports chosen by the system.
     fn any_free(counts: Counts) -> Result<Ports, Failure> {
-        let listeners: Result<Vec<TcpListener>, _> = (0..counts.schedulers + counts.stores)
-            .map(|_| TcpListener::bind("127.0.0.1:0"))
-            .collect();
-        let ports: Result<Vec<u16>, _> = listeners.and_then(|listeners| {
-            listeners.iter().map(|listener| Ok(listener.local_addr()?.port())).collect()
-        });
-        let mut schedulers = ports.map_err(Failure::io("no free port"))?;
+        let reserve = |_| -> std::io::Result<(u16, TcpSocket)> {
+            let socket = TcpSocket::new_v4()?;
+            socket.set_reuseaddr(true)?;
+            socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
+            Ok((socket.local_addr()?.port(), socket))
+        };
+        let all: Result<(Vec<_>, Vec<_>), _> =
+            (0..counts.schedulers + counts.stores).map(reserve).collect();
+        let (mut schedulers, sockets) = all.map_err(Failure::io("no free port"))?;
         let stores = schedulers.split_off(counts.schedulers);
-        Ok(Ports { schedulers, stores })
+        let _reserved = if cfg!(target_os = "linux") { sockets } else { Vec::new() };
+        Ok(Ports { schedulers, stores, _reserved })
     }
 
     fn first_in_use(&self) -> Option<u16> {
@@ -92,6 +100,16 @@ impl Ports {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn playgrounds_that_start_together_get_different_ports() {
+        let counts = Counts { schedulers: 5, stores: 15 };
+        let chosen: Vec<_> = (0..25).map(|_| Ports::choose(Some(0), counts).unwrap()).collect();
+        let all: std::collections::BTreeSet<u16> = chosen.iter().flat_map(Ports::all).collect();
+        assert_eq!(all.len(), 500);
+        assert_eq!(chosen[0].first_in_use(), None, "servers can listen");
+    }
 
     #[test]
     fn free_ports_differ_and_a_port_in_use_is_an_error() {

@@ -28,6 +28,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(6);
 pub(crate) struct ChildProcess {
     pub(crate) info: ProcessInfo,
     child: Child,
+    /// The path at the first start: once the file is replaced, the system no longer tells it.
+    binary: PathBuf,
     args: Vec<String>,
     ended: bool,
 }
@@ -41,9 +43,10 @@ impl ChildProcess {
         args: Vec<String>,
     ) -> Result<ChildProcess, Failure> {
         let log = data_dir.join(format!("{name}.log"));
-        let (child, pid) = spawn(&name, &log, &args)?;
+        let binary = std::env::current_exe().map_err(Failure::io("this binary"))?;
+        let (child, pid) = spawn(&binary, &name, &log, &args)?;
         let info = ProcessInfo { name, pid, address, log };
-        Ok(ChildProcess { info, child, args, ended: false })
+        Ok(ChildProcess { info, child, binary, args, ended: false })
     }
 
     /// Starts a process that has ended again, with the same settings and data.
@@ -51,7 +54,7 @@ impl ChildProcess {
         if self.check() {
             return Err(Failure::Server(format!("{} is already running", self.info.name)));
         }
-        let (child, pid) = spawn(&self.info.name, &self.info.log, &self.args)?;
+        let (child, pid) = spawn(&self.binary, &self.info.name, &self.info.log, &self.args)?;
         self.child = child;
         self.info.pid = pid;
         self.ended = false;
@@ -98,11 +101,10 @@ impl ChildProcess {
     }
 }
 
-fn spawn(name: &str, log: &Path, args: &[String]) -> Result<(Child, u32), Failure> {
+fn spawn(binary: &Path, name: &str, log: &Path, args: &[String]) -> Result<(Child, u32), Failure> {
     let shown = log.display().to_string();
     let file = File::options().create(true).append(true).open(log);
     let file = file.map_err(Failure::io(shown.clone()))?;
-    let binary = std::env::current_exe().map_err(Failure::io("this binary"))?;
     let mut command = Command::new(binary);
     // Variables such as FLOTILLA_ADDR would apply to every child.
     let inherited =

@@ -121,3 +121,30 @@ fn the_python_recipe_starts_and_ends_clusters() {
     let mut python = Command::new("python3");
     kill_owner(start_owner(python.args(["-B", "-c", PYTHON_TEST]).env("PYTHONPATH", recipe)));
 }
+
+#[test]
+fn a_process_starts_again_after_the_binary_was_replaced() {
+    let dir = tempfile::tempdir_in(binary().parent().unwrap()).unwrap();
+    let installed = dir.path().join("flotilla");
+    std::fs::hard_link(binary(), &installed).unwrap();
+    let cluster = builder(1).binary(&installed).start().unwrap();
+    std::fs::remove_file(&installed).unwrap();
+    std::fs::hard_link(binary(), &installed).unwrap();
+    succeeds(&cluster, &["playground", "kill", "store-1"]);
+    succeeds(&cluster, &["playground", "start", "store-1"]);
+}
+
+#[test]
+fn processes_that_have_the_ids_of_a_killed_playground_get_no_signal() {
+    let home = tempfile::tempdir().unwrap();
+    let (dir, pid) = (home.path().join("flotilla/playgrounds"), std::process::id());
+    std::fs::create_dir_all(&dir).unwrap();
+    let store = serde_json::json!({"name": "store-1", "pid": pid, "address": "", "log": ""});
+    let left =
+        serde_json::json!({"pid": pid, "endpoints": [], "data_dir": "", "processes": [store]});
+    std::fs::write(dir.join(format!("{pid}.json")), left.to_string()).unwrap();
+    let socket = tokio::net::UnixSocket::new_stream().unwrap();
+    socket.bind(dir.join(format!("{pid}.sock"))).unwrap();
+    let resume = command(home.path()).args(["playground", "resume", "store-1"]).output().unwrap();
+    assert_eq!(resume.status.code(), Some(3), "{resume:?}");
+}
