@@ -84,6 +84,26 @@ pub fn request(change: &Change) -> Request {
 pub fn load(engine: &dyn Engine) -> Result<Vec<Record>, JournalError> {
     let snapshot = engine.snapshot();
     let rows = KeyRange::new(row(Bytes::new()), Bytes::from(vec![DATA.tag() + 1]));
+    let mut records = read(&*snapshot, rows)?;
+    let key = Key::ReportsTerm.encode();
+    if let Some(value) = snapshot.get(Cf::Raw, &keys::raw(EXTENSION, &key))? {
+        let stored = raw_value::decode_slice(&value).map_err(engine::Error::from)?;
+        records.push(Record::decode(&key, stored.value)?);
+    }
+    Ok(records)
+}
+
+/// The stores in this member's copy of the records, which may be outdated.
+pub fn stores(engine: &dyn Engine) -> Result<Vec<metapb::Store>, JournalError> {
+    let [first, end] = [0, u64::MAX].map(|id| row(Key::Store(StoreId::new(id)).encode()));
+    let store = |record| if let Record::Store(store) = record { Some(store) } else { None };
+    Ok(read(&*engine.snapshot(), KeyRange::new(first, end))?
+        .into_iter()
+        .filter_map(store)
+        .collect())
+}
+
+fn read(snapshot: &dyn engine::Snapshot, rows: KeyRange) -> Result<Vec<Record>, JournalError> {
     let mut rows = snapshot.iter(Cf::Raw, rows);
     let mut records = Vec::new();
     let mut valid = rows.seek_to_first()?;
@@ -91,11 +111,6 @@ pub fn load(engine: &dyn Engine) -> Result<Vec<Record>, JournalError> {
         let stored = raw_value::decode_slice(rows.value()).map_err(engine::Error::from)?;
         records.push(Record::decode(&rows.key()[1..], stored.value)?);
         valid = rows.next()?;
-    }
-    let key = Key::ReportsTerm.encode();
-    if let Some(value) = snapshot.get(Cf::Raw, &keys::raw(EXTENSION, &key))? {
-        let stored = raw_value::decode_slice(&value).map_err(engine::Error::from)?;
-        records.push(Record::decode(&key, stored.value)?);
     }
     Ok(records)
 }

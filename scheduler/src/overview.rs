@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 pub const PATH: &str = "/api/v1/status";
+/// The addresses of the stores by id, from any member's own records.
+pub const STORE_ADDRESSES_PATH: &str = "/api/v1/store-addresses";
 
 /// The parameters of a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

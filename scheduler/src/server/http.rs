@@ -6,6 +6,7 @@
 //!     /pd/api/v1/members   the members and the leader        answered by any member
 //!     /pd/api/v1/health    the active members                answered by the leader if known
 //!     / /api/v1/status     the status page and its data      see `page`
+//!     /api/v1/store-addresses                                answered by any member
 //!     /livez /readyz       whether this member runs; whether a leader is known
 //!     /metrics             counters of this member
 //!     /flotilla/roll/{id}  whether a member ever took part   asked by members
@@ -46,6 +47,7 @@ pub(super) fn routes(grpc: Router, service: Service, acceptor: &Arc<Acceptor>) -
         .route("/pd/api/v1/regions", get(regions))
         .route("/pd/api/v1/stores", get(stores))
         .route("/pd/api/v1/health", get(health))
+        .route(crate::overview::STORE_ADDRESSES_PATH, get(store_addresses))
         .route(member_registry::PATH, get(is_member_registered))
         .route("/livez", get(async || "ok\n"))
         .route("/readyz", get(ready))
@@ -90,6 +92,18 @@ async fn stores(State(driver): State<Arc<Driver>>) -> Response {
     match driver.with_core(read).await {
         Ok(stores) => page(&json!({ "count": stores.len(), "stores": stores })),
         Err(refusal) => refused(refusal),
+    }
+}
+
+async fn store_addresses(State(driver): State<Arc<Driver>>) -> Response {
+    match crate::journal::stores(driver.replica.engine()) {
+        Ok(mut stores) => {
+            stores.retain(|store| {
+                store.state() != StoreState::Tombstone && !store.physically_destroyed
+            });
+            page(&stores.into_iter().map(|store| (store.id.to_string(), store.address)).collect())
+        }
+        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
     }
 }
 

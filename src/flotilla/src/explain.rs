@@ -13,9 +13,10 @@ pub(crate) fn explain(error: &Error) -> String {
         Error::Locked { key, holder_ts, ttl_ms, .. } => format!(
             "the key '{key}' is locked by the transaction {}. Nothing was written: try again, or \
              wait longer (--timeout). If its client has died, the lock expires at {} (see `mvcc \
-             '{key}'`)",
+             {}`)",
             started(*holder_ts),
             show_after(*holder_ts, *ttl_ms),
+            key_argument(key),
             key = show(key),
         ),
         Error::Deadlock { key, holder_ts } => format!(
@@ -36,6 +37,19 @@ pub(crate) fn explain(error: &Error) -> String {
         }
         other => other.to_string(),
     }
+}
+
+/// A key as one word that means the same in the system's shell and in that of `flotilla`.
+pub(crate) fn key_argument(key: &[u8]) -> String {
+    let escape = |(at, byte): (usize, &u8)| {
+        let is_plain = byte.is_ascii_alphanumeric() || b"_.,:/".contains(byte);
+        match is_plain || (*byte == b'-' && at > 0) {
+            true => char::from(*byte).to_string(),
+            false => format!("\\x{byte:02x}"),
+        }
+    };
+    let word: String = key.iter().enumerate().map(escape).collect();
+    if word.contains('\\') { format!("\"{word}\"") } else { word }
 }
 
 fn write_conflict(conflict: &Conflict) -> String {
@@ -74,6 +88,18 @@ mod tests {
     use super::*;
 
     const STARTED: u64 = 1_797_537_798_123 << 18;
+
+    #[test]
+    fn a_key_in_a_suggested_command_is_one_word_in_both_shells() {
+        assert_eq!(key_argument(b"order/a-1"), "order/a-1");
+        for key in [&b"a'; del b; '"[..], b"-\0\\\"$x `y`!\xff", b"x'00'"] {
+            let word = key_argument(key);
+            let inner = word.trim_matches('"');
+            assert!(inner.chars().all(|c| c.is_ascii_alphanumeric() || c == '\\'), "{word}");
+            assert_eq!(crate::tokenizer::split(&word).unwrap(), [[inner]]);
+            assert_eq!(crate::escape::parse(inner).unwrap(), key);
+        }
+    }
 
     #[test]
     fn a_conflict_names_key_transaction_and_times() {

@@ -1,12 +1,20 @@
-//! Reads the HTTP pages of a scheduler.
+//! Reads the HTTP pages of a scheduler, and the status of a store.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use proto::flotillapb::diagnostics_client::DiagnosticsClient;
+use proto::flotillapb::{StoreStatusRequest, StoreStatusResponse};
 use scheduler::overview::{self, Overview};
 use security::Security;
 
-use crate::admin::Admin;
+use crate::admin::{Admin, connect_lazily, describe};
 use crate::failure::Failure;
+
+/// A store that takes longer is shown as not responding.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+/// The status of a store lists all of its regions.
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
 /// Values by name, without the common prefix.
 pub(super) type Metrics = BTreeMap<String, u64>;
@@ -34,4 +42,19 @@ pub(super) async fn overview(admin: &Admin, region: Option<u64>) -> Result<Overv
     let page = page.map_err(|error| client::Error::Unreachable(format!("{url}: {error}")))?;
     let too_old = |_| client::Error::Refused(format!("the scheduler at {url} is too old for this"));
     Ok(serde_json::from_str(&page).map_err(too_old)?)
+}
+
+pub(super) async fn store_status(
+    address: &str,
+    security: &Security,
+) -> Result<StoreStatusResponse, String> {
+    let client = DiagnosticsClient::new(connect_lazily(address, security)?);
+    let mut client = client.max_decoding_message_size(RESPONSE_BYTES_MAX);
+    let started = tokio::time::Instant::now();
+    match tokio::time::timeout(STATUS_TIMEOUT, client.store_status(StoreStatusRequest {})).await {
+        Ok(Ok(answer)) => Ok(answer.into_inner()),
+        // The timeout of a TLS handshake expires at the same time.
+        Ok(Err(status)) if started.elapsed() < STATUS_TIMEOUT => Err(describe(&status)),
+        _ => Err("the store does not respond".to_owned()),
+    }
 }

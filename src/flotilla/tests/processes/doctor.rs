@@ -18,7 +18,7 @@ use crate::harness::{
     Cluster, Layout, Playground, ServerProcess, command_in, machine, patient, wait_for,
 };
 
-/// The documented limit is 30 seconds.
+/// The documented limit is 34 seconds.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(40);
 
 /// Runs commands in `sh`, as a user would type or paste them.
@@ -171,7 +171,7 @@ fn failures_of_a_playground_with_tls_are_found_and_repaired() {
         report.starts_with("no-quorum\t").then(|| assert_eq!(code, 7)).and(Some(report))
     });
     assert!(report.contains("1 of 3 running") && report.contains(" s ago)"));
-    user.paste(report.trim_end().rsplit('\t').next().unwrap());
+    user.paste(report.lines().next().unwrap().rsplit('\t').next().unwrap());
     let silent = wait_for("a silent scheduler", || {
         Some(user.doctor()["findings"][0].take())
             .filter(|first| first["rule"] == "silent-scheduler")
@@ -283,7 +283,9 @@ async fn a_long_transaction_and_its_locks_are_found_and_explained() {
     assert!(why.contains(&format!("lock\ttransaction {start_ts}")) && !why.contains('\x1b'));
     assert!(why.contains("raw value\t'raw'") && why.contains("version\tput\t"));
     user.paste(text(&report["findings"][1]["next"]));
-    user.paste(&format!("{} {}", text(&long["remedy"]).split('`').nth(1).unwrap(), user.flags));
+    let remedy = text(&long["remedy"]).split('`').nth(1).unwrap();
+    assert!(remedy.contains(&cluster.endpoints[0]), "{remedy} would go to another cluster");
+    user.paste(remedy);
     user.finds(&[]);
     assert!(txn.commit().await.is_err());
 }
@@ -371,4 +373,21 @@ async fn a_stuck_operator_and_a_region_without_leader_are_found_and_explained() 
     user.follows(&[("no-leader", &format!("({id}"))]);
     restart_with_tick("50");
     user.finds(&[]);
+}
+
+#[test]
+fn stores_are_checked_while_the_schedulers_have_no_leader() {
+    let mut cluster = Cluster::prepare(&Layout { stores: 2, schedulers: 3, ..Layout::default() });
+    cluster.stores[1].launcher = machine::after("ulimit -n 512");
+    // With two of three members, each has every committed record.
+    cluster.processes().skip(1).for_each(ServerProcess::start);
+    let user = User::of(&cluster);
+    user.finds(&[("silent-scheduler", "scheduler-1"), ("file-limit", "512")]);
+    cluster.schedulers[1].kill();
+    cluster.stores[0].kill();
+    let report = user.json_when("doctor", |report| {
+        let rules = list(&report["findings"]).iter().map(|found| text(&found["rule"]));
+        rules.eq(["no-quorum", "silent-store", "file-limit"])
+    });
+    assert!(text(&report["findings"][1]["what"]).contains(cluster.stores[0].address()));
 }

@@ -11,6 +11,8 @@ use nix::sys::signal::kill;
 use nix::unistd::Pid;
 use proto::flotillapb::locks_client::LocksClient;
 use proto::flotillapb::{CountLocksRequest, CountLocksResponse, GcRequest, TransactionLocks};
+use proto::metapb::Store;
+use scheduler::overview::STORE_ADDRESSES_PATH;
 use security::{Security, host_port};
 
 use super::facts::{Cluster, Facts, Interval, Server};
@@ -51,7 +53,35 @@ impl Collector<'_> {
             None => Err("the schedulers have no leader".to_owned()),
         };
         let certificate_end = self.security.expires_at().map(|end| end.try_into().unwrap_or(0));
-        Facts { now_ms: now_ms(), schedulers, cluster, restarts: restarts(), certificate_end }
+        let recorded = match cluster {
+            Ok(_) => Vec::new(),
+            Err(_) => Box::pin(self.recorded_stores(&schedulers)).await,
+        };
+        Facts {
+            now_ms: now_ms(),
+            schedulers,
+            cluster,
+            recorded,
+            restarts: restarts(),
+            certificate_end,
+        }
+    }
+
+    /// Asks the stores that the members have in their own records.
+    async fn recorded_stores(&self, schedulers: &[Server]) -> Vec<(StoreRow, Server)> {
+        let list = async |member: &Server| {
+            let page = self.security.get(&member.address, STORE_ADDRESSES_PATH).await.ok()?;
+            serde_json::from_str::<BTreeMap<u64, String>>(&page).ok()
+        };
+        let lists = join_all(schedulers.iter().filter(|one| one.answer.is_ok()).map(list)).await;
+        let addresses: BTreeMap<u64, String> = lists.into_iter().flatten().flatten().collect();
+        let ask = async |(id, address): (u64, String)| {
+            let (answer, asked) = timed(pages::store_status(&address, &self.security)).await;
+            let row = StoreRow { store: Store { id, address, ..Store::default() }, answer };
+            let server = store_server(&row, asked, None);
+            (row, server)
+        };
+        join_all(addresses.into_iter().map(ask)).await
     }
 
     /// All members; the given addresses if none of them lists the members.
@@ -103,19 +133,7 @@ impl Collector<'_> {
             within(DETAIL_TIMEOUT, pages::overview(&admin, None)),
             self.locks(&summary.status.stores, &mut missing),
         );
-        let store = |row: &StoreRow| Server {
-            name: format!("store {}", row.id()),
-            address: row.store.address.clone(),
-            answer: row.answer.as_ref().map_err(String::clone).map(|status| {
-                status
-                    .counters
-                    .iter()
-                    .map(|counter| (counter.name.clone(), counter.value))
-                    .collect()
-            }),
-            asked,
-            silent_ms: Some(summary.view(row).heard_ms_ago),
-        };
+        let store = |row: &StoreRow| store_server(row, asked, Some(summary.view(row).heard_ms_ago));
         Ok(Cluster {
             stores: summary.status.stores.iter().map(store).collect(),
             leaderless: summary.leaderless().into_iter().collect(),
@@ -164,6 +182,14 @@ impl Collector<'_> {
             _ => describe(&status),
         })
     }
+}
+
+fn store_server(row: &StoreRow, asked: Interval, silent_ms: Option<u64>) -> Server {
+    let answer = row.answer.as_ref().map_err(String::clone).map(|status| {
+        status.counters.iter().map(|counter| (counter.name.clone(), counter.value)).collect()
+    });
+    let (name, address) = (format!("store {}", row.id()), row.store.address.clone());
+    Server { name, address, answer, asked, silent_ms }
 }
 
 fn restarts() -> BTreeMap<String, String> {

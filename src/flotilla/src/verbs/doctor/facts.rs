@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use client::StoreRow;
 use proto::flotillapb::{GcResponse, TransactionLocks};
 use scheduler::overview::Overview;
 
@@ -14,6 +15,8 @@ pub(super) struct Facts {
     pub(super) schedulers: Vec<Server>,
     /// Or why the schedulers do not tell.
     pub(super) cluster: Result<Cluster, String>,
+    /// Only without `cluster`: the stores in the records of the schedulers that answer.
+    pub(super) recorded: Vec<(StoreRow, Server)>,
     /// By address: the command that brings back a process of a playground on this machine.
     pub(super) restarts: BTreeMap<String, String>,
     /// Unix time in seconds at which this client's certificate expires.
@@ -66,7 +69,8 @@ impl Server {
 
 impl Facts {
     pub(super) fn servers(&self) -> impl Iterator<Item = &Server> {
-        self.schedulers.iter().chain(self.cluster.iter().flat_map(|cluster| &cluster.stores))
+        let listed = self.cluster.iter().flat_map(|cluster| &cluster.stores);
+        self.schedulers.iter().chain(listed).chain(self.recorded.iter().map(|(_, store)| store))
     }
 
     /// Takes an earlier collection into account: in a busy cluster, some region is always between
@@ -90,6 +94,12 @@ impl Facts {
         });
         let missing = match &self.cluster {
             Ok(cluster) => cluster.missing.clone(),
+            Err(_) if !self.recorded.is_empty() => {
+                vec![
+                    "regions, transactions, and disks unless full: no scheduler lists them"
+                        .to_owned(),
+                ]
+            }
             Err(_) => vec!["stores, regions and transactions: no scheduler lists them".to_owned()],
         };
         missing.into_iter().chain(old).collect()

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::facts::Facts;
-use super::finding::{Finding, counted, quoted};
+use super::finding::{Finding, counted, joined, quoted};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::options::{GlobalOptions, OutputFormat};
@@ -22,16 +22,21 @@ pub(super) fn print(
     notes: &[String],
 ) -> Result<(), Failure> {
     let flags = connection_flags(&context.options);
-    let next = |finding: &Finding| match finding.next.starts_with("cert ") {
-        true => format!("flotilla {}", finding.next),
-        false => format!("flotilla {}{flags}", finding.next),
+    let complete = |command: &str| match command.strip_prefix("flotilla ") {
+        Some(verb) if !verb.starts_with("cert ") && !verb.ends_with("--help") => {
+            format!("{command}{flags}")
+        }
+        _ => command.to_owned(),
     };
+    let next = |finding: &Finding| complete(&format!("flotilla {}", finding.next));
+    // Without the flags, a command would change whichever cluster is the default.
+    let remedy = |finding: &Finding| joined(finding.remedy.split('`').map(complete), "`");
     let since_ms = |finding: &Finding| Some(facts.now_ms.saturating_sub(finding.age_ms?));
     let cells = |finding: &Finding| {
         let since = since_ms(finding).map(|since_ms| format::time_ago(since_ms, facts.now_ms));
-        let Finding { rule, what, why, remedy, .. } = finding;
+        let Finding { rule, what, why, .. } = finding;
         let since = since.as_deref().unwrap_or("unknown");
-        [rule.name(), what, since, why, remedy, &next(finding)].map(format::line).to_vec()
+        [rule.name(), what, since, why, &remedy(finding), &next(finding)].map(format::line).to_vec()
     };
     let rows: Vec<_> = findings.iter().map(cells).collect();
     match context.output.format {
@@ -43,7 +48,7 @@ pub(super) fn print(
                     "since": since_ms(finding).map(format::time),
                     "age_ms": finding.age_ms.map(|ms| ms.to_string()),
                     "why": finding.why,
-                    "remedy": finding.remedy,
+                    "remedy": remedy(finding),
                     "next": next(finding),
                 })
             };
@@ -76,12 +81,17 @@ pub(super) fn print(
     Ok(())
 }
 
-/// The command is not wrapped, so that it can be copied.
+/// Commands are not wrapped, so that they can be copied.
 fn paragraph(cells: &[String], width: usize) -> String {
     let mut lines = vec![cells[0].clone()];
     for (label, cell) in COLUMNS.into_iter().zip(cells).skip(1) {
         let mut line = format!("  {label:0$}", INDENT - 3);
-        for word in cell.split(' ') {
+        let mut is_command = false;
+        let is_break = |c| {
+            is_command ^= c == '`';
+            c == ' ' && !is_command
+        };
+        for word in cell.split(is_break) {
             let used = line.chars().count();
             if label != "next" && used >= INDENT && used + 1 + word.chars().count() > width {
                 lines.push(std::mem::replace(&mut line, " ".repeat(INDENT - 1)));

@@ -1,27 +1,20 @@
 //! `region show`, `region of-key`: one region as the scheduler knows it, and its state on each of
 //! its stores.
 
-use std::time::Duration;
-
 use futures::future::join_all;
-use proto::flotillapb::diagnostics_client::DiagnosticsClient;
 use proto::flotillapb::{
-    ListStoresRequest, PeerState, RaftRole, RegionStatus, RegionView, StoreStatusRequest, StoreView,
+    ListStoresRequest, PeerState, RaftRole, RegionStatus, RegionView, StoreView,
 };
 use serde_json::{Value, json};
 
 use super::list;
 use super::lookup::{region_by_id, region_by_key};
-use crate::admin::{Admin, Operations, connect_lazily, describe};
+use crate::admin::{Admin, Operations};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::options::OutputFormat;
 use crate::verbs::format;
-
-/// A store that takes longer is shown as not responding.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
-/// The status of a store lists all of its regions.
-const RESPONSE_BYTES_MAX: usize = 256 << 20;
+use crate::verbs::pages::store_status;
 
 pub(super) async fn by_id(context: &mut Context, id: u64) -> Result<(), Failure> {
     let admin = context.admin().await?;
@@ -115,25 +108,10 @@ async fn region_status(
     region_id: u64,
 ) -> Result<RegionStatus, String> {
     let address = address.ok_or("the scheduler does not know this store")?;
-    let status = async {
-        let client = DiagnosticsClient::new(connect_lazily(&address, &admin.security)?);
-        let mut client = client.max_decoding_message_size(RESPONSE_BYTES_MAX);
-        let answer = client.store_status(StoreStatusRequest {}).await;
-        let status = answer.map_err(|status| describe(&status))?.into_inner();
-        let here =
-            |status: &RegionStatus| status.region.as_ref().is_some_and(|r| r.id == region_id);
-        status
-            .regions
-            .into_iter()
-            .find(here)
-            .ok_or_else(|| "the store has no peer of this region (yet)".to_owned())
-    };
-    let started = tokio::time::Instant::now();
-    match tokio::time::timeout(STATUS_TIMEOUT, status).await {
-        // The timeout of a TLS handshake expires at the same time, with an error that says nothing.
-        Ok(answer) if answer.is_ok() || started.elapsed() < STATUS_TIMEOUT => answer,
-        _ => Err("the store does not respond".to_owned()),
-    }
+    let status = store_status(&address, &admin.security).await?;
+    let here = |status: &RegionStatus| status.region.as_ref().is_some_and(|r| r.id == region_id);
+    let found = status.regions.into_iter().find(here);
+    found.ok_or_else(|| "the store has no peer of this region (yet)".to_owned())
 }
 
 impl PeerStatus {

@@ -25,15 +25,17 @@ pub(super) fn schedulers(facts: &Facts) -> Option<Finding> {
     let reasons: Vec<String> = reasons.collect();
     let restart = silent.iter().find_map(|server| facts.restarts.get(&server.address)).cloned();
     let Err(failure) = &facts.cluster else {
+        // The leader has no time for a member that has failed before its election.
+        let overview = facts.cluster.as_ref().ok().and_then(|cluster| cluster.overview.as_ref());
+        let led_ms = overview.map(|all| all.time_ms.saturating_sub(all.leader_since_ms));
         return (!silent.is_empty()).then(|| Finding {
             rule: Rule::SilentScheduler,
             what: reasons.join("; "),
-            age_ms: silent.iter().filter_map(|server| server.silent_ms).max(),
+            age_ms: silent.iter().filter_map(|server| server.silent_ms).max().or(led_ms),
             why: "transactions stop if a majority of the schedulers fails",
-            remedy:
-                "start it; if it is lost for good, `flotilla scheduler remove` it and let a new \
-                one join"
-                    .to_owned(),
+            remedy: "start it; if it is lost for good, `flotilla scheduler remove NAME` and let a \
+                new one join"
+                .to_owned(),
             next: restart.unwrap_or_else(|| "members".to_owned()),
         });
     };
@@ -174,9 +176,17 @@ pub(super) fn no_leader(facts: &Facts, cluster: &Cluster) -> Option<Finding> {
     })
 }
 
-pub(super) fn silent_store(facts: &Facts, row: &StoreRow, view: &StoreView) -> Option<Finding> {
+/// `view` is that of the leading scheduler, if there is one.
+pub(super) fn silent_store(
+    facts: &Facts,
+    row: &StoreRow,
+    view: Option<&StoreView>,
+) -> Option<Finding> {
     let (id, address) = (row.id(), &row.store.address);
-    let is_heard = view.heard_ms_ago < HEARTBEAT_RECENT_MS;
+    let heard_ms = view.map(|view| view.heard_ms_ago);
+    let is_heard = heard_ms.is_some_and(|ms| ms < HEARTBEAT_RECENT_MS);
+    let next = view.map_or("doctor".to_owned(), |_| format!("store status {id}"));
+    let view = view.cloned().unwrap_or_default();
     let mut why = "its regions have one copy less, so a further failure may stop them";
     let (what, remedy) = match &row.answer {
         // It was replaced, and no region needs it.
@@ -213,15 +223,15 @@ pub(super) fn silent_store(facts: &Facts, row: &StoreRow, view: &StoreView) -> O
     Some(Finding {
         rule: Rule::SilentStore,
         what: format!("store {id}{at} {what}"),
-        age_ms: (!is_heard).then_some(view.heard_ms_ago),
+        age_ms: heard_ms.filter(|_| !is_heard),
         why,
         remedy,
-        next: restart.cloned().unwrap_or_else(|| format!("store status {id}")),
+        next: restart.cloned().unwrap_or(next),
     })
 }
 
 /// The other problems of `status`.
-pub(super) fn replicas(cluster: &Cluster) -> Option<Finding> {
+pub(super) fn replicas(facts: &Facts, cluster: &Cluster) -> Option<Finding> {
     let summary = &cluster.summary;
     let mut problems = [summary.damaged_peers(), summary.silent_peers()].concat();
     // A silent store explains missing copies.
@@ -237,13 +247,23 @@ pub(super) fn replicas(cluster: &Cluster) -> Option<Finding> {
         let blocker = view.blockers.first()?;
         Some(format!("region {} cannot leave store {id}: {}", blocker.region_id, blocker.reason))
     }));
-    let down = summary.scheduler.regions.iter().flat_map(|view| &view.down_peers);
     (!problems.is_empty()).then(|| Finding {
         rule: Rule::Replicas,
         what: listed(&problems, "; "),
-        age_ms: down.filter_map(|peer| peer.down_seconds.checked_mul(1000)).max(),
+        age_ms: failed_peer_ms(facts, cluster),
         why: "these regions survive fewer failures than they should, or keep a store from leaving",
         remedy: "the scheduler replaces such peers; add a store if none can take them".to_owned(),
         next: "region ls --unsettled".to_owned(),
     })
+}
+
+/// The longest time for which a peer has been silent or has had wrong data.
+fn failed_peer_ms(facts: &Facts, cluster: &Cluster) -> Option<u64> {
+    let silent = cluster.summary.scheduler.regions.iter().flat_map(|view| {
+        let reported = view.down_peers.iter().map(|peer| peer.down_seconds.saturating_mul(1000));
+        reported.map(|ms| ms.saturating_add(view.heard_ms_ago))
+    });
+    let answers = cluster.summary.status.stores.iter().flat_map(|row| &row.answer);
+    let damages = answers.flat_map(|answer| &answer.regions).flat_map(|peer| &peer.damage);
+    silent.chain(damages.map(|damage| facts.now_ms.saturating_sub(damage.since_ms))).max()
 }

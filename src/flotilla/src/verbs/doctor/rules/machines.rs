@@ -62,6 +62,19 @@ pub(super) fn low_space(row: &StoreRow, view: &StoreView) -> Option<Finding> {
     })
 }
 
+/// What a store tells of its space without a scheduler.
+pub(super) fn full_disk(row: &StoreRow) -> Option<Finding> {
+    let problem = &row.answer.as_ref().ok()?.disk_problem;
+    (!problem.is_empty()).then(|| Finding {
+        rule: Rule::LowSpace,
+        what: format!("store {} at {}: {problem}", row.id(), row.store.address),
+        age_ms: None,
+        why: "it refuses new data, and its peers may fall behind",
+        remedy: "free or add space".to_owned(),
+        next: "doctor".to_owned(),
+    })
+}
+
 fn longest_uptime_ms<'a>(servers: impl IntoIterator<Item = &'a Server>) -> Option<u64> {
     servers.into_iter().filter_map(|server| server.metric_ms("uptime_seconds")).max()
 }

@@ -21,17 +21,21 @@ pub(super) fn findings(facts: &Facts, stuck_ms: u64) -> Vec<Finding> {
         found.extend(availability::no_quorum(facts, cluster));
         found.extend(availability::no_regions(facts, cluster));
         found.extend(availability::no_leader(facts, cluster));
-        found.extend(availability::replicas(cluster));
+        found.extend(availability::replicas(facts, cluster));
         found.extend(clocks::timestamps_ahead(facts, cluster));
         found.extend(progress::stuck_operator(cluster, stuck_ms));
         found.extend(progress::long_transaction(cluster));
         found.extend(progress::lock_pile(cluster, stuck_ms));
         for row in &cluster.summary.status.stores {
             let view = cluster.summary.view(row);
-            found.extend(availability::silent_store(facts, row, &view));
+            found.extend(availability::silent_store(facts, row, Some(&view)));
             found.extend(machines::slow_disk(row, &view));
             found.extend(machines::low_space(row, &view));
         }
+    }
+    for (row, _) in &facts.recorded {
+        found.extend(availability::silent_store(facts, row, None));
+        found.extend(machines::full_disk(row));
     }
     found.sort_by_key(|finding| finding.rule);
     found

@@ -3,9 +3,9 @@
 use client::core::txn::physical_ms;
 use proto::flotillapb::TransactionLocks;
 
-use crate::escape::show;
+use crate::explain::key_argument;
 use crate::verbs::doctor::facts::Cluster;
-use crate::verbs::doctor::finding::{Finding, Rule, counted, listed, quoted};
+use crate::verbs::doctor::finding::{Finding, Rule, counted, listed};
 use crate::verbs::format;
 
 const PILE_LOCKS_MIN: u64 = 1000;
@@ -40,10 +40,9 @@ fn transactions(cluster: &Cluster) -> impl Iterator<Item = (&TransactionLocks, u
 
 /// The command that shows one of the locks.
 fn show_lock(locks: &TransactionLocks) -> String {
-    match show(&locks.key) {
-        key if key.is_empty() => "gc status".to_owned(),
-        key if key.starts_with('-') => format!("why {}", quoted(&format!("\\{key}"))),
-        key => format!("why {}", quoted(&key)),
+    match locks.key.is_empty() {
+        true => "gc status".to_owned(),
+        false => format!("why {}", key_argument(&locks.key)),
     }
 }
 

@@ -1,8 +1,11 @@
 //! The limits of the rules, and situations that only resemble a problem.
 
 use client::{ClusterStatus, RegionRow, StoreRow};
-use proto::flotillapb::{GcResponse, Operator, RegionView, StoreView, TransactionLocks};
+use proto::flotillapb::{
+    Damage, GcResponse, Operator, RegionStatus, RegionView, StoreView, TransactionLocks,
+};
 use proto::metapb::{Peer, Region, Store};
+use scheduler::overview::Overview;
 
 use crate::verbs::doctor::facts::{Cluster, Facts, Interval, Server};
 use crate::verbs::status::{SchedulerView, Summary};
@@ -46,7 +49,14 @@ fn facts(change: impl FnOnce(&mut Cluster)) -> Facts {
     };
     change(&mut cluster);
     let (schedulers, cluster) = (vec![server(0)], Ok(cluster));
-    Facts { now_ms: NOW_MS, schedulers, cluster, restarts: [].into(), certificate_end: None }
+    Facts {
+        now_ms: NOW_MS,
+        schedulers,
+        cluster,
+        recorded: Vec::new(),
+        restarts: [].into(),
+        certificate_end: None,
+    }
 }
 
 /// Rule and age of each finding.
@@ -133,4 +143,17 @@ fn an_old_operator_that_advances_is_not_stuck() {
 fn missing_copies_are_a_finding_although_all_stores_answer() {
     let lacking = facts(|cluster| cluster.summary.scheduler.regions[0].lacks_copies = true);
     assert_eq!(found(&lacking), [("replicas", None)]);
+}
+
+#[test]
+fn wrong_data_and_a_member_that_the_leader_never_heard_have_a_time() {
+    let mut facts = facts(|cluster| {
+        let damage = Some(Damage { since_ms: NOW_MS - 4000, ..Default::default() });
+        let peer = RegionStatus { damage, region: Some(Region::default()), ..Default::default() };
+        cluster.summary.status.stores[0].answer.as_mut().unwrap().regions.push(peer);
+        cluster.overview =
+            Some(Overview { time_ms: 9000, leader_since_ms: 2000, ..Default::default() });
+    });
+    facts.schedulers.push(Server { answer: Err("refused".to_owned()), ..server(0) });
+    assert_eq!(found(&facts), [("silent-scheduler", Some(7000)), ("replicas", Some(4000))]);
 }
