@@ -9,9 +9,14 @@ WORKDIR /var/lib/flotilla
 EXPOSE 2379 20160
 ENTRYPOINT ["flotilla"]
 
-# Before the stage `build`, because a builder without BuildKit runs all stages up to its target.
+# A builder without BuildKit runs all stages up to its target. So these two come before `build`, and must succeed without
+# the binary: a pattern may match nothing if another source exists.
+FROM ${BASE_IMAGE} AS package
+COPY Dockerfile target/package/flotill[a] /package/
+RUN rm /package/Dockerfile
+
 FROM runtime AS prebuilt
-COPY target/package/flotilla /usr/local/bin/
+COPY --from=package /package/ /usr/local/bin/
 
 FROM ${RUST_IMAGE} AS build
 RUN apt-get update && apt-get install -y --no-install-recommends libclang-dev

@@ -147,7 +147,7 @@ juicefs: $(BINARY) ## JuiceFS, which embeds client-go, mounted on a playground f
 
 .PHONY: containers cargo-install
 containers: $(BINARY) ## in clean containers: the packages, their units, the README's commands, compose.yaml under faults
-	FLOTILLA_BIN=$(FLOTILLA) CACHE=$(CACHE) tests/containers/run test_packages test_readme test_compose
+	FLOTILLA_BIN=$(FLOTILLA) CACHE=$(CACHE) tests/containers/run test_packages test_readme test_image test_compose
 cargo-install: ## in a clean container: `cargo install --git` of the last commit, without RocksDB; not part of `test`
 	CACHE=$(CACHE) tests/containers/run test_cargo_install
 
