@@ -65,6 +65,7 @@ class Checks:
         for unit in UNITS:
             eventually(lambda: sh(f"systemctl show -p NRestarts {unit}", expect="NRestarts=1"))
         eventually(lambda: sh("flotilla get greeting", expect="hello"))
+        container.follow("Use TLS")
 
         sh("echo 'tick_ms = 0' >/etc/flotilla/store-bad.toml; systemctl start --no-block flotilla-store@bad")
         eventually(lambda: sh("systemctl is-failed flotilla-store@bad"))
