@@ -117,8 +117,17 @@ pub(crate) async fn is_store(address: &str, security: &Security) -> bool {
     matches!(status, Ok(Some(status)) if status.code() == Code::Unimplemented)
 }
 
-/// The message of a gRPC status, or its code if it has none.
+/// The error of the connection, else the message of a gRPC status, else its code.
 pub(crate) fn describe(status: &Status) -> String {
+    let causes =
+        std::iter::successors(std::error::Error::source(status), |cause| (*cause).source());
+    match causes.filter_map(|cause| cause.downcast_ref::<std::io::Error>()).last() {
+        Some(error) if error.kind() == std::io::ErrorKind::TimedOut => {
+            return "no answer in time".to_owned();
+        }
+        Some(error) => return error.to_string(),
+        None => {}
+    }
     match status.message() {
         "" => format!("{:?}", status.code()),
         message => message.to_owned(),

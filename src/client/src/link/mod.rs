@@ -317,6 +317,9 @@ pub(crate) fn describe(status: &tonic::Status) -> String {
 pub(crate) fn root_cause(error: &dyn std::error::Error) -> String {
     let mut cause = error;
     while let Some(source) = cause.source() {
+        if source.downcast_ref().map(std::io::Error::kind) == Some(std::io::ErrorKind::TimedOut) {
+            return format!("no answer within {CONNECT_TIMEOUT:?}");
+        }
         cause = source;
     }
     cause.to_string()

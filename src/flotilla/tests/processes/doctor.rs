@@ -153,8 +153,11 @@ fn failures_of_a_playground_with_tls_are_found_and_repaired() {
     let report = user.finds(&[("no-quorum", "no majority in "), silent, silent]);
     let (code, why) = user.run("why k --timeout 500ms");
     assert!(code == 7 && why.contains("does not respond") && why.contains("lock\tunknown"));
+    assert!(why.contains("Connection refused"));
     for finding in &list(&report["findings"])[1..] {
         assert!(number(&finding["age_ms"]) >= 2500);
+        let causes = ["Connection refused", "no answer within 1s"];
+        assert!(causes.iter().any(|cause| text(&finding["what"]).contains(cause)));
         user.paste(text(&finding["next"]));
     }
     user.json_when("doctor", |report| {
