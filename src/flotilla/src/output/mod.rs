@@ -169,14 +169,14 @@ impl Output {
         header: &[&str],
         rows: &[Vec<String>],
     ) -> io::Result<()> {
+        let rows =
+            rows.iter().map(|row| row.iter().map(|cell| printable(cell)).collect::<Vec<_>>());
         if self.format == OutputFormat::Table {
             let mut table = new_table();
             if self.header {
                 table.set_header(header.iter().copied());
             }
-            rows.iter().for_each(|row| {
-                table.add_row(row);
-            });
+            table.add_rows(rows);
             return writeln!(out, "{table}");
         }
         if self.format == OutputFormat::Csv && self.header {
@@ -202,6 +202,18 @@ pub(crate) struct Record {
     /// One cell for each column of the header.
     pub(crate) cells: Vec<String>,
     pub(crate) json: Value,
+}
+
+/// Escapes control characters: labels and names of barriers come from other clients.
+fn printable(cell: &str) -> String {
+    let mut text = String::with_capacity(cell.len());
+    for c in cell.chars() {
+        match c.is_control() {
+            true => text += &show(c.to_string().as_bytes()),
+            false => text.push(c),
+        }
+    }
+    text
 }
 
 fn stdout_failure(error: io::Error) -> Failure {

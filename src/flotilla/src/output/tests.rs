@@ -129,3 +129,13 @@ fn buffered_pairs_are_not_printed() {
     assert_eq!(out, b"");
     assert_eq!(buffer.take(), [("k".into(), "v".into())]);
 }
+
+#[test]
+fn control_characters_in_cells_are_escaped() {
+    for format in [OutputFormat::Table, OutputFormat::Plain, OutputFormat::Csv] {
+        let output = Output { format, header: false, separator: b'\n', buffer: None };
+        let mut printed = Vec::new();
+        output.rows_to(&mut printed, &[], &[vec!["\x1b[2J\t\n\\0".to_owned()]]).unwrap();
+        assert!(String::from_utf8(printed).unwrap().contains(r"\x1b[2J\t\n\0"), "{format:?}");
+    }
+}
