@@ -290,6 +290,9 @@ async fn a_long_transaction_and_its_locks_are_found_and_explained() {
     assert!(remedy.contains(&cluster.endpoints[0]), "{remedy} would go to another cluster");
     user.paste(remedy);
     user.finds(&[]);
+    // Without a conflict, the commit fails only if versions were removed at the new safe point.
+    let hex: String = key.bytes().map(|byte| format!("{byte:02x}")).collect();
+    user.ok(&format!("txn --hex 'put {hex} 00'"));
     assert!(txn.commit().await.is_err());
 }
 

@@ -68,7 +68,7 @@ pub(super) fn long_transaction(cluster: &Cluster) -> Option<Finding> {
         why: "it holds back garbage collection in the whole cluster: old versions take space and \
             slow down scans",
         remedy: format!(
-            "end it in its client, or roll it back with `flotilla gc run --safe-point {}`",
+            "end it in its client, or remove its locks with `flotilla gc run --safe-point {}`",
             locks.start_ts.saturating_add(1)
         ),
         next: show_lock(locks),
