@@ -24,11 +24,12 @@ use crate::snapshot_stream::SnapshotStream;
 
 const STATUS: &str = "/flotilla.Diagnostics/StoreStatus";
 const SPLIT: &str = "/tikvpb.Tikv/SplitRegion";
-const SERVICES: [&str; 5] = [
+const SERVICES: [&str; 6] = [
     "/tikvpb.",
     "/flotilla.Kv/",
     "/flotilla.Deadlock/",
     "/flotilla.Diagnostics/",
+    "/flotilla.Locks/",
     "/flotilla.StoreInventory/",
 ];
 /// Methods that add regions, read all of them, or wait for seconds. A long run calls them less.
