@@ -16,7 +16,7 @@ use raftstore::keys::RawCf;
 pub const REPLY_BYTES_MAX: usize = (4 << 20) - (128 << 10);
 
 /// Bytes of one gRPC message from a client. TiKV has no limit; the largest message of its clients
-/// has 128 commands of up to 8 MiB. A store accepts less if its memory budget is small.
+/// has 128 commands of up to 8 MiB. A compressed message must fit the memory for calls.
 pub const REQUEST_BYTES_MAX: usize = 1 << 30;
 
 /// Characters of an unknown column family's name that the error repeats.

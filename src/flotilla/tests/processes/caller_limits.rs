@@ -2,6 +2,8 @@
 #![cfg(feature = "rocksdb")]
 
 use std::io::Write;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,6 +16,7 @@ use proto::pdpb::{GetMembersRequest, RequestHeader, TsoRequest};
 use proto::tikvpb::BatchCommandsRequest;
 use proto::tikvpb::batch_commands_request::Request;
 use proto::tikvpb::batch_commands_request::request::Cmd;
+use proto::tikvpb::batch_commands_response::response::Cmd as Answer;
 use proto::tikvpb::tikv_client::TikvClient;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
@@ -26,6 +29,8 @@ use crate::harness::{Cluster, Layout, ServerProcess, command, patient, wait_for,
 
 const MIB: usize = 1 << 20;
 const WINDOW: u32 = 1 << 20;
+/// Marks a connection as a Raft link.
+const LINK_WINDOW: u32 = (16 << 20) - 61;
 const BATCH: &str = "/tikvpb.Tikv/BatchCommands";
 const GET: &str = "/tikvpb.Tikv/RawGet";
 const PUT: &str = "/tikvpb.Tikv/RawPut";
@@ -110,8 +115,11 @@ async fn requests_that_are_too_large_or_too_deep_are_refused_before_they_take_me
     let (mut cluster, client, _) = start(1).await;
     let (store, scheduler) = (&cluster.stores[0], &cluster.schedulers[0]);
     let (commands, nested) = ([0x0a, 0].repeat(MIB), framed(&[0x7b; 40]));
+    let huge_command = [&prefix(false, 1 << 30), &b"\x0a\xff\xff\xff\x7f"[..], &[0; 99]].concat();
     for (process, path, data, reason) in [
-        (store, BATCH, prefix(false, 1 << 30).into(), "the limit is 142606336"),
+        (store, BATCH, prefix(false, 1025 * MIB).into(), "the limit is 1073741824"),
+        (store, BATCH, gzip(&[0; 99], 1 << 30), "the limit is 142606336"),
+        (store, BATCH, huge_command.into(), "the limit is 142606336"),
         (store, PUT, prefix(false, 65 * MIB).into(), "the limit is 67108864"),
         (store, PUT, gzip(&[0; 99], 1 << 30), "has 1073741824 bytes"),
         (store, BATCH, framed(&commands), "the decoded request needs"),
@@ -139,6 +147,10 @@ async fn requests_that_are_too_large_or_too_deep_are_refused_before_they_take_me
         let response = http(process, &format!("GET / HTTP/1.1\r\na: {}", "x".repeat(65_536))).await;
         assert!(response.contains(" 431 "), "{response}");
         assert!(process.log().contains("127.0.0.2"));
+        let link = Http2::connect(process.address(), 2, LINK_WINDOW).await;
+        let empty_messages = framed(&[0x22, 0].repeat(MIB));
+        let status = link.call("/flotilla.Transport/Raft", empty_messages).await;
+        assert_refused(&status, "the decoded request needs");
         assert_memory(process, 128).await;
     }
 }
@@ -210,7 +222,7 @@ async fn large_writes_wait_on_streams_and_are_repeated_as_unary_calls() {
     let streams = (0..120).map(async |_| {
         Http2::connect(store.address(), 2, WINDOW).await.call(BATCH, data.clone()).await
     });
-    // Fewer than 30 fit at once. On a slow machine the last ones may wait too long.
+    // Fewer than 20 fit at once. On a slow machine the last ones may wait too long.
     let ends = join_all(streams).await;
     assert!(ends.iter().filter(|end| end.code() == Code::Ok).count() >= 60, "{ends:?}");
     let connection = Http2::connect(store.address(), 2, WINDOW).await;
@@ -222,7 +234,80 @@ async fn large_writes_wait_on_streams_and_are_repeated_as_unary_calls() {
     join_all((0..30).map(|_| wait_for_async("a put", attempt))).await;
     wait_for_log(store, "its share of the server's memory");
     // The engine has filled its share too.
-    assert_memory(store, 544).await;
+    assert_memory(store, 416).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_batch_that_exceeds_the_memory_for_calls_is_served() {
+    let (cluster, _, context) = start(1).await;
+    let url = format!("http://{}", cluster.stores[0].address());
+    let mut store = TikvClient::connect(url).await.unwrap();
+    let get = RawGetRequest { context: context.clone(), key: "none".into(), ..Default::default() };
+    let commands = [Cmd::RawGet(get), Cmd::RawPut(put(&context, 5 * MIB))];
+    let messages = [0..80, 80..82].map(|ids| {
+        let request = |id| Request { cmd: Some(commands[id as usize % 2].clone()) };
+        let requests = ids.clone().map(request).collect();
+        BatchCommandsRequest { requests, request_ids: ids.collect() }
+    });
+    let call = store.batch_commands(futures::stream::iter(messages)).await;
+    let (mut responses, mut answered) = (call.unwrap().into_inner(), Vec::new());
+    while let Some(message) = responses.message().await.unwrap() {
+        for (id, response) in message.request_ids.into_iter().zip(message.responses) {
+            match (id % 2, response.cmd) {
+                (0, Some(Answer::RawGet(get))) => assert!(get.not_found, "{get:?}"),
+                (1, Some(Answer::RawPut(put))) => assert_eq!(put, Default::default()),
+                other => panic!("{other:?}"),
+            }
+            answered.push(id);
+        }
+    }
+    answered.sort_unstable();
+    assert_eq!(answered, Vec::from_iter(0..82));
+    assert_memory(&cluster.stores[0], 384).await;
+}
+
+/// The writers behave as TiKV's client for Rust: one connection, and eleven attempts.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unary_writers_that_do_not_fit_at_once_take_turns() {
+    const WRITERS: usize = 64;
+    let (cluster, _, context) = start(1).await;
+    let connection = Http2::connect(cluster.stores[0].address(), 2, WINDOW).await;
+    let (request, served) = (put(&context, 5 * MIB), AtomicUsize::new(0));
+    let write = async |data: &Bytes| {
+        for attempt in 0..11 {
+            let status = connection.call(PUT, data.clone()).await;
+            if status.code() == Code::Ok {
+                return;
+            }
+            assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
+            tokio::time::sleep(Duration::from_millis(500.min(2 << attempt))).await;
+        }
+        panic!("a write was refused eleven times");
+    };
+    let writer = async |number: usize| {
+        let request = RawPutRequest { key: number.to_string().into(), ..request.clone() };
+        let data = framed(&request.encode_to_vec());
+        write(&data).await;
+        served.fetch_add(1, Relaxed);
+        while served.load(Relaxed) < WRITERS {
+            write(&data).await;
+        }
+    };
+    join_all((0..WRITERS).map(writer)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unfinished_handshakes_and_headers_are_ended_and_counted() {
+    let (cluster, _, _) = start(1).await;
+    let check = async |process: &ServerProcess| {
+        join_all(["", "PRI * HT", "GET / HTTP/1.1\r\na:"].map(|start| http(process, start))).await;
+        // A connection is closed before it is counted.
+        let is_counted = async || (metric(process, "limit_refused").await == 3).then_some(());
+        wait_for_async("three refusals", is_counted).await;
+        wait_for_log(process, "the first bytes take too long");
+        wait_for_log(process, "the headers arrive too slowly");
+    };
+    tokio::join!(check(&cluster.stores[0]), check(&cluster.schedulers[0]));
 }
 
 /// Opens a call on each of 150 connections that sends all but the end of a message of 4 MiB.
@@ -246,7 +331,8 @@ async fn half_sent_requests_take_bounded_memory_and_are_ended() {
         let other = Http2::connect(process.address(), 3, WINDOW).await;
         // One unknown field of 2 MiB.
         let large = framed(&[&[0x7a, 0x80, 0x80, 0x80, 1][..], &vec![0; 2 * MIB]].concat());
-        assert_eq!(other.call(paths[0], large).await.code(), Code::Ok);
+        let status = other.call(paths[0], large).await;
+        assert_eq!(status.code(), Code::Ok, "{status}");
         client.put("k", "v").await.unwrap();
         for status in join_all(calls.drain(..20).map(OpenCall::status)).await {
             assert_eq!(status.code(), Code::ResourceExhausted, "{status}");

@@ -158,8 +158,13 @@ impl Acceptor {
             if activity.is_closing() { Poll::Ready(()) } else { Poll::Pending }
         });
         tokio::select! {
+            biased;
             connection = Box::pin(self.admit(stream, address, registration)) => connection,
-            _ = tokio::time::timeout(HANDSHAKE_TIMEOUT, closed) => None,
+            _ = tokio::time::timeout(HANDSHAKE_TIMEOUT, closed) => {
+                let reason = Exceeded::SlowHandshake.to_string();
+                self.accounts.shared.refusals.add(&address, "connection", &reason);
+                None
+            }
         }
     }
 
@@ -275,21 +280,15 @@ impl Acceptor {
     }
 }
 
-/// Disconnects callers that do not read their responses.
+/// Disconnects callers that do not read their responses, or do not complete their headers.
 async fn check_while_alive(acceptor: Weak<Acceptor>) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let Some(acceptor) = acceptor.upgrade() else { return };
         acceptor.registry.close_where(|caller| {
             let traffic = &caller.0.traffic;
-            if caller.0.is_http2 {
-                traffic.forget_unclaimed();
-            }
-            let is_too_slow = traffic.is_too_slow();
-            if is_too_slow {
-                traffic.account.refuse("connection", Exceeded::SlowResponse);
-            }
-            is_too_slow
+            let exceeded = traffic.check(caller.0.is_http2);
+            exceeded.inspect(|exceeded| traffic.account.refuse("connection", *exceeded)).is_some()
         });
         acceptor.accounts.tick();
     }

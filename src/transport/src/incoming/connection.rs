@@ -4,13 +4,12 @@ use std::io;
 use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use bytes::Bytes;
 use security::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::time::Sleep;
+use tokio::task::JoinHandle;
 use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
 
@@ -40,8 +39,9 @@ pub struct Connection {
     /// What the handshake has read of the first request.
     pub(super) unread: Bytes,
     pub(super) caller: Caller,
-    /// Lets the tasks of new calls start, and take their data.
-    pub(super) pause: Option<Pin<Box<Sleep>>>,
+    /// Lets the tasks of new calls start, and take their data. A timer would limit the speed at
+    /// which the data of refused calls are discarded, and delay the calls behind them.
+    pub(super) pause: Option<JoinHandle<()>>,
     pub(super) registration: Registration,
 }
 
@@ -58,6 +58,7 @@ impl Connection {
             Socket::Tls(stream) => stream.get_mut().0,
         };
         *stream = TcpStream::from_std(stream.as_fd().try_clone_to_owned()?.into())?;
+        self.caller.0.traffic.move_to_current_runtime();
         Ok(self)
     }
 
@@ -68,8 +69,9 @@ impl Connection {
             Unread::Allowed => {}
             Unread::TooMany => return Poll::Pending,
             Unread::Unclaimed if self.caller.0.is_http2 => {
-                let sleep = || Box::pin(tokio::time::sleep(Duration::from_millis(1)));
-                ready!(self.pause.get_or_insert_with(sleep).as_mut().poll(context));
+                let start = || tokio::spawn(tokio::task::yield_now());
+                // Fails only while the runtime stops.
+                let _ = ready!(Pin::new(self.pause.get_or_insert_with(start)).poll(context));
                 traffic.forget_unclaimed();
             }
             Unread::Unclaimed => {

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use tonic::Status;
 use tonic::body::Body;
@@ -16,13 +15,10 @@ use super::kind::ConnectionKind;
 use crate::limits::account::{Account, CallerId};
 use crate::limits::call::Call;
 use crate::limits::exceeded::Exceeded;
+use crate::limits::link_body::LinkBody;
 use crate::limits::messages::limit_body;
 use crate::limits::response::ResponseBody;
 use crate::limits::schema::Method;
-
-/// Before the answer to a request that has found no memory. TiKV's client for Rust makes ten
-/// attempts, the first ones almost without a pause.
-const REFUSAL_PAUSE: Duration = Duration::from_millis(250);
 
 impl Caller {
     /// Whose limits apply to a call of this path.
@@ -63,6 +59,8 @@ where
         let method = Method::of(uri.path());
         // Raft messages and snapshots have their own limits.
         if method.is_raft && caller.0.kind == ConnectionKind::Link {
+            let account = caller.0.traffic.account.clone();
+            let request = request.map(|body| LinkBody::wrap(body, account, method));
             return Box::pin(self.0.call(request));
         }
         let content_type = headers.get(CONTENT_TYPE).map_or(&[][..], |value| value.as_bytes());
@@ -88,7 +86,7 @@ where
                 return Ok(response.map(|body| ResponseBody::wrap(body, call, method.framing)));
             };
             if exceeded == Exceeded::Memory {
-                tokio::time::sleep(REFUSAL_PAUSE).await;
+                Box::pin(call.prepare_retry()).await;
             }
             Ok(exceeded.response(is_grpc))
         })

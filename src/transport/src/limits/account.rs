@@ -10,12 +10,15 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use security::CallerLimits;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::exceeded::Exceeded;
-use super::memory::{MemoryLimits, Pool, Share};
-use super::progress::SHORT_CHECKS_MAX;
+use super::memory::{Fraction, MemoryLimits, Pool, Reservation, Share};
+use super::progress::{CHECK_INTERVAL, SHORT_CHECKS_MAX};
+use super::queue::MemoryQueue;
 use super::rate::Rate;
+use super::retries::Retries;
 use crate::refusals::Refusals;
 
 /// Connections with the same id share their limits.
@@ -48,7 +51,7 @@ pub(crate) struct Shared {
     start: Instant,
     /// For how many more checks memory counts as short.
     short_checks: AtomicU32,
-    refusals: Arc<Refusals>,
+    pub(crate) refusals: Arc<Refusals>,
     delays: AtomicU64,
 }
 
@@ -61,7 +64,7 @@ impl Shared {
         self.short_checks.load(Relaxed) > 0
     }
 
-    pub(super) fn count_delay(&self) {
+    fn count_delay(&self) {
         self.delays.fetch_add(1, Relaxed);
     }
 
@@ -73,6 +76,7 @@ impl Shared {
 /// For clients, or for servers.
 struct Pools {
     calls: Arc<Pool>,
+    queue: Arc<MemoryQueue>,
     /// Separate, so that the bytes of streams that wait cannot take the memory they wait for.
     unread: Arc<Pool>,
 }
@@ -87,7 +91,11 @@ pub(crate) struct Accounts {
 impl Accounts {
     pub(crate) fn new(limits: MemoryLimits, log: slog::Logger) -> Accounts {
         let bytes = limits.pool_bytes;
-        let pools = || Pools { calls: Pool::new(bytes), unread: Pool::new(bytes / 8) };
+        let pools = || Pools {
+            calls: Pool::new(bytes),
+            queue: Arc::default(),
+            unread: Pool::new(bytes / 8),
+        };
         let shared = Arc::new(Shared {
             limits,
             start: Instant::now(),
@@ -109,6 +117,8 @@ impl Accounts {
             id: id.clone(),
             limits,
             memory: pools.calls.share(),
+            queue: pools.queue.clone(),
+            retries: Retries::default(),
             unread: pools.unread.share(),
             calls: 0.into(),
             rate: Rate::default(),
@@ -125,6 +135,7 @@ impl Accounts {
         }
         let now_ns = self.shared.now_ns();
         let mut open = self.open.lock();
+        open.values().for_each(|account| account.retries.tick());
         open.retain(|_, account| Arc::strong_count(account) > 1 || !account.rate.is_unused(now_ns));
     }
 
@@ -142,6 +153,8 @@ pub(crate) struct Account {
     pub(crate) id: CallerId,
     pub(crate) limits: CallerLimits,
     pub(super) memory: Arc<Share>,
+    pub(super) queue: Arc<MemoryQueue>,
+    pub(super) retries: Retries,
     /// Bytes that were read from sockets, and that no call has taken yet.
     pub(super) unread: Arc<Share>,
     pub(super) calls: AtomicUsize,
@@ -156,6 +169,34 @@ impl Account {
             self.shared.note_memory_short();
         }
         self.shared.refusals.add(&self.id, what, &exceeded.to_string());
+    }
+
+    /// Adds to `memory` when it is its turn. Gives up after this many [`CHECK_INTERVAL`]s.
+    pub(super) async fn wait_for_memory(
+        &self,
+        memory: &mut Reservation,
+        more: usize,
+        fraction: Fraction,
+        checks: u32,
+    ) -> bool {
+        let Some(mut granted) = self.queue.join(memory, more, fraction) else { return false };
+        let granted = self.wait_for_grant(&mut granted, checks).await;
+        granted.map(|granted| memory.merge(granted)).is_some()
+    }
+
+    pub(super) async fn wait_for_grant(
+        &self,
+        granted: &mut oneshot::Receiver<Reservation>,
+        checks: u32,
+    ) -> Option<Reservation> {
+        self.shared.count_delay();
+        for _ in 0..checks {
+            self.shared.note_memory_short();
+            if let Ok(granted) = tokio::time::timeout(CHECK_INTERVAL, &mut *granted).await {
+                return granted.ok();
+            }
+        }
+        None
     }
 
     /// Counts requests, and waits until the rate allows them.

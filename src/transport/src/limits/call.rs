@@ -11,6 +11,7 @@ use tonic::codegen::http::{HeaderMap, Uri};
 use super::account::Account;
 use super::exceeded::Exceeded;
 use super::memory::{Fraction, Reservation};
+use super::retries::{Fingerprint, Place};
 use super::traffic::Traffic;
 
 /// The task of a call, and tonic's buffers.
@@ -19,6 +20,11 @@ const CALL_BYTES: usize = 16 << 10;
 const HEADER_BYTES: usize = 128;
 /// A call that would have to wait longer for its caller's rate is refused.
 const DELAY_MAX: Duration = Duration::from_secs(1);
+/// Before the answer to a request that has found no memory. TiKV's client for Rust makes ten
+/// attempts, the first ones almost without a pause.
+const REFUSAL_PAUSE: Duration = Duration::from_millis(250);
+/// Seconds for which a unary call waits for memory.
+pub(super) const UNARY_CHECKS_MAX: u32 = 5;
 /// Characters of a path that the log repeats.
 const PATH_CHARS_MAX: usize = 100;
 
@@ -30,13 +36,16 @@ pub(crate) struct Call {
     /// The memory of the largest request. tonic's buffer keeps that size as long as the call.
     largest: Mutex<Option<Arc<Reservation>>>,
     refusal: OnceLock<Exceeded>,
+    /// A large request that was discarded, and its place in the queue for memory.
+    pub(super) discarded: tokio::sync::Mutex<Option<(Fingerprint, Place)>>,
 }
 
 impl Call {
     pub(crate) fn new(account: Arc<Account>, traffic: Arc<Traffic>, uri: Uri) -> Call {
         account.calls.fetch_add(1, Relaxed);
         let memory = account.memory.count(0);
-        Call { account, traffic, uri, memory, largest: Mutex::default(), refusal: OnceLock::new() }
+        let (largest, refusal, discarded) = Default::default();
+        Call { account, traffic, uri, memory, largest, refusal, discarded }
     }
 
     /// Checks the number of calls, and reserves their memory.
@@ -68,6 +77,19 @@ impl Call {
         self.refusal.get().copied()
     }
 
+    /// After a refusal for lack of memory, waits until the caller should try again.
+    pub(crate) async fn prepare_retry(&self) {
+        let mut discarded = self.discarded.lock().await;
+        let Some((_, place)) = &mut *discarded else {
+            return tokio::time::sleep(REFUSAL_PAUSE).await;
+        };
+        if let Place::Waiting(granted) = place
+            && let Some(memory) = self.account.wait_for_grant(granted, UNARY_CHECKS_MAX).await
+        {
+            *place = Place::Granted(memory);
+        }
+    }
+
     pub(super) fn keep_if_largest(&self, memory: &Arc<Reservation>) {
         let mut largest = self.largest.lock();
         if largest.as_ref().is_none_or(|largest| largest.bytes() < memory.bytes()) {
@@ -79,5 +101,8 @@ impl Call {
 impl Drop for Call {
     fn drop(&mut self) {
         self.account.calls.fetch_sub(1, Relaxed);
+        if let Some((request, place)) = self.discarded.get_mut().take() {
+            self.account.retries.keep(request, place, &self.traffic);
+        }
     }
 }

@@ -27,6 +27,10 @@ pub(crate) enum Exceeded {
     OpenFiles,
     #[error("the caller has used up its share of the server's memory for calls: try again")]
     Memory,
+    #[error("the TLS handshake or the first bytes take too long")]
+    SlowHandshake,
+    #[error("the headers arrive too slowly")]
+    SlowHeaders,
     #[error("the request arrives too slowly")]
     SlowRequest,
     #[error("the caller reads its responses too slowly")]
@@ -64,7 +68,7 @@ impl Exceeded {
                 StatusCode::TOO_MANY_REQUESTS
             }
             OpenFiles => StatusCode::SERVICE_UNAVAILABLE,
-            SlowRequest | SlowResponse => StatusCode::REQUEST_TIMEOUT,
+            SlowHandshake | SlowHeaders | SlowRequest | SlowResponse => StatusCode::REQUEST_TIMEOUT,
         }
     }
 }

@@ -1,7 +1,8 @@
 //! A pool of memory that callers share.
 //!
 //! A caller may hold a fraction of what the others leave. So one alone can use most of the pool,
-//! and there is always a rest for the next one.
+//! and there is always a rest for the next one. Its large messages never stop its small ones, even
+//! if other callers have reduced its share since they began.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -18,14 +19,21 @@ const HEADROOM_BYTES: usize = 8 << 20;
 #[derive(Clone, Copy, Debug)]
 pub struct MemoryLimits {
     pub(super) pool_bytes: usize,
+    /// Of a message that is held whole.
     pub(super) message_bytes_max: usize,
+    /// Of one that is passed on field by field.
+    pub(super) split_bytes_max: usize,
 }
 
 impl MemoryLimits {
-    /// The limit of a message is lowered to what one caller can hold.
+    /// The limit of a message that is held whole is lowered to what one caller can hold.
     pub fn new(pool_bytes: usize, message_bytes_max: usize) -> MemoryLimits {
         let fitting = Fraction::Large.of(pool_bytes).saturating_sub(HEADROOM_BYTES);
-        MemoryLimits { pool_bytes, message_bytes_max: message_bytes_max.min(fitting) }
+        MemoryLimits {
+            pool_bytes,
+            message_bytes_max: message_bytes_max.min(fitting),
+            split_bytes_max: message_bytes_max,
+        }
     }
 
     /// Memory of one message, with its copies and its decoded form.
@@ -42,7 +50,7 @@ impl Default for MemoryLimits {
 }
 
 /// How much a caller may hold of what the others leave, in eighths.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fraction {
     /// To begin a large message.
     Large = 6,
@@ -71,7 +79,7 @@ impl Pool {
     }
 
     pub(super) fn share(self: &Arc<Pool>) -> Arc<Share> {
-        Arc::new(Share { pool: self.clone(), used: 0.into() })
+        Arc::new(Share { pool: self.clone(), used: 0.into(), large: 0.into() })
     }
 }
 
@@ -79,12 +87,19 @@ impl Pool {
 pub(super) struct Share {
     pool: Arc<Pool>,
     used: AtomicUsize,
+    /// The part of `used` that was reserved with [`Fraction::Large`].
+    large: AtomicUsize,
 }
 
 impl Share {
+    /// The most that a caller can reserve.
+    pub(super) fn bytes_max(&self) -> usize {
+        Fraction::Small.of(self.pool.bytes_max)
+    }
+
     /// Counts memory that is allocated already, whatever is free.
     pub(super) fn count(self: &Arc<Share>, bytes: usize) -> Reservation {
-        let mut reservation = Reservation { share: self.clone(), bytes: 0 };
+        let mut reservation = Reservation { share: self.clone(), bytes: 0, large: 0 };
         reservation.resize(bytes);
         reservation
     }
@@ -96,7 +111,12 @@ impl Share {
     fn fits(&self, more: usize, total: usize, fraction: Fraction) -> bool {
         let own = self.used.load(Relaxed);
         let left = self.pool.bytes_max.saturating_sub(total.saturating_sub(own));
-        own + more <= fraction.of(left).max(GUARANTEED_BYTES)
+        if own + more <= fraction.of(left).max(GUARANTEED_BYTES) {
+            return true;
+        }
+        let large = self.large.load(Relaxed).min(own);
+        fraction == Fraction::Small
+            && own - large + more <= (left.saturating_sub(large) / 2).max(GUARANTEED_BYTES)
     }
 }
 
@@ -104,15 +124,29 @@ impl Share {
 pub struct Reservation {
     share: Arc<Share>,
     bytes: usize,
+    large: usize,
 }
 
 impl Reservation {
+    pub(super) fn share(&self) -> &Arc<Share> {
+        &self.share
+    }
+
+    /// Takes over another reservation of the same share.
+    pub(super) fn merge(&mut self, mut other: Reservation) {
+        self.bytes += std::mem::take(&mut other.bytes);
+        self.large += std::mem::take(&mut other.large);
+    }
+
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// Counts `bytes` from now on, whatever is free.
     pub fn resize(&mut self, bytes: usize) {
+        if bytes < self.large {
+            self.share.large.fetch_sub(std::mem::replace(&mut self.large, bytes) - bytes, Relaxed);
+        }
         if bytes != self.bytes {
             // Atomic additions wrap too.
             let change = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));
@@ -127,7 +161,7 @@ impl Reservation {
     }
 
     pub(super) fn try_add(&mut self, more: usize, fraction: Fraction) -> bool {
-        let Share { pool, used } = &*self.share;
+        let Share { pool, used, large } = &*self.share;
         loop {
             let total = pool.used();
             if !self.share.fits(more, total, fraction) {
@@ -136,6 +170,10 @@ impl Reservation {
             if pool.used.compare_exchange_weak(total, total + more, Relaxed, Relaxed).is_ok() {
                 used.fetch_add(more, Relaxed);
                 self.bytes += more;
+                if fraction == Fraction::Large {
+                    large.fetch_add(more, Relaxed);
+                    self.large += more;
+                }
                 return true;
             }
         }
@@ -164,6 +202,17 @@ mod tests {
         let held = [Fraction::Large; 3].map(take_all);
         assert_eq!(held.map(|held| held.bytes() >> 20), [48, 12, 3]);
         assert_eq!(pool.used(), 0);
+    }
+
+    #[test]
+    fn bulk_loads_of_two_callers_do_not_stop_the_small_calls_of_the_first() {
+        let pool = Pool::new(64 << 20);
+        let (mut first, mut second) = (pool.share().count(0), pool.share().count(0));
+        assert!(first.try_add(48 << 20, Fraction::Large));
+        assert!(second.try_add(12 << 20, Fraction::Large));
+        assert!(first.try_add(2 << 20, Fraction::Small) && !first.try_add(1, Fraction::Small));
+        first.resize(0);
+        assert_eq!(first.share.large.load(Relaxed), 0);
     }
 
     #[test]

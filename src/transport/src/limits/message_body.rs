@@ -20,12 +20,22 @@ pub(super) const PREFIX_BYTES: usize = 5;
 /// as it is, and h2 closes a connection on which too many small frames wait.
 const MERGED_BYTES_MAX: usize = 16 << 10;
 
+/// How much of what the client has sent a [`Message`] is. A large message of `BatchCommands` is
+/// passed on field by field; each field can be decoded as a message of the same type.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Extent {
+    Whole,
+    Field,
+    LastField,
+}
+
 /// A message of a request, not compressed.
 pub struct Message {
     /// With the prefix.
     pub(super) data: Bytes,
     /// Covers the decoded message too.
     pub memory: Arc<Reservation>,
+    pub extent: Extent,
 }
 
 impl Message {

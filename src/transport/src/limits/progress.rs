@@ -8,7 +8,7 @@ use super::memory::LARGE_BYTES;
 
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Checks within which an eighth of the pending bytes must be transferred.
-const CHECKS_MAX: u32 = 10;
+pub(super) const CHECKS_MAX: u32 = 10;
 /// The same for a large transfer while memory is short.
 pub(super) const SHORT_CHECKS_MAX: u32 = 3;
 /// This much is enough, however much is pending.
@@ -37,9 +37,42 @@ impl Progress {
     }
 }
 
+/// Clients send the requests of a connection in any order. So one is too slow only if the whole
+/// connection is, by the measure of the largest transfers.
+#[derive(Default)]
+pub(super) struct RequestProgress {
+    own: Progress,
+    connection: Progress,
+    /// What the connection had read at the last check.
+    read_bytes: Option<u64>,
+}
+
+impl RequestProgress {
+    pub(super) fn add(&mut self, bytes: usize) {
+        self.own.add(bytes);
+    }
+
+    /// To be called once in each [`CHECK_INTERVAL`].
+    pub(super) fn is_too_slow(&mut self, pending: usize, read_bytes: u64, is_short: bool) -> bool {
+        let before = self.read_bytes.replace(read_bytes).unwrap_or(read_bytes);
+        self.connection.add((read_bytes - before) as usize);
+        let is_connection_slow = self.connection.is_too_slow(usize::MAX, is_short);
+        self.own.is_too_slow(pending, is_short) && is_connection_slow
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_request_may_wait_behind_others_of_its_connection() {
+        for (per_check, ends_at) in [(2 << 20, None), (100 << 10, Some(3))] {
+            let mut progress = RequestProgress::default();
+            let end = (1..100).find(|check| progress.is_too_slow(5 << 20, check * per_check, true));
+            assert_eq!(end, ends_at);
+        }
+    }
 
     #[test]
     fn a_few_bytes_do_not_keep_a_large_transfer_alive() {

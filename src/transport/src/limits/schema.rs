@@ -9,6 +9,7 @@ use std::sync::LazyLock;
 use prost::Message;
 use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
+use tonic::Status;
 
 use super::exceeded::Exceeded;
 
@@ -20,6 +21,14 @@ const NUMBER_BYTES: usize = 8;
 const HANDLE_BYTES: usize = 32;
 /// The boxed field (`proto/build.rs`) that matters: every pair of a batch put has it.
 const BOXED: (&str, &str) = ("KvPair", "error");
+
+// The wire types of protobuf.
+const VARINT: usize = 0;
+const FIXED_64: usize = 1;
+const DELIMITED: usize = 2;
+const GROUP_START: usize = 3;
+const GROUP_END: usize = 4;
+const FIXED_32: usize = 5;
 
 static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
     Schema::new(&Message::decode(proto::FILE_DESCRIPTOR_SET).expect("the build has written them"))
@@ -125,6 +134,7 @@ impl<'a> Descriptors<'a> {
         let mut fields = vec![Field::default(); last.unwrap_or(0) + 1];
         for field in &message.field {
             let content = match field.r#type() {
+                Type::Message if is_flat(self.0[field.type_name()]) => None,
                 Type::Message => self.index(field.type_name()).map(Content::Message),
                 Type::Bytes => None,
                 Type::String => Some(Content::Copied),
@@ -135,6 +145,13 @@ impl<'a> Descriptors<'a> {
         }
         fields
     }
+}
+
+/// Whether decoding allocates nothing, so that the content need not be examined.
+fn is_flat(message: &DescriptorProto) -> bool {
+    message.field.iter().all(|field| {
+        field.label() != Label::Repeated && !matches!(field.r#type(), Type::Message | Type::String)
+    })
 }
 
 fn is_on_heap(message: &DescriptorProto, field: &FieldDescriptorProto) -> bool {
@@ -174,6 +191,35 @@ pub(super) enum Rejected {
     Exceeded(Exceeded),
 }
 
+impl Rejected {
+    pub(super) fn status(self, refuse: impl FnOnce(Exceeded) -> Status) -> Status {
+        match self {
+            Rejected::Malformed => malformed(),
+            Rejected::Exceeded(exceeded) => refuse(exceeded),
+        }
+    }
+}
+
+pub(super) fn malformed() -> Status {
+    Status::internal("the request is not valid protobuf")
+}
+
+/// The key of a field, and its length or number.
+pub(super) const FIELD_START_BYTES: usize = 20;
+
+/// The encoded size of the field that begins with `start`.
+pub(super) fn field_bytes(start: &[u8]) -> Option<usize> {
+    let mut rest = start;
+    let length = match varint(&mut rest).ok()? & 7 {
+        VARINT => varint(&mut rest).ok().map(|_| 0)?,
+        FIXED_64 => 8,
+        FIXED_32 => 4,
+        DELIMITED => varint(&mut rest).ok()?,
+        _ => return None,
+    };
+    length.checked_add(start.len() - rest.len())
+}
+
 /// The size of a message after decoding.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Decoded {
@@ -194,12 +240,6 @@ impl Decoded {
         rest: &mut &[u8],
         depth: usize,
     ) -> Result<(), Rejected> {
-        const VARINT: usize = 0;
-        const FIXED_64: usize = 1;
-        const DELIMITED: usize = 2;
-        const GROUP_START: usize = 3;
-        const GROUP_END: usize = 4;
-        const FIXED_32: usize = 5;
         if depth > DEPTH_MAX {
             return Err(Rejected::Exceeded(Exceeded::Nesting { max: DEPTH_MAX }));
         }
@@ -293,6 +333,14 @@ mod tests {
         let decoded = measure("BatchCommands", &batch).unwrap();
         assert_eq!((decoded.outer_elements, decoded.elements), (3, 3));
         assert_eq!(measure("BatchCommands", &batch[..100]), Err(Rejected::Malformed));
+    }
+
+    #[test]
+    fn the_size_of_a_field_is_known_from_its_start() {
+        assert_eq!(field_bytes(&[0x0a, 0x80, 1, 7]), Some(131));
+        assert_eq!(field_bytes(&[0x10, 0x80, 1, 7]), Some(3));
+        assert_eq!(field_bytes(&[0x0a, 0x80]), None);
+        assert_eq!(field_bytes(&[&[0x0a][..], &[0xff; 9], &[1]].concat()), None);
     }
 
     #[test]

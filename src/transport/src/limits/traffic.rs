@@ -15,12 +15,15 @@ use bytes::Bytes;
 use futures::task::AtomicWaker;
 use http_body::Body as _;
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
 use tonic::Status;
 use tonic::body::Body;
 
 use super::account::Account;
+use super::exceeded::Exceeded;
 use super::memory::Reservation;
-use super::progress::Progress;
+use super::progress::{CHECKS_MAX, Progress};
 
 /// Size of two pings, which idle connections exchange too. Requests, responses and the heartbeats
 /// of other stores are larger.
@@ -41,12 +44,20 @@ struct State {
     paused_reader: Option<Waker>,
     unsent_bytes: usize,
     sending: Progress,
+    read_bytes: u64,
+    /// Checks since a request of HTTP/1.1 began whose headers are incomplete.
+    header_checks: u32,
+    /// Runs the tasks of the connection.
+    runtime: Handle,
+    /// An empty task from the last check. While it has not run, the server's thread is stalled.
+    probe: Option<JoinHandle<()>>,
 }
 
 impl State {
     fn take(&mut self, bytes: usize) {
         let left = if self.backlogs == 0 { 0 } else { self.unread.bytes().saturating_sub(bytes) };
         self.unread.resize(left);
+        self.header_checks = 0;
         if let Some(reader) = self.paused_reader.take() {
             reader.wake();
         }
@@ -64,9 +75,22 @@ pub(crate) enum Unread {
 
 impl Traffic {
     pub(crate) fn new(account: Arc<Account>) -> Arc<Traffic> {
-        let (unread, sending) = (account.unread.count(0), Progress::default());
-        let state = State { unread, backlogs: 0, paused_reader: None, unsent_bytes: 0, sending };
+        let state = State {
+            unread: account.unread.count(0),
+            backlogs: 0,
+            paused_reader: None,
+            unsent_bytes: 0,
+            sending: Progress::default(),
+            read_bytes: 0,
+            header_checks: 0,
+            runtime: Handle::current(),
+            probe: None,
+        };
         Arc::new(Traffic { account, state: Mutex::new(state) })
+    }
+
+    pub(crate) fn move_to_current_runtime(&self) {
+        self.state.lock().runtime = Handle::current();
     }
 
     /// Unless they are allowed, `reader` is woken when there may be fewer.
@@ -88,8 +112,13 @@ impl Traffic {
     }
 
     pub(crate) fn count_read(&self, bytes: usize) {
-        let unread = &mut self.state.lock().unread;
+        let State { unread, read_bytes, .. } = &mut *self.state.lock();
         unread.resize(unread.bytes() + bytes);
+        *read_bytes += bytes as u64;
+    }
+
+    pub(super) fn read_bytes(&self) -> u64 {
+        self.state.lock().read_bytes
     }
 
     pub(crate) fn count_written(&self, bytes: usize) {
@@ -110,10 +139,24 @@ impl Traffic {
         }
     }
 
-    /// The periodic check: returns whether the caller reads too slowly.
-    pub(crate) fn is_too_slow(&self) -> bool {
-        let State { sending, unsent_bytes, .. } = &mut *self.state.lock();
-        sending.is_too_slow(*unsent_bytes, self.account.shared.is_memory_short())
+    /// The periodic check, from any thread. Returns why the connection must be closed.
+    pub(crate) fn check(&self, is_http2: bool) -> Option<Exceeded> {
+        let state = &mut *self.state.lock();
+        if state.probe.as_ref().is_some_and(|probe| !probe.is_finished()) {
+            return None;
+        }
+        if is_http2 {
+            state.take(0);
+        }
+        let is_in_headers = state.backlogs == 0 && state.unread.bytes() > 0;
+        let is_pending = is_in_headers || state.unsent_bytes > 0;
+        state.probe = is_pending.then(|| state.runtime.spawn(async {}));
+        state.header_checks += u32::from(is_in_headers && state.unsent_bytes == 0);
+        if state.header_checks > CHECKS_MAX {
+            return Some(Exceeded::SlowHeaders);
+        }
+        let is_short = self.account.shared.is_memory_short();
+        state.sending.is_too_slow(state.unsent_bytes, is_short).then_some(Exceeded::SlowResponse)
     }
 }
 
@@ -171,5 +214,47 @@ impl Drop for CountedBody {
         let mut state = self.backlog.traffic.state.lock();
         state.backlogs -= usize::from(self.backlog.is_counted.swap(true, Relaxed));
         state.take(0);
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use crate::limits::account::{Accounts, CallerId};
+
+    pub(crate) fn traffic() -> Arc<Traffic> {
+        let log = slog::Logger::root(slog::Discard, slog::o!());
+        let accounts = Accounts::new(Default::default(), log);
+        Traffic::new(accounts.get(CallerId::Name(String::new()), Default::default()))
+    }
+
+    async fn check(traffic: &Traffic, times: u32) -> Option<Exceeded> {
+        let mut outcome = None;
+        for _ in 0..times {
+            tokio::spawn(async {}).await.unwrap();
+            outcome = outcome.or(traffic.check(false));
+        }
+        outcome
+    }
+
+    #[tokio::test]
+    async fn a_stalled_network_thread_is_not_held_against_its_callers() {
+        let traffic = traffic();
+        traffic.add_unsent(100);
+        assert!((0..100).all(|_| traffic.check(true).is_none()));
+        assert_eq!(check(&traffic, CHECKS_MAX).await, Some(Exceeded::SlowResponse));
+    }
+
+    #[tokio::test]
+    async fn the_headers_of_each_request_have_their_own_time() {
+        let traffic = traffic();
+        for _ in 0..2 {
+            traffic.forget_unclaimed();
+            assert_eq!(check(&traffic, 100).await, None, "the connection is idle");
+            traffic.count_read(10);
+            assert_eq!(check(&traffic, CHECKS_MAX).await, None);
+        }
+        traffic.count_read(1);
+        assert_eq!(check(&traffic, 1).await, Some(Exceeded::SlowHeaders));
     }
 }

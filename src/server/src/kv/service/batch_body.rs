@@ -7,7 +7,6 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{BufMut, Bytes};
-use futures::StreamExt;
 use http_body::Frame;
 use prost::Message;
 use proto::tikvpb::BatchCommandsResponse;
@@ -33,8 +32,7 @@ impl http_body::Body for BatchBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let Some(stream) = &mut self.0 else { return Poll::Ready(None) };
-        let next = stream.poll_next_unpin(cx);
-        stream.count_memory();
+        let next = stream.poll_responses(cx);
         let status = match ready!(next).map(|message| encode(&message?)) {
             Some(Ok(data)) => {
                 let memory = stream.take_memory();

@@ -7,12 +7,14 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures::{Stream, StreamExt};
-use proto::tikvpb::BatchCommandsRequest;
+use proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
 use tonic::{Request, Status, Streaming};
-use transport::limits::{BatchMessages, Reservation};
+use transport::limits::{BatchMessages, Extent, Reservation};
+
+use super::split_batch::SplitBatches;
 
 pub(super) enum BatchRequests {
-    Limited(BatchMessages, Unanswered),
+    Limited(BatchMessages, Box<Unanswered>),
     /// The service runs without [`transport::incoming::Limit`] in front.
     Unlimited(Box<Streaming<BatchCommandsRequest>>),
 }
@@ -24,6 +26,17 @@ pub(super) struct Unanswered {
     messages: VecDeque<(usize, Arc<Reservation>)>,
     requests: usize,
     bytes: usize,
+    split: SplitBatches,
+    /// The memory of the fields that wait for the end of their message.
+    postponed: Vec<Arc<Reservation>>,
+}
+
+impl Unanswered {
+    fn push(&mut self, requests: usize, memory: Arc<Reservation>) {
+        self.requests += requests;
+        self.bytes += memory.bytes();
+        self.messages.push_back((requests, memory));
+    }
 }
 
 /// What a stream still holds.
@@ -37,15 +50,22 @@ pub(super) struct Held {
 impl BatchRequests {
     pub(super) fn new(call: Request<Streaming<BatchCommandsRequest>>) -> BatchRequests {
         match BatchMessages::take_from(call.extensions()) {
-            Some(messages) => BatchRequests::Limited(messages, Unanswered::default()),
+            Some(messages) => BatchRequests::Limited(messages, Box::default()),
             None => BatchRequests::Unlimited(Box::new(call.into_inner())),
+        }
+    }
+
+    /// See [`SplitBatches::restore_ids`].
+    pub(super) fn restore_ids(&mut self, message: &mut BatchCommandsResponse) {
+        if let BatchRequests::Limited(_, unanswered) = self {
+            unanswered.split.restore_ids(message);
         }
     }
 
     /// Releases the memory that is not needed for `held`.
     pub(super) fn keep(&mut self, held: &Held) {
         let BatchRequests::Limited(body, unanswered) = self else { return };
-        body.queued.resize(held.response_bytes);
+        body.queued.resize(held.response_bytes + unanswered.split.held_bytes());
         while let Some((requests, memory)) = unanswered.messages.front()
             && unanswered.requests - requests >= held.requests
             && unanswered.bytes - memory.bytes() >= held.request_bytes
@@ -66,10 +86,20 @@ impl Stream for BatchRequests {
             BatchRequests::Unlimited(requests) => return requests.poll_next_unpin(cx),
         };
         Poll::Ready(ready!(body.messages.poll_next_unpin(cx)?).map(|message| {
-            let batch: BatchCommandsRequest = message.decode()?;
-            unanswered.requests += batch.requests.len();
-            unanswered.bytes += message.memory.bytes();
-            unanswered.messages.push_back((batch.requests.len(), message.memory));
+            let mut batch: BatchCommandsRequest = message.decode()?;
+            if message.extent != Extent::Whole {
+                batch = unanswered.split.add(batch, message.extent == Extent::LastField)?;
+            }
+            if message.extent == Extent::Field && batch.requests.is_empty() {
+                unanswered.postponed.push(message.memory);
+            } else {
+                unanswered.push(batch.requests.len(), message.memory);
+            }
+            if message.extent == Extent::LastField {
+                for memory in std::mem::take(&mut unanswered.postponed) {
+                    unanswered.push(0, memory);
+                }
+            }
             Ok(batch)
         }))
     }

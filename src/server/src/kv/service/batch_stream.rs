@@ -150,8 +150,29 @@ impl<I> BatchStream<I> {
 }
 
 impl BatchStream<BatchRequests> {
+    /// The next responses that have the ids of the client ([`super::split_batch`]).
+    pub(super) fn poll_responses(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<BatchCommandsResponse, Status>>> {
+        loop {
+            let (mut message, otherwise) = match Pin::new(&mut *self).poll_next(cx)? {
+                Poll::Ready(Some(message)) => (message, None),
+                nothing => (BatchCommandsResponse::default(), Some(nothing.map(|_| None))),
+            };
+            self.requests.restore_ids(&mut message);
+            self.count_memory();
+            if !message.request_ids.is_empty() {
+                return Poll::Ready(Some(Ok(message)));
+            }
+            if let Some(nothing) = otherwise {
+                return nothing;
+            }
+        }
+    }
+
     /// Updates what the stream counts for the memory of its caller.
-    pub(super) fn count_memory(&mut self) {
+    fn count_memory(&mut self) {
         if self.waiting.len() == 0 {
             // Frees the lists of the last message.
             self.waiting = Vec::new().into_iter().zip(Vec::new());

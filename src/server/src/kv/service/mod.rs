@@ -11,6 +11,7 @@ pub(super) mod batch_stream;
 mod dispatch;
 mod encoded_body;
 pub(super) mod response_queue;
+mod split_batch;
 mod time_slice;
 pub(crate) mod unsupported;
 
