@@ -8,7 +8,7 @@
 
 use proto::ids::{PeerId, StoreId};
 use proto::raft_serverpb::RaftMessage;
-use raft::{CompactMessage, LogIndex, Message, MessageBody, NodeId, Role, Term};
+use raft::{CompactMessage, LogIndex, Message, MessageBody, NodeId};
 
 use super::state::{Context, Peer};
 use crate::apply::{ApplyTask, SnapshotReady};
@@ -18,27 +18,6 @@ use crate::ready::{Outbox, ReadyBuilder};
 
 /// Messages with more bytes of entries get an envelope of their own.
 const COMPACT_BYTES_MAX: usize = 64 << 10;
-
-/// Which compact messages the store may handle without visiting this peer, as of the end of the
-/// last visit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum FastPath {
-    Disabled,
-    /// A follower: a heartbeat of this leader with no later commit index than `commit` only needs
-    /// the usual response.
-    Follower {
-        me: NodeId,
-        leader: NodeId,
-        leader_store: StoreId,
-        term: Term,
-        commit: LogIndex,
-    },
-    /// A leader that waits for nothing: responses can be stepped later.
-    Leader {
-        me: NodeId,
-        term: Term,
-    },
-}
 
 /// Whether a message is one that a peer without any state can take: it may create its receiver.
 pub(crate) fn is_first_message(body: &MessageBody) -> bool {
@@ -135,56 +114,6 @@ impl Peer {
                 }
                 None => self.outgoing.extend(self.envelope(compact.into_message())),
             }
-        }
-    }
-
-    /// Which messages the store may handle without a visit from now on.
-    pub(crate) fn fast_path(&self) -> FastPath {
-        if !self.activity.tick_rate.is_quiet()
-            || !self.is_ticked()
-            || self.lost_entries.is_some()
-            || !self.is_initialized()
-            || self.snapshot.is_installing()
-        {
-            return FastPath::Disabled;
-        }
-        let (me, term) = (self.raft.id(), self.raft.term());
-        if self.is_leader() {
-            let busy = self.is_waiting();
-            return if busy { FastPath::Disabled } else { FastPath::Leader { me, term } };
-        }
-        let leader = self.raft.leader_id().filter(|_| self.raft.role() == Role::Follower);
-        let leader = leader.and_then(|id| self.find_peer(PeerId::from(id.0)));
-        match leader {
-            Some(leader) if self.log.persistence.is_idle() && !self.raft.has_ready() => {
-                FastPath::Follower {
-                    me,
-                    leader: NodeId(leader.id),
-                    leader_store: StoreId::from(leader.store_id),
-                    term,
-                    commit: self.raft.commit_index(),
-                }
-            }
-            _ => FastPath::Disabled,
-        }
-    }
-
-    /// Steps a message that the store has handled on the fast path. If it was a heartbeat, it has
-    /// been answered.
-    pub(crate) fn step_deferred(
-        &mut self,
-        store: StoreId,
-        compact: CompactMessage,
-        context: &Context<'_>,
-    ) {
-        if !self.knows_peer_on(PeerId::from(compact.from.0), store) {
-            return;
-        }
-        let answered = !compact.is_response();
-        // A message that Raft refuses is dropped, like any other.
-        let _ = self.step(compact.into_message(), context);
-        if answered {
-            self.raft.take_heartbeats(true, &mut Vec::new());
         }
     }
 

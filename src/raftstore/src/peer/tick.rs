@@ -179,8 +179,7 @@ impl Peer {
     }
 
     /// Ends a visit: returns the ticks until the next one is due. With many active regions on the
-    /// store, leaders are visited when their heartbeats are due, and followers, whose store
-    /// responds to those on the fast path, less often.
+    /// store, leaders are visited when their heartbeats are due, and followers less often.
     pub(crate) fn choose_tick_period(&mut self, many_regions: bool, context: &Context<'_>) -> u32 {
         let config = context.config;
         let activity = self.activity.hibernation.activity_count();

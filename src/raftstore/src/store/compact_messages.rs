@@ -8,7 +8,7 @@ use proto::ids::{PeerId, RegionId, StoreId};
 use proto::raft_serverpb::{Brief as WireBrief, RaftMessage};
 use raft::CompactBody;
 
-use super::state::{Handled, Store};
+use super::state::Store;
 use crate::peer::Peer;
 use crate::ready::from_wire;
 use crate::status::DropReason;
@@ -44,21 +44,11 @@ impl Store {
             self.admit_catch_up(region, compact.commit)?;
             self.admit_append(commands.iter().map(|data| data.len()).sum())?;
         }
-        let slot = self.peers.slot(region).ok_or(DropReason::UnknownRegion)?;
-        let tick = self.env.clock.count();
-        let compact = match slot.deferred_messages.handle(store, compact, tick) {
-            Handled::Deferred => return Ok(()),
-            Handled::Answered(response) => {
-                let me = self.env.config.store_id;
-                self.output.outbox.push_compact(me, store, region, response);
-                return Ok(());
-            }
-            Handled::ByPeer(compact) => compact,
-        };
-        if slot.peer.peer_id() != PeerId::from(compact.to.0) {
+        let peer = self.peers.get(region).ok_or(DropReason::UnknownRegion)?;
+        if peer.peer_id() != PeerId::from(compact.to.0) {
             return Err(DropReason::WrongPeer);
         }
-        if !slot.peer.knows_peer_on(PeerId::from(compact.from.0), store) {
+        if !peer.knows_peer_on(PeerId::from(compact.from.0), store) {
             return Err(DropReason::UnknownSender);
         }
         let (from, term) = (compact.from, compact.term);

@@ -13,7 +13,7 @@ use proto::metapb;
 use proto::raft_serverpb::{ExtraMessage, ExtraMessageType, RaftMessage};
 use raft::LogIndex;
 
-use super::state::{DeferredMessages, Drain, Store};
+use super::state::{Drain, Store};
 use crate::peer::HibernateInfo;
 use crate::planted::{Bug, planted};
 use crate::ready::between_stores;
@@ -55,10 +55,6 @@ impl Store {
     }
 
     fn hibernate(&mut self, region: RegionId, info: HibernateInfo) {
-        if let Some(slot) = self.peers.slot(region) {
-            // The peer has stepped all messages. Frees the memory.
-            slot.deferred_messages = DeferredMessages::default();
-        }
         if info.leader.is_none()
             && let Some(peer) = self.peers.get_mut(region)
         {

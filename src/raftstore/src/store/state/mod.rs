@@ -1,7 +1,6 @@
 //! The state of a store, in parts. Each part guards its own invariants; what needs several of them
 //! is done by the methods on [`Store`], which are in the files of [`crate::store`].
 
-mod deferred_messages;
 mod destroy_queue;
 mod early_messages;
 mod environment;
@@ -21,7 +20,6 @@ use std::sync::Arc;
 use engine::Engine;
 use proto::ids::{PeerId, RegionId, StoreId};
 
-pub(super) use self::deferred_messages::{DeferredMessages, Handled};
 pub(super) use self::destroy_queue::{DestroyQueue, Tombstone};
 pub(super) use self::environment::Environment;
 pub(super) use self::failover::ClientRequest;

@@ -3,9 +3,8 @@
 //! Visiting a peer costs cache misses: with a thousand active regions, nothing of one visit is left
 //! in the processor's cache at the next. So a peer gets the events "entries were applied" and "a
 //! log write is durable" when it is visited for another reason; at once only if it waits for that
-//! event ([`AwaitedEvents`]), or if entries other than plain writes were applied. The same holds
-//! for some messages ([`DeferredMessages`]). To the peer the events only come later, as they may at
-//! any time.
+//! event ([`AwaitedEvents`]), or if entries other than plain writes were applied. To the peer the
+//! events only come later, as they may at any time.
 //!
 //! Invariant: a visit begins with [`PeerSlot::catch_up`], which delivers the kept events in order,
 //! and ends with [`DirtyPeers::end_visit`].
@@ -14,7 +13,6 @@ use std::collections::{BTreeMap, VecDeque};
 
 use proto::ids::RegionId;
 
-use super::deferred_messages::DeferredMessages;
 use super::session_rounds::RegionSessions;
 use super::unapplied_entries::UnappliedEntries;
 use crate::apply::ApplyResult;
@@ -29,7 +27,6 @@ pub(crate) struct PeerSlot {
     awaited: AwaitedEvents,
     /// The results of the applier since the last visit, added up.
     deferred_result: Option<ApplyResult>,
-    pub(crate) deferred_messages: DeferredMessages,
     /// Changes are also counted with [`Peers::count_unapplied`].
     pub(crate) unapplied: UnappliedEntries,
     pub(crate) sessions: RegionSessions,
@@ -42,7 +39,6 @@ impl PeerSlot {
             let for_store = self.peer.on_applied(result, context);
             debug_assert!(for_store.is_empty(), "results with effects are not deferred");
         }
-        self.deferred_messages.deliver(&mut self.peer, context);
         self.peer.catch_up(context);
     }
 
@@ -78,7 +74,6 @@ impl DirtyPeers {
     /// Notes what the peer waits for, and whether it has something for the next `StoreReady`.
     pub(crate) fn end_visit(&mut self, region: RegionId, slot: &mut PeerSlot) {
         slot.awaited = slot.peer.awaited_events();
-        slot.deferred_messages.set_fast_path(slot.peer.fast_path());
         if slot.awaited.persisted {
             self.awaiting_write.push(region);
         }
@@ -133,7 +128,6 @@ impl Peers {
             peer,
             awaited: AwaitedEvents::ALL,
             deferred_result: None,
-            deferred_messages: DeferredMessages::default(),
             unapplied: UnappliedEntries::default(),
             sessions: RegionSessions::default(),
         };
