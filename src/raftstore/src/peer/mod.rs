@@ -65,6 +65,5 @@ pub(crate) use self::consistency::SharedDamage;
 pub(crate) use self::hibernate::HibernateInfo;
 pub use self::open::PeerOpenError;
 pub(crate) use self::propose::refused;
-pub(crate) use self::ready::AwaitedEvents;
 pub(crate) use self::send::is_first_message;
 pub(crate) use self::state::{Context, Peer, entry_bytes};

@@ -14,19 +14,6 @@ use crate::log_read::{LogRead, LogReadResult};
 use crate::planted::{Bug, planted};
 use crate::ready::ReadyBuilder;
 
-/// The events that a peer waits for. It gets these at once, and all others with the next visit.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct AwaitedEvents {
-    /// A log write becomes durable.
-    pub(crate) persisted: bool,
-    /// Entries are applied.
-    pub(crate) applied: bool,
-}
-
-impl AwaitedEvents {
-    pub(crate) const ALL: AwaitedEvents = AwaitedEvents { persisted: true, applied: true };
-}
-
 impl Peer {
     /// Whether [`Peer::collect_ready`] would do anything.
     pub(crate) fn is_dirty(&self) -> bool {
@@ -47,19 +34,8 @@ impl Peer {
             || self.raft.has_ready()
     }
 
-    pub(crate) fn awaited_events(&self) -> AwaitedEvents {
-        let persistence = &self.log.persistence;
-        let busy = self.snapshot.is_installing() || self.is_merging();
-        let writing = !persistence.is_idle();
-        AwaitedEvents {
-            persisted: (writing && (busy || self.raft.awaits_persist()))
-                || persistence.is_membership_syncing(),
-            applied: busy
-                || self.apply.is_registering()
-                || self.requests.reads.has_confirmed()
-                || self.is_changing_boundaries()
-                || (self.is_leader() && self.leadership.delegate().is_none()),
-        }
+    pub(crate) fn awaits_log_write(&self) -> bool {
+        !self.log.persistence.is_idle() || self.log.persistence.is_membership_syncing()
     }
 
     /// Log writes up to `context.persisted_write` are durable.

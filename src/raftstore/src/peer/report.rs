@@ -5,7 +5,6 @@ use proto::metapb;
 use raft::{LogIndex, ProgressState, ProgressStatus};
 
 use super::state::{Context, Peer};
-use crate::apply::{ApplyResult, Growth};
 use crate::msg::RegionHeartbeat;
 use crate::status::RegionStatus;
 
@@ -31,11 +30,9 @@ impl Unhealthy {
 }
 
 impl Peer {
-    /// This peer's state, including a result of the applier that it has not been told yet.
-    pub(crate) fn status(&self, deferred: Option<&ApplyResult>) -> RegionStatus {
-        let growth = deferred.map_or_else(Growth::default, |result| result.growth);
-        let size = self.stats.size.approximate_with(growth);
-        let mut status = RegionStatus {
+    pub(crate) fn status(&self) -> RegionStatus {
+        let size = self.stats.size.approximate();
+        RegionStatus {
             region: self.region.meta().clone(),
             peer: self.me(),
             raft: self.raft.status(),
@@ -50,14 +47,7 @@ impl Peer {
             proposals: self.requests.proposals.len(),
             damage: self.damage(),
             lost_entries: self.lost_entries(),
-        };
-        if let Some(result) = deferred {
-            status.applied_index = result.applied_index;
-            status.raft.applied = result.applied_index;
-            status.state_hash = result.state_hash;
-            status.gc_safe_point = status.gc_safe_point.max(result.gc_safe_point);
         }
-        status
     }
 
     /// The leader's report to the scheduler.

@@ -104,7 +104,6 @@ impl Store {
             self.output.tasks.extend(held.tasks);
             held.replies.into_iter().for_each(|reply| reply.send(Ok(())));
         }
-        // All other peers are told with their next visit.
         for region in self.dirty_peers.take_awaiting_write() {
             self.with_peer(region, |_, _| ());
         }
@@ -130,14 +129,8 @@ impl Store {
                     let applied = slot.unapplied.remove_to(result.applied_index);
                     let tick = self.env.clock.count();
                     self.session_rounds.on_applied(&mut slot.sessions, &result, tick);
-                    let deferred = slot.defer_result(result);
                     self.peers.count_unapplied(0, applied);
-                    match deferred {
-                        Ok(()) => continue,
-                        Err(result) => {
-                            self.with_peer(region, |peer, context| peer.on_applied(result, context))
-                        }
-                    }
+                    self.with_peer(region, |peer, context| peer.on_applied(result, context))
                 }
                 // The peer is being destroyed; the effects of its last entries on other regions
                 // count.

@@ -86,7 +86,7 @@ impl Store {
                 continue;
             }
             let Some(slot) = self.peers.slot(region) else { continue };
-            slot.catch_up(&context);
+            slot.peer.catch_up(&context);
             let peer = &mut slot.peer;
             if gives_leaders_up {
                 // A hibernated peer would not be ticked, and its leader transfer never end.
@@ -246,7 +246,7 @@ impl Store {
         }
         let context = self.env.context();
         let Some(slot) = self.peers.slot(region) else { return };
-        slot.catch_up(&context);
+        slot.peer.catch_up(&context);
         let outcome = slot.peer.on_hibernate_request(&from, index, &context);
         self.dirty_peers.end_visit(region, slot);
         if let Some((info, response)) = outcome {
@@ -258,7 +258,7 @@ impl Store {
     fn on_hibernate_response(&mut self, region: RegionId, from: metapb::Peer, index: LogIndex) {
         let context = self.env.context();
         let Some(slot) = self.peers.slot(region) else { return };
-        slot.catch_up(&context);
+        slot.peer.catch_up(&context);
         let info = slot.peer.on_hibernate_response(&from, index, &context);
         // If the leader does not hibernate after all, it has messages to send.
         self.dirty_peers.end_visit(region, slot);

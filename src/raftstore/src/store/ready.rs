@@ -56,7 +56,7 @@ impl Store {
     ) {
         let context = self.env.context();
         let Some(slot) = self.peers.slot(region) else { return };
-        slot.catch_up(&context);
+        slot.peer.catch_up(&context);
         let peer = &mut slot.peer;
         // A new peer is ticked from now on, whatever made it dirty.
         if !peer.is_hibernated() && peer.mark_ticked(context.tick) {

@@ -6,6 +6,7 @@ use proto::ids::RegionId;
 
 use super::state::Store;
 use crate::local_reader::{LocalReader, ReadRegistry};
+use crate::peer::Peer;
 use crate::status::{RegionStatus, StoreStatus};
 
 impl Store {
@@ -42,14 +43,14 @@ impl Store {
 
     /// One region's state, if it has a peer on this store.
     pub fn region_status(&self, region: RegionId) -> Option<RegionStatus> {
-        self.peers.status(region)
+        self.peers.get(region).map(Peer::status)
     }
 
     pub fn status(&self) -> StoreStatus {
         StoreStatus {
             cluster_id: self.env.config.cluster_id,
             store_id: self.env.config.store_id,
-            regions: self.peers.statuses().collect(),
+            regions: self.peers.values().map(Peer::status).collect(),
             hibernated: self.activity.hibernated_count(),
             log_writes_in_flight: self.log_writes.in_flight(),
             log_stalled: self.env.log_stalled,

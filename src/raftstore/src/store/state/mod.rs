@@ -133,7 +133,7 @@ impl Store {
             slot = self.peers.slot(region)?;
         }
         let context = self.env.context();
-        slot.catch_up(&context);
+        slot.peer.catch_up(&context);
         let value = act(&mut slot.peer, &context);
         if slot.peer.needs_earlier_visit(&context) {
             self.activity.visit_next_tick(region);

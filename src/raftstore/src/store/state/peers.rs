@@ -1,13 +1,6 @@
-//! The peers of a store, and the events that are kept for their next visit.
+//! The peers of a store, and which of them must be visited.
 //!
-//! Visiting a peer costs cache misses: with a thousand active regions, nothing of one visit is left
-//! in the processor's cache at the next. So a peer gets the events "entries were applied" and "a
-//! log write is durable" when it is visited for another reason; at once only if it waits for that
-//! event ([`AwaitedEvents`]), or if entries other than plain writes were applied. To the peer the
-//! events only come later, as they may at any time.
-//!
-//! Invariant: a visit begins with [`PeerSlot::catch_up`], which delivers the kept events in order,
-//! and ends with [`DirtyPeers::end_visit`].
+//! Invariant: a visit begins with [`Peer::catch_up`] and ends with [`DirtyPeers::end_visit`].
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,48 +8,15 @@ use proto::ids::RegionId;
 
 use super::session_rounds::RegionSessions;
 use super::unapplied_entries::UnappliedEntries;
-use crate::apply::ApplyResult;
-use crate::peer::{AwaitedEvents, Context, Peer};
-use crate::status::RegionStatus;
+use crate::peer::Peer;
 
 /// A peer, and what the store knows of it without a visit.
 #[derive(Debug)]
 pub(crate) struct PeerSlot {
     pub(crate) peer: Peer,
-    /// As of the end of the last visit.
-    awaited: AwaitedEvents,
-    /// The results of the applier since the last visit, added up.
-    deferred_result: Option<ApplyResult>,
     /// Changes are also counted with [`Peers::count_unapplied`].
     pub(crate) unapplied: UnappliedEntries,
     pub(crate) sessions: RegionSessions,
-}
-
-impl PeerSlot {
-    /// Delivers the kept events to the peer, and the ticks since the last visit.
-    pub(crate) fn catch_up(&mut self, context: &Context<'_>) {
-        if let Some(result) = self.deferred_result.take() {
-            let for_store = self.peer.on_applied(result, context);
-            debug_assert!(for_store.is_empty(), "results with effects are not deferred");
-        }
-        self.peer.catch_up(context);
-    }
-
-    /// Keeps a result for the next visit. Returns it if the peer needs it now.
-    pub(crate) fn defer_result(&mut self, mut result: ApplyResult) -> Result<(), ApplyResult> {
-        if self.awaited.applied || result.has_admin_entries || !result.effects.is_empty() {
-            return Err(result);
-        }
-        if let Some(earlier) = &self.deferred_result {
-            result.growth += earlier.growth;
-        }
-        self.deferred_result = Some(result);
-        Ok(())
-    }
-
-    fn status(&self) -> RegionStatus {
-        self.peer.status(self.deferred_result.as_ref())
-    }
 }
 
 /// The peers to be visited, in the next round or after the next log write.
@@ -73,8 +33,7 @@ pub(crate) struct DirtyPeers {
 impl DirtyPeers {
     /// Notes what the peer waits for, and whether it has something for the next `StoreReady`.
     pub(crate) fn end_visit(&mut self, region: RegionId, slot: &mut PeerSlot) {
-        slot.awaited = slot.peer.awaited_events();
-        if slot.awaited.persisted {
+        if slot.peer.awaits_log_write() {
             self.awaiting_write.push(region);
         }
         if slot.peer.requests_log_reads() {
@@ -126,8 +85,6 @@ impl Peers {
     pub(crate) fn insert(&mut self, region: RegionId, peer: Peer) {
         let slot = PeerSlot {
             peer,
-            awaited: AwaitedEvents::ALL,
-            deferred_result: None,
             unapplied: UnappliedEntries::default(),
             sessions: RegionSessions::default(),
         };
@@ -161,7 +118,7 @@ impl Peers {
         self.slots.get(&region).map(|slot| &slot.peer)
     }
 
-    /// The same, for changes that do not depend on deferred events.
+    /// The same, for changes that do not depend on the ticks since then.
     pub(crate) fn get_mut(&mut self, region: RegionId) -> Option<&mut Peer> {
         self.slots.get_mut(&region).map(|slot| &mut slot.peer)
     }
@@ -169,14 +126,6 @@ impl Peers {
     /// A peer to be visited.
     pub(crate) fn slot(&mut self, region: RegionId) -> Option<&mut PeerSlot> {
         self.slots.get_mut(&region).map(Box::as_mut)
-    }
-
-    pub(crate) fn status(&self, region: RegionId) -> Option<RegionStatus> {
-        self.slots.get(&region).map(|slot| slot.status())
-    }
-
-    pub(crate) fn statuses(&self) -> impl Iterator<Item = RegionStatus> {
-        self.slots.values().map(|slot| slot.status())
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (RegionId, &Peer)> {

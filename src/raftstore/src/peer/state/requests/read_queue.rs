@@ -61,11 +61,6 @@ impl ReadQueue {
         !self.waiting.is_empty()
     }
 
-    /// Whether a read waits for entries to be applied.
-    pub(crate) fn has_confirmed(&self) -> bool {
-        !self.confirmed.is_empty()
-    }
-
     /// Whether no read waits and no round is under way.
     pub(crate) fn is_idle(&self) -> bool {
         self.waiting.is_empty() && self.rounds.is_empty() && self.confirmed.is_empty()

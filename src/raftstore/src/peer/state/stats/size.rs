@@ -71,15 +71,8 @@ pub(crate) enum SizeRequest {
 
 impl RegionSize {
     pub(crate) fn approximate(&self) -> Amount {
-        self.approximate_with(Growth::default())
-    }
-
-    /// The size with growth that was not added yet.
-    pub(crate) fn approximate_with(&self, more: Growth) -> Amount {
         let Amount { bytes, keys } = self.measured.unwrap_or_default();
-        let mut growth = self.growth;
-        growth += more;
-        let Growth { written_bytes, written_keys, deleted_keys, .. } = growth;
+        let Growth { written_bytes, written_keys, deleted_keys, .. } = self.growth;
         let (bytes, keys) = (bytes + written_bytes, keys + written_keys);
         let deleted_bytes = deleted_keys.saturating_mul(bytes / keys.max(1));
         Amount {
