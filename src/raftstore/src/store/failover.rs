@@ -92,11 +92,13 @@ impl Store {
 
     pub(super) fn on_request(&mut self, request: ClientRequest) {
         let header = request.header();
+        if !self.awaits_leader(header.region) {
+            // Requests keep their order of arrival.
+            self.release_region(header.region);
+            return self.queue_request(request);
+        }
         // A request for one term cannot succeed in the next.
-        if header.term.is_none()
-            && self.awaits_leader(header.region)
-            && self.failover.requests.has_room(&request)
-        {
+        if header.term.is_none() && self.failover.requests.has_room(&request) {
             self.failover.requests.push(request, self.env.now);
         } else {
             self.queue_request(request);
@@ -110,9 +112,13 @@ impl Store {
             self.env.now.since(*since) >= wait_max || !self.awaits_leader(*region)
         });
         for (region, _) in due.collect::<Vec<_>>() {
-            for request in self.failover.requests.take(region) {
-                self.queue_request(request);
-            }
+            self.release_region(region);
+        }
+    }
+
+    fn release_region(&mut self, region: RegionId) {
+        for request in self.failover.requests.take(region) {
+            self.queue_request(request);
         }
     }
 }

@@ -207,13 +207,27 @@ fn without_a_majority_the_wait_is_bounded_in_time_and_memory() {
     let mut cluster = serving();
     kill_first(&mut cluster);
     cluster.crash(3);
-    let value = "v".repeat(3 << 20);
-    let [first, _, third] = [(); 3].map(|()| cluster.write(2, put("k", &value)));
-    assert_eq!(named_leader(third.take()), Some(1));
+    let large = cluster.write(2, put("k", &"v".repeat(64 << 10)));
+    assert_eq!(named_leader(large.take()), Some(1));
+    let value = "v".repeat(30 << 10);
+    let [first, .., last] = [(); 280].map(|()| cluster.write(2, put("k", &value)));
+    assert_eq!(named_leader(last.take()), Some(1));
     cluster.tick(ELECTION_TICKS - 1);
     assert_eq!(first.take(), None);
     cluster.tick(1);
     assert_eq!(named_leader(first.take()), None);
     cluster.tick(PROMISE_TICKS);
     assert_eq!(named_leader(cluster.ask_read(2).take()), None, "no leader is expected any more");
+}
+
+#[test]
+fn no_request_overtakes_one_that_waited() {
+    let mut cluster = serving();
+    kill_first(&mut cluster);
+    let earlier = cluster.write(2, put("k", "1"));
+    assert_eq!(earlier.take(), None);
+    // The wait ends and the next request arrives before the same `StoreReady`.
+    cluster.send(2, StoreMsg::Drain);
+    let later = cluster.write(2, put("k", "2"));
+    assert_eq!([later.take(), earlier.take()].map(named_leader), [Some(1); 2]);
 }

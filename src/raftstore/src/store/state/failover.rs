@@ -12,6 +12,10 @@ use crate::time::Instant;
 /// Memory of all requests that wait for a leader. Further ones are answered at once.
 const WAITING_BYTES_MAX: usize = 8 << 20;
 
+/// Larger writes do not wait: their client's stream starts no request, for any region, while a few
+/// of them are unanswered.
+const WRITE_BYTES_MAX: usize = 32 << 10;
+
 /// Estimated memory of a request and its reply, without keys and values.
 const REQUEST_BYTES: usize = 1 << 10;
 
@@ -64,7 +68,8 @@ pub(crate) struct WaitingRequests {
 
 impl WaitingRequests {
     pub(crate) fn has_room(&self, request: &ClientRequest) -> bool {
-        self.bytes + request.size_bytes() <= WAITING_BYTES_MAX
+        let bytes = request.size_bytes();
+        bytes <= WRITE_BYTES_MAX && self.bytes + bytes <= WAITING_BYTES_MAX
     }
 
     pub(crate) fn push(&mut self, request: ClientRequest, now: Instant) {
