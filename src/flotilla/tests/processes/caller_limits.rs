@@ -266,6 +266,29 @@ async fn a_batch_that_exceeds_the_memory_for_calls_is_served() {
     assert_memory(&cluster.stores[0], 384).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_small_compressed_request_waits_for_the_memory_of_its_content() {
+    let (cluster, _, context) = start(1).await;
+    let store = &cluster.stores[0];
+    let request = put(&context, 5 * MIB).encode_to_vec();
+    let compressed = gzip(&request, request.len());
+    assert!(compressed.len() < 64 << 10);
+    // An unfinished batch and an unfinished put leave less than 10 MiB of the caller's share.
+    let holder = Http2::connect(store.address(), 2, WINDOW).await;
+    let begin = |bytes| Bytes::from([prefix(false, bytes), vec![0; MIB]].concat());
+    let _put = holder.open(PUT, begin(60 * MIB), false).await;
+    let _batch = holder.open(BATCH, begin(16 * MIB), false).await;
+    let reaches = async |name: &str, value: usize| {
+        wait_for_async(name, async || (metric(store, name).await >= value).then_some(())).await;
+    };
+    reaches("call_memory_bytes", 140 * MIB).await;
+    let connection = Http2::connect(store.address(), 2, WINDOW).await;
+    let call = connection.open(PUT, compressed, true).await;
+    reaches("limit_delayed", 1).await;
+    drop(holder);
+    assert_eq!(call.status().await.code(), Code::Ok);
+}
+
 /// The writers behave as TiKV's client for Rust: one connection, and eleven attempts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unary_writers_that_do_not_fit_at_once_take_turns() {

@@ -329,7 +329,8 @@ impl Reader {
     ) -> Result<(), Status> {
         self.check_memory(memory.bytes() + more)?;
         let checks = if self.is_stream() { STREAM_CHECKS_MAX } else { UNARY_CHECKS_MAX };
-        let may_wait = self.is_stream() || memory.bytes() >= LARGE_BYTES;
+        let expands = self.method.framing == Framing::Unary && fraction == Fraction::Large;
+        let may_wait = self.is_stream() || expands || memory.bytes() >= LARGE_BYTES;
         let account = &self.call.account;
         let is_reserved = account.queue.try_add(memory, more, fraction)
             || (may_wait

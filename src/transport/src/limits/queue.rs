@@ -43,14 +43,15 @@ impl State {
             if waiter.granted.as_ref().is_none_or(oneshot::Sender::is_closed) {
                 return false;
             }
-            let ordered =
-                (waiter.fraction == Fraction::Large).then_some(Arc::as_ptr(&waiter.share));
-            if ordered.is_some_and(|share| blocked.contains(&share)) {
+            let (share, begins) = (Arc::as_ptr(&waiter.share), waiter.fraction == Fraction::Large);
+            if begins && blocked.contains(&share) {
                 return true;
             }
             let mut memory = waiter.share.count(0);
             if !memory.try_add(waiter.more, waiter.fraction) {
-                blocked.extend(ordered);
+                if begins || waiter.held >= LARGE_BYTES {
+                    blocked.insert(share);
+                }
                 return true;
             }
             // If the call has just ended, the memory is released.
@@ -130,6 +131,16 @@ mod tests {
         assert_eq!(first.unwrap().try_recv().unwrap().bytes(), 30 << 20);
         assert_eq!(second.unwrap().await.unwrap().bytes(), 30 << 20);
         assert_eq!(pool.used(), 0);
+    }
+
+    #[tokio::test]
+    async fn a_large_message_does_not_overtake_one_that_waits_to_be_decoded() {
+        let (share, queue) = (Pool::new(64 << 20).share(), Arc::<MemoryQueue>::default());
+        let (running, received) = (share.count(30 << 20), share.count(1 << 20));
+        let granted = queue.join(&received, 30 << 20, Small).unwrap();
+        assert!(!queue.try_add(&mut share.count(0), 1 << 20, Large));
+        drop(running);
+        assert!(granted.await.is_ok());
     }
 
     #[tokio::test]
