@@ -423,7 +423,7 @@ fn no_outcome_is_unknown_while_no_message_is_lost() {
 
 #[test]
 fn results_are_exact_when_messages_get_lost() {
-    let faults = Faults { reshape: 150, loss: 100, refusal: 50, sessions_max: 1_000 };
+    let faults = Faults { reshape: 175, loss: 100, refusal: 50, sessions_max: 1_000 };
     let total = all(seeds(150), faults);
     assert!(total.undetermined * 50 < total.answered, "too many unknown outcomes: {total:?}");
     assert!(total.undetermined > 0, "no outcome was ever unknown: {total:?}");
