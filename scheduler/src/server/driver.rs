@@ -37,6 +37,8 @@ use crate::overview::{Overview, Selection};
 /// Interval of polling the role. A new leader is notified at once; polling finds the end of a
 /// leadership and changes at other members.
 const ROLE_INTERVAL: Duration = Duration::from_millis(50);
+/// The same for a sole member that serves. Polling is most of what an idle scheduler does.
+const SOLE_ROLE_INTERVAL: Duration = Duration::from_millis(250);
 /// A member without contact for this long is reported as inactive.
 const INACTIVE_AFTER: Duration = Duration::from_secs(2);
 /// Attempts to get a timestamp, each after extending the window.
@@ -122,8 +124,10 @@ impl Driver {
             // a quorum.
             let serving = self.leadership.lock().serving();
             serving.map(|term| self.replica.has_lease(term));
+            let is_alone = serving.is_some() && self.members.len() == 1;
+            let interval = if is_alone { SOLE_ROLE_INTERVAL } else { ROLE_INTERVAL };
             tokio::select! {
-                () = tokio::time::sleep(ROLE_INTERVAL) => {}
+                () = tokio::time::sleep(interval) => {}
                 () = self.replica.role_changed() => {}
                 () = self.poll_role.notified() => {}
             }
