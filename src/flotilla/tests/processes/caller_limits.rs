@@ -234,7 +234,7 @@ async fn large_writes_wait_on_streams_and_are_repeated_as_unary_calls() {
     join_all((0..30).map(|_| wait_for_async("a put", attempt))).await;
     wait_for_log(store, "its share of the server's memory");
     // The engine has filled its share too.
-    assert_memory(store, 416).await;
+    assert_memory(store, 544).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
