@@ -11,7 +11,6 @@ use raft::Entry;
 use super::batch::ApplyBatch;
 use super::error::ApplyError;
 use super::merge::Source;
-use super::pool::{ApplyPool, BATCH_BYTES_MAX};
 use super::proposals::Proposals;
 use super::region::{Blocked, Content, Context, RegionApply};
 use super::session::Sessions;
@@ -24,8 +23,11 @@ use crate::membership::conf_state;
 use crate::planted::{Bug, planted};
 use crate::records::{Damage, RegionRecord};
 
-/// Turns committed entries into data, for all regions of a store. Runs on one thread; a pool can
-/// help.
+/// A larger batch is written before the next entry: bounds memory, and how long other writers wait
+/// for the engine.
+const BATCH_BYTES_MAX: usize = 8 << 20;
+
+/// Turns committed entries into data, for all regions of a store, on one thread.
 #[derive(Debug)]
 pub struct Applier {
     pub(super) engine: Arc<dyn Engine>,
@@ -38,15 +40,12 @@ pub struct Applier {
     pub(super) blocked: BTreeSet<RegionId>,
     /// Merge sources that ended here. The store loop may still send entries for them.
     pub(super) merged_away: BTreeSet<RegionId>,
-    /// Applies plain entries of several regions in parallel.
-    pub(super) pool: Option<Box<dyn ApplyPool>>,
 }
 
 impl Applier {
     /// Regions are added by [`ApplyTask::Register`].
     pub fn new(engine: Arc<dyn Engine>) -> Applier {
         Applier {
-            pool: None,
             engine,
             regions: BTreeMap::new(),
             batch: ApplyBatch::default(),
@@ -56,11 +55,6 @@ impl Applier {
         }
     }
 
-    /// Uses `pool` to apply plain entries of several regions in parallel.
-    pub fn with_pool(self, pool: Box<dyn ApplyPool>) -> Applier {
-        Applier { pool: Some(pool), ..self }
-    }
-
     /// Executes tasks in order. When this returns, everything it reports is written (not synced).
     ///
     /// # Errors
@@ -68,7 +62,6 @@ impl Applier {
     pub fn handle(&mut self, tasks: Vec<ApplyTask>) -> Result<ApplyOutput, ApplyError> {
         let mut output = ApplyOutput::default();
         let (mut advanced, mut lifecycle) = (BTreeSet::new(), Vec::new());
-        let tasks = self.apply_in_parallel(tasks, &mut output, &mut advanced)?;
         for task in tasks {
             match task {
                 ApplyTask::Register { region, peer, state } => {

@@ -44,9 +44,6 @@ pub enum ApplyError {
         found: Option<ApplyState>,
         expected: ApplyState,
     },
-    /// A thread of the pool ended without a result.
-    #[error("a thread of the apply pool has ended")]
-    WorkerGone,
 }
 
 impl From<ReadError> for ApplyError {

@@ -3,8 +3,7 @@
 //! # Vocabulary
 //! A *task* is an instruction of the store loop; [`ApplyOutput`] is the answer to a list of them.
 //! The *state hash* is a running hash by which peers can be compared. An *effect* is what an entry
-//! means for the peer, beyond the data. A *plain* entry needs no other region: a write or a log
-//! compaction.
+//! means for the peer, beyond the data.
 //!
 //! # Invariants
 //! 1. Entries of a region are applied once, in order, without gaps (asserted).
@@ -28,8 +27,6 @@
 //! one engine write for all regions of the call, including their `state` → results to the store
 //! loop, replies to the clients.
 //!
-//! With many busy regions, plain entries are applied on several threads (`parallel`, `pool`).
-//!
 //! The applier does not delete compacted log entries: only the store loop knows which records are
 //! durable.
 //!
@@ -44,8 +41,6 @@ mod membership;
 pub(crate) mod merge;
 mod merge_wait;
 mod mutate;
-mod parallel;
-mod pool;
 mod proposals;
 mod region;
 mod replay;
@@ -60,7 +55,6 @@ pub use crate::records::{Damage, MergeState};
 pub use applier::Applier;
 pub use error::{ApplyError, SessionDecodeError};
 pub(crate) use lifecycle::put_tombstone;
-pub use pool::{ApplyJob, ApplyJobDone, ApplyPool, SerialApplyPool};
 pub(crate) use replay::Replay;
 pub use session::SESSIONS_MAX;
 pub(crate) use session::is_session;

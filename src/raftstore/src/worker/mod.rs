@@ -10,7 +10,6 @@
 //!                 └─────────────────────────┘   Persisted, Applied, SnapshotReady,
 //!                 SnapshotInstalled, …
 //! ```
-//! The applier can use several threads ([`WorkerOptions::apply_threads`]).
 //!
 //! Every thread waits for its queue and then takes everything that is in it. So batches form under
 //! load, and an idle store has no extra delay. Only the store loop has a timer, for ticks.
@@ -32,7 +31,6 @@
 #![expect(clippy::disallowed_methods, reason = "this module runs the threads and reads the clock")]
 
 mod apply_loop;
-mod apply_pool;
 mod clock;
 mod counters;
 mod fatal;
@@ -55,6 +53,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, bounded, unbounded};
 use engine::Engine;
 
+use crate::apply::Applier;
 use crate::local_reader::LocalReader;
 use crate::msg::StoreMsg;
 use crate::snapshot::SnapshotFiles;
@@ -120,9 +119,8 @@ impl Worker {
             counters: counters.clone(),
             delay: options.log_sync_delay,
         };
-        let (applier, workers) = apply_pool::applier(engine.clone(), options.apply_threads);
         let applier = apply_loop::ApplyLoop {
-            applier,
+            applier: Applier::new(engine.clone()),
             scans: scan,
             router: router.clone(),
             counters: counters.clone(),
@@ -152,7 +150,7 @@ impl Worker {
             drained: drained_sender,
             fatal: fatal.clone(),
         };
-        let mut threads = vec![
+        let threads = vec![
             spawn("log-writer", &fatal, move || writer.run(&log_writes))?,
             spawn("log-reader", &fatal, move || log_reader.run(&log_reads))?,
             spawn("applier", &fatal, move || applier.run(&tasks))?,
@@ -163,9 +161,6 @@ impl Worker {
                 Ok(())
             })?,
         ];
-        for worker in workers {
-            threads.push(spawn("apply-helper", &fatal, move || worker.run())?);
-        }
         Ok(Worker { router, reader, drained, threads })
     }
 

@@ -16,8 +16,7 @@ pub struct WorkerOptions {
     /// Maximum number of inputs that are handled at once. Default 4096, at least 1.
     // With thousands of active regions, neither a lower nor a higher limit is faster.
     pub inputs_per_turn_max: usize,
-    /// Threads that apply committed entries. Only used when several regions have many entries; all
-    /// else runs on the applier's own thread. Default 1, at least 1.
+    /// Has no effect: one thread applies all entries.
     pub apply_threads: usize,
     /// Bytes of entries in Raft messages that wait for the store loop; further messages are
     /// dropped. Default [`RAFT_BYTES_QUEUED_MAX`].

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use proto::ids::{PeerId, RegionId, StoreId};
 use proto::raft_serverpb::RaftMessage;
 use proto::{eraftpb, metapb};
-use raftstore::apply::{ApplyError, SerialApplyPool};
+use raftstore::apply::ApplyError;
 use raftstore::command::{ClientId, Mutation, Request, Session, WriteResult};
 use raftstore::keys::{self, RawCf};
 use raftstore::msg::{LogWrite, SnapshotSend};
@@ -84,12 +84,7 @@ impl Node {
             engine,
             files,
             store,
-            // Stores with and without parallel apply must agree.
-            applier: match id.get() {
-                1 => Applier::new(shared),
-                threads => Applier::new(shared)
-                    .with_pool(Box::new(SerialApplyPool { threads: threads as usize })),
-            },
+            applier: Applier::new(shared),
             stall_log: false,
             stall_apply: false,
             stall_reads: false,

@@ -465,14 +465,7 @@ fn worker_options(config: &Config) -> WorkerOptions {
     let delay = Duration::from_millis(config.log_sync_delay_ms);
     WorkerOptions {
         log_sync_delay: (!delay.is_zero()).then_some(delay),
-        apply_threads: apply_threads(),
         raft_bytes_queued_max: config.memory().raft_messages,
         ..WorkerOptions::default()
     }
-}
-
-/// `clamp(cores / 4, 1, 4)`.
-fn apply_threads() -> usize {
-    let processors = std::thread::available_parallelism().map_or(1, usize::from);
-    (processors / 4).clamp(1, 4)
 }

@@ -11,7 +11,7 @@ use crate::sim::scheduler::{self, SCHEDULER_CLUSTER};
 use crate::sim::time::Nanos;
 use crate::sim::txn::node::Node;
 use engine::Engine;
-use raftstore::apply::{Applier, SerialApplyPool};
+use raftstore::apply::Applier;
 use raftstore::config::ReadMode;
 use raftstore::msg::StoreMsg;
 use raftstore::{Config, Reply, Store};
@@ -198,7 +198,7 @@ impl Cluster {
         let reader = opened.local_reader();
         process.running = Some(RunningProcess {
             store: opened,
-            applier: applier(store, process.engine()),
+            applier: Applier::new(process.engine()),
             reader,
             txn: Node::default(),
             log_waiting: Vec::new(),
@@ -276,16 +276,6 @@ impl Cluster {
             self.start(store)?;
         }
         Ok(())
-    }
-}
-
-/// Every second store applies regions in parallel batches; the results must not differ.
-fn applier(store: usize, engine: Arc<dyn Engine>) -> Applier {
-    let applier = Applier::new(engine);
-    if store % 2 == 1 {
-        applier.with_pool(Box::new(SerialApplyPool { threads: 2 }))
-    } else {
-        applier
     }
 }
 

@@ -21,7 +21,6 @@ use crate::reply::Reply;
 mod compare_and_swap;
 mod lifecycle;
 mod model;
-mod parallel;
 #[cfg(feature = "planted")]
 mod planted;
 
