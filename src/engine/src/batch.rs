@@ -36,7 +36,7 @@ pub enum Op {
 
 impl Op {
     /// Bytes of keys and values.
-    fn payload_bytes(&self) -> usize {
+    pub fn payload_bytes(&self) -> usize {
         match self {
             Self::Put { key, value, .. } => key.len() + value.len(),
             Self::Delete { key, .. } => key.len(),
@@ -74,13 +74,14 @@ impl WriteBatch {
 
     /// Removes every key in `[start, end)`. An empty range adds no operation.
     pub fn delete_range(&mut self, cf: Cf, start: impl Into<Bytes>, end: impl Into<Bytes>) {
-        let (start, end) = (start.into(), end.into());
-        if start < end {
-            self.push(Op::DeleteRange { cf, start, end });
-        }
+        self.push(Op::DeleteRange { cf, start: start.into(), end: end.into() });
     }
 
-    fn push(&mut self, op: Op) {
+    /// Adds an operation, unless it deletes an empty range.
+    pub fn push(&mut self, op: Op) {
+        if matches!(&op, Op::DeleteRange { start, end, .. } if start >= end) {
+            return;
+        }
         self.payload_bytes += op.payload_bytes();
         self.ops.push(op);
     }

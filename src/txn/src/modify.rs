@@ -1,7 +1,7 @@
 //! Changes that a command makes: plain data that the store replicates and every peer applies.
 
 use bytes::Bytes;
-use engine::{Cf, KeyRange, WriteBatch};
+use engine::{Cf, KeyRange, Op, WriteBatch};
 use proto::codec;
 use proto::limits::KEY_BYTES_MAX;
 
@@ -9,17 +9,11 @@ use crate::key::Key;
 use crate::record::{Lock, Write};
 use crate::time_stamp::TimeStamp;
 
-/// A change of one key. Unlike [`engine::Op`] it is never a range: see [`Modifies::delete_range`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Modify {
-    Put { cf: Cf, key: Bytes, value: Bytes },
-    Delete { cf: Cf, key: Bytes },
-}
-
 /// An ordered list of changes, applied atomically.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Modifies {
-    list: Vec<Modify>,
+    /// Puts and deletes only: a range may be unbounded, which an [`Op`] cannot express.
+    list: Vec<Op>,
     deleted_range: Option<KeyRange>,
 }
 
@@ -66,18 +60,18 @@ impl Modifies {
     }
 
     fn put(&mut self, cf: Cf, key: Bytes, value: Bytes) {
-        self.list.push(Modify::Put { cf, key, value });
+        self.list.push(Op::Put { cf, key, value });
     }
 
     fn delete(&mut self, cf: Cf, key: Bytes) {
-        self.list.push(Modify::Delete { cf, key });
+        self.list.push(Op::Delete { cf, key });
     }
 
-    pub fn as_slice(&self) -> &[Modify] {
+    pub fn as_slice(&self) -> &[Op] {
         &self.list
     }
 
-    pub fn into_vec(self) -> Vec<Modify> {
+    pub fn into_vec(self) -> Vec<Op> {
         self.list
     }
 
@@ -92,13 +86,7 @@ impl Modifies {
 
     /// Total size of keys and values.
     pub fn payload_bytes(&self) -> usize {
-        self.list
-            .iter()
-            .map(|modify| match modify {
-                Modify::Put { key, value, .. } => key.len() + value.len(),
-                Modify::Delete { key, .. } => key.len(),
-            })
-            .sum()
+        self.list.iter().map(Op::payload_bytes).sum()
     }
 
     pub fn to_batch(&self) -> WriteBatch {
@@ -111,12 +99,7 @@ impl Modifies {
                 batch.delete_range(cf, lower.clone(), end.clone());
             }
         }
-        for modify in &self.list {
-            match modify {
-                Modify::Put { cf, key, value } => batch.put(*cf, key.clone(), value.clone()),
-                Modify::Delete { cf, key } => batch.delete(*cf, key.clone()),
-            }
-        }
+        self.list.iter().cloned().for_each(|op| batch.push(op));
         batch
     }
 }

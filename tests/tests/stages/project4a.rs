@@ -7,16 +7,16 @@
 
 use crate::project4::{Store, b};
 use bytes::Bytes;
-use engine::Cf;
+use engine::{Cf, Op};
 use txn::mvcc::{MvccReader, TxnRecord};
 use txn::record::{Lock, LockKind, Write, WriteKind};
-use txn::{Key, Modifies, Modify, TimeStamp};
+use txn::{Key, Modifies, TimeStamp};
 
 fn key() -> Key {
     Key::from_user(&[16, 240])
 }
 
-fn only(modifies: Modifies) -> Modify {
+fn only(modifies: Modifies) -> Op {
     let [modify] = modifies.into_vec().try_into().unwrap();
     modify
 }
@@ -31,7 +31,7 @@ fn TestPutLock4A() {
     modifies.put_lock(&key(), &a_lock());
     // TinyKV keys locks by the plain key; TiKV, and we, by the encoded one.
     let (cf, key, value) = (Cf::Lock, key().encoded().clone(), a_lock().encode());
-    assert_eq!(only(modifies), Modify::Put { cf, key, value });
+    assert_eq!(only(modifies), Op::Put { cf, key, value });
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn TestPutWrite4A() {
     let mut modifies = Modifies::new();
     modifies.put_write(&key(), 110.into(), &write);
     let (cf, key, value) = (Cf::Write, key().at(110.into()), write.encode());
-    assert_eq!(only(modifies), Modify::Put { cf, key, value });
+    assert_eq!(only(modifies), Op::Put { cf, key, value });
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn TestPutValue4A() {
     let mut modifies = Modifies::new();
     modifies.put_value(&key(), 453_325_345.into(), value.clone());
     let (cf, key) = (Cf::Default, key().at(453_325_345.into()));
-    assert_eq!(only(modifies), Modify::Put { cf, key, value });
+    assert_eq!(only(modifies), Op::Put { cf, key, value });
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn TestGetLock4A() {
 fn TestDeleteLock4A() {
     let mut modifies = Modifies::new();
     modifies.delete_lock(&key());
-    assert_eq!(only(modifies), Modify::Delete { cf: Cf::Lock, key: key().encoded().clone() });
+    assert_eq!(only(modifies), Op::Delete { cf: Cf::Lock, key: key().encoded().clone() });
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn TestDeleteValue4A() {
     let mut modifies = Modifies::new();
     modifies.delete_value(&key(), 63_454_245.into());
     let key = key().at(63_454_245.into());
-    assert_eq!(only(modifies), Modify::Delete { cf: Cf::Default, key });
+    assert_eq!(only(modifies), Op::Delete { cf: Cf::Default, key });
 }
 
 /// A long value, so that the family of long values is read, too.

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use engine::Cf;
+use engine::{Cf, Op};
 
 use super::{CommandId, Effect};
 use crate::command::{Command, Next, ReleasedLock, Reply};
 use crate::key::Key;
-use crate::modify::{Modifies, Modify};
+use crate::modify::Modifies;
 use crate::record::Lock;
 use crate::time_stamp::TimeStamp;
 
@@ -88,7 +88,7 @@ impl LockChanges {
         watched: impl Fn(&Key) -> bool,
     ) -> LockChanges {
         let locked = modifies.as_slice().iter().filter_map(|modify| match modify {
-            Modify::Put { cf: Cf::Lock, key, value } => {
+            Op::Put { cf: Cf::Lock, key, value } => {
                 let key = Key::from_encoded(key.clone()).ok().filter(&watched)?;
                 Some((key, Lock::decode(value).ok()?.start_ts))
             }

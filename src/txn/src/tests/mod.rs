@@ -18,14 +18,13 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use engine::mem::MemEngine;
 use engine::{Cf, Engine, KeyRange};
+use engine::{Op, mem::MemEngine};
 
 use crate::command::*;
 use crate::concurrency::Concurrency;
 use crate::key::Key;
 use crate::key_error::{Assertion, KeyError};
-use crate::modify::Modify;
 use crate::mvcc::ReadView;
 use crate::read::{BatchGet, Get, Read, Scan, ScanLock};
 use crate::record::{Lock, Write};
@@ -117,7 +116,9 @@ impl Store {
         let latched = command.latch_keys();
         assert!(latched.is_sorted_by(|a, b| a < b));
         for modify in done.modifies.as_slice() {
-            let (Modify::Put { cf, key, .. } | Modify::Delete { cf, key }) = modify;
+            let (Op::Put { cf, key, .. } | Op::Delete { cf, key }) = modify else {
+                panic!("a range among the changes of keys")
+            };
             let key = if *cf == Cf::Lock {
                 Key::from_encoded(key.clone())
             } else {

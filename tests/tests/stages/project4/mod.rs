@@ -10,13 +10,13 @@
 #![allow(dead_code, reason = "each stage uses its part")]
 
 use bytes::Bytes;
-use engine::mem::MemEngine;
 use engine::{Cf, Engine, KeyRange};
+use engine::{Op, mem::MemEngine};
 use txn::command::{Next, Outcome};
 use txn::concurrency::{Concurrency, ConcurrencyManager};
 use txn::record::{Lock, LockKind, Write, WriteKind};
 use txn::wire::{ParsedRequest, Rpc};
-use txn::{Key, Modifies, Modify, RegionSnapshot, TimeStamp};
+use txn::{Key, Modifies, RegionSnapshot, TimeStamp};
 
 /// One region.
 #[derive(Default)]
@@ -130,7 +130,9 @@ impl Store {
 /// TinyKV's latch validator: a written key that was not latched fails the test.
 fn validate_latches(latched: &[Key], modifies: &Modifies) {
     for modify in modifies.as_slice() {
-        let (Modify::Put { cf, key, .. } | Modify::Delete { cf, key }) = modify;
+        let (Op::Put { cf, key, .. } | Op::Delete { cf, key }) = modify else {
+            panic!("a range among the changes of keys")
+        };
         let key = match cf {
             Cf::Lock => Key::from_encoded(key.clone()).unwrap(),
             _ => Key::split(key).unwrap().0,

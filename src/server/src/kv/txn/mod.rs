@@ -30,7 +30,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam_channel::{Sender, unbounded};
-use engine::KeyRange;
+use engine::{KeyRange, Op};
 use parking_lot::Mutex;
 use raftstore::command::{Mutation, Request, WriteResult};
 use raftstore::keys::Family;
@@ -39,7 +39,7 @@ use raftstore::{ReadMiss, RegionError, Reply, RequestHeader};
 use txn::command::{Command, Outcome};
 use txn::concurrency::{ConcurrencyManager, Leadership};
 use txn::executor::{CommandId, CommandResult, Effect, Executor, Limits};
-use txn::{KeyError, Modifies, Modify, RegionSnapshot, TimeStamp};
+use txn::{KeyError, Modifies, RegionSnapshot, TimeStamp};
 
 use self::deadlock_detection::{DeadlockDetection, WaitEvent};
 use self::scheduler_timestamps::{SchedulerClock, TimestampOracle};
@@ -313,12 +313,13 @@ fn range_deletion(KeyRange { lower, upper }: KeyRange) -> [Mutation; 3] {
     })
 }
 
-fn mutation(modify: Modify) -> Mutation {
+fn mutation(op: Op) -> Mutation {
     let family =
         |cf| Family::transactional(cf).unwrap_or_else(|| unreachable!("no command changes {cf}"));
-    match modify {
-        Modify::Put { cf, key, value } => Mutation::Put { cf: family(cf), key, value },
-        Modify::Delete { cf, key } => Mutation::Delete { cf: family(cf), key },
+    match op {
+        Op::Put { cf, key, value } => Mutation::Put { cf: family(cf), key, value },
+        Op::Delete { cf, key } => Mutation::Delete { cf: family(cf), key },
+        Op::DeleteRange { cf, start, end } => Mutation::DeleteRange { cf: family(cf), start, end },
     }
 }
 

@@ -14,6 +14,7 @@ use crate::command::{
     Report, ResolveLock, ResolveStep, WaitTimeout,
 };
 use crate::record::{Lock, LockKind};
+use engine::Op;
 
 type StoreError = &'static str;
 type TestEffect = Effect<u64, StoreError>;
@@ -182,16 +183,16 @@ impl Lab {
     }
 
     fn apply(&mut self, modifies: &Modifies) {
-        use crate::modify::Modify;
         for modify in modifies.as_slice() {
             match modify {
-                Modify::Put { key, value, .. } => {
+                Op::Put { key, value, .. } => {
                     let holder = Lock::decode(value).unwrap().start_ts;
                     self.locks.insert(Key::from_encoded(key.clone()).unwrap(), holder);
                 }
-                Modify::Delete { key, .. } => {
+                Op::Delete { key, .. } => {
                     self.locks.remove(&Key::from_encoded(key.clone()).unwrap());
                 }
+                Op::DeleteRange { .. } => panic!("a range among the changes of keys"),
             }
         }
     }

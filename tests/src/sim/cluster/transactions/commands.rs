@@ -13,6 +13,7 @@ use crate::sim::request::ClientReply;
 use crate::sim::time::Nanos;
 use crate::sim::txn::node::{self, Callback, Effects, TxnEvent, TxnStoreReply};
 use crate::sim::txn::wire::{Admitted, RequestBody, TxnRequest, admit};
+use engine::Op;
 use proto::metapb;
 use raftstore::Reply;
 use raftstore::command::{Mutation, Request, WriteResult};
@@ -27,7 +28,7 @@ use txn::concurrency::Leadership;
 use txn::executor::{CommandId, CommandResult, Effect};
 use txn::gc::find_garbage;
 use txn::wire::{ParsedRequest, SchedulerTime, TimestampCheck, check_timestamp};
-use txn::{Key, Modifies, Modify, RegionSnapshot, TimeStamp};
+use txn::{Key, Modifies, RegionSnapshot, TimeStamp};
 
 /// The thread that executes an effect.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -330,12 +331,13 @@ fn range_deletion(engine::KeyRange { lower, upper }: engine::KeyRange) -> [Mutat
     })
 }
 
-fn mutation(modify: Modify) -> Mutation {
+fn mutation(op: Op) -> Mutation {
     let family =
         |cf| Family::transactional(cf).unwrap_or_else(|| unreachable!("no command changes {cf}"));
-    match modify {
-        Modify::Put { cf, key, value } => Mutation::Put { cf: family(cf), key, value },
-        Modify::Delete { cf, key } => Mutation::Delete { cf: family(cf), key },
+    match op {
+        Op::Put { cf, key, value } => Mutation::Put { cf: family(cf), key, value },
+        Op::Delete { cf, key } => Mutation::Delete { cf: family(cf), key },
+        Op::DeleteRange { cf, start, end } => Mutation::DeleteRange { cf: family(cf), start, end },
     }
 }
 
