@@ -112,7 +112,6 @@
 
 #![warn(missing_docs)]
 
-mod compact_message;
 pub mod conf_change;
 mod config;
 mod core;
@@ -133,9 +132,9 @@ mod types;
 pub mod wire;
 
 pub use crate::core::RawNode;
-pub use compact_message::{CompactBody, CompactMessage};
 pub use conf_change::{ConfChange, ConfChangeKind, ConfChangeV2, Transition};
 pub use config::{Config, ReadOnlyOption};
+pub use earlier_names::{CompactBody, CompactMessage};
 pub use entry::{ConfState, ENTRY_OVERHEAD_BYTES, Entry, EntryKind, HardState, Snapshot};
 pub use error::{ConfChangeError, ConfigError, Error, MessageError};
 pub use log::RaftLog;
@@ -149,8 +148,8 @@ pub use storage::{InitialState, Storage, StorageError};
 pub use types::{LogIndex, NodeId, Term};
 
 /// Earlier name of [`CompactBody`].
-pub use compact_message::CompactBody as BriefBody;
+pub use earlier_names::CompactBody as BriefBody;
 /// Earlier name of [`CompactMessage`].
-pub use compact_message::CompactMessage as Brief;
+pub use earlier_names::CompactMessage as Brief;
 /// Earlier name of [`MessageError`].
 pub use error::MessageError as Refusal;

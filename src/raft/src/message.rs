@@ -138,6 +138,11 @@ pub struct VoteResponse {
 }
 
 impl MessageBody {
+    /// Whether this is a heartbeat or the response to one.
+    pub fn is_heartbeat(&self) -> bool {
+        matches!(self, MessageBody::Heartbeat { .. } | MessageBody::HeartbeatResponse { .. })
+    }
+
     /// The name of the variant, for status pages and tests.
     pub fn name(&self) -> &'static str {
         match self {

@@ -13,8 +13,8 @@ use crate::core::pending_writes::Write;
 use crate::log::RaftLog;
 use crate::planted::{Bug, planted};
 use crate::{
-    CompactMessage, ConfChangeV2, ConfState, Config, Error, HardState, LogIndex, Message, NodeId,
-    Ready, Role, SoftState, Status, Storage, Term,
+    ConfChangeV2, ConfState, Config, Error, HardState, LogIndex, Message, NodeId, Ready, Role,
+    SoftState, Status, Storage, Term,
 };
 
 /// One member of a group.
@@ -170,21 +170,34 @@ impl<S: Storage> RawNode<S> {
         }
     }
 
-    /// Moves queued heartbeats and heartbeat responses, in compact form, to `heartbeats`, so that
-    /// they can be sent without a Ready. A queue that also holds other messages is left alone.
-    /// `settled` means that no write of this node is in progress; only then responses are taken,
-    /// because they may promise only what is persisted.
-    pub fn take_heartbeats(&mut self, settled: bool, heartbeats: &mut Vec<CompactMessage>) {
+    /// Takes queued heartbeats and heartbeat responses, so that they can be sent without a Ready. A
+    /// queue that also holds other messages is left alone. `settled` means that no write of this
+    /// node is in progress; only then responses are taken, because they may promise only what is
+    /// persisted.
+    pub fn take_heartbeat_messages(&mut self, settled: bool) -> Vec<Message> {
+        self.take_heartbeats_if(settled, |_| true)
+    }
+
+    pub(crate) fn take_heartbeats_if(
+        &mut self,
+        settled: bool,
+        accepts: impl Fn(&Message) -> bool,
+    ) -> Vec<Message> {
+        let take = |queue: &mut Vec<Message>| {
+            let all = queue.iter().all(|message| message.body.is_heartbeat() && accepts(message));
+            if all { std::mem::take(queue) } else { Vec::new() }
+        };
         let raft = &mut self.raft;
-        take_all_heartbeats(&mut raft.messages, heartbeats);
+        let mut taken = take(&mut raft.messages);
         let term_or_vote_changed =
             (raft.term, raft.vote) != (self.hard_state.term, self.hard_state.vote);
         let unwritten = term_or_vote_changed
             || raft.log.unstable.has_entries_to_write()
             || raft.log.unstable.has_snapshot_to_write();
         if settled && !unwritten {
-            take_all_heartbeats(&mut raft.persisted_messages, heartbeats);
+            taken.extend(take(&mut raft.persisted_messages));
         }
+        taken
     }
 
     /// With `true`, committed entries are held back until the next call: no Ready contains them.
@@ -426,20 +439,5 @@ impl<S: Storage> RawNode<S> {
     /// commit index may lag behind that of earlier leaders.
     pub fn is_term_committed(&self) -> bool {
         self.raft.role == Role::Leader && self.raft.is_term_committed()
-    }
-}
-
-/// Moves `messages` to `heartbeats`, if all of them are heartbeats or heartbeat responses that have
-/// a compact form.
-fn take_all_heartbeats(messages: &mut Vec<Message>, heartbeats: &mut Vec<CompactMessage>) {
-    let before = heartbeats.len();
-    heartbeats.extend(messages.iter().map_while(|message| {
-        CompactMessage::from_message(message).filter(CompactMessage::is_heartbeat)
-    }));
-    if heartbeats.len() - before == messages.len() {
-        // Free the memory: most of the time the queue is empty.
-        *messages = Vec::new();
-    } else {
-        heartbeats.truncate(before);
     }
 }

@@ -15,8 +15,11 @@ use crate::{
     Transition, VoteRequest, VoteResponse,
 };
 
+mod compact;
 #[cfg(test)]
 mod tests;
+
+pub use compact::{message_from_compact, message_to_compact};
 
 /// `Message.context` of a vote request in a leader transfer.
 const TRANSFER_CONTEXT: &[u8] = b"CampaignTransfer";

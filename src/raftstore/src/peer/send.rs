@@ -6,9 +6,10 @@
 //! messages, which also create peers and tell removed ones that they are. Entries and their
 //! responses take the compact form only while this peer is quiet, that is, one of many.
 
+use bytes::Bytes;
 use proto::ids::{PeerId, StoreId};
-use proto::raft_serverpb::RaftMessage;
-use raft::{CompactMessage, LogIndex, Message, MessageBody, NodeId};
+use proto::raft_serverpb::{Brief, BriefKind, RaftMessage};
+use raft::{LogIndex, Message, MessageBody, NodeId};
 
 use super::state::{Context, Peer};
 use crate::apply::{ApplyTask, SnapshotReady};
@@ -47,37 +48,28 @@ impl Peer {
     /// Adds a message to `outbox`, in compact form if possible.
     pub(super) fn post(&self, message: Message, context: &Context<'_>, outbox: &mut Outbox) {
         match self.compact(&message, context) {
-            Some((store, compact)) => {
-                outbox.push_compact(context.config.store_id, store, self.region.id(), compact);
-            }
+            Some((store, compact)) => outbox.push_compact(context.config.store_id, store, compact),
             None => outbox.extend(self.envelope(message)),
         }
     }
 
     /// The compact form of a message and the store it goes to, if it may be sent in this form.
-    fn compact(
-        &self,
-        message: &Message,
-        context: &Context<'_>,
-    ) -> Option<(StoreId, CompactMessage)> {
-        let compact = CompactMessage::from_message(message)?;
-        let may_carry_entries =
-            self.activity.tick_rate.is_quiet() && compact.payload_bytes() <= COMPACT_BYTES_MAX;
-        if !compact.is_heartbeat() && !may_carry_entries {
+    fn compact(&self, message: &Message, context: &Context<'_>) -> Option<(StoreId, Brief)> {
+        if !message.body.is_heartbeat() && !self.activity.tick_rate.is_quiet() {
             return None;
         }
-        self.compact_receiver(&compact, context).map(|store| (store, compact))
-    }
-
-    /// The store that a compact message goes to, if the receiver knows the region.
-    fn compact_receiver(&self, compact: &CompactMessage, context: &Context<'_>) -> Option<StoreId> {
-        let to = self.find_peer(PeerId::from(compact.to.0))?;
+        let compact = raft::wire::message_to_compact(message)?;
+        let to = self.find_peer(PeerId::from(compact.to))?;
         let store = StoreId::from(to.store_id);
         let recent_ticks = 2 * self.raft.heartbeat_interval() + 1;
-        let knows_region = compact.is_response()
+        let is_response =
+            matches!(compact.kind(), BriefKind::HeartbeatResponse | BriefKind::Accepted);
+        let knows_region = is_response
             || self.members.heartbeats.is_live(PeerId::from(to.id), context.tick, recent_ticks)
             || context.stores.is_silent(store);
-        (knows_region && compact.commit > LogIndex(0)).then_some(store)
+        let is_small = compact.commands.iter().map(Bytes::len).sum::<usize>() <= COMPACT_BYTES_MAX;
+        (knows_region && is_small && compact.commit > 0)
+            .then(|| (store, Brief { region_id: self.region.id().get(), ..compact }))
     }
 
     /// A message in an envelope of its own, unless its receiver is not known.
@@ -105,14 +97,12 @@ impl Peer {
     /// send.
     pub(crate) fn send_heartbeats(&mut self, context: &Context<'_>, outbox: &mut Outbox) {
         let persisted = self.log.persistence.is_idle() || planted(Bug::ResponseBeforeEarlierWrites);
-        let mut taken = Vec::new();
-        self.raft.take_heartbeats(persisted, &mut taken);
-        for compact in taken {
-            match self.compact_receiver(&compact, context) {
-                Some(store) => {
-                    outbox.push_compact(context.config.store_id, store, self.region.id(), compact);
+        for message in self.raft.take_heartbeat_messages(persisted) {
+            match self.compact(&message, context) {
+                Some((store, compact)) => {
+                    outbox.push_compact(context.config.store_id, store, compact);
                 }
-                None => self.outgoing.extend(self.envelope(compact.into_message())),
+                None => self.outgoing.extend(self.envelope(message)),
             }
         }
     }

@@ -4,15 +4,13 @@
 //! the [`StoreReady`] that its driver carries out. Messages go through an [`Outbox`], which packs
 //! the small ones; what must wait for a log write is kept in [`LogWrites`].
 
-mod compact_message;
 mod log_writes;
 mod outbox;
 
 use engine::WriteBatch;
 
-pub(crate) use self::compact_message::from_wire;
-pub use self::compact_message::unpack;
 pub(crate) use self::log_writes::LogWrites;
+pub use self::outbox::unpack;
 pub(crate) use self::outbox::{Outbox, between_stores};
 use crate::msg::StoreReady;
 

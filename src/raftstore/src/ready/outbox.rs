@@ -1,15 +1,15 @@
 //! Messages for other stores, in the order in which they were sent.
 //!
-//! Compact messages for one store share an envelope (a *batch*, see [`super::compact_message`])
-//! until a whole message for that store comes between: what a peer sends in a later term never
-//! leaves before what it sent in an earlier one.
+//! With many regions, envelopes would cost more than the heartbeats and single entries in them. So
+//! messages in compact form ([`raft::wire::message_to_compact`]) for one store share an envelope, a
+//! *batch*, until a whole message for that store comes between: what a peer sends in a later term
+//! never leaves before what it sent in an earlier one.
 
-use proto::ids::{RegionId, StoreId};
+use bytes::Bytes;
+use proto::ids::StoreId;
 use proto::metapb;
-use proto::raft_serverpb::RaftMessage;
-use raft::CompactMessage;
-
-use super::compact_message::to_wire;
+use proto::raft_serverpb::{Brief, RaftMessage};
+use raft::wire;
 
 /// Compact messages in one batch at most.
 const BATCH_MESSAGES_MAX: usize = 16 << 10;
@@ -49,16 +49,9 @@ impl Outbox {
         messages.into_iter().for_each(|message| self.push(message));
     }
 
-    /// Adds a compact message of a peer of `region` to the batch for store `to`.
-    pub(crate) fn push_compact(
-        &mut self,
-        from: StoreId,
-        to: StoreId,
-        region: RegionId,
-        compact: CompactMessage,
-    ) {
-        let command_bytes = compact.payload_bytes();
-        let compact = to_wire(region, compact);
+    /// Adds a compact message to the batch for store `to`.
+    pub(crate) fn push_compact(&mut self, from: StoreId, to: StoreId, compact: Brief) {
+        let command_bytes = compact.commands.iter().map(Bytes::len).sum();
         let messages = &mut self.messages;
         let has_room = |open: &&mut OpenBatch| {
             messages[open.at].briefs.len() < BATCH_MESSAGES_MAX
@@ -94,10 +87,27 @@ pub(crate) fn between_stores(from: StoreId, to: StoreId) -> RaftMessage {
     RaftMessage { from_peer: Some(peer(from)), to_peer: Some(peer(to)), ..RaftMessage::default() }
 }
 
+/// Expands the compact messages in `message` to whole ones, for observers. Their region epochs are
+/// missing.
+pub fn unpack(message: &RaftMessage) -> Vec<RaftMessage> {
+    let peer = |id: u64, store: &Option<metapb::Peer>| {
+        store.map(|store| metapb::Peer { id, store_id: store.store_id, ..Default::default() })
+    };
+    let whole = |compact: &Brief| {
+        let inner = wire::message_from_compact(compact.clone())?;
+        Some(RaftMessage {
+            region_id: compact.region_id,
+            from_peer: peer(compact.from, &message.from_peer),
+            to_peer: peer(compact.to, &message.to_peer),
+            message: Some(Box::new(wire::message_to_proto(inner))),
+            ..RaftMessage::default()
+        })
+    };
+    message.briefs.iter().filter_map(whole).collect()
+}
+
 #[cfg(test)]
 mod tests {
-    use raft::{CompactBody, LogIndex, NodeId, Term};
-
     use super::*;
 
     const ME: StoreId = StoreId::new(1);
@@ -105,10 +115,7 @@ mod tests {
     const THREE: StoreId = StoreId::new(3);
 
     fn push_heartbeat(outbox: &mut Outbox, to: StoreId, term: u64) {
-        let (from, peer, body) = (NodeId(1), NodeId(2), CompactBody::Heartbeat { round: 0 });
-        let compact =
-            CompactMessage { from, to: peer, term: Term(term), commit: LogIndex(1), body };
-        outbox.push_compact(ME, to, RegionId::from(7), compact);
+        outbox.push_compact(ME, to, Brief { term, ..Brief::default() });
     }
 
     /// For each message its store and the terms of its compact messages.

@@ -53,10 +53,7 @@ impl Store {
             return self.consider_creation(message);
         }
         let message = self.admit(message)?;
-        if let MessageBody::Append(append) = &message.body {
-            self.admit_catch_up(region, append.commit)?;
-            self.admit_append(append.entries.iter().map(|entry| entry.data.len()).sum())?;
-        }
+        self.admit_entries(region, &message)?;
         // A snapshot arrives as a file, through `on_snapshot`.
         if matches!(message.body, MessageBody::Snapshot(_)) {
             return Err(DropReason::WrongKind);
@@ -70,6 +67,17 @@ impl Store {
             self.after_pre_vote(region, pre_vote);
         }
         outcome.map_or(Ok(()), |outcome| self.check_step(region, outcome))
+    }
+
+    /// Refuses an append for which the disk or the memory has no room.
+    pub(super) fn admit_entries(
+        &mut self,
+        region: RegionId,
+        message: &Message,
+    ) -> Result<(), DropReason> {
+        let MessageBody::Append(append) = &message.body else { return Ok(()) };
+        self.admit_catch_up(region, append.commit)?;
+        self.admit_append(append.entries.iter().map(|entry| entry.data.len()).sum())
     }
 
     fn check_fence(&self, message: &RaftMessage) -> Result<(), DropReason> {

@@ -5,12 +5,10 @@
 //! does not fit is dropped; its sender gets no response and sends a whole message the next time.
 
 use proto::ids::{PeerId, RegionId, StoreId};
-use proto::raft_serverpb::{Brief as WireBrief, RaftMessage};
-use raft::CompactBody;
+use proto::raft_serverpb::{Brief, RaftMessage};
 
 use super::state::Store;
 use crate::peer::Peer;
-use crate::ready::from_wire;
 use crate::status::DropReason;
 
 impl Store {
@@ -34,28 +32,25 @@ impl Store {
         Ok(StoreId::from(from.store_id))
     }
 
-    fn on_compact_message(&mut self, store: StoreId, compact: WireBrief) -> Result<(), DropReason> {
+    fn on_compact_message(&mut self, store: StoreId, compact: Brief) -> Result<(), DropReason> {
         let region = RegionId::from(compact.region_id);
-        let compact = from_wire(compact).ok_or(DropReason::Malformed)?;
-        if self.fence.suspends(region, compact.to.0.into()) {
+        let message = raft::wire::message_from_compact(compact).ok_or(DropReason::Malformed)?;
+        let (from, to, term) = (message.from, PeerId::from(message.to.0), message.term);
+        if self.fence.suspends(region, to) {
             return Err(DropReason::Fenced);
         }
-        if let CompactBody::Append { commands, .. } = &compact.body {
-            self.admit_catch_up(region, compact.commit)?;
-            self.admit_append(commands.iter().map(|data| data.len()).sum())?;
-        }
+        self.admit_entries(region, &message)?;
         let peer = self.peers.get(region).ok_or(DropReason::UnknownRegion)?;
-        if peer.peer_id() != PeerId::from(compact.to.0) {
+        if peer.peer_id() != to {
             return Err(DropReason::WrongPeer);
         }
-        if !peer.knows_peer_on(PeerId::from(compact.from.0), store) {
+        if !peer.knows_peer_on(PeerId::from(from.0), store) {
             return Err(DropReason::UnknownSender);
         }
-        let (from, term) = (compact.from, compact.term);
         let by_leader = |peer: &Peer| peer.follows(from, term);
         let mut outbox = std::mem::take(&mut self.output.outbox);
         let outcome = self.visit(region, by_leader, |peer, context| {
-            let outcome = peer.step(compact.into_message(), context);
+            let outcome = peer.step(message, context);
             peer.send_heartbeats(context, &mut outbox);
             outcome
         });

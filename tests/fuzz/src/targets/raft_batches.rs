@@ -5,7 +5,7 @@ use prost::Message as _;
 use proto::eraftpb::{Entry, MessageType};
 use proto::flotillapb::RaftBatch;
 use proto::raft_serverpb::RaftMessage;
-use raft::{CompactMessage, wire};
+use raft::wire;
 use raftstore::StoreMsg;
 use raftstore::store::unpack;
 
@@ -49,8 +49,8 @@ fn check_round_trips(envelope: &RaftMessage) {
     }
     for whole in unpack(envelope) {
         let message = content(whole).expect("an unpacked message is well-formed");
-        let compact = CompactMessage::from_message(&message);
-        assert_eq!(compact.map(CompactMessage::into_message), Some(message));
+        let compact = wire::message_to_compact(&message);
+        assert_eq!(compact.and_then(wire::message_from_compact), Some(message));
     }
 }
 

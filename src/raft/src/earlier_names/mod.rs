@@ -1,10 +1,13 @@
-//! Earlier names of public functions, so that callers that use them still compile.
+//! Earlier names of public functions and types, so that callers that use them still compile.
+
+mod compact_message;
+
+pub use compact_message::{CompactBody, CompactMessage};
 
 use crate::conf_change::Membership;
 use crate::quorum::{JointMajority, Majority};
 use crate::{
-    CompactMessage, ConfChangeError, ConfChangeV2, ConfState, LogIndex, Message, NodeId, RawNode,
-    Storage, Term,
+    ConfChangeError, ConfChangeV2, ConfState, LogIndex, Message, NodeId, RawNode, Storage, Term,
 };
 
 impl<S: Storage> RawNode<S> {
@@ -31,6 +34,13 @@ impl<S: Storage> RawNode<S> {
     /// Earlier name of [`RawNode::ping_if_idle`].
     pub fn beat(&mut self) {
         self.ping_if_idle();
+    }
+
+    /// Like [`RawNode::take_heartbeat_messages`], if all of them have a compact form.
+    pub fn take_heartbeats(&mut self, settled: bool, heartbeats: &mut Vec<CompactMessage>) {
+        let has_compact_form = |message: &Message| CompactMessage::from_message(message).is_some();
+        let taken = self.take_heartbeats_if(settled, has_compact_form);
+        heartbeats.extend(taken.iter().filter_map(CompactMessage::from_message));
     }
 
     /// Earlier name of [`RawNode::take_heartbeats`].
