@@ -2,9 +2,10 @@
 //! requests meanwhile.
 
 use raftstore::command::WriteResult;
-use raftstore::{RegionError, StoreMsg};
+use raftstore::{AdminCommand, RegionError, StoreMsg};
 
 use super::cluster::{Cluster, put};
+use super::members::{ID, learner, voter};
 
 const ELECTION_TICKS: usize = 20;
 /// A lease of 300 ms with the allowed clock drift.
@@ -158,6 +159,43 @@ fn reconnections_and_short_stalls_cause_no_election() {
             assert_eq!(cluster.status(2).raft.term, term);
             assert_eq!(cluster.status(2).hibernating, idle_ticks > 0);
         }
+    }
+}
+
+#[test]
+fn a_hibernated_leader_with_rare_heartbeats_answers_pings_and_stays() {
+    let mut cluster = serving();
+    cluster.config.heartbeat_ticks = 19;
+    reconfigure_first(&mut cluster, 40, 300);
+    let term = cluster.status(2).raft.term;
+    cluster.tick(200);
+    assert!(cluster.status(2).hibernating);
+    assert_eq!(cluster.status(2).raft.term, term);
+}
+
+#[test]
+fn the_voters_of_a_joint_membership_campaign_one_after_the_other() {
+    // The order depends on the ids.
+    for incoming in 40..48 {
+        let mut cluster = Cluster::of(4, &[1, 2, 3], |config| {
+            (config.election_timeout_ticks, config.lease_ms) = (ELECTION_TICKS as u32, 300);
+        });
+        cluster.until_led();
+        cluster.transfer_leader(ID, 1);
+        cluster.change_peers(&[learner(incoming, 4)]).unwrap();
+        cluster.until("the snapshot", |cluster| cluster.follows(4));
+        // The leader leaves the joint membership only when it has applied it.
+        cluster.node(1).stall_apply = true;
+        let joint = AdminCommand::ChangePeers(vec![voter(incoming, 4), learner(30, 3)]);
+        let _pending = cluster.send_admin(1, cluster.header_of(ID), joint);
+        cluster.tick(4);
+        assert_eq!(cluster.status(4).region.peers.len(), 4);
+        cluster.crash(1);
+        for store in 2..=4 {
+            cluster.send(store, StoreMsg::Unreachable { store: 1.into() });
+        }
+        cluster.tick(PROMISE_TICKS);
+        assert!(cluster.leader_of(ID).is_some(), "peer {incoming}");
     }
 }
 

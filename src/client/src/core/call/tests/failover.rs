@@ -4,7 +4,10 @@ use super::*;
 
 #[test]
 fn a_follower_that_kept_a_request_too_long_is_asked_once_it_is_named_as_leader() {
-    let (mut core, mut now) = (core(WriteMode::Plain), Instant(0));
+    asks_the_named_follower(core(WriteMode::Plain), Instant(0));
+}
+
+fn asks_the_named_follower(mut core: Core, mut now: Instant) {
     let mut call = Call::new(get(), &core.settings, now);
     let [old, new] = [(); 2].map(|()| {
         let asked = next_send(&mut call, &mut core, &mut now).peer;
@@ -18,4 +21,18 @@ fn a_follower_that_kept_a_request_too_long_is_asked_once_it_is_named_as_leader()
     call.on_attempt(&mut core, now, not_leader(Some(new.id)));
     assert_eq!(next_send(&mut call, &mut core, &mut now).peer, new);
     assert_eq!(now, named_at);
+}
+
+#[test]
+fn an_expired_suspicion_does_not_affect_a_later_one() {
+    let (mut core, mut now) = (core(WriteMode::Plain), Instant(0));
+    for id in 2..=3 {
+        let mut earlier = Call::new(get(), &core.settings, now);
+        core.regions.insert(region(1, "", "", 1), Some(peer(id)));
+        assert_eq!(next_send(&mut earlier, &mut core, &mut now).peer, peer(id));
+        earlier.on_attempt(&mut core, now, lost(false));
+    }
+    core.regions.insert(region(1, "", "", 1), Some(peer(1)));
+    let later = now + core.settings.suspicion;
+    asks_the_named_follower(core, later);
 }
