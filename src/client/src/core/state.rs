@@ -148,10 +148,17 @@ impl UnresponsiveStores {
         self.0.get(&StoreId::from(peer.store_id)).is_some_and(|suspicion| now < suspicion.until)
     }
 
-    pub(super) fn add(&mut self, store: StoreId, until: Instant, may_await_leader: bool) {
-        let suspicion = self.0.entry(store).or_insert(Suspicion { until, may_await_leader });
-        suspicion.until = until;
-        suspicion.may_await_leader &= may_await_leader;
+    /// Avoids `store` from `now` for `duration`.
+    pub(super) fn add(
+        &mut self,
+        store: StoreId,
+        now: Instant,
+        duration: Duration,
+        may_await_leader: bool,
+    ) {
+        let current = self.0.get(&store).filter(|suspicion| now < suspicion.until);
+        let may_await_leader = may_await_leader && current.is_none_or(|old| old.may_await_leader);
+        self.0.insert(store, Suspicion { until: now + duration, may_await_leader });
     }
 
     /// Another store has named a leader on `store`.

@@ -1,10 +1,11 @@
 //! The election after the leader's store has failed: the remaining voters campaign one after the
 //! other, so that they do not split the votes. The store decides when it begins.
 
-use proto::metapb::{self, PeerRole};
+use proto::metapb;
 use raft::{Message, MessageBody, Role};
 
 use super::state::{Context, Peer};
+use crate::membership::is_voter;
 
 /// Ticks between the first campaigns of two peers that lost the same leader.
 const CAMPAIGN_STEP_TICKS: u32 = 3;
@@ -53,8 +54,8 @@ impl Peer {
         &'a self,
         context: &'a Context<'_>,
     ) -> impl Iterator<Item = &'a metapb::Peer> {
-        self.region.others().filter(|peer| {
-            peer.role() == PeerRole::Voter && !context.stores.has_failed(peer.store_id.into())
-        })
+        self.region
+            .others()
+            .filter(|peer| is_voter(peer) && !context.stores.has_failed(peer.store_id.into()))
     }
 }

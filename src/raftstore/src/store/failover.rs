@@ -42,7 +42,7 @@ impl Store {
             }
         }
         stores.remove(&self.env.config.store_id);
-        self.send_pings(stores);
+        self.send_pings(stores, true);
     }
 
     fn led_by(&self, store: StoreId) -> Vec<RegionId> {

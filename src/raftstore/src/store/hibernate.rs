@@ -135,20 +135,21 @@ impl Store {
     fn ping_stores(&mut self) {
         let live = self.env.liveness.live().filter(|_| self.has_many_regions());
         let stores: BTreeSet<StoreId> = self.activity.sharing().chain(live).collect();
-        self.send_pings(stores);
+        self.send_pings(stores, false);
     }
 
-    pub(super) fn send_pings(&mut self, stores: BTreeSet<StoreId>) {
+    /// An `urgent` ping is always answered, others only by a store that sends no pings itself.
+    pub(super) fn send_pings(&mut self, stores: BTreeSet<StoreId>, urgent: bool) {
         for store in stores {
-            let ping = self.ping(store, PING);
+            let ping = self.ping(store, PING, urgent);
             self.output.outbox.push(ping);
         }
     }
 
-    fn ping(&self, to: StoreId, index: u64) -> RaftMessage {
-        let kind = ExtraMessageType::MsgStorePing;
+    fn ping(&self, to: StoreId, index: u64, urgent: bool) -> RaftMessage {
+        let r#type = ExtraMessageType::MsgStorePing.into();
         RaftMessage {
-            extra_msg: Some(ExtraMessage { r#type: kind.into(), index, ..ExtraMessage::default() }),
+            extra_msg: Some(ExtraMessage { r#type, index, urgent, ..ExtraMessage::default() }),
             ..between_stores(self.env.config.store_id, to)
         }
     }
@@ -184,11 +185,11 @@ impl Store {
         self.on_store_contact(from);
         // The sender must hear from this store, too. If this store does not ping it anyway, it
         // responds: for example when the sender's region has a peer here that is yet to be created.
-        let is_response = message.extra_msg.is_some_and(|extra| extra.index != PING);
+        let ping = message.extra_msg.unwrap_or_default();
         let is_pinged =
             self.has_many_regions() || self.activity.sharing().any(|store| store == from);
-        if !is_response && !is_pinged {
-            let response = self.ping(from, PING_RESPONSE);
+        if ping.index == PING && (ping.urgent || !is_pinged) {
+            let response = self.ping(from, PING_RESPONSE, false);
             self.output.outbox.push(response);
         }
         Ok(())
