@@ -7,8 +7,8 @@
 //! everything queued as one `RaftBatch`.
 //!
 //! When the connection breaks or cannot be made, the queued messages are dropped (they would be
-//! outdated by the next attempt), the target is reported as unreachable, and the next attempt waits
-//! with exponential backoff. Unless the connection was stable, the address is resolved again.
+//! outdated by the next attempt), the target is reported as unreachable, its address is resolved
+//! again, and the next attempt waits with exponential backoff.
 //!
 //! Tests: `tests/loopback`.
 
@@ -47,9 +47,8 @@ const BACKOFF_MIN: Duration = Duration::from_millis(20);
 /// The longest wait between attempts. It is short, so that a restarted store is connected again
 /// within an election timeout.
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
-/// A connection that lasted this long resets the backoff, and its address is used again without
-/// asking the scheduler: the next one must be there within a lease, or the target replaces this
-/// store's leaders.
+/// A connection that lasted this long resets the backoff: the next one must be there within a
+/// lease, or the target replaces this store's leaders.
 const STABLE_AFTER: Duration = BACKOFF_MAX;
 
 /// The connection to one target store.
@@ -90,8 +89,6 @@ impl Link {
             }
             if started.elapsed() >= STABLE_AFTER {
                 backoff = BACKOFF_MIN;
-            } else {
-                self.shared.addresses.mark_unconfirmed(self.to);
             }
             self.handle_failure(&ended, backoff);
             tokio::time::sleep(backoff).await;
@@ -129,6 +126,7 @@ impl Link {
     fn handle_failure(&self, error: &SendError, backoff: Duration) {
         add(&self.shared.counters.connections_failed, 1);
         add(&self.shared.counters.messages_dropped, self.mailbox.clear());
+        self.shared.addresses.refresh(self.to);
         slog::debug!(self.shared.log, "connection to store failed";
             "to_store" => self.to.get(), "reason" => %error,
             "retry_in_ms" => backoff.as_millis() as u64);

@@ -36,15 +36,16 @@ pub trait Resolve: Send + Sync + 'static {
     fn resolve(&self, store: StoreId) -> ResolveFuture<'_>;
 }
 
-/// If an address is already cached, [`Resolve`] has this much time to return a newer one.
-const RESOLVE_TIMEOUT: Duration = Duration::from_millis(250);
+/// Time for [`Resolve`] to return a newer address than the cached one.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A cache of the addresses that a [`Resolve`] returned. After a failed connection the address is
-/// requested again, but if the scheduler does not respond, the cached one is used: stores must be
-/// able to connect without the scheduler.
+/// requested again, but no connection waits for that: stores must reconnect within a lease, also
+/// while the scheduler hangs. Clones share their state.
+#[derive(Clone)]
 pub(crate) struct AddressCache {
     source: Arc<dyn Resolve>,
-    known: Mutex<BTreeMap<StoreId, CachedAddress>>,
+    known: Arc<Mutex<BTreeMap<StoreId, CachedAddress>>>,
 }
 
 #[derive(Clone, Debug)]
@@ -56,37 +57,39 @@ struct CachedAddress {
 
 impl AddressCache {
     pub(crate) fn new(source: Arc<dyn Resolve>) -> AddressCache {
-        AddressCache { source, known: Mutex::new(BTreeMap::new()) }
+        AddressCache { source, known: Arc::default() }
     }
 
-    /// Returns the address, from the cache if it is confirmed.
+    /// Returns the address, from the cache if there is one.
     pub(crate) async fn find(&self, store: StoreId) -> Result<String, ResolveError> {
-        let known = self.known.lock().get(&store).cloned();
-        let resolved = match &known {
-            Some(known) if !known.unconfirmed => return Ok(known.address.clone()),
-            Some(_) => tokio::time::timeout(RESOLVE_TIMEOUT, self.source.resolve(store)).await,
-            None => Ok(self.source.resolve(store).await),
-        };
-        match (resolved, known) {
-            (Ok(Ok(address)), _) => {
-                let confirmed = CachedAddress { address: address.clone(), unconfirmed: false };
-                self.known.lock().insert(store, confirmed);
-                Ok(address)
-            }
-            (Ok(Err(gone @ ResolveError::Unknown(_))), _) => {
-                self.known.lock().remove(&store);
-                Err(gone)
-            }
-            (_, Some(known)) => Ok(known.address),
-            (Ok(Err(unavailable)), None) => Err(unavailable),
-            (Err(_), None) => unreachable!("only cached addresses have a timeout"),
+        let known = self.known.lock().get(&store).map(|known| known.address.clone());
+        match known {
+            Some(address) => Ok(address),
+            None => self.request(store).await,
         }
     }
 
-    /// Records a failed connection: the next [`AddressCache::find`] requests the address again.
-    pub(crate) fn mark_unconfirmed(&self, store: StoreId) {
+    async fn request(&self, store: StoreId) -> Result<String, ResolveError> {
+        let resolved = self.source.resolve(store).await;
+        match &resolved {
+            Ok(address) => {
+                let confirmed = CachedAddress { address: address.clone(), unconfirmed: false };
+                self.known.lock().insert(store, confirmed);
+            }
+            Err(ResolveError::Unknown(_)) => drop(self.known.lock().remove(&store)),
+            Err(ResolveError::Unavailable { .. }) => {}
+        }
+        resolved
+    }
+
+    /// Records a failed connection, and requests the address again in a task of its own.
+    pub(crate) fn refresh(&self, store: StoreId) {
         if let Some(known) = self.known.lock().get_mut(&store) {
             known.unconfirmed = true;
+            let cache = self.clone();
+            tokio::spawn(async move {
+                let _ = tokio::time::timeout(REFRESH_TIMEOUT, cache.request(store)).await;
+            });
         }
     }
 
@@ -104,5 +107,28 @@ impl AddressCache {
 impl std::fmt::Debug for AddressCache {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("AddressCache").field("known", &self.known).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    struct Hanging;
+
+    impl Resolve for Hanging {
+        fn resolve(&self, _: StoreId) -> ResolveFuture<'_> {
+            Box::pin(std::future::pending())
+        }
+    }
+
+    #[tokio::test]
+    async fn a_reconnection_does_not_wait_for_the_scheduler() {
+        let (cache, store) = (AddressCache::new(Arc::new(Hanging)), StoreId::from(2));
+        cache.learn(store, "store-2:20160".to_owned());
+        cache.refresh(store);
+        assert_eq!(cache.find(store).now_or_never(), Some(Ok("store-2:20160".to_owned())));
     }
 }

@@ -47,7 +47,7 @@ pub(crate) async fn send(shared: Arc<Shared>, snapshot: SnapshotSend) -> bool {
         }
         Err(error) => {
             add(&shared.counters.snapshots_failed, 1);
-            shared.addresses.mark_unconfirmed(to);
+            shared.addresses.refresh(to);
             slog::warn!(log, "snapshot not sent"; "region_id" => region.get(),
                 "to_store" => to.get(), "reason" => %error);
         }

@@ -36,12 +36,10 @@ pub(crate) struct TestResolver {
     known: Mutex<BTreeMap<StoreId, String>>,
     /// Whether [`Resolve::resolve`] never completes.
     unresponsive: AtomicBool,
-    requests: AtomicU64,
 }
 
 impl Resolve for TestResolver {
     fn resolve(&self, store: StoreId) -> ResolveFuture<'_> {
-        self.requests.fetch_add(1, Ordering::SeqCst);
         let known = self.known.lock().get(&store).cloned();
         let unresponsive = self.unresponsive.load(Ordering::SeqCst);
         Box::pin(async move {
@@ -224,10 +222,6 @@ impl Sender {
     /// From now on the resolver does not respond.
     pub(crate) fn stop_resolver(&self) {
         self.map.unresponsive.store(true, Ordering::SeqCst);
-    }
-
-    pub(crate) fn resolver_requests(&self) -> u64 {
-        self.map.requests.load(Ordering::SeqCst)
     }
 
     pub(crate) fn send(&self, regions: std::ops::Range<u64>) {

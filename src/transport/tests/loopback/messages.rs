@@ -1,7 +1,6 @@
 //! Raft messages: delivery, reconnection, bounds, refusals.
 
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use proto::ids::StoreId;
 use proto::raft_serverpb::RaftMessage;
@@ -50,6 +49,17 @@ async fn a_store_with_a_new_address_is_found() {
 }
 
 #[tokio::test]
+async fn a_store_is_found_if_its_old_address_accepts_and_stays_silent() {
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let (server, sender) =
+        (Server::start(identity(7, RECEIVER)), Sender::start(identity(7, SENDER)));
+    let old = silent.local_addr().unwrap().to_string();
+    sender.transport.learn_addresses([(StoreId::from(RECEIVER), old)]);
+    sender.resolve_to(&server);
+    assert_reachable(&sender, &server).await;
+}
+
+#[tokio::test]
 async fn a_restarted_store_is_found_without_the_resolver() {
     let first = Server::start(identity(7, RECEIVER));
     let address = first.address.clone();
@@ -61,21 +71,6 @@ async fn a_restarted_store_is_found_without_the_resolver() {
     drop(first);
     eventually("the loss is noticed", || sender.unreachable.load(Ordering::SeqCst) > 0).await;
     assert_reachable(&sender, &Server::start_at(&address, identity(7, RECEIVER))).await;
-}
-
-#[tokio::test]
-async fn after_a_stable_connection_the_same_address_is_tried_at_once() {
-    let first = Server::start(identity(7, RECEIVER));
-    let address = first.address.clone();
-    let sender = Sender::start(identity(7, SENDER));
-    sender.resolve_to(&first);
-    sender.send(0..1);
-    eventually("the first arrives", || first.inbox.regions() == [0]).await;
-    tokio::time::sleep(Duration::from_millis(500)).await;
-    drop(first);
-    eventually("the loss is noticed", || sender.unreachable.load(Ordering::SeqCst) > 0).await;
-    assert_reachable(&sender, &Server::start_at(&address, identity(7, RECEIVER))).await;
-    assert_eq!(sender.resolver_requests(), 1);
 }
 
 #[tokio::test]
