@@ -1,7 +1,7 @@
 //! `BatchCommands`: one stream that carries many requests and responses.
 //!
 //! There is no task per request or stream. Polling the response stream first reads and starts the
-//! requests that have arrived (lease reads are answered at once), then sends all finished responses
+//! requests that have arrived (lease reads are answered at once), then sends the finished responses
 //! as one message. Responses that the store's threads produce later go into the same queue and wake
 //! the stream once. There is no batching delay: under load messages grow with the backlog; a single
 //! request is answered at once.
@@ -14,17 +14,19 @@
 //!    back-pressure by flow control, not an error, because `server_is_busy` is final to some.
 //! 3. No requests are read from a client that does not read responses: one poll drives both
 //!    directions.
-//! 4. After [`STARTED_PER_POLL`] requests, [`UNSENT_BYTES_MAX`] of responses or a [`TimeSlice`],
+//! 4. After [`STARTED_PER_TURN`] requests, [`UNSENT_BYTES_MAX`] of responses or a [`TimeSlice`],
 //!    the other streams of the thread get their turn, even within a message. So do connections on
 //!    which data has just arrived. A single request uses no more than a slice
 //!    ([`crate::kv::long_reads`]).
+//! 5. Within a turn, finished responses are sent after [`STARTED_PER_MESSAGE`] requests. So the
+//!    client works on them while the store reads on; otherwise each would wait for the other.
 //!
 //! Tests: `kv/tests/stream.rs`.
 
 use std::iter::Zip;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::vec;
 
 use futures::Stream;
@@ -36,7 +38,7 @@ use transport::incoming::Caller;
 use super::batch_requests::{BatchRequests, Held};
 use super::dispatch::{dispatch, dispatch_restricted, is_short};
 use super::response_queue::{Message, ResponseQueue};
-use super::time_slice::TimeSlice;
+use super::time_slice::{NextTurn, TimeSlice};
 use crate::kv::KvHandlers;
 use crate::kv::client_kind::ClientKind;
 use crate::kv::request_size::LargeRequests;
@@ -44,8 +46,11 @@ use crate::response_memory::{LARGE_RESPONSE_BYTES, ReservedMemory};
 
 /// Unanswered requests of one stream at most.
 pub(crate) const IN_FLIGHT_MAX: usize = 16 * 1024;
-/// Requests started in one poll at most.
-const STARTED_PER_POLL: usize = 512;
+/// Requests started before other streams get their turn.
+const STARTED_PER_TURN: usize = 512;
+/// Requests started before their responses are sent. With fewer, system calls cost more than the
+/// overlap gains; with more, fewer clients than twice this number do not overlap.
+const STARTED_PER_MESSAGE: usize = 32;
 /// Bytes of unsent responses at which no more requests are started.
 const UNSENT_BYTES_MAX: usize = 4 << 20;
 
@@ -66,8 +71,12 @@ pub(crate) struct BatchStream<I> {
     slice: TimeSlice,
     /// The memory of the last message, until it is taken or the next one is polled.
     sending: Vec<ReservedMemory>,
-    /// The next poll only lets other tasks run.
-    yields: bool,
+    /// Requests started since the stream last gave up its thread.
+    started_in_turn: usize,
+    /// Why the last poll stopped. Unless it was blocked, the next one only lets other tasks run.
+    stopped: Stopped,
+    /// Set while the stream gives way.
+    next_turn: Option<Arc<NextTurn>>,
     /// Set when the client has closed its side, or to the status that ends the call.
     ended: Option<Result<(), Status>>,
 }
@@ -77,6 +86,8 @@ pub(crate) struct BatchStream<I> {
 enum Stopped {
     /// None has arrived, or responses must be sent first. The task is woken then.
     Blocked,
+    /// The connection writes the finished responses first.
+    ResponsesDue,
     /// Other streams get their turn first.
     UsedUp,
 }
@@ -99,7 +110,9 @@ impl<I> BatchStream<I> {
             in_flight: 0,
             slice: TimeSlice::default(),
             sending: Vec::new(),
-            yields: false,
+            started_in_turn: 0,
+            stopped: Stopped::Blocked,
+            next_turn: None,
             ended: None,
         }
     }
@@ -191,12 +204,15 @@ where
 {
     /// Reads and starts the requests that have arrived, within the limits.
     fn start_requests(&mut self, cx: &mut Context<'_>) -> Stopped {
-        let mut started = 0;
-        while started < STARTED_PER_POLL && !self.slice.is_used_up() {
+        let responses_due = self.started_in_turn + STARTED_PER_MESSAGE;
+        while self.started_in_turn < STARTED_PER_TURN && !self.slice.is_used_up() {
             if self.is_full() {
                 return Stopped::Blocked;
             }
-            started += 1;
+            if self.started_in_turn >= responses_due && self.queue.unsent_bytes() > 0 {
+                return Stopped::ResponsesDue;
+            }
+            self.started_in_turn += 1;
             if let Some((id, request)) = self.waiting.next() {
                 self.start(id, request);
                 continue;
@@ -218,13 +234,17 @@ where
         Stopped::UsedUp
     }
 
-    /// Lets other tasks run, and new requests arrive, before this stream is polled again.
-    fn give_way<T>(&mut self, cx: &mut Context<'_>) -> Poll<T> {
-        self.yields = false;
+    fn end_turn(&mut self) {
+        self.started_in_turn = 0;
         self.slice.end();
-        // The runtime wakes the task after it has polled sockets and timers. A task that wakes
-        // itself is polled up to 61 times before that.
-        let _ = pin!(tokio::task::yield_now()).poll(cx);
+    }
+
+    /// Lets other tasks run, and new requests arrive, before this stream goes on.
+    fn give_way<T>(&mut self, cx: &mut Context<'_>) -> Poll<T> {
+        self.end_turn();
+        if self.next_turn.insert(NextTurn::request()).poll(cx).is_ready() {
+            cx.waker().wake_by_ref();
+        }
         Poll::Pending
     }
 }
@@ -238,8 +258,19 @@ where
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = &mut *self;
         this.sending.clear();
-        if this.yields {
-            return this.give_way(cx);
+        if let Some(turn) = &this.next_turn {
+            ready!(turn.poll(cx));
+            this.next_turn = None;
+        }
+        match std::mem::replace(&mut this.stopped, Stopped::Blocked) {
+            Stopped::UsedUp => return this.give_way(cx),
+            Stopped::ResponsesDue => {
+                // The task of the connection runs, but no stream that has given way.
+                this.slice.pause();
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            Stopped::Blocked => {}
         }
         let stopped = this.start_requests(cx);
         if let Some(Err(status)) = &this.ended {
@@ -261,16 +292,15 @@ where
                 this.in_flight -= response.request_ids.len();
                 this.large.answered(&response.request_ids);
                 this.sending = memory;
-                this.yields = stopped == Stopped::UsedUp
-                    || this.slice.is_used_up()
-                    || bytes >= LARGE_MESSAGE_BYTES;
+                let is_used_up = this.slice.is_used_up() || bytes >= LARGE_MESSAGE_BYTES;
+                this.stopped = if is_used_up { Stopped::UsedUp } else { stopped };
                 Poll::Ready(Some(Ok(response)))
             }
-            Poll::Pending if stopped == Stopped::UsedUp || this.slice.is_used_up() => {
+            Poll::Pending if stopped != Stopped::Blocked || this.slice.is_used_up() => {
                 this.give_way(cx)
             }
             Poll::Pending => {
-                this.slice.end();
+                this.end_turn();
                 Poll::Pending
             }
         }

@@ -95,14 +95,44 @@ async fn every_request_is_answered_once_under_its_id() {
 }
 
 #[tokio::test]
-async fn lease_reads_of_one_batch_are_answered_in_one_message() {
+async fn lease_reads_are_answered_in_parts_while_the_rest_is_read() {
     let store = Store::new();
     let reads: Vec<_> = (0..300).map(|id| (id, get("k"))).collect();
     let requests = stream::iter([Ok(batch(reads))]);
     let mut responses = BatchStream::new(store.handlers.clone(), requests);
-    let first = responses.next().await.expect("a response").unwrap();
-    assert_eq!(first.request_ids, (0..300).collect::<Vec<_>>(), "one message, in order");
-    assert!(responses.next().await.is_none());
+    let mut parts = Vec::new();
+    while let Some(message) = responses.next().await {
+        parts.push(message.unwrap().request_ids);
+        if parts.concat().len() < 300 {
+            let next = std::future::poll_fn(|cx| Poll::Ready(responses.poll_next_unpin(cx))).await;
+            assert!(next.is_pending(), "the connection cannot write in between");
+        }
+    }
+    assert_eq!(parts.concat(), (0..300).collect::<Vec<_>>());
+    assert_eq!(parts.len(), 10);
+}
+
+#[tokio::test]
+async fn a_stream_keeps_its_turn_between_the_parts() {
+    let store = Store::new();
+    // With responses of this size, a stream gives way after each.
+    store.put("large", &"x".repeat(300 << 10)).await;
+    let large = stream::repeat_with(|| Ok(batch(vec![(1, get("large"))])));
+    let mut other = BatchStream::new(store.handlers.clone(), large);
+    let turns = Arc::new(AtomicUsize::new(0));
+    let counted = turns.clone();
+    let other = tokio::spawn(async move {
+        while other.next().await.is_some() {
+            counted.fetch_add(1, Ordering::SeqCst);
+            wake_as_h2_does().await;
+        }
+    });
+    let reads = batch((0..480).map(|id| (id, get("k"))).collect());
+    let responses = BatchStream::new(store.handlers.clone(), stream::iter([Ok(reads)]));
+    let read = tokio::spawn(async move { (responses.count().await, turns.load(Ordering::SeqCst)) });
+    let (parts, turns) = read.await.unwrap();
+    other.abort();
+    assert!(parts >= 15 && turns <= 2, "{turns} turns of the other stream in {parts} parts");
 }
 
 #[tokio::test]
@@ -236,25 +266,35 @@ async fn a_message_of_scans_gives_way_to_other_streams() {
     assert_eq!(scans.await.unwrap(), 128);
 }
 
+/// h2 wakes the running task when it grants the capacity for the next message.
+async fn wake_as_h2_does() {
+    std::future::poll_fn(|cx| {
+        cx.waker().wake_by_ref();
+        Poll::Ready(())
+    })
+    .await;
+}
+
 /// The runtime looks for events of sockets only now and then while a task wakes itself.
 #[tokio::test]
 async fn a_busy_stream_lets_the_runtime_poll_sockets() {
     let store = Store::new();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let _client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-    let requests = stream::repeat_with(|| Ok(batch(vec![(1, get("k"))])));
+    let requests = stream::repeat_with(|| Ok(batch((0..512).map(|id| (id, get("k"))).collect())));
     let mut responses = BatchStream::new(store.handlers.clone(), requests);
-    let turns = Arc::new(AtomicUsize::new(0));
-    let counted = turns.clone();
-    let busy = tokio::spawn(std::future::poll_fn(move |cx| {
-        while responses.poll_next_unpin(cx).is_ready() {}
-        counted.fetch_add(1, Ordering::Relaxed);
-        Poll::<()>::Pending
-    }));
+    let answered = Arc::new(AtomicUsize::new(0));
+    let counted = answered.clone();
+    let busy = tokio::spawn(async move {
+        while let Some(message) = responses.next().await {
+            counted.fetch_add(message.unwrap().request_ids.len(), Ordering::Relaxed);
+            wake_as_h2_does().await;
+        }
+    });
     listener.accept().await.unwrap();
-    let turns = turns.load(Ordering::Relaxed);
+    let answered = answered.load(Ordering::Relaxed);
     busy.abort();
-    assert!(turns < 10, "the connection was accepted after {turns} turns of the stream");
+    assert!(answered < 900, "the connection was accepted after {answered} requests");
 }
 
 #[tokio::test]
