@@ -183,7 +183,7 @@ pub(crate) fn select(args: &Args) -> Result<Vec<Vec<Goal>>> {
     let is_selected = |goal: &Goal| {
         let is_named = args.cases.iter().any(|name| name == goal.case);
         let is_default = args.cases.is_empty() && !LONG_CASES.contains(&goal.case);
-        let excluded_by = excluding_flag(goal.flotilla, args);
+        let excluded_by = excluding_flag(goal, args);
         if let Some(flag) = excluded_by.filter(|_| is_named) {
             note(&format!("left out because of {flag}: {} ({})", goal.case, goal.title));
         }
@@ -193,9 +193,11 @@ pub(crate) fn select(args: &Args) -> Result<Vec<Vec<Goal>>> {
     Ok(groups.filter(|goals: &Vec<Goal>| !goals.is_empty()).collect())
 }
 
-fn excluding_flag(scenario: Scenario, args: &Args) -> Option<&'static str> {
+fn excluding_flag(goal: &Goal, args: &Args) -> Option<&'static str> {
+    let scenario = goal.flotilla;
+    let needs_own_cluster = !matches!(scenario.system, Stream | Unary) || goal.metric == Cpu;
     let is_basic = matches!(scenario.system, Stream | Unary | SlowDisk | Tls);
-    if args.cluster.is_some() && !is_basic {
+    if args.cluster.is_some() && needs_own_cluster {
         Some("--cluster")
     } else if args.reference_only
         && !is_basic

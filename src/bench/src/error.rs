@@ -13,16 +13,23 @@ pub enum Error {
     Interrupted,
     #[error("{0}")]
     Failed(String),
+    /// Ends the run, unlike other failures of requests.
+    #[error("wrong data: {0}")]
+    WrongData(String),
     #[error("storage: {0}")]
     Storage(#[from] rocksdb::Error),
     #[error("call failed: {0}")]
     Client(#[from] client::Error),
-    #[error("call failed: {0}")]
+    #[error("call failed: {:?}: {}", .0.code(), .0.message())]
     Call(#[from] tonic::Status),
-    #[error("connection failed: {0:?}")]
+    #[error("connection failed: {}", root_cause(.0))]
     Connection(#[from] tonic::transport::Error),
     #[error("{0}")]
     Io(#[from] std::io::Error),
+}
+
+fn root_cause(error: &dyn std::error::Error) -> String {
+    error.source().map_or_else(|| error.to_string(), root_cause)
 }
 
 pub(crate) fn failed(reason: impl ToString) -> Error {

@@ -52,15 +52,19 @@ impl<'a> Fixture<'a> {
     /// Starts and loads the shared servers. Returns the scenarios that can be measured.
     pub(crate) async fn prepare_all(&mut self, mut all: Vec<Scenario>) -> Result<Vec<Scenario>> {
         if self.has_etcd.is_none() && all.iter().any(|scenario| scenario.system == System::Etcd) {
-            let found = find_etcd(self.args).await.inspect_err(|error| {
+            let found = match find_etcd(self.args).await {
+                Err(error) if self.args.etcd.is_some() => return Err(error),
+                found => found,
+            };
+            if let Err(error) = &found {
                 note(&format!("etcd is not available, so nothing is compared with it: {error}"));
-            });
+            }
             self.has_etcd = Some(found.is_ok());
         }
         all.retain(|scenario| match scenario.system.host() {
             System::Etcd => self.has_etcd == Some(true),
             host if host == System::EchoStream || host.is_rocksdb() => true,
-            host => !self.args.reference_only && (host == System::Stream || self.given.is_none()),
+            _ => !self.args.reference_only,
         });
         let mut loaded = BTreeSet::new();
         for &scenario in all.iter().filter(|scenario| !scenario.needs_own_servers()) {

@@ -66,6 +66,9 @@ async fn measure(args: &Args, groups: &[Vec<Goal>], fixture: &mut Fixture<'_>) -
     if let Some(address) = args.serve_echo {
         return echo::serve(address).await.map(|()| report);
     }
+    if args.check && groups.is_empty() {
+        report.missed.push("no case is left to measure".to_owned());
+    }
     for goals in groups {
         let mut scenarios = fixture.prepare_all(cases::scenarios(goals)).await?;
         let count = goals[0].flotilla.rounds(args);

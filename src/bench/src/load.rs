@@ -11,7 +11,7 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
 use crate::driver::{Driver, Drivers};
-use crate::error::{Result, failed};
+use crate::error::{Error, Result, failed};
 use crate::scenario::{Figures, Metric};
 use crate::workload::{Keys, Op};
 
@@ -35,6 +35,7 @@ pub(crate) struct Recorder {
     longest_gap: Duration,
     last_success: Instant,
     totals: Totals,
+    wrong_data: Option<String>,
     is_stopped: bool,
 }
 
@@ -46,6 +47,7 @@ impl Recorder {
             longest_gap: Duration::ZERO,
             last_success: now,
             totals: Totals::default(),
+            wrong_data: None,
             is_stopped: false,
         }
     }
@@ -54,6 +56,9 @@ impl Recorder {
         if let Err(error) = outcome {
             self.totals.failures += 1;
             self.totals.last_failure = error.to_string();
+            if let Error::WrongData(what) = error {
+                self.wrong_data = Some(what.clone());
+            }
             return;
         }
         // The histogram grows as needed.
@@ -69,6 +74,13 @@ impl Recorder {
     }
 
     pub(crate) fn end_window(&mut self, now: Instant) -> Figures {
+        let figures = self.figures(now);
+        self.latencies_ns.reset();
+        (self.window_start, self.longest_gap) = (now, Duration::ZERO);
+        figures
+    }
+
+    fn figures(&self, now: Instant) -> Figures {
         let rate = self.latencies_ns.len() as f64 / (now - self.window_start).as_secs_f64();
         let gap_ms = self.longest_gap(now).as_secs_f64() * 1e3;
         let mut figures = Figures::from([(Metric::Rate, rate), (Metric::Gap, gap_ms)]);
@@ -79,8 +91,6 @@ impl Recorder {
                 figures.insert(metric, self.latencies_ns.value_at_quantile(quantile) as f64 / 1e3);
             }
         }
-        self.latencies_ns.reset();
-        (self.window_start, self.longest_gap) = (now, Duration::ZERO);
         figures
     }
 
@@ -133,8 +143,21 @@ impl Load {
     pub(crate) async fn stop(mut self) -> Result<Totals> {
         self.recorder.lock().is_stopped = true;
         std::mem::take(&mut self.clients).join_all().await;
+        if let Some(what) = self.recorder.lock().wrong_data.take() {
+            return Err(Error::WrongData(what));
+        }
         self.check_served()?;
         Ok(self.recorder.lock().totals(Instant::now()))
+    }
+
+    /// Stops, and ends the window. Requests that are pending count for all figures but the rate.
+    pub(crate) async fn stop_with_figures(self) -> Result<(Figures, Totals)> {
+        let recorder = Arc::clone(&self.recorder);
+        let rate = recorder.lock().figures(Instant::now())[&Metric::Rate];
+        let totals = self.stop().await?;
+        let mut figures = recorder.lock().figures(Instant::now());
+        figures.insert(Metric::Rate, rate);
+        Ok((figures, totals))
     }
 }
 

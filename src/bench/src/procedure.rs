@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use crate::args::Args;
 use crate::cluster::{READY_TIMEOUT, retry};
 use crate::driver::Drivers;
-use crate::error::{Result, failed, note};
+use crate::error::{Error, Result, failed, note};
 use crate::load::{Load, RETRY_DELAY, Totals};
 use crate::process::{cpu_seconds, machine_cpu_seconds};
 use crate::report::{cell, maximum, median, short, table};
@@ -78,10 +78,12 @@ impl Run<'_> {
         let (syncs_before, sum_before) = (self.log_syncs().await, self.sum_of_counters().await?);
         let load = self.warm_up(self.args.warmup).await?;
         let [servers, clients, others] = self.cores_during(self.args.seconds).await;
-        let mut figures = load.end_window();
-        let totals = load.stop().await?;
+        let (mut figures, totals) = load.stop_with_figures().await?;
         let (rate, successes) = (figures[&Metric::Rate], totals.successes);
-        figures.insert(Metric::OtherCores, others);
+        // The processes of a given cluster would count as other programs.
+        if self.args.cluster.is_none() {
+            figures.insert(Metric::OtherCores, others);
+        }
         if servers > 0.0 && rate > 0.0 {
             figures.insert(Metric::Cpu, (servers + clients) * 1e6 / rate);
         }
@@ -98,7 +100,7 @@ impl Run<'_> {
             // A failed increment may have been applied.
             if !(before + successes..=before + successes + totals.failures).contains(&after) {
                 let change = format!("the counters went from {before} to {after}");
-                return Err(failed(format!("wrong data: in {successes} increments {change}")));
+                return Err(Error::WrongData(format!("in {successes} increments {change}")));
             }
         }
         Ok(with_failures(figures, &[totals]))

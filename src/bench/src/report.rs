@@ -16,13 +16,16 @@ use crate::workload::{BATCH_PAIRS, Op};
 const OTHER_CORES_MAX: f64 = 0.25;
 /// The share of the level *must* that `--check` accepts, because machines differ.
 const TOLERANCE: f64 = 0.7;
+/// A longer time without a success in a steady load is reported.
+const STALL_MS_MIN: f64 = 500.0;
 const FAILS: &str = "FAILS";
 
 pub(crate) type Round = BTreeMap<Scenario, Measurement>;
 
 /// The results of a run. `Display` prints them.
 pub struct Report {
-    /// With `--check`: the goals that miss their minimum by more than the tolerance.
+    /// With `--check`: the goals without a figure for Flotilla, and those that miss their minimum
+    /// by more than the tolerance.
     pub missed: Vec<String>,
     args: Args,
     scenarios: Table,
@@ -52,7 +55,8 @@ impl Report {
                 continue;
             }
             let row = goal_row(goal, rounds);
-            if self.args.check && row.iter().any(|cell| cell == FAILS) {
+            let has_no_figure = figures(rounds, Some(goal.flotilla), goal.metric).is_empty();
+            if self.args.check && (has_no_figure || row.iter().any(|cell| cell == FAILS)) {
                 self.missed.push(format!("{} ({})", goal.case, goal.title));
             }
             self.goals.add_row(row);
@@ -105,8 +109,11 @@ pub(crate) fn goal_row(goal: &Goal, rounds: &[Round]) -> Vec<String> {
     };
     let failed = sides.iter().flatten().filter_map(|side| failures(rounds, *side));
     let failed = failed.map(|(count, reason)| format!("{count} requests failed: {reason}"));
-    let notes: Vec<String> =
-        detail(goal, counted).into_iter().chain(caveat).chain(failed).collect();
+    let gap = maximum(&figures(rounds, sides[0], Metric::Gap));
+    let stalled = goal.flotilla.procedure == Procedure::Steady && gap >= STALL_MS_MIN;
+    let stall = stalled.then(|| format!("no response for {gap:.0} ms"));
+    let notes = [detail(goal, counted), caveat, stall].into_iter().flatten().chain(failed);
+    let notes: Vec<String> = notes.collect();
 
     let mut row = vec![goal.case.to_owned(), goal.title.to_owned()];
     row.extend(sides.map(|side| median_text(counted, side, goal.metric)));

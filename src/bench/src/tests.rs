@@ -1,15 +1,19 @@
 //! Tests of the table, the arithmetic and the workload. Whole runs are among the process tests.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use clap::{Args as _, FromArgMatches as _};
+use client::Pair;
 use client::core::backoff::Jitter;
 use nix::unistd::Pid;
 
 use crate::cases::{self, GROUPS, Goal};
-use crate::driver::{Driver, storage::Storage};
-use crate::error::failed;
-use crate::load::Recorder;
+use crate::driver::{Driver, Drivers, storage::Storage};
+use crate::error::{Error, Result, failed};
+use crate::load::{Load, Recorder};
 use crate::report::{Round, goal_row, median, short, verdict};
 use crate::scenario::{Measurement, Metric};
 use crate::workload::{Keys, Op, count};
@@ -53,7 +57,7 @@ fn flags_select_cases() {
     let transactions = "g13 txn-get txn-regions txn-counters txn-bank txn-scan txn-gc";
     assert_eq!(selected(""), format!("{basic} g14 {regions} {transactions}"));
     assert_eq!(selected("--reference-only"), format!("{basic} g14"));
-    assert_eq!(selected("--cluster=a:1"), basic);
+    assert_eq!(selected("--cluster=a:1"), "g1 g2 g3 g4 g5 g6 g7 g8 g9 g10 g11 g19");
     assert_eq!(selected("--cluster=a:1 --cases=g1,g14,txn-gc,load"), "g1");
     assert_eq!(selected("--cases=load,large,g15 --max-regions=1000"), "large load");
     assert!(cases::select(&args("--cases=g99")).is_err());
@@ -96,6 +100,64 @@ fn one_second_without_progress_fails_the_check() {
         report.add(&[goal("large")], &rounds(&goal("large"), &[[stalls, 0.0, 0.0]]));
         assert_eq!(report.missed.len(), missed);
     }
+}
+
+#[test]
+fn a_goal_without_a_figure_fails_the_check() {
+    let mut report = Report::new(&args("--check"));
+    report.add(&[goal("g19")], &[Round::new()]);
+    assert_eq!(report.missed.len(), 1);
+}
+
+#[test]
+fn errors_of_calls_hold_no_dump() {
+    let status = tonic::Status::from_error(std::io::Error::other("connection refused").into());
+    assert_eq!(Error::from(status).to_string(), "call failed: Unknown: connection refused");
+}
+
+/// Answers puts at once, except for the second one, and has no keys.
+#[derive(Default)]
+struct Stalling {
+    puts: AtomicU64,
+}
+
+#[tonic::async_trait]
+impl Driver for Stalling {
+    async fn get(&self, _: Bytes) -> Result<Option<Bytes>> {
+        Ok(None)
+    }
+
+    async fn scan(&self, _: Bytes, _: Bytes) -> Result<usize> {
+        Ok(0)
+    }
+
+    async fn write(&self, _: Vec<Pair>) -> Result {
+        match self.puts.fetch_add(1, Ordering::SeqCst) {
+            1 => tokio::time::sleep(Duration::from_millis(600)).await,
+            _ => tokio::task::yield_now().await,
+        }
+        Ok(())
+    }
+}
+
+#[tokio::test]
+async fn a_stall_at_the_end_of_the_window_is_reported() {
+    let driver = Arc::new(Stalling::default());
+    let load = Load::start(&vec![driver.clone() as Arc<dyn Driver>], Op::Put, 1, &Keys::spread(9));
+    while driver.puts.load(Ordering::SeqCst) < 2 {
+        tokio::task::yield_now().await;
+    }
+    let (figures, _) = load.stop_with_figures().await.unwrap();
+    assert!(figures[&Metric::P99] >= 500_000.0, "{figures:?}");
+    let round = Round::from([(goal("g4").flotilla, Measurement::of(figures))]);
+    assert!(goal_row(&goal("g4"), &[round])[10].contains("no response for"));
+}
+
+#[tokio::test]
+async fn wrong_data_end_the_run() {
+    let drivers: Drivers = vec![Arc::new(Stalling::default())];
+    let outcome = Load::start(&drivers, Op::Get, 1, &Keys::spread(9)).stop().await;
+    assert!(matches!(outcome, Err(Error::WrongData(_))));
 }
 
 #[test]

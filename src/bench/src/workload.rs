@@ -8,7 +8,7 @@ use client::core::backoff::Jitter as SeededRng;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 use crate::driver::{Driver, SCAN_ROWS};
-use crate::error::{Result, failed};
+use crate::error::{Error::WrongData, Result};
 
 pub(crate) const VALUE_BYTES: usize = 256;
 /// Pairs of [`Op::Batch`].
@@ -140,16 +140,20 @@ impl Op {
 /// The value of a counter; zero if it does not exist.
 pub(crate) fn count(value: Option<&Bytes>) -> Result<u64> {
     let number = value.map_or(Ok(0), |value| String::from_utf8_lossy(value).parse());
-    number.map_err(|_| failed("the value of a counter is not a number"))
+    number.map_err(|_| WrongData("the value of a counter is not a number".to_owned()))
 }
 
 fn check_value(value: Option<&Bytes>) -> Result {
-    check("bytes", value.ok_or_else(|| failed("a key is missing"))?.len(), VALUE_BYTES)
+    check(
+        "bytes",
+        value.ok_or_else(|| WrongData("a key is missing".to_owned()))?.len(),
+        VALUE_BYTES,
+    )
 }
 
 fn check(unit: &str, found: usize, expected: usize) -> Result {
     if found == expected {
         return Ok(());
     }
-    Err(failed(format!("a read returned {found} {unit}, not {expected}")))
+    Err(WrongData(format!("a read returned {found} {unit}, not {expected}")))
 }

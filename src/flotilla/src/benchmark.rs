@@ -3,6 +3,7 @@
 use std::io::Write as _;
 
 use security::Security;
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::endpoints;
 use crate::failure::Failure;
@@ -18,7 +19,7 @@ pub(crate) fn run(args: &bench::Args, options: GlobalOptions) -> Result<(), Fail
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(Failure::io("cannot start a runtime"))?;
-    let report = runtime.block_on(bench::run(args, security, shutdown::requested(false)));
+    let report = runtime.block_on(bench::run(args, security, interrupted()));
     let report = report.map_err(|error| match error {
         bench::Error::UnknownCase { .. } => Failure::Usage(error.to_string()),
         bench::Error::Interrupted => Failure::Interrupted,
@@ -29,4 +30,22 @@ pub(crate) fn run(args: &bench::Args, options: GlobalOptions) -> Result<(), Fail
         true => Ok(()),
         false => Err(Failure::Unhealthy(format!("missed goals: {}", report.missed.join(", ")))),
     }
+}
+
+/// Resolves at SIGINT, SIGTERM or SIGHUP, so that a lost terminal leaves no keys in a cluster.
+async fn interrupted() {
+    let hung_up =
+        async { (!ignores_hangup()).then(|| signal(SignalKind::hangup()))?.ok()?.recv().await };
+    tokio::select! {
+        _ = shutdown::requested(false) => {}
+        Some(()) = hung_up => {}
+    }
+}
+
+/// True under `nohup`, which a handler would override.
+fn ignores_hangup() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
+        .is_some_and(|mask| mask & 1 != 0)
 }

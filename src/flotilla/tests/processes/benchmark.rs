@@ -8,7 +8,9 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::harness::certificates::Certificates;
-use crate::harness::{Cluster, Layout, Playground, command, patient, wait_for, wait_for_async};
+use crate::harness::{
+    Cluster, Layout, Playground, command, command_in, patient, wait_for, wait_for_async,
+};
 
 const BENCH: &str = "bench --no-etcd --verbose --rounds=1 --seconds=0.1 --warmup=0 --keys=1000";
 
@@ -70,9 +72,14 @@ async fn a_new_cluster_is_measured_and_left_empty_even_after_an_interrupt() {
     assert_eq!(keys().await, 0);
 
     let long = "bench --no-etcd --cases=g3 --keys=1000 --rounds=1 --seconds=300";
-    let mut bench = flotilla(format!("{long} --cluster={scheduler}"));
-    wait_for_async("the keys", async || (keys().await == 1000).then_some(())).await;
-    kill(Pid::from_raw(bench.id().cast_signed()), Signal::SIGINT).unwrap();
-    assert_eq!(bench.wait().unwrap().code(), Some(130));
-    assert_eq!(keys().await, 0);
+    for signal in [Signal::SIGINT, Signal::SIGHUP] {
+        // The tests themselves may run under `nohup`.
+        let mut bench = command_in(&["env", "--default-signal=HUP"].map(String::from), &home);
+        bench.args(long.split(' ')).arg(format!("--cluster={scheduler}"));
+        let mut bench = bench.stderr(Stdio::null()).spawn().unwrap();
+        wait_for_async("the keys", async || (keys().await == 1000).then_some(())).await;
+        kill(Pid::from_raw(bench.id().cast_signed()), signal).unwrap();
+        assert_eq!(bench.wait().unwrap().code(), Some(130));
+        assert_eq!(keys().await, 0);
+    }
 }
