@@ -55,9 +55,6 @@ pub mod wire;
 pub use error::Error;
 pub use key::Key;
 pub use key_error::KeyError;
-pub use modify::Modifies;
+pub use modify::{Modifies, Modify};
 pub use region_snapshot::RegionSnapshot;
 pub use time_stamp::TimeStamp;
-
-/// Earlier name of [`engine::Op`].
-pub use engine::Op as Modify;

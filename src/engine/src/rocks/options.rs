@@ -140,7 +140,8 @@ impl OptionsFactory {
         options.set_max_write_buffer_number(memtables_max);
         options.set_target_file_size_base((memtable_bytes as u64).max(4 << 20));
         options.set_max_bytes_for_level_base(4 * memtable_bytes as u64);
-        // A compaction needs as much free disk space as it reads: twice the budget for both.
+        // A compaction needs as much free disk space as it reads. RocksDB may read twice this size,
+        // and all of level 0.
         options.set_max_compaction_bytes(budget_bytes as u64);
         options.set_optimize_filters_for_hits(cf == Cf::Raft);
         // Point reads skip the memtables that lack their key. `write` is read with iterators only.

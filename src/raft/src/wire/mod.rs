@@ -1,5 +1,5 @@
 //! Conversion between the types of this crate and `eraftpb`, in which the meaning of a field
-//! depends on the message type.
+//! depends on the message type. Frequent messages also have a compact form (`compact`).
 //!
 //! Encoding cannot fail. Decoding checks the type of every field, returns an error that names the
 //! invalid one, and never panics. Whether a well-formed message is valid in the current state is

@@ -15,7 +15,6 @@ use raftstore::apply::Applier;
 use raftstore::config::ReadMode;
 use raftstore::msg::StoreMsg;
 use raftstore::{Config, Reply, Store};
-use std::sync::Arc;
 
 impl Cluster {
     pub(super) fn apply_fault(&mut self, fault: Fault) -> Result<(), Failure> {
