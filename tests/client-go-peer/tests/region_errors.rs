@@ -28,6 +28,19 @@ async fn start() -> (Playground, Client, CachedRegion) {
     let request = RawPutRequest { key: KEY, value: "found".into(), ..Default::default() };
     client.request(KEY, Request::RawPut(request)).await.expect("a put");
     let region = client.regions.locate(&KEY).await;
+    // A follower that has just come into being may not know the region or its leader yet.
+    for follower in region.meta.peers.iter().filter(|peer| peer.id != region.leader.id) {
+        let mut sent = region.clone();
+        sent.leader = *follower;
+        let names_leader = async {
+            while !matches!(
+                reaction_to(&mut client, *follower, &sent, KEY).await,
+                Reaction::Leader(_)
+            ) {}
+        };
+        let limit = std::time::Duration::from_secs(60);
+        tokio::time::timeout(limit, names_leader).await.expect("the follower knows its leader");
+    }
     (playground, client, region)
 }
 
@@ -52,12 +65,7 @@ async fn a_wrong_region_is_corrected() {
         Reaction::Replace(current) => current.iter().any(|region| region.id == right.meta.id),
         _ => false,
     };
-    // A follower that has just come into being may not know the region or its leader yet.
-    let leader = |reaction: &Reaction| match reaction {
-        Reaction::Leader(named) => *named == right.leader,
-        Reaction::NextPeerAfter(_) => true,
-        other => looked_up(other),
-    };
+    let leader = |reaction: &Reaction| *reaction == Reaction::Leader(right.leader);
     type Expected<'a> = &'a dyn Fn(&Reaction) -> bool;
     let cases: [(&str, CachedRegion, Expected<'_>); 4] = [
         ("a follower", wrong_leader, &leader),
