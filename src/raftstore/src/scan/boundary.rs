@@ -21,12 +21,13 @@ pub fn boundary_between(previous: &[u8], next: &[u8]) -> Option<Bytes> {
 
 /// Like [`boundary_between`], but only an encoding.
 pub(super) fn encoding_between(previous: &[u8], next: &[u8]) -> Option<Bytes> {
-    let shortest = shortest_between(previous, next)?;
-    let common = shortest.len() - 1;
-    if common > GROUP && next[GROUP] < 0xf7 {
-        // All that lies between the keys has a ninth byte that is no marker.
+    let start = |key: &[u8]| key.first_chunk::<{ GROUP + 1 }>().copied();
+    if start(next).is_some_and(|bytes| start(previous) == Some(bytes) && bytes[GROUP] < 0xf7) {
+        // All that lies between the keys has a ninth byte that is no marker. A size check gets here
+        // for each row of such a table.
         return None;
     }
+    let shortest = shortest_between(previous, next)?;
     let fits = |boundary: &Bytes| previous < &boundary[..] && &boundary[..] <= next;
     let short = (shortest.len() < GROUP).then(|| codec::encode(shortest));
     // Greater than all keys that start with the eight bytes of `previous`, unless 0xff follows

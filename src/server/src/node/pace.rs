@@ -78,12 +78,21 @@ pub(super) struct Pace<'a> {
     deletions: Vec<Deletion>,
     /// The pause that is owed.
     pause: Duration,
+    /// Rows read and keys found in the round.
+    totals: (usize, usize),
 }
 
 impl<'a> Pace<'a> {
     pub(super) fn new(written: &'a Counter) -> Pace<'a> {
         let (deletions, pause) = (Vec::new(), Duration::ZERO);
-        Pace { written, written_before: written.get(), window: WINDOW_MIN, deletions, pause }
+        let written_before = written.get();
+        Pace { written, written_before, window: WINDOW_MIN, deletions, pause, totals: (0, 0) }
+    }
+
+    /// Whether the round has found a full batch or more, and was not mostly in vain.
+    pub(super) fn has_found_much(&self) -> bool {
+        let (rows, found) = self.totals;
+        found as u64 >= BATCH_KEYS && found * ROWS_PER_KEY >= rows
     }
 
     /// Waits until the next batch may begin. Fails if a deletion has failed.
@@ -93,6 +102,7 @@ impl<'a> Pace<'a> {
         deletion: Option<Deletion>,
     ) -> Result<(), String> {
         self.deletions.extend(deletion);
+        self.totals = (self.totals.0 + search.rows, self.totals.1 + search.found);
         self.pause += search.pause();
         if self.pause >= PAUSE_MIN {
             tokio::time::sleep(std::mem::take(&mut self.pause)).await;
@@ -155,6 +165,14 @@ mod tests {
         let windows = [0, 5_000, 1_000_000, 0, 0].map(|keys| window(&mut pace, keys, &Ok(())));
         assert_eq!(windows, [WINDOW_MIN, WINDOW_MIN, WINDOW_MIN + 20, WINDOW_MAX, WINDOW_MIN]);
         assert_eq!(window(&mut pace, 0, &Err("not leader".to_owned())), WINDOW_MIN);
+    }
+
+    #[test]
+    fn a_round_has_found_much_unless_it_has_read_mostly_in_vain() {
+        let written = Counter::default();
+        let found_much = |totals| Pace { totals, ..Pace::new(&written) }.has_found_much();
+        assert_eq!([(256, 256), (4096, 256)].map(found_much), [true; 2]);
+        assert_eq!([(0, 0), (10, 10), (4097, 256)].map(found_much), [false; 3]);
     }
 
     #[test]

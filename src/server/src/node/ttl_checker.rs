@@ -6,6 +6,9 @@
 //! next value expires, or after values with a TTL were written. So a region without TTLs costs one
 //! scan for each leadership and range.
 //!
+//! The pause between two rounds follows the backlog, too: it is short after a round that has found
+//! much, and doubles up to the setting otherwise. So a cache is cleaned evenly, not in bursts.
+//!
 //! A leader change, split or merge aborts the scan; the next round starts it again.
 
 use std::collections::BTreeMap;
@@ -28,6 +31,9 @@ use super::pace::{Deletion, Pace, Search, run_search, stopping};
 use crate::diagnostics::DiagnosticsService;
 use crate::led_regions::{led_regions, request_header};
 use crate::wall_clock::unix_now;
+
+/// The longest pause between two rounds is so many times the shortest.
+const PAUSE_RANGE: u32 = 16;
 
 /// Changes whenever a region may have got values with a TTL: by a write, by a merge, or by a
 /// snapshot under another leader.
@@ -75,8 +81,10 @@ impl TtlChecker {
     /// Returns only if the store has stopped.
     pub(super) async fn run(&self) {
         let mut scanned: BTreeMap<RegionId, ScanResult> = BTreeMap::new();
+        let shortest = self.round / PAUSE_RANGE;
+        let mut pause = shortest;
         loop {
-            tokio::time::sleep(self.round).await;
+            tokio::time::sleep(pause).await;
             let Some(status) = self.diagnostics.store_status().await else { return };
             let led = led_regions(status);
             scanned.retain(|id, _| led.contains_key(id));
@@ -90,6 +98,7 @@ impl TtlChecker {
                     scanned.extend(done.map(|done| (id, done)));
                 }
             }
+            pause = if pace.has_found_much() { shortest } else { self.round.min(2 * pause) };
         }
     }
 
