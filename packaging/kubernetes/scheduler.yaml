@@ -72,18 +72,16 @@ spec:
             - {name: FLOTILLA_KEY_PATH, value: /etc/flotilla/tls/scheduler.key}
             - {name: FLOTILLA_ACCESS_PATH, value: /etc/flotilla/tls/access.toml}
           ports: [{name: grpc, containerPort: 2379}]
-          # /livez and /readyz need a client certificate, which the kubelet does not have.
           startupProbe:
-            tcpSocket: {port: grpc}
+            httpGet: {path: /livez, port: grpc}
             periodSeconds: 2
             failureThreshold: 300
           livenessProbe:
-            tcpSocket: {port: grpc}
+            httpGet: {path: /livez, port: grpc}
+            timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            # This member knows a leader that hands out timestamps.
-            exec:
-              command: [flotilla, tso, --timeout, 5s]
+            httpGet: {path: /readyz, port: grpc}
             timeoutSeconds: 10
           resources:
             requests: {cpu: 100m, memory: 384Mi}

@@ -74,24 +74,16 @@ spec:
             - {name: FLOTILLA_KEY_PATH, value: /etc/flotilla/tls/store.key}
             - {name: FLOTILLA_ACCESS_PATH, value: /etc/flotilla/tls/access.toml}
           ports: [{name: grpc, containerPort: 20160}]
-          # /livez and /readyz need a client certificate, which the kubelet does not have.
           startupProbe:
-            tcpSocket: {port: grpc}
+            httpGet: {path: /livez, port: grpc}
             periodSeconds: 2
             failureThreshold: 300
           livenessProbe:
-            tcpSocket: {port: grpc}
+            httpGet: {path: /livez, port: grpc}
+            timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            # The schedulers get reports from this store, and none of its peers lags.
-            exec:
-              command:
-                - sh
-                - -c
-                - >-
-                  flotilla store ls --timeout 5s --output plain |
-                  awk -F '\t' '$2 == ENVIRON["FLOTILLA_ADVERTISE_ADDR"] && $3 ~ /^(up|draining)$/ && !/catching up/
-                  { is_ready = 1 } END { exit !is_ready }'
+            httpGet: {path: /readyz, port: grpc}
             timeoutSeconds: 10
           resources:
             # The default of FLOTILLA_MEMORY_BUDGET_BYTES is 384 MiB.

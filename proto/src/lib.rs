@@ -23,6 +23,7 @@ pub mod boundary;
 pub mod codec;
 pub mod escape;
 pub mod ids;
+mod impairment;
 pub mod limits;
 mod store_address;
 

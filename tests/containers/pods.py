@@ -87,11 +87,13 @@ class Pod:
         if self.process.poll() is not None:
             raise RuntimeError(f"{self.name} has ended")
         probe = self.container[f"{kind}Probe"]
-        if "exec" in probe:
-            command = self.exec(*map(self._expand, probe["exec"]["command"]))
-        else:
-            [port] = [port for port in self.container["ports"] if port["name"] == probe["tcpSocket"]["port"]]
-            command = self.exec("bash", "-c", f": </dev/tcp/{self.address}/{port['containerPort']}")
+        [port] = [port for port in self.container["ports"] if port["name"] == probe["httpGet"]["port"]]
+        script = (
+            f"exec 3<>/dev/tcp/{self.address}/{port['containerPort']} && "
+            f"printf 'GET {probe['httpGet']['path']} HTTP/1.1\\r\\nHost: pod\\r\\n\\r\\n' >&3 && "
+            f"read -r -t {probe.get('timeoutSeconds', 1)} _ status _ <&3 && [ \"$status\" = 200 ]"
+        )
+        command = self.exec("bash", "-c", script)
         return attempt(*command).returncode == 0
 
 

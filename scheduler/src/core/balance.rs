@@ -64,7 +64,7 @@ impl Scores {
 impl<'a> ClusterView<'a> {
     /// The stores that take part in balancing.
     pub(super) fn balanced_stores(&self) -> Vec<StoreId> {
-        let up = |store: &StoreId| self.condition(*store) == StoreCondition::Up;
+        let up = |id: &StoreId| self.condition(*id) == StoreCondition::Up && self.can_serve(*id);
         self.stores.iter().map(|store| store.id()).filter(up).collect()
     }
 

@@ -89,10 +89,9 @@ impl ClusterView<'_> {
         alloc_peer: AllocPeerId<'_>,
     ) -> Result<Option<OperatorPlan>, Blocked> {
         // A learner on a silent store cannot catch up, and would delay every other repair.
-        let stuck =
-            info.meta.peers.iter().find(|peer| {
-                peer.role() == PeerRole::Learner && self.is_silent(peer.store_id.into())
-            });
+        let stuck = info.meta.peers.iter().find(|peer| {
+            peer.role() == PeerRole::Learner && self.is_disconnected(peer.store_id.into())
+        });
         let lost = stuck.or_else(|| info.meta.peers.iter().find(|peer| self.is_lost(info, peer)));
         let leaving = || info.meta.peers.iter().find(|peer| self.is_leaving(peer));
         let (peer, origin) = match (lost, leaving()) {

@@ -17,11 +17,20 @@ pub struct Config {
     /// The peers of a store without a heartbeat for this long are replaced, unless a cluster
     /// setting says otherwise.
     pub max_store_down_ms: u64,
+    /// The first regions and their peers get greater ids than this. A client that does not name its
+    /// cluster is refused by a store of another one only if their regions have different ids.
+    pub region_ids_above: u64,
 }
 
 impl Default for Config {
     fn default() -> Self {
-        Self { initial_stores: 3, replicas: 3, store_down_ms: 10_000, max_store_down_ms: 600_000 }
+        Self {
+            initial_stores: 3,
+            replicas: 3,
+            store_down_ms: 10_000,
+            max_store_down_ms: 600_000,
+            region_ids_above: 0,
+        }
     }
 }
 

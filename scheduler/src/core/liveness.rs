@@ -22,15 +22,24 @@ pub(super) fn has_majority(info: &RegionInfo, is_live: impl Fn(&metapb::Peer) ->
 
 impl ClusterView<'_> {
     /// Whether a store is unknown or has stopped sending heartbeats.
-    pub(super) fn is_silent(&self, store: StoreId) -> bool {
-        self.stores.get(store).is_none_or(|store| store.is_silent(self.settings, self.now_ms))
+    pub(super) fn is_disconnected(&self, store: StoreId) -> bool {
+        self.stores.get(store).is_none_or(|store| store.is_disconnected(self.settings, self.now_ms))
+    }
+
+    /// Whether a store sends its heartbeats on time, and reports no impairment.
+    pub(super) fn can_serve(&self, store: StoreId) -> bool {
+        self.stores.get(store).is_some_and(|store| {
+            let impairment = store.stats.as_ref().map(pdpb::StoreStats::impairment);
+            store.overdue_in_ms(self.settings, self.now_ms, 0) > 0
+                && impairment.unwrap_or_default() == metapb::Impairment::None
+        })
     }
 
     /// Why the region cannot have the leader that reported last; `None` if it can.
     pub(super) fn why_leaderless(&self, info: &RegionInfo) -> Option<&'static str> {
-        if !has_majority(info, |peer| !self.is_silent(peer.store_id.into())) {
+        if !has_majority(info, |peer| !self.is_disconnected(peer.store_id.into())) {
             Some("the region has no live majority")
-        } else if info.leader.is_none_or(|leader| self.is_silent(leader.store_id.into())) {
+        } else if info.leader.is_none_or(|leader| self.is_disconnected(leader.store_id.into())) {
             Some("the region has no leader")
         } else {
             None
@@ -47,14 +56,14 @@ impl ClusterView<'_> {
     pub(super) fn is_fully_reachable(&self, info: &RegionInfo) -> bool {
         info.leader.is_some()
             && !self.operators.is_unanswered(info.id())
-            && !info.meta.peers.iter().any(|peer| self.is_silent(peer.store_id.into()))
+            && !info.meta.peers.iter().any(|peer| self.is_disconnected(peer.store_id.into()))
     }
 
-    /// The region's report, with damaged peers and those on silent stores counted as down.
+    /// The region's report, with damaged peers and those on disconnected stores counted as down.
     pub(super) fn with_store_reports(&self, info: &RegionInfo) -> RegionInfo {
         let mut known = info.clone();
         for peer in &info.meta.peers {
-            if self.is_silent(peer.store_id.into()) && !is_down(info, peer.id) {
+            if self.is_disconnected(peer.store_id.into()) && !is_down(info, peer.id) {
                 known.down_peers.push(pdpb::PeerStats { peer: Some(*peer), down_seconds: 0 });
             }
         }
@@ -62,11 +71,11 @@ impl ClusterView<'_> {
         known
     }
 
-    /// The number of voters that are neither lost nor on a silent store.
+    /// The number of voters that are neither lost nor on a disconnected store.
     pub(super) fn live_copies(&self, info: &RegionInfo) -> usize {
         let works = |peer: &&metapb::Peer| {
             peer.role() != PeerRole::Learner
-                && !self.is_silent(peer.store_id.into())
+                && !self.is_disconnected(peer.store_id.into())
                 && !self.is_lost(info, peer)
         };
         info.meta.peers.iter().filter(works).count()

@@ -321,8 +321,18 @@ impl Scheduler {
         Ok(change)
     }
 
+    /// A store sends no heartbeats before the first regions are planned; its questions for them
+    /// count instead.
+    pub fn note_waiting_store(&mut self, store: StoreId, now_ms: u64) {
+        if self.plan.is_none() {
+            let now_ms = self.time.observe(now_ms);
+            self.stores.touch(store, now_ms);
+        }
+    }
+
     fn plan_first_regions(&mut self, serving: &[StoreId], change: &mut Change) {
         if self.plan.is_none() && serving.len() >= self.config.initial_stores as usize {
+            self.ids.skip_used(self.config.region_ids_above);
             let ids = self.ids.take(bootstrap::ids_wanted(self.config.replicas), change);
             let plan = bootstrap::plan(serving, self.config.replicas, ids);
             for region in &plan.regions {

@@ -24,7 +24,7 @@ impl RepairQueue {
     /// Queues all regions that lack copies, if a store has failed, returned or joined.
     pub(super) fn refresh(&mut self, view: ClusterView<'_>) {
         let ids = || view.stores.iter().map(|store| store.id());
-        let stores = || ids().map(|store| (view.is_silent(store), view.is_dead(store)));
+        let stores = || ids().map(|store| (view.is_disconnected(store), view.is_dead(store)));
         if stores().eq(self.stores.iter().copied()) {
             return;
         }

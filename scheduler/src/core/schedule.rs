@@ -174,7 +174,7 @@ impl Scheduler {
         let stuck = |operator: &Operator| {
             let automatic = operator.plan.kind != OperatorKind::Admin;
             let lost =
-                |store: &StoreId| view.is_dead(*store) || automatic && view.is_silent(*store);
+                |store: &StoreId| view.is_dead(*store) || automatic && view.is_disconnected(*store);
             let reason = match operator.required_stores().into_iter().find(lost) {
                 Some(store) => {
                     format!("store {store} is {}", condition_name(view.condition(store)))
@@ -407,7 +407,7 @@ impl Scheduler {
         let unheard = self.regions.len() - self.regions.led_count();
         let coming = self.schedule.operators.count_on(store);
         let reports_empty = self.stores.get(store).is_some_and(|store| {
-            !store.is_silent(&self.settings, self.time.now_ms())
+            !store.is_disconnected(&self.settings, self.time.now_ms())
                 && store.stats.as_ref().is_some_and(|stats| stats.is_empty)
         });
         if peers > 0 {

@@ -17,7 +17,7 @@ impl StoreInfo {
     /// Time until the next heartbeat is overdue; 0 if it is. `paused_ms` of the time since the last
     /// one do not count.
     pub(super) fn overdue_in_ms(&self, settings: &Settings, now_ms: u64, paused_ms: u64) -> u64 {
-        if self.is_silent(settings, now_ms) {
+        if self.is_disconnected(settings, now_ms) {
             return 0;
         }
         let period_ms = self.activity().map_or(u64::MAX, |activity| activity.heartbeat_ms);

@@ -66,7 +66,7 @@ impl Scheduler {
             let store = info.leader.and_then(|leader| self.stores.get(leader.store_id.into()));
             store.is_none_or(|store| {
                 store.id() == restored
-                    || store.is_silent(&self.settings, now_ms)
+                    || store.is_disconnected(&self.settings, now_ms)
                     || !store.is_described_by(info)
             })
         });

@@ -32,7 +32,7 @@ impl StoreInfo {
     }
 
     /// Whether the store has stopped sending heartbeats, whatever its persisted state.
-    pub(super) fn is_silent(&self, settings: &Settings, now_ms: u64) -> bool {
+    pub(super) fn is_disconnected(&self, settings: &Settings, now_ms: u64) -> bool {
         !self.is_alive(now_ms, settings.store_disconnect_ms.min(settings.max_store_down_ms))
     }
 

@@ -54,7 +54,7 @@ impl Scheduler {
         view.set_life(store.condition(&self.settings, now_ms));
         view.problem = self.store_problem(store, now_ms);
         let cluster = self.cluster_view(now_ms);
-        if cluster.is_silent(id) {
+        if cluster.is_disconnected(id) {
             (view.leader_count, view.leader_bytes) = (0, 0);
         }
         let wanted = cluster.target_replicas();

@@ -47,7 +47,10 @@ impl Bootstrap for Service {
         let work = async {
             let (regions, (stores_registered, stores_wanted)) = self
                 .driver
-                .with_core(|core, _| (core.initial_regions(store_id.into()), core.stores_awaited()))
+                .with_core(|core, now_ms| {
+                    core.note_waiting_store(store_id.into(), now_ms);
+                    (core.initial_regions(store_id.into()), core.stores_awaited())
+                })
                 .await?;
             let regions = regions?;
             Ok(InitialRegionsResponse {

@@ -9,6 +9,8 @@ use crate::core;
 
 /// Replicas of the first regions if there are enough stores.
 const REPLICAS: u32 = 3;
+/// Where the ids of a new cluster's regions begin: few enough digits to be typed.
+const REGION_IDS: std::ops::Range<u64> = 10_000..900_000;
 
 /// Settings of a scheduler process.
 #[derive(Clone, Debug, serde::Deserialize)]
@@ -72,6 +74,8 @@ impl Config {
             },
             store_down_ms: self.store_down_ms,
             max_store_down_ms: self.max_store_down_ms,
+            region_ids_above: REGION_IDS.start
+                + self.fresh_cluster_id() % (REGION_IDS.end - REGION_IDS.start),
         }
     }
 

@@ -165,6 +165,11 @@ impl Driver {
     /// Records members that take part for the first time. Failures are retried with the next poll.
     async fn register_members(&self) {
         let Some(term) = self.leadership.lock().serving() else { return };
+        if self.replica.is_registered(member_registry::TOKEN) == Ok(false)
+            && let Ok(Some(cluster_id)) = self.cluster_id()
+        {
+            let _ = self.replica.write(term, member_registry::token_registration(cluster_id)).await;
+        }
         let mut new_members = self.replica_status.lock().replicating.clone();
         new_members.retain(|member| matches!(self.replica.is_registered(*member), Ok(false)));
         if !new_members.is_empty() {

@@ -13,8 +13,8 @@
 //!     /flotilla/roll/{id}  whether a member ever took part   asked by members
 //! ```
 //! The JSON has PD's field names and nesting, keys in upper-case hexadecimal, sizes in MiB or as
-//! text. Fields without a meaning here are omitted. All other paths go to gRPC, which answers
-//! "unimplemented" to unknown ones.
+//! text. Fields without a meaning here are omitted. Other paths answer 404, or
+//! "unimplemented" to a gRPC call.
 
 use std::sync::Arc;
 
@@ -152,14 +152,20 @@ async fn health(State(driver): State<Arc<Driver>>, request: Parts) -> Response {
     page(&members.collect())
 }
 
+/// Why this member is not ready, if so.
+pub(super) fn readiness(driver: &Driver) -> Result<(), String> {
+    if matches!(&*driver.role().borrow(), Role::Serving(_) | Role::Follower(_)) {
+        return Ok(());
+    }
+    let (active, all) = (driver.active().len(), driver.members.len());
+    Err(format!("no leader; this member hears {active} of {all} members"))
+}
+
 async fn ready(State(driver): State<Arc<Driver>>) -> Response {
-    match &*driver.role().borrow() {
-        Role::Serving(_) | Role::Follower(_) => "ok\n".into_response(),
-        Role::Loading(_) | Role::NoLeader | Role::Stopped(_) => {
-            let (active, all) = (driver.active().len(), driver.members.len());
-            let text =
-                format!("not ready: no leader; this member hears {active} of {all} members\n");
-            (StatusCode::SERVICE_UNAVAILABLE, text).into_response()
+    match readiness(&driver) {
+        Ok(()) => "ok\n".into_response(),
+        Err(why) => {
+            (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n")).into_response()
         }
     }
 }

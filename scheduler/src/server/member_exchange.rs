@@ -22,7 +22,7 @@ use super::configured_members::check_member;
 use super::driver::Driver;
 use super::member_registry;
 use super::role::Role;
-use crate::membership::{self, Member, MemberList};
+use crate::membership::{Member, MemberList};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -133,11 +133,9 @@ impl MemberExchange {
         if is_foreign || sender.id == me {
             return None;
         }
-        // All members that this one could ask at its start, or answer since, are gone. So an
-        // earlier process was registered.
-        let is_gone = |other: &Member| other.id == me || membership::is_removed(&list, other.id);
+        // Only a member that has stored entries is registered, so that was an earlier process.
         let is_new = ours == 0 && known.version == 0;
-        if is_new && view.registered.contains(&me) && known.members.iter().all(is_gone) {
+        if is_new && view.registered.contains(&me) && self.driver.replica.is_pristine().await {
             let error = member_registry::lost_disk(&members.own().name, &sender.name);
             self.driver.stop(&error.to_string());
             return None;

@@ -5,24 +5,32 @@
 //! time. So the leader records every member that holds some of its log, replicated like the
 //! scheduler's records. A member with an empty disk asks the others before it takes part, and
 //! refuses to start if one of them knows it. Members that cannot be reached do not prevent the
-//! start: at the first start of all, nobody can be reached.
+//! start: at the first start of all, nobody can be reached. If one of them knows it later, while it
+//! still has no log, it stops then (`member_exchange`).
+//!
+//! Groups whose first members have the same names have the same id. So the registry also holds a
+//! drawn number, the *token*, and members refuse the Raft messages of one with another token.
 
+use std::sync::Weak;
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{Request, StatusCode, Version};
 use engine::{Cf, Engine};
 use futures::future::join_all;
+use proto::flotillapb::Incarnations;
 use proto::ids::StoreId;
 use raftstore::command::{Mutation, Request as WriteRequest};
 use raftstore::keys::{self, RawCf};
 use security::Security;
 use tonic::codegen::Service as _;
 use tonic::transport::Endpoint;
+use transport::IncarnationCheck;
 use transport::incoming::ConnectionKind;
 
 use super::error::Error;
 use super::members::Members;
+use crate::journal;
 
 /// Raw column family of the registry, separate from the scheduler's records.
 const FAMILY: RawCf = RawCf::Lock;
@@ -30,6 +38,9 @@ const FAMILY: RawCf = RawCf::Lock;
 pub(super) const PATH: &str = "/flotilla/roll/{member}";
 /// How long to wait for another member's answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The token has the key of a member with this id, which none has.
+pub(super) const TOKEN: StoreId = StoreId::new(0);
 
 /// Key of a member's entry.
 fn key(member: StoreId) -> bytes::Bytes {
@@ -47,6 +58,44 @@ pub(super) fn registration(members: &[StoreId]) -> WriteRequest {
     let cf = FAMILY.into();
     let put = |member: &StoreId| Mutation::Put { cf, key: key(*member), value: "1".into() };
     WriteRequest::Mutate { mutations: members.iter().map(put).collect(), session: None }
+}
+
+/// The write that keeps the cluster's id as the token, which no recovery changes.
+pub(super) fn token_registration(cluster_id: u64) -> WriteRequest {
+    let value = cluster_id.to_string().into();
+    let put = Mutation::Put { cf: FAMILY.into(), key: key(TOKEN), value };
+    WriteRequest::Mutate { mutations: vec![put], session: None }
+}
+
+/// Compares tokens when a Raft stream begins. Does not keep the engine open.
+pub(super) struct TokenCheck(pub(super) Weak<dyn Engine>);
+
+impl TokenCheck {
+    /// `None` while this member holds no records.
+    fn token(&self) -> Option<u64> {
+        let engine = self.0.upgrade()?;
+        // The id is read first: it changes only after the token is written.
+        let cluster_id = journal::cluster_id(&*engine).ok()?;
+        match engine.get(Cf::Raw, &keys::raw(FAMILY, &key(TOKEN))).ok()? {
+            Some(stored) => str::from_utf8(&stored).ok()?.parse().ok(),
+            None => cluster_id,
+        }
+    }
+}
+
+impl IncarnationCheck for TokenCheck {
+    fn own(&self) -> Incarnations {
+        Incarnations { known: self.token().into_iter().collect(), is_registered: false }
+    }
+
+    fn refusal(&self, member: StoreId, theirs: &Incarnations) -> Option<String> {
+        (self.token()? != *theirs.known.first()?).then(|| {
+            format!(
+                "the data directory of member {member} is from another cluster with the same \
+                 names: stop that scheduler"
+            )
+        })
+    }
 }
 
 /// Run before a member starts with an empty disk: fails if another member has it registered.

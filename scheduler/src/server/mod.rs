@@ -63,7 +63,7 @@ mod streams;
 mod unimplemented;
 mod used_address;
 
-use std::future::Future;
+use std::future::{Future, ready};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -81,7 +81,7 @@ use tonic::service::Routes;
 use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::server::HealthReporter;
 use transport::Receiver;
-use transport::incoming::{Acceptor, Authorize, Limit, http_server};
+use transport::incoming::{Acceptor, Authorize, Limit, Readiness, http_server};
 use transport::open_files::OpenFiles;
 
 pub use self::config::Config;
@@ -135,12 +135,16 @@ async fn run(
     shutdown: BoxFuture<'_, ()>,
 ) -> Result<(), Error> {
     let Environment { engine, files, listener, clock, logger, doctor } = environment;
-    let configured = config.members(&listener.local_addr()?.to_string())?;
+    let address = listener.local_addr()?;
+    let configured = config.members(&address.to_string())?;
     tokio::pin!(shutdown);
     let security = &config.security;
+    OpenFiles::raise_limit(&logger);
+    let acceptor = Acceptor::start(address, security, &logger);
+    let mut listener = acceptor.clone().listen(listener);
     let identified = member_start::identify(configured, security, engine.as_ref(), &logger);
     let members = tokio::select! {
-        members = identified => Arc::new(members?),
+        members = listener.while_starting(identified) => Arc::new(members?),
         () = &mut shutdown => return Ok(()),
     };
     let leadership = Leadership::new(config.core(), config.fresh_cluster_id());
@@ -159,15 +163,15 @@ async fn run(
     let (health, health_service) = tonic_health::server::health_reporter();
     let service = Service::new(Arc::clone(&driver), logger.clone());
     let changes = Arc::clone(&service.member_changes);
-    OpenFiles::raise_limit(&logger);
-    let acceptor = Acceptor::start(listener.local_addr()?, security, &logger);
     let routes = routes(service, health_service, receiver, &acceptor, doctor)?;
     let routes = Limit(Authorize(routes.prepare()));
     info!(logger, "scheduler listens"; "name" => &config.name, "members" => members.len(),
-        "address" => %listener.local_addr()?);
+        "address" => %address);
     let server =
         http_server(STREAMS_PER_CONNECTION_MAX).http2_keepalive_interval(Some(KEEPALIVE_INTERVAL));
-    let incoming = acceptor.accept_from(listener).map(std::io::Result::Ok).boxed();
+    let probed = Arc::clone(&driver);
+    let readiness: Readiness = Arc::new(move || Box::pin(ready(http::readiness(&probed))));
+    let incoming = listener.start(readiness).map(std::io::Result::Ok).boxed();
     let end = Arc::clone(&driver);
     let serving = server.serve_with_incoming_shutdown(routes, incoming, async move {
         end.stopped().await;

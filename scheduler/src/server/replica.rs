@@ -103,6 +103,8 @@ impl Replica {
         let (router_cell, role_changed) =
             (Arc::new(OnceLock::<Router>::new()), Arc::new(Notify::new()));
         let transport = connect(members, security, &router_cell, &counters, log);
+        let tokens = Arc::new(member_registry::TokenCheck(Arc::downgrade(&engine)));
+        transport.send_incarnations(tokens.clone());
         let environment = StoreEnvironment {
             transport: Arc::new(transport.clone()),
             placement: Arc::new(RoleObserver { role_changed: role_changed.clone() }),
@@ -119,7 +121,8 @@ impl Replica {
             SnapshotReceiveOptions { files, limits: ReceiveLimits::default(), slots, rate_limiter };
         let deliver = Arc::new(router.clone());
         let receiver =
-            Receiver::new(members.identity(), deliver, space, counters.clone(), log.clone());
+            Receiver::new(members.identity(), deliver, space, counters.clone(), log.clone())
+                .with_incarnation_check(tokens);
         let replica = Replica {
             me: members.me(),
             security: security.clone(),
@@ -155,6 +158,12 @@ impl Replica {
         self.send(StoreMsg::Status).await.ok()?.regions.pop()
     }
 
+    /// Whether this member's log is as it was created.
+    pub(super) async fn is_pristine(&self) -> bool {
+        let status = self.region_status().await;
+        status.is_some_and(|status| status.raft.last_index <= raftstore::INITIAL_INDEX)
+    }
+
     /// Proposes a change of peers in the epoch and term of `status`.
     pub(super) async fn change_peer(
         &self,
@@ -181,6 +190,8 @@ impl Replica {
         let raft = &region.raft;
         // A peer's id equals its store's.
         let leader = raft.leader.map(|id| StoreId::new(id.0));
+        // A member that has lost entries hears its leader, but follows it no more.
+        let leader = leader.filter(|_| region.lost_entries.is_none());
         let leading = (raft.role == Role::Leader).then_some(raft.term);
         let members = |which: fn(&raft::ProgressStatus) -> bool| -> Vec<StoreId> {
             let members = raft.progress.iter().filter(|member| leading.is_some() && which(member));
@@ -189,7 +200,7 @@ impl Replica {
         let mut active = members(|member| member.recent_active);
         active.extend(leader);
         active.push(self.me);
-        let replicating = members(|member| member.matched > raft::LogIndex(0));
+        let replicating = members(|member| member.matched > raftstore::INITIAL_INDEX);
         let leader_term = leader.map(|_| raft.term);
         ReplicaStatus { leading, leader, leader_term, active, replicating }
     }

@@ -113,6 +113,12 @@ impl Cluster {
         accepted(self.operations()?.add_operator(request).await?.into_inner().header)
     }
 
+    pub(crate) async fn balance(&self, action: Action) -> Result {
+        let (header, action) = (self.header(), action.into());
+        let request = pb::BalanceRequest { header, action, ..Default::default() };
+        accepted(self.operations()?.balance(request).await?.into_inner().header)
+    }
+
     /// Fails while operators are running.
     pub(crate) async fn operators_ended(&self) -> Result {
         let request = pb::ListOperatorsRequest { header: self.header(), ..Default::default() };
@@ -125,9 +131,7 @@ impl Cluster {
     /// Stops balancing and merging, splits after the first eight bytes of each key, and waits until
     /// every region has a leader.
     pub(crate) async fn split(&self, keys: impl Iterator<Item = Bytes>) -> Result {
-        let (header, action) = (self.header(), Action::Pause.into());
-        let pause = pb::BalanceRequest { header, action, ..Default::default() };
-        accepted(self.operations()?.balance(pause).await?.into_inner().header)?;
+        self.balance(Action::Pause).await?;
         self.configure("merge_schedule_limit", 0).await?;
         let boundaries = keys.map(|key| proto::codec::encode(&key[..8])).collect();
         retry(SPLIT_TIMEOUT, async || self.request_splits(&boundaries).await).await

@@ -2,10 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use proto::flotillapb::add_operator_request::{MovePeer, TransferLeader, Wish as OperatorRequest};
+use proto::flotillapb::balance_request::Action;
 use proto::metapb::{Peer, Region};
 use tokio::time::sleep;
 
@@ -23,6 +25,8 @@ use crate::workload::{BATCH_PAIRS, Keys, Op, count, value};
 
 /// Longest wait for regions to move or to hibernate.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// For how long requests are watched after a kill.
+const FAILOVER_WATCH: Duration = Duration::from_secs(15);
 
 /// One measurement of one scenario.
 pub(crate) struct Run<'a> {
@@ -127,33 +131,53 @@ impl Run<'_> {
         counters.iter().map(|(_, value)| count(Some(value))).sum::<Result<u64>>().map(Some)
     }
 
-    /// The longest time without a successful put in the six seconds after the leader was killed.
+    /// The longest time without a successful put after the leader was killed.
     async fn leader_kill(&self) -> Result<Measurement> {
+        self.resume_balancing().await?;
         let load = self.warm_up(Duration::from_millis(1500)).await?;
         let leader = self.server.leader_of(&self.keys.key(0)).await?;
         kill(leader, Signal::SIGKILL).map_err(failed)?;
         load.end_window();
-        let gap = load.end_window_after(Duration::from_secs(6)).await[&Metric::Gap];
+        let gap = load.end_window_after(FAILOVER_WATCH).await[&Metric::Gap];
         load.stop().await?;
         Ok(Measurement::of([(Metric::Gap, gap)]))
     }
 
-    /// The time from the kill of the store with the most leaders until every region took a put.
+    /// Kills the store with the most leaders, and puts a key in every region, round after round.
+    /// The gap is the longest round. A round with a slow put counts as an interruption.
     async fn store_kill(&self) -> Result<Measurement> {
-        const RESULT_MAX: Duration = Duration::from_secs(20);
+        const SLOW_PUT: Duration = Duration::from_millis(200);
+        const ROUND_MAX: Duration = Duration::from_secs(20);
+        self.resume_balancing().await?;
         let keys = self.keys.one_per_part(self.scenario.system.regions().unwrap_or(1));
+        let put = async |key| {
+            let began = Instant::now();
+            while self.drivers[0].put(Bytes::clone(&key), value(0)).await.is_err() {
+                sleep(RETRY_DELAY).await;
+            }
+            began.elapsed()
+        };
         let [.., leader] = self.server.by_leaders().await?;
         kill(leader, Signal::SIGKILL).map_err(failed)?;
-        let killed = Instant::now();
-        let puts =
-            stream::iter(keys).for_each_concurrent(self.scenario.clients, |key| async move {
-                while self.drivers[0].put(key.clone(), value(0)).await.is_err() {
-                    sleep(RETRY_DELAY).await;
-                }
-            });
-        let gap =
-            tokio::time::timeout(RESULT_MAX, puts).await.map_or(RESULT_MAX, |()| killed.elapsed());
-        Ok(Measurement::of([(Metric::Gap, gap.as_secs_f64() * 1e3)]))
+        let (killed, mut gap, mut interruptions) = (Instant::now(), Duration::ZERO, 0);
+        while killed.elapsed() < FAILOVER_WATCH {
+            let began = Instant::now();
+            let puts = stream::iter(keys.clone()).map(put).buffer_unordered(self.scenario.clients);
+            let slowest = puts.fold(Duration::ZERO, async |slowest, one| slowest.max(one));
+            let slowest = tokio::time::timeout(ROUND_MAX, slowest).await.unwrap_or(ROUND_MAX);
+            gap = gap.max(began.elapsed());
+            interruptions += u32::from(slowest > SLOW_PUT);
+        }
+        let gap_ms = gap.as_secs_f64() * 1e3;
+        Ok(Measurement::of([(Metric::Gap, gap_ms), (Metric::Interruptions, interruptions.into())]))
+    }
+
+    /// Failovers are measured as clusters run: with the balancer, once it has evened things out.
+    async fn resume_balancing(&self) -> Result {
+        let Ok(cluster) = self.server.cluster() else { return Ok(()) };
+        cluster.balance(Action::Resume).await?;
+        sleep(Duration::from_secs(2)).await;
+        retry(SETTLE_TIMEOUT, async || cluster.operators_ended().await).await
     }
 
     /// The worst p99 of all windows while a follower of every fourth region moves.

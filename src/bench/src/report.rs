@@ -188,6 +188,10 @@ fn detail(goal: &Goal, rounds: &[Round]) -> Option<String> {
             let gaps: Vec<String> = gaps.iter().map(|gap| format!("{gap:.0}")).collect();
             Some(format!("all gaps, Flotilla first: {}", gaps.join(" ")))
         }
+        (Procedure::StoreKill, _) => {
+            let count = maximum(&figures(rounds, sides[0], Metric::Interruptions));
+            Some(format!("interruptions in one round: at most {count:.0}"))
+        }
         (Procedure::Transfers, _) => {
             Some(format!("median {}", median_text(rounds, sides[0], Metric::MedianGap)))
         }
@@ -232,7 +236,7 @@ fn with_unit(metric: Metric, figure: f64) -> String {
         Metric::Cores | Metric::OtherCores => (figure, " cores"),
         Metric::Resident => (figure, " KiB"),
         Metric::Syncs | Metric::BudgetUse | Metric::Linearity => (figure, ""),
-        Metric::Bystander | Metric::DiskUse => (figure, ""),
+        Metric::Bystander | Metric::DiskUse | Metric::Interruptions => (figure, ""),
     };
     short(figure) + unit
 }

@@ -176,6 +176,8 @@ pub(crate) enum Metric {
     /// Longest time without a successful request, in ms.
     Gap,
     MedianGap,
+    /// Times that requests had to wait for a leader.
+    Interruptions,
     /// Whole seconds without a successful request.
     Stalls,
     Cores,

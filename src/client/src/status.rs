@@ -1,13 +1,15 @@
 //! The status of a cluster, collected from the scheduler and from all stores.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
 use proto::flotillapb::diagnostics_client::DiagnosticsClient;
-use proto::flotillapb::{RaftRole, StoreStatusRequest, StoreStatusResponse};
+use proto::flotillapb::{
+    PeerState, RaftRole, RegionStatus, StoreStatusRequest, StoreStatusResponse,
+};
 use proto::ids::{RegionId, StoreId};
-use proto::metapb::{Peer, Region, Store, StoreState};
+use proto::metapb::{Peer, PeerRole, Region, Store, StoreState};
 use proto::pdpb::{GetMembersResponse, Member};
 use security::Security;
 
@@ -17,6 +19,10 @@ use crate::link::{RESPONSE_BYTES_MAX, connect, describe};
 use crate::scheduler::requests::unreachable_reason;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A peer that lacks more committed entries than this catches up. Fewer are under way in any busy
+/// region.
+const LAG_MAX: u64 = 1024;
 
 /// Status of the whole cluster.
 #[derive(Clone, Debug)]
@@ -105,6 +111,27 @@ impl RegionRow {
 }
 
 impl ClusterStatus {
+    /// The voters on stores that respond which cannot help to commit yet: they wait for a snapshot,
+    /// install one, or lack many entries. Regions without a leader are left out.
+    pub fn catching_up(&self) -> BTreeSet<(RegionId, StoreId)> {
+        let responding = self.stores.iter().filter(|row| row.answer.is_ok());
+        let responding: BTreeSet<u64> = responding.map(|row| row.store.id).collect();
+        let peers: BTreeMap<u64, &RegionStatus> =
+            peers(&self.stores).filter_map(|status| Some((status.peer?.id, status))).collect();
+        let mut found = BTreeSet::new();
+        for (region, leader) in leaders(&self.stores) {
+            for peer in leader.region.iter().flat_map(|region| &region.peers) {
+                if peer.role() != PeerRole::Learner
+                    && responding.contains(&peer.store_id)
+                    && is_behind(peer, peers.get(&peer.id).copied(), leader)
+                {
+                    found.insert((region.into(), peer.store_id.into()));
+                }
+            }
+        }
+        found
+    }
+
     /// All problems, one line each. Empty if the cluster is healthy.
     pub fn problems(&self) -> Vec<String> {
         let mut problems = Vec::new();
@@ -146,11 +173,12 @@ impl Client {
         let members = self.members().await?;
         let stores = scheduler.stores().await.map_err(Error::Unreachable)?;
         let regions = scheduler.all_regions().await.map_err(Error::Unreachable)?;
-        let stores =
-            join_all(stores.into_iter().map(|store| store_row(store, &scheduler.security))).await;
+        let cluster_id = scheduler.cluster_id();
+        let ask = |store| store_row(store, cluster_id, &scheduler.security);
+        let stores = join_all(stores.into_iter().map(ask)).await;
         let leaders = leaders(&stores);
         let regions = regions.into_iter().map(|region| region_row(region, &leaders)).collect();
-        Ok(ClusterStatus { cluster_id: scheduler.cluster_id(), members, stores, regions })
+        Ok(ClusterStatus { cluster_id, members, stores, regions })
     }
 
     /// Gets the status of all scheduler members.
@@ -169,7 +197,8 @@ impl Client {
     }
 }
 
-async fn store_row(store: Store, security: &Security) -> StoreRow {
+async fn store_row(store: Store, cluster_id: u64, security: &Security) -> StoreRow {
+    security::await_any_name(std::slice::from_ref(&store.address)).await;
     let request = async {
         let channel = connect(&store.address, security).await?;
         let mut client =
@@ -178,25 +207,48 @@ async fn store_row(store: Store, security: &Security) -> StoreRow {
         answer.map(|answer| answer.into_inner()).map_err(|status| describe(&status))
     };
     let answer = match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
+        Ok(Ok(other)) if (other.cluster_id, other.store_id) != (cluster_id, store.id) => {
+            Err(format!(
+                "store {} of cluster {} has this address now",
+                other.store_id, other.cluster_id
+            ))
+        }
         Ok(answer) => answer,
         Err(_) => Err(format!("no answer within {REQUEST_TIMEOUT:?}")),
     };
     StoreRow { store, answer }
 }
 
-/// If several peers report that they are the leader, the one with the highest term is.
-fn leaders(stores: &[StoreRow]) -> BTreeMap<u64, Peer> {
-    let reports = stores.iter().filter_map(|row| row.answer.as_ref().ok());
-    let peers = reports.flat_map(|status| &status.regions);
-    let mut leading: Vec<_> = peers.filter(|status| status.role() == RaftRole::Leader).collect();
+fn peers(stores: &[StoreRow]) -> impl Iterator<Item = &RegionStatus> {
+    stores.iter().flat_map(|row| &row.answer).flat_map(|status| &status.regions)
+}
+
+/// By region. If several peers report that they are the leader, the one with the highest term is.
+fn leaders(stores: &[StoreRow]) -> BTreeMap<u64, &RegionStatus> {
+    let mut leading: Vec<_> = peers(stores).filter(|one| one.role() == RaftRole::Leader).collect();
     leading.sort_by_key(|status| status.term);
-    leading.iter().filter_map(|status| Some((status.region.as_ref()?.id, status.peer?))).collect()
+    leading.into_iter().filter_map(|status| Some((status.region.as_ref()?.id, status))).collect()
+}
+
+/// `own` is what the peer's store reports. The two reports are not of the same moment, so the
+/// better one counts.
+fn is_behind(peer: &Peer, own: Option<&RegionStatus>, leader: &RegionStatus) -> bool {
+    let Some(progress) = leader.progress.iter().find(|one| one.peer_id == peer.id) else {
+        return false;
+    };
+    let lacks_data = own.is_some_and(|own| {
+        own.state() == PeerState::Applying || own.region.iter().all(|one| one.peers.is_empty())
+    });
+    let last_index = progress.match_index.max(own.map_or(0, |own| own.last_index));
+    let needs_snapshot = progress.next_index < leader.first_index
+        || (own.is_some() && last_index.saturating_add(1) < leader.first_index);
+    lacks_data || needs_snapshot || last_index.saturating_add(LAG_MAX) < leader.committed_index
 }
 
 fn region_row(
     (region, known_leader): (Region, Option<Peer>),
-    leaders: &BTreeMap<u64, Peer>,
+    leaders: &BTreeMap<u64, &RegionStatus>,
 ) -> RegionRow {
-    let confirmed = leaders.get(&region.id).copied();
+    let confirmed = leaders.get(&region.id).and_then(|leader| leader.peer);
     RegionRow { region, leader: confirmed.or(known_leader), confirmed: confirmed.is_some() }
 }

@@ -67,6 +67,13 @@ pub(crate) async fn advice(given: &[String], security: &Security) -> String {
                  `flotilla playground --stores 1` runs a single store that can"
             );
         }
+        let metrics = security.get(&address, "/metrics").await.unwrap_or_default();
+        if metrics.lines().any(|line| line == "flotilla_scheduler_has_leader 0") {
+            return format!(
+                "the scheduler at {address} runs, but has no leader: start a majority of the \
+                 schedulers; `flotilla doctor` names those that are missing"
+            );
+        }
     }
     match given.iter().all(String::is_empty) {
         true => {

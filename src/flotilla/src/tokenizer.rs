@@ -37,13 +37,16 @@ impl Word {
 
 /// The words of one command.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Words(Vec<Word>);
+pub(crate) struct Words(Vec<Word>, Option<Comment>);
+
+/// The text of a comment that follows the words of a command.
+type Comment = String;
 
 impl Words {
     /// The words of a command that cannot be split, regardless of quotes.
     pub(crate) fn unquoted(command: &str) -> Words {
         let word = |word: &str| Word { escaped: word.to_owned(), literal: word.to_owned() };
-        Words(command.split_whitespace().map(word).collect())
+        Words(command.split_whitespace().map(word).collect(), None)
     }
 
     /// The arguments for `grammar`, with or without `--literal`. A pasted `flotilla` or `$
@@ -72,6 +75,20 @@ impl Words {
                 && crate::escape::parse(&word.escaped).is_ok_and(|bytes| bytes == word.literal)
         };
         self.0.iter().filter(is_unchanged).map(|word| word.escaped.clone()).collect()
+    }
+
+    /// Warns of a comment whose words the command could have taken as further keys.
+    pub(crate) fn warn_of_comment(&self) {
+        if let Some(comment) = self.ambiguous_comment() {
+            crate::output::note(&format!(
+                "warning: `#{comment}` is a comment; write '#' for a key, or `; #` for a comment"
+            ));
+        }
+    }
+
+    fn ambiguous_comment(&self) -> Option<&str> {
+        let verb = self.0.first()?.escaped.to_ascii_lowercase();
+        self.1.as_deref().filter(|_| ["del", "delete", "mget", "mput", "lock"].contains(&&*verb))
     }
 
     /// Whether a `#` after these words, followed by `rest`, begins a comment.
@@ -116,7 +133,9 @@ pub(crate) fn split(line: &str) -> Result<Vec<Words>, String> {
                 commands.push(std::mem::take(&mut words));
             }
             '#' if word.is_none() && words.is_comment(chars.as_str()) => {
-                chars = chars.as_str().split_once('\n').map_or("", |(_, rest)| rest).chars();
+                let (comment, rest) =
+                    chars.as_str().split_once('\n').unwrap_or((chars.as_str(), ""));
+                (words.1, chars) = (Some(comment.to_owned()), rest.chars());
                 commands.push(std::mem::take(&mut words));
             }
             '\\' => match chars.next().ok_or("'\\' at the end of the line")? {
@@ -187,6 +206,14 @@ mod tests {
         assert_eq!(words("get a; #b"), [["get", "a"]]);
         assert_eq!(words("put a #fff; put b # "), [["put", "a", "#fff"], ["put", "b", "#"]]);
         assert_eq!(words("put '#' a#; echo # b"), [["put", "#", "a#"], ["echo", "#", "b"]]);
+    }
+
+    #[test]
+    fn a_comment_that_could_be_keys_is_reported() {
+        let reported = |line| split(line).unwrap()[0].ambiguous_comment().map(str::to_owned);
+        assert_eq!(reported("del a # b").as_deref(), Some(" b"));
+        assert_eq!(reported("MPUT a 1 # 2\nget a").as_deref(), Some(" 2"));
+        assert_eq!(["del a '#' b", "del a; # b", "put a 1 # b"].map(reported), [None, None, None]);
     }
 
     #[test]

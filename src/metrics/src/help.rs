@@ -36,6 +36,7 @@ const TEXTS: &[(&str, &str)] = &[
     ("log_writes_in_flight", "Writes to the Raft log that have not completed."),
     ("log_stalled", "1 if no log write has completed for an election timeout."),
     ("apply_batches", "Batches of tasks run by the applier."),
+    ("impairment", "What keeps the store from serving; 0 if nothing does."),
     ("apply_stalled", "1 if the applier has made no progress for an election timeout."),
     ("applied_entries", "Log entries given to the applier."),
     ("unapplied_bytes", "Size of the entries that wait for the applier."),

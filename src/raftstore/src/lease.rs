@@ -75,6 +75,10 @@ impl Lease {
         self.until = None;
     }
 
+    pub(crate) fn is_void(&self) -> bool {
+        self.is_void
+    }
+
     /// When it ends; `None` if it is not held.
     pub(crate) fn until(&self) -> Option<Instant> {
         self.until

@@ -64,6 +64,10 @@ pub enum StoreMsg {
     },
     /// The free space of this store's disk has crossed a limit.
     DiskUsage(DiskUsage),
+    /// Whether the last call to the scheduler was answered.
+    SchedulerReachable(bool),
+    /// Whether a thread that serves clients makes no progress.
+    ThreadBlocked(bool),
     /// From the log reader.
     LogRead(LogReadResult),
     /// From the applier.

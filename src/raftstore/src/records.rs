@@ -102,6 +102,21 @@ pub struct MergeState {
     pub term: Term,
 }
 
+impl MergeState {
+    pub(crate) fn to_wire(&self) -> flotillapb::Merging {
+        let target = Some(self.target.clone());
+        flotillapb::Merging { target, index: self.index.0, term: self.term.0 }
+    }
+
+    pub(crate) fn from_wire(wire: flotillapb::Merging) -> Option<MergeState> {
+        Some(MergeState {
+            target: wire.target?,
+            index: LogIndex(wire.index),
+            term: Term(wire.term),
+        })
+    }
+}
+
 /// Why a peer must not serve: its data differ from those of the majority of its region's voters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Damage {
@@ -193,11 +208,7 @@ impl RegionRecord {
     }
 
     pub(crate) fn to_wire(&self) -> RegionLocalState {
-        let merging = self.merging.as_ref().map(|merging| flotillapb::Merging {
-            target: Some(merging.target.clone()),
-            index: merging.index.0,
-            term: merging.term.0,
-        });
+        let merging = self.merging.as_ref().map(MergeState::to_wire);
         let (removed_index, removed_term) = self.removed_at.unwrap_or_default();
         RegionLocalState {
             state: self.state.into(),
@@ -220,15 +231,10 @@ impl RegionRecord {
         if found.id != region.get() {
             return Err(damaged(format!("it describes region {}", found.id)));
         }
-        let merging = match (record.merging, state) {
-            (Some(flotillapb::Merging { target: Some(target), index, term }), _) => {
-                Some(MergeState { target, index: LogIndex(index), term: Term(term) })
-            }
-            (_, PeerState::Merging) => {
-                return Err(damaged("the merge target is missing".to_owned()));
-            }
-            _ => None,
-        };
+        let merging = record.merging.and_then(MergeState::from_wire);
+        if merging.is_none() && state == PeerState::Merging {
+            return Err(damaged("the merge target is missing".to_owned()));
+        }
         let removed_at = (LogIndex(record.removed_index), Term(record.removed_term));
         let removed_at = (removed_at.0 != LogIndex(0)).then_some(removed_at);
         let (peer, snapshot_epoch) = (record.peer, record.snapshot_epoch);

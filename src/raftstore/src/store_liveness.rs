@@ -3,12 +3,14 @@
 //! | state | begins | effect |
 //! |---|---|---|
 //! | suspected | its connection fails, or half an election timeout without a message | pings |
-//! | lost | suspected for one lease, and the promise to it has ended | its leaders are replaced |
-//! | silent | an election timeout without a message | the same; regions hibernate without it |
+//! | failed | see below | its leaders are replaced; regions hibernate without it |
+//!
+//! A store has failed when it was suspected for one lease and the promise to it has ended, or after
+//! an election timeout without a message.
 //!
 //! A failed connection does not prove that a process has ended: it may still serve reads. So each
 //! message renews a *promise* to its store, which lasts as long as a lease that rests on the
-//! message. When a store is lost or silent, no peer here has a part in a lease of that store,
+//! message. When a store has failed, no peer here has a part in a lease of that store,
 //! whether the peer is hibernated or not, and it may vote and campaign.
 //!
 //! The promise counts in time. Waiting for an answer counts in ticks, so that a pause of this
@@ -30,8 +32,7 @@ pub(crate) const STORES_MAX: usize = 4096;
 enum State {
     Live,
     Suspected { since_tick: u64 },
-    Lost,
-    Silent,
+    Failed,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -45,14 +46,17 @@ impl Contact {
     fn next_state(&self, tick: u64, now: Instant, config: &Config) -> State {
         let timeout_ticks = u64::from(config.election_timeout_ticks);
         match self.state {
-            _ if tick >= self.tick + timeout_ticks => State::Silent,
+            _ if tick >= self.tick + timeout_ticks => State::Failed,
             State::Live if tick >= self.tick + timeout_ticks.div_ceil(2) => {
                 State::Suspected { since_tick: tick }
             }
             State::Suspected { since_tick } => {
                 let unanswered = tick - since_tick > config.lease_ms.div_ceil(config.tick_ms);
-                let lost = unanswered && now >= self.promised_until;
-                if lost || planted(Bug::SuspicionEndsPromise) { State::Lost } else { self.state }
+                let has_failed = unanswered && now >= self.promised_until;
+                match has_failed || planted(Bug::SuspicionEndsPromise) {
+                    true => State::Failed,
+                    false => self.state,
+                }
             }
             state => state,
         }
@@ -71,7 +75,7 @@ pub(crate) struct StoreLiveness {
 }
 
 impl StoreLiveness {
-    /// Notes a message from `store`. Returns whether the store had been silent before, or unknown.
+    /// Notes a message from `store`. Returns whether the store had failed before, or was unknown.
     pub(crate) fn record_contact(
         &mut self,
         store: StoreId,
@@ -81,7 +85,7 @@ impl StoreLiveness {
         if let Some(contact) = self.stores.get_mut(&store) {
             contact.tick = tick;
             contact.promised_until = contact.promised_until.max(promised_until);
-            return std::mem::replace(&mut contact.state, State::Live) == State::Silent;
+            return std::mem::replace(&mut contact.state, State::Live) == State::Failed;
         }
         if self.stores.len() < STORES_MAX {
             self.stores.insert(store, Contact { tick, promised_until, state: State::Live });
@@ -98,12 +102,12 @@ impl StoreLiveness {
         }
     }
 
-    /// Returns the stores that became lost or silent with this tick.
+    /// Returns the stores that have failed with this tick.
     pub(crate) fn tick(&mut self, tick: u64, now: Instant, config: &Config) -> Vec<StoreId> {
         let mut failed = Vec::new();
         for (store, contact) in &mut self.stores {
             let state = contact.next_state(tick, now, config);
-            if state != contact.state && matches!(state, State::Lost | State::Silent) {
+            if state != contact.state && state == State::Failed {
                 failed.push(*store);
             }
             contact.state = state;
@@ -112,26 +116,21 @@ impl StoreLiveness {
     }
 
     fn state(&self, store: StoreId) -> State {
-        self.stores.get(&store).map_or(State::Silent, |contact| contact.state)
+        self.stores.get(&store).map_or(State::Failed, |contact| contact.state)
     }
 
     pub(crate) fn is_suspected(&self, store: StoreId) -> bool {
         matches!(self.state(store), State::Suspected { .. })
     }
 
-    /// Whether a store is lost or silent.
+    /// A store that was never heard from counts as failed.
     pub(crate) fn has_failed(&self, store: StoreId) -> bool {
-        matches!(self.state(store), State::Lost | State::Silent)
+        self.state(store) == State::Failed
     }
 
-    /// Whether a store has been silent for an election timeout, or was never heard from.
-    pub(crate) fn is_silent(&self, store: StoreId) -> bool {
-        self.state(store) == State::Silent
-    }
-
-    /// The stores that are not silent.
+    /// The stores that have not failed.
     pub(crate) fn live(&self) -> impl Iterator<Item = StoreId> + '_ {
-        self.stores.keys().copied().filter(|store| !self.is_silent(*store))
+        self.stores.keys().copied().filter(|store| !self.has_failed(*store))
     }
 
     pub(crate) fn suspected(&self) -> impl Iterator<Item = StoreId> + '_ {
@@ -161,19 +160,19 @@ mod tests {
     #[test]
     fn silence_is_reported_once_and_ends_with_a_message() {
         let mut liveness = StoreLiveness::default();
-        assert!(liveness.is_silent(STORE), "never heard from");
+        assert!(liveness.has_failed(STORE), "never heard from");
         assert!(liveness.record_contact(STORE, 5, Instant::ZERO));
         assert!(!liveness.record_contact(STORE, 6, Instant::ZERO));
         assert_eq!(tick(&mut liveness, 17, 0), []);
         assert_eq!(tick(&mut liveness, 18, 0), [STORE]);
         assert_eq!(tick(&mut liveness, 19, 0), [], "reported already");
-        assert!(liveness.is_silent(STORE));
-        assert!(liveness.record_contact(STORE, 20, Instant::ZERO) && !liveness.is_silent(STORE));
+        assert!(liveness.has_failed(STORE));
+        assert!(liveness.record_contact(STORE, 20, Instant::ZERO) && !liveness.has_failed(STORE));
         assert_eq!(liveness.last_contact_tick(STORE), 20);
     }
 
     #[test]
-    fn a_store_is_not_lost_before_the_longest_promise_has_ended() {
+    fn a_store_does_not_fail_before_the_longest_promise_has_ended() {
         let mut liveness = StoreLiveness::default();
         for lease_ms in [300, 100] {
             let promise = promise(Some(Duration::from_millis(lease_ms)), &config());

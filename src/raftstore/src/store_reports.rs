@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proto::ids::StoreId;
+use proto::metapb::Impairment;
 use proto::raft_serverpb::RaftMessage;
 
 use crate::store_liveness::STORES_MAX;
@@ -25,8 +26,7 @@ pub enum DiskUsage {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StoreReport {
     pub(crate) disk: DiskUsage,
-    /// It cannot lead: its log writer or applier makes no progress, or it is stopping.
-    pub(crate) stalled: bool,
+    pub(crate) impairment: Impairment,
     /// The newest format of log entries that the store can apply.
     pub(crate) log_format: u32,
     /// The longest lease that the store holds, and that its election timeout covers; 0 if unknown.
@@ -41,7 +41,8 @@ impl StoreReport {
     pub(crate) fn write_to(self, message: &mut RaftMessage) {
         message.disk_low = self.disk >= DiskUsage::Low;
         message.disk_full = self.disk >= DiskUsage::Full;
-        message.stalled = self.stalled;
+        message.stalled = !self.impairment.can_lead();
+        message.set_impairment(self.impairment);
         message.log_format = self.log_format;
         message.lease_ms = self.lease_ms;
     }
@@ -52,12 +53,11 @@ impl StoreReport {
             (false, true) => DiskUsage::Low,
             (false, false) => DiskUsage::Normal,
         };
-        StoreReport {
-            disk,
-            stalled: message.stalled,
-            log_format: message.log_format,
-            lease_ms: message.lease_ms,
-        }
+        let impairment = match message.impairment() {
+            Impairment::None if message.stalled => Impairment::Stalled,
+            impairment => impairment,
+        };
+        StoreReport { disk, impairment, log_format: message.log_format, lease_ms: message.lease_ms }
     }
 }
 
@@ -65,8 +65,10 @@ impl StoreReport {
 #[derive(Debug, Default)]
 pub(crate) struct StoreReports {
     stores: BTreeMap<u64, StoreReport>,
-    /// The tick at which each store last reported the end of a stall.
-    stall_ends: BTreeMap<u64, u64>,
+    /// The tick at which each store last reported the end of an impairment that tends to return.
+    recoveries: BTreeMap<u64, u64>,
+    /// The tick at which each store last told that it waits for its disk.
+    slow_writes: BTreeMap<u64, u64>,
     is_any_full: bool,
 }
 
@@ -81,15 +83,27 @@ impl StoreReports {
         }
         let before = self.stores.insert(store, report).unwrap_or_default();
         self.is_any_full = self.stores.values().any(|report| report.disk >= DiskUsage::Full);
-        if before.stalled && !report.stalled {
-            self.stall_ends.insert(store, tick);
+        let may_return = !matches!(before.impairment, Impairment::Stopping | Impairment::Unreached);
+        if may_return && report.impairment < before.impairment {
+            self.recoveries.insert(store, tick);
         }
         (before.disk != report.disk).then(|| store.into())
     }
 
-    /// Whether a stall of the store has ended after `tick`.
+    /// Whether an impairment of the store has ended after `tick`.
     pub(crate) fn has_recovered_after(&self, store: u64, tick: u64) -> bool {
-        self.stall_ends.get(&store).is_some_and(|end| *end > tick)
+        self.recoveries.get(&store).is_some_and(|end| *end > tick)
+    }
+
+    pub(crate) fn record_slow_write(&mut self, store: u64, tick: u64) {
+        if self.stores.contains_key(&store) {
+            self.slow_writes.insert(store, tick);
+        }
+    }
+
+    /// Whether the store has told after `tick` that its responses wait for its disk.
+    pub(crate) fn has_slow_write_after(&self, store: u64, tick: u64) -> bool {
+        self.slow_writes.get(&store).is_some_and(|told| *told > tick)
     }
 
     pub(crate) fn of(&self, store: u64) -> StoreReport {

@@ -6,18 +6,20 @@
 
 use std::error::Error as _;
 use std::io;
+use std::net::SocketAddr;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::{self, CertificateError};
 use tonic::Status;
 use tonic::codegen::{BoxFuture, Service};
 use tonic::transport::{Channel, Endpoint, Error, Uri};
 
+use crate::credentials::server_name;
+use crate::names::NAMES;
 use crate::state::Security;
 
 /// Time limit of [`Security::get`].
@@ -32,7 +34,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 impl Security {
     /// Connects to an endpoint, whose scheme is `http` in any case.
     pub async fn connect(&self, endpoint: &Endpoint) -> Result<Channel, Error> {
-        match self.connects_with_tls() {
+        match self.needs_connector(endpoint) {
             true => Box::pin(endpoint.connect_with_connector(Connector(self.clone()))).await,
             false => endpoint.connect().await,
         }
@@ -40,10 +42,17 @@ impl Security {
 
     /// Like [`Security::connect`], but the first call makes the connection.
     pub fn connect_lazy(&self, endpoint: &Endpoint) -> Channel {
-        match self.connects_with_tls() {
+        match self.needs_connector(endpoint) {
             true => endpoint.connect_with_connector_lazy(Connector(self.clone())),
             false => endpoint.connect_lazy(),
         }
+    }
+
+    /// tonic's own connector serves plaintext to an IP address.
+    fn needs_connector(&self, endpoint: &Endpoint) -> bool {
+        let address = endpoint.uri().authority().filter(|authority| authority.port().is_some());
+        let has_name = address.is_some_and(|one| one.as_str().parse::<SocketAddr>().is_err());
+        has_name || self.connects_with_tls()
     }
 
     /// Why TLS, or the lack of it, has made a call to `address` fail. The status of the call
@@ -53,7 +62,8 @@ impl Security {
         if !may_be_refusal(failed) {
             return None;
         }
-        let error = self.get(address, "/livez").await.err()?;
+        // Any page but a probe needs a certificate, also one that does not exist.
+        let error = self.get(address, "/diagnose").await.err()?;
         (error.kind() == io::ErrorKind::PermissionDenied).then(|| error.to_string())
     }
 
@@ -80,12 +90,10 @@ impl Security {
     }
 
     async fn open(&self, address: &str) -> io::Result<Box<dyn Stream>> {
-        let stream = TcpStream::connect(address).await?;
+        let stream = TcpStream::connect(&NAMES.resolve(address).await?[..]).await?;
         stream.set_nodelay(true)?;
         let Some(connector) = self.connector() else { return Ok(Box::new(stream)) };
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());
-        let stream = connector.connect(name.map_err(io::Error::other)?, stream).await;
+        let stream = connector.connect(server_name(address)?, stream).await;
         Ok(Box::new(stream.map_err(explain)?))
     }
 }

@@ -4,11 +4,14 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
-use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use tokio_rustls::rustls::server::{
+    NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier,
+};
 use tokio_rustls::rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
 
 use crate::access::{AccessRules, Role};
@@ -133,6 +136,17 @@ impl Credentials {
         }
     }
 
+    /// Checks that callers would accept the own certificate from a server at `host:port`.
+    pub(crate) fn check_address(&self, address: &str) -> Result<(), SecurityError> {
+        let cert = &self.files.cert;
+        let chain = cert.parse(parse_pem)?;
+        let own = ParsedCertificate::try_from(&chain[0]).map_err(|error| cert.error(error))?;
+        let name = server_name(address).map_err(|error| cert.error(error))?;
+        verify_server_name(&own, &name).map_err(|error| {
+            cert.error(format!("nobody could connect to the announced address {address}: {error}"))
+        })
+    }
+
     /// Checks that servers with the same settings would take this process for a server.
     pub(crate) fn check_server(&self, config: &SecurityConfig) -> Result<(), SecurityError> {
         let Credentials { own, files, rules, .. } = self;
@@ -156,6 +170,12 @@ impl Credentials {
             _ => Ok(()),
         }
     }
+}
+
+/// The host of `host:port`, which the certificate of a server there must cover.
+pub(crate) fn server_name(address: &str) -> std::io::Result<ServerName<'static>> {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(std::io::Error::other)
 }
 
 fn rustls_configs(

@@ -12,12 +12,14 @@ mod certificate;
 mod config;
 mod connect;
 mod credentials;
+mod names;
 mod state;
 
 pub use self::access::{AccessRules, CallerLimits, Rights, Role};
 pub use self::certificate::CertificateInfo;
 pub use self::config::{SecurityConfig, SecurityError, TlsMode};
 pub use self::connect::{Stream, host_port};
+pub use self::names::await_any_name;
 pub use self::state::Security;
 
 /// What ends plaintext.

@@ -91,6 +91,12 @@ impl Security {
         self.0.as_ref().map_or(Ok(()), |tls| tls.current.read().verify())
     }
 
+    /// Checks that servers with the same settings could connect to this one at `host:port`.
+    pub fn check_own_address(&self, address: &str) -> Result<(), SecurityError> {
+        let tls = self.0.as_ref().filter(|_| self.connects_with_tls());
+        tls.map_or(Ok(()), |tls| tls.current.read().check_address(address))
+    }
+
     pub fn is_enabled(&self) -> bool {
         self.0.is_some()
     }

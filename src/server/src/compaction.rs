@@ -21,7 +21,7 @@ impl Compaction for DiagnosticsService {
         &self,
         request: Request<CompactRequest>,
     ) -> Result<Response<CompactResponse>, Status> {
-        let request = request.into_inner();
+        let request = crate::addressee::admit(request, self.info.identity)?;
         let ours = self.info.identity.map_or(0, |identity| identity.cluster_id);
         if ![0, ours].contains(&request.cluster_id) {
             let reason = format!("it belongs to cluster {ours}, not to {}", request.cluster_id);

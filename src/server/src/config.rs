@@ -111,7 +111,7 @@ pub struct Config {
     pub streams_per_connection_max: u32,
     /// Milliseconds between store heartbeats. Default 1000, at least 1.
     pub store_heartbeat_ms: u64,
-    /// Milliseconds between rounds that delete expired raw values. Default 10 000, at least 1.
+    /// Most milliseconds between rounds that delete expired raw values. Default 10 000, at least 1.
     pub expiry_round_ms: u64,
     /// Milliseconds between queries for the garbage collection safe point. Default 2000, at least
     /// 1.
@@ -211,6 +211,9 @@ impl Config {
         {
             return refuse("advertise_addr", "must be host:port");
         }
+        if self.advertise_addr.matches(':').count() > 1 && !self.advertise_addr.starts_with('[') {
+            return refuse("advertise_addr", "must have an IPv6 address in brackets: [::1]:20160");
+        }
         if self.memory_budget_bytes < MEMORY_BUDGET_BYTES_MIN {
             return refuse("memory_budget_bytes", "must be at least 16777216");
         }
@@ -304,11 +307,18 @@ impl Config {
         config
     }
 
-    /// The address to announce, for a store that listens on `address`.
+    /// The address to announce, for a store that listens on `address`. A name in `addr` stays a
+    /// name, unless the certificate does not cover it.
     pub(crate) fn advertised(&self, address: SocketAddr) -> String {
-        match self.advertise_addr.as_str() {
-            "" => address.to_string(),
-            advertised => advertised.to_owned(),
+        if !self.advertise_addr.is_empty() {
+            return self.advertise_addr.clone();
+        }
+        let host = self.addr.rsplit_once(':').map_or("", |(host, _)| host);
+        let is_name = !host.contains(':') && host.contains(char::is_alphabetic);
+        let named = format!("{host}:{}", address.port());
+        match is_name && self.security.check_own_address(&named).is_ok() {
+            true => named,
+            false => address.to_string(),
         }
     }
 

@@ -14,6 +14,7 @@ use proto::flotillapb::{
     CheckConsistencyRequest, CheckConsistencyResponse, Counter, PeerProgress, PeerState, RaftRole,
     RegionStatus, StoreStatusRequest, StoreStatusResponse,
 };
+use proto::metapb::Impairment;
 use raft::Role;
 use raftstore::msg::ConsistencyHash;
 use raftstore::worker::Router;
@@ -21,6 +22,7 @@ use raftstore::{RegionError, Reply, RequestHeader, StoreMsg, StoreStatus};
 use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
 use transport::Identity;
+use transport::incoming::Readiness;
 use txn::gc::GarbageTracker;
 
 use crate::counters::Counters;
@@ -65,9 +67,8 @@ impl DiagnosticsService {
         store_status(self.store.as_ref()?).await
     }
 
-    /// Whether the store's log writer or applier hangs.
-    pub(crate) fn is_stalled(&self) -> bool {
-        self.store.as_ref().is_some_and(|store| store.is_log_stalled() || store.is_apply_stalled())
+    pub(crate) fn impairment(&self) -> Impairment {
+        self.store.as_ref().map_or(Impairment::None, Router::impairment)
     }
 
     /// Runs a consistency check: all peers of the region hash their data at one index.
@@ -123,7 +124,7 @@ impl DiagnosticsService {
         counters
     }
 
-    async fn status(&self) -> StoreStatusResponse {
+    pub(crate) async fn status(&self) -> StoreStatusResponse {
         let store = self.store_status().await;
         let mut counters = self.counters(store.as_ref());
         let access = self.info.acceptor.metrics().into_iter();
@@ -147,6 +148,7 @@ impl DiagnosticsService {
             counters: counters.into_iter().map(counter).collect(),
             disk_problem: store.as_ref().and_then(|s| disk_problem(s.disk)).unwrap_or_default(),
             poisoned: store.as_ref().and_then(|s| s.poisoned.clone()).unwrap_or_default(),
+            impairment: self.impairment().into(),
             stuck_work: self.info.gc_failures.list(),
             regions: store.map_or(Vec::new(), |s| s.regions.into_iter().map(region).collect()),
         }
@@ -180,6 +182,7 @@ impl DiagnosticsService {
             gauge("log_writes_in_flight", store.log_writes_in_flight);
             gauge("log_stalled", usize::from(store.log_stalled));
             gauge("apply_stalled", usize::from(store.apply_stalled));
+            gauge("impairment", self.impairment() as usize);
             gauge("disk_usage_level", store.disk as usize);
             gauge("unapplied_bytes", usize::try_from(store.unapplied_bytes).unwrap_or(usize::MAX));
             gauge("snapshots_sending", store.snapshots_sending);
@@ -189,19 +192,20 @@ impl DiagnosticsService {
     }
 
     /// Adds the HTTP/1.1 routes to `router`.
-    pub(crate) fn http_routes(&self, router: axum::Router) -> axum::Router {
+    pub(crate) fn http_routes(&self, router: axum::Router, ready: Readiness) -> axum::Router {
         use axum::routing::get;
-        let (ready, metrics) = (self.clone(), self.clone());
+        let metrics = self.clone();
         router
             .route("/livez", get(async || "ok\n"))
             .route(
                 "/readyz",
-                get(move || {
-                    let response = match ready.info.ready.load(Ordering::Relaxed) {
-                        true => (StatusCode::OK, "ok\n"),
-                        false => (StatusCode::SERVICE_UNAVAILABLE, "not ready\n"),
-                    };
-                    async move { response }
+                get(move || async move {
+                    match ready().await {
+                        Ok(()) => (StatusCode::OK, "ok\n".to_owned()),
+                        Err(why) => {
+                            (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n"))
+                        }
+                    }
                 }),
             )
             .route(
@@ -299,7 +303,8 @@ impl Diagnostics for DiagnosticsService {
         &self,
         request: Request<CheckConsistencyRequest>,
     ) -> Result<Response<CheckConsistencyResponse>, Status> {
-        let context = request.into_inner().context.unwrap_or_default();
+        let request = crate::addressee::admit(request, self.info.identity)?;
+        let context = request.context.unwrap_or_default();
         let header =
             RequestHeader::new(context.region_id.into(), context.region_epoch.unwrap_or_default());
         let response = match self.check_region_consistency(header).await {

@@ -17,6 +17,7 @@
 //!
 //! Region errors are converted to the wire format by `raftstore::error` only.
 
+mod addressee;
 pub mod backend;
 mod compaction;
 pub mod config;
@@ -30,11 +31,13 @@ pub mod limits;
 mod lock_count;
 mod memory_shares;
 pub mod node;
+mod readiness;
 mod request_times;
 mod response_memory;
 mod scheduler_client;
 mod wall_clock;
 
+pub use addressee::addressed;
 pub use config::{Config, ConfigError, Reads};
 pub use node::standalone::run_standalone_on;
 pub use node::store::{run_store_on, run_store_with_routes};

@@ -29,8 +29,9 @@ static COUNTING: Semaphore = Semaphore::const_new(1);
 impl Locks for DiagnosticsService {
     async fn count_locks(
         &self,
-        _request: Request<CountLocksRequest>,
+        request: Request<CountLocksRequest>,
     ) -> Result<Response<CountLocksResponse>, Status> {
+        crate::addressee::admit(request, self.info.identity)?;
         let permit = COUNTING.acquire().await;
         let stopped = || Status::unavailable("the store is standalone, or has stopped");
         let led = led_regions(self.store_status().await.ok_or_else(stopped)?);

@@ -1,7 +1,7 @@
-//! Messages between stores: Raft messages in batches on one stream per target store, and each
+//! Messages between stores: Raft messages in batches on two streams per target store, and each
 //! snapshot on a separate stream.
 //!
-//! - *Link*: sends Raft messages to one store, with one task, one stream and a bounded [`Mailbox`].
+//! - *Link*: sends Raft messages to one store; each of its streams has a bounded [`Mailbox`].
 //! - *Snapshot stream*: sends one snapshot, in chunks with checksums.
 //! - [`Receiver`]: the gRPC service that receives both and passes them to a [`MessageHandler`].
 //! - [`incoming`], [`open_files`]: who may connect to stores and schedulers, and how many.

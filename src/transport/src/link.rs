@@ -1,25 +1,31 @@
-//! Sends Raft messages to one store, on a long-lived stream.
+//! Sends Raft messages to one store, on two long-lived streams.
+//!
+//! Entries and their acknowledgements have a connection of their own ([`is_bulk`]), so that
+//! heartbeats and votes do not wait behind them, however little bandwidth there is.
 //!
 //! # Life of a message
-//! The store loop passes all messages of one iteration at once. Each message is queued in the
+//! The store loop passes all messages of one iteration at once. Each message is queued in a
 //! [`Mailbox`] of its target, or dropped and counted if that is full (Raft will send it again). The
-//! task of the link keeps a stream to the target open; whenever the stream accepts data, it sends
-//! everything queued as one `RaftBatch`.
+//! task of the link keeps the streams to the target open; whenever one accepts data, it sends
+//! everything queued for it as one `RaftBatch`.
 //!
-//! When the connection breaks or cannot be made, the queued messages are dropped (they would be
-//! outdated by the next attempt), the target is reported as unreachable, its address is resolved
-//! again, and the next attempt waits with exponential backoff.
+//! When a connection breaks or cannot be made, both end. The queued messages are dropped (they
+//! would be outdated by the next attempt), the target is reported as unreachable, its address is
+//! resolved again, and the next attempt waits with exponential backoff.
 //!
 //! Tests: `tests/loopback`.
+//!
+//! [`is_bulk`]: raftstore::store::is_bulk
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
+use futures::{Stream, StreamExt};
 use proto::flotillapb::RaftBatch;
 use proto::flotillapb::transport_client::TransportClient;
 use proto::ids::StoreId;
 use proto::raft_serverpb::RaftMessage;
+use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::SendError;
@@ -41,6 +47,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// A connection is closed if a keepalive ping is not answered within this time.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The same where the ping may wait behind megabytes.
+const BULK_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Failures are logged as a warning once they have lasted this long.
+const WARN_AFTER: Duration = Duration::from_secs(3);
 
 /// The wait after the first failure; it doubles with each further one.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
@@ -51,62 +61,101 @@ const BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// lease, or the target replaces this store's leaders.
 const STABLE_AFTER: Duration = BACKOFF_MAX;
 
-/// The connection to one target store.
+/// The messages that wait for the two connections to a store.
+pub(crate) struct Mailboxes {
+    pub(crate) control: Arc<Mailbox<RaftMessage>>,
+    pub(crate) bulk: Arc<Mailbox<RaftMessage>>,
+}
+
+/// The connections to one target store.
 pub(crate) struct Link {
     to: StoreId,
     shared: Arc<Shared>,
-    mailbox: Arc<Mailbox<RaftMessage>>,
+    mailboxes: Arc<Mailboxes>,
 }
 
 impl Link {
-    /// Starts the task of a link and returns its mailbox, which holds `bytes_max`.
-    pub(crate) fn open(
-        to: StoreId,
-        bytes_max: usize,
-        shared: &Arc<Shared>,
-    ) -> Arc<Mailbox<RaftMessage>> {
-        let mailbox = Arc::new(Mailbox::new(MailboxLimits {
-            items_max: QUEUED_MESSAGES_MAX,
-            bytes_max,
-            batch_bytes_max: BATCH_BYTES_MAX,
-        }));
-        let link = Link { to, shared: shared.clone(), mailbox: mailbox.clone() };
+    /// Starts the task of a link and returns its mailboxes, each of which holds `bytes_max`.
+    pub(crate) fn open(to: StoreId, bytes_max: usize, shared: &Arc<Shared>) -> Arc<Mailboxes> {
+        let mailbox = || {
+            Arc::new(Mailbox::new(MailboxLimits {
+                items_max: QUEUED_MESSAGES_MAX,
+                bytes_max,
+                batch_bytes_max: BATCH_BYTES_MAX,
+            }))
+        };
+        let mailboxes = Arc::new(Mailboxes { control: mailbox(), bulk: mailbox() });
+        let link = Link { to, shared: shared.clone(), mailboxes: mailboxes.clone() };
         shared.runtime.spawn(link.run());
-        mailbox
+        mailboxes
     }
 
     async fn run(self) {
-        let mut backoff = BACKOFF_MIN;
+        let Mailboxes { control, bulk } = &*self.mailboxes;
+        let (mut backoff, mut warn_at) = (BACKOFF_MIN, Some(Instant::now() + WARN_AFTER));
         loop {
-            self.mailbox.wait().await;
-            if self.mailbox.is_closed() {
+            tokio::select! {
+                biased;
+                () = control.wait() => {}
+                () = bulk.wait() => {}
+            }
+            if control.is_closed() {
                 return;
             }
-            let started = tokio::time::Instant::now();
-            let ended = self.send_until_closed().await;
-            if self.mailbox.is_closed() {
+            let mut connected_at = None;
+            let Err(error) = self.send_until_closed(&mut connected_at).await else { return };
+            if control.is_closed() {
                 return;
             }
-            if started.elapsed() >= STABLE_AFTER {
-                backoff = BACKOFF_MIN;
+            if connected_at.is_some_and(|at| at.elapsed() >= STABLE_AFTER) {
+                (backoff, warn_at) = (BACKOFF_MIN, Some(Instant::now() + WARN_AFTER));
             }
-            self.handle_failure(&ended, backoff);
+            if warn_at.take_if(|at| *at <= Instant::now()).is_some() {
+                slog::warn!(self.shared.log, "a store cannot be reached";
+                    "to_store" => self.to.get(), "reason" => %error);
+            }
+            self.handle_failure(&error, backoff);
             tokio::time::sleep(backoff).await;
             backoff = (backoff * 2).min(BACKOFF_MAX);
         }
     }
 
-    /// Connects and sends until the stream ends; returns the reason.
-    async fn send_until_closed(&self) -> SendError {
-        let channel = match connect(&self.shared, self.to).await {
-            Ok(channel) => channel,
-            Err(error) => return error,
-        };
+    /// Connects and sends until the mailboxes are closed, or a stream fails.
+    async fn send_until_closed(&self, connected_at: &mut Option<Instant>) -> Result<(), SendError> {
+        let address = find_address(&self.shared, self.to).await?;
+        let (control, bulk) = tokio::try_join!(
+            connect_at(&self.shared, &address, KEEPALIVE_TIMEOUT),
+            connect_at(&self.shared, &address, BULK_KEEPALIVE_TIMEOUT),
+        )?;
+        *connected_at = Some(Instant::now());
         slog::info!(self.shared.log, "connected to store"; "to_store" => self.to.get());
+        let streams = tokio::try_join!(
+            self.stream(control, &self.mailboxes.control),
+            self.stream(bulk, &self.mailboxes.bulk),
+        );
+        streams.map(drop)
+    }
+
+    async fn stream(
+        &self,
+        channel: Channel,
+        mailbox: &Arc<Mailbox<RaftMessage>>,
+    ) -> Result<(), SendError> {
+        match TransportClient::new(channel).raft(self.batches(mailbox)).await {
+            Ok(_) if mailbox.is_closed() => Ok(()),
+            Ok(_) => Err(SendError::Ended),
+            Err(status) => Err(SendError::Refused(Box::new(status))),
+        }
+    }
+
+    fn batches(
+        &self,
+        mailbox: &Arc<Mailbox<RaftMessage>>,
+    ) -> impl Stream<Item = RaftBatch> + Send + use<> {
         let (identity, to) = (self.shared.identity, self.to.get());
         let shared = self.shared.clone();
-        let mut incarnations = shared.incarnations.get().map(|check| check.own());
-        let batches = self.mailbox.batches().map(move |messages| {
+        let mut check = shared.incarnations.get().cloned();
+        mailbox.batches().map(move |messages| {
             add(&shared.counters.messages_sent, messages.len());
             add(&shared.counters.batches_sent, 1);
             RaftBatch {
@@ -114,18 +163,18 @@ impl Link {
                 from_store_id: identity.store_id.get(),
                 to_store_id: to,
                 messages,
-                incarnations: incarnations.take(),
+                incarnations: check.take().map(|check| check.own()),
             }
-        });
-        match TransportClient::new(channel).raft(batches).await {
-            Ok(_) => SendError::Ended,
-            Err(status) => SendError::Refused(Box::new(status)),
-        }
+        })
     }
 
     fn handle_failure(&self, error: &SendError, backoff: Duration) {
         add(&self.shared.counters.connections_failed, 1);
-        add(&self.shared.counters.messages_dropped, self.mailbox.clear());
+        for mailbox in [&self.mailboxes.control, &self.mailboxes.bulk] {
+            // Ends the other stream, which would go on taking messages.
+            drop(mailbox.batches());
+            add(&self.shared.counters.messages_dropped, mailbox.clear());
+        }
         self.shared.addresses.refresh(self.to);
         slog::debug!(self.shared.log, "connection to store failed";
             "to_store" => self.to.get(), "reason" => %error,
@@ -134,26 +183,38 @@ impl Link {
     }
 }
 
-/// Opens a connection to a store.
+/// Opens a connection to a store, for a snapshot.
 pub(crate) async fn connect(shared: &Shared, to: StoreId) -> Result<Channel, SendError> {
-    let address = tokio::time::timeout(CONNECT_TIMEOUT, shared.addresses.find(to))
+    connect_at(shared, &find_address(shared, to).await?, KEEPALIVE_TIMEOUT).await
+}
+
+async fn find_address(shared: &Shared, to: StoreId) -> Result<String, SendError> {
+    tokio::time::timeout(CONNECT_TIMEOUT, shared.addresses.find(to))
         .await
         .map_err(|_| SendError::NoAddress("timed out".to_owned()))?
-        .map_err(|error| SendError::NoAddress(error.to_string()))?;
+        .map_err(|error| SendError::NoAddress(error.to_string()))
+}
+
+async fn connect_at(
+    shared: &Shared,
+    address: &str,
+    keepalive_timeout: Duration,
+) -> Result<Channel, SendError> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|error| SendError::NoAddress(format!("{address}: {error}")))?
         .connect_timeout(CONNECT_TIMEOUT)
         .tcp_nodelay(true)
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+        .keep_alive_timeout(keepalive_timeout)
         .initial_stream_window_size(LINK_WINDOW_BYTES)
         .initial_connection_window_size(LINK_WINDOW_BYTES);
-    let connected = tokio::time::timeout(CONNECT_TIMEOUT, shared.security.connect(&endpoint)).await;
-    match connected {
-        Ok(Ok(channel)) => Ok(channel),
-        Ok(Err(error)) => Err(SendError::Unreachable { address, reason: error_chain(&error) }),
-        Err(_) => Err(SendError::Unreachable { address, reason: "timed out".to_owned() }),
-    }
+    let reason =
+        match tokio::time::timeout(CONNECT_TIMEOUT, shared.security.connect(&endpoint)).await {
+            Ok(Ok(channel)) => return Ok(channel),
+            Ok(Err(error)) => error_chain(&error),
+            Err(_) => "timed out".to_owned(),
+        };
+    Err(SendError::Unreachable { address: address.to_owned(), reason })
 }
 
 fn error_chain(error: &dyn std::error::Error) -> String {

@@ -104,9 +104,9 @@ impl Receiver {
 
     async fn check_incarnations(&self, from: u64, theirs: Incarnations) -> Result<(), Status> {
         let Some(check) = self.incarnations.clone() else { return Ok(()) };
-        match tokio::task::spawn_blocking(move || check.admits(from.into(), &theirs)).await {
-            Ok(true) => Ok(()),
-            Ok(false) => self.refuse(format!("store {from} runs on an older copy of its data")),
+        match tokio::task::spawn_blocking(move || check.refusal(from.into(), &theirs)).await {
+            Ok(None) => Ok(()),
+            Ok(Some(refusal)) => self.refuse(refusal),
             Err(_) => Err(Status::unavailable("the store is shutting down")),
         }
     }

@@ -9,15 +9,16 @@ use proto::ids::StoreId;
 use proto::raft_serverpb::{Brief, RaftMessage};
 use queue::Wakeup;
 use raftstore::msg::SnapshotSend;
+use raftstore::store::is_bulk;
 use raftstore::worker::SnapshotDone;
 use security::Security;
 use tokio::runtime::Handle;
 
 use crate::counters::{Counters, add};
-use crate::link::Link;
+use crate::link::{Link, Mailboxes};
 use crate::resolve::AddressCache;
 use crate::shared::{IncarnationCheck, Shared};
-use crate::{Identity, Mailbox, OnUnreachable, RateLimiter, Resolve, snapshot_send};
+use crate::{Identity, OnUnreachable, RateLimiter, Resolve, snapshot_send};
 
 /// Default maximum of the bytes queued for one store.
 const QUEUED_BYTES_MAX: usize = 32 << 20;
@@ -42,7 +43,7 @@ pub struct TransportOptions {
 #[derive(Clone)]
 pub struct Transport {
     shared: Arc<Shared>,
-    links: Arc<RwLock<BTreeMap<StoreId, Arc<Mailbox<RaftMessage>>>>>,
+    links: Arc<RwLock<BTreeMap<StoreId, Arc<Mailboxes>>>>,
     queued_bytes_max: usize,
 }
 
@@ -101,12 +102,13 @@ impl Transport {
 
     /// Closes every link after its queued messages are sent; later messages are dropped.
     pub fn close(&self) {
-        for mailbox in self.links.read().values() {
-            mailbox.close();
+        for mailboxes in self.links.read().values() {
+            mailboxes.control.close();
+            mailboxes.bulk.close();
         }
     }
 
-    fn link(&self, to: StoreId) -> Arc<Mailbox<RaftMessage>> {
+    fn link(&self, to: StoreId) -> Arc<Mailboxes> {
         if let Some(mailbox) = self.links.read().get(&to) {
             return mailbox.clone();
         }
@@ -122,24 +124,26 @@ impl raftstore::worker::Transport for Transport {
     /// Queues messages for their target stores, without blocking. If a queue is full, messages are
     /// dropped and counted.
     fn send(&self, messages: Vec<RaftMessage>) {
-        let mut by_store: Vec<(StoreId, Vec<_>, Wakeup)> = Vec::new();
+        let mut by_mailbox: Vec<((StoreId, bool), Vec<_>, Wakeup)> = Vec::new();
         for message in messages {
             let to = StoreId::from(message.to_peer.map_or(0, |peer| peer.store_id));
-            let bytes = estimated_bytes(&message);
-            match by_store.iter_mut().find(|(store, ..)| *store == to) {
+            let (key, bytes) = ((to, is_bulk(&message)), estimated_bytes(&message));
+            match by_mailbox.iter_mut().find(|(other, ..)| *other == key) {
                 Some((_, queue, _)) => queue.push((message, bytes)),
-                None => by_store.push((to, vec![(message, bytes)], Wakeup::default())),
+                None => by_mailbox.push((key, vec![(message, bytes)], Wakeup::default())),
             }
         }
-        for (to, messages, wakeup) in &mut by_store {
+        for ((to, is_bulk), messages, wakeup) in &mut by_mailbox {
             let mut dropped = messages.len();
             if !to.is_none() && *to != self.shared.identity.store_id {
-                (dropped, *wakeup) = self.link(*to).push_all_without_waking(messages.drain(..));
+                let link = self.link(*to);
+                let mailbox = if *is_bulk { &link.bulk } else { &link.control };
+                (dropped, *wakeup) = mailbox.push_all_without_waking(messages.drain(..));
             }
             add(&self.shared.counters.messages_dropped, dropped);
         }
         // The links share a thread. Woken earlier, it may sleep again before the next is filled.
-        by_store.into_iter().for_each(|(.., wakeup)| wakeup.wake());
+        by_mailbox.into_iter().for_each(|(.., wakeup)| wakeup.wake());
     }
 
     fn send_snapshot(&self, snapshot: SnapshotSend, done: SnapshotDone) {

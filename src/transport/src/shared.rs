@@ -21,13 +21,14 @@ pub struct Identity {
     pub store_id: StoreId,
 }
 
-/// Keeps out stores that were started from an older copy of their data.
+/// Keeps out senders that have the right ids but other data: a store that was started from an older
+/// copy, or a scheduler of an earlier cluster with the same names.
 pub trait IncarnationCheck: Send + Sync + 'static {
     /// What this store sends when it opens a Raft stream.
     fn own(&self) -> Incarnations;
 
-    /// Whether the stream of another store is accepted. May block.
-    fn admits(&self, store: StoreId, theirs: &Incarnations) -> bool;
+    /// Why the stream of another store is refused, if it is. May block.
+    fn refusal(&self, store: StoreId, theirs: &Incarnations) -> Option<String>;
 }
 
 /// Called when messages to a store could not be delivered.

@@ -29,11 +29,13 @@
 //! - `call`, `request`, `workload`, `record`: the raw clients
 //! - `txn/`: the transactional clients; `scheduler/`: the scheduler nodes
 //! - `model/`: the expected state of every region
-//! - `run`, `report`: a run from its seed to its result; `progress`: service during a fault
+//! - `run`, `report`: a run from its seed to its result
+//! - `availability`, `progress`: service during a partial failure, and under overload
 //! - `scenarios/`: short runs that construct rare situations
 //! - `tinykv`: harness of the stage tests
 //! - `planted`: deliberately injected bugs
 
+pub mod availability;
 pub mod call;
 pub mod clock;
 pub mod cluster;

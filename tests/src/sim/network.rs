@@ -59,6 +59,10 @@ pub struct Network {
     stores: usize,
     links: Vec<Link>,
     config: NetworkConfig,
+    /// What messages with log entries wait for bandwidth, on all links.
+    pub bulk_delay: Nanos,
+    /// The process whose messages with log entries are lost.
+    pub loses_bulk_of: Option<usize>,
     /// Links from and to this process and later ones have no faults.
     reliable_from: usize,
     rng: Rng,
@@ -69,7 +73,17 @@ impl Network {
     pub fn new(stores: usize, config: NetworkConfig, rng: Rng) -> Network {
         let links = vec![Link::default(); stores * stores];
         let reliable_from = usize::MAX;
-        Network { stores, links, config, reliable_from, rng, counts: NetworkCounts::default() }
+        let (bulk_delay, counts) = (Nanos::ZERO, NetworkCounts::default());
+        Network {
+            stores,
+            links,
+            config,
+            bulk_delay,
+            loses_bulk_of: None,
+            reliable_from,
+            rng,
+            counts,
+        }
     }
 
     pub fn set_config(&mut self, config: NetworkConfig) {
@@ -116,7 +130,8 @@ impl Network {
             link.cuts = 0;
             link.clogged_until = Nanos::ZERO;
         }
-        self.config = NetworkConfig::HEALTHY;
+        self.loses_bulk_of = None;
+        (self.config, self.bulk_delay) = (NetworkConfig::HEALTHY, Nanos::ZERO);
     }
 
     pub fn is_cut(&self, from: usize, to: usize) -> bool {

@@ -105,6 +105,10 @@ pub struct Process {
     pub stalled: Vec<(Option<u64>, StoreEvent)>,
     /// Whether syncs are very slow.
     pub slow_disk: bool,
+    /// What every sync takes longer.
+    pub sync_delay: Nanos,
+    /// Whether the threads that serve clients hang, so that their requests get no reply.
+    pub is_blocked: bool,
     /// Whether no sync completes.
     pub disk_hangs: bool,
     /// Whether nothing is applied.
@@ -142,6 +146,8 @@ impl Process {
             state_since: Nanos::ZERO,
             stalled: Vec::new(),
             slow_disk: false,
+            sync_delay: Nanos::ZERO,
+            is_blocked: false,
             disk_hangs: false,
             apply_hangs: false,
             slow_apply: false,

@@ -57,7 +57,7 @@ impl Run {
     }
 
     /// Waits until all stores have caught up after the last fault. Returns one that leads.
-    fn leader_without_lag(&mut self, election: Nanos) -> Result<Option<usize>, Failure> {
+    pub(super) fn leader_without_lag(&mut self, election: Nanos) -> Result<Option<usize>, Failure> {
         let stores = 0..self.cluster.config().stores;
         let entries = |run: &Run, store| run.last_indexes(store).iter().sum::<u64>();
         for _ in 0..CATCH_UP_ELECTIONS_MAX {
@@ -127,7 +127,7 @@ impl Run {
     }
 
     /// The regions that have a leader, each with its store and term.
-    fn regions_led(&self) -> Vec<(u64, (usize, u64))> {
+    pub(super) fn regions_led(&self) -> Vec<(u64, (usize, u64))> {
         let led = |region: u64| {
             let leader = self.cluster.leader_of(region)?;
             let status = self.cluster.status(leader, region)?;

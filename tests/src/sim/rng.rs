@@ -27,6 +27,7 @@ pub enum Stream {
     Transactions = 10,
     Overload = 11,
     LostSchedulers = 35,
+    Availability = 36,
 }
 
 impl Rng {

@@ -243,6 +243,10 @@ impl Run {
             self.check_progress(election)?;
             self.wait_for_service(election)?;
         }
+        if self.cluster.config().profile == Profile::Availability {
+            self.check_availability()?;
+            self.wait_for_service(election)?;
+        }
         if self.cluster.config().profile == Profile::LostSchedulers {
             self.lose_schedulers(election)?;
             self.wait_for_service(election)?;

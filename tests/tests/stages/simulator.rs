@@ -55,3 +55,11 @@ fn some_seeds_pass() {
         assert_eq!(report.failure, None, "{report}");
     }
 }
+
+#[test]
+fn regions_serve_during_partial_failures() {
+    let seeds = (0..).filter(|seed| SimConfig::draw(*seed).profile == Profile::Availability);
+    for report in seeds.take(12).map(run) {
+        assert_eq!(report.failure, None, "{report}");
+    }
+}

@@ -88,6 +88,7 @@ impl Scheduler {
     /// Learns the members and their leader from the first member that responds.
     pub async fn members(&self, timeout: Duration) -> Result<GetMembersResponse, CallError> {
         let is_final = |error: &CallError| matches!(error, CallError::Refused(_));
+        security::await_any_name(&self.addresses()).await;
         let members = self.try_each(timeout, is_final, &get_members).await?;
         self.endpoints.lock().learn(&members);
         Ok(members)

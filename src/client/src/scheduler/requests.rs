@@ -225,6 +225,7 @@ pub(crate) async fn unreachable_reason(urls: &[String], security: &Security) -> 
     };
     for url in urls {
         let member = Connection::new(url, security, |endpoint| endpoint);
+        security::await_any_name(std::slice::from_ref(&member.address)).await;
         reason = member.call(0, REQUEST_TIMEOUT, rpc).await.err()?.to_string();
     }
     Some(reason)

@@ -134,6 +134,7 @@ pub(crate) fn split(mut table: Table) -> Result<Parts, String> {
 
 /// Runs the scheduler until a signal stops it.
 pub(crate) async fn run(options: Options) -> Result<(), Failure> {
+    shutdown::ignore_hangup()?;
     let Parts { process, logging, config } = options.settings.resolve()?.parse(split)?;
     let (logger, _guard) = logging::start(&logging);
     let listener = TcpListener::bind(&process.addr).await;

@@ -19,6 +19,12 @@ pub(crate) async fn requested(with_parent: bool) -> Result<&'static str, Failure
     }
 }
 
+/// From now on SIGHUP has no effect: tokio never restores the default. Operators send it to make a
+/// server read its files again, which ours do by themselves.
+pub(crate) fn ignore_hangup() -> Result<(), Failure> {
+    signal(SignalKind::hangup()).map(drop).map_err(Failure::io("SIGHUP"))
+}
+
 /// Waits for the end of stdin. The parent process holds the write end, so it is closed when the
 /// parent has ended.
 pub(crate) async fn parent_ended(with_parent: bool) {

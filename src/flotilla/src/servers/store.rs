@@ -158,7 +158,7 @@ impl SettingsTable for Store {
             name: "expiry_round_ms",
             default: "10000",
             description: "Milliseconds between searches for expired raw values (--ttl), which are \
-                          then deleted",
+                          then deleted; less while many expire",
         },
         Setting {
             name: "gc_round_ms",
@@ -228,6 +228,7 @@ pub(crate) fn split(mut table: Table, standalone: bool) -> Result<Parts, String>
 
 /// Runs the store until a signal stops it.
 pub(crate) async fn run(options: Options) -> Result<(), Failure> {
+    shutdown::ignore_hangup()?;
     let given = options.settings.resolve()?;
     let Parts { logging, config } = given.parse(|table| split(table, options.standalone))?;
     let config = server::Config { preferred_id: options.preferred_id, ..config };

@@ -13,6 +13,7 @@
 mod complete;
 mod help;
 mod input;
+mod prompt;
 
 use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write};
@@ -130,8 +131,8 @@ enum Next {
 struct Shell<'a> {
     runtime: &'a Runtime,
     context: Context,
-    /// The prompt without an open transaction.
-    cluster_prompt: String,
+    /// For the prompt without an open transaction; a script has none.
+    cluster_prompt: Option<prompt::ClusterPrompt>,
     timing: bool,
     /// Stdin is not a terminal.
     is_script: bool,
@@ -163,7 +164,7 @@ pub(crate) fn run(runtime: &Runtime, mut context: Context) -> Result<(), Failure
         txn_timeout: context.options.timeout,
         grammar,
         context,
-        cluster_prompt: String::new(),
+        cluster_prompt: None,
         timing: false,
         is_script,
         input,
@@ -198,7 +199,7 @@ impl Shell<'_> {
     fn run_lines(&mut self) -> Result<(), Failure> {
         let report = |failure: &Failure| note(&format!("error: {failure}"));
         let mut last = Ok(());
-        while let Some(line) = self.input.next_line(&self.prompt()).inspect_err(report)? {
+        while let Some(line) = self.next_line().inspect_err(report)? {
             // A comment at the end of a script leaves its exit code as it is.
             if line.trim_start().starts_with('#') {
                 continue;
@@ -227,38 +228,34 @@ impl Shell<'_> {
     /// Connects, and prints the cluster id. The shell also starts if this fails, except for a
     /// script that is interrupted.
     fn connect(&mut self) -> Result<(), Failure> {
-        let status = self.runtime.block_on(async {
+        let client = self.runtime.block_on(async {
             tokio::select! {
-                status = async { Ok(self.context.client().await?.status().await?) } => status,
+                client = self.context.client() => client,
                 _ = self.ctrl_c.recv() => Err(Failure::Interrupted),
             }
         });
-        self.cluster_prompt = match status {
+        match &client {
             Err(Failure::Interrupted) if self.is_script => return Err(Failure::Interrupted),
-            Ok(status) => {
+            Ok(client) => {
                 // Also the default address must not give way to a later playground.
                 if self.context.options.endpoints.is_empty() {
                     self.context.options.endpoints = endpoints::discover(&[]);
                 }
-                let up = status.stores.iter().filter(|store| store.is_up()).count();
-                note(&format!(
-                    "connected to cluster {}; `help` lists the commands",
-                    status.cluster_id
-                ));
-                let state = if status.problems().is_empty() { "ok" } else { "unhealthy" };
-                format!("({up} stores {state})> ")
+                let id = client.cluster_id();
+                note(&format!("connected to cluster {id}; `help` lists the commands"));
             }
-            Err(failure) => {
-                note(&format!("{failure}\nEach command will try to connect again."));
-                "(not connected)> ".to_owned()
-            }
-        };
+            Err(failure) => note(&format!("{failure}\nEach command will try to connect again.")),
+        }
+        self.cluster_prompt =
+            (!self.is_script).then(|| prompt::ClusterPrompt::start(client.is_ok()));
         Ok(())
     }
 
-    fn prompt(&self) -> String {
-        let state = self.context.txn.as_ref().map(OpenTxn::prompt);
-        format!("flotilla{}", state.as_ref().unwrap_or(&self.cluster_prompt))
+    fn next_line(&mut self) -> Result<Option<String>, Failure> {
+        let Context { txn, options, .. } = &self.context;
+        let of_cluster = || Some(self.cluster_prompt.as_mut()?.text(options));
+        let state = txn.as_ref().map(OpenTxn::prompt).or_else(of_cluster);
+        self.input.next_line(&format!("flotilla{}", state.unwrap_or_default()))
     }
 
     /// Whether a transaction is open that has not failed.
@@ -324,6 +321,7 @@ impl Shell<'_> {
         if line.global.literal {
             line = self.parse(words, true)?.unwrap_or(line);
         }
+        words.warn_of_comment();
         let write = line.write_identity();
         let outcome = self.command(line, words.unchanged());
         self.record_write(write, outcome.as_ref().err());

@@ -83,7 +83,8 @@ async fn compact(
     let mut client = CompactionClient::new(channel);
     let (mut before, mut total_bytes, mut shown) = (None, 0, 0);
     loop {
-        let part = tokio::time::timeout(PART_TIMEOUT, client.compact(request.clone())).await;
+        let addressed = server::addressed(request.clone(), request.cluster_id, store.id);
+        let part = tokio::time::timeout(PART_TIMEOUT, client.compact(addressed)).await;
         let part = part.map_err(|_| Status::deadline_exceeded("no answer in time"))??.into_inner();
         let before = *before.get_or_insert(part.disk_bytes_before);
         total_bytes = part.remaining_bytes.max(total_bytes);

@@ -1,4 +1,4 @@
-//! `store ls|status|drain|remove|replace|label`: lists and changes the stores of the cluster.
+//! `store ls|status|safe-to-stop|drain|remove|replace|label`: lists and changes stores.
 
 use proto::flotillapb::change_store_request as change;
 use proto::flotillapb::change_store_request::Change;
@@ -6,7 +6,7 @@ use proto::flotillapb::{ChangeStoreRequest, ListStoresRequest, StoreLife, StoreV
 use proto::metapb::StoreLabel;
 use serde_json::{Value, json};
 
-use super::{format, wait};
+use super::{format, safe_to_stop, wait};
 use crate::admin::{Admin, Operations};
 use crate::context::Context;
 use crate::failure::Failure;
@@ -25,6 +25,8 @@ pub(crate) enum Verb {
         /// Store id
         store: u64,
     },
+    /// Tell whether all regions would go on serving without a store; exit code 7 if not
+    SafeToStop(safe_to_stop::Args),
     /// Move all regions from a store to others; the store continues to serve requests meanwhile
     Drain {
         /// Store id
@@ -90,6 +92,7 @@ pub(crate) async fn run(context: &mut Context, verb: Verb) -> Result<(), Failure
             let view = store_by_id(&admin, store).await?;
             print(context, &view)
         }
+        Verb::SafeToStop(args) => safe_to_stop::run(context, args).await,
         Verb::Drain { store, cancel: true, .. } => {
             change(context, store, Change::Drain(change::Drain { cancel: true })).await
         }

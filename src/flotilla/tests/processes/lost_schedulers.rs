@@ -263,7 +263,7 @@ async fn a_store_that_calls_another_cluster_is_a_problem_only_in_its_own() {
     let mut store = ServerProcess::new("store-1", cluster.dir.path(), &args);
     store.start();
     run(&cluster, "config set store_disconnect_ms=500", 0);
-    wait_for_status(&cluster, 7, "has not reached the scheduler");
+    wait_for_status(&cluster, 7, "does not reach the scheduler");
     // Both clusters have the same ids, so the instruction would fit either store.
     wait_for_status(&other, 0, "\"healthy\":true");
     let before = report_of(&store).await.id_max;

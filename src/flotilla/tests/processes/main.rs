@@ -27,6 +27,7 @@ mod refusals;
 mod repair;
 mod scheduler_members;
 mod schedulers;
+mod serving;
 mod status_page;
 mod storm;
 mod terminal;

@@ -26,6 +26,12 @@ impl<S: Storage> Raft<S> {
                 self.commit_if_matches(response.commit, response.commit_term);
                 Ok(())
             }
+            (Role::PreCandidate, MessageBody::RequestVoteResponse(response)) => {
+                if self.awaits_votes && !response.reject {
+                    self.resume_election(from);
+                }
+                Ok(())
+            }
             (Role::PreCandidate, MessageBody::RequestPreVoteResponse(response)) => {
                 // A grant carries the term of its request, so grants of earlier rounds are ignored.
                 if response.reject || term == self.term.next() {

@@ -97,6 +97,20 @@ impl<S: Storage> Raft<S> {
         }
     }
 
+    /// A vote of the current term has arrived after the election timeout: the election goes on.
+    /// Otherwise nobody would be elected while a vote takes longer to persist than that timeout.
+    /// Voters repeat their votes without another write.
+    pub(crate) fn resume_election(&mut self, voter: NodeId) {
+        assert_eq!(self.vote, Some(self.id), "a candidate has voted for itself");
+        self.become_follower(self.term, None);
+        self.role = Role::Candidate;
+        self.tracker.record_vote(self.id, true);
+        self.count_vote(voter, true);
+        if self.role == Role::Candidate {
+            self.send_vote_requests(self.term, false);
+        }
+    }
+
     fn send_vote_requests(&mut self, term: Term, transfer: bool) {
         let (commit, commit_term) = self.commit_position();
         let request = VoteRequest {

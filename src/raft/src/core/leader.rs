@@ -55,7 +55,7 @@ impl<S: Storage> Raft<S> {
         if self.role != Role::Leader {
             return Err(Error::NotLeader { leader: self.leader });
         }
-        if let Some(transferee) = self.transferee
+        if let Some(transferee) = self.transferee()
             && !planted(Bug::TransferDoesNotBlockProposals)
         {
             return Err(Error::TransferInProgress { transferee });
@@ -166,7 +166,7 @@ impl<S: Storage> Raft<S> {
         if advanced {
             self.advance_commit();
         }
-        if self.transferee == Some(from) && matched == last_index {
+        if self.transferee() == Some(from) && matched == last_index {
             self.send_timeout_now(from);
         }
     }

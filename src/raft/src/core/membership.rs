@@ -91,7 +91,7 @@ impl<S: Storage> Raft<S> {
         self.advance_commit();
         self.confirm_reads();
         self.replicate_due = true;
-        if self.transferee.is_some_and(|id| !self.tracker.is_voter(id)) {
+        if self.transferee().is_some_and(|id| !self.tracker.is_voter(id)) {
             self.abort_transfer();
         }
     }
@@ -102,7 +102,7 @@ impl<S: Storage> Raft<S> {
             && self.tracker.membership().auto_leave
             && self.pending_conf_index <= self.log.applied
             && self.is_term_committed()
-            && self.transferee.is_none();
+            && self.transferee().is_none();
         if due {
             self.pending_conf_index =
                 self.append_own(EntryKind::ConfChangeV2, Bytes::new(), Bytes::new());

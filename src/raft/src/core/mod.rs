@@ -22,6 +22,7 @@ pub use raw_node::RawNode;
 
 use bytes::Bytes;
 
+use self::transfer::Transfer;
 use crate::conf_change::Membership;
 use crate::core::acknowledgements::Acknowledgements;
 use crate::core::pending_writes::PendingWrites;
@@ -59,10 +60,8 @@ pub(crate) struct Raft<S> {
     pub(crate) term_start: LogIndex,
     /// Leader: no membership change is pending once this index is applied.
     pub(crate) pending_conf_index: LogIndex,
-    /// Leader: target of the leader transfer in progress.
-    pub(crate) transferee: Option<NodeId>,
-    /// Ticks since the transfer began. A timer of its own, so that it delays no quorum check.
-    pub(crate) transfer_elapsed_ticks: u32,
+    /// Leader: the leader transfer in progress.
+    pub(crate) transfer: Transfer,
     /// Leader: it has sent `TimeoutNow` in this term, so its lease is not valid any more.
     pub(crate) lease_void: bool,
     /// Leader: payload bytes proposed in this term and not yet given to the driver to apply.
@@ -75,6 +74,8 @@ pub(crate) struct Raft<S> {
     pub(crate) requested_snapshot: LogIndex,
     /// Follower: the entries acknowledged in this term.
     pub(crate) acknowledgements: Acknowledgements,
+    /// Pre-candidate: its election in the current term has timed out undecided, in this process.
+    pub(crate) awaits_votes: bool,
     /// Set by [`RawNode::allow_campaign`].
     pub(crate) may_campaign: bool,
 
@@ -112,8 +113,7 @@ impl<S: Storage> Raft<S> {
             leader_lease_ticks: 0,
             term_start: LogIndex(0),
             pending_conf_index: LogIndex(0),
-            transferee: None,
-            transfer_elapsed_ticks: 0,
+            transfer: Transfer::None,
             lease_void: false,
             uncommitted_bytes: 0,
             replicate_due: false,
@@ -121,6 +121,7 @@ impl<S: Storage> Raft<S> {
             forwarded: ForwardedReads::new(nonce),
             requested_snapshot: LogIndex(0),
             acknowledgements: Acknowledgements::default(),
+            awaits_votes: false,
             may_campaign: true,
             read_states: Vec::new(),
             dropped_reads: Vec::new(),
@@ -258,8 +259,9 @@ impl<S: Storage> Raft<S> {
         self.tracker.clear_votes();
         self.term_start = LogIndex(0);
         self.pending_conf_index = LogIndex(0);
-        self.transferee = None;
+        self.transfer = Transfer::None;
         self.lease_void = false;
+        self.awaits_votes = false;
         self.uncommitted_bytes = 0;
         self.replicate_due = false;
         self.acknowledgements.restart();
@@ -275,8 +277,10 @@ impl<S: Storage> Raft<S> {
 
     pub(crate) fn become_pre_candidate(&mut self) {
         assert_ne!(self.role, Role::Leader);
+        let awaits_votes = self.role == Role::Candidate || self.awaits_votes;
         self.reset(self.term);
         self.role = Role::PreCandidate;
+        self.awaits_votes = awaits_votes;
     }
 
     pub(crate) fn become_candidate(&mut self) {

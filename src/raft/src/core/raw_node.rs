@@ -154,6 +154,15 @@ impl<S: Storage> RawNode<S> {
         self.raft.forget_leader(wait_ticks);
     }
 
+    /// Makes a leader a follower, which campaigns only after the others have had their turn.
+    pub fn resign(&mut self) {
+        let raft = &mut self.raft;
+        if raft.role == Role::Leader {
+            raft.become_follower(raft.term, None);
+            raft.election_timeout_ticks = raft.config.election_timeout_ticks.saturating_mul(4);
+        }
+    }
+
     /// Sends heartbeats now, if this node is the leader and did not send them with the last tick.
     /// The next ones follow after a heartbeat interval.
     pub fn ping_if_idle(&mut self) {
@@ -372,7 +381,7 @@ impl<S: Storage> RawNode<S> {
             last_index: raft.log.last_index(),
             last_term: raft.log.last_term(),
             conf_state: raft.tracker.membership().conf_state(),
-            transferee: raft.transferee,
+            transferee: raft.transferee(),
             lease_void: raft.lease_void,
             election_elapsed_ticks: raft.election_elapsed_ticks,
             election_timeout_ticks: raft.election_timeout_ticks,

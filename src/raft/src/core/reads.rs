@@ -172,7 +172,7 @@ impl<S: Storage> Raft<S> {
     fn holds_lease(&self) -> bool {
         self.config.read_only == ReadOnlyOption::LeaseBased
             && !self.lease_void
-            && self.transferee.is_none()
+            && self.transferee().is_none()
             && self.reads.tick < self.reads.lease_end_tick
     }
 

@@ -2,6 +2,7 @@
 //!
 //! A tick allocates nothing unless a timeout expires.
 
+use super::transfer::Transfer;
 use crate::core::Raft;
 use crate::core::election::CampaignReason;
 use crate::planted::{Bug, planted};
@@ -41,9 +42,9 @@ impl<S: Storage> Raft<S> {
                 return;
             }
         }
-        if self.transferee.is_some() {
-            self.transfer_elapsed_ticks += 1;
-            if self.transfer_elapsed_ticks >= self.config.election_timeout_ticks {
+        if let Transfer::Running { elapsed_ticks, .. } = &mut self.transfer {
+            *elapsed_ticks += 1;
+            if *elapsed_ticks >= self.config.election_timeout_ticks {
                 self.abort_transfer();
             }
         }

@@ -8,7 +8,21 @@
 use crate::core::Raft;
 use crate::{MessageBody, NodeId, Role, Storage, Term};
 
+/// A transfer has a timer of its own, so that it delays no quorum check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Transfer {
+    None,
+    Running { to: NodeId, elapsed_ticks: u32 },
+}
+
 impl<S: Storage> Raft<S> {
+    pub(crate) fn transferee(&self) -> Option<NodeId> {
+        match self.transfer {
+            Transfer::None => None,
+            Transfer::Running { to, .. } => Some(to),
+        }
+    }
+
     /// Transfers leadership to `to`; a follower forwards the request to the leader.
     pub(crate) fn transfer_leader(&mut self, to: NodeId) {
         match self.role {
@@ -27,15 +41,15 @@ impl<S: Storage> Raft<S> {
 
     pub(crate) fn start_transfer(&mut self, to: NodeId) {
         // A learner, or a voter that is being removed, cannot win an election.
-        if !self.tracker.membership().voters.incoming.contains(to) || self.transferee == Some(to) {
+        if !self.tracker.membership().voters.incoming.contains(to) || self.transferee() == Some(to)
+        {
             return;
         }
         self.abort_transfer();
         if to == self.id {
             return;
         }
-        self.transfer_elapsed_ticks = 0;
-        self.transferee = Some(to);
+        self.transfer = Transfer::Running { to, elapsed_ticks: 0 };
         let matched = self.tracker.get(to).map(|progress| progress.matched);
         if matched == Some(self.log.last_index()) {
             self.send_timeout_now(to);
@@ -52,7 +66,7 @@ impl<S: Storage> Raft<S> {
 
     /// Ends the transfer: proposals are accepted again.
     pub(crate) fn abort_transfer(&mut self) {
-        if self.transferee.take().is_some() {
+        if std::mem::replace(&mut self.transfer, Transfer::None) != Transfer::None {
             self.leave_joint_if_due();
         }
     }

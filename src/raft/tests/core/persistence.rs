@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use raft::{
     Append, Config, Entry, EntryKind, LogIndex, MemStorage, Message, MessageBody, NodeId, RawNode,
-    Role, Term, VoteRequest,
+    Role, Term, VoteRequest, VoteResponse,
 };
 
 fn node(voters: u64) -> RawNode<MemStorage> {
@@ -203,4 +203,21 @@ fn a_node_that_must_not_campaign_stays_a_follower() {
     raw.allow_campaign(true);
     raw.step(transfer(4)).unwrap();
     assert_eq!(raw.role(), Role::Candidate);
+}
+
+#[test]
+fn a_vote_that_takes_longer_than_the_election_timeout_still_elects() {
+    let config = Config { id: NodeId(1), vote_cooldown_after_restart: false, ..Config::default() };
+    let mut raw = RawNode::new(&config, MemStorage::with_voters(1..=3)).expect("an empty log");
+    let from_2 = |body| Message { to: NodeId(1), from: NodeId(2), term: Term(1), body };
+    raw.campaign();
+    raw.step(from_2(MessageBody::RequestPreVoteResponse(VoteResponse::default()))).unwrap();
+    let write = begin_write(&mut raw);
+    raw.on_persist(write);
+    assert_eq!(raw.status().role, Role::Candidate);
+    while raw.status().role == Role::Candidate {
+        raw.tick();
+    }
+    raw.step(from_2(MessageBody::RequestVoteResponse(VoteResponse::default()))).unwrap();
+    assert_eq!((raw.status().role, raw.status().term), (Role::Leader, Term(1)));
 }

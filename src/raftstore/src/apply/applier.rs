@@ -279,8 +279,7 @@ impl Applier {
     /// Everything executed must be written.
     fn snapshot(&self, region: RegionId, to: PeerId) -> Result<Option<SnapshotReady>, ApplyError> {
         let Some(apply) = self.regions.get(&region) else { return Ok(None) };
-        // A snapshot does not say that its region is merging, so the receiver would serve requests.
-        if apply.merging.is_some() || apply.damage.is_some() {
+        if apply.damage.is_some() {
             return Ok(None);
         }
         let engine = self.engine.snapshot();
@@ -289,17 +288,22 @@ impl Applier {
         }
         check_state(region, engine.as_ref(), apply.state)?;
         let ApplyState { applied_index, applied_term, state_hash, gc_safe_point, .. } = apply.state;
-        let mut index = applied_index;
+        // A frozen region has not changed since its `PrepareMerge`. A peer that has this entry may
+        // be merged at any time, and ignores a snapshot that ends there.
+        let merging = apply.merging.clone();
+        let frozen_at = merging.as_ref().map(|merging| (merging.index, merging.term));
+        let (mut index, term) = frozen_at.unwrap_or((applied_index, applied_term));
         if planted(Bug::SnapshotWrongIndex) {
             index = applied_index.next();
         }
         let meta = SnapshotMeta {
             index,
-            term: applied_term,
+            term,
             conf_state: conf_state(apply.region()),
             region: apply.region().clone(),
             state_hash,
             gc_safe_point,
+            merging,
         };
         Ok(Some(SnapshotReady { region, to, meta, engine }))
     }

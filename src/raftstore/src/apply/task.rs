@@ -340,4 +340,6 @@ pub struct SnapshotMeta {
     pub state_hash: u64,
     /// As in [`ApplyState`], at `index`.
     pub gc_safe_point: u64,
+    /// Present if the entry at `index` has frozen the region for a merge.
+    pub merging: Option<MergeState>,
 }

@@ -139,7 +139,7 @@ impl Peer {
             ..ApplyState::initial(meta.index, meta.term)
         };
         self.apply.restart(&state);
-        self.region.restored_from_snapshot(meta.region.region_epoch);
+        self.region.restore_history(meta.merging, meta.region.region_epoch, context.tick);
         self.on_data_replaced(meta.index);
         self.raise_safe_point(meta.gc_safe_point);
         let (region, peer) = (meta.region.clone(), self.peer_id());

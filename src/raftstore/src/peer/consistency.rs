@@ -232,7 +232,7 @@ impl Peer {
 
     /// Transfers the leadership of a damaged peer, as soon as another one can take it.
     pub(super) fn tick_damaged(&mut self, context: &Context<'_>) {
-        if self.is_damaged() && !self.leadership.has_transfer() {
+        if self.is_damaged() {
             self.transfer_to_best(|_| true, context);
         }
     }

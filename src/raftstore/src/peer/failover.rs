@@ -11,19 +11,26 @@ use crate::membership::is_voter;
 const CAMPAIGN_STEP_TICKS: u32 = 3;
 
 impl Peer {
-    /// The store of this peer's leader is lost or silent, so no lease rests on this peer any more.
+    /// The store of this peer's leader has failed, so no lease rests on this peer any more.
     /// `pre_vote` is a request that it had to ignore until now.
     pub(crate) fn forget_leader(&mut self, pre_vote: Option<Message>, context: &Context<'_>) {
         self.activity.hibernation.wake_to_campaign();
-        // Another order in each region, so that the stores share the new leaders.
+        // Impaired stores go last. The others have another order in each region, so that they share
+        // the new leaders.
         let region = self.region.id().get();
-        let order = |peer: u64| peer.wrapping_add(region).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        let me = order(self.region.me().id);
-        let rank = self.other_voters_left(context).filter(|peer| order(peer.id) < me).count();
+        let order = |peer: &metapb::Peer| {
+            let mixed = peer.id.wrapping_add(region).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+            (context.impairment_of(peer.store_id), mixed)
+        };
+        let me = order(&self.region.me());
+        let rank = self.other_voters_left(context).filter(|peer| order(peer) < me).count();
         // A voter that campaigns already goes first.
         let rank = rank.max(usize::from(pre_vote.is_some()));
         // Voters of earlier versions wait for silence, and drop a request that is a tick early.
-        let at_once = self.leader_store().is_some_and(|store| !context.stores.is_silent(store));
+        let timeout_ticks = u64::from(context.config.election_timeout_ticks);
+        let is_early =
+            |store| context.stores.last_contact_tick(store) + timeout_ticks > context.tick;
+        let at_once = self.leader_store().is_some_and(is_early);
         self.raft.forget_leader(1 + rank as u32 * CAMPAIGN_STEP_TICKS);
         if rank == 0 && at_once {
             self.raft.campaign();

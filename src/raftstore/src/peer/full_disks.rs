@@ -53,10 +53,7 @@ impl Peer {
 
     /// A leader without space refuses new data, so it leaves if another one would accept them.
     pub(super) fn leave_low_disk(&mut self, context: &Context<'_>) {
-        if context.disk != DiskUsage::Normal
-            && !self.leadership.has_transfer()
-            && self.lacks_space_to_lead(self.peer_id(), context)
-        {
+        if context.disk != DiskUsage::Normal && self.lacks_space_to_lead(self.peer_id(), context) {
             let others = self.region.others().filter(|peer| self.has_space(peer, context));
             let others: Vec<PeerId> = others.map(|peer| peer.id.into()).collect();
             self.transfer_to_best(|id| others.contains(&id), context);
@@ -72,7 +69,7 @@ impl Peer {
         is_low && (self.raft.is_suspended(NodeId(id.get())) || self.is_majority(takes_data))
     }
 
-    fn has_space(&self, peer: &metapb::Peer, context: &Context<'_>) -> bool {
+    pub(super) fn has_space(&self, peer: &metapb::Peer, context: &Context<'_>) -> bool {
         self.disk_of(peer, context) == DiskUsage::Normal
     }
 
@@ -81,7 +78,7 @@ impl Peer {
     }
 
     /// Whether the voters that count are a majority, in both halves of a joint membership.
-    fn is_majority(&self, counts: impl Fn(&metapb::Peer) -> bool) -> bool {
+    pub(super) fn is_majority(&self, counts: impl Fn(&metapb::Peer) -> bool) -> bool {
         [PeerRole::IncomingVoter, PeerRole::DemotingVoter].into_iter().all(|half| {
             let peers = self.region().peers.iter();
             let voters = peers.filter(|peer| [PeerRole::Voter, half].contains(&peer.role()));

@@ -5,7 +5,7 @@
 //! stores to hibernate (`MsgHibernateRequest`, with its last index) and sends no heartbeats
 //! meanwhile. A follower that has applied everything up to this index agrees and hibernates; when
 //! all have agreed, so does the leader. If a response does not come, the leader goes on as before,
-//! which wakes the followers that have hibernated already. Followers on silent stores are left out,
+//! which wakes the followers that have hibernated already. Followers on failed stores are left out,
 //! as long as the others are a majority; they are brought up to date when their store is back.
 //! A follower with a full disk hibernates without all entries; the leader wakes when it has space.
 //!
@@ -15,7 +15,8 @@
 //! (`MsgRegionWakeUp`), and so does one that has not heard from its leader for most of an election
 //! timeout. The leader responds with heartbeats at once, so no follower campaigns against a leader
 //! that is only hibernated. A store that fails wakes all regions that it led
-//! ([`crate::store_liveness`]), and their peers campaign soon.
+//! ([`crate::store_liveness`]), and their peers campaign soon. It also wakes the leaders that
+//! have no majority without it: they step down, which a store that only sends could not cause.
 //!
 //! A store that was put back from an older copy may lack a peer that has agreed to hibernate. So
 //! the leader asks a store that returns, and all stores with each report; such a store wakes it.
@@ -56,7 +57,7 @@ pub(crate) struct HibernateInfo {
     pub(crate) leader: Option<StoreId>,
     /// The stores of the other peers.
     pub(crate) others: Box<[StoreId]>,
-    /// At the leader: stores that were silent, whose peers may lack entries.
+    /// At the leader: stores that had failed, whose peers may lack entries.
     pub(crate) without: Box<[StoreId]>,
 }
 
@@ -153,7 +154,7 @@ impl Peer {
         &'a self,
         context: &'a Context<'_>,
     ) -> impl Iterator<Item = &'a metapb::Peer> {
-        let is_live = |peer: &&metapb::Peer| !context.stores.is_silent(peer.store_id.into());
+        let is_live = |peer: &&metapb::Peer| !context.stores.has_failed(peer.store_id.into());
         self.region.others().filter(is_live)
     }
 
@@ -263,10 +264,10 @@ impl Peer {
         self.raft.storage_mut().trim_cache(self.apply.applied_index(), 0);
         self.requests.proposals.shrink();
         self.activity.hibernation.hibernate();
-        let is_silent = |store: &StoreId| self.is_leader() && context.stores.is_silent(*store);
+        let has_failed = |store: &StoreId| self.is_leader() && context.stores.has_failed(*store);
         let others: Box<[StoreId]> =
             self.region.others().map(|peer| StoreId::from(peer.store_id)).collect();
-        let without = others.iter().copied().filter(is_silent).collect();
+        let without = others.iter().copied().filter(has_failed).collect();
         let leader = self.leader_store().filter(|_| !self.is_leader());
         HibernateInfo { leader, others, without }
     }

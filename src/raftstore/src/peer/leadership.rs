@@ -5,13 +5,10 @@
 //! are answered: those that were not proposed with "not leader" (they had no effect), those that
 //! were with "stale command" (the next leader may still commit them). After a leader transfer the
 //! next leader has all of them, so they wait for their outcome, for an election timeout at most.
-//!
-//! A transfer begins with a heartbeat, and the leader serves until the target has responded. So a
-//! target that is dead, unreachable, stalled or stopping costs the clients nothing.
 
 use proto::ids::{PeerId, StoreId};
-use proto::metapb::{self, PeerRole};
-use raft::{LogIndex, NodeId, ProgressState, Role};
+use proto::metapb::Impairment;
+use raft::{LogIndex, Role};
 
 use super::state::{Context, Peer};
 use crate::config::ReadMode;
@@ -19,7 +16,6 @@ use crate::error::RegionError;
 use crate::local_reader::ReadDelegate;
 use crate::msg::RequestHeader;
 use crate::planted::{Bug, planted};
-use crate::reply::Reply;
 use crate::time::Instant;
 
 impl Peer {
@@ -51,7 +47,8 @@ impl Peer {
     fn step_down(&mut self, context: &Context<'_>) {
         self.withdraw_delegate(context);
         // A stalled store would not apply the entries.
-        let awaits_outcome = self.leadership.is_transferring() && !context.stalled;
+        let awaits_outcome =
+            self.leadership.is_transferring() && context.impairment != Impairment::Stalled;
         self.leadership.end();
         self.requests.proposals.set_boundary_index(LogIndex(0));
         self.members.removal_notices.clear();
@@ -199,171 +196,22 @@ impl Peer {
         }
     }
 
-    /// Each step of a leader transfer is given up after an election timeout.
-    pub(super) fn tick_transfer(&mut self) {
-        self.leadership.tick_asking();
-        if self.leadership.is_transferring() {
-            let status = self.raft.status();
-            if status.transferee.is_none() {
-                self.leadership.give_up_transfer(status.lease_void);
-            }
-        }
+    pub(crate) fn commit_index(&self) -> LogIndex {
+        self.raft.commit_index()
     }
 
-    /// An administrator's request to transfer leadership to the peer `to`.
-    pub(crate) fn transfer_by_request(
-        &mut self,
-        header: &RequestHeader,
-        to: PeerId,
-        reply: Reply<()>,
-        context: &Context<'_>,
-    ) {
-        let checked = self.check_leadership(header, context);
-        if let Err(error) = checked.and_then(|()| self.region.check_version(header)) {
-            return reply.fail(error);
-        }
-        if to == self.peer_id() {
-            return reply.send(Ok(()));
-        }
-        if self.lacks_space_to_lead(to, context) {
-            let reason = format!("the store of peer {to} lacks disk space");
-            return reply.fail(RegionError::Refused { reason });
-        }
-        if self.is_stalled(to, context) {
-            let reason =
-                format!("the store of peer {to} is stopping, or its disk or applier hangs");
-            return reply.fail(RegionError::Refused { reason });
-        }
-        match self.find_peer(to).map(|peer| peer.role()) {
-            Some(PeerRole::Voter | PeerRole::IncomingVoter) => {
-                self.transfer_leadership(to, context);
-                reply.send(Ok(()));
-            }
-            _ => reply.fail(RegionError::MismatchPeerId { request: to, actual: self.peer_id() }),
-        }
+    /// The commit index of a leader with entries beyond it, unless full disks hold them up: no
+    /// other leader would commit them then, and it could not serve reads either.
+    pub(crate) fn awaited_commit(&self, context: &Context<'_>) -> Option<LogIndex> {
+        let commit = self.raft.commit_index();
+        let waits = self.is_leader() && commit < self.raft.last_index();
+        let have_space = || self.region().peers.iter().all(|peer| self.has_space(peer, context));
+        (waits && self.region.others().next().is_some() && have_space()).then_some(commit)
     }
 
-    fn transfer_leadership(&mut self, to: PeerId, context: &Context<'_>) {
-        // A transfer that is running may still succeed, so it is not replaced.
-        if self.leadership.is_transferring() || self.leadership.is_asking(to) {
-            return;
-        }
-        self.leadership.ask_transferee(to, context.config.election_timeout_ticks);
-        self.raft.ping();
-        self.activity.hibernation.note_activity();
-    }
-
-    /// A follower has responded. If a transfer waits for that, this leader stops serving.
-    pub(super) fn on_response(&mut self, from: PeerId, context: &Context<'_>) {
-        if !self.leadership.is_asking(from) {
-            return;
-        }
-        if self.is_stalled(from, context) {
-            return self.leadership.stop_asking();
-        }
-        self.leadership.begin_transfer();
-        self.publish_lease(context);
-        self.raft.transfer_leader(NodeId(from.get()));
-    }
-
-    /// Transfers leadership to the peer on `store`, if there is one and no transfer is under way.
-    pub(crate) fn transfer_to_store(&mut self, store: StoreId, context: &Context<'_>) {
-        let to = self.region.peer_on(store).map(|peer| PeerId::from(peer.id));
-        if let Some(to) = to
-            && to != self.peer_id()
-            && self.is_leader()
-            && !self.leadership.has_transfer()
-        {
-            self.transfer_leadership(to, context);
-        }
-    }
-
-    /// Transfers leadership to the live voter that needs the least time to take over, among those
-    /// that `may_lead` allows. Returns whether there is one.
-    pub(super) fn transfer_to_best(
-        &mut self,
-        may_lead: impl Fn(PeerId) -> bool,
-        context: &Context<'_>,
-    ) -> bool {
-        let progress = self.raft.status().progress;
-        let others = progress.iter().filter(|p| p.id.0 != self.region.me().id && !p.is_learner);
-        let fit = others.filter(|p| {
-            let id = PeerId::from(p.id.0);
-            may_lead(id)
-                && !self.is_stalled(id, context)
-                && self.is_live_and_replicating(id, context)
-        });
-        let best = match self.leadership.last_transferee() {
-            None => fit.max_by_key(|p| (p.matched, p.id)),
-            // It did not take over: the others have their turn.
-            Some(last) => fit.min_by_key(|p| (p.id.0 <= last.get(), p.id)),
-        };
-        let best = best.map(|p| p.id);
-        if let Some(NodeId(best)) = best {
-            self.transfer_leadership(PeerId::from(best), context);
-        }
-        best.is_some()
-    }
-
-    /// Whether a peer has been heard from lately and follows the log without needing a snapshot.
-    pub(super) fn is_live_and_replicating(&self, id: PeerId, context: &Context<'_>) -> bool {
-        if id == self.peer_id() {
-            return true;
-        }
-        let progress = self.raft.status().progress;
-        let progress = progress.iter().find(|progress| progress.id.0 == id.get());
-        let follows =
-            progress.is_some_and(|p| p.state != ProgressState::Snapshot && p.matched > LogIndex(0));
-        follows && !self.raft.is_suspended(NodeId(id.get())) && self.is_live(id, context)
-    }
-
-    /// This store's log writes do not complete: transfers leadership to a peer that has written
-    /// more of the log, if the others have committed entries without this store. Then they can
-    /// elect a leader without it, too: its vote would need a log write here.
-    pub(crate) fn leave_stalled_log(&mut self, context: &Context<'_>) {
-        let written = self.raft.persisted_index();
-        let others_commit = self.raft.commit_index() > written;
-        if self.is_leader() && others_commit && !self.leadership.has_transfer() {
-            let progress = self.raft.status().progress;
-            let has_more = |id: PeerId| {
-                progress.iter().any(|peer| peer.id.0 == id.get() && peer.matched > written)
-            };
-            self.transfer_to_best(has_more, context);
-        }
-    }
-
-    /// This store's applier hangs: if this leader waits for it, transfers leadership to a peer
-    /// whose store was not stalled after the tick `busy_after`.
-    pub(crate) fn leave_stalled_applier(&mut self, busy_after: u64, context: &Context<'_>) {
-        let waits = self.apply.applied_index() < self.apply.handed_index();
-        if self.is_leader() && waits && !self.leadership.has_transfer() {
-            let others = self.region.others();
-            let working =
-                others.filter(|p| !context.reports.has_recovered_after(p.store_id, busy_after));
-            let working: Vec<_> = working.map(|peer| PeerId::from(peer.id)).collect();
-            self.transfer_to_best(|id| working.contains(&id), context);
-        }
-    }
-
-    /// Whether the store of another peer has reported that it cannot lead.
-    fn is_stalled(&self, id: PeerId, context: &Context<'_>) -> bool {
-        self.find_peer(id).is_some_and(|peer| context.reports.of(peer.store_id).stalled)
-    }
-
-    /// The store is shutting down: transfers leadership to any peer that can take it.
-    pub(crate) fn drain(&mut self, context: &Context<'_>) {
-        if self.is_leader() && !self.leadership.has_transfer() {
-            self.transfer_to_best(|_| true, context);
-        }
-    }
-
-    /// Whether a store that shuts down need not wait for this peer: it does not lead, or no other
-    /// peer can.
-    pub(crate) fn is_drained(&self, context: &Context<'_>) -> bool {
-        let can_lead = |peer: &metapb::Peer| {
-            peer.role() != PeerRole::Learner && !context.reports.of(peer.store_id).stalled
-        };
-        !self.is_leader() || !self.region.others().any(can_lead)
+    pub(crate) fn resign(&mut self, context: &Context<'_>) {
+        self.raft.resign();
+        self.observe_leadership(context);
     }
 
     /// Campaigns at once: this store's peer led the undivided region or is the only voter, so it is

@@ -46,8 +46,8 @@ impl Peer {
     }
 
     fn propose_compaction(&mut self, context: &Context<'_>) {
-        // The peers of a frozen region must find every entry: it makes no snapshots. A proposed
-        // boundary change may be the freeze.
+        // The snapshots of a frozen region end at the entry that has frozen it, so its log must go
+        // on from there. A proposed boundary change may be the freeze.
         if self.is_merging() || self.is_changing_boundaries() {
             return;
         }

@@ -7,7 +7,7 @@
 //!
 //! # The source
 //! Its leader compares the source with the target *on this store* and proposes `PrepareMerge`,
-//! which freezes the source: it serves no requests, makes no snapshots, and does not compact its
+//! which freezes the source: it serves no requests and does not compact its
 //! log. The leader waits until every peer has that entry on disk, so that every store has the last
 //! of the source's data. The store that leads both regions then decides (see `merge` in
 //! [`crate::store`]).
@@ -121,7 +121,7 @@ impl Peer {
             return Err(refused(reason));
         }
         for progress in self.raft.status().progress {
-            // A frozen region makes no snapshots, and a peer in any state may turn out to need one.
+            // The region would serve nobody while a peer catches up.
             let replicating = progress.recent_active
                 && progress.state != ProgressState::Snapshot
                 && self.keeps_entry(progress.matched.next());

@@ -14,7 +14,8 @@
 //! | `open` | creation, restart |
 //! | `step` | inputs: messages, results of the applier; the end of a peer |
 //! | `tick` | time, and how often the peer is visited |
-//! | `leadership` | gaining, keeping, transferring and losing it; the lease |
+//! | `leadership` | gaining, keeping and losing it; the lease |
+//! | `transfer` | leader transfers |
 //! | `failover` | the election after the leader's store has failed |
 //! | `propose`, `read` | client requests |
 //! | `ready`, `send` | outputs: log writes, messages, tasks |
@@ -60,6 +61,7 @@ mod state;
 mod step;
 mod storage;
 mod tick;
+mod transfer;
 
 pub(crate) use self::consistency::SharedDamage;
 pub(crate) use self::hibernate::HibernateInfo;

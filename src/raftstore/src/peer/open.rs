@@ -66,7 +66,7 @@ impl Peer {
         let apply = ApplyProgress::unregistered(&state);
         let mut peer = Peer::build(region, me, storage, apply, config)?;
         peer.load_lost_entries(engine.as_ref())?;
-        peer.region.restore_history(merging, snapshot_epoch);
+        peer.region.restore_history(merging, snapshot_epoch, 0);
         peer.apply.push_task(register);
         Ok(peer)
     }

@@ -69,7 +69,10 @@ impl Peer {
     pub(super) fn tick_reads(&mut self, context: &Context<'_>) {
         let config = context.config;
         let retry_ticks = 2 * config.heartbeat_ticks;
-        let expired = self.requests.reads.tick(config.read_deadline_ticks, retry_ticks);
+        // A slow disk delays the confirmation; without a quorum this leader steps down.
+        let is_delayed = self.region.others().any(|peer| context.waits_for_disk(peer.store_id));
+        let deadline_ticks = if is_delayed { u32::MAX } else { config.read_deadline_ticks };
+        let expired = self.requests.reads.tick(deadline_ticks, retry_ticks);
         for read in expired.reads {
             read.reply.fail(RegionError::ReadIndexNotReady { region: self.region.id() });
         }

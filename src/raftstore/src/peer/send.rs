@@ -2,7 +2,7 @@
 //!
 //! A compact message shares an envelope with those of other regions ([`crate::ready`]). Its
 //! receiver must know the region. So a peer gets compact messages only if it has answered within
-//! the last two heartbeat intervals, or if its store is silent anyway; every other peer gets whole
+//! the last two heartbeat intervals, or if its store has failed anyway; every other peer gets whole
 //! messages, which also create peers and tell removed ones that they are. Entries and their
 //! responses take the compact form only while this peer is quiet, that is, one of many.
 
@@ -66,7 +66,7 @@ impl Peer {
             matches!(compact.kind(), BriefKind::HeartbeatResponse | BriefKind::Accepted);
         let knows_region = is_response
             || self.members.heartbeats.is_live(PeerId::from(to.id), context.tick, recent_ticks)
-            || context.stores.is_silent(store);
+            || context.stores.has_failed(store);
         let is_small = compact.commands.iter().map(Bytes::len).sum::<usize>() <= COMPACT_BYTES_MAX;
         (knows_region && is_small && compact.commit > 0)
             .then(|| (store, Brief { region_id: self.region.id().get(), ..compact }))
@@ -122,7 +122,7 @@ impl Peer {
 
     /// Whether Raft wants snapshots that the applier does not know of.
     pub(crate) fn wants_snapshot(&self) -> bool {
-        self.raft.storage().wants_snapshot() && !self.is_merging()
+        self.raft.storage().wants_snapshot()
     }
 
     /// Tasks for the applier to make up to `count_max` of the snapshots that Raft wants.

@@ -15,10 +15,13 @@
 //! rely on its store from then on. Nor does any peer, leader or follower, that has missed two
 //! heartbeats or their responses: then the usual timeouts apply.
 //!
+//! A follower's responses wait for its log writes. While those are slow, its store says so, and
+//! counts for the quorum of a leader however long they take.
+//!
 //! Leases rest on the followers' election timeouts, which only get longer by all this.
 
 use proto::ids::{PeerId, StoreId};
-use proto::metapb;
+use proto::metapb::{self, Impairment};
 use raft::{NodeId, Role};
 
 use super::state::{Ask, Context, Peer, quiet_heartbeat_ticks, waiting_heartbeat_ticks};
@@ -55,7 +58,8 @@ impl Peer {
     /// Begins a visit: tells the peer which log writes are durable and gives it the ticks since the
     /// last visit.
     pub(crate) fn catch_up(&mut self, context: &Context<'_>) {
-        self.raft.allow_campaign(!context.stalled || planted(Bug::StalledStoreLeads));
+        let is_stalled = context.impairment == Impairment::Stalled;
+        self.raft.allow_campaign(!is_stalled || planted(Bug::StalledStoreLeads));
         let holds_too_much = self.snapshot.held_bytes() > context.config.unapplied_bytes_max;
         self.raft.defer_acknowledgements(context.apply_full || holds_too_much);
         self.on_persisted(context);
@@ -90,7 +94,7 @@ impl Peer {
         };
         let (checks_split, reports) =
             (is_turn(config.split_check_ticks), is_turn(config.region_heartbeat_ticks));
-        self.tick_transfer();
+        self.tick_transfer(context);
         self.suspend_full_followers(context);
         self.leave_low_disk(context);
         self.tick_reads(context);
@@ -121,8 +125,9 @@ impl Peer {
                 let contact = context.stores.last_contact_tick(StoreId::from(peer.store_id));
                 let id = PeerId::from(peer.id);
                 let silent = self.members.heartbeats.silent_ticks(id, context.tick);
-                contact + u64::from(timeout_ticks) > context.tick
-                    && silent.is_some_and(|ticks| ticks < follower_store_ticks(context.config))
+                let is_heard = contact + u64::from(timeout_ticks) > context.tick
+                    && silent.is_some_and(|ticks| ticks < follower_store_ticks(context.config));
+                is_heard || context.waits_for_disk(peer.store_id)
             };
             let region = self.region.meta().clone();
             for peer in region.peers.iter().filter(is_live) {
@@ -151,12 +156,12 @@ impl Peer {
     pub(super) fn is_live(&self, id: PeerId, context: &Context<'_>) -> bool {
         let timeout_ticks =
             context.config.election_timeout_ticks.max(3 * self.raft.heartbeat_interval());
-        let is_store_silent = |peer: &metapb::Peer| {
+        let has_store_failed = |peer: &metapb::Peer| {
             let store = StoreId::from(peer.store_id);
-            context.stores.last_contact_tick(store) > 0 && context.stores.is_silent(store)
+            context.stores.last_contact_tick(store) > 0 && context.stores.has_failed(store)
         };
         self.members.heartbeats.is_live(id, context.tick, timeout_ticks)
-            && !self.find_peer(id).is_some_and(is_store_silent)
+            && !self.find_peer(id).is_some_and(has_store_failed)
     }
 
     /// While the region was hibernated its peers sent nothing, but their stores did.

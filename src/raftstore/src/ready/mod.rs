@@ -10,8 +10,8 @@ mod outbox;
 use engine::WriteBatch;
 
 pub(crate) use self::log_writes::LogWrites;
-pub use self::outbox::unpack;
 pub(crate) use self::outbox::{Outbox, between_stores};
+pub use self::outbox::{is_bulk, unpack};
 use crate::msg::StoreReady;
 
 #[derive(Debug)]

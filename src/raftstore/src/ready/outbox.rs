@@ -3,12 +3,14 @@
 //! With many regions, envelopes would cost more than the heartbeats and single entries in them. So
 //! messages in compact form ([`raft::wire::message_to_compact`]) for one store share an envelope, a
 //! *batch*, until a whole message for that store comes between: what a peer sends in a later term
-//! never leaves before what it sent in an earlier one.
+//! never leaves before what it sent in an earlier one. Heartbeats share no batch with appends,
+//! because they travel apart ([`is_bulk`]).
 
 use bytes::Bytes;
+use proto::eraftpb::MessageType;
 use proto::ids::StoreId;
 use proto::metapb;
-use proto::raft_serverpb::{Brief, RaftMessage};
+use proto::raft_serverpb::{Brief, BriefKind, RaftMessage};
 use raft::wire;
 
 /// Compact messages in one batch at most.
@@ -21,6 +23,7 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 #[derive(Clone, Copy, Debug)]
 struct OpenBatch {
     to: StoreId,
+    is_bulk: bool,
     /// Its position in [`Outbox::messages`].
     at: usize,
     command_bytes: usize,
@@ -29,7 +32,7 @@ struct OpenBatch {
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     messages: Vec<RaftMessage>,
-    /// At most one for each store.
+    /// At most one of each kind for each store.
     open: Vec<OpenBatch>,
 }
 
@@ -57,14 +60,15 @@ impl Outbox {
             messages[open.at].briefs.len() < BATCH_MESSAGES_MAX
                 && open.command_bytes < BATCH_BYTES_MAX
         };
-        let open = self.open.iter_mut().find(|open| open.to == to);
+        let is_bulk = is_bulk_kind(compact.kind());
+        let open = self.open.iter_mut().find(|open| (open.to, open.is_bulk) == (to, is_bulk));
         if let Some(open) = open.filter(has_room) {
             open.command_bytes += command_bytes;
             messages[open.at].briefs.push(compact);
             return;
         }
-        self.open.retain(|open| open.to != to);
-        self.open.push(OpenBatch { to, at: messages.len(), command_bytes });
+        self.open.retain(|open| (open.to, open.is_bulk) != (to, is_bulk));
+        self.open.push(OpenBatch { to, is_bulk, at: messages.len(), command_bytes });
         messages.push(RaftMessage { briefs: vec![compact], ..between_stores(from, to) });
     }
 
@@ -79,6 +83,21 @@ impl Outbox {
     pub(crate) fn into_messages(self) -> Vec<RaftMessage> {
         self.messages
     }
+}
+
+/// Whether a message carries entries, or must keep its order among those that do. All others are
+/// small and decide who leads, so a transport must not let them wait behind these.
+pub fn is_bulk(message: &RaftMessage) -> bool {
+    match (&message.message, message.briefs.first()) {
+        (Some(whole), _) => {
+            matches!(whole.msg_type(), MessageType::MsgAppend | MessageType::MsgAppendResponse)
+        }
+        (None, first) => first.is_some_and(|compact| is_bulk_kind(compact.kind())),
+    }
+}
+
+fn is_bulk_kind(kind: BriefKind) -> bool {
+    matches!(kind, BriefKind::Append | BriefKind::Accepted)
 }
 
 /// An envelope that belongs to no region.

@@ -138,6 +138,9 @@ pub fn install(
 
     let mut record = RegionRecord::normal(meta.region.clone(), Some(install.peer));
     record.snapshot_epoch = meta.region.region_epoch;
+    if meta.merging.is_some() {
+        (record.state, record.merging) = (PeerState::Merging, meta.merging.clone());
+    }
     batch.put(Cf::Raft, Key::RegionState(region).encode(), record.encode());
     batch.put(Cf::Raft, Key::ApplyState(region).encode(), state.encode());
     batch.delete(Cf::Raft, Key::PendingSnapshot(region).encode());

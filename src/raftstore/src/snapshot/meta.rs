@@ -7,10 +7,19 @@ use raft::{ConfState, LogIndex, NodeId, Term};
 
 use super::files::ReceivedSnapshot;
 use crate::apply::SnapshotMeta;
+use crate::records::MergeState;
 use crate::region::Epoch;
 
 /// Version of the content's format ([`super::records`]).
 pub(super) const FORMAT_VERSION: u32 = 1;
+
+/// The same content, of a frozen region. A store that does not know this version refuses the
+/// snapshot; it would serve the region otherwise.
+const FROZEN_FORMAT_VERSION: u32 = 2;
+
+fn format_version(is_frozen: bool) -> u32 {
+    if is_frozen { FROZEN_FORMAT_VERSION } else { FORMAT_VERSION }
+}
 
 /// No log gets this long. Greater numbers could overflow in calculations with positions.
 const POSITION_MAX: u64 = u64::MAX >> 1;
@@ -59,14 +68,15 @@ pub(super) fn to_wire(
         pairs: file.map_or(0, |file| file.pairs),
         bytes: file.map_or(0, |file| file.content_bytes),
         crc32: file.map_or(0, |file| file.crc32),
-        format_version: FORMAT_VERSION,
+        format_version: format_version(meta.merging.is_some()),
+        merging: meta.merging.as_ref().map(MergeState::to_wire),
         state_hash: meta.state_hash,
         gc_safe_point: meta.gc_safe_point,
     }
 }
 
 pub(super) fn from_wire(wire: flotillapb::SnapshotMeta) -> Result<SnapshotMeta, MetaError> {
-    if wire.format_version != FORMAT_VERSION {
+    if wire.format_version != format_version(wire.merging.is_some()) {
         return Err(MetaError::Version(wire.format_version));
     }
     let region = wire.region.ok_or(MetaError::Missing("region"))?;
@@ -85,6 +95,13 @@ pub(super) fn from_wire(wire: flotillapb::SnapshotMeta) -> Result<SnapshotMeta, 
             return Err(MetaError::Impossible(field));
         }
     }
+    let is_possible = |merging: &MergeState| {
+        (merging.index.0, merging.term.0) == (wire.index, wire.term)
+            && Epoch::from(&merging.target.region_epoch.unwrap_or_default()).is_possible()
+    };
+    let merging = wire.merging.map(|merging| {
+        MergeState::from_wire(merging).filter(is_possible).ok_or(MetaError::Impossible("merging"))
+    });
     let ids = |numbers: Vec<u64>| numbers.into_iter().map(NodeId).collect();
     Ok(SnapshotMeta {
         index: LogIndex(wire.index),
@@ -99,6 +116,7 @@ pub(super) fn from_wire(wire: flotillapb::SnapshotMeta) -> Result<SnapshotMeta, 
         region,
         state_hash: wire.state_hash,
         gc_safe_point: wire.gc_safe_point,
+        merging: merging.transpose()?,
     })
 }
 
@@ -126,6 +144,7 @@ mod tests {
             },
             state_hash: 0xfeed,
             gc_safe_point: 77,
+            merging: None,
         }
     }
 

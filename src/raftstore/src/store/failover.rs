@@ -25,6 +25,7 @@ impl Store {
             if !planted(Bug::StoreFailureWakesNoPeer) {
                 self.replace_leaders(store);
             }
+            self.check_majorities(store);
         }
         let mut pre_votes = std::mem::take(&mut self.failover.pre_votes);
         pre_votes.retain(|region, _| self.suspects_leader(*region));

@@ -54,6 +54,8 @@ impl Store {
                 self.fence.replace(fence, &mut self.output.records);
                 self.reply_when_persisted(reply);
             }
+            StoreMsg::SchedulerReachable(is_reachable) => self.on_scheduler_reachable(is_reachable),
+            StoreMsg::ThreadBlocked(is_blocked) => self.env.has_blocked_thread = is_blocked,
             StoreMsg::Drain => self.on_drain(),
             StoreMsg::Status(reply) => reply.send(Ok(self.status())),
         }
@@ -65,12 +67,12 @@ impl Store {
             return;
         }
         self.counters.ticks += 1;
-        self.check_log_writes();
-        self.check_applier();
+        self.check_progress();
         self.share_entry_cache();
         self.tick_awake();
         self.tick_hibernated();
         self.tick_failover();
+        self.leave_if_impaired();
         self.drive_merges();
         self.expire_sessions();
     }
@@ -182,6 +184,9 @@ impl Store {
     fn on_snapshot_installed(&mut self, region: RegionId) {
         self.installing.remove(&region);
         self.with_peer(region, |peer, context| peer.on_installed(context));
+        if self.peers.get(region).is_some_and(Peer::is_merging) {
+            self.merges.frozen.insert(region);
+        }
     }
 
     /// Tells the peers at most once in `unreachable_report_ticks`: a broken connection fails many
@@ -253,10 +258,7 @@ impl Store {
         if self.drain == Drain::No {
             self.drain = Drain::Running;
             self.env.is_stopping = true;
-            let led: Vec<_> = self.led_regions().collect();
-            for region in led {
-                self.with_peer(region, |peer, context| peer.drain(context));
-            }
+            self.leave_if_impaired();
         }
     }
 
@@ -310,6 +312,8 @@ impl Store {
             | StoreMsg::Unreachable { .. }
             | StoreMsg::Campaign { .. }
             | StoreMsg::ReportRegions
+            | StoreMsg::SchedulerReachable(_)
+            | StoreMsg::ThreadBlocked(_)
             | StoreMsg::Drain => {}
         }
     }

@@ -33,6 +33,16 @@ const PING: u64 = 0;
 /// The same of a response to a ping, which is not answered.
 const PING_RESPONSE: u64 = 1;
 
+/// The same of a ping that stands for responses which wait for a slow log write; not answered.
+const PING_SLOW_WRITE: u64 = 2;
+
+/// Whether a message says that responses of its sender's peers wait for their disk.
+pub fn announces_slow_write(message: &RaftMessage) -> bool {
+    message.extra_msg.is_some_and(|extra| {
+        extra.r#type() == ExtraMessageType::MsgStorePing && extra.index == PING_SLOW_WRITE
+    })
+}
+
 impl Store {
     /// Wakes a region's peer if it is hibernated, and ticks it from now on. `by_leader`: its leader
     /// caused it.
@@ -78,8 +88,7 @@ impl Store {
     /// Visits the awake peers that are due with this tick.
     pub(super) fn tick_awake(&mut self) {
         let context = self.env.context();
-        let (many_regions, gives_leaders_up) = (self.has_many_regions(), self.gives_leaders_up());
-        let busy_after = self.busy_after_tick();
+        let many_regions = self.has_many_regions();
         let mut hibernated = Vec::new();
         for (region, period) in self.activity.visit_periods() {
             if !context.tick.wrapping_add(region.get()).is_multiple_of(u64::from(*period)) {
@@ -88,15 +97,7 @@ impl Store {
             let Some(slot) = self.peers.slot(region) else { continue };
             slot.peer.catch_up(&context);
             let peer = &mut slot.peer;
-            if gives_leaders_up {
-                // A hibernated peer would not be ticked, and its leader transfer never end.
-                peer.stay_awake();
-                match self.drain {
-                    Drain::No if self.env.log_stalled => peer.leave_stalled_log(&context),
-                    Drain::No => peer.leave_stalled_applier(busy_after, &context),
-                    Drain::Running | Drain::Reported => peer.drain(&context),
-                }
-            } else if let Some(info) = peer.tick_hibernation(&context) {
+            if let Some(info) = peer.tick_hibernation(&context) {
                 hibernated.push((region, info));
             }
             // Must follow `tick_hibernation`: a heartbeat would wake the followers that it has
@@ -123,12 +124,23 @@ impl Store {
         }
         if tick.is_multiple_of(self.env.config.heartbeat_ticks.into()) {
             self.ping_stores();
+            self.announce_slow_write();
+        }
+    }
+
+    /// Without this, a store whose syncs take longer than an election timeout would seem to fail.
+    fn announce_slow_write(&mut self) {
+        let waited_ticks = self.log_writes.stalled_ticks(self.env.clock.count());
+        if waited_ticks >= u64::from(self.env.config.heartbeat_ticks) {
+            let stores = self.env.liveness.live();
+            let pings: Vec<_> = stores.map(|to| self.ping(to, PING_SLOW_WRITE, false)).collect();
+            self.output.outbox.extend(pings);
         }
     }
 
     /// Whether so many peers are awake that quiet ones are visited less often.
     fn has_many_regions(&self) -> bool {
-        self.activity.awake().len() >= self.env.config.many_regions_min && !self.gives_leaders_up()
+        self.activity.awake().len() >= self.env.config.many_regions_min
     }
 
     /// Pings the stores whose peers get few or no messages from the peers here.
@@ -154,9 +166,10 @@ impl Store {
         }
     }
 
-    /// A store was heard from. If it had been silent, the regions that hibernated without it bring
+    /// A store was heard from. If it had failed, the regions that hibernated without it bring
     /// its peers up to date.
     pub(super) fn on_store_contact(&mut self, store: StoreId) {
+        self.env.is_unreached = false;
         let tick = self.env.clock.count();
         let promise = promise(self.env.reports.of(store.get()).lease(), &self.env.config);
         if self.env.liveness.record_contact(store, tick, self.env.now + promise) {
@@ -186,6 +199,9 @@ impl Store {
         // The sender must hear from this store, too. If this store does not ping it anyway, it
         // responds: for example when the sender's region has a peer here that is yet to be created.
         let ping = message.extra_msg.unwrap_or_default();
+        if announces_slow_write(message) {
+            self.env.reports.record_slow_write(from.get(), self.env.clock.count());
+        }
         let is_pinged =
             self.has_many_regions() || self.activity.sharing().any(|store| store == from);
         if ping.index == PING && (ping.urgent || !is_pinged) {

@@ -162,7 +162,10 @@ impl Store {
     /// has here: its target has a peer, or may be created by a split of another region that lags.
     /// (Not by a split of the source: the regions that result from that lie to its right.)
     pub(super) fn is_needed_by_target(&self, source: &Peer) -> bool {
-        let Ok(target) = source.merge_target() else { return true };
+        // A snapshot that is being installed may freeze it.
+        let (Ok(target), None) = (source.merge_target(), source.arriving_region()) else {
+            return true;
+        };
         // Every peer of a region has the `PrepareMerge` on disk before the merge. A peer without it
         // was removed before.
         let Some(target) = target else { return false };

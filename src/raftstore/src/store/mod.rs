@@ -22,7 +22,8 @@
 //! | `creation`, `stale`, `destroy` | peers: created by a message, found to be removed, destroyed |
 //! | `hibernate` | ticks, and idle regions |
 //! | `failover` | another store fails: pings, elections, requests that wait for a leader |
-//! | `overload` | a disk or an applier that cannot keep up |
+//! | `impairment` | leaders leave a store that cannot serve |
+//! | `overload` | limits of memory and disk space |
 //! | `session_expiry` | sessions that are no longer used |
 //! | `status` | reports to operators and tests |
 //!
@@ -53,6 +54,7 @@ mod failover;
 mod handle;
 mod hibernate;
 mod ident;
+mod impairment;
 mod inventory;
 mod merge;
 mod open;
@@ -65,11 +67,12 @@ mod stale;
 mod state;
 mod status;
 
+pub use self::hibernate::announces_slow_write;
 pub use self::ident::{
     IdentError, admit_store, confirm_start, erase, format, read_ident, record_start,
 };
 pub use self::inventory::{read_inventory, save_checkpoint};
 pub use self::open::OpenError;
 pub use self::state::Store;
-pub use crate::ready::unpack;
+pub use crate::ready::{is_bulk, unpack};
 pub use crate::status::{DropReason, StoreCounters, StoreStatus};

@@ -26,16 +26,6 @@ impl Store {
         self.activity.hibernated_count()
     }
 
-    /// Whether log writes have not completed for an election timeout.
-    pub fn is_log_stalled(&self) -> bool {
-        self.env.log_stalled
-    }
-
-    /// Whether the applier has entries and has reported nothing for an election timeout.
-    pub fn is_apply_stalled(&self) -> bool {
-        self.env.apply_stalled
-    }
-
     /// The regions that this store leads.
     pub fn led_regions(&self) -> impl Iterator<Item = RegionId> {
         self.peers.iter().filter(|(_, peer)| peer.is_leader()).map(|(id, _)| id)

@@ -1,10 +1,11 @@
 //! Sends inputs to a store, from any thread.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use crossbeam_channel::Sender;
+use proto::metapb::Impairment;
 use proto::raft_serverpb::RaftMessage;
 
 use super::counters::{Counters, CountersView, Histograms, add};
@@ -44,7 +45,7 @@ pub enum SendError {
 pub struct Router {
     inputs: Sender<Input>,
     queued: Arc<Queued>,
-    health: Arc<Health>,
+    impairment: Arc<AtomicI32>,
     counters: Arc<Counters>,
 }
 
@@ -57,13 +58,6 @@ struct Queued {
     bytes_max: usize,
 }
 
-/// State of the store that every thread can read.
-#[derive(Debug, Default)]
-struct Health {
-    log_stalled: AtomicBool,
-    apply_stalled: AtomicBool,
-}
-
 impl std::fmt::Debug for Router {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Router").field("queued", &self.queued).finish_non_exhaustive()
@@ -73,7 +67,7 @@ impl std::fmt::Debug for Router {
 impl Router {
     pub(super) fn new(inputs: Sender<Input>, bytes_max: usize, counters: Arc<Counters>) -> Router {
         let queued = Arc::new(Queued { bytes_max, ..Queued::default() });
-        Router { inputs, queued, health: Arc::default(), counters }
+        Router { inputs, queued, impairment: Arc::default(), counters }
     }
 
     pub fn send(&self, msg: StoreMsg) -> Result<(), SendError> {
@@ -99,24 +93,14 @@ impl Router {
         &self.counters.histograms
     }
 
-    /// Whether the store's log writes have not completed for an election timeout. Does not wait for
-    /// the store loop.
-    pub fn is_log_stalled(&self) -> bool {
-        self.health.log_stalled.load(Ordering::Relaxed)
+    /// As of the last tick. Does not wait for the store loop.
+    pub fn impairment(&self) -> Impairment {
+        self.impairment.load(Ordering::Relaxed).try_into().unwrap_or_default()
     }
 
-    /// The same for the applier.
-    pub fn is_apply_stalled(&self) -> bool {
-        self.health.apply_stalled.load(Ordering::Relaxed)
-    }
-
-    /// Returns whether this is a change.
-    pub(super) fn set_apply_stalled(&self, stalled: bool) -> bool {
-        self.health.apply_stalled.swap(stalled, Ordering::Relaxed) != stalled
-    }
-
-    pub(super) fn set_log_stalled(&self, stalled: bool) {
-        self.health.log_stalled.store(stalled, Ordering::Relaxed);
+    /// Returns the previous value.
+    pub(super) fn set_impairment(&self, impairment: Impairment) -> Impairment {
+        self.impairment.swap(impairment.into(), Ordering::Relaxed).try_into().unwrap_or_default()
     }
 
     pub(super) fn stop(&self) {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError};
+use proto::metapb::Impairment;
 use proto::raft_serverpb::RaftMessage;
 
 use super::clock::Clock;
@@ -64,8 +65,7 @@ impl StoreLoop {
             let now = self.clock.now();
             if now >= tick_at {
                 self.store.handle(StoreMsg::Tick, now);
-                self.report_stalled_log();
-                self.report_stalled_applier();
+                self.publish_impairment();
                 tick_at = next_tick(tick_at, self.tick, now);
             } else if log_writes_in_flight.count() >= self.options.log_writes_in_flight_max {
                 // The next `Persisted` wakes the loop. Until then a larger batch can form.
@@ -87,37 +87,23 @@ impl StoreLoop {
         }
     }
 
-    /// Makes known when log writes stop completing, and when they complete again.
-    fn report_stalled_log(&self) {
-        let stalled = self.store.is_log_stalled();
-        if stalled == self.router.is_log_stalled() {
+    /// Lets other threads know what keeps the store from serving, and logs changes. The store's
+    /// heartbeats log those of the scheduler, with the reason.
+    fn publish_impairment(&self) {
+        let impairment = self.store.impairment();
+        let before = self.router.set_impairment(impairment);
+        let log = self.fatal.log();
+        if impairment == before || impairment == Impairment::Stopping {
             return;
         }
-        self.router.set_log_stalled(stalled);
-        if stalled {
+        if !impairment.can_lead() {
             slog::warn!(
-                self.fatal.log(),
-                "the disk does not respond: log writes have not completed for \
-                an election timeout; other stores take over the regions that are written to"
+                log,
+                "this server {}: others take over its leaderships if they can",
+                impairment.describe()
             );
-        } else {
-            slog::info!(self.fatal.log(), "the disk responds again: log writes complete");
-        }
-    }
-
-    fn report_stalled_applier(&self) {
-        let stalled = self.store.is_apply_stalled();
-        if !self.router.set_apply_stalled(stalled) {
-            return;
-        }
-        if stalled {
-            slog::warn!(
-                self.fatal.log(),
-                "no entries were applied for an election timeout: the engine or the disk hangs; \
-                if it lasts, other stores take over the regions that are written to"
-            );
-        } else {
-            slog::info!(self.fatal.log(), "entries are applied again");
+        } else if !before.can_lead() {
+            slog::info!(log, "this server serves again");
         }
     }
 

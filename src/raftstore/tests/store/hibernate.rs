@@ -16,7 +16,7 @@ fn hibernated_stores(cluster: &Cluster) -> Vec<u64> {
 }
 
 /// A region led by store 1 that hibernates on all three stores.
-fn hibernated() -> Cluster {
+pub(crate) fn hibernated() -> Cluster {
     let mut cluster = Cluster::led_by(1);
     cluster.put(1, "k", "v");
     cluster.tick(HIBERNATE_TICKS);
@@ -125,9 +125,12 @@ fn hibernated_followers_notice_the_loss_of_the_leaders_store() {
 fn an_isolated_hibernated_leader_serves_no_stale_reads() {
     let mut cluster = hibernated();
     cluster.isolate(1);
+    // The store is paused as well, or it would notice the silence and wake its leader.
+    cluster.node(1).down = true;
     ticks_to_new_leader(&mut cluster, 1);
     let leader = if cluster.status(2).raft.role == raft::Role::Leader { 2 } else { 3 };
     cluster.put(leader, "k", "new");
+    cluster.node(1).down = false;
     assert!(cluster.status(1).hibernating, "nothing has reached it");
     assert_eq!(cluster.lease_read(1, "k"), None);
     let read = cluster.ask_read(1);

@@ -14,6 +14,7 @@ mod faults;
 mod full_disks;
 mod hibernate;
 mod idle_regions;
+mod impairments;
 mod invalid_messages;
 mod key_space;
 mod leadership;

@@ -59,6 +59,7 @@ fn receive_snapshot(cluster: &mut Cluster, end: Bytes, version: u64) {
         region: region.clone(),
         state_hash: 7,
         gc_safe_point: 0,
+        merging: None,
     };
     let from = *region.peers.iter().find(|peer| peer.id != here.peer.id).unwrap();
     let leader = here.raft.leader.filter(|leader| leader.0 != here.peer.id);

@@ -6,7 +6,18 @@ use std::time::Duration;
 
 use tokio::net::{UdpSocket, lookup_host};
 
+use super::RunError;
 use crate::config::Config;
+
+/// Refuses an address at which nobody would accept this store's certificate.
+pub(super) fn check(config: &Config, address: &str) -> Result<(), RunError> {
+    match config.security.check_own_address(address) {
+        Err(error) if !is_unspecified(address) => Err(RunError::Refused(format!(
+            "{error}; set advertise_addr, or create a certificate for this host"
+        ))),
+        _ => Ok(()),
+    }
+}
 
 /// The address to register. Waits while there is no route to any scheduler, as when the machine has
 /// just started.

@@ -23,7 +23,9 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::service::Routes;
-use transport::incoming::{Acceptor, Authorize, Connection, Limit, http_server};
+use transport::incoming::{
+    Acceptor, Authorize, Connection, Limit, Listener, Readiness, http_server,
+};
 use transport::limits::MemoryLimits;
 
 use super::RunError;
@@ -61,7 +63,7 @@ impl NetworkThread {
 }
 
 pub(crate) struct NetworkListener {
-    listener: TcpListener,
+    pub(super) listener: Listener,
     address: SocketAddr,
     pub(super) acceptor: Arc<Acceptor>,
     links: NetworkThread,
@@ -72,6 +74,9 @@ pub(crate) struct NetworkServer {
     stop: watch::Sender<bool>,
     servers: Vec<tokio::task::JoinHandle<()>>,
     threads: Vec<NetworkThread>,
+    /// Those of the threads that serve clients.
+    pub(super) client_runtimes: Vec<Handle>,
+    pub(super) link_runtime: Handle,
 }
 
 impl NetworkListener {
@@ -82,6 +87,7 @@ impl NetworkListener {
             let address = listener.local_addr()?;
             let memory = MemoryLimits::new(config.memory().calls, REQUEST_BYTES_MAX);
             let acceptor = Acceptor::start_with(address, &config.security, memory, log);
+            let listener = acceptor.clone().listen(tokio::net::TcpListener::from_std(listener)?);
             let links = NetworkThread::start("raft-links".to_owned())?;
             Ok(NetworkListener { listener, address, acceptor, links })
         };
@@ -101,6 +107,7 @@ impl NetworkListener {
     pub(crate) fn serve(
         self,
         routes: &Routes,
+        readiness: Readiness,
         config: &Config,
         log: &slog::Logger,
     ) -> io::Result<NetworkServer> {
@@ -135,18 +142,20 @@ impl NetworkListener {
             let _ = other.send(connection);
             std::future::ready(None)
         };
-        let listener = tokio::net::TcpListener::from_std(self.listener)?;
-        let own = self.acceptor.accept_from(listener).filter_map(assign);
+        let own = self.listener.start(readiness).filter_map(assign);
         servers.push(tokio::spawn(server.run(own.boxed())));
+        let others = threads.iter().map(|thread| thread.runtime.clone());
+        let client_runtimes = others.chain([Handle::current()]).collect();
+        let link_runtime = self.links.runtime.clone();
         threads.push(self.links);
-        Ok(NetworkServer { stop, servers, threads })
+        Ok(NetworkServer { stop, servers, threads, client_runtimes, link_runtime })
     }
 }
 
 impl NetworkServer {
     /// Closes the port, gives open calls a short grace period, then aborts them.
     pub(crate) async fn stop(self) {
-        let NetworkServer { stop, servers, threads } = self;
+        let NetworkServer { stop, servers, threads, .. } = self;
         // Fails only if all servers have ended.
         let _ = stop.send(true);
         futures::future::join_all(servers).await;
@@ -210,6 +219,10 @@ mod tests {
 
     use super::*;
 
+    fn always_ready() -> Readiness {
+        Arc::new(|| Box::pin(async { Ok(()) }))
+    }
+
     #[tokio::test]
     async fn connections_are_spread_evenly_over_the_threads() {
         let log = slog::Logger::root(slog::Discard, slog::o!());
@@ -222,7 +235,7 @@ mod tests {
             Status::aborted(thread).into_http::<axum::body::Body>()
         };
         let routes = axum::Router::new().fallback(answer).into();
-        let server = listener.serve(&routes, &config, &log).unwrap();
+        let server = listener.serve(&routes, always_ready(), &config, &log).unwrap();
         let mut served = std::collections::BTreeMap::new();
         for _ in 0..12 {
             let mut client = DiagnosticsClient::connect(address.clone()).await.unwrap();
@@ -242,7 +255,7 @@ mod tests {
         let (address, runtime) = (listener.address(), listener.link_runtime());
         let answer = async || Status::aborted("answered").into_http::<axum::body::Body>();
         let routes = axum::Router::new().fallback(answer).into();
-        let server = listener.serve(&routes, &config, &log).unwrap();
+        let server = listener.serve(&routes, always_ready(), &config, &log).unwrap();
         let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
         let endpoint = endpoint.initial_stream_window_size(LINK_WINDOW_BYTES);
         let link = runtime.spawn(DiagnosticsClient::connect(endpoint)).await.unwrap();

@@ -52,11 +52,10 @@ impl IncarnationCheck for StoreIncarnations {
         Incarnations { known: self.known.clone(), is_registered: self.is_registered() }
     }
 
-    fn admits(&self, store: StoreId, theirs: &Incarnations) -> bool {
+    fn refusal(&self, store: StoreId, theirs: &Incarnations) -> Option<String> {
         // A closed or failed engine stops this store, and says nothing about the other one.
-        self.engine.upgrade().is_none_or(|engine| {
-            raftstore::store::admit_store(&*engine, store, theirs).unwrap_or(true)
-        })
+        let is_admitted = raftstore::store::admit_store(&*self.engine.upgrade()?, store, theirs);
+        (!is_admitted.ok()?).then(|| format!("store {store} runs on an older copy of its data"))
     }
 }
 

@@ -1,11 +1,12 @@
 //! Starts and stops a store process and connects its parts.
 //!
 //! # Start
-//! 1. Open the engine; read the store's identity, or get a new one from the scheduler.
+//! 1. Open the engine; read the store's identity, or get a new one from the scheduler. Meanwhile
+//!    the port answers probes only.
 //! 2. Start the store, its threads and the transport.
 //! 3. Serve the port, not yet ready.
 //! 4. Register at the scheduler, create the initial regions, report ready. A store that already has
-//!    regions is ready at step 3.
+//!    regions is ready at step 3. `/readyz` also waits until it has caught up.
 //!
 //! # Communication with the scheduler
 //! - `region_heartbeats`: the regions led here; `scheduler_instructions`: the instructions that
@@ -50,6 +51,7 @@ pub mod store;
 mod store_addresses;
 mod store_heartbeat;
 mod ttl_checker;
+mod watchdog;
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -64,6 +66,7 @@ use tonic::codec::CompressionEncoding;
 use tonic::service::Routes;
 use tonic_health::ServingStatus;
 use tonic_health::server::{HealthReporter, HealthService};
+use transport::incoming::Readiness;
 
 use crate::config::ConfigError;
 use crate::diagnostics::DiagnosticsService;
@@ -182,8 +185,10 @@ impl Health {
 }
 
 /// Adds the HTTP pages, and the answers to unsupported methods.
-fn with_http_routes(routes: Routes, diagnostics: &DiagnosticsService) -> Routes {
-    diagnostics.http_routes(unsupported::with_unsupported_methods(routes.into_axum_router())).into()
+fn with_http_routes(routes: Routes, diagnostics: &DiagnosticsService) -> (Routes, Readiness) {
+    let router = unsupported::with_unsupported_methods(routes.into_axum_router());
+    let readiness = crate::readiness::readiness(diagnostics);
+    (diagnostics.http_routes(router, readiness.clone()).into(), readiness)
 }
 
 /// The gRPC services of both modes.

@@ -81,9 +81,9 @@ async fn serve(config: &Config, engine: Arc<dyn Engine>, hooks: Hooks) -> Result
     disk_reserve.measure_now(&disk_space, &log);
     let handlers = handlers.with_disk_space(disk_space.clone());
     let routes = routes(handlers, &diagnostics, &health)?;
-    let routes = with_http_routes(routes, &diagnostics);
+    let (routes, readiness) = with_http_routes(routes, &diagnostics);
     let server = listener
-        .serve(&routes, config, &log)
+        .serve(&routes, readiness, config, &log)
         .map_err(|error| RunError::System { action: "start a thread", error })?;
     health.set(true).await;
     slog::info!(log, "ready, standalone"; "address" => %address);

@@ -34,6 +34,7 @@ use super::snapshot_space::SpaceChecked;
 use super::store_addresses::StoreAddresses;
 use super::store_heartbeat::{StatsSource, heartbeats};
 use super::ttl_checker::TtlChecker;
+use super::watchdog;
 use super::{
     Health, Hooks, OnReady, Ready, RunError, block_on, first_election, join, routes,
     with_http_routes,
@@ -60,10 +61,26 @@ pub async fn run_store(
     config.validate_schedulers()?;
     OpenFiles::raise_limit(&log);
     super::on_own_thread(shutdown, log, move |hooks| {
-        let (engine, files) = (open_engine(&config, &hooks.log)?, open_files(&config)?);
-        run_store_on(&config, engine, files, hooks)
+        let engine = block_on(open_engine_with_probes(&config, &hooks.log))?;
+        run_store_on(&config, engine, open_files(&config)?, hooks)
     })
     .await
+}
+
+/// The replay of the write-ahead log takes time, in which the store must not seem dead.
+async fn open_engine_with_probes(
+    config: &Config,
+    log: &slog::Logger,
+) -> Result<Arc<dyn Engine>, RunError> {
+    // The start that follows binds the port again, and reports what is wrong with it.
+    let bound = NetworkListener::bind(config, &slog::Logger::root(slog::Discard, slog::o!()));
+    let (config, log) = (config.clone(), log.clone());
+    let opening = tokio::task::spawn_blocking(move || open_engine(&config, &log));
+    let opened = match bound {
+        Ok(mut bound) => bound.listener.while_starting(opening).await,
+        Err(_) => opening.await,
+    };
+    opened.map_err(|error| RunError::Stopped(error.to_string()))?
 }
 
 /// Runs the store over opened data. `config` must be valid.
@@ -106,12 +123,15 @@ async fn run(
 ) -> Result<Option<RecoveryPlan>, RunError> {
     let on_ready = std::mem::replace(&mut hooks.on_ready, Box::new(|_| {}));
     let (mut shutdown, log) = (hooks.shutdown.as_mut(), hooks.log.clone());
-    let listener = NetworkListener::bind(&Config { addr: addr.clone(), ..config.clone() }, &log)?;
+    let mut listener =
+        NetworkListener::bind(&Config { addr: addr.clone(), ..config.clone() }, &log)?;
     let listening = listener.address();
     *addr = listening.to_string();
     let own = OwnAddress { listening, advertised: config.advertised(listening) };
+    advertised_address::check(config, &own.advertised)?;
+    let identifying = listener.listener.while_starting(join::identify(&engine, config, &own, &log));
     let identified = tokio::select! {
-        identified = join::identify(&engine, config, &own, &log) => identified?,
+        identified = identifying => identified?,
         () = &mut shutdown => return Ok(None),
     };
     let config = &Config { schedulers: identified.scheduler.members.addresses(), ..config.clone() };
@@ -247,7 +267,7 @@ impl Node {
             Receiver::new(identity, deliver, snapshots, connections.counters.clone(), log.clone())
                 .with_incarnation_check(connections.incarnations.clone());
         let (handlers, deadlocks) =
-            handlers(backend, &scheduler, identity, kv).map_err(no_thread)?;
+            handlers(backend, &scheduler, identity, kv.clone()).map_err(no_thread)?;
         let handlers = handlers.with_memory(config.memory()).with_disk_space(disk_space.clone());
         let gc = gc::GcWorker::new(config, identity, &scheduler, &diagnostics, &handlers, &log);
         let routes = routes(handlers.with_cluster(gc.cluster_client()), &diagnostics, &health)?
@@ -255,8 +275,10 @@ impl Node {
             .add_service(StoreInventoryServer::from_arc(checkpoints.clone()))
             .add_service(recovery)
             .add_service(deadlocks);
-        let routes = with_http_routes(routes, &diagnostics);
-        let server = listener.serve(&routes, config, &log).map_err(no_thread)?;
+        let (routes, readiness) = with_http_routes(routes, &diagnostics);
+        let server = listener.serve(&routes, readiness, config, &log).map_err(no_thread)?;
+        let interval = tick * config.election_ticks;
+        watchdog::start(&server, scheduler.clone(), kv, worker.router(), interval);
         let Connections { store_addresses, region_heartbeats, incarnations, .. } = connections;
         let node = Node {
             identity,
@@ -343,6 +365,7 @@ impl Node {
 
     async fn join(&self, config: &Config, router: &Router) -> Result<(), RunError> {
         let address = advertised_address::wait(config, self.address, &self.log).await;
+        advertised_address::check(config, &address)?;
         *self.advertised.lock() = address;
         self.incarnations.set_registered(false);
         let record = join::with_incarnations(self.record(), self.incarnations.known.clone());

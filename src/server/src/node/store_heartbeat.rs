@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::metapb::NodeState;
+use proto::metapb::{Impairment, NodeState};
 use proto::pdpb::{SplitLimits, StoreStats, TimeInterval};
 use raftstore::RegionStatus;
 use raftstore::snapshot::Slots;
@@ -115,7 +115,8 @@ impl StatsSource {
         stats.split_limits = Some(self.split_limits);
         stats.interval = Some(interval);
         stats.receiving_snap_count = saturate_u32(self.receiving.taken());
-        stats.is_busy = self.diagnostics.is_stalled();
+        stats.set_impairment(self.diagnostics.impairment());
+        stats.is_busy = stats.impairment() == Impairment::Stalled;
     }
 
     async fn read_store_status(&self, stats: &mut StoreStats) {

@@ -7,11 +7,11 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
-use futures::{Stream, StreamExt};
+use futures::StreamExt;
 use security::{CallerLimits, CertificateInfo, Rights, Role, Security};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -19,6 +19,7 @@ use super::caller::{Caller, CallerInfo};
 use super::connection::Connection;
 use super::handshake;
 use super::kind::ConnectionKind;
+use super::probes::{Listener, Probe, Readiness};
 use super::registry::{PAUSE, Registration, Registry};
 use crate::clock_watch::ClockWatch;
 use crate::limits::MemoryLimits;
@@ -117,19 +118,21 @@ impl Acceptor {
         self.accounts.shared.note_memory_short();
     }
 
-    /// The connections of callers that may connect.
-    pub fn accept_from(
-        self: Arc<Acceptor>,
-        listener: TcpListener,
-    ) -> impl Stream<Item = Connection> + Send {
-        let handshakes = futures::stream::unfold((self, listener), |(acceptor, listener)| async {
-            let (stream, address) = acceptor.accept(&listener).await;
+    /// Accepts the connections of `listener`, as long as the result is polled.
+    pub fn listen(self: Arc<Acceptor>, listener: TcpListener) -> Listener {
+        let readiness = Arc::new(OnceLock::new());
+        let state = (self, listener, readiness.clone());
+        let handshakes = futures::stream::unfold(state, |state| async {
+            let (acceptor, listener, readiness) = &state;
+            let accepted = acceptor.accept(listener).await;
             let registration = acceptor.registry.register().await;
-            let handshake = acceptor.clone().admit_in_time(stream, address, registration);
-            Some((handshake, (acceptor, listener)))
+            let handshake =
+                acceptor.clone().admit_in_time(accepted, registration, readiness.clone());
+            Some((handshake, state))
         });
         // The registry limits their number.
-        handshakes.buffer_unordered(usize::MAX).filter_map(std::future::ready)
+        let connections = handshakes.buffer_unordered(usize::MAX).filter_map(std::future::ready);
+        Listener { connections: connections.boxed(), waiting: Default::default(), readiness }
     }
 
     async fn accept(&self, listener: &TcpListener) -> (TcpStream, SocketAddr) {
@@ -148,9 +151,9 @@ impl Acceptor {
 
     async fn admit_in_time(
         self: Arc<Acceptor>,
-        stream: TcpStream,
-        address: SocketAddr,
+        (stream, address): (TcpStream, SocketAddr),
         registration: Registration,
+        readiness: Arc<OnceLock<Readiness>>,
     ) -> Option<Connection> {
         let activity = registration.activity.clone();
         let closed = std::future::poll_fn(|context| {
@@ -159,7 +162,7 @@ impl Acceptor {
         });
         tokio::select! {
             biased;
-            connection = Box::pin(self.admit(stream, address, registration)) => connection,
+            connection = Box::pin(self.admit(stream, address, registration, &readiness)) => connection,
             _ = tokio::time::timeout(HANDSHAKE_TIMEOUT, closed) => {
                 let reason = Exceeded::SlowHandshake.to_string();
                 self.accounts.shared.refusals.add(&address, "connection", &reason);
@@ -173,6 +176,7 @@ impl Acceptor {
         stream: TcpStream,
         address: SocketAddr,
         registration: Registration,
+        readiness: &OnceLock<Readiness>,
     ) -> Option<Connection> {
         stream.set_nodelay(true).ok()?;
         let (mut socket, certificate) = match handshake::secure(stream, &self.security).await {
@@ -185,12 +189,20 @@ impl Acceptor {
             }
         };
         let (unread, claimed) = handshake::read_start(&mut socket).await.ok()?;
+        let is_anonymous = certificate.is_none() && !self.security.accepts_plaintext();
+        if let Some(probe) =
+            Probe::of(&unread).filter(|_| is_anonymous || readiness.get().is_none())
+        {
+            let (status, text) = probe.answer(readiness.get()).await;
+            handshake::answer(socket, &unread, status, text).await;
+            return None;
+        }
         let is_http2 = unread.starts_with(handshake::PREFACE);
         let caller = match self.identify(address, certificate, claimed, is_http2) {
             Ok(caller) => registration.identify(caller),
             Err(reason) => {
                 self.refusals.add(&address, "connection", &reason);
-                handshake::refuse(socket, &unread, "403 Forbidden", &reason).await;
+                handshake::answer(socket, &unread, "403 Forbidden", &reason).await;
                 return None;
             }
         };
@@ -205,7 +217,7 @@ impl Acceptor {
         {
             account.refuse("connection", exceeded);
             let status = exceeded.http_status().to_string();
-            handshake::refuse(socket, &unread, &status, &exceeded.to_string()).await;
+            handshake::answer(socket, &unread, &status, &exceeded.to_string()).await;
             return None;
         }
         Some(Connection { socket, unread, caller, pause: None, registration })

@@ -69,9 +69,9 @@ fn kind(start: &[u8]) -> Option<ConnectionKind> {
     Some(ConnectionKind::of_window(window.map_or(0, u32::from_be_bytes)))
 }
 
-/// Tells a caller whose first bytes were `start` why it is refused. The HTTP library never sees
-/// the bytes of such a caller.
-pub(super) async fn refuse(socket: Socket, start: &[u8], status: &str, reason: &str) {
+/// Answers a probe, or tells a caller whose first bytes were `start` why it is refused. The HTTP
+/// library never sees the bytes of such a caller.
+pub(super) async fn answer(socket: Socket, start: &[u8], status: &str, reason: &str) {
     let mut reply = Vec::new();
     if start.starts_with(PREFACE) {
         let goaway = [&[0; 4], &REFUSED_STREAM.to_be_bytes(), reason.as_bytes()].concat();

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::header::CONTENT_TYPE;
-use tonic::codegen::http::{Request, Response};
+use tonic::codegen::http::{Request, Response, StatusCode};
 use tonic::codegen::{BoxFuture, Service};
+use tonic::{Code, Status};
 
 use super::authorize::is_for_servers;
 use super::caller::Caller;
@@ -31,6 +31,18 @@ impl Caller {
         let of_server = self.0.server_account.as_ref().filter(|_| is_for_servers(path));
         of_server.unwrap_or(&self.0.traffic.account)
     }
+}
+
+/// gRPC answers an unknown path with the HTTP status 200, which other callers take for success.
+fn is_unimplemented(response: &Response<Body>) -> bool {
+    let code = response.headers().get("grpc-status");
+    code.is_some_and(|code| Code::from_bytes(code.as_bytes()) == Code::Unimplemented)
+}
+
+fn not_found() -> Response<Body> {
+    let mut response = Response::new(Body::new("this server has no such page\n".to_owned()));
+    *response.status_mut() = StatusCode::NOT_FOUND;
+    response
 }
 
 /// A service in front of all routes of a server.
@@ -81,7 +93,10 @@ where
                 call.refuse(exceeded);
                 return Ok(exceeded.response(is_grpc));
             }
-            let response = response.await?;
+            let mut response = response.await?;
+            if !is_grpc && is_unimplemented(&response) {
+                response = not_found();
+            }
             let Some(exceeded) = call.refusal() else {
                 return Ok(response.map(|body| ResponseBody::wrap(body, call, method.framing)));
             };

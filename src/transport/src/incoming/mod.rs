@@ -2,7 +2,8 @@
 //!
 //! [`accept`] takes a connection, and [`handshake`] finds out who calls ([`Caller`]) and whether
 //! it carries Raft traffic. [`registry`] limits the number of connections. [`Authorize`] checks
-//! each call against the role of the caller, and [`Limit`] against its limits.
+//! each call against the role of the caller, and [`Limit`] against its limits. [`probes`] need no
+//! role.
 //!
 //! Tests: in the modules; `tls.rs`, `access.rs` and `limits.rs` of the tests with processes.
 
@@ -13,6 +14,7 @@ mod connection;
 mod handshake;
 mod kind;
 mod limit;
+mod probes;
 mod registry;
 
 pub use self::accept::Acceptor;
@@ -21,6 +23,7 @@ pub use self::caller::Caller;
 pub use self::connection::Connection;
 pub use self::kind::{ConnectionKind, LINK_WINDOW_BYTES};
 pub use self::limit::Limit;
+pub use self::probes::{Listener, Readiness};
 
 /// Calls that a client may cancel before the server has seen them, without losing its connection.
 /// All calls that time out while a server stalls are such calls; h2's default is 20.

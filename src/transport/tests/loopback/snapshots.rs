@@ -52,6 +52,7 @@ fn snapshot() -> SnapshotSend {
         region,
         state_hash: 1,
         gc_safe_point: 0,
+        merging: None,
     };
     let metadata = eraftpb::SnapshotMetadata { index: 90, term: 7, ..Default::default() };
     let data = encode_meta(&meta);

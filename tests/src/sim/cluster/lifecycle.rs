@@ -264,6 +264,10 @@ impl Cluster {
         for store in 0..self.processes.len() {
             self.processes[store].slow_disk = false;
             self.processes[store].slow_apply = false;
+            self.processes[store].sync_delay = Nanos::ZERO;
+            if self.processes[store].is_blocked {
+                self.set_blocked(store, false);
+            }
             self.processes[store].disk_hangs = false;
             self.processes[store].apply_hangs = false;
             self.resume(store)?;

@@ -44,7 +44,8 @@ impl Cluster {
     }
 
     fn sync_delay(&mut self, store: usize) -> Nanos {
-        let mut delay = self.disk_rng.around(self.disk.sync_mean);
+        let mut delay =
+            self.disk_rng.around(self.disk.sync_mean) + self.processes[store].sync_delay;
         if self.disk_rng.chance(self.disk.stall_per_mille) {
             delay += self.disk_rng.span(Nanos::ZERO, self.disk.stall_max);
         }

@@ -164,6 +164,10 @@ pub struct Cluster {
     pub(super) process_rng: Rng,
     /// Time of the last message by region, receiving store and sending store.
     pub(super) last_received: BTreeMap<(u64, usize, usize), Nanos>,
+    /// When a store last heard that responses wait for another one's disk, by receiver and sender.
+    pub(super) slow_write_heard: BTreeMap<(usize, usize), Nanos>,
+    /// The leader transfers that the scheduler has asked for, each with its region and store.
+    pub(super) instructed_transfers: Vec<(u64, usize)>,
     /// Since when a store has led a region with its current members, by store and region.
     leader_since: BTreeMap<(usize, u64), quorum_checks::LeaderSince>,
     /// Since when a reachable store has lacked entries of a hibernated region, by region and store.
@@ -205,7 +209,9 @@ impl Cluster {
         let network = Network::new(process_count, config.network, Rng::new(seed, Stream::Network));
         let node_places: Vec<usize> = (store_count..process_count).collect();
         let nodes = scheduler::region(&node_places);
-        let faults = Rng::new(seed, Stream::Faults);
+        let (faults, operations) =
+            (Rng::new(seed, Stream::Faults), Rng::new(seed, Stream::Operations));
+        let (kinds, interval) = (config.operations.clone(), config.operation_interval);
         let mut cluster = Cluster {
             queue: Queue::default(),
             network,
@@ -213,11 +219,7 @@ impl Cluster {
             store_count,
             disk: config.disk,
             nemesis: Nemesis::new(config.faults.clone(), config.fault_interval, faults),
-            operation_driver: OperationDriver::new(
-                config.operations.clone(),
-                config.operation_interval,
-                Rng::new(seed, Stream::Operations),
-            ),
+            operation_driver: OperationDriver::new(kinds, interval, operations),
             coverage: FaultCoverage::new(config.election_timeout().times(3)),
             idle_until: Nanos::ZERO,
             pending_peers: BTreeMap::new(),
@@ -243,6 +245,8 @@ impl Cluster {
             disk_rng: Rng::new(seed, Stream::Disk),
             process_rng,
             last_received: BTreeMap::new(),
+            slow_write_heard: BTreeMap::new(),
+            instructed_transfers: Vec::new(),
             columns: BTreeMap::new(),
             cf: RawCf::Default,
             recorder: Recorder::default(),

@@ -48,6 +48,7 @@ impl Cluster {
                 }
                 let heard = |other: usize| {
                     let last = self.last_received.get(&(region, store, other));
+                    let last = last.max(self.slow_write_heard.get(&(store, other)));
                     other == store || last.is_some_and(|at| now.saturating_sub(*at) <= timeout)
                 };
                 if !has_majority(&status.region, heard) {

@@ -2,8 +2,10 @@
 
 use super::Cluster;
 use crate::sim::event::{Event, StoreEvent};
-use crate::sim::layout::store_id;
-use crate::sim::scheduler::{Requester, SchedulerCall, SchedulerReply, SchedulerRequest};
+use crate::sim::layout::{store_id, store_index};
+use crate::sim::scheduler::{
+    Requester, SCHEDULER_REGION, SchedulerCall, SchedulerReply, SchedulerRequest,
+};
 use crate::sim::time::Nanos;
 use proto::{metapb, pdpb};
 use raftstore::Reply;
@@ -83,6 +85,9 @@ impl Cluster {
                         response.region_id
                     ));
                 });
+                if let Some(to) = response.transfer_leader.as_ref().and_then(|it| it.peer) {
+                    self.instructed_transfers.push((response.region_id, store_index(to.store_id)));
+                }
                 if self.ignore_instructions {
                     return;
                 }
@@ -99,6 +104,10 @@ impl Cluster {
         let pause = Nanos(self.config.election_timeout().0 / 2);
         self.schedule(store, pause, StoreEvent::Heartbeat);
         self.report_checkpoint(store);
+        let is_connected =
+            |node| !self.network.is_cut(store, node) && !self.network.is_cut(node, store);
+        let is_reachable = self.leader_of(SCHEDULER_REGION).is_some_and(is_connected);
+        self.handle_msg(store, StoreMsg::SchedulerReachable(is_reachable));
         let (now, timeout) = (self.now(), self.config.election_timeout().times(8));
         let process = &mut self.processes[store];
         let waits = process.asked_to_register.is_some_and(|at| now.saturating_sub(at) < timeout);
@@ -117,12 +126,15 @@ impl Cluster {
         let used: u64 =
             self.data(store).iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
         let capacity = 1 << 30;
+        let running = self.processes[store].running.as_ref();
+        let impairment = running.map(|running| running.store.impairment()).unwrap_or_default();
         let stats = pdpb::StoreStats {
             store_id: store_id(store).get(),
             capacity,
             available: capacity - used,
             used_size: used,
             region_count: regions,
+            impairment: impairment.into(),
             damaged_peers: statuses.iter().filter_map(|status| status.damaged_peer()).collect(),
             ..Default::default()
         };

@@ -46,6 +46,7 @@ impl Cluster {
             replicas: self.config.replicas as u32,
             store_down_ms: election_ms * 8,
             max_store_down_ms: election_ms * 40,
+            region_ids_above: 0,
         }
     }
 

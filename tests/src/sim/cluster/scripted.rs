@@ -49,6 +49,12 @@ impl Cluster {
         self.processes[store].apply_hangs = hangs;
     }
 
+    /// While `is_blocked` is set, a store answers no client, and its watchdog says so.
+    pub fn set_blocked(&mut self, store: usize, is_blocked: bool) {
+        self.processes[store].is_blocked = is_blocked;
+        self.handle_msg(store, StoreMsg::ThreadBlocked(is_blocked));
+    }
+
     pub fn set_disk_usage(&mut self, store: usize, usage: DiskUsage) {
         self.handle_msg(store, StoreMsg::DiskUsage(usage));
     }

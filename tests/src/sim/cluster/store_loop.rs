@@ -55,6 +55,9 @@ impl Cluster {
                 for region in briefs.chain([message.region_id]) {
                     self.last_received.insert((region, store, sender), self.queue.now());
                 }
+                if raftstore::store::announces_slow_write(&message) {
+                    self.slow_write_heard.insert((store, sender), self.queue.now());
+                }
                 let rejected = message.message.as_ref().is_some_and(|inner| inner.reject);
                 self.handle_msg(store, StoreMsg::Raft(*message));
                 if rejected {
@@ -66,6 +69,7 @@ impl Cluster {
             StoreEvent::Synced => self.synced(store),
             StoreEvent::LogRead(result) => self.handle_msg(store, StoreMsg::LogRead(*result)),
             StoreEvent::Apply => return self.apply(store),
+            StoreEvent::ClientRequest(_) if self.processes[store].is_blocked => {}
             StoreEvent::ClientRequest(req) => self.on_client_request(store, req)?,
             StoreEvent::ReadPermitted(req, permit) => {
                 self.check_read(store, &req, "permit", permit.read(|_| ()).is_ok())?;
@@ -240,9 +244,14 @@ impl Cluster {
         if arrivals.is_empty() && self.network.is_cut(from, to) && self.process_rng.chance(50) {
             self.schedule(from, Nanos::millis(1), StoreEvent::Unreachable(to));
         }
+        let is_congested = raftstore::store::is_bulk(&message) && !self.is_scheduler_node(to);
+        if is_congested && self.network.loses_bulk_of == Some(from) {
+            return Ok(());
+        }
+        let delay = self.network.bulk_delay.times(is_congested.into());
         for at in arrivals {
             let event = StoreEvent::Raft(Box::new(message.clone()));
-            self.deliver_or_hold(at, to, event);
+            self.deliver_or_hold(at + delay, to, event);
         }
         Ok(())
     }

@@ -9,6 +9,7 @@ use crate::sim::operations::OperationKind;
 use crate::sim::rng::{Rng, Stream};
 use crate::sim::time::Nanos;
 
+mod availability;
 mod overload;
 mod txn;
 
@@ -57,6 +58,8 @@ pub enum Profile {
     Overload,
     /// The scheduler's records are rolled back, then emptied and recovered, under transactions.
     LostSchedulers,
+    /// One partial failure at a time, during which all regions must serve.
+    Availability,
 }
 
 /// Everything that distinguishes runs, except the random numbers drawn while they execute.
@@ -159,6 +162,10 @@ impl SimConfig {
         let loss_rng = &mut Rng::new(seed, Stream::LostSchedulers);
         if config.profile == Profile::Plain && loss_rng.chance(100) {
             config.apply_lost_schedulers(loss_rng);
+        }
+        let availability_rng = &mut Rng::new(seed, Stream::Availability);
+        if config.profile == Profile::Plain && availability_rng.chance(150) {
+            config.apply_availability(availability_rng);
         }
         config.txn = TxnConfig::draw(rng, &config);
         config.table_per_mille = *rng.pick(&[0, 0, 0, 0, 60]);
@@ -302,7 +309,11 @@ impl SimConfig {
         self.fault_interval = election.times(rng.between(1, 2));
         self.operation_interval = Nanos(election.0 / rng.between(1, 3));
         match self.profile {
-            Plain | Profile::Transactions | Profile::Overload | Profile::LostSchedulers => {}
+            Plain
+            | Profile::Transactions
+            | Profile::Overload
+            | Profile::LostSchedulers
+            | Profile::Availability => {}
             SplitMerge => self.apply_split_merge(rng, election),
             Hibernation => self.apply_hibernation(rng, election),
             SchedulerFailover => self.apply_scheduler_failover(rng),

@@ -85,7 +85,8 @@ impl TxnConfig {
             Profile::SplitMerge
             | Profile::Hibernation
             | Profile::SchedulerFailover
-            | Profile::Overload => 0,
+            | Profile::Overload
+            | Profile::Availability => 0,
         };
         let some = [0, 300, 700, 1000];
         let pessimistic_per_mille = *rng.pick(&some);

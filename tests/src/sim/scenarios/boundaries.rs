@@ -1,9 +1,10 @@
 //! Scenarios of splits and merges.
 
 use super::script::{BOUNDARY, ELECTION, LEFT, REGION, RIGHT, Result, Scenario, TICK, last_index};
+use crate::sim::cluster::{Cluster, Envelope};
 use crate::sim::faults::Keep;
 use crate::sim::run::Run;
-use proto::eraftpb::MessageType::{MsgAppendResponse, MsgSnapshot};
+use proto::eraftpb::MessageType::{MsgAppend, MsgAppendResponse, MsgSnapshot};
 use raftstore::msg::AdminCommand;
 
 pub(super) const ALL: &[Scenario] = &[
@@ -66,6 +67,15 @@ pub(super) const ALL: &[Scenario] = &[
         exposes: &["MergeBeforeSource"],
         configure: |config| config.regions = 2,
         script: merge_source_lags,
+    },
+    Scenario {
+        name: "frozen-source-sends-snapshot",
+        exposes: &[],
+        configure: |config| {
+            (config.stores, config.replicas, config.regions) = (5, 5, 2);
+            (config.log_gc_entries, config.merge_timeout_ticks) = (10, 400);
+        },
+        script: frozen_source_sends_snapshot,
     },
 ];
 
@@ -226,4 +236,36 @@ fn merge_source_lags(run: &mut Run) -> Result {
         .hold(move |message| message.to == 2 && message.region == source && message.commit > last);
     merge(run)?;
     run.run_for(ELECTION)
+}
+
+/// A frozen region's majority needs a follower that lacks entries from before its new leader's log.
+fn frozen_source_sends_snapshot(run: &mut Run) -> Result {
+    let source = run.region_of(RIGHT).id;
+    let log = move |cluster: &Cluster| cluster.view(0, source).log;
+    let is_to = move |message: Envelope, store| message.region == source && message.to == store;
+    run.cluster.hold(move |message| is_to(message, 1));
+    let (_, last) = log(&run.cluster);
+    run.clients_paused = false;
+    run.until("the log is compacted", |cluster| log(cluster).0 > last + 1)?;
+    run.clients_paused = true;
+    run.finish_calls()?;
+    run.run_for(ELECTION)?;
+    let is_entry_for_2 = move |message| is_to(message, 2) && message.is(MsgAppend);
+    run.cluster.hold(move |message| is_to(message, 1) || is_entry_for_2(message));
+    run.put(0, RIGHT);
+    run.finish_calls()?;
+    run.cluster.drop_held();
+    run.cluster.hold(is_entry_for_2);
+    let (_, lacked) = log(&run.cluster);
+    run.until("store 1 has a snapshot", |cluster| {
+        cluster.view(1, source).apply.applied_index.0 >= lacked
+    })?;
+    let is_frozen =
+        |cluster: &Cluster, store| cluster.status(store, source).is_some_and(|peer| peer.merging);
+    run.repeat_until("the source is frozen", |cluster| is_frozen(cluster, 1), request_merge)?;
+    run.cluster.stop_store(0);
+    run.transfer_leader(source, 1)?;
+    run.cluster.stop_store(3);
+    run.cluster.drop_held();
+    run.until("the follower is frozen", |cluster| is_frozen(cluster, 2))
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::{Duration, UNIX_EPOCH};
 
-use client::{Client, Settings, StoreRow};
+use client::{Client, ClusterStatus, Settings, StoreRow};
 use futures::future::join_all;
 use nix::sys::signal::kill;
 use nix::unistd::Pid;
@@ -19,7 +19,7 @@ use super::facts::{Cluster, Facts, Interval, Server};
 use crate::admin::{Admin, Operations, connect_lazily, describe};
 use crate::failure::Failure;
 use crate::verbs::pages;
-use crate::verbs::status::{SchedulerView, Summary};
+use crate::verbs::summary::{SchedulerView, Summary};
 use crate::{endpoints, playground_registry};
 
 /// Time limit for a fact without which the others are still of use.
@@ -141,7 +141,7 @@ impl Collector {
             timed(within(DETAIL_TIMEOUT, client.timestamp())),
             within(DETAIL_TIMEOUT, admin.call(gc)),
             within(DETAIL_TIMEOUT, pages::overview(&admin, None)),
-            self.locks(&summary.status.stores, &mut missing),
+            self.locks(&summary.status, &mut missing),
         );
         let store = |row: &StoreRow| store_server(row, asked, Some(summary.view(row).heard_ms_ago));
         Ok(Cluster {
@@ -158,11 +158,11 @@ impl Collector {
 
     async fn locks(
         &self,
-        stores: &[StoreRow],
+        ClusterStatus { cluster_id, stores, .. }: &ClusterStatus,
         missing: &mut Vec<String>,
     ) -> BTreeMap<u64, TransactionLocks> {
         let ask = async |row: &StoreRow| {
-            (row.id(), within(DETAIL_TIMEOUT, self.count_locks(&row.store.address)).await)
+            (row.id(), within(DETAIL_TIMEOUT, self.count_locks(*cluster_id, row)).await)
         };
         let mut all: BTreeMap<u64, TransactionLocks> = BTreeMap::new();
         for (id, answer) in join_all(stores.iter().filter(|row| row.answer.is_ok()).map(ask)).await
@@ -184,9 +184,14 @@ impl Collector {
         all
     }
 
-    async fn count_locks(&self, address: &str) -> Result<CountLocksResponse, String> {
-        let mut store = LocksClient::new(connect_lazily(address, &self.security)?);
-        let answer = store.count_locks(CountLocksRequest {}).await;
+    async fn count_locks(
+        &self,
+        cluster_id: u64,
+        row: &StoreRow,
+    ) -> Result<CountLocksResponse, String> {
+        let mut store = LocksClient::new(connect_lazily(&row.store.address, &self.security)?);
+        let request = server::addressed(CountLocksRequest {}, cluster_id, row.store.id);
+        let answer = store.count_locks(request).await;
         answer.map(tonic::Response::into_inner).map_err(|status| match status.code() {
             tonic::Code::Unimplemented => "it runs an earlier version".to_owned(),
             _ => describe(&status),
@@ -232,6 +237,6 @@ async fn timed<T>(request: impl Future<Output = T>) -> (T, Interval) {
     (Box::pin(request).await, Interval { from_ms, to_ms: now_ms() })
 }
 
-fn now_ms() -> u64 {
+pub(super) fn now_ms() -> u64 {
     UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
 }

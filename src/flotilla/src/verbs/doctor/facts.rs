@@ -7,7 +7,7 @@ use proto::flotillapb::{GcResponse, TransactionLocks};
 use scheduler::overview::Overview;
 
 use crate::verbs::pages::Metrics;
-use crate::verbs::status::Summary;
+use crate::verbs::summary::Summary;
 
 pub(super) struct Facts {
     /// Unix time by this machine's clock.

@@ -15,6 +15,9 @@ pub(super) enum Rule {
     SilentStore,
     SilentScheduler,
     Replicas,
+    FullDisk,
+    HungDisk,
+    UnfinishedRestore,
     LowSpace,
     SlowDisk,
     Clock,
@@ -37,8 +40,9 @@ impl Rule {
             Rule::SilentStore => "silent-store",
             Rule::SilentScheduler => "silent-scheduler",
             Rule::Replicas => "replicas",
-            Rule::LowSpace => "low-space",
-            Rule::SlowDisk => "slow-disk",
+            Rule::FullDisk | Rule::LowSpace => "low-space",
+            Rule::HungDisk | Rule::SlowDisk => "slow-disk",
+            Rule::UnfinishedRestore => "unfinished-restore",
             Rule::Clock => "clock",
             Rule::StuckOperator => "stuck-operator",
             Rule::StuckWork => "stuck-work",
@@ -52,6 +56,11 @@ impl Rule {
     /// Whether some keys or all transactions are unavailable.
     pub(super) fn is_outage(self) -> bool {
         self <= Rule::NoLeader
+    }
+
+    /// Whether something does not work now. Other findings are risks, and leave `status` at 0.
+    pub(super) fn is_fault(self) -> bool {
+        self <= Rule::UnfinishedRestore
     }
 
     /// Whether it holds for a moment in a healthy cluster, too.
@@ -85,8 +94,9 @@ impl Finding {
             Rule::SilentStore => "is silent",
             Rule::SilentScheduler => "A scheduler is silent",
             Rule::Replicas => "Copies need repair",
-            Rule::LowSpace => "is low on space",
-            Rule::SlowDisk => "has a slow disk",
+            Rule::FullDisk | Rule::LowSpace => "is low on space",
+            Rule::HungDisk | Rule::SlowDisk => "has a slow disk",
+            Rule::UnfinishedRestore => "A restore is unfinished",
             Rule::Clock => "A clock is wrong",
             Rule::StuckOperator => "An operator is stuck",
             Rule::StuckWork => "Automatic work is stuck",

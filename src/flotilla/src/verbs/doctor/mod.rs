@@ -3,7 +3,8 @@
 //! [`collect`] asks the servers for [`facts`], within a time limit and without changing anything.
 //! [`rules`] are pure functions from facts to findings, and [`report`] prints those. A finding that
 //! also an election or a start would cause is reported only if it lasts
-//! ([`confirmation`]). [`status_page`] runs the same inside a scheduler.
+//! ([`confirmation`]). [`status_page`] runs the same inside a scheduler, and [`mod@health`] for
+//! `status` and the shell's prompt.
 //!
 //! Tests: `rules/tests.rs`; with real processes, `tests/processes/doctor.rs`.
 
@@ -11,6 +12,7 @@ mod collect;
 mod confirmation;
 mod facts;
 mod finding;
+mod health;
 mod report;
 mod rules;
 mod status_page;
@@ -21,6 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::collect::Collector;
 use self::confirmation::Confirmation;
+pub(crate) use self::health::{Health, health};
 use self::report::Report;
 use self::rules::STUCK_AFTER_SECONDS;
 pub(crate) use self::status_page::for_status_page;

@@ -8,11 +8,10 @@ mod stores;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client::ClusterStatus;
 use proto::flotillapb::change_store_request::{Change, Exclude};
 use proto::flotillapb::{RecoveryFence, RecoveryPlan, RegionPeer, SurvivorReport};
 use proto::metapb::Region;
-use raftstore::recovery::{self, fence_of, has_majority};
+use raftstore::recovery::{self, fence_of};
 
 use self::stores::{STEP_TIMEOUT, Stores, refused};
 use super::region::lookup;
@@ -65,31 +64,6 @@ pub(crate) async fn run(context: &mut Context, verb: Verb) -> Result<(), Failure
         }
         Verb::Show => show(context, &admin).await,
     }
-}
-
-/// For `status`: names the command if the stores that answer are no majority of some region.
-pub(super) fn advice(status: &ClusterStatus) -> Option<String> {
-    let (up, silent): (Vec<_>, Vec<_>) = status.stores.iter().partition(|row| row.answer.is_ok());
-    let is_up = |store| up.iter().any(|row| row.store.id == store);
-    let regions = status.regions.iter().map(|row| &row.region);
-    let affected: Vec<_> = regions
-        .filter(|region| {
-            !region.peers.is_empty() && !has_majority(region, |peer| is_up(peer.store_id))
-        })
-        .collect();
-    let count = match affected.len() {
-        0 => return None,
-        1 => "1 region has".to_owned(),
-        count => format!("{count} regions have"),
-    };
-    let members = affected.iter().flat_map(|region| &region.peers).map(|peer| peer.store_id);
-    let mut lost: BTreeSet<u64> = members.filter(|store| !is_up(*store)).collect();
-    lost.extend(silent.iter().map(|row| row.store.id));
-    Some(format!(
-        "{count} no live majority: start the stores again; if they are lost for good, see \
-         `flotilla recover plan --lost {}`",
-        print::ids(&lost)
-    ))
 }
 
 async fn known_regions(admin: &Admin) -> Result<Vec<Region>, Failure> {

@@ -183,7 +183,9 @@ async fn check_at_leader(
         Ok(channel) => DiagnosticsClient::new(channel),
         Err(reason) => return Ok(Err(reason)),
     };
-    let check = client.check_consistency(CheckConsistencyRequest { context: Some(context) });
+    let cluster_id = admin.header().map_or(0, |header| header.cluster_id);
+    let request = CheckConsistencyRequest { context: Some(context) };
+    let check = client.check_consistency(server::addressed(request, cluster_id, store.id));
     Ok(match tokio::time::timeout(CHECK_TIMEOUT, check).await {
         Ok(Err(status)) if status.code() == tonic::Code::PermissionDenied => {
             return Err(client::Error::Refused(describe(&status)).into());

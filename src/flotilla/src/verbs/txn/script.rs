@@ -218,6 +218,7 @@ fn parse(lines: &[String], is_literal: bool) -> Result<Script, Failure> {
                 let reason = text.lines().take_while(|line| !line.is_empty()).map(str::trim);
                 error(reason.collect::<Vec<_>>().join(" ").trim_start_matches("error: "))
             })?;
+            words.warn_of_comment();
             let step = Step { line, operation, unchanged_words: words.unchanged() };
             script.push(step).map_err(error)?;
         }

@@ -215,6 +215,7 @@ mod tests {
             region: region(7),
             state_hash: 0,
             gc_safe_point: 0,
+            merging: None,
         };
         let id = SnapshotFileId { region: 7.into(), term, index, number: 0 };
         let file = ReceivedSnapshot { id, pairs: 0, content_bytes: 0, crc32: 0 };

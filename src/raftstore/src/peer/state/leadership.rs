@@ -99,6 +99,10 @@ impl Leadership {
         }
     }
 
+    pub(crate) fn is_lease_void(&self) -> bool {
+        self.lease.is_some_and(|lease| lease.is_void())
+    }
+
     pub(crate) fn is_lease_running_out(&self, now: Instant) -> bool {
         self.lease.is_some_and(|lease| lease.is_running_out(now))
     }

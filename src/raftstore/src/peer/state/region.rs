@@ -113,20 +113,14 @@ impl RegionState {
         ids.filter(|id| *id != self.id).collect()
     }
 
-    /// The region's state came by a snapshot. Frozen regions make no snapshots, so a merge that was
-    /// known here has been rolled back.
-    pub(crate) fn restored_from_snapshot(&mut self, epoch: Option<metapb::RegionEpoch>) {
-        self.snapshot_epoch = epoch.unwrap_or_default();
-        self.frozen = None;
-    }
-
-    /// The merge and the snapshot epoch as they were read back from disk.
+    /// The merge and the snapshot epoch, as they were read from disk or came by a snapshot.
     pub(crate) fn restore_history(
         &mut self,
         merging: Option<MergeState>,
         snapshot_epoch: Option<metapb::RegionEpoch>,
+        tick: u64,
     ) {
-        self.frozen = merging.map(|merge| Box::new(Frozen { merge, since_tick: 0 }));
+        self.frozen = merging.map(|merge| Box::new(Frozen { merge, since_tick: tick }));
         self.snapshot_epoch = snapshot_epoch.unwrap_or_default();
     }
 

@@ -146,6 +146,7 @@ mod tests {
             region: metapb::Region { id: 2, ..Default::default() },
             state_hash: 0,
             gc_safe_point: 0,
+            merging: None,
         };
         let engine = Arc::new(MemEngine::new()).snapshot();
         SnapshotReady { region: 2.into(), to: TO, meta, engine }

@@ -44,6 +44,7 @@ fn meta() -> SnapshotMeta {
         region: region(),
         state_hash: HASH,
         gc_safe_point: SAFE_POINT,
+        merging: None,
     }
 }
 

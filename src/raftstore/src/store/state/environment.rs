@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use proto::metapb::Impairment;
+
 use super::tick_clock::TickClock;
 use crate::command::LOG_FORMAT;
 use crate::config::Config;
@@ -26,6 +28,14 @@ pub(crate) struct Environment {
     pub(crate) log_stalled: bool,
     /// Whether the applier has entries and has reported nothing for an election timeout.
     pub(crate) apply_stalled: bool,
+    /// The last tick at which one of the two held.
+    pub(crate) last_stalled_tick: Option<u64>,
+    /// Whether a thread that serves clients makes no progress.
+    pub(crate) has_blocked_thread: bool,
+    /// Whether regions here need other stores, and none of them is heard.
+    pub(crate) is_unreached: bool,
+    /// The tick since which no scheduler answers.
+    pub(crate) without_scheduler_since: Option<u64>,
     /// Whether the store shuts down.
     pub(crate) is_stopping: bool,
     /// Whether the applier is so far behind that followers defer acknowledgements.
@@ -48,18 +58,38 @@ impl Environment {
             persisted_write: 0,
             log_stalled: false,
             apply_stalled: false,
+            last_stalled_tick: None,
+            has_blocked_thread: false,
+            is_unreached: false,
+            without_scheduler_since: None,
             is_stopping: false,
             apply_full: false,
         }
     }
 
+    pub(crate) fn impairment(&self) -> Impairment {
+        if self.is_stopping {
+            Impairment::Stopping
+        } else if self.log_stalled || self.apply_stalled {
+            Impairment::Stalled
+        } else if self.has_blocked_thread {
+            Impairment::BlockedThread
+        } else if self.is_unreached {
+            Impairment::Unreached
+        } else if self.without_scheduler_since.is_some() {
+            Impairment::NoScheduler
+        } else {
+            Impairment::None
+        }
+    }
+
     /// What this store tells the others.
     pub(crate) fn report(&self) -> StoreReport {
-        let stalled = self.log_stalled || self.apply_stalled || self.is_stopping;
         // A store that reads without leases may have any `lease_ms`.
         let lease_ms = self.config.lease_ms.min(self.config.lease_ms_max());
         let lease_ms = u32::try_from(lease_ms).unwrap_or(0);
-        StoreReport { disk: self.disk, stalled, log_format: LOG_FORMAT, lease_ms }
+        let impairment = self.impairment();
+        StoreReport { disk: self.disk, impairment, log_format: LOG_FORMAT, lease_ms }
     }
 
     /// What a peer needs for one step.
@@ -73,7 +103,7 @@ impl Environment {
             now: self.now,
             tick: self.clock.count(),
             persisted_write: self.persisted_write,
-            stalled: self.log_stalled || self.apply_stalled,
+            impairment: self.impairment(),
             apply_full: self.apply_full,
             entry_cache_bytes: self.entry_cache_bytes,
         }

@@ -27,6 +27,16 @@ pub(crate) struct Failover {
     /// For regions whose leader's store is suspected, the last request for a pre-vote.
     pub(crate) pre_votes: BTreeMap<RegionId, raft::Message>,
     pub(crate) requests: WaitingRequests,
+    /// Regions whose leader here has waited for a commit, until there is one.
+    pub(crate) commit_waits: BTreeMap<RegionId, CommitWait>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CommitWait {
+    pub(crate) commit: raft::LogIndex,
+    /// Election timeouts for which it has waited, and after which it resigns.
+    pub(crate) timeouts: u64,
+    pub(crate) timeouts_max: u64,
 }
 
 #[derive(Debug)]

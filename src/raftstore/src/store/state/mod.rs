@@ -22,7 +22,7 @@ use proto::ids::{PeerId, RegionId, StoreId};
 
 pub(super) use self::destroy_queue::{DestroyQueue, Tombstone};
 pub(super) use self::environment::Environment;
-pub(super) use self::failover::ClientRequest;
+pub(super) use self::failover::{ClientRequest, CommitWait};
 pub(super) use self::merges::{AwaitedSource, Merges};
 pub(super) use self::peers::{DirtyPeers, Peers};
 pub(super) use self::pending_peers::PendingPeer;

@@ -17,7 +17,7 @@ pub(crate) struct PeerActivity {
     hibernated: BTreeMap<RegionId, Hibernated>,
     /// Hibernated peers by the store of their leader, if that is another one.
     led_by: BTreeMap<StoreId, BTreeSet<RegionId>>,
-    /// Hibernated leaders by the stores that were silent when they hibernated.
+    /// Hibernated leaders by the stores that had failed when they hibernated.
     without: BTreeMap<StoreId, BTreeSet<RegionId>>,
     /// Number of hibernated regions that each other store has a peer of.
     shared: BTreeMap<StoreId, usize>,

@@ -1,15 +1,18 @@
 //! Rules for servers that do not answer, and for regions that do not serve or lack copies.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use client::StoreRow;
 use proto::flotillapb::{DrainBlocker, RegionView, StoreLife, StoreView};
-use proto::metapb::Region;
+use proto::metapb::{Impairment, Region};
 use raftstore::recovery::has_majority;
 use scheduler::core::WAITING_FOR_LIMITS;
 
 use crate::verbs::doctor::facts::{Cluster, Facts, Server};
 use crate::verbs::doctor::finding::{Finding, Rule, counted, joined, listed};
+use crate::verbs::format;
+use crate::verbs::summary::Summary;
 
 /// A store with a more recent heartbeat runs, even if this client cannot reach it.
 const HEARTBEAT_RECENT_MS: u64 = 2500;
@@ -19,12 +22,18 @@ const WITHOUT_SCHEDULER: &str = "without a leading scheduler there are no transa
 
 pub(super) fn schedulers(facts: &Facts) -> Option<Finding> {
     let all = &facts.schedulers;
-    let silent: Vec<&Server> = all.iter().filter(|server| server.answer.is_err()).collect();
-    let reasons = all.iter().filter_map(|Server { name, address, answer, .. }| {
-        Some(format!("{name} at {address} does not answer: {}", answer.as_ref().err()?))
+    // Beside a leader, such a member does not replicate.
+    let is_apart =
+        |server: &Server| facts.cluster.is_ok() && server.metric("has_leader") == Some(0);
+    let is_silent = |server: &&Server| server.answer.is_err() || is_apart(server);
+    let silent: Vec<&Server> = all.iter().filter(is_silent).collect();
+    let reasons = silent.iter().map(|Server { name, address, answer, .. }| match answer {
+        Ok(_) => format!("{name} at {address} answers, but follows no leader: see its log"),
+        Err(reason) => format!("{name} at {address} does not answer: {reason}"),
     });
     let reasons: Vec<String> = reasons.collect();
-    let restart = silent.iter().find_map(|server| facts.restarts.get(&server.address)).cloned();
+    let mut stopped = silent.iter().filter(|server| server.answer.is_err());
+    let restart = stopped.find_map(|server| facts.restarts.get(&server.address)).cloned();
     let Err(failure) = &facts.cluster else {
         // The leader has no time for a member that has failed before its election.
         let overview = facts.cluster.as_ref().ok().and_then(|cluster| cluster.overview.as_ref());
@@ -41,7 +50,7 @@ pub(super) fn schedulers(facts: &Facts) -> Option<Finding> {
             next: restart.unwrap_or_else(|| "members".to_owned()),
         });
     };
-    let next = restart.unwrap_or_else(|| "doctor".to_owned());
+    let next = restart.unwrap_or_else(|| "members".to_owned());
     let answering = all.len() - silent.len();
     if answering == 0 || all.iter().any(|server| server.metric("has_leader") == Some(1)) {
         return Some(Finding {
@@ -79,6 +88,15 @@ fn down_stores(cluster: &Cluster) -> BTreeMap<u64, u64> {
     let answering: BTreeSet<u64> = answering.map(|row| row.store.id).collect();
     let ages = summary.scheduler.stores.iter().map(|(id, view)| (*id, view.heard_ms_ago));
     ages.filter(|(id, age_ms)| !answering.contains(id) && *age_ms >= HEARTBEAT_RECENT_MS).collect()
+}
+
+/// While regions have no leader, it matters whether stores that do not answer are down or only out
+/// of this client's reach. Returns the time after which their heartbeats will tell.
+pub(crate) fn time_until_stores_are_down(summary: &Summary) -> Option<Duration> {
+    let silent = summary.status.stores.iter().filter(|row| row.answer.is_err());
+    let left =
+        silent.filter_map(|row| HEARTBEAT_RECENT_MS.checked_sub(summary.view(row).heard_ms_ago));
+    left.max().filter(|_| !summary.leaderless().is_empty()).map(Duration::from_millis)
 }
 
 /// For how long a region has been without a majority; `None` if it has one.
@@ -183,6 +201,14 @@ pub(super) fn no_leader(facts: &Facts, cluster: &Cluster) -> Option<Finding> {
     })
 }
 
+/// Whether all stores that hold regions answer.
+fn all_answer(facts: &Facts) -> bool {
+    facts.cluster.as_ref().is_ok_and(|Cluster { summary, .. }| {
+        let is_fine = |row: &StoreRow| row.answer.is_ok() || summary.view(row).region_count == 0;
+        summary.status.stores.iter().all(is_fine)
+    })
+}
+
 /// `view` is that of the leading scheduler, if there is one.
 pub(super) fn silent_store(
     facts: &Facts,
@@ -192,7 +218,7 @@ pub(super) fn silent_store(
     let (id, address) = (row.id(), &row.store.address);
     let heard_ms = view.map(|view| view.heard_ms_ago);
     let is_heard = heard_ms.is_some_and(|ms| ms < HEARTBEAT_RECENT_MS);
-    let next = view.map_or("doctor".to_owned(), |_| format!("store status {id}"));
+    let next = view.map_or("members".to_owned(), |_| format!("store status {id}"));
     let view = view.cloned().unwrap_or_default();
     let mut why = "its regions have one copy less, so a further failure may stop them";
     let (what, remedy) = match &row.answer {
@@ -203,7 +229,9 @@ pub(super) fn silent_store(
         }
         Err(reason) if is_heard => {
             why = "clients on this machine cannot use the regions that it leads";
-            let what = format!("reaches the scheduler, but does not answer here: {reason}");
+            let ago = format::duration(view.heard_ms_ago);
+            let what =
+                format!("reached the scheduler {ago} ago, but does not answer here: {reason}");
             (what, "check its `advertise_addr`, its load and the network".to_owned())
         }
         Err(reason) => (
@@ -218,7 +246,12 @@ pub(super) fn silent_store(
             let remedy = "see its log and its setting `schedulers`";
             ("runs, but does not reach the scheduler".to_owned(), remedy.to_owned())
         }
-        Ok(_) => return None,
+        Ok(status) => match status.impairment() {
+            // Other findings name the disk, or the stores that do not answer.
+            Impairment::None | Impairment::NoScheduler | Impairment::Stalled => return None,
+            Impairment::Unreached if !all_answer(facts) => return None,
+            impairment => (impairment.describe().to_owned(), "see its log".to_owned()),
+        },
     };
     let restart = facts.restarts.get(address).filter(|_| row.answer.is_err());
     let at = match restart.and_then(|command| command.rsplit(' ').next()) {
@@ -241,17 +274,19 @@ pub(super) fn silent_store(
     })
 }
 
-/// The other problems of `status`.
 pub(super) fn replicas(facts: &Facts, cluster: &Cluster) -> Option<Finding> {
     let summary = &cluster.summary;
     let mut problems = [summary.damaged_peers(), summary.silent_peers()].concat();
+    let mut behind: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for (region, store) in summary.status.catching_up() {
+        behind.entry(store).or_default().push(region);
+    }
+    problems.extend(behind.iter().map(|(store, regions)| {
+        let (count, ids) = (counted(regions.len(), "region"), listed(regions, ", "));
+        format!("store {store} is catching up in {count} ({ids})")
+    }));
     // A silent store explains missing copies.
-    if summary
-        .status
-        .stores
-        .iter()
-        .all(|row| row.answer.is_ok() || summary.view(row).region_count == 0)
-    {
+    if all_answer(facts) {
         problems.extend(summary.lacking_copies());
     }
     // A region that waits for the operators of others is under way.
@@ -268,7 +303,8 @@ pub(super) fn replicas(facts: &Facts, cluster: &Cluster) -> Option<Finding> {
         what: listed(&problems, "; "),
         age_ms: failed_peer_ms(facts, cluster),
         why: "these regions survive fewer failures than they should, or keep a store from leaving",
-        remedy: "the scheduler replaces such peers; add a store if none can take them".to_owned(),
+        remedy: "peers catch up or are replaced by themselves; add a store if none can take them"
+            .to_owned(),
         next: "region ls --unsettled".to_owned(),
     })
 }

@@ -13,18 +13,20 @@ use crate::verbs::format;
 const OPEN_FILES_MIN: u64 = 4096;
 /// Shorter stalls occur under heavy load.
 const STALL_MS_MIN: u64 = 3000;
+const SPACE_REMEDY: &str = "free or add space, add a store, or delete data";
 
 pub(super) fn slow_disk(row: &StoreRow, view: &StoreView) -> Option<Finding> {
     let disk = view.stats.as_ref().filter(|_| row.answer.is_ok())?.disk_conditions?;
-    let (what, age_ms) = match disk.stalled_ms.filter(|ms| *ms >= STALL_MS_MIN) {
-        Some(stalled_ms) => ("does not respond".to_owned(), stalled_ms),
+    let (rule, what, age_ms) = match disk.stalled_ms.filter(|ms| *ms >= STALL_MS_MIN) {
+        Some(stalled_ms) => (Rule::HungDisk, "does not respond".to_owned(), stalled_ms),
         None => {
-            (format!("takes {} for a sync", format::duration(disk.sync_us / 1000)), disk.slow_ms?)
+            let what = format!("takes {} for a sync", format::duration(disk.sync_us / 1000));
+            (Rule::SlowDisk, what, disk.slow_ms?)
         }
     };
     let id = row.id();
     Some(Finding {
-        rule: Rule::SlowDisk,
+        rule,
         store: Some(row.store.id),
         what: format!("the disk of store {id} at {} {what}", row.store.address),
         age_ms: Some(age_ms.saturating_add(view.heard_ms_ago)),
@@ -36,14 +38,31 @@ pub(super) fn slow_disk(row: &StoreRow, view: &StoreView) -> Option<Finding> {
     })
 }
 
+/// Needs no scheduler: without one, `view` is `None`.
+pub(super) fn full_disk(row: &StoreRow, view: Option<&StoreView>) -> Option<Finding> {
+    let problem = &row.answer.as_ref().ok()?.disk_problem;
+    let stats = view.and_then(|view| view.stats.as_ref());
+    let left = stats.map_or(String::new(), |stats| {
+        format!(" has 0 B of {} left for data", format::size(stats.capacity))
+    });
+    (!problem.is_empty()).then(|| Finding {
+        rule: Rule::FullDisk,
+        store: Some(row.store.id),
+        what: format!("store {} at {}{left}: {problem}", row.id(), row.store.address),
+        // A disk that has filled up since the last measurement has no age yet.
+        age_ms: view.and_then(|view| {
+            let low_ms = stats?.disk_conditions?.low_space_ms;
+            Some(low_ms.unwrap_or(0).saturating_add(view.heard_ms_ago))
+        }),
+        why: "it refuses new data, and its peers may fall behind",
+        remedy: SPACE_REMEDY.to_owned(),
+        next: view.map_or("members".to_owned(), |_| format!("store status {}", row.id())),
+    })
+}
+
 pub(super) fn low_space(row: &StoreRow, view: &StoreView) -> Option<Finding> {
-    let is_full = !row.answer.as_ref().ok()?.disk_problem.is_empty();
-    let stats = view.stats.as_ref()?;
-    let low_ms = stats.disk_conditions.and_then(|disk| disk.low_space_ms);
-    let (left, why) = match is_full {
-        true => (0, "it refuses new data, and its peers may fall behind"),
-        false => (low_ms.and(Some(stats.available))?, "when that is used up, it refuses new data"),
-    };
+    let stats = view.stats.as_ref().filter(|_| row.answer.is_ok())?;
+    let low_ms = stats.disk_conditions?.low_space_ms?;
     Some(Finding {
         rule: Rule::LowSpace,
         store: Some(row.store.id),
@@ -51,30 +70,13 @@ pub(super) fn low_space(row: &StoreRow, view: &StoreView) -> Option<Finding> {
             "store {} at {} has {} of {} left for data",
             row.id(),
             row.store.address,
-            format::size(left),
+            format::size(stats.available),
             format::size(stats.capacity)
         ),
-        // A disk that has filled up since the last measurement has no age yet.
-        age_ms: stats
-            .disk_conditions
-            .map(|_| low_ms.unwrap_or(0).saturating_add(view.heard_ms_ago)),
-        why,
-        remedy: "free or add space, add a store, or delete data".to_owned(),
+        age_ms: Some(low_ms.saturating_add(view.heard_ms_ago)),
+        why: "when that is used up, it refuses new data",
+        remedy: SPACE_REMEDY.to_owned(),
         next: format!("store status {}", row.id()),
-    })
-}
-
-/// What a store tells of its space without a scheduler.
-pub(super) fn full_disk(row: &StoreRow) -> Option<Finding> {
-    let problem = &row.answer.as_ref().ok()?.disk_problem;
-    (!problem.is_empty()).then(|| Finding {
-        rule: Rule::LowSpace,
-        store: Some(row.store.id),
-        what: format!("store {} at {}: {problem}", row.id(), row.store.address),
-        age_ms: None,
-        why: "it refuses new data, and its peers may fall behind",
-        remedy: "free or add space".to_owned(),
-        next: "doctor".to_owned(),
     })
 }
 

@@ -7,6 +7,7 @@ mod notes;
 mod progress;
 mod stuck_work;
 
+pub(super) use self::availability::time_until_stores_are_down;
 pub(super) use self::notes::notes;
 use super::facts::Facts;
 use super::finding::Finding;
@@ -29,18 +30,20 @@ pub(super) fn findings(facts: &Facts, stuck_ms: u64) -> Vec<Finding> {
         found.extend(clocks::timestamps_ahead(facts, cluster));
         found.extend(progress::stuck_operator(cluster, stuck_ms));
         found.extend(stuck_work::stuck_work(cluster, stuck_ms));
+        found.extend(progress::unfinished_restore(cluster));
         found.extend(progress::long_transaction(cluster));
         found.extend(progress::lock_pile(cluster, stuck_ms));
         for row in &cluster.summary.status.stores {
             let view = cluster.summary.view(row);
             found.extend(availability::silent_store(facts, row, Some(&view)));
             found.extend(machines::slow_disk(row, &view));
-            found.extend(machines::low_space(row, &view));
+            let full = machines::full_disk(row, Some(&view));
+            found.extend(full.or_else(|| machines::low_space(row, &view)));
         }
     }
     for (row, _) in &facts.recorded {
         found.extend(availability::silent_store(facts, row, None));
-        found.extend(machines::full_disk(row));
+        found.extend(machines::full_disk(row, None));
     }
     found.sort_by_key(|finding| finding.rule);
     found

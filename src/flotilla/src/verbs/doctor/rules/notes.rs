@@ -4,7 +4,6 @@ use client::core::txn::physical_ms;
 use proto::barriers::COLLECTOR;
 use scheduler::overview::Overview;
 
-use crate::verbs::backup::unfinished_restores;
 use crate::verbs::doctor::facts::{Cluster, Facts};
 use crate::verbs::format;
 use crate::verbs::security_warnings::{expiry_at, reload_failed};
@@ -20,7 +19,6 @@ pub(crate) fn notes(facts: &Facts) -> Vec<String> {
         notes
             .extend(answering.filter_map(|row| returned(row.store.id, cluster.overview.as_ref()?)));
         notes.extend(barrier(cluster));
-        notes.extend(cluster.gc.iter().flat_map(unfinished_restores));
     }
     let ends =
         facts.servers().map(|server| (&*server.name, server.metric("certificate_expiry_seconds")));

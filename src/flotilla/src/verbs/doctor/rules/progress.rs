@@ -1,9 +1,10 @@
-//! Rules for work that does not end: operators and transactions.
+//! Rules for work that does not end: operators, restores and transactions.
 
 use client::core::txn::physical_ms;
 use proto::flotillapb::TransactionLocks;
 
 use crate::explain::key_argument;
+use crate::verbs::backup::unfinished_restores;
 use crate::verbs::doctor::facts::Cluster;
 use crate::verbs::doctor::finding::{Finding, Rule, counted, listed};
 use crate::verbs::format;
@@ -28,6 +29,19 @@ pub(super) fn stuck_operator(cluster: &Cluster, stuck_ms: u64) -> Option<Finding
         why: "other changes of its region wait for it",
         remedy: "bring back the store that the step needs, or cancel the operator".to_owned(),
         next: format!("op cancel {}", oldest.region_id),
+    })
+}
+
+pub(super) fn unfinished_restore(cluster: &Cluster) -> Option<Finding> {
+    let restores = unfinished_restores(cluster.gc.as_ref()?);
+    (!restores.is_empty()).then(|| Finding {
+        rule: Rule::UnfinishedRestore,
+        store: None,
+        what: listed(&restores, "; "),
+        age_ms: None,
+        why: "programs see only a part of the backup's data",
+        remedy: "wait for the restore, or continue it".to_owned(),
+        next: "gc barriers ls".to_owned(),
     })
 }
 

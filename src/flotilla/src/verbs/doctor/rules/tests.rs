@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use crate::verbs::doctor::confirmation::Confirmation;
 use crate::verbs::doctor::facts::{Cluster, Facts, Interval, Server};
-use crate::verbs::status::{SchedulerView, Summary};
+use crate::verbs::summary::{SchedulerView, Summary};
 
 const NOW_MS: u64 = 1_800_000_000_000;
 const ASKED: Interval = Interval { from_ms: NOW_MS, to_ms: NOW_MS };
@@ -251,4 +251,66 @@ fn a_store_that_is_down_comes_with_the_reason_why_its_peers_stay() {
     });
     let (what, _) = &told(&down)[0];
     assert!(what.ends_with("region 7 has 2 of 3 copies: no other store is up"), "{what}");
+}
+
+#[test]
+fn status_waits_for_the_heartbeats_of_silent_stores_only_while_leaders_are_missing() {
+    let wait = |ages_ms, is_led| {
+        let Ok(mut cluster) = with_silent_stores(ages_ms).cluster else { return None };
+        cluster.summary.status.regions[0].confirmed = is_led;
+        super::time_until_stores_are_down(&cluster.summary)
+    };
+    assert_eq!(wait(&[9000, 1500], false), Some(Duration::from_secs(1)));
+    assert_eq!([wait(&[9000, 3000], false), wait(&[1500], true)], [None, None]);
+}
+
+fn problems(change: impl FnOnce(&mut Cluster)) -> Vec<String> {
+    crate::verbs::doctor::health::problems(&facts(change))
+}
+
+#[test]
+fn status_names_unavailable_keys_first_and_no_mere_risks() {
+    let lines = crate::verbs::doctor::health::problems(&with_silent_stores(&[5000, 5000]));
+    assert!(lines.len() == 3 && lines[0].contains("majority"), "{lines:?}");
+    assert_eq!(problems(|cluster| cluster.stores[0] = server(60)), [""; 0]);
+}
+
+#[test]
+fn a_peer_that_does_not_follow_is_named_once() {
+    let region = Some(Region { id: 7, ..Region::default() });
+    let lost = RegionStatus { region, lost_index: 43, last_index: 13, ..Default::default() };
+    let lose = |cluster: &mut Cluster| {
+        cluster.summary.status.stores[1].answer.as_mut().unwrap().regions = vec![lost.clone()];
+    };
+    assert!(problems(lose)[0].starts_with("region 7 on store 2: it had acknowledged"));
+    let reported = problems(|cluster| {
+        lose(cluster);
+        let peer = Some(Peer { id: 2, store_id: 2, ..Peer::default() });
+        let down = proto::pdpb::PeerStats { peer, down_seconds: 60 };
+        cluster.summary.scheduler.regions[0].down_peers = vec![down];
+    });
+    assert!(reported[0].starts_with("region 7: peer 2 on store 2"), "{reported:?}");
+    assert_eq!(reported.concat().matches("region 7").count(), 1, "{reported:?}");
+}
+
+#[test]
+fn missing_copies_are_a_problem_although_all_stores_answer() {
+    let lines = problems(|cluster| {
+        let view = &mut cluster.summary.scheduler.regions[0];
+        (view.placement, view.lacks_copies) = ("1 of 3 copies".to_owned(), true);
+    });
+    assert_eq!(lines, ["region 7 has 1 of 3 copies"]);
+}
+
+#[test]
+fn a_replaced_store_is_a_problem_only_while_it_has_peers() {
+    for region_count in [0, 1] {
+        let lines = problems(|cluster| {
+            cluster.summary.status.stores[2].answer = Err("refused".to_owned());
+            let (life, heard_ms_ago) = (StoreLife::Offline.into(), 900_000);
+            let view = StoreView { life, region_count, heard_ms_ago, ..StoreView::default() };
+            cluster.summary.scheduler.stores.insert(3, view);
+        });
+        assert_eq!(lines.len() as u64, region_count, "{lines:?}");
+    }
 }

@@ -1,0 +1,106 @@
+//! What a supervisor sees of a server, and a rolling restart as the manual describes it.
+#![cfg(feature = "rocksdb")]
+#![allow(clippy::disallowed_methods, reason = "real processes need real time")]
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+
+use client::Settings;
+use nix::sys::signal::{Signal, kill};
+
+use crate::harness::certificates::Certificates;
+use crate::harness::operations::Operations;
+use crate::harness::write_load::WriteLoad;
+use crate::harness::{Cluster, DEADLINE, Layout, ServerProcess, command, patient, wait_for};
+
+/// The HTTP status of a request such as `GET /livez`, without TLS.
+fn status_of(server: &ServerProcess, request: &str) -> Option<u16> {
+    let mut stream = TcpStream::connect(server.address()).ok()?;
+    stream.set_read_timeout(Some(DEADLINE)).ok()?;
+    stream.write_all(format!("{request} HTTP/1.1\r\nHost: test\r\n\r\n").as_bytes()).ok()?;
+    let line = BufReader::new(stream).lines().next()?.ok()?;
+    line.split(' ').nth(1)?.parse().ok()
+}
+
+fn await_ok(server: &ServerProcess, request: &str) {
+    let what = format!("{request} at {}", server.name);
+    wait_for(&what, || (status_of(server, request) == Some(200)).then_some(()));
+}
+
+/// The exit code and the output.
+fn flotilla(cluster: &Cluster, args: &str) -> (Option<i32>, String) {
+    let mut command = command(cluster.dir.path());
+    command.args(args.split(' ')).env("FLOTILLA_ENDPOINTS", cluster.endpoints.join(","));
+    let output = command.output().expect("the binary starts");
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    (output.status.code(), text)
+}
+
+#[test]
+fn probes_are_answered_before_a_scheduler_runs_and_without_a_certificate() {
+    for has_tls in [false, true] {
+        let mut cluster = Cluster::prepare(&Layout { stores: 1, ..Layout::default() });
+        if has_tls {
+            let certificates = Certificates(cluster.dir.path().to_owned());
+            certificates.create_authority("ca");
+            certificates.issue("server", "ca", 90, "subjectAltName=IP:127.0.0.1");
+            cluster.processes().for_each(|process| certificates.give_to(process, "server"));
+        }
+        cluster.stores[0].start();
+        await_ok(&cluster.stores[0], "GET /livez");
+        assert_eq!(status_of(&cluster.stores[0], "GET /readyz"), Some(503));
+        cluster.schedulers[0].start();
+        for server in cluster.processes() {
+            await_ok(server, "GET /readyz");
+            assert_eq!(status_of(server, "GET /metrics") == Some(200), !has_tls);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unknown_paths_are_not_found_and_a_hangup_ends_no_server() {
+    let mut cluster = Cluster::start(1).await;
+    for server in cluster.processes() {
+        kill(server.pid(), Signal::SIGHUP).unwrap();
+        for request in ["GET /health", "DELETE /pd/api/v1/store/1", "POST /nothing"] {
+            assert_eq!(status_of(server, request), Some(404), "{request} at {}", server.name);
+        }
+    }
+    cluster.client(patient()).await.put("k", "v").await.unwrap();
+    assert!(cluster.processes().all(ServerProcess::is_running));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rolling_restart_under_load_fails_no_request() {
+    let store_args = &["--log-gc-count=64"];
+    let layout = Layout { schedulers: 3, store_args, ..Layout::default() };
+    let mut cluster = Cluster::start_with(layout).await;
+    let client = cluster.client(patient()).await;
+    let load = WriteLoad::start(&client, 4, 100);
+    load.wait_for_writes(500, &cluster, "the first writes").await;
+    Operations::new(&client, &cluster.endpoints).split_until(6).await;
+    let stores = client.status().await.unwrap().stores;
+    let id = |server: &ServerProcess| {
+        stores.iter().find(|row| row.store.address == server.address()).unwrap().store.id
+    };
+    let ids: Vec<u64> = cluster.stores.iter().map(id).collect();
+    for number in 0..3 {
+        assert_eq!(cluster.schedulers[number].stop(), Some(0));
+        cluster.schedulers[number].start();
+        await_ok(&cluster.schedulers[number], "GET /readyz");
+    }
+    for (number, id) in ids.iter().enumerate() {
+        let (code, text) = flotilla(&cluster, &format!("store safe-to-stop {id} --wait=2m"));
+        assert_eq!(code, Some(0), "{text}");
+        assert_eq!(cluster.stores[number].stop(), Some(0));
+        load.wait_for_writes(1000, &cluster, "writes without a store").await;
+        let next = ids[(number + 1) % 3];
+        let (code, text) = flotilla(&cluster, &format!("store safe-to-stop {next}"));
+        assert!(code == Some(7) && text.contains(&format!("store {id} does not answer")), "{text}");
+        cluster.stores[number].start();
+        await_ok(&cluster.stores[number], "GET /readyz");
+    }
+    let written = load.stop().await;
+    assert_eq!(written.errors(), [""; 0]);
+    written.verify(&cluster.client(Settings::default()).await, &cluster).await;
+}

@@ -1,0 +1,200 @@
+//! Leader transfers: on request, and away from a store that cannot serve.
+//!
+//! A transfer begins with a heartbeat, and the leader serves until the target has responded and
+//! nearly has the whole log. So a target that is dead, impaired or far behind costs the clients
+//! nothing.
+
+use proto::ids::{PeerId, StoreId};
+use proto::metapb::{self, PeerRole};
+use raft::{LogIndex, NodeId, ProgressState};
+
+use super::state::{Context, Peer};
+use crate::config::ReadMode;
+use crate::error::RegionError;
+use crate::msg::RequestHeader;
+use crate::reply::Reply;
+
+/// Committed entries that a target may lack when the leader stops serving.
+const TARGET_LAG_MAX: u64 = 128;
+
+/// Election timeouts between two attempts to end a term that has lost its lease.
+const NEW_TERM_TIMEOUTS: u64 = 16;
+
+impl Peer {
+    /// Each step of a leader transfer is given up after an election timeout. If that has cost the
+    /// term its lease, a later transfer begins a new term.
+    pub(super) fn tick_transfer(&mut self, context: &Context<'_>) {
+        self.leadership.tick_asking();
+        if self.leadership.is_transferring() {
+            let status = self.raft.status();
+            if status.transferee.is_none() {
+                self.leadership.give_up_transfer(status.lease_void);
+            }
+        } else if self.leadership.is_lease_void() && context.config.reads == ReadMode::Lease {
+            let period = NEW_TERM_TIMEOUTS * u64::from(context.config.election_timeout_ticks);
+            if context.tick.is_multiple_of(period) {
+                self.transfer_to_best(|_| true, context);
+            }
+        }
+    }
+
+    /// An administrator's request to transfer leadership to the peer `to`.
+    pub(crate) fn transfer_by_request(
+        &mut self,
+        header: &RequestHeader,
+        to: PeerId,
+        reply: Reply<()>,
+        context: &Context<'_>,
+    ) {
+        let checked = self.check_leadership(header, context);
+        if let Err(error) = checked.and_then(|()| self.region.check_version(header)) {
+            return reply.fail(error);
+        }
+        if to == self.peer_id() {
+            return reply.send(Ok(()));
+        }
+        let can_win =
+            |peer: &&metapb::Peer| matches!(peer.role(), PeerRole::Voter | PeerRole::IncomingVoter);
+        let Some(target) = self.find_peer(to).filter(can_win) else {
+            return reply.fail(RegionError::MismatchPeerId { request: to, actual: self.peer_id() });
+        };
+        let impairment = context.reports.of(target.store_id).impairment;
+        let obstacle = if self.lacks_space_to_lead(to, context) {
+            "lacks disk space"
+        } else if !impairment.can_lead() {
+            impairment.describe()
+        } else {
+            self.transfer_leadership(to, context);
+            return reply.send(Ok(()));
+        };
+        reply.fail(RegionError::Refused { reason: format!("the store of peer {to} {obstacle}") });
+    }
+
+    fn transfer_leadership(&mut self, to: PeerId, context: &Context<'_>) {
+        // A transfer that is running may still succeed, so it is not replaced.
+        if self.leadership.is_transferring() || self.leadership.is_asking(to) {
+            return;
+        }
+        self.leadership.ask_transferee(to, context.config.election_timeout_ticks);
+        self.raft.ping();
+        self.activity.hibernation.note_activity();
+    }
+
+    /// A follower has responded. If a transfer waits for that, this leader stops serving.
+    pub(super) fn on_response(&mut self, from: PeerId, context: &Context<'_>) {
+        if !self.leadership.is_asking(from) {
+            return;
+        }
+        if !self.can_store_lead(from, context) {
+            return self.leadership.stop_asking();
+        }
+        let status = self.raft.status();
+        let target = status.progress.iter().find(|progress| progress.id.0 == from.get());
+        if target.is_some_and(|target| target.matched + TARGET_LAG_MAX >= status.commit) {
+            self.leadership.begin_transfer();
+            self.publish_lease(context);
+            self.raft.transfer_leader(NodeId(from.get()));
+        }
+    }
+
+    /// Transfers leadership to the peer on `store`, if there is one and no transfer is under way.
+    pub(crate) fn transfer_to_store(&mut self, store: StoreId, context: &Context<'_>) {
+        let to = self.region.peer_on(store).map(|peer| PeerId::from(peer.id));
+        if let Some(to) = to
+            && to != self.peer_id()
+            && self.is_leader()
+            && !self.leadership.has_transfer()
+        {
+            self.transfer_leadership(to, context);
+        }
+    }
+
+    /// Transfers leadership to the live voter that needs the least time to take over, among those
+    /// that `may_lead` allows, unless a transfer is under way. Returns whether there is one.
+    pub(super) fn transfer_to_best(
+        &mut self,
+        may_lead: impl Fn(PeerId) -> bool,
+        context: &Context<'_>,
+    ) -> bool {
+        if self.leadership.has_transfer() {
+            return true;
+        }
+        let progress = self.raft.status().progress;
+        let others = progress.iter().filter(|p| p.id.0 != self.region.me().id && !p.is_learner);
+        let fit = others.filter(|p| {
+            let id = PeerId::from(p.id.0);
+            may_lead(id)
+                && self.can_store_lead(id, context)
+                && self.is_live_and_replicating(id, context)
+        });
+        let best = match self.leadership.last_transferee() {
+            None => fit.max_by_key(|p| (p.matched, p.id)),
+            // It did not take over: the others have their turn.
+            Some(last) => fit.min_by_key(|p| (p.id.0 <= last.get(), p.id)),
+        };
+        let best = best.map(|p| p.id);
+        if let Some(NodeId(best)) = best {
+            self.transfer_leadership(PeerId::from(best), context);
+        }
+        best.is_some()
+    }
+
+    /// Whether a peer has been heard from lately and follows the log without needing a snapshot.
+    pub(super) fn is_live_and_replicating(&self, id: PeerId, context: &Context<'_>) -> bool {
+        if id == self.peer_id() {
+            return true;
+        }
+        let progress = self.raft.status().progress;
+        let progress = progress.iter().find(|progress| progress.id.0 == id.get());
+        let follows =
+            progress.is_some_and(|p| p.state != ProgressState::Snapshot && p.matched > LogIndex(0));
+        follows && !self.raft.is_suspended(NodeId(id.get())) && self.is_live(id, context)
+    }
+
+    fn can_store_lead(&self, id: PeerId, context: &Context<'_>) -> bool {
+        self.find_peer(id).is_some_and(|peer| context.impairment_of(peer.store_id).can_lead())
+    }
+
+    /// Whether committed entries wait for this store's log writer or applier.
+    pub(crate) fn has_unapplied_commits(&self) -> bool {
+        self.apply.applied_index() < self.raft.commit_index()
+    }
+
+    /// Whether this peer leads, and a voter on one of the stores `to` could be elected instead. If
+    /// this store `may_vote` not, a transfer without a majority of others would only stop reads.
+    pub(crate) fn has_successor(&self, to: &[u64], may_vote: bool, context: &Context<'_>) -> bool {
+        let votes = |peer: &metapb::Peer| match peer.id == self.me().id {
+            true => may_vote,
+            false => context.impairment_of(peer.store_id).can_lead(),
+        };
+        let succeeds =
+            |peer: &metapb::Peer| peer.role() != PeerRole::Learner && to.contains(&peer.store_id);
+        self.is_leader() && self.region.others().any(succeeds) && self.is_majority(votes)
+    }
+
+    /// Transfers leadership to a peer on one of the stores `to`.
+    pub(crate) fn leave(&mut self, to: &[u64], context: &Context<'_>) {
+        // A hibernated peer would not be ticked, and its transfer never end.
+        self.stay_awake();
+        let successors = self.region.others().filter(|peer| to.contains(&peer.store_id));
+        let successors: Vec<_> = successors.map(|peer| PeerId::from(peer.id)).collect();
+        self.transfer_to_best(|id| successors.contains(&id), context);
+    }
+
+    /// Whether the stores that have not failed hold a majority of the voters.
+    pub(crate) fn has_live_majority(&self, context: &Context<'_>) -> bool {
+        self.is_majority(|peer| {
+            peer.id == self.me().id || !context.stores.has_failed(peer.store_id.into())
+        })
+    }
+
+    /// Whether a store that shuts down need not wait for this peer: it does not lead, or no other
+    /// peer can.
+    pub(crate) fn is_drained(&self, context: &Context<'_>) -> bool {
+        let can_lead = |peer: &metapb::Peer| {
+            peer.role() != PeerRole::Learner
+                && context.reports.of(peer.store_id).impairment.can_lead()
+        };
+        !self.is_leader() || !self.region.others().any(can_lead)
+    }
+}

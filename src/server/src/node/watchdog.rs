@@ -1,0 +1,60 @@
+//! Tells the store of the impairments that its own threads cannot see: a blocked network thread,
+//! and a scheduler that does not answer.
+//!
+//! Reads run on the network threads, so a disk that hangs blocks these before any write reaches
+//! the store. The watchdog runs beside the Raft links, which read no data.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use raftstore::StoreMsg;
+use raftstore::worker::Router;
+
+use super::grpc_server::NetworkServer;
+use crate::counters::Counters;
+use crate::scheduler_client::SchedulerClient;
+
+/// Intervals in which a thread must start a new task. They are counted, so that a pause of the
+/// process is only one.
+const INTERVALS_MAX: u32 = 3;
+/// The same while reads are completed: a new task waits behind dozens of slow ones.
+const BUSY_INTERVALS_MAX: u32 = 30;
+
+/// `interval` is an election timeout. The watchdog ends with the server.
+pub(super) fn start(
+    server: &NetworkServer,
+    scheduler: Arc<SchedulerClient>,
+    counters: Arc<Counters>,
+    router: Router,
+    interval: Duration,
+) {
+    let reads = move || counters.reads_by_lease.get() + counters.reads_by_quorum.get();
+    let runtimes = server.client_runtimes.clone();
+    server.link_runtime.spawn(async move {
+        let (mut tasks, mut intervals, mut intervals_without_reads) = (Vec::new(), 0, 0);
+        let (mut was_blocked, mut was_reachable) = (false, true);
+        loop {
+            if tasks.is_empty() {
+                tasks = runtimes.iter().map(|one| one.spawn(async {})).collect();
+            }
+            let reads_before = reads();
+            tokio::time::sleep(interval).await;
+            intervals += 1;
+            intervals_without_reads =
+                if reads() == reads_before { intervals_without_reads + 1 } else { 0 };
+            if tasks.iter().all(|task| task.is_finished()) {
+                (tasks, intervals, intervals_without_reads) = (Vec::new(), 0, 0);
+            }
+            let is_blocked =
+                intervals_without_reads >= INTERVALS_MAX || intervals >= BUSY_INTERVALS_MAX;
+            let is_reachable = scheduler.is_reachable();
+            // Sending fails only if the store has stopped.
+            if std::mem::replace(&mut was_blocked, is_blocked) != is_blocked {
+                let _ = router.send(StoreMsg::ThreadBlocked(is_blocked));
+            }
+            if std::mem::replace(&mut was_reachable, is_reachable) != is_reachable {
+                let _ = router.send(StoreMsg::SchedulerReachable(is_reachable));
+            }
+        }
+    });
+}
