@@ -91,7 +91,7 @@ class Pod:
         script = (
             f"exec 3<>/dev/tcp/{self.address}/{port['containerPort']} && "
             f"printf 'GET {probe['httpGet']['path']} HTTP/1.1\\r\\nHost: pod\\r\\n\\r\\n' >&3 && "
-            f"read -r -t {probe.get('timeoutSeconds', 1)} _ status _ <&3 && [ \"$status\" = 200 ]"
+            f'read -r -t {probe.get("timeoutSeconds", 1)} _ status _ <&3 && [ "$status" = 200 ]'
         )
         command = self.exec("bash", "-c", script)
         return attempt(*command).returncode == 0
