@@ -43,12 +43,12 @@ pub(super) fn full_disk(row: &StoreRow, view: Option<&StoreView>) -> Option<Find
     let problem = &row.answer.as_ref().ok()?.disk_problem;
     let stats = view.and_then(|view| view.stats.as_ref());
     let left = stats.map_or(String::new(), |stats| {
-        format!(" has 0 B of {} left for data", format::size(stats.capacity))
+        format!(" (it has 0 B of {} left for data)", format::size(stats.capacity))
     });
     (!problem.is_empty()).then(|| Finding {
         rule: Rule::FullDisk,
         store: Some(row.store.id),
-        what: format!("store {} at {}{left}: {problem}", row.id(), row.store.address),
+        what: format!("store {} at {}: {problem}{left}", row.id(), row.store.address),
         // A disk that has filled up since the last measurement has no age yet.
         age_ms: view.and_then(|view| {
             let low_ms = stats?.disk_conditions?.low_space_ms;
