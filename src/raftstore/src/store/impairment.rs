@@ -18,6 +18,8 @@
 //! Overload and a scheduler that is down impair all stores, but not at the same moment. So a store
 //! that has recovered only just now takes nothing over: else leaderships would move in a circle.
 //!
+//! A leader that commits none of its entries resigns, whatever its store's impairment.
+//!
 //! Tests: `tests/store/overload.rs`, `tests/store/impairments.rs`.
 
 use proto::ids::{RegionId, StoreId};

@@ -1,5 +1,6 @@
 //! Whether the cluster is healthy, for `status` and the shell's prompt: the same rules as `doctor`,
-//! on the facts that faults need, and without waiting for a confirmation.
+//! on the facts that faults need. It waits for no confirmation, only for the heartbeats that tell
+//! whether the stores of a region without a leader are down.
 
 use client::{Client, MemberStatus};
 use futures::future::join_all;
