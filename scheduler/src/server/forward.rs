@@ -33,7 +33,7 @@ use tokio::time::Instant;
 use tonic::Status;
 use tonic::codegen::Service as _;
 use tonic::transport::{Channel, Endpoint};
-use transport::incoming::{Caller, ConnectionKind};
+use transport::incoming::{Caller, ConnectionKind, is_grpc};
 use transport::limits::CallerId;
 
 use super::driver::Driver;
@@ -308,9 +308,7 @@ fn forwarded_request(parts: &request::Parts, body: Body) -> Request {
 
 /// A refusal as a gRPC status or as an HTTP response, depending on the request.
 fn refuse(parts: &request::Parts, status: Status) -> Response {
-    let content_type = parts.headers.get(header::CONTENT_TYPE);
-    let grpc = content_type.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
-    if grpc {
+    if is_grpc(&parts.headers) {
         return status.into_http();
     }
     (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", status.message())).into_response()

@@ -1,4 +1,4 @@
-//! Checks each call against the role of its caller.
+//! Checks each call against the role of its caller, and that it is a call of gRPC.
 //!
 //! Two checks need the content of a request, and are elsewhere: the store checks the keys of
 //! restricted clients, and the scheduler the calls that both show and change something.
@@ -76,8 +76,29 @@ fn refuse<B>(request: &http::Request<B>, refusal: Status) -> http::Response<Body
     if request.method() == http::Method::POST {
         return refusal.into_http();
     }
-    let mut response = http::Response::new(Body::new(format!("{}\n", refusal.message())));
-    *response.status_mut() = http::StatusCode::FORBIDDEN;
+    plain_response(http::StatusCode::FORBIDDEN, refusal.message())
+}
+
+/// Whether a request has the content type of gRPC.
+pub fn is_grpc(headers: &http::HeaderMap) -> bool {
+    let content_type = headers.get(http::header::CONTENT_TYPE);
+    content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
+}
+
+/// Any web page can make a browser send such a request, with the certificate that the browser
+/// holds. It cannot make it send the content type of gRPC.
+fn calls_method_without_grpc<B>(request: &http::Request<B>) -> bool {
+    if is_grpc(request.headers()) {
+        return false;
+    }
+    let path = request.uri().path();
+    let service = path.trim_start_matches('/').split_once('/').map(|(service, _)| service);
+    service.is_some_and(|service| service.contains('.')) && required_role(path).is_some()
+}
+
+fn plain_response(status: http::StatusCode, text: &str) -> http::Response<Body> {
+    let mut response = http::Response::new(Body::new(format!("{text}\n")));
+    *response.status_mut() = status;
     response
 }
 
@@ -98,6 +119,11 @@ where
     }
 
     fn call(&mut self, request: http::Request<B>) -> Self::Future {
+        if calls_method_without_grpc(&request) {
+            let text = "this is a method of gRPC, and needs the content type application/grpc";
+            let status = http::StatusCode::UNSUPPORTED_MEDIA_TYPE;
+            return Either::Right(ready(Ok(plain_response(status, text))));
+        }
         match check(&request) {
             Ok(()) => Either::Left(self.0.call(request)),
             Err(refusal) => Either::Right(ready(Ok(refuse(&request, refusal)))),
@@ -108,6 +134,23 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_methods_need_the_content_type_of_grpc() {
+        let is_refused = |path, content_type| {
+            let request = http::Request::post(path).header("content-type", content_type);
+            calls_method_without_grpc(&request.body(()).unwrap())
+        };
+        for path in ["/tikvpb.Tikv/RawDeleteRange", "/flotilla.Operations/Config"] {
+            assert!(is_refused(path, "text/plain") && is_refused(path, ""));
+            assert!(is_refused(path, "text/plain; application/grpc"));
+            assert!(!is_refused(path, "application/grpc"));
+            assert!(!is_refused(path, "application/grpc+proto"));
+        }
+        for path in ["/", "/page.css", "/api/overview", "/metrics", "/v1.0/unknown"] {
+            assert!(!is_refused(path, "text/plain"), "{path}");
+        }
+    }
 
     #[test]
     fn every_method_has_a_role() {

@@ -4,12 +4,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use tonic::body::Body;
-use tonic::codegen::http::header::CONTENT_TYPE;
 use tonic::codegen::http::{Request, Response, StatusCode};
 use tonic::codegen::{BoxFuture, Service};
 use tonic::{Code, Status};
 
-use super::authorize::is_for_servers;
+use super::authorize::{is_for_servers, is_grpc};
 use super::caller::Caller;
 use super::kind::ConnectionKind;
 use crate::limits::account::{Account, CallerId};
@@ -75,8 +74,7 @@ where
             let request = request.map(|body| LinkBody::wrap(body, account, method));
             return Box::pin(self.0.call(request));
         }
-        let content_type = headers.get(CONTENT_TYPE).map_or(&[][..], |value| value.as_bytes());
-        let is_grpc = content_type.starts_with(b"application/grpc");
+        let is_grpc = is_grpc(headers);
         let account = caller.account(uri.path()).clone();
         let mut call = Call::new(account, caller.0.traffic.clone(), uri.clone());
         if let Err(exceeded) = call.admit(headers) {

@@ -18,7 +18,7 @@ mod probes;
 mod registry;
 
 pub use self::accept::Acceptor;
-pub use self::authorize::Authorize;
+pub use self::authorize::{Authorize, is_grpc};
 pub use self::caller::Caller;
 pub use self::connection::Connection;
 pub use self::kind::{ConnectionKind, LINK_WINDOW_BYTES};
