@@ -65,6 +65,8 @@ pub(super) struct Driver {
     role: watch::Sender<Role>,
     /// When this member last knew a leader, or started.
     had_leader: Mutex<Instant>,
+    /// Held by the request for timestamps that waits for the clock. Others wait in line.
+    clock_wait: tokio::sync::Mutex<()>,
     /// Notified when regions may have become known.
     regions_changed: Notify,
     /// Notified when the role must be polled at once.
@@ -92,6 +94,7 @@ impl Driver {
             last_active: Mutex::default(),
             role: watch::Sender::new(Role::NoLeader),
             had_leader: Mutex::new(Instant::now()),
+            clock_wait: tokio::sync::Mutex::new(()),
             regions_changed: Notify::new(),
             poll_role: Notify::new(),
             log,
@@ -439,7 +442,8 @@ impl Driver {
 
     /// Allocates `count` timestamps and returns the largest.
     pub(super) async fn timestamp(self: &Arc<Self>, count: u32) -> Result<Timestamp, Refusal> {
-        for _ in 0..TIMESTAMP_TRIES {
+        let (mut tries, mut turn) = (0, None);
+        while tries < TIMESTAMP_TRIES {
             match self.with_core(|core, now_ms| core.timestamp(count, now_ms)).await? {
                 Ok(timestamp) => {
                     add(&self.metrics.timestamp_requests, 1);
@@ -451,7 +455,15 @@ impl Driver {
                 // it extended.
                 Err(TimestampError::WindowUsedUp) => self.maintain().await?,
                 Err(TimestampError::AwaitsStores) => self.await_stores().await,
+                Err(TimestampError::AwaitsClock) => {
+                    match turn {
+                        None => turn = Some(self.clock_wait.lock().await),
+                        Some(_) => tokio::time::sleep(Duration::from_millis(1)).await,
+                    }
+                    continue;
+                }
             }
+            tries += 1;
         }
         Err(Refusal::Stopped("the clock runs away from its durable window".into()))
     }

@@ -7,7 +7,9 @@
 //!   behind timestamps already handed out, physical time advances at half the clock's speed until
 //!   the clock has caught up. It must not stand still, because the age of locks is measured with
 //!   it.
-//! - **Overflow.** More than 2^18 timestamps in one millisecond continue in the next one.
+//! - **Overflow.** More than 2^18 timestamps in one millisecond continue in the next one. The more
+//!   a request asks for, the less it may get ahead of the clock: so nobody makes locks expire early,
+//!   and small requests do not wait for large ones.
 //!
 //! Not implemented: timestamps local to a data centre (`dc_location`), suffix bits.
 
@@ -25,6 +27,8 @@ const LOW_MS: u64 = 1500;
 /// Bits of the logical part.
 pub const LOGICAL_BITS: u32 = 18;
 const LOGICAL_END: u64 = 1 << LOGICAL_BITS;
+/// How far a request for few timestamps may get ahead of the clock.
+const LEAD_MS_MAX: u64 = 100;
 /// The longest step of the clock that advances physical time while that is ahead of the clock.
 const STEP_MS_MAX: u64 = 1000;
 /// The end of the time that timestamps can express, in Unix milliseconds (the year 4199).
@@ -62,6 +66,9 @@ pub enum TimestampError {
     /// Commit and apply [`super::Scheduler::extend_timestamps`], then try again.
     #[error("the durable timestamp window is used up")]
     WindowUsedUp,
+    /// Try again in a millisecond.
+    #[error("the timestamps of this millisecond are used up")]
+    AwaitsClock,
     /// Try again when [`super::Scheduler::awaits_stores`] is over.
     #[error("the stores have not reported their checkpoints yet")]
     AwaitsStores,
@@ -147,6 +154,9 @@ impl TimestampOracle {
         } else {
             Timestamp { physical_ms: self.last.physical_ms + 1, logical: count - 1 }
         };
+        if next.physical_ms > time_ms + (LOGICAL_END / count).min(LEAD_MS_MAX) {
+            return Err(TimestampError::AwaitsClock);
+        }
         if next.physical_ms >= self.durable_end_ms && !planted(Bug::WindowUsedBeforeCommit) {
             return Err(TimestampError::WindowUsedUp);
         }

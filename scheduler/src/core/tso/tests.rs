@@ -79,10 +79,18 @@ fn the_logical_part_borrows_from_the_next_millisecond() {
     fixture.take(TSO_COUNT_MAX, NOON);
     let borrowed = fixture.take(TSO_COUNT_MAX, NOON);
     assert_eq!(borrowed.physical_ms, NOON + 1);
-    // More than a window's worth while the clock stands still.
-    for _ in 0..2 * TIMESTAMP_WINDOW_MS {
-        fixture.take(TSO_COUNT_MAX, NOON);
+}
+
+#[test]
+fn large_requests_wait_for_the_clock_and_small_ones_do_not_wait_for_them() {
+    let mut fixture = Fixture::new();
+    fixture.take(TSO_COUNT_MAX, NOON);
+    for now_ms in NOON..NOON + 2 * TIMESTAMP_WINDOW_MS {
+        assert_eq!(fixture.take(TSO_COUNT_MAX, now_ms).physical_ms, now_ms + 1);
+        assert_eq!(fixture.oracle.take(TSO_COUNT_MAX, now_ms), Err(TimestampError::AwaitsClock));
     }
+    let now_ms = NOON + 2 * TIMESTAMP_WINDOW_MS - 1;
+    assert_eq!(fixture.take(64, now_ms).physical_ms, now_ms + 2);
 }
 
 #[test]

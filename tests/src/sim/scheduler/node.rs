@@ -275,9 +275,9 @@ fn timestamps(
         Err(TimestampError::WindowUsedUp) => {
             (core.extend_timestamps(now_ms).unwrap_or_default(), Vec::new())
         }
-        Err(TimestampError::Invalid(_) | TimestampError::AwaitsStores) => {
-            (Change::default(), Vec::new())
-        }
+        Err(
+            TimestampError::Invalid(_) | TimestampError::AwaitsStores | TimestampError::AwaitsClock,
+        ) => (Change::default(), Vec::new()),
     }
 }
 
