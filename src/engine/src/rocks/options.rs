@@ -16,7 +16,8 @@
 //! memtable most of them are gone before it is flushed. Its point reads nearly always find a key,
 //! so it has no filters on the last level. The log entries of a region are written in order, so the
 //! memtable keeps an insert hint per region ([`INSERT_HINTS`]). The other column families contain
-//! data.
+//! data. The sizes of their levels follow their memtables: with half as large ones, compactions
+//! rewrite each row a fifth more often.
 
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, LogLevel,
@@ -162,15 +163,15 @@ impl OptionsFactory {
         options.set_compression_type(DBCompressionType::Lz4);
         options.set_level_compaction_dynamic_level_bytes(true);
         let budget_bytes = self.memory_budget_bytes;
-        let (memtable_bytes, memtables_max) = match cf {
-            Cf::Raft => (budget_bytes / 4, 4),
-            Cf::Raw | Cf::Default => (budget_bytes / 8, 4),
-            Cf::Write => (budget_bytes / 16, 4),
-            Cf::Lock => (budget_bytes / 32, 4),
+        let memtable_bytes = match cf {
+            Cf::Raft | Cf::Raw => budget_bytes / 4,
+            Cf::Default | Cf::Write => budget_bytes / 8,
+            Cf::Lock => budget_bytes / 32,
         };
         options.set_write_buffer_size(memtable_bytes);
-        options.set_max_write_buffer_number(memtables_max);
-        options.set_target_file_size_base((memtable_bytes as u64).max(4 << 20));
+        options.set_max_write_buffer_number(4);
+        let file_bytes = memtable_bytes.min(budget_bytes / 8).max(4 << 20);
+        options.set_target_file_size_base(file_bytes as u64);
         options.set_max_bytes_for_level_base(4 * memtable_bytes as u64);
         options.set_max_compaction_bytes(self.compaction_bytes());
         // The files of `lock` hold little but tombstones, which a compaction drops at small cost.
