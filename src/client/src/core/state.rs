@@ -134,7 +134,8 @@ impl Core {
 #[derive(Debug)]
 struct Suspicion {
     until: Instant,
-    /// The store was asked as a follower, which keeps requests while a leader is elected.
+    /// The store was asked as a follower, which keeps requests while a leader is elected; or it
+    /// had only the rest of a call's time, in which a new leader may not be ready.
     may_await_leader: bool,
 }
 

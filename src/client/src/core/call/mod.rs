@@ -369,7 +369,7 @@ impl Call {
             }
             Attempt::Refused(reason) => self.on_refused(core, reason),
             Attempt::Lost { sent, reason } => {
-                let may_await_leader = sent && !self.asked_leader;
+                let may_await_leader = sent && (!self.asked_leader || now >= self.deadline);
                 core.unresponsive.add(store, now, core.settings.suspicion, may_await_leader);
                 core.regions.unset_leader(region, store);
                 core.regions.mark_stale(region);

@@ -156,6 +156,21 @@ fn an_unresponsive_leader_is_avoided_even_if_other_peers_name_it() {
 }
 
 #[test]
+fn a_leader_is_not_avoided_because_another_call_ran_out_of_time() {
+    let mut core = core(WriteMode::Plain);
+    let mut now = Instant(0);
+    let mut hasty = Call::new(get(), &core.settings, now).with_deadline(Instant(5 * MS));
+    assert_eq!(sent(hasty.poll(&mut core, now)).peer.id, 1);
+    now = Instant(5 * MS);
+    hasty.on_attempt(&mut core, now, lost(true));
+    let mut call = Call::new(get(), &core.settings, now);
+    assert_ne!(next_send(&mut call, &mut core, &mut now).peer.id, 1);
+    call.on_attempt(&mut core, now, not_leader(Some(1)));
+    assert_eq!(next_send(&mut call, &mut core, &mut now).peer.id, 1);
+    assert!(now.0 < 100 * MS);
+}
+
+#[test]
 fn a_write_without_a_session_is_retried_only_if_it_was_not_sent() {
     let mut core = core(WriteMode::Plain);
     let mut now = Instant(0);
