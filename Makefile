@@ -9,7 +9,7 @@ export CARGO_TARGET_DIR ?= $(CACHE)/target
 # Debian's ccache puts compilers of the same name here; where it is not installed this changes nothing.
 export PATH := /usr/lib/ccache:$(PATH)
 
-# On Linux, scripts/rocksdb compiles RocksDB in a third of the time that the crate takes, and the crate links the result.
+# On Linux, scripts/rocksdb compiles RocksDB in a fraction of the time that the crate takes, and the crate links the result.
 # With ROCKSDB_LIB_DIR in the environment, the library in that directory is linked instead.
 ifeq ($(shell uname -s)$(filter-out $(CACHE)/rocksdb,$(ROCKSDB_LIB_DIR)),Linux)
 export ROCKSDB_LIB_DIR := $(CACHE)/rocksdb

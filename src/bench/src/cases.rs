@@ -91,12 +91,12 @@ pub(crate) const GROUPS: &[&[Goal]] = &[
            Cpu, GET, Some(GET.on(Etcd)), [0.7, 0.35, 0.25])],
 
     &[goal("g14", "leader kill -9, longest write gap / etcd",
-           Gap, ETCD_KILL.on(Failover(1)), Some(ETCD_KILL), [1.6, 0.5, 0.3])],
+           Gap, ETCD_KILL.on(Failover(1)), Some(ETCD_KILL), [1.6, 0.3, 0.2])],
 
     &[goal("g14-many", "store with 100 leaders kill -9, last region back / etcd",
-           Gap, Failover(100).under(Put, 32).with(StoreKill), Some(ETCD_KILL), [4.0, 2.0, 1.1]),
+           Gap, Failover(100).under(Put, 100).with(StoreKill), Some(ETCD_KILL), [4.0, 0.3, 0.2]),
       goal("g14-many", "store with 1,000 leaders kill -9, last region back / etcd",
-           Gap, Failover(1_000).under(Put, 32).with(StoreKill), Some(ETCD_KILL), [4.0, 2.0, 1.1])],
+           Gap, Failover(1_000).under(Put, 1_000).with(StoreKill), Some(ETCD_KILL), [4.0, 0.3, 0.2])],
 
     &[goal("g17", "put, 256 clients, 10 regions / 1",
            Rate, PUT.on(Regions(10)), Some(PUT.on(Regions(1))), [0.8, 0.95, 1.1])],

@@ -18,6 +18,9 @@ use crate::workload::{Keys, Op};
 /// Delay after a failed request.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(10);
 
+/// A longer time without a success counts as an interruption of the service.
+pub(crate) const INTERRUPTION: Duration = Duration::from_millis(200);
+
 /// Counts from the start of a load to its end.
 #[derive(Clone, Default)]
 pub(crate) struct Totals {
@@ -26,6 +29,8 @@ pub(crate) struct Totals {
     pub(crate) last_failure: String,
     /// Whole seconds between two successes.
     pub(crate) stalled_seconds: u64,
+    /// Times longer than [`INTERRUPTION`] between two successes.
+    pub(crate) interruptions: u32,
 }
 
 /// Collects the outcomes of requests, in consecutive windows of time.
@@ -65,6 +70,7 @@ impl Recorder {
         let _ = self.latencies_ns.record((now - began).as_nanos() as u64);
         self.longest_gap = self.longest_gap(now);
         self.totals.successes += 1;
+        self.totals.interruptions += u32::from(now - self.last_success > INTERRUPTION);
         self.totals.stalled_seconds += (now - self.last_success).as_secs();
         self.last_success = now;
     }
@@ -128,6 +134,10 @@ impl Load {
     pub(crate) async fn end_window_after(&self, time: Duration) -> Figures {
         tokio::time::sleep(time).await;
         self.end_window()
+    }
+
+    pub(crate) fn totals(&self) -> Totals {
+        self.recorder.lock().totals(Instant::now())
     }
 
     /// Fails until a request has succeeded.

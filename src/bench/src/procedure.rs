@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures::{StreamExt as _, stream};
+use futures::future::join_all;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use proto::flotillapb::add_operator_request::{MovePeer, TransferLeader, Wish as OperatorRequest};
@@ -16,7 +16,7 @@ use crate::args::Args;
 use crate::cluster::{READY_TIMEOUT, retry};
 use crate::driver::Drivers;
 use crate::error::{Error, Result, failed, note};
-use crate::load::{Load, RETRY_DELAY, Totals};
+use crate::load::{INTERRUPTION, Load, RETRY_DELAY, Totals};
 use crate::process::{cpu_seconds, machine_cpu_seconds};
 use crate::report::{cell, maximum, median, short, table};
 use crate::scenario::{Figures, Measurement, Metric, Procedure, Scenario, System};
@@ -136,37 +136,36 @@ impl Run<'_> {
         self.resume_balancing().await?;
         let load = self.warm_up(Duration::from_millis(1500)).await?;
         let leader = self.server.leader_of(&self.keys.key(0)).await?;
+        let before = load.totals().interruptions;
         kill(leader, Signal::SIGKILL).map_err(failed)?;
         load.end_window();
         let gap = load.end_window_after(FAILOVER_WATCH).await[&Metric::Gap];
-        load.stop().await?;
-        Ok(Measurement::of([(Metric::Gap, gap)]))
+        let interruptions = load.stop().await?.interruptions - before;
+        Ok(Measurement::of([(Metric::Gap, gap), (Metric::Interruptions, interruptions.into())]))
     }
 
-    /// Kills the store with the most leaders, and puts a key in every region, round after round.
-    /// The gap is the longest round. A round with a slow put counts as an interruption.
+    /// Kills the store with the most leaders, and puts a key in all regions at once, round after
+    /// round. The gap is the longest round. A slow round counts as an interruption.
     async fn store_kill(&self) -> Result<Measurement> {
-        const SLOW_PUT: Duration = Duration::from_millis(200);
         const ROUND_MAX: Duration = Duration::from_secs(20);
         self.resume_balancing().await?;
         let keys = self.keys.one_per_part(self.scenario.system.regions().unwrap_or(1));
         let put = async |key| {
-            let began = Instant::now();
-            while self.drivers[0].put(Bytes::clone(&key), value(0)).await.is_err() {
+            while self.drivers[0].put(Bytes::clone(key), value(0)).await.is_err() {
                 sleep(RETRY_DELAY).await;
             }
-            began.elapsed()
         };
+        // The client knows all leaders, as one does that has been running.
+        join_all(keys.iter().map(put)).await;
         let [.., leader] = self.server.by_leaders().await?;
         kill(leader, Signal::SIGKILL).map_err(failed)?;
         let (killed, mut gap, mut interruptions) = (Instant::now(), Duration::ZERO, 0);
         while killed.elapsed() < FAILOVER_WATCH {
             let began = Instant::now();
-            let puts = stream::iter(keys.clone()).map(put).buffer_unordered(self.scenario.clients);
-            let slowest = puts.fold(Duration::ZERO, async |slowest, one| slowest.max(one));
-            let slowest = tokio::time::timeout(ROUND_MAX, slowest).await.unwrap_or(ROUND_MAX);
+            // A round that times out is as long as the limit.
+            let _ = tokio::time::timeout(ROUND_MAX, join_all(keys.iter().map(put))).await;
             gap = gap.max(began.elapsed());
-            interruptions += u32::from(slowest > SLOW_PUT);
+            interruptions += u32::from(began.elapsed() > INTERRUPTION);
         }
         let gap_ms = gap.as_secs_f64() * 1e3;
         Ok(Measurement::of([(Metric::Gap, gap_ms), (Metric::Interruptions, interruptions.into())]))

@@ -183,14 +183,14 @@ pub(crate) fn verdict(goal: &Goal, result: f64) -> &'static str {
 fn detail(goal: &Goal, rounds: &[Round]) -> Option<String> {
     let sides = [Some(goal.flotilla), goal.reference];
     match (goal.flotilla.procedure, goal.flotilla.system) {
-        (Procedure::LeaderKill, _) => {
+        (Procedure::LeaderKill | Procedure::StoreKill, _) => {
             let gaps = sides.map(|side| figures(rounds, side, Metric::Gap)).concat();
             let gaps: Vec<String> = gaps.iter().map(|gap| format!("{gap:.0}")).collect();
-            Some(format!("all gaps, Flotilla first: {}", gaps.join(" ")))
-        }
-        (Procedure::StoreKill, _) => {
             let count = maximum(&figures(rounds, sides[0], Metric::Interruptions));
-            Some(format!("interruptions in one round: at most {count:.0}"))
+            let gaps = gaps.join(" ");
+            Some(format!(
+                "all gaps, Flotilla first: {gaps}; interruptions in one round: at most {count:.0}"
+            ))
         }
         (Procedure::Transfers, _) => {
             Some(format!("median {}", median_text(rounds, sides[0], Metric::MedianGap)))

@@ -30,6 +30,7 @@ pub mod apply;
 pub mod command;
 pub mod config;
 pub mod error;
+mod identity;
 pub mod keys;
 mod lease;
 pub mod local_reader;
@@ -60,6 +61,7 @@ pub use apply::split::SPLIT_KEYS_MAX;
 pub use apply::{Applier, ApplyTask};
 pub use config::{Config, ReadMode};
 pub use error::RegionError;
+pub use identity::Identity;
 pub use local_reader::{Grant, KeptGrant, LocalReader, ReadMiss, ReadPermit};
 pub use msg::{
     AdminCommand, AdminRequest, NewRegion, ReadRequest, RequestHeader, SnapshotSend, StoreMsg,

@@ -201,6 +201,14 @@ pub struct SplitCheck {
     pub part_keys: u64,
 }
 
+/// An amount of data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Amount {
+    /// Bytes of keys and values.
+    pub bytes: u64,
+    pub keys: u64,
+}
+
 /// The result of a size check.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SplitChecked {
@@ -212,6 +220,8 @@ pub struct SplitChecked {
     pub row_bytes_max: u64,
     /// Valid split keys. Empty if the region is small enough or cannot be split.
     pub split_keys: Vec<Bytes>,
+    /// For each of them, the region's data before it.
+    pub amounts_before: Vec<Amount>,
 }
 
 /// The hash of a region's data on this store.

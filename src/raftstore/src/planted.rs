@@ -111,6 +111,16 @@ pub enum Bug {
     CatchUpWithoutLimit,
     /// Followers vote as soon as their leader's store is suspected, while it may hold a lease.
     SuspicionEndsPromise,
+    /// A leader that commits none of its entries goes on leading.
+    LeaderNeverResigns,
+    /// A hibernated leader does not notice that it has lost its majority.
+    UnreachedLeaderHibernates,
+    /// A store whose log writes are slow does not count for the majority of a leader.
+    SlowDiskCountsAsFailed,
+    /// A store takes the Raft messages of another cluster for those of its own.
+    ForeignMessagesAdmitted,
+    /// A store serves the clients of another cluster.
+    ForeignRequestsServed,
 }
 
 impl Bug {
@@ -166,6 +176,11 @@ impl Bug {
         Bug::StalledStoreLeads,
         Bug::CatchUpWithoutLimit,
         Bug::SuspicionEndsPromise,
+        Bug::LeaderNeverResigns,
+        Bug::UnreachedLeaderHibernates,
+        Bug::SlowDiskCountsAsFailed,
+        Bug::ForeignMessagesAdmitted,
+        Bug::ForeignRequestsServed,
     ];
 }
 

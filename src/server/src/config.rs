@@ -299,10 +299,10 @@ impl Config {
             },
             ..raftstore::Config::new(cluster_id, store_id)
         };
-        // Failover waits for the lease, so it is short: with many regions it is renewed every two
-        // heartbeat intervals. A long election timeout asks for patience, and lengthens it.
+        // Failover waits for the lease, so it is short. A long election timeout asks for patience,
+        // and lengthens it.
         let lease_ticks =
-            (3 * u64::from(self.heartbeat_ticks)).max(u64::from(self.election_ticks) / 4);
+            (2 * u64::from(self.heartbeat_ticks)).max(u64::from(self.election_ticks) / 5);
         config.lease_ms = (lease_ticks * self.tick_ms).min(config.lease_ms_max() * 9 / 10);
         config
     }
@@ -370,7 +370,7 @@ mod tests {
         let lease_ms = |election_ticks| {
             Config { election_ticks, ..Config::default() }.raftstore(1, StoreId::new(1)).lease_ms
         };
-        assert_eq!([5, 12, 20, 100].map(lease_ms), [128, 300, 300, 1250]);
+        assert_eq!([5, 12, 20, 100].map(lease_ms), [128, 200, 200, 1000]);
     }
 
     #[test]

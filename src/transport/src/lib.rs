@@ -45,4 +45,5 @@ pub use crate::rate_limiter::RateLimiter;
 pub use crate::receive::{MessageHandler, Receiver, SnapshotReceiveOptions};
 pub use crate::resolve::{Resolve, ResolveError, ResolveFuture};
 pub use crate::sender::{Transport, TransportOptions};
-pub use crate::shared::{Identity, IncarnationCheck, OnUnreachable, SendError};
+pub use crate::shared::{IncarnationCheck, OnUnreachable, SendError};
+pub use raftstore::Identity;

@@ -89,17 +89,8 @@ impl Receiver {
     }
 
     pub(crate) fn admit(&self, cluster_id: u64, from: u64, to: u64) -> Result<(), Status> {
-        let Identity { cluster_id: ours, store_id } = self.identity;
-        let refusal = if cluster_id != ours {
-            format!("wrong cluster_id {cluster_id}, this store is in cluster {ours}")
-        } else if to != store_id.get() {
-            format!("wrong to_store_id {to}, this is store {store_id}")
-        } else if from == 0 || from == store_id.get() {
-            format!("invalid from_store_id {from}")
-        } else {
-            return Ok(());
-        };
-        self.refuse(refusal)
+        let refusal = self.identity.refusal_of_messages(cluster_id, from, to);
+        refusal.map_or(Ok(()), |refusal| self.refuse(refusal))
     }
 
     async fn check_incarnations(&self, from: u64, theirs: Incarnations) -> Result<(), Status> {

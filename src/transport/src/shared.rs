@@ -1,25 +1,17 @@
-//! Types that the whole crate uses: the identity of a store, errors, and the state that all links
-//! and snapshot streams of a store share.
+//! Types that the whole crate uses: errors, and the state that all links and snapshot streams of a
+//! store share.
 
 use std::sync::{Arc, OnceLock};
 
 use proto::flotillapb::Incarnations;
 use proto::ids::StoreId;
+use raftstore::Identity;
 use security::Security;
 use tokio::runtime::Handle;
 
 use crate::RateLimiter;
 use crate::counters::Counters;
 use crate::resolve::AddressCache;
-
-/// The identity of a store, sent with its messages.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Identity {
-    /// The cluster id. Messages from other clusters are refused.
-    pub cluster_id: u64,
-    /// The store id.
-    pub store_id: StoreId,
-}
 
 /// Keeps out senders that have the right ids but other data: a store that was started from an older
 /// copy, or a scheduler of an earlier cluster with the same names.

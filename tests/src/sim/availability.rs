@@ -45,10 +45,12 @@ enum Outage {
     EntriesLost,
     /// The syncs of all stores are slow, and one store is killed.
     SlowSyncs,
+    /// It is killed, and a store of a second cluster takes over its address.
+    Replaced,
 }
 
 impl Outage {
-    const ALL: [Outage; 11] = [
+    const ALL: [Outage; 12] = [
         Outage::Killed,
         Outage::Stopping,
         Outage::Unreached,
@@ -60,6 +62,7 @@ impl Outage {
         Outage::Congestion,
         Outage::EntriesLost,
         Outage::SlowSyncs,
+        Outage::Replaced,
     ];
 
     /// Election timeouts until other stores lead all regions. `docs/promises.md` states them.
@@ -68,7 +71,7 @@ impl Outage {
         match self {
             Outage::NoSchedulers | Outage::Congestion => None,
             Outage::Stopping | Outage::BlockedThreads => Some(1),
-            Outage::Killed | Outage::Unheard => Some(4),
+            Outage::Killed | Outage::Replaced | Outage::Unheard => Some(4),
             Outage::Unreached | Outage::DiskHangs => Some(7),
             Outage::NoScheduler => Some(10),
             Outage::EntriesLost => Some(22),
@@ -154,6 +157,10 @@ impl Run {
         cluster.trace.line(now, |line| line.push_str(&format!("OUTAGE {outage:?} s{}", store + 1)));
         match outage {
             Outage::Killed => cluster.inject(Fault::Crash(store, Keep::All))?,
+            Outage::Replaced => {
+                cluster.inject(Fault::Crash(store, Keep::All))?;
+                cluster.give_address_away(store)?;
+            }
             Outage::Stopping => cluster.inject(Fault::Drain(store))?,
             Outage::Unreached => others.for_each(|other| cluster.network.cut(other, store)),
             Outage::Unheard => others.for_each(|other| cluster.network.cut(store, other)),

@@ -113,6 +113,11 @@ impl Bug {
                 Store::OvertakenChangeApplied => Some(Profile::SplitMerge),
                 Store::WokenPeerNotTicked => Some(Profile::Hibernation),
                 Store::StalledStoreLeads | Store::CatchUpWithoutLimit => Some(Profile::Overload),
+                Store::LeaderNeverResigns
+                | Store::UnreachedLeaderHibernates
+                | Store::SlowDiskCountsAsFailed
+                | Store::ForeignMessagesAdmitted
+                | Store::ForeignRequestsServed => Some(Profile::Availability),
                 _ => None,
             },
             Bug::Scheduler(bug) => match bug {

@@ -32,7 +32,9 @@ const LOCK_WAIT_MAX: Nanos = Nanos::secs(30);
 const FAULT_FREE_ELECTIONS: u64 = 6;
 /// A run with fewer successful calls tests too little, and fails.
 const OK_CALLS_MIN: u64 = 40;
-/// The same for transactions, if the run has clients for them.
+/// Dense faults let few calls through. Their phase is repeated until it has that many.
+const FAULT_PHASES_MAX: usize = 3;
+/// The fewest committed transactions, if the run has clients for them.
 const COMMITS_MIN: u64 = 1;
 /// Timer of the periodic checks. The clients' timers have the clients' numbers.
 const WAKE_CHECK: u64 = u64::MAX;
@@ -217,7 +219,17 @@ impl Run {
 
     pub(super) fn random_faults(&mut self) -> Result<(), Failure> {
         self.cluster.begin_faults();
-        self.run_for(self.cluster.config().fault_phase)
+        for _ in 0..FAULT_PHASES_MAX {
+            self.run_for(self.cluster.config().fault_phase)?;
+            if self.ok_calls() >= OK_CALLS_MIN {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn ok_calls(&self) -> u64 {
+        self.cluster.recorder.counts.ok() + self.cluster.txn_counts().committed
     }
 
     fn execute(&mut self, faults: FaultPhase<'_>) -> Result<(), Failure> {
@@ -286,7 +298,7 @@ impl Run {
             Failure::new("I7 reads are linearizable, I5 acknowledged writes survive", what)
         })?;
         self.cluster.check_transactions()?;
-        let ok = self.cluster.recorder.counts.ok() + self.cluster.txn_counts().committed;
+        let ok = self.ok_calls();
         if ok < OK_CALLS_MIN {
             let what = format!("only {ok} calls succeeded; {OK_CALLS_MIN} are required");
             return Err(Failure::new("too little happened", what));

@@ -64,7 +64,6 @@ impl Peer {
             self.set_region(left.clone(), context);
         }
         self.region.set_siblings(regions.into());
-        self.stats.size.divide(regions.len() as u64);
         // Tells the followers the commit index, so that the new regions start there too.
         self.raft.ping();
     }

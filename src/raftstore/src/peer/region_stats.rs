@@ -1,10 +1,13 @@
 //! Size checks and load-based splits.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
+use proto::ids::RegionId;
 use proto::metapb;
 
-use super::state::{Amount, Context, Peer};
-use crate::msg::SplitChecked;
+use super::state::{Context, Peer, RegionSize, is_too_large};
+use crate::msg::{Amount, SplitChecked};
 use crate::scan::{is_valid_split_key, split_key_of_sample};
 
 impl Peer {
@@ -15,7 +18,8 @@ impl Peer {
 
     /// The scanner has carried a size check out.
     pub(crate) fn on_split_checked(&mut self, checked: SplitChecked, context: &Context<'_>) {
-        let SplitChecked { check, bytes, keys, row_bytes_max, split_keys } = checked;
+        let SplitChecked { check, bytes, keys, row_bytes_max, split_keys, amounts_before } =
+            checked;
         let version = |region: &metapb::Region| region.region_epoch.unwrap_or_default().version;
         if !self.is_leader() || version(&check.region) != version(self.region()) {
             self.stats.size.discard_check();
@@ -23,10 +27,27 @@ impl Peer {
         }
         self.stats.size.on_checked(Amount { bytes, keys }, row_bytes_max);
         let halve = check.part_bytes == 0 && check.part_keys == 0;
-        let config = context.config;
-        if halve || bytes > config.region_max_bytes || keys > config.region_max_keys {
+        if halve || is_too_large(Amount { bytes, keys }, context.config) {
+            self.stats.size.mark(split_keys.iter().cloned().zip(amounts_before).collect());
             self.request_split(split_keys, context);
         }
+    }
+
+    /// The region was split into `parts`. Keeps the size of its own, and returns the others.
+    pub(crate) fn divide_size(
+        &mut self,
+        parts: &[metapb::Region],
+        context: &Context<'_>,
+    ) -> BTreeMap<RegionId, RegionSize> {
+        let sizes = self.stats.size.divide(parts, self.is_leader(), context.config);
+        let mut sizes: BTreeMap<_, _> =
+            parts.iter().map(|part| part.id.into()).zip(sizes).collect();
+        self.set_size(sizes.remove(&self.region.id()).unwrap_or_default());
+        sizes
+    }
+
+    pub(crate) fn set_size(&mut self, size: RegionSize) {
+        self.stats.size = size;
     }
 
     /// Asks for the ids that a split at `keys` needs.

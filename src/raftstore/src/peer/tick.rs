@@ -24,7 +24,9 @@ use proto::ids::{PeerId, StoreId};
 use proto::metapb::{self, Impairment};
 use raft::{NodeId, Role};
 
-use super::state::{Ask, Context, Peer, quiet_heartbeat_ticks, waiting_heartbeat_ticks};
+use super::state::{
+    Ask, Context, Peer, quiet_heartbeat_ticks, reading_heartbeat_ticks, waiting_heartbeat_ticks,
+};
 use crate::config::Config;
 use crate::planted::{Bug, planted};
 
@@ -127,7 +129,9 @@ impl Peer {
                 let silent = self.members.heartbeats.silent_ticks(id, context.tick);
                 let is_heard = contact + u64::from(timeout_ticks) > context.tick
                     && silent.is_some_and(|ticks| ticks < follower_store_ticks(context.config));
-                is_heard || context.waits_for_disk(peer.store_id)
+                is_heard
+                    || context.waits_for_disk(peer.store_id)
+                        && !planted(Bug::SlowDiskCountsAsFailed)
             };
             let region = self.region.meta().clone();
             for peer in region.peers.iter().filter(is_live) {
@@ -209,10 +213,10 @@ impl Peer {
     /// The ticks between two visits of a peer that is one of many.
     fn quiet_period(&self, config: &Config) -> u32 {
         match self.raft.role() {
-            // Renews a lease that is in use in time.
-            Role::Leader if self.is_waiting() || self.activity.tick_rate.had_activity() => {
-                waiting_heartbeat_ticks(config)
+            Role::Leader if self.activity.tick_rate.had_activity() => {
+                reading_heartbeat_ticks(config)
             }
+            Role::Leader if self.is_waiting() => waiting_heartbeat_ticks(config),
             Role::Leader => quiet_heartbeat_ticks(config),
             Role::Follower
                 if self.raft.leader_id().is_some()

@@ -6,7 +6,7 @@ use engine::{Cf, Iter, Snapshot};
 use super::boundary::{boundary_between, encoding_between, is_valid_split_key};
 use super::split_keys::SplitKeyFinder;
 use crate::keys;
-use crate::msg::{SplitCheck, SplitChecked};
+use crate::msg::{Amount, SplitCheck, SplitChecked};
 
 /// Reads all data of a region.
 pub fn measure(check: SplitCheck, engine: &dyn Snapshot) -> engine::Result<SplitChecked> {
@@ -32,10 +32,11 @@ pub fn measure(check: SplitCheck, engine: &dyn Snapshot) -> engine::Result<Split
             open.swap_remove(at);
         }
     }
-    let total = finder.total();
-    let mut split_keys = finder.choose(check.part_bytes, check.part_keys);
-    split_keys.retain(|key| is_valid_split_key(&check.region, key));
-    Ok(SplitChecked { check, bytes: total.bytes, keys: total.keys, row_bytes_max, split_keys })
+    let Amount { bytes, keys } = finder.total();
+    let chosen = finder.choose(check.part_bytes, check.part_keys).into_iter();
+    let (split_keys, amounts_before) =
+        chosen.filter(|(key, _)| is_valid_split_key(&check.region, key)).unzip();
+    Ok(SplitChecked { check, bytes, keys, row_bytes_max, split_keys, amounts_before })
 }
 
 /// A column family that is being read.

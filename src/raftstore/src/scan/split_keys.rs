@@ -9,6 +9,7 @@
 use bytes::Bytes;
 
 use super::boundary::{boundary_between, encoding_between};
+use crate::msg::Amount;
 
 /// Maximum number of regions that one split check creates; a larger region is checked again after
 /// the split.
@@ -16,14 +17,6 @@ pub const SPLIT_PARTS_MAX: usize = 64;
 
 /// Recorded boundaries: several for each part.
 const CANDIDATES_MAX: usize = 16 * SPLIT_PARTS_MAX;
-
-/// Amount of data before a key.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Amount {
-    /// Bytes of keys and values.
-    pub(super) bytes: u64,
-    pub(super) keys: u64,
-}
 
 /// A possible split key.
 #[derive(Debug)]
@@ -67,10 +60,14 @@ impl Candidates {
     }
 
     /// The candidate whose amount is nearest to `target`, and its distance.
-    fn nearest(&self, target: u64, amount_of: impl Fn(&Amount) -> u64) -> Option<(u64, &Bytes)> {
+    fn nearest(
+        &self,
+        target: u64,
+        amount_of: impl Fn(&Amount) -> u64,
+    ) -> Option<(u64, &Candidate)> {
         let after = self.list.partition_point(|candidate| amount_of(&candidate.before) < target);
         let around = self.list[after.saturating_sub(1)..].iter().take(2);
-        around.map(|near| (amount_of(&near.before).abs_diff(target), &near.boundary)).min()
+        around.map(|near| (amount_of(&near.before).abs_diff(target), near)).min_by_key(|x| x.0)
     }
 }
 
@@ -103,8 +100,8 @@ impl SplitKeyFinder {
     }
 
     /// Returns split keys so that no part has much more than `part_bytes` or `part_keys`. If both
-    /// are 0, divides the region in two halves.
-    pub(super) fn choose(self, part_bytes: u64, part_keys: u64) -> Vec<Bytes> {
+    /// are 0, divides the region in two halves. Each key comes with the data before it.
+    pub(super) fn choose(self, part_bytes: u64, part_keys: u64) -> Vec<(Bytes, Amount)> {
         let parts = |total: u64, part: u64| if part == 0 { 0 } else { total.div_ceil(part) };
         let by_bytes = parts(self.total.bytes, part_bytes);
         let by_keys = parts(self.total.keys, part_keys);
@@ -113,16 +110,16 @@ impl SplitKeyFinder {
         let amount_of =
             |amount: &Amount| if by_keys > by_bytes { amount.keys } else { amount.bytes };
         let total = amount_of(&self.total);
-        let mut chosen: Vec<Bytes> = Vec::new();
+        let mut chosen: Vec<(Bytes, Amount)> = Vec::new();
         for part in 1..count {
             // The product may exceed 64 bits.
             let target = (u128::from(total) * u128::from(part) / u128::from(count)) as u64;
             let encoding = self.encodings.nearest(target, amount_of);
             let encoding = encoding.filter(|(off, _)| *off <= total / count / ENCODING_TOLERANCE);
-            if let Some((_, boundary)) = encoding.or_else(|| self.all.nearest(target, amount_of))
-                && chosen.last().is_none_or(|last| last < boundary)
+            if let Some((_, near)) = encoding.or_else(|| self.all.nearest(target, amount_of))
+                && chosen.last().is_none_or(|(last, _)| *last < near.boundary)
             {
-                chosen.push(boundary.clone());
+                chosen.push((near.boundary.clone(), near.before));
             }
         }
         chosen

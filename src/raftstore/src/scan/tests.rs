@@ -91,6 +91,10 @@ fn one_check_finds_split_keys_for_several_equal_parts() {
             100;
     }
     assert!(parts.iter().all(|part| (240_000..=260_000).contains(part)), "{parts:?}");
+    for (at, before) in checked.amounts_before.iter().enumerate() {
+        let bytes: u64 = parts[..=at].iter().sum();
+        assert_eq!((before.bytes, before.keys), (bytes, bytes / 100));
+    }
 }
 
 #[test]

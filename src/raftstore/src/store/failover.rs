@@ -25,7 +25,9 @@ impl Store {
             if !planted(Bug::StoreFailureWakesNoPeer) {
                 self.replace_leaders(store);
             }
-            self.check_majorities(store);
+            if !planted(Bug::UnreachedLeaderHibernates) {
+                self.check_majorities(store);
+            }
         }
         let mut pre_votes = std::mem::take(&mut self.failover.pre_votes);
         pre_votes.retain(|region, _| self.suspects_leader(*region));

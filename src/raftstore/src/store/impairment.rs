@@ -186,7 +186,7 @@ impl Store {
             let first = CommitWait { commit, timeouts: 0, timeouts_max: COMMIT_TIMEOUTS };
             let wait = waits.entry(region).or_insert(first);
             wait.timeouts += 1;
-            if wait.timeouts > wait.timeouts_max {
+            if wait.timeouts > wait.timeouts_max && !planted(Bug::LeaderNeverResigns) {
                 (wait.timeouts, wait.timeouts_max) = (0, wait.timeouts_max.saturating_mul(2));
                 resigning.push(region);
             }

@@ -73,6 +73,8 @@ impl Store {
         let led = self.peers.get(divided).is_some_and(|peer| peer.is_leader());
         self.counters.splits += 1;
         let siblings: Arc<[metapb::Region]> = regions.as_slice().into();
+        let sizes = self.with_peer(divided, |peer, context| peer.divide_size(&regions, context));
+        let mut sizes = sizes.unwrap_or_default();
         for (id, state) in created {
             // A message had created the peer before the split, and another one told of its removal:
             // the applier destroys it next. A new peer would have forgotten its term and vote in
@@ -86,6 +88,7 @@ impl Store {
             self.create_split_peer(region.clone(), state);
             self.with_peer(id, |peer, context| {
                 peer.set_siblings(siblings.clone());
+                peer.set_size(sizes.remove(&id).unwrap_or_default());
                 if led {
                     peer.campaign(context);
                 }

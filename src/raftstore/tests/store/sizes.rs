@@ -116,6 +116,21 @@ fn a_region_that_is_too_large_requests_a_split_until_it_happens() {
 }
 
 #[test]
+fn the_parts_of_a_split_by_size_know_their_sizes_without_another_check() {
+    let mut cluster = small_regions();
+    fill(&mut cluster, 0, 120);
+    cluster.tick(25);
+    cluster.node(1).seen.heartbeats.clear();
+    cluster.answer_split_requests(1);
+    cluster.until_led();
+    let reports = &cluster.node(1).seen.heartbeats;
+    assert!(reports.len() >= 3);
+    for report in reports {
+        assert_eq!((report.approximate_bytes, report.size_unknown), (4000, false), "{report:?}");
+    }
+}
+
+#[test]
 fn a_busy_region_is_split_where_its_load_is_halved() {
     let mut cluster = Cluster::led_by_with(1, |config| {
         config.split_check_ticks = 4;

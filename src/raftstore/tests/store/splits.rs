@@ -467,6 +467,7 @@ fn a_size_check_from_before_a_split_has_no_effect_after_it() {
         keys: 2,
         row_bytes_max: 5,
         split_keys: vec![split_key("d")],
+        amounts_before: vec![raftstore::msg::Amount { bytes: 5, keys: 1 }],
     };
     cluster.split(OLD_REGION, &["m"]);
     cluster.send(1, StoreMsg::SplitChecked(checked));

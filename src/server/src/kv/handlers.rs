@@ -426,8 +426,8 @@ impl KvHandlers {
     pub(super) fn check_cluster(&self, context: Option<&Context>) -> Result<(), InvalidRequest> {
         let got = context.map_or(0, |context| context.cluster_id);
         match self.identity {
-            Some(Identity { cluster_id: actual, .. }) if got != 0 && got != actual => {
-                Err(InvalidRequest::ClusterMismatch { got, actual })
+            Some(identity) if !identity.serves(got) => {
+                Err(InvalidRequest::ClusterMismatch { got, actual: identity.cluster_id })
             }
             _ => Ok(()),
         }

@@ -259,6 +259,7 @@ impl Cluster {
         self.sequence.clear();
         self.counts.operations = self.operation_driver.counts.clone();
         self.network.heal();
+        self.second = None;
         self.disk = DiskConfig::HEALTHY;
         self.trace.line(self.queue.now(), |line| line.push_str("HEAL"));
         for store in 0..self.processes.len() {

@@ -35,6 +35,7 @@ mod scheduler_loss;
 mod scheduler_nodes;
 mod scripted;
 mod scripted_peers;
+mod second_cluster;
 mod snapshots;
 mod store_loop;
 mod timeline_columns;
@@ -157,6 +158,7 @@ pub struct Cluster {
     /// Stores that the scheduler was asked to drain.
     pub(super) draining_stores: BTreeSet<usize>,
     held: held_messages::HeldMessages,
+    second: Option<Box<second_cluster::SecondCluster>>,
     pub(super) calls: Calls,
     pub(super) txns: Transactions,
     pub(super) notices: VecDeque<Notice>,
@@ -228,6 +230,7 @@ impl Cluster {
             next_peer_id: SCRIPT_PEER_IDS,
             scripted_request: None,
             held: Default::default(),
+            second: None,
             draining_stores: BTreeSet::new(),
             calls: Calls::new(Rng::new(seed, Stream::Clients), &config, record),
             txns: Transactions::new(seed, &config, &layout),

@@ -30,9 +30,10 @@ impl Cluster {
         event: StoreEvent,
     ) -> Result<(), Failure> {
         let process = &mut self.processes[store];
-        if !process.is_up()
-            || incarnation.is_some_and(|incarnation| incarnation != process.incarnation)
-        {
+        if !process.is_up() {
+            return self.reach_address(store, event);
+        }
+        if incarnation.is_some_and(|incarnation| incarnation != process.incarnation) {
             self.on_undeliverable(event);
             return Ok(());
         }

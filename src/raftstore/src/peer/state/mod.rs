@@ -17,7 +17,9 @@ use proto::ids::PeerId;
 use proto::metapb::{self, Impairment};
 use raft::RawNode;
 
-pub(super) use self::activity::{Progress, quiet_heartbeat_ticks, waiting_heartbeat_ticks};
+pub(super) use self::activity::{
+    Progress, quiet_heartbeat_ticks, reading_heartbeat_ticks, waiting_heartbeat_ticks,
+};
 pub(super) use self::apply_progress::ApplyProgress;
 pub(super) use self::incoming_snapshot::Received;
 pub(super) use self::log::compact_index;
@@ -26,7 +28,7 @@ pub(super) use self::members::Ask;
 pub(super) use self::region::RegionState;
 pub(super) use self::requests::MergedWrites;
 pub(crate) use self::requests::entry_bytes;
-pub(super) use self::stats::{Amount, Mismatch, SizeRequest, Verdict};
+pub(super) use self::stats::{Mismatch, RegionSize, SizeRequest, Verdict, is_too_large};
 
 use self::activity::Activity;
 use self::incoming_snapshot::IncomingSnapshot;

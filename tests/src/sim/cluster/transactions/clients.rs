@@ -112,7 +112,7 @@ impl Cluster {
                 return Ok(true);
             }
             (ClientReply::Error(error), Awaited::Attempt) => {
-                let error = errorpb::Error::from(error.clone());
+                let error = errorpb::Error::from(error.clone().in_view(View::Rounded));
                 IoEvent::Attempt(Attempt::RegionError(Box::new(error)))
             }
             (ClientReply::Unreachable, Awaited::Attempt) => {

@@ -221,7 +221,9 @@ pub(super) fn silent_store(
     let next = view.map_or("members".to_owned(), |_| format!("store status {id}"));
     let view = view.cloned().unwrap_or_default();
     let mut why = "its regions have one copy less, so a further failure may stop them";
-    let (what, remedy) = match &row.answer {
+    let own_address = format!("{address}: ");
+    let answer = row.answer.as_ref().map_err(|reason| reason.trim_start_matches(&own_address));
+    let (what, remedy) = match answer {
         // It was replaced, and no region needs it.
         Err(_) if view.life() == StoreLife::Offline && view.region_count == 0 => return None,
         _ if !view.problem.is_empty() => {
@@ -235,7 +237,7 @@ pub(super) fn silent_store(
             (what, "check its `advertise_addr`, its load and the network".to_owned())
         }
         Err(reason) => (
-            format!("does not answer: {}", reason.trim_start_matches(&format!("{address}: "))),
+            format!("does not answer: {reason}"),
             format!("start it; if it is lost for good, `flotilla store remove {id} --lost`"),
         ),
         Ok(status) if !status.poisoned.is_empty() => {

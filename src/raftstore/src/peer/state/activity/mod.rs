@@ -5,7 +5,9 @@ mod hibernation;
 mod tick_rate;
 
 pub(crate) use self::hibernation::{Hibernation, Progress};
-pub(crate) use self::tick_rate::{TickRate, quiet_heartbeat_ticks, waiting_heartbeat_ticks};
+pub(crate) use self::tick_rate::{
+    TickRate, quiet_heartbeat_ticks, reading_heartbeat_ticks, waiting_heartbeat_ticks,
+};
 
 #[derive(Debug, Default)]
 pub(crate) struct Activity {

@@ -111,6 +111,12 @@ pub(crate) fn waiting_heartbeat_ticks(config: &Config) -> u32 {
     (2 * config.heartbeat_ticks).min(config.election_timeout_ticks / 3).max(config.heartbeat_ticks)
 }
 
+/// The same while it serves reads: each visit renews the lease, a tick before it ends.
+pub(crate) fn reading_heartbeat_ticks(config: &Config) -> u32 {
+    let lease_ticks = u32::try_from(config.lease_ms / config.tick_ms).unwrap_or(u32::MAX);
+    lease_ticks.saturating_sub(1).clamp(config.heartbeat_ticks, waiting_heartbeat_ticks(config))
+}
+
 /// The same while it waits for nothing. Its store's other messages prove that it is alive.
 pub(crate) fn quiet_heartbeat_ticks(config: &Config) -> u32 {
     config.election_timeout_ticks

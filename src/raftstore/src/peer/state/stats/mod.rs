@@ -9,7 +9,7 @@ use raft::LogIndex;
 
 pub(crate) use self::consistency::{ConsistencyChecks, Mismatch, Verdict};
 pub(crate) use self::load::RegionLoad;
-pub(crate) use self::size::{Amount, RegionSize, SizeRequest};
+pub(crate) use self::size::{RegionSize, SizeRequest, is_too_large};
 
 #[derive(Debug, Default)]
 pub(crate) struct RegionStats {

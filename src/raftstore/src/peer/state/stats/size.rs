@@ -9,6 +9,8 @@
 //! Growth is overestimated: an overwritten key counts as a new one. So checks come too early rather
 //! than too late. Region heartbeats say which part of the size is such growth.
 //!
+//! The parts of such a split take their sizes from that check, so their data are not read again.
+//!
 //! A region that is written fast would be read again in every period, with results that are
 //! outdated at once. Its check waits until it may be too large, or the writes slow down.
 //!
@@ -23,7 +25,7 @@ use proto::metapb;
 
 use crate::apply::Growth;
 use crate::config::Config;
-use crate::msg::{SplitCheck, SplitRequest};
+use crate::msg::{Amount, SplitCheck, SplitRequest};
 
 /// A size check is due when this fraction (1/n) of the largest region has changed.
 const CHECK_SHARE: u64 = 8;
@@ -43,19 +45,14 @@ const CHECK_RETRY_PERIODS: u64 = 60;
 /// Periods of `split_check_ticks` after which the ids for a split are requested again.
 const SPLIT_RETRY_PERIODS: u64 = 10;
 
-/// An amount of data.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Amount {
-    pub(crate) bytes: u64,
-    pub(crate) keys: u64,
-}
-
 #[derive(Debug, Default)]
 pub(crate) struct RegionSize {
     /// As of the last size check.
     measured: Option<Amount>,
     /// The largest row that it has found.
-    row_bytes_max: u64,
+    row_bytes_max: u32,
+    /// The split keys that it has found. Boxed, because it is rarely set.
+    marks: Option<Box<Marks>>,
     /// Consecutive checks after deletions that have found the region about as large as estimated.
     confirmations: u8,
     /// Whether that check was made in the current leadership and range.
@@ -71,6 +68,10 @@ pub(crate) struct RegionSize {
     /// For the next `StoreReady`.
     due: Option<Due>,
 }
+
+/// Keys, each with the region's data before it.
+#[derive(Debug)]
+struct Marks(Vec<(Bytes, Amount)>);
 
 #[derive(Debug)]
 struct WantedSplit {
@@ -89,6 +90,10 @@ enum Due {
 pub(crate) enum SizeRequest {
     Check(SplitCheck),
     SplitIds(SplitRequest),
+}
+
+pub(crate) fn is_too_large(amount: Amount, config: &Config) -> bool {
+    amount.bytes > config.region_max_bytes || amount.keys > config.region_max_keys
 }
 
 impl RegionSize {
@@ -126,15 +131,42 @@ impl RegionSize {
         *self = RegionSize::default();
     }
 
-    /// The region was split: until the next size check it counts as one of `parts` equal shares.
-    pub(crate) fn divide(&mut self, parts: u64) {
-        let Amount { bytes, keys } = self.approximate();
-        *self = RegionSize {
-            measured: Some(Amount { bytes: bytes / parts.max(1), keys: keys / parts.max(1) }),
+    /// The sizes of the `parts` into which the region was split. Each may have got all the growth
+    /// since the last check. One that the check has not measured, or has found too large, counts as
+    /// an equal share and is checked.
+    pub(crate) fn divide(
+        &self,
+        parts: &[metapb::Region],
+        leads: bool,
+        config: &Config,
+    ) -> Vec<RegionSize> {
+        let (whole, count) = (self.approximate(), parts.len().max(1) as u64);
+        let unmeasured = || RegionSize {
+            measured: Some(Amount { bytes: whole.bytes / count, keys: whole.keys / count }),
             // Makes the size outdated.
             growth: Growth { deleted_ranges: 1, ..Growth::default() },
             ..RegionSize::default()
         };
+        let before = |at: usize| match parts.get(at) {
+            _ if at == 0 => Some(Amount::default()),
+            Some(part) => {
+                let mark = self.marks.as_ref()?.0.iter().find(|(key, _)| *key == part.start_key);
+                mark.map(|(_, before)| *before)
+            }
+            None => self.measured,
+        };
+        let measured = |at: usize| {
+            let (start, end) = (before(at)?, before(at + 1)?);
+            let amount = Amount { bytes: end.bytes - start.bytes, keys: end.keys - start.keys };
+            (!is_too_large(amount, config)).then(|| RegionSize {
+                measured: Some(amount),
+                row_bytes_max: self.row_bytes_max,
+                is_current: leads,
+                growth: self.growth,
+                ..RegionSize::default()
+            })
+        };
+        (0..parts.len()).map(|at| measured(at).unwrap_or_else(unmeasured)).collect()
     }
 
     /// Whether a check or a split is due or under way.
@@ -158,7 +190,7 @@ impl RegionSize {
         let measured = self.measured.unwrap_or_default();
         let bytes = measured.bytes + self.growth.written_bytes;
         let average = bytes / (measured.keys + self.growth.written_keys).max(1);
-        let row_bytes = average.max(self.row_bytes_max >> self.confirmations);
+        let row_bytes = average.max(u64::from(self.row_bytes_max) >> self.confirmations);
         let deleted_bytes = self.deleted_rows().saturating_mul(row_bytes).min(bytes);
         deleted_bytes > (bytes / CHECK_SHARE).max(config.region_max_bytes / DELETED_SHARE_MIN)
     }
@@ -216,10 +248,16 @@ impl RegionSize {
         } else if self.deleted_rows() > 0 {
             self.confirmations = (self.confirmations + 1).min(CONFIRMATIONS_MAX);
         }
-        (self.measured, self.row_bytes_max) = (Some(measured), row_bytes_max);
+        (self.measured, self.marks) = (Some(measured), None);
+        self.row_bytes_max = u32::try_from(row_bytes_max).unwrap_or(u32::MAX);
         self.is_current = true;
         let (_, before) = *self.checking.take().unwrap_or_default();
         self.growth -= before;
+    }
+
+    /// Keeps the split keys of the check that has just ended, each with the data before it.
+    pub(crate) fn mark(&mut self, marks: Vec<(Bytes, Amount)>) {
+        self.marks = Some(Box::new(Marks(marks)));
     }
 
     /// The size check was of another range, or this peer leads no more.
@@ -338,13 +376,25 @@ mod tests {
     }
 
     #[test]
-    fn a_part_of_a_split_counts_as_an_equal_share_and_is_checked() {
-        let config = Config::new(1, StoreId::from(1));
+    fn a_part_of_a_split_is_checked_unless_the_last_check_has_measured_it() {
+        let config = Config { region_max_bytes: 600, ..Config::new(1, StoreId::from(1)) };
         let mut size = RegionSize::default();
         size.on_checked(Amount { bytes: 900, keys: 9 }, 100);
-        size.divide(3);
-        assert_eq!(size.approximate(), Amount { bytes: 300, keys: 3 });
-        assert!(size.is_outdated(&config));
+        let mark = |key: &'static str, keys| (key.into(), Amount { bytes: 100 * keys, keys });
+        size.mark(vec![mark("c", 2), mark("m", 6)]);
+        size.grow(Growth { written_bytes: 30, written_keys: 3, ..Growth::default() });
+        let divide = |starts: &[&'static str]| {
+            let part = |key: &&'static str| metapb::Region {
+                start_key: Bytes::from(*key),
+                ..Default::default()
+            };
+            let parts = size.divide(&starts.iter().map(part).collect::<Vec<_>>(), true, &config);
+            let state = |part: &RegionSize| (part.approximate().bytes, part.is_outdated(&config));
+            parts.iter().map(state).collect::<Vec<_>>()
+        };
+        assert_eq!(divide(&["", "c", "m"]), [(230, false), (430, false), (330, false)]);
+        assert_eq!(divide(&["", "c", "x"]), [(230, false), (310, true), (310, true)]);
+        assert_eq!(divide(&["", "c"]), [(230, false), (465, true)], "the second is too large");
     }
 
     #[test]
