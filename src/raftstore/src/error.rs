@@ -113,10 +113,13 @@ impl RegionError {
 
     /// The error for a caller that needs this view. A request with encoded keys may also come from
     /// a client with the exact view, in whose cache a rounded region would overlap the next one. So
-    /// it gets only the regions that are the same in both views, and looks up the others.
+    /// it gets the regions only if all are the same in both views, and else looks them up. With
+    /// some of them, it would retry at once with its old route.
     pub fn in_view(mut self, view: View) -> RegionError {
-        if let (RegionError::EpochNotMatch { current }, View::Rounded) = (&mut self, view) {
-            current.retain(is_encoded);
+        if let (RegionError::EpochNotMatch { current }, View::Rounded) = (&mut self, view)
+            && !current.iter().all(is_encoded)
+        {
+            current.clear();
         }
         self
     }
@@ -287,5 +290,17 @@ mod tests {
         let wire =
             errorpb::Error { data_is_not_ready: Some(Default::default()), ..Default::default() };
         assert!(RegionError::try_from(wire).is_err());
+    }
+
+    #[test]
+    fn a_caller_with_the_rounded_view_gets_all_regions_or_none() {
+        let ending = |end_key| metapb::Region { end_key, ..Default::default() };
+        let (encoded, exact) = (ending(proto::codec::encode(b"a")), ending("b".into()));
+        let error = |current| RegionError::EpochNotMatch { current };
+        let whole = error(vec![encoded.clone()]);
+        assert_eq!(whole.clone().in_view(View::Rounded), whole);
+        let mixed = error(vec![encoded, exact]);
+        assert_eq!(mixed.clone().in_view(View::Exact), mixed);
+        assert_eq!(mixed.in_view(View::Rounded), error(Vec::new()));
     }
 }

@@ -8,8 +8,8 @@
 //!   the clock has caught up. It must not stand still, because the age of locks is measured with
 //!   it.
 //! - **Overflow.** More than 2^18 timestamps in one millisecond continue in the next one. The more
-//!   a request asks for, the less it may get ahead of the clock: so nobody makes locks expire early,
-//!   and small requests do not wait for large ones.
+//!   a request asks for, the less it may get ahead of the clock: so nobody makes locks expire
+//!   early, and small requests do not wait for large ones.
 //!
 //! Not implemented: timestamps local to a data centre (`dc_location`), suffix bits.
 
