@@ -45,12 +45,14 @@ enum Outage {
     EntriesLost,
     /// The syncs of all stores are slow, and one store is killed.
     SlowSyncs,
+    /// The syncs of all stores are slow, and all restart at once.
+    SlowStart,
     /// It is killed, and a store of a second cluster takes over its address.
     Replaced,
 }
 
 impl Outage {
-    const ALL: [Outage; 12] = [
+    const ALL: [Outage; 13] = [
         Outage::Killed,
         Outage::Stopping,
         Outage::Unreached,
@@ -62,6 +64,7 @@ impl Outage {
         Outage::Congestion,
         Outage::EntriesLost,
         Outage::SlowSyncs,
+        Outage::SlowStart,
         Outage::Replaced,
     ];
 
@@ -69,7 +72,7 @@ impl Outage {
     /// `None` if no leader has a reason to leave.
     fn bound(self) -> Option<u64> {
         match self {
-            Outage::NoSchedulers | Outage::Congestion => None,
+            Outage::NoSchedulers | Outage::Congestion | Outage::SlowStart => None,
             Outage::Stopping | Outage::BlockedThreads => Some(1),
             Outage::Killed | Outage::Replaced | Outage::Unheard => Some(4),
             Outage::Unreached | Outage::DiskHangs => Some(7),
@@ -83,6 +86,8 @@ impl Outage {
     fn write_elections(self) -> u64 {
         match self {
             Outage::Congestion | Outage::SlowSyncs => 6 * SLOW_ELECTIONS,
+            // Two votes, the leader's first entry and the put may each queue behind another sync.
+            Outage::SlowStart => 10 * SLOW_ELECTIONS,
             _ => 4,
         }
     }
@@ -177,6 +182,14 @@ impl Run {
                 stores.for_each(|store| cluster.processes[store].sync_delay = slow);
                 cluster.set_attempt_timeout(slow.times(6));
                 cluster.inject(Fault::Crash(store, Keep::All))?;
+            }
+            Outage::SlowStart => {
+                cluster.set_attempt_timeout(slow.times(6));
+                for store in stores {
+                    cluster.processes[store].sync_delay = slow;
+                    cluster.inject(Fault::Crash(store, Keep::All))?;
+                    cluster.inject(Fault::Restart(store))?;
+                }
             }
         }
         // Only writes show these.

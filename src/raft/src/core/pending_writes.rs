@@ -19,6 +19,7 @@ pub(crate) struct Write {
     pub(crate) snapshot_index: Option<LogIndex>,
     /// Term in the hard state, if the write has one.
     pub(crate) term: Option<Term>,
+    pub(crate) changes_term_or_vote: bool,
 }
 
 /// Pending writes, oldest first.
@@ -37,6 +38,11 @@ impl PendingWrites {
     pub(crate) fn push(&mut self, write: Write) {
         assert!(self.in_flight.back().is_none_or(|last| last.number < write.number));
         self.in_flight.push_back(write);
+    }
+
+    /// Whether a change of the term or the vote is not persisted yet.
+    pub(crate) fn has_term_or_vote(&self) -> bool {
+        self.in_flight.iter().any(|write| write.changes_term_or_vote)
     }
 
     /// Entries from `from` on were overwritten or dropped: completions no longer count for them.

@@ -298,6 +298,7 @@ impl<S: Storage> RawNode<S> {
                 last_index: ready.entries.last().map(|entry| entry.index),
                 snapshot_index: ready.snapshot.as_ref().map(|snapshot| snapshot.index),
                 term: ready.hard_state.map(|state| state.term),
+                changes_term_or_vote: term_or_vote_changed,
             });
         }
 

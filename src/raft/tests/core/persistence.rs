@@ -1,6 +1,8 @@
 //! Asynchronous writes of one node: which entries a completed write persists, and what has to be
 //! synced.
 
+use std::collections::VecDeque;
+
 use bytes::Bytes;
 use raft::{
     Append, Config, Entry, EntryKind, LogIndex, MemStorage, Message, MessageBody, NodeId, RawNode,
@@ -220,4 +222,42 @@ fn a_vote_that_takes_longer_than_the_election_timeout_still_elects() {
     }
     raw.step(from_2(MessageBody::RequestVoteResponse(VoteResponse::default()))).unwrap();
     assert_eq!((raw.status().role, raw.status().term), (Role::Leader, Term(1)));
+}
+
+/// Every write takes three election timeouts, and a node's messages wait for it.
+#[test]
+fn nodes_with_slow_disks_elect_a_leader_in_their_first_election() {
+    for seed in 0..50 {
+        let new = |id| {
+            let config = Config { id: NodeId(id), seed: seed * 8 + id, ..Config::default() };
+            RawNode::new(&config, MemStorage::with_voters(1..=3)).expect("an empty log")
+        };
+        let mut nodes = [1, 2, 3].map(new);
+        let write_ticks = 3 * Config::default().election_timeout_ticks;
+        let mut writes = [(); 3].map(|()| VecDeque::<(u32, u64, Vec<Message>)>::new());
+        let mut network = Vec::<Message>::new();
+        for now in 0..3 * write_ticks {
+            for message in std::mem::take(&mut network) {
+                nodes[message.to.0 as usize - 1].step(message).unwrap();
+            }
+            for (raw, writes) in nodes.iter_mut().zip(&mut writes) {
+                raw.tick();
+                let ready = raw.ready();
+                raw.storage_mut().append(&ready.entries);
+                let due = now + if ready.must_sync { write_ticks } else { 0 };
+                writes.push_back((due, ready.number, ready.persisted_messages));
+                network.extend(ready.messages);
+                while let Some((_, number, messages)) = writes.pop_front_if(|w| w.0 <= now) {
+                    raw.on_persist(number);
+                    network.extend(messages);
+                }
+            }
+            if nodes.iter().any(|raw| raw.role() == Role::Leader) {
+                break;
+            }
+        }
+        let states = nodes.map(|raw| (raw.role(), raw.term()));
+        let has_split = states.iter().all(|(role, _)| *role == Role::Candidate);
+        assert!(states.contains(&(Role::Leader, Term(1))) || has_split, "seed {seed}: {states:?}");
+    }
 }
