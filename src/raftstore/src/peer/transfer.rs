@@ -127,9 +127,11 @@ impl Peer {
                 && self.can_store_lead(id, context)
                 && self.is_live_and_replicating(id, context)
         });
-        let best = match self.leadership.last_transferee() {
+        // A peer that did not take over has had its turn. So has a damaged leader: its successor may
+        // be damaged too, and must not hand the leadership back.
+        let damaged = self.is_damaged().then(|| self.peer_id());
+        let best = match self.leadership.last_transferee().or(damaged) {
             None => fit.max_by_key(|p| (p.matched, p.id)),
-            // It did not take over: the others have their turn.
             Some(last) => fit.min_by_key(|p| (p.id.0 <= last.get(), p.id)),
         };
         let best = best.map(|p| p.id);

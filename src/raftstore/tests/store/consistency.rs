@@ -127,6 +127,29 @@ fn a_damaged_peer_that_is_elected_serves_nothing() {
 }
 
 #[test]
+fn two_damaged_peers_hand_the_leadership_to_the_third() {
+    let mut cluster = Cluster::led_by(1);
+    cluster.put(1, "k", "value");
+    // A check finds one damaged peer of three at most.
+    for store in [3, 2] {
+        cluster.tick(4);
+        flip(&mut cluster, store, "valuf");
+        let answer = check(&mut cluster, 1).take().expect("answered").expect("there is a majority");
+        assert!(answer.damaged.iter().any(|peer| peer.store_id == store));
+        flip(&mut cluster, store, "value");
+    }
+    cluster.tick(4);
+    assert_eq!(damaged(&cluster), [2, 3]);
+    let (_slot, reply) = Slot::new();
+    cluster.send(1, StoreMsg::TransferLeader { header: header(), to: 20.into(), reply });
+    cluster.settle();
+    assert_eq!(cluster.leader(), 2);
+    cluster.tick(20);
+    assert_eq!(cluster.leader(), 1);
+    cluster.put(1, "k", "w");
+}
+
+#[test]
 fn without_a_majority_nobody_is_stopped_and_an_alarm_is_raised() {
     let mut cluster = Cluster::led_by(1);
     cluster.put(1, "k", "value");
