@@ -211,7 +211,7 @@ bench-raft: ## CPU per entry of the raft core, beside raft-rs in the same run
 verify: lint test ## what must pass before a change lands: format, lints, docs, all tests
 
 .PHONY: lint
-lint: deps ## format, clippy for code and tests, rendered headers; Python, shell, Go, Java and JavaScript
+lint: deps ## format, clippy for code and tests, rendered headers; Python, shell, Go, Java, JavaScript and C++
 	cargo fmt --all --check
 	scripts/check-manifests
 	CACHE=$(CACHE) scripts/lint

@@ -26,6 +26,9 @@
 //! **Deleted data.** Small ranges are deleted key by key ([`native_batch`]). A thread compacts the
 //! ranges in which deleted data slow down readers or take much space ([`cleaner`]).
 //!
+//! **Appended data.** Files end at the gaps between prefixes, so that rows which are appended under
+//! several move down the levels without being rewritten (`partitioner.cc`).
+//!
 //! **Left out.** Separate databases for Raft logs and data: measurements showed 25 % more puts per
 //! second, but after a crash the two would have to be reconciled. Direct IO and pipelined writes
 //! brought no measurable gain; unordered writes do not support snapshots.

@@ -16,8 +16,8 @@
 //! memtable most of them are gone before it is flushed. Its point reads nearly always find a key,
 //! so it has no filters on the last level. The log entries of a region are written in order, so the
 //! memtable keeps an insert hint per region ([`INSERT_HINTS`]). The other column families contain
-//! data. The sizes of their levels follow their memtables: with half as large ones, compactions
-//! rewrite each row a fifth more often.
+//! data. The sizes of their levels follow their memtables. Twice as large ones save a sixth of the
+//! compactions, but make each put 6 % dearer.
 
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, LogLevel,
@@ -55,6 +55,15 @@ const CACHE_SHARD_BITS_MAX: u32 = 6;
 /// write entries that are about to be deleted.
 const RANGE_TOMBSTONES_MAX: u32 = 128;
 const RAFT_RANGE_TOMBSTONES_MAX: u32 = 10_000;
+
+/// A file ends early at a gap between prefixes (`partitioner.cc`), but has at least this part of
+/// the usual size. So no data need more than this many times the usual number of files.
+const GAP_FILE_PARTS_MAX: usize = 16;
+
+/// RocksDB rewrites a file that has none below it, in case it holds versions that only a snapshot
+/// needed. Files of appended rows are such on every level. With this delay they are rewritten once,
+/// where they stay.
+const BOTTOMMOST_DELAY_SECONDS: u32 = 3_600;
 
 /// The manifest grows with each flush and compaction. It is rewritten at this size or, if that is
 /// more, at six times the size of its live records. RocksDB's default is 1 GiB.
@@ -150,27 +159,34 @@ impl OptionsFactory {
 
     /// Options of a column family, also used for the files that are ingested into it.
     pub(super) fn family_options(&self, cf: Cf) -> Options {
+        let budget_bytes = self.memory_budget_bytes;
+        let memtable_bytes = match cf {
+            Cf::Raft => budget_bytes / 4,
+            Cf::Raw | Cf::Default => budget_bytes / 8,
+            Cf::Write => budget_bytes / 16,
+            Cf::Lock => budget_bytes / 32,
+        };
+        let file_bytes = memtable_bytes.min(budget_bytes / 8).max(4 << 20);
         // The C API allows setting these options only by name.
         let by_name = match cf {
             Cf::Raft => {
                 format!("memtable_max_range_deletions={RAFT_RANGE_TOMBSTONES_MAX};{INSERT_HINTS}")
             }
-            _ => format!("memtable_max_range_deletions={RANGE_TOMBSTONES_MAX}"),
+            Cf::Lock => format!("memtable_max_range_deletions={RANGE_TOMBSTONES_MAX}"),
+            Cf::Raw | Cf::Default | Cf::Write => format!(
+                "memtable_max_range_deletions={RANGE_TOMBSTONES_MAX};\
+                 bottommost_file_compaction_delay={BOTTOMMOST_DELAY_SECONDS};\
+                 sst_partitioner_factory=FlotillaGaps:{}",
+                file_bytes / GAP_FILE_PARTS_MAX
+            ),
         };
         let options = Options::default().get_options_from_string(by_name);
         let mut options = options.expect("RocksDB knows its own options");
         options.set_block_based_table_factory(&self.table_options());
         options.set_compression_type(DBCompressionType::Lz4);
         options.set_level_compaction_dynamic_level_bytes(true);
-        let budget_bytes = self.memory_budget_bytes;
-        let memtable_bytes = match cf {
-            Cf::Raft | Cf::Raw => budget_bytes / 4,
-            Cf::Default | Cf::Write => budget_bytes / 8,
-            Cf::Lock => budget_bytes / 32,
-        };
         options.set_write_buffer_size(memtable_bytes);
         options.set_max_write_buffer_number(4);
-        let file_bytes = memtable_bytes.min(budget_bytes / 8).max(4 << 20);
         options.set_target_file_size_base(file_bytes as u64);
         options.set_max_bytes_for_level_base(4 * memtable_bytes as u64);
         options.set_max_compaction_bytes(self.compaction_bytes());

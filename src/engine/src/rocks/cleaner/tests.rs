@@ -287,6 +287,43 @@ fn fresh_data_of_a_busy_engine_and_an_idle_engine_cause_no_work() {
 }
 
 #[test]
+fn files_end_between_prefixes_that_have_much_data() {
+    for (rows, expected) in
+        [(10, vec![(b'a', b'c')]), (100, vec![(b'a', b'a'), (b'b', b'b'), (b'c', b'c')])]
+    {
+        let fixture = Fixture::with_budget(64 << 20);
+        fixture.put_large(Cf::Raw, 0..1);
+        let value = fixture.engine.snapshot().get(Cf::Raw, &key(0)).unwrap().unwrap();
+        fixture.write(|batch| batch.delete(Cf::Raw, key(0)));
+        for prefix in ["a", "b", "c"] {
+            let key = |row| format!("tenant-{prefix}/{row:04}");
+            fixture.write(|batch| {
+                (0..rows).for_each(|row| batch.put(Cf::Raw, key(row), value.clone()))
+            });
+        }
+        fixture.compact_all(Cf::Raw);
+        let files = fixture.engine.db.live_files().unwrap().into_iter();
+        let prefix = |key: Option<Vec<u8>>| key.unwrap()["tenant-".len()];
+        let mut prefixes: Vec<_> =
+            files.map(|f| (prefix(f.start_key), prefix(f.end_key))).collect();
+        prefixes.sort_unstable();
+        assert_eq!(prefixes, expected, "{rows} rows");
+    }
+}
+
+#[test]
+fn the_end_of_a_snapshot_rewrites_no_new_file() {
+    let mut fixture = Fixture::new();
+    fixture.put_large(Cf::Raw, 0..10);
+    fixture.engine.db.flush_cf(cf_handle(&fixture.engine.db, Cf::Raw)).unwrap();
+    let files = fixture.file_names();
+    fixture.put_large(Cf::Raw, 10..11);
+    drop(fixture.engine.snapshot());
+    fixture.pass_checks(1);
+    assert_eq!(fixture.file_names(), files);
+}
+
+#[test]
 fn a_compaction_goes_through_a_large_range_in_parts() {
     let fixture = Fixture::with_budget(MEMORY_BUDGET_BYTES_MIN);
     fixture.put_large(Cf::Raw, 0..2560);
