@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use proto::flotillapb::RawCf;
 
-use crate::client::{Client, check_bound, check_key, check_value};
+use crate::client::{Client, check_bound, check_value};
 use crate::core::batch::{self, Batch, PartOutput};
 use crate::core::raw_extension::RawExtension;
 use crate::core::scan::{Next, Scan};
@@ -57,10 +57,11 @@ impl Client {
 
     /// Writes the entries that have not expired by this machine's clock, and returns their number.
     /// The time that each has left is rounded up to seconds. Atomic per region and message.
+    /// A key may be empty, because TiKV's clients can write such a one.
     pub async fn put_entries(&self, cf: RawCf, entries: &[Entry]) -> Result<usize> {
         entries
             .iter()
-            .try_for_each(|entry| check_key(&entry.key).and(check_value(&entry.value)))?;
+            .try_for_each(|entry| check_bound(&entry.key).and(check_value(&entry.value)))?;
         let now_ms = unix_ms();
         let puts: Vec<Mutation> = entries.iter().filter_map(|entry| entry.put(now_ms)).collect();
         let count = puts.len();

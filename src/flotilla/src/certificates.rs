@@ -8,9 +8,10 @@ use std::time::{Duration, SystemTime};
 
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose};
-use security::{CertificateInfo, SecurityConfig};
+use security::{AccessRules, CertificateInfo, SecurityConfig};
 
 use crate::failure::Failure;
+use crate::output::note;
 
 /// The holders of a whole set.
 pub(crate) const HOLDERS: [&str; 4] = ["store", "scheduler", "admin", "client"];
@@ -20,9 +21,12 @@ pub(crate) const AUTHORITY_DAYS: u32 = 3650;
 const DAY: Duration = Duration::from_secs(86_400);
 
 const ACCESS_RULES: &str = "\
-# Rights by the common name of a certificate. Other names may read and write all data.
+# Rights by the common name of a certificate. Other names may not connect.
+default = \"none\"
 servers = [\"store\", \"scheduler\"]
 admins = [\"admin\"]
+# They read and write all data, unless they are restricted below. `cert create --client` adds names.
+read_write = [\"client\"]
 
 # [clients.reports]
 # read_only = true
@@ -63,10 +67,24 @@ pub(crate) fn create(
             if is_server { vec![ServerAuth, ClientAuth] } else { vec![ClientAuth] };
         write(&cert_path, &params.signed_by(&key(&key_path)?, &issuer)?.pem(), 0o644)?;
     }
-    match read(&dir.join(ACCESS_FILE))? {
-        None => write(&dir.join(ACCESS_FILE), ACCESS_RULES, 0o644),
-        Some(_) => Ok(()),
+    admit(&dir.join(ACCESS_FILE), holders)
+}
+
+/// Creates the access file, or adds to it the names that it would keep out.
+fn admit(path: &Path, names: &[&str]) -> Result<(), Failure> {
+    const LIST: &str = "\nread_write = [";
+    let before = read(path)?;
+    let mut text = before.clone().unwrap_or_else(|| ACCESS_RULES.to_owned());
+    // The holders of a whole set are renewed together, also those whose names were removed.
+    for name in names.iter().filter(|name| !HOLDERS.contains(name)) {
+        if AccessRules::parse(text.as_bytes()).is_ok_and(|rules| !rules.admits(name)) {
+            match text.contains(LIST) {
+                true => text = text.replacen(LIST, &format!("{LIST}{name:?}, "), 1),
+                false => note(&format!("{name} cannot connect until {} lists it", path.display())),
+            }
+        }
     }
+    if before.as_ref() == Some(&text) { Ok(()) } else { write(path, &text, 0o644) }
 }
 
 fn all_hosts(earlier: &Path, given: &[String]) -> Result<Vec<String>, Failure> {

@@ -94,6 +94,11 @@ pub enum RegionError {
 pub struct UnknownRegionError(pub Box<errorpb::Error>);
 
 impl RegionError {
+    /// Whether a write that has failed with this error may still take effect.
+    pub fn is_undetermined(&self) -> bool {
+        matches!(self, RegionError::StaleCommand | RegionError::StoreStopped { .. })
+    }
+
     /// The error for a request with another epoch than that of `current`.
     pub(crate) fn epoch_not_match(current: &metapb::Region) -> RegionError {
         RegionError::EpochNotMatch { current: vec![current.clone()] }

@@ -82,14 +82,64 @@ impl Default for CallerLimits {
     }
 }
 
+/// A right that the rules give to names which they do not list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Opening {
+    Servers,
+    Admins,
+    Data,
+}
+
+impl Opening {
+    pub const ALL: [Opening; 3] = [Opening::Servers, Opening::Admins, Opening::Data];
+
+    /// The name of the gauge that is 1 while a server has this opening.
+    pub fn metric(self) -> &'static str {
+        match self {
+            Opening::Servers => "access_open_servers",
+            Opening::Admins => "access_open_admins",
+            Opening::Data => "access_open_data",
+        }
+    }
+
+    /// What it allows, and what closes it.
+    pub fn describe(self) -> &'static str {
+        match self {
+            Opening::Servers => {
+                "an unlisted certificate that names a host and allows serverAuth has the rights of \
+                 a server: set `servers` in the access file"
+            }
+            Opening::Admins => {
+                "an unlisted name has the rights of an admin: set `admins` in the access file"
+            }
+            Opening::Data => {
+                "an unlisted name may read, write and delete all data: set `default = \"none\"` in \
+                 the access file"
+            }
+        }
+    }
+}
+
+/// What a name may do that the rules do not list.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum Unlisted {
+    #[default]
+    ReadWrite,
+    None,
+}
+
 /// The content of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AccessRules {
-    /// Unset: every certificate that a server can use.
+    default: Unlisted,
+    /// Unset: every unlisted certificate that a server can use, unless its name has limits.
     servers: Option<Vec<String>>,
-    /// Unset: every name that is not in `clients`.
+    /// Unset: every unlisted name.
     admins: Option<Vec<String>>,
+    /// Clients without restrictions, unless `clients` has some for them.
+    read_write: Vec<String>,
     clients: BTreeMap<String, ClientRule>,
     pub(crate) limits: BTreeMap<String, CallerLimits>,
 }
@@ -118,6 +168,23 @@ impl AccessRules {
         }
     }
 
+    /// Whether the holder of this name may connect.
+    pub fn admits(&self, name: &str) -> bool {
+        let lists = self.servers.iter().chain(&self.admins).chain([&self.read_write]);
+        self.default != Unlisted::None
+            || lists.flatten().chain(self.clients.keys()).any(|listed| listed == name)
+    }
+
+    pub(crate) fn has_opening(&self, opening: Opening) -> bool {
+        self.default != Unlisted::None
+            && match opening {
+                Opening::Servers => self.servers.is_none(),
+                Opening::Admins => self.admins.is_none(),
+                Opening::Data => true,
+            }
+    }
+
+    /// The rights of a certificate whose name the rules admit.
     pub fn rights(&self, certificate: &CertificateInfo) -> Rights {
         if let Some(ClientRule { read_only, prefix }) = self.clients.get(&certificate.name).cloned()
         {
@@ -125,10 +192,14 @@ impl AccessRules {
                 if read_only || !prefix.is_empty() { Role::Restricted } else { Role::Client };
             return Rights { role, read_only, prefix };
         }
-        let is_in = |names: &Option<Vec<String>>| Some(names.as_ref()?.contains(&certificate.name));
-        if is_in(&self.servers).unwrap_or(certificate.for_server) {
+        let name = &certificate.name;
+        let is_in = |names: &Option<Vec<String>>| Some(names.as_ref()?.contains(name));
+        // Limits apply to clients only, so they show that the name is not meant to be a server.
+        let looks_like_server = certificate.for_server && !self.limits.contains_key(name);
+        let is_open = self.default != Unlisted::None && !self.read_write.contains(name);
+        if is_in(&self.servers).unwrap_or(is_open && looks_like_server) {
             Rights::of(Role::Server)
-        } else if is_in(&self.admins).unwrap_or(true) {
+        } else if is_in(&self.admins).unwrap_or(is_open) {
             Rights::of(Role::Admin)
         } else {
             Rights::of(Role::Client)
@@ -152,10 +223,31 @@ mod tests {
             ("[clients.a]", true, Role::Client),
             ("clients.a.read_only = true", true, Role::Restricted),
             ("clients.a.prefix = 'p'", true, Role::Restricted),
+            ("admins = ['b']\nlimits.a.calls_max = 1", true, Role::Client),
+            ("read_write = ['a']", true, Role::Client),
+            ("read_write = ['a']\nclients.a.read_only = true", true, Role::Restricted),
+            ("default = 'none'\nadmins = ['a']", true, Role::Admin),
         ] {
             let holder = CertificateInfo { name: "a".into(), for_server, ..Default::default() };
             let rights = AccessRules::parse(file.as_bytes()).unwrap().rights(&holder);
             assert_eq!(rights.role, role, "{file}");
+        }
+    }
+
+    #[test]
+    fn unlisted_names_have_rights_until_the_default_is_none() {
+        let listed = "servers = ['s']\nadmins = ['a']\nread_write = ['w']\n[clients.c]";
+        for (file, openings) in [
+            ("[clients.c]", &Opening::ALL[..]),
+            ("admins = ['a']", &[Opening::Servers, Opening::Data]),
+            (listed, &[Opening::Data]),
+            (&format!("default = 'none'\n{listed}"), &[]),
+        ] {
+            let rules = AccessRules::parse(file.as_bytes()).unwrap();
+            let found = Opening::ALL.into_iter().filter(|opening| rules.has_opening(*opening));
+            assert_eq!(found.collect::<Vec<_>>(), openings, "{file}");
+            assert!(["s", "a", "w", "c"].iter().all(|name| rules.admits(name)), "{file}");
+            assert_eq!(rules.admits("other"), !openings.is_empty(), "{file}");
         }
     }
 

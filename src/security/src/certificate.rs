@@ -23,6 +23,8 @@ pub struct CertificateInfo {
     pub for_client: bool,
     /// End of the validity, in Unix seconds.
     pub not_after: i64,
+    /// Of a caller: the certificate and its intermediate ones, as it has sent them.
+    pub chain: Vec<CertificateDer<'static>>,
 }
 
 impl CertificateInfo {
@@ -48,6 +50,7 @@ impl CertificateInfo {
             for_client: !is_authority && usage.is_none_or(|usage| usage.client_auth),
             hosts,
             not_after: parsed.validity().not_after.timestamp(),
+            chain: Vec::new(),
         })
     }
 }

@@ -1,9 +1,12 @@
 //! Reads the configured files, and builds the configurations of rustls from them.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
@@ -75,6 +78,8 @@ pub(crate) struct Credentials {
     pub(crate) client: Arc<ClientConfig>,
     pub(crate) server: Arc<ServerConfig>,
     verifier: Arc<dyn ClientCertVerifier>,
+    /// The certificates of callers that `trusts` has verified. Many connections share one.
+    trusted: Mutex<BTreeSet<Vec<u8>>>,
     pub(crate) own: CertificateInfo,
     /// When the first of the own certificate and its authorities expires, in Unix seconds.
     pub(crate) expires_at: i64,
@@ -111,7 +116,8 @@ impl Credentials {
         let expires_at = chain.iter().chain(root).fold(i64::MAX, |end, c| end.min(c.not_after));
         let rules = access.as_ref().map(|file| file.parse(AccessRules::parse)).transpose()?;
         let (client, server, rules) = (client.into(), server.into(), rules.unwrap_or_default());
-        Ok(Credentials { files, client, server, verifier, own, expires_at, rules })
+        let trusted = Mutex::default();
+        Ok(Credentials { files, client, server, verifier, trusted, own, expires_at, rules })
     }
 
     /// Checks that servers with the same authorities would accept the own certificate now.
@@ -134,6 +140,24 @@ impl Credentials {
             })),
             Err(error) => Err(cert.error(error)),
         }
+    }
+
+    /// Whether a chain leads to one of the authorities. One that has expired since its handshake
+    /// is checked as of its last second, because expiry ends no connection.
+    pub(crate) fn trusts(&self, chain: &[CertificateDer<'_>]) -> bool {
+        let Some((own, intermediates)) = chain.split_first() else { return false };
+        if self.trusted.lock().contains(&own[..]) {
+            return true;
+        }
+        let ends = chain.iter().filter_map(|der| CertificateInfo::from_der(der).ok());
+        let ends = ends.filter_map(|info| u64::try_from(info.not_after).ok());
+        let at = Duration::from_secs(ends.fold(UnixTime::now().as_secs(), u64::min));
+        let verify = |at| self.verifier.verify_client_cert(own, intermediates, at).is_ok();
+        let is_trusted = verify(UnixTime::now()) || verify(UnixTime::since_unix_epoch(at));
+        if is_trusted {
+            self.trusted.lock().insert(own.to_vec());
+        }
+        is_trusted
     }
 
     /// Checks that callers would accept the own certificate from a server at `host:port`.

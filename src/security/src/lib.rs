@@ -15,7 +15,7 @@ mod credentials;
 mod names;
 mod state;
 
-pub use self::access::{AccessRules, CallerLimits, Rights, Role};
+pub use self::access::{AccessRules, CallerLimits, Opening, Rights, Role};
 pub use self::certificate::CertificateInfo;
 pub use self::config::{SecurityConfig, SecurityError, TlsMode};
 pub use self::connect::{Stream, host_port};

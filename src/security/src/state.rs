@@ -7,7 +7,7 @@ use std::sync::Arc;
 use parking_lot::{Mutex, RwLock};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use crate::access::{CallerLimits, Rights};
+use crate::access::{CallerLimits, Opening, Rights};
 use crate::certificate::CertificateInfo;
 use crate::config::{SecurityConfig, SecurityError, TlsMode};
 use crate::credentials::{Credentials, Files};
@@ -115,10 +115,30 @@ impl Security {
         Some(self.0.as_ref()?.current.read().server.clone().into())
     }
 
-    /// The rights of a verified certificate; `None` if its name may not connect.
-    pub fn rights(&self, certificate: &CertificateInfo) -> Option<Rights> {
-        let tls = self.0.as_ref().filter(|tls| tls.config.allows(&certificate.name))?;
-        Some(tls.current.read().rules.rights(certificate))
+    /// The rights of a verified certificate, or why its name may not connect.
+    pub fn rights(&self, certificate: &CertificateInfo) -> Result<Rights, String> {
+        let name = &certificate.name;
+        let tls = self.0.as_ref().filter(|tls| tls.config.allows(name));
+        let tls =
+            tls.ok_or_else(|| format!("the name {name:?} is not in the server's cert_allowed_cn"))?;
+        let rules = &tls.current.read().rules;
+        match rules.admits(name) {
+            true => Ok(rules.rights(certificate)),
+            false => Err(format!("the name {name:?} is not in the server's access file")),
+        }
+    }
+
+    /// Whether a certificate that a handshake has verified still leads to one of the authorities.
+    pub fn trusts(&self, certificate: &CertificateInfo) -> bool {
+        self.0.as_ref().is_some_and(|tls| tls.current.read().trusts(&certificate.chain))
+    }
+
+    /// What the rules allow to names that they do not list. Without TLS there are no names.
+    pub fn openings(&self) -> Vec<Opening> {
+        let has = |opening: &Opening| {
+            self.0.as_ref().is_some_and(|tls| tls.current.read().rules.has_opening(*opening))
+        };
+        Opening::ALL.into_iter().filter(has).collect()
     }
 
     /// The limits of the client with this common name.

@@ -196,6 +196,7 @@ impl DiagnosticsService {
         use axum::routing::get;
         let metrics = self.clone();
         router
+            .route("/config", get(async || ([(CONTENT_TYPE, "application/json")], TIKV_CONFIG)))
             .route("/livez", get(async || "ok\n"))
             .route(
                 "/readyz",
@@ -217,6 +218,9 @@ impl DiagnosticsService {
             )
     }
 }
+
+/// The settings that TiKV's clients ask a store for, to choose how they encode keys.
+const TIKV_CONFIG: &str = r#"{"storage":{"api-version":1,"enable-ttl":true}}"#;
 
 /// `None` if the store has stopped.
 pub(crate) async fn store_status(router: &Router) -> Option<StoreStatus> {

@@ -73,9 +73,6 @@ impl InvalidRequest {
 
 /// Checks the length of a key. `field` is its name in the request.
 pub fn check_key(field: &'static str, key: &[u8]) -> Result<(), InvalidRequest> {
-    if key.is_empty() {
-        return Err(InvalidRequest::EmptyField { field });
-    }
     check_max(field, key.len(), "bytes", "KEY_BYTES_MAX", limits::KEY_BYTES_MAX)
 }
 

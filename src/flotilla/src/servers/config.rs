@@ -3,6 +3,7 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
+use security::Security;
 use toml::Table;
 
 use crate::failure::Failure;
@@ -45,13 +46,13 @@ impl ServerKind {
         }
     }
 
-    /// Checks a file as the process does at its start.
-    fn check(self, path: &str, text: &str) -> Result<(), Failure> {
+    /// Checks a file as the process does at its start. Returns its security settings.
+    fn check(self, path: &str, text: &str) -> Result<Security, Failure> {
         match self {
             ServerKind::Store => Given::in_file::<store::Store>(path, text)?
-                .parse(|table| store::split(table, false).map(drop)),
+                .parse(|table| Ok(store::split(table, false)?.config.security)),
             ServerKind::Scheduler => Given::in_file::<scheduler::Scheduler>(path, text)?
-                .parse(|table| scheduler::split(table).map(drop)),
+                .parse(|table| Ok(scheduler::split(table)?.config.security)),
         }
         .map_err(Failure::from)
     }
@@ -77,8 +78,12 @@ fn check_file(process: Option<ServerKind>, file: &Path) -> Result<(), Failure> {
         Some(kind) => vec![kind],
         None => detect(&text),
     };
+    let mut security = Security::default();
     for kind in &kinds {
-        kind.check(&path, &text)?;
+        security = kind.check(&path, &text)?;
+    }
+    for opening in security.openings() {
+        note(&format!("{path}: {}", opening.describe()));
     }
     let names: Vec<&str> = kinds.iter().map(|kind| kind.name()).collect();
     note(&format!("{path}: valid settings of a {}", names.join(" or a ")));

@@ -112,7 +112,7 @@ pub(crate) struct ProcessSettings {
 pub(crate) struct Parts {
     process: ProcessSettings,
     logging: logging::Settings,
-    config: scheduler::server::Config,
+    pub(super) config: scheduler::server::Config,
 }
 
 /// Separates and validates the settings.

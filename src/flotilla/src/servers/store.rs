@@ -212,7 +212,7 @@ pub(crate) struct Options {
 /// The settings, separated by the component that uses them.
 pub(crate) struct Parts {
     logging: logging::Settings,
-    config: server::Config,
+    pub(super) config: server::Config,
 }
 
 /// Separates and validates the settings. A standalone store has no schedulers.

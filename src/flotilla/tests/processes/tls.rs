@@ -1,12 +1,13 @@
 //! Mutual TLS, with certificates from `openssl` and from `cert create`.
 
 use std::os::unix::fs::PermissionsExt;
+use std::time::Duration;
 
 use client::TxnOptions;
-use security::{CertificateInfo, Security, SecurityConfig};
+use security::{AccessRules, CertificateInfo, Opening, Security, SecurityConfig};
 
 use crate::harness::certificates::Certificates;
-use crate::harness::{Cluster, Layout, wait_for};
+use crate::harness::{Cluster, Layout, wait_for, wait_for_async};
 
 const SERVER: &str = "subjectAltName=IP:127.0.0.1";
 const CLIENT: &str = "extendedKeyUsage=clientAuth";
@@ -96,6 +97,40 @@ async fn certificates_are_renewed_without_a_restart_and_connections_stay() {
     let mut txn = client.begin(TxnOptions::optimistic()).await.unwrap();
     txn.put("a", "2").await.unwrap();
     txn.commit().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn removing_an_authority_ends_the_connections_of_its_certificates() {
+    let (mut cluster, certs) = secured_cluster();
+    let (endpoint, path) = (cluster.endpoints[0].clone(), certs.0.join("ca.pem"));
+    let own = std::fs::read(&path).unwrap();
+    certs.create_authority("other");
+    certs.issue("foreign", "other", 90, CLIENT);
+    let other = std::fs::read(certs.0.join("other.pem")).unwrap();
+    std::fs::write(&path, [&own[..], &other].concat()).unwrap();
+    wait_for("a write", || (certs.run("foreign", &endpoint, "put k v").0 == 0).then_some(()));
+    let settings = client::Settings { budget: Duration::from_secs(1), ..Default::default() };
+    let foreign = certs.client("foreign", &cluster.endpoints).await;
+    foreign.put("k", "v").await.unwrap();
+    let foreign = foreign.with_settings(settings);
+
+    std::fs::write(&path, own).unwrap();
+    let is_refused = async || {
+        let failed = foreign.put("k", "v").await.is_err();
+        let mut logs = cluster.processes().map(|process| process.log());
+        (failed && logs.any(|log| log.contains("access refused"))).then_some(())
+    };
+    wait_for_async("a refusal", is_refused).await;
+    assert_eq!(certs.run("app", &endpoint, "put k v").0, 0);
+}
+
+#[test]
+fn the_log_and_doctor_name_what_unlisted_names_may_do() {
+    let (mut cluster, certs) = secured_cluster();
+    let doctor = certs.run("app", &cluster.endpoints[0], "doctor").1;
+    for text in cluster.processes().map(|process| process.log()).chain([doctor]) {
+        assert!(Opening::ALL.iter().all(|opening| text.contains(opening.describe())), "{text}");
+    }
 }
 
 const READ_ONLY: &str = "servers = ['server']\nclients.app.read_only = true";
@@ -193,6 +228,8 @@ fn created_certificates_are_valid_for_openssl() {
     assert_eq!(run("cert create . --client app").0, 3, "there is no authority yet");
     assert_eq!(run("cert create . --host db.example,10.0.0.7 --days 3").0, 0);
     assert_eq!(run("cert create . --client app").0, 0);
+    let rules = AccessRules::parse(&std::fs::read(certs.0.join("access.toml")).unwrap()).unwrap();
+    assert_eq!(["app", "client", "other"].map(|name| rules.admits(name)), [true, true, false]);
     assert_eq!(run("cert show .").1.matches("expires within 3 days").count(), 4);
     certs.create_authority("old");
     let both = ["old.pem", "ca.pem"].map(|name| std::fs::read(certs.0.join(name)).unwrap());
@@ -242,7 +279,7 @@ async fn a_cluster_changes_from_plaintext_to_tls_while_it_serves() {
         for address in &cluster.endpoints {
             let page =
                 async || certs.security("admin").get(address, "/pd/api/v1/health").await.ok();
-            let page = crate::harness::wait_for_async("the page", page).await;
+            let page = wait_for_async("the page", page).await;
             assert!(!page.contains("http://"), "{mode}: {page}");
         }
     }

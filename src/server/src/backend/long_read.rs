@@ -8,7 +8,7 @@ use proto::metapb;
 use raftstore::raw_value::UnixMs;
 use raftstore::{Grant, KeptGrant};
 
-use super::run_queue::{RunPermit, RunQueue};
+use super::run_queue::{IsAbandoned, RunPermit, RunQueue};
 use super::{ReadError, RegionReader, Source};
 use crate::response_memory::ReservedMemory;
 
@@ -20,8 +20,15 @@ pub(crate) struct ReadThread {
 
 impl ReadThread {
     /// Waits for the first turn.
-    pub(crate) fn new(run_queue: &Arc<RunQueue>, memory: ReservedMemory) -> ReadThread {
-        ReadThread { turn: Arc::new(run_queue.begin()), memory: RefCell::new(memory) }
+    pub(crate) fn new(
+        run_queue: &Arc<RunQueue>,
+        memory: ReservedMemory,
+        is_abandoned: IsAbandoned,
+    ) -> ReadThread {
+        ReadThread {
+            turn: Arc::new(run_queue.begin().until(is_abandoned)),
+            memory: RefCell::new(memory),
+        }
     }
 
     pub(crate) fn into_memory(self) -> ReservedMemory {

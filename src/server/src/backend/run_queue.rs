@@ -49,7 +49,8 @@ impl RunQueue {
     /// Waits for a turn.
     pub(crate) fn begin(self: &Arc<Self>) -> RunPermit {
         self.wait();
-        RunPermit { run_queue: self.clone(), started: Mutex::new(Instant::now()) }
+        let (run_queue, started) = (self.clone(), Mutex::new(Instant::now()));
+        RunPermit { run_queue, started, is_abandoned: Box::new(|| false) }
     }
 
     /// Returns whether the turns are still open.
@@ -73,18 +74,27 @@ impl RunQueue {
 pub(crate) struct RunPermit {
     run_queue: Arc<RunQueue>,
     started: Mutex<Instant>,
+    is_abandoned: IsAbandoned,
 }
 
+/// Tells whether the client of a read has gone.
+pub(crate) type IsAbandoned = Box<dyn Fn() -> bool + Send + Sync>;
+
 impl RunPermit {
+    pub(super) fn until(mut self, is_abandoned: IsAbandoned) -> RunPermit {
+        self.is_abandoned = is_abandoned;
+        self
+    }
+
     /// If the turn is used up, lets the reads run that wait, then returns. Fails if the store is
-    /// stopping.
+    /// stopping, or the client has gone.
     pub(super) fn pause_if_due(&self) -> engine::Result<()> {
         let mut started = self.started.lock();
         if started.elapsed() < self.run_queue.turn {
             return Ok(());
         }
         self.run_queue.end();
-        if !self.run_queue.wait() {
+        if !self.run_queue.wait() || (self.is_abandoned)() {
             return Err(engine::Error::Interrupted);
         }
         *started = Instant::now();

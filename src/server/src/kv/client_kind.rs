@@ -6,18 +6,23 @@
 //! range. They get the whole result in one response, however large it is.
 //!
 //! The first release of the library does not identify itself, and it decodes no more than 64 MiB.
-//! It sends everything on `BatchCommands` streams and is built on tonic. No client of TiKV combines
-//! the two: Go's does not use tonic; those of Rust and Java send unary calls.
+//! It sends everything on `BatchCommands` streams and is built on tonic, as other clients may be.
+//! So such a stream gets whole results up to nearly that size, and pages beyond it.
 
 use proto::CLIENT_METADATA_KEY;
 use tonic::metadata::MetadataMap;
 
 use crate::limits::REPLY_BYTES_MAX;
 
+/// Leaves room for the encoding within the 64 MiB of the library's first release.
+const TONIC_REPLY_BYTES_MAX: usize = 60 << 20;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ClientKind {
     /// The client library of this project.
     Flotilla,
+    /// A stream from tonic: the first release of the library, or another client.
+    Tonic,
     /// TiKV's client for Go.
     TikvGo,
     /// Another client of TiKV.
@@ -36,9 +41,9 @@ impl ClientKind {
     }
 
     pub(crate) fn of_stream(metadata: &MetadataMap) -> ClientKind {
-        match user_agent(metadata).starts_with("tonic/") {
-            true => ClientKind::Flotilla,
-            false => ClientKind::of_call(metadata),
+        match ClientKind::of_call(metadata) {
+            ClientKind::Tikv if user_agent(metadata).starts_with("tonic/") => ClientKind::Tonic,
+            kind => kind,
         }
     }
 
@@ -52,6 +57,7 @@ impl ClientKind {
     pub(crate) fn reply_bytes_max(self) -> usize {
         match self {
             ClientKind::Flotilla => REPLY_BYTES_MAX,
+            ClientKind::Tonic => TONIC_REPLY_BYTES_MAX,
             ClientKind::TikvGo | ClientKind::Tikv => usize::MAX,
         }
     }
@@ -77,7 +83,7 @@ mod tests {
         assert_eq!(ClientKind::of_call(&current), ClientKind::Flotilla);
         assert_eq!(ClientKind::of_stream(&current), ClientKind::Flotilla);
         let first = metadata("user-agent", "tonic/0.14.2");
-        assert_eq!(ClientKind::of_stream(&first), ClientKind::Flotilla);
+        assert_eq!(ClientKind::of_stream(&first), ClientKind::Tonic);
     }
 
     #[test]

@@ -19,7 +19,8 @@ pub(super) fn parse_context(
     let encoding = KeyEncoding::for_api_version(context.api_version)?;
     let mut header =
         RequestHeader::new(context.region_id.into(), context.region_epoch.unwrap_or_default());
-    if let Some(peer) = context.peer {
+    // The leader answers for a follower: TiKV's client for Java keeps naming that one.
+    if let Some(peer) = context.peer.filter(|_| !context.replica_read) {
         header.peer = (peer.id != 0).then(|| peer.id.into());
         header.store = (peer.store_id != 0).then(|| peer.store_id.into());
     }

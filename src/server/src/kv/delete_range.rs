@@ -44,7 +44,7 @@ impl KvHandlers {
                     handlers.counters.report_corruption(&error);
                     DeleteRangeResponse { error: format!("{error:?}"), ..Default::default() }
                 }
-                CommandResult::StoreError(error) => {
+                CommandResult::StoreError(error) | CommandResult::WriteFailed(error) => {
                     handlers.region_error(error.in_view(View::Rounded))
                 }
                 CommandResult::Unavailable(why) => handlers.unavailable(why, client),

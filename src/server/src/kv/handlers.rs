@@ -16,12 +16,14 @@ use ::txn::concurrency::ConcurrencyManager;
 use ::txn::executor::Unavailable;
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use proto::errorpb;
 use proto::kvrpcpb::{Context, GetHealthFeedbackResponse, HealthFeedback};
 use raftstore::command::{Request, WriteResult};
 use raftstore::raw_value::UnixMs;
 use raftstore::scan::expiry_work;
 use raftstore::{ReadMiss, ReadPermit, RegionError, Reply, RequestHeader};
+use tonic::Status;
 use transport::Identity;
 
 use super::client_cf::deleted_cf;
@@ -83,6 +85,9 @@ pub(crate) trait ReadHandler: RegionRead {
 pub(crate) trait WriteHandler: 'static {
     type Request: RawRequest;
     type Response: KvResponse;
+
+    /// Whether a retry gets the right answer if the first attempt has taken effect.
+    const IS_REPEATABLE: bool = true;
 
     /// Checks a request and converts it into a command of the region's log. `now` is this store's
     /// wall clock, for values with a TTL.
@@ -340,24 +345,28 @@ impl KvHandlers {
         let mut wait_left = self.long_reads.limits().memory_wait;
         // Clients retry after a timeout. Reads that nobody waits for would delay the others until
         // these time out too.
-        while !sink.is_abandoned() {
+        let sink = Arc::new(Mutex::new(sink));
+        let watched = Arc::downgrade(&sink);
+        let is_abandoned = move || watched.upgrade().is_none_or(|sink| sink.lock().is_abandoned());
+        let into_sink = || Arc::into_inner(sink).expect("no check is running").into_inner();
+        while !is_abandoned() {
             let Some(memory) = self.response_memory.reserve(size, CLIENT_CHECK_INTERVAL) else {
                 self.response_memory.ignore_stalled(size, self.long_reads.limits().stall);
                 wait_left = wait_left.saturating_sub(CLIENT_CHECK_INTERVAL);
                 if wait_left.is_zero() && client.retries_reads() {
-                    return sink.send(self.unavailable(Unavailable::Overloaded, client));
+                    return into_sink().send(self.unavailable(Unavailable::Overloaded, client));
                 }
                 continue;
             };
-            let thread = ReadThread::new(run_queue, memory);
-            if sink.is_abandoned() {
+            let thread = ReadThread::new(run_queue, memory, Box::new(is_abandoned.clone()));
+            if is_abandoned() {
                 return;
             }
             match long_read.run(&thread, |reader| handler.run(reader)) {
                 Err(ReadError::Overloaded) => size = ResponseSize::Oversized,
                 outcome => {
                     let response = self.read_response(outcome, client);
-                    return sink.send_large(response, thread.into_memory());
+                    return into_sink().send_large(response, thread.into_memory());
                 }
             }
         }
@@ -397,14 +406,14 @@ impl KvHandlers {
                 };
                 return handlers.serve_in_rounded_view((&header, error.clone()), sink, delete);
             }
-            let client = sink.client();
-            sink.send(match outcome {
+            let response = match outcome {
                 Ok(result) => H::respond(result),
-                Err(RegionError::ServerIsBusy) => {
-                    handlers.unavailable(Unavailable::Overloaded, client)
+                Err(error) if !H::IS_REPEATABLE && error.is_undetermined() => {
+                    return handlers.send_undetermined(error, sink);
                 }
-                Err(error) => handlers.region_error(error.in_view(view)),
-            });
+                Err(error) => handlers.store_error(error.in_view(view), sink.client()),
+            };
+            sink.send(response);
         });
         self.backend.write(header, request, reply);
     }
@@ -458,6 +467,27 @@ impl KvHandlers {
         R::from_region_error(error.into())
     }
 
+    /// The response to a write or command that the store has refused or failed to apply.
+    pub(super) fn store_error<R: KvResponse>(&self, error: RegionError, client: ClientKind) -> R {
+        match error {
+            RegionError::ServerIsBusy => self.unavailable(Unavailable::Overloaded, client),
+            error => self.region_error(error),
+        }
+    }
+
+    /// Answers a request that may still take effect, and whose outcome a program must know. TiKV's
+    /// clients take every region error for "not executed", and only a status for "unknown".
+    pub(super) fn send_undetermined<R: KvResponse>(
+        &self,
+        error: RegionError,
+        sink: impl ResponseSink<R>,
+    ) {
+        if sink.client() == ClientKind::Flotilla {
+            return sink.send(self.region_error(error));
+        }
+        sink.end_call(Status::unavailable(format!("the outcome of a write is unknown: {error}")));
+    }
+
     /// The response to a request that adds data, if the region has no space for it.
     pub(super) fn disk_full<R: KvResponse>(&self, header: &RequestHeader) -> Option<R> {
         let own = self.identity.map_or(0.into(), |identity| identity.store_id);
@@ -487,7 +517,7 @@ impl KvHandlers {
                 self.region_error(RegionError::StoreStopped { reason: error.to_string() })
             }
             Err(ReadError::Overloaded) => self.unavailable(Unavailable::Overloaded, client),
-            // A long read ends early only when the store stops.
+            // A long read ends early only when the store stops, or its client has gone.
             Err(ReadError::Interrupted) => self.region_error(RegionError::StaleCommand),
         }
     }

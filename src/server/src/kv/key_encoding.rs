@@ -29,26 +29,27 @@ impl KeyEncoding {
         }
     }
 
-    /// Encodes a key to write, which must not be empty.
+    /// Encodes a key to write.
     pub(crate) fn encode_key(
         self,
         field: &'static str,
         key: Bytes,
     ) -> Result<Bytes, InvalidRequest> {
         match self {
-            KeyEncoding::Memcomparable if !key.is_empty() => check_v2_key(field, &key)?,
-            _ => check_key(field, &key)?,
+            KeyEncoding::Plain => check_key(field, &key)?,
+            KeyEncoding::Memcomparable => check_v2_key(field, &key)?,
         }
-        Ok(self.encode(key))
+        self.encode_read_key(field, key)
     }
 
-    /// Encodes a key to read. One that is too long to be written is merely absent.
+    /// Encodes a key to read. One that is too long to be written is merely absent. A key of version
+    /// 2 begins with its keyspace, so it cannot be empty.
     pub(crate) fn encode_read_key(
         self,
         field: &'static str,
         key: Bytes,
     ) -> Result<Bytes, InvalidRequest> {
-        if key.is_empty() {
+        if key.is_empty() && self == KeyEncoding::Memcomparable {
             Err(InvalidRequest::EmptyField { field })
         } else {
             Ok(self.encode(key))

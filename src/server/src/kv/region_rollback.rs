@@ -156,6 +156,10 @@ where
         (self.then)(response);
     }
 
+    fn end_call(self, status: tonic::Status) {
+        unreachable!("no step of a rollback commits: {status}");
+    }
+
     fn defer(self, work: impl FnOnce(Self) + Send + 'static) {
         let runtime = self.runtime.clone();
         runtime.spawn(async move { work(self) });

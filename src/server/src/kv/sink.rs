@@ -35,6 +35,9 @@ pub(crate) trait ResponseSink<R>: Sized + Send + 'static {
     /// Sends the response to a long read, which keeps its memory until it is sent.
     fn send_large(self, response: R, memory: ReservedMemory);
 
+    /// Ends the call with a status. A stream has none for one request, so all of its requests fail.
+    fn end_call(self, status: Status);
+
     /// Runs `work` on the network thread of the request.
     fn defer(self, work: impl FnOnce(Self) + Send + 'static);
 }
@@ -65,6 +68,7 @@ pub(crate) struct UnaryReply<R> {
 
 enum Outcome<R> {
     Response(R, Option<ReservedMemory>),
+    Status(Status),
     Deferred(Box<dyn FnOnce(UnaryReply<R>) + Send>),
 }
 
@@ -85,6 +89,10 @@ impl<R: KvResponse> ResponseSink<R> for UnaryReply<R> {
     fn send_large(self, response: R, mut memory: ReservedMemory) {
         memory.complete(response.encoded_len());
         let _ = self.sender.send(Outcome::Response(response, Some(memory)));
+    }
+
+    fn end_call(self, status: Status) {
+        let _ = self.sender.send(Outcome::Status(status));
     }
 
     fn defer(self, work: impl FnOnce(Self) + Send + 'static) {
@@ -117,6 +125,7 @@ pub(crate) async fn unary<Q: DataAccess, R: KvResponse>(
                 }
                 return Ok(response);
             }
+            Ok(Outcome::Status(status)) => return Err(status),
             Ok(Outcome::Deferred(work)) => {
                 let (sender, next) = oneshot::channel();
                 work(UnaryReply { sender, client });

@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 
 use super::context::parse_context;
 use super::handlers::KvHandlers;
-use crate::limits::{InvalidRequest, check_key};
+use crate::limits::{InvalidRequest, check_key, check_not_empty};
 
 /// Pause between two checks whether a split has been applied.
 const CHECK_PERIOD: Duration = Duration::from_millis(10);
@@ -146,7 +146,9 @@ fn parse(request: SplitRegionRequest) -> Result<(RequestHeader, Vec<Bytes>), Inv
     if keys.is_empty() {
         return Err(InvalidRequest::EmptyField { field: "split_keys" });
     }
-    keys.iter().try_for_each(|key| check_key("split_keys[]", key))?;
+    for key in keys.iter() {
+        check_not_empty("split_keys[]", key.len()).and(check_key("split_keys[]", key))?;
+    }
     let boundary = |key: Bytes| match header.view {
         View::Exact => key,
         View::Rounded => codec::encode(&key),

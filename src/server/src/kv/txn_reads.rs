@@ -113,7 +113,7 @@ fn read_pages(
     };
     let (mut page_start, mut bytes) = (0, ROWS_BYTES_MAX);
     // `txn` ends a page early only after the row that exceeds `ROWS_BYTES_MAX`.
-    while bytes_max > ROWS_BYTES_MAX
+    while bytes < bytes_max
         && rows_within(&rows[page_start..], ROWS_BYTES_MAX) < rows.len() - page_start
         && skip_page(read.to_mut(), &rows[page_start..])
     {

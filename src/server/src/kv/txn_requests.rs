@@ -129,22 +129,24 @@ impl KvHandlers {
         {
             return sink.send(refusal);
         }
-        let (handlers, client) = (self.clone(), sink.client());
-        let on_result = move |answer: CommandResult<RegionError>| {
-            sink.send(match answer {
-                CommandResult::Reply(reply) => R::respond(reply),
-                CommandResult::Corrupt(error) => {
-                    handlers.counters.report_corruption(&error);
-                    R::failed(error)
-                }
-                CommandResult::StoreError(RegionError::ServerIsBusy) => {
-                    handlers.unavailable(Unavailable::Overloaded, client)
-                }
-                CommandResult::StoreError(error) => {
-                    handlers.region_error(error.in_view(View::Rounded))
-                }
-                CommandResult::Unavailable(why) => handlers.unavailable(why, client),
-            });
+        let (handlers, may_commit) = (self.clone(), command.may_commit());
+        let on_result = move |answer: CommandResult<RegionError>| match answer {
+            CommandResult::Reply(reply) => sink.send(R::respond(reply)),
+            CommandResult::Corrupt(error) => {
+                handlers.counters.report_corruption(&error);
+                sink.send(R::failed(error));
+            }
+            CommandResult::WriteFailed(error) if may_commit && error.is_undetermined() => {
+                handlers.send_undetermined(error, sink);
+            }
+            CommandResult::StoreError(error) | CommandResult::WriteFailed(error) => {
+                let response = handlers.store_error(error.in_view(View::Rounded), sink.client());
+                sink.send(response);
+            }
+            CommandResult::Unavailable(why) => {
+                let response = handlers.unavailable(why, sink.client());
+                sink.send(response);
+            }
         };
         self.txn_runner.submit(header, command, bytes, Box::new(on_result));
     }

@@ -29,6 +29,7 @@ use transport::incoming::{
 use transport::limits::MemoryLimits;
 
 use super::RunError;
+use super::forward::{Forward, Forwarder};
 use crate::config::Config;
 use crate::limits::REQUEST_BYTES_MAX;
 
@@ -67,6 +68,7 @@ pub(crate) struct NetworkListener {
     address: SocketAddr,
     pub(super) acceptor: Arc<Acceptor>,
     links: NetworkThread,
+    forwarder: Option<Arc<Forwarder>>,
 }
 
 /// The running server threads.
@@ -89,9 +91,13 @@ impl NetworkListener {
             let acceptor = Acceptor::start_with(address, &config.security, memory, log);
             let listener = acceptor.clone().listen(tokio::net::TcpListener::from_std(listener)?);
             let links = NetworkThread::start("raft-links".to_owned())?;
-            Ok(NetworkListener { listener, address, acceptor, links })
+            Ok(NetworkListener { listener, address, acceptor, links, forwarder: None })
         };
         bind().map_err(|error| RunError::Listen { addr: config.addr.clone(), error })
+    }
+
+    pub(super) fn with_forwarder(self, forwarder: Arc<Forwarder>) -> NetworkListener {
+        NetworkListener { forwarder: Some(forwarder), ..self }
     }
 
     pub(crate) fn address(&self) -> SocketAddr {
@@ -114,8 +120,8 @@ impl NetworkListener {
         let (threads, streams_max) =
             (config.network_thread_count(), config.streams_per_connection_max);
         let (stop, stopped) = watch::channel(false);
-        let (routes, log) = (routes.clone().prepare(), log.clone());
-        let server = HttpServer { routes, streams_max, stopped, log };
+        let routes = Forward { routes: routes.clone().prepare(), forwarder: self.forwarder };
+        let server = HttpServer { routes, streams_max, stopped, log: log.clone() };
         let threads = (1..threads).map(|number| NetworkThread::start(format!("network-{number}")));
         let mut threads = threads.collect::<io::Result<Vec<_>>>()?;
         let mut servers = Vec::new();
@@ -173,7 +179,7 @@ impl NetworkServer {
 /// What each network thread needs to serve connections.
 #[derive(Clone)]
 struct HttpServer {
-    routes: Routes,
+    routes: Forward<Routes>,
     streams_max: u32,
     stopped: watch::Receiver<bool>,
     log: slog::Logger,

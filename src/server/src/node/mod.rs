@@ -35,6 +35,7 @@ mod disk_conditions;
 mod disk_reports;
 mod disk_reserve;
 mod first_election;
+mod forward;
 mod gc;
 mod grpc_server;
 mod incarnations;

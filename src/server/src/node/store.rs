@@ -23,6 +23,7 @@ use super::checkpoints::Checkpoints;
 use super::connections::{Connections, OnFatal};
 use super::data_dir::{open_engine, open_files};
 use super::disk_reserve::DiskReserve;
+use super::forward::Forwarder;
 use super::gc;
 use super::grpc_server::{NetworkListener, NetworkServer};
 use super::incarnations::{OwnAddress, StoreIncarnations};
@@ -249,8 +250,7 @@ impl Node {
         let worker =
             Worker::start(parts, environment, worker_options(config)).map_err(no_thread)?;
         connections.connect(worker.router(), worker.reader());
-        let address = listener.address();
-        let advertised = config.advertised(address);
+        let (address, advertised) = (listener.address(), config.advertised(listener.address()));
         let (kv, health) = (Arc::new(Counters::default()), Health::new());
         let info = process_info(identity, &advertised, &engine, &scheduler, &connections, &kv);
         let diagnostics = DiagnosticsService { info: Arc::new(info), store: Some(worker.router()) };
@@ -276,6 +276,7 @@ impl Node {
             .add_service(recovery)
             .add_service(deadlocks);
         let (routes, readiness) = with_http_routes(routes, &diagnostics);
+        let listener = listener.with_forwarder(Forwarder::new(scheduler.clone()));
         let server = listener.serve(&routes, readiness, config, &log).map_err(no_thread)?;
         let interval = tick * config.election_ticks;
         watchdog::start(&server, scheduler.clone(), kv, worker.router(), interval);

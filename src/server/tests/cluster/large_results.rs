@@ -57,12 +57,22 @@ async fn our_client_gets_every_row_in_pages() {
     assert_eq!(rows.len(), VALUES);
 }
 
-/// The first release of the client library does not identify itself.
+/// It may be the first release of the client library, which decodes no more than 64 MiB.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_from_tonic_gets_pages() {
+async fn a_stream_from_tonic_gets_every_row_up_to_60_mib() {
     let cluster = large_cluster().await;
+    assert_eq!(rows_on_a_stream(&cluster).await, VALUES);
+    for number in 0..12 {
+        let (key, value) = (Bytes::from(format!("large{number}")), vec![b'x'; 5 << 20].into());
+        cluster.put(RawPutRequest { key, value, ..Default::default() }).await;
+    }
+    assert_eq!(rows_on_a_stream(&cluster).await, VALUES + 10);
+}
+
+async fn rows_on_a_stream(cluster: &Cluster) -> usize {
     let page = cluster
-        .at_leader(b"key0", async |mut client, context| {
+        .at_leader(b"key0", async |client, context| {
+            let mut client = client.max_decoding_message_size(64 << 20);
             let requests = vec![Request { cmd: Some(request::Cmd::RawScan(scan(context))) }];
             let batch = BatchCommandsRequest { requests, request_ids: vec![1] };
             let responses = client.batch_commands(stream::iter([batch])).await.ok()?;
@@ -73,5 +83,5 @@ async fn a_stream_from_tonic_gets_pages() {
             }
         })
         .await;
-    assert_eq!(page.kvs.len(), 3);
+    page.kvs.len()
 }

@@ -9,6 +9,7 @@ mod clients;
 mod copied_data;
 mod data_dir;
 mod expiry;
+mod foreign_clients;
 mod full_disk;
 mod gc;
 mod harness;

@@ -12,7 +12,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures::StreamExt;
-use security::{CallerLimits, CertificateInfo, Rights, Role, Security};
+use security::{CallerLimits, CertificateInfo, Opening, Rights, Role, Security};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::caller::{Caller, CallerInfo};
@@ -70,6 +70,7 @@ impl Acceptor {
         if let Err(error) = security.verify_own_certificate() {
             slog::warn!(log, "others may refuse this server's certificate"; "reason" => %error);
         }
+        warn_of_openings(security, log);
         let is_exposed = security.accepts_plaintext() && !address.ip().to_canonical().is_loopback();
         if is_exposed {
             slog::warn!(log, "plaintext beyond loopback: whoever reaches this port can read and \
@@ -109,6 +110,9 @@ impl Acceptor {
             metrics.push(("gauge", "certificate_expiry_seconds", end.try_into().unwrap_or(0)));
             let failed = self.reload_failed.load(Ordering::Relaxed);
             metrics.push(("gauge", "security_reload_failed", failed.into()));
+            let openings = self.security.openings();
+            let gauge = |one: Opening| ("gauge", one.metric(), openings.contains(&one).into());
+            metrics.extend(Opening::ALL.map(gauge));
         }
         metrics
     }
@@ -231,9 +235,7 @@ impl Acceptor {
         is_http2: bool,
     ) -> Result<Caller, String> {
         let rights = match &certificate {
-            Some(certificate) => self.security.rights(certificate).ok_or_else(|| {
-                format!("the name {:?} is not in the server's cert_allowed_cn", certificate.name)
-            })?,
+            Some(certificate) => self.security.rights(certificate)?,
             None if self.security.accepts_plaintext() => Rights::of(Role::Server),
             None => {
                 return Err("the server requires TLS: set ca_path, cert_path and key_path".into());
@@ -284,12 +286,20 @@ impl Acceptor {
         }
     }
 
-    /// Whether the rights or limits of a caller have changed since it has connected.
+    /// Whether the authority, rights or limits of a caller have changed since it has connected.
     fn has_other_rights(&self, caller: &Caller) -> bool {
-        let current = caller.0.certificate.as_ref().map(|own| self.security.rights(own));
+        let is_same = |own| {
+            self.security.trusts(own) && self.security.rights(own).as_ref() == Ok(caller.rights())
+        };
         let account = &caller.0.traffic.account;
-        current.is_some_and(|current| current.as_ref() != Some(caller.rights()))
+        !caller.0.certificate.as_ref().is_none_or(is_same)
             || self.limits(&account.id) != account.limits
+    }
+}
+
+fn warn_of_openings(security: &Security, log: &slog::Logger) {
+    for opening in security.openings() {
+        slog::warn!(log, "{}", opening.describe());
     }
 }
 
@@ -307,7 +317,8 @@ async fn check_while_alive(acceptor: Weak<Acceptor>) {
     }
 }
 
-/// New certificates apply to new connections. A caller whose rights have changed is disconnected.
+/// New certificates apply to new connections. A caller whose rights have changed, or whose
+/// authority was removed, is disconnected.
 async fn reload_while_alive(acceptor: Weak<Acceptor>) {
     let mut last_error = None;
     loop {
@@ -323,6 +334,7 @@ async fn reload_while_alive(acceptor: Weak<Acceptor>) {
         match &outcome {
             Ok(true) => {
                 slog::info!(acceptor.log, "certificates and access rules were read again");
+                warn_of_openings(&acceptor.security, &acceptor.log);
             }
             Err(error) if last_error.as_ref() != Some(error) => {
                 slog::warn!(acceptor.log, "the earlier certificates or access rules stay in use";

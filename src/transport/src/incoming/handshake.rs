@@ -38,10 +38,10 @@ pub(super) async fn secure(
             return Err(error);
         }
     };
-    let own = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-    let certificate = CertificateInfo::from_der(own.map_or(&[], |der| der))
+    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+    let certificate = CertificateInfo::from_der(chain.first().map_or(&[], |der| der))
         .map_err(|reason| io::Error::new(io::ErrorKind::InvalidData, reason))?;
-    Ok((Socket::Tls(Box::new(stream)), Some(certificate)))
+    Ok((Socket::Tls(Box::new(stream)), Some(CertificateInfo { chain, ..certificate })))
 }
 
 /// Reads until it is known what the connection claims to be.

@@ -107,10 +107,10 @@ impl CheckTxnStatus {
         if min_commit_ts_pushed.is_some() {
             writer.modifies.put_lock(&self.primary, &lock);
         }
-        let above_caller = !self.caller_start_ts.is_zero()
-            && (self.caller_start_ts.is_max() || lock.min_commit_ts > self.caller_start_ts);
-        // A transaction without `min_commit_ts` may commit at any timestamp.
-        let min_commit_ts_pushed = !lock.min_commit_ts.is_zero() && above_caller;
+        // A read of the newest version precedes any commit that has not happened yet. A transaction
+        // without `min_commit_ts` may commit at any other timestamp.
+        let min_commit_ts_pushed = self.caller_start_ts.is_max()
+            || (!self.caller_start_ts.is_zero() && lock.min_commit_ts > self.caller_start_ts);
         Ok(Ok(self.still_locked(lock, min_commit_ts_pushed)))
     }
 

@@ -165,6 +165,11 @@ impl Command {
         }
     }
 
+    /// Whether the command may be the one that commits its transaction.
+    pub const fn may_commit(&self) -> bool {
+        matches!(self, Self::Commit(_)) || self.needs_synced_max_ts()
+    }
+
     /// The caller holds the latches, and has taken `snapshot` after acquiring them.
     pub fn process(
         &self,

@@ -125,8 +125,10 @@ pub enum CommandResult<E> {
     Reply(Reply),
     /// Stored data that the command needs are corrupt. Nothing was changed.
     Corrupt(KeyError),
-    /// The store failed to process it or to apply its changes; the outcome may be unknown.
+    /// The store failed to process it. Nothing was changed, unless by an earlier batch.
     StoreError(E),
+    /// The store failed to apply its changes; the error tells whether they may still take effect.
+    WriteFailed(E),
     /// Not processed. The client should retry.
     Unavailable(Unavailable),
 }
@@ -261,7 +263,9 @@ impl<T, E, H> Executor<T, E, H> {
         };
         match result {
             Ok(()) => self.applied(id, next, changed),
-            Err(error) => self.finish(id, CommandResult::StoreError(error), LockChanges::default()),
+            Err(error) => {
+                self.finish(id, CommandResult::WriteFailed(error), LockChanges::default())
+            }
         }
         self.take_effects()
     }

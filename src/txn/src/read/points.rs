@@ -94,6 +94,10 @@ fn get_readable(
     if let Some(lock) = lock
         && !planted(Bug::GetIgnoresLocks)
     {
+        // A lock does not tell its commit timestamp.
+        if let Some(write) = view.committed_write(&lock).filter(|_| !need_commit_ts) {
+            return Ok(Ok(reader.value_of(key, &write)?.map(Value::from)));
+        }
         return Ok(Err(KeyError::Locked { key: key.to_user(), lock: Box::new(lock) }));
     }
     let Some((commit_ts, write)) = reader.version_at(key, view.ts)? else { return Ok(Ok(None)) };

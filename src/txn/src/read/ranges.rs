@@ -11,7 +11,7 @@ use crate::concurrency::Concurrency;
 use crate::error::Error;
 use crate::key::Key;
 use crate::key_error::KeyError;
-use crate::mvcc::{BackwardScanner, ForwardScanner, LockScanner, ReadView, Row};
+use crate::mvcc::{BackwardScanner, ForwardScanner, LockScanner, MvccReader, ReadView, Row};
 use crate::record::Lock;
 use crate::region_snapshot::RegionSnapshot;
 use crate::reply::Pair;
@@ -56,7 +56,7 @@ impl Scan {
                 rest = Some(self.split_after(&mut range, last.key()));
             }
             let locks = LockScanner::new(snapshot, &range, &self.view, self.reverse);
-            self.merge(values, locks, &mut rows)?;
+            self.merge(snapshot, values, locks, &mut rows)?;
         }
         Ok(Reply::Scan(Ok(rows.pairs)))
     }
@@ -110,6 +110,7 @@ impl Scan {
     /// key.
     fn merge(
         &self,
+        snapshot: &RegionSnapshot,
         values: Vec<Row>,
         mut locks: LockScanner<'_>,
         rows: &mut Rows,
@@ -133,10 +134,23 @@ impl Scan {
             }
             let Some(lock) = lock.take() else { break };
             values.next_if(|value| value.key() == lock.key());
-            rows.push(pair(lock));
+            if let Some(row) = self.read_if_committed(snapshot, lock)? {
+                rows.push(pair(row));
+            }
             needs_lock = true;
         }
         Ok(())
+    }
+
+    /// Replaces the lock of a committed transaction by its value; `None` if it deletes the key.
+    fn read_if_committed(&self, snapshot: &RegionSnapshot, row: Row) -> Result<Option<Row>, Error> {
+        let Row::Locked(key, lock) = &row else { return Ok(Some(row)) };
+        let Some(write) = self.view.committed_write(lock) else { return Ok(Some(row)) };
+        Ok(match MvccReader::new(snapshot).value_of(key, &write) {
+            Ok(Some(_)) if self.key_only => Some(Row::Value(key.clone(), Bytes::new())),
+            Ok(value) => value.map(|value| Row::Value(key.clone(), value)),
+            Err(error) => Some(Row::Corrupt(key.clone(), error.into_key_error(key)?)),
+        })
     }
 }
 

@@ -135,9 +135,36 @@ pub(super) fn a_read_of_the_newest_version_bypasses_only_a_two_phase_primary() {
 #[test]
 pub(super) fn a_lock_in_bypass_locks_does_not_block() {
     let store = locked();
-    let view = ReadView { ts: 40.into(), bypass_locks: [30.into()].into() };
+    let view = ReadView { bypass_locks: [30.into()].into(), ..ReadView::at(40.into()) };
     let reply = store.read(Read::Get(Get { key: k("k"), view, need_commit_ts: false }));
     assert_eq!(reply, Reply::Get(Ok(Some(bytes("1").into()))));
+}
+
+#[test]
+fn a_reader_sees_through_locks_that_it_knows_to_be_committed_or_ignores() {
+    let (store, long) = (Store::new(), "l".repeat(1000));
+    store.write(&[("a", put("1")), ("b", put("1")), ("d", put("1"))], 10, 20);
+    let changes = [("a", put("2")), ("b", MutationOp::Delete), ("c", put(&long))];
+    store.prewrite(prewrite(&changes, 30)).unwrap();
+    let committed = ReadView { committed_locks: [30.into()].into(), ..ReadView::at(40.into()) };
+    let ignoring = ReadView { ignores_locks: true, ..ReadView::at(40.into()) };
+    for (view, expected) in [
+        (committed.clone(), [("a", "2"), ("c", &*long), ("d", "1")]),
+        (ignoring, [("a", "1"), ("b", "1"), ("d", "1")]),
+    ] {
+        let mut rows: Vec<_> = expected.map(|(k, v)| (bytes(k), Ok(bytes(v).into()))).into();
+        let keys = ["a", "b", "c", "d"].map(k).into();
+        let gets = BatchGet { keys, view: view.clone(), need_commit_ts: false };
+        assert_eq!(store.read(Read::BatchGet(gets)), Reply::BatchGet(Ok(rows.clone())));
+        for reverse in [false, true] {
+            let (range, view) = (KeyRange::starting_at(Bytes::new()), view.clone());
+            let scan = Scan { range, limit: 3, key_only: false, reverse, view };
+            assert_eq!(store.read(Read::Scan(scan)), Reply::Scan(Ok(rows.clone())));
+            rows.reverse();
+        }
+    }
+    let reply = store.read(Read::Get(Get { key: k("a"), view: committed, need_commit_ts: true }));
+    assert!(matches!(reply, Reply::Get(Err(KeyError::Locked { .. }))), "{reply:?}");
 }
 
 #[test]

@@ -125,6 +125,15 @@ pub(super) fn a_pushed_transaction_commits_above_the_reader() {
 }
 
 #[test]
+fn a_read_of_the_newest_version_may_pass_a_transaction_without_min_commit_ts() {
+    let store = Store::new();
+    store.prewrite(prewrite(&[("k", put("v"))], 10)).unwrap();
+    let caller = CheckTxnStatus { caller_start_ts: TimeStamp::MAX, ..check("k", 10, 40.into()) };
+    let status = store.status(caller);
+    assert!(matches!(status, Ok(TxnStatus::Locked { min_commit_ts_pushed: true, .. })));
+}
+
+#[test]
 pub(super) fn a_transaction_without_min_commit_ts_is_not_pushed() {
     let store = Store::new();
     store.prewrite(prewrite(&[("k", put("v"))], 10)).unwrap();

@@ -8,8 +8,8 @@ use proto::kvrpcpb::{
 };
 
 use super::validation::{
-    InvalidRequest, KEYS_MAX, count, for_update_ts, key, optional_ts, start_ts, unset,
-    user_key_bytes, write_keys,
+    InvalidRequest, KEYS_MAX, count, key, optional_ts, start_ts, unknown_op, unset, user_key_bytes,
+    write_keys,
 };
 use super::{ParsedRequest, Rpc, key_error, mismatched};
 use crate::command::{
@@ -39,7 +39,7 @@ impl Rpc for PessimisticLockRequest {
         count("mutations", self.mutations.len(), KEYS_MAX)?;
         user_key_bytes("primary_lock", &self.primary_lock)?;
         let start_ts = start_ts("start_version", self.start_version)?;
-        let for_update_ts = for_update_ts("for_update_ts", start_ts, self.for_update_ts)?;
+        let for_update_ts = optional_ts("for_update_ts", self.for_update_ts)?;
         if for_update_ts.is_zero() {
             return Err(InvalidRequest::new("for_update_ts", "zero"));
         }
@@ -111,10 +111,7 @@ fn key_to_lock(request: &kvrpcpb::Mutation) -> Result<(Key, bool), InvalidReques
             return Err(InvalidRequest::new("mutations.op", why));
         }
         Err(_) => {
-            return Err(InvalidRequest::new(
-                "mutations.op",
-                format_args!("unknown: {}", request.op),
-            ));
+            return Err(unknown_op(request.op));
         }
     }
     let should_not_exist = match kvrpcpb::Assertion::try_from(request.assertion) {

@@ -175,7 +175,7 @@ fn pessimistic_locks_are_refused_by_name() {
         PessimisticLockRequest { for_update_ts: 0, ..good.clone() },
         "for_update_ts: zero",
     );
-    assert_refused(PessimisticLockRequest { for_update_ts: 9, ..good.clone() }, "for_update_ts: 9");
+    assert!(PessimisticLockRequest { for_update_ts: 9, ..good.clone() }.parse().is_ok());
     assert_refused(
         PessimisticLockRequest { lock_only_if_exists: true, ..good.clone() },
         "lock_only_if_exists",
@@ -185,10 +185,25 @@ fn pessimistic_locks_are_refused_by_name() {
 }
 
 #[test]
+fn shared_locks_are_refused_by_name() {
+    let mutations = |op| vec![Mutation { op, key: key(), ..Default::default() }];
+    let (primary_lock, start_version) = (key(), 10);
+    let lock = PessimisticLockRequest { for_update_ts: 10, start_version, ..Default::default() };
+    let lock = PessimisticLockRequest { mutations: mutations(8), primary_lock: key(), ..lock };
+    assert_refused(lock, "mutations.op SharedPessimisticLock: not served");
+    let prewrite = PrewriteRequest { primary_lock, start_version, ..Default::default() };
+    assert_refused(
+        PrewriteRequest { mutations: mutations(7), ..prewrite },
+        "mutations.op SharedLock",
+    );
+}
+
+#[test]
 fn reads_are_refused_by_name() {
     let context = |isolation_level: i32| Some(Context { isolation_level, ..Context::default() });
     let get = |context| GetRequest { key: key(), version: 10, context, ..GetRequest::default() };
-    assert_refused(get(context(IsolationLevel::Rc.into())), "context.isolation_level");
+    assert!(get(context(IsolationLevel::Rc.into())).parse().is_ok());
+    assert_refused(get(context(IsolationLevel::RcCheckTs.into())), "context.isolation_level");
     assert_refused(get(context(9)), "context.isolation_level");
     assert_refused(GetRequest { version: 1, ..GetRequest::default() }, "key: empty");
     let empty = BatchGetRequest { keys: vec![Bytes::new()], ..BatchGetRequest::default() };

@@ -10,7 +10,7 @@ use proto::kvrpcpb::{
 use proto::limits::VALUE_BYTES_MAX;
 
 use super::validation::{
-    InvalidRequest, KEYS_MAX, commit_ts, count, for_update_ts, key, optional_ts, start_ts, unset,
+    InvalidRequest, KEYS_MAX, commit_ts, count, key, optional_ts, start_ts, unknown_op, unset,
     user_key_bytes, write_bytes, write_keys,
 };
 use super::{ParsedRequest, Rpc, key_error, mismatched};
@@ -32,7 +32,7 @@ impl Rpc for PrewriteRequest {
         count("mutations", self.mutations.len(), KEYS_MAX)?;
         user_key_bytes("primary_lock", &self.primary_lock)?;
         let start_ts = start_ts("start_version", self.start_version)?;
-        let for_update_ts = for_update_ts("for_update_ts", start_ts, self.for_update_ts)?;
+        let for_update_ts = optional_ts("for_update_ts", self.for_update_ts)?;
         let level = AssertionLevel::try_from(self.assertion_level).map_err(|_| {
             InvalidRequest::new(
                 "assertion_level",
@@ -134,10 +134,7 @@ fn mutation(
         Ok(Op::CheckNotExists) => MutationOp::CheckNotExists,
         Ok(op @ (Op::Rollback | Op::PessimisticLock)) => return Err(unserved(op)),
         Err(_) => {
-            return Err(InvalidRequest::new(
-                "mutations.op",
-                format_args!("unknown: {}", request.op),
-            ));
+            return Err(unknown_op(request.op));
         }
     };
     let pessimistic_action = match action.map(|action| (action, WireAction::try_from(action))) {

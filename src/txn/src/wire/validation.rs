@@ -1,7 +1,6 @@
 //! Validation of request fields: keys, values, timestamps, counts, and features that are not
 //! supported.
 
-use std::collections::BTreeSet;
 use std::fmt;
 
 use bytes::Bytes;
@@ -51,6 +50,15 @@ type Validated<T> = Result<T, InvalidRequest>;
 /// Refuses an unsupported field that is set.
 pub(super) fn unset(field: &str, is_set: bool) -> Validated<()> {
     if is_set { Err(InvalidRequest::not_served(field)) } else { Ok(()) }
+}
+
+/// The refusal of an operation that the protocol files of this project do not declare.
+pub(super) fn unknown_op(op: i32) -> InvalidRequest {
+    match op {
+        7 => InvalidRequest::not_served("mutations.op SharedLock"),
+        8 => InvalidRequest::not_served("mutations.op SharedPessimisticLock"),
+        _ => InvalidRequest::new("mutations.op", format_args!("unknown: {op}")),
+    }
 }
 
 pub(super) fn key(field: &str, user_key: &[u8]) -> Validated<Key> {
@@ -120,16 +128,6 @@ pub(super) fn commit_ts(field: &str, start: TimeStamp, ts: u64) -> Validated<Tim
     Ok(TimeStamp::new(ts))
 }
 
-/// Zero, or a timestamp not below `start`.
-pub(super) fn for_update_ts(field: &str, start: TimeStamp, ts: u64) -> Validated<TimeStamp> {
-    if ts != 0 && (ts < start.get() || ts == u64::MAX) {
-        let why =
-            format_args!("{ts} is not a timestamp at or after start_version {start}").to_string();
-        return Err(InvalidRequest::new(field, why));
-    }
-    Ok(TimeStamp::new(ts))
-}
-
 /// Zero, or a timestamp other than [`TimeStamp::MAX`].
 pub(super) fn optional_ts(field: &str, ts: u64) -> Validated<TimeStamp> {
     if ts == u64::MAX {
@@ -139,22 +137,23 @@ pub(super) fn optional_ts(field: &str, ts: u64) -> Validated<TimeStamp> {
 }
 
 pub(super) fn view(context: Option<&Context>, version: u64) -> Validated<ReadView> {
-    let mut bypass_locks = BTreeSet::new();
-    if let Some(context) = context {
-        match IsolationLevel::try_from(context.isolation_level) {
-            Ok(IsolationLevel::Si) => {}
-            Ok(level) => {
-                return Err(InvalidRequest::not_served(&format!(
-                    "context.isolation_level {level:?}"
-                )));
-            }
-            Err(_) => {
-                return Err(InvalidRequest::new("context.isolation_level", "unknown"));
-            }
+    let view = ReadView::at(TimeStamp::new(version));
+    let Some(context) = context else { return Ok(view) };
+    let ignores_locks = match IsolationLevel::try_from(context.isolation_level) {
+        Ok(IsolationLevel::Si) => false,
+        Ok(IsolationLevel::Rc) => true,
+        Ok(level) => {
+            return Err(InvalidRequest::not_served(&format!("context.isolation_level {level:?}")));
         }
-        bypass_locks = context.resolved_locks.iter().copied().map(TimeStamp::new).collect();
-    }
-    Ok(ReadView { ts: TimeStamp::new(version), bypass_locks })
+        Err(_) => return Err(InvalidRequest::new("context.isolation_level", "unknown")),
+    };
+    let set = |txns: &[u64]| txns.iter().copied().map(TimeStamp::new).collect();
+    Ok(ReadView {
+        bypass_locks: set(&context.resolved_locks),
+        committed_locks: set(&context.committed_locks),
+        ignores_locks,
+        ..view
+    })
 }
 
 /// The range of encoded keys between two user keys of any length; an empty key means no bound.

@@ -27,6 +27,8 @@ impl WriteHandler for RawSwap {
     type Request = RawCasRequest;
     type Response = RawCasResponse;
 
+    const IS_REPEATABLE: bool = false;
+
     fn parse(
         request: RawCasRequest,
         now: UnixMs,

@@ -46,6 +46,10 @@ impl<R: KvResponse> ResponseSink<R> for BatchReply<R> {
         self.queue.push_large(self.id, (self.wrap)(response), bytes, memory);
     }
 
+    fn end_call(self, status: tonic::Status) {
+        self.queue.fail(status);
+    }
+
     fn defer(self, work: impl FnOnce(Self) + Send + 'static) {
         self.queue.clone().defer(Box::new(move || work(self)));
     }

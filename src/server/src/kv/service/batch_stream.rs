@@ -7,8 +7,9 @@
 //! request is answered at once.
 //!
 //! # Invariants
-//! 1. Every request is answered exactly once, under its id, which the client chooses. A command
-//!    that this store does not know gets an empty response, as from TiKV.
+//! 1. Every request is answered exactly once, under its id, which the client chooses, unless the
+//!    stream ends with a status. A command that this store does not know gets an empty response,
+//!    as from TiKV.
 //! 2. At most [`IN_FLIGHT_MAX`] requests of a stream are unanswered, and the large ones of all
 //!    streams share a limit ([`LargeRequests`]). Beyond that the stream starts none: clients see
 //!    back-pressure by flow control, not an error, because `server_is_busy` is final to some.
@@ -234,6 +235,15 @@ where
         Stopped::UsedUp
     }
 
+    /// Ends the call. Its unanswered requests get no response.
+    fn fail<T>(&mut self, status: Status) -> Poll<Option<Result<T, Status>>> {
+        self.ended = Some(Ok(()));
+        self.in_flight = 0;
+        self.waiting = Vec::new().into_iter().zip(Vec::new());
+        self.queue.close();
+        Poll::Ready(Some(Err(status)))
+    }
+
     fn end_turn(&mut self) {
         self.started_in_turn = 0;
         self.slice.end();
@@ -274,16 +284,16 @@ where
         }
         let stopped = this.start_requests(cx);
         if let Some(Err(status)) = &this.ended {
-            let status = status.clone();
-            this.ended = Some(Ok(()));
-            this.in_flight = 0;
-            this.queue.close();
-            return Poll::Ready(Some(Err(status)));
+            return this.fail(status.clone());
         }
         if this.ended.is_some() && this.in_flight == 0 && this.waiting.len() == 0 {
             return Poll::Ready(None);
         }
-        match this.queue.poll_next(cx, &mut this.slice) {
+        let next = this.queue.poll_next(cx, &mut this.slice);
+        if let Some(status) = this.queue.take_failure() {
+            return this.fail(status);
+        }
+        match next {
             Poll::Ready(Message { response, bytes, memory }) => {
                 assert!(
                     response.request_ids.len() <= this.in_flight,

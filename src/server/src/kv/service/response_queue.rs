@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use proto::tikvpb::BatchCommandsResponse;
 use proto::tikvpb::batch_commands_response as response;
 use queue::Queue;
+use tonic::Status;
 
 use super::time_slice::TimeSlice;
 use crate::counters::Counters;
@@ -66,6 +67,8 @@ struct State {
     /// The last one is still being filled.
     messages: Queue<Message>,
     deferred: VecDeque<Deferred>,
+    /// The status that ends the stream.
+    failure: Option<Status>,
 }
 
 impl ResponseQueue {
@@ -75,7 +78,7 @@ impl ResponseQueue {
         counters: Arc<Counters>,
     ) -> ResponseQueue {
         let messages = Queue::unbounded(RESPONSE_BYTES_MAX);
-        let state = Mutex::new(State { messages, deferred: VecDeque::new() });
+        let state = Mutex::new(State { messages, deferred: VecDeque::new(), failure: None });
         let unsent_bytes = AtomicUsize::new(0);
         ResponseQueue { client, memory, counters, received_us: 0.into(), unsent_bytes, state }
     }
@@ -150,6 +153,19 @@ impl ResponseQueue {
         let wakeup = state.messages.take_wakeup();
         drop(state);
         wakeup.wake();
+    }
+
+    pub(crate) fn fail(&self, status: Status) {
+        let mut state = self.state.lock();
+        state.failure = Some(status);
+        let wakeup = state.messages.take_wakeup();
+        drop(state);
+        wakeup.wake();
+    }
+
+    /// To be called after a poll, so that a later failure wakes the task.
+    pub(crate) fn take_failure(&self) -> Option<Status> {
+        self.state.lock().failure.take()
     }
 
     /// Runs deferred reads until `slice` is used up or a message is full, then returns the next

@@ -37,6 +37,8 @@ const METHODS: [&str; 20] = [
 
 /// Adds a route for each unsupported method.
 pub(crate) fn with_unsupported_methods(router: Router) -> Router {
+    let refuse = async || unsupported("ImportSST").into_http::<Body>();
+    let router = router.route("/import_sstpb.ImportSST/{method}", any(refuse));
     METHODS.into_iter().fold(router, |router, method| {
         let refuse = move || async move { unsupported(method).into_http::<Body>() };
         router.route(&format!("/tikvpb.Tikv/{method}"), any(refuse))

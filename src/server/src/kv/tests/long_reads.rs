@@ -116,6 +116,30 @@ async fn a_long_read_whose_client_has_gone_does_not_run() {
 }
 
 #[tokio::test]
+async fn a_long_read_ends_when_its_client_goes() {
+    let long_reads = long_reads();
+    let store = store_with_rows(&long_reads, 100).await;
+    let (queue, first) = (long_reads.run_queue(), long_reads.run_queue().begin());
+    let sums = RawChecksumRequest { ranges: vec![KeyRange::default(); 100], ..Default::default() };
+    let mut call = store.service.raw_checksum(Request::new(sums));
+    assert!((&mut call).now_or_never().is_none());
+    let users = Arc::strong_count(queue);
+    while queue.asked() < 2 {
+        tokio::task::yield_now().await;
+    }
+    // The read has one turn, and then waits behind this one.
+    drop(first);
+    let second = queue.begin();
+    let asked = queue.asked();
+    drop(call);
+    drop(second);
+    while Arc::strong_count(queue) >= users - 1 {
+        tokio::task::yield_now().await;
+    }
+    assert!(queue.asked() <= asked + 1, "{} turns after {asked}", queue.asked());
+}
+
+#[tokio::test]
 async fn a_response_without_memory_is_refused_until_others_are_sent() {
     let store = store_with_rows(&long_reads(), 0).await;
     let store = store.with_handlers(|handlers| handlers.with_memory(MemoryShares::new(64 << 20)));

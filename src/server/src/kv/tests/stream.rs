@@ -140,11 +140,12 @@ async fn an_invalid_request_does_not_affect_others() {
     let store = Store::new();
     let cf = "nope".to_owned();
     let scan = Cmd::RawScan(RawScanRequest { cf, ..Default::default() });
-    let (responses, end) = serve(&store, vec![batch(vec![(7, put("", "v")), (8, scan)])]).await;
+    let long_key = put(&"k".repeat(10_000), "v");
+    let (responses, end) = serve(&store, vec![batch(vec![(7, long_key), (8, scan)])]).await;
     assert!(end.is_none(), "{end:?}");
     for (id, answer) in responses {
         match (id, answer) {
-            (7, ResponseCmd::RawPut(response)) => assert_eq!(response.error, "key is empty"),
+            (7, ResponseCmd::RawPut(response)) => assert!(response.error.contains("KEY_BYTES_MAX")),
             (8, ResponseCmd::RawScan(response)) => assert!(response.region_error.is_some()),
             other => panic!("{other:?}"),
         }

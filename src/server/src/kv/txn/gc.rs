@@ -24,7 +24,9 @@ impl TxnRunner {
                 CommandResult::Reply(Reply::Gc) => Ok(()),
                 CommandResult::Reply(other) => Err(format!("{other:?}")),
                 CommandResult::Corrupt(error) => Err(format!("{error:?}")),
-                CommandResult::StoreError(error) => Err(error.to_string()),
+                CommandResult::StoreError(error) | CommandResult::WriteFailed(error) => {
+                    Err(error.to_string())
+                }
                 CommandResult::Unavailable(refusal) => Err(refusal.to_string()),
             });
         };

@@ -175,7 +175,7 @@ fn a_failed_write_returns_the_error_and_releases_everything() {
     lab.carry_out(run);
     lab.leadership.term += 1;
     lab.settle();
-    assert_eq!(lab.answer(callback), Some(&CommandResult::StoreError("stale")));
+    assert_eq!(lab.answer(callback), Some(&CommandResult::WriteFailed("stale")));
     assert!(lab.executor.is_empty() && lab.locks.is_empty());
 }
 

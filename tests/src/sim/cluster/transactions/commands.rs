@@ -180,7 +180,9 @@ impl Cluster {
         let answer = match answer {
             CommandResult::Reply(reply) => ClientReply::Transacted((callback.respond)(reply)),
             CommandResult::Corrupt(error) => panic!("transactional data cannot be read: {error:?}"),
-            CommandResult::StoreError(error) => ClientReply::Error(error),
+            CommandResult::StoreError(error) | CommandResult::WriteFailed(error) => {
+                ClientReply::Error(error)
+            }
             CommandResult::Unavailable(_) => ClientReply::Error(RegionError::StaleCommand),
         };
         self.reply_to(callback.attempt, answer);

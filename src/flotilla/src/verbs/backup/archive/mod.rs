@@ -115,7 +115,9 @@ impl Summary {
         totals.keys += 1;
         totals.bytes += (key.len() + value.len()) as u64;
         totals.checksum = crc(totals.checksum, &[&length(key), key, &length(value), value]);
-        let fits = (1..=KEY_BYTES_MAX).contains(&key.len()) && value.len() <= VALUE_BYTES_MAX;
+        let key_bytes_min = usize::from(section == Section::Transactional);
+        let fits =
+            (key_bytes_min..=KEY_BYTES_MAX).contains(&key.len()) && value.len() <= VALUE_BYTES_MAX;
         (fits && previous < self.last_key && key.starts_with(&self.header.prefix)).then_some(())
     }
 

@@ -3,6 +3,7 @@
 use client::core::txn::physical_ms;
 use proto::barriers::COLLECTOR;
 use scheduler::overview::Overview;
+use security::Opening;
 
 use crate::verbs::doctor::facts::{Cluster, Facts};
 use crate::verbs::format;
@@ -30,6 +31,11 @@ pub(crate) fn notes(facts: &Facts) -> Vec<String> {
     ));
     let failed = facts.servers().filter(|s| s.metric("security_reload_failed") == Some(1));
     notes.extend(failed.map(|server| reload_failed(&server.name)));
+    notes.extend(Opening::ALL.into_iter().filter_map(|opening| {
+        let open = facts.servers().filter(|server| server.metric(opening.metric()) == Some(1));
+        let names: Vec<&str> = open.map(|server| &*server.name).collect();
+        (!names.is_empty()).then(|| format!("at {}, {}", names.join(", "), opening.describe()))
+    }));
     notes
 }
 
