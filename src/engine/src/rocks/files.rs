@@ -90,6 +90,12 @@ impl Files {
         self.0.iter().filter(|file| file.tombstones > 0).filter(is_dense).map(bounds).collect()
     }
 
+    /// Whether this many new entries, however small, may make much of the files garbage.
+    pub(super) fn may_be_replaced_by(&self, entries: u64) -> bool {
+        let garbage = size_of_entries(entries, &self.0).min(self.bytes());
+        garbage >= GARBAGE_BYTES_MIN && garbage * GARBAGE_DIVISOR >= self.bytes()
+    }
+
     /// The bounds of the files above the last level, if they and `deleted_bytes` may have made much
     /// of the column family garbage. RocksDB keeps the upper levels at a ninth of the last one, but
     /// leaves level 0 and the next alone up to a fixed size. So this concerns small databases.

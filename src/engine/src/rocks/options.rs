@@ -62,8 +62,11 @@ const GAP_FILE_PARTS_MAX: usize = 16;
 
 /// RocksDB rewrites a file that has none below it, in case it holds versions that only a snapshot
 /// needed. Files of appended rows are such on every level. With this delay they are rewritten once,
-/// where they stay.
-const BOTTOMMOST_DELAY_SECONDS: u32 = 3_600;
+/// where they stay. The cleaner lifts it while the engine is quiet.
+pub(super) const BOTTOMMOST_DELAY: (&str, &str) = ("bottommost_file_compaction_delay", "600");
+
+/// The column families that have this delay, and the partitioner.
+pub(super) const DATA_FAMILIES: [Cf; 3] = [Cf::Raw, Cf::Default, Cf::Write];
 
 /// The manifest grows with each flush and compaction. It is rewritten at this size or, if that is
 /// more, at six times the size of its live records. RocksDB's default is 1 GiB.
@@ -168,17 +171,16 @@ impl OptionsFactory {
         };
         let file_bytes = memtable_bytes.min(budget_bytes / 8).max(4 << 20);
         // The C API allows setting these options only by name.
-        let by_name = match cf {
-            Cf::Raft => {
-                format!("memtable_max_range_deletions={RAFT_RANGE_TOMBSTONES_MAX};{INSERT_HINTS}")
-            }
-            Cf::Lock => format!("memtable_max_range_deletions={RANGE_TOMBSTONES_MAX}"),
-            Cf::Raw | Cf::Default | Cf::Write => format!(
-                "memtable_max_range_deletions={RANGE_TOMBSTONES_MAX};\
-                 bottommost_file_compaction_delay={BOTTOMMOST_DELAY_SECONDS};\
-                 sst_partitioner_factory=FlotillaGaps:{}",
-                file_bytes / GAP_FILE_PARTS_MAX
-            ),
+        let by_name = if DATA_FAMILIES.contains(&cf) {
+            let ((delay, seconds), gap_bytes) = (BOTTOMMOST_DELAY, file_bytes / GAP_FILE_PARTS_MAX);
+            format!(
+                "memtable_max_range_deletions={RANGE_TOMBSTONES_MAX};{delay}={seconds};\
+                 sst_partitioner_factory=FlotillaGaps:{gap_bytes}"
+            )
+        } else if cf == Cf::Raft {
+            format!("memtable_max_range_deletions={RAFT_RANGE_TOMBSTONES_MAX};{INSERT_HINTS}")
+        } else {
+            format!("memtable_max_range_deletions={RANGE_TOMBSTONES_MAX}")
         };
         let options = Options::default().get_options_from_string(by_name);
         let mut options = options.expect("RocksDB knows its own options");

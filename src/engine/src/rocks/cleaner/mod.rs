@@ -13,6 +13,8 @@
 //! | every round | flush a memtable | it has tombstones |
 //! | | compact the range of a file | its tombstones delete a fifth of the data there |
 //! | a quiet round | flush all memtables | the write-ahead log is large |
+//! | | flush a memtable | its entries may replace a fifth of the data in files |
+//! | | let RocksDB rewrite the files that hold what snapshots have needed | always |
 //! | | compact a range with a range tombstone | its data are still in files |
 //! | | compact the upper levels | they have a fifth of the size of the last one |
 //!
@@ -44,6 +46,7 @@ use super::compact::{compact_part, int_property, wal_bytes};
 use super::errors::{classify, io_error};
 use super::files::{Files, GARBAGE_BYTES_MIN, TOMBSTONES_MIN};
 use super::open_databases::{Database, cf_handle};
+use super::options::{BOTTOMMOST_DELAY, DATA_FAMILIES};
 use super::range_set::RangeSet;
 use crate::{Cf, KeyRange, Result};
 
@@ -95,6 +98,8 @@ struct Cleaner {
     last_round: Duration,
     /// Whether data have changed since the last quiet round.
     is_changed: bool,
+    /// Whether [`BOTTOMMOST_DELAY`] is in effect.
+    is_delaying: bool,
     /// The range tombstones that the last round has seen, if it was busy. RocksDB has flushed
     /// earlier ones, and weighs a file by the data that it deletes.
     deleted_while_busy: [RangeSet; Cf::COUNT],
@@ -112,6 +117,7 @@ impl Cleaner {
             last_check: (Duration::ZERO, 0),
             last_round: Duration::ZERO,
             is_changed: true,
+            is_delaying: true,
             deleted_while_busy: Default::default(),
             small_ranges_bytes: [0; Cf::COUNT],
             planned: VecDeque::new(),
@@ -166,6 +172,9 @@ impl Cleaner {
         self.last_check = (now, total_bytes);
         self.is_changed |= written_bytes > 0;
         let is_quiet = written_bytes < QUIET_BYTES_MAX;
+        if !is_quiet {
+            self.delay_bottommost(true)?;
+        }
         let interval = if is_quiet { QUIET_ROUND_INTERVAL } else { BUSY_ROUND_INTERVAL };
         if !self.is_changed || now < self.last_round + interval {
             return Ok(());
@@ -175,6 +184,7 @@ impl Cleaner {
         if is_quiet && int_property(&self.db, Cf::Raft, properties::NUM_RUNNING_COMPACTIONS)? > 0 {
             return Ok(());
         }
+        self.delay_bottommost(!is_quiet)?;
         (self.last_round, self.is_changed) = (now, !is_quiet);
         let found = Files::list(&self.db)?.into_iter().zip(self.db.reports.take_deleted());
         for (cf, (files, mut deleted)) in Cf::ALL.into_iter().zip(found) {
@@ -193,13 +203,29 @@ impl Cleaner {
         Ok(())
     }
 
+    fn delay_bottommost(&mut self, is_delaying: bool) -> Result<()> {
+        if is_delaying == self.is_delaying {
+            return Ok(());
+        }
+        let option = if is_delaying { BOTTOMMOST_DELAY } else { (BOTTOMMOST_DELAY.0, "0") };
+        for cf in DATA_FAMILIES {
+            let set = self.db.set_options_cf(cf_handle(&self.db, cf), &[option]);
+            set.map_err(|error| classify("set an option", error))?;
+        }
+        self.is_delaying = is_delaying;
+        Ok(())
+    }
+
     fn flush(&self, is_quiet: bool) -> Result<()> {
         let all = is_quiet && wal_bytes(&self.db)? > QUIET_WAL_BYTES_MAX;
-        for cf in Cf::ALL {
+        for (cf, files) in Cf::ALL.into_iter().zip(Files::list(&self.db)?) {
             // One tombstone may free a large value. Locks are deleted all the time, and are small.
             let tombstones_min = if matches!(cf, Cf::Lock | Cf::Raft) { TOMBSTONES_MIN } else { 1 };
             let tombstones = int_property(&self.db, cf, properties::NUM_DELETES_ACTIVE_MEM_TABLE)?;
-            if all || tombstones >= tombstones_min {
+            let entries = int_property(&self.db, cf, properties::NUM_ENTRIES_ACTIVE_MEM_TABLE)?;
+            let replaces =
+                is_quiet && DATA_FAMILIES.contains(&cf) && files.may_be_replaced_by(entries);
+            if all || replaces || tombstones >= tombstones_min {
                 let flushed = self.db.flush_cf(cf_handle(&self.db, cf));
                 flushed.map_err(|error| classify("flush", error))?;
             }

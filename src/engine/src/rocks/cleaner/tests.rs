@@ -241,7 +241,9 @@ fn garbage_gives_its_space_back_without_further_writes() {
         });
     };
     let overwrite: Change = |f, cf| f.put_large(cf, 0..800);
+    let shrink: Change = |f, cf| f.write(|batch| (0..800).for_each(|n| batch.put(cf, key(n), "v")));
     let cases = [
+        (Cf::Raw, shrink, 0),
         (Cf::Raw, by_key, 0),
         (Cf::Default, by_range, 0),
         (Cf::Raft, by_small_ranges, 0),
@@ -257,6 +259,22 @@ fn garbage_gives_its_space_back_without_further_writes() {
         let bytes = fixture.disk_bytes();
         assert!(bytes < live_bytes + MIB, "case {number}: {bytes} bytes are left");
     }
+}
+
+#[test]
+fn garbage_that_a_snapshot_has_kept_gives_its_space_back() {
+    let mut fixture = Fixture::new();
+    fixture.put_large(Cf::Raw, 0..800);
+    fixture.pass_checks(4);
+    let snapshot = fixture.engine.snapshot();
+    fixture.write(|batch| batch.delete_range(Cf::Raw, key(0), key(800)));
+    fixture.pass_checks(4);
+    assert!(fixture.disk_bytes() > 12 * MIB);
+    fixture.write(|batch| batch.put(Cf::Raft, "later", "v"));
+    fixture.pass_checks(4);
+    drop(snapshot);
+    fixture.pass_checks(4);
+    assert!(fixture.disk_bytes() < MIB, "{} bytes are left", fixture.disk_bytes());
 }
 
 #[test]
