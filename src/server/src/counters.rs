@@ -32,6 +32,8 @@ pub struct Counters {
     pub reads_by_lease: Counter,
     /// Reads for which a quorum confirmed leadership (ReadIndex).
     pub reads_by_quorum: Counter,
+    /// Those of them that have run. It shows the watchdog progress, and is no metric.
+    pub permitted_reads_run: Counter,
     /// Reads that took too long for a network thread and went on on a read thread.
     pub long_reads: Counter,
     /// Writes proposed to the store.

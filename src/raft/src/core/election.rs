@@ -178,7 +178,12 @@ impl<S: Storage> Raft<S> {
         request: &VoteRequest,
     ) {
         let free = term > self.term || (term == self.term && self.may_vote_for(from, request));
-        let granted = free && self.accepts_candidate(request);
+        let is_fit = self.accepts_candidate(request);
+        if !is_fit && !self.writes.has_term_or_vote() {
+            // The sender waits for no write of this election, and cannot win the next.
+            self.election_extension_ticks = 0;
+        }
+        let granted = free && is_fit;
         let response = self.vote_response(granted);
         let response_term = if granted { term } else { self.term };
         self.send_in_term(from, response_term, MessageBody::RequestPreVoteResponse(response));

@@ -51,6 +51,8 @@ pub(crate) struct Raft<S> {
 
     pub(crate) election_elapsed_ticks: u32,
     pub(crate) election_timeout_ticks: u32,
+    /// Without a leader: what the write of the own vote has added to the election timeout.
+    pub(crate) election_extension_ticks: u32,
     pub(crate) heartbeat_elapsed_ticks: u32,
     /// Remaining ticks in which this node grants no votes, because it has heard from a leader, or
     /// may have before it restarted.
@@ -109,6 +111,7 @@ impl<S: Storage> Raft<S> {
             writes: PendingWrites::new(hard_state.term),
             election_elapsed_ticks: 0,
             election_timeout_ticks: 0,
+            election_extension_ticks: 0,
             heartbeat_elapsed_ticks: 0,
             leader_lease_ticks: 0,
             term_start: LogIndex(0),
@@ -216,6 +219,7 @@ impl<S: Storage> Raft<S> {
     /// arrived.
     pub(crate) fn record_leader_contact(&mut self) {
         self.election_elapsed_ticks = 0;
+        self.election_extension_ticks = 0;
         self.leader_lease_ticks = self.config.election_timeout_ticks;
     }
 
@@ -254,6 +258,7 @@ impl<S: Storage> Raft<S> {
         }
         self.leader = None;
         self.election_elapsed_ticks = 0;
+        self.election_extension_ticks = 0;
         self.heartbeat_elapsed_ticks = 0;
         self.randomize_election_timeout();
         self.tracker.clear_votes();

@@ -8,8 +8,8 @@ use crate::core::election::CampaignReason;
 use crate::planted::{Bug, planted};
 use crate::{Role, Storage};
 
-/// How many election timeouts slow writes may make of one.
-const SLOW_ELECTION_TIMEOUTS_MAX: u32 = 32;
+/// How many election timeouts slow writes may add to one.
+const EXTENSION_TIMEOUTS_MAX: u32 = 32;
 
 impl<S: Storage> Raft<S> {
     pub(crate) fn tick(&mut self) {
@@ -26,10 +26,10 @@ impl<S: Storage> Raft<S> {
             let expired = self.forwarded.tick(self.config.election_timeout_ticks);
             self.dropped_reads.extend(expired);
         }
-        if self.leader.is_none() && self.writes.has_term_or_vote() {
-            self.extend_election();
-        }
-        let delay_ticks = if self.leader.is_some() { self.config.campaign_delay_ticks } else { 0 };
+        let delay_ticks = match self.leader {
+            Some(_) => self.config.campaign_delay_ticks,
+            None => self.extend_election(),
+        };
         let timeout_ticks = self.election_timeout_ticks + delay_ticks;
         if self.election_elapsed_ticks >= timeout_ticks && self.is_promotable() {
             self.election_elapsed_ticks = 0;
@@ -39,10 +39,14 @@ impl<S: Storage> Raft<S> {
 
     /// A candidate waits for the write of its vote, and then for those of the voters, which may
     /// queue behind another write. So a tick that this node waits for its own adds three to the
-    /// timeout. Otherwise, on slow disks, each election would be ended by the next.
-    fn extend_election(&mut self) {
-        let limit = self.config.election_timeout_ticks.saturating_mul(SLOW_ELECTION_TIMEOUTS_MAX);
-        self.election_timeout_ticks = self.election_timeout_ticks.saturating_add(3).min(limit);
+    /// timeout. Otherwise, on slow disks, each election would be ended by the next. Returns the
+    /// ticks that were added so far.
+    fn extend_election(&mut self) -> u32 {
+        if self.writes.has_term_or_vote() {
+            let limit = self.config.election_timeout_ticks.saturating_mul(EXTENSION_TIMEOUTS_MAX);
+            self.election_extension_ticks = (self.election_extension_ticks + 3).min(limit);
+        }
+        self.election_extension_ticks
     }
 
     fn tick_leader(&mut self) {

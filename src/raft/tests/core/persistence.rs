@@ -227,6 +227,7 @@ fn a_vote_that_takes_longer_than_the_election_timeout_still_elects() {
 /// Every write takes three election timeouts, and a node's messages wait for it.
 #[test]
 fn nodes_with_slow_disks_elect_a_leader_in_their_first_election() {
+    let mut splits = 0;
     for seed in 0..50 {
         let new = |id| {
             let config = Config { id: NodeId(id), seed: seed * 8 + id, ..Config::default() };
@@ -252,12 +253,40 @@ fn nodes_with_slow_disks_elect_a_leader_in_their_first_election() {
                     network.extend(messages);
                 }
             }
-            if nodes.iter().any(|raw| raw.role() == Role::Leader) {
+            let is_split = nodes.iter().all(|raw| raw.role() == Role::Candidate);
+            if is_split || nodes.iter().any(|raw| raw.role() == Role::Leader) {
                 break;
             }
         }
-        let states = nodes.map(|raw| (raw.role(), raw.term()));
-        let has_split = states.iter().all(|(role, _)| *role == Role::Candidate);
-        assert!(states.contains(&(Role::Leader, Term(1))) || has_split, "seed {seed}: {states:?}");
+        match nodes.map(|raw| (raw.role(), raw.term())) {
+            // All three timeouts have ended within one round trip.
+            states if states == [(Role::Candidate, Term(1)); 3] => splits += 1,
+            states => assert!(states.contains(&(Role::Leader, Term(1))), "seed {seed}: {states:?}"),
+        }
     }
+    assert!(splits < 10, "{splits} split votes");
+}
+
+/// The requests of a candidate are lost when its disk recovers from a hang. The only other voter
+/// that is left has a shorter log.
+#[test]
+fn a_candidate_stops_waiting_for_a_voter_that_campaigns_in_vain() {
+    let config = Config { id: NodeId(1), vote_cooldown_after_restart: false, ..Config::default() };
+    let mut storage = MemStorage::with_voters(1..=3);
+    storage.append(&[entry(1, 1)]);
+    storage.hard_state.term = Term(1);
+    let mut raw = RawNode::new(&config, storage).expect("a valid log");
+    let from_2 = |body| Message { to: NodeId(1), from: NodeId(2), term: Term(2), body };
+    raw.campaign();
+    raw.step(from_2(MessageBody::RequestPreVoteResponse(VoteResponse::default()))).unwrap();
+    let write = begin_write(&mut raw);
+    for _ in 0..10 * config.election_timeout_ticks {
+        raw.tick();
+    }
+    raw.on_persist(write);
+    raw.tick();
+    assert_eq!(raw.role(), Role::Candidate, "it waits for voters that may be as slow");
+    raw.step(from_2(MessageBody::RequestPreVote(VoteRequest::default()))).unwrap();
+    raw.tick();
+    assert_eq!(raw.role(), Role::PreCandidate);
 }

@@ -271,7 +271,9 @@ impl KvHandlers {
                 let mut read = |reader: &RegionReader<'_>| {
                     started = Some(handlers.start_read(&handler, reader, sink.client()));
                 };
-                match handlers.backend.read_with_permit(&permit, &mut read) {
+                let outcome = handlers.backend.read_with_permit(&permit, &mut read);
+                handlers.counters.permitted_reads_run.increment();
+                match outcome {
                     Ok(()) => handlers.end_read(started, handler, sink),
                     Err(error) => handler.on_refusal(&handlers, (&asked, error), sink),
                 }

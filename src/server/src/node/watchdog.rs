@@ -28,7 +28,11 @@ pub(super) fn start(
     router: Router,
     interval: Duration,
 ) {
-    let reads = move || counters.reads_by_lease.get() + counters.reads_by_quorum.get();
+    // A slow read may outlast its lease, ask for a permit, and run again.
+    let reads = move || {
+        let Counters { reads_by_lease, reads_by_quorum, permitted_reads_run, .. } = &*counters;
+        reads_by_lease.get() + reads_by_quorum.get() + permitted_reads_run.get()
+    };
     let runtimes = server.client_runtimes.clone();
     server.link_runtime.spawn(async move {
         let (mut tasks, mut intervals, mut intervals_without_reads) = (Vec::new(), 0, 0);
