@@ -30,7 +30,7 @@ STAGE_PACKAGES := $(if $(BUILT),--workspace,-p flotilla-tests)
 STAGE_TEST := cargo test --release $(STAGE_PACKAGES)
 # The workspaces of the peers share a target directory; see tests/peer-features.
 PEER_CARGO := CARGO_TARGET_DIR=$(CACHE)/peers cargo
-PEERS := published-client client-go-peer mixed second-types
+PEERS := published-client mixed second-types
 
 STORES ?= 3
 SCHEDULERS ?= 1
@@ -75,7 +75,7 @@ test: deps ## every test: units, stages, real processes, simulator seeds, raft-r
 	@# Downloads run beside the compiler. JuiceFS mostly waits, and the peers compile at low priority.
 	$(MAKE) $(TWO_JOBS) workspace-tests-build test-tools
 	$(MAKE) $(TWO_JOBS) workspace-tests juicefs peers-build
-	$(MAKE) $(TWO_JOBS) containers watching examples $(PEERS) some-seeds
+	$(MAKE) $(TWO_JOBS) containers watching examples clients $(PEERS) some-seeds
 
 .PHONY: workspace-tests-build test-tools workspace-tests peers-build published-client-build some-seeds
 # Without MAKEFLAGS, cargo uses all cores and not only the two jobs of make.
@@ -85,6 +85,7 @@ test-tools:
 	@scripts/test-deps
 	@CACHE=$(CACHE) tests/containers/run --prepare
 	@CACHE=$(CACHE) tests/connect/run --prepare
+	@CACHE=$(CACHE) tests/clients/run --prepare
 workspace-tests: deps
 	$(CARGO_TEST)
 peers-build:
@@ -157,19 +158,19 @@ power-cuts: deps ## as root: the file systems of a cluster under load lose power
 	FLOTILLA_POWER_CUTS=$(CUTS) $(CARGO_TEST) --test processes -- --nocapture power_cuts
 
 # Peers with dependency trees of their own, each a workspace apart.
-.PHONY: mixed published-client client-go-peer second-types juicefs
+.PHONY: mixed published-client second-types juicefs
 mixed: ## one Raft group of our nodes and raft-rs 0.7 nodes
 	cd tests/mixed && $(PEER_CARGO) test
 published-client: build ## the published tikv-client crate against a playground
 	cd tests/published-client && FLOTILLA_BIN=$(FLOTILLA) $(PEER_CARGO) test
-client-go-peer: build ## a client that behaves on the wire as client-go does, against a playground
-	cd tests/client-go-peer && FLOTILLA_BIN=$(FLOTILLA) $(PEER_CARGO) test
 second-types: ## every message beside the types of another generator
 	cd tests/second-types && $(PEER_CARGO) test
 juicefs: build ## JuiceFS, which embeds client-go, mounted on a playground for three minutes
 	FLOTILLA_BIN=$(FLOTILLA) CACHE=$(CACHE) tests/juicefs/run
 
-.PHONY: examples
+.PHONY: examples clients
+clients: build ## programs on client-go and client-java: their calls, and a bank under splits and kills, with TLS
+	FLOTILLA_BIN=$(FLOTILLA) CACHE=$(CACHE) tests/clients/run
 examples: build ## the programs of docs/connect.md in Python, Go, Java and Rust, against a playground
 	$(CARGO_BUILD) --example with_flotilla_client
 	cd tests/published-client && $(PEER_CARGO) build --example with_tikv_client

@@ -1,0 +1,55 @@
+"""Downloads and compiles what the programs in Python, Go and Java need. CACHE keeps the results.
+
+A function that lacks a tool raises `unittest.SkipTest`.
+"""
+
+import hashlib
+import os
+import shutil
+import subprocess
+import unittest
+from pathlib import Path
+
+CHECKOUT = Path(__file__).resolve().parents[2]
+EXAMPLES = CHECKOUT / "examples"
+CACHE = Path(os.environ.get("CACHE", Path.home() / ".cache/flotilla")).resolve() / "examples"
+COMMAND_SECONDS_MAX = 900
+
+
+def run(*command, timeout=COMMAND_SECONDS_MAX, **options):
+    done = subprocess.run(command, text=True, capture_output=True, check=False, timeout=timeout, **options)
+    assert done.returncode == 0, f"{command}: exit code {done.returncode}\n{done.stdout}{done.stderr}"
+    return done.stdout
+
+
+def require(what, is_installed):
+    if not is_installed:
+        raise unittest.SkipTest(f"SKIPPED, it needs {what}")
+
+
+def cached(manifest, make, *versions):
+    """A path that `make` fills once for each content of the manifest."""
+    digest = hashlib.sha256(repr((manifest.read_text(), versions)).encode()).hexdigest()
+    path = CACHE / f"{manifest.parent.name}-{digest[:16]}"
+    if not path.exists():
+        CACHE.mkdir(parents=True, exist_ok=True)
+        draft = path.with_suffix(f".{os.getpid()}")
+        make(draft)
+        draft.rename(path)
+    return path
+
+
+def go(*arguments, cwd):
+    """Runs `go build` or `go test -c`."""
+    require("Go", shutil.which("go"))
+    # Without optimization, client-go and its libraries compile in about half the time. scripts/lint uses the same flags.
+    flags = ["-gcflags=all=-N -l -dwarf=false", "-buildvcs=false", "-ldflags=-w"]
+    run("env", "CGO_ENABLED=0", "go", *arguments, *flags, cwd=cwd)
+
+
+def java_libraries():
+    """The class path of client-java."""
+    require("a JDK and Maven", shutil.which("javac") and shutil.which("mvn"))
+    pom = EXAMPLES / "java/pom.xml"
+    copy = ["mvn", "--quiet", "--batch-mode", "--file", pom, "dependency:copy-dependencies"]
+    return cached(pom, lambda path: run(*copy, f"-DoutputDirectory={path}")) / "*"
