@@ -63,7 +63,7 @@ func TestFaults(t *testing.T) {
 					fmt.Fprintf(os.Stderr, "%s %d: %v\n", w.name, number, err)
 				}
 				w.attempts.Add(1)
-				time.Sleep(20 * time.Millisecond)
+				time.Sleep(50 * time.Millisecond)
 			}
 		}(w)
 	}

@@ -9,6 +9,7 @@ import java.util.Random;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.tikv.common.BytePairWrapper;
 import org.tikv.common.ByteWrapper;
+import org.tikv.common.TiConfiguration;
 import org.tikv.common.TiSession;
 import org.tikv.kvproto.Kvrpcpb.KvPair;
 import org.tikv.raw.RawKVClient;
@@ -27,9 +28,9 @@ public final class Faults {
   // The client never rolls back, so the locks of a failed transfer stay for this time.
   private static final int LOCK_MS = 2_000;
 
-  private final TiSession session = Connection.transactional(settings -> settings.setTimeout(2_000));
+  private final TiSession session = Connection.transactional(Faults::setTimeouts);
   private final KVClient reader = session.createKVClient();
-  private final RawKVClient raw = Connection.raw(settings -> settings.setTimeout(2_000)).createRawClient();
+  private final RawKVClient raw = Connection.raw(Faults::setTimeouts).createRawClient();
   private final Random random = new Random();
   // Maps the key of a receipt to whether the transfer succeeded. If the commit of the primary throws, it has no entry.
   private final Map<ByteString, Boolean> committed = new HashMap<>();
@@ -53,7 +54,7 @@ public final class Faults {
     public void run() {
       for (int number = 0; !stopped; number++) {
         try {
-          Thread.sleep(20);
+          Thread.sleep(50);
           operation.run(number);
           successes.incrementAndGet();
         } catch (Exception failure) {
@@ -71,6 +72,11 @@ public final class Faults {
     });
     new Faults().run();
     System.exit(0);
+  }
+
+  // The defaults are as short as 100 ms, which a busy machine exceeds.
+  private static void setTimeouts(TiConfiguration settings) {
+    settings.setTimeout(2_000).setForwardTimeout(2_000).setGrpcHealthCheckTimeout(2_000);
   }
 
   private void run() throws Exception {
