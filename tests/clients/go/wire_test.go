@@ -53,10 +53,34 @@ func send(key []byte, request *tikvrpc.Request) (any, *metapb.Region, kvrpcpb.Co
 	}
 }
 
-// route returns the region of a key, and a context for its leader. ../run pauses the balancers, so both stay valid.
+// route returns the region of a key, and a context for its leader.
 func route(key []byte) (*metapb.Region, kvrpcpb.Context) {
 	_, region, sent := send(key, tikvrpc.NewRequest(tikvrpc.CmdGet, &kvrpcpb.GetRequest{Key: key, Version: now()}))
 	return region, kvrpcpb.Context{RegionId: sent.RegionId, RegionEpoch: sent.RegionEpoch, Peer: sent.Peer}
+}
+
+// A leader can change at any time on a busy machine. retryAfter then starts the test of atLeader again.
+func retryAfter(regionError *errorpb.Error) {
+	if regionError.GetNotLeader() != nil || regionError.GetStaleCommand() != nil || regionError.GetServerIsBusy() != nil {
+		panic(regionError)
+	}
+}
+
+func atLeader(key []byte, test func(*metapb.Region, kvrpcpb.Context)) {
+	attempt := func() (failure any) {
+		defer func() {
+			if failure = recover(); failure != nil {
+				if _, isRegionError := failure.(*errorpb.Error); !isRegionError {
+					panic(failure)
+				}
+			}
+		}()
+		test(route(key))
+		return nil
+	}
+	for attempts, failure := 1, attempt(); failure != nil; attempts, failure = attempts+1, attempt() {
+		require(attempts < 20, "the last of %d attempts fails with %v", attempts, failure)
+	}
 }
 
 // exchange sends the commands in one message, and returns the responses in their order.
@@ -72,6 +96,8 @@ func exchange(stream tikvpb.Tikv_BatchCommandsClient, commands []*command) []*ti
 		for i, id := range message.RequestIds {
 			require(responses[id] == nil, "the request %d is answered twice", id)
 			responses[id] = message.Responses[i]
+			retryAfter(responses[id].GetRawGet().GetRegionError())
+			retryAfter(responses[id].GetRawPut().GetRegionError())
 			missing--
 		}
 	}
@@ -85,34 +111,36 @@ func rawGetCommand(context *kvrpcpb.Context, key []byte) *command {
 // The client puts up to 128 requests into a message, whatever their size.
 func TestWireFullMessagesAreAnswered(t *testing.T) {
 	for _, rows := range [][]row{table("batch", 128, 10), table("batch", 33, 1<<20)} {
-		_, context := route(rows[0].key)
-		stream := must(tikvpb.NewTikvClient(dial(t, context.Peer)).BatchCommands(ctx))
-		var puts, gets []*command
-		for _, row := range rows {
-			put := kvrpcpb.RawPutRequest{Context: &context, Key: row.key, Value: row.value}
-			puts = append(puts, &command{Cmd: &tikvpb.BatchCommandsRequest_Request_RawPut{RawPut: &put}})
-			gets = append(gets, rawGetCommand(&context, row.key))
-		}
-		for _, response := range exchange(stream, puts) {
-			require(response.GetRawPut() != nil && response.GetRawPut().Size() == 0, "a put returns %v", response)
-		}
-		for i, response := range exchange(stream, gets) {
-			require(bytes.Equal(response.GetRawGet().GetValue(), rows[i].value), "the row %d differs: %v", i, response.GetRawGet().GetRegionError())
-		}
+		atLeader(rows[0].key, func(_ *metapb.Region, context kvrpcpb.Context) {
+			stream := must(tikvpb.NewTikvClient(dial(t, context.Peer)).BatchCommands(ctx))
+			var puts, gets []*command
+			for _, row := range rows {
+				put := kvrpcpb.RawPutRequest{Context: &context, Key: row.key, Value: row.value}
+				puts = append(puts, &command{Cmd: &tikvpb.BatchCommandsRequest_Request_RawPut{RawPut: &put}})
+				gets = append(gets, rawGetCommand(&context, row.key))
+			}
+			for _, response := range exchange(stream, puts) {
+				require(response.GetRawPut() != nil && response.GetRawPut().Size() == 0, "a put returns %v", response)
+			}
+			for i, response := range exchange(stream, gets) {
+				require(bytes.Equal(response.GetRawGet().GetValue(), rows[i].value), "the row %d differs: %v", i, response.GetRawGet().GetRegionError())
+			}
+		})
 	}
 }
 
 // If the stream ended, the requests of all the client's callers would fail.
 func TestWireAnUnknownCommandDoesNotEndTheStream(t *testing.T) {
-	_, context := route(key("absent"))
-	stream := must(tikvpb.NewTikvClient(dial(t, context.Peer)).BatchCommands(ctx))
-	known := rawGetCommand(&context, key("absent"))
-	refused := &command{Cmd: &tikvpb.BatchCommandsRequest_Request_Coprocessor{Coprocessor: &coprocessor.Request{}}}
-	for round := 0; round < 2; round++ {
-		for i, response := range exchange(stream, []*command{known, refused, {}, known}) {
-			require(response.GetRawGet().GetNotFound() == (i == 0 || i == 3), "the response %d is %v", i, response)
+	atLeader(key("absent"), func(_ *metapb.Region, context kvrpcpb.Context) {
+		stream := must(tikvpb.NewTikvClient(dial(t, context.Peer)).BatchCommands(ctx))
+		known := rawGetCommand(&context, key("absent"))
+		refused := &command{Cmd: &tikvpb.BatchCommandsRequest_Request_Coprocessor{Coprocessor: &coprocessor.Request{}}}
+		for round := 0; round < 2; round++ {
+			for i, response := range exchange(stream, []*command{known, refused, {}, known}) {
+				require(response.GetRawGet().GetNotFound() == (i == 0 || i == 3), "the response %d is %v", i, response)
+			}
 		}
-	}
+	})
 }
 
 // The client pings an idle connection every ten seconds. By default a gRPC server closes it after the third such ping.
@@ -137,42 +165,49 @@ func TestWireAStoreReportsThatItServes(t *testing.T) {
 func TestWireRegionErrorsLeadToTheRightRegion(t *testing.T) {
 	inside, outside := key("errors/5"), key("errors0")
 	must(store.SplitRegions(ctx, [][]byte{key("errors/1"), key("errors/9")}, false, nil))
-	region, right := route(inside)
-	ask := func(peer *metapb.Peer, key []byte, change func(*kvrpcpb.Context)) *errorpb.Error {
-		context, epoch, addressee := right, *right.RegionEpoch, *peer
-		context.RegionEpoch, context.Peer = &epoch, &addressee
-		change(&context)
-		return must(tikvpb.NewTikvClient(dial(t, peer)).RawGet(ctx, &kvrpcpb.RawGetRequest{Context: &context, Key: key})).RegionError
-	}
-	unchanged := func(*kvrpcpb.Context) {}
-
-	for _, peer := range region.Peers {
-		// A new follower may not know the region or its leader yet.
-		for backoff := backoffer(); peer.Id != right.Peer.Id; {
-			found := ask(peer, inside, unchanged)
-			if found.GetNotLeader().GetLeader().GetId() == right.Peer.Id {
-				break
+	atLeader(inside, func(region *metapb.Region, right kvrpcpb.Context) {
+		ask := func(peer *metapb.Peer, key []byte, change func(*kvrpcpb.Context)) *errorpb.Error {
+			context, epoch, addressee := right, *right.RegionEpoch, *peer
+			context.RegionEpoch, context.Peer = &epoch, &addressee
+			change(&context)
+			found := must(tikvpb.NewTikvClient(dial(t, peer)).RawGet(ctx, &kvrpcpb.RawGetRequest{Context: &context, Key: key})).RegionError
+			if peer == right.Peer && addressee.Id == peer.Id {
+				retryAfter(found)
 			}
-			check(backoff.Backoff(tikv.BoRegionMiss(), errors.New("a follower answers "+found.String())))
+			return found
 		}
-	}
-	// With an older epoch the client takes the region from the error, with a newer one it waits.
-	for _, version := range []uint64{right.RegionEpoch.Version - 1, right.RegionEpoch.Version + 1} {
-		found := ask(right.Peer, inside, func(c *kvrpcpb.Context) { c.RegionEpoch.Version = version })
-		named := false
-		for _, current := range found.GetEpochNotMatch().GetCurrentRegions() {
-			named = named || current.Id == region.Id && current.RegionEpoch.Version == right.RegionEpoch.Version
+		unchanged := func(*kvrpcpb.Context) {}
+
+		for _, peer := range region.Peers {
+			// A new follower may not know the region or its leader yet.
+			for backoff := backoffer(); peer.Id != right.Peer.Id; {
+				found := ask(peer, inside, unchanged)
+				if found.GetNotLeader().GetLeader().GetId() == right.Peer.Id {
+					break
+				}
+				// This starts again if the leader has changed.
+				ask(right.Peer, inside, unchanged)
+				check(backoff.Backoff(tikv.BoRegionMiss(), errors.New("a follower answers "+found.String())))
+			}
 		}
-		require(named, "the version %d: %v", version, found)
-	}
-	found := ask(right.Peer, inside, func(c *kvrpcpb.Context) { c.RegionId = 1 << 60 })
-	require(found.GetRegionNotFound() != nil, "an unknown region: %v", found)
-	found = ask(right.Peer, inside, func(c *kvrpcpb.Context) { c.Peer.StoreId += 1_000 })
-	require(found.GetStoreNotMatch() != nil, "another store: %v", found)
-	found = ask(right.Peer, inside, func(c *kvrpcpb.Context) { c.Peer.Id += 1_000 })
-	require(found != nil, "a request for another peer is served")
-	found = ask(right.Peer, outside, unchanged)
-	require(found.GetKeyNotInRegion() != nil, "a key of another region: %v", found)
+		// With an older epoch the client takes the region from the error, with a newer one it waits.
+		for _, version := range []uint64{right.RegionEpoch.Version - 1, right.RegionEpoch.Version + 1} {
+			found := ask(right.Peer, inside, func(c *kvrpcpb.Context) { c.RegionEpoch.Version = version })
+			named := false
+			for _, current := range found.GetEpochNotMatch().GetCurrentRegions() {
+				named = named || current.Id == region.Id && current.RegionEpoch.Version == right.RegionEpoch.Version
+			}
+			require(named, "the version %d: %v", version, found)
+		}
+		found := ask(right.Peer, inside, func(c *kvrpcpb.Context) { c.RegionId = 1 << 60 })
+		require(found.GetRegionNotFound() != nil, "an unknown region: %v", found)
+		found = ask(right.Peer, inside, func(c *kvrpcpb.Context) { c.Peer.StoreId += 1_000 })
+		require(found.GetStoreNotMatch() != nil, "another store: %v", found)
+		found = ask(right.Peer, inside, func(c *kvrpcpb.Context) { c.Peer.Id += 1_000 })
+		require(found != nil, "a request for another peer is served")
+		found = ask(right.Peer, outside, unchanged)
+		require(found.GetKeyNotInRegion() != nil, "a key of another region: %v", found)
+	})
 }
 
 // The client's garbage collection ends a region at a response with fewer locks than the limit.

@@ -2,6 +2,7 @@ import java.net.InetAddress;
 import java.net.InetSocketAddress;
 import java.net.Socket;
 import java.net.URI;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.Optional;
 import java.util.TreeMap;
@@ -54,7 +55,7 @@ public final class Calls {
       rows.put(Connection.key("raw/" + i), Connection.text(i));
     }
     raw.batchPut(rows);
-    var keys = List.copyOf(rows.keySet());
+    var keys = new ArrayList<>(rows.keySet());
     var scanned = raw.scanPrefix(Connection.key("raw/"));
     Connection.requireEqual(scanned.stream().map(row -> row.getKey()).toList(), keys, "the list of keys");
     Connection.requireEqual(scanned.stream().map(row -> row.getValue()).toList(), List.copyOf(rows.values()), "the list of values");
@@ -86,7 +87,8 @@ public final class Calls {
         committer.close();
         long now = session.getTimestamp().getVersion();
         Connection.requireEqual(reader.get(key, now), value, "the value");
-        Connection.requireEqual(reader.batchGet(Connection.backOff(TIMEOUT_MS), List.of(key), now).get(0).getValue(), value, "the batch");
+        var batch = reader.batchGet(Connection.backOff(TIMEOUT_MS), new ArrayList<>(List.of(key)), now);
+        Connection.requireEqual(batch.get(0).getValue(), value, "the batch");
         Connection.requireEqual(reader.scan(key, key.concat(Connection.text("0")), now).get(0).getValue(), value, "the scan");
       }
     }
