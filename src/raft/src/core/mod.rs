@@ -52,7 +52,7 @@ pub(crate) struct Raft<S> {
     pub(crate) election_elapsed_ticks: u32,
     pub(crate) election_timeout_ticks: u32,
     /// Without a leader: what the write of the own vote has added to the election timeout.
-    pub(crate) election_extension_ticks: u32,
+    pub(crate) election_extension_ticks: u16,
     pub(crate) heartbeat_elapsed_ticks: u32,
     /// Remaining ticks in which this node grants no votes, because it has heard from a leader, or
     /// may have before it restarted.

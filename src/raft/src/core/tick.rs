@@ -42,11 +42,11 @@ impl<S: Storage> Raft<S> {
     /// timeout. Otherwise, on slow disks, each election would be ended by the next. Returns the
     /// ticks that were added so far.
     fn extend_election(&mut self) -> u32 {
+        let limit = self.config.election_timeout_ticks.saturating_mul(EXTENSION_TIMEOUTS_MAX);
         if self.writes.has_term_or_vote() {
-            let limit = self.config.election_timeout_ticks.saturating_mul(EXTENSION_TIMEOUTS_MAX);
-            self.election_extension_ticks = (self.election_extension_ticks + 3).min(limit);
+            self.election_extension_ticks = self.election_extension_ticks.saturating_add(3);
         }
-        self.election_extension_ticks
+        limit.min(self.election_extension_ticks.into())
     }
 
     fn tick_leader(&mut self) {

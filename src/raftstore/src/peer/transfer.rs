@@ -127,8 +127,8 @@ impl Peer {
                 && self.can_store_lead(id, context)
                 && self.is_live_and_replicating(id, context)
         });
-        // A peer that did not take over has had its turn. So has a damaged leader: its successor may
-        // be damaged too, and must not hand the leadership back.
+        // A peer that did not take over has had its turn. So has a damaged leader: its successor
+        // may be damaged too, and must not hand the leadership back.
         let damaged = self.is_damaged().then(|| self.peer_id());
         let best = match self.leadership.last_transferee().or(damaged) {
             None => fit.max_by_key(|p| (p.matched, p.id)),

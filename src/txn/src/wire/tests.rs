@@ -69,7 +69,7 @@ fn an_invalid_prewrite_names_the_field() {
         ("primary_lock: empty", &|r| r.primary_lock = Bytes::new()),
         ("start_version: zero", &|r| r.start_version = 0),
         ("start_version", &|r| r.start_version = u64::MAX),
-        ("for_update_ts", &|r| r.for_update_ts = 9),
+        ("for_update_ts", &|r| r.for_update_ts = u64::MAX),
         ("for_update_ts: zero", &|r| {
             r.pessimistic_actions =
                 vec![prewrite_request::PessimisticAction::DoPessimisticCheck.into()];
