@@ -168,7 +168,8 @@ second-types: ## every message beside the types of another generator
 juicefs: build ## JuiceFS, which embeds client-go, mounted on a playground for three minutes
 	FLOTILLA_BIN=$(FLOTILLA) CACHE=$(CACHE) tests/juicefs/run
 
-.PHONY: examples clients
+.PHONY: examples clients client-go-peer
+client-go-peer: clients ## another name of `clients`
 clients: build ## programs on client-go and client-java: their calls, and a bank under splits and kills, with TLS
 	FLOTILLA_BIN=$(FLOTILLA) CACHE=$(CACHE) tests/clients/run
 examples: build ## the programs of docs/connect.md in Python, Go, Java and Rust, against a playground
