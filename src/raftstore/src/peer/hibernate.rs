@@ -106,6 +106,11 @@ impl Peer {
         if followers.is_empty() {
             return Some(self.hibernate(context));
         }
+        // Raft gets no ticks while the leader asks, so requests that are lost again and again would
+        // delay its check for a quorum.
+        if !followers.iter().all(|peer| self.is_live(PeerId::from(peer.id), context)) {
+            return None;
+        }
         let index = self.raft.last_index();
         for peer in &followers {
             let request = self.extra_message(peer, ExtraMessageType::MsgHibernateRequest, index);
