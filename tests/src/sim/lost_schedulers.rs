@@ -26,7 +26,10 @@ impl Run {
                 cluster.replace_scheduler_records(&records)
             })?;
             self.cluster.move_scheduler_clocks(-60);
-            self.cluster.restart_after_loss()?;
+            let stopped = self.cluster.stop_after_loss();
+            // No message outlives a restore: a real one ends with the connection of its sender.
+            self.run_for(election)?;
+            self.cluster.start_after_loss(stopped)?;
             self.repeat("the scheduler is recovered", election, Cluster::recover_scheduler)?;
             self.allocate(election)?;
         }

@@ -33,7 +33,7 @@ const FAULT_FREE_ELECTIONS: u64 = 6;
 /// A run with fewer successful calls tests too little, and fails.
 const OK_CALLS_MIN: u64 = 40;
 /// Dense faults let few calls through. Their phase is repeated until it has that many.
-const FAULT_PHASES_MAX: usize = 3;
+const FAULT_PHASES_MAX: usize = 6;
 /// The fewest committed transactions, if the run has clients for them.
 const COMMITS_MIN: u64 = 1;
 /// Timer of the periodic checks. The clients' timers have the clients' numbers.

@@ -3,6 +3,8 @@
 //! Records are replaced by a write to their region while no scheduler runs. Its log is not rolled
 //! back with them, so the invariants of Raft go on being checked for it.
 
+use std::ops::Range;
+
 use super::Cluster;
 use crate::sim::config::Profile;
 use crate::sim::faults::Keep;
@@ -108,16 +110,18 @@ impl Cluster {
         false
     }
 
-    /// Starts all nodes anew, and sometimes all stores.
-    pub fn restart_after_loss(&mut self) -> Result<(), Failure> {
+    /// Stops all nodes, and sometimes all stores. Returns the processes that it has stopped.
+    pub fn stop_after_loss(&mut self) -> Range<usize> {
         self.trace.line(self.queue.now(), |line| line.push_str("SCHEDULER RECORDS REPLACED"));
         self.invariants.unique.on_records_lost();
         let first = if self.process_rng.chance(500) { 0 } else { self.store_count };
-        for process in first..self.processes.len() {
-            self.crash(process, Keep::Prefix);
-            self.start(process)?;
-        }
-        Ok(())
+        let stopped = first..self.processes.len();
+        stopped.clone().for_each(|process| self.crash(process, Keep::Prefix));
+        stopped
+    }
+
+    pub fn start_after_loss(&mut self, mut stopped: Range<usize>) -> Result<(), Failure> {
+        stopped.try_for_each(|process| self.start(process))
     }
 
     /// Whether a node serves another cluster than that of the stores.
