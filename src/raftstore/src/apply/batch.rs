@@ -14,6 +14,9 @@ use engine::{Cf, Engine, KeyRange, Op, WriteBatch};
 
 use super::hash::StateHash;
 
+/// A value of this size is read from the engine only once in a batch.
+const SHARED_BYTES_MIN: usize = 4 << 10;
+
 #[derive(Debug, Default)]
 pub(super) struct ApplyBatch {
     /// Operations of accepted requests.
@@ -22,6 +25,9 @@ pub(super) struct ApplyBatch {
     staged: WriteBatch,
     /// Index of `accepted` and `staged`, for reads of raw keys; built by the first read.
     overlay: Option<Overlay>,
+    /// Large values of the engine. The replies to many compare-and-swaps of a key share its value.
+    shared: BTreeMap<Bytes, Bytes>,
+    shared_bytes: usize,
 }
 
 /// The newest state of every raw key that the batch changes.
@@ -83,10 +89,15 @@ impl ApplyBatch {
             self.accepted.ops().iter().chain(self.staged.ops()).for_each(|op| overlay.note(op));
             overlay
         });
-        match overlay.get(key) {
-            Some(written) => Ok(written),
-            None => engine.get(Cf::Raw, key),
+        if let Some(known) = overlay.get(key).or_else(|| self.shared.get(key).cloned().map(Some)) {
+            return Ok(known);
         }
+        let stored = engine.get(Cf::Raw, key)?;
+        if let Some(value) = stored.as_ref().filter(|value| value.len() >= SHARED_BYTES_MIN) {
+            self.shared_bytes += value.len();
+            self.shared.insert(Bytes::copy_from_slice(key), value.clone());
+        }
+        Ok(stored)
     }
 
     pub(super) fn staged(&self) -> &[Op] {
@@ -124,9 +135,9 @@ impl ApplyBatch {
         self.accepted
     }
 
-    /// Approximate size of the accepted operations.
+    /// Approximate size of the accepted operations, and of the large values that were read.
     pub(super) fn size_bytes(&self) -> usize {
-        self.accepted.size_bytes()
+        self.accepted.size_bytes() + self.shared_bytes
     }
 
     /// Writes everything accepted and empties the batch. Its memory is reused.
@@ -136,7 +147,7 @@ impl ApplyBatch {
             engine.write(&self.accepted)?;
             self.accepted.clear();
         }
-        self.overlay = None;
+        (self.overlay, self.shared, self.shared_bytes) = Default::default();
         Ok(())
     }
 }
@@ -149,6 +160,27 @@ mod tests {
 
     fn put(key: &'static str, value: &'static str) -> Op {
         Op::Put { cf: Cf::Raw, key: key.into(), value: value.into() }
+    }
+
+    #[test]
+    fn a_large_value_is_read_once_until_the_batch_is_written() {
+        let engine = MemEngine::new();
+        let store = |byte| {
+            let mut stored = WriteBatch::new();
+            stored.put(Cf::Raw, "a", vec![byte; SHARED_BYTES_MIN]);
+            engine.write(&stored).expect("write");
+        };
+        let first_byte = |batch: &mut ApplyBatch| batch.read(&engine, b"a").unwrap().unwrap()[0];
+        let mut batch = ApplyBatch::default();
+        store(1);
+        assert_eq!((first_byte(&mut batch), batch.size_bytes()), (1, SHARED_BYTES_MIN));
+        batch.refuse();
+        store(2);
+        assert_eq!(first_byte(&mut batch), 1, "the engine is not read again");
+        batch.write(&engine).expect("write");
+        assert_eq!(first_byte(&mut batch), 2);
+        batch.stage(put("a", "x"));
+        assert_eq!(first_byte(&mut batch), b'x');
     }
 
     #[test]
