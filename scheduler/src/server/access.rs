@@ -2,6 +2,7 @@
 //!
 //! This happens before a request is forwarded: the leader sees a scheduler as its caller.
 
+use admission::Caller;
 use axum::extract::Request;
 use axum::middleware::Next;
 use axum::response::Response;
@@ -11,7 +12,6 @@ use proto::flotillapb::gc_request::Change;
 use proto::flotillapb::{BalanceRequest, ConfigRequest, GcRequest, balance_request};
 use security::Role;
 use tonic::Status;
-use transport::incoming::Caller;
 
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 

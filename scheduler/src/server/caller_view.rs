@@ -4,13 +4,13 @@
 //! The member that holds the connection keeps this, but the leader reads the keys. So it travels
 //! in a header of the request, and returns in a header of the response.
 
+use admission::Caller;
 use axum::extract::Request;
 use axum::middleware::Next;
 use axum::response::Response;
 use proto::USER_AGENT;
 use proto::boundary::View;
 use tonic::metadata::MetadataMap;
-use transport::incoming::Caller;
 
 use super::forward::is_forwarded;
 use crate::core::{AskedKeys, Library};

@@ -17,6 +17,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use admission::CallerId;
+use admission::{Caller, ConnectionKind, is_grpc};
 use axum::body::{Body, HttpBody};
 use axum::extract::{Request, State};
 use axum::http::header::{self, HeaderMap, HeaderName, HeaderValue};
@@ -33,8 +35,6 @@ use tokio::time::Instant;
 use tonic::Status;
 use tonic::codegen::Service as _;
 use tonic::transport::{Channel, Endpoint};
-use transport::incoming::{Caller, ConnectionKind, is_grpc};
-use transport::limits::CallerId;
 
 use super::driver::Driver;
 use super::error_map::{NOT_LEADER, not_leader};

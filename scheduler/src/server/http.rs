@@ -18,6 +18,7 @@
 
 use std::sync::Arc;
 
+use admission::{Acceptor, Caller};
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
@@ -29,7 +30,6 @@ use metrics::Exposition;
 use proto::metapb::{self, StoreState};
 use proto::pdpb;
 use serde_json::{Value, json};
-use transport::incoming::{Acceptor, Caller};
 
 use super::driver::Driver;
 use super::environment::Doctor;

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use admission::ConnectionKind;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use proto::boundary::FORMAT_ANY_BYTES;
@@ -16,7 +17,6 @@ use slog::{Logger, info};
 use tokio::time::Instant;
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
-use transport::incoming::ConnectionKind;
 
 use super::configured_members::check_member;
 use super::driver::Driver;

@@ -14,6 +14,7 @@
 use std::sync::Weak;
 use std::time::Duration;
 
+use admission::ConnectionKind;
 use axum::body::Body;
 use axum::http::{Request, StatusCode, Version};
 use engine::{Cf, Engine};
@@ -26,7 +27,6 @@ use security::Security;
 use tonic::codegen::Service as _;
 use tonic::transport::Endpoint;
 use transport::IncarnationCheck;
-use transport::incoming::ConnectionKind;
 
 use super::error::Error;
 use super::members::Members;

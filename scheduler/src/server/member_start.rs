@@ -4,6 +4,7 @@
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
+use admission::ConnectionKind;
 use engine::{Cf, Engine};
 use proto::flotillapb::members_client::MembersClient;
 use proto::flotillapb::{JoinRequest, SchedulerIdent};
@@ -12,7 +13,6 @@ use security::Security;
 use slog::{Logger, info, warn};
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
-use transport::incoming::ConnectionKind;
 
 use super::configured_members::ConfiguredMembers;
 use super::error::Error;

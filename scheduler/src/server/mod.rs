@@ -67,6 +67,8 @@ use std::future::{Future, ready};
 use std::sync::Arc;
 use std::time::Duration;
 
+use admission::OpenFiles;
+use admission::{Acceptor, Authorize, Limit, Readiness, http_server};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use proto::etcdserverpb::cluster_server::ClusterServer;
@@ -81,8 +83,6 @@ use tonic::service::Routes;
 use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::server::HealthReporter;
 use transport::Receiver;
-use transport::incoming::{Acceptor, Authorize, Limit, Readiness, http_server};
-use transport::open_files::OpenFiles;
 
 pub use self::config::Config;
 pub use self::configured_members::MembersError;

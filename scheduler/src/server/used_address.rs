@@ -5,12 +5,12 @@
 
 use std::net::IpAddr;
 
+use admission::Caller;
 use axum::extract::Request;
 use axum::http::uri::Authority;
 use axum::middleware::Next;
 use axum::response::Response;
 use proto::pdpb::Member;
-use transport::incoming::Caller;
 
 /// An extension of every HTTP/2 request.
 #[derive(Clone, Debug)]

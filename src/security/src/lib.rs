@@ -3,7 +3,7 @@
 //! - [`config`]: the settings. [`certificate`]: what a certificate says.
 //! - [`access`]: maps a certificate to [`Rights`].
 //! - [`credentials`]: the files as rustls needs them. [`Security`] keeps them up to date.
-//! - [`connect`]: outgoing connections. Incoming ones are in `transport::incoming`.
+//! - [`connect`]: outgoing connections. Incoming ones are in `admission`.
 //!
 //! Tests: `access.rs`, and `src/flotilla/tests/processes/tls.rs` with certificates from `openssl`.
 

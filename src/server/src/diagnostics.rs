@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use admission::Readiness;
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use metrics::{Exposition, Histogram};
@@ -22,7 +23,6 @@ use raftstore::{RegionError, Reply, RequestHeader, StoreMsg, StoreStatus};
 use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
 use transport::Identity;
-use transport::incoming::Readiness;
 use txn::gc::GarbageTracker;
 
 use crate::counters::Counters;
@@ -49,7 +49,7 @@ pub(crate) struct ProcessInfo {
     pub(crate) ready: AtomicBool,
     pub(crate) kv: Arc<Counters>,
     pub(crate) transport: Arc<transport::Counters>,
-    pub(crate) acceptor: Arc<transport::incoming::Acceptor>,
+    pub(crate) acceptor: Arc<admission::Acceptor>,
     pub(crate) engine: Arc<dyn engine::Engine>,
     /// `None` in standalone mode.
     pub(crate) scheduler: Option<Arc<SchedulerClient>>,

@@ -8,7 +8,7 @@
 //!   health. `request_times`: latencies.
 //! - `disk_space`: which writes are refused when the disk is nearly full. `scheduler_client`: calls
 //!   to the scheduler.
-//! - `memory_shares`: how the memory budget is divided. `response_memory`: the share of responses.
+//! - `memory_shares`: how the memory budget is divided.
 //!
 //! # Threads
 //! Network threads decode requests, serve lease reads and send responses. The store's own threads
@@ -33,7 +33,6 @@ mod memory_shares;
 pub mod node;
 mod readiness;
 mod request_times;
-mod response_memory;
 mod scheduler_client;
 mod wall_clock;
 

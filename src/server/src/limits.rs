@@ -69,6 +69,15 @@ impl InvalidRequest {
         let (limit, max) = ("REPLY_BYTES_MAX", REPLY_BYTES_MAX as u64);
         InvalidRequest::ReplyTooLarge { rpc, limit, max }
     }
+
+    /// The result for many keys or ranges exceeds `max`.
+    pub(crate) fn batch_too_large(rpc: &'static str, max: usize) -> InvalidRequest {
+        InvalidRequest::ReplyTooLarge {
+            rpc,
+            limit: "a third of memory_budget_bytes",
+            max: max as u64,
+        }
+    }
 }
 
 /// Checks the length of a key. `field` is its name in the request.

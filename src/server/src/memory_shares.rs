@@ -12,7 +12,7 @@ const QUEUE_BYTES_MIN: usize = 4 << 20;
 /// Room for a few requests of the largest usual size.
 const CALLS_BYTES_MIN: usize = 96 << 20;
 /// Twice the default size of a region.
-pub(crate) const BATCH_RESULT_BYTES_MIN: usize = 128 << 20;
+const BATCH_RESULT_BYTES_MIN: usize = 128 << 20;
 
 /// Bytes for each part. A single request, entry or response may exceed its share.
 #[derive(Clone, Copy, Debug)]
@@ -29,13 +29,9 @@ pub(crate) struct MemoryShares {
     pub(crate) unapplied: usize,
     /// Raft messages that wait for the store loop; as much again for those to each other store.
     pub(crate) raft_messages: usize,
-    /// Calls of clients, from their first byte until their responses are sent.
+    /// Calls of clients, from their first byte until their responses are sent, with their results.
     pub(crate) calls: usize,
-    /// Large writes on streams that are not answered yet.
-    pub(crate) requests: usize,
-    /// Large responses that are being read or sent.
-    pub(crate) responses: usize,
-    /// The result of one read of many keys or ranges.
+    /// The result of one request for many keys or ranges.
     pub(crate) batch_result: usize,
 }
 
@@ -48,8 +44,6 @@ impl MemoryShares {
             unapplied: queue(32),
             raft_messages: queue(16),
             calls: (budget_bytes / 2).max(CALLS_BYTES_MIN),
-            requests: budget_bytes / 64,
-            responses: queue(16),
             batch_result: (budget_bytes / 3).max(BATCH_RESULT_BYTES_MIN),
         }
     }

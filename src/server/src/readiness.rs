@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use admission::Readiness;
 use client::{Client, RegionRow, Settings};
 use proto::flotillapb::{RaftRole, StoreStatusResponse};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
-use transport::incoming::Readiness;
 
 use crate::diagnostics::DiagnosticsService;
 use crate::scheduler_client::SchedulerClient;

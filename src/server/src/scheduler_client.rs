@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use admission::ConnectionKind;
 use bytes::Bytes;
 use client::scheduler::{CallError, HasHeader, Rpc, Scheduler, get_members};
 use futures::{TryStreamExt, stream};
@@ -29,7 +30,6 @@ use security::{Security, host_port};
 use tokio::runtime::Handle;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Response, Status};
-use transport::incoming::ConnectionKind;
 use transport::{Resolve, ResolveError, ResolveFuture};
 use txn::TimeStamp;
 

@@ -4,8 +4,6 @@
 //! - *Link*: sends Raft messages to one store; each of its streams has a bounded [`Mailbox`].
 //! - *Snapshot stream*: sends one snapshot, in chunks with checksums.
 //! - [`Receiver`]: the gRPC service that receives both and passes them to a [`MessageHandler`].
-//! - [`incoming`], [`open_files`]: who may connect to stores and schedulers, and how many.
-//! - [`limits`]: what each caller can use of them.
 //!
 //! # Invariants
 //! 1. If a mailbox is full, further Raft messages are dropped and counted; sending never blocks.
@@ -23,16 +21,11 @@
 //!
 //! Tests: unit tests in the modules, and `tests/loopback` with real sockets.
 
-mod clock_watch;
 mod counters;
-pub mod incoming;
-pub mod limits;
 mod link;
 pub mod mailbox;
-pub mod open_files;
 mod rate_limiter;
 mod receive;
-mod refusals;
 pub mod resolve;
 mod sender;
 mod shared;

@@ -20,6 +20,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use admission::LINK_WINDOW_BYTES;
 use futures::{Stream, StreamExt};
 use proto::flotillapb::RaftBatch;
 use proto::flotillapb::transport_client::TransportClient;
@@ -30,7 +31,6 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::SendError;
 use crate::counters::add;
-use crate::incoming::LINK_WINDOW_BYTES;
 use crate::mailbox::{Mailbox, MailboxLimits};
 use crate::shared::Shared;
 

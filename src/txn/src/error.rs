@@ -25,6 +25,9 @@ pub enum Error {
         /// The encoded key.
         key: Bytes,
     },
+    /// The caller has refused the memory for the reply. Nothing was decided.
+    #[error("there is no memory for the reply")]
+    NoMemory,
 }
 
 impl Error {

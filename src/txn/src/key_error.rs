@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 
+use crate::deadlock::WaitForEdge;
 use crate::error::Error;
 use crate::key::Key;
 use crate::record::Lock;
@@ -35,6 +36,9 @@ pub enum Assertion {
 pub enum KeyError {
     /// Another transaction has locked the key.
     Locked { key: Bytes, lock: Box<Lock> },
+    /// A wait has timed out, and the lock has changed hands `since_ms` ago. TiKV's client for Go
+    /// does not check whether the holder of so new a lock is alive.
+    LockedAnew { key: Bytes, lock: Box<Lock>, since_ms: u64 },
     /// The transaction has no lock to commit on the key. The client may retry the whole
     /// transaction.
     Retryable(String),
@@ -64,6 +68,7 @@ pub enum KeyError {
         lock_key: Bytes,
         /// Hash of the key that another transaction of the cycle waits for.
         deadlock_key_hash: u64,
+        wait_chain: Vec<WaitForEdge>,
     },
     /// `commit_ts` is below the `min_commit_ts` of the lock, so readers may already rely on not
     /// seeing it.

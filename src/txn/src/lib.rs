@@ -56,5 +56,5 @@ pub use error::Error;
 pub use key::Key;
 pub use key_error::KeyError;
 pub use modify::{Modifies, Modify};
-pub use region_snapshot::RegionSnapshot;
+pub use region_snapshot::{RegionSnapshot, ReplyMemory};
 pub use time_stamp::TimeStamp;

@@ -11,18 +11,37 @@ use crate::key::Key;
 use crate::planted::{Bug, planted};
 use crate::time_stamp::TimeStamp;
 
+/// Grants memory to the reply of a command, which may be far larger than its request.
+pub trait ReplyMemory: Send + Sync {
+    /// Whether the reply may grow to `bytes`.
+    fn grow_to(&self, bytes: usize) -> bool;
+}
+
 #[derive(Clone)]
 pub struct RegionSnapshot {
     snapshot: Arc<dyn Snapshot>,
     range: KeyRange,
     safe_point: TimeStamp,
+    /// `None` if replies have no limit.
+    reply_memory: Option<Arc<dyn ReplyMemory>>,
 }
 
 impl RegionSnapshot {
     /// `range` is in encoded keys. Versions that are not visible at `safe_point` or later may be
     /// missing.
     pub fn new(snapshot: Arc<dyn Snapshot>, range: KeyRange, safe_point: TimeStamp) -> Self {
-        Self { snapshot, range, safe_point }
+        Self { snapshot, range, safe_point, reply_memory: None }
+    }
+
+    pub fn with_reply_memory(self, memory: Arc<dyn ReplyMemory>) -> Self {
+        Self { reply_memory: Some(memory), ..self }
+    }
+
+    /// Adds `more` to the `bytes` of a reply, if there is memory for them.
+    pub(crate) fn grow_reply(&self, bytes: &mut usize, more: usize) -> Result<(), Error> {
+        *bytes += more;
+        let fits = self.reply_memory.as_ref().is_none_or(|memory| memory.grow_to(*bytes));
+        if fits { Ok(()) } else { Err(Error::NoMemory) }
     }
 
     pub fn range(&self) -> &KeyRange {

@@ -7,13 +7,13 @@
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
+use admission::Caller;
 use axum::Extension;
 use axum::extract::State;
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::Response;
 use security::host_port;
-use transport::incoming::Caller;
 
 use super::{TEXT, respond};
 use crate::server::driver::Driver;

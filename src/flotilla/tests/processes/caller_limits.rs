@@ -27,18 +27,18 @@ use crate::harness::certificates::Certificates;
 use crate::harness::http2::{Http2, OpenCall, framed, prefix};
 use crate::harness::{Cluster, Layout, ServerProcess, command, patient, wait_for, wait_for_async};
 
-const MIB: usize = 1 << 20;
-const WINDOW: u32 = 1 << 20;
+pub(crate) const MIB: usize = 1 << 20;
+pub(crate) const WINDOW: u32 = 1 << 20;
 /// Marks a connection as a Raft link.
 const LINK_WINDOW: u32 = (16 << 20) - 61;
-const BATCH: &str = "/tikvpb.Tikv/BatchCommands";
+pub(crate) const BATCH: &str = "/tikvpb.Tikv/BatchCommands";
 const GET: &str = "/tikvpb.Tikv/RawGet";
 const PUT: &str = "/tikvpb.Tikv/RawPut";
 const TSO: &str = "/pdpb.PD/Tso";
 const REGION: &str = "/pdpb.PD/GetRegion";
 
 /// A cluster whose only region does not split, and the context of that region.
-async fn start(schedulers: usize) -> (Cluster, Client, Option<Context>) {
+pub(crate) async fn start(schedulers: usize) -> (Cluster, Client, Option<Context>) {
     let store_args = &["--region-max-bytes=10GiB"];
     let layout = Layout { stores: 1, schedulers, store_args, ..Layout::default() };
     let cluster = Cluster::start_with(layout).await;
@@ -77,7 +77,7 @@ fn assert_refused(status: &Status, reason: &str) {
 
 /// Checks the peak of the resident memory, and that the reservations are released.
 #[expect(clippy::print_stdout, reason = "`--nocapture` shows the figures")]
-async fn assert_memory(process: &ServerProcess, peak_mib_max: u64) {
+pub(crate) async fn assert_memory(process: &ServerProcess, peak_mib_max: u64) {
     let peak = process.peak_memory_bytes() >> 20;
     println!("peak memory of {}: {peak} MiB", process.name);
     assert!(peak <= peak_mib_max, "{}: {peak} MiB", process.name);
@@ -85,13 +85,13 @@ async fn assert_memory(process: &ServerProcess, peak_mib_max: u64) {
     wait_for_async("the release of all memory", is_released).await;
 }
 
-fn batch(commands: Vec<Cmd>) -> Bytes {
+pub(crate) fn batch(commands: Vec<Cmd>) -> Bytes {
     let request_ids = (0..commands.len() as u64).collect();
     let requests = commands.into_iter().map(|cmd| Request { cmd: Some(cmd) }).collect();
     framed(&BatchCommandsRequest { requests, request_ids }.encode_to_vec())
 }
 
-fn put(context: &Option<Context>, bytes: usize) -> RawPutRequest {
+pub(crate) fn put(context: &Option<Context>, bytes: usize) -> RawPutRequest {
     let (context, value) = (context.clone(), vec![7; bytes].into());
     RawPutRequest { context, key: "k".into(), value, ..Default::default() }
 }
@@ -222,7 +222,7 @@ async fn large_writes_wait_on_streams_and_are_repeated_as_unary_calls() {
     let streams = (0..120).map(async |_| {
         Http2::connect(store.address(), 2, WINDOW).await.call(BATCH, data.clone()).await
     });
-    // Fewer than 20 fit at once. On a slow machine the last ones may wait too long.
+    // Fewer than 10 fit at once. On a slow machine the last ones may wait too long.
     let ends = join_all(streams).await;
     assert!(ends.iter().filter(|end| end.code() == Code::Ok).count() >= 60, "{ends:?}");
     let connection = Http2::connect(store.address(), 2, WINDOW).await;
@@ -233,8 +233,7 @@ async fn large_writes_wait_on_streams_and_are_repeated_as_unary_calls() {
     };
     join_all((0..30).map(|_| wait_for_async("a put", attempt))).await;
     wait_for_log(store, "its share of the server's memory");
-    // The engine has filled its share too.
-    assert_memory(store, 544).await;
+    assert_memory(store, 384).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -277,7 +276,7 @@ async fn a_small_compressed_request_waits_for_the_memory_of_its_content() {
     let holder = Http2::connect(store.address(), 2, WINDOW).await;
     let begin = |bytes| Bytes::from([prefix(false, bytes), vec![0; MIB]].concat());
     let _put = holder.open(PUT, begin(60 * MIB), false).await;
-    let _batch = holder.open(BATCH, begin(16 * MIB), false).await;
+    let _batch = holder.open(BATCH, begin(7 * MIB), false).await;
     let reaches = async |name: &str, value: usize| {
         wait_for_async(name, async || (metric(store, name).await >= value).then_some(())).await;
     };

@@ -6,6 +6,7 @@ mod admin;
 mod backup;
 mod bank;
 mod benchmark;
+mod caller_costs;
 mod caller_limits;
 mod command_line;
 mod compact;

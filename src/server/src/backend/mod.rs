@@ -41,6 +41,7 @@ use txn::concurrency::Leadership;
 use txn::{RegionSnapshot, TimeStamp};
 
 use self::time_limit::{InterruptibleSnapshot, TimeLimit};
+use crate::limits::InvalidRequest;
 
 /// A read of a region. May run more than once: if the lease or permit expires meanwhile, the result
 /// is discarded.
@@ -131,10 +132,9 @@ impl<'a> RegionReader<'a> {
     /// not bound the result.
     pub(crate) fn reserve_batch(&self, rpc: &'static str, bytes: usize) -> Result<(), ReadError> {
         if let Source::Snapshot { thread, .. } = self.source
-            && bytes > thread.batch_bytes_max()
+            && bytes > thread.batch_bytes_max
         {
-            let (limit, max) = ("a third of memory_budget_bytes", thread.batch_bytes_max() as u64);
-            return Err(crate::limits::InvalidRequest::ReplyTooLarge { rpc, limit, max }.into());
+            return Err(InvalidRequest::batch_too_large(rpc, thread.batch_bytes_max).into());
         }
         self.reserve(bytes)
     }

@@ -15,7 +15,7 @@ pub(crate) enum ReadError {
     Engine(engine::Error),
     /// The read takes too long for a network thread.
     Interrupted,
-    /// The responses under way leave no memory for this one.
+    /// The calls under way leave no memory for the result.
     Overloaded,
 }
 
@@ -33,6 +33,7 @@ impl ReadError {
                 ReadError::Region(RegionError::Refused { reason: error.to_string() })
             }
             txn::Error::KeyNotInRegion { key } => ReadError::Region(not_in_region(key)),
+            txn::Error::NoMemory => ReadError::Overloaded,
         }
     }
 }

@@ -2,13 +2,12 @@
 //!
 //! Tests: `src/flotilla/tests/processes/access.rs`.
 
+use admission::Caller;
 use bytes::Bytes;
 use proto::flotillapb::mutation::Op;
 use proto::flotillapb::{AppendRequest, CompareAndSwapRequest, OpenSessionRequest, WriteRequest};
 use proto::kvrpcpb::*;
-use security::{Rights, Role};
-use tonic::Request;
-use transport::incoming::Caller;
+use security::Rights;
 
 use crate::limits::InvalidRequest;
 
@@ -27,11 +26,6 @@ pub(crate) trait DataAccess {
     /// Ends a forward scan that has no end with the prefix. TiKV's client for Java never sends the
     /// end of a scan, but drops the rows behind it.
     fn bound_open_scan(&mut self, _: &Rights) {}
-}
-
-/// The caller, if it is restricted.
-pub(super) fn restricted_caller<Q>(call: &Request<Q>) -> Option<Caller> {
-    call.extensions().get::<Caller>().filter(|c| c.rights().role == Role::Restricted).cloned()
 }
 
 pub(super) fn check<Q: DataAccess>(caller: &Caller, request: &Q) -> Result<(), InvalidRequest> {

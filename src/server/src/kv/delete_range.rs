@@ -51,7 +51,7 @@ impl KvHandlers {
             });
         };
         let command = Command::DeleteRange(DeleteRange { range });
-        self.txn_runner.submit(header, command, 0, Box::new(on_result));
+        self.txn_runner.submit((header, None), command, 0, Box::new(on_result));
     }
 
     /// `UnsafeDestroyRange`. Failures are reported as a status, because clients retry transport

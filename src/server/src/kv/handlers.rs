@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use ::txn::concurrency::ConcurrencyManager;
 use ::txn::executor::Unavailable;
+use admission::{Caller, LARGE_BYTES, Reservation};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -30,7 +31,7 @@ use super::client_cf::deleted_cf;
 use super::client_kind::ClientKind;
 use super::context::RawRequest;
 use super::long_reads::{Limits, LongReads};
-use super::request_size::RequestMemory;
+use super::origin::{COUNTED_RESULT_BYTES_MIN, Origin};
 use super::response_errors::retry_later;
 use super::sink::{EncodedLen, KvResponse, ResponseSink};
 use super::txn::deadlock_detection::DeadlockDetection;
@@ -42,11 +43,12 @@ use crate::counters::Counters;
 use crate::disk_space::{DiskSpace, adds_data};
 use crate::limits::InvalidRequest;
 use crate::memory_shares::MemoryShares;
-use crate::response_memory::{LARGE_RESPONSE_BYTES, ReservedMemory, ResponseMemory, ResponseSize};
 use crate::wall_clock::unix_now;
 
-/// How often a read that waits for memory checks that its client still waits.
-const CLIENT_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// How often a read that waits for memory looks for some.
+const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+/// A long read starts once it has the memory for a result of this size.
+const FIRST_RESULT_BYTES: usize = 2 << 20;
 
 /// A checked read of one region.
 pub(crate) trait RegionRead: Sized + Send + 'static {
@@ -122,8 +124,10 @@ pub struct KvHandlers {
     pub(super) counters: Arc<Counters>,
     pub(super) txn_runner: TxnRunner,
     long_reads: Arc<LongReads>,
-    pub(super) request_memory: Arc<RequestMemory>,
-    response_memory: Arc<ResponseMemory>,
+    /// An empty reservation in the account of the requests that have no caller.
+    own_memory: Arc<Reservation>,
+    /// Limits the result of a request for many keys or ranges.
+    pub(super) batch_bytes_max: usize,
     /// `None` in standalone mode, where `delete_range` reaches all keys.
     pub(super) cluster: Option<Arc<dyn ClusterOperations>>,
     /// `None` in standalone mode.
@@ -156,13 +160,14 @@ impl KvHandlers {
         wait_clock: WaitClock,
     ) -> io::Result<KvHandlers> {
         let txn_runner = TxnRunner::start(backend.clone(), cluster, counters.clone(), wait_clock)?;
+        let shares = MemoryShares::new(0);
         Ok(KvHandlers {
             backend,
             counters,
             txn_runner,
             long_reads: Arc::new(LongReads::new(Limits::default())?),
-            request_memory: Arc::new(RequestMemory::new(usize::MAX)),
-            response_memory: Arc::default(),
+            own_memory: Arc::new(Reservation::in_new_pool(shares.calls)),
+            batch_bytes_max: shares.batch_result,
             cluster: None,
             identity: None,
             disk_space: Arc::default(),
@@ -184,17 +189,20 @@ impl KvHandlers {
         self.identity.is_none()
     }
 
-    /// Limits the memory of large requests and responses.
     pub(crate) fn with_memory(self, shares: MemoryShares) -> KvHandlers {
-        KvHandlers {
-            request_memory: Arc::new(RequestMemory::new(shares.requests)),
-            response_memory: Arc::new(ResponseMemory::of(shares)),
-            ..self
-        }
+        let own_memory = Arc::new(Reservation::in_new_pool(shares.calls));
+        KvHandlers { own_memory, batch_bytes_max: shares.batch_result, ..self }
     }
 
-    pub(crate) fn response_memory(&self) -> &Arc<ResponseMemory> {
-        &self.response_memory
+    /// An empty reservation in the account of a request.
+    pub(super) fn memory_for(&self, origin: &Origin) -> Reservation {
+        origin.caller.as_ref().map_or_else(|| self.own_memory.another(), Caller::reservation)
+    }
+
+    /// The memory for a result of `bytes`, if there is any.
+    fn try_reserve(&self, origin: &Origin, bytes: usize) -> Option<Reservation> {
+        let mut memory = self.memory_for(origin);
+        memory.try_grow_result(bytes).then_some(memory)
     }
 
     /// Refuses writes that add data while `disk_space` is low.
@@ -243,7 +251,7 @@ impl KvHandlers {
         }
         let mut started = None;
         let mut read = |reader: &RegionReader<'_>| {
-            started = Some(self.start_read(&handler, reader, sink.client()));
+            started = Some(self.start_read(&handler, reader, sink.origin()));
         };
         match self.backend.read_now(&header, &mut read) {
             Ok(()) => {
@@ -269,7 +277,7 @@ impl KvHandlers {
             Ok(permit) => sink.defer(move |sink| {
                 let mut started = None;
                 let mut read = |reader: &RegionReader<'_>| {
-                    started = Some(handlers.start_read(&handler, reader, sink.client()));
+                    started = Some(handlers.start_read(&handler, reader, sink.origin()));
                 };
                 let outcome = handlers.backend.read_with_permit(&permit, &mut read);
                 handlers.counters.permitted_reads_run.increment();
@@ -288,18 +296,18 @@ impl KvHandlers {
         &self,
         handler: &H,
         reader: &RegionReader<'_>,
-        client: ClientKind,
+        origin: &Origin,
     ) -> StartedRead<H::Response> {
         let reader = reader
             .at_time((self.clock)())
-            .with_reply_bytes_max(client.reply_bytes_max())
+            .with_reply_bytes_max(origin.client.reply_bytes_max())
             .with_slice(self.long_reads.limits().slice);
         let long = || StartedRead::Long(Box::new(reader.start_long_read()));
         match handler.run(&reader) {
             Err(ReadError::Interrupted) => long(),
             Ok(response) => match response.encoded_len() {
-                ..LARGE_RESPONSE_BYTES => StartedRead::Done(Ok(response)),
-                bytes => match self.response_memory.try_count(bytes) {
+                ..LARGE_BYTES => StartedRead::Done(Ok(response)),
+                bytes => match self.try_reserve(origin, bytes) {
                     Some(memory) => StartedRead::Large(response, memory),
                     None => long(),
                 },
@@ -320,7 +328,9 @@ impl KvHandlers {
                 let response = self.read_response(outcome, sink.client());
                 return sink.send(response);
             }
-            Some(StartedRead::Large(response, memory)) => return sink.send_large(response, memory),
+            Some(StartedRead::Large(response, memory)) => {
+                return sink.send_counted(response, Some(memory));
+            }
             Some(StartedRead::Long(long_read)) => long_read,
             // The backend reported success without running the closure.
             None => return sink.send(self.region_error(RegionError::StaleCommand)),
@@ -343,7 +353,8 @@ impl KvHandlers {
         run_queue: &Arc<RunQueue>,
         sink: impl ResponseSink<H::Response>,
     ) {
-        let (client, mut size) = (sink.client(), ResponseSize::Usual);
+        let (origin, client) = (sink.origin().clone(), sink.client());
+        let mut wanted_bytes = FIRST_RESULT_BYTES;
         let mut wait_left = self.long_reads.limits().memory_wait;
         // Clients retry after a timeout. Reads that nobody waits for would delay the others until
         // these time out too.
@@ -352,23 +363,28 @@ impl KvHandlers {
         let is_abandoned = move || watched.upgrade().is_none_or(|sink| sink.lock().is_abandoned());
         let into_sink = || Arc::into_inner(sink).expect("no check is running").into_inner();
         while !is_abandoned() {
-            let Some(memory) = self.response_memory.reserve(size, CLIENT_CHECK_INTERVAL) else {
-                self.response_memory.ignore_stalled(size, self.long_reads.limits().stall);
-                wait_left = wait_left.saturating_sub(CLIENT_CHECK_INTERVAL);
+            let Some(memory) = self.try_reserve(&origin, wanted_bytes) else {
+                #[expect(clippy::disallowed_methods, reason = "the thread has only this read")]
+                std::thread::sleep(MEMORY_CHECK_INTERVAL);
+                wait_left = wait_left.saturating_sub(MEMORY_CHECK_INTERVAL);
                 if wait_left.is_zero() && client.retries_reads() {
                     return into_sink().send(self.unavailable(Unavailable::Overloaded, client));
                 }
                 continue;
             };
+            let memory = (memory, self.batch_bytes_max);
             let thread = ReadThread::new(run_queue, memory, Box::new(is_abandoned.clone()));
             if is_abandoned() {
                 return;
             }
             match long_read.run(&thread, |reader| handler.run(reader)) {
-                Err(ReadError::Overloaded) => size = ResponseSize::Oversized,
+                // It waits without its memory, and starts again.
+                Err(ReadError::Overloaded) => wanted_bytes = 2 * thread.wanted_bytes(),
                 outcome => {
                     let response = self.read_response(outcome, client);
-                    return into_sink().send_large(response, thread.into_memory());
+                    let mut memory = thread.into_memory();
+                    memory.resize(2 * response.encoded_len());
+                    return into_sink().send_counted(response, Some(memory));
                 }
             }
         }
@@ -382,14 +398,18 @@ impl KvHandlers {
     ) {
         let now = (self.clock)();
         let parsed = self.check_cluster(request.context()).and_then(|()| H::parse(request, now));
-        let (header, request) = match parsed {
-            Ok(parsed) => parsed,
+        let owned = parsed.and_then(|(header, mut request)| {
+            let named_id = self.assign_session(sink.origin(), &header, &mut request)?;
+            Ok((header, request, named_id))
+        });
+        let (header, request, named_id) = match owned {
+            Ok(owned) => owned,
             Err(invalid) => return sink.send(self.reject(invalid)),
         };
         if adds_data(&request)
-            && let Some(refusal) = self.disk_full(&header)
+            && let Some(error) = self.disk_full(&header)
         {
-            return sink.send(refusal);
+            return sink.send(self.region_error(error));
         }
         self.counters.writes.increment();
         let expiry_work = expiry_work(&request);
@@ -409,7 +429,10 @@ impl KvHandlers {
                 return handlers.serve_in_rounded_view((&header, error.clone()), sink, delete);
             }
             let response = match outcome {
-                Ok(result) => H::respond(result),
+                Ok(WriteResult::SessionExpired { client }) => {
+                    H::respond(WriteResult::SessionExpired { client: named_id.unwrap_or(client) })
+                }
+                Ok(result) => return handlers.send_write_result::<H>(result, sink),
                 Err(error) if !H::IS_REPEATABLE && error.is_undetermined() => {
                     return handlers.send_undetermined(error, sink);
                 }
@@ -418,6 +441,26 @@ impl KvHandlers {
             sink.send(response);
         });
         self.backend.write(header, request, reply);
+    }
+
+    /// A compare-and-swap that fails returns the stored value, however small its request is.
+    fn send_write_result<H: WriteHandler>(
+        &self,
+        result: WriteResult,
+        sink: impl ResponseSink<H::Response>,
+    ) {
+        let bytes = match &result {
+            WriteResult::Swapped { swapped: false, previous: Some(value) } => value.len(),
+            _ => 0,
+        };
+        if bytes < COUNTED_RESULT_BYTES_MIN {
+            return sink.send(H::respond(result));
+        }
+        let (client, memory) = (sink.client(), self.try_reserve(sink.origin(), bytes));
+        match memory {
+            Some(_) => sink.send_counted(H::respond(result), memory),
+            None => sink.send(self.unavailable(Unavailable::Overloaded, client)),
+        }
     }
 
     /// Serves a transactional command, or a read of one key.
@@ -490,8 +533,8 @@ impl KvHandlers {
         sink.end_call(Status::unavailable(format!("the outcome of a write is unknown: {error}")));
     }
 
-    /// The response to a request that adds data, if the region has no space for it.
-    pub(super) fn disk_full<R: KvResponse>(&self, header: &RequestHeader) -> Option<R> {
+    /// The error for a request that adds data, if the region has no space for it.
+    pub(super) fn disk_full(&self, header: &RequestHeader) -> Option<RegionError> {
         let own = self.identity.map_or(0.into(), |identity| identity.store_id);
         let is_low = self.disk_space.is_low();
         if !is_low && !self.disk_space.is_any_other_low() {
@@ -500,7 +543,7 @@ impl KvHandlers {
         // A store that does not lead must name the leader instead.
         let region = self.backend.led_region(header.region)?;
         let store = if is_low { own } else { self.disk_space.full_follower(&region)? };
-        Some(self.region_error(RegionError::DiskFull { store }))
+        Some(RegionError::DiskFull { store })
     }
 
     /// The response to a command that was not processed: `client` retries it after a pause.
@@ -528,7 +571,7 @@ impl KvHandlers {
 /// What a network thread has achieved within its slice.
 enum StartedRead<R> {
     Done(Result<R, ReadError>),
-    Large(R, ReservedMemory),
+    Large(R, Reservation),
     /// It takes longer, or has to wait for memory.
     Long(Box<LongRead>),
 }

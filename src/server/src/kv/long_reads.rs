@@ -25,8 +25,6 @@ pub(super) struct Limits {
     pub(super) running_max: u64,
     /// How long a long read waits for memory before the client has to.
     pub(super) memory_wait: Duration,
-    /// How long it waits for responses that are not read. TiKV's client for Rust waits 2 s.
-    pub(super) stall: Duration,
 }
 
 impl Default for Limits {
@@ -38,7 +36,6 @@ impl Default for Limits {
             // The other half of the processors is for the store's other threads.
             running_max: (processors as u64 / 2).max(1),
             memory_wait: Duration::from_secs(5),
-            stall: Duration::from_secs(1),
         }
     }
 }

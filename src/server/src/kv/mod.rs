@@ -8,8 +8,8 @@
 //! - [`handlers`]: what all requests have in common: limits, leases, replies, errors, counters.
 //! - [`long_reads`]: runs the reads that take too long for a network thread.
 //! - [`txn`]: runs transactional commands (latches, lock waits, deadlocks).
-//! - [`sink`]: sends a response to a unary call or into a stream. [`sent_memory`]: keeps the memory
-//!   of a large one until it is sent. [`response_errors`]: the errors in a response.
+//! - [`origin`]: who has sent a request. [`sink`]: sends its response to a unary call or into a
+//!   stream. [`response_errors`]: the errors in a response.
 //!
 //! # Errors
 //! Region errors and invalid requests are reported inside the response message. `tonic::Status` is
@@ -25,12 +25,11 @@ pub(crate) mod delete_range;
 pub(crate) mod handlers;
 mod key_encoding;
 mod long_reads;
+mod origin;
 mod raw;
 mod region_rollback;
-mod request_size;
 mod response_errors;
 mod restricted_resolve;
-pub(crate) mod sent_memory;
 pub mod service;
 mod sink;
 mod split_region;

@@ -5,6 +5,7 @@
 //! looked up first, then released like those of a request with keys, at most [`BATCH_OPS_MAX`] at
 //! a time. A restricted client releases only those within its prefix.
 
+use admission::Reservation;
 use engine::KeyRange;
 use proto::codec;
 use proto::kvrpcpb::{
@@ -12,17 +13,15 @@ use proto::kvrpcpb::{
     ScanLockResponse,
 };
 use proto::limits::BATCH_OPS_MAX;
-use security::Rights;
 use tokio::runtime::Handle;
 use txn::read::{Read, ScanLock};
 
-use super::client_kind::ClientKind;
 use super::context::parse_txn_context;
 use super::handlers::{KvHandlers, RegionRead};
+use super::origin::Origin;
 use super::sink::ResponseSink;
 use super::txn_reads::TxnRead;
 use crate::backend::{ReadError, RegionReader};
-use crate::response_memory::ReservedMemory;
 
 impl KvHandlers {
     /// Must be called within the runtime of a network thread.
@@ -31,15 +30,9 @@ impl KvHandlers {
         request: PessimisticRollbackRequest,
         sink: impl ResponseSink<PessimisticRollbackResponse>,
     ) {
-        self.release_within(request, KeyRange::all(), sink);
-    }
-
-    pub(super) fn rollback_restricted(
-        &self,
-        request: PessimisticRollbackRequest,
-        rights: &Rights,
-        sink: impl ResponseSink<PessimisticRollbackResponse>,
-    ) {
+        let Some(rights) = sink.origin().restricted().map(|caller| caller.rights()) else {
+            return self.release_within(request, KeyRange::all(), sink);
+        };
         let lower = codec::encode(rights.prefix.as_bytes());
         let upper = (!rights.prefix.is_empty()).then(|| codec::encode(&rights.prefix_end()));
         self.release_within(request, KeyRange { lower, upper }, sink);
@@ -66,12 +59,12 @@ impl KvHandlers {
         let read = TxnRead::new(scan, self.counters.clone());
         let find = FindLocks { read, start_version, for_update_ts };
         let (handlers, runtime) = (self.clone(), Handle::current());
-        let client = sink.client();
+        let origin = sink.origin().clone();
         let then = {
             let runtime = runtime.clone();
             move |found| handlers.release_found(request, range, found, runtime, sink)
         };
-        self.read_granted(header, find, Step { client, runtime, then });
+        self.read_granted(header, find, Step { origin, runtime, then });
     }
 
     fn release_found(
@@ -93,7 +86,7 @@ impl KvHandlers {
         if is_last {
             return self.handle_txn(release, sink);
         }
-        let (handlers, client, later) = (self.clone(), sink.client(), runtime.clone());
+        let (handlers, origin, later) = (self.clone(), sink.origin().clone(), runtime.clone());
         let then = move |response: PessimisticRollbackResponse| {
             if response.region_error.is_some() || !response.errors.is_empty() {
                 return sink.send(response);
@@ -101,7 +94,7 @@ impl KvHandlers {
             // This is a thread of the store, which must not read.
             later.spawn(async move { handlers.release_within(request, range, sink) });
         };
-        self.handle_txn(release, Step { client, runtime, then });
+        self.handle_txn(release, Step { origin, runtime, then });
     }
 }
 
@@ -133,7 +126,7 @@ impl RegionRead for FindLocks {
 
 /// Passes the response to one step of a request to the next step.
 struct Step<F> {
-    client: ClientKind,
+    origin: Origin,
     /// Runs reads that had to wait for their permit.
     runtime: Handle,
     then: F,
@@ -144,15 +137,11 @@ where
     R: Send + 'static,
     F: FnOnce(R) + Send + 'static,
 {
-    fn client(&self) -> ClientKind {
-        self.client
+    fn origin(&self) -> &Origin {
+        &self.origin
     }
 
-    fn send(self, response: R) {
-        (self.then)(response);
-    }
-
-    fn send_large(self, response: R, _: ReservedMemory) {
+    fn send_counted(self, response: R, _: Option<Reservation>) {
         (self.then)(response);
     }
 

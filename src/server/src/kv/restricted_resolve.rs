@@ -14,21 +14,22 @@ use proto::kvrpcpb::{
 };
 use proto::limits::SCAN_LIMIT_MAX;
 use raftstore::RegionError;
-use security::Rights;
 
-use super::access::DataAccess;
+use super::client_kind::ClientKind;
 use super::handlers::KvHandlers;
-use super::sink::{KvResponse, ResponseSink, unary};
+use super::origin::Origin;
+use super::sink::{KvResponse, ResponseSink, unary_reply};
 use super::txn_requests::TxnRequest;
 use crate::limits::InvalidRequest;
 
 impl KvHandlers {
-    pub(super) fn resolve_restricted(
+    pub(super) fn resolve_lock(
         &self,
         request: ResolveLockRequest,
-        rights: &Rights,
         sink: impl ResponseSink<ResolveLockResponse>,
     ) {
+        let Some(caller) = sink.origin().restricted() else { return self.command(request, sink) };
+        let rights = caller.rights();
         let ResolveLockRequest { context, start_version, txn_infos, keys, .. } = request;
         let txns: Vec<u64> = txn_infos.iter().map(|info| info.txn).chain([start_version]).collect();
         let scan = ScanLockRequest {
@@ -38,18 +39,20 @@ impl KvHandlers {
             end_key: rights.prefix_end().into(),
             limit: SCAN_LIMIT_MAX,
         };
-        let handlers = self.clone();
-        tokio::spawn(async move { sink.send(handlers.resolve_from_first_lock(scan, &txns).await) });
+        let (handlers, origin) = (self.clone(), sink.origin().clone());
+        tokio::spawn(async move {
+            let response = handlers.resolve_from_first_lock(&origin, scan, &txns).await;
+            sink.send(response);
+        });
     }
 
-    pub(super) fn check_status_restricted(
+    pub(super) fn check_txn_status(
         &self,
         mut request: CheckTxnStatusRequest,
-        rights: &Rights,
         sink: impl ResponseSink<CheckTxnStatusResponse>,
     ) {
-        request.verify_is_primary |= rights.read_only;
-        if !(rights.read_only && request.force_sync_commit) {
+        request.verify_is_primary |= is_read_only(sink.origin());
+        if !(is_read_only(sink.origin()) && request.force_sync_commit) {
             return self.command(request, sink);
         }
         // The store finds out itself whether the transaction fell back to two phases.
@@ -61,11 +64,11 @@ impl KvHandlers {
             end_key: successor(&request.primary_key),
             limit: SCAN_LIMIT_MAX,
         };
-        let handlers = self.clone();
+        let (handlers, origin) = (self.clone(), sink.origin().clone());
         tokio::spawn(async move {
-            match handlers.resolve_from_first_lock(scan, &[request.lock_ts]).await {
+            match handlers.resolve_from_first_lock(&origin, scan, &[request.lock_ts]).await {
                 ResolveLockResponse { region_error: None, error: None } => {
-                    sink.send(handlers.response_to(request).await);
+                    sink.send(handlers.response_to(&origin, request).await);
                 }
                 ResolveLockResponse { region_error, error } => {
                     sink.send(CheckTxnStatusResponse { region_error, error, ..Default::default() });
@@ -74,13 +77,12 @@ impl KvHandlers {
         });
     }
 
-    pub(super) fn cleanup_restricted(
+    pub(super) fn cleanup(
         &self,
         request: CleanupRequest,
-        rights: &Rights,
         sink: impl ResponseSink<CleanupResponse>,
     ) {
-        if !rights.read_only {
+        if !is_read_only(sink.origin()) {
             return self.command(request, sink);
         }
         let check = CheckTxnStatusRequest {
@@ -92,21 +94,22 @@ impl KvHandlers {
             verify_is_primary: true,
             ..Default::default()
         };
-        let handlers = self.clone();
+        let (handlers, origin) = (self.clone(), sink.origin().clone());
         tokio::spawn(async move {
             let CheckTxnStatusResponse { region_error, error, commit_version, lock_info, .. } =
-                handlers.response_to(check).await;
+                handlers.response_to(&origin, check).await;
             let alive = lock_info.map(|lock| KeyError { locked: Some(lock), ..Default::default() });
             sink.send(CleanupResponse { region_error, error: error.or(alive), commit_version });
         });
     }
 
-    async fn response_to<Q: TxnRequest + DataAccess>(&self, request: Q) -> Q::Response
+    async fn response_to<Q: TxnRequest>(&self, origin: &Origin, request: Q) -> Q::Response
     where
         Q::Response: KvResponse,
     {
-        let call = tonic::Request::new(request);
-        match unary(call, |request, sink| self.command(request, sink)).await {
+        let (sink, response) = unary_reply(Origin { client: ClientKind::Tikv, ..origin.clone() });
+        self.command(request, sink);
+        match response.await {
             Ok(response) => response.into_inner(),
             Err(_) => self.region_error(RegionError::StaleCommand),
         }
@@ -114,6 +117,7 @@ impl KvHandlers {
 
     async fn resolve_from_first_lock(
         &self,
+        origin: &Origin,
         mut scan: ScanLockRequest,
         txns: &[u64],
     ) -> ResolveLockResponse {
@@ -122,7 +126,7 @@ impl KvHandlers {
             return self.reject(InvalidRequest::Unsupported { what });
         };
         loop {
-            let found = self.response_to(scan.clone()).await;
+            let found = self.response_to(origin, scan.clone()).await;
             if let Some(lock) = found.locks.iter().find(|lock| txns.contains(&lock.lock_version)) {
                 return match cluster.resolve_locks(lock.key.clone(), scan.max_version).await {
                     Ok(()) => ResolveLockResponse::default(),
@@ -142,6 +146,10 @@ impl KvHandlers {
             scan.start_key = successor(&last.key);
         }
     }
+}
+
+fn is_read_only(origin: &Origin) -> bool {
+    origin.restricted().is_some_and(|caller| caller.rights().read_only)
 }
 
 fn successor(key: &[u8]) -> Bytes {

@@ -10,30 +10,36 @@
 //!
 //! Tests: `kv/tests/mod.rs`, through the services.
 
+use admission::{Reservation, keep_until_sent};
 use proto::errorpb;
 use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
 
-use super::access::{DataAccess, check, restricted_caller};
+use super::access::{DataAccess, check};
 use super::client_kind::ClientKind;
-use super::sent_memory::keep_until_sent;
+use super::origin::Origin;
 use crate::limits::InvalidRequest;
 use crate::request_times::Timed;
-use crate::response_memory::ReservedMemory;
 
 /// Takes the response to one request.
 pub(crate) trait ResponseSink<R>: Sized + Send + 'static {
-    fn client(&self) -> ClientKind;
+    fn origin(&self) -> &Origin;
+
+    fn client(&self) -> ClientKind {
+        self.origin().client
+    }
 
     /// Whether the client has ended the call or the connection.
     fn is_abandoned(&self) -> bool {
         false
     }
 
-    fn send(self, response: R);
+    fn send(self, response: R) {
+        self.send_counted(response, None);
+    }
 
-    /// Sends the response to a long read, which keeps its memory until it is sent.
-    fn send_large(self, response: R, memory: ReservedMemory);
+    /// Sends a response, and keeps the memory of its result until it is written to the socket.
+    fn send_counted(self, response: R, memory: Option<Reservation>);
 
     /// Ends the call with a status. A stream has none for one request, so all of its requests fail.
     fn end_call(self, status: Status);
@@ -63,32 +69,27 @@ pub(crate) trait KvResponse: EncodedLen + Timed + Sized + Send + 'static {
 
 pub(crate) struct UnaryReply<R> {
     sender: oneshot::Sender<Outcome<R>>,
-    client: ClientKind,
+    origin: Origin,
 }
 
 enum Outcome<R> {
-    Response(R, Option<ReservedMemory>),
+    Response(R, Option<Reservation>),
     Status(Status),
-    Deferred(Box<dyn FnOnce(UnaryReply<R>) + Send>),
+    Deferred(Box<dyn FnOnce(oneshot::Sender<Outcome<R>>) + Send>),
 }
 
 impl<R: KvResponse> ResponseSink<R> for UnaryReply<R> {
-    fn client(&self) -> ClientKind {
-        self.client
+    fn origin(&self) -> &Origin {
+        &self.origin
     }
 
     fn is_abandoned(&self) -> bool {
         self.sender.is_closed()
     }
 
-    fn send(self, response: R) {
+    fn send_counted(self, response: R, memory: Option<Reservation>) {
         // Fails only if the caller has gone.
-        let _ = self.sender.send(Outcome::Response(response, None));
-    }
-
-    fn send_large(self, response: R, mut memory: ReservedMemory) {
-        memory.complete(response.encoded_len());
-        let _ = self.sender.send(Outcome::Response(response, Some(memory)));
+        let _ = self.sender.send(Outcome::Response(response, memory));
     }
 
     fn end_call(self, status: Status) {
@@ -96,26 +97,43 @@ impl<R: KvResponse> ResponseSink<R> for UnaryReply<R> {
     }
 
     fn defer(self, work: impl FnOnce(Self) + Send + 'static) {
-        let _ = self.sender.send(Outcome::Deferred(Box::new(work)));
+        let UnaryReply { sender, origin } = self;
+        let work = move |sender| work(UnaryReply { sender, origin });
+        let _ = sender.send(Outcome::Deferred(Box::new(work)));
     }
 }
 
-/// Runs a unary call: passes a sink to `start` and waits for the response.
-pub(crate) async fn unary<Q: DataAccess, R: KvResponse>(
+/// Starts a unary call by passing a sink to `start`. The future does not hold the request, which
+/// would be copied with it.
+pub(crate) fn unary<Q: DataAccess, R: KvResponse, F: FnOnce(Q, UnaryReply<R>)>(
     mut call: Request<Q>,
-    start: impl FnOnce(Q, UnaryReply<R>),
-) -> Result<Response<R>, Status> {
-    let client = ClientKind::of_call(call.metadata());
-    if let Some(caller) = restricted_caller(&call) {
-        if client == ClientKind::Tikv {
+    start: F,
+) -> impl Future<Output = Result<Response<R>, Status>> + use<Q, R, F> {
+    let (sink, response) = unary_reply(Origin::of(&call, ClientKind::of_call(call.metadata())));
+    let checked = sink.origin.restricted().map_or(Ok(()), |caller| {
+        if sink.client() == ClientKind::Tikv {
             call.get_mut().bound_open_scan(caller.rights());
         }
-        if let Err(refusal) = check(&caller, call.get_ref()) {
-            return Ok(Response::new(R::from_invalid_request(refusal)));
-        }
+        check(caller, call.get_ref())
+    });
+    match checked {
+        Ok(()) => start(call.into_inner(), sink),
+        Err(refusal) => sink.send(R::from_invalid_request(refusal)),
     }
-    let (sender, mut receiver) = oneshot::channel();
-    start(call.into_inner(), UnaryReply { sender, client });
+    response
+}
+
+/// A sink, and the future of its response.
+pub(super) fn unary_reply<R: KvResponse>(
+    origin: Origin,
+) -> (UnaryReply<R>, impl Future<Output = Result<Response<R>, Status>>) {
+    let (sender, receiver) = oneshot::channel();
+    (UnaryReply { sender, origin }, response_of(receiver))
+}
+
+async fn response_of<R>(
+    mut receiver: oneshot::Receiver<Outcome<R>>,
+) -> Result<Response<R>, Status> {
     loop {
         match receiver.await {
             Ok(Outcome::Response(response, memory)) => {
@@ -128,7 +146,7 @@ pub(crate) async fn unary<Q: DataAccess, R: KvResponse>(
             Ok(Outcome::Status(status)) => return Err(status),
             Ok(Outcome::Deferred(work)) => {
                 let (sender, next) = oneshot::channel();
-                work(UnaryReply { sender, client });
+                work(sender);
                 receiver = next;
             }
             Err(_) => return Err(Status::unavailable("the store is shutting down")),

@@ -11,17 +11,20 @@ use proto::kvrpcpb::{
     ScanLockRequest, ScanRequest, TxnHeartBeatRequest,
 };
 use raftstore::{RegionError, RequestHeader};
-use txn::TimeStamp;
+use txn::command::Reply;
 use txn::executor::{CommandResult, Unavailable};
 use txn::wire::{
     InvalidRequest, ParsedRequest, Rpc, SchedulerTime, TimestampCheck, check_timestamp,
 };
+use txn::{KeyError, TimeStamp};
 
 use super::context::parse_txn_context;
 use super::handlers::KvHandlers;
+use super::origin::{Allowance, Origin};
 use super::sink::{KvResponse, ResponseSink};
 use super::txn_reads::TxnRead;
 use crate::disk_space::command_adds_data;
+use crate::limits;
 
 /// A transactional request with the context that names its region.
 pub(crate) trait TxnRequest: Rpc + prost::Message + 'static {
@@ -125,13 +128,25 @@ impl KvHandlers {
             ParsedRequest::Command(command) => command,
         };
         if command_adds_data(&command)
-            && let Some(refusal) = self.disk_full(&header)
+            && let Some(error) = self.disk_full(&header)
         {
-            return sink.send(refusal);
+            return sink.send(self.region_error(error));
         }
-        let (handlers, may_commit) = (self.clone(), command.may_commit());
+        let (origin, name) = (sink.origin(), command.name());
+        let reader = origin.restricted().filter(|caller| caller.rights().read_only);
+        let reader = reader.map(|caller| (caller.clone(), self.disk_full(&header)));
+        let allowance = Allowance::new(self.memory_for(origin), self.batch_bytes_max, reader);
+        let (handlers, may_commit, used) = (self.clone(), command.may_commit(), allowance.clone());
         let on_result = move |answer: CommandResult<RegionError>| match answer {
-            CommandResult::Reply(reply) => sink.send(R::respond(reply)),
+            CommandResult::Reply(mut reply) => {
+                hide_foreign_keys(&mut reply, sink.origin());
+                sink.send_counted(R::respond(reply), used.take_memory());
+            }
+            CommandResult::StoreError(_) if used.is_reply_too_large() => {
+                let refusal =
+                    limits::InvalidRequest::batch_too_large(name, handlers.batch_bytes_max);
+                sink.send(handlers.reject(refusal));
+            }
             CommandResult::Corrupt(error) => {
                 handlers.counters.report_corruption(&error);
                 sink.send(R::failed(error));
@@ -148,6 +163,17 @@ impl KvHandlers {
                 sink.send(response);
             }
         };
-        self.txn_runner.submit(header, command, bytes, Box::new(on_result));
+        self.txn_runner.submit((header, Some(allowance)), command, bytes, Box::new(on_result));
+    }
+}
+
+/// The cycle of a deadlock may pass through keys that a restricted client must not learn.
+fn hide_foreign_keys(reply: &mut Reply, origin: &Origin) {
+    if let Reply::PessimisticLock(Err(errors)) = reply
+        && let Some(KeyError::Deadlock { wait_chain, .. }) = errors.first_mut()
+        && let Some(caller) = origin.restricted()
+    {
+        let foreign = wait_chain.iter_mut().filter(|wait| !caller.rights().covers_key(&wait.key));
+        foreign.for_each(|wait| wait.key.clear());
     }
 }

@@ -2,11 +2,11 @@
 
 use std::sync::{Arc, OnceLock};
 
+use admission::Acceptor;
 use proto::ids::StoreId;
 use raftstore::worker::{Router, StoreEnvironment};
 use raftstore::{LocalReader, StoreMsg};
 use tokio::runtime::Handle;
-use transport::incoming::Acceptor;
 use transport::{Identity, Transport};
 
 use super::disk_reports::DiskReports;

@@ -22,7 +22,7 @@ pub(super) fn open_engine(
     };
     let options = engine::rocks::RocksConfig {
         memory_budget_bytes: config.memory().engine.min(bytes_max),
-        open_files_max: transport::open_files::OpenFiles::current().engine_max,
+        open_files_max: admission::OpenFiles::current().engine_max,
         ..engine::rocks::RocksConfig::default()
     };
     let path = config.data_dir.join("db");

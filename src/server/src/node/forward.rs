@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use admission::{Caller, ConnectionKind};
 use futures::future::{Either, poll_fn};
 use parking_lot::Mutex;
 use security::Role;
@@ -20,7 +21,6 @@ use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Request, Response};
 use tonic::codegen::{BoxFuture, Service};
 use tonic::transport::{Channel, Endpoint};
-use transport::incoming::{Caller, ConnectionKind};
 
 use crate::scheduler_client::SchedulerClient;
 

@@ -8,8 +8,8 @@
 //! delays heartbeats.
 //!
 //! # Limits
-//! Connections are limited by the open files of the process ([`transport::incoming`]), and calls
-//! for each caller ([`transport::limits`]). Excess streams of a connection wait. Calls have no
+//! Connections are limited by the open files of the process ([`admission`]), and calls
+//! for each caller ([`admission`]). Excess streams of a connection wait. Calls have no
 //! timeout of their own: streams are long-lived, and unary calls carry the client's deadline.
 
 use std::io;
@@ -17,16 +17,14 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
+use admission::MemoryLimits;
+use admission::{Acceptor, Authorize, Connection, Limit, Listener, Readiness, http_server};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::service::Routes;
-use transport::incoming::{
-    Acceptor, Authorize, Connection, Limit, Listener, Readiness, http_server,
-};
-use transport::limits::MemoryLimits;
 
 use super::RunError;
 use super::forward::{Forward, Forwarder};
@@ -217,11 +215,11 @@ impl HttpServer {
 
 #[cfg(test)]
 mod tests {
+    use admission::LINK_WINDOW_BYTES;
     use proto::flotillapb::StoreStatusRequest;
     use proto::flotillapb::diagnostics_client::DiagnosticsClient;
     use tonic::Status;
     use tonic::transport::Endpoint;
-    use transport::incoming::LINK_WINDOW_BYTES;
 
     use super::*;
 

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use admission::ConnectionKind;
 use engine::Engine;
 use proto::flotillapb::diagnostics_client::DiagnosticsClient;
 use proto::flotillapb::{Incarnations, StoreStatusRequest};
@@ -15,7 +16,6 @@ use proto::ids::StoreId;
 use security::Security;
 use tokio::net::TcpStream;
 use tonic::transport::Endpoint;
-use transport::incoming::ConnectionKind;
 use transport::{Identity, IncarnationCheck};
 
 use super::RunError;

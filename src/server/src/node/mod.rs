@@ -58,6 +58,7 @@ use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::Pin;
 
+use admission::Readiness;
 use proto::flotillapb::compaction_server::CompactionServer;
 use proto::flotillapb::diagnostics_server::DiagnosticsServer;
 use proto::flotillapb::kv_server::KvServer;
@@ -67,12 +68,10 @@ use tonic::codec::CompressionEncoding;
 use tonic::service::Routes;
 use tonic_health::ServingStatus;
 use tonic_health::server::{HealthReporter, HealthService};
-use transport::incoming::Readiness;
 
 use crate::config::ConfigError;
 use crate::diagnostics::DiagnosticsService;
 use crate::kv::KvHandlers;
-use crate::kv::sent_memory::KeepMemory;
 use crate::kv::service::{Service, unsupported};
 use crate::limits::REQUEST_BYTES_MAX;
 use crate::scheduler_client::SchedulerError;
@@ -204,8 +203,6 @@ fn routes(
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
     let broken = |error| RunError::Refused(format!("reflection: {error}"));
-    let acceptor = diagnostics.info.acceptor.clone();
-    handlers.response_memory().on_stall(move || acceptor.note_memory_short());
     let service = Service::new(handlers);
     // Responses are not compressed: a large one would hold up the network thread for seconds.
     let tikv = TikvServer::new(service.clone())
@@ -214,7 +211,7 @@ fn routes(
     let kv = KvServer::new(service).max_decoding_message_size(REQUEST_BYTES_MAX);
     let health = HealthService::from_health_reporter(health.0.clone());
     let health = tonic_health::pb::health_server::HealthServer::new(health);
-    let routes = Routes::new(KeepMemory(tikv))
+    let routes = Routes::new(tikv)
         .add_service(kv)
         .add_service(health)
         .add_service(CompactionServer::new(diagnostics.clone()))

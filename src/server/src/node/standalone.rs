@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use admission::OpenFiles;
 use engine::Engine;
-use transport::open_files::OpenFiles;
 
 use super::disk_reserve::DiskReserve;
 use super::grpc_server::NetworkListener;

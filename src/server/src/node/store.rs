@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use admission::OpenFiles;
 use engine::Engine;
 use parking_lot::Mutex;
 use proto::flotillapb::RecoveryPlan;
@@ -15,7 +16,6 @@ use raftstore::worker::{Clock, Router, StoreParts, Worker, WorkerOptions};
 use raftstore::{Store, StoreMsg};
 use tokio::sync::oneshot;
 use tonic::service::Routes;
-use transport::open_files::OpenFiles;
 use transport::{Identity, RateLimiter, Receiver, SnapshotReceiveOptions};
 
 use super::advertised_address;

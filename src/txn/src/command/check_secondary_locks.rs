@@ -45,11 +45,14 @@ impl CheckSecondaryLocks {
             modifies: &mut modifies,
             released: &mut released,
         };
-        let mut locks = Vec::new();
+        let (mut locks, mut reply_bytes) = (Vec::new(), 0);
         let mut decided = None;
         for key in &self.keys {
             match self.check(&mut writer, key)? {
-                Secondary::Locked(lock) => locks.push((key.clone(), lock)),
+                Secondary::Locked(lock) => {
+                    snapshot.grow_reply(&mut reply_bytes, lock.reply_bytes(key))?;
+                    locks.push((key.clone(), lock));
+                }
                 Secondary::Committed(commit_ts) => {
                     decided = Some(SecondaryLocks::Committed(commit_ts));
                     break;

@@ -78,7 +78,7 @@ impl PessimisticLock {
         }
         let mut reader = MvccReader::for_keys(snapshot, self.keys.len());
         let mut modifies = Modifies::new();
-        let mut values = Vec::with_capacity(self.keys.len());
+        let (mut values, mut reply_bytes) = (Vec::with_capacity(self.keys.len()), 0);
         let is_read = self.report != Report::Nothing || self.keys.iter().any(|(_, new)| *new);
         if is_read && !planted(Bug::LockingReadKeepsMaxTs) {
             // Replying whether a key has a value is a read at `for_update_ts`, so later commits
@@ -92,6 +92,9 @@ impl PessimisticLock {
                 Ok((lock, value)) => {
                     if let Some(lock) = lock {
                         modifies.put_lock(key, &lock);
+                    }
+                    if let Some(value) = &value {
+                        snapshot.grow_reply(&mut reply_bytes, value.len())?;
                     }
                     values.push(value);
                 }

@@ -156,6 +156,8 @@ pub struct Executor<T, E, H = Target> {
     /// Request size of all commands that do not wait for a lock.
     bytes: usize,
     last: CommandId,
+    /// When a command was last processed.
+    processed_at: Duration,
     effects: Vec<Effect<T, E, H>>,
 }
 
@@ -171,6 +173,7 @@ impl<T, E, H> Executor<T, E, H> {
             syncing: BTreeMap::new(),
             bytes: 0,
             last: CommandId(0),
+            processed_at: Duration::ZERO,
             effects: Vec::new(),
         }
     }
@@ -206,6 +209,7 @@ impl<T, E, H> Executor<T, E, H> {
         outcome: Outcome,
         now: Duration,
     ) -> Vec<Effect<T, E, H>> {
+        self.processed_at = now;
         match outcome {
             Outcome::Wait(wait) => self.wait(id, leadership, wait, now),
             Outcome::Done(Done { modifies, next, released, safe_point, memory_locks: _ }) => {

@@ -28,6 +28,8 @@ pub(super) struct Task<T, H> {
     pub(super) woken_at: Option<Key>,
     /// Deadline for all its lock waits; set when the first one begins.
     pub(super) wait_until: Option<Duration>,
+    /// When the lock that it waits for last went to another transaction.
+    pub(super) holder_changed_at: Option<Duration>,
 }
 
 /// Every stage from `Running` to `Writing` holds the latches.
@@ -57,6 +59,7 @@ impl<T, H> Task<T, H> {
             stage: Stage::Latching,
             woken_at: None,
             wait_until: None,
+            holder_changed_at: None,
         }
     }
 

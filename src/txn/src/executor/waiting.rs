@@ -25,7 +25,8 @@ impl<T, E, H> Executor<T, E, H> {
     /// Ends waits whose deadline has passed.
     pub fn tick(&mut self, now: Duration) -> Vec<Effect<T, E, H>> {
         for waiter in self.queue.expired(now) {
-            self.reply_to_waiter(waiter, CommandResult::Reply);
+            let since = self.task(waiter.id).holder_changed_at.map(|at| now.saturating_sub(at));
+            self.reply_to_waiter(waiter, |locked| CommandResult::Reply(timed_out(locked, since)));
         }
         self.take_effects()
     }
@@ -61,6 +62,7 @@ impl<T, E, H> Executor<T, E, H> {
                 lock_ts: *holder,
                 lock_key: key.clone(),
                 deadlock_key_hash: found.key_hash(),
+                wait_chain: found.chain.clone(),
             };
             self.reply_to_waiter(waiter, |locked_reply| {
                 CommandResult::Reply(with_error(locked_reply, error))
@@ -83,6 +85,7 @@ impl<T, E, H> Executor<T, E, H> {
         let task = self.running(id);
         let deadline = *task.wait_until.get_or_insert_with(|| now + wait_time(timeout));
         let woken_at = task.woken_at.take();
+        task.holder_changed_at = (woken_at.as_ref() == Some(&key)).then_some(now);
         if is_full || deadline <= now {
             self.finish(id, CommandResult::Reply(locked_reply), LockChanges::default());
         } else {
@@ -125,6 +128,7 @@ impl<T, E, H> Executor<T, E, H> {
             return;
         }
         for before in self.queue.set_holder(key, holder) {
+            self.task(before.id).holder_changed_at = Some(self.processed_at);
             self.effects.push(Effect::WaitEnded(edge_of(&before)));
             self.effects.push(Effect::WaitStarted(edge_of(&Waiter { holder, ..before })));
         }
@@ -171,6 +175,18 @@ fn wait_time(timeout: WaitTimeout) -> Duration {
 fn edge_of(waiter: &Waiter) -> deadlock::WaitForEdge {
     let Waiter { start_ts, holder, key, .. } = waiter;
     deadlock::WaitForEdge { waiter: *start_ts, holder: *holder, key: key.to_user() }
+}
+
+/// The reply to a wait that has timed out, `since` the lock has changed hands.
+fn timed_out(locked_reply: Reply, since: Option<Duration>) -> Reply {
+    if let (Reply::PessimisticLock(Err(errors)), Some(since)) = (&locked_reply, since)
+        && let Some(KeyError::Locked { key, lock }) = errors.first().cloned()
+    {
+        // 0 means that it has not changed.
+        let since_ms = u64::try_from(since.as_millis()).unwrap_or(u64::MAX).max(1);
+        return with_error(locked_reply, KeyError::LockedAnew { key, lock, since_ms });
+    }
+    locked_reply
 }
 
 /// Replaces the `locked` error of the reply by another one. Only pessimistic lock requests can

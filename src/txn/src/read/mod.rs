@@ -13,8 +13,6 @@ mod mvcc;
 mod points;
 mod ranges;
 
-use bytes::Bytes;
-
 pub use mvcc::MvccGet;
 pub use points::{BatchGet, Get};
 pub use ranges::{Scan, ScanLock};
@@ -47,9 +45,7 @@ pub const ROWS_BYTES_MAX: usize = 4 << 20;
 pub fn row_bytes((key, value): &Pair) -> usize {
     let told = match value {
         Ok(value) => value.bytes.len(),
-        Err(KeyError::Locked { lock, .. }) => {
-            lock.primary.len() + lock.secondaries.iter().map(Bytes::len).sum::<usize>()
-        }
+        Err(KeyError::Locked { lock, .. }) => lock.key_bytes(),
         Err(_) => 0,
     };
     key.len() + told

@@ -12,6 +12,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{Decoded, Decoder, FORMAT, check_flags, put_bytes, put_varint};
 use crate::error::Error;
+use crate::key::Key;
 use crate::time_stamp::TimeStamp;
 
 const SHORT_VALUE: u8 = 1;
@@ -95,6 +96,16 @@ pub struct Lock {
 }
 
 impl Lock {
+    /// The size of the keys that it names.
+    pub(crate) fn key_bytes(&self) -> usize {
+        self.primary.len() + self.secondaries.iter().map(Bytes::len).sum::<usize>()
+    }
+
+    /// The memory that it takes as the lock of `key` in a reply.
+    pub(crate) fn reply_bytes(&self, key: &Key) -> usize {
+        size_of::<Lock>() + key.user_len() + self.key_bytes()
+    }
+
     pub const fn new(kind: LockKind, primary: Bytes, start_ts: TimeStamp, ttl_ms: u64) -> Self {
         Self {
             kind,

@@ -71,3 +71,36 @@ fn the_copies_of_a_long_primary_key_count_to_the_byte() {
         }
     }
 }
+
+/// Grants this many bytes to a reply.
+struct Granted(usize);
+
+impl crate::ReplyMemory for Granted {
+    fn grow_to(&self, bytes: usize) -> bool {
+        bytes <= self.0
+    }
+}
+
+#[test]
+fn a_reply_that_is_larger_than_its_request_needs_memory() {
+    let (store, long) = (Store::new(), "x".repeat(1000));
+    store.prewrite(prewrite_of("v", &[("v", put(&long))], 1)).unwrap();
+    store.commit(&["v"], 1, 2).unwrap();
+    store.prewrite(prewrite_of(&long, &[("a", put("")), ("b", put(""))], 10)).unwrap();
+    let (keys, report) = (vec![(k("v"), false); 2], Report::Values);
+    for command in [
+        Command::PessimisticLock(PessimisticLock { keys, report, ..pessimistic_lock("v", 20, 20) }),
+        Command::Prewrite(prewrite_of("a", &[("a", put("")), ("b", put(""))], 20)),
+        Command::CheckSecondaryLocks(CheckSecondaryLocks {
+            keys: vec![k("a"); 2],
+            start_ts: 10.into(),
+        }),
+    ] {
+        let process = |bytes| {
+            let snapshot = store.snapshot().with_reply_memory(std::sync::Arc::new(Granted(bytes)));
+            command.process(&snapshot, &store.concurrency)
+        };
+        assert_eq!(process(1999), Err(crate::Error::NoMemory), "{}", command.name());
+        assert_eq!(process(3000), Ok(store.decide(&command)));
+    }
+}

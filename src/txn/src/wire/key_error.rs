@@ -1,19 +1,21 @@
 //! Conversion of key errors and locks to protobuf.
 
 use bytes::Bytes;
-use proto::kvrpcpb;
+use proto::kvrpcpb::{self, LockInfo};
 
+use crate::deadlock::WaitForEdge;
 use crate::key_error::{Assertion, ConflictReason, KeyError};
 use crate::record::{Lock, LockKind, TTL_MS_MAX};
+use crate::time_stamp::TimeStamp;
 
-pub fn lock_info(user_key: Bytes, lock: Lock) -> kvrpcpb::LockInfo {
+pub fn lock_info(user_key: Bytes, lock: Lock) -> LockInfo {
     let lock_type = match lock.kind {
         LockKind::Put => kvrpcpb::Op::Put,
         LockKind::Delete => kvrpcpb::Op::Del,
         LockKind::Lock => kvrpcpb::Op::Lock,
         LockKind::Pessimistic => kvrpcpb::Op::PessimisticLock,
     };
-    kvrpcpb::LockInfo {
+    LockInfo {
         primary_lock: lock.primary,
         lock_version: lock.start_ts.get(),
         key: user_key,
@@ -37,6 +39,9 @@ pub fn key_error(error: KeyError) -> kvrpcpb::KeyError {
     let mut result = kvrpcpb::KeyError::default();
     match error {
         KeyError::Locked { key, lock } => result.locked = Some(lock_info(key, *lock)),
+        KeyError::LockedAnew { key, lock, since_ms: duration_to_last_update_ms } => {
+            result.locked = Some(LockInfo { duration_to_last_update_ms, ..lock_info(key, *lock) });
+        }
         // TiKV's name of the error: programs such as JuiceFS look for it in the text, and give up
         // without it.
         KeyError::Retryable(why) => result.retryable = format!("TxnLockNotFound: {why}"),
@@ -61,9 +66,8 @@ pub fn key_error(error: KeyError) -> kvrpcpb::KeyError {
         KeyError::AlreadyExist { key } => {
             result.already_exist = Some(kvrpcpb::AlreadyExist { key })
         }
-        KeyError::Deadlock { lock_ts, lock_key, deadlock_key_hash } => {
-            let lock_ts = lock_ts.get();
-            result.deadlock = Some(kvrpcpb::Deadlock { lock_ts, lock_key, deadlock_key_hash });
+        KeyError::Deadlock { lock_ts, lock_key, deadlock_key_hash, wait_chain } => {
+            result.deadlock = Some(deadlock(lock_ts, lock_key, deadlock_key_hash, &wait_chain));
         }
         KeyError::CommitTsExpired { start_ts, attempted_commit_ts, key, min_commit_ts } => {
             result.commit_ts_expired = Some(kvrpcpb::CommitTsExpired {
@@ -102,6 +106,22 @@ pub fn key_error(error: KeyError) -> kvrpcpb::KeyError {
         }
     }
     result
+}
+
+fn deadlock(
+    lock_ts: TimeStamp,
+    lock_key: Bytes,
+    deadlock_key_hash: u64,
+    chain: &[WaitForEdge],
+) -> kvrpcpb::Deadlock {
+    let entry = |wait: &WaitForEdge| kvrpcpb::WaitForEntry {
+        txn: wait.waiter.get(),
+        wait_for_txn: wait.holder.get(),
+        key_hash: wait.key_hash(),
+        key: wait.key.clone(),
+    };
+    let (lock_ts, wait_chain) = (lock_ts.get(), chain.iter().map(entry).collect());
+    kvrpcpb::Deadlock { lock_ts, lock_key, deadlock_key_hash, wait_chain }
 }
 
 const fn conflict_reason(reason: ConflictReason) -> kvrpcpb::write_conflict::Reason {

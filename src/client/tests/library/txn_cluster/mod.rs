@@ -389,7 +389,9 @@ impl Cluster {
                 self.detector.remove_waiter(start_ts);
                 let deadlock_key_hash = found.key_hash();
                 let (lock_ts, lock_key) = (wait.holder, wait.key);
-                let error = txn::KeyError::Deadlock { lock_ts, lock_key, deadlock_key_hash };
+                let wait_chain = found.chain;
+                let error =
+                    txn::KeyError::Deadlock { lock_ts, lock_key, deadlock_key_hash, wait_chain };
                 txn::command::Reply::PessimisticLock(Err(vec![error]))
             }
             (locked_reply, _) => locked_reply,

@@ -6,6 +6,7 @@
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use admission::with_memory;
 use bytes::{BufMut, Bytes};
 use http_body::Frame;
 use prost::Message;
@@ -15,7 +16,6 @@ use tonic::codegen::http::HeaderMap;
 
 use super::batch_requests::BatchRequests;
 use super::batch_stream::BatchStream;
-use crate::kv::sent_memory::with_memory;
 
 /// The flag for compression, and the length.
 const PREFIX_BYTES: usize = 5;
@@ -34,9 +34,12 @@ impl http_body::Body for BatchBody {
         let Some(stream) = &mut self.0 else { return Poll::Ready(None) };
         let next = stream.poll_responses(cx);
         let status = match ready!(next).map(|message| encode(&message?)) {
-            Some(Ok(data)) => {
-                let memory = stream.take_memory();
-                let data = if memory.is_empty() { data } else { with_memory(data, memory) };
+            Some(Ok(mut data)) => {
+                // A small frame is counted by the body around this one.
+                let memory = stream.take_memory(data.len());
+                if let Some(memory) = memory {
+                    data = with_memory(data, memory);
+                }
                 return Poll::Ready(Some(Ok(Frame::data(data))));
             }
             Some(Err(status)) => status,

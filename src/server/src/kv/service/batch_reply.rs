@@ -2,55 +2,72 @@
 
 use std::sync::Arc;
 
-use super::response_queue::{ResponseCmd, ResponseQueue};
-use crate::kv::client_kind::ClientKind;
-use crate::kv::sink::{KvResponse, ResponseSink};
-use crate::response_memory::ReservedMemory;
+use admission::Reservation;
 
-pub(crate) struct BatchReply<R> {
-    queue: Arc<ResponseQueue>,
-    id: u64,
-    received_us: u64,
+use super::response_queue::{Answer, ResponseCmd, ResponseQueue};
+use crate::kv::origin::Origin;
+use crate::kv::sink::{KvResponse, ResponseSink};
+
+/// What the requests of one message share. It lives until the last of them is answered.
+pub(super) struct Batch {
+    pub(super) queue: Arc<ResponseQueue>,
+    /// One reading of the clock serves all requests.
+    pub(super) received_us: u64,
+    pub(super) _memory: Option<Reservation>,
+}
+
+/// A request that has been started.
+pub(super) struct Started {
+    pub(super) batch: Arc<Batch>,
+    pub(super) id: u64,
+    /// The bytes that it writes.
+    pub(super) write_bytes: usize,
+}
+
+impl Started {
+    /// The sink for a response that `wrap` turns into a command.
+    pub(super) fn reply<R>(self, wrap: fn(R) -> ResponseCmd) -> BatchReply<R> {
+        BatchReply { request: self, wrap }
+    }
+
+    /// Queues a response of about `bytes`. `None` answers a command that this store does not know.
+    pub(super) fn answer(
+        self,
+        cmd: Option<ResponseCmd>,
+        bytes: usize,
+        memory: Option<Reservation>,
+    ) {
+        let Started { batch, id, write_bytes } = self;
+        batch.queue.push(Answer { id, cmd, bytes, memory, write_bytes });
+    }
+}
+
+pub(super) struct BatchReply<R> {
+    request: Started,
     wrap: fn(R) -> ResponseCmd,
 }
 
-impl<R> BatchReply<R> {
-    pub(crate) fn new(
-        queue: &Arc<ResponseQueue>,
-        id: u64,
-        wrap: fn(R) -> ResponseCmd,
-    ) -> BatchReply<R> {
-        BatchReply { queue: queue.clone(), id, received_us: queue.received_us(), wrap }
-    }
-}
-
 impl<R: KvResponse> ResponseSink<R> for BatchReply<R> {
-    fn client(&self) -> ClientKind {
-        self.queue.client()
+    fn origin(&self) -> &Origin {
+        &self.request.batch.queue.origin
     }
 
     fn is_abandoned(&self) -> bool {
-        self.queue.is_closed()
+        self.request.batch.queue.is_closed()
     }
 
-    fn send(self, response: R) {
-        self.queue.times().record::<R>(self.received_us);
+    fn send_counted(self, response: R, memory: Option<Reservation>) {
+        let batch = &self.request.batch;
+        batch.queue.times().record::<R>(batch.received_us);
         let bytes = response.encoded_len();
-        self.queue.push(self.id, (self.wrap)(response), bytes);
-    }
-
-    fn send_large(self, response: R, mut memory: ReservedMemory) {
-        self.queue.times().record::<R>(self.received_us);
-        let bytes = response.encoded_len();
-        memory.complete(bytes);
-        self.queue.push_large(self.id, (self.wrap)(response), bytes, memory);
+        self.request.answer(Some((self.wrap)(response)), bytes, memory);
     }
 
     fn end_call(self, status: tonic::Status) {
-        self.queue.fail(status);
+        self.request.batch.queue.fail(status);
     }
 
     fn defer(self, work: impl FnOnce(Self) + Send + 'static) {
-        self.queue.clone().defer(Box::new(move || work(self)));
+        self.request.batch.queue.clone().defer(Box::new(move || work(self)));
     }
 }

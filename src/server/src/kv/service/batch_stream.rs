@@ -10,9 +10,9 @@
 //! 1. Every request is answered exactly once, under its id, which the client chooses, unless the
 //!    stream ends with a status. A command that this store does not know gets an empty response,
 //!    as from TiKV.
-//! 2. At most [`IN_FLIGHT_MAX`] requests of a stream are unanswered, and the large ones of all
-//!    streams share a limit ([`LargeRequests`]). Beyond that the stream starts none: clients see
-//!    back-pressure by flow control, not an error, because `server_is_busy` is final to some.
+//! 2. At most [`IN_FLIGHT_MAX`] requests of a stream are unanswered, and it starts none while
+//!    [`WRITING_BYTES_MAX`] are being written. Clients see back-pressure by flow control, not an
+//!    error, because `server_is_busy` is final to some.
 //! 3. No requests are read from a client that does not read responses: one poll drives both
 //!    directions.
 //! 4. After [`STARTED_PER_TURN`] requests, [`UNSENT_BYTES_MAX`] of responses or a [`TimeSlice`],
@@ -30,23 +30,25 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::vec;
 
+use admission::{LARGE_BYTES, Reservation};
 use futures::Stream;
+use proto::tikvpb::BatchCommandsResponse;
 use proto::tikvpb::batch_commands_request::Request;
-use proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
 use tonic::Status;
-use transport::incoming::Caller;
 
-use super::batch_requests::{BatchRequests, Held};
-use super::dispatch::{dispatch, dispatch_restricted, is_short};
+use super::batch_reply::{Batch, Started};
+use super::batch_requests::{BatchRequests, Received};
+use super::dispatch::{dispatch, is_short, write_bytes};
 use super::response_queue::{Message, ResponseQueue};
 use super::time_slice::{NextTurn, TimeSlice};
 use crate::kv::KvHandlers;
-use crate::kv::client_kind::ClientKind;
-use crate::kv::request_size::LargeRequests;
-use crate::response_memory::{LARGE_RESPONSE_BYTES, ReservedMemory};
+use crate::kv::origin::Origin;
+use crate::request_times::now_us;
 
 /// Unanswered requests of one stream at most.
 pub(crate) const IN_FLIGHT_MAX: usize = 16 * 1024;
+/// The reservation of a message has room for the copies of about this many bytes of its writes.
+const WRITING_BYTES_MAX: usize = 6 << 20;
 /// Requests started before other streams get their turn.
 const STARTED_PER_TURN: usize = 512;
 /// Requests started before their responses are sent. With fewer, system calls cost more than the
@@ -58,20 +60,22 @@ const UNSENT_BYTES_MAX: usize = 4 << 20;
 /// After a message of this size other tasks run: encoding it takes long.
 const LARGE_MESSAGE_BYTES: usize = 256 << 10;
 
+type RequestsById = Zip<vec::IntoIter<u64>, vec::IntoIter<Request>>;
+
 /// The response stream of a `BatchCommands` call; polling it also reads the requests.
 pub(crate) struct BatchStream<I> {
     handlers: KvHandlers,
-    /// The caller, if its requests must be checked.
-    pub(super) restricted: Option<Caller>,
     requests: I,
     /// The rest of the last message: requests that have not been started.
-    waiting: Zip<vec::IntoIter<u64>, vec::IntoIter<Request>>,
+    waiting: Option<(Arc<Batch>, RequestsById)>,
     queue: Arc<ResponseQueue>,
     in_flight: usize,
-    large: LargeRequests,
+    writing_bytes: usize,
     slice: TimeSlice,
+    /// Counts the small responses that wait.
+    queued: Reservation,
     /// The memory of the last message, until it is taken or the next one is polled.
-    sending: Vec<ReservedMemory>,
+    sending: Option<Reservation>,
     /// Requests started since the stream last gave up its thread.
     started_in_turn: usize,
     /// Why the last poll stopped. Unless it was blocked, the next one only lets other tasks run.
@@ -93,24 +97,19 @@ enum Stopped {
     UsedUp,
 }
 
-fn new_queue(client: ClientKind, handlers: &KvHandlers) -> ResponseQueue {
-    ResponseQueue::new(client, handlers.response_memory().clone(), handlers.counters.clone())
-}
-
 impl<I> BatchStream<I> {
-    /// Serves a client of TiKV.
-    pub(crate) fn new(handlers: KvHandlers, requests: I) -> BatchStream<I> {
-        let queue = new_queue(ClientKind::Tikv, &handlers);
+    pub(crate) fn new(handlers: KvHandlers, origin: Origin, requests: I) -> BatchStream<I> {
+        let account = handlers.memory_for(&origin);
         BatchStream {
-            large: LargeRequests::new(handlers.request_memory.clone()),
+            queued: account.another(),
+            queue: Arc::new(ResponseQueue::new(origin, account, handlers.counters.clone())),
             handlers,
-            restricted: None,
             requests,
-            waiting: Vec::new().into_iter().zip(Vec::new()),
-            queue: Arc::new(queue),
+            waiting: None,
             in_flight: 0,
+            writing_bytes: 0,
             slice: TimeSlice::default(),
-            sending: Vec::new(),
+            sending: None,
             started_in_turn: 0,
             stopped: Stopped::Blocked,
             next_turn: None,
@@ -118,48 +117,60 @@ impl<I> BatchStream<I> {
         }
     }
 
-    pub(crate) fn for_client(mut self, client: ClientKind) -> BatchStream<I> {
-        self.queue = Arc::new(new_queue(client, &self.handlers));
-        self
+    /// The memory of the last message, if it is large with these encoded `bytes`.
+    pub(super) fn take_memory(&mut self, bytes: usize) -> Option<Reservation> {
+        let sending = self.sending.take();
+        (bytes >= LARGE_BYTES).then(|| {
+            let mut memory = sending.unwrap_or_else(|| self.queued.another());
+            memory.resize(bytes);
+            memory
+        })
     }
 
-    /// The memory of the last message, to be kept until that is sent.
-    pub(super) fn take_memory(&mut self) -> Vec<ReservedMemory> {
-        std::mem::take(&mut self.sending)
-    }
-
-    fn receive(&mut self, batch: BatchCommandsRequest) -> Result<(), Status> {
-        if batch.requests.len() != batch.request_ids.len() {
+    fn receive(&mut self, Received(message, memory): Received) -> Result<(), Status> {
+        let (ids, requests) = (message.request_ids, message.requests);
+        if requests.len() != ids.len() {
             return Err(Status::invalid_argument(format!(
                 "request_ids has {} entries for {} requests",
-                batch.request_ids.len(),
-                batch.requests.len()
+                ids.len(),
+                requests.len()
             )));
         }
-        self.queue.note_received();
-        self.waiting = batch.request_ids.into_iter().zip(batch.requests);
+        if !ids.is_empty() {
+            let batch = Batch { queue: self.queue.clone(), received_us: now_us(), _memory: memory };
+            self.waiting = Some((Arc::new(batch), ids.into_iter().zip(requests)));
+        }
         Ok(())
     }
 
-    fn start(&mut self, id: u64, request: Request) {
+    /// Starts the next request of the last message. Returns false if there is none.
+    fn start_next(&mut self) -> bool {
+        let Some((batch, rest)) = &mut self.waiting else { return false };
+        let Some((id, Request { cmd })) = rest.next() else { return false };
+        let write_bytes = cmd.as_ref().map_or(0, write_bytes);
+        let request = Started { batch: batch.clone(), id, write_bytes };
+        if rest.len() == 0 {
+            self.waiting = None;
+        }
         self.in_flight += 1;
-        let Some(cmd) = request.cmd else { return self.queue.push_unknown(id) };
-        self.large.add(id, &cmd);
-        if !is_short(&cmd) {
-            self.slice.start();
+        self.writing_bytes += write_bytes;
+        match cmd {
+            None => request.answer(None, 0, None),
+            Some(cmd) => {
+                if !is_short(&cmd) {
+                    self.slice.start();
+                }
+                dispatch(&self.handlers, request, cmd);
+            }
         }
-        match &self.restricted {
-            None => dispatch(&self.handlers, &self.queue, id, cmd),
-            Some(caller) => dispatch_restricted(&self.handlers, &self.queue, id, cmd, caller),
-        }
+        true
     }
 
     fn is_full(&self) -> bool {
         self.in_flight >= IN_FLIGHT_MAX
-            || self.large.is_full()
+            || self.writing_bytes >= WRITING_BYTES_MAX
             || self.queue.unsent_bytes() >= UNSENT_BYTES_MAX
-            || (self.queue.unsent_bytes() >= LARGE_RESPONSE_BYTES
-                && self.handlers.response_memory().is_used_up())
+            || (self.queue.unsent_bytes() >= LARGE_BYTES && self.queued.is_used_up())
     }
 }
 
@@ -174,8 +185,11 @@ impl BatchStream<BatchRequests> {
                 Poll::Ready(Some(message)) => (message, None),
                 nothing => (BatchCommandsResponse::default(), Some(nothing.map(|_| None))),
             };
-            self.requests.restore_ids(&mut message);
-            self.count_memory();
+            self.requests.split.restore_ids(&mut message);
+            // The large responses beyond this limit have their own memory.
+            let unsent = self.queue.unsent_bytes().min(UNSENT_BYTES_MAX);
+            let bytes = unsent + self.requests.split.held_bytes();
+            self.queued.resize(bytes);
             if !message.request_ids.is_empty() {
                 return Poll::Ready(Some(Ok(message)));
             }
@@ -184,24 +198,11 @@ impl BatchStream<BatchRequests> {
             }
         }
     }
-
-    /// Updates what the stream counts for the memory of its caller.
-    fn count_memory(&mut self) {
-        if self.waiting.len() == 0 {
-            // Frees the lists of the last message.
-            self.waiting = Vec::new().into_iter().zip(Vec::new());
-        }
-        self.requests.keep(&Held {
-            requests: self.in_flight + self.waiting.len(),
-            request_bytes: self.large.bytes(),
-            response_bytes: self.queue.unsent_bytes(),
-        });
-    }
 }
 
-impl<I> BatchStream<I>
+impl<I, M: Into<Received>> BatchStream<I>
 where
-    I: Stream<Item = Result<BatchCommandsRequest, Status>> + Unpin,
+    I: Stream<Item = Result<M, Status>> + Unpin,
 {
     /// Reads and starts the requests that have arrived, within the limits.
     fn start_requests(&mut self, cx: &mut Context<'_>) -> Stopped {
@@ -214,8 +215,7 @@ where
                 return Stopped::ResponsesDue;
             }
             self.started_in_turn += 1;
-            if let Some((id, request)) = self.waiting.next() {
-                self.start(id, request);
+            if self.start_next() {
                 continue;
             }
             if self.ended.is_some() {
@@ -224,7 +224,7 @@ where
             match Pin::new(&mut self.requests).poll_next(cx) {
                 Poll::Pending => return Stopped::Blocked,
                 Poll::Ready(Some(Ok(batch))) => {
-                    if let Err(status) = self.receive(batch) {
+                    if let Err(status) = self.receive(batch.into()) {
                         self.ended = Some(Err(status));
                     }
                 }
@@ -239,7 +239,7 @@ where
     fn fail<T>(&mut self, status: Status) -> Poll<Option<Result<T, Status>>> {
         self.ended = Some(Ok(()));
         self.in_flight = 0;
-        self.waiting = Vec::new().into_iter().zip(Vec::new());
+        self.waiting = None;
         self.queue.close();
         Poll::Ready(Some(Err(status)))
     }
@@ -259,15 +259,15 @@ where
     }
 }
 
-impl<I> Stream for BatchStream<I>
+impl<I, M: Into<Received>> Stream for BatchStream<I>
 where
-    I: Stream<Item = Result<BatchCommandsRequest, Status>> + Unpin,
+    I: Stream<Item = Result<M, Status>> + Unpin,
 {
     type Item = Result<BatchCommandsResponse, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = &mut *self;
-        this.sending.clear();
+        this.sending = None;
         if let Some(turn) = &this.next_turn {
             ready!(turn.poll(cx));
             this.next_turn = None;
@@ -286,7 +286,7 @@ where
         if let Some(Err(status)) = &this.ended {
             return this.fail(status.clone());
         }
-        if this.ended.is_some() && this.in_flight == 0 && this.waiting.len() == 0 {
+        if this.ended.is_some() && this.in_flight == 0 && this.waiting.is_none() {
             return Poll::Ready(None);
         }
         let next = this.queue.poll_next(cx, &mut this.slice);
@@ -294,13 +294,13 @@ where
             return this.fail(status);
         }
         match next {
-            Poll::Ready(Message { response, bytes, memory }) => {
+            Poll::Ready(Message { response, bytes, memory, write_bytes }) => {
                 assert!(
                     response.request_ids.len() <= this.in_flight,
                     "more responses than requests"
                 );
                 this.in_flight -= response.request_ids.len();
-                this.large.answered(&response.request_ids);
+                this.writing_bytes -= write_bytes;
                 this.sending = memory;
                 let is_used_up = this.slice.is_used_up() || bytes >= LARGE_MESSAGE_BYTES;
                 this.stopped = if is_used_up { Stopped::UsedUp } else { stopped };

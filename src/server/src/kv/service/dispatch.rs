@@ -1,14 +1,12 @@
 //! Passes each command of a `BatchCommands` stream to its handler.
 
-use std::sync::Arc;
-
+use prost::Message;
 use proto::kvrpcpb::BroadcastTxnStatusResponse;
 use proto::tikvpb::batch_commands_request::request::Cmd;
 use proto::tikvpb::{BatchCommandsEmptyRequest, BatchCommandsEmptyResponse};
-use transport::incoming::Caller;
 
-use super::batch_reply::BatchReply;
-use super::response_queue::{ResponseCmd, ResponseQueue};
+use super::batch_reply::{BatchReply, Started};
+use super::response_queue::ResponseCmd;
 use crate::kv::raw::batch::{BatchDelete, BatchGet, BatchPut, DeleteRange};
 use crate::kv::raw::compare_and_swap::CompareAndSwap;
 use crate::kv::raw::coprocessor;
@@ -20,71 +18,57 @@ use crate::kv::sink::{KvResponse, ResponseSink};
 use crate::kv::{KvHandlers, access};
 use crate::limits::InvalidRequest;
 
-/// Starts a command; its response goes into `queue` under `id`.
-pub(crate) fn dispatch(handlers: &KvHandlers, queue: &Arc<ResponseQueue>, id: u64, cmd: Cmd) {
+/// Starts a command.
+pub(super) fn dispatch(handlers: &KvHandlers, request: Started, cmd: Cmd) {
     use ResponseCmd as R;
+    let Some((request, cmd)) = check_rights(handlers, request, cmd) else { return };
     match cmd {
-        Cmd::RawGet(r) => handlers.read::<Get>(r, BatchReply::new(queue, id, R::RawGet)),
-        Cmd::RawPut(r) => handlers.write::<Put>(r, BatchReply::new(queue, id, R::RawPut)),
-        Cmd::RawDelete(r) => handlers.write::<Delete>(r, BatchReply::new(queue, id, R::RawDelete)),
-        Cmd::RawBatchGet(r) => {
-            handlers.read::<BatchGet>(r, BatchReply::new(queue, id, R::RawBatchGet))
-        }
-        Cmd::RawBatchPut(r) => {
-            handlers.write::<BatchPut>(r, BatchReply::new(queue, id, R::RawBatchPut))
-        }
+        Cmd::RawGet(r) => handlers.read::<Get>(r, request.reply(R::RawGet)),
+        Cmd::RawPut(r) => handlers.write::<Put>(r, request.reply(R::RawPut)),
+        Cmd::RawDelete(r) => handlers.write::<Delete>(r, request.reply(R::RawDelete)),
+        Cmd::RawBatchGet(r) => handlers.read::<BatchGet>(r, request.reply(R::RawBatchGet)),
+        Cmd::RawBatchPut(r) => handlers.write::<BatchPut>(r, request.reply(R::RawBatchPut)),
         Cmd::RawBatchDelete(r) => {
-            handlers.write::<BatchDelete>(r, BatchReply::new(queue, id, R::RawBatchDelete));
+            handlers.write::<BatchDelete>(r, request.reply(R::RawBatchDelete))
         }
         Cmd::RawScan(r) => {
             let wrap = |rows: WireRows| R::RawScan(rows.into_message());
-            handlers.read::<Scan>(r, BatchReply::new(queue, id, wrap));
+            handlers.read::<Scan>(r, request.reply(wrap));
         }
-        Cmd::RawBatchScan(r) => {
-            handlers.read::<BatchScan>(r, BatchReply::new(queue, id, R::RawBatchScan))
-        }
+        Cmd::RawBatchScan(r) => handlers.read::<BatchScan>(r, request.reply(R::RawBatchScan)),
         Cmd::RawDeleteRange(r) => {
-            handlers.write::<DeleteRange>(r, BatchReply::new(queue, id, R::RawDeleteRange));
+            handlers.write::<DeleteRange>(r, request.reply(R::RawDeleteRange))
         }
         Cmd::RawCoprocessor(r) => {
-            BatchReply::new(queue, id, R::RawCoprocessor).send(coprocessor(&r));
+            request.reply(R::RawCoprocessor).send(coprocessor(&r));
         }
-        Cmd::Write(r) => handlers.write::<Write>(r, BatchReply::new(queue, id, R::Write)),
-        Cmd::Append(r) => handlers.write::<Append>(r, BatchReply::new(queue, id, R::Append)),
-        Cmd::RawGetKeyTtl(r) => {
-            handlers.read::<GetKeyTtl>(r, BatchReply::new(queue, id, R::RawGetKeyTtl))
-        }
+        Cmd::Write(r) => handlers.write::<Write>(r, request.reply(R::Write)),
+        Cmd::Append(r) => handlers.write::<Append>(r, request.reply(R::Append)),
+        Cmd::RawGetKeyTtl(r) => handlers.read::<GetKeyTtl>(r, request.reply(R::RawGetKeyTtl)),
         Cmd::CompareAndSwap(r) => {
-            handlers.write::<CompareAndSwap>(r, BatchReply::new(queue, id, R::CompareAndSwap));
+            handlers.write::<CompareAndSwap>(r, request.reply(R::CompareAndSwap))
         }
-        Cmd::OpenSession(r) => {
-            handlers.write::<OpenSession>(r, BatchReply::new(queue, id, R::OpenSession))
-        }
+        Cmd::OpenSession(r) => handlers.write::<OpenSession>(r, request.reply(R::OpenSession)),
         Cmd::Empty(BatchCommandsEmptyRequest { test_id, delay_time: _ }) => {
             // Clients measure the stream's latency with it, so it is answered at once, whatever
             // `delay_time` says.
             let response = BatchCommandsEmptyResponse { test_id };
-            queue.push(id, R::Empty(response), size_of::<u64>());
+            request.answer(Some(R::Empty(response)), size_of::<u64>(), None);
         }
-        cmd => transactional(handlers, queue, id, cmd),
+        cmd => transactional(handlers, request, cmd),
     }
 }
 
-/// Like [`dispatch`], if the rights of the caller allow the command.
-pub(crate) fn dispatch_restricted(
-    handlers: &KvHandlers,
-    queue: &Arc<ResponseQueue>,
-    id: u64,
-    cmd: Cmd,
-    caller: &Caller,
-) {
+/// Returns the command if the rights of a restricted caller allow it, and refuses it if not.
+fn check_rights(handlers: &KvHandlers, request: Started, cmd: Cmd) -> Option<(Started, Cmd)> {
+    let Some(caller) = request.batch.queue.origin.restricted() else { return Some((request, cmd)) };
     macro_rules! check {
         (with_data: $($checked:ident)*; without: $($other:ident)*) => {
             match &cmd {
-                $(Cmd::$checked(request) => {
-                    if let Err(refusal) = access::check(caller, request) {
-                        let reply = BatchReply::new(queue, id, ResponseCmd::$checked);
-                        return reply.send(handlers.reject(refusal));
+                $(Cmd::$checked(content) => {
+                    if let Err(refusal) = access::check(caller, content) {
+                        request.reply(ResponseCmd::$checked).send(handlers.reject(refusal));
+                        return None;
                     }
                 })*
                 $(Cmd::$other(_))|* => {}
@@ -100,99 +84,61 @@ pub(crate) fn dispatch_restricted(
         without: Empty GetHealthFeedback BroadcastTxnStatus RawCoprocessor Gc Coprocessor
             FlashbackToVersion PrepareFlashbackToVersion Flush BufferBatchGet
     }
-    match cmd {
-        Cmd::ResolveLock(request) => {
-            let reply = BatchReply::new(queue, id, ResponseCmd::ResolveLock);
-            handlers.resolve_restricted(request, caller.rights(), reply);
-        }
-        Cmd::PessimisticRollback(request) => {
-            let reply = BatchReply::new(queue, id, ResponseCmd::PessimisticRollback);
-            handlers.rollback_restricted(request, caller.rights(), reply);
-        }
-        Cmd::CheckTxnStatus(request) => {
-            let reply = BatchReply::new(queue, id, ResponseCmd::CheckTxnStatus);
-            handlers.check_status_restricted(request, caller.rights(), reply);
-        }
-        Cmd::Cleanup(request) => {
-            let reply = BatchReply::new(queue, id, ResponseCmd::Cleanup);
-            handlers.cleanup_restricted(request, caller.rights(), reply);
-        }
-        cmd => dispatch(handlers, queue, id, cmd),
-    }
+    Some((request, cmd))
 }
 
-fn transactional(handlers: &KvHandlers, queue: &Arc<ResponseQueue>, id: u64, cmd: Cmd) {
+fn transactional(handlers: &KvHandlers, request: Started, cmd: Cmd) {
     use ResponseCmd as R;
     match cmd {
-        Cmd::Get(r) => handlers.command(r, BatchReply::new(queue, id, R::Get)),
-        Cmd::Scan(r) => handlers.command(r, BatchReply::new(queue, id, R::Scan)),
-        Cmd::BatchGet(r) => {
-            handlers.command(r, BatchReply::new(queue, id, R::BatchGet));
-        }
-        Cmd::ScanLock(r) => {
-            handlers.command(r, BatchReply::new(queue, id, R::ScanLock));
-        }
-        Cmd::Prewrite(r) => {
-            handlers.command(r, BatchReply::new(queue, id, R::Prewrite));
-        }
-        Cmd::Commit(r) => handlers.command(r, BatchReply::new(queue, id, R::Commit)),
-        Cmd::BatchRollback(r) => {
-            handlers.command(r, BatchReply::new(queue, id, R::BatchRollback));
-        }
-        Cmd::ResolveLock(r) => {
-            handlers.command(r, BatchReply::new(queue, id, R::ResolveLock));
-        }
-        Cmd::PessimisticLock(r) => {
-            handlers.command(r, BatchReply::new(queue, id, R::PessimisticLock));
-        }
+        Cmd::Get(r) => handlers.command(r, request.reply(R::Get)),
+        Cmd::Scan(r) => handlers.command(r, request.reply(R::Scan)),
+        Cmd::BatchGet(r) => handlers.command(r, request.reply(R::BatchGet)),
+        Cmd::ScanLock(r) => handlers.command(r, request.reply(R::ScanLock)),
+        Cmd::Prewrite(r) => handlers.command(r, request.reply(R::Prewrite)),
+        Cmd::Commit(r) => handlers.command(r, request.reply(R::Commit)),
+        Cmd::BatchRollback(r) => handlers.command(r, request.reply(R::BatchRollback)),
+        Cmd::ResolveLock(r) => handlers.resolve_lock(r, request.reply(R::ResolveLock)),
+        Cmd::PessimisticLock(r) => handlers.command(r, request.reply(R::PessimisticLock)),
         Cmd::PessimisticRollback(r) => {
-            let reply = BatchReply::new(queue, id, R::PessimisticRollback);
-            handlers.pessimistic_rollback(r, reply);
+            handlers.pessimistic_rollback(r, request.reply(R::PessimisticRollback))
         }
-        Cmd::CheckTxnStatus(r) => {
-            handlers.command(r, BatchReply::new(queue, id, R::CheckTxnStatus));
-        }
-        Cmd::TxnHeartBeat(r) => {
-            handlers.command(r, BatchReply::new(queue, id, R::TxnHeartBeat));
-        }
-        Cmd::DeleteRange(r) => handlers.delete_range(r, BatchReply::new(queue, id, R::DeleteRange)),
-        Cmd::CheckSecondaryLocks(r) => {
-            let reply = BatchReply::new(queue, id, R::CheckSecondaryLocks);
-            handlers.command(r, reply);
-        }
-        Cmd::MvccGetByKey(r) => handlers.command(r, BatchReply::new(queue, id, R::MvccGetByKey)),
-        cmd => about_store(handlers, queue, id, cmd),
+        Cmd::CheckTxnStatus(r) => handlers.check_txn_status(r, request.reply(R::CheckTxnStatus)),
+        Cmd::TxnHeartBeat(r) => handlers.command(r, request.reply(R::TxnHeartBeat)),
+        Cmd::DeleteRange(r) => handlers.delete_range(r, request.reply(R::DeleteRange)),
+        Cmd::CheckSecondaryLocks(r) => handlers.command(r, request.reply(R::CheckSecondaryLocks)),
+        Cmd::MvccGetByKey(r) => handlers.command(r, request.reply(R::MvccGetByKey)),
+        cmd => about_store(handlers, request, cmd),
     }
 }
 
 /// Answers questions about the store, and commands that it does not execute. Each gets the response
 /// that belongs to it: Go's client takes an empty one for a broken connection.
-fn about_store(handlers: &KvHandlers, queue: &Arc<ResponseQueue>, id: u64, cmd: Cmd) {
+fn about_store(handlers: &KvHandlers, request: Started, cmd: Cmd) {
     use ResponseCmd as R;
     match cmd {
         Cmd::GetHealthFeedback(_) => {
-            BatchReply::new(queue, id, R::GetHealthFeedback).send(handlers.health_feedback());
+            request.reply(R::GetHealthFeedback).send(handlers.health_feedback());
         }
         // The status is only a hint.
         Cmd::BroadcastTxnStatus(_) => {
-            queue.push(id, R::BroadcastTxnStatus(BroadcastTxnStatusResponse {}), 0);
+            request.answer(Some(R::BroadcastTxnStatus(BroadcastTxnStatusResponse {})), 0, None);
         }
-        Cmd::Cleanup(r) => handlers.command(r, BatchReply::new(queue, id, R::Cleanup)),
-        Cmd::Gc(_) => refuse(handlers, BatchReply::new(queue, id, R::Gc), "KvGC"),
+        Cmd::Cleanup(r) => handlers.cleanup(r, request.reply(R::Cleanup)),
+        Cmd::Gc(_) => refuse(handlers, request.reply(R::Gc), "KvGC"),
         Cmd::Coprocessor(_) => {
-            refuse(handlers, BatchReply::new(queue, id, R::Coprocessor), "Coprocessor");
+            refuse(handlers, request.reply(R::Coprocessor), "Coprocessor");
         }
         Cmd::FlashbackToVersion(_) => {
-            let reply = BatchReply::new(queue, id, R::FlashbackToVersion);
+            let reply = request.reply(R::FlashbackToVersion);
             refuse(handlers, reply, "KvFlashbackToVersion");
         }
         Cmd::PrepareFlashbackToVersion(_) => {
-            let reply = BatchReply::new(queue, id, R::PrepareFlashbackToVersion);
+            let reply = request.reply(R::PrepareFlashbackToVersion);
             refuse(handlers, reply, "KvPrepareFlashbackToVersion");
         }
-        Cmd::Flush(_) => refuse(handlers, BatchReply::new(queue, id, R::Flush), "KvFlush"),
+        Cmd::Flush(_) => refuse(handlers, request.reply(R::Flush), "KvFlush"),
         Cmd::BufferBatchGet(_) => {
-            refuse(handlers, BatchReply::new(queue, id, R::BufferBatchGet), "KvBufferBatchGet");
+            refuse(handlers, request.reply(R::BufferBatchGet), "KvBufferBatchGet");
         }
         _ => unreachable!("handled by `dispatch` and `transactional`"),
     }
@@ -216,4 +162,17 @@ pub(crate) fn is_short(cmd: &Cmd) -> bool {
             | Cmd::CompareAndSwap(_)
             | Cmd::Empty(_)
     )
+}
+
+/// The bytes of a write, without its short fields.
+pub(super) fn write_bytes(cmd: &Cmd) -> usize {
+    match cmd {
+        Cmd::RawPut(put) => put.value.len(),
+        Cmd::RawBatchPut(put) => put.encoded_len(),
+        Cmd::Prewrite(prewrite) => prewrite.encoded_len(),
+        Cmd::Write(write) => write.encoded_len(),
+        Cmd::Append(append) => append.value.len(),
+        Cmd::CompareAndSwap(swap) => swap.value.len(),
+        _ => 0,
+    }
 }

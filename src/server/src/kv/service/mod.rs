@@ -15,6 +15,8 @@ mod split_batch;
 mod time_slice;
 pub(crate) mod unsupported;
 
+use admission::{BatchMessages, replace_body};
+use futures::FutureExt;
 use futures::stream::{Empty, empty};
 use proto::flotillapb::kv_server::Kv;
 use proto::flotillapb::{
@@ -32,8 +34,9 @@ use self::batch_requests::BatchRequests;
 use self::batch_stream::BatchStream;
 use self::encoded_body::EncodedBody;
 use super::KvHandlers;
-use super::access::{DataAccess, restricted_caller};
+use super::access::DataAccess;
 use super::client_kind::ClientKind;
+use super::origin::Origin;
 use super::raw::batch::{BatchDelete, BatchGet, BatchPut, DeleteRange};
 use super::raw::checksum::Checksum;
 use super::raw::compare_and_swap::{CompareAndSwap, RawSwap};
@@ -41,7 +44,6 @@ use super::raw::coprocessor;
 use super::raw::point::{Delete, Get, GetKeyTtl, Put};
 use super::raw::scan::{BatchScan, Scan};
 use super::raw::session::{Append, OpenSession, Write};
-use super::sent_memory::replace_body;
 use super::sink::{KvResponse, UnaryReply, unary};
 
 type RpcResult<R> = Result<Response<R>, Status>;
@@ -56,13 +58,13 @@ impl Service {
         Service { handlers }
     }
 
-    async fn unary<Q: DataAccess, R: KvResponse>(
+    fn unary<Q: DataAccess, R: KvResponse>(
         &self,
         call: Request<Q>,
         start: impl FnOnce(Q, UnaryReply<R>),
-    ) -> RpcResult<R> {
-        let _timer = self.handlers.counters.request_times.start::<R>();
-        unary(call, start).await
+    ) -> impl Future<Output = RpcResult<R>> {
+        let timer = self.handlers.counters.request_times.start::<R>();
+        unary(call, start).inspect(move |_| drop(timer))
     }
 }
 
@@ -145,12 +147,13 @@ impl Tikv for Service {
         &self,
         request: Request<Streaming<BatchCommandsRequest>>,
     ) -> RpcResult<Self::BatchCommandsStream> {
-        let client = ClientKind::of_stream(request.metadata());
-        let restricted = restricted_caller(&request);
-        let mut stream = BatchStream::new(self.handlers.clone(), BatchRequests::new(request));
-        stream.restricted = restricted;
+        let origin = Origin::of(&request, ClientKind::of_stream(request.metadata()));
+        let body = BatchMessages::take_from(request.extensions());
+        let body = body.ok_or_else(|| Status::internal("the call has not been admitted"))?;
+        let requests = BatchRequests { body, split: Default::default() };
+        let stream = BatchStream::new(self.handlers.clone(), origin, requests);
         let mut response = Response::new(empty());
-        replace_body(&mut response, Body::new(BatchBody(Some(stream.for_client(client)))));
+        replace_body(&mut response, Body::new(BatchBody(Some(stream))));
         Ok(response)
     }
 
@@ -191,12 +194,7 @@ impl Tikv for Service {
         &self,
         request: Request<PessimisticRollbackRequest>,
     ) -> RpcResult<PessimisticRollbackResponse> {
-        let restricted = restricted_caller(&request);
-        self.unary(request, |request, sink| match restricted {
-            Some(caller) => self.handlers.rollback_restricted(request, caller.rights(), sink),
-            None => self.handlers.pessimistic_rollback(request, sink),
-        })
-        .await
+        self.unary(request, |request, sink| self.handlers.pessimistic_rollback(request, sink)).await
     }
 
     async fn kv_txn_heart_beat(
@@ -210,12 +208,7 @@ impl Tikv for Service {
         &self,
         request: Request<CheckTxnStatusRequest>,
     ) -> RpcResult<CheckTxnStatusResponse> {
-        let restricted = restricted_caller(&request);
-        self.unary(request, |request, sink| match restricted {
-            Some(caller) => self.handlers.check_status_restricted(request, caller.rights(), sink),
-            None => self.handlers.command(request, sink),
-        })
-        .await
+        self.unary(request, |request, sink| self.handlers.check_txn_status(request, sink)).await
     }
 
     async fn kv_check_secondary_locks(
@@ -226,12 +219,7 @@ impl Tikv for Service {
     }
 
     async fn kv_cleanup(&self, request: Request<CleanupRequest>) -> RpcResult<CleanupResponse> {
-        let restricted = restricted_caller(&request);
-        self.unary(request, |request, sink| match restricted {
-            Some(caller) => self.handlers.cleanup_restricted(request, caller.rights(), sink),
-            None => self.handlers.command(request, sink),
-        })
-        .await
+        self.unary(request, |request, sink| self.handlers.cleanup(request, sink)).await
     }
 
     async fn kv_commit(&self, request: Request<CommitRequest>) -> RpcResult<CommitResponse> {
@@ -257,12 +245,7 @@ impl Tikv for Service {
         &self,
         request: Request<ResolveLockRequest>,
     ) -> RpcResult<ResolveLockResponse> {
-        let restricted = restricted_caller(&request);
-        self.unary(request, |request, sink| match restricted {
-            Some(caller) => self.handlers.resolve_restricted(request, caller.rights(), sink),
-            None => self.handlers.command(request, sink),
-        })
-        .await
+        self.unary(request, |request, sink| self.handlers.resolve_lock(request, sink)).await
     }
 
     async fn mvcc_get_by_key(

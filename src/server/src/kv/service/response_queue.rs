@@ -12,9 +12,10 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 
+use admission::{LARGE_BYTES, Reservation};
 use parking_lot::Mutex;
 use proto::tikvpb::BatchCommandsResponse;
 use proto::tikvpb::batch_commands_response as response;
@@ -23,9 +24,8 @@ use tonic::Status;
 
 use super::time_slice::TimeSlice;
 use crate::counters::Counters;
-use crate::kv::client_kind::ClientKind;
-use crate::request_times::{RequestTimes, now_us};
-use crate::response_memory::{LARGE_RESPONSE_BYTES, ReservedMemory, ResponseMemory};
+use crate::kv::origin::Origin;
+use crate::request_times::RequestTimes;
 
 /// Responses are merged into messages up to this size; a single one may be larger. Clients accept 4
 /// MiB by default.
@@ -42,25 +42,30 @@ pub(crate) struct Message {
     pub(crate) response: BatchCommandsResponse,
     /// Encoded size of the responses.
     pub(crate) bytes: usize,
-    /// The memory of the large ones, to be kept until the message is sent.
-    pub(crate) memory: Vec<ReservedMemory>,
+    /// The memory of their results, to be kept until the message is sent.
+    pub(crate) memory: Option<Reservation>,
+    /// The bytes that their requests have written.
+    pub(crate) write_bytes: usize,
+}
+
+/// The response to one request; the other fields are those of a [`Message`].
+#[derive(Default)]
+pub(super) struct Answer {
+    pub(super) id: u64,
+    pub(super) cmd: Option<ResponseCmd>,
+    pub(super) bytes: usize,
+    pub(super) memory: Option<Reservation>,
+    pub(super) write_bytes: usize,
 }
 
 pub(crate) struct ResponseQueue {
-    client: ClientKind,
-    memory: Arc<ResponseMemory>,
+    pub(super) origin: Origin,
+    /// An empty reservation in the account of the caller.
+    account: Reservation,
     counters: Arc<Counters>,
-    /// When the last message of requests was read: one reading of the clock serves them all.
-    received_us: AtomicU64,
     /// Encoded size of all queued responses; changed under the lock of `state`.
     unsent_bytes: AtomicUsize,
     state: Mutex<State>,
-}
-
-impl Default for ResponseQueue {
-    fn default() -> ResponseQueue {
-        ResponseQueue::new(ClientKind::Tikv, Arc::default(), Arc::default())
-    }
 }
 
 struct State {
@@ -72,28 +77,10 @@ struct State {
 }
 
 impl ResponseQueue {
-    pub(crate) fn new(
-        client: ClientKind,
-        memory: Arc<ResponseMemory>,
-        counters: Arc<Counters>,
-    ) -> ResponseQueue {
+    pub(crate) fn new(origin: Origin, account: Reservation, counters: Arc<Counters>) -> Self {
         let messages = Queue::unbounded(RESPONSE_BYTES_MAX);
         let state = Mutex::new(State { messages, deferred: VecDeque::new(), failure: None });
-        let unsent_bytes = AtomicUsize::new(0);
-        ResponseQueue { client, memory, counters, received_us: 0.into(), unsent_bytes, state }
-    }
-
-    /// The client that reads the stream.
-    pub(crate) fn client(&self) -> ClientKind {
-        self.client
-    }
-
-    pub(crate) fn note_received(&self) {
-        self.received_us.store(now_us(), Ordering::Relaxed);
-    }
-
-    pub(crate) fn received_us(&self) -> u64 {
-        self.received_us.load(Ordering::Relaxed)
+        ResponseQueue { origin, account, counters, unsent_bytes: AtomicUsize::new(0), state }
     }
 
     pub(crate) fn times(&self) -> &RequestTimes {
@@ -104,33 +91,17 @@ impl ResponseQueue {
         self.unsent_bytes.load(Ordering::Relaxed)
     }
 
-    /// Adds a response, which takes about `bytes` when encoded.
-    pub(crate) fn push(&self, id: u64, cmd: ResponseCmd, bytes: usize) {
-        let is_large = bytes >= LARGE_RESPONSE_BYTES;
-        self.add(id, Some(cmd), bytes, is_large.then(|| self.memory.count(bytes)));
-    }
-
-    /// Adds a response that has its memory already.
-    pub(crate) fn push_large(
-        &self,
-        id: u64,
-        cmd: ResponseCmd,
-        bytes: usize,
-        memory: ReservedMemory,
-    ) {
-        self.add(id, Some(cmd), bytes, Some(memory));
-    }
-
-    /// Answers a command that this store does not know.
-    pub(crate) fn push_unknown(&self, id: u64) {
-        self.add(id, None, 0, None);
-    }
-
-    fn add(&self, id: u64, cmd: Option<ResponseCmd>, bytes: usize, memory: Option<ReservedMemory>) {
+    pub(super) fn push(&self, Answer { id, cmd, bytes, mut memory, write_bytes }: Answer) {
+        if memory.is_none() && bytes >= LARGE_BYTES {
+            memory.insert(self.account.another()).resize(bytes);
+        }
         let mut state = self.state.lock();
         let Some(message) = state.messages.grow_last(bytes) else { return };
         message.bytes += bytes;
-        message.memory.extend(memory);
+        message.write_bytes += write_bytes;
+        if let Some(memory) = memory {
+            message.memory.get_or_insert_with(|| self.account.another()).merge(memory);
+        }
         let batch = &mut message.response;
         if let Some(ResponseCmd::GetHealthFeedback(feedback)) = &cmd {
             // Go's client reads it from the message, not from the response.
@@ -209,12 +180,17 @@ impl ResponseQueue {
 #[cfg(test)]
 mod tests {
     use futures::task::noop_waker_ref;
-    use proto::tikvpb::BatchCommandsEmptyResponse;
 
     use super::*;
+    use crate::kv::client_kind::ClientKind;
 
-    fn cmd(test_id: u64) -> ResponseCmd {
-        ResponseCmd::Empty(BatchCommandsEmptyResponse { test_id })
+    fn queue() -> ResponseQueue {
+        let origin = Origin { client: ClientKind::Tikv, caller: None };
+        ResponseQueue::new(origin, Reservation::in_new_pool(0), Arc::default())
+    }
+
+    fn answer(id: u64, bytes: usize) -> Answer {
+        Answer { id, bytes, ..Answer::default() }
     }
 
     fn take(queue: &ResponseQueue) -> Option<Vec<u64>> {
@@ -229,30 +205,30 @@ mod tests {
 
     #[test]
     fn responses_are_merged_up_to_the_limit() {
-        let queue = ResponseQueue::default();
+        let queue = queue();
         assert_eq!(take(&queue), None);
         for id in 1..=3 {
-            queue.push(id, cmd(id), RESPONSE_BYTES_MAX / 2);
+            queue.push(answer(id, RESPONSE_BYTES_MAX / 2));
         }
-        queue.push(4, cmd(4), 3 * RESPONSE_BYTES_MAX);
-        queue.push(5, cmd(5), 1);
+        queue.push(answer(4, 3 * RESPONSE_BYTES_MAX));
+        queue.push(answer(5, 1));
         assert_eq!(take(&queue), Some(vec![1, 2]));
         assert_eq!(take(&queue), Some(vec![3]));
         assert_eq!(take(&queue), Some(vec![4]), "a single response over the limit");
         assert_eq!(take(&queue), Some(vec![5]));
-        queue.push(6, cmd(6), RESPONSE_BYTES_MAX);
+        queue.push(answer(6, RESPONSE_BYTES_MAX));
         assert_eq!((take(&queue), take(&queue)), (Some(vec![6]), None));
     }
 
     #[test]
     fn deferred_reads_run_when_the_queue_is_polled() {
-        let queue = Arc::new(ResponseQueue::default());
-        queue.push(1, cmd(1), 1);
+        let queue = Arc::new(queue());
+        queue.push(answer(1, 1));
         let deferring = queue.clone();
-        queue.defer(Box::new(move || deferring.push(2, cmd(2), 1)));
+        queue.defer(Box::new(move || deferring.push(answer(2, 1))));
         assert_eq!(take(&queue), Some(vec![1, 2]));
         queue.close();
-        queue.push(3, cmd(3), 1);
+        queue.push(answer(3, 1));
         queue.defer(Box::new(|| unreachable!("the queue is closed")));
         assert_eq!(take(&queue), None);
     }

@@ -8,18 +8,13 @@ use proto::tikvpb::batch_commands_request::request::Cmd;
 use proto::tikvpb::{BatchCommandsRequest, batch_commands_request as request};
 
 use super::super::long_reads::{Limits, LongReads};
-use super::super::service::batch_stream::BatchStream;
 use super::super::service::response_queue::ResponseCmd;
 use super::*;
-use crate::kv::client_kind::ClientKind;
 use crate::memory_shares::MemoryShares;
 
 fn long_reads() -> Arc<LongReads> {
     let (slice, turn, memory_wait) = (Duration::ZERO, Duration::ZERO, Duration::ZERO);
-    Arc::new(
-        LongReads::new(Limits { slice, turn, running_max: 1, memory_wait, stall: Duration::MAX })
-            .unwrap(),
-    )
+    Arc::new(LongReads::new(Limits { slice, turn, running_max: 1, memory_wait }).unwrap())
 }
 
 impl Store {
@@ -86,7 +81,7 @@ async fn other_requests_are_served_while_a_long_read_waits() {
     let turn = long_reads.run_queue().begin();
     let get = Cmd::RawGet(RawGetRequest { key: bytes("k001"), ..Default::default() });
     let requests = [Ok(message(vec![(1, Cmd::RawScan(scan_all())), (2, get)]))];
-    let mut responses = BatchStream::new(store.handlers.clone(), stream::iter(requests));
+    let mut responses = store.stream(ClientKind::Tikv, stream::iter(requests));
     assert_eq!(responses.next().await.unwrap().unwrap().request_ids, [2]);
     store.put("k001", "changed").await;
     drop(turn);
@@ -142,15 +137,15 @@ async fn a_long_read_ends_when_its_client_goes() {
 #[tokio::test]
 async fn a_response_without_memory_is_refused_until_others_are_sent() {
     let store = store_with_rows(&long_reads(), 0).await;
-    let store = store.with_handlers(|handlers| handlers.with_memory(MemoryShares::new(64 << 20)));
+    let shares = MemoryShares { calls: 8 << 20, ..MemoryShares::new(0) };
+    let store = store.with_handlers(|handlers| handlers.with_memory(shares));
     let value = "x".repeat(2 << 20);
     for key in ["a", "b", "c"] {
         store.put(key, &value).await;
     }
     let scan = || {
         let requests = [Ok(message(vec![(1, Cmd::RawScan(scan_all()))]))];
-        let responses = BatchStream::new(store.handlers.clone(), stream::iter(requests));
-        responses.for_client(ClientKind::TikvGo)
+        store.stream(ClientKind::TikvGo, stream::iter(requests))
     };
     let response = async |responses: &mut BatchStream<_>| {
         let mut message = responses.next().await.unwrap().unwrap();

@@ -20,7 +20,10 @@ use raftstore::raw_value::UnixMs;
 use tonic::Request;
 
 use super::KvHandlers;
+use super::client_kind::ClientKind;
+use super::origin::Origin;
 use super::service::Service;
+use super::service::batch_stream::BatchStream;
 use super::txn::deadlock_detection::LocalDeadlockDetection;
 use super::txn::scheduler_timestamps::{TimestampOracle, WallClockOracle};
 use crate::backend::standalone::StandaloneBackend;
@@ -69,6 +72,10 @@ impl Store {
         Store { service: Service::new(handlers.clone()), handlers, ..self }
     }
 
+    fn stream<I>(&self, client: ClientKind, requests: I) -> BatchStream<I> {
+        BatchStream::new(self.handlers.clone(), origin(client), requests)
+    }
+
     async fn put(&self, key: &str, value: &str) {
         let (key, value) = (bytes(key), bytes(value));
         let request = RawPutRequest { key, value, ..Default::default() };
@@ -88,6 +95,10 @@ impl Store {
         assert_eq!(response.region_error, None);
         rows(response.kvs)
     }
+}
+
+fn origin(client: ClientKind) -> Origin {
+    Origin { client, caller: None }
 }
 
 /// Decodes the body that replaces the response to a unary scan.

@@ -10,10 +10,8 @@ use proto::tikvpb::batch_commands_request as request;
 use proto::tikvpb::{BatchCommandsEmptyRequest, BatchCommandsRequest, BatchCommandsResponse};
 use tonic::Status;
 
-use super::super::service::batch_stream::BatchStream;
 use super::super::service::response_queue::ResponseCmd;
 use super::*;
-use crate::kv::client_kind::ClientKind;
 use proto::tikvpb::batch_commands_request::request::Cmd;
 
 fn batch(commands: Vec<(u64, Cmd)>) -> BatchCommandsRequest {
@@ -36,7 +34,7 @@ async fn serve(
     batches: Vec<BatchCommandsRequest>,
 ) -> (Vec<(u64, ResponseCmd)>, Option<Status>) {
     let requests = stream::iter(batches.into_iter().map(Ok));
-    let responses = BatchStream::new(store.handlers.clone(), requests);
+    let responses = store.stream(ClientKind::Tikv, requests);
     collect(responses).await
 }
 
@@ -99,7 +97,7 @@ async fn lease_reads_are_answered_in_parts_while_the_rest_is_read() {
     let store = Store::new();
     let reads: Vec<_> = (0..300).map(|id| (id, get("k"))).collect();
     let requests = stream::iter([Ok(batch(reads))]);
-    let mut responses = BatchStream::new(store.handlers.clone(), requests);
+    let mut responses = store.stream(ClientKind::Tikv, requests);
     let mut parts = Vec::new();
     while let Some(message) = responses.next().await {
         parts.push(message.unwrap().request_ids);
@@ -118,7 +116,7 @@ async fn a_stream_keeps_its_turn_between_the_parts() {
     // With responses of this size, a stream gives way after each.
     store.put("large", &"x".repeat(300 << 10)).await;
     let large = stream::repeat_with(|| Ok(batch(vec![(1, get("large"))])));
-    let mut other = BatchStream::new(store.handlers.clone(), large);
+    let mut other = store.stream(ClientKind::Tikv, large);
     let turns = Arc::new(AtomicUsize::new(0));
     let counted = turns.clone();
     let other = tokio::spawn(async move {
@@ -128,7 +126,7 @@ async fn a_stream_keeps_its_turn_between_the_parts() {
         }
     });
     let reads = batch((0..480).map(|id| (id, get("k"))).collect());
-    let responses = BatchStream::new(store.handlers.clone(), stream::iter([Ok(reads)]));
+    let responses = store.stream(ClientKind::Tikv, stream::iter([Ok(reads)]));
     let read = tokio::spawn(async move { (responses.count().await, turns.load(Ordering::SeqCst)) });
     let (parts, turns) = read.await.unwrap();
     other.abort();
@@ -169,8 +167,8 @@ async fn a_large_scan_is_truncated_only_for_our_own_client() {
     };
     assert_eq!(keys(ask(&store, scan()).await), "abcde");
     let requests = stream::iter([Ok(batch(vec![(1, scan())]))]);
-    let responses = BatchStream::new(store.handlers.clone(), requests);
-    let (mut responses, _) = collect(responses.for_client(ClientKind::Flotilla)).await;
+    let responses = store.stream(ClientKind::Flotilla, requests);
+    let (mut responses, _) = collect(responses).await;
     assert_eq!(keys(responses.remove(0).1), "abc");
 }
 
@@ -190,7 +188,7 @@ async fn an_unknown_command_gets_an_empty_response_of_its_own() {
     requests.requests.push(request::Request { cmd: None });
     requests.request_ids.push(4);
     let requests = stream::iter([Ok(requests)]);
-    let mut responses = BatchStream::new(store.handlers.clone(), requests);
+    let mut responses = store.stream(ClientKind::Tikv, requests);
     let message = responses.next().await.expect("a response").unwrap();
     assert_eq!(message.request_ids, [3, 4]);
     assert!(matches!(message.responses[0].cmd, Some(ResponseCmd::RawGet(_))));
@@ -230,7 +228,7 @@ async fn health_feedback_is_attached_to_the_message() {
     let store = Store::new();
     let ask = Cmd::GetHealthFeedback(GetHealthFeedbackRequest::default());
     let requests = stream::iter([Ok(batch(vec![(1, ask)]))]);
-    let mut responses = BatchStream::new(store.handlers.clone(), requests);
+    let mut responses = store.stream(ClientKind::Tikv, requests);
     let message = responses.next().await.expect("a response").unwrap();
     assert_eq!(message.health_feedback.expect("attached").slow_score, 1);
 }
@@ -259,7 +257,7 @@ async fn a_message_of_scans_gives_way_to_other_streams() {
     let handlers = store.handlers.clone();
     let scans = tokio::spawn(async move {
         let requests = stream::iter([Ok(scans)]);
-        collect(BatchStream::new(handlers, requests)).await.0.len()
+        collect(BatchStream::new(handlers, origin(ClientKind::Tikv), requests)).await.0.len()
     });
     tokio::task::yield_now().await;
     ask(&store, get("a")).await;
@@ -283,7 +281,7 @@ async fn a_busy_stream_lets_the_runtime_poll_sockets() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let _client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     let requests = stream::repeat_with(|| Ok(batch((0..512).map(|id| (id, get("k"))).collect())));
-    let mut responses = BatchStream::new(store.handlers.clone(), requests);
+    let mut responses = store.stream(ClientKind::Tikv, requests);
     let answered = Arc::new(AtomicUsize::new(0));
     let counted = answered.clone();
     let busy = tokio::spawn(async move {
@@ -302,8 +300,9 @@ async fn a_busy_stream_lets_the_runtime_poll_sockets() {
 #[tokio::test]
 async fn a_failed_request_stream_ends_with_its_status() {
     let store = Store::new();
-    let requests = stream::iter([Err(Status::internal("connection lost"))]);
-    let (responses, end) = collect(BatchStream::new(store.handlers.clone(), requests)).await;
+    let requests =
+        stream::iter([Err::<BatchCommandsRequest, _>(Status::internal("connection lost"))]);
+    let (responses, end) = collect(store.stream(ClientKind::Tikv, requests)).await;
     assert_eq!((responses.len(), end.expect("ended").message()), (0, "connection lost"));
 }
 

@@ -33,8 +33,9 @@ impl TxnRunner {
         let runner = self.clone();
         // A command reads on the thread that submits it, and the caller runs on a network thread.
         let run_on = RunOn::CurrentThread(Duration::MAX);
-        let submit =
-            move || runner.submit_on(run_on, header, Command::Gc(gc), 0, Box::new(on_result));
+        let submit = move || {
+            runner.submit_on(run_on, (header, None), Command::Gc(gc), 0, Box::new(on_result))
+        };
         // A failure drops the sender.
         let _ = tokio::task::spawn_blocking(submit).await;
         receiver

@@ -45,6 +45,7 @@ use txn::{KeyError, Modifies, RegionSnapshot, TimeStamp};
 use self::deadlock_detection::{DeadlockDetection, WaitEvent};
 use self::scheduler_timestamps::{SchedulerClock, TimestampOracle};
 use self::worker::Job;
+use super::origin::Allowance;
 use crate::backend::ReadError;
 use crate::backend::{Backend, RegionReader};
 use crate::counters::Counters;
@@ -59,14 +60,17 @@ const COMMAND_SLICE: Duration = Duration::from_millis(5);
 
 /// Receives the result of a command.
 pub(super) type CommandCallback = Box<dyn FnOnce(CommandResult<RegionError>) + Send>;
-type Effects = Vec<Effect<CommandCallback, RegionError, RequestHeader>>;
+type Effects = Vec<Effect<CommandCallback, RegionError, Target>>;
+
+/// The region of a command, and what it may use if it runs for a client.
+type Target = (RequestHeader, Option<Arc<Allowance>>);
 
 /// Runs the commands of one store; clones share it.
 #[derive(Clone)]
 pub(crate) struct TxnRunner(Arc<Inner>);
 
 struct Inner {
-    executor: Mutex<Executor<CommandCallback, RegionError, RequestHeader>>,
+    executor: Mutex<Executor<CommandCallback, RegionError, Target>>,
     concurrency: Arc<ConcurrencyManager>,
     backend: Arc<dyn Backend>,
     scheduler_clock: Arc<SchedulerClock>,
@@ -142,7 +146,7 @@ impl TxnRunner {
     /// Runs a command and passes the result to `on_result`.
     pub(super) fn submit(
         &self,
-        header: RequestHeader,
+        target: Target,
         command: Command,
         bytes: usize,
         on_result: CommandCallback,
@@ -151,19 +155,19 @@ impl TxnRunner {
             ..LARGE_COMMAND_BYTES => RunOn::CurrentThread(COMMAND_SLICE),
             _ => RunOn::WorkerLast,
         };
-        self.submit_on(run_on, header, command, bytes, on_result);
+        self.submit_on(run_on, target, command, bytes, on_result);
     }
 
     fn submit_on(
         &self,
         run_on: RunOn,
-        header: RequestHeader,
+        target: Target,
         command: Command,
         bytes: usize,
         on_result: CommandCallback,
     ) {
         self.0.counters.txn_commands.increment();
-        let effects = self.0.executor.lock().submit(header, command, bytes, on_result);
+        let effects = self.0.executor.lock().submit(target, command, bytes, on_result);
         self.0.run_effects(effects, run_on);
     }
 }
@@ -200,7 +204,7 @@ impl Inner {
     fn run(
         self: &Arc<Self>,
         id: CommandId,
-        target: Arc<RequestHeader>,
+        target: Arc<Target>,
         command: Arc<Command>,
         slice: Duration,
     ) {
@@ -208,15 +212,15 @@ impl Inner {
         let mut read = |reader: &RegionReader<'_>| {
             snapshot = Some((reader.leadership(), reader.with_slice(slice).txn_view()));
         };
-        match (self.backend.read_now(&target, &mut read), snapshot) {
+        match (self.backend.read_now(&target.0, &mut read), snapshot) {
             (Ok(()), Some((leadership, view))) => {
-                self.process(id, target, command, leadership, &view);
+                self.process(id, target, command, leadership, view);
             }
             (Err(ReadMiss::Refused(error)), _) => self.failed(id, error),
             // `read_now` succeeded without running the closure.
             (Ok(()), None) => self.failed(id, RegionError::StaleCommand),
             (Err(ReadMiss::NoLease), _) => {
-                let (inner, header) = (self.clone(), RequestHeader::clone(&target));
+                let (inner, header) = (self.clone(), target.0.clone());
                 let reply = Reply::new(move |permit| match permit {
                     Ok(permit) => {
                         inner.run_on_worker(Job::Permitted { id, target, permit, command })
@@ -232,18 +236,24 @@ impl Inner {
     fn process(
         self: &Arc<Self>,
         id: CommandId,
-        target: Arc<RequestHeader>,
+        target: Arc<Target>,
         command: Arc<Command>,
         leadership: Leadership,
-        view: &RegionSnapshot,
+        mut view: RegionSnapshot,
     ) {
+        if let Some(allowance) = &target.1 {
+            view = view.with_reply_memory(allowance.clone());
+        }
         let effects = if command.needs_synced_max_ts()
             && !self.concurrency.is_max_ts_synced(leadership)
         {
             self.executor.lock().on_max_ts_unsynced(id, leadership)
         } else {
-            match command.process(view, &*self.concurrency) {
-                Ok(outcome) => self.processed(id, leadership, outcome),
+            match command.process(&view, &*self.concurrency) {
+                Ok(outcome) => match target.1.as_ref().map(|allowance| allowance.check(&outcome)) {
+                    Some(Err(error)) => return self.failed(id, error),
+                    Some(Ok(())) | None => self.processed(id, leadership, outcome),
+                },
                 Err(error @ txn::Error::Corrupt { .. }) => {
                     let error = KeyError::Corrupt(error.to_string());
                     self.executor.lock().on_corrupt(id, error)
@@ -252,7 +262,7 @@ impl Inner {
                 Err(txn::Error::Engine(engine::Error::Interrupted)) => {
                     return self.run_on_worker(Job::RunLarge { id, target, command });
                 }
-                Err(error) => return self.failed(id, self.region_error(error, leadership, view)),
+                Err(error) => return self.failed(id, self.region_error(error, leadership, &view)),
             }
         };
         // Run the commands that waited for this one on the worker: the client of this thread does
@@ -325,9 +335,8 @@ impl Inner {
                 self.backend.engine_failed(&error);
                 RegionError::StoreStopped { reason: error.to_string() }
             }
-            ReadError::Interrupted | ReadError::Overloaded => {
-                unreachable!("an interrupted command runs again, and none reserves memory")
-            }
+            ReadError::Overloaded => RegionError::ServerIsBusy,
+            ReadError::Interrupted => unreachable!("an interrupted command runs again"),
         }
     }
 

@@ -13,12 +13,12 @@ use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
-use raftstore::{ReadPermit, RegionError, RequestHeader};
+use raftstore::{ReadPermit, RegionError};
 use txn::command::Command;
 use txn::deadlock::Deadlock;
 use txn::executor::CommandId;
 
-use super::{Inner, RunOn};
+use super::{Inner, RunOn, Target};
 use crate::backend::RegionReader;
 
 /// While commands wait for locks: interval of the checks whether this store still leads their
@@ -33,19 +33,19 @@ const JOBS_PER_CHECK: usize = 256;
 pub(super) enum Job {
     Run {
         id: CommandId,
-        target: Arc<RequestHeader>,
+        target: Arc<Target>,
         command: Arc<Command>,
     },
     /// Like `Run`, after the other jobs.
     RunLarge {
         id: CommandId,
-        target: Arc<RequestHeader>,
+        target: Arc<Target>,
         command: Arc<Command>,
     },
     /// Process a command with its read permit.
     Permitted {
         id: CommandId,
-        target: Arc<RequestHeader>,
+        target: Arc<Target>,
         permit: ReadPermit,
         command: Arc<Command>,
     },
@@ -109,7 +109,7 @@ impl Inner {
                 };
                 match (self.backend.read_with_permit(&permit, &mut read), snapshot) {
                     (Ok(()), Some((leadership, view))) => {
-                        self.process(id, target, command, leadership, &view)
+                        self.process(id, target, command, leadership, view)
                     }
                     (Ok(()), None) => self.failed(id, RegionError::StaleCommand),
                     (Err(error), _) => self.failed(id, error),
@@ -148,6 +148,7 @@ impl Inner {
 
 #[cfg(test)]
 mod tests {
+    use raftstore::RequestHeader;
     use txn::Key;
     use txn::command::TxnHeartBeat;
 
@@ -157,7 +158,7 @@ mod tests {
         let primary = Key::from_user(b"k");
         let command = TxnHeartBeat { primary, start_ts: 1.into(), advise_ttl_ms: 1 };
         let header = RequestHeader::new(1.into(), Default::default());
-        let (id, target) = (CommandId(id), Arc::new(header));
+        let (id, target) = (CommandId(id), Arc::new((header, None)));
         let command = Arc::new(Command::TxnHeartBeat(command));
         match is_large {
             true => Job::RunLarge { id, target, command },

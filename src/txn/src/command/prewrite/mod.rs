@@ -139,7 +139,7 @@ impl Prewrite {
         let mut new_locks = Vec::new();
         let mut own_min_commit_ts = Some(TimeStamp::ZERO);
         let mut has_own_lock = false;
-        let mut locked = Vec::new();
+        let (mut locked, mut reply_bytes) = (Vec::new(), 0);
         let mut committed = None;
         let mut failed_check = None;
         let now = self.for_update_ts.max(concurrency.max_ts());
@@ -156,7 +156,10 @@ impl Prewrite {
                         .map(|ts| ts.max(min_commit_ts));
                 }
                 Ok(KeyCheck::Committed { commit_ts }) => committed = Some(commit_ts),
-                Err(error @ KeyError::Locked { .. }) => locked.push(error),
+                Err(KeyError::Locked { key, lock }) => {
+                    snapshot.grow_reply(&mut reply_bytes, lock.reply_bytes(&mutation.key))?;
+                    locked.push(KeyError::Locked { key, lock });
+                }
                 // A check leaves no record. If the request is repeated after the commit, the key
                 // may have a value by now, and the reply is still the commit.
                 Err(error) if mutation.op == MutationOp::CheckNotExists => {

@@ -146,8 +146,27 @@ fn a_wait_ends_at_its_deadline_which_waking_does_not_move() {
     lab.pass(499);
     assert_eq!(lab.answer(waits), None);
     lab.pass(1);
-    assert_eq!(lab.reply(waits), Some(locked_reply()));
+    let Some(Reply::PessimisticLock(Err(errors))) = lab.reply(waits) else { panic!("no error") };
+    assert!(matches!(errors[..], [KeyError::LockedAnew { since_ms: 500, .. }]), "{errors:?}");
     assert!(lab.executor.is_empty() && lab.detected.is_empty());
+}
+
+#[test]
+fn a_wait_that_times_out_tells_when_another_waiter_has_got_the_lock() {
+    let mut lab = Lab::new();
+    lab.submit(lock(1, "a", 0));
+    lab.settle();
+    let [_, early, late] =
+        [(2, 900), (3, 100), (4, 900)].map(|(ts, ms)| lab.submit(lock(ts, "a", ms)));
+    lab.settle();
+    lab.pass(700);
+    assert_eq!(lab.reply(early), Some(locked_reply()));
+    lab.submit(release(1, "a"));
+    lab.settle();
+    lab.pass(200);
+    let Some(Reply::PessimisticLock(Err(mut errors))) = lab.reply(late) else { panic!("no error") };
+    let lock = crate::wire::key_error(errors.remove(0)).locked.unwrap();
+    assert_eq!(lock.duration_to_last_update_ms, 200);
 }
 
 #[test]
@@ -195,6 +214,11 @@ fn a_deadlock_ends_the_wait_unless_it_is_already_over() {
     let effects = lab.executor.on_deadlock(&found[0]);
     lab.take(effects);
     assert_eq!((lab.answer(one).is_some(), lab.answer(two).is_some()), (false, true));
+    let Some(Reply::PessimisticLock(Err(mut errors))) = lab.reply(two) else { panic!("no error") };
+    let chain = crate::wire::key_error(errors.remove(0)).deadlock.unwrap().wait_chain;
+    let chain: Vec<_> =
+        chain.iter().map(|wait| (wait.txn, wait.wait_for_txn, wait.key[0])).collect();
+    assert_eq!(chain, [(1, 2, b'b'), (2, 1, b'a')]);
     let effects = lab.executor.on_deadlock(&found[0]);
     assert_eq!(effects, vec![]);
     lab.submit(release(2, "b"));

@@ -233,6 +233,7 @@ impl Cluster {
         if command.needs_synced_max_ts() && !concurrency.is_max_ts_synced(leadership) {
             return self.update(store, |node| node.executor.on_max_ts_unsynced(id, leadership));
         }
+        let view = &view.clone().with_reply_memory(Arc::new(ScarceMemory(id)));
         let request = (command.name(), &command.latch_keys()[..]);
         let (outcome, cost) =
             point_cost::check(&process.engine, request, || command.process(view, &*concurrency));
@@ -313,6 +314,15 @@ impl Cluster {
     }
 }
 
+/// Refuses the memory for the reply to one command in sixteen.
+struct ScarceMemory(CommandId);
+
+impl txn::ReplyMemory for ScarceMemory {
+    fn grow_to(&self, _: usize) -> bool {
+        !self.0.0.is_multiple_of(16)
+    }
+}
+
 fn region_error(error: txn::Error, leadership: Leadership, view: &RegionSnapshot) -> RegionError {
     match error {
         txn::Error::KeyNotInRegion { key } => RegionError::KeyNotInRegion {
@@ -321,6 +331,7 @@ fn region_error(error: txn::Error, leadership: Leadership, view: &RegionSnapshot
             start_key: view.range().lower.clone(),
             end_key: view.range().upper.clone().unwrap_or_default(),
         },
+        txn::Error::NoMemory => RegionError::ServerIsBusy,
         error => panic!("transactional data cannot be read: {error}"),
     }
 }

@@ -6,14 +6,13 @@ use proto::tikvpb::batch_commands_request as request;
 use proto::tikvpb::batch_commands_request::request::Cmd;
 
 use super::*;
-use crate::kv::service::batch_stream::BatchStream;
 use crate::kv::service::response_queue::ResponseCmd;
 
 /// Sends one command and returns its response.
 async fn ask(store: &Store, cmd: Cmd) -> ResponseCmd {
     let requests = vec![request::Request { cmd: Some(cmd) }];
     let batch = BatchCommandsRequest { requests, request_ids: vec![1] };
-    let mut answers = BatchStream::new(store.handlers.clone(), stream::iter([Ok(batch)]));
+    let mut answers = store.stream(ClientKind::Tikv, stream::iter([Ok(batch)]));
     let message = answers.next().await.expect("an answer").expect("no status");
     message.responses.into_iter().next().and_then(|response| response.cmd).expect("an answer")
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use admission::ConnectionKind;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use proto::flotillapb::DetectRequest;
@@ -12,7 +13,6 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
-use transport::incoming::ConnectionKind;
 use txn::deadlock::Deadlock;
 
 use super::service::{deadlock_from_wire, event_to_wire};

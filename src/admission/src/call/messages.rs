@@ -11,31 +11,29 @@ use bytes::{Buf, BufMut, Bytes};
 use futures::StreamExt;
 use futures::stream::try_unfold;
 use parking_lot::Mutex;
-use proto::limits::GRPC_REQUEST_BYTES_MAX;
+use proto::limits::{GRPC_REQUEST_BYTES_MAX, WRITE_BYTES_MAX};
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::Request;
 
-use super::call::{Call, UNARY_CHECKS_MAX};
-use super::exceeded::Exceeded;
-use super::memory::{Fraction, LARGE_BYTES, Reservation};
-use super::message_body::{BatchMessages, Extent, Message, MessageBody, PREFIX_BYTES};
-use super::progress::{CHECK_INTERVAL, RequestProgress};
-use super::retries::{Fingerprint, Place, START_BYTES};
+use super::message_body::{BatchMessages, Extent, Message, MessageBody, PREFIX_BYTES, Postponed};
 use super::schema::{FIELD_START_BYTES, Framing, Method, field_bytes, malformed};
-use super::traffic::CountedBody;
+use super::{Call, UNARY_CHECKS_MAX};
+use crate::account::memory::{LARGE_BYTES, Reservation, is_large};
+use crate::account::progress::{CHECK_INTERVAL, RequestProgress};
+use crate::account::retries::{Fingerprint, Place, START_BYTES};
+use crate::account::traffic::CountedBody;
+use crate::exceeded::Exceeded;
 
-/// What a message needs in queues, however small it is.
+/// A message needs this much in queues, however small it is.
 const MESSAGE_BYTES: usize = 512;
-/// Of a message that is not one of `BatchCommands`.
+/// Limits a message that is not one of `BatchCommands`.
 const SINGLE_BYTES_MAX: usize = 64 << 20;
-/// Of a body that is not gRPC.
+/// Limits a body that is not gRPC.
 const OPAQUE_BYTES_MAX: usize = 4 << 20;
 /// A larger message of `BatchCommands` is passed on field by field, unless it is compressed.
 const WHOLE_BYTES_MAX: usize = 32 << 20;
-/// Counted for the log entries of a batch. Under load a stream has one large write under way.
-const ENTRY_BYTES_MAX: usize = 4 << 20;
 /// A check of progress that runs later does not count: the thread is too busy to read.
 const CHECK_DELAY_MAX: Duration = Duration::from_millis(250);
 /// Seconds for which a stream waits for memory.
@@ -46,6 +44,9 @@ pub(crate) fn limit_body(request: &mut Request<Body>, call: &Arc<Call>, method: 
     if http_body::Body::is_end_stream(request.body()) {
         return call.traffic.forget_unclaimed();
     }
+    let postponed = (method.framing == Framing::Batches).then(|| {
+        Arc::new(Mutex::new(Postponed { memory: call.account.memory.count(0), bytes: 0 }))
+    });
     let reader = Box::new(Reader {
         body: CountedBody::new(std::mem::take(request.body_mut()), call.traffic.clone()),
         call: call.clone(),
@@ -55,6 +56,7 @@ pub(crate) fn limit_body(request: &mut Request<Body>, call: &Arc<Call>, method: 
         delivered_bytes: 0,
         split_length: 0,
         split_left: 0,
+        postponed: postponed.clone(),
         progress: RequestProgress::default(),
         next_check: None,
     });
@@ -62,11 +64,12 @@ pub(crate) fn limit_body(request: &mut Request<Body>, call: &Arc<Call>, method: 
         Ok(reader.next().await?.map(|message| (message, reader)))
     });
     let messages = messages.boxed();
-    if method.framing == Framing::Batches {
-        let batches = BatchMessages { messages, queued: call.account.memory.count(0) };
+    if let Some(postponed) = postponed {
+        let batches = BatchMessages { messages, postponed };
         request.extensions_mut().insert(Arc::new(Mutex::new(Some(batches))));
     } else {
-        *request.body_mut() = Body::new(MessageBody::new(messages));
+        let (messages, call) = (messages.peekable(), call.clone());
+        *request.body_mut() = Body::new(MessageBody { messages, call, framing: method.framing });
     }
 }
 
@@ -81,6 +84,7 @@ struct Reader {
     /// The length of the message that is passed on field by field, and what is left of it.
     split_length: usize,
     split_left: usize,
+    postponed: Option<Arc<Mutex<Postponed>>>,
     progress: RequestProgress,
     next_check: Option<Instant>,
 }
@@ -99,31 +103,27 @@ impl Reader {
             self.rest = data;
         }
         let mut memory = self.call.account.memory.count(0);
-        let data = if self.method.framing == Framing::Opaque {
+        if self.method.framing == Framing::Opaque {
             self.check_size(self.delivered_bytes + self.rest.len())?;
-            let (more, fraction) = self.need(&memory, self.rest.len())?;
-            self.reserve(&mut memory, more, fraction).await?;
-            std::mem::take(&mut self.rest)
-        } else {
-            let (is_compressed, length) = self.read_prefix().await?;
-            if self.method.framing == Framing::Batches && !is_compressed && length > WHOLE_BYTES_MAX
-            {
-                self.begin_fields(length)?;
-                return Box::pin(self.next_field()).await.map(Some);
-            }
-            let mut data = self.read_message(&mut memory, length).await?;
-            if is_compressed {
-                data = Box::pin(self.expand(&mut memory, &data[PREFIX_BYTES..])).await?;
-            }
-            self.admit(&data[PREFIX_BYTES..], &mut memory).await?;
-            data
-        };
-        self.delivered_bytes += data.len();
-        let memory = Arc::new(memory);
-        if self.method.framing != Framing::Batches {
-            self.call.keep_if_largest(&memory);
+            self.reserve(&mut memory, self.need(self.rest.len(), 0)?).await?;
+            let data = std::mem::take(&mut self.rest);
+            self.delivered_bytes += data.len();
+            return Ok(Some(Message { data, memory, own_bytes: 0, extent: Extent::Whole }));
         }
-        Ok(Some(Message { data, memory, extent: Extent::Whole }))
+        let (is_compressed, length) = self.read_prefix().await?;
+        if self.method.framing == Framing::Batches && !is_compressed && length > WHOLE_BYTES_MAX {
+            self.begin_fields(length)?;
+            return Box::pin(self.next_field()).await.map(Some);
+        }
+        let mut data = match PREFIX_BYTES + length {
+            // A usual message has arrived whole, and needs only one reservation.
+            bytes if bytes <= self.rest.len() && length < LARGE_BYTES => self.rest.split_to(bytes),
+            _ => Box::pin(self.read_message(&mut memory, length)).await?,
+        };
+        if is_compressed {
+            data = Box::pin(self.expand(&mut memory, &data[PREFIX_BYTES..])).await?;
+        }
+        self.admit(data, memory).await.map(Some)
     }
 
     fn begin_fields(&mut self, bytes: usize) -> Result<(), Status> {
@@ -141,13 +141,12 @@ impl Reader {
         let bytes = field_bytes(&self.rest).filter(|bytes| *bytes <= self.split_left);
         let bytes = bytes.ok_or_else(malformed)?;
         let mut memory = self.call.account.memory.count(0);
-        let (more, fraction) = self.need(&memory, bytes)?;
-        self.reserve(&mut memory, more, fraction).await?;
+        self.reserve(&mut memory, self.need(bytes, 0)?).await?;
         let data = self.collect(&[0; PREFIX_BYTES], bytes, self.split_length).await?;
-        self.admit(&data[PREFIX_BYTES..], &mut memory).await?;
+        let field = self.admit(data, memory).await?;
         self.split_left -= bytes;
         let extent = if self.split_left == 0 { Extent::LastField } else { Extent::Field };
-        Ok(Message { data, memory: Arc::new(memory), extent })
+        Ok(Message { extent, ..field })
     }
 
     fn is_stream(&self) -> bool {
@@ -176,7 +175,7 @@ impl Reader {
             if check.elapsed() > CHECK_DELAY_MAX {
                 continue;
             }
-            let is_short = self.call.account.shared.is_memory_short();
+            let is_short = self.call.account.memory.pool.is_short();
             if self.progress.is_too_slow(pending, self.call.traffic.read_bytes(), is_short) {
                 return Err(self.call.refuse(Exceeded::SlowRequest));
             }
@@ -226,68 +225,68 @@ impl Reader {
         memory: &mut Reservation,
         length: usize,
     ) -> Result<Bytes, Status> {
-        let (bytes, (more, fraction)) = (PREFIX_BYTES + length, self.need(memory, length)?);
-        if self.is_stream() || fraction == Fraction::Small {
-            self.reserve(memory, more, fraction).await?;
+        let (bytes, need) = (PREFIX_BYTES + length, self.need(length, 0)?);
+        if self.is_stream() || !is_large(need) {
+            self.reserve(memory, need).await?;
         } else {
             self.fill(PREFIX_BYTES + START_BYTES, bytes).await?;
-            Box::pin(self.reserve_or_discard(memory, more, length)).await?;
-        }
-        if bytes <= self.rest.len() {
-            return Ok(self.rest.split_to(bytes));
+            self.reserve_or_discard(memory, need, length).await?;
         }
         self.collect(&[], bytes, bytes).await
     }
 
-    /// For the large request of a unary call, whose start is in `rest`.
+    /// Serves the large request of a unary call, whose start is in `rest`.
     async fn reserve_or_discard(
         &mut self,
         memory: &mut Reservation,
-        more: usize,
+        need: usize,
         length: usize,
     ) -> Result<(), Status> {
-        self.check_memory(more)?;
         let request = Fingerprint::of(&self.rest[PREFIX_BYTES..], length);
         let account = &self.call.account;
         let place = match account.retries.take(&request) {
             Some(Place::Granted(kept)) => {
                 *memory = kept;
-                memory.resize(more);
+                memory.resize(need);
                 return Ok(());
             }
-            Some(waiting) => Some(waiting),
-            None if account.queue.try_add(memory, more, Fraction::Large) => return Ok(()),
-            None => account.queue.join(memory, more, Fraction::Large).map(Place::Waiting),
+            Some(waiting) => waiting,
+            None if memory.try_reserve(need) => return Ok(()),
+            None => Place::Waiting(account.memory.join_queue(need)),
         };
-        *self.call.discarded.lock().await = place.map(|place| (request, place));
+        *self.call.discarded.lock().await = Some((request, place));
         Err(self.call.refuse(Exceeded::Memory))
     }
 
     async fn expand(&mut self, memory: &mut Reservation, gzip: &[u8]) -> Result<Bytes, Status> {
         // gzip ends with the length of its content.
         let length = gzip.last_chunk().map_or(0, |end| u32::from_le_bytes(*end));
-        let (more, fraction) = self.need(memory, length as usize)?;
-        self.reserve(memory, more, fraction).await?;
+        let need = self.need(length as usize, 0)?;
+        // The copies of the content are made after the compressed bytes are dropped.
+        self.check_memory(gzip.len() + length as usize)?;
+        self.reserve(memory, need.max(gzip.len() + length as usize)).await?;
         let data = decompress(gzip, length);
-        memory.resize(more);
+        memory.resize(need);
         data.ok_or_else(|| Status::internal("the request is not valid gzip"))
     }
 
     /// Reserves the memory of the decoded message, and waits for the rate.
-    async fn admit(&mut self, message: &[u8], memory: &mut Reservation) -> Result<(), Status> {
-        let decoded = self.method.measure(message);
+    async fn admit(&mut self, data: Bytes, mut memory: Reservation) -> Result<Message, Status> {
+        let decoded = self.method.measure(&data[PREFIX_BYTES..]);
         let decoded = decoded.map_err(|rejected| rejected.status(|why| self.call.refuse(why)))?;
-        if decoded.bytes > 0 {
-            self.reserve(memory, decoded.bytes, Fraction::Small).await?;
-        }
+        self.reserve(&mut memory, self.need(data.len() - PREFIX_BYTES, decoded.bytes)?).await?;
         let requests = match self.method.framing {
             Framing::Batches => decoded.outer_elements.max(1),
             // The call itself was counted.
-            _ if self.delivered_bytes == 0 => return Ok(()),
-            _ => 1,
+            _ => usize::from(self.delivered_bytes > 0),
         };
-        let paced = self.call.account.pace(requests, Duration::MAX).await;
-        paced.map_err(|exceeded| self.call.refuse(exceeded))
+        if requests > 0 {
+            let paced = self.call.account.pace(requests, Duration::MAX).await;
+            paced.map_err(|exceeded| self.call.refuse(exceeded))?;
+        }
+        self.delivered_bytes += data.len();
+        let own_bytes = data.len() + decoded.bytes + MESSAGE_BYTES;
+        Ok(Message { data, memory, own_bytes, extent: Extent::Whole })
     }
 
     fn check_size(&self, bytes: usize) -> Result<(), Status> {
@@ -306,35 +305,58 @@ impl Reader {
         if bytes > max { Err(self.call.refuse(Exceeded::DecodedSize { max })) } else { Ok(()) }
     }
 
-    /// What must be added to `memory` for these encoded bytes.
-    fn need(&self, memory: &Reservation, bytes: usize) -> Result<(usize, Fraction), Status> {
+    /// The memory for a message of these encoded and decoded bytes. A large one may be a write,
+    /// which is copied into a log entry and into the engine. Usually its decoded form fits into the
+    /// room for that, so that it reserves memory only once.
+    fn need(&self, bytes: usize, decoded: usize) -> Result<usize, Status> {
         self.check_size(bytes)?;
-        let copy = match self.method.framing {
-            Framing::Batches if self.is_gzip || self.split_left > 0 => 0,
-            Framing::Batches => bytes.min(ENTRY_BYTES_MAX),
-            // tonic copies what it decodes.
-            _ => bytes,
-        };
-        let begins_large = bytes >= LARGE_BYTES && memory.bytes() < LARGE_BYTES;
-        let fraction = if begins_large { Fraction::Large } else { Fraction::Small };
-        Ok((bytes + copy + MESSAGE_BYTES, fraction))
+        // tonic copies what it decodes.
+        let copy = if self.method.framing == Framing::Batches { 0 } else { bytes };
+        let own = bytes + copy + decoded + MESSAGE_BYTES;
+        self.check_memory(own)?;
+        let copies = bytes.min(WRITE_BYTES_MAX) * if bytes >= LARGE_BYTES { 2 } else { 1 };
+        let max = self.call.account.shared.limits.decoded_bytes_max();
+        Ok(own.max((bytes + copies).min(max)))
     }
 
-    /// Only a stream waits, and a large request that has been received.
-    async fn reserve(
+    /// Makes `memory` cover `bytes`.
+    async fn reserve(&mut self, memory: &mut Reservation, bytes: usize) -> Result<(), Status> {
+        let is_usual = self.split_left == 0 && !memory.is_large();
+        if bytes <= memory.bytes() || (is_usual && memory.try_reserve(bytes)) {
+            return Ok(());
+        }
+        Box::pin(self.wait_for_memory(memory, bytes)).await
+    }
+
+    async fn wait_for_memory(
         &mut self,
         memory: &mut Reservation,
-        more: usize,
-        fraction: Fraction,
+        bytes: usize,
     ) -> Result<(), Status> {
-        self.check_memory(memory.bytes() + more)?;
         let checks = if self.is_stream() { STREAM_CHECKS_MAX } else { UNARY_CHECKS_MAX };
-        let expands = self.method.framing == Framing::Unary && fraction == Fraction::Large;
-        let may_wait = self.is_stream() || expands || memory.bytes() >= LARGE_BYTES;
         let account = &self.call.account;
-        let is_reserved = account.queue.try_add(memory, more, fraction)
-            || (may_wait
-                && Box::pin(account.wait_for_memory(memory, more, fraction, checks)).await);
+        let postponed = self.postponed.as_ref().filter(|fields| fields.lock().memory.is_large());
+        let is_reserved = if let Some(postponed) = postponed {
+            // The field grows the message, whose overdraft covers it.
+            let total = postponed.lock().bytes + bytes;
+            self.check_memory(total)?;
+            let grow = || postponed.lock().memory.try_grow_request(total);
+            let has_grown = account.wait_to_grow(grow, checks).await;
+            let Postponed { memory: of_postponed, bytes: postponed_bytes } = &mut *postponed.lock();
+            memory.resize(bytes);
+            of_postponed.resize(*postponed_bytes);
+            has_grown
+        } else if memory.is_large() {
+            account.wait_to_grow(|| memory.try_grow_request(bytes), checks).await
+        } else if memory.try_reserve(bytes) {
+            true
+        } else if self.is_stream() || is_large(bytes) {
+            let granted =
+                account.wait_for_grant(&mut account.memory.join_queue(bytes), checks).await;
+            granted.map(|granted| *memory = granted).is_some()
+        } else {
+            false
+        };
         if is_reserved { Ok(()) } else { Err(self.call.refuse(Exceeded::Memory)) }
     }
 }

@@ -12,10 +12,10 @@ use http_body::Frame;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::account::Account;
-use super::exceeded::Exceeded;
 use super::message_body::PREFIX_BYTES;
 use super::schema::{Method, Rejected};
+use crate::account::Account;
+use crate::exceeded::Exceeded;
 
 /// Room for the heartbeats of half a million regions.
 const DECODED_BYTES_MAX: usize = 64 << 20;

@@ -19,6 +19,8 @@ pub(crate) enum Exceeded {
     Headers { max: usize },
     #[error("the caller sends more than {max} requests a second (requests_per_second)")]
     Rate { max: u64 },
+    #[error("the read-only caller has more than {max} bytes of rollback records written a second")]
+    ReaderWrites { max: u64 },
     #[error("the caller has {max} calls and streams open (calls_max)")]
     Calls { max: usize },
     #[error("the caller has {max} connections open (connections_max)")]
@@ -40,7 +42,7 @@ pub(crate) enum Exceeded {
 impl Exceeded {
     /// Not the region error `server_is_busy`, which is final to TiKV's client for Rust. TiKV's
     /// clients repeat a call that fails with a status, after a pause.
-    pub(super) fn status(self) -> Status {
+    pub(crate) fn status(self) -> Status {
         Status::resource_exhausted(self.to_string())
     }
 
@@ -64,7 +66,7 @@ impl Exceeded {
                 StatusCode::PAYLOAD_TOO_LARGE
             }
             Headers { .. } => StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
-            Rate { .. } | Calls { .. } | Connections { .. } | Memory => {
+            Rate { .. } | ReaderWrites { .. } | Calls { .. } | Connections { .. } | Memory => {
                 StatusCode::TOO_MANY_REQUESTS
             }
             OpenFiles => StatusCode::SERVICE_UNAVAILABLE,

@@ -16,9 +16,9 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::caller::Caller;
-use crate::limits::account::CallerId;
-use crate::limits::exceeded::Exceeded;
-use crate::limits::traffic::PING_BYTES_MAX;
+use crate::account::CallerId;
+use crate::account::traffic::PING_BYTES_MAX;
+use crate::exceeded::Exceeded;
 
 /// A connection without requests for this long is idle.
 const IDLE_MS: u64 = 1000;

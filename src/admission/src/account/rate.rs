@@ -8,24 +8,24 @@ use std::time::Duration;
 const SECOND_NS: u64 = 1_000_000_000;
 
 #[derive(Default)]
-pub(super) struct Rate {
+pub(crate) struct Rate {
     /// When the bucket is full again.
     full_at_ns: AtomicU64,
 }
 
 impl Rate {
     /// How long the next request must wait.
-    pub(super) fn delay(&self, now_ns: u64) -> Duration {
+    pub(crate) fn delay(&self, now_ns: u64) -> Duration {
         Duration::from_nanos(self.full_at_ns.load(Relaxed).saturating_sub(now_ns + SECOND_NS))
     }
 
     /// Counts requests. They delay later ones only, so a batch of any size passes.
-    pub(super) fn take(&self, requests: usize, per_second: u64, now_ns: u64) {
+    pub(crate) fn take(&self, requests: usize, per_second: u64, now_ns: u64) {
         self.full_at_ns.fetch_max(now_ns, Relaxed);
         self.full_at_ns.fetch_add(requests as u64 * SECOND_NS / per_second, Relaxed);
     }
 
-    pub(super) fn is_unused(&self, now_ns: u64) -> bool {
+    pub(crate) fn is_unused(&self, now_ns: u64) -> bool {
         self.full_at_ns.load(Relaxed) <= now_ns
     }
 }

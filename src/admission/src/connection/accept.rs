@@ -15,18 +15,18 @@ use futures::StreamExt;
 use security::{CallerLimits, CertificateInfo, Opening, Rights, Role, Security};
 use tokio::net::{TcpListener, TcpStream};
 
+use super::Connection;
 use super::caller::{Caller, CallerInfo};
-use super::connection::Connection;
 use super::handshake;
 use super::kind::ConnectionKind;
 use super::probes::{Listener, Probe, Readiness};
 use super::registry::{PAUSE, Registration, Registry};
+use crate::account::memory::MemoryLimits;
+use crate::account::progress::CHECK_INTERVAL;
+use crate::account::traffic::Traffic;
+use crate::account::{Account, Accounts, CallerId};
 use crate::clock_watch::ClockWatch;
-use crate::limits::MemoryLimits;
-use crate::limits::account::{Account, Accounts, CallerId};
-use crate::limits::exceeded::Exceeded;
-use crate::limits::progress::CHECK_INTERVAL;
-use crate::limits::traffic::Traffic;
+use crate::exceeded::Exceeded;
 use crate::open_files::OpenFiles;
 use crate::refusals::Refusals;
 
@@ -115,11 +115,6 @@ impl Acceptor {
             metrics.extend(Opening::ALL.map(gauge));
         }
         metrics
-    }
-
-    /// Requests wait for memory that slow callers may hold: these get less time.
-    pub fn note_memory_short(&self) {
-        self.accounts.shared.note_memory_short();
     }
 
     /// Accepts the connections of `listener`, as long as the result is polled.

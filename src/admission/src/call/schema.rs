@@ -11,7 +11,7 @@ use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 use tonic::Status;
 
-use super::exceeded::Exceeded;
+use crate::exceeded::Exceeded;
 
 const DEPTH_MAX: usize = 32;
 /// Messages, strings and byte strings in all lists of a request.
@@ -64,7 +64,7 @@ impl Method {
         })
     }
 
-    pub(super) fn measure(self, mut message: &[u8]) -> Result<Decoded, Rejected> {
+    pub(crate) fn measure(self, mut message: &[u8]) -> Result<Decoded, Rejected> {
         let mut decoded = Decoded::default();
         let fields = self.input.map_or(&[][..], |input| &SCHEMA.types[input]);
         decoded.add(&SCHEMA, fields, &mut message, 1)?;
@@ -185,14 +185,14 @@ impl Schema {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Rejected {
+pub(crate) enum Rejected {
     /// The decoder must not see it: it may allocate much before it finds the fault.
     Malformed,
     Exceeded(Exceeded),
 }
 
 impl Rejected {
-    pub(super) fn status(self, refuse: impl FnOnce(Exceeded) -> Status) -> Status {
+    pub(crate) fn status(self, refuse: impl FnOnce(Exceeded) -> Status) -> Status {
         match self {
             Rejected::Malformed => malformed(),
             Rejected::Exceeded(exceeded) => refuse(exceeded),
@@ -200,15 +200,15 @@ impl Rejected {
     }
 }
 
-pub(super) fn malformed() -> Status {
+pub(crate) fn malformed() -> Status {
     Status::internal("the request is not valid protobuf")
 }
 
 /// The key of a field, and its length or number.
-pub(super) const FIELD_START_BYTES: usize = 20;
+pub(crate) const FIELD_START_BYTES: usize = 20;
 
 /// The encoded size of the field that begins with `start`.
-pub(super) fn field_bytes(start: &[u8]) -> Option<usize> {
+pub(crate) fn field_bytes(start: &[u8]) -> Option<usize> {
     let mut rest = start;
     let length = match varint(&mut rest).ok()? & 7 {
         VARINT => varint(&mut rest).ok().map(|_| 0)?,
@@ -222,11 +222,11 @@ pub(super) fn field_bytes(start: &[u8]) -> Option<usize> {
 
 /// The size of a message after decoding.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Decoded {
+pub(crate) struct Decoded {
     /// Without keys and values, which stay in the encoded message.
-    pub(super) bytes: usize,
+    pub(crate) bytes: usize,
     /// Elements of the lists of the outermost message.
-    pub(super) outer_elements: usize,
+    pub(crate) outer_elements: usize,
     elements: usize,
 }
 

@@ -26,7 +26,7 @@ impl ConnectionKind {
         endpoint.initial_stream_window_size(self.window_bytes())
     }
 
-    pub(super) fn of_window(bytes: u32) -> ConnectionKind {
+    pub(crate) fn of_window(bytes: u32) -> ConnectionKind {
         let marked = [ConnectionKind::Forwarded, ConnectionKind::Server, ConnectionKind::Link];
         let kind = marked.into_iter().find(|kind| kind.window_bytes() == Some(bytes));
         kind.unwrap_or(ConnectionKind::Client)
@@ -42,7 +42,7 @@ impl ConnectionKind {
         }
     }
 
-    pub(super) fn is_of_server(self) -> bool {
+    pub(crate) fn is_of_server(self) -> bool {
         matches!(self, ConnectionKind::Server | ConnectionKind::Link)
     }
 }

@@ -4,29 +4,28 @@
 
 use std::time::Duration;
 
-use super::memory::LARGE_BYTES;
+use super::memory::{LARGE_BYTES, SHORT_CHECKS_MAX};
 
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Checks within which an eighth of the pending bytes must be transferred.
-pub(super) const CHECKS_MAX: u32 = 10;
-/// The same for a large transfer while memory is short.
-pub(super) const SHORT_CHECKS_MAX: u32 = 3;
-/// This much is enough, however much is pending.
+/// Checks within which an eighth of the pending bytes must be transferred. A large transfer has
+/// [`SHORT_CHECKS_MAX`] while memory is short.
+pub(crate) const CHECKS_MAX: u32 = 10;
+/// A transfer is fast enough with this many bytes, even if they are less than an eighth.
 const STEP_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Default)]
-pub(super) struct Progress {
+pub(crate) struct Progress {
     bytes: usize,
     checks: u32,
 }
 
 impl Progress {
-    pub(super) fn add(&mut self, bytes: usize) {
+    pub(crate) fn add(&mut self, bytes: usize) {
         self.bytes += bytes;
     }
 
     /// To be called once in each [`CHECK_INTERVAL`].
-    pub(super) fn is_too_slow(&mut self, pending: usize, is_memory_short: bool) -> bool {
+    pub(crate) fn is_too_slow(&mut self, pending: usize, is_memory_short: bool) -> bool {
         if self.bytes >= pending.div_ceil(8).min(STEP_BYTES_MAX) {
             *self = Progress::default();
             return false;
@@ -40,7 +39,7 @@ impl Progress {
 /// Clients send the requests of a connection in any order. So one is too slow only if the whole
 /// connection is, by the measure of the largest transfers.
 #[derive(Default)]
-pub(super) struct RequestProgress {
+pub(crate) struct RequestProgress {
     own: Progress,
     connection: Progress,
     /// What the connection had read at the last check.
@@ -48,12 +47,12 @@ pub(super) struct RequestProgress {
 }
 
 impl RequestProgress {
-    pub(super) fn add(&mut self, bytes: usize) {
+    pub(crate) fn add(&mut self, bytes: usize) {
         self.own.add(bytes);
     }
 
     /// To be called once in each [`CHECK_INTERVAL`].
-    pub(super) fn is_too_slow(&mut self, pending: usize, read_bytes: u64, is_short: bool) -> bool {
+    pub(crate) fn is_too_slow(&mut self, pending: usize, read_bytes: u64, is_short: bool) -> bool {
         let before = self.read_bytes.replace(read_bytes).unwrap_or(read_bytes);
         self.connection.add((read_bytes - before) as usize);
         let is_connection_slow = self.connection.is_too_slow(usize::MAX, is_short);

@@ -20,10 +20,10 @@ use tokio::task::JoinHandle;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::account::Account;
-use super::exceeded::Exceeded;
+use super::Account;
 use super::memory::Reservation;
 use super::progress::{CHECKS_MAX, Progress};
+use crate::exceeded::Exceeded;
 
 /// Size of two pings, which idle connections exchange too. Requests, responses and the heartbeats
 /// of other stores are larger.
@@ -99,7 +99,7 @@ impl Traffic {
         let unread = match state.backlogs {
             _ if state.unread.bytes() <= UNREAD_BYTES_FREE => return Unread::Allowed,
             0 => Unread::Unclaimed,
-            _ if self.account.unread.is_used_up() => Unread::TooMany,
+            _ if state.unread.is_used_up() => Unread::TooMany,
             _ => return Unread::Allowed,
         };
         state.paused_reader = Some(reader.clone());
@@ -117,7 +117,7 @@ impl Traffic {
         *read_bytes += bytes as u64;
     }
 
-    pub(super) fn read_bytes(&self) -> u64 {
+    pub(crate) fn read_bytes(&self) -> u64 {
         self.state.lock().read_bytes
     }
 
@@ -127,11 +127,11 @@ impl Traffic {
         }
     }
 
-    pub(super) fn add_unsent(&self, bytes: usize) {
+    pub(crate) fn add_unsent(&self, bytes: usize) {
         self.state.lock().unsent_bytes += bytes;
     }
 
-    pub(super) fn remove_unsent(&self, bytes: usize) {
+    pub(crate) fn remove_unsent(&self, bytes: usize) {
         let mut state = self.state.lock();
         state.unsent_bytes -= bytes;
         if bytes <= PING_BYTES_MAX {
@@ -155,7 +155,7 @@ impl Traffic {
         if state.header_checks > CHECKS_MAX {
             return Some(Exceeded::SlowHeaders);
         }
-        let is_short = self.account.shared.is_memory_short();
+        let is_short = self.account.memory.pool.is_short();
         state.sending.is_too_slow(state.unsent_bytes, is_short).then_some(Exceeded::SlowResponse)
     }
 }
@@ -183,14 +183,14 @@ impl Wake for Backlog {
 }
 
 /// A request body that reports to the [`Traffic`] of its connection.
-pub(super) struct CountedBody {
+pub(crate) struct CountedBody {
     body: Body,
     backlog: Arc<Backlog>,
     waker: Waker,
 }
 
 impl CountedBody {
-    pub(super) fn new(body: Body, traffic: Arc<Traffic>) -> CountedBody {
+    pub(crate) fn new(body: Body, traffic: Arc<Traffic>) -> CountedBody {
         traffic.state.lock().backlogs += 1;
         let backlog = Backlog { traffic, is_counted: true.into(), task: AtomicWaker::new() };
         let backlog = Arc::new(backlog);
@@ -198,7 +198,7 @@ impl CountedBody {
     }
 
     /// `None` at the end of the body. Trailers are ignored.
-    pub(super) fn poll_data(&mut self, task: &Waker) -> Poll<Result<Option<Bytes>, Status>> {
+    pub(crate) fn poll_data(&mut self, task: &Waker) -> Poll<Result<Option<Bytes>, Status>> {
         self.backlog.task.register(task);
         let frame = Pin::new(&mut self.body).poll_frame(&mut Context::from_waker(&self.waker))?;
         let data = frame.map(|frame| frame?.into_data().ok());
@@ -218,9 +218,9 @@ impl Drop for CountedBody {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use super::*;
-    use crate::limits::account::{Accounts, CallerId};
+    use crate::account::{Accounts, CallerId};
 
     pub(crate) fn traffic() -> Arc<Traffic> {
         let log = slog::Logger::root(slog::Discard, slog::o!());

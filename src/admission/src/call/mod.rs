@@ -1,4 +1,16 @@
 //! One gRPC call or HTTP request, from its headers until its response is written.
+//!
+//! A call reads its request as whole [`messages`]: memory is reserved by the length prefix, by the
+//! size after gzip, and by the size after decoding ([`schema`]), each before it is allocated. A
+//! [`response`] counts until it is written. A Raft link has only the limit of its [`link_body`].
+
+pub(crate) mod authorize;
+pub(crate) mod limit;
+mod link_body;
+pub(crate) mod message_body;
+mod messages;
+pub(crate) mod response;
+mod schema;
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
@@ -8,11 +20,11 @@ use parking_lot::Mutex;
 use tonic::Status;
 use tonic::codegen::http::{HeaderMap, Uri};
 
-use super::account::Account;
-use super::exceeded::Exceeded;
-use super::memory::{Fraction, Reservation};
-use super::retries::{Fingerprint, Place};
-use super::traffic::Traffic;
+use crate::account::Account;
+use crate::account::memory::Reservation;
+use crate::account::retries::{Fingerprint, Place};
+use crate::account::traffic::Traffic;
+use crate::exceeded::Exceeded;
 
 /// The task of a call, and tonic's buffers.
 const CALL_BYTES: usize = 16 << 10;
@@ -24,28 +36,28 @@ const DELAY_MAX: Duration = Duration::from_secs(1);
 /// attempts, the first ones almost without a pause.
 const REFUSAL_PAUSE: Duration = Duration::from_millis(250);
 /// Seconds for which a unary call waits for memory.
-pub(super) const UNARY_CHECKS_MAX: u32 = 5;
+pub(crate) const UNARY_CHECKS_MAX: u32 = 5;
 /// Characters of a path that the log repeats.
 const PATH_CHARS_MAX: usize = 100;
 
 pub(crate) struct Call {
-    pub(super) account: Arc<Account>,
-    pub(super) traffic: Arc<Traffic>,
+    pub(crate) account: Arc<Account>,
+    pub(crate) traffic: Arc<Traffic>,
     uri: Uri,
     memory: Reservation,
-    /// The memory of the largest request. tonic's buffer keeps that size as long as the call.
-    largest: Mutex<Option<Arc<Reservation>>>,
+    /// tonic keeps a copy of the request, or of the largest one of a stream, as long as the call.
+    request: Mutex<Reservation>,
     refusal: OnceLock<Exceeded>,
     /// A large request that was discarded, and its place in the queue for memory.
-    pub(super) discarded: tokio::sync::Mutex<Option<(Fingerprint, Place)>>,
+    pub(crate) discarded: tokio::sync::Mutex<Option<(Fingerprint, Place)>>,
 }
 
 impl Call {
     pub(crate) fn new(account: Arc<Account>, traffic: Arc<Traffic>, uri: Uri) -> Call {
         account.calls.fetch_add(1, Relaxed);
         let memory = account.memory.count(0);
-        let (largest, refusal, discarded) = Default::default();
-        Call { account, traffic, uri, memory, largest, refusal, discarded }
+        let (request, (refusal, discarded)) = (Mutex::new(memory.another()), Default::default());
+        Call { account, traffic, uri, memory, request, refusal, discarded }
     }
 
     /// Checks the number of calls, and reserves their memory.
@@ -57,7 +69,7 @@ impl Call {
         let headers = headers.iter().map(|(name, value)| name.as_str().len() + value.len());
         let headers: usize = headers.map(|bytes| bytes + HEADER_BYTES).sum();
         let path = self.uri.path_and_query().map_or(0, |path| path.as_str().len());
-        let fits = self.memory.try_add(CALL_BYTES + headers + path, Fraction::Small);
+        let fits = self.memory.try_reserve(CALL_BYTES + headers + path);
         if fits { Ok(()) } else { Err(Exceeded::Memory) }
     }
 
@@ -87,13 +99,6 @@ impl Call {
             && let Some(memory) = self.account.wait_for_grant(granted, UNARY_CHECKS_MAX).await
         {
             *place = Place::Granted(memory);
-        }
-    }
-
-    pub(super) fn keep_if_largest(&self, memory: &Arc<Reservation>) {
-        let mut largest = self.largest.lock();
-        if largest.as_ref().is_none_or(|largest| largest.bytes() < memory.bytes()) {
-            *largest = Some(memory.clone());
         }
     }
 }

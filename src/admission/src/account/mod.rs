@@ -1,11 +1,19 @@
-//! What each caller uses of a server, over all its connections.
+//! What each caller uses of a server, over all its connections: calls, its [`rate`], and its share
+//! of the [`memory`]. [`traffic`] counts what the HTTP library buffers for a connection, and
+//! [`progress`] finds transfers that are too slow.
+
+pub(crate) mod memory;
+pub(crate) mod progress;
+mod rate;
+pub(crate) mod retries;
+pub(crate) mod traffic;
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -13,13 +21,17 @@ use security::CallerLimits;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::exceeded::Exceeded;
-use super::memory::{Fraction, MemoryLimits, Pool, Reservation, Share};
-use super::progress::{CHECK_INTERVAL, SHORT_CHECKS_MAX};
-use super::queue::MemoryQueue;
-use super::rate::Rate;
-use super::retries::Retries;
+use self::memory::{GRANT_INTERVAL, MemoryLimits, Pool, Reservation, Share};
+use self::progress::CHECK_INTERVAL;
+use self::rate::Rate;
+use self::retries::Retries;
+use crate::exceeded::Exceeded;
 use crate::refusals::Refusals;
+
+/// A read-only client may have this many bytes of rollback records written in a second, and those
+/// of [`READER_BURST`] at once.
+const READER_BYTES_PER_SECOND: u64 = 16 << 10;
+const READER_BURST: Duration = Duration::from_secs(60);
 
 /// Connections with the same id share their limits.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,23 +59,13 @@ impl Display for CallerId {
 
 /// What the accounts of a server have in common.
 pub(crate) struct Shared {
-    pub(super) limits: MemoryLimits,
+    pub(crate) limits: MemoryLimits,
     start: Instant,
-    /// For how many more checks memory counts as short.
-    short_checks: AtomicU32,
     pub(crate) refusals: Arc<Refusals>,
     delays: AtomicU64,
 }
 
 impl Shared {
-    pub(crate) fn note_memory_short(&self) {
-        self.short_checks.store(SHORT_CHECKS_MAX + 1, Relaxed);
-    }
-
-    pub(super) fn is_memory_short(&self) -> bool {
-        self.short_checks.load(Relaxed) > 0
-    }
-
     fn count_delay(&self) {
         self.delays.fetch_add(1, Relaxed);
     }
@@ -76,7 +78,6 @@ impl Shared {
 /// For clients, or for servers.
 struct Pools {
     calls: Arc<Pool>,
-    queue: Arc<MemoryQueue>,
     /// Separate, so that the bytes of streams that wait cannot take the memory they wait for.
     unread: Arc<Pool>,
 }
@@ -91,15 +92,10 @@ pub(crate) struct Accounts {
 impl Accounts {
     pub(crate) fn new(limits: MemoryLimits, log: slog::Logger) -> Accounts {
         let bytes = limits.pool_bytes;
-        let pools = || Pools {
-            calls: Pool::new(bytes),
-            queue: Arc::default(),
-            unread: Pool::new(bytes / 8),
-        };
+        let pools = || Pools { calls: Pool::new(bytes), unread: Pool::new(bytes / 8) };
         let shared = Arc::new(Shared {
             limits,
             start: Instant::now(),
-            short_checks: 0.into(),
             refusals: Refusals::new("limit exceeded", log),
             delays: 0.into(),
         });
@@ -117,11 +113,11 @@ impl Accounts {
             id: id.clone(),
             limits,
             memory: pools.calls.share(),
-            queue: pools.queue.clone(),
             retries: Retries::default(),
             unread: pools.unread.share(),
             calls: 0.into(),
             rate: Rate::default(),
+            reader_writes: Rate::default(),
             shared: self.shared.clone(),
         });
         open.insert(id, account.clone());
@@ -130,13 +126,15 @@ impl Accounts {
 
     /// To be called after each check of the connections. Forgets callers that have gone.
     pub(crate) fn tick(&self) {
-        if self.shared.is_memory_short() {
-            self.shared.short_checks.fetch_sub(1, Relaxed);
-        }
+        self.clients.calls.tick();
+        self.servers.calls.tick();
         let now_ns = self.shared.now_ns();
         let mut open = self.open.lock();
         open.values().for_each(|account| account.retries.tick());
-        open.retain(|_, account| Arc::strong_count(account) > 1 || !account.rate.is_unused(now_ns));
+        open.retain(|_, account| {
+            let rates = [&account.rate, &account.reader_writes];
+            Arc::strong_count(account) > 1 || !rates.iter().all(|rate| rate.is_unused(now_ns))
+        });
     }
 
     pub(crate) fn metrics(&self) -> [(&'static str, &'static str, u64); 3] {
@@ -152,46 +150,31 @@ impl Accounts {
 pub(crate) struct Account {
     pub(crate) id: CallerId,
     pub(crate) limits: CallerLimits,
-    pub(super) memory: Arc<Share>,
-    pub(super) queue: Arc<MemoryQueue>,
-    pub(super) retries: Retries,
+    pub(crate) memory: Arc<Share>,
+    pub(crate) retries: Retries,
     /// Bytes that were read from sockets, and that no call has taken yet.
-    pub(super) unread: Arc<Share>,
-    pub(super) calls: AtomicUsize,
+    pub(crate) unread: Arc<Share>,
+    pub(crate) calls: AtomicUsize,
     rate: Rate,
-    pub(super) shared: Arc<Shared>,
+    reader_writes: Rate,
+    pub(crate) shared: Arc<Shared>,
 }
 
 impl Account {
     /// Logs and counts a refusal.
     pub(crate) fn refuse(&self, what: &str, exceeded: Exceeded) {
-        if exceeded == Exceeded::Memory {
-            self.shared.note_memory_short();
-        }
         self.shared.refusals.add(&self.id, what, &exceeded.to_string());
     }
 
-    /// Adds to `memory` when it is its turn. Gives up after this many [`CHECK_INTERVAL`]s.
-    pub(super) async fn wait_for_memory(
-        &self,
-        memory: &mut Reservation,
-        more: usize,
-        fraction: Fraction,
-        checks: u32,
-    ) -> bool {
-        let Some(mut granted) = self.queue.join(memory, more, fraction) else { return false };
-        let granted = self.wait_for_grant(&mut granted, checks).await;
-        granted.map(|granted| memory.merge(granted)).is_some()
-    }
-
-    pub(super) async fn wait_for_grant(
+    /// Waits in the queue for memory. Gives up after this many [`CHECK_INTERVAL`]s.
+    pub(crate) async fn wait_for_grant(
         &self,
         granted: &mut oneshot::Receiver<Reservation>,
         checks: u32,
     ) -> Option<Reservation> {
         self.shared.count_delay();
         for _ in 0..checks {
-            self.shared.note_memory_short();
+            self.memory.pool.note_short();
             if let Ok(granted) = tokio::time::timeout(CHECK_INTERVAL, &mut *granted).await {
                 return granted.ok();
             }
@@ -199,8 +182,34 @@ impl Account {
         None
     }
 
+    /// Waits until a large request may grow. Gives up after this many [`CHECK_INTERVAL`]s.
+    pub(crate) async fn wait_to_grow(&self, mut grow: impl FnMut() -> bool, checks: u32) -> bool {
+        let end = Instant::now() + CHECK_INTERVAL * checks;
+        if grow() {
+            return true;
+        }
+        self.shared.count_delay();
+        while Instant::now() < end {
+            tokio::time::sleep(GRANT_INTERVAL).await;
+            if grow() {
+                return true;
+            }
+        }
+        false
+    }
+
+    pub(crate) fn may_write_as_reader(&self, bytes: usize) -> bool {
+        let now_ns = self.shared.now_ns();
+        if self.reader_writes.delay(now_ns) > READER_BURST {
+            self.refuse("a rollback", Exceeded::ReaderWrites { max: READER_BYTES_PER_SECOND });
+            return false;
+        }
+        self.reader_writes.take(bytes, READER_BYTES_PER_SECOND, now_ns);
+        true
+    }
+
     /// Counts requests, and waits until the rate allows them.
-    pub(super) async fn pace(&self, requests: usize, delay_max: Duration) -> Result<(), Exceeded> {
+    pub(crate) async fn pace(&self, requests: usize, delay_max: Duration) -> Result<(), Exceeded> {
         let (now_ns, max) = (self.shared.now_ns(), self.limits.requests_per_second.get());
         let delay = self.rate.delay(now_ns);
         if delay > delay_max {

@@ -8,7 +8,7 @@ use security::{CertificateInfo, Security};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::connection::Socket;
+use super::Socket;
 use super::kind::ConnectionKind;
 
 const TLS_HANDSHAKE: u8 = 22;
@@ -106,7 +106,7 @@ async fn close(mut socket: Socket, reply: &[u8]) {
 mod tests {
     use super::ConnectionKind::{Client, Link};
     use super::*;
-    use crate::incoming::LINK_WINDOW_BYTES;
+    use crate::LINK_WINDOW_BYTES;
 
     #[test]
     fn a_link_is_known_by_its_window() {

@@ -12,7 +12,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
 
-use super::caller::Caller;
+use crate::connection::caller::Caller;
 
 /// The lowest role that may call a path. `None`: no server has such a method or page.
 fn required_role(path: &str) -> Option<Role> {
@@ -60,7 +60,7 @@ fn pd_role(method: &str) -> Option<Role> {
     })
 }
 
-pub(super) fn is_for_servers(path: &str) -> bool {
+pub(crate) fn is_for_servers(path: &str) -> bool {
     required_role(path) == Some(Role::Server)
 }
 

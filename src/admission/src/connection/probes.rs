@@ -10,7 +10,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 
-use super::connection::Connection;
+use super::Connection;
 
 /// Connections that wait for the start of a server. Beyond this, the oldest are closed.
 const WAITING_MAX: usize = 64;

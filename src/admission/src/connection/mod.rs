@@ -1,4 +1,14 @@
-//! An accepted connection, with or without TLS.
+//! Incoming connections, with or without TLS.
+//!
+//! [`accept`] takes a connection, and [`handshake`] finds out who calls and whether it carries Raft
+//! traffic. [`registry`] limits the number of connections. [`probes`] need no role.
+
+pub(crate) mod accept;
+pub(crate) mod caller;
+mod handshake;
+pub(crate) mod kind;
+pub(crate) mod probes;
+mod registry;
 
 use std::io;
 use std::os::fd::AsFd;
@@ -13,20 +23,20 @@ use tokio::task::JoinHandle;
 use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
 
-use super::caller::Caller;
-use super::handshake::http_refusal;
-use super::kind::ConnectionKind;
-use super::registry::Registration;
-use crate::limits::exceeded::Exceeded;
-use crate::limits::traffic::{UNREAD_BYTES_FREE, Unread};
+use self::caller::Caller;
+use self::handshake::http_refusal;
+use self::kind::ConnectionKind;
+use self::registry::Registration;
+use crate::account::traffic::{UNREAD_BYTES_FREE, Unread};
+use crate::exceeded::Exceeded;
 
-pub(super) enum Socket {
+enum Socket {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
 }
 
 impl Socket {
-    pub(super) fn stream(&mut self) -> Pin<&mut dyn Stream> {
+    fn stream(&mut self) -> Pin<&mut dyn Stream> {
         match self {
             Socket::Plain(stream) => Pin::new(stream),
             Socket::Tls(stream) => Pin::new(stream),
@@ -35,14 +45,14 @@ impl Socket {
 }
 
 pub struct Connection {
-    pub(super) socket: Socket,
+    socket: Socket,
     /// What the handshake has read of the first request.
-    pub(super) unread: Bytes,
-    pub(super) caller: Caller,
+    unread: Bytes,
+    caller: Caller,
     /// Lets the tasks of new calls start, and take their data. A timer would limit the speed at
     /// which the data of refused calls are discarded, and delay the calls behind them.
-    pub(super) pause: Option<JoinHandle<()>>,
-    pub(super) registration: Registration,
+    pause: Option<JoinHandle<()>>,
+    registration: Registration,
 }
 
 impl Connection {

@@ -22,19 +22,19 @@ const QUIET_BYTES: u64 = 256 << 10;
 /// Places of one caller.
 const KEPT_MAX: usize = 2048;
 /// The first bytes of a message, from which its [`Fingerprint`] is taken.
-pub(super) const START_BYTES: usize = 1024;
+pub(crate) const START_BYTES: usize = 1024;
 /// Usually the key and the start of the value.
 const FINGERPRINT_BYTES: usize = 768;
 
 #[derive(PartialEq, Eq)]
-pub(super) struct Fingerprint {
+pub(crate) struct Fingerprint {
     length: usize,
     start: Vec<u8>,
 }
 
 impl Fingerprint {
     /// Leaves out a short first field: that is the context, which changes with the region.
-    pub(super) fn of(start: &[u8], length: usize) -> Fingerprint {
+    pub(crate) fn of(start: &[u8], length: usize) -> Fingerprint {
         let context = match *start {
             [0x0a, bytes @ ..0x80, ..] => 2 + usize::from(bytes),
             _ => 0,
@@ -45,7 +45,7 @@ impl Fingerprint {
 }
 
 /// A place in the queue for memory.
-pub(super) enum Place {
+pub(crate) enum Place {
     Waiting(oneshot::Receiver<Reservation>),
     Granted(Reservation),
 }
@@ -60,10 +60,10 @@ struct Kept {
 }
 
 #[derive(Default)]
-pub(super) struct Retries(Mutex<Vec<Kept>>);
+pub(crate) struct Retries(Mutex<Vec<Kept>>);
 
 impl Retries {
-    pub(super) fn keep(&self, request: Fingerprint, place: Place, traffic: &Arc<Traffic>) {
+    pub(crate) fn keep(&self, request: Fingerprint, place: Place, traffic: &Arc<Traffic>) {
         let (connection, read_bytes) = (Arc::downgrade(traffic), traffic.read_bytes());
         let mut kept = self.0.lock();
         if kept.len() < KEPT_MAX {
@@ -71,7 +71,7 @@ impl Retries {
         }
     }
 
-    pub(super) fn take(&self, request: &Fingerprint) -> Option<Place> {
+    pub(crate) fn take(&self, request: &Fingerprint) -> Option<Place> {
         let mut kept = self.0.lock();
         let index = kept.iter().position(|kept| kept.request == *request)?;
         Some(match kept.remove(index).place {
@@ -84,7 +84,7 @@ impl Retries {
     }
 
     /// Gives up the places of requests that were not repeated.
-    pub(super) fn tick(&self) {
+    pub(crate) fn tick(&self) {
         self.0.lock().retain_mut(|kept| {
             let read_bytes = kept.connection.upgrade().map_or(0, |traffic| traffic.read_bytes());
             let is_quiet = read_bytes < kept.read_bytes + QUIET_BYTES;
@@ -99,8 +99,8 @@ impl Retries {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::memory::Pool;
-    use crate::limits::traffic::tests::traffic;
+    use crate::account::memory::Pool;
+    use crate::account::traffic::tests::traffic;
 
     #[tokio::test]
     async fn a_place_is_kept_for_the_same_request_in_any_region_until_its_connection_is_quiet() {

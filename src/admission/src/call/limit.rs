@@ -1,4 +1,4 @@
-//! Applies the [`crate::limits`] of its caller to each call.
+//! Applies the limits of its caller to each call.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -8,16 +8,16 @@ use tonic::codegen::http::{Request, Response, StatusCode};
 use tonic::codegen::{BoxFuture, Service};
 use tonic::{Code, Status};
 
+use super::Call;
 use super::authorize::{is_for_servers, is_grpc};
-use super::caller::Caller;
-use super::kind::ConnectionKind;
-use crate::limits::account::{Account, CallerId};
-use crate::limits::call::Call;
-use crate::limits::exceeded::Exceeded;
-use crate::limits::link_body::LinkBody;
-use crate::limits::messages::limit_body;
-use crate::limits::response::ResponseBody;
-use crate::limits::schema::Method;
+use super::link_body::LinkBody;
+use super::messages::limit_body;
+use super::response::ResponseBody;
+use super::schema::Method;
+use crate::account::{Account, CallerId};
+use crate::connection::caller::Caller;
+use crate::connection::kind::ConnectionKind;
+use crate::exceeded::Exceeded;
 
 impl Caller {
     /// Whose limits apply to a call of this path.
@@ -96,7 +96,7 @@ where
                 response = not_found();
             }
             let Some(exceeded) = call.refusal() else {
-                return Ok(response.map(|body| ResponseBody::wrap(body, call, method.framing)));
+                return Ok(ResponseBody::wrap(response, call, method.framing));
             };
             if exceeded == Exceeded::Memory {
                 Box::pin(call.prepare_retry()).await;

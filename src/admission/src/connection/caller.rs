@@ -9,26 +9,27 @@ use security::{CertificateInfo, Rights, Role};
 use tonic::Status;
 
 use super::kind::ConnectionKind;
-use crate::limits::account::Account;
-use crate::limits::traffic::Traffic;
+use crate::account::memory::Reservation;
+use crate::account::traffic::Traffic;
+use crate::account::{Account, CallerId};
 use crate::refusals::Refusals;
 
 /// An extension of every request.
 #[derive(Clone)]
-pub struct Caller(pub(super) Arc<CallerInfo>);
+pub struct Caller(pub(crate) Arc<CallerInfo>);
 
-pub(super) struct CallerInfo {
-    pub(super) address: SocketAddr,
+pub(crate) struct CallerInfo {
+    pub(crate) address: SocketAddr,
     /// `None` without TLS.
-    pub(super) certificate: Option<CertificateInfo>,
-    pub(super) rights: Rights,
-    pub(super) refusals: Arc<Refusals>,
-    pub(super) kind: ConnectionKind,
-    pub(super) is_http2: bool,
-    pub(super) traffic: Arc<Traffic>,
+    pub(crate) certificate: Option<CertificateInfo>,
+    pub(crate) rights: Rights,
+    pub(crate) refusals: Arc<Refusals>,
+    pub(crate) kind: ConnectionKind,
+    pub(crate) is_http2: bool,
+    pub(crate) traffic: Arc<Traffic>,
     /// For the calls that only servers make, if the caller may make them.
-    pub(super) server_account: Option<Arc<Account>>,
-    pub(super) flags: AtomicU8,
+    pub(crate) server_account: Option<Arc<Account>>,
+    pub(crate) flags: AtomicU8,
 }
 
 impl Caller {
@@ -38,6 +39,21 @@ impl Caller {
 
     pub fn uses_tls(&self) -> bool {
         self.0.certificate.is_some()
+    }
+
+    /// Whose limits apply to the calls that any client may make.
+    pub fn client_id(&self) -> &CallerId {
+        &self.0.traffic.account.id
+    }
+
+    /// An empty reservation in the caller's account.
+    pub fn reservation(&self) -> Reservation {
+        self.0.traffic.account.memory.count(0)
+    }
+
+    /// Counts what is written for a read-only client. Returns false if it has had enough.
+    pub fn may_write_as_reader(&self, bytes: usize) -> bool {
+        self.0.traffic.account.may_write_as_reader(bytes)
     }
 
     /// The bits that the service has set for this connection; it decides what they mean.

@@ -1,0 +1,129 @@
+//! Counts a response until it is written to the socket.
+//!
+//! The reservation belongs to the bytes, because hyper drops a body when it has queued its frames.
+//! A handler cannot reach the body that tonic makes of its response. So it puts the memory of its
+//! result, or a body of its own, into the extensions.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use http_body::{Frame, SizeHint};
+use parking_lot::Mutex;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http::{self, HeaderMap};
+
+use super::Call;
+use super::schema::Framing;
+use crate::account::memory::{LARGE_BYTES, Reservation};
+
+/// A frame takes this much in the queue of a connection, besides its data.
+const FRAME_BYTES: usize = 512;
+
+/// The memory of a result goes on to count its encoded response.
+pub fn keep_until_sent<R>(response: &mut tonic::Response<R>, memory: Reservation) {
+    response.extensions_mut().insert(Arc::new(memory));
+}
+
+/// Sends `body` in place of the message of the response.
+pub fn replace_body<R>(response: &mut tonic::Response<R>, body: Body) {
+    response.extensions_mut().insert(Arc::new(Mutex::new(body)));
+}
+
+/// Keeps `memory` as long as any part of `data`.
+pub fn with_memory(data: Bytes, memory: Reservation) -> Bytes {
+    Bytes::from_owner(Unsent { data, call: None, _memory: memory })
+}
+
+pub(crate) struct ResponseBody {
+    body: Body,
+    call: Arc<Call>,
+    framing: Framing,
+    /// The memory of the result until it is encoded. On a stream it counts tonic's buffer, which
+    /// keeps the size of the largest message.
+    memory: Option<Reservation>,
+}
+
+impl ResponseBody {
+    pub(crate) fn wrap(
+        mut response: http::Response<Body>,
+        call: Arc<Call>,
+        framing: Framing,
+    ) -> http::Response<Body> {
+        if let Some(body) = response.extensions_mut().remove::<Arc<Mutex<Body>>>() {
+            *response.body_mut() = std::mem::take(&mut *body.lock());
+        }
+        let memory =
+            response.extensions_mut().remove::<Arc<Reservation>>().and_then(Arc::into_inner);
+        response.map(|body| Body::new(ResponseBody { body, call, framing, memory }))
+    }
+
+    fn count(&mut self, data: Bytes) -> Bytes {
+        let (empty, mut bytes) = (|| self.call.account.memory.count(0), data.len());
+        let mut memory = self.memory.take().unwrap_or_else(empty);
+        match self.framing {
+            Framing::Stream => {
+                memory.resize(memory.bytes().max(bytes));
+                self.memory = Some(std::mem::replace(&mut memory, empty()));
+            }
+            // A large message comes with the memory of its results.
+            Framing::Batches if bytes >= LARGE_BYTES => bytes = 0,
+            Framing::Batches | Framing::Unary | Framing::Opaque => {}
+        }
+        memory.resize(bytes + FRAME_BYTES);
+        self.call.traffic.add_unsent(data.len());
+        Bytes::from_owner(Unsent { data, call: Some(self.call.clone()), _memory: memory })
+    }
+}
+
+impl http_body::Body for ResponseBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        Poll::Ready(frame.map(|frame| match frame {
+            Ok(frame) => Ok(frame.map_data(|data| self.count(data))),
+            // A forwarded stream breaks off when one of its requests is refused.
+            Err(broken) => {
+                let mut trailers = HeaderMap::new();
+                self.call.refusal().ok_or(broken)?.status().add_header(&mut trailers)?;
+                Ok(Frame::trailers(trailers))
+            }
+        }))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+struct Unsent {
+    data: Bytes,
+    /// The call in whose traffic the data count.
+    call: Option<Arc<Call>>,
+    _memory: Reservation,
+}
+
+impl AsRef<[u8]> for Unsent {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
+    }
+}
+
+impl Drop for Unsent {
+    fn drop(&mut self) {
+        if let Some(call) = &self.call {
+            call.traffic.remove_unsent(self.data.len());
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Decides who may call a store or scheduler, and what each caller may use of it. The numbers are
+//! in `docs/limits.md`.
+//!
+//! - `connection`: the [`Acceptor`] finds out who calls ([`Caller`]), and limits the number of
+//!   connections.
+//! - `call`: [`Authorize`] checks each call against the role of its caller, and [`Limit`] against
+//!   its limits.
+//! - `account`: what one caller uses over all its connections. Requests, results and responses all
+//!   count as [`Reservation`]s of one pool of memory.
+//!
+//! # Invariants
+//! 1. Servers and clients have separate pools, and servers no limit of rate or calls.
+//! 2. A message that is refused has not reached its handler, but for earlier fields of one that is
+//!    passed on field by field ([`Extent`]).
+//! 3. Calls never wait for each other's memory in a circle (`account/memory.rs`).
+//! 4. A unary call never waits with its request unread (`account/retries.rs`): such calls would use
+//!    up the flow control window of their connection, and stop the calls that have memory.
+//!
+//! Tests: in the modules; `caller_limits.rs`, `caller_costs.rs`, `tls.rs`, `access.rs` and
+//! `limits.rs` of the tests with processes.
+
+mod account;
+mod call;
+mod clock_watch;
+mod connection;
+mod exceeded;
+mod open_files;
+mod refusals;
+
+pub use self::account::CallerId;
+pub use self::account::memory::{LARGE_BYTES, MemoryLimits, Reservation};
+pub use self::call::authorize::{Authorize, is_grpc};
+pub use self::call::limit::Limit;
+pub use self::call::message_body::{BatchMessages, Extent, Message};
+pub use self::call::response::{keep_until_sent, replace_body, with_memory};
+pub use self::connection::Connection;
+pub use self::connection::accept::Acceptor;
+pub use self::connection::caller::Caller;
+pub use self::connection::kind::{ConnectionKind, LINK_WINDOW_BYTES};
+pub use self::connection::probes::{Listener, Readiness};
+pub use self::open_files::OpenFiles;
+
+/// Calls that a client may cancel before the server has seen them, without losing its connection.
+/// All calls that time out while a server stalls are such calls; h2's default is 20.
+const EARLY_RESETS_MAX: usize = 8192;
+/// Streams that the server resets for errors of the protocol before it closes their connection.
+/// Without a limit, the resets pile up for a caller that does not read.
+const ERROR_RESETS_MAX: usize = 8192;
+const HEADER_BYTES_MAX: u32 = 16 << 10;
+
+/// A server for gRPC and HTTP/1.1, with the limits of HTTP/2 that all servers have.
+pub fn http_server(streams_per_connection_max: u32) -> tonic::transport::Server {
+    tonic::transport::Server::builder()
+        .accept_http1(true)
+        .max_concurrent_streams(streams_per_connection_max)
+        .http2_max_pending_accept_reset_streams(Some(EARLY_RESETS_MAX))
+        .http2_max_local_error_reset_streams(Some(ERROR_RESETS_MAX))
+        .http2_max_header_list_size(HEADER_BYTES_MAX)
+}
