@@ -30,7 +30,7 @@ mod refusals;
 pub use self::account::CallerId;
 pub use self::account::memory::{LARGE_BYTES, MemoryLimits, Reservation};
 pub use self::call::authorize::{Authorize, is_grpc};
-pub use self::call::limit::Limit;
+pub use self::call::limit::{FORWARD_KEY, Limit};
 pub use self::call::message_body::{BatchMessages, Extent, Message};
 pub use self::call::response::{keep_until_sent, replace_body, with_memory};
 pub use self::connection::Connection;

@@ -16,17 +16,29 @@ type Answer<T> = Box<dyn FnOnce(Result<T, RegionError>) + Send>;
 pub struct Reply<T> {
     /// `None` once answered.
     answer: Option<Answer<T>>,
+    awaits_outcome: bool,
 }
 
 impl<T> Reply<T> {
     /// A reply that calls `answer` with the result.
     pub fn new(answer: impl FnOnce(Result<T, RegionError>) + Send + 'static) -> Reply<T> {
-        Reply { answer: Some(Box::new(answer)) }
+        Reply { answer: Some(Box::new(answer)), awaits_outcome: false }
     }
 
     /// A reply to which no client listens.
     pub fn ignored() -> Reply<T> {
-        Reply { answer: None }
+        Reply { answer: None, awaits_outcome: false }
+    }
+
+    /// Marks the reply to a write that its client cannot safely repeat. It waits for the outcome of
+    /// the write even after the leader has stepped down.
+    pub fn awaiting_outcome(mut self, awaits_outcome: bool) -> Reply<T> {
+        self.awaits_outcome = awaits_outcome;
+        self
+    }
+
+    pub(crate) fn awaits_outcome(&self) -> bool {
+        self.awaits_outcome
     }
 
     pub fn send(mut self, outcome: Result<T, RegionError>) {

@@ -11,7 +11,7 @@ use crate::key::Key;
 use crate::planted::{Bug, planted};
 use crate::time_stamp::TimeStamp;
 
-/// Grants memory to the reply of a command, which may be far larger than its request.
+/// Grants memory to a reply, which may be far larger than its request.
 pub trait ReplyMemory: Send + Sync {
     /// Whether the reply may grow to `bytes`.
     fn grow_to(&self, bytes: usize) -> bool;

@@ -12,9 +12,10 @@
 //! another. A task hands out the memory while anybody waits, so a release needs no lock.
 //!
 //! A request or result that turns out to be larger cannot rely on the pool: those that hold it may
-//! all need more. So one request and one result at a time may *overdraw*: their growth does not
+//! all need more. So one request and one result of a caller may *overdraw*: their growth does not
 //! count. Such a result waits for no memory, and such a request only for its results, so there is
-//! always one that ends and releases what it holds.
+//! always one that ends and releases what it holds. Two callers may overdraw at once, so that a
+//! slow one does not stop the others.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,6 +32,8 @@ pub const LARGE_BYTES: usize = 64 << 10;
 const GUARANTEED_BYTES: usize = 2 * LARGE_BYTES;
 /// The largest message leaves this much of a share to the other calls of its caller.
 const HEADROOM_BYTES: usize = 8 << 20;
+/// This many reservations of each kind may overdraw, each of another caller.
+const OVERDRAFTS_MAX: u32 = 2;
 /// Those that wait look for free memory this often.
 pub(crate) const GRANT_INTERVAL: Duration = Duration::from_millis(10);
 /// Memory counts as short for this many checks after somebody has not got any.
@@ -89,8 +92,8 @@ enum Kind {
 pub(crate) struct Pool {
     bytes_max: usize,
     used: AtomicUsize,
-    /// Tells for each [`Kind`] whether a reservation overdraws.
-    overdrawn: [AtomicBool; 2],
+    /// The number of reservations of each [`Kind`] that overdraw.
+    overdrafts: [AtomicU32; 2],
     short_checks: AtomicU32,
     queue: Mutex<Queue>,
 }
@@ -105,7 +108,7 @@ impl Pool {
     }
 
     pub(crate) fn share(self: &Arc<Pool>) -> Arc<Share> {
-        Arc::new(Share { pool: self.clone(), used: 0.into(), large: 0.into(), results: 0.into() })
+        Arc::new(Share { pool: self.clone(), ..Share::default() })
     }
 
     /// Slow callers get less time from now on, because they may hold what others wait for.
@@ -163,6 +166,7 @@ impl Queue {
 }
 
 /// What one caller holds of a pool.
+#[derive(Default)]
 pub(crate) struct Share {
     pub(crate) pool: Arc<Pool>,
     used: AtomicUsize,
@@ -170,6 +174,8 @@ pub(crate) struct Share {
     large: AtomicUsize,
     /// The part of `used` that is in results.
     results: AtomicUsize,
+    /// Tells for each [`Kind`] whether a reservation overdraws.
+    overdraws: [AtomicBool; 2],
 }
 
 impl Share {
@@ -197,8 +203,24 @@ impl Share {
         (own, self.pool.bytes_max.saturating_sub(self.pool.used().saturating_sub(own)))
     }
 
+    fn try_overdraw(&self, kind: Kind) -> bool {
+        if self.overdraws[kind as usize].swap(true, Relaxed) {
+            return false;
+        }
+        let is_free = self.pool.overdrafts[kind as usize].fetch_add(1, Relaxed) < OVERDRAFTS_MAX;
+        if !is_free {
+            self.end_overdraft(kind);
+        }
+        is_free
+    }
+
+    fn end_overdraft(&self, kind: Kind) {
+        self.pool.overdrafts[kind as usize].fetch_sub(1, Relaxed);
+        self.overdraws[kind as usize].store(false, Relaxed);
+    }
+
     fn fits_as_result(&self, more: usize) -> bool {
-        self.results.load(Relaxed) + more <= (self.own_and_left().1 / 4).max(GUARANTEED_BYTES)
+        self.results.load(Relaxed) + more <= self.own_and_left().1 / 4
     }
 
     fn fits(&self, more: usize, is_large: bool) -> bool {
@@ -236,6 +258,10 @@ impl Reservation {
         self.bytes
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.bytes == 0 && !self.overdraws
+    }
+
     /// Whether the caller has no room for anything large.
     pub fn is_used_up(&self) -> bool {
         !self.share.fits(0, true)
@@ -247,11 +273,11 @@ impl Reservation {
 
     /// Counts `bytes` from now on, whatever is free. An overdraft lasts until it is small.
     pub fn resize(&mut self, mut bytes: usize) {
-        let Share { pool, used, large, results } = &*self.share;
+        let Share { pool, used, large, results, .. } = &*self.share;
         if self.overdraws && is_large(bytes) {
             bytes = bytes.min(self.bytes);
         } else if std::mem::take(&mut self.overdraws) {
-            pool.overdrawn[self.kind as usize].store(false, Relaxed);
+            self.share.end_overdraft(self.kind);
         }
         let before = std::mem::replace(&mut self.bytes, bytes);
         if bytes != before {
@@ -270,7 +296,7 @@ impl Reservation {
 
     /// Takes over another reservation of the same caller.
     pub fn merge(&mut self, mut other: Reservation) {
-        if other.overdraws || self.bytes == 0 && !self.overdraws {
+        if other.overdraws || self.is_empty() {
             std::mem::swap(self, &mut other);
         }
         let overdraws = std::mem::take(&mut self.overdraws);
@@ -309,13 +335,12 @@ impl Reservation {
         }
         let (share, more) = (&self.share, bytes - self.bytes);
         if share.fits(more, is_large(bytes))
-            && (self.kind == Kind::Request || share.fits_as_result(more))
+            && (self.kind == Kind::Request || !is_large(bytes) || share.fits_as_result(more))
         {
             self.resize(bytes);
             return true;
         }
-        self.overdraws =
-            may_overdraw && !share.pool.overdrawn[self.kind as usize].swap(true, Relaxed);
+        self.overdraws = may_overdraw && share.try_overdraw(self.kind);
         if !self.overdraws {
             share.pool.note_short();
         }
@@ -390,7 +415,10 @@ mod tests {
         let next = || Some(share.count(0)).and_then(|mut r| r.try_grow_result(MIB).then_some(r));
         let results: Vec<_> = std::iter::from_fn(next).collect();
         assert_eq!((results.len(), pool.used()), (8 + 1, 16 * MIB));
-        assert!(share.count(0).try_reserve(32 * MIB) && pool.share().count(0).try_grow_result(MIB));
+        assert!(share.count(0).try_reserve(32 * MIB) && share.count(0).try_grow_result(8 << 10));
+        let mut others = [(); 2].map(|()| pool.share().count(0));
+        assert!(others.iter_mut().all(|other| other.try_grow_result(MIB)));
+        assert_eq!(others.each_mut().map(|other| other.try_grow_result(99 * MIB)), [true, false]);
     }
 
     #[test]

@@ -13,11 +13,14 @@ use super::authorize::{is_for_servers, is_grpc};
 use super::link_body::LinkBody;
 use super::messages::limit_body;
 use super::response::ResponseBody;
-use super::schema::Method;
+use super::schema::{Framing, Method};
 use crate::account::{Account, CallerId};
 use crate::connection::caller::Caller;
 use crate::connection::kind::ConnectionKind;
 use crate::exceeded::Exceeded;
+
+/// The metadata key by which a client names the store to which its call is to be passed on.
+pub const FORWARD_KEY: &str = "tikv-forwarded-host";
 
 impl Caller {
     /// Whose limits apply to a call of this path.
@@ -67,7 +70,10 @@ where
             return Box::pin(async { Ok(refusal.into_http()) });
         };
         let (uri, headers) = (request.uri(), request.headers());
-        let method = Method::of(uri.path());
+        let mut method = Method::of(uri.path());
+        if method.has_batches && headers.get(FORWARD_KEY).is_some_and(|to| !to.is_empty()) {
+            method.framing = Framing::Stream;
+        }
         // Raft messages and snapshots have their own limits.
         if method.is_raft && caller.0.kind == ConnectionKind::Link {
             let account = caller.0.traffic.account.clone();

@@ -276,7 +276,7 @@ impl Reader {
         let decoded = decoded.map_err(|rejected| rejected.status(|why| self.call.refuse(why)))?;
         self.reserve(&mut memory, self.need(data.len() - PREFIX_BYTES, decoded.bytes)?).await?;
         let requests = match self.method.framing {
-            Framing::Batches => decoded.outer_elements.max(1),
+            _ if self.method.has_batches => decoded.outer_elements.max(1),
             // The call itself was counted.
             _ => usize::from(self.delivered_bytes > 0),
         };

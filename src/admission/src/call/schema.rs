@@ -39,7 +39,7 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
 pub(crate) enum Framing {
     Unary,
     Stream,
-    /// `BatchCommands`: a stream with many requests in each message.
+    /// `BatchCommands`: a stream whose messages bypass tonic, unless it is forwarded.
     Batches,
     /// No gRPC method that a server has.
     Opaque,
@@ -50,6 +50,8 @@ pub(crate) struct Method {
     pub(crate) framing: Framing,
     /// Whether it carries Raft messages or snapshots.
     pub(crate) is_raft: bool,
+    /// Whether each message has many requests.
+    pub(crate) has_batches: bool,
     /// Index of the request's type.
     input: Option<usize>,
 }
@@ -60,7 +62,7 @@ impl Method {
             // The requests for health and reflection have no lists.
             let framing =
                 if path.starts_with("/grpc.") { Framing::Stream } else { Framing::Opaque };
-            Method { framing, is_raft: false, input: None }
+            Method { framing, is_raft: false, has_batches: false, input: None }
         })
     }
 
@@ -175,7 +177,8 @@ impl Schema {
                     let is_raft = service.name() == "Transport";
                     let input = descriptors.index(method.input_type());
                     let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
-                    methods.insert(path, Method { framing, is_raft, input });
+                    let has_batches = framing == Framing::Batches;
+                    methods.insert(path, Method { framing, is_raft, has_batches, input });
                 }
             }
         }

@@ -85,6 +85,33 @@ async fn failed_swaps_of_a_large_value_take_bounded_memory() {
     assert_memory(&cluster.stores[0], 384).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn scans_of_tiny_rows_take_bounded_memory() {
+    let (cluster, client, context) = start(1).await;
+    let mut store = connect(&cluster).await;
+    for part in 0..25 {
+        let row = |row: u32| Mutation {
+            key: format!("{part:02}{row:04x}").into(),
+            ..Mutation::default()
+        };
+        let mutations: Vec<_> = (0..8000).map(row).collect();
+        let request = PrewriteRequest {
+            context: context.clone(),
+            primary_lock: mutations[0].key.clone(),
+            mutations,
+            start_version: client.timestamp().await.unwrap(),
+            try_one_pc: true,
+            ..Default::default()
+        };
+        assert_ne!(store.kv_prewrite(request).await.unwrap().into_inner().one_pc_commit_ts, 0);
+    }
+    let scan = ScanRequest { context, version: u64::MAX, limit: u32::MAX, ..Default::default() };
+    let rows =
+        async |_| store.clone().kv_scan(scan.clone()).await.unwrap().into_inner().pairs.len();
+    assert_eq!(join_all((0..16).map(rows)).await, [200_000; 16]);
+    assert_memory(&cluster.stores[0], 384).await;
+}
+
 /// Their reads wait for the ids at the end of each message, and do not fit the share together.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn huge_batches_of_one_caller_do_not_wait_for_each_other() {
@@ -219,13 +246,28 @@ async fn a_reader_has_few_rollback_records_written() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reader_has_no_rollback_records_written_on_a_full_disk() {
+async fn a_reader_has_hardly_any_rollback_records_written_on_a_full_disk() {
     let Some(disk) = Disk::new() else { return };
     let cluster = Restricted::start(Some(&disk)).await;
     let mut reader = TikvClient::new(cluster.certs.channel("reader", &cluster.store));
     disk.fill(80 << 20);
-    let refusal = async || cluster.roll_back(&mut reader.clone()).await.region_error?.disk_full;
-    wait_for_async("a refusal", refusal).await;
+    let (writer, write) = (
+        TikvClient::new(cluster.certs.channel("client", &cluster.store)),
+        put(&cluster.context, 1),
+    );
+    let refusal = async || {
+        writer.clone().raw_put(write.clone()).await.ok()?.into_inner().region_error?.disk_full
+    };
+    wait_for_async("a full disk", refusal).await;
+    assert_eq!(cluster.roll_back(&mut reader).await.region_error, None, "reads go on");
+    let mut errors = Vec::new();
+    for _ in 0..20 {
+        errors.extend(cluster.roll_back(&mut reader).await.region_error);
+    }
+    assert!(
+        errors.len() > 10 && errors.iter().all(|error| error.disk_full.is_some()),
+        "{errors:?}"
+    );
     let check = CheckTxnStatusRequest {
         context: cluster.context.clone(),
         primary_key: "k".into(),

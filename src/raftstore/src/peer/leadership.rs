@@ -5,6 +5,7 @@
 //! are answered: those that were not proposed with "not leader" (they had no effect), those that
 //! were with "stale command" (the next leader may still commit them). After a leader transfer the
 //! next leader has all of them, so they wait for their outcome, for an election timeout at most.
+//! Writes that their clients cannot safely repeat wait after any loss of leadership, and longer.
 
 use proto::ids::{PeerId, StoreId};
 use proto::metapb::Impairment;
@@ -17,6 +18,10 @@ use crate::local_reader::ReadDelegate;
 use crate::msg::RequestHeader;
 use crate::planted::{Bug, planted};
 use crate::time::Instant;
+
+/// A former leader waits this many election timeouts for the outcome of a write that must not be
+/// repeated. A transactional command keeps its latches meanwhile.
+const OUTCOME_TIMEOUTS: u128 = 10;
 
 impl Peer {
     /// Acts on a change of Raft's role or, while leading, of its term.
@@ -33,11 +38,11 @@ impl Peer {
             self.leadership.begin(term, context.config.lease());
             self.outgoing.request_heartbeat();
             self.stats.load.restart(context.now);
-            self.requests.proposals.give_up();
             self.members.heartbeats.reset(context.tick, self.region.meta());
             // Raft has proposed the first entry of the term itself. Its commit is the first thing
             // that a quorum confirms.
             let first = self.raft.last_index();
+            self.requests.proposals.keep_awaited(first);
             self.requests.proposals.push(first, term, context.now, Vec::new());
             self.publish_delegate(context);
             self.suspend_full_followers(context);
@@ -46,8 +51,8 @@ impl Peer {
 
     fn step_down(&mut self, context: &Context<'_>) {
         self.withdraw_delegate(context);
-        // A stalled store would not apply the entries.
-        let awaits_outcome =
+        // A stalled store would not apply the entries soon.
+        let all_wait =
             self.leadership.is_transferring() && context.impairment != Impairment::Stalled;
         self.leadership.end();
         self.requests.proposals.set_boundary_index(LogIndex(0));
@@ -55,8 +60,8 @@ impl Peer {
         let error = self.not_leader();
         self.requests.fail_unproposed(&error);
         self.fail_consistency_requests(&error);
-        if !awaits_outcome && !planted(Bug::ProposalMatchedByIndexOnly) {
-            self.requests.proposals.give_up();
+        if !all_wait && !planted(Bug::ProposalMatchedByIndexOnly) {
+            self.requests.proposals.keep_awaited(LogIndex(u64::MAX));
         }
         self.raft.storage_mut().snapshot_requests_mut().clear();
         self.log.gc.on_leadership_lost();
@@ -64,14 +69,15 @@ impl Peer {
         self.activity.hibernation.stop_asking();
     }
 
-    /// Ends the wait of a former leader's proposals an election timeout after the last of them.
+    /// Ends the wait of a former leader's proposals, by the age of the last of them.
     pub(super) fn expire_proposals(&mut self, context: &Context<'_>) {
+        let Some(proposed) = self.requests.proposals.last_proposed_at() else { return };
         let timeout_ms = context.config.tick_ms * u64::from(context.config.election_timeout_ticks);
-        let is_due = |proposed| context.now.since(proposed).as_millis() >= u128::from(timeout_ms);
-        if self.requests.proposals.last_proposed_at().is_some_and(is_due)
-            && !planted(Bug::ProposalMatchedByIndexOnly)
-        {
-            self.requests.proposals.give_up();
+        match context.now.since(proposed).as_millis() / u128::from(timeout_ms) {
+            _ if planted(Bug::ProposalMatchedByIndexOnly) => {}
+            0 => {}
+            1..OUTCOME_TIMEOUTS => self.requests.proposals.keep_awaited(LogIndex(u64::MAX)),
+            _ => self.requests.proposals.give_up(),
         }
     }
 
@@ -184,7 +190,7 @@ impl Peer {
             return;
         }
         let commit = self.raft.commit_index();
-        if let Some(sent) = self.requests.proposals.newest_committed_at(commit) {
+        if let Some(sent) = self.requests.proposals.newest_committed_at(self.raft.term(), commit) {
             self.renew_lease(sent, context);
         }
     }

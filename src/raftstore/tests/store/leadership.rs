@@ -117,6 +117,44 @@ fn after_a_transfer_a_write_waits_for_an_election_timeout_at_most() {
     assert_eq!(write.take(), Some(Err(RegionError::StaleCommand)));
 }
 
+/// Store 1 proposes two writes, and steps down. Only the first awaits its outcome.
+fn step_down_with_an_awaited_write() -> (Cluster, Slot<WriteResult>) {
+    let mut cluster = Cluster::led_by(1);
+    cluster.isolate(1);
+    cluster.isolate(2);
+    let (awaited, reply) = Slot::new();
+    let (request, reply) = (put("k", "v"), reply.awaiting_outcome(true));
+    cluster.send(1, StoreMsg::Write(raftstore::WriteRequest { header: header(), request, reply }));
+    let repeatable = cluster.write(1, put("other", "v"));
+    cluster.tick(4 * cluster.config.election_timeout_ticks as usize);
+    assert_eq!((awaited.take(), repeatable.take()), (None, Some(Err(RegionError::StaleCommand))));
+    (cluster, awaited)
+}
+
+#[test]
+fn a_write_that_awaits_its_outcome_is_acknowledged_in_a_later_term() {
+    let (mut cluster, write) = step_down_with_an_awaited_write();
+    cluster.node(3).down = true;
+    cluster.blocked_links.clear();
+    assert_eq!(cluster.elect(), 1);
+    assert_eq!(write.take(), Some(Ok(WriteResult::Applied)));
+}
+
+#[test]
+fn a_write_awaits_its_outcome_until_it_is_overwritten_or_ten_timeouts_have_passed() {
+    for is_overwritten in [true, false] {
+        let (mut cluster, write) = step_down_with_an_awaited_write();
+        let timeout = cluster.config.election_timeout_ticks as usize;
+        if is_overwritten {
+            cluster.blocked_links.retain(|(from, to)| *from == 1 || *to == 1);
+            cluster.elect();
+            cluster.blocked_links.clear();
+        }
+        cluster.tick(if is_overwritten { timeout } else { 7 * timeout });
+        assert_eq!(write.take(), Some(Err(RegionError::StaleCommand)));
+    }
+}
+
 #[test]
 fn a_transfer_to_a_store_without_a_peer_is_refused() {
     let mut cluster = Cluster::led_by(1);

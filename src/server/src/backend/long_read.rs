@@ -1,26 +1,19 @@
 //! A read that goes on after its lease or permit was checked.
 
-use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
-use admission::Reservation;
 use engine::Snapshot;
 use proto::metapb;
 use raftstore::raw_value::UnixMs;
 use raftstore::{Grant, KeptGrant};
 
 use super::run_queue::{IsAbandoned, RunPermit, RunQueue};
-use super::{ReadError, RegionReader, Source};
-
-/// A result that grows reserves this much at once.
-const STEP_BYTES: usize = 1 << 20;
+use super::{RegionReader, ResultMemory, Source};
 
 /// What a long read has of its own: turns to run, and memory for its result.
 pub(crate) struct ReadThread {
-    turn: Arc<RunPermit>,
-    memory: RefCell<Reservation>,
-    /// The size of the result for which the read has last asked.
-    wanted_bytes: Cell<usize>,
+    pub(super) turn: Arc<RunPermit>,
+    pub(super) memory: Arc<ResultMemory>,
     pub(super) batch_bytes_max: usize,
 }
 
@@ -28,30 +21,13 @@ impl ReadThread {
     /// Waits for the first turn.
     pub(crate) fn new(
         run_queue: &Arc<RunQueue>,
-        (memory, batch_bytes_max): (Reservation, usize),
+        (memory, batch_bytes_max): (Arc<ResultMemory>, usize),
         is_abandoned: IsAbandoned,
     ) -> ReadThread {
-        let turn = Arc::new(run_queue.begin().until(is_abandoned));
-        ReadThread { turn, memory: RefCell::new(memory), wanted_bytes: 0.into(), batch_bytes_max }
-    }
-
-    pub(crate) fn into_memory(self) -> Reservation {
-        self.memory.into_inner()
-    }
-
-    pub(crate) fn wanted_bytes(&self) -> usize {
-        self.wanted_bytes.get()
-    }
-
-    pub(super) fn turn(&self) -> &Arc<RunPermit> {
-        &self.turn
-    }
-
-    pub(super) fn reserve(&self, result_bytes: usize) -> Result<(), ReadError> {
-        self.wanted_bytes.set(result_bytes.next_multiple_of(STEP_BYTES));
-        match self.memory.borrow_mut().try_grow_result(self.wanted_bytes()) {
-            true => Ok(()),
-            false => Err(ReadError::Overloaded),
+        ReadThread {
+            turn: Arc::new(run_queue.begin().until(is_abandoned)),
+            memory,
+            batch_bytes_max,
         }
     }
 }

@@ -15,12 +15,14 @@
 mod long_read;
 pub mod raft;
 mod read_error;
+mod result_memory;
 mod run_queue;
 pub mod standalone;
 mod time_limit;
 
 pub(crate) use self::long_read::{LongRead, ReadThread};
 pub(crate) use self::read_error::ReadError;
+pub(crate) use self::result_memory::{COUNTED_RESULT_BYTES_MIN, ResultMemory};
 pub(crate) use self::run_queue::RunQueue;
 #[cfg(test)]
 pub(crate) use self::time_limit::DELETED_MAX;
@@ -38,7 +40,7 @@ use raftstore::keys::{self, RawCf};
 use raftstore::raw_value::{self, RawValue, UnixMs};
 use raftstore::{Grant, ReadMeter, ReadMiss, ReadPermit, RegionError, Reply, RequestHeader};
 use txn::concurrency::Leadership;
-use txn::{RegionSnapshot, TimeStamp};
+use txn::{RegionSnapshot, ReplyMemory, TimeStamp};
 
 use self::time_limit::{InterruptibleSnapshot, TimeLimit};
 use crate::limits::InvalidRequest;
@@ -123,8 +125,10 @@ impl<'a> RegionReader<'a> {
     /// ends before it needs much.
     pub(crate) fn reserve(&self, bytes: usize) -> Result<(), ReadError> {
         match self.source {
-            Source::Engine { .. } => Ok(()),
-            Source::Snapshot { thread, .. } => thread.reserve(bytes),
+            Source::Snapshot { thread, .. } if !thread.memory.grow_to(bytes) => {
+                Err(ReadError::Overloaded)
+            }
+            Source::Snapshot { .. } | Source::Engine { .. } => Ok(()),
         }
     }
 
@@ -186,7 +190,7 @@ impl<'a> RegionReader<'a> {
     fn paced_snapshot(&self) -> InterruptibleSnapshot {
         let time_limit = match self.source {
             Source::Engine { slice, .. } => TimeLimit::slice(slice),
-            Source::Snapshot { thread, .. } => TimeLimit::RoundRobin(thread.turn().clone()),
+            Source::Snapshot { thread, .. } => TimeLimit::RoundRobin(thread.turn.clone()),
         };
         InterruptibleSnapshot::new(self.engine_snapshot(), time_limit)
     }
@@ -196,7 +200,11 @@ impl<'a> RegionReader<'a> {
         // Read the safe point after taking the snapshot (see `gc_safe_point`). A local engine keeps
         // all versions.
         let safe_point = self.grant.map_or(0, |grant| grant.gc_safe_point());
-        RegionSnapshot::new(snapshot, range, TimeStamp::new(safe_point))
+        let view = RegionSnapshot::new(snapshot, range, TimeStamp::new(safe_point));
+        match self.source {
+            Source::Engine { .. } => view,
+            Source::Snapshot { thread, .. } => view.with_reply_memory(thread.memory.clone()),
+        }
     }
 
     /// Counts a read of transactional data.

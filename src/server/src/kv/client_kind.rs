@@ -53,6 +53,12 @@ impl ClientKind {
         self != ClientKind::Tikv
     }
 
+    /// Whether it takes `StaleCommand` for a write that may still take effect. TiKV's clients take
+    /// every region error for "not executed", and repeat a call that ends with a status.
+    pub(crate) fn knows_undetermined(self) -> bool {
+        self == ClientKind::Flotilla
+    }
+
     /// Bytes of keys and values in one response.
     pub(crate) fn reply_bytes_max(self) -> usize {
         match self {

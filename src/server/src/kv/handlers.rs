@@ -1,29 +1,23 @@
 //! Serves requests: reads under a lease or a read permit, writes through the region's log.
 //!
-//! A read starts on a network thread. If it is not done within a slice, the thread takes a snapshot
-//! for it and goes on with other work, while a read thread reads from the beginning
-//! ([`LongReads`]).
-//!
 //! A handler type knows one request: how to check it, what it reads or writes, and its response.
-//! [`KvHandlers`] does the rest for all of them. Unary calls and batched streams differ only in the
-//! [`ResponseSink`] that they pass.
+//! [`KvHandlers`] does the rest for all of them; its reads are in [`super::reads`]. Unary calls and
+//! batched streams differ only in the [`ResponseSink`] that they pass.
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use ::txn::concurrency::ConcurrencyManager;
 use ::txn::executor::Unavailable;
-use admission::{Caller, LARGE_BYTES, Reservation};
+use admission::{Caller, Reservation};
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use parking_lot::Mutex;
 use proto::errorpb;
 use proto::kvrpcpb::{Context, GetHealthFeedbackResponse, HealthFeedback};
 use raftstore::command::{Request, WriteResult};
 use raftstore::raw_value::UnixMs;
 use raftstore::scan::expiry_work;
-use raftstore::{ReadMiss, ReadPermit, RegionError, Reply, RequestHeader};
+use raftstore::{RegionError, Reply, RequestHeader};
 use tonic::Status;
 use transport::Identity;
 
@@ -31,24 +25,19 @@ use super::client_cf::deleted_cf;
 use super::client_kind::ClientKind;
 use super::context::RawRequest;
 use super::long_reads::{Limits, LongReads};
-use super::origin::{COUNTED_RESULT_BYTES_MIN, Origin};
+use super::origin::Origin;
 use super::response_errors::retry_later;
-use super::sink::{EncodedLen, KvResponse, ResponseSink};
+use super::sink::{KvResponse, ResponseSink};
 use super::txn::deadlock_detection::DeadlockDetection;
 use super::txn::scheduler_timestamps::TimestampOracle;
 use super::txn::{TxnRunner, WaitClock, wait_clock};
 use super::txn_requests::TxnRequest;
-use crate::backend::{Backend, LongRead, ReadError, ReadThread, RegionReader, RunQueue};
+use crate::backend::{Backend, COUNTED_RESULT_BYTES_MIN, ReadError, RegionReader};
 use crate::counters::Counters;
 use crate::disk_space::{DiskSpace, adds_data};
 use crate::limits::InvalidRequest;
 use crate::memory_shares::MemoryShares;
 use crate::wall_clock::unix_now;
-
-/// How often a read that waits for memory looks for some.
-const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(10);
-/// A long read starts once it has the memory for a result of this size.
-const FIRST_RESULT_BYTES: usize = 2 << 20;
 
 /// A checked read of one region.
 pub(crate) trait RegionRead: Sized + Send + 'static {
@@ -123,7 +112,7 @@ pub struct KvHandlers {
     pub(super) backend: Arc<dyn Backend>,
     pub(super) counters: Arc<Counters>,
     pub(super) txn_runner: TxnRunner,
-    long_reads: Arc<LongReads>,
+    pub(super) long_reads: Arc<LongReads>,
     /// An empty reservation in the account of the requests that have no caller.
     own_memory: Arc<Reservation>,
     /// Limits the result of a request for many keys or ranges.
@@ -133,7 +122,7 @@ pub struct KvHandlers {
     /// `None` in standalone mode.
     identity: Option<Identity>,
     pub(super) disk_space: Arc<DiskSpace>,
-    clock: UnixClock,
+    pub(super) clock: UnixClock,
 }
 
 /// The time by which values expire; tests replace it.
@@ -200,7 +189,7 @@ impl KvHandlers {
     }
 
     /// The memory for a result of `bytes`, if there is any.
-    fn try_reserve(&self, origin: &Origin, bytes: usize) -> Option<Reservation> {
+    pub(super) fn try_reserve(&self, origin: &Origin, bytes: usize) -> Option<Reservation> {
         let mut memory = self.memory_for(origin);
         memory.try_grow_result(bytes).then_some(memory)
     }
@@ -223,171 +212,6 @@ impl KvHandlers {
     #[cfg(test)]
     pub(super) fn with_long_reads(self, long_reads: Arc<LongReads>) -> KvHandlers {
         KvHandlers { long_reads, ..self }
-    }
-
-    /// Serves a read: at once under the lease, else with a read permit, on the thread that sends
-    /// the response.
-    pub(crate) fn read<H: ReadHandler>(
-        &self,
-        request: H::Request,
-        sink: impl ResponseSink<H::Response>,
-    ) {
-        let parsed = self.check_cluster(request.context()).and_then(|()| H::parse(request));
-        let (header, handler) = match parsed {
-            Ok(parsed) => parsed,
-            Err(invalid) => return sink.send(self.reject(invalid)),
-        };
-        self.read_granted(header, handler, sink);
-    }
-
-    pub(super) fn read_granted<H: RegionRead>(
-        &self,
-        header: RequestHeader,
-        handler: H,
-        sink: impl ResponseSink<H::Response>,
-    ) {
-        if let Some(response) = handler.check_memory_locks(self.txn_runner.concurrency()) {
-            return sink.send(response);
-        }
-        let mut started = None;
-        let mut read = |reader: &RegionReader<'_>| {
-            started = Some(self.start_read(&handler, reader, sink.origin()));
-        };
-        match self.backend.read_now(&header, &mut read) {
-            Ok(()) => {
-                self.counters.reads_by_lease.increment();
-                self.end_read(started, handler, sink);
-            }
-            Err(ReadMiss::Refused(error)) => {
-                sink.send(self.region_error(error.in_view(header.view)))
-            }
-            Err(ReadMiss::NoLease) => self.read_by_permit(header, handler, sink),
-        }
-    }
-
-    fn read_by_permit<H: RegionRead>(
-        &self,
-        header: RequestHeader,
-        handler: H,
-        sink: impl ResponseSink<H::Response>,
-    ) {
-        self.counters.reads_by_quorum.increment();
-        let (handlers, asked) = (self.clone(), header.clone());
-        let reply = Reply::new(move |permit: Result<ReadPermit, RegionError>| match permit {
-            Ok(permit) => sink.defer(move |sink| {
-                let mut started = None;
-                let mut read = |reader: &RegionReader<'_>| {
-                    started = Some(handlers.start_read(&handler, reader, sink.origin()));
-                };
-                let outcome = handlers.backend.read_with_permit(&permit, &mut read);
-                handlers.counters.permitted_reads_run.increment();
-                match outcome {
-                    Ok(()) => handlers.end_read(started, handler, sink),
-                    Err(error) => handler.on_refusal(&handlers, (&asked, error), sink),
-                }
-            }),
-            Err(error) => handler.on_refusal(&handlers, (&asked, error), sink),
-        });
-        self.backend.request_permit(header, reply);
-    }
-
-    /// Reads for a slice of the network thread.
-    fn start_read<H: RegionRead>(
-        &self,
-        handler: &H,
-        reader: &RegionReader<'_>,
-        origin: &Origin,
-    ) -> StartedRead<H::Response> {
-        let reader = reader
-            .at_time((self.clock)())
-            .with_reply_bytes_max(origin.client.reply_bytes_max())
-            .with_slice(self.long_reads.limits().slice);
-        let long = || StartedRead::Long(Box::new(reader.start_long_read()));
-        match handler.run(&reader) {
-            Err(ReadError::Interrupted) => long(),
-            Ok(response) => match response.encoded_len() {
-                ..LARGE_BYTES => StartedRead::Done(Ok(response)),
-                bytes => match self.try_reserve(origin, bytes) {
-                    Some(memory) => StartedRead::Large(response, memory),
-                    None => long(),
-                },
-            },
-            outcome => StartedRead::Done(outcome),
-        }
-    }
-
-    /// Sends the response to a read that its lease or permit has covered, or goes on with it.
-    fn end_read<H: RegionRead>(
-        &self,
-        started: Option<StartedRead<H::Response>>,
-        handler: H,
-        sink: impl ResponseSink<H::Response>,
-    ) {
-        let long_read = match started {
-            Some(StartedRead::Done(outcome)) => {
-                let response = self.read_response(outcome, sink.client());
-                return sink.send(response);
-            }
-            Some(StartedRead::Large(response, memory)) => {
-                return sink.send_counted(response, Some(memory));
-            }
-            Some(StartedRead::Long(long_read)) => long_read,
-            // The backend reported success without running the closure.
-            None => return sink.send(self.region_error(RegionError::StaleCommand)),
-        };
-        if self.long_reads.is_full() && sink.client().retries_reads() {
-            let response = self.unavailable(Unavailable::Overloaded, sink.client());
-            return sink.send(response);
-        }
-        self.counters.long_reads.increment();
-        let handlers = KvHandlers { long_reads: self.long_reads.for_read_thread(), ..self.clone() };
-        self.long_reads
-            .run(move |run_queue| handlers.run_long_read(&long_read, &handler, run_queue, sink));
-    }
-
-    /// Runs on a read thread.
-    fn run_long_read<H: RegionRead>(
-        &self,
-        long_read: &LongRead,
-        handler: &H,
-        run_queue: &Arc<RunQueue>,
-        sink: impl ResponseSink<H::Response>,
-    ) {
-        let (origin, client) = (sink.origin().clone(), sink.client());
-        let mut wanted_bytes = FIRST_RESULT_BYTES;
-        let mut wait_left = self.long_reads.limits().memory_wait;
-        // Clients retry after a timeout. Reads that nobody waits for would delay the others until
-        // these time out too.
-        let sink = Arc::new(Mutex::new(sink));
-        let watched = Arc::downgrade(&sink);
-        let is_abandoned = move || watched.upgrade().is_none_or(|sink| sink.lock().is_abandoned());
-        let into_sink = || Arc::into_inner(sink).expect("no check is running").into_inner();
-        while !is_abandoned() {
-            let Some(memory) = self.try_reserve(&origin, wanted_bytes) else {
-                #[expect(clippy::disallowed_methods, reason = "the thread has only this read")]
-                std::thread::sleep(MEMORY_CHECK_INTERVAL);
-                wait_left = wait_left.saturating_sub(MEMORY_CHECK_INTERVAL);
-                if wait_left.is_zero() && client.retries_reads() {
-                    return into_sink().send(self.unavailable(Unavailable::Overloaded, client));
-                }
-                continue;
-            };
-            let memory = (memory, self.batch_bytes_max);
-            let thread = ReadThread::new(run_queue, memory, Box::new(is_abandoned.clone()));
-            if is_abandoned() {
-                return;
-            }
-            match long_read.run(&thread, |reader| handler.run(reader)) {
-                // It waits without its memory, and starts again.
-                Err(ReadError::Overloaded) => wanted_bytes = 2 * thread.wanted_bytes(),
-                outcome => {
-                    let response = self.read_response(outcome, client);
-                    let mut memory = thread.into_memory();
-                    memory.resize(2 * response.encoded_len());
-                    return into_sink().send_counted(response, Some(memory));
-                }
-            }
-        }
     }
 
     /// Serves a write; the apply thread sends the response.
@@ -418,6 +242,7 @@ impl KvHandlers {
         }
         let (handlers, view) = (self.clone(), header.view);
         let range_deletion = deleted_cf(&request).map(|cf| (cf, Box::new(header.clone())));
+        let awaits_outcome = !H::IS_REPEATABLE && !sink.client().knows_undetermined();
         let reply = Reply::new(move |outcome| {
             if let (Some((cf, header)), Err(error @ RegionError::EpochNotMatch { .. })) =
                 (range_deletion, &outcome)
@@ -440,7 +265,7 @@ impl KvHandlers {
             };
             sink.send(response);
         });
-        self.backend.write(header, request, reply);
+        self.backend.write(header, request, reply.awaiting_outcome(awaits_outcome));
     }
 
     /// A compare-and-swap that fails returns the stored value, however small its request is.
@@ -520,14 +345,13 @@ impl KvHandlers {
         }
     }
 
-    /// Answers a request that may still take effect, and whose outcome a program must know. TiKV's
-    /// clients take every region error for "not executed", and only a status for "unknown".
+    /// Answers a request that may still take effect, and whose outcome a program must know.
     pub(super) fn send_undetermined<R: KvResponse>(
         &self,
         error: RegionError,
         sink: impl ResponseSink<R>,
     ) {
-        if sink.client() == ClientKind::Flotilla {
+        if sink.client().knows_undetermined() {
             return sink.send(self.region_error(error));
         }
         sink.end_call(Status::unavailable(format!("the outcome of a write is unknown: {error}")));
@@ -551,27 +375,4 @@ impl KvHandlers {
         self.counters.region_errors.increment();
         R::from_region_error(retry_later(why, client))
     }
-
-    fn read_response<R: KvResponse>(&self, outcome: Result<R, ReadError>, client: ClientKind) -> R {
-        match outcome {
-            Ok(response) => response,
-            Err(ReadError::Invalid(invalid)) => self.reject(invalid),
-            Err(ReadError::Region(error)) => self.region_error(error),
-            Err(ReadError::Engine(error)) => {
-                self.backend.engine_failed(&error);
-                self.region_error(RegionError::StoreStopped { reason: error.to_string() })
-            }
-            Err(ReadError::Overloaded) => self.unavailable(Unavailable::Overloaded, client),
-            // A long read ends early only when the store stops, or its client has gone.
-            Err(ReadError::Interrupted) => self.region_error(RegionError::StaleCommand),
-        }
-    }
-}
-
-/// What a network thread has achieved within its slice.
-enum StartedRead<R> {
-    Done(Result<R, ReadError>),
-    Large(R, Reservation),
-    /// It takes longer, or has to wait for memory.
-    Long(Box<LongRead>),
 }

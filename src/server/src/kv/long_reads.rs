@@ -3,10 +3,11 @@
 //! Threads are started when they are needed and end after 10 s without work. A store with idle or
 //! short requests has none.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime};
 
 use crate::backend::RunQueue;
 
@@ -15,6 +16,8 @@ use crate::backend::RunQueue;
 const STARTED_MAX: usize = 32;
 /// Long reads that are under way or wait for a thread. Each holds a snapshot.
 const ACCEPTED_MAX: usize = 1024;
+/// A read that has found no memory pauses this long.
+const MEMORY_PAUSE: Duration = Duration::from_millis(5);
 
 #[derive(Clone, Copy)]
 pub(super) struct Limits {
@@ -84,13 +87,27 @@ impl LongReads {
         Arc::strong_count(&self.run_queue) > ACCEPTED_MAX
     }
 
-    /// Runs `read` on a thread of its own.
-    pub(super) fn run(&self, read: impl FnOnce(&Arc<RunQueue>) + Send + 'static) {
-        let run_queue = self.run_queue.clone();
+    /// Runs `attempt` on a thread of its own, until it ends the read.
+    pub(super) fn run(&self, attempt: impl Attempt) {
         if let Some(threads) = &self.threads {
-            threads.spawn_blocking(move || read(&run_queue));
+            spawn(threads.handle().clone(), self.run_queue.clone(), attempt);
         }
     }
+}
+
+pub(super) trait Attempt: FnMut(&Arc<RunQueue>) -> ControlFlow<()> + Send + 'static {}
+
+impl<F: FnMut(&Arc<RunQueue>) -> ControlFlow<()> + Send + 'static> Attempt for F {}
+
+/// A read that waits for memory goes behind the others, so that it keeps no thread from them.
+#[expect(clippy::disallowed_methods, reason = "the thread has only this read")]
+fn spawn(threads: Handle, run_queue: Arc<RunQueue>, mut attempt: impl Attempt) {
+    threads.clone().spawn_blocking(move || {
+        if attempt(&run_queue).is_continue() {
+            std::thread::sleep(MEMORY_PAUSE);
+            spawn(threads, run_queue, attempt);
+        }
+    });
 }
 
 impl Drop for LongReads {

@@ -5,8 +5,9 @@
 //!   [`region_rollback`], [`delete_range`]: transactional requests. [`split_region`]: splits.
 //! - [`access`], [`restricted_resolve`]: clients that are read-only or bound to a prefix.
 //! - [`client_kind`]: which client sends a request; they differ in large results and retries.
-//! - [`handlers`]: what all requests have in common: limits, leases, replies, errors, counters.
-//! - [`long_reads`]: runs the reads that take too long for a network thread.
+//! - [`handlers`]: what all requests have in common: limits, replies, errors, counters.
+//! - [`reads`]: leases and read permits. [`long_reads`]: the reads that take too long for a network
+//!   thread.
 //! - [`txn`]: runs transactional commands (latches, lock waits, deadlocks).
 //! - [`origin`]: who has sent a request. [`sink`]: sends its response to a unary call or into a
 //!   stream. [`response_errors`]: the errors in a response.
@@ -27,6 +28,7 @@ mod key_encoding;
 mod long_reads;
 mod origin;
 mod raw;
+mod reads;
 mod region_rollback;
 mod response_errors;
 mod restricted_resolve;

@@ -174,10 +174,21 @@ fn final_region_error(invalid: &InvalidRequest) -> errorpb::Error {
     }
 }
 
+/// client-go does not read `error` here, and would take the refusal for an empty range.
+impl KvResponse for RawChecksumResponse {
+    fn from_region_error(error: errorpb::Error) -> Self {
+        Self { region_error: Some(error), ..Self::default() }
+    }
+
+    fn from_invalid_request(invalid: InvalidRequest) -> Self {
+        Self { error: invalid.to_string(), ..Self::from_region_error(final_region_error(&invalid)) }
+    }
+}
+
 string_error! {
     DeleteRangeResponse, FlashbackToVersionResponse, MvccGetByKeyResponse,
     PrepareFlashbackToVersionResponse, UnsafeDestroyRangeResponse,
-    RawBatchDeleteResponse, RawBatchPutResponse, RawCasResponse, RawChecksumResponse,
+    RawBatchDeleteResponse, RawBatchPutResponse, RawCasResponse,
     RawCoprocessorResponse, RawDeleteRangeResponse, RawDeleteResponse, RawGetKeyTtlResponse,
     RawGetResponse, RawPutResponse,
 }
@@ -196,6 +207,13 @@ write_result_error! { AppendResponse, CompareAndSwapResponse, OpenSessionRespons
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_refused_checksum_is_an_error_to_clients_that_read_either_field() {
+        let response =
+            RawChecksumResponse::from_invalid_request(InvalidRequest::Missing { field: "f" });
+        assert_eq!(response.region_error.map(|error| error.message), Some(response.error));
+    }
 
     #[test]
     fn clients_wait_before_they_retry() {

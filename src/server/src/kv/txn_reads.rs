@@ -3,7 +3,7 @@
 //! A read first raises `max_ts` and checks the locks in memory, then takes its snapshot under a
 //! lease or a read permit, like any other read.
 //!
-//! The crate `txn` reads at most [`ROWS_BYTES_MAX`] at a time. For clients that need the whole
+//! The crate `txn` reads a page of bounded size at a time. For clients that need the whole
 //! result in one response ([`ClientKind`]), its pages are joined, all from one snapshot. A read
 //! that is interrupted starts again on a read thread, with the locks in memory checked already.
 //!
@@ -14,9 +14,10 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 
 use proto::codec;
+use proto::kvrpcpb::KvPair;
 use txn::command::Reply;
 use txn::concurrency::ConcurrencyManager;
-use txn::read::{ROWS_BYTES_MAX, Read, row_bytes};
+use txn::read::{ROWS_BYTES_MAX, Read, is_full_page, row_bytes};
 use txn::reply::Pair;
 use txn::wire::Rpc;
 use txn::{KeyError, RegionSnapshot};
@@ -26,7 +27,7 @@ use super::sink::KvResponse;
 use crate::backend::ReadError;
 use crate::backend::RegionReader;
 use crate::counters::Counters;
-use crate::limits::{InvalidRequest, REPLY_BYTES_MAX};
+use crate::limits::InvalidRequest;
 
 /// A transactional read for a request of type `R`.
 pub(super) struct TxnRead<R> {
@@ -95,11 +96,11 @@ where
     }
 }
 
-// A page that `txn` has ended early exceeds a limited response.
-const _: () = assert!(ROWS_BYTES_MAX > REPLY_BYTES_MAX);
+/// A row takes this much memory besides its key and value, until it is encoded.
+const ROW_BYTES: usize = size_of::<Pair>() + size_of::<KvPair>();
 
 /// Reads page after page until the result is complete or exceeds `bytes_max`. `reserve` is called
-/// before a page with the size that the result will have, and may end the read.
+/// with the memory that the result takes with its next page, and may end the read.
 fn read_pages(
     read: &Read,
     snapshot: &RegionSnapshot,
@@ -111,14 +112,13 @@ fn read_pages(
     let (Reply::Scan(Ok(rows)) | Reply::BatchGet(Ok(rows))) = &mut reply else {
         return Ok(reply);
     };
-    let (mut page_start, mut bytes) = (0, ROWS_BYTES_MAX);
-    // `txn` ends a page early only after the row that exceeds `ROWS_BYTES_MAX`.
-    while bytes < bytes_max
-        && rows_within(&rows[page_start..], ROWS_BYTES_MAX) < rows.len() - page_start
-        && skip_page(read.to_mut(), &rows[page_start..])
-    {
-        bytes += rows[page_start..].iter().map(row_bytes).sum::<usize>();
-        if !reserve(bytes) {
+    let (mut page_start, mut bytes) = (0, 0);
+    loop {
+        let page = &rows[page_start..];
+        bytes += page.iter().map(row_bytes).sum::<usize>();
+        let has_more = bytes <= bytes_max && is_full_page(page) && skip_page(read.to_mut(), page);
+        let next_page_bytes = if has_more { ROWS_BYTES_MAX } else { 0 };
+        if !reserve(bytes + rows.len() * ROW_BYTES + next_page_bytes) || !has_more {
             break;
         }
         page_start = rows.len();

@@ -3,6 +3,8 @@
 //! The crate `txn` checks the fields ([`txn::wire`]). It knows no clock, so it is told the
 //! scheduler's time here, before anything else happens.
 
+use std::sync::Arc;
+
 use proto::boundary::View;
 use proto::kvrpcpb::{
     BatchGetRequest, BatchRollbackRequest, CheckSecondaryLocksRequest, CheckTxnStatusRequest,
@@ -23,6 +25,7 @@ use super::handlers::KvHandlers;
 use super::origin::{Allowance, Origin};
 use super::sink::{KvResponse, ResponseSink};
 use super::txn_reads::TxnRead;
+use crate::backend::ResultMemory;
 use crate::disk_space::command_adds_data;
 use crate::limits;
 
@@ -135,14 +138,19 @@ impl KvHandlers {
         let (origin, name) = (sink.origin(), command.name());
         let reader = origin.restricted().filter(|caller| caller.rights().read_only);
         let reader = reader.map(|caller| (caller.clone(), self.disk_full(&header)));
-        let allowance = Allowance::new(self.memory_for(origin), self.batch_bytes_max, reader);
-        let (handlers, may_commit, used) = (self.clone(), command.may_commit(), allowance.clone());
+        let reply = ResultMemory::new(self.memory_for(origin), self.batch_bytes_max);
+        let may_commit = command.may_commit();
+        let awaits_outcome = may_commit && !origin.client.knows_undetermined();
+        let allowance = Arc::new(Allowance { reply, reader, awaits_outcome });
+        let (handlers, used) = (self.clone(), allowance.clone());
         let on_result = move |answer: CommandResult<RegionError>| match answer {
             CommandResult::Reply(mut reply) => {
                 hide_foreign_keys(&mut reply, sink.origin());
-                sink.send_counted(R::respond(reply), used.take_memory());
+                sink.send_counted(R::respond(reply), used.reply.take());
             }
-            CommandResult::StoreError(_) if used.is_reply_too_large() => {
+            CommandResult::StoreError(_)
+                if used.reply.wanted_bytes() > handlers.batch_bytes_max =>
+            {
                 let refusal =
                     limits::InvalidRequest::batch_too_large(name, handlers.batch_bytes_max);
                 sink.send(handlers.reject(refusal));

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use admission::{Caller, ConnectionKind};
+use admission::{Caller, ConnectionKind, FORWARD_KEY};
 use futures::future::{Either, poll_fn};
 use parking_lot::Mutex;
 use security::Role;
@@ -24,7 +24,6 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::scheduler_client::SchedulerClient;
 
-const TARGET_KEY: &str = "tikv-forwarded-host";
 /// How long an address counts as that of a store before the scheduler is asked again.
 const TARGET_TTL: Duration = Duration::from_secs(60);
 /// For connecting, and for the answer to a ping.
@@ -67,7 +66,7 @@ impl Forwarder {
         let endpoint = Endpoint::from_shared(format!("http://{address}")).ok().filter(|_| is_store);
         let endpoint = endpoint.ok_or_else(|| {
             Status::invalid_argument(format!(
-                "{TARGET_KEY}: {address:?} is no store of this cluster"
+                "{FORWARD_KEY}: {address:?} is no store of this cluster"
             ))
         })?;
         let endpoint = endpoint.connect_timeout(TIMEOUT);
@@ -102,7 +101,7 @@ where
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         // Without the key, the target does not forward the call again.
-        if let Some(target) = request.headers_mut().remove(TARGET_KEY)
+        if let Some(target) = request.headers_mut().remove(FORWARD_KEY)
             && !target.is_empty()
             && request.uri().path().starts_with("/tikvpb.Tikv/")
             && let Some(forwarder) = self.forwarder.clone()

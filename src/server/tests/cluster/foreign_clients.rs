@@ -42,6 +42,14 @@ async fn a_follower_forwards_calls_to_stores_of_its_cluster_only() {
     });
     assert_eq!(value.await, "v");
 
+    let (from, to) = (cluster.ids()[0], cluster.ids()[1]);
+    let requests = vec![Request { cmd: Some(Cmd::GetHealthFeedback(Default::default())) }];
+    let batches = stream::iter([BatchCommandsRequest { requests, request_ids: vec![1] }]);
+    let call = forwarded(batches, &cluster.address(to).to_string());
+    let mut responses = cluster.client(from).await.batch_commands(call).await.unwrap().into_inner();
+    let feedback = responses.message().await.unwrap().unwrap().health_feedback;
+    assert_eq!(feedback.unwrap().store_id, to, "client-go forwards its streams");
+
     let call = forwarded(get(None), &other.address(other.ids()[0]).to_string());
     let refusal = cluster.client(cluster.ids()[0]).await.raw_get(call).await.unwrap_err();
     assert!(refusal.message().contains("is no store of this cluster"), "{refusal}");

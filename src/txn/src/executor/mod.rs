@@ -102,6 +102,7 @@ pub enum Effect<T, E, H = Target> {
     /// [`Executor::on_written`].
     Write {
         id: CommandId,
+        target: Arc<H>,
         /// The leadership under which the snapshot was taken.
         leadership: Leadership,
         modifies: Modifies,
@@ -220,8 +221,16 @@ impl<T, E, H> Executor<T, E, H> {
                 if modifies.is_empty() && safe_point.is_zero() {
                     self.applied(id, next, changed);
                 } else {
-                    self.running(id).stage = Stage::Writing(next, changed);
-                    self.effects.push(Effect::Write { id, leadership, modifies, safe_point });
+                    let task = self.running(id);
+                    task.stage = Stage::Writing(next, changed);
+                    let target = task.target.clone();
+                    self.effects.push(Effect::Write {
+                        id,
+                        target,
+                        leadership,
+                        modifies,
+                        safe_point,
+                    });
                 }
             }
         }

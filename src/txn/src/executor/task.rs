@@ -15,7 +15,7 @@ use crate::time_stamp::TimeStamp;
 
 #[derive(Debug)]
 pub(super) struct Task<T, H> {
-    target: Arc<H>,
+    pub(super) target: Arc<H>,
     pub(super) command: Arc<Command>,
     /// Keys to latch.
     pub(super) keys: Vec<Key>,

@@ -41,6 +41,14 @@ pub enum Read {
 /// request. The caller reads the rest, or truncates or refuses the result.
 pub const ROWS_BYTES_MAX: usize = 4 << 20;
 
+/// It also stops after this many rows, which take far more memory than their keys and values.
+const ROWS_MAX: usize = 16 << 10;
+
+/// Whether a read has stopped after these rows because of their size or number.
+pub fn is_full_page(rows: &[Pair]) -> bool {
+    rows.len() >= ROWS_MAX || rows.iter().map(row_bytes).sum::<usize>() > ROWS_BYTES_MAX
+}
+
 /// Size of a row: its key, and its value or the keys in its lock.
 pub fn row_bytes((key, value): &Pair) -> usize {
     let told = match value {
@@ -64,7 +72,7 @@ impl Rows {
     }
 
     fn is_full(&self) -> bool {
-        self.bytes > ROWS_BYTES_MAX
+        self.pairs.len() >= ROWS_MAX || self.bytes > ROWS_BYTES_MAX
     }
 }
 

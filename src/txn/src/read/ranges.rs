@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use engine::{Cf, KeyRange};
 
-use super::{ROWS_BYTES_MAX, Rows, check_safe_point};
+use super::{ROWS_BYTES_MAX, ROWS_MAX, Rows, check_safe_point};
 use crate::concurrency::Concurrency;
 use crate::error::Error;
 use crate::key::Key;
@@ -72,7 +72,7 @@ impl Scan {
         range: &KeyRange,
         rows: &Rows,
     ) -> Result<(Vec<Row>, bool), Error> {
-        let (wanted, mut bytes) = (self.limit - rows.pairs.len(), rows.bytes);
+        let (wanted, mut bytes) = (self.limit.min(ROWS_MAX) - rows.pairs.len(), rows.bytes);
         let mut collect = |next: &mut dyn FnMut(bool) -> Result<Option<Row>, Error>| {
             let mut values = Vec::new();
             while values.len() < wanted && bytes <= ROWS_BYTES_MAX {
@@ -187,13 +187,15 @@ impl ScanLock {
 
     pub(super) fn read(&self, snapshot: &RegionSnapshot) -> Result<Reply, Error> {
         let mut cursor = snapshot.iter_within(Cf::Lock, &self.range);
-        let mut locks = Vec::new();
+        let (mut locks, mut reply_bytes) = (Vec::new(), 0);
         let mut valid = cursor.seek_to_first()?;
         while valid && locks.len() < self.limit {
             if let Ok(lock) = Lock::decode(cursor.value())
                 && lock.start_ts <= self.max_ts
             {
-                locks.push((Key::from_encoded(Bytes::copy_from_slice(cursor.key()))?, lock));
+                let key = Key::from_encoded(Bytes::copy_from_slice(cursor.key()))?;
+                snapshot.grow_reply(&mut reply_bytes, lock.reply_bytes(&key))?;
+                locks.push((key, lock));
             }
             valid = locks.len() < self.limit && cursor.next()?;
         }

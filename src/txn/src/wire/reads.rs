@@ -9,9 +9,10 @@ use proto::kvrpcpb::{
     ScanLockResponse, ScanRequest, ScanResponse,
 };
 
-use super::validation::{InvalidRequest, range, read_key, unset, view};
+use super::validation::{InvalidRequest, range, unset, view};
 use super::{ParsedRequest, Rpc, key_error, lock_info, mismatched};
 use crate::command::Reply;
+use crate::key::Key;
 use crate::key_error::KeyError;
 use crate::read::{BatchGet, Get, Read, Scan, ScanLock};
 use crate::reply::{Pair, Value};
@@ -22,7 +23,7 @@ impl Rpc for GetRequest {
 
     fn parse(self) -> Result<ParsedRequest, InvalidRequest> {
         let view = view(self.context.as_ref(), self.version)?;
-        let (key, need_commit_ts) = (read_key("key", &self.key)?, self.need_commit_ts);
+        let (key, need_commit_ts) = (Key::from_user(&self.key), self.need_commit_ts);
         Ok(Read::Get(Get { key, view, need_commit_ts }).into())
     }
 
@@ -52,7 +53,7 @@ impl Rpc for BatchGetRequest {
 
     fn parse(self) -> Result<ParsedRequest, InvalidRequest> {
         let view = view(self.context.as_ref(), self.version)?;
-        let keys = self.keys.iter().map(|key| read_key("keys", key)).collect::<Result<_, _>>()?;
+        let keys = self.keys.iter().map(|key| Key::from_user(key)).collect();
         let need_commit_ts = self.need_commit_ts;
         Ok(Read::BatchGet(BatchGet { keys, view, need_commit_ts }).into())
     }

@@ -79,14 +79,6 @@ pub(super) fn user_key_bytes(field: &str, user_key: &[u8]) -> Validated<()> {
     }
 }
 
-/// A key to read, of any length.
-pub(super) fn read_key(field: &str, user_key: &[u8]) -> Validated<Key> {
-    match user_key.is_empty() {
-        true => Err(InvalidRequest::new(field, "empty")),
-        false => Ok(Key::from_user(user_key)),
-    }
-}
-
 pub(super) fn write_keys(field: &str, user_keys: &[Bytes]) -> Validated<Vec<Key>> {
     count(field, user_keys.len(), KEYS_MAX)?;
     user_keys.iter().map(|user_key| key(field, user_key)).collect()

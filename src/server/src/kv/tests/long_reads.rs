@@ -135,6 +135,24 @@ async fn a_long_read_ends_when_its_client_goes() {
 }
 
 #[tokio::test]
+async fn reads_that_wait_for_memory_leave_the_threads_to_others() {
+    let store = store_with_rows(&long_reads(), 3).await;
+    let shares = MemoryShares { calls: 0, ..MemoryShares::new(0) };
+    let starved = store.handlers.clone().with_memory(shares);
+    let mut held = starved.memory_for(&origin(ClientKind::Tikv));
+    assert!(held.try_grow_result(1 << 20));
+    let starved = Service::new(starved);
+    let mut waiting: Vec<_> = (0..40).map(|_| starved.raw_scan(Request::new(scan_all()))).collect();
+    assert!(waiting.iter_mut().all(|scan| scan.now_or_never().is_none()));
+    let other = tokio::time::timeout(Duration::from_secs(60), store.scan(scan_all()));
+    assert_eq!(other.await.expect("the other caller gets a thread").len(), 3);
+    drop(held);
+    for scan in waiting {
+        assert_eq!(scanned(scan.await.unwrap()).await.kvs.len(), 3);
+    }
+}
+
+#[tokio::test]
 async fn a_response_without_memory_is_refused_until_others_are_sent() {
     let store = store_with_rows(&long_reads(), 0).await;
     let shares = MemoryShares { calls: 8 << 20, ..MemoryShares::new(0) };

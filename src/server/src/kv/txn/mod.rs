@@ -185,8 +185,8 @@ impl Inner {
                     RunOn::Worker => self.run_on_worker(Job::Run { id, target, command }),
                     RunOn::WorkerLast => self.run_on_worker(Job::RunLarge { id, target, command }),
                 },
-                Effect::Write { id, leadership, modifies, safe_point } => {
-                    self.write(id, leadership, modifies, safe_point);
+                Effect::Write { id, target, leadership, modifies, safe_point } => {
+                    self.write((id, &target), leadership, modifies, safe_point);
                 }
                 Effect::Reply { callback, result } => callback(result),
                 Effect::WaitStarted(wait) => {
@@ -281,7 +281,7 @@ impl Inner {
 
     fn write(
         self: &Arc<Self>,
-        id: CommandId,
+        (id, target): (CommandId, &Target),
         leadership: Leadership,
         modifies: Modifies,
         safe_point: TimeStamp,
@@ -306,6 +306,7 @@ impl Inner {
             let effects = inner.executor.lock().on_written(id, result.and_then(applied));
             inner.run_effects(effects, RunOn::Worker);
         });
+        let reply = reply.awaiting_outcome(target.1.as_ref().is_some_and(|own| own.awaits_outcome));
         self.backend.write(header, Request::Mutate { mutations, session: None }, reply);
     }
 

@@ -160,7 +160,7 @@ impl Cluster {
                 Effect::Run { id, target, command } => {
                     self.run_on_worker(store, TxnEvent::Run(id, target, command));
                 }
-                Effect::Write { id, leadership, modifies, safe_point } => {
+                Effect::Write { id, leadership, modifies, safe_point, .. } => {
                     self.propose(store, (id, leadership), modifies, safe_point);
                 }
                 Effect::Reply { callback, result } => self.answer(callback, result),
@@ -283,6 +283,8 @@ impl Cluster {
         let reply = Reply::new(move |result| {
             let _ = reply_sender.send(StoreReply::Txn(TxnStoreReply::Wrote(id, result)));
         });
+        // Stores mark only the commits of TiKV's clients; here it is every second command.
+        let reply = reply.awaiting_outcome(id.0.is_multiple_of(2));
         let request = Request::Mutate { mutations, session: None };
         self.handle_msg(store, StoreMsg::Write(WriteRequest { header, request, reply }));
     }

@@ -1,10 +1,10 @@
-//! The proposed entries of one leadership that have not been handed to the applier, and the replies
-//! that wait for them.
+//! The proposed entries that have not been handed to the applier, and the replies that wait for
+//! them.
 //!
 //! Invariants:
 //! 1. Indexes grow, terms never decrease.
-//! 2. All proposals are of one leadership: they are given up before the next one begins. Another
-//!    leader may put another entry at the same index, so the applier compares the terms.
+//! 2. A proposal may outlast its leadership. Another leader may put another entry at the same
+//!    index, so the applier compares the terms.
 
 use std::collections::VecDeque;
 
@@ -56,10 +56,10 @@ impl Proposals {
         self.boundary_index
     }
 
-    /// When the newest entry at or below `commit` was proposed.
-    pub(crate) fn newest_committed_at(&self, commit: LogIndex) -> Option<Instant> {
+    /// When the newest entry of `term` at or below `commit` was proposed.
+    pub(crate) fn newest_committed_at(&self, term: Term, commit: LogIndex) -> Option<Instant> {
         let committed = self.pending.iter().take_while(|p| p.proposal.index <= commit);
-        committed.last().map(|pending| pending.proposed_at)
+        committed.last().filter(|p| p.proposal.term == term).map(|pending| pending.proposed_at)
     }
 
     /// Takes the proposals up to and including `last`, whose entries go to the applier; those
@@ -73,6 +73,15 @@ impl Proposals {
     /// Drops all proposals, which answers `StaleCommand`: a later leader may still commit them.
     pub(crate) fn give_up(&mut self) {
         self.pending.clear();
+    }
+
+    /// Gives up all but the replies that await their outcome, of entries before `end`.
+    pub(crate) fn keep_awaited(&mut self, end: LogIndex) {
+        self.pending.retain_mut(|PendingProposal { proposal, .. }| {
+            let others = proposal.replies.iter_mut().filter(|reply| !reply.awaits_outcome());
+            others.for_each(|reply| *reply = Reply::ignored());
+            proposal.index < end && proposal.replies.iter().any(Reply::awaits_outcome)
+        });
     }
 
     pub(crate) fn last_proposed_at(&self) -> Option<Instant> {
@@ -105,8 +114,9 @@ mod tests {
             let replies = if index == 6 { vec![] } else { vec![Reply::ignored()] };
             proposals.push(LogIndex(index), Term(6), Instant::from_ms(index), replies);
         }
-        assert_eq!(proposals.newest_committed_at(LogIndex(5)), None);
-        assert_eq!(proposals.newest_committed_at(LogIndex(8)), Some(Instant::from_ms(8)));
+        assert_eq!(proposals.newest_committed_at(Term(6), LogIndex(5)), None);
+        assert_eq!(proposals.newest_committed_at(Term(7), LogIndex(8)), None);
+        assert_eq!(proposals.newest_committed_at(Term(6), LogIndex(8)), Some(Instant::from_ms(8)));
         let taken: Vec<_> = proposals.take_up_to(LogIndex(8)).iter().map(|p| p.index.0).collect();
         assert_eq!(taken, [7, 8]);
         assert_eq!(proposals.len(), 1);

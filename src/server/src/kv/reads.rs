@@ -1,0 +1,231 @@
+//! Serves the reads of all handlers, under a lease or a read permit.
+//!
+//! A read starts on a network thread. If it is not done within a slice, the thread takes a snapshot
+//! for it and goes on with other work, while a read thread reads from the beginning
+//! ([`super::long_reads`]).
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use ::txn::executor::Unavailable;
+use admission::{LARGE_BYTES, Reservation};
+use parking_lot::Mutex;
+use raftstore::{ReadMiss, ReadPermit, RegionError, Reply, RequestHeader};
+use tokio::time::Instant;
+
+use super::client_kind::ClientKind;
+use super::context::RawRequest;
+use super::handlers::{KvHandlers, ReadHandler, RegionRead};
+use super::origin::Origin;
+use super::sink::{EncodedLen, KvResponse, ResponseSink};
+use crate::backend::{LongRead, ReadError, ReadThread, RegionReader, ResultMemory, RunQueue};
+
+/// A long read starts once it has the memory for a result of this size.
+const FIRST_RESULT_BYTES: usize = 2 << 20;
+
+impl KvHandlers {
+    /// Serves a read: at once under the lease, else with a read permit, on the thread that sends
+    /// the response.
+    pub(crate) fn read<H: ReadHandler>(
+        &self,
+        request: H::Request,
+        sink: impl ResponseSink<H::Response>,
+    ) {
+        let parsed = self.check_cluster(request.context()).and_then(|()| H::parse(request));
+        let (header, handler) = match parsed {
+            Ok(parsed) => parsed,
+            Err(invalid) => return sink.send(self.reject(invalid)),
+        };
+        self.read_granted(header, handler, sink);
+    }
+
+    pub(super) fn read_granted<H: RegionRead>(
+        &self,
+        header: RequestHeader,
+        handler: H,
+        sink: impl ResponseSink<H::Response>,
+    ) {
+        if let Some(response) = handler.check_memory_locks(self.txn_runner.concurrency()) {
+            return sink.send(response);
+        }
+        let mut started = None;
+        let mut read = |reader: &RegionReader<'_>| {
+            started = Some(self.start_read(&handler, reader, sink.origin()));
+        };
+        match self.backend.read_now(&header, &mut read) {
+            Ok(()) => {
+                self.counters.reads_by_lease.increment();
+                self.end_read(started, handler, sink);
+            }
+            Err(ReadMiss::Refused(error)) => {
+                sink.send(self.region_error(error.in_view(header.view)))
+            }
+            Err(ReadMiss::NoLease) => self.read_by_permit(header, handler, sink),
+        }
+    }
+
+    fn read_by_permit<H: RegionRead>(
+        &self,
+        header: RequestHeader,
+        handler: H,
+        sink: impl ResponseSink<H::Response>,
+    ) {
+        self.counters.reads_by_quorum.increment();
+        let (handlers, asked) = (self.clone(), header.clone());
+        let reply = Reply::new(move |permit: Result<ReadPermit, RegionError>| match permit {
+            Ok(permit) => sink.defer(move |sink| {
+                let mut started = None;
+                let mut read = |reader: &RegionReader<'_>| {
+                    started = Some(handlers.start_read(&handler, reader, sink.origin()));
+                };
+                let outcome = handlers.backend.read_with_permit(&permit, &mut read);
+                handlers.counters.permitted_reads_run.increment();
+                match outcome {
+                    Ok(()) => handlers.end_read(started, handler, sink),
+                    Err(error) => handler.on_refusal(&handlers, (&asked, error), sink),
+                }
+            }),
+            Err(error) => handler.on_refusal(&handlers, (&asked, error), sink),
+        });
+        self.backend.request_permit(header, reply);
+    }
+
+    /// Reads for a slice of the network thread.
+    fn start_read<H: RegionRead>(
+        &self,
+        handler: &H,
+        reader: &RegionReader<'_>,
+        origin: &Origin,
+    ) -> StartedRead<H::Response> {
+        let reader = reader
+            .at_time((self.clock)())
+            .with_reply_bytes_max(origin.client.reply_bytes_max())
+            .with_slice(self.long_reads.limits().slice);
+        let long = || StartedRead::Long(Box::new(reader.start_long_read()));
+        match handler.run(&reader) {
+            Err(ReadError::Interrupted) => long(),
+            Ok(response) => match response.encoded_len() {
+                ..LARGE_BYTES => StartedRead::Done(Ok(response)),
+                bytes => match self.try_reserve(origin, bytes) {
+                    Some(memory) => StartedRead::Large(response, memory),
+                    None => long(),
+                },
+            },
+            outcome => StartedRead::Done(outcome),
+        }
+    }
+
+    /// Sends the response to a read that its lease or permit has covered, or goes on with it.
+    fn end_read<H: RegionRead>(
+        &self,
+        started: Option<StartedRead<H::Response>>,
+        handler: H,
+        sink: impl ResponseSink<H::Response>,
+    ) {
+        let long_read = match started {
+            Some(StartedRead::Done(outcome)) => {
+                let response = self.read_response(outcome, sink.client());
+                return sink.send(response);
+            }
+            Some(StartedRead::Large(response, memory)) => {
+                return sink.send_counted(response, Some(memory));
+            }
+            Some(StartedRead::Long(long_read)) => long_read,
+            // The backend reported success without running the closure.
+            None => return sink.send(self.region_error(RegionError::StaleCommand)),
+        };
+        if self.long_reads.is_full() && sink.client().retries_reads() {
+            let response = self.unavailable(Unavailable::Overloaded, sink.client());
+            return sink.send(response);
+        }
+        self.counters.long_reads.increment();
+        let mut handlers = self.clone();
+        handlers.long_reads = self.long_reads.for_read_thread();
+        let mut pending = PendingRead {
+            deadline: Instant::now() + self.long_reads.limits().memory_wait,
+            wanted_bytes: FIRST_RESULT_BYTES,
+            origin: sink.origin().clone(),
+            sink: Arc::new(Mutex::new(Some(sink))),
+        };
+        self.long_reads.run(move |run_queue| {
+            handlers.try_long_read(&long_read, &handler, run_queue, &mut pending)
+        });
+    }
+
+    /// Runs on a read thread. The read is to be continued if it has found no memory.
+    fn try_long_read<H: RegionRead>(
+        &self,
+        long_read: &LongRead,
+        handler: &H,
+        run_queue: &Arc<RunQueue>,
+        pending: &mut PendingRead<impl ResponseSink<H::Response>>,
+    ) -> ControlFlow<()> {
+        // Clients retry after a timeout. Reads that nobody waits for would delay the others until
+        // these time out too.
+        let (client, sink) = (pending.origin.client, pending.sink.clone());
+        let is_abandoned = move || sink.lock().as_ref().is_none_or(ResponseSink::is_abandoned);
+        let (response, memory) = match self.try_reserve(&pending.origin, pending.wanted_bytes) {
+            _ if is_abandoned() => return ControlFlow::Break(()),
+            None if client.retries_reads() && Instant::now() >= pending.deadline => {
+                (self.unavailable(Unavailable::Overloaded, client), None)
+            }
+            None => return ControlFlow::Continue(()),
+            Some(memory) => {
+                let memory = Arc::new(ResultMemory::new(memory, usize::MAX));
+                let limited = (memory.clone(), self.batch_bytes_max);
+                let thread = ReadThread::new(run_queue, limited, Box::new(is_abandoned.clone()));
+                if is_abandoned() {
+                    return ControlFlow::Break(());
+                }
+                let outcome = long_read.run(&thread, |reader| handler.run(reader));
+                if matches!(outcome, Err(ReadError::Overloaded)) {
+                    // It waits without its memory, and starts again.
+                    pending.wanted_bytes = 2 * memory.wanted_bytes();
+                    return ControlFlow::Continue(());
+                }
+                let response = self.read_response(outcome, client);
+                let bytes =
+                    response.encoded_len() + response.encoded_len().max(memory.wanted_bytes());
+                let mut memory = memory.take();
+                memory.iter_mut().for_each(|memory| memory.resize(bytes));
+                (response, memory)
+            }
+        };
+        let sink = pending.sink.lock().take();
+        sink.expect("a read is answered once").send_counted(response, memory);
+        ControlFlow::Break(())
+    }
+
+    fn read_response<R: KvResponse>(&self, outcome: Result<R, ReadError>, client: ClientKind) -> R {
+        match outcome {
+            Ok(response) => response,
+            Err(ReadError::Invalid(invalid)) => self.reject(invalid),
+            Err(ReadError::Region(error)) => self.region_error(error),
+            Err(ReadError::Engine(error)) => {
+                self.backend.engine_failed(&error);
+                self.region_error(RegionError::StoreStopped { reason: error.to_string() })
+            }
+            Err(ReadError::Overloaded) => self.unavailable(Unavailable::Overloaded, client),
+            // A long read ends early only when the store stops, or its client has gone.
+            Err(ReadError::Interrupted) => self.region_error(RegionError::StaleCommand),
+        }
+    }
+}
+
+/// A long read between its attempts.
+struct PendingRead<S> {
+    origin: Origin,
+    sink: Arc<Mutex<Option<S>>>,
+    /// The next attempt begins with the memory for a result of this size.
+    wanted_bytes: usize,
+    /// A client that repeats reads waits for memory until then.
+    deadline: Instant,
+}
+
+/// What a network thread has achieved within its slice.
+enum StartedRead<R> {
+    Done(Result<R, ReadError>),
+    Large(R, Reservation),
+    /// It takes longer, or has to wait for memory.
+    Long(Box<LongRead>),
+}
