@@ -117,6 +117,11 @@ impl Acceptor {
         metrics
     }
 
+    /// A client without a connection and a certificate. The fuzzer calls services as one.
+    pub fn local_caller(&self) -> Result<Caller, String> {
+        self.identify(([127, 0, 0, 1], 0).into(), None, ConnectionKind::Client, true)
+    }
+
     /// Accepts the connections of `listener`, as long as the result is polled.
     pub fn listen(self: Arc<Acceptor>, listener: TcpListener) -> Listener {
         let readiness = Arc::new(OnceLock::new());

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use admission::OpenFiles;
+use admission::{Acceptor, OpenFiles};
 use engine::Engine;
 use parking_lot::Mutex;
 use proto::flotillapb::RecoveryPlan;
@@ -91,7 +91,7 @@ pub fn run_store_on(
     files: Arc<dyn SnapshotFiles>,
     hooks: Hooks,
 ) -> Result<(), RunError> {
-    run_store_with_routes(config, engine, files, hooks, &drop)
+    run_store_with_routes(config, engine, files, hooks, &|_, _| {})
 }
 
 /// Like [`run_store_on`]. `on_routes` gets the services whenever the store starts, to call them
@@ -101,7 +101,7 @@ pub fn run_store_with_routes(
     engine: Arc<dyn Engine>,
     files: Arc<dyn SnapshotFiles>,
     mut hooks: Hooks,
-    on_routes: &dyn Fn(Routes),
+    on_routes: &dyn Fn(Routes, &Acceptor),
 ) -> Result<(), RunError> {
     let mut addr = config.addr.clone();
     while let Some(plan) =
@@ -120,7 +120,7 @@ async fn run(
     engine: Arc<dyn Engine>,
     files: Arc<dyn SnapshotFiles>,
     hooks: &mut Hooks,
-    on_routes: &dyn Fn(Routes),
+    on_routes: &dyn Fn(Routes, &Acceptor),
 ) -> Result<Option<RecoveryPlan>, RunError> {
     let on_ready = std::mem::replace(&mut hooks.on_ready, Box::new(|_| {}));
     let (mut shutdown, log) = (hooks.shutdown.as_mut(), hooks.log.clone());
@@ -138,8 +138,9 @@ async fn run(
     let config = &Config { schedulers: identified.scheduler.members.addresses(), ..config.clone() };
     let config = &advertised_address::resolve(config, listener.address(), &log).await;
     let log = log.new(slog::o!("store_id" => identified.identity.store_id.get()));
+    let acceptor = listener.acceptor.clone();
     let (mut node, routes) = Node::start(config, listener, engine, files, identified, log.clone())?;
-    on_routes(routes);
+    on_routes(routes, &acceptor);
     let failed = node.failed.take();
     let outcome = {
         let running = node.run(config, on_ready);

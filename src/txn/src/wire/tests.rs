@@ -221,8 +221,10 @@ fn reads_are_refused_by_name() {
 
 #[test]
 fn an_invalid_request_becomes_a_visible_key_error() {
-    let refusal = CleanupRequest { start_version: 1, ..Default::default() }.parse().unwrap_err();
-    assert_eq!(GetRequest::invalid_request(refusal).error.unwrap().abort, "key: empty");
+    let context = Some(Context { isolation_level: 9, ..Context::default() });
+    let refusal = GetRequest { context, ..GetRequest::default() }.parse().unwrap_err();
+    let abort = GetRequest::invalid_request(refusal).error.unwrap().abort;
+    assert!(abort.starts_with("context.isolation_level"), "{abort}");
     // Clients that only look at the rows find the error in a row.
     let refusal = ScanRequest { sample_step: 2, ..ScanRequest::default() }.parse().unwrap_err();
     let response = ScanRequest::invalid_request(refusal);

@@ -18,7 +18,7 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Clone)]
 pub(super) enum Connection {
-    InProcess(Routes),
+    InProcess(Routes, admission::Caller),
     Wire(Channel),
 }
 
@@ -34,11 +34,13 @@ impl Connection {
         path: &'static str,
         messages: Vec<Vec<u8>>,
     ) -> Result<Vec<Bytes>, Status> {
-        let request = tonic::Request::new(futures::stream::iter(messages));
+        let mut request = tonic::Request::new(futures::stream::iter(messages));
         let path = PathAndQuery::from_static(path);
         let response = match self {
-            Connection::InProcess(routes) => {
-                let mut grpc = Grpc::new(routes).max_decoding_message_size(usize::MAX);
+            Connection::InProcess(routes, caller) => {
+                request.extensions_mut().insert(caller);
+                let mut grpc =
+                    Grpc::new(admission::Limit(routes)).max_decoding_message_size(usize::MAX);
                 grpc.streaming(request, path, Encoded).await
             }
             Connection::Wire(channel) => {

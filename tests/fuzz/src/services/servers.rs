@@ -78,7 +78,7 @@ impl Scheduler {
         (now.physical << 18 | now.logical) as u64
     }
 
-    pub(super) async fn start_store(&self) -> (Running, Ready, Routes) {
+    pub(super) async fn start_store(&self) -> (Running, Ready, Connection) {
         // Regions change only by the requests of the run.
         let pause = BalanceRequest {
             header: self.header(),
@@ -97,16 +97,20 @@ impl Scheduler {
             ..server::Config::default()
         };
         let (tell_ready, ready) = oneshot::channel();
-        let (tell_routes, routes) = watch::channel(Routes::default());
+        let (tell_routes, routes) = watch::channel(None);
         let running = Running::start(move |stopped| {
             let on_ready = Box::new(|ready: &Ready| drop(tell_ready.send(ready.clone())));
             let hooks = Hooks { shutdown: Box::pin(stopped.map(drop)), on_ready, log: log() };
             let (engine, files) = (Arc::new(MemEngine::new()), Arc::new(MemFiles::new()));
-            let on_routes = |routes| drop(tell_routes.send(routes));
+            let on_routes = |routes: Routes, acceptor: &admission::Acceptor| {
+                let caller = acceptor.local_caller().expect("the store has no TLS");
+                drop(tell_routes.send(Some(Connection::InProcess(routes.prepare(), caller))));
+            };
             server::run_store_with_routes(&config, engine, files, hooks, &on_routes)
                 .expect("the store runs");
         });
         let ready = ready.await.expect("the store starts");
-        (running, ready, routes.borrow().clone().prepare())
+        let in_process = routes.borrow().clone().expect("the store has routes");
+        (running, ready, in_process)
     }
 }

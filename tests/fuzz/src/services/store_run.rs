@@ -52,11 +52,11 @@ struct StoreRun {
 
 pub(super) async fn run(seed: u64, messages: u64, on_the_wire: bool) -> Report {
     let scheduler = Scheduler::start(1).await;
-    let (store, ready, routes) = scheduler.start_store().await;
+    let (store, ready, in_process) = scheduler.start_store().await;
     let wire = Connection::to(ready.address);
     let (connection, batch_max, messages_per_chance) = match on_the_wire {
         true => (wire.clone(), 8, 80),
-        false => (Connection::InProcess(routes), 64, 1000),
+        false => (in_process, 64, 1000),
     };
     let (cluster_id, store_id) = (ready.cluster_id, ready.store_id);
     let mut run = StoreRun {

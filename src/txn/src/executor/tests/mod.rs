@@ -86,7 +86,8 @@ fn released() -> Reply {
 
 /// The reply after a wait has timed out.
 fn locked_reply() -> Reply {
-    Reply::PessimisticLock(Err(Vec::new()))
+    let lock = Box::new(Lock::new(LockKind::Pessimistic, "a".into(), ts(1), 1));
+    Reply::PessimisticLock(Err(vec![KeyError::Locked { key: "a".into(), lock }]))
 }
 
 impl Lab {

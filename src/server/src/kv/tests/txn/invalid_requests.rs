@@ -44,9 +44,11 @@ async fn every_request_type_reports_invalid_fields() {
     assert_rejected!(store.kv_check_txn_status(CheckTxnStatusRequest::default()), "lock_ts");
     let check = CheckSecondaryLocksRequest { keys, ..Default::default() };
     assert_rejected!(store.kv_check_secondary_locks(check), "start_version");
-    assert_rejected!(store.kv_get(GetRequest::default()), "key");
-    let get = BatchGetRequest { keys: super::keys(&[""]), version: 5, ..Default::default() };
-    assert_rejected!(store.kv_batch_get(get), "keys");
+    let context = Some(Context { isolation_level: 9, ..Context::default() });
+    let get = GetRequest { context: context.clone(), ..Default::default() };
+    assert_rejected!(store.kv_get(get), "context.isolation_level");
+    let get = BatchGetRequest { context, version: 5, ..Default::default() };
+    assert_rejected!(store.kv_batch_get(get), "context.isolation_level");
     let scan = ScanRequest { sample_step: 2, version: 5, ..Default::default() };
     assert_rejected!(store.kv_scan(scan), "sample_step");
     assert_eq!(store.counters.requests_refused.get(), 12);
