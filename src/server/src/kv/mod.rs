@@ -14,7 +14,8 @@
 //!
 //! # Errors
 //! Region errors and invalid requests are reported inside the response message. `tonic::Status` is
-//! used for transport errors and unsupported methods only. A failed engine stops the store.
+//! used for transport errors, unsupported methods, and writes whose outcome TiKV's clients must
+//! take for unknown. A failed engine stops the store.
 //!
 //! Tests: `kv/tests/mod.rs`.
 
