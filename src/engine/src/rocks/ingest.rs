@@ -77,6 +77,9 @@ impl RocksEngine {
         let file_bytes = file.metadata().map_or(0, |file| file.len());
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(true);
+        // A compaction takes a snapshot at sequence number 0 for no snapshot, and drops its data.
+        // While a snapshot exists, the file gets a number, so no data are ever visible at 0.
+        let _snapshot = (self.db.latest_sequence_number() == 0).then(|| self.db.snapshot());
         self.db
             .ingest_external_file_cf_opts(cf_handle(&self.db, cf), &options, vec![file])
             .map_err(|error| IngestError::Disk(classify("ingest a file", error)))?;

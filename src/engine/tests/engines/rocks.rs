@@ -389,3 +389,17 @@ fn an_iterator_is_interrupted_among_deleted_keys() {
     assert_eq!(limited.prev(), Err(Error::Interrupted));
     assert_eq!(snapshot.iter_interruptible(Cf::Raw, all, 5_000).seek_to_first(), Ok(true));
 }
+
+#[test]
+fn a_snapshot_before_the_first_write_keeps_what_was_loaded() {
+    let directory = TempDir::new().unwrap();
+    let engine = open(directory.path()).unwrap();
+    engine.ingest(Cf::Raw, &mut std::iter::once(Ok(("key".into(), "value".into())))).unwrap();
+    let snapshot = engine.snapshot();
+    let mut batch = WriteBatch::new();
+    batch.delete(Cf::Raw, "key");
+    engine.write(&batch).unwrap();
+    engine.flush().unwrap();
+    assert_eq!(engine.compact(Cf::Raw, &KeyRange::all()).unwrap(), None);
+    assert_eq!(snapshot.get(Cf::Raw, b"key").unwrap(), Some("value".into()));
+}
