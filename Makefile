@@ -172,7 +172,7 @@ juicefs: build ## JuiceFS, which embeds client-go, mounted on a playground for t
 client-go-peer: clients ## another name of `clients`
 clients: build ## programs on client-go and client-java: their calls, and a bank under splits and kills, with TLS
 	FLOTILLA_BIN=$(FLOTILLA) CACHE=$(CACHE) tests/clients/run
-examples: build ## the programs of docs/connect.md in Python, Go, Java and Rust, against a playground
+examples: build ## the programs of docs/use/connect.md in Python, Go, Java and Rust, against a playground
 	$(CARGO_BUILD) --example with_flotilla_client
 	cd tests/published-client && $(PEER_CARGO) build --example with_tikv_client
 	RUST_EXAMPLES="$(CARGO_TARGET_DIR)/release/examples/with_flotilla_client $(CACHE)/peers/debug/examples/with_tikv_client" \

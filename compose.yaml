@@ -1,4 +1,4 @@
-# Three schedulers, three stores and a client: `docker compose up`. See docs/containers.md.
+# Three schedulers, three stores and a client: `docker compose up`. See docs/operate/containers.md.
 
 x-flotilla: &flotilla
   build:

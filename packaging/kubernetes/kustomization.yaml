@@ -1,4 +1,4 @@
-# Three schedulers and three stores with TLS: `kubectl apply -k .`. See docs/kubernetes.md.
+# Three schedulers and three stores with TLS: `kubectl apply -k .`. See docs/operate/kubernetes.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: flotilla

@@ -17,7 +17,7 @@
 //! part do not break this. The first regions are planned once. A key that had a region always has
 //! one.
 //!
-//! **Placement.** Operators repair, move, split and merge regions: `docs/placement.md`.
+//! **Placement.** Operators repair, move, split and merge regions: `docs/internals/placement.md`.
 //!
 //! **Not implemented.** TLS; balancing of follower reads (only load on leaders is balanced).
 //!

@@ -112,7 +112,7 @@ class Host:
         return printed
 
     def follow(self, heading):
-        for command, shown in documented("docs/installing.md", heading):
+        for command, shown in documented("docs/use/installing.md", heading):
             self.type(command, shown)
 
     def fetch(self, address, path):

@@ -31,7 +31,7 @@ class CargoInstall(TestCase):
             run(*host.command("install", "-D", "-m644", "/dev/stdin", target), input=Path(source).read_text())
         path = f"PATH=/root/.cargo/bin:/opt/rust/bin:{PATH}"
         host.sh(f"export {path}")
-        [(command, _)] = documented("docs/installing.md", "Install with Cargo")
+        [(command, _)] = documented("docs/use/installing.md", "Install with Cargo")
         command = command.replace("URL", "file:///repository") + " --debug --no-default-features"
         environment = [path, "HOME=/root", "CARGO_PROFILE_DEV_DEBUG=0"]
         run(*host.command("sh", "-c", command, environment=environment, online=True), timeout=3600)

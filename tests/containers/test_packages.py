@@ -1,4 +1,4 @@
-"""The Debian package and the archive, installed, used and removed as docs/installing.md says."""
+"""The Debian package and the archive, installed, used and removed as docs/use/installing.md says."""
 
 import re
 from unittest import TestCase

@@ -1,4 +1,4 @@
-"""The pods of packaging/kubernetes, with the certificates of docs/kubernetes.md, form a cluster and survive a move."""
+"""The pods of packaging/kubernetes, set up as docs/operate/kubernetes.md says, form a cluster and survive a move."""
 
 import json
 import os
@@ -14,7 +14,7 @@ from pods import Cluster
 
 def documented_secrets():
     """Makes the certificates with the manual's command, and returns the secret that its other command creates."""
-    commands = "\n".join(" ".join(step) for step in documented("docs/kubernetes.md", "Start"))
+    commands = "\n".join(" ".join(step) for step in documented("docs/operate/kubernetes.md", "Start"))
     directory = temporary_directory()
     environment = {**os.environ, "PATH": f"{packages()}:{os.environ['PATH']}"}
     run("bash", "-c", re.search(r"flotilla cert create.*", commands)[0], cwd=directory, env=environment)
@@ -45,7 +45,7 @@ class Pods(TestCase):
         for number, pod in enumerate(others, 1):
             pod.create(f"node-{number}.example")
         self.wait_for_probes(pods.values())
-        for command, shown in documented("docs/kubernetes.md", "Use it"):
+        for command, shown in documented("docs/operate/kubernetes.md", "Use it"):
             name, args = re.fullmatch(r"kubectl -n flotilla exec (\S+) -- (.*)", command).groups()
             printed = eventually(run, *pods[name].exec(*shlex.split(args, comments=True)))
             self.assertIn(shown, printed)

@@ -1,5 +1,5 @@
 //! Decides who may call a store or scheduler, and what each caller may use of it. The numbers are
-//! in `docs/limits.md`.
+//! in `docs/reference/limits.md`.
 //!
 //! - `connection`: the [`Acceptor`] finds out who calls ([`Caller`]), and limits the number of
 //!   connections.

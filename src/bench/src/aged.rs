@@ -1,6 +1,6 @@
 //! The procedure of the case `aged`: one workload on a new server, in ten parts of equal work.
 //!
-//! A *bystander* reads an unrelated key meanwhile. `docs/benchmark.md` defines the figures.
+//! A *bystander* reads an unrelated key meanwhile. `docs/reference/measured.md` has the figures.
 
 use std::sync::mpsc::{self, TryRecvError};
 use std::time::{Duration, Instant};

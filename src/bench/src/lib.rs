@@ -8,7 +8,7 @@
 //!
 //! The case [`aged`] has a procedure and workloads of its own: its clients know every row.
 //!
-//! `docs/benchmark.md` says what keeps the comparisons fair.
+//! `docs/reference/measured.md` says what keeps the comparisons fair.
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock and starts threads")]
 
 mod aged;

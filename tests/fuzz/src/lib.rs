@@ -1,4 +1,4 @@
-//! Invalid and unexpected input for parsers and services; see `docs/fuzzing.md`.
+//! Invalid and unexpected input for parsers and services; see `docs/internals/testing.md`.
 //!
 //! - `generator`: protobuf messages from their descriptors. `random`: numbers, keys, mutations.
 //! - `targets`: one function for each group of parsers, which panics if a property is violated.

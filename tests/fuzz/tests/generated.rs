@@ -1,5 +1,5 @@
 //! The fuzz targets with their kept seeds and with generated inputs, and generated messages to the
-//! services. Environment variables raise the counts; see `docs/fuzzing.md`.
+//! services. Environment variables raise the counts; see `docs/internals/testing.md`.
 
 use std::path::Path;
 

@@ -68,8 +68,8 @@ impl Outage {
         Outage::Replaced,
     ];
 
-    /// Election timeouts until other stores lead all regions. `docs/promises.md` states them.
-    /// `None` if no leader has a reason to leave.
+    /// Election timeouts until other stores lead all regions, as in `docs/reference/promises.md`.
+    /// It is `None` if no leader has a reason to leave.
     fn bound(self) -> Option<u64> {
         match self {
             Outage::NoSchedulers | Outage::Congestion | Outage::SlowStart => None,

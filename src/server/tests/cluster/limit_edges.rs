@@ -1,5 +1,5 @@
-//! Writes at the edges of the limits in `docs/connect.md`, with tiny and with huge rows: they reach
-//! all replicas, and one byte or key more is refused with the limit.
+//! Writes at the edges of the limits in `docs/reference/limits.md`, with tiny and with huge rows:
+//! they reach all replicas, and one byte or key more is refused with the limit.
 
 use bytes::Bytes;
 use engine::mem::MemEngine;

@@ -1,5 +1,5 @@
-//! The format of a backup file, as `docs/backup.md` specifies it: a header, compressed blocks of
-//! entries, and an end with the totals.
+//! The format of a backup file, as `docs/operate/backup.md` specifies it: a header, compressed
+//! blocks of entries, and an end with the totals.
 //!
 //! Each frame ends with a checksum of the file so far, so a missing, repeated or moved frame is
 //! found like a changed byte. Reader and writer hold one block in memory. Tests:

@@ -1,4 +1,4 @@
-//! The rules: pure functions from facts to findings. `docs/doctor.md` lists them with their limits.
+//! The rules: pure functions from facts to findings. `docs/operate/doctor.md` lists them.
 
 mod availability;
 mod clocks;
