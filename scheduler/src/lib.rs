@@ -30,5 +30,4 @@ pub mod journal;
 pub mod leadership;
 pub mod membership;
 pub mod overview;
-pub mod planted;
 pub mod server;

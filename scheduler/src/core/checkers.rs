@@ -15,7 +15,6 @@ use super::operator::{OperatorKind, OperatorPlan};
 use super::placement::{Blocked, ClusterView, Need, region_stores};
 use super::region_info::RegionInfo;
 use super::step::{Step, is_down, is_joint, is_pending};
-use crate::planted::{Bug, planted};
 
 pub(super) type AllocPeerId<'a> = &'a mut dyn FnMut() -> Option<PeerId>;
 
@@ -58,9 +57,6 @@ impl ClusterView<'_> {
     }
 
     pub(super) fn is_lost(&self, info: &RegionInfo, peer: &metapb::Peer) -> bool {
-        if planted(Bug::DownPeersNotReplaced) {
-            return false;
-        }
         self.is_dead(peer.store_id.into())
             || down_seconds(info, peer).saturating_mul(1000) >= self.settings.max_store_down_ms
     }

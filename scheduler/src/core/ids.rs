@@ -9,7 +9,6 @@
 use std::ops::Range;
 
 use super::record::{Change, Record};
-use crate::planted::{Bug, planted};
 
 /// Size of a window.
 pub const ID_WINDOW: u64 = 1000;
@@ -47,14 +46,11 @@ impl IdAllocator {
     /// Skips the rest of the window after a restart: the previous leader may have used it.
     pub(super) fn skip_window(&mut self) {
         self.next = self.next.max(self.durable_end);
-        if planted(Bug::IdsReused) {
-            self.next = self.durable_end.saturating_sub(ID_WINDOW).max(FIRST);
-        }
     }
 
     /// Skips the ids up to one that is in use.
     pub(super) fn skip_used(&mut self, id: u64) {
-        if id <= USED_MAX && !planted(Bug::IdsReused) {
+        if id <= USED_MAX {
             self.next = self.next.max(id + 1);
         }
     }
@@ -62,7 +58,7 @@ impl IdAllocator {
     /// Allocates ids from the persisted window; `None` if too few are left.
     pub(super) fn try_take(&mut self, count: u64) -> Option<Range<u64>> {
         let end = self.next.checked_add(count)?;
-        if end > self.durable_end && !planted(Bug::WindowUsedBeforeCommit) {
+        if end > self.durable_end {
             return None;
         }
         Some(std::mem::replace(&mut self.next, end)..end)

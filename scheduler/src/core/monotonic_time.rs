@@ -4,8 +4,6 @@
 //! So a wall clock that jumps hours ahead, or a process that was suspended for a while, does not
 //! make every store look down at once.
 
-use crate::planted::{Bug, planted};
-
 /// The longest step of the caller's clock that is followed.
 const STEP_MS_MAX: u64 = 2000;
 
@@ -41,9 +39,6 @@ impl MonotonicTime {
     /// The monotonic time for a reading of the caller's clock, without taking it.
     pub(super) fn at(self, now_ms: u64) -> u64 {
         let step_ms = now_ms.saturating_sub(self.seen_ms);
-        if planted(Bug::ClockJumpCounts) {
-            return self.now_ms + step_ms;
-        }
         self.now_ms + step_ms.min(STEP_MS_MAX)
     }
 }

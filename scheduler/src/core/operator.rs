@@ -9,7 +9,6 @@ use proto::pdpb;
 use super::region_info::RegionInfo;
 use super::regions::RegionTree;
 use super::step::Step;
-use crate::planted::{Bug, planted};
 
 /// An instruction without effect is repeated after this time.
 const REPEAT_MS: u64 = 2000;
@@ -158,9 +157,7 @@ impl Operator {
         let Some(step) = self.step() else {
             return Progress::Ended(OperatorState::Finished, String::new());
         };
-        if let Some(reason) = self.overtaken_by(info, tree)
-            && !planted(Bug::StaleOperatorContinues)
-        {
+        if let Some(reason) = self.overtaken_by(info, tree) {
             return Progress::Ended(OperatorState::Overtaken, reason);
         }
         if self.is_queued {

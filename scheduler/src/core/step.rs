@@ -14,7 +14,6 @@ use proto::pdpb;
 
 use super::region_info::RegionInfo;
 use super::regions::RegionTree;
-use crate::planted::{Bug, planted};
 
 /// Timeout of a leader transfer.
 const TRANSFER_TIMEOUT_MS: u64 = 10_000;
@@ -285,7 +284,7 @@ impl Step {
 /// new region of a split before its first heartbeat.
 fn is_caught_up(info: &RegionInfo, location: PeerLocation) -> bool {
     let (peer, known) = (location.peer.get(), info.last_heartbeat_ms > 0);
-    planted(Bug::PendingPeerPromoted) || (known && !is_pending(info, peer) && !is_down(info, peer))
+    known && !is_pending(info, peer) && !is_down(info, peer)
 }
 
 /// Whether the leader has no contact with a peer.
@@ -373,15 +372,5 @@ mod tests {
             &Step::RemovePeer(PeerLocation { peer: 2.into(), ..leader }),
             &with_learner(true, true)
         ));
-    }
-
-    #[cfg(feature = "planted")]
-    #[test]
-    fn the_planted_bug_promotes_a_pending_peer() {
-        let promote = Step::PromoteLearner(PeerLocation { peer: 2.into(), store: 2.into() });
-        crate::planted::activate(Some(Bug::PendingPeerPromoted));
-        let instruction = has_instruction(&promote, &with_learner(true, true));
-        crate::planted::activate(None);
-        assert!(instruction);
     }
 }

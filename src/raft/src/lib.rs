@@ -106,9 +106,7 @@
 //! # Tests
 //! `testscripts/` (behaviour, run by `tests/core/scripts`), `tests/core/safety` (random schedules
 //! that check all invariants, then convergence), `tests/core/invalid_messages.rs`,
-//! `tests/core/persistence.rs` (writes and syncs), and unit tests next to the code. The feature
-//! `planted` disables single safety checks on purpose, to prove that the tests notice
-//! ([`planted`]).
+//! `tests/core/persistence.rs` (writes and syncs), and unit tests next to the code.
 
 #![warn(missing_docs)]
 
@@ -121,7 +119,6 @@ mod error;
 mod log;
 mod mem_storage;
 mod message;
-pub mod planted;
 pub mod quorum;
 mod read_context;
 mod ready;

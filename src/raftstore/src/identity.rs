@@ -3,8 +3,6 @@
 
 use proto::ids::StoreId;
 
-use crate::planted::{Bug, planted};
-
 /// The identity of a store, sent with its messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
@@ -16,7 +14,7 @@ impl Identity {
     /// Why the messages of store `from` in a cluster, which it has sent to store `to`, are refused.
     pub fn refusal_of_messages(self, cluster_id: u64, from: u64, to: u64) -> Option<String> {
         let Identity { cluster_id: ours, store_id } = self;
-        if cluster_id != ours && !planted(Bug::ForeignMessagesAdmitted) {
+        if cluster_id != ours {
             Some(format!("wrong cluster_id {cluster_id}, this store is in cluster {ours}"))
         } else if to != store_id.get() {
             Some(format!("wrong to_store_id {to}, this is store {store_id}"))
@@ -29,6 +27,6 @@ impl Identity {
 
     /// Whether a request that names this cluster is served. Some clients name none, with 0.
     pub fn serves(self, cluster_id: u64) -> bool {
-        cluster_id == 0 || cluster_id == self.cluster_id || planted(Bug::ForeignRequestsServed)
+        cluster_id == 0 || cluster_id == self.cluster_id
     }
 }

@@ -19,7 +19,6 @@ use std::time::Duration;
 
 use raft::Term;
 
-use crate::planted::{Bug, planted};
 use crate::time::Instant;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,12 +37,11 @@ impl Lease {
 
     /// A quorum has confirmed a message that was sent at `sent` in `term`. Returns whether the
     /// lease was extended.
-    pub(crate) fn renew(&mut self, term: Term, sent: Instant, now: Instant) -> bool {
-        let from = if planted(Bug::LeaseFromReceiveTime) { now } else { sent };
+    pub(crate) fn renew(&mut self, term: Term, sent: Instant) -> bool {
         if term != self.term || self.is_void {
             return false;
         }
-        let until = from + self.duration;
+        let until = sent + self.duration;
         let longer = self.until.is_none_or(|old| old < until);
         if longer {
             self.until = Some(until);
@@ -58,9 +56,6 @@ impl Lease {
 
     /// A leader transfer has started.
     pub(crate) fn void_for_transfer(&mut self) {
-        if planted(Bug::LeaseKeptDuringTransfer) {
-            return;
-        }
         self.is_void = true;
         self.until = None;
     }
@@ -104,12 +99,9 @@ mod tests {
     fn the_lease_starts_when_the_message_was_sent() {
         let mut lease = Lease::new(Term(3), LEASE);
         assert_eq!(lease.until(), None);
-        assert!(lease.renew(Term(3), at(100), at(350)));
+        assert!(lease.renew(Term(3), at(100)));
         assert_eq!(lease.until(), Some(at(500)));
-        assert!(
-            !lease.renew(Term(3), at(90), at(360)),
-            "an older confirmation does not shorten it"
-        );
+        assert!(!lease.renew(Term(3), at(90)), "an older confirmation does not shorten it");
         assert_eq!(lease.until(), Some(at(500)));
         assert!(!lease.is_running_out(at(290)));
         assert!(lease.is_running_out(at(310)));
@@ -118,17 +110,17 @@ mod tests {
     #[test]
     fn a_confirmation_of_another_term_is_ignored() {
         let mut lease = Lease::new(Term(3), LEASE);
-        assert!(!lease.renew(Term(2), at(100), at(100)));
+        assert!(!lease.renew(Term(2), at(100)));
         assert_eq!(lease.until(), None);
     }
 
     #[test]
     fn a_transfer_ends_the_lease_for_the_rest_of_the_term() {
         let mut lease = Lease::new(Term(3), LEASE);
-        assert!(lease.renew(Term(3), at(100), at(100)));
+        assert!(lease.renew(Term(3), at(100)));
         lease.void_for_transfer();
         assert_eq!(lease.until(), None);
-        assert!(!lease.renew(Term(3), at(900), at(900)));
+        assert!(!lease.renew(Term(3), at(900)));
         assert!(!lease.is_running_out(at(900)), "nothing to renew");
     }
 }

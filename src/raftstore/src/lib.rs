@@ -38,7 +38,6 @@ pub mod log_read;
 pub mod membership;
 pub mod msg;
 mod peer;
-pub mod planted;
 pub mod raw_value;
 mod read_load;
 mod ready;

@@ -7,7 +7,6 @@ use proto::metapb;
 use raft::Term;
 
 use crate::error::RegionError;
-use crate::planted::{Bug, planted};
 
 /// The addressee of a request, as the client knows it.
 #[derive(Clone, Debug, PartialEq)]
@@ -91,9 +90,7 @@ impl RequestHeader {
     /// well. A raw client goes on where it believes that the region ends, so it would skip the keys
     /// in which the views differ, or read them twice.
     fn fits_rounded_view(&self, region: &metapb::Region) -> bool {
-        let is_same = |(lower, upper): &(Bytes, Bytes)| {
-            views_agree_on(region, lower, upper) || planted(Bug::RawRangeInRoundedView)
-        };
+        let is_same = |(lower, upper): &(Bytes, Bytes)| views_agree_on(region, lower, upper);
         self.epoch.version == rounded_version(region)
             && self.raw_range.as_deref().is_none_or(is_same)
     }

@@ -22,7 +22,6 @@ use std::time::Duration;
 use proto::ids::StoreId;
 
 use crate::config::Config;
-use crate::planted::{Bug, planted};
 use crate::time::Instant;
 
 /// Stores remembered. Clusters are smaller; a hostile sender could name more.
@@ -52,8 +51,7 @@ impl Contact {
             }
             State::Suspected { since_tick } => {
                 let unanswered = tick - since_tick > config.lease_ms.div_ceil(config.tick_ms);
-                let has_failed = unanswered && now >= self.promised_until;
-                match has_failed || planted(Bug::SuspicionEndsPromise) {
+                match unanswered && now >= self.promised_until {
                     true => State::Failed,
                     false => self.state,
                 }

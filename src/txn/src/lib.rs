@@ -27,8 +27,7 @@
 //! and responses).
 //!
 //! **Tests.** `tests/` runs commands over one in-memory region; `tests/model.rs` checks random
-//! clients, resolvers and readers against snapshot isolation; each bug in [`planted`] must make a
-//! test fail.
+//! clients, resolvers and readers against snapshot isolation.
 
 pub mod command;
 pub mod concurrency;
@@ -41,7 +40,6 @@ pub mod key_error;
 pub mod latch;
 pub mod modify;
 pub mod mvcc;
-pub mod planted;
 pub mod read;
 pub mod record;
 pub mod region_snapshot;

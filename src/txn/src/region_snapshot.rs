@@ -8,7 +8,6 @@ use engine::{Cf, Iter, KeyRange, Snapshot};
 
 use crate::error::Error;
 use crate::key::Key;
-use crate::planted::{Bug, planted};
 use crate::time_stamp::TimeStamp;
 
 /// Grants memory to a reply, which may be far larger than its request.
@@ -65,7 +64,7 @@ impl RegionSnapshot {
 
     /// Refuses a key outside of the region: its absence from the snapshot would mean nothing.
     pub(crate) fn check(&self, key: &Key) -> Result<(), Error> {
-        if self.range.contains(key.encoded()) || planted(Bug::KeyOutsideRegionAccepted) {
+        if self.range.contains(key.encoded()) {
             Ok(())
         } else {
             Err(Error::KeyNotInRegion { key: key.encoded().clone() })

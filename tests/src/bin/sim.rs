@@ -5,13 +5,9 @@
 //! sim --seeds N [--from K]        runs N seeds; repeats failed ones with a timeline
 //! sim --seeds N --twice           runs each seed twice and compares the trace hashes
 //! sim --scenario NAME|all …       runs a scenario instead of ordinary seeds
-//! sim --planted BUG,…|all         counts the seeds needed to detect planted bugs
-//! sim --planted … --from K        the same from seed K on
-//! sim --planted BUG --seed N      runs one seed with a planted bug, in its scenario if it has one
 //! ```
 //!
-//! `--planted` needs the feature `planted`. The exit status is 0 if everything passed, 1 if
-//! something failed, and 2 for invalid arguments.
+//! The exit status is 0 if everything passed, 1 if something failed, and 2 for invalid arguments.
 #![expect(clippy::print_stdout, reason = "a command line tool prints")]
 #![expect(clippy::disallowed_methods, reason = "measures the duration of runs")]
 
@@ -25,9 +21,6 @@ use tests::sim::scenarios::{self, Scenario};
 use tests::sim::trace::Timeline;
 use tests::sim::{Report, explain, run, run_with};
 
-/// Default number of seeds tried for a planted bug.
-#[cfg(feature = "planted")]
-const PLANTED_SEEDS_MAX: u64 = 400;
 /// From this number of seeds on, every kind of fault must have coincided with every kind of change.
 const COVERAGE_SEEDS_MIN: u64 = 500;
 /// Number of failed seeds for which a timeline is printed.
@@ -40,7 +33,6 @@ struct Args {
     from: Option<u64>,
     twice: bool,
     trace: bool,
-    planted: Option<String>,
     scenarios: Vec<&'static Scenario>,
     threads: Option<usize>,
 }
@@ -62,7 +54,6 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Args, String> {
             "--scenario" => {
                 args.scenarios = parse_scenarios(&arguments.next().unwrap_or_default())?
             }
-            "--planted" => args.planted = Some(arguments.next().ok_or("--planted needs a name")?),
             _ => return Err(format!("unknown argument `{argument}`")),
         }
     }
@@ -89,14 +80,10 @@ fn main() -> ExitCode {
         }
     };
     let threads = args.threads.unwrap_or_else(default_threads);
-    let passed = match (&args.planted, args.seed) {
-        (Some(name), Some(seed)) => planted_one(name, seed, &args),
-        (Some(name), None) => planted(name, threads, &args),
-        (None, Some(seed)) => run_seed(seed, None, &args),
-        (None, None) if !args.scenarios.is_empty() => run_scenarios(&args),
-        (None, None) => {
-            run_many(args.from.unwrap_or(0), args.seeds.unwrap_or(100), args.twice, threads)
-        }
+    let passed = match args.seed {
+        Some(seed) => run_seed(seed, None, &args),
+        None if !args.scenarios.is_empty() => run_scenarios(&args),
+        None => run_many(args.from.unwrap_or(0), args.seeds.unwrap_or(100), args.twice, threads),
     };
     if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
@@ -289,89 +276,4 @@ fn run_many(from: u64, count: u64, twice: bool, threads: usize) -> bool {
         );
     }
     totals.failed.is_empty() && complete
-}
-
-#[cfg(not(feature = "planted"))]
-fn planted(_name: &str, _threads: usize, _args: &Args) -> bool {
-    println!("sim: this binary contains no planted bugs; build it with --features planted");
-    false
-}
-
-#[cfg(not(feature = "planted"))]
-fn planted_one(name: &str, _seed: u64, args: &Args) -> bool {
-    planted(name, 1, args)
-}
-
-#[cfg(feature = "planted")]
-fn planted_one(name: &str, seed: u64, args: &Args) -> bool {
-    let Some(bug) = tests::sim::planted::Bug::named(name) else {
-        println!("sim: unknown planted bug `{name}`");
-        return false;
-    };
-    bug.activate();
-    run_seed(seed, bug.scenario(), args)
-}
-
-#[cfg(feature = "planted")]
-fn planted(name: &str, threads: usize, args: &Args) -> bool {
-    use tests::sim::planted::{Bug, find_failing_seed, unknown_in_scenarios};
-    if let Some(name) = unknown_in_scenarios() {
-        println!("sim: a scenario lists the unknown planted bug `{name}`");
-        return false;
-    }
-    let mut bugs = Vec::new();
-    for name in name.split(',') {
-        match (name, Bug::named(name)) {
-            ("all", _) => bugs.extend(Bug::all()),
-            (_, Some(bug)) => bugs.push(bug),
-            (_, None) => {
-                println!("sim: unknown planted bug `{name}`");
-                return false;
-            }
-        }
-    }
-    let (first, seeds_max) = (args.from.unwrap_or(0), args.seeds.unwrap_or(PLANTED_SEEDS_MAX));
-    let began = Instant::now();
-    let rows = Mutex::new(Vec::new());
-    in_parallel(threads, bugs.len() as u64, |number| {
-        let bug = bugs[number as usize];
-        let since = Instant::now();
-        let detection = selected(bug.scenario(), args).into_iter().find_map(|scenario| {
-            Some((scenario, find_failing_seed(bug, scenario, first, seeds_max)?))
-        });
-        let row = match &detection {
-            Some((scenario, detection)) => {
-                let place = scenario.map_or(String::new(), |one| format!("[{}] ", one.name));
-                let failure = detection.failure.lines().next().unwrap_or_default();
-                let failure: String = failure.chars().take(100).collect();
-                let seconds = since.elapsed().as_secs_f64();
-                let (seed, tried) = (detection.seed, detection.tried);
-                format!("{:32} {seed:>6} {tried:>6} {seconds:>6.1}s  {place}{failure}", bug.name())
-            }
-            None => {
-                format!("{:32}      - {:>6}  NOT DETECTED", bug.name(), format!(">{seeds_max}"))
-            }
-        };
-        println!("… {row}");
-        if let Ok(mut rows) = rows.lock() {
-            rows.push((number, row, detection.is_some()));
-        }
-    });
-    let Ok(mut rows) = rows.into_inner() else { return false };
-    rows.sort();
-    println!("\n{:32} {:>6} {:>6} {:>7}  detected by", "planted bug", "seed", "tried", "time");
-    rows.iter().for_each(|(_, row, _)| println!("{row}"));
-    let detected = rows.iter().filter(|(_, _, detected)| *detected).count();
-    if name == "all" {
-        for bug in Bug::every() {
-            let (masked, rare) = (bug.masked(), bug.rare());
-            for (why, what) in [("masked", masked), ("rare", rare)] {
-                if let Some(what) = what {
-                    println!("{:32}      -      -       -  {why}: {what}", bug.name());
-                }
-            }
-        }
-    }
-    println!("{detected} of {} detected in {:.1} s", rows.len(), began.elapsed().as_secs_f64());
-    detected == rows.len()
 }

@@ -33,7 +33,6 @@
 //! - `availability`, `progress`: service during a partial failure, and under overload
 //! - `scenarios/`: short runs that construct rare situations
 //! - `tinykv`: harness of the stage tests
-//! - `planted`: deliberately injected bugs
 
 pub mod availability;
 pub mod call;
@@ -51,8 +50,6 @@ pub mod lost_schedulers;
 pub mod model;
 pub mod network;
 pub mod operations;
-#[cfg(feature = "planted")]
-pub mod planted;
 pub mod process;
 pub mod progress;
 pub mod queue;

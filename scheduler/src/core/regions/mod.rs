@@ -27,7 +27,6 @@ use proto::metapb;
 use super::error::Error;
 use super::region_info::{RegionInfo, before_end};
 use super::store_loads::{StoreLoad, StoreLoads};
-use crate::planted::{Bug, planted};
 
 type ByStart = BTreeMap<Bytes, RegionInfo>;
 
@@ -260,9 +259,6 @@ impl RegionTree {
             if let Some(old) = self.remnants.remove(&key) {
                 left_over.extend(old.outside(&start, &end));
             }
-        }
-        if planted(Bug::HoleAfterSplit) {
-            left_over.clear();
         }
         for remnant in left_over {
             self.remnants.insert(remnant.meta.start_key.clone(), remnant);

@@ -18,7 +18,6 @@ use proto::pdpb;
 
 use super::error::Error;
 use super::record::{Change, Record};
-use crate::planted::{Bug, planted};
 
 /// How far ahead of the current time the persisted limit is set.
 pub const TIMESTAMP_WINDOW_MS: u64 = 3000;
@@ -125,9 +124,6 @@ impl TimestampOracle {
 
     /// Skips the rest of the window after a restart: the previous leader may have used it.
     pub(super) fn skip_window(&mut self) {
-        if planted(Bug::TimestampsGoBack) {
-            return;
-        }
         self.skip_to(self.durable_end_ms);
     }
 
@@ -157,7 +153,7 @@ impl TimestampOracle {
         if next.physical_ms > time_ms + (LOGICAL_END / count).min(LEAD_MS_MAX) {
             return Err(TimestampError::AwaitsClock);
         }
-        if next.physical_ms >= self.durable_end_ms && !planted(Bug::WindowUsedBeforeCommit) {
+        if next.physical_ms >= self.durable_end_ms {
             return Err(TimestampError::WindowUsedUp);
         }
         assert!(next > self.last, "timestamps only grow");

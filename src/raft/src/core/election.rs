@@ -7,7 +7,6 @@
 //! `testscripts/election_*`, `pre_vote_*`, `check_quorum_*`, `tests/core/persistence.rs`.
 
 use crate::core::Raft;
-use crate::planted::{Bug, planted};
 use crate::quorum::VoteResult;
 use crate::{
     Entry, LogIndex, MessageBody, NodeId, Role, Storage, StorageError, Term, VoteRequest,
@@ -35,7 +34,7 @@ impl<S: Storage> Raft<S> {
         if reason == CampaignReason::Timeout && self.in_leader_lease() && !self.is_only_voter() {
             return false;
         }
-        if self.has_unapplied_conf_change() && !planted(Bug::CampaignWithPendingConfChange) {
+        if self.has_unapplied_conf_change() {
             return false;
         }
         match reason {
@@ -156,8 +155,7 @@ impl<S: Storage> Raft<S> {
 
     /// Responds to a vote request of the current term.
     pub(crate) fn handle_request_vote(&mut self, from: NodeId, request: &VoteRequest) {
-        let granted = (self.may_vote_for(from, request) || planted(Bug::VoteTwice))
-            && self.accepts_candidate(request);
+        let granted = self.may_vote_for(from, request) && self.accepts_candidate(request);
         if granted {
             self.vote = Some(from);
             self.election_elapsed_ticks = 0;
@@ -200,7 +198,7 @@ impl<S: Storage> Raft<S> {
         };
         // A leader has already voted for itself, so the lease is irrelevant for it.
         let in_lease = self.role != Role::Leader && self.in_leader_lease() && !request.transfer;
-        free && (!in_lease || planted(Bug::VoteInsideLease))
+        free && !in_lease
     }
 
     /// Whether the candidate's log is up to date and its priority is high enough.

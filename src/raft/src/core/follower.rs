@@ -4,7 +4,6 @@ use crate::conf_change::Membership;
 use crate::core::Raft;
 use crate::core::election::CampaignReason;
 use crate::log::AppendOutcome;
-use crate::planted::{Bug, planted};
 use crate::{
     Append, AppendResponse, Error, LogIndex, MessageBody, MessageError, NodeId, ReadState, Reject,
     Role, Snapshot, Storage,
@@ -66,12 +65,12 @@ impl<S: Storage> Raft<S> {
 
     fn commit_from_heartbeat(&mut self, from: NodeId, commit: LogIndex) -> Result<(), Error> {
         let last_index = self.log.last_index();
-        if commit > last_index && !planted(Bug::HeartbeatCommitUnmatched) {
+        if commit > last_index {
             // A leader sends no commit index beyond what this node has acknowledged: one of the two
             // has lost entries.
             return Err(Self::refused(from, MessageError::CommitBeyondLog { commit, last_index }));
         }
-        self.log.commit_to(commit.min(last_index));
+        self.log.commit_to(commit);
         Ok(())
     }
 
@@ -143,7 +142,7 @@ impl<S: Storage> Raft<S> {
         let requested = self.requested_snapshot != LogIndex(0);
         let floor = if requested { self.requested_snapshot } else { self.log.committed.next() };
         let floor = floor.max(self.log.committed);
-        if snapshot.index < floor && !planted(Bug::SnapshotRollback) {
+        if snapshot.index < floor {
             self.send_acknowledgement(from, self.log.committed);
             return;
         }

@@ -7,7 +7,6 @@
 use bytes::Bytes;
 
 use crate::core::Raft;
-use crate::planted::{Bug, planted};
 use crate::{
     AppendResponse, Entry, Error, LogIndex, MessageBody, MessageError, NodeId, ProgressState, Role,
     Storage, Term,
@@ -55,9 +54,7 @@ impl<S: Storage> Raft<S> {
         if self.role != Role::Leader {
             return Err(Error::NotLeader { leader: self.leader });
         }
-        if let Some(transferee) = self.transferee()
-            && !planted(Bug::TransferDoesNotBlockProposals)
-        {
+        if let Some(transferee) = self.transferee() {
             return Err(Error::TransferInProgress { transferee });
         }
         let (bytes, bytes_max) = (self.uncommitted_bytes, self.config.uncommitted_bytes_max);
@@ -193,8 +190,7 @@ impl<S: Storage> Raft<S> {
     /// (thesis §3.6.2).
     pub(crate) fn advance_commit(&mut self) {
         let reached = self.tracker.quorum_index().min(self.log.last_index());
-        let own_term = reached >= self.term_start || planted(Bug::CommitPriorTerm);
-        if reached <= self.log.committed || !own_term {
+        if reached <= self.log.committed || reached < self.term_start {
             return;
         }
         let first_of_term = !self.is_term_committed();

@@ -9,7 +9,6 @@ use bytes::Bytes;
 
 use crate::conf_change::Membership;
 use crate::core::Raft;
-use crate::planted::{Bug, planted};
 use crate::{ConfChangeV2, ConfState, EntryKind, Error, LogIndex, Role, Storage, Term};
 
 impl<S: Storage> Raft<S> {
@@ -34,7 +33,7 @@ impl<S: Storage> Raft<S> {
         if !self.is_term_committed() {
             return Err(Error::TermNotCommitted { term: self.term });
         }
-        if self.pending_conf_index > self.log.applied && !planted(Bug::ManyPendingConfChanges) {
+        if self.pending_conf_index > self.log.applied {
             return Err(Error::ConfChangePending { index: self.pending_conf_index });
         }
         self.tracker.membership().with_change(change)?;
@@ -76,9 +75,6 @@ impl<S: Storage> Raft<S> {
     /// This node is no longer a voter: it stops leading or campaigning.
     fn step_down_as_non_voter(&mut self) {
         if self.role == Role::Leader {
-            if planted(Bug::RemovedLeaderStays) {
-                return;
-            }
             // The other members still have to learn that the removal is committed.
             self.replicate_due = true;
             self.replicate();

@@ -30,7 +30,6 @@ use crate::core::reads::{ForwardedReads, LeaderReads};
 use crate::core::seeded_rng::SeededRng;
 use crate::error::ConfigError;
 use crate::log::RaftLog;
-use crate::planted::{Bug, planted};
 use crate::tracker::{InflightLimits, ProgressTracker};
 use crate::{
     Config, Entry, EntryKind, Error, HardState, LogIndex, Message, MessageBody, NodeId, ReadState,
@@ -133,7 +132,7 @@ impl<S: Storage> Raft<S> {
             rng,
         };
         raft.randomize_election_timeout();
-        if raft.was_active_before_restart() && !planted(Bug::RestartVotesAtOnce) {
+        if raft.was_active_before_restart() {
             raft.leader_lease_ticks = config.election_timeout_ticks;
         }
         Ok(raft)
@@ -203,7 +202,7 @@ impl<S: Storage> Raft<S> {
             | MessageBody::RequestVote(_)
             | MessageBody::RequestVoteResponse(_)
             | MessageBody::RequestPreVote(_)
-            | MessageBody::RequestPreVoteResponse(_) => planted(Bug::AckBeforePersist),
+            | MessageBody::RequestPreVoteResponse(_) => false,
         };
         let queue = if at_once { &mut self.messages } else { &mut self.persisted_messages };
         queue.push(Message { to, from: self.id, term, body });

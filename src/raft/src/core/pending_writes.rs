@@ -6,7 +6,6 @@
 
 use std::collections::VecDeque;
 
-use crate::planted::{Bug, planted};
 use crate::{LogIndex, Term};
 
 /// The write of one Ready.
@@ -47,9 +46,6 @@ impl PendingWrites {
 
     /// Entries from `from` on were overwritten or dropped: completions no longer count for them.
     pub(crate) fn invalidate_from(&mut self, from: LogIndex) {
-        if planted(Bug::AsyncAppendAba) {
-            return;
-        }
         for write in &mut self.in_flight {
             write.last_index = write.last_index.map(|last| last.min(from.prev()));
         }

@@ -11,7 +11,6 @@ use crate::core::Raft;
 use crate::core::election::CampaignReason;
 use crate::core::pending_writes::Write;
 use crate::log::RaftLog;
-use crate::planted::{Bug, planted};
 use crate::{
     ConfChangeV2, ConfState, Config, Error, HardState, LogIndex, Message, NodeId, Ready, Role,
     SoftState, Status, Storage, Term,
@@ -290,8 +289,8 @@ impl<S: Storage> RawNode<S> {
 
         ready.snapshot = raft.log.unstable.take_snapshot_to_write();
         ready.entries = raft.log.unstable.take_entries_to_write();
-        let must_sync_state = term_or_vote_changed && !planted(Bug::HardStateNotSynced);
-        ready.must_sync = must_sync_state || !ready.entries.is_empty() || ready.snapshot.is_some();
+        ready.must_sync =
+            term_or_vote_changed || !ready.entries.is_empty() || ready.snapshot.is_some();
         if ready.has_write() {
             raft.writes.push(Write {
                 number: ready.number,

@@ -15,7 +15,6 @@ use std::collections::VecDeque;
 use bytes::{BufMut as _, Bytes, BytesMut};
 
 use crate::core::Raft;
-use crate::planted::{Bug, planted};
 use crate::read_context::{CONTEXT_BYTES, round_context, split_context};
 use crate::{LogIndex, MessageBody, NodeId, ReadOnlyOption, ReadState, Role, Storage, Term};
 
@@ -157,7 +156,7 @@ impl<S: Storage> Raft<S> {
     pub(crate) fn handle_read_index(&mut self, from: Option<NodeId>, context: Bytes) {
         if self.reads.len() >= WAITING_READS_MAX {
             self.drop_read(from, context);
-        } else if !self.is_term_committed() && !planted(Bug::ReadIndexBeforeOwnTermCommit) {
+        } else if !self.is_term_committed() {
             // Until then this leader's commit index may lag behind what earlier leaders have
             // committed.
             self.reads.postponed.push((from, context));
@@ -227,10 +226,7 @@ impl<S: Storage> Raft<S> {
 
     /// Records a member's heartbeat response.
     pub(crate) fn handle_read_ack(&mut self, from: NodeId, context: &Bytes) {
-        let Some((term, mut round)) = split_context(context) else { return };
-        if planted(Bug::ReadIndexStaleContext) {
-            round = self.reads.round;
-        }
+        let Some((term, round)) = split_context(context) else { return };
         if context.len() == CONTEXT_BYTES && term == self.term.0 && round <= self.reads.round {
             self.reads.record_ack(from, round);
             self.confirm_reads();

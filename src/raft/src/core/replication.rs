@@ -7,7 +7,6 @@
 use bytes::Bytes;
 
 use crate::core::Raft;
-use crate::planted::{Bug, planted};
 use crate::{
     Append, Entry, LogIndex, MessageBody, NodeId, ProgressState, Role, Storage, StorageError,
 };
@@ -116,13 +115,9 @@ impl<S: Storage> Raft<S> {
     }
 
     fn send_heartbeat(&mut self, id: NodeId, context: Bytes) {
-        let committed = self.log.committed;
         let matched = self.tracker.get(id).map_or(LogIndex(0), |progress| progress.matched);
         // A follower must not commit entries that it may not have.
-        let commit = match planted(Bug::HeartbeatCommitUnmatched) {
-            true => committed,
-            false => committed.min(matched),
-        };
+        let commit = self.log.committed.min(matched);
         self.send(id, MessageBody::Heartbeat { commit, context });
     }
 

@@ -2,7 +2,6 @@
 //! (thesis §3.3), the leader lease (§4.2.3) and pre-votes (§9.6).
 
 use crate::core::Raft;
-use crate::planted::{Bug, planted};
 use crate::{
     AppendResponse, Error, Message, MessageBody, NodeId, Role, Storage, Term, VoteResponse,
 };
@@ -45,9 +44,7 @@ impl<S: Storage> Raft<S> {
     fn step_newer_term(&mut self, message: &Message) -> bool {
         let leader = match &message.body {
             MessageBody::RequestVote(request) | MessageBody::RequestPreVote(request)
-                if !request.transfer
-                    && self.in_leader_lease()
-                    && !planted(Bug::VoteInsideLease) =>
+                if !request.transfer && self.in_leader_lease() =>
             {
                 return false;
             }

@@ -5,7 +5,6 @@
 use super::transfer::Transfer;
 use crate::core::Raft;
 use crate::core::election::CampaignReason;
-use crate::planted::{Bug, planted};
 use crate::{Role, Storage};
 
 /// How many election timeouts slow writes may add to one.
@@ -55,7 +54,7 @@ impl<S: Storage> Raft<S> {
         if self.election_elapsed_ticks >= self.config.election_timeout_ticks {
             self.election_elapsed_ticks = 0;
             let active = self.tracker.take_quorum_active(self.id);
-            if self.config.check_quorum && !active && !planted(Bug::LeaderIgnoresLostQuorum) {
+            if self.config.check_quorum && !active {
                 self.become_follower(self.term, None);
                 return;
             }

@@ -18,7 +18,6 @@
 mod tests;
 pub(crate) mod unstable;
 
-use crate::planted::{Bug, planted};
 use crate::{Entry, LogIndex, MessageError, Snapshot, Storage, StorageError, Term};
 
 use unstable::Unstable;
@@ -177,9 +176,6 @@ impl<S: Storage> RaftLog<S> {
     /// Whether a log whose last entry is (`index`, `term`) is at least as up to date as this one
     /// (thesis §3.6.1).
     pub(crate) fn is_up_to_date(&self, index: LogIndex, term: Term) -> bool {
-        if planted(Bug::LogCompareWrong) {
-            return index >= self.last.0;
-        }
         (term, index) >= (self.last.1, self.last.0)
     }
 
@@ -200,9 +196,7 @@ impl<S: Storage> RaftLog<S> {
         (prev_index, prev_term): (LogIndex, Term),
         mut entries: Vec<Entry>,
     ) -> Result<AppendOutcome, MessageError> {
-        let prev_matches = prev_index <= self.last.0
-            && (self.matches(prev_index, prev_term) || planted(Bug::AppendWithoutPrevCheck));
-        if !prev_matches {
+        if prev_index > self.last.0 || !self.matches(prev_index, prev_term) {
             return Ok(AppendOutcome::Mismatch);
         }
         let last_new = prev_index + entries.len() as u64;
@@ -251,7 +245,7 @@ impl<S: Storage> RaftLog<S> {
 
     /// Raises the commit index. Never lowers it.
     pub(crate) fn commit_to(&mut self, index: LogIndex) {
-        if index > self.committed || planted(Bug::CommitRegress) {
+        if index > self.committed {
             assert!(index <= self.last.0, "commit {index} beyond the last entry {}", self.last.0);
             self.committed = index;
         }
@@ -292,9 +286,6 @@ impl<S: Storage> RaftLog<S> {
         if self.unstable.snapshot.is_some() {
             // Nothing is applied on top of a snapshot that is not persisted yet.
             return self.applying;
-        }
-        if planted(Bug::ApplyBeforePersist) {
-            return self.committed;
         }
         self.committed.min(self.persisted)
     }

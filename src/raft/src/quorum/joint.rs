@@ -2,7 +2,6 @@
 
 use super::{Majority, VoteResult};
 use crate::NodeId;
-use crate::planted::{Bug, planted};
 
 /// The incoming and, in a joint membership, the outgoing voters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,7 +38,7 @@ impl JointMajority {
     /// The largest value that a majority of both sets has reached.
     pub fn quorum_value(&self, value_of: impl Fn(NodeId) -> u64) -> u64 {
         let incoming = self.incoming.quorum_value(&value_of);
-        if !self.is_joint() || planted(Bug::JointQuorumWithoutOutgoing) {
+        if !self.is_joint() {
             return incoming;
         }
         incoming.min(self.outgoing.quorum_value(&value_of))
@@ -48,7 +47,7 @@ impl JointMajority {
     /// The state of an election: won if it is won in both sets, lost if it is lost in one.
     pub fn vote_result(&self, vote_of: impl Fn(NodeId) -> Option<bool>) -> VoteResult {
         let incoming = self.incoming.vote_result(&vote_of);
-        if !self.is_joint() || planted(Bug::JointQuorumWithoutOutgoing) {
+        if !self.is_joint() {
             return incoming;
         }
         match (incoming, self.outgoing.vote_result(&vote_of)) {

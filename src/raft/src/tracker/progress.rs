@@ -6,7 +6,6 @@
 //! `testscripts/snapshot_*`, `testscripts/replication_*`.
 
 use super::inflights::Inflights;
-use crate::planted::{Bug, planted};
 use crate::{LogIndex, ProgressState};
 
 /// Replication progress of one member.
@@ -100,15 +99,11 @@ impl Progress {
             ProgressState::Probe | ProgressState::Snapshot => {
                 // What a member has acknowledged it cannot reject, unless it has lost it. Another
                 // append at once would be rejected as well, without end.
-                let is_acknowledged = rejected <= self.matched && !planted(Bug::NextBelowMatch);
+                let is_acknowledged = rejected <= self.matched;
                 if self.next.0 != rejected.0 + 1 || is_acknowledged {
                     return false;
                 }
-                let floor = match planted(Bug::NextBelowMatch) {
-                    true => LogIndex(1),
-                    false => self.matched.next(),
-                };
-                self.next = rejected.min(hint.next()).max(floor);
+                self.next = rejected.min(hint.next()).max(self.matched.next());
                 self.unanswered_probes = 0;
                 self.probe_sent = false;
             }

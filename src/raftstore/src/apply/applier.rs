@@ -20,7 +20,6 @@ use super::task::{
 };
 use crate::keys::Key;
 use crate::membership::conf_state;
-use crate::planted::{Bug, planted};
 use crate::records::{Damage, RegionRecord};
 
 /// A larger batch is written before the next entry: bounds memory, and how long other writers wait
@@ -93,9 +92,7 @@ impl Applier {
                 advanced.insert(region);
             }
         }
-        if !planted(Bug::ReplyBeforeWritten) {
-            self.flush()?;
-        }
+        self.flush()?;
         for region in &advanced {
             if let Some(apply) = self.regions.get_mut(region) {
                 apply.sessions.trim();
@@ -233,9 +230,6 @@ impl Applier {
                 self.engine.sync()?;
             }
             let has_split = !created.is_empty();
-            if has_split && planted(Bug::SplitNotAtomic) {
-                self.flush()?;
-            }
             for part in created {
                 self.changed.insert(part.id());
                 self.regions.insert(part.id(), Box::new(part));
@@ -259,18 +253,11 @@ impl Applier {
 
     /// Writes everything executed so far, data and apply states in one batch.
     pub(super) fn flush(&mut self) -> Result<(), ApplyError> {
-        let mut separate = ApplyBatch::default();
         for region in std::mem::take(&mut self.changed) {
             if let Some(apply) = self.regions.get(&region) {
-                let batch = if planted(Bug::ApplyStateNotInBatch) {
-                    &mut separate
-                } else {
-                    &mut self.batch
-                };
-                batch.put_local(Key::ApplyState(region).encode(), apply.state.encode());
+                self.batch.put_local(Key::ApplyState(region).encode(), apply.state.encode());
             }
         }
-        separate.write(self.engine.as_ref())?;
         self.batch.write(self.engine.as_ref())?;
         Ok(())
     }
@@ -292,10 +279,7 @@ impl Applier {
         // be merged at any time, and ignores a snapshot that ends there.
         let merging = apply.merging.clone();
         let frozen_at = merging.as_ref().map(|merging| (merging.index, merging.term));
-        let (mut index, term) = frozen_at.unwrap_or((applied_index, applied_term));
-        if planted(Bug::SnapshotWrongIndex) {
-            index = applied_index.next();
-        }
+        let (index, term) = frozen_at.unwrap_or((applied_index, applied_term));
         let meta = SnapshotMeta {
             index,
             term,

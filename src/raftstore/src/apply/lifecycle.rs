@@ -24,7 +24,6 @@ use super::applier::Applier;
 use super::error::ApplyError;
 use super::task::{ApplyResult, Effect};
 use crate::keys::{self, Key};
-use crate::planted::{Bug, planted};
 use crate::records::RegionRecord;
 
 /// Adds the destruction of a peer to `batch`: the tombstone, and the deletion of everything else
@@ -35,21 +34,12 @@ pub(crate) fn put_tombstone(tombstone: &RegionRecord, batch: &mut WriteBatch) {
     let id = RegionId::from(region.id);
     let sessions = (Cf::Raft, keys::session_range(id));
     // A peer that was never initialised owns no keys, whatever range it was told.
-    let owned = if tombstone.is_uninitialized() { Vec::new() } else { data_ranges(region) };
+    let owned = if tombstone.is_uninitialized() { Vec::new() } else { keys::data_ranges(region) };
     for (cf, range) in std::iter::once(sessions).chain(owned) {
         batch.delete_range(cf, range.lower, range.upper.unwrap_or_default());
     }
     batch.delete(Cf::Raft, Key::ApplyState(id).encode());
     batch.put(Cf::Raft, Key::RegionState(id).encode(), tombstone.encode());
-}
-
-/// Separate for the planted bug that deletes beyond the region's end.
-fn data_ranges(region: &metapb::Region) -> Vec<(Cf, engine::KeyRange)> {
-    if planted(Bug::DestroyClearsNeighbour) {
-        let end_key = bytes::Bytes::new();
-        return keys::data_ranges(&metapb::Region { end_key, ..region.clone() });
-    }
-    keys::data_ranges(region)
 }
 
 impl Applier {
@@ -71,8 +61,7 @@ impl Applier {
             None => true,
             Some(found) => {
                 found.state == PeerState::Tombstone
-                    && (found.peer.is_some_and(|last| last.id < peer.id)
-                        || planted(Bug::TombstoneIgnored))
+                    && found.peer.is_some_and(|last| last.id < peer.id)
             }
         };
         if free {
@@ -92,9 +81,7 @@ impl Applier {
         peer: metapb::Peer,
         known_removal: Option<(LogIndex, Term)>,
     ) -> Result<ApplyResult, ApplyError> {
-        if !planted(Bug::DestroyBeforeApplied) {
-            self.flush()?;
-        }
+        self.flush()?;
         let id = RegionId::from(region.id);
         let applied = self.regions.remove(&id);
         let stored = self.stored_record(id)?;

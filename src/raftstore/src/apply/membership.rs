@@ -11,7 +11,6 @@ use super::region::{Context, RegionApply};
 use super::task::Effect;
 use crate::command::CommandDecodeError;
 use crate::membership::{self, ChangePeers, ChangeRefusal};
-use crate::planted::{Bug, planted};
 
 impl RegionApply {
     /// Applies a membership entry, which may turn out to be refused.
@@ -45,8 +44,7 @@ impl RegionApply {
         };
         let ChangePeers { epoch, changes } =
             ChangePeers::decode(entry.context.clone()).map_err(unknown)?;
-        let holds = epoch == self.epoch();
-        if changes.is_empty() || !(holds || planted(Bug::StaleChangePeersApplied)) {
+        if changes.is_empty() || epoch != self.epoch() {
             return Ok(None);
         }
         let after = match raft {

@@ -33,7 +33,6 @@ use super::error::ApplyError;
 use super::region::{Context, RegionApply};
 use super::task::Effect;
 use crate::keys::{self, Key};
-use crate::planted::{Bug, planted};
 use crate::records::{MergeState, RegionRecord};
 use crate::region::Epoch;
 
@@ -117,9 +116,7 @@ impl RegionApply {
         self.siblings.clear();
         self.damage = self.damage.or(source.damage);
         self.set_region(region.clone(), context);
-        if !planted(Bug::SessionsNotMerged) {
-            self.sessions.absorb(&source.sessions, index, context.engine, context.batch)?;
-        }
+        self.sessions.absorb(&source.sessions, index, context.engine, context.batch)?;
         self.state.gc_safe_point = self.state.gc_safe_point.max(source.state.gc_safe_point);
         source.end(context);
         self.effects.push(Effect::Merged { region, source: merged });
@@ -141,7 +138,6 @@ impl RegionApply {
     /// Whether this region has applied the `PrepareMerge` at `index` and is still frozen by it.
     pub(super) fn is_frozen_at(&self, index: LogIndex) -> bool {
         self.merging.as_ref().is_some_and(|merging| merging.index == index)
-            || planted(Bug::MergeBeforeSource)
     }
 }
 

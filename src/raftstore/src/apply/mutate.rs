@@ -10,7 +10,6 @@ use super::hash::StateHash;
 use super::region::{Context, RegionApply};
 use crate::command::{Mutation, WriteResult};
 use crate::keys::{Family, RawCf};
-use crate::planted::{Bug, planted};
 use crate::raw_value::{self, RawValue, UnixMs};
 
 impl RegionApply {
@@ -120,7 +119,7 @@ impl RegionApply {
         let metapb::Region { start_key, end_key, .. } = self.region();
         let position = family.position(key);
         let inside = position >= start_key && (end_key.is_empty() || position < end_key);
-        if !inside && !planted(Bug::EpochNotCheckedAtApply) {
+        if !inside {
             return Err(self.invalid_entry("it writes outside of the region"));
         }
         if cfg!(debug_assertions) && !family.is_well_formed(key) {

@@ -4,7 +4,6 @@ use raft::{LogIndex, Term};
 
 use super::task::Proposal;
 use crate::command::WriteResult;
-use crate::planted::{Bug, planted};
 use crate::reply::Reply;
 
 /// Proposals of the entries being applied, in reverse order: the next one is last.
@@ -32,8 +31,7 @@ impl Proposals {
     pub(super) fn take(&mut self, index: LogIndex, term: Term) -> Vec<Reply<WriteResult>> {
         let mut replies = Vec::new();
         while let Some(next) = self.0.pop_if(|proposal| proposal.index <= index) {
-            let same_term = next.term == term || planted(Bug::ProposalMatchedByIndexOnly);
-            if next.index == index && same_term {
+            if next.index == index && next.term == term {
                 replies = next.replies;
             }
         }

@@ -18,7 +18,6 @@ use super::task::{Effect, Growth, Proposal, ReplyWithResult};
 use crate::command::{BY_MAJORITY, Command, Mutation, RENUMBER_SESSIONS, Request, WriteResult};
 use crate::error::RegionError;
 use crate::keys::Key;
-use crate::planted::{Bug, planted};
 use crate::records::{Damage, MergeState, RegionRecord};
 use crate::region::Epoch;
 use crate::reply::Reply;
@@ -265,7 +264,7 @@ impl RegionApply {
         assert!(!awaited || replies.len() == requests.len(), "one reply for each request");
         let mut replies = replies.into_iter();
         let version = self.region.region_epoch.as_ref().map_or(0, |epoch| epoch.version);
-        if at.epoch.version != version && !planted(Bug::EpochNotCheckedAtApply) {
+        if at.epoch.version != version {
             let error = self.epoch_not_match();
             context.replies.extend(replies.map(|reply| (reply, Err(error.clone()))));
             return Ok(());
@@ -321,9 +320,6 @@ impl RegionApply {
                 let result = self.mutate(mutations, hash, context)?;
                 self.sessions.record(session, kept(&result), index, context.batch);
                 Ok(result)
-            }
-            RequestCheck::Repeated(_) if planted(Bug::SessionNotDeduplicated) => {
-                self.mutate(mutations, hash, context)
             }
             RequestCheck::Repeated(result) => {
                 self.sessions.touch(session.client, index, context.engine, context.batch)?;

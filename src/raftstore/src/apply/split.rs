@@ -30,7 +30,6 @@ use super::session::SessionCopy;
 use super::state::ApplyState;
 use super::task::Effect;
 use crate::keys::{self, Key};
-use crate::planted::{Bug, planted};
 use crate::records::{INITIAL_INDEX, INITIAL_TERM, RegionRecord};
 use crate::region::{Epoch, NewRegion};
 
@@ -112,7 +111,7 @@ pub(crate) fn parts(
         part.id = new.region.get();
         part.start_key = start.clone();
         part.end_key = keys.get(at + 1).unwrap_or(&region.end_key).clone();
-        part.region_epoch = Some(if planted(Bug::VersionNotBumped) { old } else { epoch });
+        part.region_epoch = Some(epoch);
         for (peer, id) in part.peers.iter_mut().zip(&new.peers) {
             peer.id = id.get();
         }
@@ -165,9 +164,6 @@ impl RegionApply {
         me: &metapb::Peer,
         context: &Context<'_>,
     ) -> Result<bool, ApplyError> {
-        if planted(Bug::SplitIgnoresTombstone) {
-            return Ok(true);
-        }
         let snapshot = context.engine.snapshot();
         let Some(known) = RegionRecord::read(snapshot.as_ref(), RegionId::from(part.id))? else {
             return Ok(true);

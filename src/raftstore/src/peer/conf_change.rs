@@ -17,7 +17,6 @@ use super::propose::refused;
 use super::state::{Context, Peer};
 use crate::error::RegionError;
 use crate::membership::{self, ChangePeers, is_voter};
-use crate::planted::{Bug, planted};
 
 impl Peer {
     /// Proposes a change of peers, or refuses it with the reason. The header was checked before. An
@@ -111,9 +110,6 @@ impl Peer {
         next: &metapb::Region,
         context: &Context<'_>,
     ) -> Result<(), RegionError> {
-        if planted(Bug::ChangeWithoutQuorum) {
-            return Ok(());
-        }
         let state = membership::conf_state(next);
         for voters in [&state.voters, &state.voters_outgoing] {
             let is_fit = |id: &&raft::NodeId| self.is_live_and_replicating(id.0.into(), context);
@@ -136,7 +132,7 @@ impl Peer {
         // A snapshot that arrived while the applier still had this entry has given Raft a later
         // membership.
         let overtaken = self.raft.log().first_index() > entry.index;
-        if !overtaken || planted(Bug::OvertakenChangeApplied) {
+        if !overtaken {
             // The applier decides by the same rules as Raft, so a refusal is a broken invariant.
             let change = raft::wire::decode_conf_change(entry).expect("the applier has decoded it");
             let applied = self.raft.apply_conf_change(&change);

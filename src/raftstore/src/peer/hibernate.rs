@@ -34,9 +34,7 @@ use raft::{LogIndex, NodeId, ProgressState, ProgressStatus, Role};
 
 use super::state::{Context, Peer, Progress};
 use crate::config::Config;
-use crate::planted::{Bug, planted};
 use crate::store_reports::DiskUsage;
-use crate::time::Instant;
 
 /// Ticks that a leader waits for the followers' responses: a few heartbeats, but less than an
 /// election timeout.
@@ -218,7 +216,7 @@ impl Peer {
         let mut live_progress = progress
             .iter()
             .filter(|p| live.contains(&PeerId::from(p.id.0)) && !self.raft.is_suspended(p.id));
-        2 * live_count > count && (live_progress.all(has_all) || planted(Bug::HibernateWhileBehind))
+        2 * live_count > count && live_progress.all(has_all)
     }
 
     /// The leader asks this peer to hibernate. Returns the response if it does.
@@ -232,7 +230,7 @@ impl Peer {
             && self.raft.leader_id() == Some(NodeId(from.id))
             && context.config.hibernate_ticks > 0;
         let wants_entries = self.raft.last_index() != index && context.disk < DiskUsage::Full;
-        let has_all = (self.is_at_rest() && !wants_entries) || planted(Bug::HibernateWhileBehind);
+        let has_all = self.is_at_rest() && !wants_entries;
         if !follows || !has_all {
             return None;
         }
@@ -261,11 +259,6 @@ impl Peer {
     fn hibernate(&mut self, context: &Context<'_>) -> HibernateInfo {
         self.leadership.suspend_lease();
         self.publish_lease(context);
-        if planted(Bug::LeaseKeptWhileHibernated)
-            && let Some(delegate) = self.leadership.delegate()
-        {
-            delegate.set_lease(Some(Instant::from_ns(u64::MAX)));
-        }
         self.raft.storage_mut().trim_cache(self.apply.applied_index(), 0);
         self.requests.proposals.shrink();
         self.activity.hibernation.hibernate();

@@ -16,7 +16,6 @@ use crate::config::ReadMode;
 use crate::error::RegionError;
 use crate::local_reader::ReadDelegate;
 use crate::msg::RequestHeader;
-use crate::planted::{Bug, planted};
 use crate::time::Instant;
 
 /// A former leader waits this many election timeouts for the outcome of a write that must not be
@@ -60,7 +59,7 @@ impl Peer {
         let error = self.not_leader();
         self.requests.fail_unproposed(&error);
         self.fail_consistency_requests(&error);
-        if !all_wait && !planted(Bug::ProposalMatchedByIndexOnly) {
+        if !all_wait {
             self.requests.proposals.keep_awaited(LogIndex(u64::MAX));
         }
         self.raft.storage_mut().snapshot_requests_mut().clear();
@@ -74,7 +73,6 @@ impl Peer {
         let Some(proposed) = self.requests.proposals.last_proposed_at() else { return };
         let timeout_ms = context.config.tick_ms * u64::from(context.config.election_timeout_ticks);
         match context.now.since(proposed).as_millis() / u128::from(timeout_ms) {
-            _ if planted(Bug::ProposalMatchedByIndexOnly) => {}
             0 => {}
             1..OUTCOME_TIMEOUTS => self.requests.proposals.keep_awaited(LogIndex(u64::MAX)),
             _ => self.requests.proposals.give_up(),
@@ -127,10 +125,8 @@ impl Peer {
     /// Lets readers read without the store loop, once everything of earlier terms is applied.
     pub(super) fn publish_delegate(&mut self, context: &Context<'_>) {
         let Some(term) = self.leadership.term() else { return };
-        let bugs = [Bug::LeaseBeforeOwnTermApplied, Bug::ReadBeforeApplied];
-        let may_read = self.has_applied_own_term() || bugs.into_iter().any(planted);
         if self.leadership.delegate().is_some()
-            || !may_read
+            || !self.has_applied_own_term()
             || self.snapshot.is_installing()
             || self.is_merging()
             || self.is_damaged()
@@ -172,14 +168,13 @@ impl Peer {
         if !self.is_leader() {
             return;
         }
-        let changing = self.is_changing_boundaries() && !planted(Bug::LeaseDuringSplit);
-        if changing || (self.is_merging() && !planted(Bug::SourceServesWhileMerging)) {
+        if self.is_changing_boundaries() || self.is_merging() {
             return;
         }
         // A store with shorter timeouts would vote before a longer lease has ended.
         let limits = self.region.others().filter_map(|p| context.reports.of(p.store_id).lease());
         self.leadership.set_lease_duration(limits.fold(context.config.lease(), Ord::min));
-        if self.leadership.renew_lease(sent, context.now) {
+        if self.leadership.renew_lease(sent) {
             self.publish_lease(context);
         }
     }
@@ -196,8 +191,7 @@ impl Peer {
     }
 
     pub(super) fn publish_lease(&self, context: &Context<'_>) {
-        let may_read = self.has_applied_own_term() || planted(Bug::LeaseBeforeOwnTermApplied);
-        if may_read && context.config.reads == ReadMode::Lease {
+        if self.has_applied_own_term() && context.config.reads == ReadMode::Lease {
             self.leadership.publish_lease();
         }
     }

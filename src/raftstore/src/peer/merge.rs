@@ -26,7 +26,6 @@ use super::state::{Context, Peer};
 use crate::apply::Effect;
 use crate::command::Command;
 use crate::error::RegionError;
-use crate::planted::{Bug, planted};
 use crate::records::MergeState;
 
 /// Bytes of entries read at once when looking for a `PrepareMerge`.
@@ -98,10 +97,6 @@ impl Peer {
 
     fn freeze(&mut self, region: metapb::Region, merging: MergeState, context: &Context<'_>) {
         self.region.freeze(merging, context.tick);
-        if planted(Bug::SourceServesWhileMerging) {
-            self.region.update(region);
-            return;
-        }
         self.set_region(region, context);
         self.requests.fail_unproposed(&RegionError::Merging { region: self.region.id() });
         self.raft.storage_mut().snapshot_requests_mut().clear();
@@ -126,7 +121,7 @@ impl Peer {
                 && progress.state != ProgressState::Snapshot
                 && self.keeps_entry(progress.matched.next());
             let me = progress.id.0 == self.region.me().id;
-            if !me && !replicating && !planted(Bug::MergeNotAllMatched) {
+            if !me && !replicating {
                 let peer = progress.id;
                 return Err(refused(format!("peer {peer} is down, or waits for a snapshot")));
             }
@@ -182,7 +177,7 @@ impl Peer {
     /// Whether every peer of this region, led here, has the entry at `index` on disk.
     pub(crate) fn all_have(&self, index: LogIndex) -> bool {
         let progress = self.raft.status().progress;
-        planted(Bug::MergeNotAllMatched) || progress.iter().all(|peer| peer.matched >= index)
+        progress.iter().all(|peer| peer.matched >= index)
     }
 
     /// The message that asks the leader of this region to abandon its merge with `source`, which

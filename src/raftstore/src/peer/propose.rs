@@ -12,7 +12,6 @@ use crate::command::{Command, LOG_FORMAT, Mutation, RENUMBER_SESSIONS, Request, 
 use crate::error::RegionError;
 use crate::keys::Family;
 use crate::msg::{RequestHeader, WriteRequest};
-use crate::planted::{Bug, planted};
 use crate::reply::Reply;
 use crate::session::{ClientId, Session};
 
@@ -145,10 +144,7 @@ impl Peer {
     fn propose_merged(&mut self, merged: MergedWrites, context: &Context<'_>) -> bool {
         // The clone shares the bytes.
         match self.raft.propose(Bytes::new(), merged.data.clone()) {
-            Ok(index) => {
-                let replies = answer_early(merged.replies);
-                self.on_proposed(index, replies, context);
-            }
+            Ok(index) => self.on_proposed(index, merged.replies, context),
             Err(Error::UncommittedFull { .. }) => {
                 self.requests.writes.put_back(merged);
                 return false;
@@ -245,15 +241,4 @@ fn deleted_raw_ranges(request: &Request) -> impl Iterator<Item = (&Bytes, &Bytes
         Mutation::DeleteRange { cf: Family::Raw(_), start, end } => Some((start, end)),
         _ => None,
     })
-}
-
-/// Where the planted bug answers writes that are only proposed.
-fn answer_early(replies: Vec<Reply<WriteResult>>) -> Vec<Reply<WriteResult>> {
-    if planted(Bug::ReplyBeforeCommit) {
-        for reply in replies {
-            reply.send(Ok(WriteResult::Applied));
-        }
-        return Vec::new();
-    }
-    replies
 }

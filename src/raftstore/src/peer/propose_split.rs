@@ -16,7 +16,6 @@ use crate::apply::split;
 use crate::command::Command;
 use crate::error::RegionError;
 use crate::msg::{NewRegion, SplitRequest};
-use crate::planted::{Bug, planted};
 
 impl Peer {
     /// Whether the region can be split at `keys` now.
@@ -57,12 +56,7 @@ impl Peer {
     /// The region was split into `regions`, of which this peer keeps the left-most.
     pub(super) fn on_split(&mut self, regions: &[metapb::Region], context: &Context<'_>) {
         let [left, ..] = regions else { return };
-        if planted(Bug::SplitKeepsDelegate) {
-            self.region.update(left.clone());
-            self.outgoing.request_heartbeat();
-        } else {
-            self.set_region(left.clone(), context);
-        }
+        self.set_region(left.clone(), context);
         self.region.set_siblings(regions.into());
         // Tells the followers the commit index, so that the new regions start there too.
         self.raft.ping();

@@ -12,7 +12,6 @@ use crate::config::ReadMode;
 use crate::error::RegionError;
 use crate::local_reader::ReadPermit;
 use crate::msg::ReadRequest;
-use crate::planted::{Bug, planted};
 use crate::time::Instant;
 
 impl Peer {
@@ -52,7 +51,7 @@ impl Peer {
     /// Grants every confirmed read whose index is applied.
     pub(super) fn release_reads(&mut self) {
         while let Some(index) = self.requests.reads.next_confirmed() {
-            if index > self.apply.applied_index() && !planted(Bug::ReadBeforeApplied) {
+            if index > self.apply.applied_index() {
                 return;
             }
             let Some(delegate) = self.leadership.delegate().cloned() else { return };

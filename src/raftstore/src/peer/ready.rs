@@ -11,7 +11,6 @@ use raft::{Entry, Ready, Role};
 use super::state::{Context, Peer, SizeRequest};
 use crate::apply::ApplyTask;
 use crate::log_read::{LogRead, LogReadResult};
-use crate::planted::{Bug, planted};
 use crate::ready::ReadyBuilder;
 
 impl Peer {
@@ -162,16 +161,11 @@ impl Peer {
         let messages = std::mem::take(&mut ready.messages);
         self.send(messages, context, out);
         let wrote = self.write(&mut ready, context, out);
-        let mut promises = std::mem::take(&mut ready.persisted_messages);
-        if planted(Bug::AckBeforeSync) {
-            self.send(std::mem::take(&mut promises), context, out);
-        }
+        let promises = std::mem::take(&mut ready.persisted_messages);
         if wrote {
             self.log.persistence.add(out.write_number, ready.number);
         }
-        let overtakes = !wrote && planted(Bug::ResponseBeforeEarlierWrites);
-        let write = if overtakes { None } else { self.log.persistence.attach(ready.number) };
-        match write {
+        match self.log.persistence.attach(ready.number) {
             Some(write) => {
                 let held = out.log_writes.held_by(write);
                 for promise in promises {

@@ -10,7 +10,6 @@ use raft::LogIndex;
 
 use super::state::Peer;
 use crate::msg::RegionQuery;
-use crate::planted::{Bug, planted};
 
 impl Peer {
     /// Sends the removal notices that are due.
@@ -21,10 +20,8 @@ impl Peer {
         }
         let known = self.commit_known_to_majority();
         for (peer, at) in self.members.removal_notices.take_up_to(known) {
-            if !planted(Bug::RemovedPeerNotTold) {
-                let notice = self.tombstone_notice(peer, Some(at));
-                self.outgoing.push(notice);
-            }
+            let notice = self.tombstone_notice(peer, Some(at));
+            self.outgoing.push(notice);
         }
     }
 
@@ -72,7 +69,6 @@ impl Peer {
             && self.log.persistence.is_membership_durable()
             && epoch.conf_ver < own.conf_ver
             && self.find_peer(PeerId::from(peer.id)).is_none()
-            && !planted(Bug::RemovedPeerNotTold)
     }
 
     /// Remembers a sender that the region does not list, so that it can be answered.

@@ -14,7 +14,6 @@ use raft::{LogIndex, Message, MessageBody, NodeId};
 use super::state::{Context, Peer};
 use crate::apply::{ApplyTask, SnapshotReady};
 use crate::msg::SnapshotSend;
-use crate::planted::{Bug, planted};
 use crate::ready::{Outbox, ReadyBuilder};
 
 /// Messages with more bytes of entries get an envelope of their own.
@@ -96,7 +95,7 @@ impl Peer {
     /// Sends heartbeats and their responses without a `StoreReady`, if Raft has nothing else to
     /// send.
     pub(crate) fn send_heartbeats(&mut self, context: &Context<'_>, outbox: &mut Outbox) {
-        let persisted = self.log.persistence.is_idle() || planted(Bug::ResponseBeforeEarlierWrites);
+        let persisted = self.log.persistence.is_idle();
         for message in self.raft.take_heartbeat_messages(persisted) {
             match self.compact(&message, context) {
                 Some((store, compact)) => {

@@ -7,7 +7,6 @@ use raft::{MessageBody, NodeId, Term};
 use super::state::{Context, Peer};
 use crate::apply::{ApplyResult, Effect};
 use crate::error::RegionError;
-use crate::planted::{Bug, planted};
 
 impl Peer {
     /// Steps a message from another peer, which was admitted and decoded before.
@@ -129,14 +128,10 @@ impl Peer {
     /// The peer is taken from the store: nobody reads from it any more, and all requests are
     /// answered.
     pub(crate) fn prepare_destroy(&mut self, context: &Context<'_>) {
-        if !planted(Bug::DelegateOutlivesPeer) {
-            self.withdraw_delegate(context);
-        }
+        self.withdraw_delegate(context);
         // The remaining peers may still commit what was proposed here, so the outcome is open.
-        if !planted(Bug::RemovedLeaderDeniesWrites) {
-            for reply in self.requests.proposals.take_replies() {
-                reply.fail(RegionError::StaleCommand);
-            }
+        for reply in self.requests.proposals.take_replies() {
+            reply.fail(RegionError::StaleCommand);
         }
         self.fail_all(&RegionError::RegionNotFound { region: self.region.id() });
     }

@@ -28,7 +28,6 @@ use super::state::{
     Ask, Context, Peer, quiet_heartbeat_ticks, reading_heartbeat_ticks, waiting_heartbeat_ticks,
 };
 use crate::config::Config;
-use crate::planted::{Bug, planted};
 
 /// For how long a follower relies on the store of a leader that sends nothing itself: two quiet
 /// heartbeats.
@@ -61,7 +60,7 @@ impl Peer {
     /// last visit.
     pub(crate) fn catch_up(&mut self, context: &Context<'_>) {
         let is_stalled = context.impairment == Impairment::Stalled;
-        self.raft.allow_campaign(!is_stalled || planted(Bug::StalledStoreLeads));
+        self.raft.allow_campaign(!is_stalled);
         let holds_too_much = self.snapshot.held_bytes() > context.config.unapplied_bytes_max;
         self.raft.defer_acknowledgements(context.apply_full || holds_too_much);
         self.on_persisted(context);
@@ -129,9 +128,7 @@ impl Peer {
                 let silent = self.members.heartbeats.silent_ticks(id, context.tick);
                 let is_heard = contact + u64::from(timeout_ticks) > context.tick
                     && silent.is_some_and(|ticks| ticks < follower_store_ticks(context.config));
-                is_heard
-                    || context.waits_for_disk(peer.store_id)
-                        && !planted(Bug::SlowDiskCountsAsFailed)
+                is_heard || context.waits_for_disk(peer.store_id)
             };
             let region = self.region.meta().clone();
             for peer in region.peers.iter().filter(is_live) {
@@ -153,7 +150,6 @@ impl Peer {
     /// Whether messages from the leader's store count as heartbeats of the leader.
     fn relies_on_leader_store(&self, config: &Config) -> bool {
         self.members.stale_check.has_heard_leader(leader_store_ticks(config))
-            || planted(Bug::StoreLivenessNeverExpires)
     }
 
     /// Whether another peer was heard from lately, as often as it has reason to send something.
@@ -178,9 +174,7 @@ impl Peer {
 
     /// A peer that hears no leader asks now and then whether it is still a member.
     fn tick_stale_check(&mut self, context: &Context<'_>) {
-        let never = planted(Bug::RemovedPeerNotTold);
-        let period = if never { u32::MAX } else { context.config.stale_check_ticks };
-        match self.members.stale_check.tick(period) {
+        match self.members.stale_check.tick(context.config.stale_check_ticks) {
             Some(Ask::Peers) => self.outgoing.extend(self.stale_questions()),
             Some(Ask::Scheduler) => self.outgoing.ask_scheduler(self.region_question()),
             None => {}

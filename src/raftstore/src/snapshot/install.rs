@@ -35,7 +35,6 @@ use super::records::{ContentError, Record, RecordReader};
 use super::spool::ChunkSource;
 use crate::apply::{self, ApplyState, SnapshotMeta};
 use crate::keys::{self, Key};
-use crate::planted::{Bug, planted};
 use crate::records::{ReadError, RegionRecord};
 
 #[derive(Clone, Debug, PartialEq)]
@@ -109,9 +108,7 @@ pub fn install(
     if pairs != file.pairs {
         return Err(InstallError::Marker { region });
     }
-    if !planted(Bug::MergedRegionSurvives) {
-        destroy_merged(engine, &install.merged)?;
-    }
+    destroy_merged(engine, &install.merged)?;
     let old = RegionRecord::read(engine.snapshot().as_ref(), region);
     let old = old.map_err(|source| InstallError::Record { region, source })?;
     clear(engine, meta, old.as_ref()).map_err(failed)?;

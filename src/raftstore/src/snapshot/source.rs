@@ -12,7 +12,6 @@ use super::records::{self, sections};
 use super::spool::Totals;
 use crate::apply::SnapshotReady;
 use crate::keys::Key;
-use crate::planted::{Bug, planted};
 
 /// Bytes of content in a chunk; the last one has fewer.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 512 << 10;
@@ -67,9 +66,6 @@ impl SnapshotSource {
         let Some((cf, range)) = self.sections.last_mut() else { return Ok(()) };
         let mut iter = self.ready.engine.iter(*cf, range.clone());
         let mut more = iter.seek_to_first()?;
-        if more && *cf == Cf::Raw && planted(Bug::SnapshotMissesRange) {
-            more = iter.next()?;
-        }
         while more {
             records::put(&mut self.buffer, *cf, iter.key(), iter.value());
             if self.buffer.len() >= SNAPSHOT_CHUNK_BYTES {

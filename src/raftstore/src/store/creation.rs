@@ -16,7 +16,6 @@ use proto::raft_serverpb::RaftMessage;
 use super::state::{PendingPeer, Store};
 use crate::apply::ApplyTask;
 use crate::peer::{Peer, is_first_message};
-use crate::planted::{Bug, planted};
 use crate::status::DropReason;
 
 /// Uninitialized peers at most, far above what the scheduler asks for at once.
@@ -41,8 +40,7 @@ impl Store {
             self.peers.values().filter(|peer| peer.is_initialized()).map(|peer| peer.region());
         let arriving = self.peers.values().filter_map(|peer| peer.arriving_region());
         let others = live.chain(arriving).chain(self.destroy_queue.occupied());
-        let ignored = planted(Bug::CreatedOverOverlappingRegion);
-        others.filter(move |other| other.id != region.id && overlap(other, region) && !ignored)
+        others.filter(move |other| other.id != region.id && overlap(other, region))
     }
 
     /// Whether a peer of the region is being created or destroyed, so that no other one can be
@@ -63,9 +61,7 @@ impl Store {
             return Err(DropReason::Incomplete);
         };
         let destroyed = self.destroy_queue.tombstone(id).map(|tombstone| tombstone.peer);
-        if destroyed.is_some_and(|last| last >= PeerId::from(to.id))
-            && !planted(Bug::TombstoneIgnored)
-        {
+        if destroyed.is_some_and(|last| last >= PeerId::from(to.id)) {
             self.answer_for_destroyed(&message);
             return Err(DropReason::Tombstone);
         }
@@ -109,7 +105,7 @@ impl Store {
     fn is_range_occupied(&mut self, region: &metapb::Region) -> bool {
         let last = self.pending_peers.last_occupant.and_then(|last| self.peers.get(last));
         if last.is_some_and(|last| last.is_initialized() && overlap(last.region(), region)) {
-            return !planted(Bug::CreatedOverOverlappingRegion);
+            return true;
         }
         let found = self.overlapping(region).next().map(|other| RegionId::from(other.id));
         self.pending_peers.last_occupant = found;

@@ -30,7 +30,6 @@ use super::state::{DestroyQueue, Store, Tombstone};
 use crate::apply::{self, ApplyTask};
 use crate::keys::{self, Key};
 use crate::peer::Peer;
-use crate::planted::{Bug, planted};
 use crate::ready::ReadyBuilder;
 use crate::records::RegionRecord;
 
@@ -116,8 +115,7 @@ impl Store {
         let Some(tombstone) = self.destroy_queue.tombstone(region) else { return };
         let Some((commit, commit_term)) = tombstone.removed_at else { return };
         let Ok(request) = raft::wire::message_from_proto(*content) else { return };
-        let is_other = tombstone.peer != PeerId::from(to.id) || request.from.0 != from.id;
-        if is_other || planted(Bug::TombstoneHidesRemoval) {
+        if tombstone.peer != PeerId::from(to.id) || request.from.0 != from.id {
             return;
         }
         let refusal = VoteResponse { reject: true, commit, commit_term };

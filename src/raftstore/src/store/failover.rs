@@ -12,7 +12,6 @@ use std::time::Duration;
 use proto::ids::{RegionId, StoreId};
 
 use super::state::{ClientRequest, Drain, Store};
-use crate::planted::{Bug, planted};
 
 /// The longest wait of a request for a leader: half of what clients give an attempt by default.
 const REQUEST_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -22,12 +21,8 @@ impl Store {
         let tick = self.env.clock.count();
         self.failover.elections.retain(|_, until| tick < *until);
         for store in self.env.liveness.tick(tick, self.env.now, &self.env.config) {
-            if !planted(Bug::StoreFailureWakesNoPeer) {
-                self.replace_leaders(store);
-            }
-            if !planted(Bug::UnreachedLeaderHibernates) {
-                self.check_majorities(store);
-            }
+            self.replace_leaders(store);
+            self.check_majorities(store);
         }
         let mut pre_votes = std::mem::take(&mut self.failover.pre_votes);
         pre_votes.retain(|region, _| self.suspects_leader(*region));

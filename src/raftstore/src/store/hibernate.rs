@@ -15,7 +15,6 @@ use raft::LogIndex;
 
 use super::state::{Drain, Store};
 use crate::peer::HibernateInfo;
-use crate::planted::{Bug, planted};
 use crate::ready::between_stores;
 use crate::status::DropReason;
 use crate::store_liveness::promise;
@@ -53,11 +52,6 @@ impl Store {
             peer.wake(by_leader, &context);
             self.counters.wakes += 1;
             self.dirty_peers.mark(region);
-            if planted(Bug::WokenPeerNotTicked) {
-                self.activity.forget(region);
-                peer.mark_ticked(u64::MAX);
-                return;
-            }
         }
         if peer.mark_ticked(context.tick) {
             self.activity.wake(region);

@@ -27,7 +27,6 @@ use proto::metapb::Impairment;
 
 use super::state::{CommitWait, Store};
 use crate::peer::Peer;
-use crate::planted::{Bug, planted};
 
 /// The times of the table above.
 const APPLIER_TIMEOUTS: u64 = 2;
@@ -102,9 +101,6 @@ impl Store {
         match self.env.impairment() {
             Impairment::None | Impairment::Unreached => None,
             Impairment::Stopping => Some(all),
-            Impairment::Stalled | Impairment::BlockedThread if planted(Bug::StalledStoreLeads) => {
-                None
-            }
             Impairment::Stalled | Impairment::BlockedThread => {
                 let (log, apply) = self.stalled_timeouts();
                 let (is_blocked, longest) = (self.env.has_blocked_thread, log.max(apply));
@@ -186,7 +182,7 @@ impl Store {
             let first = CommitWait { commit, timeouts: 0, timeouts_max: COMMIT_TIMEOUTS };
             let wait = waits.entry(region).or_insert(first);
             wait.timeouts += 1;
-            if wait.timeouts > wait.timeouts_max && !planted(Bug::LeaderNeverResigns) {
+            if wait.timeouts > wait.timeouts_max {
                 (wait.timeouts, wait.timeouts_max) = (0, wait.timeouts_max.saturating_mul(2));
                 resigning.push(region);
             }

@@ -26,7 +26,6 @@ use crate::apply::Effect;
 use crate::command::{Command, Epoch};
 use crate::error::RegionError;
 use crate::peer::{Peer, refused};
-use crate::planted::{Bug, planted};
 use crate::records::{MergeState, RegionRecord, is_past};
 use crate::status::DropReason;
 
@@ -107,8 +106,7 @@ impl Store {
         let timeout = u64::from(self.env.config.merge_timeout_ticks);
         let is_ready = source.all_have(merging.index);
         let epoch = merging.target.region_epoch.unwrap_or_default();
-        let is_rash = planted(Bug::RollbackUncertain) && waited >= timeout;
-        if self.is_refused_by_target(source, &merging) || is_rash {
+        if self.is_refused_by_target(source, &merging) {
             self.with_peer(id, |peer, context| peer.propose_rollback(context));
             return;
         }

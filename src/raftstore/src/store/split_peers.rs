@@ -14,7 +14,6 @@ use crate::apply::ApplyState;
 use crate::error::RegionError;
 use crate::msg::{NewRegion, SplitRequest};
 use crate::peer::Peer;
-use crate::planted::{Bug, planted};
 
 impl Store {
     /// An admin command to split a region. Its header was checked before. Without keys, a size
@@ -104,7 +103,7 @@ impl Store {
 
     fn create_split_peer(&mut self, region: metapb::Region, state: ApplyState) {
         let id = RegionId::from(region.id);
-        if self.peers.contains(id) && !planted(Bug::SplitForgetsVote) {
+        if self.peers.contains(id) {
             self.with_peer(id, |peer, context| peer.initialize(region, state, context));
             return;
         }

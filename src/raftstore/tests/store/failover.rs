@@ -65,18 +65,6 @@ fn after_a_closed_connection_a_leader_is_elected_when_the_promise_ends() {
     assert_eq!(disconnect_first(&mut serving()), PROMISE_TICKS);
 }
 
-#[cfg(feature = "planted")]
-#[test]
-#[should_panic(expected = "two leaders serve")]
-fn votes_before_the_promise_ends_allow_stale_reads() {
-    let mut cluster = serving();
-    // The followers learn of each other, so that they do not split the votes.
-    close_connections(&mut cluster);
-    cluster.tick(1);
-    let _bug = super::planted::Planted::new(raftstore::planted::Bug::SuspicionEndsPromise);
-    disconnect_first(&mut cluster);
-}
-
 #[test]
 fn a_store_that_answers_no_ping_for_a_lease_is_replaced() {
     let mut cluster = serving();

@@ -25,14 +25,6 @@ mod merged_by_snapshot;
 mod merges;
 mod older_disk;
 mod overload;
-#[cfg(feature = "planted")]
-mod planted;
-#[cfg(feature = "planted")]
-mod planted_boundaries;
-#[cfg(feature = "planted")]
-mod planted_hibernation;
-#[cfg(feature = "planted")]
-mod planted_members;
 mod random_faults;
 mod reads;
 mod recovery;

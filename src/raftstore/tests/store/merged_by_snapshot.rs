@@ -163,16 +163,3 @@ fn the_merged_region_may_still_be_applying() {
     assert!(cluster.region(3, middle).is_none());
     assert_eq!(cluster.stored(3, "m").as_deref(), Some("new"));
 }
-
-#[cfg(feature = "planted")]
-#[test]
-fn a_merged_region_that_is_not_destroyed_shares_its_keys() {
-    use raftstore::planted::{Bug, activate};
-    let (mut cluster, middle, _) = three_regions();
-    activate(Some(Bug::MergedRegionSurvives));
-    receive_snapshot(&mut cluster, split_key("t"), 9);
-    cluster.settle();
-    activate(None);
-    let [left, other] = [ID, middle].map(|id| cluster.region(3, id).unwrap().region);
-    assert!(left.end_key > other.start_key, "two regions hold the same keys");
-}

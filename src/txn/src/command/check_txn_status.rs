@@ -23,7 +23,6 @@ use crate::key::Key;
 use crate::key_error::KeyError;
 use crate::modify::Modifies;
 use crate::mvcc::{MvccReader, TxnRecord};
-use crate::planted::{Bug, planted};
 use crate::record::Lock;
 use crate::region_snapshot::RegionSnapshot;
 use crate::reply::{Reply, TxnStatus};
@@ -80,8 +79,7 @@ impl CheckTxnStatus {
         writer: &mut RollbackWriter<'_, '_>,
         mut lock: Lock,
     ) -> Result<Result<TxnStatus, KeyError>, Error> {
-        let is_primary = self.primary.is_of(&lock.primary) || planted(Bug::PrimaryNotVerified);
-        if self.verify_is_primary && !is_primary {
+        if self.verify_is_primary && !self.primary.is_of(&lock.primary) {
             if lock.is_pessimistic() && !self.resolving_pessimistic_lock {
                 let status = self.unlocked(writer, None)?;
                 if status.is_ok() {
@@ -95,7 +93,7 @@ impl CheckTxnStatus {
         if lock.use_async_commit && !self.force_sync_commit {
             return Ok(Ok(self.still_locked(lock, false)));
         }
-        if lock.is_expired(self.current_ts) || planted(Bug::LockTtlIgnored) {
+        if lock.is_expired(self.current_ts) {
             if self.resolving_pessimistic_lock && lock.is_pessimistic() {
                 writer.remove_lock(&self.primary, &lock);
                 return Ok(Ok(TxnStatus::TtlExpirePessimisticRollback));
@@ -147,9 +145,6 @@ impl CheckTxnStatus {
             TxnRecord::RolledBack { .. } => return Ok(Ok(TxnStatus::RolledBack)),
             TxnRecord::None { overlapped } => overlapped,
         };
-        if planted(Bug::UnknownTxnReportedRolledBack) {
-            return Ok(Ok(TxnStatus::RolledBack));
-        }
         if !self.rollback_if_not_exist {
             let primary = self.primary.to_user();
             return Ok(Err(KeyError::TxnNotFound { start_ts: self.start_ts, primary }));

@@ -16,7 +16,6 @@ use crate::key::Key;
 use crate::key_error::KeyError;
 use crate::modify::Modifies;
 use crate::mvcc::{MvccReader, TxnRecord};
-use crate::planted::{Bug, planted};
 use crate::record::{Lock, Write, WriteKind};
 use crate::region_snapshot::RegionSnapshot;
 use crate::reply::{CommitReply, Reply};
@@ -63,7 +62,7 @@ impl Commit {
             TxnRecord::Committed { .. } => Ok(None),
             // Below the safe point the commit record may be gone, and a rollback record proves
             // nothing: a status check writes one when it finds no trace of the transaction.
-            _ if self.start_ts <= reader.safe_point() && !planted(Bug::CollectedCommitDenied) => {
+            _ if self.start_ts <= reader.safe_point() => {
                 Err(below_safe_point(self.start_ts, reader.safe_point()))
             }
             TxnRecord::RolledBack { .. } | TxnRecord::None { .. } => Err(KeyError::Retryable(
@@ -86,7 +85,7 @@ impl Commit {
             false => TimeStamp::ZERO,
         };
         let min_commit_ts = lock.min_commit_ts.max(after_seen);
-        if self.commit_ts < min_commit_ts && !planted(Bug::MinCommitTsIgnored) {
+        if self.commit_ts < min_commit_ts {
             return Err(KeyError::CommitTsExpired {
                 start_ts: self.start_ts,
                 attempted_commit_ts: self.commit_ts,
@@ -108,8 +107,7 @@ pub(super) fn write_of(
     let kind = WriteKind::of_lock(lock.kind).expect("a pessimistic lock is never committed");
     let mut write = Write::new(kind, lock.start_ts, lock.short_value.clone());
     // This record overwrites the rollback record of the transaction that started at `commit_ts`.
-    write.has_overlapped_rollback =
-        lock.rollback_ts.contains(&commit_ts) && !planted(Bug::OverlappedRollbackLostAtCommit);
+    write.has_overlapped_rollback = lock.rollback_ts.contains(&commit_ts);
     if kind == WriteKind::Lock {
         write.last_change = Some(reader.last_change(key, commit_ts)?);
     }

@@ -6,7 +6,6 @@ use crate::error::Error;
 use crate::key::Key;
 use crate::modify::Modifies;
 use crate::mvcc::MvccReader;
-use crate::planted::{Bug, planted};
 use crate::record::{Write, WriteKind};
 use crate::region_snapshot::RegionSnapshot;
 use crate::reply::Reply;
@@ -95,15 +94,9 @@ impl Gc {
                 return Ok(Some(KeyProgress { ts, is_hidden, delete_ts }));
             }
             match write.kind {
-                WriteKind::Put if !is_hidden && !planted(Bug::GcDropsVisibleVersion) => {
-                    is_hidden = true
-                }
+                WriteKind::Put if !is_hidden => is_hidden = true,
                 WriteKind::Delete if !is_hidden => {
                     (is_hidden, delete_ts) = (true, Some(ts));
-                    if planted(Bug::GcDropsDeleteFirst) {
-                        batch.modifies.delete_write(key, ts);
-                        return Ok(None);
-                    }
                 }
                 WriteKind::Put | WriteKind::Delete | WriteKind::Lock | WriteKind::Rollback => {
                     batch.remove(key, ts, &write);

@@ -17,7 +17,6 @@ use crate::key::Key;
 use crate::key_error::{ConflictReason, KeyError};
 use crate::modify::Modifies;
 use crate::mvcc::{MvccReader, TxnRecord};
-use crate::planted::{Bug, planted};
 use crate::record::{Lock, LockKind, Write, WriteKind, lock_ttl};
 use crate::region_snapshot::RegionSnapshot;
 use crate::reply::{PessimisticLockReply, Reply};
@@ -80,7 +79,7 @@ impl PessimisticLock {
         let mut modifies = Modifies::new();
         let (mut values, mut reply_bytes) = (Vec::with_capacity(self.keys.len()), 0);
         let is_read = self.report != Report::Nothing || self.keys.iter().any(|(_, new)| *new);
-        if is_read && !planted(Bug::LockingReadKeepsMaxTs) {
+        if is_read {
             // Replying whether a key has a value is a read at `for_update_ts`, so later commits
             // must be above it.
             concurrency.update_max_ts(self.for_update_ts);
@@ -161,7 +160,7 @@ impl PessimisticLock {
             }
             None => {}
         }
-        if self.start_ts <= reader.safe_point() && !planted(Bug::PrewriteBelowSafePoint) {
+        if self.start_ts <= reader.safe_point() {
             return Ok(Err(below_safe_point(self.start_ts, reader.safe_point()).into()));
         }
         if let Some((commit_ts, write)) = reader.seek_write(key, TimeStamp::MAX)?
@@ -193,7 +192,7 @@ impl PessimisticLock {
         should_not_exist: bool,
     ) -> Result<Option<KeyError>, Error> {
         let is_read = should_not_exist || self.report != Report::Nothing;
-        if !is_read || planted(Bug::HeldLockNotChecked) {
+        if !is_read {
             return Ok(None);
         }
         if let Some((commit_ts, write)) = reader.commit_above(key, self.for_update_ts)? {
@@ -234,7 +233,7 @@ impl PessimisticLock {
         should_not_exist: bool,
         (commit_ts, write): (TimeStamp, &Write),
     ) -> Result<Option<KeyError>, Error> {
-        if commit_ts > self.for_update_ts && !planted(Bug::PessimisticConflictIgnored) {
+        if commit_ts > self.for_update_ts {
             return Ok(Some(self.conflict(key, commit_ts, write)));
         }
         if commit_ts >= self.start_ts {
@@ -247,10 +246,10 @@ impl PessimisticLock {
                 }
                 // Its next version would share the start timestamp, and so the place of a long
                 // value.
-                TxnRecord::Committed { commit_ts, .. } if !planted(Bug::CommittedTxnLocksAgain) => {
+                TxnRecord::Committed { commit_ts, .. } => {
                     return Ok(Some(already_committed(self.start_ts, commit_ts, key)));
                 }
-                TxnRecord::Committed { .. } | TxnRecord::None { .. } => {}
+                TxnRecord::None { .. } => {}
             }
         }
         if should_not_exist && has_value(reader, key)? {

@@ -22,7 +22,6 @@ use crate::key::Key;
 use crate::key_error::KeyError;
 use crate::modify::Modifies;
 use crate::mvcc::MvccReader;
-use crate::planted::{Bug, planted};
 use crate::record::Lock;
 use crate::region_snapshot::RegionSnapshot;
 use crate::reply::Reply;
@@ -112,10 +111,8 @@ impl ResolveLock {
             }
         }
         let last = match resume_from.clone() {
-            Some(from) if !planted(Bug::ResolveStopsAfterOneBatch) => {
-                self.next_batch(ResolveStep::Scan(from))
-            }
-            _ => Next::Reply(Reply::ResolveLock(Ok(()))),
+            Some(from) => self.next_batch(ResolveStep::Scan(from)),
+            None => Next::Reply(Reply::ResolveLock(Ok(()))),
         };
         Ok(batch.finish(last, |keys| {
             let step = match is_requested {

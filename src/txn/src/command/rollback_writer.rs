@@ -20,7 +20,6 @@ use crate::error::Error;
 use crate::key::Key;
 use crate::modify::Modifies;
 use crate::mvcc::{MvccReader, Overlapped, TxnRecord};
-use crate::planted::{Bug, planted};
 use crate::record::{Lock, LockKind, Write, WriteKind};
 use crate::time_stamp::TimeStamp;
 
@@ -48,9 +47,6 @@ impl RollbackWriter<'_, '_> {
     /// Removes a lock without writing a record.
     pub(super) fn remove_lock(&mut self, key: &Key, lock: &Lock) {
         self.modifies.delete_lock(key);
-        if planted(Bug::ReleasedLockNotReported) {
-            return;
-        }
         let (key, start_ts) = (key.clone(), lock.start_ts);
         self.released.push(ReleasedLock { key, start_ts, commit_ts: TimeStamp::ZERO });
     }
@@ -65,9 +61,6 @@ impl RollbackWriter<'_, '_> {
         overlapped: Option<Overlapped>,
         other: Option<Lock>,
     ) -> Result<(), Error> {
-        if planted(Bug::RollbackNotRecorded) {
-            return Ok(());
-        }
         // No prewrite can follow for a key that is too long, and snapshots would refuse its record.
         if key.to_user().len() > proto::limits::KEY_BYTES_MAX {
             return Ok(());
@@ -98,12 +91,9 @@ impl RollbackWriter<'_, '_> {
         overlapped: Option<Overlapped>,
         is_unlocked: bool,
     ) -> Result<(), Error> {
-        let protected = protected && !planted(Bug::RollbackNotProtected);
         if let Some(Overlapped(mut write)) = overlapped {
-            if !planted(Bug::OverlappedRollbackNotMarked) {
-                write.has_overlapped_rollback = true;
-                self.modifies.put_write(key, start_ts, &write);
-            }
+            write.has_overlapped_rollback = true;
+            self.modifies.put_write(key, start_ts, &write);
             return Ok(());
         }
         let mut write = Write::rollback(start_ts, protected);

@@ -60,7 +60,6 @@ use crate::key_error::KeyError;
 pub use crate::latch::CommandId;
 use crate::latch::Latches;
 use crate::modify::Modifies;
-use crate::planted::{Bug, planted};
 use crate::time_stamp::TimeStamp;
 use crate::wait::WaitQueue;
 
@@ -369,8 +368,7 @@ impl<T, E, H> Executor<T, E, H> {
     fn acquire_latches(&mut self, id: CommandId) {
         let Some(task) = self.tasks.get_mut(&id) else { unreachable!("{id:?} is not pending") };
         task.stage = Stage::Latching;
-        let range = task.command.latch_range();
-        let is_free = match range.filter(|_| !planted(Bug::RangeDeletionTakesNoLatches)) {
+        let is_free = match task.command.latch_range() {
             Some(range) => self.latches.acquire_range(id, range.clone()),
             None => self.latches.acquire(id, &task.keys),
         };

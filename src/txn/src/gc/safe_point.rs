@@ -29,7 +29,6 @@
 
 use bytes::Bytes;
 
-use crate::planted::{Bug, planted};
 use crate::time_stamp::TimeStamp;
 
 /// A transaction may be older than the life time by this much before it is rolled back.
@@ -111,10 +110,7 @@ impl SafePointAdvancer {
             return None;
         }
         let old = TimeStamp::compose(limit.physical_ms().saturating_sub(HOLD_MAX_MS), 0);
-        let end_alive = match planted(Bug::StuckLockHoldsSafePoint) {
-            true => TimeStamp::ZERO,
-            false => safe_point.max(old),
-        };
+        let end_alive = safe_point.max(old);
         let round = Round { target: limit.max(safe_point), end_alive, alive: None };
         Some(AdvanceStep::Resolve(self.round.insert(round).page(Bytes::new())))
     }

@@ -12,7 +12,6 @@ use super::reader::MvccReader;
 use super::row::{Row, STEPS_MAX, skip_target};
 use crate::error::Error;
 use crate::key::Key;
-use crate::planted::{Bug, planted};
 use crate::record::{Write, WriteKind};
 use crate::region_snapshot::RegionSnapshot;
 use crate::time_stamp::TimeStamp;
@@ -74,9 +73,6 @@ impl<'a> ForwardScanner<'a> {
             };
         }
         if self.current_ts(key).is_some_and(|newer| newer > ts) {
-            if planted(Bug::ScanSkipsKeyWithNewerVersions) {
-                return Ok(None);
-            }
             self.writes.seek(&key.at(ts))?;
         }
         let (mut found, mut steps) = (None, 0);
@@ -84,9 +80,6 @@ impl<'a> ForwardScanner<'a> {
             let write = Write::decode(self.writes.value())?;
             if write.kind.is_version() {
                 found = Some(write);
-                break;
-            }
-            if planted(Bug::LockRecordHidesVersion) {
                 break;
             }
             match skip_target(&write, &mut steps) {

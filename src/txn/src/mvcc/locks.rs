@@ -10,7 +10,6 @@ use super::ReadView;
 use super::row::Row;
 use crate::error::Error;
 use crate::key::Key;
-use crate::planted::{Bug, planted};
 use crate::record::Lock;
 use crate::region_snapshot::RegionSnapshot;
 
@@ -34,15 +33,10 @@ impl<'a> LockScanner<'a> {
 
     /// The next lock that blocks the read or cannot be decoded.
     pub fn next_row(&mut self) -> Result<Option<Row>, Error> {
-        let ignored = planted(if self.reverse {
-            Bug::ReverseScanIgnoresLocks
-        } else {
-            Bug::ScanIgnoresLocks
-        });
         while self.advance()? {
             let key = Key::from_encoded(Bytes::copy_from_slice(self.locks.key()))?;
             match Lock::decode(self.locks.value()) {
-                Ok(lock) if ignored || !self.view.is_blocked_by(&key, &lock) => {}
+                Ok(lock) if !self.view.is_blocked_by(&key, &lock) => {}
                 Ok(lock) => return Ok(Some(Row::Locked(key, lock))),
                 Err(error) => {
                     let error = error.into_key_error(&key)?;

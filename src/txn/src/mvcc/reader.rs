@@ -10,7 +10,6 @@ use engine::{Cf, Iter, KeyRange};
 use super::row::skip_target;
 use crate::error::Error;
 use crate::key::Key;
-use crate::planted::{Bug, planted};
 use crate::record::{Lock, Write, WriteKind};
 use crate::region_snapshot::RegionSnapshot;
 use crate::time_stamp::TimeStamp;
@@ -129,9 +128,7 @@ impl<'a> MvccReader<'a> {
             (self.writes, self.bound) = (None, Some(key.clone()));
         }
         &mut **self.writes.get_or_insert_with(|| {
-            if planted(Bug::LookupPassesOtherKeys) {
-                snapshot.iter_within(Cf::Write, &KeyRange::all())
-            } else if self.is_shared {
+            if self.is_shared {
                 snapshot.iter_interruptible(Cf::Write, TOMBSTONES_MAX)
             } else {
                 let records = KeyRange::new(key.encoded().clone(), key.successor());
@@ -157,9 +154,6 @@ impl<'a> MvccReader<'a> {
         while let Some((_, write)) = &found {
             if write.kind.is_version() {
                 break;
-            }
-            if planted(Bug::LockRecordHidesVersion) {
-                return Ok(None);
             }
             found = match skip_target(write, &mut steps) {
                 Some(last_change) => self.seek_write(key, last_change)?,

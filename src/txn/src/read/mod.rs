@@ -22,7 +22,6 @@ use crate::error::Error;
 use crate::key::Key;
 use crate::key_error::KeyError;
 use crate::mvcc::ReadView;
-use crate::planted::{Bug, planted};
 use crate::region_snapshot::RegionSnapshot;
 use crate::reply::{Pair, Reply};
 use crate::time_stamp::TimeStamp;
@@ -103,11 +102,8 @@ impl Read {
     /// is the final reply.
     pub fn prepare(&self, concurrency: &dyn Concurrency) -> Result<(), Reply> {
         let ts = self.ts();
-        if !ts.is_max() && !planted(Bug::ReadKeepsMaxTs) {
+        if !ts.is_max() {
             concurrency.update_max_ts(ts);
-        }
-        if planted(Bug::MemoryLocksIgnored) {
-            return Ok(());
         }
         match self {
             Self::Get(read) => read.prepare(concurrency),
@@ -132,7 +128,7 @@ impl Read {
 
 fn check_safe_point(ts: TimeStamp, snapshot: &RegionSnapshot) -> Result<(), KeyError> {
     let safe_point = snapshot.safe_point();
-    if ts < safe_point && !planted(Bug::ReadBelowSafePoint) {
+    if ts < safe_point {
         return Err(KeyError::Abort(format!(
             "version: {ts} is below the safe point {safe_point} of garbage collection; \
              `flotilla gc set-life` keeps versions longer"

@@ -6,7 +6,6 @@ use crate::error::Error;
 use crate::key::Key;
 use crate::key_error::KeyError;
 use crate::mvcc::{MvccReader, ReadView};
-use crate::planted::{Bug, planted};
 use crate::region_snapshot::RegionSnapshot;
 use crate::reply::{Reply, Value};
 use crate::time_stamp::TimeStamp;
@@ -91,9 +90,7 @@ fn get_readable(
     need_commit_ts: bool,
 ) -> Result<Result<Option<Value>, KeyError>, Error> {
     let lock = reader.lock(key)?.filter(|lock| view.is_blocked_by(key, lock));
-    if let Some(lock) = lock
-        && !planted(Bug::GetIgnoresLocks)
-    {
+    if let Some(lock) = lock {
         // A lock does not tell its commit timestamp.
         if let Some(write) = view.committed_write(&lock).filter(|_| !need_commit_ts) {
             return Ok(Ok(reader.value_of(key, &write)?.map(Value::from)));

@@ -12,7 +12,6 @@ mod large_requests;
 mod model;
 mod optimistic;
 mod pessimistic;
-mod planted_bugs;
 mod reading;
 mod txn_status;
 

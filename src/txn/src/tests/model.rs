@@ -13,17 +13,9 @@
 //!    now, point or scan;
 //! 5. a forward scan is the reverse of a backward scan.
 
-use std::panic::catch_unwind;
-
 use proptest::prelude::*;
-use proptest::strategy::ValueTree;
-use proptest::test_runner::TestRunner;
 
 use super::*;
-use crate::planted::{Bug, activate};
-
-/// A planted bug that is not found within so many cases counts as missed.
-const CASES_MAX: usize = 400;
 
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 
@@ -396,47 +388,4 @@ proptest! {
     fn transactions_are_snapshot_isolated(moves in proptest::collection::vec(any::<(u8, u8, u8)>(), 0..200)) {
         play(&moves);
     }
-}
-
-/// Bugs that random messages find, too. The others need a special schedule, several batches, a
-/// second region, or do not matter to these clients; `planted_bugs.rs` covers all.
-const NOTICED: [Bug; 17] = [
-    Bug::RollbackNotRecorded,
-    Bug::RollbackNotProtected,
-    Bug::OverlappedRollbackNotMarked,
-    Bug::PrewriteOverwritesOwnLock,
-    Bug::ConflictSkipsLockRecords,
-    Bug::OwnRollbackIgnored,
-    Bug::GetIgnoresLocks,
-    Bug::ScanIgnoresLocks,
-    Bug::ReverseScanIgnoresLocks,
-    Bug::ReadKeepsMaxTs,
-    Bug::UnknownTxnReportedRolledBack,
-    Bug::GcDropsVisibleVersion,
-    Bug::GcDropsDeleteFirst,
-    Bug::PrewriteBelowSafePoint,
-    Bug::LockRecordHidesVersion,
-    Bug::ScanSkipsKeyWithNewerVersions,
-    Bug::LostPessimisticLockIgnored,
-];
-
-#[test]
-fn random_messages_find_planted_bugs() {
-    let hook = std::panic::take_hook();
-    std::panic::set_hook(Box::new(|_| {}));
-    let scores: Vec<_> = NOTICED.iter().map(|bug| (*bug, cases_needed(*bug))).collect();
-    std::panic::set_hook(hook);
-    assert!(scores.iter().all(|(_, cases)| cases.is_some()), "{scores:?}");
-}
-
-fn cases_needed(bug: Bug) -> Option<usize> {
-    let mut runner = TestRunner::deterministic();
-    let moves = proptest::collection::vec(any::<(u8, u8, u8)>(), 0..200);
-    (0..CASES_MAX).find(|_| {
-        let moves = moves.new_tree(&mut runner).unwrap().current();
-        activate(Some(bug));
-        let outcome = catch_unwind(|| play(&moves));
-        activate(None);
-        outcome.is_err()
-    })
 }

@@ -4,7 +4,6 @@
 
 use super::{InvalidRequest, ParsedRequest};
 use crate::command::{Command, ResolveLock};
-use crate::planted::{Bug, planted};
 use crate::read::Read;
 use crate::time_stamp::TimeStamp;
 
@@ -33,9 +32,6 @@ pub enum TimestampCheck {
 /// Decides whether a request with this greatest timestamp is served. Only a timestamp allocated
 /// since the request arrived can refuse it, so no valid timestamp is refused.
 pub fn check_timestamp((field, ts): Field, time: SchedulerTime) -> TimestampCheck {
-    if planted(Bug::FutureTimestampServed) {
-        return TimestampCheck::Serve;
-    }
     match time {
         SchedulerTime::EstimatedMs(now_ms) if ts.physical_ms() > now_ms => {
             TimestampCheck::AskScheduler

@@ -7,8 +7,6 @@
 //! are election safety, log matching, leader completeness, state machine safety (thesis figure
 //! 3.2), linearizability of reads, and that the hard state never goes back. At the end all faults
 //! are removed and the group must converge.
-//!
-//! With the feature `planted`, the same runs must fail for each planted bug that they can trigger.
 
 #![allow(
     clippy::unwrap_used,
@@ -24,9 +22,6 @@ mod oracle;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use cluster::{Cluster, Coverage};
-
-#[cfg(feature = "planted")]
-mod planted;
 
 const EVENTS: usize = 6_000;
 

@@ -44,7 +44,6 @@ use super::batch::ApplyBatch;
 use super::error::{ApplyError, SessionDecodeError};
 use crate::command::WriteResult;
 use crate::keys::{self, Key};
-use crate::planted::{Bug, planted};
 use crate::records::INITIAL_INDEX;
 use crate::session::{ClientId, Session};
 
@@ -182,8 +181,7 @@ impl Sessions {
     /// Reads the table once for all new regions of a split. With `renumber` the last uses are
     /// spread, in their order, over the indexes before a new region's first entry.
     pub(super) fn for_split(&self, renumber: bool, engine: &dyn Engine) -> Result<SessionCopy> {
-        let is_empty = self.is_empty() || planted(Bug::SessionsNotCopied);
-        let mut records = if is_empty { Vec::new() } else { self.all(engine)? };
+        let mut records = if self.is_empty() { Vec::new() } else { self.all(engine)? };
         if renumber {
             records.sort_unstable_by_key(|(client, record)| (record.last_used_index, *client));
             let count = records.len() as u64;

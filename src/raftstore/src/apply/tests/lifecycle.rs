@@ -7,8 +7,6 @@ use proto::pdpb;
 use super::*;
 use crate::membership::{self, ChangePeers};
 use crate::msg::NewRegion;
-#[cfg(feature = "planted")]
-use crate::planted::{Bug, activate};
 use crate::records::RegionRecord;
 
 fn change(kind: ConfChangeType, id: u64) -> pdpb::ChangePeer {
@@ -229,60 +227,6 @@ fn a_split_is_reported_before_the_new_region_ends() {
     let split =
         place(|effect| matches!(effect, Effect::Split { created, .. } if !created.is_empty()));
     assert!(split < place(|effect| matches!(effect, Effect::Destroyed { .. })));
-}
-
-#[cfg(feature = "planted")]
-mod planted {
-    use super::*;
-
-    fn with<T>(bug: Bug, check: impl FnOnce() -> T) -> T {
-        activate(Some(bug));
-        let found = check();
-        activate(None);
-        found
-    }
-
-    #[test]
-    fn tombstone_ignored() {
-        let mut fixture = Fixture::new();
-        assert!(create(&mut fixture, 95));
-        destroy(&mut fixture, 95);
-        assert!(with(Bug::TombstoneIgnored, || create(&mut fixture, 95)));
-    }
-
-    #[test]
-    fn stale_change_peers_applied() {
-        let mut fixture = Fixture::new();
-        let stale = Epoch { conf_ver: 0, version: 1 };
-        let add = entry(&mut fixture, stale, vec![change(ConfChangeType::AddLearnerNode, 4)]);
-        assert!(with(Bug::StaleChangePeersApplied, || apply(&mut fixture, add)).is_some());
-    }
-
-    #[test]
-    fn destroy_before_applied() {
-        let mut fixture = Fixture::new();
-        let requests = vec![mutate(vec![put("k", "v")])];
-        let write = fixture.entry(Command::Write { epoch: EPOCH, requests }.encode());
-        let (region_id, entries) = (REGION.into(), vec![write]);
-        let committed = ApplyTask::Committed { region: region_id, entries, proposals: Vec::new() };
-        let peer = metapb::Peer { id: 1, ..Default::default() };
-        let destroy =
-            ApplyTask::Destroy { region: region(REGION, "b", "y"), peer, removed_at: None };
-        with(Bug::DestroyBeforeApplied, || fixture.applier.handle(vec![committed, destroy]))
-            .expect("apply");
-        assert_eq!(fixture.get("k").as_deref(), Some("v"), "it came back");
-    }
-
-    #[test]
-    fn destroy_clears_neighbour() {
-        let mut fixture = Fixture::new();
-        fixture.put_raw("z", "v");
-        let peer = metapb::Peer { id: 1, ..Default::default() };
-        let destroy =
-            ApplyTask::Destroy { region: region(REGION, "b", "y"), peer, removed_at: None };
-        with(Bug::DestroyClearsNeighbour, || fixture.applier.handle(vec![destroy])).expect("apply");
-        assert_eq!(fixture.get("z"), None);
-    }
 }
 
 #[test]

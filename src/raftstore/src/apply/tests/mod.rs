@@ -21,8 +21,6 @@ use crate::reply::Reply;
 mod compare_and_swap;
 mod lifecycle;
 mod model;
-#[cfg(feature = "planted")]
-mod planted;
 
 const REGION: u64 = 2;
 const EPOCH: Epoch = Epoch { conf_ver: 1, version: 1 };

@@ -18,7 +18,6 @@ use proto::metapb;
 use raft::{Entry, LogIndex};
 
 use super::apply_progress::ApplyProgress;
-use crate::planted::{Bug, planted};
 use crate::snapshot::{MergedAway, ReceivedSnapshot, SnapshotInstall};
 
 /// A snapshot file that Raft has not accepted or refused yet.
@@ -55,8 +54,7 @@ struct Install {
 impl Install {
     /// Whether the applier is done with everything it was given before.
     fn is_applier_done(&self, apply: &ApplyProgress) -> bool {
-        (self.handed_before == apply.applied_index() && !apply.is_registering())
-            || planted(Bug::InstallWhileApplying)
+        self.handed_before == apply.applied_index() && !apply.is_registering()
     }
 
     fn wants_merge_sources_destroyed(&self, apply: &ApplyProgress) -> bool {
@@ -168,9 +166,7 @@ impl IncomingSnapshot {
     pub(crate) fn is_ready(&self, apply: &ApplyProgress) -> bool {
         self.install.as_ref().is_some_and(|install| {
             let alone = install.merge_sources_left.as_ref().is_some_and(Vec::is_empty);
-            install.step == Step::Marked
-                && (alone || planted(Bug::MergedRegionSurvives))
-                && install.is_applier_done(apply)
+            install.step == Step::Marked && alone && install.is_applier_done(apply)
         })
     }
 

@@ -87,9 +87,9 @@ impl Leadership {
 
     /// Extends the lease after a quorum has confirmed a message sent at `sent`. Returns whether it
     /// became longer.
-    pub(crate) fn renew_lease(&mut self, sent: Instant, now: Instant) -> bool {
+    pub(crate) fn renew_lease(&mut self, sent: Instant) -> bool {
         let Some(term) = self.term else { return false };
-        self.lease.as_mut().is_some_and(|lease| lease.renew(term, sent, now))
+        self.lease.as_mut().is_some_and(|lease| lease.renew(term, sent))
     }
 
     /// This leader stops sending heartbeats: it has no lease until a later round is confirmed.
@@ -176,15 +176,15 @@ mod tests {
     fn a_transfer_ends_with_the_term_and_its_lease_before() {
         let at = Instant::from_ms;
         let mut leadership = Leadership::default();
-        assert!(!leadership.renew_lease(at(0), at(0)), "a follower has none");
+        assert!(!leadership.renew_lease(at(0)), "a follower has none");
         leadership.begin(Term(7), Duration::from_millis(400));
-        assert!(leadership.renew_lease(at(100), at(110)));
+        assert!(leadership.renew_lease(at(100)));
         leadership.begin_transfer();
         leadership.give_up_transfer(true);
-        assert!(!leadership.renew_lease(at(200), at(210)), "void for the rest of the term");
+        assert!(!leadership.renew_lease(at(200)), "void for the rest of the term");
         leadership.begin_transfer();
         leadership.end();
         leadership.begin(Term(8), Duration::from_millis(400));
-        assert!(!leadership.is_transferring() && leadership.renew_lease(at(300), at(310)));
+        assert!(!leadership.is_transferring() && leadership.renew_lease(at(300)));
     }
 }

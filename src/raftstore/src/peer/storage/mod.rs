@@ -42,7 +42,6 @@ use self::term_starts::TermStarts;
 use crate::apply::ApplyState;
 use crate::keys::{self, Key};
 use crate::log_read::read_entry;
-use crate::planted::{Bug, planted};
 use crate::records::{self, Corruption, INITIAL_INDEX, INITIAL_TERM, ReadError};
 
 /// Above this many overwritten entries a range deletion is cheaper than single ones.
@@ -149,9 +148,6 @@ impl PeerStorage {
     /// Adds the hard state to `batch` if its term or vote has changed. Returns whether it did.
     pub(crate) fn put_hard_state(&mut self, state: &HardState, batch: &mut WriteBatch) -> bool {
         let promised = (state.term, state.vote) != (self.hard_state.term, self.hard_state.vote);
-        if promised && planted(Bug::HardStateNotWritten) {
-            return false;
-        }
         if !promised {
             return false;
         }
@@ -182,9 +178,6 @@ impl PeerStorage {
 
     /// Deletes `[from, last_index]`.
     fn delete_suffix(&self, from: LogIndex, batch: &mut WriteBatch) {
-        if planted(Bug::StaleSuffixKept) {
-            return;
-        }
         let count = self.last_index.next().distance_from(from);
         if count > SINGLE_DELETES_MAX {
             self.delete_range(from, self.last_index.next(), batch);
@@ -386,9 +379,6 @@ impl Storage for PeerStorage {
         to: LogIndex,
         max_bytes: u64,
     ) -> Result<Vec<Entry>, StorageError> {
-        if planted(Bug::CatchUpWithoutLimit) {
-            return self.entries(from, to, max_bytes);
-        }
         self.check_range(from, to)?;
         if let Some(entries) = self.cache.range(from, to, max_bytes) {
             return Ok(entries);

@@ -17,7 +17,6 @@ use crate::error::Error;
 use crate::key::Key;
 use crate::key_error::{Assertion, ConflictReason, KeyError};
 use crate::mvcc::{MvccReader, TxnRecord};
-use crate::planted::{Bug, planted};
 use crate::record::{Lock, Write, WriteKind};
 use crate::time_stamp::TimeStamp;
 
@@ -51,17 +50,12 @@ impl Prewrite {
                 }
                 Some(lock)
             }
-            Some(lock) if !planted(Bug::PrewriteOverwritesOwnLock) => {
-                return self.check_prewritten(reader, mutation, should_not_exist, lock);
-            }
-            _ => None,
+            Some(lock) => return self.check_prewritten(reader, mutation, should_not_exist, lock),
+            None => None,
         };
         if pessimistic.is_some() {
             // The lock may have been requested without this check.
-            if should_not_exist
-                && has_value(reader, &mutation.key)?
-                && !planted(Bug::HeldLockNotChecked)
-            {
+            if should_not_exist && has_value(reader, &mutation.key)? {
                 return Ok(Err(KeyError::AlreadyExist { key: mutation.key.to_user() }));
             }
         } else {
@@ -131,7 +125,7 @@ impl Prewrite {
         should_not_exist: bool,
     ) -> CheckResult<Option<KeyCheck>> {
         let key = &mutation.key;
-        let conflict = match self.newest(reader, key)? {
+        let conflict = match reader.seek_write(key, TimeStamp::MAX)? {
             None => Ok(()),
             Some((commit_ts, write)) if self.for_update_ts.is_zero() => {
                 self.check_optimistic(key, commit_ts, &write)
@@ -142,24 +136,13 @@ impl Prewrite {
             return Ok(self.committed_or_error(reader, mutation, error)?.map(Some));
         }
         // The records that would forbid the transaction may have been garbage-collected.
-        if self.start_ts <= reader.safe_point() && !planted(Bug::PrewriteBelowSafePoint) {
+        if self.start_ts <= reader.safe_point() {
             return Ok(Err(below_safe_point(self.start_ts, reader.safe_point())));
         }
         if should_not_exist && has_value(reader, key)? {
             return Ok(Err(KeyError::AlreadyExist { key: key.to_user() }));
         }
         Ok(Ok(None))
-    }
-
-    fn newest(
-        &self,
-        reader: &mut MvccReader<'_>,
-        key: &Key,
-    ) -> Result<Option<(TimeStamp, Write)>, Error> {
-        if planted(Bug::ConflictSkipsLockRecords) {
-            return reader.version_at(key, TimeStamp::MAX);
-        }
-        reader.seek_write(key, TimeStamp::MAX)
     }
 
     /// Returns `error` unless the transaction has already committed this change of the key: then
@@ -177,16 +160,14 @@ impl Prewrite {
     ) -> CheckResult<KeyCheck> {
         let key = &mutation.key;
         Ok(match reader.txn_record(key, self.start_ts)? {
-            TxnRecord::Committed { commit_ts, write }
-                if !planted(Bug::RepeatedPrewriteConflicts) =>
-            {
+            TxnRecord::Committed { commit_ts, write } => {
                 if self.for_update_ts < commit_ts && is_same_change(reader, mutation, &write)? {
                     Ok(KeyCheck::Committed { commit_ts })
                 } else {
                     Err(already_committed(self.start_ts, commit_ts, key))
                 }
             }
-            _ if self.start_ts <= reader.safe_point() && !planted(Bug::CollectedCommitDenied) => {
+            _ if self.start_ts <= reader.safe_point() => {
                 Err(below_safe_point(self.start_ts, reader.safe_point()))
             }
             _ => Err(error),
@@ -203,7 +184,7 @@ impl Prewrite {
             return Err(self.conflict(key, commit_ts, write, ConflictReason::Optimistic));
         }
         let is_rollback = write.kind == WriteKind::Rollback || write.has_overlapped_rollback;
-        if commit_ts == self.start_ts && is_rollback && !planted(Bug::OwnRollbackIgnored) {
+        if commit_ts == self.start_ts && is_rollback {
             return Err(self.conflict(key, commit_ts, write, ConflictReason::SelfRolledBack));
         }
         Ok(())
@@ -220,8 +201,7 @@ impl Prewrite {
             // The lock is gone, but the key has not changed since the transaction started, so
             // nothing is lost.
             PessimisticAction::DoPessimisticCheck => {
-                let is_lost =
-                    commit_ts >= self.start_ts && !planted(Bug::LostPessimisticLockIgnored);
+                let is_lost = commit_ts >= self.start_ts;
                 return Ok(if is_lost { Err(self.lost_lock_error(key)) } else { Ok(()) });
             }
             PessimisticAction::DoConstraintCheck if commit_ts > self.start_ts => {
@@ -234,7 +214,7 @@ impl Prewrite {
             return Ok(Ok(()));
         }
         match reader.txn_record(key, self.start_ts)? {
-            TxnRecord::RolledBack { .. } if !planted(Bug::OwnRollbackIgnored) => {
+            TxnRecord::RolledBack { .. } => {
                 let rollback = Write::rollback(self.start_ts, true);
                 let reason = ConflictReason::SelfRolledBack;
                 return Ok(Err(self.conflict(key, self.start_ts, &rollback, reason)));
@@ -242,7 +222,7 @@ impl Prewrite {
             TxnRecord::Committed { commit_ts, .. } => {
                 return Ok(Err(already_committed(self.start_ts, commit_ts, key)));
             }
-            TxnRecord::RolledBack { .. } | TxnRecord::None { .. } => {}
+            TxnRecord::None { .. } => {}
         }
         // Rollbacks of other transactions are also recorded on locked keys; they change nothing.
         Ok(match reader.commit_above(key, self.for_update_ts)? {
@@ -297,9 +277,6 @@ fn is_same_change(
     mutation: &Mutation,
     write: &Write,
 ) -> Result<bool, Error> {
-    if planted(Bug::ChangedPrewriteRepeats) {
-        return Ok(true);
-    }
     Ok(match &mutation.op {
         MutationOp::Put(value) | MutationOp::Insert(value) => {
             write.kind == WriteKind::Put

@@ -33,7 +33,6 @@ use crate::key::Key;
 use crate::key_error::{Assertion, KeyError};
 use crate::modify::Modifies;
 use crate::mvcc::MvccReader;
-use crate::planted::{Bug, planted};
 use crate::record::{Lock, LockKind, SHORT_VALUE_BYTES_MAX, lock_ttl};
 use crate::region_snapshot::RegionSnapshot;
 use crate::reply::{PrewriteReply, Reply};
@@ -255,12 +254,11 @@ impl Prewrite {
         floor: TimeStamp,
         concurrency: &dyn Concurrency,
     ) -> Option<TimeStamp> {
-        let early_max_ts = planted(Bug::MaxTsReadBeforeMemoryLocks).then(|| concurrency.max_ts());
         for new in locks.iter_mut() {
             new.lock.use_async_commit = true;
             concurrency.insert_memory_lock(new.key, new.lock.clone());
         }
-        let max_ts = early_max_ts.unwrap_or_else(|| concurrency.max_ts());
+        let max_ts = concurrency.max_ts();
         let least = max_ts.max(self.start_ts).max(self.for_update_ts).next();
         let pushed = locks.iter().map(|new| new.lock.min_commit_ts).max().unwrap_or_default();
         let min_commit_ts = least.max(pushed).max(self.min_commit_ts).max(floor);
