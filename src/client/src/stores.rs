@@ -2,12 +2,14 @@
 //!
 //! If an address is missing, the scheduler is asked for all addresses at once; also after a
 //! connection has broken or has reached another store, because the store may have restarted at
-//! another address. If the scheduler does not respond, the last known address is used.
+//! another address. If the scheduler does not respond, the last known address is used. Concurrent
+//! calls share one request, since a store that fails breaks the connection of all calls at once.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::{BoxFuture, FutureExt, Shared, WeakShared};
 use parking_lot::Mutex;
 use proto::ids::StoreId;
 
@@ -20,11 +22,17 @@ use crate::scheduler::Scheduler;
 /// How long to wait for the scheduler if an address of the store is already known.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(250);
 
+type Entries = Mutex<BTreeMap<StoreId, StoreEntry>>;
+
+/// A request for all addresses, which puts them into the entries.
+type Refresh = BoxFuture<'static, Result<(), String>>;
+
 /// Addresses and connections by store.
 #[derive(Debug)]
 pub(crate) struct Stores {
     scheduler: Arc<Scheduler>,
-    known: Mutex<BTreeMap<StoreId, StoreEntry>>,
+    known: Arc<Entries>,
+    last_refresh: Mutex<Option<WeakShared<Refresh>>>,
 }
 
 #[derive(Debug)]
@@ -43,7 +51,7 @@ impl StoreEntry {
 impl Stores {
     /// Starts without any address.
     pub(crate) fn new(scheduler: Arc<Scheduler>) -> Stores {
-        Stores { scheduler, known: Mutex::default() }
+        Stores { scheduler, known: Arc::default(), last_refresh: Mutex::default() }
     }
 
     /// Sends one request and waits for the response.
@@ -105,18 +113,30 @@ impl Stores {
         Ok(link)
     }
 
-    /// Gets the addresses of all stores. Stores that were removed from the cluster are dropped.
-    async fn refresh(&self) -> Result<(), String> {
-        let stores = self.scheduler.stores().await?;
-        let mut all = self.known.lock();
-        let mut old = std::mem::take(&mut *all);
-        for store in stores {
-            let (id, address) = (StoreId::from(store.id), store.address);
-            let link = old.remove(&id).and_then(|known| known.link);
-            if !address.is_empty() {
-                all.insert(id, StoreEntry { address, link });
-            }
-        }
-        Ok(())
+    /// Joins the request for addresses that is under way, or starts one.
+    fn refresh(&self) -> Shared<Refresh> {
+        let mut last = self.last_refresh.lock();
+        let running = last.as_ref().and_then(WeakShared::upgrade).filter(|r| r.peek().is_none());
+        running.unwrap_or_else(|| {
+            let (scheduler, known) = (Arc::clone(&self.scheduler), Arc::clone(&self.known));
+            let refresh = async move { get_addresses(&scheduler, &known).await }.boxed().shared();
+            *last = refresh.downgrade();
+            refresh
+        })
     }
+}
+
+/// Gets the addresses of all stores. Stores that were removed from the cluster are dropped.
+async fn get_addresses(scheduler: &Scheduler, known: &Entries) -> Result<(), String> {
+    let stores = scheduler.stores().await?;
+    let mut all = known.lock();
+    let mut old = std::mem::take(&mut *all);
+    for store in stores {
+        let (id, address) = (StoreId::from(store.id), store.address);
+        let link = old.remove(&id).and_then(|known| known.link);
+        if !address.is_empty() {
+            all.insert(id, StoreEntry { address, link });
+        }
+    }
+    Ok(())
 }

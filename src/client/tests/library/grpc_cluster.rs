@@ -69,6 +69,8 @@ struct Shared {
     address: String,
     /// Requests that wait for a lock.
     lock_waits: AtomicUsize,
+    /// Requests for the addresses of the stores.
+    address_requests: AtomicUsize,
     /// The start timestamp of each heartbeat's transaction, and whether there was a lock.
     heartbeats: Mutex<Vec<(u64, bool)>>,
     fault: Mutex<Option<CommitFault>>,
@@ -84,6 +86,7 @@ impl GrpcCluster {
             cluster: Mutex::new(Cluster::with_two_regions(encode(BOUNDARY))),
             address: listener.local_addr().expect("bound").to_string(),
             lock_waits: AtomicUsize::new(0),
+            address_requests: AtomicUsize::new(0),
             heartbeats: Mutex::default(),
             fault: Mutex::new(None),
             holds_commits: AtomicBool::new(false),
@@ -148,6 +151,7 @@ impl Shared {
     }
 
     fn stores(&self, _: GetAllStoresRequest) -> GetAllStoresResponse {
+        self.address_requests.fetch_add(1, Ordering::SeqCst);
         let store = |id| Store { id, address: self.address.clone(), ..Default::default() };
         GetAllStoresResponse { header: header(), stores: (1..=3).map(store).collect() }
     }
@@ -403,3 +407,15 @@ macro_rules! service {
 
 service!(SchedulerService, "pdpb.PD");
 service!(StoreService, "tikvpb.Tikv");
+
+#[tokio::test]
+async fn concurrent_calls_share_a_request_for_addresses() {
+    let cluster = GrpcCluster::start().await;
+    let client = cluster.client(Settings::default()).await;
+    let scan = async || {
+        client.scan_entries(client::RawCf::Write, Default::default()).next_page().await.unwrap()
+    };
+    futures::future::join_all((0..100).map(|_| scan())).await;
+    let requests = cluster.0.address_requests.load(Ordering::SeqCst);
+    assert!(requests <= 3, "{requests} requests for the addresses of three stores");
+}

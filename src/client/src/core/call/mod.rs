@@ -372,7 +372,10 @@ impl Call {
                 let may_await_leader = sent && (!self.asked_leader || now >= self.deadline);
                 core.unresponsive.add(store, now, core.settings.suspicion, may_await_leader);
                 core.regions.unset_leader(region, store);
-                core.regions.mark_stale(region);
+                // The followers of a failed leader know its successor before the scheduler does.
+                if !self.asked_leader || self.has_failed_often() {
+                    core.regions.mark_stale(region);
+                }
                 self.last_failure = format!("store {store}: {reason}").into();
                 if sent && self.on_ambiguous(core, &reason) {
                     return;
@@ -484,9 +487,7 @@ impl Call {
             }
             Action::TryNextPeer => {
                 core.regions.unset_leader(region, store);
-                // After several peers without a known leader, ask the scheduler: the region may
-                // have other peers now.
-                if self.backoffs % 4 == 3 {
+                if self.has_failed_often() {
                     core.regions.mark_stale(region);
                 }
                 self.wait_at_least(core, now, Duration::ZERO);
@@ -508,6 +509,11 @@ impl Call {
                 self.on_refused(core, reason);
             }
         }
+    }
+
+    /// Whether it is time to ask the scheduler, because the region may have other peers now.
+    fn has_failed_often(&self) -> bool {
+        self.backoffs % 4 == 3
     }
 
     /// Retries without backoff, a limited number of times: two stores may keep naming each other as

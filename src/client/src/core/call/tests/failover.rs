@@ -36,3 +36,16 @@ fn an_expired_suspicion_does_not_affect_a_later_one() {
     let later = now + core.settings.suspicion;
     asks_the_named_follower(core, later);
 }
+
+#[test]
+fn the_scheduler_is_asked_only_after_a_follower_has_failed_too() {
+    let (mut core, now) = (core(WriteMode::Plain), Instant(0));
+    // Each call ends after one attempt, as one with a short budget does.
+    for is_leader in [true, false] {
+        let mut call = Call::new(get(), &core.settings, now);
+        assert_eq!(sent(call.poll(&mut core, now)).peer == peer(1), is_leader);
+        call.on_attempt(&mut core, now, lost(true));
+    }
+    let step = Call::new(get(), &core.settings, now).poll(&mut core, now);
+    assert!(matches!(step, Step::Ask(SchedulerRequest::Region(_))), "{step:?}");
+}
