@@ -30,7 +30,6 @@ pub mod apply;
 pub mod command;
 pub mod config;
 pub mod error;
-mod identity;
 pub mod keys;
 mod lease;
 pub mod local_reader;
@@ -43,7 +42,6 @@ mod read_load;
 mod ready;
 mod records;
 pub mod recovery;
-mod region;
 pub mod reply;
 mod request_header;
 pub mod scan;
@@ -60,7 +58,6 @@ pub use apply::split::SPLIT_KEYS_MAX;
 pub use apply::{Applier, ApplyTask};
 pub use config::{Config, ReadMode};
 pub use error::RegionError;
-pub use identity::Identity;
 pub use local_reader::{Grant, KeptGrant, LocalReader, ReadMiss, ReadPermit};
 pub use msg::{
     AdminCommand, AdminRequest, NewRegion, ReadRequest, RequestHeader, SnapshotSend, StoreMsg,
@@ -75,7 +72,7 @@ pub use snapshot::{
     SnapshotReceiver, SnapshotSource, TokenBucket,
 };
 pub use status::{RegionStatus, StoreStatus};
-pub use store::Store;
+pub use store::{Identity, Store};
 pub use store_reports::DiskUsage;
 pub use time::Instant;
 pub use worker::Worker;

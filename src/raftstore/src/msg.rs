@@ -12,6 +12,9 @@ use proto::raft_serverpb::RaftMessage;
 use proto::{metapb, pdpb};
 use raft::{LogIndex, Term};
 
+pub use crate::command::NewRegion;
+pub use crate::request_header::RequestHeader;
+
 use crate::apply::{ApplyResult, ApplyTask, SnapshotReady};
 use crate::command::{Request, WriteResult};
 use crate::local_reader::ReadPermit;
@@ -20,9 +23,6 @@ use crate::reply::Reply;
 use crate::snapshot::{ReceivedSnapshot, SnapshotInstall};
 use crate::status::StoreStatus;
 use crate::store_reports::DiskUsage;
-
-pub use crate::region::NewRegion;
-pub use crate::request_header::RequestHeader;
 
 /// A write to one region.
 #[derive(Debug)]

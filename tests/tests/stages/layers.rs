@@ -3,6 +3,10 @@
 //!
 //! The check reads `use` statements and paths that begin with `crate::`, `super::` or `self::`, and
 //! follows re-exports to the file that defines the name. Tests and method calls do not count.
+//!
+//! A type of a folder's `mod.rs` may have its methods in the files of that folder, each beside the
+//! state that they use. Such a file is a part of the type's definition, so its import of the type
+//! does not count. All its other imports do.
 
 #![expect(clippy::unwrap_used, reason = "a test: a file that cannot be read is a failure")]
 
@@ -193,6 +197,13 @@ fn read_module(code: &str, own_path: &[String], children: &BTreeSet<String>) -> 
             }
         }
     }
+    let extends = |path: &[String]| {
+        path.split_last().is_some_and(|(name, parent)| {
+            own_path.split_last().is_some_and(|(_, own_parent)| own_parent == parent)
+                && code.contains(&format!("\nimpl {name} {{"))
+        })
+    };
+    module.named.retain(|path| !extends(path));
     module
 }
 

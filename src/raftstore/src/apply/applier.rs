@@ -6,21 +6,22 @@ use std::sync::Arc;
 use engine::{Cf, Engine};
 use proto::ids::{PeerId, RegionId};
 use proto::metapb;
-use raft::Entry;
+use raft::{Entry, LogIndex, Term};
 
 use super::batch::ApplyBatch;
 use super::error::ApplyError;
 use super::merge::Source;
-use super::proposals::Proposals;
 use super::region::{Blocked, Content, Context, RegionApply};
 use super::session::Sessions;
 use super::state::ApplyState;
 use super::task::{
     ApplyOutput, ApplyResult, ApplyTask, Effect, HashTask, Proposal, SnapshotMeta, SnapshotReady,
 };
+use crate::command::WriteResult;
 use crate::keys::Key;
 use crate::membership::conf_state;
 use crate::records::{Damage, RegionRecord};
+use crate::reply::Reply;
 
 /// A larger batch is written before the next entry: bounds memory, and how long other writers wait
 /// for the engine.
@@ -339,5 +340,38 @@ fn check_state(
         Ok(())
     } else {
         Err(ApplyError::WrongState { region, found, expected })
+    }
+}
+
+/// Proposals of the entries being applied, in reverse order: the next one is last.
+pub(super) struct Proposals(Vec<Proposal>);
+
+impl Proposals {
+    /// `proposals` must be in index order.
+    pub(super) fn new(mut proposals: Vec<Proposal>) -> Proposals {
+        proposals.reverse();
+        Proposals(proposals)
+    }
+
+    /// The proposals that were not taken, in index order.
+    pub(super) fn left(mut self) -> Vec<Proposal> {
+        self.0.reverse();
+        self.0
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the replies that wait for exactly this entry. Older proposals, and one whose entry
+    /// was replaced in another term, are dropped, which answers `StaleCommand`.
+    pub(super) fn take(&mut self, index: LogIndex, term: Term) -> Vec<Reply<WriteResult>> {
+        let mut replies = Vec::new();
+        while let Some(next) = self.0.pop_if(|proposal| proposal.index <= index) {
+            if next.index == index && next.term == term {
+                replies = next.replies;
+            }
+        }
+        replies
     }
 }

@@ -8,7 +8,7 @@
 //! # Invariants
 //! 1. A target commits a merge only at the epoch that the source expects, and only once the source
 //!    has applied its `PrepareMerge` *on this store*. Until then the target's entries wait
-//!    (`merge_wait`).
+//!    ([`Blocked`]).
 //! 2. The end of the source and the target's new range, sessions and apply state are written in one
 //!    batch.
 //! 3. A merge is rolled back only when it is certain that the target never commits it: the target
@@ -29,12 +29,13 @@ use proto::ids::RegionId;
 use proto::metapb;
 use raft::{LogIndex, Term};
 
+use super::applier::Applier;
 use super::error::ApplyError;
-use super::region::{Context, RegionApply};
-use super::task::Effect;
+use super::region::{Blocked, Content, Context, RegionApply};
+use super::task::{ApplyOutput, Effect};
+use crate::command::{Command, Epoch};
 use crate::keys::{self, Key};
 use crate::records::{MergeState, RegionRecord};
-use crate::region::Epoch;
 
 /// How far `PrepareMerge` raises the source's version above its own and the target's. Larger than
 /// the number of epoch changes that the target can have while the merge is being decided.
@@ -150,4 +151,74 @@ pub(super) enum Source {
     Ready(RegionId),
     /// The source has not applied its `PrepareMerge` at `index`, or is not known yet.
     Behind { source: RegionId, index: LogIndex, term: Term },
+}
+
+impl Applier {
+    /// What `content`, the next entry of `region`, needs from another region.
+    pub(super) fn source_of(
+        &self,
+        region: RegionId,
+        content: &Content,
+    ) -> Result<Source, ApplyError> {
+        let Content::Command(Command::CommitMerge { epoch, source, index, term }) = content else {
+            return Ok(Source::None);
+        };
+        if self.regions.get(&region).is_none_or(|target| target.epoch() != *epoch) {
+            return Ok(Source::None);
+        }
+        let source = RegionId::from(source.id);
+        if !self.is_source_ready(source, *index) {
+            return Ok(Source::Behind { source, index: *index, term: *term });
+        }
+        if source == region || !self.regions[&source].is_frozen_at(*index) {
+            let reason = format!("it merges region {source}, which is not frozen for this merge");
+            return Err(self.regions[&region].invalid_entry(&reason));
+        }
+        Ok(Source::Ready(source))
+    }
+
+    fn is_source_ready(&self, source: RegionId, index: LogIndex) -> bool {
+        self.regions
+            .get(&source)
+            .is_some_and(|source| source.state.applied_index >= index || source.is_frozen_at(index))
+    }
+
+    /// Removes a source that is being merged. Its unreported results go first: they may tell of
+    /// regions that were split from it or merged into it.
+    pub(super) fn take_source(
+        &mut self,
+        source: RegionId,
+        output: &mut ApplyOutput,
+    ) -> Option<RegionApply> {
+        output.results.extend(self.result(source));
+        self.changed.remove(&source);
+        self.merged_away.insert(source);
+        self.regions.remove(&source).map(|source| *source)
+    }
+
+    /// Continues every target whose source is ready now, and returns these targets.
+    pub(super) fn resume(&mut self, output: &mut ApplyOutput) -> Result<Vec<RegionId>, ApplyError> {
+        let mut resumed = Vec::new();
+        while let Some((region, blocked)) = self.next_unblocked() {
+            self.run(region, blocked.entries, blocked.proposals, output)?;
+            resumed.push(region);
+        }
+        Ok(resumed)
+    }
+
+    fn next_unblocked(&mut self) -> Option<(RegionId, Blocked)> {
+        if self.blocked.is_empty() {
+            return None;
+        }
+        let regions = &self.regions;
+        self.blocked.retain(|id| regions.get(id).is_some_and(|target| target.blocked.is_some()));
+        let is_free = |region: &&RegionId| {
+            let blocked = self.regions.get(region).and_then(|target| target.blocked.as_ref());
+            blocked.is_some_and(|blocked| self.is_source_ready(blocked.source, blocked.index))
+        };
+        let region = *self.blocked.iter().find(is_free)?;
+        self.blocked.remove(&region);
+        let blocked = self.regions.get_mut(&region)?.blocked.take()?;
+        Some((region, blocked))
+    }
 }

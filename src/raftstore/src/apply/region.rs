@@ -15,11 +15,12 @@ use super::hash::StateHash;
 use super::session::{RequestCheck, Sessions};
 use super::state::ApplyState;
 use super::task::{Effect, Growth, Proposal, ReplyWithResult};
-use crate::command::{BY_MAJORITY, Command, Mutation, RENUMBER_SESSIONS, Request, WriteResult};
+use crate::command::{
+    BY_MAJORITY, Command, Epoch, Mutation, RENUMBER_SESSIONS, Request, WriteResult,
+};
 use crate::error::RegionError;
 use crate::keys::Key;
 use crate::records::{Damage, MergeState, RegionRecord};
-use crate::region::Epoch;
 use crate::reply::Reply;
 use crate::session::Session;
 

@@ -29,9 +29,9 @@ use super::region::{Context, RegionApply};
 use super::session::SessionCopy;
 use super::state::ApplyState;
 use super::task::Effect;
+use crate::command::{Epoch, NewRegion};
 use crate::keys::{self, Key};
 use crate::records::{INITIAL_INDEX, INITIAL_TERM, RegionRecord};
-use crate::region::{Epoch, NewRegion};
 
 /// Why a region cannot be split like this.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -6,8 +6,7 @@
 use proto::flotillapb::{self, admin};
 use raft::{LogIndex, Term};
 
-use super::{Command, UnknownPart};
-use crate::region::{Epoch, NewRegion};
+use super::{Command, Epoch, NewRegion, UnknownPart};
 
 /// # Panics
 /// For a write.

@@ -14,29 +14,52 @@
 //!
 //! Tests: `command/tests.rs`.
 
-use bytes::Bytes;
-use prost::Message;
-use prost::encoding::{WireType, decode_key, decode_varint, message};
-use proto::flotillapb;
-use proto::ids::RegionId;
-use proto::limits::{BATCH_OPS_MAX, WRITE_BYTES_MAX};
-use proto::metapb;
-use raft::{LogIndex, Term};
-
-use crate::region::NewRegion;
-
 mod admin;
-mod error;
 mod mutation;
 #[cfg(test)]
 mod tests;
 
-pub use crate::region::Epoch;
+use bytes::Bytes;
+use prost::Message;
+use prost::encoding::{WireType, decode_key, decode_varint, message};
+use proto::flotillapb;
+use proto::ids::{PeerId, RegionId};
+use proto::limits::{BATCH_OPS_MAX, WRITE_BYTES_MAX};
+use proto::metapb::{self, RegionEpoch};
+use raft::{LogIndex, Term};
+
 pub use crate::session::{ClientId, Session};
-pub use error::{CommandDecodeError, LimitExceeded, UnknownPart};
 pub use mutation::Mutation;
 
-use error::check;
+/// The version of a region's description. Both numbers only grow.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Epoch {
+    /// Grows with each change of the membership.
+    pub conf_ver: u64,
+    /// Grows with each change of the range.
+    pub version: u64,
+}
+
+impl Epoch {
+    /// Whether counting from 1 can reach it. Later changes cannot overflow such an epoch.
+    pub(crate) fn is_possible(self) -> bool {
+        self.conf_ver.max(self.version) < 1 << 63
+    }
+}
+
+impl From<&RegionEpoch> for Epoch {
+    fn from(epoch: &RegionEpoch) -> Epoch {
+        Epoch { conf_ver: epoch.conf_ver, version: epoch.version }
+    }
+}
+
+/// The ids that the scheduler allocates for one new region of a split.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NewRegion {
+    pub region: RegionId,
+    /// One for each peer of the region that is split, in the order of its peer list.
+    pub peers: Vec<PeerId>,
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
@@ -339,4 +362,60 @@ impl TryFrom<flotillapb::WriteResult> for WriteResult {
             }
         })
     }
+}
+
+/// A log entry that this version does not understand. The store must stop.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CommandDecodeError {
+    #[error("command is malformed: {0}")]
+    Malformed(#[from] prost::DecodeError),
+    /// It contains fields of a newer version.
+    #[error(
+        "command holds fields unknown to this version ({encoded} bytes, {understood} understood)"
+    )]
+    UnknownFields {
+        encoded: usize,
+        /// How many of these bytes belong to known fields.
+        understood: usize,
+    },
+    /// A part has an unknown kind, or lacks a field that its kind requires.
+    #[error("command has {0}")]
+    Unknown(#[from] UnknownPart),
+}
+
+/// The unknown or missing part of a command or request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum UnknownPart {
+    /// A mutation without a known operation.
+    #[error("a mutation of unknown kind")]
+    Mutation,
+    /// A column family with an unknown number.
+    #[error("an unknown column family, number {0}")]
+    ColumnFamily(i32),
+    /// A request to open a session that names no client, or contains mutations.
+    #[error("a malformed request to open a session")]
+    OpenSession,
+    /// Neither requests nor a known admin command, or both.
+    #[error("neither requests nor a known administrative command")]
+    Kind,
+    /// An admin command without a field that its kind requires.
+    #[error("an administrative command without a usable `{0}`")]
+    Admin(&'static str),
+    /// A result without a known variant.
+    #[error("a result of unknown kind")]
+    Result,
+}
+
+/// A request exceeds a limit of [`proto::limits`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{field} is {actual}; the limit is {max}")]
+pub struct LimitExceeded {
+    /// Name of the limited quantity, with its unit.
+    pub field: &'static str,
+    pub actual: usize,
+    pub max: usize,
+}
+
+pub(super) fn check(field: &'static str, actual: usize, max: usize) -> Result<(), LimitExceeded> {
+    if actual > max { Err(LimitExceeded { field, actual, max }) } else { Ok(()) }
 }

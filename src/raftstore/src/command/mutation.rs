@@ -4,7 +4,7 @@ use bytes::Bytes;
 use proto::flotillapb;
 use proto::limits::VALUE_BYTES_MAX;
 
-use super::error::{LimitExceeded, UnknownPart, check};
+use super::{LimitExceeded, UnknownPart, check};
 use crate::keys::{Family, RawCf};
 use crate::raw_value::UnixMs;
 

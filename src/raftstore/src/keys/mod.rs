@@ -35,21 +35,22 @@
 //!
 //! Tests: `keys/tests.rs`.
 
+mod family;
+#[cfg(test)]
+mod tests;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use engine::{Cf, KeyRange};
 use proto::ids::{RegionId, StoreId};
 use proto::metapb;
 use raft::LogIndex;
 
+pub use family::{
+    Family, RawCf, TIMESTAMP_BYTES, TXN_KEY_BYTES_MAX, position, raw, raw_bounds, raw_range,
+    raw_user_key, region_key, txn_range,
+};
+
 use crate::session::ClientId;
-
-mod family;
-mod raw_cf;
-#[cfg(test)]
-mod tests;
-
-pub use family::{Family, TIMESTAMP_BYTES, TXN_KEY_BYTES_MAX, position, region_key, txn_range};
-pub use raw_cf::{RawCf, raw, raw_bounds, raw_range, raw_user_key};
 
 const KIND_STORE_IDENT: u8 = 0x01;
 const KIND_REGION_STATE: u8 = 0x02;

@@ -14,7 +14,7 @@ use proto::{metapb, pdpb};
 use raft::{ConfChangeV2, Entry, Role};
 
 use super::propose::refused;
-use super::state::{Context, Peer};
+use super::{Context, Peer};
 use crate::error::RegionError;
 use crate::membership::{self, ChangePeers, is_voter};
 
@@ -141,11 +141,11 @@ impl Peer {
         }
         let before = self.region.meta().clone();
         self.set_region(region, context);
-        self.log.persistence.membership_changed();
+        self.persistence.membership_changed();
         if self.raft.role() == Role::Leader {
             let is_gone = |peer: &&metapb::Peer| self.find_peer(peer.id.into()).is_none();
             let gone: Vec<_> = before.peers.iter().filter(is_gone).copied().collect();
-            self.members.removal_notices.add(&gone, entry.index);
+            self.removal_notices.add(&gone, entry.index);
         }
     }
 }

@@ -21,19 +21,246 @@
 //! the entry context [`BY_MAJORITY`] and is ignored here, because that leader may be the damaged
 //! one. They ignore the context and stop if their hash differs from that of the majority.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
+use proto::flotillapb::admin::OutvotedPeer;
 use proto::ids::{PeerId, RegionId};
-use proto::metapb::PeerRole;
+use proto::metapb::{self, PeerRole};
 use proto::raft_serverpb::ExtraMessageType;
 use raft::LogIndex;
 
 use super::propose::refused;
-use super::state::{Context, Mismatch, Peer, Verdict};
-use crate::apply::Damage;
+use super::{Context, Peer};
 use crate::command::{BY_MAJORITY, Command};
 use crate::error::RegionError;
 use crate::msg::{ConsistencyHash, DataHash, RequestHeader};
+use crate::records::Damage;
 use crate::reply::Reply;
+
+/// Comparisons remembered while one of the hashes is missing.
+const COMPARISONS_MAX: usize = 4;
+
+#[derive(Debug)]
+struct Comparison {
+    index: LogIndex,
+    own: Option<DataHash>,
+    majority: Option<u64>,
+}
+
+/// A check that was requested of this leader.
+#[derive(Debug)]
+struct Request {
+    index: LogIndex,
+    reply: Reply<ConsistencyHash>,
+    /// The hashes of all peers, as far as they have arrived.
+    hashes: BTreeMap<PeerId, u64>,
+    /// The tick from which on missing hashes are not awaited. Known when this peer has its own.
+    deadline_tick: Option<u64>,
+    /// The hash of the majority is on its way through the log.
+    decided: bool,
+}
+
+/// What the hashes of a region's peers say.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// More than half of the voters have this hash.
+    Majority(u64),
+    /// The hashes differ, and none has a majority.
+    Disputed,
+    /// Too few have arrived.
+    Unknown,
+}
+
+/// This peer's data are wrong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Mismatch {
+    pub(crate) damage: Damage,
+    /// The region's version when the data were hashed.
+    pub(crate) version: u64,
+}
+
+/// The comparisons that are under way, and their outcome.
+///
+/// A peer learns its own hash and that of the majority in either order. If it was restarted or got
+/// a snapshot in between, it has no hash of that index and compares nothing.
+#[derive(Debug, Default)]
+pub(crate) struct ConsistencyChecks {
+    comparisons: Vec<Comparison>,
+    requests: Vec<Request>,
+    damage: Option<Damage>,
+    /// The applier has not confirmed yet that `damage` is recorded.
+    recording: bool,
+    /// For the operators.
+    alarms: Vec<String>,
+}
+
+impl ConsistencyChecks {
+    /// Whether nobody waits for a result. An open comparison continues when the missing hash
+    /// arrives.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.requests.is_empty() && self.alarms.is_empty()
+    }
+
+    /// Whether there is nothing to remember.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.is_idle() && self.comparisons.is_empty() && self.damage.is_none()
+    }
+
+    pub(crate) fn damage(&self) -> Option<Damage> {
+        self.damage
+    }
+
+    pub(crate) fn is_recording(&self) -> bool {
+        self.recording
+    }
+
+    /// This peer's data were found to be wrong; the applier is asked to record it.
+    pub(crate) fn begin_recording(&mut self, damage: Damage) {
+        self.damage = Some(damage);
+        self.recording = true;
+    }
+
+    /// The applier has recorded damage. Returns whether it was not known here.
+    pub(crate) fn on_recorded(&mut self, damage: Damage) -> bool {
+        self.recording = false;
+        self.damage.replace(damage).is_none()
+    }
+
+    pub(crate) fn alarm(&mut self, text: String) {
+        self.alarms.push(text);
+    }
+
+    pub(crate) fn has_alarms(&self) -> bool {
+        !self.alarms.is_empty()
+    }
+
+    pub(crate) fn move_alarms_to(&mut self, target: &mut Vec<String>) {
+        target.append(&mut self.alarms);
+    }
+
+    pub(crate) fn add_request(&mut self, index: LogIndex, reply: Reply<ConsistencyHash>) {
+        let (hashes, deadline_tick, decided) = Default::default();
+        self.requests.push(Request { index, reply, hashes, deadline_tick, decided });
+    }
+
+    /// This peer's own hash. If the check was requested here, the others' are awaited until
+    /// `deadline_tick`.
+    pub(crate) fn on_own_hash(
+        &mut self,
+        me: PeerId,
+        own: DataHash,
+        deadline_tick: u64,
+    ) -> Result<(), Mismatch> {
+        if let Some(request) = self.requests.iter_mut().find(|r| r.index == own.index) {
+            request.hashes.insert(me, own.hash);
+            request.deadline_tick = Some(deadline_tick);
+        }
+        self.compare(own.index, |comparison| comparison.own = Some(own))
+    }
+
+    /// The hash of another peer; of use only if the check was requested here.
+    pub(crate) fn on_hash(&mut self, from: PeerId, index: LogIndex, hash: u64) {
+        if let Some(request) = self.requests.iter_mut().find(|request| request.index == index) {
+            request.hashes.insert(from, hash);
+        }
+    }
+
+    /// The checks that can be decided: all `awaited` peers have sent their hash, or the deadline is
+    /// over. Each comes once.
+    pub(crate) fn decide(
+        &mut self,
+        tick: u64,
+        awaited: &[PeerId],
+        voters: &[PeerId],
+    ) -> Vec<(LogIndex, Verdict)> {
+        let is_due = |request: &&mut Request| {
+            let complete = || awaited.iter().all(|peer| request.hashes.contains_key(peer));
+            let deadline = request.deadline_tick;
+            !request.decided && deadline.is_some_and(|deadline| tick >= deadline || complete())
+        };
+        let due = self.requests.iter_mut().filter(is_due);
+        due.map(|request| {
+            request.decided = true;
+            (request.index, verdict(&request.hashes, voters))
+        })
+        .collect()
+    }
+
+    /// The peers that have sent another hash than `majority` for the check at `index`.
+    pub(crate) fn outvoted(&self, index: LogIndex, majority: u64) -> Vec<OutvotedPeer> {
+        let own = self.comparisons.iter().find(|c| c.index == index).and_then(|c| c.own);
+        let since_ms = own.map_or(0, |own| own.at_ms);
+        let hashes = self.requests.iter().filter(|r| r.index == index).flat_map(|r| &r.hashes);
+        let wrong = hashes.filter(|(_, hash)| **hash != majority);
+        wrong.map(|(peer, &hash)| OutvotedPeer { peer_id: peer.get(), hash, since_ms }).collect()
+    }
+
+    /// The hash of the majority is committed: compares it, and answers the request.
+    pub(crate) fn on_majority_hash(
+        &mut self,
+        index: LogIndex,
+        hash: u64,
+        peers: &[metapb::Peer],
+    ) -> Result<(), Mismatch> {
+        for request in self.requests.extract_if(.., |request| request.index == index) {
+            let found = |peer: &&metapb::Peer| request.hashes.get(&PeerId::from(peer.id)).copied();
+            let differs = |peer: &&metapb::Peer| found(peer).is_some_and(|found| found != hash);
+            let damaged = peers.iter().filter(differs).copied().collect();
+            let silent = peers.iter().filter(|peer| found(peer).is_none()).copied().collect();
+            request.reply.send(Ok(ConsistencyHash { index, hash, damaged, silent }));
+        }
+        self.compare(index, |comparison| comparison.majority = Some(hash))
+    }
+
+    /// Refuses the request for the check at `index` and ends the comparison.
+    pub(crate) fn abandon(&mut self, index: LogIndex, error: &RegionError) {
+        self.comparisons.retain(|comparison| comparison.index != index);
+        let refused = self.requests.extract_if(.., |request| request.index == index);
+        refused.for_each(|request| request.reply.fail(error.clone()));
+    }
+
+    pub(crate) fn take_requests(&mut self) -> Vec<Reply<ConsistencyHash>> {
+        self.requests.drain(..).map(|request| request.reply).collect()
+    }
+
+    fn compare(
+        &mut self,
+        index: LogIndex,
+        set: impl FnOnce(&mut Comparison),
+    ) -> Result<(), Mismatch> {
+        let at = self.comparisons.iter().position(|comparison| comparison.index == index);
+        let at = at.unwrap_or_else(|| {
+            if self.comparisons.len() >= COMPARISONS_MAX {
+                self.comparisons.remove(0);
+            }
+            self.comparisons.push(Comparison { index, own: None, majority: None });
+            self.comparisons.len() - 1
+        });
+        set(&mut self.comparisons[at]);
+        let Comparison { own: Some(own), majority: Some(majority), .. } = self.comparisons[at]
+        else {
+            return Ok(());
+        };
+        self.comparisons.remove(at);
+        if own.hash == majority {
+            return Ok(());
+        }
+        let DataHash { hash, version, at_ms, .. } = own;
+        let damage = Damage { index, hash, majority_hash: majority, since_ms: at_ms };
+        Err(Mismatch { damage, version })
+    }
+}
+
+fn verdict(hashes: &BTreeMap<PeerId, u64>, voters: &[PeerId]) -> Verdict {
+    let holders = |hash: u64| voters.iter().filter(move |voter| hashes.get(voter) == Some(&hash));
+    let mut found = hashes.values().copied();
+    if let Some(hash) = found.clone().find(|hash| 2 * holders(*hash).count() > voters.len()) {
+        return Verdict::Majority(hash);
+    }
+    let first = found.next();
+    if found.any(|hash| Some(hash) != first) { Verdict::Disputed } else { Verdict::Unknown }
+}
 
 /// How long a leader waits for the hashes of the others after it has its own.
 const HASHES_WAIT_TICKS: u64 = 200;
@@ -54,7 +281,7 @@ impl Peer {
         }
         match self.propose_command(Command::ComputeHash, context) {
             Ok(index) => {
-                self.stats.consistency.get_or_insert_default().add_request(index, reply);
+                self.consistency.get_or_insert_default().add_request(index, reply);
             }
             Err(error) => reply.fail(error),
         }
@@ -66,7 +293,7 @@ impl Peer {
         own: DataHash,
         context: &Context<'_>,
     ) -> Option<SharedDamage> {
-        if own.index <= self.stats.restored_index {
+        if own.index <= self.restored_index {
             // The data have been replaced by a snapshot since.
             return None;
         }
@@ -81,7 +308,7 @@ impl Peer {
             self.outgoing.push(message);
         }
         let (me, deadline_tick) = (self.peer_id(), context.tick + HASHES_WAIT_TICKS);
-        let checks = self.stats.consistency.get_or_insert_default();
+        let checks = self.consistency.get_or_insert_default();
         let compared = checks.on_own_hash(me, own, deadline_tick);
         self.decide_checks(context);
         self.finish_comparison(compared, context)
@@ -95,7 +322,7 @@ impl Peer {
         hash: u64,
         context: &Context<'_>,
     ) {
-        if let Some(checks) = &mut self.stats.consistency {
+        if let Some(checks) = &mut self.consistency {
             checks.on_hash(from, index, hash);
             self.decide_checks(context);
         }
@@ -110,7 +337,7 @@ impl Peer {
         context: &Context<'_>,
     ) -> Option<SharedDamage> {
         let region = self.region.meta().clone();
-        let checks = self.stats.consistency.get_or_insert_default();
+        let checks = self.consistency.get_or_insert_default();
         let compared = if by_majority {
             checks.on_majority_hash(index, hash, &region.peers)
         } else {
@@ -122,7 +349,7 @@ impl Peer {
 
     /// Proposes the hash of the majority for each check that can be decided.
     pub(super) fn decide_checks(&mut self, context: &Context<'_>) {
-        let open = self.stats.consistency.as_ref().is_some_and(|checks| !checks.is_idle());
+        let open = self.consistency.as_ref().is_some_and(|checks| !checks.is_idle());
         if !open || !self.is_leader() {
             return;
         }
@@ -131,11 +358,11 @@ impl Peer {
         let awaited: Vec<_> = ids().filter(|id| self.is_live(*id, context)).collect();
         let voters = region.peers.iter().filter(|peer| peer.role() != PeerRole::Learner);
         let voters: Vec<_> = voters.map(|peer| PeerId::from(peer.id)).collect();
-        let checks = self.stats.consistency.get_or_insert_default();
+        let checks = self.consistency.get_or_insert_default();
         for (index, verdict) in checks.decide(context.tick, &awaited, &voters) {
             let decided = match verdict {
                 Verdict::Majority(hash) => {
-                    let checks = self.stats.consistency.as_ref();
+                    let checks = self.consistency.as_ref();
                     let checks = checks.filter(|_| self.all_know_log_format(context));
                     let outvoted = checks.map_or(Vec::new(), |checks| checks.outvoted(index, hash));
                     let command = Command::VerifyHash { index, hash, outvoted };
@@ -148,7 +375,7 @@ impl Peer {
                 }
             };
             if let Err(error) = decided {
-                self.stats.consistency.get_or_insert_default().abandon(index, &error);
+                self.consistency.get_or_insert_default().abandon(index, &error);
             }
         }
     }
@@ -159,7 +386,7 @@ impl Peer {
         let text = format!(
             "region {region}: the data of its peers differ at index {index}, and no majority agrees"
         );
-        self.stats.consistency.get_or_insert_default().alarm(text.clone());
+        self.consistency.get_or_insert_default().alarm(text.clone());
         refused(text)
     }
 
@@ -173,8 +400,8 @@ impl Peer {
             let parts = if version == self.epoch().version { vec![] } else { self.region.parts() };
             (damage, parts)
         });
-        if self.stats.consistency.as_ref().is_some_and(|checks| checks.is_empty()) {
-            self.stats.consistency = None;
+        if self.consistency.as_ref().is_some_and(|checks| checks.is_empty()) {
+            self.consistency = None;
         }
         found
     }
@@ -185,7 +412,7 @@ impl Peer {
         if self.is_damaged() || !self.snapshot.is_none() || !self.is_initialized() {
             return;
         }
-        self.stats.consistency.get_or_insert_default().begin_recording(damage);
+        self.consistency.get_or_insert_default().begin_recording(damage);
         let region = self.region.id();
         self.apply.push_task(crate::apply::ApplyTask::MarkDamaged { region, damage });
         self.on_damage_found(damage, context);
@@ -194,7 +421,7 @@ impl Peer {
     fn on_damage_found(&mut self, damage: Damage, context: &Context<'_>) {
         let (region, peer) = (self.region.id(), self.peer_id());
         let Damage { index, hash, majority_hash, .. } = damage;
-        let checks = self.stats.consistency.get_or_insert_default();
+        let checks = self.consistency.get_or_insert_default();
         checks.alarm(format!(
             "region {region}: the data of peer {peer} differ from those of the majority at index \
              {index}: hash {hash:016x}, not {majority_hash:016x}; it serves no requests and has to \
@@ -206,19 +433,19 @@ impl Peer {
     /// The applier reports damage that is recorded: found here, read from disk, or inherited by a
     /// split or merge.
     pub(super) fn on_damage_recorded(&mut self, damage: Damage, context: &Context<'_>) {
-        if self.stats.consistency.get_or_insert_default().on_recorded(damage) {
+        if self.consistency.get_or_insert_default().on_recorded(damage) {
             self.on_damage_found(damage, context);
         }
     }
 
     /// The data have been replaced by those of a snapshot at `index`.
     pub(super) fn on_data_replaced(&mut self, index: LogIndex) {
-        self.stats.consistency = None;
-        self.stats.restored_index = index;
+        self.consistency = None;
+        self.restored_index = index;
     }
 
     pub(crate) fn damage(&self) -> Option<Damage> {
-        self.stats.consistency.as_ref().and_then(|checks| checks.damage())
+        self.consistency.as_ref().and_then(|checks| checks.damage())
     }
 
     pub(super) fn is_damaged(&self) -> bool {
@@ -227,7 +454,7 @@ impl Peer {
 
     /// Whether the applier is about to rewrite the region's record, which a snapshot replaces.
     pub(super) fn is_recording_damage(&self) -> bool {
-        self.stats.consistency.as_ref().is_some_and(|checks| checks.is_recording())
+        self.consistency.as_ref().is_some_and(|checks| checks.is_recording())
     }
 
     /// Transfers the leadership of a damaged peer, as soon as another one can take it.
@@ -239,7 +466,72 @@ impl Peer {
 
     /// Answers the requests for a comparison that this peer cannot complete any more.
     pub(super) fn fail_consistency_requests(&mut self, error: &RegionError) {
-        let requests = self.stats.consistency.as_mut().map(|checks| checks.take_requests());
+        let requests = self.consistency.as_mut().map(|checks| checks.take_requests());
         requests.into_iter().flatten().for_each(|reply| reply.fail(error.clone()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const AT: LogIndex = LogIndex(7);
+
+    fn own(index: LogIndex, hash: u64) -> DataHash {
+        DataHash { region: 2.into(), index, version: 5, hash, at_ms: 99 }
+    }
+
+    fn peers(ids: &[u64]) -> Vec<PeerId> {
+        ids.iter().map(|id| PeerId::from(*id)).collect()
+    }
+
+    #[test]
+    fn the_later_hash_compares() {
+        let mut checks = ConsistencyChecks::default();
+        let (later, me) = (LogIndex(9), PeerId::from(1));
+        assert_eq!(checks.on_own_hash(me, own(AT, 1), 0), Ok(()));
+        assert_eq!(checks.on_majority_hash(later, 2, &[]), Ok(()));
+        assert_eq!(checks.on_majority_hash(AT, 1, &[]), Ok(()));
+        let damage = Damage { index: later, hash: 3, majority_hash: 2, since_ms: 99 };
+        let mismatch = Err(Mismatch { damage, version: 5 });
+        assert_eq!(checks.on_own_hash(me, own(later, 3), 0), mismatch);
+        assert!(checks.is_empty());
+    }
+
+    #[test]
+    fn the_number_of_open_comparisons_is_bounded() {
+        let mut checks = ConsistencyChecks::default();
+        for index in 0..100 {
+            assert_eq!(checks.on_own_hash(1.into(), own(LogIndex(index), 1), 0), Ok(()));
+        }
+        assert_eq!(checks.comparisons.len(), COMPARISONS_MAX);
+    }
+
+    #[test]
+    fn more_than_half_of_the_voters_decide_whoever_leads() {
+        use Verdict::{Disputed, Majority, Unknown};
+        let decide = |hashes: &[(u64, u64)], voters: &[u64]| {
+            let hashes = hashes.iter().map(|(peer, hash)| (PeerId::from(*peer), *hash));
+            verdict(&hashes.collect(), &peers(voters))
+        };
+        assert_eq!(decide(&[(1, 8), (2, 9), (3, 9)], &[1, 2, 3]), Majority(9), "1 leads");
+        assert_eq!(decide(&[(1, 9), (3, 9)], &[1, 2, 3]), Majority(9), "one is down");
+        assert_eq!(decide(&[(1, 7), (2, 8), (3, 9)], &[1, 2, 3]), Disputed);
+        assert_eq!(decide(&[(1, 8), (2, 9)], &[1, 2]), Disputed);
+        assert_eq!(decide(&[(1, 9)], &[1, 2, 3]), Unknown, "no hash but the leader's");
+        assert_eq!(decide(&[(1, 8), (2, 9), (3, 9), (4, 9)], &[1, 2]), Disputed, "3, 4: learners");
+    }
+
+    #[test]
+    fn a_check_is_decided_once_when_all_hashes_are_there_or_the_deadline_is_over() {
+        let mut checks = ConsistencyChecks::default();
+        let voters = peers(&[1, 2, 3]);
+        checks.add_request(AT, Reply::new(|_| ()));
+        checks.on_hash(2.into(), AT, 9);
+        assert_eq!(checks.decide(1000, &voters, &voters), [], "the own hash is missing");
+        checks.on_own_hash(1.into(), own(AT, 9), 20).unwrap();
+        assert_eq!(checks.decide(19, &voters, &voters), [], "3 is awaited");
+        assert_eq!(checks.decide(20, &voters, &voters), [(AT, Verdict::Majority(9))]);
+        assert_eq!(checks.decide(21, &voters, &voters), []);
     }
 }

@@ -4,7 +4,7 @@
 use proto::metapb;
 use raft::{Message, MessageBody, Role};
 
-use super::state::{Context, Peer};
+use super::{Context, Peer};
 use crate::membership::is_voter;
 
 /// Ticks between the first campaigns of two peers that lost the same leader.
@@ -14,7 +14,7 @@ impl Peer {
     /// The store of this peer's leader has failed, so no lease rests on this peer any more.
     /// `pre_vote` is a request that it had to ignore until now.
     pub(crate) fn forget_leader(&mut self, pre_vote: Option<Message>, context: &Context<'_>) {
-        self.activity.hibernation.wake_to_campaign();
+        self.hibernation.wake_to_campaign();
         // Impaired stores go last. The others have another order in each region, so that they share
         // the new leaders.
         let region = self.region.id().get();

@@ -11,10 +11,10 @@
 //! Tests: `tests/store/full_disks.rs`.
 
 use proto::ids::PeerId;
-use proto::metapb::{self, PeerRole};
+use proto::metapb;
 use raft::{NodeId, ProgressState};
 
-use super::state::{Context, Peer};
+use super::{Context, Peer};
 use crate::membership::is_voter;
 use crate::store_reports::DiskUsage;
 
@@ -75,14 +75,5 @@ impl Peer {
 
     fn disk_of(&self, peer: &metapb::Peer, context: &Context<'_>) -> DiskUsage {
         if peer.id == self.me().id { context.disk } else { context.reports.of(peer.store_id).disk }
-    }
-
-    /// Whether the voters that count are a majority, in both halves of a joint membership.
-    pub(super) fn is_majority(&self, counts: impl Fn(&metapb::Peer) -> bool) -> bool {
-        [PeerRole::IncomingVoter, PeerRole::DemotingVoter].into_iter().all(|half| {
-            let peers = self.region().peers.iter();
-            let voters = peers.filter(|peer| [PeerRole::Voter, half].contains(&peer.role()));
-            2 * voters.clone().filter(|peer| counts(peer)).count() > voters.count()
-        })
     }
 }

@@ -26,15 +26,160 @@
 //!    send.
 //! 2. A hibernated peer has nothing to do that needs ticks: nothing is proposed, waited for,
 //!    applied or being written.
+//!
+//! # The store's part
+//! The store stops ticking a hibernated peer, wakes it for every input, and pings the stores with
+//! which it shares hibernated regions (`store/hibernate.rs`).
+//!
+//! Tests: `tests/store/hibernate.rs`, `tests/store/idle_regions.rs`.
 
 use proto::ids::{PeerId, StoreId};
 use proto::metapb::{self, PeerRole};
-use proto::raft_serverpb::{ExtraMessage, ExtraMessageType, RaftMessage};
-use raft::{LogIndex, NodeId, ProgressState, ProgressStatus, Role};
+use proto::raft_serverpb::{ExtraMessageType, RaftMessage};
+use raft::{LogIndex, NodeId, ProgressState, ProgressStatus, Role, Term};
 
-use super::state::{Context, Peer, Progress};
+use super::{Context, Peer};
 use crate::config::Config;
 use crate::store_reports::DiskUsage;
+
+/// What changes when something happens in a region: its term, its last index, and the activity
+/// count.
+pub(crate) type Progress = (Term, LogIndex, u64);
+
+#[derive(Debug, Default)]
+enum State {
+    #[default]
+    Awake,
+    /// The followers have been asked to hibernate.
+    Asking(Box<Request>),
+    Hibernated,
+}
+
+#[derive(Debug)]
+struct Request {
+    /// The leader's last index, up to which a follower must have applied.
+    index: LogIndex,
+    ticks: u32,
+    /// The followers that have not answered.
+    unanswered: Vec<PeerId>,
+}
+
+/// Whether this peer is hibernated, and for how long nothing has happened in its region.
+///
+/// Invariant: only an awake leader asks the followers to hibernate, and it sends no heartbeats
+/// meanwhile.
+#[derive(Debug, Default)]
+pub(crate) struct Hibernation {
+    state: State,
+    /// Ticks for which nothing has happened.
+    idle_ticks: u32,
+    /// As of the last check.
+    progress: Progress,
+    /// Counts activity that leaves no trace in the log.
+    activity_count: u64,
+    /// Whether the store ticks this peer.
+    ticked: bool,
+    /// The tick of the last check.
+    checked_tick: u64,
+}
+
+impl Hibernation {
+    /// Notes a read or an administrative request.
+    pub(crate) fn note_activity(&mut self) {
+        self.activity_count += 1;
+    }
+
+    /// Changes with every [`Hibernation::note_activity`].
+    pub(crate) fn activity_count(&self) -> u64 {
+        self.activity_count
+    }
+
+    pub(crate) fn is_hibernated(&self) -> bool {
+        matches!(self.state, State::Hibernated)
+    }
+
+    /// Whether followers have been asked to hibernate, and not all have answered.
+    pub(crate) fn is_asking(&self) -> bool {
+        matches!(self.state, State::Asking(_))
+    }
+
+    /// Whether nothing has happened for at least `hibernate_ticks`; 0 disables hibernation.
+    pub(crate) fn is_idle(&self, hibernate_ticks: u32) -> bool {
+        hibernate_ticks > 0 && self.idle_ticks >= hibernate_ticks
+    }
+
+    pub(crate) fn is_ticked(&self) -> bool {
+        self.ticked
+    }
+
+    /// The store ticks this peer from `tick` on. Returns whether it did not before.
+    pub(crate) fn mark_ticked(&mut self, tick: u64) -> bool {
+        let new = !std::mem::replace(&mut self.ticked, true);
+        if new {
+            self.checked_tick = tick;
+        }
+        new
+    }
+
+    /// Checks whether anything has happened since the last check. Returns that, and the ticks since
+    /// then.
+    pub(crate) fn check(&mut self, progress: Progress, tick: u64) -> (bool, u32) {
+        let unchanged = std::mem::replace(&mut self.progress, progress) == progress;
+        let since = std::mem::replace(&mut self.checked_tick, tick);
+        let ticks = u32::try_from(tick - since).unwrap_or(u32::MAX);
+        self.idle_ticks = if unchanged { self.idle_ticks.saturating_add(ticks) } else { 0 };
+        (unchanged, ticks)
+    }
+
+    pub(crate) fn is_unchanged(&self, progress: Progress) -> bool {
+        self.progress == progress
+    }
+
+    /// These followers are being asked to hibernate once they have applied up to `index`.
+    pub(crate) fn ask(&mut self, index: LogIndex, followers: Vec<PeerId>) {
+        self.state = State::Asking(Box::new(Request { index, ticks: 0, unanswered: followers }));
+    }
+
+    /// Ticks have passed. Returns for how long the followers have been asked, if they are.
+    pub(crate) fn tick_request(&mut self, ticks: u32) -> Option<u32> {
+        let State::Asking(request) = &mut self.state else { return None };
+        request.ticks += ticks;
+        Some(request.ticks)
+    }
+
+    /// A follower agrees to hibernate at `index`. Returns whether it was the last one.
+    pub(crate) fn on_response(&mut self, from: PeerId, index: LogIndex) -> bool {
+        let State::Asking(request) = &mut self.state else { return false };
+        if request.index != index {
+            return false;
+        }
+        request.unanswered.retain(|peer| *peer != from);
+        request.unanswered.is_empty()
+    }
+
+    /// Withdraws the request to hibernate, because leadership is lost.
+    pub(crate) fn stop_asking(&mut self) {
+        if self.is_asking() {
+            self.state = State::Awake;
+        }
+    }
+
+    /// From now on the store does not tick this peer.
+    pub(crate) fn hibernate(&mut self) {
+        let activity_count = self.activity_count;
+        *self = Hibernation { state: State::Hibernated, activity_count, ..Hibernation::default() };
+    }
+
+    pub(crate) fn wake(&mut self) {
+        self.state = State::Awake;
+        self.idle_ticks = 0;
+    }
+
+    /// This peer campaigns soon; its idle time goes on.
+    pub(crate) fn wake_to_campaign(&mut self) {
+        self.state = State::Awake;
+    }
+}
 
 /// Ticks that a leader waits for the followers' responses: a few heartbeats, but less than an
 /// election timeout.
@@ -61,11 +206,11 @@ pub(crate) struct HibernateInfo {
 
 impl Peer {
     pub(crate) fn is_hibernated(&self) -> bool {
-        self.activity.hibernation.is_hibernated()
+        self.hibernation.is_hibernated()
     }
 
     fn progress(&self) -> Progress {
-        let activity = self.activity.hibernation.activity_count();
+        let activity = self.hibernation.activity_count();
         (self.raft.term(), self.raft.last_index(), activity)
     }
 
@@ -73,7 +218,7 @@ impl Peer {
     /// `Some` if the peer hibernates.
     pub(crate) fn tick_hibernation(&mut self, context: &Context<'_>) -> Option<HibernateInfo> {
         let progress = self.progress();
-        let (unchanged, ticks) = self.activity.hibernation.check(progress, context.tick);
+        let (unchanged, ticks) = self.hibernation.check(progress, context.tick);
         match self.raft.role() {
             Role::Leader => self.tick_idle_leader(unchanged, ticks, context),
             Role::Follower => {
@@ -90,13 +235,13 @@ impl Peer {
         ticks: u32,
         context: &Context<'_>,
     ) -> Option<HibernateInfo> {
-        if let Some(asked_ticks) = self.activity.hibernation.tick_request(ticks) {
+        if let Some(asked_ticks) = self.hibernation.tick_request(ticks) {
             if !unchanged || asked_ticks > response_ticks(context.config) {
                 self.withdraw_hibernate_request();
             }
             return None;
         }
-        let idle = self.activity.hibernation.is_idle(context.config.hibernate_ticks);
+        let idle = self.hibernation.is_idle(context.config.hibernate_ticks);
         if !idle || !self.may_hibernate(context) {
             return None;
         }
@@ -115,13 +260,13 @@ impl Peer {
             self.outgoing.push(request);
         }
         let followers = followers.iter().map(|peer| PeerId::from(peer.id)).collect();
-        self.activity.hibernation.ask(index, followers);
+        self.hibernation.ask(index, followers);
         None
     }
 
     /// Goes on as before; heartbeats wake the followers that have hibernated already.
     fn withdraw_hibernate_request(&mut self) {
-        self.activity.hibernation.wake();
+        self.hibernation.wake();
         self.raft.ping();
     }
 
@@ -167,7 +312,7 @@ impl Peer {
         commit == last
             && self.raft.persisted_index() == last
             && self.apply.applied_index() == last
-            && self.log.persistence.is_idle()
+            && self.persistence.is_idle()
             && self.requests.is_idle()
             && !self.apply.has_tasks()
             && self.outgoing.is_empty()
@@ -175,8 +320,8 @@ impl Peer {
             && !self.is_merging()
             && !self.apply.is_registering()
             && self.snapshot.is_none()
-            && self.stats.consistency.as_ref().is_none_or(|checks| checks.is_idle())
-            && !self.log.gc.has_compacted()
+            && self.consistency.as_ref().is_none_or(|checks| checks.is_idle())
+            && !self.log_gc.has_compacted()
             && !self.raft.has_ready()
     }
 
@@ -190,9 +335,9 @@ impl Peer {
             && !self.is_damaged()
             && !self.leadership.has_transfer()
             && !self.is_changing_boundaries()
-            && !self.stats.size.is_busy(context.config)
-            && self.log.persistence.is_membership_durable()
-            && self.members.removal_notices.is_empty()
+            && !self.size.is_busy(context.config)
+            && self.persistence.is_membership_durable()
+            && self.removal_notices.is_empty()
             && !self.wants_snapshot()
             && self.open_snapshots() == 0
             && self.region().peers.iter().all(is_plain);
@@ -245,10 +390,10 @@ impl Peer {
         index: LogIndex,
         context: &Context<'_>,
     ) -> Option<HibernateInfo> {
-        if !self.activity.hibernation.on_response(PeerId::from(from.id), index) {
+        if !self.hibernation.on_response(PeerId::from(from.id), index) {
             return None;
         }
-        let unchanged = self.activity.hibernation.is_unchanged(self.progress());
+        let unchanged = self.hibernation.is_unchanged(self.progress());
         if unchanged && self.is_leader() && self.may_hibernate(context) {
             return Some(self.hibernate(context));
         }
@@ -261,7 +406,7 @@ impl Peer {
         self.publish_lease(context);
         self.raft.storage_mut().trim_cache(self.apply.applied_index(), 0);
         self.requests.proposals.shrink();
-        self.activity.hibernation.hibernate();
+        self.hibernation.hibernate();
         let has_failed = |store: &StoreId| self.is_leader() && context.stores.has_failed(*store);
         let others: Box<[StoreId]> =
             self.region.others().map(|peer| StoreId::from(peer.store_id)).collect();
@@ -273,7 +418,7 @@ impl Peer {
     /// Something has come in for this hibernated peer; `by_leader` if its leader sent it.
     pub(crate) fn wake(&mut self, by_leader: bool, context: &Context<'_>) {
         self.record_store_contacts(context);
-        self.activity.hibernation.wake();
+        self.hibernation.wake();
         if !self.is_leader() && !by_leader {
             self.wake_leader();
         }
@@ -283,14 +428,14 @@ impl Peer {
     pub(crate) fn on_wake_up(&mut self, from: PeerId) {
         self.stay_awake();
         if self.raft.leader_id() == Some(NodeId(from.get())) {
-            self.members.stale_check.on_leadership_lost();
+            self.stale_check.on_leadership_lost();
         }
         self.raft.ping();
     }
 
     /// Withdraws a request to hibernate.
     pub(crate) fn stay_awake(&mut self) {
-        if self.activity.hibernation.is_asking() {
+        if self.hibernation.is_asking() {
             self.withdraw_hibernate_request();
         }
     }
@@ -329,24 +474,35 @@ impl Peer {
     pub(crate) fn has_log_up_to(&self, index: LogIndex) -> bool {
         self.raft.last_index() >= index
     }
+}
 
-    pub(super) fn extra_message(
-        &self,
-        to: &metapb::Peer,
-        kind: ExtraMessageType,
-        index: LogIndex,
-    ) -> RaftMessage {
-        RaftMessage {
-            region_id: self.region.id().get(),
-            from_peer: Some(self.me()),
-            to_peer: Some(*to),
-            region_epoch: self.region().region_epoch,
-            extra_msg: Some(ExtraMessage {
-                r#type: kind.into(),
-                index: index.0,
-                ..ExtraMessage::default()
-            }),
-            ..RaftMessage::default()
-        }
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn idle_time_counts_until_something_happens() {
+        let mut hibernation = Hibernation::default();
+        let progress = (Term(6), LogIndex(9), 0);
+        assert!(hibernation.mark_ticked(100) && !hibernation.mark_ticked(101));
+        assert_eq!(hibernation.check(progress, 110), (false, 10));
+        assert_eq!(hibernation.check(progress, 150), (true, 40));
+        assert!(hibernation.is_idle(40) && !hibernation.is_idle(41) && !hibernation.is_idle(0));
+        hibernation.note_activity();
+        let progress = (Term(6), LogIndex(9), hibernation.activity_count());
+        assert_eq!(hibernation.check(progress, 151), (false, 1));
+        assert!(!hibernation.is_idle(1));
+    }
+
+    #[test]
+    fn all_followers_must_agree_to_the_same_index() {
+        let mut hibernation = Hibernation::default();
+        let (one, two) = (PeerId::from(1), PeerId::from(2));
+        hibernation.ask(LogIndex(9), vec![one, two]);
+        assert!(!hibernation.on_response(one, LogIndex(9)));
+        assert!(!hibernation.on_response(two, LogIndex(8)), "an answer to an earlier request");
+        assert!(hibernation.on_response(two, LogIndex(9)));
+        hibernation.hibernate();
+        assert!(hibernation.is_hibernated() && !hibernation.is_ticked());
     }
 }

@@ -11,11 +11,100 @@
 //! The command goes through the log, so all peers truncate at the same entry. Each applier records
 //! the truncated position with its data, and only then are the entries deleted.
 
-use raft::{LogIndex, ProgressState};
+use raft::{LogIndex, ProgressState, Term};
 
-use super::state::{Context, Peer, compact_index};
+use super::{Context, Peer};
 use crate::command::Command;
 use crate::ready::ReadyBuilder;
+
+/// The state of log compaction: how much log there is, what was proposed, and what may be deleted.
+///
+/// Entries are deleted only after the applier has recorded the truncated position with its data;
+/// after a crash the peer would otherwise look for entries that are gone.
+#[derive(Debug, Default)]
+pub(crate) struct LogGc {
+    /// Estimated bytes appended since the start of the log.
+    log_bytes: u64,
+    /// Whether entries were appended since [`LogGc::take_active`].
+    active: bool,
+    /// The position last proposed, which is not proposed again.
+    proposed: LogIndex,
+    /// Recorded by the applier; deleted with the next log write.
+    compacted: Option<(LogIndex, Term)>,
+}
+
+impl LogGc {
+    pub(crate) fn on_appended(&mut self, bytes: u64) {
+        self.log_bytes += bytes;
+        self.active = true;
+    }
+
+    pub(crate) fn on_compacted(&mut self, index: LogIndex, term: Term) {
+        if self.compacted.is_none_or(|(old, _)| old < index) {
+            self.compacted = Some((index, term));
+        }
+    }
+
+    /// A snapshot has replaced the log.
+    pub(crate) fn on_restarted(&mut self) {
+        *self = LogGc::default();
+    }
+
+    pub(crate) fn on_leadership_lost(&mut self) {
+        self.proposed = LogIndex(0);
+    }
+
+    pub(crate) fn has_compacted(&self) -> bool {
+        self.compacted.is_some()
+    }
+
+    pub(crate) fn take_compacted(&mut self) -> Option<(LogIndex, Term)> {
+        self.compacted.take()
+    }
+
+    /// The log was truncated: of `before` entries `after` are left.
+    pub(crate) fn on_truncated(&mut self, before: u64, after: u64) {
+        self.log_bytes = self.log_bytes * after / before.max(1);
+    }
+
+    pub(crate) fn take_active(&mut self) -> bool {
+        std::mem::take(&mut self.active)
+    }
+
+    pub(crate) fn is_proposed(&self, index: LogIndex) -> bool {
+        index <= self.proposed
+    }
+
+    pub(crate) fn on_proposed(&mut self, index: LogIndex) {
+        self.proposed = index;
+    }
+
+    /// The limit in entries for a log of `count` applied entries. The limit in bytes counts with
+    /// the average entry size.
+    pub(crate) fn count_limit(&self, count: u64, count_max: u64, bytes_max: u64) -> u64 {
+        let average_bytes = (self.log_bytes / count.max(1)).max(1);
+        count_max.min(bytes_max / average_bytes)
+    }
+}
+
+/// Where to compact the log to, or `None` if it is short. `needed` is the lowest index that a live
+/// follower still has to be sent; for a slow one no more than `lag_factor` times the limit are
+/// kept.
+pub(crate) fn compact_index(
+    truncated: LogIndex,
+    applied: LogIndex,
+    needed: LogIndex,
+    limit: u64,
+    lag_factor: u64,
+) -> Option<LogIndex> {
+    let count = applied.distance_from(truncated);
+    if count <= limit {
+        return None;
+    }
+    let least = LogIndex(applied.0.saturating_sub(limit.saturating_mul(lag_factor)));
+    let index = applied.min(LogIndex(needed.0.saturating_sub(1))).max(least);
+    (index > truncated).then_some(index)
+}
 
 /// Larger entries count as several against `log_gc_settled_limit`. Otherwise each idle region could
 /// keep `log_gc_bytes_limit` on the disk.
@@ -33,7 +122,7 @@ impl Peer {
     /// Limits the entries in memory. A region in which nothing happens keeps none.
     pub(super) fn trim_entry_cache(&mut self, context: &Context<'_>) {
         let check = context.tick.is_multiple_of(u64::from(context.config.log_gc_ticks));
-        let idle = check && !self.log.gc.take_active();
+        let idle = check && !self.log_gc.take_active();
         let keep_bytes = if idle { 0 } else { context.entry_cache_bytes };
         let written = self.raft.persisted_index();
         let done = self.apply.applied_index().min(written);
@@ -42,7 +131,7 @@ impl Peer {
 
     /// Whether the entry at `index` is neither compacted nor proposed for compaction here.
     pub(super) fn keeps_entry(&self, index: LogIndex) -> bool {
-        index > self.raft.storage().truncated_index() && !self.log.gc.is_proposed(index)
+        index > self.raft.storage().truncated_index() && !self.log_gc.is_proposed(index)
     }
 
     fn propose_compaction(&mut self, context: &Context<'_>) {
@@ -57,7 +146,7 @@ impl Peer {
         let config = context.config;
         let settled = config.log_gc_settled_limit;
         let settled =
-            self.log.gc.count_limit(count, settled, settled.saturating_mul(SETTLED_ENTRY_BYTES));
+            self.log_gc.count_limit(count, settled, settled.saturating_mul(SETTLED_ENTRY_BYTES));
         if count > settled {
             let common = self.index_on_all_members();
             if common.distance_from(truncated) > settled {
@@ -65,7 +154,7 @@ impl Peer {
             }
         }
         let limit =
-            self.log.gc.count_limit(count, config.log_gc_count_limit, config.log_gc_bytes_limit);
+            self.log_gc.count_limit(count, config.log_gc_count_limit, config.log_gc_bytes_limit);
         if count <= limit {
             return;
         }
@@ -77,13 +166,13 @@ impl Peer {
     }
 
     fn propose_compaction_to(&mut self, index: LogIndex, context: &Context<'_>) {
-        if self.log.gc.is_proposed(index) {
+        if self.log_gc.is_proposed(index) {
             return;
         }
         let Ok(term) = raft::Storage::term(self.raft.storage(), index) else { return };
         // If it cannot be proposed now, the next check tries again.
         if self.propose_command(Command::CompactLog { index, term }, context).is_ok() {
-            self.log.gc.on_proposed(index);
+            self.log_gc.on_proposed(index);
         }
     }
 
@@ -111,11 +200,44 @@ impl Peer {
 
     /// Deletes the entries that the applier has recorded as truncated.
     pub(super) fn delete_compacted(&mut self, out: &mut ReadyBuilder) {
-        let Some((index, term)) = self.log.gc.take_compacted() else { return };
+        let Some((index, term)) = self.log_gc.take_compacted() else { return };
         let applied = self.apply.applied_index();
         let storage = self.raft.storage_mut();
         let before = applied.distance_from(storage.truncated_index());
         storage.truncate(index, term, &mut out.batch);
-        self.log.gc.on_truncated(before, applied.distance_from(index));
+        self.log_gc.on_truncated(before, applied.distance_from(index));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn compact(truncated: u64, applied: u64, needed: u64) -> Option<u64> {
+        let [truncated, applied, needed] = [truncated, applied, needed].map(LogIndex);
+        compact_index(truncated, applied, needed, 100, 4).map(|index| index.0)
+    }
+
+    #[test]
+    fn a_short_log_is_left_alone() {
+        assert_eq!(compact(5, 105, 106), None);
+        assert_eq!(compact(5, 106, 107), Some(106));
+    }
+
+    #[test]
+    fn entries_for_a_live_follower_are_kept_within_bounds() {
+        assert_eq!(compact(5, 300, 51), Some(50));
+        assert_eq!(compact(5, 300, 6), None, "it needs everything");
+        assert_eq!(compact(5, 1000, 6), Some(600), "too far behind: a snapshot is cheaper");
+    }
+
+    #[test]
+    fn large_entries_lower_the_limit() {
+        let mut gc = LogGc::default();
+        gc.on_appended(1000);
+        assert_eq!(gc.count_limit(10, 4096, 5000), 50);
+        gc.on_truncated(10, 5);
+        assert_eq!(gc.count_limit(5, 4096, 5000), 50, "the average stays");
+        assert_eq!(gc.count_limit(5, 20, 5000), 20);
     }
 }

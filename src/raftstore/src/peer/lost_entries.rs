@@ -12,10 +12,22 @@
 use engine::{Cf, Engine};
 use raft::{LogIndex, MessageError};
 
-use super::state::{Context, LostEntries, Peer};
+use super::{Context, Peer};
 use crate::keys::Key;
 use crate::ready::ReadyBuilder;
 use crate::records::{self, ReadError};
+
+/// Heartbeats with a commit index beyond this peer's log.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LostEntries {
+    /// When the first of them arrived.
+    pub(crate) since_tick: u64,
+    pub(crate) commit: LogIndex,
+    /// Whether they have arrived for an election timeout, with no other in between.
+    pub(crate) is_certain: bool,
+    /// Whether that is on disk, or in a log write.
+    pub(crate) is_recorded: bool,
+}
 
 impl Peer {
     /// The index up to which this peer had acknowledged entries that it has lost.

@@ -22,7 +22,7 @@ use proto::raft_serverpb::{ExtraMessage, ExtraMessageType, RaftMessage};
 use raft::{EntryKind, LogIndex, ProgressState, StorageError, Term};
 
 use super::propose::refused;
-use super::state::{Context, Peer};
+use super::{Context, Peer};
 use crate::apply::Effect;
 use crate::command::Command;
 use crate::error::RegionError;
@@ -85,7 +85,7 @@ impl Peer {
             }
             Effect::Merged { region, .. } => {
                 self.region.set_siblings(Default::default());
-                self.stats.size.reset();
+                self.size.reset();
                 self.set_region(region.clone(), context);
                 // Tells the followers the commit index: the source's peers wait there for the
                 // merge.

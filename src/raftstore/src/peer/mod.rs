@@ -6,26 +6,26 @@
 //! *Handed over*: given to the applier. *Applied*: reported back by it.
 //!
 //! # Structure
-//! [`state`] holds the struct [`Peer`] and its parts, each with its own invariants. [`storage`] is
-//! the Raft log. The files here do what needs several parts, one task each:
+//! Each file holds one feature: its state, which is a field of [`Peer`], and the methods of `Peer`
+//! that use it.
 //!
-//! | file | task |
+//! | file | feature |
 //! |---|---|
-//! | `open` | creation, restart |
-//! | `step` | inputs: messages, results of the applier; the end of a peer |
-//! | `tick` | time, and how often the peer is visited |
-//! | `leadership` | gaining, keeping and losing it; the lease |
-//! | `transfer` | leader transfers |
+//! | `open`, `region` | creation and restart; the region as this store has applied it |
+//! | `context`, `tick` | what the store passes in; time, and how often the peer is visited |
+//! | `messages`, `liveness` | Raft's messages; which other peers are alive |
+//! | `write`, `read`, `propose` | client requests, and their way into the log |
+//! | `ready`, `apply` | log writes; the exchange with the applier |
+//! | `storage`, `entry_cache`, `old_entries`, `log_gc` | the Raft log and its compaction |
+//! | `leadership`, `transfer` | gaining, keeping, losing and passing on the leadership; the lease |
 //! | `failover` | the election after the leader's store has failed |
-//! | `propose`, `read` | client requests |
-//! | `ready`, `send` | outputs: log writes, messages, tasks |
-//! | `conf_change`, `propose_split`, `merge` | changes of the region |
-//! | `accept_snapshot`, `log_gc` | snapshots from the leader, log compaction |
+//! | `conf_change`, `split`, `merge` | changes of the region |
+//! | `incoming_snapshot`, `outgoing_snapshot` | snapshots |
 //! | `hibernate` | idle regions |
-//! | `removal_notices` | removed peers |
+//! | `removal` | how a peer learns that it was removed |
 //! | `lost_entries` | a disk that was put back from an older copy |
 //! | `full_disks` | peers on stores without space |
-//! | `region_stats` | size and load |
+//! | `size`, `load` | estimates, and the splits that they cause |
 //! | `consistency` | comparing the data of the peers; damaged peers |
 //! | `report` | reports to the scheduler and to operators |
 //!
@@ -38,34 +38,179 @@
 //!    peer ends, or the store is poisoned.
 //! 4. While a snapshot is installed, no entries are handed over.
 
-mod accept_snapshot;
+mod apply;
 mod conf_change;
 mod consistency;
+mod context;
+mod entry_cache;
 mod failover;
 mod full_disks;
 mod hibernate;
+mod incoming_snapshot;
 mod leadership;
+mod liveness;
+mod load;
 mod log_gc;
 mod lost_entries;
 mod merge;
+mod messages;
+mod old_entries;
 mod open;
+mod outgoing_snapshot;
 mod propose;
-mod propose_split;
 mod read;
 mod ready;
-mod region_stats;
-mod removal_notices;
+mod region;
+mod removal;
 mod report;
-mod send;
-mod state;
-mod step;
+mod size;
+mod split;
 mod storage;
 mod tick;
 mod transfer;
+mod write;
+
+use proto::ids::PeerId;
+use proto::metapb;
+use raft::{LogIndex, RawNode};
 
 pub(crate) use self::consistency::SharedDamage;
+pub(crate) use self::context::Context;
 pub(crate) use self::hibernate::HibernateInfo;
+pub(crate) use self::messages::is_first_message;
 pub use self::open::PeerOpenError;
 pub(crate) use self::propose::refused;
-pub(crate) use self::send::is_first_message;
-pub(crate) use self::state::{Context, Peer, entry_bytes};
+pub(crate) use self::write::entry_bytes;
+
+use self::apply::ApplyProgress;
+use self::consistency::ConsistencyChecks;
+use self::hibernate::Hibernation;
+use self::incoming_snapshot::IncomingSnapshot;
+use self::leadership::Leadership;
+use self::liveness::PeerHeartbeats;
+use self::load::RegionLoad;
+use self::log_gc::LogGc;
+use self::lost_entries::LostEntries;
+use self::messages::Outgoing;
+use self::propose::ClientRequests;
+use self::ready::Persistence;
+use self::region::RegionState;
+use self::removal::{RemovalNotices, StaleCheck};
+use self::size::RegionSize;
+use self::storage::PeerStorage;
+use self::tick::TickRate;
+use crate::command::Epoch;
+
+/// This store's replica of one region.
+pub(crate) struct Peer {
+    region: RegionState,
+    raft: RawNode<PeerStorage>,
+    leadership: Leadership,
+    requests: ClientRequests,
+    apply: ApplyProgress,
+    persistence: Persistence,
+    log_gc: LogGc,
+    snapshot: IncomingSnapshot,
+    heartbeats: PeerHeartbeats,
+    removal_notices: RemovalNotices,
+    stale_check: StaleCheck,
+    size: RegionSize,
+    load: RegionLoad,
+    /// Raw values with an expiry that were applied since the peer was opened.
+    expiring_writes: u64,
+    consistency: Option<Box<ConsistencyChecks>>,
+    /// The index of the last snapshot that was installed since the store was opened.
+    restored_index: LogIndex,
+    hibernation: Hibernation,
+    tick_rate: TickRate,
+    outgoing: Outgoing,
+    lost_entries: Option<Box<LostEntries>>,
+}
+
+impl Peer {
+    fn new(region: RegionState, raft: RawNode<PeerStorage>, apply: ApplyProgress) -> Peer {
+        Peer {
+            region,
+            raft,
+            apply,
+            leadership: Leadership::default(),
+            requests: ClientRequests::default(),
+            persistence: Persistence::default(),
+            log_gc: LogGc::default(),
+            snapshot: IncomingSnapshot::default(),
+            heartbeats: PeerHeartbeats::default(),
+            removal_notices: RemovalNotices::default(),
+            stale_check: StaleCheck::default(),
+            size: RegionSize::default(),
+            load: RegionLoad::default(),
+            expiring_writes: 0,
+            consistency: None,
+            restored_index: LogIndex(0),
+            hibernation: Hibernation::default(),
+            tick_rate: TickRate::default(),
+            outgoing: Outgoing::default(),
+            lost_entries: None,
+        }
+    }
+
+    /// The region as of what is applied.
+    pub(crate) fn region(&self) -> &metapb::Region {
+        self.region.meta()
+    }
+
+    /// The region's epoch as of what is applied.
+    pub(crate) fn epoch(&self) -> Epoch {
+        self.region.epoch()
+    }
+
+    /// This store's entry in the region.
+    pub(crate) fn me(&self) -> metapb::Peer {
+        self.region.me()
+    }
+
+    pub(crate) fn peer_id(&self) -> PeerId {
+        self.region.peer_id()
+    }
+
+    pub(crate) fn find_peer(&self, id: PeerId) -> Option<&metapb::Peer> {
+        self.region.find_peer(id)
+    }
+
+    /// Whether this peer knows its region's members: a peer that a message created does not, until
+    /// its first snapshot is installed or its region is split off here.
+    pub(crate) fn is_initialized(&self) -> bool {
+        self.region.is_initialized()
+    }
+
+    /// Whether the region no longer lists this peer.
+    pub(crate) fn is_removed(&self) -> bool {
+        self.region.is_removed()
+    }
+
+    pub(crate) fn is_leader(&self) -> bool {
+        self.leadership.term().is_some()
+    }
+}
+
+impl std::fmt::Debug for Peer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Peer")
+            .field("region", &self.region.id())
+            .field("peer", &self.peer_id())
+            .field("leading", &self.leadership.term())
+            .field("applied_index", &self.apply.applied_index())
+            .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A store holds thousands of peers, most of them idle.
+    #[test]
+    fn a_peer_takes_little_memory() {
+        let size_bytes = size_of::<Peer>();
+        assert!(size_bytes <= 2220, "{size_bytes} bytes: box what is rare");
+    }
+}

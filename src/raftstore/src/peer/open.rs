@@ -15,8 +15,10 @@ use proto::ids::{RegionId, StoreId};
 use proto::metapb;
 use raft::{ConfState, HardState, LogIndex, NodeId, RawNode};
 
-use super::state::{ApplyProgress, Context, Peer, RegionState};
+use super::apply::ApplyProgress;
+use super::region::RegionState;
 use super::storage::{PeerStorage, log_start};
+use super::{Context, Peer};
 use crate::apply::{ApplyState, ApplyTask};
 use crate::config::Config;
 use crate::keys::Key;

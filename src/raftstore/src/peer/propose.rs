@@ -1,19 +1,144 @@
-//! From a request to an entry in the log: the checks before, writes, and admin commands.
-//!
-//! Queued writes are merged into few entries ([`MergedWrites`]). What Raft cannot take now waits;
-//! requests that can no longer succeed are answered at once.
+//! Proposals: the checks of a request before it enters the log, admin commands, and the replies
+//! that wait for entries.
+
+use std::collections::VecDeque;
 
 use bytes::Bytes;
-use proto::limits::ENTRY_BYTES_MAX;
-use raft::{Error, LogIndex};
+use raft::{Error, LogIndex, Term};
 
-use super::state::{Context, MergedWrites, Peer, entry_bytes};
-use crate::command::{Command, LOG_FORMAT, Mutation, RENUMBER_SESSIONS, Request, WriteResult};
+use super::read::ReadQueue;
+use super::write::WriteQueue;
+use super::{Context, Peer};
+use crate::apply::Proposal;
+use crate::command::{Command, LOG_FORMAT, RENUMBER_SESSIONS, WriteResult};
 use crate::error::RegionError;
-use crate::keys::Family;
-use crate::msg::{RequestHeader, WriteRequest};
+use crate::msg::RequestHeader;
 use crate::reply::Reply;
-use crate::session::{ClientId, Session};
+use crate::time::Instant;
+
+/// The client requests that this peer has taken in and not answered yet.
+#[derive(Debug, Default)]
+pub(crate) struct ClientRequests {
+    pub(crate) writes: WriteQueue,
+    pub(crate) proposals: Proposals,
+    pub(crate) reads: ReadQueue,
+}
+
+impl ClientRequests {
+    pub(crate) fn is_idle(&self) -> bool {
+        self.writes.is_empty() && self.proposals.len() == 0 && self.reads.is_idle()
+    }
+
+    /// Answers all requests that were not proposed, that is, queued writes and all reads, with
+    /// `error`. They have had no effect.
+    pub(crate) fn fail_unproposed(&mut self, error: &RegionError) {
+        self.writes.take_replies().into_iter().for_each(|reply| reply.fail(error.clone()));
+        self.reads.take_replies().into_iter().for_each(|reply| reply.fail(error.clone()));
+    }
+
+    /// Answers all pending requests with `error`.
+    pub(crate) fn fail_all(&mut self, error: &RegionError) {
+        let writes = self.writes.take_replies();
+        for reply in writes.into_iter().chain(self.proposals.take_replies()) {
+            reply.fail(error.clone());
+        }
+        self.reads.take_replies().into_iter().for_each(|reply| reply.fail(error.clone()));
+    }
+}
+
+#[derive(Debug)]
+struct PendingProposal {
+    proposal: Proposal,
+    proposed_at: Instant,
+}
+
+/// The proposed entries that have not been handed to the applier, and the replies that wait for
+/// them.
+///
+/// Invariants:
+/// 1. Indexes grow, terms never decrease.
+/// 2. A proposal may outlast its leadership. Another leader may put another entry at the same
+///    index, so the applier compares the terms.
+#[derive(Debug, Default)]
+pub(crate) struct Proposals {
+    pending: VecDeque<PendingProposal>,
+    /// The last change of the region's boundaries proposed by this leadership.
+    boundary_index: LogIndex,
+}
+
+impl Proposals {
+    /// Notes an entry proposed at `now`. `replies` is empty if nobody waits for it.
+    pub(crate) fn push(
+        &mut self,
+        index: LogIndex,
+        term: Term,
+        now: Instant,
+        replies: Vec<Reply<WriteResult>>,
+    ) {
+        if let Some(last) = self.pending.back() {
+            let last = &last.proposal;
+            assert!(last.index < index && last.term <= term, "proposals are in log order");
+        }
+        let proposal = Proposal { index, term, replies };
+        self.pending.push_back(PendingProposal { proposal, proposed_at: now });
+    }
+
+    /// The entry at `index` is a split, or belongs to a merge.
+    pub(crate) fn set_boundary_index(&mut self, index: LogIndex) {
+        self.boundary_index = index;
+    }
+
+    /// The last proposed change of the region's boundaries; 0 if there was none in this leadership.
+    pub(crate) fn boundary_index(&self) -> LogIndex {
+        self.boundary_index
+    }
+
+    /// When the newest entry of `term` at or below `commit` was proposed.
+    pub(crate) fn newest_committed_at(&self, term: Term, commit: LogIndex) -> Option<Instant> {
+        let committed = self.pending.iter().take_while(|p| p.proposal.index <= commit);
+        committed.last().filter(|p| p.proposal.term == term).map(|pending| pending.proposed_at)
+    }
+
+    /// Takes the proposals up to and including `last`, whose entries go to the applier; those
+    /// without replies are left out.
+    pub(crate) fn take_up_to(&mut self, last: LogIndex) -> Vec<Proposal> {
+        let count = self.pending.partition_point(|pending| pending.proposal.index <= last);
+        let taken = self.pending.drain(..count).map(|pending| pending.proposal);
+        taken.filter(|proposal| !proposal.replies.is_empty()).collect()
+    }
+
+    /// Drops all proposals, which answers `StaleCommand`: a later leader may still commit them.
+    pub(crate) fn give_up(&mut self) {
+        self.pending.clear();
+    }
+
+    /// Gives up all but the replies that await their outcome, of entries before `end`.
+    pub(crate) fn keep_awaited(&mut self, end: LogIndex) {
+        self.pending.retain_mut(|PendingProposal { proposal, .. }| {
+            let others = proposal.replies.iter_mut().filter(|reply| !reply.awaits_outcome());
+            others.for_each(|reply| *reply = Reply::ignored());
+            proposal.index < end && proposal.replies.iter().any(Reply::awaits_outcome)
+        });
+    }
+
+    pub(crate) fn last_proposed_at(&self) -> Option<Instant> {
+        self.pending.back().map(|pending| pending.proposed_at)
+    }
+
+    /// Takes all replies, for another answer than `StaleCommand`.
+    pub(crate) fn take_replies(&mut self) -> impl Iterator<Item = Reply<WriteResult>> + '_ {
+        self.pending.drain(..).flat_map(|pending| pending.proposal.replies)
+    }
+
+    /// Frees memory that is not in use.
+    pub(crate) fn shrink(&mut self) {
+        self.pending.shrink_to_fit();
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.pending.len()
+    }
+}
 
 /// The error for an admin command that cannot be carried out.
 pub(crate) fn refused(reason: impl Into<String>) -> RegionError {
@@ -50,45 +175,6 @@ impl Peer {
         }
     }
 
-    /// Queues a client's write until the next `StoreReady`, or answers it if it cannot succeed.
-    pub(crate) fn queue_write(&mut self, write: WriteRequest, context: &Context<'_>) {
-        let WriteRequest { header, request, reply } = write;
-        let header = header.with_raw_ranges(deleted_raw_ranges(&request));
-        let checked = self.check_request(&header, context);
-        if let Err(error) = checked.and_then(|()| self.check_keys(&request)) {
-            return reply.fail(error);
-        }
-        let size_bytes = entry_bytes(&request);
-        // The upper bound spares all but the largest requests the exact count.
-        if size_bytes > ENTRY_BYTES_MAX
-            && let encoded = request.encoded_len()
-            && encoded > ENTRY_BYTES_MAX
-        {
-            let (region, entry_bytes) = (self.region.id(), encoded as u64);
-            return reply.fail(RegionError::RaftEntryTooLarge { region, entry_bytes });
-        }
-        if !self.requests.writes.has_room() {
-            return reply.fail(RegionError::ServerIsBusy);
-        }
-        self.stats.load.on_write(&request);
-        self.announce_safe_point(&request);
-        self.requests.writes.push(self.epoch().version, request, size_bytes, reply);
-    }
-
-    /// Marks sessions as used. A write with the sequence number 0 does that and nothing else;
-    /// unlike `OpenSession`, it does not bring back a session that was evicted meanwhile.
-    pub(super) fn touch_sessions(&mut self, clients: &[ClientId]) {
-        if !self.is_leader() || self.is_merging() {
-            return;
-        }
-        for &client in clients {
-            let session = Some(Session { client, sequence: 0 });
-            let request = Request::Mutate { mutations: Vec::new(), session };
-            let (version, size_bytes) = (self.epoch().version, entry_bytes(&request));
-            self.requests.writes.push(version, request, size_bytes, Reply::ignored());
-        }
-    }
-
     /// Proposes to remove the sessions that were not used after the entry at `index`.
     pub(crate) fn expire_sessions(&mut self, index: LogIndex, context: &Context<'_>) {
         if self.is_leader() && !self.is_merging() && self.all_know_log_format(context) {
@@ -103,58 +189,6 @@ impl Peer {
         let mut reports = self.region.others().map(|peer| context.reports.of(peer.store_id));
         !self.raft.has_pending_conf_change()
             && reports.all(|report| report.log_format >= LOG_FORMAT)
-    }
-
-    /// Readers must know a raised safe point before they can see the effect of the write that
-    /// raises it, which deletes versions that readers below it need. So they are told when the
-    /// write is accepted, though it may still fail.
-    fn announce_safe_point(&mut self, request: &Request) {
-        let Request::Mutate { mutations, .. } = request else { return };
-        let raised = mutations.iter().filter_map(|mutation| match mutation {
-            Mutation::RaiseSafePoint { safe_point } => Some(*safe_point),
-            _ => None,
-        });
-        if let Some(safe_point) = raised.max() {
-            self.raise_safe_point(safe_point);
-        }
-    }
-
-    fn check_keys(&self, request: &Request) -> Result<(), RegionError> {
-        let Request::Mutate { mutations, .. } = request else { return Ok(()) };
-        // Only the first key of a range: the applier clips ranges to the region.
-        let mut keys = mutations.iter().filter_map(Mutation::position);
-        keys.try_for_each(|key| self.region.check_key(key))
-    }
-
-    /// Proposes the queued writes.
-    pub(super) fn propose_writes(&mut self, context: &Context<'_>) {
-        let epoch = self.epoch();
-        let mut stale = Vec::new();
-        while let Some(merged) = self.requests.writes.next_entry(epoch, &mut stale) {
-            if !self.propose_merged(merged, context) {
-                break;
-            }
-        }
-        for reply in stale {
-            reply.fail(self.region.epoch_not_match());
-        }
-    }
-
-    /// Returns whether Raft may take more.
-    fn propose_merged(&mut self, merged: MergedWrites, context: &Context<'_>) -> bool {
-        // The clone shares the bytes.
-        match self.raft.propose(Bytes::new(), merged.data.clone()) {
-            Ok(index) => self.on_proposed(index, merged.replies, context),
-            Err(Error::UncommittedFull { .. }) => {
-                self.requests.writes.put_back(merged);
-                return false;
-            }
-            Err(_) => {
-                let error = self.not_leader();
-                merged.replies.into_iter().for_each(|reply| reply.fail(error.clone()));
-            }
-        }
-        true
     }
 
     pub(super) fn on_proposed(
@@ -230,15 +264,48 @@ impl Peer {
         }
         Ok(())
     }
+
+    /// Answers all requests: the store is poisoned, or the peer ends.
+    pub(crate) fn fail_all(&mut self, error: &RegionError) {
+        self.requests.fail_all(error);
+        self.fail_consistency_requests(error);
+    }
 }
 
-fn deleted_raw_ranges(request: &Request) -> impl Iterator<Item = (&Bytes, &Bytes)> {
-    let mutations = match request {
-        Request::Mutate { mutations, .. } => &mutations[..],
-        _ => &[],
-    };
-    mutations.iter().filter_map(|mutation| match mutation {
-        Mutation::DeleteRange { cf: Family::Raw(_), start, end } => Some((start, end)),
-        _ => None,
-    })
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::channel;
+
+    use super::*;
+
+    #[test]
+    fn a_proposed_write_is_not_answered_with_those_that_had_no_effect() {
+        let (sender, receiver) = channel();
+        let reply = Reply::new(move |outcome| sender.send(outcome).expect("the test waits"));
+        let mut requests = ClientRequests::default();
+        requests.proposals.push(LogIndex(6), Term(6), Instant::ZERO, vec![reply]);
+        requests.fail_unproposed(&RegionError::StaleCommand);
+        assert!(receiver.try_recv().is_err() && !requests.is_idle());
+        let gone = RegionError::RegionNotFound { region: 7.into() };
+        requests.fail_all(&gone);
+        assert_eq!(receiver.try_recv(), Ok(Err(gone)));
+        assert!(requests.is_idle());
+    }
+
+    #[test]
+    fn taken_in_log_order_without_those_nobody_waits_for() {
+        let mut proposals = Proposals::default();
+        for index in 6..10 {
+            let replies = if index == 6 { vec![] } else { vec![Reply::ignored()] };
+            proposals.push(LogIndex(index), Term(6), Instant::from_ms(index), replies);
+        }
+        assert_eq!(proposals.newest_committed_at(Term(6), LogIndex(5)), None);
+        assert_eq!(proposals.newest_committed_at(Term(7), LogIndex(8)), None);
+        assert_eq!(proposals.newest_committed_at(Term(6), LogIndex(8)), Some(Instant::from_ms(8)));
+        let taken: Vec<_> = proposals.take_up_to(LogIndex(8)).iter().map(|p| p.index.0).collect();
+        assert_eq!(taken, [7, 8]);
+        assert_eq!(proposals.len(), 1);
+        proposals.give_up();
+        assert_eq!(proposals.len(), 0);
+    }
 }

@@ -1,18 +1,178 @@
-//! Reads that no lease covers: a quorum confirms the leadership for them.
+//! Reads that no lease covers, and the ReadIndex rounds that confirm the leadership for them (Raft
+//! thesis, section 6.4).
 //!
-//! The queue is in `state/requests/read_queue.rs`. No read waits forever: losing leadership answers
-//! all of them, an unconfirmed round is followed by another one, and a read past its deadline is
-//! answered "not ready". A confirmed round also renews the lease, from the time at which the round
-//! started.
+//! A read waits → a round starts with the next `StoreReady` and takes all that wait → Raft confirms
+//! the round with an index → when that index is applied here, the reads of the round get their
+//! permits. A confirmed round also confirms the rounds that started before it.
+//!
+//! A confirmed round renews the lease, from the time at which the round started.
+//!
+//! No read waits forever: losing leadership answers all of them, an unconfirmed round is followed
+//! by another one, and a read past its deadline is answered "not ready".
 
-use raft::ReadState;
+use std::collections::VecDeque;
 
-use super::state::{Context, Peer};
-use crate::config::ReadMode;
+use bytes::{BufMut, Bytes, BytesMut};
+use raft::{LogIndex, ReadState, Term};
+
+use super::{Context, Peer};
+use crate::config::{READ_ROUNDS_MAX, ReadMode, WAITING_READS_MAX};
 use crate::error::RegionError;
 use crate::local_reader::ReadPermit;
-use crate::msg::ReadRequest;
+use crate::msg::{ReadRequest, RequestHeader};
+use crate::reply::Reply;
 use crate::time::Instant;
+
+#[derive(Debug)]
+pub(crate) struct QueuedRead {
+    pub(crate) header: RequestHeader,
+    pub(crate) reply: Reply<ReadPermit>,
+    age_ticks: u32,
+}
+
+/// A round that is not confirmed yet.
+#[derive(Debug)]
+struct Round {
+    number: u64,
+    started: Instant,
+    age_ticks: u32,
+    reads: Vec<QueuedRead>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct ReadQueue {
+    waiting: Vec<QueuedRead>,
+    /// Oldest first.
+    rounds: VecDeque<Round>,
+    /// Reads of confirmed rounds with the index that must be applied first; oldest first.
+    confirmed: VecDeque<(LogIndex, Vec<QueuedRead>)>,
+    last_round: u64,
+    count: usize,
+}
+
+/// The outcome of a tick.
+#[derive(Debug)]
+pub(crate) struct Expired {
+    /// Reads past their deadline.
+    pub(crate) reads: Vec<QueuedRead>,
+    /// Whether the newest round has been unconfirmed for so long that another one should start.
+    pub(crate) retry: bool,
+}
+
+impl ReadQueue {
+    /// Whether a read waits for a round.
+    pub(crate) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// Whether no read waits and no round is under way.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.waiting.is_empty() && self.rounds.is_empty() && self.confirmed.is_empty()
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.count >= WAITING_READS_MAX
+    }
+
+    pub(crate) fn has_round(&self) -> bool {
+        !self.rounds.is_empty()
+    }
+
+    /// Whether a round should start.
+    pub(crate) fn wants_round(&self) -> bool {
+        self.has_waiting() && self.rounds.len() < READ_ROUNDS_MAX
+    }
+
+    pub(crate) fn push(&mut self, header: RequestHeader, reply: Reply<ReadPermit>) {
+        self.count += 1;
+        self.waiting.push(QueuedRead { header, reply, age_ticks: 0 });
+    }
+
+    /// Starts a round for all waiting reads. Returns the context by which Raft will name the round.
+    pub(crate) fn start_round(&mut self, term: Term, now: Instant) -> Bytes {
+        self.last_round += 1;
+        let reads = std::mem::take(&mut self.waiting);
+        self.rounds.push_back(Round { number: self.last_round, started: now, age_ticks: 0, reads });
+        round_context(term, self.last_round)
+    }
+
+    /// Raft has confirmed a round: its reads, and those of earlier rounds, may be served once
+    /// `index` is applied. Returns when the round was started, unless a later one was confirmed
+    /// before.
+    pub(crate) fn confirm_round(&mut self, context: &[u8], index: LogIndex) -> Option<Instant> {
+        let number = round_number(context)?;
+        let (mut reads, mut started) = (Vec::new(), None);
+        while self.rounds.front().is_some_and(|round| round.number <= number) {
+            if let Some(round) = self.rounds.pop_front() {
+                started = (round.number == number).then_some(round.started);
+                reads.extend(round.reads);
+            }
+        }
+        if !reads.is_empty() {
+            self.confirmed.push_back((index, reads));
+        }
+        started
+    }
+
+    /// Raft has given a round up; its reads wait for another one.
+    pub(crate) fn drop_round(&mut self, context: &[u8]) {
+        let Some(number) = round_number(context) else { return };
+        if let Some(at) = self.rounds.iter().position(|round| round.number == number)
+            && let Some(round) = self.rounds.remove(at)
+        {
+            self.waiting.extend(round.reads);
+        }
+    }
+
+    /// The index that the oldest confirmed reads wait for.
+    pub(crate) fn next_confirmed(&self) -> Option<LogIndex> {
+        self.confirmed.front().map(|(index, _)| *index)
+    }
+
+    /// Takes the oldest confirmed reads.
+    pub(crate) fn take_confirmed(&mut self) -> Vec<QueuedRead> {
+        let reads = self.confirmed.pop_front().map(|(_, reads)| reads).unwrap_or_default();
+        self.count -= reads.len();
+        reads
+    }
+
+    /// Takes every reply, for an answer that ends the wait.
+    pub(crate) fn take_replies(&mut self) -> Vec<Reply<ReadPermit>> {
+        let rounds = self.rounds.drain(..).flat_map(|round| round.reads);
+        let confirmed = self.confirmed.drain(..).flat_map(|(_, reads)| reads);
+        let reads = self.waiting.drain(..).chain(rounds).chain(confirmed);
+        self.count = 0;
+        reads.map(|read| read.reply).collect()
+    }
+
+    pub(crate) fn tick(&mut self, deadline_ticks: u32, retry_ticks: u32) -> Expired {
+        let mut late = Vec::new();
+        let rounds = self.rounds.iter_mut().map(|round| &mut round.reads);
+        let confirmed = self.confirmed.iter_mut().map(|(_, reads)| reads);
+        for reads in std::iter::once(&mut self.waiting).chain(rounds).chain(confirmed) {
+            reads.iter_mut().for_each(|read| read.age_ticks += 1);
+            late.extend(reads.extract_if(.., |read| read.age_ticks > deadline_ticks));
+        }
+        self.count -= late.len();
+        self.rounds.iter_mut().for_each(|round| round.age_ticks += 1);
+        self.rounds.retain(|round| !round.reads.is_empty() || round.age_ticks <= deadline_ticks);
+        let retry = self.rounds.back().is_some_and(|round| round.age_ticks >= retry_ticks);
+        Expired { reads: late, retry }
+    }
+}
+
+/// Unique: a round's number never repeats in a process, and another process leads in another term.
+fn round_context(term: Term, number: u64) -> Bytes {
+    let mut context = BytesMut::with_capacity(16);
+    context.put_u64(term.0);
+    context.put_u64(number);
+    context.freeze()
+}
+
+fn round_number(context: &[u8]) -> Option<u64> {
+    let number: [u8; 8] = context.get(8..16)?.try_into().ok()?;
+    Some(u64::from_be_bytes(number))
+}
 
 impl Peer {
     /// Queues a client's read, or answers it if it cannot succeed.
@@ -24,7 +184,7 @@ impl Peer {
         if self.requests.reads.is_full() {
             return reply.fail(RegionError::ReadIndexNotReady { region: self.region.id() });
         }
-        self.activity.hibernation.note_activity();
+        self.hibernation.note_activity();
         self.requests.reads.push(header, reply);
     }
 
@@ -77,7 +237,7 @@ impl Peer {
         }
         let used = self.leadership.delegate().is_some_and(|delegate| delegate.take_used());
         if used || !self.requests.reads.is_idle() {
-            self.activity.hibernation.note_activity();
+            self.hibernation.note_activity();
         }
         let renew = used
             && config.reads == ReadMode::Lease
@@ -85,5 +245,47 @@ impl Peer {
         if expired.retry || (renew && !self.requests.reads.has_round()) {
             self.force_read_round(context.now);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::metapb;
+
+    use super::*;
+
+    fn push(queue: &mut ReadQueue) {
+        let header = RequestHeader::new(7.into(), metapb::RegionEpoch::default());
+        queue.push(header, Reply::ignored());
+    }
+
+    #[test]
+    fn a_confirmed_round_confirms_the_earlier_ones() {
+        let (mut queue, term) = (ReadQueue::default(), Term(6));
+        push(&mut queue);
+        let first = queue.start_round(term, Instant::from_ms(10));
+        push(&mut queue);
+        push(&mut queue);
+        let second = queue.start_round(term, Instant::from_ms(20));
+        assert_eq!(queue.confirm_round(&second, LogIndex(9)), Some(Instant::from_ms(20)));
+        assert_eq!(queue.confirm_round(&first, LogIndex(9)), None, "confirmed already");
+        assert_eq!(queue.next_confirmed(), Some(LogIndex(9)));
+        assert_eq!(queue.take_confirmed().len(), 3);
+        assert!(queue.is_idle());
+    }
+
+    #[test]
+    fn no_read_waits_longer_than_its_deadline() {
+        let (mut queue, term) = (ReadQueue::default(), Term(6));
+        push(&mut queue);
+        let round = queue.start_round(term, Instant::ZERO);
+        queue.drop_round(&round);
+        assert!(queue.wants_round(), "the read waits for another round");
+        queue.start_round(term, Instant::ZERO);
+        push(&mut queue);
+        let expired: Vec<_> = (0..4).map(|_| queue.tick(2, 2)).collect();
+        assert_eq!(expired.iter().map(|e| e.reads.len()).collect::<Vec<_>>(), [0, 0, 2, 0]);
+        assert!(!expired[0].retry && expired[1].retry);
+        assert!(queue.is_idle());
     }
 }

@@ -6,12 +6,107 @@
 //! earlier ones are still being written, they wait for the last of these, because they must be sent
 //! in the order in which Raft created them.
 
+use std::collections::VecDeque;
+
 use raft::{Entry, Ready, Role};
 
-use super::state::{Context, Peer, SizeRequest};
-use crate::apply::ApplyTask;
-use crate::log_read::{LogRead, LogReadResult};
+use super::size::SizeRequest;
+use super::{Context, Peer};
 use crate::ready::ReadyBuilder;
+
+/// A log write that contains data of this peer.
+#[derive(Clone, Copy, Debug)]
+struct PendingWrite {
+    number: u64,
+    /// Raft's Readies up to this one are durable with it.
+    ready: u64,
+}
+
+/// The record of the last membership change.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum MembershipRecord {
+    #[default]
+    Durable,
+    /// Written by the applier, which does not sync; the next log write makes it durable.
+    Unsynced,
+    /// Durable with this log write.
+    Syncing(u64),
+}
+
+/// Pending log writes that contain data of this peer, and what becomes durable with them.
+///
+/// Invariants:
+/// 1. Raft's Readies become durable in order. One that has nothing to write while earlier ones are
+///    still being written counts as part of the last of these, because its messages may depend on
+///    them.
+/// 2. Other peers are notified of a membership change only once its record is durable here. A peer
+///    that destroys itself must not leave behind a region that counts on its vote again after a
+///    crash.
+#[derive(Debug, Default)]
+pub(crate) struct Persistence {
+    /// Oldest first.
+    pending: VecDeque<PendingWrite>,
+    membership: MembershipRecord,
+}
+
+impl Persistence {
+    /// Whether all that Raft wanted written is durable, as far as this peer has been told.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.pending.is_empty()
+    }
+
+    /// Log write `number` holds the writes of `ready`.
+    pub(crate) fn add(&mut self, number: u64, ready: u64) {
+        self.pending.push_back(PendingWrite { number, ready });
+    }
+
+    /// `ready` counts as durable with the last write under way; returns its number, or `None` if
+    /// there is none.
+    pub(crate) fn attach(&mut self, ready: u64) -> Option<u64> {
+        let last = self.pending.back_mut()?;
+        last.ready = ready;
+        Some(last.number)
+    }
+
+    /// Log writes up to `number` are durable. Returns the last Ready that became durable.
+    pub(crate) fn finish(&mut self, number: u64) -> Option<u64> {
+        let mut durable = None;
+        while self.pending.front().is_some_and(|write| write.number <= number) {
+            durable = self.pending.pop_front();
+        }
+        durable.map(|write| write.ready)
+    }
+
+    /// The applier has written the record of a membership change.
+    pub(crate) fn membership_changed(&mut self) {
+        self.membership = MembershipRecord::Unsynced;
+    }
+
+    pub(crate) fn is_membership_durable(&self) -> bool {
+        self.membership == MembershipRecord::Durable
+    }
+
+    /// Whether a log write is still to be asked for that makes the membership durable.
+    pub(crate) fn is_membership_unsynced(&self) -> bool {
+        self.membership == MembershipRecord::Unsynced
+    }
+
+    pub(crate) fn is_membership_syncing(&self) -> bool {
+        matches!(self.membership, MembershipRecord::Syncing(_))
+    }
+
+    /// Log write `number` is synced, and with it all that was written before.
+    pub(crate) fn sync_membership(&mut self, number: u64) {
+        self.membership = MembershipRecord::Syncing(number);
+    }
+
+    /// Log writes up to `number` are durable.
+    pub(crate) fn finish_membership(&mut self, number: u64) {
+        if matches!(self.membership, MembershipRecord::Syncing(at) if at <= number) {
+            self.membership = MembershipRecord::Durable;
+        }
+    }
+}
 
 impl Peer {
     /// Whether [`Peer::collect_ready`] would do anything.
@@ -19,12 +114,12 @@ impl Peer {
         !self.requests.writes.is_empty()
             || self.requests.reads.has_waiting()
             || self.apply.has_tasks()
-            || self.log.gc.has_compacted()
-            || self.stats.size.has_request()
-            || (self.outgoing.is_heartbeat_due() && self.log.persistence.is_membership_durable())
-            || self.log.persistence.is_membership_unsynced()
+            || self.log_gc.has_compacted()
+            || self.size.has_request()
+            || (self.outgoing.is_heartbeat_due() && self.persistence.is_membership_durable())
+            || self.persistence.is_membership_unsynced()
             || !self.outgoing.is_empty()
-            || self.stats.consistency.as_ref().is_some_and(|checks| checks.has_alarms())
+            || self.consistency.as_ref().is_some_and(|checks| checks.has_alarms())
             || self.snapshot.is_ready(&self.apply)
             || self.snapshot.is_received()
             || self.snapshot.wants_merge_sources_destroyed(&self.apply)
@@ -34,17 +129,17 @@ impl Peer {
     }
 
     pub(crate) fn awaits_log_write(&self) -> bool {
-        !self.log.persistence.is_idle() || self.log.persistence.is_membership_syncing()
+        !self.persistence.is_idle() || self.persistence.is_membership_syncing()
     }
 
     /// Log writes up to `context.persisted_write` are durable.
     pub(super) fn on_persisted(&mut self, context: &Context<'_>) {
         let number = context.persisted_write;
-        if let Some(ready) = self.log.persistence.finish(number) {
+        if let Some(ready) = self.persistence.finish(number) {
             self.raft.on_persist(ready);
             self.observe_leadership(context);
         }
-        self.log.persistence.finish_membership(number);
+        self.persistence.finish_membership(number);
         self.snapshot.on_persisted(number);
     }
 
@@ -64,83 +159,35 @@ impl Peer {
         }
         let defer = self.raft.role() == Role::Follower
             && self.requests.is_idle()
-            && self.activity.tick_rate.may_defer_apply(self.apply.handed_index());
+            && self.tick_rate.may_defer_apply(self.apply.handed_index());
         self.raft.defer_apply(defer);
         out.ready.discarded_snapshots.extend(self.take_refused_snapshot());
         out.outbox.extend(self.outgoing.take_messages());
         self.outgoing.move_questions_to(&mut out.ready.region_queries);
-        if let Some(checks) = &mut self.stats.consistency {
+        if let Some(checks) = &mut self.consistency {
             checks.move_alarms_to(&mut out.ready.alarms);
         }
         self.record_lost_entries(out);
         self.sync_membership(out);
-        if self.log.persistence.is_membership_durable()
+        if self.persistence.is_membership_durable()
             && self.outgoing.take_heartbeat_due()
             && self.is_leader()
         {
             let heartbeat = self.region_heartbeat(context);
             out.ready.heartbeats.push(heartbeat);
         }
-        match self.stats.size.take_request(self.region.meta()) {
+        match self.size.take_request(self.region.meta()) {
             Some(SizeRequest::Check(check)) => out.ready.split_checks.push(check),
             Some(SizeRequest::SplitIds(request)) => out.ready.split_requests.push(request),
             None => {}
         }
     }
 
-    /// Whether this leader wants old entries for followers that lag, and has to wait for its turn.
-    /// Returns true once for each turn.
-    pub(crate) fn requests_log_reads(&mut self) -> bool {
-        self.raft.storage_mut().take_read_request()
-    }
-
-    /// It is this peer's turn: has the entries read, if they are still of use.
-    pub(crate) fn begin_log_read(&mut self, context: &Context<'_>, out: &mut ReadyBuilder) {
-        let (Some(term), Some(wanted)) =
-            (self.leadership.term(), self.raft.storage().wanted_entries())
-        else {
-            self.raft.storage_mut().offer_old_entries(None, Vec::new());
-            return self.raft.storage_mut().release_old_entries();
-        };
-        let config = context.config;
-        out.ready.log_reads.push(LogRead {
-            region: self.region.id(),
-            term,
-            from: wanted.start,
-            to: wanted.end.min(wanted.start + config.old_entries_max as u64),
-            bytes_max: config.old_entries_bytes_max.min(config.append_bytes_max),
-        });
-    }
-
-    /// Whether the log still has the entries that it had when `read` began.
-    pub(crate) fn is_current(&self, read: &LogRead) -> bool {
-        self.leadership.term() == Some(read.term)
-            && read.from > self.raft.storage().truncated_index()
-    }
-
-    /// Sends the entries that were read to the followers that lack them.
-    pub(crate) fn send_old_entries(
-        &mut self,
-        result: LogReadResult,
-        context: &Context<'_>,
-        out: &mut ReadyBuilder,
-    ) {
-        let entries = result.entries.ok().filter(|_| self.is_current(&result.read));
-        self.raft
-            .storage_mut()
-            .offer_old_entries(result.previous_term, entries.unwrap_or_default());
-        if !self.is_hibernated() {
-            self.raft.retry_appends();
-            self.collect_ready(context, out);
-        }
-        self.raft.storage_mut().release_old_entries();
-    }
-
     /// Makes the record of a membership change durable: a synced log write covers all that was
     /// written before.
     fn sync_membership(&mut self, out: &mut ReadyBuilder) {
-        if self.log.persistence.is_membership_unsynced() {
-            self.log.persistence.sync_membership(out.write_number);
+        if self.persistence.is_membership_unsynced() {
+            self.persistence.sync_membership(out.write_number);
             out.sync = true;
         }
     }
@@ -163,9 +210,9 @@ impl Peer {
         let wrote = self.write(&mut ready, context, out);
         let promises = std::mem::take(&mut ready.persisted_messages);
         if wrote {
-            self.log.persistence.add(out.write_number, ready.number);
+            self.persistence.add(out.write_number, ready.number);
         }
-        match self.log.persistence.attach(ready.number) {
+        match self.persistence.attach(ready.number) {
             Some(write) => {
                 let held = out.log_writes.held_by(write);
                 for promise in promises {
@@ -189,9 +236,9 @@ impl Peer {
             wrote = true;
         }
         if !ready.entries.is_empty() {
-            self.log.gc.on_appended(ready.entries.iter().map(Entry::size_bytes).sum());
+            self.log_gc.on_appended(ready.entries.iter().map(Entry::size_bytes).sum());
             self.raft.storage_mut().append(&ready.entries, &mut out.batch);
-            self.activity.tick_rate.on_appended(&ready.entries);
+            self.tick_rate.on_appended(&ready.entries);
             wrote = true;
         }
         if let Some(state) = &ready.hard_state {
@@ -200,17 +247,35 @@ impl Peer {
         out.sync |= wrote && ready.must_sync;
         wrote
     }
+}
 
-    /// Gives committed entries to the applier, with the replies that wait for them. While a
-    /// snapshot is installed they are held back.
-    fn hand_over(&mut self, entries: Vec<Entry>, out: &mut ReadyBuilder) {
-        let Some(last) = entries.last().map(|entry| entry.index) else { return };
-        self.apply.hand_over(&entries);
-        self.activity.tick_rate.on_handed_over();
-        let proposals = self.requests.proposals.take_up_to(last);
-        if let Some(entries) = self.snapshot.hold(entries) {
-            let region = self.region.id();
-            out.ready.apply.push(ApplyTask::Committed { region, entries, proposals });
-        }
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_ready_without_a_write_waits_for_the_last_one_under_way() {
+        let mut persistence = Persistence::default();
+        assert_eq!(persistence.attach(1), None);
+        persistence.add(4, 2);
+        persistence.add(6, 3);
+        assert_eq!(persistence.attach(5), Some(6));
+        assert_eq!(persistence.finish(5), Some(2));
+        assert_eq!(persistence.finish(5), None);
+        assert_eq!(persistence.finish(7), Some(5));
+        assert!(persistence.is_idle());
+    }
+
+    #[test]
+    fn a_membership_is_durable_with_the_write_that_syncs_it() {
+        let mut persistence = Persistence::default();
+        persistence.membership_changed();
+        persistence.finish_membership(9);
+        assert!(persistence.is_membership_unsynced());
+        persistence.sync_membership(10);
+        persistence.finish_membership(9);
+        assert!(persistence.is_membership_syncing());
+        persistence.finish_membership(10);
+        assert!(persistence.is_membership_durable());
     }
 }

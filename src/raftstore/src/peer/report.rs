@@ -4,7 +4,7 @@ use proto::ids::PeerId;
 use proto::metapb;
 use raft::{LogIndex, ProgressState, ProgressStatus};
 
-use super::state::{Context, Peer};
+use super::{Context, Peer};
 use crate::msg::RegionHeartbeat;
 use crate::status::RegionStatus;
 
@@ -31,7 +31,7 @@ impl Unhealthy {
 
 impl Peer {
     pub(crate) fn status(&self) -> RegionStatus {
-        let size = self.stats.size.approximate();
+        let size = self.size.approximate();
         RegionStatus {
             region: self.region.meta().clone(),
             peer: self.me(),
@@ -41,7 +41,7 @@ impl Peer {
             gc_safe_point: self.apply.gc_safe_point(),
             approximate_bytes: size.bytes,
             approximate_keys: size.keys,
-            expiring_writes: self.stats.expiring_writes,
+            expiring_writes: self.expiring_writes,
             merging: self.is_merging(),
             hibernating: self.is_hibernated(),
             installing: self.snapshot.is_installing(),
@@ -55,8 +55,8 @@ impl Peer {
     pub(super) fn region_heartbeat(&mut self, context: &Context<'_>) -> RegionHeartbeat {
         self.collect_reads();
         self.record_lags(context);
-        let flow = self.stats.load.take_flow(context.now);
-        let size = self.stats.size.approximate();
+        let flow = self.load.take_flow(context.now);
+        let size = self.size.approximate();
         let unhealthy = self.unhealthy(context);
         self.outgoing.set_reported_unhealthy(unhealthy.ids().collect());
         let Unhealthy { down, pending } = unhealthy;
@@ -68,8 +68,8 @@ impl Peer {
             pending_peers: pending,
             approximate_bytes: size.bytes,
             approximate_keys: size.keys,
-            unmeasured_bytes: self.stats.size.unmeasured_bytes(),
-            size_unknown: self.stats.size.is_unknown(context.config),
+            unmeasured_bytes: self.size.unmeasured_bytes(),
+            size_unknown: self.size.is_unknown(context.config),
             hibernated: self.is_hibernated(),
             flow,
         }
@@ -115,13 +115,13 @@ impl Peer {
                 && !progress.is_learner
                 && !self.raft.is_suspended(progress.id)
                 && self.is_live(id, context);
-            self.members.heartbeats.record_lag(id, lags.then_some(progress.matched), context.tick);
+            self.heartbeats.record_lag(id, lags.then_some(progress.matched), context.tick);
         }
     }
 
     /// For how many whole seconds a peer has been silent or stalled; `None` if it follows.
     fn down_seconds(&self, progress: &ProgressStatus, context: &Context<'_>) -> Option<u64> {
-        let (id, heartbeats) = (PeerId::from(progress.id.0), &self.members.heartbeats);
+        let (id, heartbeats) = (PeerId::from(progress.id.0), &self.heartbeats);
         let seconds = |ticks: u64| ticks.saturating_mul(context.config.tick_ms) / 1000;
         if !self.is_live(id, context) {
             return Some(heartbeats.silent_ticks(id, context.tick).map_or(0, seconds));

@@ -1,57 +1,140 @@
-//! Time for a peer: ticks, and how often the store visits it.
+//! Ticks of a peer, and how often the store visits a peer that is awake.
 //!
-//! # Fewer visits
-//! Where many regions are active, a quiet peer is visited once in several ticks and then given all
-//! of them (`state/activity/tick_rate.rs`). Its heartbeats are rarer, too.
+//! With thousands of awake regions, visiting a peer costs far more than what there is to do: its
+//! memory is no longer in the processor's cache. So where many regions are active, a *quiet* peer
+//! (one that waits for nothing) is visited once in several ticks and then given all of them, one
+//! after the other. Whatever it does by itself comes a little later, never earlier; leases rest on
+//! that.
 //!
-//! # Store liveness
-//! Most heartbeats say no more than that their sender is alive, and so does any other message of
-//! its store. So a message from a store counts as one of its peers: it resets the election timeout
-//! of the followers of a peer there, and counts when a leader checks for a quorum. Stores with
-//! nothing else to send ping each other.
-//!
-//! A store's messages do not tell whether its peer still leads. So a peer that has lost its
-//! leadership and knows no leader asks all others (`hibernate.rs`), and its former followers do not
-//! rely on its store from then on. Nor does any peer, leader or follower, that has missed two
-//! heartbeats or their responses: then the usual timeouts apply.
-//!
-//! A follower's responses wait for its log writes. While those are slow, its store says so, and
-//! counts for the quorum of a leader however long they take.
-//!
-//! Leases rest on the followers' election timeouts, which only get longer by all this.
+//! Between two visits a quiet follower also defers committed entries, up to [`DEFERRED_BYTES_MAX`],
+//! so that they are applied together. Entries other than plain writes do not wait.
 
-use proto::ids::{PeerId, StoreId};
-use proto::metapb::{self, Impairment};
-use raft::{NodeId, Role};
+use proto::metapb::Impairment;
+use raft::{Entry, LogIndex, Role};
 
-use super::state::{
-    Ask, Context, Peer, quiet_heartbeat_ticks, reading_heartbeat_ticks, waiting_heartbeat_ticks,
-};
+use super::{Context, Peer};
+use crate::command;
 use crate::config::Config;
 
-/// For how long a follower relies on the store of a leader that sends nothing itself: two quiet
-/// heartbeats.
-fn leader_store_ticks(config: &Config) -> u32 {
-    2 * quiet_heartbeat_ticks(config)
+/// Bytes of committed entries that a follower defers.
+const DEFERRED_BYTES_MAX: u64 = 64 << 10;
+
+#[derive(Debug)]
+pub(crate) struct TickRate {
+    /// The last tick that the peer was given.
+    last_tick: u64,
+    /// Ticks between two visits.
+    period: u32,
+    /// Bytes of the entries appended since entries were last given to the applier.
+    deferred_bytes: u64,
+    /// Index of the last admin or membership entry.
+    last_admin_index: LogIndex,
+    /// [`Hibernation::activity_count`](super::Hibernation::activity_count) as of the last visit.
+    activity_count: u64,
+    /// Whether that count changed between the last two visits.
+    had_activity: bool,
 }
 
-/// For how long a leader relies on the store of a follower that sends nothing itself. Shorter, so
-/// that a leader without a quorum steps down in time.
-fn follower_store_ticks(config: &Config) -> u64 {
-    u64::from(quiet_heartbeat_ticks(config)) * 3 / 2
+impl Default for TickRate {
+    fn default() -> TickRate {
+        TickRate {
+            last_tick: 0,
+            period: 1,
+            deferred_bytes: 0,
+            last_admin_index: LogIndex(0),
+            activity_count: 0,
+            had_activity: false,
+        }
+    }
+}
+
+impl TickRate {
+    /// The store ticks the peer from `tick` on, and visits it in every tick for now.
+    pub(crate) fn restart(&mut self, tick: u64) {
+        *self = TickRate { last_tick: tick, ..TickRate::default() };
+    }
+
+    /// The next tick to give to the peer, up to `now`.
+    pub(crate) fn next_tick(&mut self, now: u64) -> Option<u64> {
+        (self.last_tick < now).then(|| {
+            self.last_tick += 1;
+            self.last_tick
+        })
+    }
+
+    pub(crate) fn period(&self) -> u32 {
+        self.period
+    }
+
+    pub(crate) fn set_period(&mut self, period: u32) {
+        self.period = period;
+    }
+
+    /// Whether the peer is one of many and need not be visited in every tick.
+    pub(crate) fn is_quiet(&self) -> bool {
+        self.period > 1
+    }
+
+    pub(crate) fn observe_activity(&mut self, activity_count: u64) {
+        self.had_activity = self.activity_count != activity_count;
+        self.activity_count = activity_count;
+    }
+
+    /// Whether clients read, or sent administrative requests, between the last two visits.
+    pub(crate) fn had_activity(&self) -> bool {
+        self.had_activity
+    }
+
+    pub(crate) fn on_appended(&mut self, entries: &[Entry]) {
+        self.deferred_bytes += entries.iter().map(Entry::size_bytes).sum::<u64>();
+        let is_admin =
+            |entry: &&Entry| entry.kind.is_conf_change() || !command::is_write(&entry.data);
+        if let Some(entry) = entries.iter().rfind(is_admin) {
+            self.last_admin_index = entry.index;
+        }
+    }
+
+    /// The applier was given entries.
+    pub(crate) fn on_handed_over(&mut self) {
+        self.deferred_bytes = 0;
+    }
+
+    /// Whether committed entries behind `handed` may wait for more.
+    pub(crate) fn may_defer_apply(&self, handed: LogIndex) -> bool {
+        self.is_quiet()
+            && self.last_admin_index <= handed
+            && self.deferred_bytes <= DEFERRED_BYTES_MAX
+    }
+}
+
+/// Ticks between a leader's heartbeats where many regions are active, while it waits for something.
+pub(crate) fn waiting_heartbeat_ticks(config: &Config) -> u32 {
+    // Longer intervals raise throughput by 10 % at most; a leader without a quorum leads longer.
+    (2 * config.heartbeat_ticks).min(config.election_timeout_ticks / 3).max(config.heartbeat_ticks)
+}
+
+/// The same while it serves reads: each visit renews the lease, a tick before it ends.
+pub(crate) fn reading_heartbeat_ticks(config: &Config) -> u32 {
+    let lease_ticks = u32::try_from(config.lease_ms / config.tick_ms).unwrap_or(u32::MAX);
+    lease_ticks.saturating_sub(1).clamp(config.heartbeat_ticks, waiting_heartbeat_ticks(config))
+}
+
+/// The same while it waits for nothing. Its store's other messages prove that it is alive.
+pub(crate) fn quiet_heartbeat_ticks(config: &Config) -> u32 {
+    config.election_timeout_ticks
 }
 
 impl Peer {
     /// Whether the store ticks this peer: all but the hibernated and the new ones.
     pub(crate) fn is_ticked(&self) -> bool {
-        self.activity.hibernation.is_ticked()
+        self.hibernation.is_ticked()
     }
 
     /// The store ticks this peer from `tick` on. Returns whether it did not before.
     pub(crate) fn mark_ticked(&mut self, tick: u64) -> bool {
-        let new = self.activity.hibernation.mark_ticked(tick);
+        let new = self.hibernation.mark_ticked(tick);
         if new {
-            self.activity.tick_rate.restart(tick);
+            self.tick_rate.restart(tick);
         }
         new
     }
@@ -67,14 +150,14 @@ impl Peer {
         if !self.is_ticked() {
             return;
         }
-        while let Some(tick) = self.activity.tick_rate.next_tick(context.tick) {
+        while let Some(tick) = self.tick_rate.next_tick(context.tick) {
             self.tick(&Context { tick, ..*context });
         }
     }
 
     fn tick(&mut self, context: &Context<'_>) {
         // A leader that asks the followers to hibernate must not wake them with heartbeats.
-        if !self.activity.hibernation.is_asking() {
+        if !self.hibernation.is_asking() {
             self.tick_raft(context);
             self.observe_leadership(context);
         }
@@ -105,7 +188,7 @@ impl Peer {
         self.tick_damaged(context);
         self.decide_checks(context);
         if checks_split {
-            self.stats.size.tick(config, context.tick);
+            self.size.tick(config, context.tick);
             self.tick_load(context);
         }
         self.raft.storage_mut().snapshot_requests_mut().tick(config.snapshot_keep_ticks);
@@ -114,83 +197,16 @@ impl Peer {
         }
     }
 
-    /// Ticks Raft, and tells it which peers are alive according to their stores.
-    fn tick_raft(&mut self, context: &Context<'_>) {
-        if self.lost_entries().is_some() {
-            return;
-        }
-        let timeout_ticks = context.config.election_timeout_ticks;
-        if self.is_leader() && self.raft.election_elapsed_ticks() + 1 >= timeout_ticks {
-            // This tick checks for a quorum.
-            let is_live = |peer: &&metapb::Peer| {
-                let contact = context.stores.last_contact_tick(StoreId::from(peer.store_id));
-                let id = PeerId::from(peer.id);
-                let silent = self.members.heartbeats.silent_ticks(id, context.tick);
-                let is_heard = contact + u64::from(timeout_ticks) > context.tick
-                    && silent.is_some_and(|ticks| ticks < follower_store_ticks(context.config));
-                is_heard || context.waits_for_disk(peer.store_id)
-            };
-            let region = self.region.meta().clone();
-            for peer in region.peers.iter().filter(is_live) {
-                self.raft.mark_active(NodeId(peer.id));
-            }
-        }
-        self.raft.tick();
-        if self.raft.role() != Role::Follower {
-            return;
-        }
-        let Some(leader) = self.raft.leader_id() else { return };
-        let contact =
-            self.leader_store().map_or(0, |store| context.stores.last_contact_tick(store));
-        if contact >= context.tick && self.relies_on_leader_store(context.config) {
-            self.raft.mark_active(leader);
-        }
-    }
-
-    /// Whether messages from the leader's store count as heartbeats of the leader.
-    fn relies_on_leader_store(&self, config: &Config) -> bool {
-        self.members.stale_check.has_heard_leader(leader_store_ticks(config))
-    }
-
-    /// Whether another peer was heard from lately, as often as it has reason to send something.
-    pub(super) fn is_live(&self, id: PeerId, context: &Context<'_>) -> bool {
-        let timeout_ticks =
-            context.config.election_timeout_ticks.max(3 * self.raft.heartbeat_interval());
-        let has_store_failed = |peer: &metapb::Peer| {
-            let store = StoreId::from(peer.store_id);
-            context.stores.last_contact_tick(store) > 0 && context.stores.has_failed(store)
-        };
-        self.members.heartbeats.is_live(id, context.tick, timeout_ticks)
-            && !self.find_peer(id).is_some_and(has_store_failed)
-    }
-
-    /// While the region was hibernated its peers sent nothing, but their stores did.
-    pub(super) fn record_store_contacts(&mut self, context: &Context<'_>) {
-        for peer in &self.region.meta().peers {
-            let tick = context.stores.last_contact_tick(StoreId::from(peer.store_id));
-            self.members.heartbeats.record_store(PeerId::from(peer.id), tick);
-        }
-    }
-
-    /// A peer that hears no leader asks now and then whether it is still a member.
-    fn tick_stale_check(&mut self, context: &Context<'_>) {
-        match self.members.stale_check.tick(context.config.stale_check_ticks) {
-            Some(Ask::Peers) => self.outgoing.extend(self.stale_questions()),
-            Some(Ask::Scheduler) => self.outgoing.ask_scheduler(self.region_question()),
-            None => {}
-        }
-    }
-
     /// Ends a visit: returns the ticks until the next one is due. With many active regions on the
     /// store, leaders are visited when their heartbeats are due, and followers less often.
     pub(crate) fn choose_tick_period(&mut self, many_regions: bool, context: &Context<'_>) -> u32 {
         let config = context.config;
-        let activity = self.activity.hibernation.activity_count();
-        self.activity.tick_rate.observe_activity(activity);
+        let activity = self.hibernation.activity_count();
+        self.tick_rate.observe_activity(activity);
         // A leader must not hibernate in the tick of a heartbeat, which would wake the followers.
-        let quiet = many_regions && !self.activity.hibernation.is_idle(config.hibernate_ticks);
+        let quiet = many_regions && !self.hibernation.is_idle(config.hibernate_ticks);
         let period = if quiet { self.quiet_period(config) } else { 1 };
-        self.activity.tick_rate.set_period(period);
+        self.tick_rate.set_period(period);
         let heartbeat_ticks = match self.raft.role() {
             Role::Leader if quiet => period,
             Role::Leader if many_regions => waiting_heartbeat_ticks(config),
@@ -207,9 +223,7 @@ impl Peer {
     /// The ticks between two visits of a peer that is one of many.
     fn quiet_period(&self, config: &Config) -> u32 {
         match self.raft.role() {
-            Role::Leader if self.activity.tick_rate.had_activity() => {
-                reading_heartbeat_ticks(config)
-            }
+            Role::Leader if self.tick_rate.had_activity() => reading_heartbeat_ticks(config),
             Role::Leader if self.is_waiting() => waiting_heartbeat_ticks(config),
             Role::Leader => quiet_heartbeat_ticks(config),
             Role::Follower
@@ -227,7 +241,7 @@ impl Peer {
     /// A quiet leader sends heartbeats with every visit, so that two heartbeats are never further
     /// apart than two visits.
     pub(crate) fn ping_if_quiet(&mut self) {
-        if self.activity.tick_rate.is_quiet() && !self.activity.hibernation.is_asking() {
+        if self.tick_rate.is_quiet() && !self.hibernation.is_asking() {
             self.raft.ping_if_idle();
         }
     }
@@ -242,9 +256,9 @@ impl Peer {
         self.leadership.delegate().is_none()
             || !self.raft.is_replicating()
             || self.leadership.has_transfer()
-            || self.activity.hibernation.is_asking()
+            || self.hibernation.is_asking()
             || !self.requests.reads.is_idle()
-            || !self.members.removal_notices.is_empty()
+            || !self.removal_notices.is_empty()
             || self.is_merging()
     }
 
@@ -252,6 +266,41 @@ impl Peer {
     /// is a leader that waits.
     pub(crate) fn needs_earlier_visit(&self, context: &Context<'_>) -> bool {
         let is_quiet_leader = self.is_leader() && !self.is_waiting_for_ticks();
-        !is_quiet_leader && self.activity.tick_rate.period() > self.quiet_period(context.config)
+        !is_quiet_leader && self.tick_rate.period() > self.quiet_period(context.config)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::{Command, Epoch};
+
+    fn entry(index: u64, data: bytes::Bytes) -> Entry {
+        Entry { index: LogIndex(index), data, ..Entry::default() }
+    }
+
+    #[test]
+    fn missed_ticks_are_given_one_by_one() {
+        let mut rate = TickRate::default();
+        rate.restart(7);
+        assert_eq!([10; 4].map(|now| rate.next_tick(now)), [Some(8), Some(9), Some(10), None]);
+    }
+
+    #[test]
+    fn only_plain_writes_of_a_quiet_peer_are_deferred() {
+        let mut rate = TickRate::default();
+        let epoch = Epoch { conf_ver: 1, version: 1 };
+        let write = Command::Write { epoch, requests: Vec::new() }.encode();
+        rate.on_appended(&[entry(6, write.clone())]);
+        assert!(!rate.may_defer_apply(LogIndex(5)), "visited in every tick");
+        rate.set_period(4);
+        assert!(rate.may_defer_apply(LogIndex(5)));
+        rate.on_appended(&[entry(7, Command::ComputeHash.encode()), entry(8, write)]);
+        assert!(!rate.may_defer_apply(LogIndex(6)));
+        assert!(rate.may_defer_apply(LogIndex(7)));
+        rate.on_appended(&[entry(9, vec![0; 1 << 17].into())]);
+        assert!(!rate.may_defer_apply(LogIndex(9)), "too many bytes");
+        rate.on_handed_over();
+        assert!(rate.may_defer_apply(LogIndex(9)));
     }
 }

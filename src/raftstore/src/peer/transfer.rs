@@ -6,9 +6,9 @@
 
 use proto::ids::{PeerId, StoreId};
 use proto::metapb::{self, PeerRole};
-use raft::{LogIndex, NodeId, ProgressState};
+use raft::NodeId;
 
-use super::state::{Context, Peer};
+use super::{Context, Peer};
 use crate::config::ReadMode;
 use crate::error::RegionError;
 use crate::msg::RequestHeader;
@@ -77,7 +77,7 @@ impl Peer {
         }
         self.leadership.ask_transferee(to, context.config.election_timeout_ticks);
         self.raft.ping();
-        self.activity.hibernation.note_activity();
+        self.hibernation.note_activity();
     }
 
     /// A follower has responded. If a transfer waits for that, this leader stops serving.
@@ -141,18 +141,6 @@ impl Peer {
         best.is_some()
     }
 
-    /// Whether a peer has been heard from lately and follows the log without needing a snapshot.
-    pub(super) fn is_live_and_replicating(&self, id: PeerId, context: &Context<'_>) -> bool {
-        if id == self.peer_id() {
-            return true;
-        }
-        let progress = self.raft.status().progress;
-        let progress = progress.iter().find(|progress| progress.id.0 == id.get());
-        let follows =
-            progress.is_some_and(|p| p.state != ProgressState::Snapshot && p.matched > LogIndex(0));
-        follows && !self.raft.is_suspended(NodeId(id.get())) && self.is_live(id, context)
-    }
-
     fn can_store_lead(&self, id: PeerId, context: &Context<'_>) -> bool {
         self.find_peer(id).is_some_and(|peer| context.impairment_of(peer.store_id).can_lead())
     }
@@ -181,13 +169,6 @@ impl Peer {
         let successors = self.region.others().filter(|peer| to.contains(&peer.store_id));
         let successors: Vec<_> = successors.map(|peer| PeerId::from(peer.id)).collect();
         self.transfer_to_best(|id| successors.contains(&id), context);
-    }
-
-    /// Whether the stores that have not failed hold a majority of the voters.
-    pub(crate) fn has_live_majority(&self, context: &Context<'_>) -> bool {
-        self.is_majority(|peer| {
-            peer.id == self.me().id || !context.stores.has_failed(peer.store_id.into())
-        })
     }
 
     /// Whether a store that shuts down need not wait for this peer: it does not lead, or no other

@@ -18,16 +18,18 @@
 //! 3. A suspended peer is not destroyed. Otherwise a new region that has its start key would end it
 //!    before its store has kept the rest of its range.
 //!
-//! Tests: `plan/tests.rs`, `tests/store/recovery.rs`, `tests/store/random_faults/lost_stores.rs`.
+//! Tests: `plan.rs`, `tests/store/recovery.rs`, `tests/store/random_faults/lost_stores.rs`.
 
 mod execute;
 mod fence;
 mod plan;
 mod report;
 mod stored;
+mod survivors;
 
 pub use self::execute::{ExecuteError, check, execute, is_executed};
 pub(crate) use self::fence::Fence;
 pub use self::fence::fence_of;
-pub use self::plan::{PlanError, has_majority, plan};
+pub use self::plan::{PlanError, plan};
 pub use self::report::report;
+pub use self::survivors::has_majority;

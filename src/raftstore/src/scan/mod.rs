@@ -12,17 +12,13 @@
 //!
 //! Tests: `scan/tests.rs`.
 
-mod boundary;
 mod expired;
 mod hash;
-mod measure;
 mod split_keys;
 #[cfg(test)]
 mod tests;
 
-pub use boundary::{boundary_between, is_valid_split_key};
 pub use expired::{Cursor, EXPIRED_KEYS_MAX, ExpiredBatch, expiry_work, find_expired};
 pub use hash::data_hash;
-pub use measure::measure;
-pub(crate) use measure::split_key_of_sample;
-pub use split_keys::SPLIT_PARTS_MAX;
+pub(crate) use split_keys::split_key_of_sample;
+pub use split_keys::{SPLIT_PARTS_MAX, boundary_between, is_valid_split_key, measure};

@@ -1,15 +1,79 @@
-//! Chooses split keys in one pass with bounded memory.
+//! Measures a region and chooses split keys, in one pass with bounded memory.
 //!
 //! While the keys are read, possible boundaries are recorded with the amount of data before them.
 //! When there are too many, every other one is dropped and the distance between them doubles. At
 //! the end, when the total is known, the recorded boundaries nearest to an even division are
 //! chosen. Encodings are recorded apart from other boundaries, and are chosen if they are near
 //! enough.
+//!
+//! # Boundaries
+//! Any byte string can be a boundary, but memcomparable encodings are preferred: every caller sees
+//! them alike ([`proto::boundary`]), and servers of earlier releases know them. There is one before
+//! each transactional key. Between two raw keys there usually is none if they share their first
+//! eight bytes, because an encoding has a marker after every eight bytes.
 
 use bytes::Bytes;
+use engine::{Cf, Iter, Snapshot};
+use proto::boundary::{BOUNDARY_BYTES_MAX, first_key_from};
+use proto::{codec, metapb};
 
-use super::boundary::{boundary_between, encoding_between};
-use crate::msg::Amount;
+use crate::keys;
+use crate::msg::{Amount, SplitCheck, SplitChecked};
+
+/// Reads all data of a region.
+pub fn measure(check: SplitCheck, engine: &dyn Snapshot) -> engine::Result<SplitChecked> {
+    let mut finder = SplitKeyFinder::default();
+    // The column families are read side by side in key order, because a split key divides all of
+    // them.
+    let ranges = keys::data_ranges(&check.region).into_iter();
+    let mut open: Vec<Open<'_>> = Vec::new();
+    for (cf, range) in ranges {
+        let mut iter = engine.iter(cf, range);
+        if iter.seek_to_first()? {
+            open.push((cf, iter));
+        }
+    }
+    let mut row_bytes_max = 0;
+    while let Some(at) = least(&open) {
+        let (cf, iter) = &mut open[at];
+        let key = keys::region_key(*cf, iter.key());
+        let row_bytes = (key.len() + iter.value().len()) as u64;
+        row_bytes_max = row_bytes_max.max(row_bytes);
+        finder.add(keys::position(*cf, iter.key()), row_bytes);
+        if !iter.next()? {
+            open.swap_remove(at);
+        }
+    }
+    let Amount { bytes, keys } = finder.total();
+    let chosen = finder.choose(check.part_bytes, check.part_keys).into_iter();
+    let (split_keys, amounts_before) =
+        chosen.filter(|(key, _)| is_valid_split_key(&check.region, key)).unzip();
+    Ok(SplitChecked { check, bytes, keys, row_bytes_max, split_keys, amounts_before })
+}
+
+/// A column family that is being read.
+type Open<'a> = (Cf, Box<dyn Iter + 'a>);
+
+/// Returns the iterator with the lowest key.
+fn least(open: &[Open<'_>]) -> Option<usize> {
+    fn key<'a>((cf, iter): &'a Open<'_>) -> &'a [u8] {
+        keys::position(*cf, iter.key())
+    }
+    (0..open.len()).min_by(|a, b| key(&open[*a]).cmp(key(&open[*b])))
+}
+
+/// Returns a split key that divides requests for these keys about equally, or `None` if the middle
+/// half of them are for one key.
+pub(crate) fn split_key_of_sample(mut sample: Vec<Bytes>) -> Option<Bytes> {
+    sample.sort_unstable();
+    let count = sample.len();
+    let mut places: Vec<usize> = (count / 4..=count - count / 4).collect();
+    places.sort_by_key(|at| at.abs_diff(count / 2));
+    let pairs =
+        || places.iter().filter_map(|at| Some((sample.get(at.checked_sub(1)?)?, sample.get(*at)?)));
+    let encoding = pairs().find_map(|(previous, next)| encoding_between(previous, next));
+    encoding.or_else(|| pairs().find_map(|(previous, next)| boundary_between(previous, next)))
+}
 
 /// Maximum number of regions that one split check creates; a larger region is checked again after
 /// the split.
@@ -124,4 +188,50 @@ impl SplitKeyFinder {
         }
         chosen
     }
+}
+
+/// Bytes of a key in the first group of its encoding.
+const GROUP: usize = 8;
+
+/// Returns a short boundary `b` with `previous < b <= next`, an encoding if there is one. `None` if
+/// the keys are equal.
+pub fn boundary_between(previous: &[u8], next: &[u8]) -> Option<Bytes> {
+    encoding_between(previous, next)
+        .or_else(|| shortest_between(previous, next).map(Bytes::copy_from_slice))
+}
+
+/// Like [`boundary_between`], but only an encoding.
+pub(super) fn encoding_between(previous: &[u8], next: &[u8]) -> Option<Bytes> {
+    let start = |key: &[u8]| key.first_chunk::<{ GROUP + 1 }>().copied();
+    if start(next).is_some_and(|bytes| start(previous) == Some(bytes) && bytes[GROUP] < 0xf7) {
+        // All that lies between the keys has a ninth byte that is no marker. A size check gets here
+        // for each row of such a table.
+        return None;
+    }
+    let shortest = shortest_between(previous, next)?;
+    let fits = |boundary: &Bytes| previous < &boundary[..] && &boundary[..] <= next;
+    let short = (shortest.len() < GROUP).then(|| codec::encode(shortest));
+    // Greater than all keys that start with the eight bytes of `previous`, unless 0xff follows
+    // them.
+    let behind_group = || codec::encode(&previous[..previous.len().min(GROUP)]);
+    let own = || codec::encoded_prefix(next).map(Bytes::copy_from_slice);
+    let least = || codec::encode(&first_key_from(&[previous, &[0]].concat()));
+    short
+        .filter(fits)
+        .or_else(|| Some(behind_group()).filter(fits))
+        .or_else(|| own().filter(fits))
+        .or_else(|| Some(least()).filter(fits))
+}
+
+/// The shortest key between two ends with the first byte in which they differ.
+fn shortest_between<'a>(previous: &[u8], next: &'a [u8]) -> Option<&'a [u8]> {
+    let common = previous.iter().zip(next).take_while(|(a, b)| a == b).count();
+    next.get(..=common)
+}
+
+/// Whether `region` may be split at `key`.
+pub fn is_valid_split_key(region: &metapb::Region, key: &[u8]) -> bool {
+    let inside =
+        key > &region.start_key[..] && (region.end_key.is_empty() || key < &region.end_key[..]);
+    inside && key.len() <= BOUNDARY_BYTES_MAX
 }

@@ -7,8 +7,8 @@ use raft::{ConfState, LogIndex, NodeId, Term};
 
 use super::files::ReceivedSnapshot;
 use crate::apply::SnapshotMeta;
+use crate::command::Epoch;
 use crate::records::MergeState;
-use crate::region::Epoch;
 
 /// Version of the content's format ([`super::records`]).
 pub(super) const FORMAT_VERSION: u32 = 1;

@@ -5,13 +5,18 @@
 //! itself. The transport has checked the cluster id when the connection was opened.
 //!
 //! Messages for a region without a peer go to `creation`, those about membership to `stale`.
+//!
+//! # Compact messages
+//! A peer that may not know its region gets whole messages, because only those create peers, carry
+//! an epoch, and are answered if the sender or the receiver was removed. So a compact message that
+//! does not fit is dropped; its sender gets no response and sends a whole message the next time.
 
 use proto::ids::{PeerId, RegionId, StoreId};
 use proto::metapb;
-use proto::raft_serverpb::{ExtraMessageType, RaftMessage};
-use raft::{Message, MessageBody, StorageError};
+use proto::raft_serverpb::{Brief, ExtraMessageType, RaftMessage};
+use raft::{LogIndex, Message, MessageBody, StorageError};
 
-use super::state::Store;
+use super::Store;
 use crate::peer::Peer;
 use crate::snapshot::{self, MergedAway, ReceivedSnapshot};
 use crate::status::DropReason;
@@ -242,5 +247,101 @@ impl Store {
             }
             Err(_) => Err(DropReason::RefusedByRaft),
         }
+    }
+
+    pub(super) fn on_compact_messages(&mut self, message: RaftMessage) -> Result<(), DropReason> {
+        let from = self.sending_store(&message)?;
+        self.on_store_contact(from);
+        for compact in message.briefs {
+            if let Err(reason) = self.on_compact_message(from, compact) {
+                self.count_dropped(reason);
+            }
+        }
+        Ok(())
+    }
+
+    /// The sender of a message that belongs to no region.
+    pub(super) fn sending_store(&self, message: &RaftMessage) -> Result<StoreId, DropReason> {
+        let from = message.from_peer.ok_or(DropReason::Incomplete)?;
+        if from.store_id == 0 || from.store_id == self.env.config.store_id.get() {
+            return Err(DropReason::UnknownSender);
+        }
+        Ok(StoreId::from(from.store_id))
+    }
+
+    pub(super) fn on_compact_message(
+        &mut self,
+        store: StoreId,
+        compact: Brief,
+    ) -> Result<(), DropReason> {
+        let region = RegionId::from(compact.region_id);
+        let message = raft::wire::message_from_compact(compact).ok_or(DropReason::Malformed)?;
+        let (from, to, term) = (message.from, PeerId::from(message.to.0), message.term);
+        if self.fence.suspends(region, to) {
+            return Err(DropReason::Fenced);
+        }
+        self.admit_entries(region, &message)?;
+        let peer = self.peers.get(region).ok_or(DropReason::UnknownRegion)?;
+        if peer.peer_id() != to {
+            return Err(DropReason::WrongPeer);
+        }
+        if !peer.knows_peer_on(PeerId::from(from.0), store) {
+            return Err(DropReason::UnknownSender);
+        }
+        let by_leader = |peer: &Peer| peer.follows(from, term);
+        let mut outbox = std::mem::take(&mut self.output.outbox);
+        let outcome = self.visit(region, by_leader, |peer, context| {
+            let outcome = peer.step(message, context);
+            peer.send_heartbeats(context, &mut outbox);
+            outcome
+        });
+        self.output.outbox = outbox;
+        outcome.map_or(Ok(()), |outcome| self.check_step(region, outcome))
+    }
+
+    /// A message between two peers of a region that is not Raft's.
+    pub(super) fn on_peer_message(
+        &mut self,
+        kind: ExtraMessageType,
+        message: &RaftMessage,
+    ) -> Result<(), DropReason> {
+        let (Some(from), Some(to), Some(extra)) =
+            (message.from_peer, message.to_peer, message.extra_msg)
+        else {
+            return Err(DropReason::Incomplete);
+        };
+        let region = RegionId::from(message.region_id);
+        let peer = self.peers.get(region).ok_or(DropReason::UnknownRegion)?;
+        if peer.peer_id() != PeerId::from(to.id) {
+            return Err(DropReason::WrongPeer);
+        }
+        if peer.find_peer(PeerId::from(from.id)).is_none_or(|known| known.store_id != from.store_id)
+        {
+            self.tell_if_removed(region, &from, &message.region_epoch.unwrap_or_default());
+            return Err(DropReason::UnknownSender);
+        }
+        let index = LogIndex(extra.index);
+        self.on_store_contact(StoreId::from(from.store_id));
+        match kind {
+            ExtraMessageType::MsgRegionWakeUp => {
+                let from = PeerId::from(from.id);
+                self.with_peer(region, |peer, _| peer.on_wake_up(from));
+            }
+            ExtraMessageType::MsgHibernateRequest => self.on_hibernate_request(region, from, index),
+            ExtraMessageType::MsgHibernateResponse => {
+                self.on_hibernate_response(region, from, index);
+            }
+            ExtraMessageType::MsgDataHash => {
+                let (from, hash) = (PeerId::from(from.id), extra.hash);
+                self.with_peer(region, |peer, context| {
+                    peer.on_data_hash(from, index, hash, context);
+                });
+            }
+            ExtraMessageType::MsgCheckStalePeer
+            | ExtraMessageType::MsgCheckStalePeerResponse
+            | ExtraMessageType::MsgAbandonMerge
+            | ExtraMessageType::MsgStorePing => return Err(DropReason::WrongKind),
+        }
+        Ok(())
     }
 }

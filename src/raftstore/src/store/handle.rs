@@ -3,10 +3,11 @@
 use proto::ids::{PeerId, RegionId, StoreId};
 use proto::metapb;
 
-use super::state::{ClientRequest, Drain, Store};
+use super::failover::ClientRequest;
+use super::{Drain, Store};
 use crate::apply::{ApplyResult, Effect, SnapshotReady};
 use crate::error::RegionError;
-use crate::msg::{AdminRequest, RequestHeader, StoreMsg};
+use crate::msg::{AdminCommand, AdminRequest, RequestHeader, StoreMsg};
 use crate::peer::Peer;
 use crate::ready::Outbox;
 use crate::reply::Reply;
@@ -316,5 +317,28 @@ impl Store {
             | StoreMsg::ThreadBlocked(_)
             | StoreMsg::Drain => {}
         }
+    }
+
+    /// An admin command is checked against what the leader has applied, proposed, and decided again
+    /// when its entry is applied. The reply says that it was proposed, or why not.
+    pub(super) fn on_admin(&mut self, request: AdminRequest) {
+        let AdminRequest { header, command, reply } = request;
+        let checked =
+            self.with_peer(header.region, |peer, context| peer.check_admin(&header, context));
+        let outcome = match checked {
+            None => Err(self.no_peer(&header)),
+            Some(Err(error)) => Err(error),
+            Some(Ok(())) => match command {
+                AdminCommand::ChangePeers(changes) => {
+                    let proposed = self.with_peer(header.region, |peer, context| {
+                        peer.change_peers(changes, context)
+                    });
+                    proposed.unwrap_or_else(|| Err(self.no_peer(&header)))
+                }
+                AdminCommand::Split { keys } => self.start_split(header.region, keys),
+                AdminCommand::Merge { target } => self.start_merge(header.region, &target),
+            },
+        };
+        reply.send(outcome);
     }
 }

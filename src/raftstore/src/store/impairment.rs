@@ -25,7 +25,7 @@
 use proto::ids::{RegionId, StoreId};
 use proto::metapb::Impairment;
 
-use super::state::{CommitWait, Store};
+use super::Store;
 use crate::peer::Peer;
 
 /// The times of the table above.
@@ -48,6 +48,14 @@ struct Departure {
     tolerated: Impairment,
     /// Election timeouts since a successor has last recovered.
     recovered_timeouts: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CommitWait {
+    pub(crate) commit: raft::LogIndex,
+    /// Election timeouts for which it has waited, and after which it resigns.
+    pub(crate) timeouts: u64,
+    pub(crate) timeouts_max: u64,
 }
 
 impl Store {
@@ -172,7 +180,7 @@ impl Store {
     /// elected again, because a commit may really need that time.
     fn check_commits(&mut self) {
         let context = self.env.context();
-        let (waits, mut resigning) = (&mut self.failover.commit_waits, Vec::new());
+        let (waits, mut resigning) = (&mut self.commit_waits, Vec::new());
         waits.retain(|region, wait| {
             self.peers.get(*region).is_some_and(|peer| peer.commit_index() == wait.commit)
         });

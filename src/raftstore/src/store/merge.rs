@@ -16,18 +16,38 @@
 //! applied its `PrepareMerge`. The target's command tells the source what is committed in its log;
 //! the entry is there, because every peer had it before the command was proposed.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use proto::flotillapb::PeerState;
 use proto::ids::RegionId;
 use proto::metapb;
 use proto::raft_serverpb::RaftMessage;
+use raft::{LogIndex, Term};
 
-use super::state::{AwaitedSource, Store};
+use super::Store;
 use crate::apply::Effect;
 use crate::command::{Command, Epoch};
 use crate::error::RegionError;
 use crate::peer::{Peer, refused};
 use crate::records::{MergeState, RegionRecord, is_past};
 use crate::status::DropReason;
+
+/// The `PrepareMerge` entry of a merge source, which is committed and not applied here yet.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AwaitedSource {
+    pub(crate) source: RegionId,
+    pub(crate) index: LogIndex,
+    pub(crate) term: Term,
+}
+
+/// The merges that this store takes part in.
+#[derive(Debug, Default)]
+pub(crate) struct Merges {
+    /// Merge sources that are frozen on this store.
+    pub(crate) frozen: BTreeSet<RegionId>,
+    /// Merge targets whose applier waits for their source.
+    pub(crate) awaited: BTreeMap<RegionId, AwaitedSource>,
+}
 
 impl Store {
     /// An admin command to merge region `id` into `target`. Its header was checked before.

@@ -10,22 +10,22 @@
 //! a log write.
 //!
 //! # Structure
-//! [`state`] holds the struct [`Store`] and its parts. The files here do what needs several parts,
-//! one task each:
+//! Each file holds one feature: its state, which is a field of [`Store`], and the methods of
+//! `Store` that use it.
 //!
-//! | file | task |
+//! | file | feature |
 //! |---|---|
-//! | `open`, `ident` | start: reading peers back, whose data a directory holds |
+//! | `open`, `ident`, `inventory` | start: reading peers back, whose data a directory holds |
 //! | `handle`, `ready` | all inputs, and the outputs |
-//! | `admission`, `compact_messages` | messages from other stores |
-//! | `admin`, `split_peers`, `merge`, `scans` | admin commands and what follows from them |
+//! | `peers`, `environment` | the peers, and the state of the store that they read |
+//! | `admission` | messages from other stores |
+//! | `split`, `merge`, `consistency` | admin commands and what follows from them |
 //! | `creation`, `stale`, `destroy` | peers: created by a message, found to be removed, destroyed |
-//! | `hibernate` | ticks, and idle regions |
+//! | `hibernate` | which peers are ticked, and pings for idle regions |
 //! | `failover` | another store fails: pings, elections, requests that wait for a leader |
 //! | `impairment` | leaders leave a store that cannot serve |
 //! | `overload` | limits of memory and disk space |
 //! | `session_expiry` | sessions that are no longer used |
-//! | `status` | reports to operators and tests |
 //!
 //! # Invariants
 //! 1. One `StoreReady` makes at most one log write, for all regions. Writes are numbered without
@@ -45,11 +45,11 @@
 //!
 //! Tests: `tests/`.
 
-mod admin;
 mod admission;
-mod compact_messages;
+mod consistency;
 mod creation;
 mod destroy;
+mod environment;
 mod failover;
 mod handle;
 mod hibernate;
@@ -59,20 +59,192 @@ mod inventory;
 mod merge;
 mod open;
 mod overload;
+mod peers;
 mod ready;
-mod scans;
 mod session_expiry;
-mod split_peers;
+mod split;
 mod stale;
-mod state;
-mod status;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use engine::Engine;
+use proto::ids::{PeerId, RegionId, StoreId};
 
 pub use self::hibernate::announces_slow_write;
 pub use self::ident::{
-    IdentError, admit_store, confirm_start, erase, format, read_ident, record_start,
+    IdentError, Identity, admit_store, confirm_start, erase, format, read_ident, record_start,
 };
 pub use self::inventory::{read_inventory, save_checkpoint};
 pub use self::open::OpenError;
-pub use self::state::Store;
 pub use crate::ready::{is_bulk, unpack};
 pub use crate::status::{DropReason, StoreCounters, StoreStatus};
+
+use self::creation::PendingPeers;
+use self::destroy::DestroyQueue;
+use self::environment::Environment;
+use self::failover::Failover;
+use self::hibernate::PeerActivity;
+use self::impairment::CommitWait;
+use self::merge::Merges;
+use self::peers::{DirtyPeers, Peers};
+use self::ready::PendingOutput;
+use self::session_expiry::SessionRounds;
+use self::split::EarlyMessages;
+use crate::local_reader::{LocalReader, ReadRegistry};
+use crate::log_read::LogReadResult;
+use crate::peer::{Context, Peer};
+use crate::ready::LogWrites;
+use crate::recovery::Fence;
+use crate::status::RegionStatus;
+
+/// All region peers of one process. See [`crate::store`].
+#[derive(Debug)]
+pub struct Store {
+    engine: Arc<dyn Engine>,
+    env: Environment,
+    peers: Peers,
+    dirty_peers: DirtyPeers,
+    activity: PeerActivity,
+    pending_peers: PendingPeers,
+    destroy_queue: DestroyQueue,
+    merges: Merges,
+    session_rounds: SessionRounds,
+    failover: Failover,
+    /// Regions whose leader here has waited for a commit, until there is one.
+    commit_waits: BTreeMap<RegionId, CommitWait>,
+    fence: Fence,
+    early_messages: EarlyMessages,
+    log_writes: LogWrites,
+    log_reads_in_flight: usize,
+    /// Read since the last `StoreReady`.
+    old_entries: Vec<LogReadResult>,
+    /// The tick since which a result of the applier is due.
+    apply_awaited_since: Option<u64>,
+    output: PendingOutput,
+    /// Snapshots given to the sender.
+    sending: BTreeSet<(RegionId, PeerId)>,
+    /// Regions whose snapshot is being installed.
+    installing: BTreeSet<RegionId>,
+    /// The tick at which each store was last reported as unreachable.
+    unreachable: BTreeMap<StoreId, u64>,
+    drain: Drain,
+    /// Why the store has stopped, if it has.
+    poisoned: Option<String>,
+    counters: StoreCounters,
+}
+
+/// How far the store is with transferring its leaderships away.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Drain {
+    No,
+    Running,
+    Reported,
+}
+
+impl Store {
+    fn new(engine: Arc<dyn Engine>, env: Environment) -> Store {
+        Store {
+            engine,
+            env,
+            peers: Peers::default(),
+            dirty_peers: DirtyPeers::default(),
+            activity: PeerActivity::default(),
+            pending_peers: PendingPeers::default(),
+            destroy_queue: DestroyQueue::default(),
+            merges: Merges::default(),
+            session_rounds: SessionRounds::default(),
+            failover: Failover::default(),
+            commit_waits: BTreeMap::new(),
+            fence: Fence::default(),
+            early_messages: EarlyMessages::default(),
+            log_writes: LogWrites::default(),
+            log_reads_in_flight: 0,
+            old_entries: Vec::new(),
+            apply_awaited_since: None,
+            output: PendingOutput::default(),
+            sending: BTreeSet::new(),
+            installing: BTreeSet::new(),
+            unreachable: BTreeMap::new(),
+            drain: Drain::No,
+            poisoned: None,
+            counters: StoreCounters::default(),
+        }
+    }
+
+    /// Visits a region's peer, if there is one, and wakes it if it is hibernated.
+    fn with_peer<T>(
+        &mut self,
+        region: RegionId,
+        act: impl FnOnce(&mut Peer, &Context<'_>) -> T,
+    ) -> Option<T> {
+        self.visit(region, |_| false, act)
+    }
+
+    /// The same; `by_leader` tells of a hibernated peer whether its leader causes the visit.
+    fn visit<T>(
+        &mut self,
+        region: RegionId,
+        by_leader: impl FnOnce(&Peer) -> bool,
+        act: impl FnOnce(&mut Peer, &Context<'_>) -> T,
+    ) -> Option<T> {
+        let mut slot = self.peers.slot(region)?;
+        if !slot.peer.is_ticked() {
+            let by_leader = by_leader(&slot.peer);
+            self.wake(region, by_leader);
+            slot = self.peers.slot(region)?;
+        }
+        let context = self.env.context();
+        slot.peer.catch_up(&context);
+        let value = act(&mut slot.peer, &context);
+        if slot.peer.needs_earlier_visit(&context) {
+            self.activity.visit_next_tick(region);
+        }
+        self.dirty_peers.end_visit(region, slot);
+        Some(value)
+    }
+
+    /// The regions that this store leads, as its readers see them.
+    pub fn registry(&self) -> Arc<ReadRegistry> {
+        self.env.registry.clone()
+    }
+
+    /// A reader that needs no store loop while there is a lease. Cheap to clone, usable on any
+    /// thread.
+    pub fn local_reader(&self) -> LocalReader {
+        LocalReader::new(self.env.config.store_id, self.env.registry.clone())
+    }
+
+    /// The number of hibernated peers.
+    pub fn hibernated_count(&self) -> usize {
+        self.activity.hibernated_count()
+    }
+
+    /// The regions that this store leads.
+    pub fn led_regions(&self) -> impl Iterator<Item = RegionId> {
+        self.peers.iter().filter(|(_, peer)| peer.is_leader()).map(|(id, _)| id)
+    }
+
+    /// One region's state, if it has a peer on this store.
+    pub fn region_status(&self, region: RegionId) -> Option<RegionStatus> {
+        self.peers.get(region).map(Peer::status)
+    }
+
+    pub fn status(&self) -> StoreStatus {
+        StoreStatus {
+            cluster_id: self.env.config.cluster_id,
+            store_id: self.env.config.store_id,
+            regions: self.peers.values().map(Peer::status).collect(),
+            hibernated: self.activity.hibernated_count(),
+            log_writes_in_flight: self.log_writes.in_flight(),
+            log_stalled: self.env.log_stalled,
+            apply_stalled: self.env.apply_stalled,
+            disk: self.env.disk,
+            unapplied_bytes: self.peers.unapplied_bytes(),
+            snapshots_sending: self.sending.len(),
+            snapshots_installing: self.installing.len(),
+            counters: self.counters.clone(),
+            poisoned: self.poisoned.clone(),
+        }
+    }
+}

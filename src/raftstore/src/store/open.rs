@@ -7,9 +7,9 @@ use bytes::Bytes;
 use engine::{Cf, Engine};
 use proto::ids::RegionId;
 
-use super::destroy;
+use super::environment::Environment;
 use super::ident::{self, IdentError};
-use super::state::{Environment, Store};
+use super::{Store, destroy};
 use crate::config::{Config, ConfigError};
 use crate::keys::{self, Key, KeyDecodeError};
 use crate::peer::{Peer, PeerOpenError};

@@ -15,12 +15,55 @@
 //! # A full disk
 //! See `peer/full_disks.rs`.
 
-use proto::ids::{RegionId, StoreId};
-use raft::LogIndex;
+use std::collections::VecDeque;
 
-use super::state::Store;
+use proto::ids::{RegionId, StoreId};
+use raft::{Entry, LogIndex};
+
+use super::Store;
+use crate::apply::ApplyTask;
 use crate::status::DropReason;
 use crate::store_reports::DiskUsage;
+
+/// The entries of one region that the applier was given and has not reported as applied.
+#[derive(Debug, Default)]
+pub(crate) struct UnappliedEntries {
+    /// Last index and size of the entries that were given together, oldest first.
+    batches: VecDeque<(LogIndex, u64)>,
+}
+
+impl UnappliedEntries {
+    /// Adds the entries in tasks for the applier. Returns their size.
+    pub(crate) fn add(&mut self, tasks: &[ApplyTask]) -> u64 {
+        let mut added = 0;
+        for task in tasks {
+            if let ApplyTask::Committed { entries, .. } = task
+                && let Some(last) = entries.last()
+            {
+                let bytes = entries.iter().map(Entry::size_bytes).sum();
+                self.batches.push_back((last.index, bytes));
+                added += bytes;
+            }
+        }
+        added
+    }
+
+    /// Removes what is applied with the entry at `applied`. Returns its size.
+    pub(crate) fn remove_to(&mut self, applied: LogIndex) -> u64 {
+        let mut removed = 0;
+        while let Some((last, bytes)) = self.batches.front()
+            && *last <= applied
+        {
+            removed += bytes;
+            self.batches.pop_front();
+        }
+        removed
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.batches.iter().map(|(_, bytes)| bytes).sum()
+    }
+}
 
 impl Store {
     /// Divides the memory for applied entries among the regions that do not hibernate.
@@ -77,5 +120,26 @@ impl Store {
     pub(super) fn check_unapplied(&mut self) {
         self.env.apply_full = self.peers.unapplied_bytes() > self.env.config.unapplied_bytes_max
             && self.merges.awaited.is_empty();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_count_until_all_that_came_with_them_are_applied() {
+        let task = |indexes: std::ops::Range<u64>| ApplyTask::Committed {
+            region: 2.into(),
+            entries: indexes.map(|i| Entry { index: LogIndex(i), ..Entry::default() }).collect(),
+            proposals: Vec::new(),
+        };
+        let mut unapplied = UnappliedEntries::default();
+        let size = Entry::default().size_bytes();
+        assert_eq!(unapplied.add(&[task(6..8), task(8..9)]), 3 * size);
+        assert_eq!(unapplied.remove_to(LogIndex(6)), 0);
+        assert_eq!(unapplied.remove_to(LogIndex(7)), 2 * size);
+        assert_eq!(unapplied.bytes(), size);
+        assert_eq!(unapplied.remove_to(LogIndex(20)), size, "a snapshot may skip entries");
     }
 }

@@ -1,13 +1,44 @@
 //! The outputs of a store: what all dirty peers want done, in one [`StoreReady`].
 
+use engine::WriteBatch;
 use proto::ids::RegionId;
+use proto::metapb;
 
-use super::state::{Drain, Store};
+use super::{Drain, Store};
+use crate::apply::ApplyTask;
 use crate::log_read::LogReadResult;
-use crate::msg::{LogWrite, StoreReady};
+use crate::msg::{LogWrite, SplitRequest, StoreReady};
 use crate::peer::{Context, Peer};
-use crate::ready::ReadyBuilder;
+use crate::ready::{Outbox, ReadyBuilder};
+use crate::snapshot::ReceivedSnapshot;
 use crate::time::Instant;
+
+/// Outputs of the store for the next `StoreReady`, beside those that its peers keep themselves.
+#[derive(Debug, Default)]
+pub(crate) struct PendingOutput {
+    /// Records of peers that are created or destroyed, for the next log write.
+    pub(crate) records: WriteBatch,
+    pub(crate) outbox: Outbox,
+    pub(crate) tasks: Vec<ApplyTask>,
+    pub(crate) discarded_snapshots: Vec<ReceivedSnapshot>,
+    pub(crate) split_requests: Vec<SplitRequest>,
+    pub(crate) split_reports: Vec<Vec<metapb::Region>>,
+}
+
+impl PendingOutput {
+    /// Takes everything: the beginning of a `StoreReady`, the messages, and the log write.
+    pub(crate) fn take(&mut self) -> (StoreReady, Outbox, WriteBatch) {
+        let output = std::mem::take(self);
+        let ready = StoreReady {
+            apply: output.tasks,
+            discarded_snapshots: output.discarded_snapshots,
+            split_requests: output.split_requests,
+            split_reports: output.split_reports,
+            ..StoreReady::default()
+        };
+        (ready, output.outbox, output.records)
+    }
+}
 
 /// Reads of old entries under way. Limits their memory, and what one round sends.
 const LOG_READS_MAX: usize = 4;

@@ -20,7 +20,7 @@ use proto::metapb;
 use proto::raft_serverpb::{ExtraMessage, ExtraMessageType, RaftMessage};
 use raft::{LogIndex, Term};
 
-use super::state::Store;
+use super::Store;
 use crate::records::RegionRecord;
 use crate::status::DropReason;
 use crate::store_reports::DiskUsage;

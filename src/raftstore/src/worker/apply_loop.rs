@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use crossbeam_channel::{Receiver, Sender};
 
+use super::background::ScannerTask;
 use super::counters::{Counters, add};
 use super::router::Router;
-use super::scanner::ScannerTask;
 use crate::apply::{Applier, ApplyOutput, ApplyTask};
 use crate::msg::StoreMsg;
 

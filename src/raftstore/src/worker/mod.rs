@@ -31,16 +31,14 @@
 #![expect(clippy::disallowed_methods, reason = "this module runs the threads and reads the clock")]
 
 mod apply_loop;
+mod background;
 mod clock;
 mod counters;
 mod fatal;
-mod installer;
 mod interfaces;
-mod log_reader;
 mod log_writer;
 mod options;
 mod router;
-mod scanner;
 mod store_loop;
 #[cfg(test)]
 mod tests;
@@ -53,20 +51,19 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, bounded, unbounded};
 use engine::Engine;
 
-use crate::apply::Applier;
-use crate::local_reader::LocalReader;
-use crate::msg::StoreMsg;
-use crate::snapshot::SnapshotFiles;
-use crate::store::Store;
-
 pub use clock::Clock;
 pub use counters::{Counters, CountersView, Histograms};
 pub use interfaces::{SchedulerSender, SnapshotDone, StoreEnvironment, Transport};
 pub use options::WorkerOptions;
 pub use router::{RAFT_BYTES_QUEUED_MAX, RAFT_MESSAGES_QUEUED_MAX, Router, SendError};
 
-use fatal::Fatal;
-use store_loop::Queues;
+use self::fatal::Fatal;
+use self::store_loop::Queues;
+use crate::apply::Applier;
+use crate::local_reader::LocalReader;
+use crate::msg::StoreMsg;
+use crate::snapshot::SnapshotFiles;
+use crate::store::Store;
 
 pub struct StoreParts {
     pub store: Store,
@@ -112,7 +109,7 @@ impl Worker {
         let (install, installs) = unbounded();
         let (scan, scans) = unbounded();
         let queues = Queues { log: log_write, log_read, apply, install, scan: scan.clone() };
-        let log_reader = log_reader::LogReader { engine: engine.clone(), router: router.clone() };
+        let log_reader = background::LogReader { engine: engine.clone(), router: router.clone() };
         let writer = log_writer::LogWriter {
             engine: engine.clone(),
             router: router.clone(),
@@ -125,12 +122,12 @@ impl Worker {
             router: router.clone(),
             counters: counters.clone(),
         };
-        let scanner = scanner::Scanner {
+        let scanner = background::Scanner {
             engine: engine.clone(),
             router: router.clone(),
             counters: counters.clone(),
         };
-        let installer = installer::Installer {
+        let installer = background::Installer {
             engine,
             files,
             router: router.clone(),

@@ -7,14 +7,13 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError};
 use proto::metapb::Impairment;
 use proto::raft_serverpb::RaftMessage;
 
+use super::background::{InstallerTask, ScannerTask};
 use super::clock::Clock;
 use super::counters::{Counters, add};
 use super::fatal::Fatal;
-use super::installer::InstallerTask;
 use super::interfaces::{SchedulerSender, SnapshotDone, Transport};
 use super::options::WorkerOptions;
 use super::router::{Input, Router};
-use super::scanner::ScannerTask;
 use crate::apply::ApplyTask;
 use crate::log_read::LogRead;
 use crate::msg::{LogWrite, StoreMsg, StoreReady};

@@ -1,0 +1,555 @@
+//! Client sessions: a retried request is applied once (Raft thesis §6.3).
+//!
+//! A session remembers the last request of a client and its result. The table is part of the
+//! replicated state: it changes only at apply, in the same batch as the data, and travels in
+//! snapshots.
+//!
+//! # Invariants
+//! 1. A request with the session's current sequence number is answered from the record, not
+//!    executed again.
+//! 2. Evictions depend on the log alone: the session whose last use has the lowest log index goes
+//!    first, ties by client id. No clock takes part.
+//! 3. The table is what the engine holds, overlaid with the records in memory. Every change that is
+//!    not written yet is in memory.
+//!
+//! A client whose session was evicted gets `SessionExpired`; it cannot know whether its last
+//! request was applied. The same holds for a session that has expired: the leader measures the time
+//! and names a log index (`store/session_expiry.rs`).
+//!
+//! # Memory
+//! Only the sessions with the highest log indexes stay in memory ([`CACHED_MAX`]); the others are
+//! read from the engine when their clients return. A region that was split off or loaded starts
+//! with none. What is in memory changes no result.
+//!
+//! # Splits
+//! The log of a new region starts low, so its copy of the table gets indexes before that start.
+//!
+//! With a store of an earlier version in the region, the copy keeps the parent's log indexes.
+//! Then the inherited sessions look newer than all others, and in a full table new sessions would
+//! evict each other. The leader corrects this through the log ([`Sessions::open`]), with requests
+//! that stores of all versions apply alike.
+
+use std::collections::BTreeMap;
+
+use engine::{Cf, Engine};
+use prost::Message;
+use proto::flotillapb;
+use proto::ids::RegionId;
+use raft::LogIndex;
+
+use super::batch::ApplyBatch;
+use super::error::{ApplyError, SessionDecodeError};
+use crate::command::WriteResult;
+use crate::keys::{self, Key};
+use crate::records::INITIAL_INDEX;
+use crate::session::{ClientId, Session};
+
+/// Sessions of a region.
+pub const SESSIONS_MAX: usize = 4096;
+
+/// With more records of a region in memory, half of this number are kept. A record takes about 100
+/// bytes, and a few KiB if it holds the previous value of a compare-and-swap.
+const CACHED_MAX: usize = 512;
+
+/// Evictions for which the table is read once.
+const EVICTIONS_PER_SCAN: usize = 128;
+
+/// Log entries after which inherited sessions are reported again.
+const REPORT_ENTRIES: u64 = 256;
+
+type Result<T> = std::result::Result<T, ApplyError>;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct SessionRecord {
+    /// Sequence number of the last request.
+    sequence: u64,
+    /// Its result.
+    result: WriteResult,
+    /// Log index of the last use.
+    last_used_index: LogIndex,
+}
+
+/// How to treat a request.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum RequestCheck {
+    New,
+    /// The request was executed before: answer with its result.
+    Repeated(WriteResult),
+    /// Answer with this refusal; the request must not be executed.
+    Refused(WriteResult),
+}
+
+#[derive(Debug)]
+pub(super) struct Sessions {
+    region: RegionId,
+    records_max: usize,
+    count: usize,
+    /// Records that changed lately; `None` for an evicted session.
+    cached: BTreeMap<ClientId, Option<SessionRecord>>,
+    /// The next sessions to evict, the last one first. Those used since are skipped.
+    oldest: Vec<(LogIndex, ClientId)>,
+    /// Inherited sessions are not reported before this index.
+    next_report: LogIndex,
+}
+
+/// The sessions that the new regions of a split inherit.
+pub(super) struct SessionCopy {
+    records: Vec<(ClientId, SessionRecord)>,
+    records_max: usize,
+}
+
+impl SessionCopy {
+    /// The table of `region`, which may use it once `batch` is written.
+    pub(super) fn write_to(&self, region: RegionId, batch: &mut ApplyBatch) -> Sessions {
+        for (client, record) in &self.records {
+            batch.put_local(Key::Session(region, *client).encode(), record.encode());
+        }
+        Sessions { count: self.records.len(), ..Sessions::empty(region, self.records_max) }
+    }
+}
+
+/// Whether a record from a snapshot is a session that [`Sessions::load`] can read.
+pub(crate) fn is_session(key: &[u8], value: &[u8]) -> bool {
+    matches!(Key::decode(Cf::Raft, key), Ok(Key::Session(..)))
+        && SessionRecord::decode(value).is_some()
+}
+
+impl Sessions {
+    /// Counts and checks the sessions of `region` in `engine`.
+    pub(super) fn load(region: RegionId, engine: &dyn Engine) -> Result<Sessions> {
+        let sessions = Sessions::empty(region, SESSIONS_MAX);
+        Ok(Sessions { count: sessions.all(engine)?.len(), ..sessions })
+    }
+
+    fn empty(region: RegionId, records_max: usize) -> Sessions {
+        let (cached, oldest) = (BTreeMap::new(), Vec::new());
+        Sessions { region, records_max, count: 0, cached, oldest, next_report: LogIndex(0) }
+    }
+
+    fn decode(&self, stored: &[u8]) -> Result<SessionRecord> {
+        Ok(SessionRecord::decode(stored).ok_or(SessionDecodeError { region: self.region })?)
+    }
+
+    /// The whole table, in no particular order.
+    fn all(&self, engine: &dyn Engine) -> Result<Vec<(ClientId, SessionRecord)>> {
+        let cached = self.cached.iter();
+        let mut all: Vec<_> =
+            cached.filter_map(|(client, record)| Some((*client, record.clone()?))).collect();
+        let snapshot = engine.snapshot();
+        let mut iter = snapshot.iter(Cf::Raft, keys::session_range(self.region));
+        let mut more = iter.seek_to_first()?;
+        while more {
+            let Ok(Key::Session(_, client)) = Key::decode(Cf::Raft, iter.key()) else {
+                return Err(SessionDecodeError { region: self.region }.into());
+            };
+            if !self.cached.contains_key(&client) {
+                all.push((client, self.decode(iter.value())?));
+            }
+            more = iter.next()?;
+        }
+        Ok(all)
+    }
+
+    fn get(&self, client: ClientId, engine: &dyn Engine) -> Result<Option<SessionRecord>> {
+        if let Some(record) = self.cached.get(&client) {
+            return Ok(record.clone());
+        }
+        let stored = engine.get(Cf::Raft, &Key::Session(self.region, client).encode())?;
+        stored.map(|stored| self.decode(&stored)).transpose()
+    }
+
+    /// Drops the least recently used records from memory. All changes must be written.
+    pub(super) fn trim(&mut self) {
+        if self.is_empty() {
+            self.cached.clear();
+        }
+        if self.cached.len() <= CACHED_MAX {
+            return;
+        }
+        let mut records: Vec<_> = std::mem::take(&mut self.cached).into_iter().collect();
+        records.sort_by_key(|(_, record)| record.as_ref().map(|record| record.last_used_index));
+        self.cached = records.into_iter().rev().take(CACHED_MAX / 2).collect();
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    /// Reads the table once for all new regions of a split. With `renumber` the last uses are
+    /// spread, in their order, over the indexes before a new region's first entry.
+    pub(super) fn for_split(&self, renumber: bool, engine: &dyn Engine) -> Result<SessionCopy> {
+        let mut records = if self.is_empty() { Vec::new() } else { self.all(engine)? };
+        if renumber {
+            records.sort_unstable_by_key(|(client, record)| (record.last_used_index, *client));
+            let count = records.len() as u64;
+            for (rank, (_, record)) in (1..).zip(&mut records) {
+                record.last_used_index = LogIndex(INITIAL_INDEX.0 * rank / count);
+            }
+        }
+        Ok(SessionCopy { records, records_max: self.records_max })
+    }
+
+    /// Removes the sessions that were not used after `unused_since`. A last use after the current
+    /// entry, `index`, is from before this region was split off.
+    pub(super) fn expire(
+        &mut self,
+        unused_since: LogIndex,
+        index: LogIndex,
+        engine: &dyn Engine,
+        batch: &mut ApplyBatch,
+    ) -> Result<()> {
+        for (used, client) in self.by_last_use(engine)? {
+            if used <= unused_since || used > index {
+                self.evict(client, batch);
+            }
+        }
+        self.oldest = Vec::new();
+        Ok(())
+    }
+
+    /// Adds the sessions of a merge source. If both regions know a client, the record of its later
+    /// request stays: a client has only one request in flight over all regions. The added sessions
+    /// count as used at `index`. If there are too many, the least recently used are evicted.
+    pub(super) fn absorb(
+        &mut self,
+        other: &Sessions,
+        index: LogIndex,
+        engine: &dyn Engine,
+        batch: &mut ApplyBatch,
+    ) -> Result<()> {
+        for (client, theirs) in other.all(engine)? {
+            match self.get(client, engine)? {
+                Some(ours) if ours.sequence >= theirs.sequence => continue,
+                Some(_) => {}
+                None => self.count += 1,
+            }
+            self.store(client, SessionRecord { last_used_index: index, ..theirs }, batch);
+        }
+        let surplus = self.count.saturating_sub(self.records_max);
+        for (_, client) in self.by_last_use(engine)?.into_iter().take(surplus) {
+            self.evict(client, batch);
+        }
+        Ok(())
+    }
+
+    /// All sessions, in the order of their eviction.
+    fn by_last_use(&self, engine: &dyn Engine) -> Result<Vec<(LogIndex, ClientId)>> {
+        let all = self.all(engine)?.into_iter();
+        let mut uses: Vec<_> = all.map(|(id, record)| (record.last_used_index, id)).collect();
+        uses.sort_unstable();
+        Ok(uses)
+    }
+
+    fn evict(&mut self, client: ClientId, batch: &mut ApplyBatch) {
+        batch.delete_local(Key::Session(self.region, client).encode());
+        self.cached.insert(client, None);
+        self.count -= 1;
+    }
+
+    /// Evicts the least recently used session. Returns the same as [`Sessions::open`].
+    fn evict_oldest(
+        &mut self,
+        index: LogIndex,
+        engine: &dyn Engine,
+        batch: &mut ApplyBatch,
+    ) -> Result<Vec<ClientId>> {
+        while let Some((used, client)) = self.oldest.pop() {
+            if self.get(client, engine)?.is_some_and(|record| record.last_used_index == used) {
+                self.evict(client, batch);
+                return Ok(Vec::new());
+            }
+        }
+        let uses = self.by_last_use(engine)?;
+        let ((_, oldest), others) = uses.split_first().expect("the table is full");
+        self.evict(*oldest, batch);
+        // A session that is used from now on is evicted after these.
+        let earlier = others.iter().take(EVICTIONS_PER_SCAN).filter(|(used, _)| *used < index);
+        self.oldest = earlier.rev().copied().collect();
+        if index < self.next_report {
+            return Ok(Vec::new());
+        }
+        self.next_report = index + REPORT_ENTRIES;
+        Ok(others.iter().filter(|(used, _)| *used > index).map(|(_, client)| *client).collect())
+    }
+
+    /// Opens a session, evicting the least recently used one if there are too many. Returns
+    /// inherited sessions whose last use seems to be after `index`, oldest first: the leader is to
+    /// mark them as used.
+    pub(super) fn open(
+        &mut self,
+        client: ClientId,
+        index: LogIndex,
+        engine: &dyn Engine,
+        batch: &mut ApplyBatch,
+    ) -> Result<Vec<ClientId>> {
+        let mut inherited = Vec::new();
+        if self.touch(client, index, engine, batch)? {
+            return Ok(inherited);
+        }
+        while self.count >= self.records_max {
+            inherited.extend(self.evict_oldest(index, engine, batch)?);
+        }
+        let result = WriteResult::Applied;
+        self.store(client, SessionRecord { sequence: 0, result, last_used_index: index }, batch);
+        self.count += 1;
+        Ok(inherited)
+    }
+
+    /// Decides how to treat the request that `session` identifies.
+    pub(super) fn check(&self, session: Session, engine: &dyn Engine) -> Result<RequestCheck> {
+        let Session { client, sequence } = session;
+        if sequence == 0 {
+            // 0 is the sequence number of a session that was only opened.
+            // The state hash depends on this text: never change it.
+            let reason = "sequence numbers count from 1".to_owned();
+            return Ok(RequestCheck::Refused(WriteResult::Refused { reason }));
+        }
+        Ok(match self.get(client, engine)? {
+            None => RequestCheck::Refused(WriteResult::SessionExpired { client }),
+            Some(record) if sequence > record.sequence => RequestCheck::New,
+            Some(record) if sequence == record.sequence => RequestCheck::Repeated(record.result),
+            Some(record) => {
+                RequestCheck::Refused(WriteResult::StaleSequence { last: record.sequence })
+            }
+        })
+    }
+
+    /// Remembers the result of a request that [`Sessions::check`] has found to be new.
+    pub(super) fn record(
+        &mut self,
+        session: Session,
+        result: WriteResult,
+        index: LogIndex,
+        batch: &mut ApplyBatch,
+    ) {
+        let Session { client, sequence } = session;
+        self.store(client, SessionRecord { sequence, result, last_used_index: index }, batch);
+    }
+
+    /// Marks a session as used. Returns whether it exists.
+    pub(super) fn touch(
+        &mut self,
+        client: ClientId,
+        index: LogIndex,
+        engine: &dyn Engine,
+        batch: &mut ApplyBatch,
+    ) -> Result<bool> {
+        let Some(record) = self.get(client, engine)? else { return Ok(false) };
+        self.store(client, SessionRecord { last_used_index: index, ..record }, batch);
+        Ok(true)
+    }
+
+    fn store(&mut self, client: ClientId, record: SessionRecord, batch: &mut ApplyBatch) {
+        batch.put_local(Key::Session(self.region, client).encode(), record.encode());
+        let sequence = record.sequence;
+        let old = self.cached.insert(client, Some(record)).flatten();
+        assert!(old.is_none_or(|old| sequence >= old.sequence), "a session never goes back");
+    }
+}
+
+impl SessionRecord {
+    fn encode(&self) -> Vec<u8> {
+        let record = flotillapb::SessionRecord {
+            sequence: self.sequence,
+            reply: Some(self.result.clone().into()),
+            last_used_index: self.last_used_index.0,
+        };
+        record.encode_to_vec()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<SessionRecord> {
+        let record = flotillapb::SessionRecord::decode(bytes).ok()?;
+        Some(SessionRecord {
+            sequence: record.sequence,
+            result: record.reply?.try_into().ok()?,
+            last_used_index: LogIndex(record.last_used_index),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use engine::mem::MemEngine;
+
+    use super::*;
+
+    const APPLIED: WriteResult = WriteResult::Appended { value_bytes: 3 };
+
+    fn sessions(engine: &MemEngine, records_max: usize) -> Sessions {
+        let loaded = Sessions::load(RegionId::from(2), engine);
+        Sessions { records_max, ..loaded.expect("well-formed") }
+    }
+
+    fn session(client: u64, sequence: u64) -> Session {
+        Session { client: ClientId(client), sequence }
+    }
+
+    /// All sessions, in order of clients.
+    fn all(table: &Sessions, engine: &MemEngine) -> Vec<(ClientId, SessionRecord)> {
+        let mut all: Vec<_> = table.all(engine).unwrap();
+        all.sort_by_key(|(client, _)| *client);
+        assert_eq!(all.len(), table.count);
+        all
+    }
+
+    fn clients(table: &Sessions, engine: &MemEngine) -> Vec<u64> {
+        all(table, engine).iter().map(|(client, _)| client.0).collect()
+    }
+
+    #[test]
+    fn only_the_latest_sessions_stay_in_memory() {
+        let (engine, mut batch) = (MemEngine::new(), ApplyBatch::default());
+        let mut table = sessions(&engine, SESSIONS_MAX);
+        for client in 1..=SESSIONS_MAX as u64 {
+            table.open(ClientId(client), LogIndex(client), &engine, &mut batch).unwrap();
+            table.record(session(client, 1), APPLIED, LogIndex(client), &mut batch);
+        }
+        let part = table.for_split(true, &engine).unwrap().write_to(RegionId::from(3), &mut batch);
+        batch.write(&engine).expect("write");
+        table.trim();
+        assert!(table.cached.contains_key(&ClientId(SESSIONS_MAX as u64)));
+        let loaded = sessions(&engine, SESSIONS_MAX);
+        for (table, cached) in [(table, CACHED_MAX / 2), (part, 0), (loaded, 0)] {
+            assert_eq!((table.count, table.cached.len()), (SESSIONS_MAX, cached));
+            assert_eq!(
+                table.check(session(1, 1), &engine).unwrap(),
+                RequestCheck::Repeated(APPLIED)
+            );
+        }
+    }
+
+    proptest::proptest! {
+        /// Peers that restart at different times, and those of other versions, must evict alike.
+        #[test]
+        fn evictions_do_not_depend_on_what_is_in_memory(
+            steps in proptest::collection::vec((0..12_u8, 0..12_u64, 0..2_u64), 0..200),
+        ) {
+            let (engine, mut batch) = (MemEngine::new(), ApplyBatch::default());
+            let (mut table, mut index) = (sessions(&engine, 6), LogIndex(5));
+            let mut model = BTreeMap::new();
+            for (action, client, entries) in steps {
+                index += entries;
+                match action {
+                    0 => {
+                        let part = RegionId::from(table.region.get() + 1);
+                        table = table.for_split(false, &engine).unwrap().write_to(part, &mut batch);
+                        batch.write(&engine).unwrap();
+                        index = LogIndex(5);
+                    }
+                    1 | 2 => {
+                        batch.write(&engine).unwrap();
+                        table.cached.clear();
+                    }
+                    3..=5 => {
+                        table.touch(ClientId(client), index, &engine, &mut batch).unwrap();
+                        model.entry(client).and_modify(|used| *used = index);
+                    }
+                    _ => {
+                        table.open(ClientId(client), index, &engine, &mut batch).unwrap();
+                        if model.len() == 6 && !model.contains_key(&client) {
+                            let oldest = model.iter().map(|(client, used)| (*used, *client)).min();
+                            model.remove(&oldest.unwrap().1);
+                        }
+                        model.insert(client, index);
+                    }
+                }
+                assert_eq!(clients(&table, &engine), model.keys().copied().collect::<Vec<_>>());
+            }
+        }
+    }
+
+    #[test]
+    fn a_request_is_new_once_then_repeated_then_stale() {
+        let (engine, mut batch) = (MemEngine::new(), ApplyBatch::default());
+        let mut table = sessions(&engine, 4);
+        let expired = WriteResult::SessionExpired { client: ClientId(1) };
+        assert_eq!(table.check(session(1, 1), &engine).unwrap(), RequestCheck::Refused(expired));
+        table.open(ClientId(1), LogIndex(10), &engine, &mut batch).unwrap();
+        assert!(
+            matches!(table.check(session(1, 0), &engine).unwrap(), RequestCheck::Refused(_)),
+            "never executed"
+        );
+        assert_eq!(table.check(session(1, 1), &engine).unwrap(), RequestCheck::New);
+        table.record(session(1, 1), APPLIED, LogIndex(11), &mut batch);
+        assert_eq!(table.check(session(1, 1), &engine).unwrap(), RequestCheck::Repeated(APPLIED));
+        assert_eq!(
+            table.check(session(1, 7), &engine).unwrap(),
+            RequestCheck::New,
+            "gaps are abandoned requests"
+        );
+        table.record(session(1, 7), APPLIED, LogIndex(12), &mut batch);
+        let stale = WriteResult::StaleSequence { last: 7 };
+        assert_eq!(table.check(session(1, 1), &engine).unwrap(), RequestCheck::Refused(stale));
+    }
+
+    #[test]
+    fn the_least_recently_used_goes_first_and_ties_go_by_client() {
+        let (engine, mut batch) = (MemEngine::new(), ApplyBatch::default());
+        let mut table = sessions(&engine, 2);
+        table.open(ClientId(9), LogIndex(10), &engine, &mut batch).unwrap();
+        table.open(ClientId(3), LogIndex(10), &engine, &mut batch).unwrap();
+        table.open(ClientId(5), LogIndex(11), &engine, &mut batch).unwrap();
+        assert_eq!(clients(&table, &engine), [5, 9]);
+        table.touch(ClientId(9), LogIndex(12), &engine, &mut batch).unwrap();
+        table.open(ClientId(6), LogIndex(13), &engine, &mut batch).unwrap();
+        assert_eq!(clients(&table, &engine), [6, 9]);
+    }
+
+    #[test]
+    fn merged_sessions_keep_the_later_request_of_each_client() {
+        let (engine, mut batch) = (MemEngine::new(), ApplyBatch::default());
+        let mut ours = sessions(&engine, 3);
+        let mut theirs = Sessions { region: 3.into(), ..sessions(&engine, 3) };
+        let other = WriteResult::Appended { value_bytes: 9 };
+        for client in [1, 2] {
+            ours.open(ClientId(client), LogIndex(10), &engine, &mut batch).unwrap();
+            ours.record(session(client, 5), APPLIED, LogIndex(10 + client), &mut batch);
+        }
+        for (client, sequence) in [(1, 4), (2, 6), (3, 1), (4, 1)] {
+            theirs.open(ClientId(client), LogIndex(2), &engine, &mut batch).unwrap();
+            theirs.record(session(client, sequence), other.clone(), LogIndex(2), &mut batch);
+        }
+        theirs.records_max = 3;
+        ours.absorb(&theirs, LogIndex(20), &engine, &mut batch).unwrap();
+        assert_eq!(
+            ours.check(session(2, 6), &engine).unwrap(),
+            RequestCheck::Repeated(other.clone())
+        );
+        assert_eq!(ours.check(session(4, 1), &engine).unwrap(), RequestCheck::Repeated(other));
+        let expired = WriteResult::SessionExpired { client: ClientId(1) };
+        assert_eq!(
+            ours.check(session(1, 5), &engine).unwrap(),
+            RequestCheck::Refused(expired),
+            "the least recent"
+        );
+        assert_eq!(ours.count, 3);
+        batch.write(&engine).expect("write");
+        assert_eq!(all(&sessions(&engine, 3), &engine), all(&ours, &engine));
+    }
+
+    #[test]
+    fn the_stored_sessions_equal_those_in_memory() {
+        let (engine, mut batch) = (MemEngine::new(), ApplyBatch::default());
+        let mut table = sessions(&engine, 2);
+        for client in 1..=5 {
+            table.open(ClientId(client), LogIndex(client), &engine, &mut batch).unwrap();
+            table.record(session(client, 2), APPLIED, LogIndex(client), &mut batch);
+        }
+        let refused = WriteResult::Refused { reason: "too large".to_owned() };
+        table.record(session(5, 3), refused, LogIndex(6), &mut batch);
+        batch.write(&engine).expect("write");
+        let reloaded = sessions(&engine, 2);
+        assert_eq!(all(&reloaded, &engine), all(&table, &engine));
+        assert_eq!(reloaded.count, 2);
+    }
+
+    #[test]
+    fn a_damaged_record_is_refused() {
+        let engine = MemEngine::new();
+        let mut batch = ApplyBatch::default();
+        batch.put_local(Key::Session(RegionId::from(2), ClientId(1)).encode(), vec![1, 9, 0]);
+        batch.write(&engine).expect("write");
+        let loaded = Sessions::load(RegionId::from(2), &engine);
+        assert!(matches!(loaded, Err(ApplyError::UnknownSession(_))));
+    }
+}

@@ -1,0 +1,50 @@
+//! What a peer sees of its store during one step.
+
+use proto::metapb::Impairment;
+
+use crate::config::Config;
+use crate::local_reader::ReadRegistry;
+use crate::store_liveness::StoreLiveness;
+use crate::store_reports::{DiskUsage, StoreReports};
+use crate::time::Instant;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Context<'a> {
+    pub(crate) config: &'a Config,
+    pub(crate) registry: &'a ReadRegistry,
+    pub(crate) stores: &'a StoreLiveness,
+    pub(crate) reports: &'a StoreReports,
+    /// Of this store.
+    pub(crate) disk: DiskUsage,
+    pub(crate) now: Instant,
+    /// Ticks that the store has counted.
+    pub(crate) tick: u64,
+    /// The newest log write that is durable, and with it all before.
+    pub(crate) persisted_write: u64,
+    /// Of this store.
+    pub(crate) impairment: Impairment,
+    /// The store's applier is far behind: its followers must not receive more entries.
+    pub(crate) apply_full: bool,
+    /// Bytes of applied entries that a region may keep in memory.
+    pub(crate) entry_cache_bytes: u64,
+}
+
+impl Context<'_> {
+    /// What keeps a store from serving, as far as this one knows.
+    pub(crate) fn impairment_of(&self, store: u64) -> Impairment {
+        if store == self.config.store_id.get() {
+            return self.impairment;
+        }
+        let reported = self.reports.of(store).impairment;
+        match self.stores.has_failed(store.into()) {
+            true => reported.max(Impairment::Unreached),
+            false => reported,
+        }
+    }
+
+    /// Whether the responses of another store's peers may be late because they wait for its disk.
+    pub(crate) fn waits_for_disk(&self, store: u64) -> bool {
+        let since = self.tick.saturating_sub(self.config.election_timeout_ticks.into());
+        self.reports.has_slow_write_after(store, since)
+    }
+}

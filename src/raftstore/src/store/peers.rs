@@ -1,0 +1,142 @@
+//! The peers of a store, and which of them must be visited.
+//!
+//! Invariant: a visit begins with [`Peer::catch_up`] and ends with [`DirtyPeers::end_visit`].
+
+use std::collections::{BTreeMap, VecDeque};
+
+use proto::ids::RegionId;
+
+use super::overload::UnappliedEntries;
+use super::session_expiry::RegionSessions;
+use crate::peer::Peer;
+
+/// A peer, and what the store knows of it without a visit.
+#[derive(Debug)]
+pub(crate) struct PeerSlot {
+    pub(crate) peer: Peer,
+    /// Changes are also counted with [`Peers::count_unapplied`].
+    pub(crate) unapplied: UnappliedEntries,
+    pub(crate) sessions: RegionSessions,
+}
+
+/// The peers to be visited, in the next round or after the next log write.
+#[derive(Debug, Default)]
+pub(crate) struct DirtyPeers {
+    /// Peers that have something for the next `StoreReady`; may hold duplicates.
+    dirty: Vec<RegionId>,
+    /// Peers that wait for a log write; may hold duplicates.
+    awaiting_write: Vec<RegionId>,
+    /// Leaders that want to read old entries, in the order in which they asked. Each is here once.
+    awaiting_reads: VecDeque<RegionId>,
+}
+
+impl DirtyPeers {
+    /// Notes what the peer waits for, and whether it has something for the next `StoreReady`.
+    pub(crate) fn end_visit(&mut self, region: RegionId, slot: &mut PeerSlot) {
+        if slot.peer.awaits_log_write() {
+            self.awaiting_write.push(region);
+        }
+        if slot.peer.requests_log_reads() {
+            self.awaiting_reads.push_back(region);
+        }
+        if slot.peer.is_dirty() {
+            self.dirty.push(region);
+        }
+    }
+
+    pub(crate) fn mark(&mut self, region: RegionId) {
+        self.dirty.push(region);
+    }
+
+    /// The peers for the next `StoreReady`, each once. They are in order of region ids, and so are
+    /// their writes in the engine.
+    pub(crate) fn take(&mut self) -> Vec<RegionId> {
+        take_sorted(&mut self.dirty)
+    }
+
+    /// The leaders that want to read old entries; the next of them leaves the queue.
+    pub(crate) fn next_awaiting_reads(&mut self) -> Option<RegionId> {
+        self.awaiting_reads.pop_front()
+    }
+
+    /// The peers that must be told that a log write is durable.
+    pub(crate) fn take_awaiting_write(&mut self) -> Vec<RegionId> {
+        take_sorted(&mut self.awaiting_write)
+    }
+}
+
+fn take_sorted(regions: &mut Vec<RegionId>) -> Vec<RegionId> {
+    let mut regions = std::mem::take(regions);
+    regions.sort_unstable();
+    regions.dedup();
+    regions
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Peers {
+    /// Boxed, so that the map itself is small enough to stay in the processor's cache.
+    // A hash map takes 10 % less time in the example `spread`; a whole cluster is not faster.
+    slots: BTreeMap<RegionId, Box<PeerSlot>>,
+    /// The sum over all slots.
+    unapplied_bytes: u64,
+}
+
+impl Peers {
+    pub(crate) fn insert(&mut self, region: RegionId, peer: Peer) {
+        let slot = PeerSlot {
+            peer,
+            unapplied: UnappliedEntries::default(),
+            sessions: RegionSessions::default(),
+        };
+        self.remove(region);
+        self.slots.insert(region, Box::new(slot));
+    }
+
+    pub(crate) fn remove(&mut self, region: RegionId) -> Option<Peer> {
+        let slot = self.slots.remove(&region)?;
+        self.unapplied_bytes -= slot.unapplied.bytes();
+        Some(slot.peer)
+    }
+
+    /// The applier was given `added` bytes of entries, and has applied `applied` bytes, according
+    /// to a peer's [`PeerSlot::unapplied`].
+    pub(crate) fn count_unapplied(&mut self, added: u64, applied: u64) {
+        self.unapplied_bytes = self.unapplied_bytes + added - applied;
+    }
+
+    /// Bytes of entries that the applier was given and has not reported as applied.
+    pub(crate) fn unapplied_bytes(&self) -> u64 {
+        self.unapplied_bytes
+    }
+
+    pub(crate) fn contains(&self, region: RegionId) -> bool {
+        self.slots.contains_key(&region)
+    }
+
+    /// A peer as it was at its last visit.
+    pub(crate) fn get(&self, region: RegionId) -> Option<&Peer> {
+        self.slots.get(&region).map(|slot| &slot.peer)
+    }
+
+    /// The same, for changes that do not depend on the ticks since then.
+    pub(crate) fn get_mut(&mut self, region: RegionId) -> Option<&mut Peer> {
+        self.slots.get_mut(&region).map(|slot| &mut slot.peer)
+    }
+
+    /// A peer to be visited.
+    pub(crate) fn slot(&mut self, region: RegionId) -> Option<&mut PeerSlot> {
+        self.slots.get_mut(&region).map(Box::as_mut)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (RegionId, &Peer)> {
+        self.slots.iter().map(|(region, slot)| (*region, &slot.peer))
+    }
+
+    pub(crate) fn values(&self) -> impl Iterator<Item = &Peer> {
+        self.slots.values().map(|slot| &slot.peer)
+    }
+
+    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut Peer> {
+        self.slots.values_mut().map(|slot| &mut slot.peer)
+    }
+}
