@@ -1,8 +1,8 @@
 //! Rules of style that the compiler and clippy do not check.
 //!
 //! Every source file starts with a header, has at most [`FILE_LINES_MAX`] lines, a name that says
-//! what it holds, comments of at most [`COMMENT_COLUMNS_MAX`] columns, and the field's words. Paths
-//! and links in the manual lead somewhere.
+//! what it holds, comments of at most [`COMMENT_COLUMNS_MAX`] columns, and the field's words. The
+//! paths in comments, and the paths and links in the manual, lead somewhere.
 #![expect(clippy::unwrap_used, reason = "a test: a file that cannot be read is a failure")]
 
 use std::collections::BTreeSet;
@@ -49,27 +49,41 @@ const BANNED_WORDS: &[&str] = &[
 /// Names that say nothing about what is inside.
 const EMPTY_NAMES: &[&str] = &["util", "utils", "common", "helper", "helpers", "misc"];
 
+/// A word that begins with one of these folders is a path.
+const ROOT_FOLDERS: &[&str] =
+    &["docs", "examples", "packaging", "proto", "scheduler", "scripts", "src", "tests"];
+
+/// A word that ends with one of these extensions names a source file.
+const SOURCE_EXTENSIONS: &[&str] = &["cc", "js", "md", "proto", "py", "rs"];
+
 fn workspace() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_path_buf()
 }
 
-fn collect(dir: &Path, extension: &str, found: &mut Vec<PathBuf>) {
+/// Returns all files and folders under `dir`, except hidden ones and the output of builds.
+fn entries(dir: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
-        if path.is_dir() {
-            if name != "target" && !name.starts_with('.') {
-                collect(&path, extension, found);
-            }
-        } else if path.extension().is_some_and(|e| e == extension) {
-            found.push(path);
+        if name == "target" || name.starts_with('.') {
+            continue;
         }
+        if path.is_dir() {
+            found.extend(entries(&path));
+        }
+        found.push(path);
     }
+    found
+}
+
+fn has_extension(path: &Path, extensions: &[&str]) -> bool {
+    path.extension().is_some_and(|own| extensions.iter().any(|extension| own == *extension))
 }
 
 fn sources() -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    collect(&workspace(), "rs", &mut found);
+    let mut found = entries(&workspace());
+    found.retain(|path| has_extension(path, &["rs"]));
     assert!(
         found.len() > 50,
         "the walk found only {} files: it looks in the wrong place",
@@ -160,34 +174,135 @@ fn banned_words_are_found_in_names() {
     assert_eq!(banned_words("heartbeat_ticks, planes, SchedulerNode"), Vec::<&str>::new());
 }
 
-/// Paths in backquotes that begin with a folder of the workspace, and the targets of relative
-/// links.
-fn referenced_paths(page: &Path, text: &str) -> Vec<PathBuf> {
-    let root = workspace();
-    let folders = ["docs/", "proto/", "scheduler/", "scripts/", "src/", "tests/"];
-    let quoted = text.split('`').skip(1).step_by(2);
-    let quoted = quoted.filter(|path| folders.iter().any(|folder| path.starts_with(folder)));
-    let quoted = quoted.filter(|path| !path.contains([' ', '*', '…']));
-    let links = text.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next());
-    let links = links.filter(|link| !link.is_empty() && !link.contains("://"));
-    let beside = page.parent().unwrap().to_path_buf();
-    quoted.map(|path| root.join(path)).chain(links.map(|link| beside.join(link))).collect()
+fn in_backquotes(text: &str) -> impl Iterator<Item = &str> {
+    text.split('`').skip(1).step_by(2)
+}
+
+/// Patterns such as `read_*` and placeholders such as `restore/NAME` name no single file.
+fn is_literal(path: &str) -> bool {
+    let is_placeholder = |part: &str| part.len() > 1 && part.chars().all(char::is_uppercase);
+    path.chars().all(|sign| sign.is_ascii_alphanumeric() || "/._-".contains(sign))
+        && !path.split(['/', '-']).any(is_placeholder)
+}
+
+fn begins_at_the_root(path: &str) -> bool {
+    path.split_once('/').is_some_and(|(first, _)| ROOT_FOLDERS.contains(&first))
+}
+
+/// Returns the paths that the comments of `file` name and that are not among `entries`.
+///
+/// A path counts from the root of the workspace, or is the end of a path in the file's own crate.
+/// Rust's comments put paths in backquotes; the comments of other files need not.
+fn dead_paths<'a>(file: &Path, text: &'a str, entries: &BTreeSet<PathBuf>) -> Vec<&'a str> {
+    let is_crate = |folder: &&Path| entries.contains(&folder.join("Cargo.toml"));
+    let own_crate = file.ancestors().find(is_crate).unwrap_or(Path::new(""));
+    let own_entries: Vec<_> = entries.iter().filter(|entry| entry.starts_with(own_crate)).collect();
+    let is_in_crate = |path: &str| own_entries.iter().any(|entry| entry.ends_with(path));
+    let mut paths = Vec::new();
+    for line in text.lines().map(str::trim_start) {
+        if !has_extension(file, &["rs"]) {
+            if ["#", "//", "\"\"\""].iter().any(|start| line.starts_with(start)) {
+                let words = line.split([' ', '`', '"', '(', ')', ',', ';', ':']);
+                let words = words.map(|word| word.trim_end_matches('.'));
+                paths.extend(words.filter(|word| begins_at_the_root(word)));
+            }
+        } else if line.starts_with("//") {
+            paths.extend(in_backquotes(line).filter(|word| {
+                let first = word.split_once('/').map_or("", |(first, _)| first);
+                begins_at_the_root(word)
+                    || has_extension(Path::new(word), SOURCE_EXTENSIONS)
+                    || (!first.is_empty() && is_in_crate(first))
+            }));
+        }
+    }
+    paths.retain(|path| {
+        is_literal(path) && !entries.contains(Path::new(path)) && !is_in_crate(path)
+    });
+    paths
 }
 
 #[test]
-fn the_manual_names_files_that_exist() {
-    let mut pages = vec![workspace().join("README.md")];
-    collect(&workspace().join("docs"), "md", &mut pages);
-    assert!(pages.len() > 10, "the manual is somewhere else");
+fn comments_name_files_that_exist() {
+    let root = workspace();
+    let relative = |path: PathBuf| path.strip_prefix(&root).unwrap().to_path_buf();
+    let entries: BTreeSet<_> = entries(&root).into_iter().map(relative).collect();
     let mut faults = Vec::new();
-    for page in pages {
-        let text = fs::read_to_string(&page).unwrap();
-        let missing = referenced_paths(&page, &text).into_iter().filter(|path| !path.exists());
-        faults.extend(missing.map(|path| format!("{}: no {}", page.display(), path.display())));
-        for (at, line) in text.lines().enumerate() {
-            let words = banned_words(line);
-            let fault = |word| format!("{}:{}: the word `{word}`", page.display(), at + 1);
-            faults.extend(words.into_iter().map(fault));
+    for file in entries.iter().filter(|entry| root.join(entry).is_file()) {
+        // The manual has a test of its own, and this file names missing paths on purpose.
+        if has_extension(file, &["md", "patch"]) || file.ends_with("tidy.rs") {
+            continue;
+        }
+        let bytes = fs::read(root.join(file)).unwrap();
+        let text = String::from_utf8_lossy(&bytes);
+        let dead = dead_paths(file, &text, &entries);
+        faults.extend(dead.iter().map(|path| format!("{}: no {path}", file.display())));
+    }
+    assert!(faults.is_empty(), "\n{}", faults.join("\n"));
+}
+
+#[test]
+fn dead_paths_are_found_in_comments() {
+    let entries = ["docs/a.md", "one/Cargo.toml", "one/src/log", "one/src/log/a.rs", "two/b.rs"];
+    let entries = entries.into_iter().map(PathBuf::from).collect();
+    let in_rust = |text| dead_paths(Path::new("one/src/lib.rs"), text, &entries);
+    assert_eq!(in_rust("//! `docs/a.md`, `a.rs`, `log/a.rs`, `two/b.rs`, `log/*.rs`"), [""; 0]);
+    assert_eq!(in_rust("/// `docs/b.md`, `b.rs`, `log/b`"), ["docs/b.md", "b.rs", "log/b"]);
+    let in_script = dead_paths(Path::new("run"), "# See docs/a.md and docs/b.md.", &entries);
+    assert_eq!(in_script, ["docs/b.md"]);
+}
+
+/// Returns the targets of the relative links of a page, each with its anchor or an empty one.
+fn links<'a>(page: &Path, text: &'a str) -> Vec<(PathBuf, &'a str)> {
+    let targets = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
+    let targets = targets.filter(|target| !target.contains("://"));
+    let resolve = |target: &'a str| match target.split_once('#').unwrap_or((target, "")) {
+        ("", anchor) => (page.to_path_buf(), anchor),
+        (path, anchor) => (page.with_file_name(path), anchor),
+    };
+    targets.map(resolve).collect()
+}
+
+/// Returns the anchors that GitHub gives to the headings of a page.
+fn anchors(text: &str) -> Vec<String> {
+    let lines = text.split("```").step_by(2).flat_map(str::lines);
+    let headings = lines.filter_map(|line| line.strip_prefix('#'));
+    let anchor = |heading: &str| {
+        let words = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        words.replace(|sign: char| !sign.is_alphanumeric() && !"-_".contains(sign), "")
+    };
+    headings.map(anchor).collect()
+}
+
+#[test]
+fn the_manual_is_indexed_and_names_what_exists() {
+    let root = workspace();
+    let readme = root.join("README.md");
+    let mut pages = entries(&root.join("docs"));
+    pages.retain(|page| has_extension(page, &["md"]));
+    assert!(pages.len() > 10, "the manual is somewhere else");
+    let index = fs::read_to_string(&readme).unwrap();
+    let index = links(&readme, index.split_once("## Manual").unwrap().1);
+    let unlisted = pages.iter().filter(|page| !index.iter().any(|(target, _)| target == *page));
+    let mut faults: Vec<_> =
+        unlisted.map(|page| format!("{}: not in the index", page.display())).collect();
+    for page in pages.iter().chain([&readme]) {
+        let text = fs::read_to_string(page).unwrap();
+        let mut report = |fault: String| faults.push(format!("{}: {fault}", page.display()));
+        for path in in_backquotes(&text).filter(|path| begins_at_the_root(path)) {
+            if is_literal(path) && !root.join(path).exists() {
+                report(format!("no {path}"));
+            }
+        }
+        for (target, anchor) in links(page, &text) {
+            let headings = || anchors(&fs::read_to_string(&target).unwrap());
+            if !target.exists() {
+                report(format!("no {}", target.display()));
+            } else if !anchor.is_empty() && !headings().iter().any(|known| known == anchor) {
+                report(format!("no heading #{anchor} in {}", target.display()));
+            }
+        }
+        for word in banned_words(&text) {
+            report(format!("the word `{word}`"));
         }
     }
     assert!(faults.is_empty(), "\n{}", faults.join("\n"));
