@@ -63,7 +63,7 @@ impl Call {
     /// Checks the number of calls, and reserves their memory.
     pub(crate) fn admit(&mut self, headers: &HeaderMap) -> Result<(), Exceeded> {
         let max = self.account.limits.calls_max.get();
-        if self.account.calls.load(Relaxed) > max {
+        if self.account.calls.load(Relaxed) > max && !self.is_health_check() {
             return Err(Exceeded::Calls { max });
         }
         let headers = headers.iter().map(|(name, value)| name.as_str().len() + value.len());
@@ -75,7 +75,13 @@ impl Call {
 
     /// Waits until the rate of the caller allows the call.
     pub(crate) async fn pace(&self) -> Result<(), Exceeded> {
-        self.account.pace(1, DELAY_MAX).await
+        if self.is_health_check() { Ok(()) } else { self.account.pace(1, DELAY_MAX).await }
+    }
+
+    /// client-go and client-java take a store for dead if this call is refused or slow, and
+    /// client-go makes it after every refusal. The answer costs no more than a refusal.
+    fn is_health_check(&self) -> bool {
+        self.uri.path() == "/grpc.health.v1.Health/Check"
     }
 
     /// Logs and counts the refusal, and remembers it for the response.
@@ -109,5 +115,38 @@ impl Drop for Call {
         if let Some((request, place)) = self.discarded.get_mut().take() {
             self.account.retries.keep(request, place, &self.traffic);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::num::NonZero;
+
+    use futures::FutureExt;
+    use security::CallerLimits;
+
+    use super::*;
+    use crate::account::{Accounts, CallerId};
+
+    #[tokio::test]
+    async fn a_caller_beyond_its_limits_can_still_check_the_health() {
+        let (requests_per_second, calls_max) = (NonZero::<u64>::MIN, NonZero::<usize>::MIN);
+        let limits = CallerLimits { requests_per_second, calls_max, ..CallerLimits::default() };
+        let log = slog::Logger::root(slog::Discard, slog::o!());
+        let account =
+            Accounts::new(Default::default(), log).get(CallerId::Name("a".into()), limits);
+        let traffic = Traffic::new(account.clone());
+        let call = |path| Call::new(account.clone(), traffic.clone(), Uri::from_static(path));
+        let _open = call("/tikvpb.Tikv/BatchCommands");
+        account.pace(1_000_000, DELAY_MAX).await.unwrap();
+
+        let outcome = |path| {
+            let mut call = call(path);
+            (call.admit(&HeaderMap::new()), call.pace().now_or_never())
+        };
+        assert_eq!(outcome("/grpc.health.v1.Health/Check"), (Ok(()), Some(Ok(()))));
+        let refused = (Err(Exceeded::Calls { max: 1 }), Some(Err(Exceeded::Rate { max: 1 })));
+        assert_eq!(outcome("/grpc.health.v1.Health/Watch"), refused);
+        assert_eq!(outcome("/tikvpb.Tikv/RawGet"), refused);
     }
 }
