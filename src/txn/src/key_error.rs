@@ -66,8 +66,7 @@ pub enum KeyError {
         /// Start of the transaction that holds the lock.
         lock_ts: TimeStamp,
         lock_key: Bytes,
-        /// Hash of the key that another transaction of the cycle waits for.
-        deadlock_key_hash: u64,
+        /// The waits of the cycle, in its order. The last one is that of the request.
         wait_chain: Vec<WaitForEdge>,
     },
     /// `commit_ts` is below the `min_commit_ts` of the lock, so readers may already rely on not

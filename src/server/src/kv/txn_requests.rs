@@ -22,7 +22,7 @@ use txn::{KeyError, TimeStamp};
 
 use super::context::parse_txn_context;
 use super::handlers::KvHandlers;
-use super::origin::{Allowance, Origin};
+use super::origin::Allowance;
 use super::sink::{KvResponse, ResponseSink};
 use super::txn_reads::TxnRead;
 use crate::backend::ResultMemory;
@@ -145,7 +145,9 @@ impl KvHandlers {
         let (handlers, used) = (self.clone(), allowance.clone());
         let on_result = move |answer: CommandResult<RegionError>| match answer {
             CommandResult::Reply(mut reply) => {
-                hide_foreign_keys(&mut reply, sink.origin());
+                if let Some(caller) = sink.origin().restricted() {
+                    hide_foreign_waits(&mut reply, |key| caller.rights().covers_key(key));
+                }
                 sink.send_counted(R::respond(reply), used.reply.take());
             }
             CommandResult::StoreError(_)
@@ -175,13 +177,41 @@ impl KvHandlers {
     }
 }
 
-/// The cycle of a deadlock may pass through keys that a restricted client must not learn.
-fn hide_foreign_keys(reply: &mut Reply, origin: &Origin) {
+/// The cycle of a deadlock may pass through keys that a restricted client must not learn. The tags
+/// of those waits are hidden too.
+fn hide_foreign_waits(reply: &mut Reply, may_read: impl Fn(&[u8]) -> bool) {
     if let Reply::PessimisticLock(Err(errors)) = reply
         && let Some(KeyError::Deadlock { wait_chain, .. }) = errors.first_mut()
-        && let Some(caller) = origin.restricted()
     {
-        let foreign = wait_chain.iter_mut().filter(|wait| !caller.rights().covers_key(&wait.key));
-        foreign.for_each(|wait| wait.key.clear());
+        for wait in wait_chain.iter_mut().filter(|wait| !may_read(&wait.key)) {
+            wait.key.clear();
+            wait.tag.clear();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use txn::deadlock::WaitForEdge;
+
+    use super::*;
+
+    #[test]
+    fn a_restricted_client_learns_neither_the_key_nor_the_tag_of_a_foreign_wait() {
+        let wait = |waiter: u64, holder: u64, key: &'static str| WaitForEdge {
+            waiter: waiter.into(),
+            holder: holder.into(),
+            key: key.into(),
+            tag: key.into(),
+        };
+        let deadlock = |first_key| {
+            let wait_chain = vec![wait(1, 2, first_key), wait(2, 1, "own")];
+            let error =
+                KeyError::Deadlock { lock_ts: 1.into(), lock_key: "own".into(), wait_chain };
+            Reply::PessimisticLock(Err(vec![error]))
+        };
+        let mut reply = deadlock("foreign");
+        hide_foreign_waits(&mut reply, |key| key == b"own");
+        assert_eq!(reply, deadlock(""));
     }
 }

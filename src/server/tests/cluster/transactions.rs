@@ -64,8 +64,9 @@ impl Cluster {
             let op = Op::PessimisticLock as i32;
             let key_bytes = Bytes::from_static(key);
             let mutation = Mutation { op, key: key_bytes.clone(), ..Default::default() };
+            let resource_group_tag = key_bytes.clone();
             let request = PessimisticLockRequest {
-                context,
+                context: context.map(|context| Context { resource_group_tag, ..context }),
                 mutations: vec![mutation],
                 primary_lock: key_bytes,
                 start_version,
@@ -152,7 +153,7 @@ async fn a_deadlock_across_two_stores_is_detected() {
     transfer_leader(&cluster, &left_key, other).await;
     // Either transaction may get the deadlock error. Rarely, a wait times out before the deadlock
     // is detected: then try again.
-    eventually("one transaction gets the deadlock", async || {
+    let deadlock = eventually("one transaction gets the deadlock", async || {
         let [first, second] = [cluster.timestamp().await, cluster.timestamp().await];
         for (key, start) in [(left, first), (right, second)] {
             if !cluster.lock(key, start).await.errors.is_empty() {
@@ -167,6 +168,10 @@ async fn a_deadlock_across_two_stores_is_detected() {
         errors.into_iter().find_map(|error| error.deadlock.clone())
     })
     .await;
+    assert_eq!(deadlock.wait_chain.len(), 2);
+    for wait in deadlock.wait_chain {
+        assert_eq!(wait.resource_group_tag, wait.key, "`lock` tags a request with its key");
+    }
 }
 
 async fn release(cluster: &Cluster, start_version: u64, keys: [&'static [u8]; 2]) {

@@ -1,5 +1,7 @@
 //! What a command decides: changes to replicate and a reply, or a lock to wait for.
 
+use bytes::Bytes;
+
 use super::batch::NextBatch;
 use crate::key::Key;
 use crate::modify::Modifies;
@@ -87,6 +89,8 @@ pub struct LockWait {
     pub lock: Lock,
     /// Start of the waiting transaction.
     pub start_ts: TimeStamp,
+    /// Names the request in the wait chain of a deadlock.
+    pub tag: Bytes,
     pub timeout: WaitTimeout,
     /// The reply if the command cannot wait, or its wait times out.
     pub locked_reply: Reply,

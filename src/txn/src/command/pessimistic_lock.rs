@@ -39,6 +39,8 @@ pub struct PessimisticLock {
     pub report: Report,
     /// Do not lock keys without a value. Requires `report`.
     pub lock_only_if_exists: bool,
+    /// Names the request in the wait chain of a deadlock.
+    pub tag: Bytes,
 }
 
 /// What the reply says about the keys.
@@ -122,6 +124,7 @@ impl PessimisticLock {
                 key: key.clone(),
                 lock,
                 start_ts: self.start_ts,
+                tag: self.tag.clone(),
                 timeout,
                 locked_reply,
             }),

@@ -29,6 +29,8 @@ use crate::time_stamp::TimeStamp;
 /// Edges expire after this time; every wait is shorter.
 pub const EDGE_TTL: Duration = Duration::from_secs(10);
 pub const EDGES_MAX: usize = 64 * 1024;
+/// A longer tag is dropped. TiDB's tags consist of two digests of 32 bytes and a few names.
+pub const TAG_BYTES_MAX: usize = 256;
 
 /// An edge of the graph: one transaction waits for another. Transactions are identified by their
 /// start timestamps.
@@ -39,20 +41,14 @@ pub struct WaitForEdge {
     pub holder: TimeStamp,
     /// The user key of the lock.
     pub key: Bytes,
+    /// The `resource_group_tag` of the waiting request. It does not tell edges apart.
+    pub tag: Bytes,
 }
 
-impl WaitForEdge {
-    pub fn key_hash(&self) -> u64 {
-        key_hash(&self.key)
-    }
-}
-
-/// FNV-1a, the `deadlock_key_hash` of the protocol. It must be the same on every store and in every
-/// version.
+/// The hash by which client-go finds out whether the failed request has itself locked the key that
+/// another transaction waits for. It may then repeat that request alone.
 pub fn key_hash(key: &[u8]) -> u64 {
-    key.iter().fold(0xcbf2_9ce4_8422_2325, |hash, &byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
-    })
+    farmhash::fingerprint64(key)
 }
 
 /// A cycle of waiting transactions.
@@ -64,19 +60,13 @@ pub struct Deadlock {
     pub chain: Vec<WaitForEdge>,
 }
 
-impl Deadlock {
-    /// The hash of the key that the transaction of `closed_by` holds and another transaction of the
-    /// cycle waits for.
-    pub fn key_hash(&self) -> u64 {
-        let held = self.chain.iter().find(|wait| wait.holder == self.closed_by.waiter);
-        held.map_or(0, WaitForEdge::key_hash)
-    }
-}
+/// For each locked key, the time at which the wait was last reported, and its tag.
+type WaitsByKey = BTreeMap<Bytes, (Duration, Bytes)>;
 
 #[derive(Debug, Default)]
 pub struct Detector {
-    /// Waiter, holder, key, and when the wait was last reported.
-    waits: BTreeMap<TimeStamp, BTreeMap<TimeStamp, BTreeMap<Bytes, Duration>>>,
+    /// The edges, by waiter and then by holder.
+    waits: BTreeMap<TimeStamp, BTreeMap<TimeStamp, WaitsByKey>>,
     edges: usize,
 }
 
@@ -91,12 +81,13 @@ impl Detector {
             self.expire(now);
         }
         let room = self.edges < EDGES_MAX;
+        let report = (now, wait.tag.clone());
         let known = self.waits.get_mut(&wait.waiter).and_then(|of| of.get_mut(&wait.holder));
         match known.and_then(|keys| keys.get_mut(&wait.key)) {
-            Some(reported_at) => *reported_at = now,
+            Some(previous) => *previous = report,
             None if room => {
                 let of_waiter = self.waits.entry(wait.waiter).or_default();
-                of_waiter.entry(wait.holder).or_default().insert(wait.key.clone(), now);
+                of_waiter.entry(wait.holder).or_default().insert(wait.key.clone(), report);
                 self.edges += 1;
             }
             None => {}
@@ -126,7 +117,7 @@ impl Detector {
     pub fn expire(&mut self, now: Duration) {
         self.waits.retain(|_, of_waiter| {
             of_waiter.retain(|_, keys| {
-                keys.retain(|_, reported_at| now.saturating_sub(*reported_at) < EDGE_TTL);
+                keys.retain(|_, (reported_at, _)| now.saturating_sub(*reported_at) < EDGE_TTL);
                 !keys.is_empty()
             });
             !of_waiter.is_empty()
@@ -159,9 +150,10 @@ impl Detector {
             for waiter in layer {
                 let Some(of_waiter) = self.waits.get(&waiter) else { continue };
                 for (&holder, keys) in of_waiter {
-                    let Some(key) = keys.keys().next() else { continue };
+                    let Some((key, (_, tag))) = keys.first_key_value() else { continue };
                     if seen.insert(holder) {
-                        reached_by.insert(holder, WaitForEdge { waiter, holder, key: key.clone() });
+                        let (key, tag) = (key.clone(), tag.clone());
+                        reached_by.insert(holder, WaitForEdge { waiter, holder, key, tag });
                         next.push(holder);
                     }
                 }

@@ -5,8 +5,9 @@ use proptest::prelude::*;
 use super::*;
 
 fn wait(waiter: u64, holder: u64, key: &'static str) -> WaitForEdge {
+    let tag = format!("tag {waiter}").into();
     let (waiter, holder) = (TimeStamp::new(waiter), TimeStamp::new(holder));
-    WaitForEdge { waiter, holder, key: Bytes::from_static(key.as_bytes()) }
+    WaitForEdge { waiter, holder, key: Bytes::from_static(key.as_bytes()), tag }
 }
 
 const NOW: Duration = Duration::ZERO;
@@ -19,9 +20,18 @@ fn the_edge_that_closes_a_cycle_is_reported_with_the_chain() {
     assert_eq!(detector.detect(&wait(4, 3, "c"), NOW), None, "no cycle");
     let deadlock = detector.detect(&wait(3, 1, "a"), NOW).expect("3 -> 1 -> 2 -> 3");
     assert_eq!(deadlock.chain, vec![wait(1, 2, "b"), wait(2, 3, "c"), wait(3, 1, "a")]);
-    assert_eq!(deadlock.key_hash(), key_hash(b"c"), "what 3 holds and 2 waits for");
     assert_eq!(detector.len(), 3, "the closing edge is not kept");
     assert!(detector.detect(&wait(3, 1, "a"), NOW).is_some(), "it is reported every time");
+}
+
+/// The expected number comes from go-farm, which client-go uses. The crate `farmhash` differs from
+/// it if the length is a multiple of 64 above 64. TiKV uses the same crate.
+#[test]
+fn keys_have_the_hash_that_client_go_computes() {
+    let key = b"\xfekey\0".repeat(60);
+    let add = |sum: u64, len| sum.wrapping_mul(31).wrapping_add(key_hash(&key[..len]));
+    let lengths = (0..=300).filter(|len| ![128, 192, 256].contains(len));
+    assert_eq!(lengths.fold(0, add), 0x4a82_864e_d57a_5acf);
 }
 
 #[test]

@@ -56,12 +56,11 @@ impl<T, E, H> Executor<T, E, H> {
 
     /// The detector has found a deadlock. Ignored if the wait is already over.
     pub fn on_deadlock(&mut self, found: &Deadlock) -> Vec<Effect<T, E, H>> {
-        let deadlock::WaitForEdge { waiter, holder, key } = &found.closed_by;
+        let deadlock::WaitForEdge { waiter, holder, key, .. } = &found.closed_by;
         for waiter in self.queue.take_waiting_for(*waiter, *holder, &Key::from_user(key)) {
             let error = KeyError::Deadlock {
                 lock_ts: *holder,
                 lock_key: key.clone(),
-                deadlock_key_hash: found.key_hash(),
                 wait_chain: found.chain.clone(),
             };
             self.reply_to_waiter(waiter, |locked_reply| {
@@ -79,7 +78,7 @@ impl<T, E, H> Executor<T, E, H> {
         wait: LockWait,
         now: Duration,
     ) {
-        let LockWait { key, lock, start_ts, timeout, locked_reply } = wait;
+        let LockWait { key, lock, start_ts, tag, timeout, locked_reply } = wait;
         let holder = lock.start_ts;
         let is_full = self.queue.len() >= self.limits.waiters_max;
         let task = self.running(id);
@@ -92,7 +91,8 @@ impl<T, E, H> Executor<T, E, H> {
             task.stage = Stage::Waiting(locked_reply);
             let (keys, bytes) = (task.keys.clone(), task.bytes);
             self.bytes -= bytes;
-            let waiter = Waiter { id, start_ts, key: key.clone(), holder, leadership, deadline };
+            let waiter =
+                Waiter { id, start_ts, key: key.clone(), holder, tag, leadership, deadline };
             self.effects.push(Effect::WaitStarted(edge_of(&waiter)));
             self.queue.push(waiter);
             self.release(id, &keys);
@@ -173,8 +173,13 @@ fn wait_time(timeout: WaitTimeout) -> Duration {
 }
 
 fn edge_of(waiter: &Waiter) -> deadlock::WaitForEdge {
-    let Waiter { start_ts, holder, key, .. } = waiter;
-    deadlock::WaitForEdge { waiter: *start_ts, holder: *holder, key: key.to_user() }
+    let Waiter { start_ts, holder, key, tag, .. } = waiter;
+    deadlock::WaitForEdge {
+        waiter: *start_ts,
+        holder: *holder,
+        key: key.to_user(),
+        tag: tag.clone(),
+    }
 }
 
 /// The reply to a wait that has timed out, `since` the lock has changed hands.

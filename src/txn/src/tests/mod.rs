@@ -373,6 +373,7 @@ fn pessimistic_lock(key: &str, start_ts: u64, for_update_ts: u64) -> Pessimistic
         wait: Some(WaitTimeout::Default),
         report: Report::Values,
         lock_only_if_exists: false,
+        tag: "".into(),
     }
 }
 

@@ -28,6 +28,8 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use crate::concurrency::Leadership;
 use crate::key::Key;
 use crate::latch::CommandId;
@@ -42,6 +44,8 @@ pub struct Waiter {
     pub key: Key,
     /// Start of the transaction that holds the lock.
     pub holder: TimeStamp,
+    /// Names the request in the wait chain of a deadlock.
+    pub tag: Bytes,
     /// The leadership under which the lock was read.
     pub leadership: Leadership,
     /// Since the caller's time origin.

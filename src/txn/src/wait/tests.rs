@@ -16,6 +16,7 @@ fn waiter(id: u64, start_ts: u64, name: &str, deadline_ms: u64) -> Waiter {
         start_ts: TimeStamp::new(start_ts),
         key: key(name),
         holder: TimeStamp::new(1),
+        tag: Bytes::new(),
         leadership: LEADERSHIP,
         deadline: Duration::from_millis(deadline_ms),
     }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use proto::kvrpcpb::{self, LockInfo};
 
-use crate::deadlock::WaitForEdge;
+use crate::deadlock::{WaitForEdge, key_hash};
 use crate::key_error::{Assertion, ConflictReason, KeyError};
 use crate::record::{Lock, LockKind, TTL_MS_MAX};
 use crate::time_stamp::TimeStamp;
@@ -66,8 +66,8 @@ pub fn key_error(error: KeyError) -> kvrpcpb::KeyError {
         KeyError::AlreadyExist { key } => {
             result.already_exist = Some(kvrpcpb::AlreadyExist { key })
         }
-        KeyError::Deadlock { lock_ts, lock_key, deadlock_key_hash, wait_chain } => {
-            result.deadlock = Some(deadlock(lock_ts, lock_key, deadlock_key_hash, &wait_chain));
+        KeyError::Deadlock { lock_ts, lock_key, wait_chain } => {
+            result.deadlock = Some(deadlock(lock_ts, lock_key, &wait_chain));
         }
         KeyError::CommitTsExpired { start_ts, attempted_commit_ts, key, min_commit_ts } => {
             result.commit_ts_expired = Some(kvrpcpb::CommitTsExpired {
@@ -108,20 +108,20 @@ pub fn key_error(error: KeyError) -> kvrpcpb::KeyError {
     result
 }
 
-fn deadlock(
-    lock_ts: TimeStamp,
-    lock_key: Bytes,
-    deadlock_key_hash: u64,
-    chain: &[WaitForEdge],
-) -> kvrpcpb::Deadlock {
+fn deadlock(lock_ts: TimeStamp, lock_key: Bytes, chain: &[WaitForEdge]) -> kvrpcpb::Deadlock {
     let entry = |wait: &WaitForEdge| kvrpcpb::WaitForEntry {
         txn: wait.waiter.get(),
         wait_for_txn: wait.holder.get(),
-        key_hash: wait.key_hash(),
+        key_hash: key_hash(&wait.key),
         key: wait.key.clone(),
+        resource_group_tag: wait.tag.clone(),
     };
+    let requester = chain.last().map(|wait| wait.waiter);
+    let held = chain.iter().find(|wait| Some(wait.holder) == requester);
+    let deadlock_key = held.map(|wait| wait.key.clone()).unwrap_or_default();
+    let deadlock_key_hash = key_hash(&deadlock_key);
     let (lock_ts, wait_chain) = (lock_ts.get(), chain.iter().map(entry).collect());
-    kvrpcpb::Deadlock { lock_ts, lock_key, deadlock_key_hash, wait_chain }
+    kvrpcpb::Deadlock { lock_ts, lock_key, deadlock_key_hash, wait_chain, deadlock_key }
 }
 
 const fn conflict_reason(reason: ConflictReason) -> kvrpcpb::write_conflict::Reason {

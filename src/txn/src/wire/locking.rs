@@ -1,5 +1,6 @@
 //! KvPessimisticLock, KVPessimisticRollback, KvTxnHeartBeat.
 
+use bytes::Bytes;
 use proto::errorpb;
 use proto::kvrpcpb::{
     self, Op, PessimisticLockRequest, PessimisticLockResponse, PessimisticLockWakeUpMode,
@@ -16,6 +17,7 @@ use crate::command::{
     Command, PessimisticLock, PessimisticLockReply, PessimisticRollback, Reply, Report,
     TxnHeartBeat, WaitTimeout,
 };
+use crate::deadlock::TAG_BYTES_MAX;
 use crate::key::Key;
 use crate::key_error::KeyError;
 
@@ -57,6 +59,8 @@ impl Rpc for PessimisticLockRequest {
             ms if ms < 0 => None,
             ms => Some(WaitTimeout::Millis(ms.unsigned_abs())),
         };
+        let tag = self.context.as_ref().map(|context| &context.resource_group_tag[..]);
+        let tag = tag.filter(|tag| tag.len() <= TAG_BYTES_MAX).unwrap_or_default();
         Ok(Command::PessimisticLock(PessimisticLock {
             keys: self.mutations.iter().map(key_to_lock).collect::<Result<_, _>>()?,
             primary: self.primary_lock,
@@ -67,6 +71,8 @@ impl Rpc for PessimisticLockRequest {
             wait,
             report,
             lock_only_if_exists: self.lock_only_if_exists,
+            // A slice would keep the whole message alive in the deadlock detector.
+            tag: Bytes::copy_from_slice(tag),
         })
         .into())
     }

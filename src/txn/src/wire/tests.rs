@@ -309,7 +309,7 @@ fn every_key_error_sets_one_field() {
             reason: ConflictReason::Optimistic,
         },
         Error::AlreadyExist { key: key() },
-        Error::Deadlock { lock_ts: ts, lock_key: key(), deadlock_key_hash: 4, wait_chain: vec![] },
+        Error::Deadlock { lock_ts: ts, lock_key: key(), wait_chain: vec![] },
         Error::CommitTsExpired {
             start_ts: ts,
             attempted_commit_ts: ts,

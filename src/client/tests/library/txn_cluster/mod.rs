@@ -380,18 +380,20 @@ impl Cluster {
 
     /// The answer to a command that met a lock: a deadlock error, or the lock.
     fn wait(&mut self, wait: txn::command::LockWait) -> txn::command::Reply {
-        let txn::command::LockWait { key, lock, start_ts, locked_reply, .. } = wait;
-        let wait =
-            deadlock::WaitForEdge { waiter: start_ts, holder: lock.start_ts, key: key.to_user() };
+        let txn::command::LockWait { key, lock, start_ts, tag, locked_reply, .. } = wait;
+        let wait = deadlock::WaitForEdge {
+            waiter: start_ts,
+            holder: lock.start_ts,
+            key: key.to_user(),
+            tag,
+        };
         let found = self.detector.detect(&wait, Duration::from_millis(self.clock_ms));
         match (locked_reply, found) {
             (txn::command::Reply::PessimisticLock(_), Some(found)) => {
                 self.detector.remove_waiter(start_ts);
-                let deadlock_key_hash = found.key_hash();
                 let (lock_ts, lock_key) = (wait.holder, wait.key);
                 let wait_chain = found.chain;
-                let error =
-                    txn::KeyError::Deadlock { lock_ts, lock_key, deadlock_key_hash, wait_chain };
+                let error = txn::KeyError::Deadlock { lock_ts, lock_key, wait_chain };
                 txn::command::Reply::PessimisticLock(Err(vec![error]))
             }
             (locked_reply, _) => locked_reply,

@@ -61,6 +61,7 @@ fn lock(start_ts: u64, names: &str, wait_ms: u64) -> Command {
         wait: Some(WaitTimeout::Millis(wait_ms)),
         report: Report::Nothing,
         lock_only_if_exists: false,
+        tag: "".into(),
     })
 }
 
@@ -155,8 +156,15 @@ impl Lab {
                 let holder = self.locks.get(key).copied().filter(|holder| holder != start_ts);
                 if let (Some(holder), Some(timeout)) = (holder, *wait) {
                     let (key, lock, start_ts) = (key.clone(), lock(holder), *start_ts);
-                    let locked_reply = locked_reply();
-                    return Outcome::Wait(LockWait { key, lock, start_ts, timeout, locked_reply });
+                    let (tag, locked_reply) = (command.tag.clone(), locked_reply());
+                    return Outcome::Wait(LockWait {
+                        key,
+                        lock,
+                        start_ts,
+                        tag,
+                        timeout,
+                        locked_reply,
+                    });
                 }
                 modifies.put_lock(key, &lock(*start_ts));
             }

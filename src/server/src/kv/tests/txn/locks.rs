@@ -86,7 +86,28 @@ async fn the_transaction_that_closes_a_deadlock_fails_and_the_other_continues() 
     let closed = store.lock(lock_request(at(6), "a", 0)).await;
     let deadlock = closed.errors[0].deadlock.clone().expect("a deadlock of two transactions");
     assert_eq!((deadlock.lock_ts, text(&deadlock.lock_key)), (at(5), "a".to_owned()));
-    assert_ne!(deadlock.deadlock_key_hash, 0);
+    assert_eq!(deadlock.deadlock_key_hash, 0xa3b2_6021_5ec8_f116, "client-go's hash of b");
     release(&store, at(6), "b").await;
     assert_eq!(first.await.unwrap(), PessimisticLockResponse::default());
+}
+
+#[tokio::test]
+async fn a_deadlock_names_the_held_key_and_the_tags_that_are_not_too_long() {
+    let tagged = |start_ts, name, tag: &str| {
+        let context = Some(Context { resource_group_tag: bytes(tag), ..Context::default() });
+        PessimisticLockRequest { context, ..lock_request(at(start_ts), name, 0) }
+    };
+    let (longest, too_long) = ("t".repeat(256), "t".repeat(257));
+    let store = Store::new();
+    for (start_ts, name) in [(5, "a"), (6, "b"), (7, "c")] {
+        store.lock(tagged(start_ts, name, "granted")).await;
+    }
+    start_waiting(&store, tagged(5, "b", &longest)).await;
+    start_waiting(&store, tagged(6, "c", &too_long)).await;
+    let closed = store.lock(tagged(7, "a", "last")).await;
+    let deadlock = closed.errors[0].deadlock.clone().expect("a deadlock of three transactions");
+    let tags: Vec<_> = deadlock.wait_chain.iter().map(|w| text(&w.resource_group_tag)).collect();
+    assert_eq!(tags, [longest.as_str(), "", "last"]);
+    assert_eq!(deadlock.deadlock_key, "c");
+    assert_eq!(deadlock.deadlock_key_hash, ::txn::deadlock::key_hash(b"c"));
 }

@@ -7,7 +7,7 @@ use proto::flotillapb::{self as wire, DetectRequest, DetectResponse, WaitNews};
 use proto::limits::KEY_BYTES_MAX;
 use tonic::{Request, Response, Status};
 use txn::TimeStamp;
-use txn::deadlock::{Deadlock, WaitForEdge};
+use txn::deadlock::{Deadlock, TAG_BYTES_MAX, WaitForEdge};
 
 use super::{BATCH_MAX, SharedDetector, WaitEvent};
 
@@ -44,10 +44,12 @@ impl DeadlockApi for DeadlockService {
 
 fn parse_event(news: WaitNews) -> Result<WaitEvent, Status> {
     let wait = news.wait.ok_or_else(|| Status::invalid_argument("news[].wait is missing"))?;
-    if wait.key.len() > KEY_BYTES_MAX {
-        let got = wait.key.len();
+    let key = ("key", wait.key.len(), KEY_BYTES_MAX, "KEY_BYTES_MAX");
+    let tag = ("tag", wait.tag.len(), TAG_BYTES_MAX, "TAG_BYTES_MAX");
+    if let Some((field, got, max, name)) = [key, tag].into_iter().find(|(_, got, max, _)| got > max)
+    {
         return Err(Status::invalid_argument(format!(
-            "news[].wait.key is {got} bytes, the limit is {KEY_BYTES_MAX} (KEY_BYTES_MAX)"
+            "news[].wait.{field} is {got} bytes, the limit is {max} ({name})"
         )));
     }
     let wait = wait_from_wire(wait);
@@ -55,17 +57,21 @@ fn parse_event(news: WaitNews) -> Result<WaitEvent, Status> {
 }
 
 pub(super) fn event_to_wire(event: WaitEvent) -> WaitNews {
-    let (WaitForEdge { waiter, holder, key }, is_over) = match event {
+    let (wait, is_over) = match event {
         WaitEvent::Started(wait) => (wait, false),
         WaitEvent::Ended(wait) => (wait, true),
     };
-    let wait = wire::Wait { waiter: waiter.get(), holder: holder.get(), key };
-    WaitNews { wait: Some(wait), is_over }
+    WaitNews { wait: Some(wait_to_wire(wait)), is_over }
+}
+
+fn wait_to_wire(wait: WaitForEdge) -> wire::Wait {
+    let WaitForEdge { waiter, holder, key, tag } = wait;
+    wire::Wait { waiter: waiter.get(), holder: holder.get(), key, tag }
 }
 
 fn wait_from_wire(wait: wire::Wait) -> WaitForEdge {
-    let wire::Wait { waiter, holder, key } = wait;
-    WaitForEdge { waiter: TimeStamp::new(waiter), holder: TimeStamp::new(holder), key }
+    let wire::Wait { waiter, holder, key, tag } = wait;
+    WaitForEdge { waiter: TimeStamp::new(waiter), holder: TimeStamp::new(holder), key, tag }
 }
 
 /// `None` for a deadlock without waits.
@@ -76,11 +82,7 @@ pub(super) fn deadlock_from_wire(deadlock: wire::Circle) -> Option<Deadlock> {
 }
 
 fn deadlock_to_wire(deadlock: Deadlock) -> wire::Circle {
-    let wait = |WaitForEdge { waiter, holder, key }: WaitForEdge| {
-        let (waiter, holder) = (waiter.get(), holder.get());
-        wire::Wait { waiter, holder, key }
-    };
-    wire::Circle { waits: deadlock.chain.into_iter().map(wait).collect() }
+    wire::Circle { waits: deadlock.chain.into_iter().map(wait_to_wire).collect() }
 }
 
 #[cfg(test)]
@@ -88,7 +90,8 @@ mod tests {
     use super::*;
 
     fn news(waiter: u64, holder: u64, key: &'static str, is_over: bool) -> WaitNews {
-        WaitNews { wait: Some(wire::Wait { waiter, holder, key: key.into() }), is_over }
+        let tag = format!("tag {waiter}").into();
+        WaitNews { wait: Some(wire::Wait { waiter, holder, key: key.into(), tag }), is_over }
     }
 
     async fn detect(
@@ -109,6 +112,8 @@ mod tests {
         let service = service();
         assert_eq!(detect(&service, vec![news(1, 2, "b", false)]).await.unwrap(), vec![]);
         let circles = detect(&service, vec![news(2, 1, "a", false)]).await.unwrap();
+        let tags: Vec<_> = circles[0].waits.iter().map(|wait| &wait.tag).collect();
+        assert_eq!(tags, ["tag 1", "tag 2"]);
         let deadlock = deadlock_from_wire(circles[0].clone()).expect("has waits");
         assert_eq!((deadlock.chain.len(), deadlock.closed_by.waiter), (2, TimeStamp::new(2)));
         assert_eq!(deadlock_to_wire(deadlock), circles[0]);
@@ -122,7 +127,12 @@ mod tests {
         let foreign = DetectRequest { cluster_id: 8, news: Vec::new() };
         let status = service.detect(Request::new(foreign)).await.unwrap_err();
         assert_eq!(status.message(), "cluster_id is 8, this store is of cluster 7");
+        let tagged = wire::Wait { tag: vec![0; TAG_BYTES_MAX + 1].into(), ..Default::default() };
         let refused = [
+            (
+                vec![WaitNews { wait: Some(tagged), is_over: false }],
+                "news[].wait.tag is 257 bytes, the limit is 256 (TAG_BYTES_MAX)",
+            ),
             (vec![WaitNews::default()], "news[].wait is missing"),
             (vec![news(1, 2, "", false); BATCH_MAX + 1], "news is 1025, the limit is 1024"),
         ];
