@@ -45,6 +45,7 @@ pub mod recovery;
 pub mod reply;
 mod request_header;
 pub mod scan;
+mod scheduler_wire;
 mod session;
 pub mod snapshot;
 pub mod status;
@@ -67,6 +68,7 @@ pub use peer::PeerOpenError;
 pub use read_load::ReadMeter;
 pub use records::{Corruption, INITIAL_INDEX, INITIAL_TERM, ReadError};
 pub use reply::Reply;
+pub use scheduler_wire::Instruction;
 pub use snapshot::{
     DirFiles, MemFiles, ReceiveError, ReceiveLimits, ReceivedSnapshot, Slots, SnapshotFiles,
     SnapshotReceiver, SnapshotSource, TokenBucket,

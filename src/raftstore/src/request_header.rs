@@ -33,6 +33,12 @@ impl RequestHeader {
         RequestHeader { region, epoch, peer: None, store: None, term: None, view, raw_range }
     }
 
+    /// The header of a write that must be applied under the leadership under which it has read.
+    pub fn in_term(region: RegionId, version: u64, term: Term) -> RequestHeader {
+        let epoch = metapb::RegionEpoch { version, conf_ver: 0 };
+        RequestHeader { term: Some(term), ..RequestHeader::new(region, epoch) }
+    }
+
     /// The header of a request for these ranges of raw keys; an empty upper bound is unbounded.
     pub fn with_raw_ranges<'a>(
         self,

@@ -20,6 +20,7 @@ mod mutation;
 mod tests;
 
 use bytes::Bytes;
+use engine::{KeyRange, Op};
 use prost::Message;
 use prost::encoding::{WireType, decode_key, decode_varint, message};
 use proto::flotillapb;
@@ -28,6 +29,8 @@ use proto::limits::{BATCH_OPS_MAX, WRITE_BYTES_MAX};
 use proto::metapb::{self, RegionEpoch};
 use raft::{LogIndex, Term};
 
+use crate::error::RegionError;
+use crate::keys::Family;
 pub use crate::session::{ClientId, Session};
 pub use mutation::Mutation;
 
@@ -186,7 +189,41 @@ pub enum WriteResult {
     },
 }
 
+impl WriteResult {
+    /// Converts the result of a [`Request::transactional`].
+    pub fn into_transactional(self) -> Result<(), RegionError> {
+        match self {
+            WriteResult::Applied => Ok(()),
+            WriteResult::Refused { reason } => Err(RegionError::Refused { reason }),
+            other => unreachable!("{other:?} for a request without a session, append or swap"),
+        }
+    }
+}
+
 impl Request {
+    /// The write of a transactional command. It deletes a range in all transactional families,
+    /// applies `ops`, and raises the GC safe point unless that is zero.
+    pub fn transactional(deleted: Option<KeyRange>, ops: Vec<Op>, safe_point: u64) -> Request {
+        let deletions = deleted.into_iter().flat_map(|KeyRange { lower, upper }| {
+            let end = upper.unwrap_or_default();
+            let delete = |cf| Mutation::DeleteRange { cf, start: lower.clone(), end: end.clone() };
+            [Family::Lock, Family::Write, Family::Default].map(delete)
+        });
+        let family = |cf| Family::transactional(cf).expect("commands change no other family");
+        let changes = ops.into_iter().map(|op| match op {
+            Op::Put { cf, key, value } => Mutation::Put { cf: family(cf), key, value },
+            Op::Delete { cf, key } => Mutation::Delete { cf: family(cf), key },
+            Op::DeleteRange { cf, start, end } => {
+                Mutation::DeleteRange { cf: family(cf), start, end }
+            }
+        });
+        let raise = (safe_point != 0).then_some(Mutation::RaiseSafePoint { safe_point });
+        Request::Mutate {
+            mutations: deletions.chain(changes).chain(raise).collect(),
+            session: None,
+        }
+    }
+
     /// The bytes of its mutations in a log entry. The epoch and the session add less than 100.
     pub(crate) fn encoded_len(&self) -> usize {
         /// Number of the field `mutations` in `flotillapb.Request`.

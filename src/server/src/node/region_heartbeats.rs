@@ -14,9 +14,7 @@ use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use proto::metapb;
 use proto::pdpb::pd_client::PdClient;
-use proto::pdpb::{
-    ErrorType, PeerStats, RegionHeartbeatRequest, RegionHeartbeatResponse, TimeInterval,
-};
+use proto::pdpb::{ErrorType, RegionHeartbeatRequest, RegionHeartbeatResponse};
 use raftstore::StoreMsg;
 use raftstore::msg::{Flow, RegionHeartbeat, RegionQuery, SplitRequest};
 use raftstore::worker::{Router, SchedulerSender};
@@ -182,7 +180,8 @@ impl SchedulerSender for RegionHeartbeats {
         let mut flow = self.flow.lock();
         heartbeats.iter().for_each(|heartbeat| add_flow(&mut flow, &heartbeat.flow));
         drop(flow);
-        let heartbeats: Vec<_> = heartbeats.into_iter().map(to_wire).collect();
+        let now = unix_seconds();
+        let heartbeats: Vec<_> = heartbeats.into_iter().map(|one| one.into_request(now)).collect();
         let mut latest = self.latest.lock();
         for heartbeat in &heartbeats {
             let id = heartbeat.region.as_ref().map_or(0, |region| region.id);
@@ -210,30 +209,4 @@ fn add_flow(sum: &mut Flow, flow: &Flow) {
     sum.keys_written += flow.keys_written;
     sum.bytes_read += flow.bytes_read;
     sum.keys_read += flow.keys_read;
-}
-
-fn to_wire(heartbeat: RegionHeartbeat) -> RegionHeartbeatRequest {
-    let RegionHeartbeat { region, leader, term, down_peers, pending_peers, flow, .. } = heartbeat;
-    // The scheduler takes the flow for the current rates.
-    let flow = if heartbeat.hibernated { Flow::default() } else { flow };
-    let down = |(peer, down_seconds)| PeerStats { peer: Some(peer), down_seconds };
-    let end_timestamp = unix_seconds();
-    let start_timestamp = end_timestamp.saturating_sub(flow.interval_ms.div_ceil(1000));
-    RegionHeartbeatRequest {
-        region: Some((*region).clone()),
-        leader: Some(leader),
-        term: term.0,
-        down_peers: down_peers.into_iter().map(down).collect(),
-        pending_peers,
-        bytes_written: flow.bytes_written,
-        bytes_read: flow.bytes_read,
-        keys_written: flow.keys_written,
-        keys_read: flow.keys_read,
-        approximate_size: heartbeat.approximate_bytes,
-        unmeasured_size: heartbeat.unmeasured_bytes,
-        size_unknown: heartbeat.size_unknown,
-        approximate_keys: heartbeat.approximate_keys,
-        interval: Some(TimeInterval { start_timestamp, end_timestamp }),
-        ..RegionHeartbeatRequest::default()
-    }
 }

@@ -8,10 +8,8 @@ use crate::sim::scheduler::{
 };
 use crate::sim::time::Nanos;
 use proto::{metapb, pdpb};
-use raftstore::Reply;
-use raftstore::msg::{
-    AdminCommand, AdminRequest, RegionHeartbeat, RegionQuery, RequestHeader, SplitRequest, StoreMsg,
-};
+use raftstore::msg::{RegionHeartbeat, RegionQuery, SplitRequest, StoreMsg};
+use raftstore::{Instruction, Reply};
 
 /// A request of a store to the scheduler.
 pub(super) enum StoreReport {
@@ -29,7 +27,8 @@ impl Cluster {
         }
         let call = match report {
             StoreReport::Region(heartbeat) => {
-                SchedulerCall::RegionHeartbeat(Box::new(request(heartbeat)))
+                let request = heartbeat.into_request(self.wall_ms(store) / 1000);
+                SchedulerCall::RegionHeartbeat(Box::new(request))
             }
             StoreReport::AskSplit(request) => SchedulerCall::AskSplit(request),
             StoreReport::Split(regions) => SchedulerCall::ReportSplit(regions),
@@ -91,7 +90,9 @@ impl Cluster {
                 if self.ignore_instructions {
                     return;
                 }
-                if let Some(message) = admin_request(*response) {
+                let header = Instruction::header(&response);
+                if let Some(instruction) = Instruction::parse(*response) {
+                    let message = instruction.into_message(header, Reply::ignored());
                     self.handle_msg(store, message);
                 }
             }
@@ -140,50 +141,4 @@ impl Cluster {
         };
         self.send_scheduler_call(store, SchedulerCall::StoreHeartbeat(stats));
     }
-}
-
-fn request(heartbeat: RegionHeartbeat) -> pdpb::RegionHeartbeatRequest {
-    let down = |(peer, down_seconds): (metapb::Peer, u64)| pdpb::PeerStats {
-        peer: Some(peer),
-        down_seconds,
-    };
-    pdpb::RegionHeartbeatRequest {
-        header: None,
-        region: Some((*heartbeat.region).clone()),
-        leader: Some(heartbeat.leader),
-        down_peers: heartbeat.down_peers.into_iter().map(down).collect(),
-        pending_peers: heartbeat.pending_peers,
-        bytes_written: heartbeat.flow.bytes_written,
-        bytes_read: heartbeat.flow.bytes_read,
-        keys_written: heartbeat.flow.keys_written,
-        keys_read: heartbeat.flow.keys_read,
-        approximate_size: heartbeat.approximate_bytes,
-        unmeasured_size: heartbeat.unmeasured_bytes,
-        size_unknown: heartbeat.size_unknown,
-        interval: None,
-        approximate_keys: heartbeat.approximate_keys,
-        term: heartbeat.term.0,
-    }
-}
-
-/// Converts an instruction of the scheduler to a message for the store loop.
-fn admin_request(response: pdpb::RegionHeartbeatResponse) -> Option<StoreMsg> {
-    let epoch = response.region_epoch.unwrap_or_default();
-    let mut header = RequestHeader::new(response.region_id.into(), epoch);
-    header.peer = response.target_peer.map(|peer| peer.id.into());
-    let reply = Reply::ignored();
-    if let Some(transfer) = response.transfer_leader {
-        let to = transfer.peer?.id.into();
-        return Some(StoreMsg::TransferLeader { header, to, reply });
-    }
-    let command = if let Some(changes) = response.change_peer_v2 {
-        AdminCommand::ChangePeers(changes.changes)
-    } else if let Some(change) = response.change_peer {
-        AdminCommand::ChangePeers(vec![change])
-    } else if let Some(split) = response.split_region {
-        AdminCommand::Split { keys: split.keys }
-    } else {
-        AdminCommand::Merge { target: response.merge?.target? }
-    };
-    Some(StoreMsg::Admin(AdminRequest { header, command, reply }))
 }

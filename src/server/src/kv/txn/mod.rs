@@ -31,10 +31,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam_channel::{Sender, unbounded};
-use engine::{Cf, KeyRange, Op};
+use engine::{Cf, Op};
 use parking_lot::Mutex;
-use raftstore::command::{Mutation, Request, WriteResult};
-use raftstore::keys::Family;
+use raftstore::command::{Request, WriteResult};
 use raftstore::worker::Clock;
 use raftstore::{ReadMiss, RegionError, Reply, RequestHeader};
 use txn::command::{Command, Outcome};
@@ -286,28 +285,25 @@ impl Inner {
         modifies: Modifies,
         safe_point: TimeStamp,
     ) {
-        let mut header = RequestHeader::new(
-            leadership.region,
-            proto::metapb::RegionEpoch { version: leadership.version, conf_ver: 0 },
-        );
-        header.term = Some(raft::Term(leadership.term));
-        let raise = Mutation::RaiseSafePoint { safe_point: safe_point.get() };
-        let raise = (!safe_point.is_zero()).then_some(raise);
+        let Leadership { region, term, version } = leadership;
+        let header = RequestHeader::in_term(region, version, raft::Term(term));
         let is_record = |op: &&Op| matches!(op, Op::Put { cf: Cf::Write, .. });
         let records = modifies.as_slice().iter().filter(is_record).count();
         if records > 0 {
             self.counters.future_garbage.add(records as u64);
         }
-        let deleted = modifies.deleted_range().cloned().into_iter().flat_map(range_deletion);
-        let changes = modifies.into_vec().into_iter().map(mutation);
-        let mutations = deleted.chain(changes).chain(raise).collect();
+        let deleted = modifies.deleted_range().cloned();
+        let request = Request::transactional(deleted, modifies.into_vec(), safe_point.get());
         let inner = self.clone();
         let reply = Reply::new(move |result: Result<_, RegionError>| {
-            let effects = inner.executor.lock().on_written(id, result.and_then(applied));
+            let effects = inner
+                .executor
+                .lock()
+                .on_written(id, result.and_then(WriteResult::into_transactional));
             inner.run_effects(effects, RunOn::Worker);
         });
         let reply = reply.awaiting_outcome(target.1.as_ref().is_some_and(|own| own.awaits_outcome));
-        self.backend.write(header, Request::Mutate { mutations, session: None }, reply);
+        self.backend.write(header, request, reply);
     }
 
     fn fetch_timestamp(self: &Arc<Self>, leadership: Leadership) {
@@ -350,36 +346,5 @@ impl Inner {
     fn send_to_worker(&self, job: Job) {
         // Fails only if the worker thread has panicked; dropping the job answers the command.
         let _ = self.jobs.send(job);
-    }
-}
-
-fn range_deletion(KeyRange { lower, upper }: KeyRange) -> [Mutation; 3] {
-    let end = upper.unwrap_or_default();
-    [Family::Lock, Family::Write, Family::Default].map(|cf| Mutation::DeleteRange {
-        cf,
-        start: lower.clone(),
-        end: end.clone(),
-    })
-}
-
-fn mutation(op: Op) -> Mutation {
-    let family =
-        |cf| Family::transactional(cf).unwrap_or_else(|| unreachable!("no command changes {cf}"));
-    match op {
-        Op::Put { cf, key, value } => Mutation::Put { cf: family(cf), key, value },
-        Op::Delete { cf, key } => Mutation::Delete { cf: family(cf), key },
-        Op::DeleteRange { cf, start, end } => Mutation::DeleteRange { cf: family(cf), start, end },
-    }
-}
-
-/// Converts the result of an applied write.
-fn applied(result: WriteResult) -> Result<(), RegionError> {
-    match result {
-        WriteResult::Applied | WriteResult::Appended { .. } => Ok(()),
-        WriteResult::Refused { reason } => Err(RegionError::Refused { reason }),
-        WriteResult::SessionExpired { .. } | WriteResult::StaleSequence { .. } => {
-            unreachable!("commands are written without a session")
-        }
-        WriteResult::Swapped { .. } => unreachable!("no command compares and swaps"),
     }
 }

@@ -13,12 +13,10 @@ use crate::sim::request::ClientReply;
 use crate::sim::time::Nanos;
 use crate::sim::txn::node::{self, Callback, Effects, TxnEvent, TxnStoreReply};
 use crate::sim::txn::wire::{Admitted, RequestBody, TxnRequest, admit};
-use engine::Op;
 use proto::metapb;
 use raftstore::Reply;
-use raftstore::command::{Mutation, Request, WriteResult};
+use raftstore::command::{Request, WriteResult};
 use raftstore::error::RegionError;
-use raftstore::keys::Family;
 use raftstore::local_reader::{Grant, ReadMiss};
 use raftstore::msg::{ReadRequest, RequestHeader, StoreMsg, WriteRequest};
 use std::sync::Arc;
@@ -46,7 +44,7 @@ pub(super) fn view(engine: &dyn engine::Engine, grant: Grant<'_>) -> (Leadership
     let leadership = Leadership { region: (*id).into(), term: grant.term.0, version };
     let range = raftstore::keys::txn_range(grant.region);
     let snapshot = engine.snapshot();
-    // Read after the snapshot was taken.
+    // The safe point must be read after the snapshot was taken.
     let safe_point = TimeStamp::new(grant.gc_safe_point());
     (leadership, RegionSnapshot::new(snapshot, range, safe_point))
 }
@@ -271,21 +269,16 @@ impl Cluster {
         modifies: Modifies,
         safe_point: TimeStamp,
     ) {
-        let epoch = metapb::RegionEpoch { version: leadership.version, conf_ver: 0 };
-        let mut header = RequestHeader::new(leadership.region, epoch);
-        header.term = Some(raft::Term(leadership.term));
-        let raised = (!safe_point.is_zero())
-            .then(|| Mutation::RaiseSafePoint { safe_point: safe_point.get() });
-        let deleted = modifies.deleted_range().cloned().into_iter().flat_map(range_deletion);
-        let changes = modifies.into_vec().into_iter().map(mutation);
-        let mutations = deleted.chain(changes).chain(raised).collect();
+        let Leadership { region, term, version } = leadership;
+        let header = RequestHeader::in_term(region, version, raft::Term(term));
+        let deleted = modifies.deleted_range().cloned();
+        let request = Request::transactional(deleted, modifies.into_vec(), safe_point.get());
         let reply_sender = self.processes[store].reply_sender();
         let reply = Reply::new(move |result| {
             let _ = reply_sender.send(StoreReply::Txn(TxnStoreReply::Wrote(id, result)));
         });
         // Stores mark only the commits of TiKV's clients; here it is every second command.
         let reply = reply.awaiting_outcome(id.0.is_multiple_of(2));
-        let request = Request::Mutate { mutations, session: None };
         self.handle_msg(store, StoreMsg::Write(WriteRequest { header, request, reply }));
     }
 
@@ -309,7 +302,7 @@ impl Cluster {
                 self.run_on_worker(store, TxnEvent::Failed(id, error))
             }
             TxnStoreReply::Wrote(id, result) => {
-                let result = result.and_then(applied);
+                let result = result.and_then(WriteResult::into_transactional);
                 self.update(store, |node| node.executor.on_written(id, result));
             }
         }
@@ -335,32 +328,5 @@ fn region_error(error: txn::Error, leadership: Leadership, view: &RegionSnapshot
         },
         txn::Error::NoMemory => RegionError::ServerIsBusy,
         error => panic!("transactional data cannot be read: {error}"),
-    }
-}
-
-fn range_deletion(engine::KeyRange { lower, upper }: engine::KeyRange) -> [Mutation; 3] {
-    let end = upper.unwrap_or_default();
-    [Family::Lock, Family::Write, Family::Default].map(|cf| Mutation::DeleteRange {
-        cf,
-        start: lower.clone(),
-        end: end.clone(),
-    })
-}
-
-fn mutation(op: Op) -> Mutation {
-    let family =
-        |cf| Family::transactional(cf).unwrap_or_else(|| unreachable!("no command changes {cf}"));
-    match op {
-        Op::Put { cf, key, value } => Mutation::Put { cf: family(cf), key, value },
-        Op::Delete { cf, key } => Mutation::Delete { cf: family(cf), key },
-        Op::DeleteRange { cf, start, end } => Mutation::DeleteRange { cf: family(cf), start, end },
-    }
-}
-
-fn applied(result: WriteResult) -> Result<(), RegionError> {
-    match result {
-        WriteResult::Applied => Ok(()),
-        WriteResult::Refused { reason } => Err(RegionError::Refused { reason }),
-        other => unreachable!("{other:?} is no answer to the changes of a command"),
     }
 }
