@@ -71,7 +71,7 @@ playground: build ## a real cluster of child processes: STORES=3 SCHEDULERS=1 RE
 # The parts of `test` start in the given order only if none waits for a prerequisite. The first part builds the binary.
 TWO_JOBS := --no-print-directory -j2 --assume-old=deps --assume-old=build
 .PHONY: test
-test: deps ## every test: units, stages, real processes, simulator seeds, raft-rs, TiKV's clients, JuiceFS, packages
+test: planted-apply deps ## every test: units, stages, real processes, simulator seeds, raft-rs, TiKV's clients, JuiceFS, packages
 	@# Downloads run beside the compiler. JuiceFS mostly waits, and the peers compile at low priority.
 	$(MAKE) $(TWO_JOBS) workspace-tests-build test-tools
 	$(MAKE) $(TWO_JOBS) workspace-tests juicefs peers-build
@@ -130,9 +130,11 @@ else
 	$(SIM) --seeds $(SEEDS) $(if $(SCENARIO),--scenario $(SCENARIO))
 endif
 
-.PHONY: planted
-planted: ## every planted bug must be caught: prints bug -> seeds needed
-	cd tests && CARGO_TARGET_DIR=$(CACHE)/planted cargo run --release --features planted --bin sim -- --planted all
+.PHONY: planted planted-apply
+planted: ## the simulator and the tests must find every bug in tests/planted; BUG=Name tries one
+	tests/planted/run --build-in $(CACHE)/planted $(BUG)
+planted-apply:
+	@tests/planted/run --check
 
 FUZZ_SECONDS ?= 3600
 .PHONY: fuzz

@@ -5,6 +5,8 @@
 //! sim --seeds N [--from K]        runs N seeds; repeats failed ones with a timeline
 //! sim --seeds N --twice           runs each seed twice and compares the trace hashes
 //! sim --scenario NAME|all …       runs a scenario instead of ordinary seeds
+//! sim --search …                  stops at the first seed that fails, and prints one line
+//! sim --search --profile NAME …   tries only the seeds of a profile; `all` is the default
 //! ```
 //!
 //! The exit status is 0 if everything passed, 1 if something failed, and 2 for invalid arguments.
@@ -15,9 +17,10 @@ use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
+use tests::sim::config::{Profile, SimConfig};
 use tests::sim::coverage::{Coverage, empty_cells, table};
 use tests::sim::run::{explain_with, record_panic};
-use tests::sim::scenarios::{self, Scenario};
+use tests::sim::scenarios::{self, NOT_REACHED, Scenario};
 use tests::sim::trace::Timeline;
 use tests::sim::{Report, explain, run, run_with};
 
@@ -33,6 +36,8 @@ struct Args {
     from: Option<u64>,
     twice: bool,
     trace: bool,
+    search: bool,
+    profile: Option<Profile>,
     scenarios: Vec<&'static Scenario>,
     threads: Option<usize>,
 }
@@ -51,13 +56,25 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Args, String> {
             "--threads" => args.threads = Some(number()? as usize),
             "--twice" => args.twice = true,
             "--trace" => args.trace = true,
+            "--search" => args.search = true,
+            "--profile" => args.profile = parse_profile(&arguments.next().unwrap_or_default())?,
             "--scenario" => {
                 args.scenarios = parse_scenarios(&arguments.next().unwrap_or_default())?
             }
             _ => return Err(format!("unknown argument `{argument}`")),
         }
     }
+    if args.profile.is_some() && !(args.search && args.scenarios.is_empty()) {
+        return Err("--profile needs --search, and no scenario".to_owned());
+    }
     Ok(args)
+}
+
+fn parse_profile(name: &str) -> Result<Option<Profile>, String> {
+    match Profile::ALL.into_iter().find(|profile| format!("{profile:?}") == name) {
+        None if name != "all" => Err(format!("--profile needs `all` or one of {:?}", Profile::ALL)),
+        profile => Ok(profile),
+    }
 }
 
 fn parse_scenarios(name: &str) -> Result<Vec<&'static Scenario>, String> {
@@ -81,7 +98,8 @@ fn main() -> ExitCode {
     };
     let threads = args.threads.unwrap_or_else(default_threads);
     let passed = match args.seed {
-        Some(seed) => run_seed(seed, None, &args),
+        Some(seed) => selected(&args).into_iter().all(|scenario| run_one(seed, scenario, &args)),
+        None if args.search => selected(&args).into_iter().all(|scenario| search(scenario, &args)),
         None if !args.scenarios.is_empty() => run_scenarios(&args),
         None => run_many(args.from.unwrap_or(0), args.seeds.unwrap_or(100), args.twice, threads),
     };
@@ -92,16 +110,30 @@ fn default_threads() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// The scenarios of the command line, or else `default`. `None` stands for ordinary seeds.
-fn selected(default: Option<&'static Scenario>, args: &Args) -> Vec<Option<&'static Scenario>> {
+/// The scenarios of the command line. `None` stands for ordinary seeds.
+fn selected(args: &Args) -> Vec<Option<&'static Scenario>> {
     match args.scenarios.is_empty() {
-        true => vec![default],
+        true => vec![None],
         false => args.scenarios.iter().copied().map(Some).collect(),
     }
 }
 
-fn run_seed(seed: u64, default: Option<&'static Scenario>, args: &Args) -> bool {
-    selected(default, args).into_iter().all(|scenario| run_one(seed, scenario, args))
+/// Returns whether no seed fails. A scenario that only misses its situation has found nothing.
+fn search(scenario: Option<&Scenario>, args: &Args) -> bool {
+    let fits = |seed: &u64| args.profile.is_none_or(|one| SimConfig::draw(*seed).profile == one);
+    let seeds = (args.from.unwrap_or(0)..).filter(fits);
+    let count = args.seeds.unwrap_or(100);
+    let option = scenario.map_or(String::new(), |one| format!(" --scenario {}", one.name));
+    for (number, seed) in (1..=count).zip(seeds) {
+        let report = scenario.map_or_else(|| run(seed), |one| one.run(seed, Timeline::none()));
+        if let Some(failure) = report.failure.filter(|text| !text.starts_with(NOT_REACHED)) {
+            let failure = failure.lines().next().unwrap_or_default();
+            println!("run {number} (--seed {seed}{option}) failed: {failure}");
+            return false;
+        }
+    }
+    println!("{count} runs passed{option}");
+    true
 }
 
 fn run_scenarios(args: &Args) -> bool {
@@ -252,9 +284,8 @@ fn run_many(from: u64, count: u64, twice: bool, threads: usize) -> bool {
     let [splits, merges, rollbacks, conf_changes, destroyed, sleeps, terms] = totals.changes;
     println!(
         "{splits} splits, {merges} merges, {rollbacks} merges rolled back, {conf_changes} \
-         membership \
-         changes, \
-         {destroyed} peers destroyed, {sleeps} sleeps, {terms} scheduler terms"
+         membership changes, {destroyed} peers destroyed, {sleeps} sleeps, {terms} \
+         scheduler terms"
     );
     let [committed, failed, unknown, ended, surveys] = totals.transactions;
     println!(

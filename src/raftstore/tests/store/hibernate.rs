@@ -171,6 +171,17 @@ fn regions_hibernate_with_one_store_down_and_update_it_when_it_returns() {
 }
 
 #[test]
+fn a_follower_that_has_not_applied_everything_keeps_the_region_active() {
+    let mut cluster = Cluster::led_by(1);
+    cluster.node(3).stall_apply = true;
+    cluster.put(1, "k", "v");
+    cluster.tick(HIBERNATE_TICKS);
+    let status = cluster.status(3);
+    assert!(status.applied_index < status.raft.last_index);
+    assert!(!status.hibernating && !cluster.status(1).hibernating);
+}
+
+#[test]
 fn a_lagging_follower_keeps_the_region_active() {
     let mut cluster = Cluster::led_by(1);
     cluster.node(3).stall_log = true;
@@ -211,6 +222,23 @@ fn a_restarted_store_finds_its_hibernated_leader() {
     assert_eq!(cluster.status(1).raft.term, term, "without an election");
     cluster.tick(HIBERNATE_TICKS);
     assert_eq!(hibernated_stores(&cluster), [1, 2, 3]);
+}
+
+#[test]
+fn the_messages_of_a_restarted_store_do_not_stand_in_for_its_lost_leader() {
+    let mut cluster = Cluster::led_by_with(1, |config| {
+        (config.many_regions_min, config.hibernate_ticks) = (1, 0);
+    });
+    cluster.put(1, "k", "v");
+    cluster.tick(HIBERNATE_TICKS);
+    // The store is back before the others can notice its silence.
+    cluster.crash(1);
+    cluster.restart(1);
+    let is_led_soon = (0..60).any(|_| {
+        cluster.tick(1);
+        (1..=3).any(|store| cluster.status(store).raft.role == raft::Role::Leader)
+    });
+    assert!(is_led_soon);
 }
 
 #[test]

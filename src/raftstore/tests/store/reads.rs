@@ -2,7 +2,7 @@
 
 use raftstore::{ReadMode, RegionError};
 
-use super::cluster::{Cluster, Slot};
+use super::cluster::{Cluster, Slot, put};
 
 fn read(permit: &raftstore::ReadPermit, cluster: &Cluster, store: u64, key: &str) -> String {
     permit.read(|_| cluster.stored(store, key)).unwrap().unwrap_or_default()
@@ -16,6 +16,22 @@ fn a_write_confirms_a_lease_that_expires() {
     assert_eq!(cluster.lease_read(2, "k"), None, "a follower has none");
     cluster.now = cluster.now + cluster.lease();
     assert_eq!(cluster.lease_read(1, "k"), None, "whatever the store does meanwhile");
+}
+
+#[test]
+fn a_late_confirmation_does_not_lengthen_the_lease() {
+    let mut cluster = Cluster::led_by(1);
+    cluster.node(2).stall_log = true;
+    cluster.node(3).stall_log = true;
+    let write = cluster.write(1, put("k", "v"));
+    cluster.settle();
+    let sent = cluster.now;
+    cluster.tick(2);
+    cluster.node(2).stall_log = false;
+    cluster.settle();
+    assert!(matches!(write.take(), Some(Ok(_))));
+    cluster.now = sent + cluster.lease();
+    assert_eq!(cluster.lease_read(1, "k"), None);
 }
 
 #[test]

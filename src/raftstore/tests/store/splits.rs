@@ -135,7 +135,11 @@ fn no_lease_outlives_a_committed_split() {
     };
     // The others have applied the split. Their new peers elect a leader without this store, and a
     // write goes there.
-    cluster.until("another leader", |cluster| cluster.leader_of(new[0]).is_some());
+    cluster.until("another leader", |cluster| {
+        // A lease that is in use would be renewed, were it not for the split.
+        cluster.lease_read(1, "apple");
+        cluster.leader_of(new[0]).is_some()
+    });
     let leader = cluster.leader_of(new[0]).unwrap();
     assert_ne!(leader, 1);
     assert_eq!(

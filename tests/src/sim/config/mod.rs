@@ -17,11 +17,11 @@ pub use txn::TxnConfig;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadMode {
-    /// By the leader's lease, without the store loop where possible.
+    /// Reads rely on the leader's lease, and bypass the store loop where possible.
     Lease,
-    /// By a read index, which asks a quorum and needs no clock.
+    /// Reads use a read index, which asks a quorum and needs no clock.
     ReadIndex,
-    /// Each read uses one of the two at random.
+    /// Each read uses the lease or a read index, at random.
     Mixed,
 }
 
@@ -60,6 +60,19 @@ pub enum Profile {
     LostSchedulers,
     /// One partial failure at a time, during which all regions must serve.
     Availability,
+}
+
+impl Profile {
+    pub const ALL: [Profile; 8] = [
+        Profile::Plain,
+        Profile::SplitMerge,
+        Profile::Hibernation,
+        Profile::SchedulerFailover,
+        Profile::Transactions,
+        Profile::Overload,
+        Profile::LostSchedulers,
+        Profile::Availability,
+    ];
 }
 
 /// Everything that distinguishes runs, except the random numbers drawn while they execute.
@@ -103,7 +116,7 @@ pub struct SimConfig {
     pub misrouted_per_mille: u64,
     /// Some plain puts time out early, so that a partitioned leader collects many proposals.
     pub short_put_timeouts: bool,
-    /// Check after each `Ready` whether a lease read would be current.
+    /// Whether the run checks after each `Ready` that a lease read would be current.
     pub probe_leases: bool,
     /// Keys of each kind (plain, deletable, appended) per group.
     pub keys: u64,
@@ -149,8 +162,7 @@ impl SimConfig {
     pub fn draw(seed: u64) -> SimConfig {
         let mut config = SimConfig::draw_each(seed);
         config.join(&mut Rng::new(seed, Stream::Profile));
-        // A separate random stream, so that drawing them does not change seeds without
-        // transactions.
+        // Transactions have a random stream of their own, so that they do not change other seeds.
         let rng = &mut Rng::new(seed, Stream::Transactions);
         if config.profile == Profile::Plain && rng.chance(200) {
             config.apply_transactions(rng);

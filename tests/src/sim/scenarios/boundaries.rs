@@ -8,69 +8,46 @@ use proto::eraftpb::MessageType::{MsgAppend, MsgAppendResponse, MsgSnapshot};
 use raftstore::msg::AdminCommand;
 
 pub(super) const ALL: &[Scenario] = &[
-    Scenario {
-        name: "crash-during-split",
-        exposes: &["SplitNotAtomic"],
-        configure: |_| {},
-        script: crash_during_split,
-    },
-    Scenario {
-        name: "read-with-old-epoch",
-        exposes: &["SplitKeepsDelegate"],
-        configure: |_| {},
-        script: read_with_old_epoch,
-    },
+    Scenario { name: "crash-during-split", configure: |_| {}, script: crash_during_split },
+    Scenario { name: "read-with-old-epoch", configure: |_| {}, script: read_with_old_epoch },
     Scenario {
         name: "leader-applies-split-late",
-        exposes: &["LeaseDuringSplit"],
         configure: |_| {},
         script: leader_applies_split_late,
     },
     Scenario {
         name: "peer-created-before-split",
-        exposes: &["SplitForgetsVote"],
         configure: |config| config.stores = 4,
         script: peer_created_before_split,
     },
     Scenario {
         name: "peer-removed-before-split",
-        exposes: &["SplitIgnoresTombstone"],
         configure: |config| config.stores = 4,
         script: peer_removed_before_split,
     },
     Scenario {
         name: "merge-by-snapshot",
-        exposes: &["MergedRegionSurvives", "SessionsNotMerged", "CreatedOverOverlappingRegion"],
         configure: |config| (config.regions, config.log_gc_entries) = (2, 10),
         script: merge_by_snapshot,
     },
-    Scenario {
-        name: "write-behind-split",
-        exposes: &["EpochNotCheckedAtApply"],
-        configure: |_| {},
-        script: write_behind_split,
-    },
+    Scenario { name: "write-behind-split", configure: |_| {}, script: write_behind_split },
     Scenario {
         name: "merge-commits-late",
-        exposes: &["RollbackUncertain"],
         configure: |config| config.regions = 2,
         script: merge_commits_late,
     },
     Scenario {
         name: "merge-while-store-down",
-        exposes: &["MergeNotAllMatched"],
         configure: |config| config.regions = 2,
         script: merge_while_store_down,
     },
     Scenario {
         name: "merge-source-lags",
-        exposes: &["MergeBeforeSource"],
         configure: |config| config.regions = 2,
         script: merge_source_lags,
     },
     Scenario {
         name: "frozen-source-sends-snapshot",
-        exposes: &[],
         configure: |config| {
             (config.stores, config.replicas, config.regions) = (5, 5, 2);
             (config.log_gc_entries, config.merge_timeout_ticks) = (10, 400);
@@ -124,7 +101,7 @@ fn read_with_old_epoch(run: &mut Run) -> Result {
     run.transfer_leader(new, 1)?;
     run.cluster.hold(move |message| message.to == 0 && message.region == new);
     run.put(1, RIGHT);
-    // Renews the lease.
+    // The put renews the lease.
     run.put(0, LEFT);
     run.finish_calls()?;
     run.get(0, &undivided, RIGHT);
@@ -153,7 +130,7 @@ fn peer_created_before_split(run: &mut Run) -> Result {
     apply_split_after_snapshot(run)
 }
 
-/// The same, but the store's peer of the new region is removed in between.
+/// A store answers the leader of a new region, loses its peer there, and then applies the split.
 fn peer_removed_before_split(run: &mut Run) -> Result {
     let new = split_during_snapshot(run)?;
     run.set_member(new, 3, false)?;

@@ -9,25 +9,21 @@ use proto::eraftpb::MessageType::MsgAppend;
 pub(super) const ALL: &[Scenario] = &[
     Scenario {
         name: "hibernated-leader-isolated",
-        exposes: &["LeaseKeptWhileHibernated"],
         configure: hibernating,
         script: hibernated_leader_isolated,
     },
     Scenario {
         name: "hibernated-leader-crashes",
-        exposes: &["StoreFailureWakesNoPeer"],
         configure: hibernating,
         script: hibernated_leader_crashes,
     },
     Scenario {
         name: "idle-with-lost-appends",
-        exposes: &["HibernateWhileBehind"],
         configure: hibernating,
         script: idle_with_lost_appends,
     },
     Scenario {
         name: "leader-restarts-at-once",
-        exposes: &["StoreLivenessNeverExpires"],
         configure: |_| {},
         script: leader_restarts_at_once,
     },

@@ -7,27 +7,15 @@ use crate::sim::time::Nanos;
 use proto::eraftpb::MessageType::MsgRequestPreVote;
 
 pub(super) const ALL: &[Scenario] = &[
-    Scenario {
-        name: "late-acknowledgements",
-        exposes: &["LeaseFromReceiveTime"],
-        configure: |_| {},
-        script: late_acknowledgements,
-    },
-    Scenario {
-        name: "vote-after-restart",
-        exposes: &["RestartVotesAtOnce", "VoteInsideLease"],
-        configure: |_| {},
-        script: vote_after_restart,
-    },
+    Scenario { name: "late-acknowledgements", configure: |_| {}, script: late_acknowledgements },
+    Scenario { name: "vote-after-restart", configure: |_| {}, script: vote_after_restart },
     Scenario {
         name: "late-heartbeat-responses",
-        exposes: &["ReadIndexStaleContext"],
         configure: |_| {},
         script: late_heartbeat_responses,
     },
     Scenario {
         name: "closed-connections",
-        exposes: &["SuspicionEndsPromise"],
         configure: |config| config.drift_ppm_max = 100_000,
         script: closed_connections,
     },

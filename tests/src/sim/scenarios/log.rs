@@ -9,54 +9,26 @@ use crate::sim::time::Nanos;
 use proto::eraftpb::MessageType::{MsgAppendResponse, MsgRequestPreVote, MsgSnapshot};
 
 pub(super) const ALL: &[Scenario] = &[
-    Scenario {
-        name: "late-rejection",
-        exposes: &["NextBelowMatch"],
-        configure: |_| {},
-        script: late_rejection,
-    },
-    Scenario {
-        name: "overwritten-log",
-        exposes: &["StaleSuffixKept", "ProposalMatchedByIndexOnly"],
-        configure: |_| {},
-        script: overwritten_log,
-    },
+    Scenario { name: "late-rejection", configure: |_| {}, script: late_rejection },
+    Scenario { name: "overwritten-log", configure: |_| {}, script: overwritten_log },
     Scenario {
         name: "overwritten-before-sync",
-        exposes: &["AsyncAppendAba"],
         configure: |_| {},
         script: overwritten_before_sync,
     },
-    Scenario {
-        name: "longer-log-campaigns",
-        exposes: &["LogCompareWrong"],
-        configure: |_| {},
-        script: longer_log_campaigns,
-    },
-    Scenario {
-        name: "append-after-conflict",
-        exposes: &["AppendWithoutPrevCheck"],
-        configure: |_| {},
-        script: append_after_conflict,
-    },
+    Scenario { name: "longer-log-campaigns", configure: |_| {}, script: longer_log_campaigns },
+    Scenario { name: "append-after-conflict", configure: |_| {}, script: append_after_conflict },
     Scenario {
         name: "snapshot-while-applying",
-        exposes: &["InstallWhileApplying"],
         configure: |config| config.log_gc_entries = 10,
         script: snapshot_while_applying,
     },
     Scenario {
         name: "late-snapshot",
-        exposes: &["SnapshotRollback"],
         configure: |config| config.log_gc_entries = 10,
         script: late_snapshot,
     },
-    Scenario {
-        name: "writes-time-out",
-        exposes: &["SessionNotDeduplicated"],
-        configure: |_| {},
-        script: writes_time_out,
-    },
+    Scenario { name: "writes-time-out", configure: |_| {}, script: writes_time_out },
 ];
 
 /// A follower's rejection arrives after it has caught up, while the leader probes it again.

@@ -9,45 +9,34 @@ use proto::eraftpb::MessageType::{MsgRequestPreVote, MsgSnapshot, MsgTimeoutNow}
 use raftstore::msg::AdminCommand;
 
 pub(super) const ALL: &[Scenario] = &[
-    Scenario {
-        name: "paused-leader-removed",
-        exposes: &["RemovedLeaderDeniesWrites"],
-        configure: |_| {},
-        script: paused_leader_removed,
-    },
+    Scenario { name: "paused-leader-removed", configure: |_| {}, script: paused_leader_removed },
     Scenario {
         name: "leader-commits-own-removal",
-        exposes: &["TombstoneHidesRemoval", "TombstoneIgnored"],
         configure: |config| (config.stores, config.replicas) = (2, 2),
         script: leader_commits_own_removal,
     },
     Scenario {
         name: "learner-removed-during-move",
-        exposes: &["StaleOperatorContinues"],
         configure: |config| config.stores = 4,
         script: learner_removed_during_move,
     },
     Scenario {
         name: "removal-while-voter-down",
-        exposes: &["ChangeWithoutQuorum"],
         configure: |_| {},
         script: removal_while_voter_down,
     },
     Scenario {
         name: "outgoing-voters-isolated",
-        exposes: &["JointQuorumWithoutOutgoing"],
         configure: |_| {},
         script: outgoing_voters_isolated,
     },
     Scenario {
         name: "removed-while-applying",
-        exposes: &["DestroyBeforeApplied", "DestroyClearsNeighbour"],
         configure: |config| config.regions = 2,
         script: removed_while_applying,
     },
     Scenario {
         name: "removed-while-isolated",
-        exposes: &["RemovedPeerNotTold"],
         configure: |config| config.stores = 4,
         script: removed_while_isolated,
     },

@@ -38,8 +38,6 @@ pub(super) type Result<T = ()> = std::result::Result<T, Failure>;
 #[derive(Debug)]
 pub struct Scenario {
     pub name: &'static str,
-    /// Names of the planted bugs that are searched with this scenario.
-    pub exposes: &'static [&'static str],
     /// Changes the default: one region on three stores, without faults.
     pub(super) configure: fn(&mut SimConfig),
     pub(super) script: fn(&mut Run) -> Result,
@@ -91,7 +89,7 @@ impl Run {
         self.repeat_until(what, holds, |_| Ok(()))
     }
 
-    /// The same, with a `request` at once and in every third tick.
+    /// Runs until `holds` is true, and calls `request` at once and in every third tick.
     pub(super) fn repeat_until(
         &mut self,
         what: &str,

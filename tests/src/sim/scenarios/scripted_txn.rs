@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 
 const LOCK_TTL_MS: u64 = 60_000;
 
-/// Lies behind all keys of the clients.
+/// The key of the transaction, which sorts after all keys of the clients.
 fn key() -> Bytes {
     Bytes::from_static(b"zz")
 }
@@ -99,7 +99,7 @@ impl Txn {
         Ok(Txn { record, mutation: Mutation { op, key: key(), value, ..Default::default() } })
     }
 
-    /// Zero unless the transaction has locked the key.
+    /// Returns zero unless the transaction has locked the key.
     fn for_update_ts(&self) -> u64 {
         self.record.locked.get(&key()).copied().unwrap_or_default()
     }
@@ -148,7 +148,7 @@ impl Txn {
             lock_ttl: LOCK_TTL_MS,
             for_update_ts: at,
             return_values: true,
-            // Does not wait.
+            // The request does not wait for a lock.
             wait_timeout: -1,
             ..Default::default()
         }))?;
@@ -217,7 +217,7 @@ impl Txn {
         }
     }
 
-    /// The same, and records the outcome.
+    /// Commits in two phases if the store allows it, and records the outcome.
     pub(super) fn finish(mut self, run: &mut Run) -> Result {
         let end = self.prewrite_and_commit(run)?;
         self.record(run, end);

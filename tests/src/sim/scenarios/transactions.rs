@@ -10,82 +10,36 @@ use crate::sim::time::Nanos;
 pub(super) const ALL: &[Scenario] = &[
     Scenario {
         name: "prewrite-after-collection",
-        exposes: &["PrewriteBelowSafePoint"],
         configure: |_| {},
         script: prewrite_after_collection,
     },
     Scenario {
         name: "commit-repeated-after-collection",
-        exposes: &["CollectedCommitDenied"],
         configure: |_| {},
         script: commit_repeated_after_collection,
     },
-    Scenario {
-        name: "lock-lost-after-read",
-        exposes: &["LockingReadKeepsMaxTs", "LostPessimisticLockIgnored"],
-        configure: |_| {},
-        script: lock_lost_after_read,
-    },
-    Scenario {
-        name: "lock-after-commit",
-        exposes: &["CommittedTxnLocksAgain"],
-        configure: |_| {},
-        script: lock_after_commit,
-    },
-    Scenario {
-        name: "one-phase-after-read",
-        exposes: &["ReadKeepsMaxTs"],
-        configure: |_| {},
-        script: one_phase_after_read,
-    },
-    Scenario {
-        name: "one-phase-repeated",
-        exposes: &["RepeatedPrewriteConflicts"],
-        configure: |_| {},
-        script: one_phase_repeated,
-    },
+    Scenario { name: "lock-lost-after-read", configure: |_| {}, script: lock_lost_after_read },
+    Scenario { name: "lock-after-commit", configure: |_| {}, script: lock_after_commit },
+    Scenario { name: "one-phase-after-read", configure: |_| {}, script: one_phase_after_read },
+    Scenario { name: "one-phase-repeated", configure: |_| {}, script: one_phase_repeated },
     Scenario {
         name: "prewrite-after-rollback",
-        exposes: &["RollbackNotRecorded", "OwnRollbackIgnored", "UnknownTxnReportedRolledBack"],
         configure: |_| {},
         script: prewrite_after_rollback,
     },
     Scenario {
         name: "lock-after-two-rollbacks",
-        exposes: &["RollbackNotProtected"],
         configure: |_| {},
         script: lock_after_two_rollbacks,
     },
-    Scenario {
-        name: "commit-after-read",
-        exposes: &["MinCommitTsIgnored"],
-        configure: |_| {},
-        script: commit_after_read,
-    },
-    Scenario {
-        name: "read-after-collection",
-        exposes: &["ReadBelowSafePoint"],
-        configure: |_| {},
-        script: read_after_collection,
-    },
+    Scenario { name: "commit-after-read", configure: |_| {}, script: commit_after_read },
+    Scenario { name: "read-after-collection", configure: |_| {}, script: read_after_collection },
     Scenario {
         name: "commit-during-range-deletion",
-        exposes: &["RangeDeletionTakesNoLatches"],
         configure: |_| {},
         script: commit_during_range_deletion,
     },
-    Scenario {
-        name: "faulty-clients",
-        exposes: &[
-            "HeldLockNotChecked",
-            "ChangedPrewriteRepeats",
-            "PrewriteOverwritesOwnLock",
-            "FutureTimestampServed",
-            "StuckLockHoldsSafePoint",
-        ],
-        configure: with_faulty_clients,
-        script: faulty_clients,
-    },
+    Scenario { name: "faulty-clients", configure: with_faulty_clients, script: faulty_clients },
 ];
 
 /// The record with which a prewrite conflicts was garbage-collected.
@@ -114,7 +68,7 @@ fn begin_one_phase(run: &mut Run) -> Result<Txn> {
     // The first one-phase commit of a leader raises its `max_ts` to the present.
     Txn::begin(run, Some("first"))?.finish_in_one_phase(run)?;
     let older = Txn::begin(run, Some("older"))?;
-    // Leaves a gap for the commit timestamp.
+    // An unused timestamp leaves a gap for the commit.
     run.timestamp()?;
     Ok(older)
 }
@@ -165,7 +119,8 @@ fn prewrite_after_rollback(run: &mut Run) -> Result {
     Ok(())
 }
 
-/// The same for a pessimistic lock, after a newer transaction was rolled back on the key, too.
+/// A request for a pessimistic lock arrives after its transaction and a newer one were rolled back
+/// on the key.
 fn lock_after_two_rollbacks(run: &mut Run) -> Result {
     let mut late = Txn::begin(run, Some("late"))?;
     let end = late.check_status(run)?;
