@@ -16,9 +16,9 @@ use std::collections::BTreeMap;
 /// An operation on the key. Tokens are unique in a history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Append {
-    /// Appended this token.
+    /// The client appended this token.
     Add(u64),
-    /// Read these tokens.
+    /// The client read these tokens.
     Get(Vec<u64>),
 }
 

@@ -10,9 +10,9 @@ use std::fmt;
 pub struct Moment(pub u64);
 
 impl Moment {
-    /// Before every event: when the initial value was written.
+    /// The moment before every event, at which the initial value was written.
     pub const START: Moment = Moment(0);
-    /// After every event: the response of an operation whose outcome is unknown.
+    /// The moment after every event, at which an operation with an unknown outcome responds.
     pub const NEVER: Moment = Moment(u64::MAX);
 }
 

@@ -15,16 +15,16 @@ const MODEL: &str = "strong-snapshot-isolation";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Read a list.
+    /// The transaction read a list.
     Read(String, Vec<u64>),
-    /// Appended a unique number to a list.
+    /// The transaction appended a unique number to a list.
     Append(String, u64),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
     Committed,
-    /// No effect.
+    /// The transaction had no effect.
     Failed,
     /// The client got no response.
     Unknown,

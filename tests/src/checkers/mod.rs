@@ -58,10 +58,6 @@ impl Verdict {
     pub fn is_ok(&self) -> bool {
         matches!(self, Verdict::Ok)
     }
-
-    pub fn is_illegal(&self) -> bool {
-        matches!(self, Verdict::Illegal(_))
-    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 pub enum Register {
     Put(u64),
     Delete,
-    /// Read this value, or found none.
+    /// The client read this value, or found none.
     Get(Option<u64>),
 }
 

@@ -31,7 +31,7 @@ struct Placed {
     words: Vec<u64>,
 }
 
-/// [`Placed`] in the cache: the number of leading full words, and the words after them.
+/// The form of [`Placed`] in the cache: the number of leading full words, and the words after them.
 type PlacedKey = (usize, Vec<u64>);
 
 impl Placed {

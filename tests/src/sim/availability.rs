@@ -30,9 +30,9 @@ const OUTAGES: usize = 4;
 enum Outage {
     Killed,
     Stopping,
-    /// Its messages arrive, but it gets none.
+    /// The store's messages arrive, but it gets none.
     Unreached,
-    /// It gets messages, but its own are lost.
+    /// The store gets messages, but its own are lost.
     Unheard,
     NoScheduler,
     /// No store reaches a scheduler.
@@ -41,13 +41,13 @@ enum Outage {
     DiskHangs,
     /// Entries wait for bandwidth on all links.
     Congestion,
-    /// Its heartbeats arrive, but its entries do not.
+    /// The store's heartbeats arrive, but its entries do not.
     EntriesLost,
     /// The syncs of all stores are slow, and one store is killed.
     SlowSyncs,
     /// The syncs of all stores are slow, and all restart at once.
     SlowStart,
-    /// It is killed, and a store of a second cluster takes over its address.
+    /// The store is killed, and a store of a second cluster takes over its address.
     Replaced,
 }
 
@@ -192,7 +192,7 @@ impl Run {
                 }
             }
         }
-        // Only writes show these.
+        // These outages have no effect until a client writes.
         if matches!(outage, Outage::DiskHangs | Outage::EntriesLost) {
             self.put_in_each_region(self.workload.clients() + 1);
         }

@@ -15,7 +15,7 @@ pub enum Call {
     },
     /// Sets several keys of one region atomically.
     PutMany {
-        /// Not empty.
+        /// There is at least one pair.
         pairs: Vec<(Bytes, Bytes)>,
     },
     Delete {
@@ -23,7 +23,7 @@ pub enum Call {
     },
     /// Deletes several keys of one region atomically.
     DeleteMany {
-        /// Not empty.
+        /// There is at least one key.
         keys: Vec<Bytes>,
     },
     /// Deletes `[start, end)`, region by region.
@@ -65,7 +65,7 @@ impl Call {
         }
     }
 
-    /// Whether it can be retried after an attempt without a reply.
+    /// Whether the call can be retried after an attempt without a reply.
     pub fn is_repeatable(&self) -> bool {
         match self {
             Call::Put { session, .. } => session.is_some(),
@@ -96,7 +96,7 @@ impl Call {
         }
     }
 
-    /// Name in the timeline.
+    /// The name of the call in the timeline.
     pub fn name(&self) -> &'static str {
         match self {
             Call::Put { session: None, .. } => "put",

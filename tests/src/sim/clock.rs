@@ -7,9 +7,9 @@ const PPM: u64 = 1_000_000;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
-    /// Its reading at the start of the run.
+    /// The clock's reading at the start of the run.
     origin: Nanos,
-    /// Nanoseconds that it counts per million of virtual time.
+    /// Nanoseconds that the clock counts per million of virtual time.
     rate_ppm: u64,
 }
 
@@ -22,7 +22,7 @@ impl Clock {
     }
 
     pub fn read(&self, now: Nanos) -> Instant {
-        // Split so that the products do not overflow within days of virtual time.
+        // The time is split so that the products do not overflow within days of virtual time.
         let (millions, rest) = (now.0 / PPM, now.0 % PPM);
         let shown = millions * self.rate_ppm + rest * self.rate_ppm / PPM;
         Instant::from_ns(self.origin.0 + shown)

@@ -108,11 +108,11 @@ impl FaultKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keep {
     None,
-    /// A random number of the oldest.
+    /// A random number of the oldest batches survive.
     Prefix,
-    /// All, because only the process was killed.
+    /// All batches survive, because only the process was killed.
     All,
-    /// All but the newest.
+    /// All batches but the newest survive.
     AllButLast,
 }
 
@@ -152,7 +152,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// Whether it begins a fault instead of ending one.
+    /// Whether the action begins a fault instead of ending one.
     pub fn is_harmful(&self) -> bool {
         match self {
             Fault::Cut(_)
@@ -317,7 +317,7 @@ impl Nemesis {
         }
     }
 
-    /// Usually a store that leads a region, sometimes any store.
+    /// Picks a store, usually one that leads a region.
     fn a_leader(&mut self, view: &View) -> usize {
         let leaders: Vec<usize> = view.leaders.iter().filter_map(|(_, store)| *store).collect();
         if leaders.is_empty() || self.rng.chance(150) {
@@ -331,7 +331,7 @@ impl Nemesis {
         cut(others.flat_map(|other| [(store, other), (other, store)]).collect(), span)
     }
 
-    /// Usually the scheduler's leader, sometimes any scheduler node.
+    /// Picks a scheduler node, usually the leader.
     fn a_node(&mut self, view: &View) -> usize {
         let any = view.nodes.start + self.rng.below(view.nodes.len().max(1) as u64) as usize;
         view.node_leader.filter(|_| !self.rng.chance(150)).unwrap_or(any)
@@ -489,7 +489,7 @@ impl Nemesis {
             0 => vec![(Nanos::ZERO, Fault::Jump(node, -size))],
             1 | 2 => vec![(Nanos::ZERO, Fault::Jump(node, size))],
             _ => {
-                // Soon enough that the effects of the jump may not be persisted yet.
+                // The crash comes so soon that the effects of the jump may not be persisted yet.
                 let crash = self.elections(view, 0, 4);
                 let keep = self.keep();
                 vec![

@@ -18,7 +18,7 @@ pub const GROUPS_MAX: usize = LETTERS.len();
 
 #[derive(Clone, Debug)]
 pub struct Layout {
-    /// In key order, covering the key space.
+    /// The regions in key order. They cover the key space.
     pub regions: Vec<metapb::Region>,
     /// Keys of the raw clients, ascending.
     pub keys: Vec<Bytes>,

@@ -48,9 +48,9 @@ pub struct NetworkCounts {
     pub lost: u64,
     pub duplicated: u64,
     pub delayed: u64,
-    /// Delayed by a clogged link.
+    /// Messages delayed by a clogged link.
     pub clogged: u64,
-    /// Dropped by a cut link.
+    /// Messages dropped by a cut link.
     pub cut: u64,
 }
 
@@ -59,7 +59,7 @@ pub struct Network {
     stores: usize,
     links: Vec<Link>,
     config: NetworkConfig,
-    /// What messages with log entries wait for bandwidth, on all links.
+    /// How long messages with log entries wait for bandwidth, on all links.
     pub bulk_delay: Nanos,
     /// The process whose messages with log entries are lost.
     pub loses_bulk_of: Option<usize>,

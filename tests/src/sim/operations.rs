@@ -98,7 +98,7 @@ pub type OperationCounts = BTreeMap<OperationKind, u64>;
 pub struct OperationDriver {
     kinds: Vec<OperationKind>,
     interval: Nanos,
-    /// Also used to draw the operations' arguments.
+    /// The random stream, which also draws the operations' arguments.
     pub rng: Rng,
     pub counts: OperationCounts,
 }

@@ -30,17 +30,18 @@ pub const STALLED_MAX: usize = 4096;
 /// callback without access to the cluster.
 #[derive(Debug)]
 pub enum StoreReply {
-    /// To a write, with its attempt.
+    /// The reply to a write, with its attempt.
     Wrote(u64, Result<WriteResult, RegionError>),
-    /// To a read that needs a permit.
+    /// The reply to a read that needs a permit.
     ReadPermit(ClientRequest, Result<ReadPermit, RegionError>),
-    /// To a scheduler node that loads its records.
+    /// The permit for a scheduler node that loads its records.
     SchedulerReadPermit(raft::Term, Result<ReadPermit, RegionError>),
-    /// To a change of the scheduler's records.
+    /// The outcome of a change of the scheduler's records.
     SchedulerCommit(raft::Term, Result<WriteResult, RegionError>),
-    /// To a scheduler node without a lease: the attempt of a client, and its answer.
+    /// The confirmation for a scheduler node without a lease, with a client's attempt and its
+    /// answer.
     SchedulerConfirmed(u64, ClientReply),
-    /// To a transactional request.
+    /// The reply to a transactional request.
     Txn(TxnStoreReply),
 }
 
@@ -48,7 +49,7 @@ pub enum StoreReply {
 #[derive(Debug)]
 pub struct Syncing {
     pub token: SyncToken,
-    /// Number of the last log write that it covers.
+    /// Number of the last log write that the sync covers.
     pub number: u64,
     /// Whether one of the writes asked for durability; otherwise it is enough that they were
     /// written.
@@ -83,10 +84,10 @@ pub struct Process {
     pub running: Option<RunningProcess>,
     /// Whether the store has joined the cluster; spare stores have not.
     pub joined: bool,
-    /// Whether its disk was lost. Such a store never returns.
+    /// Whether the store's disk was lost. Such a store never returns.
     pub wiped: bool,
     pub paused: bool,
-    /// Whether it was told to transfer its leaderships away before it stops.
+    /// Whether the store was told to transfer its leaderships away before it stops.
     pub draining: bool,
     /// State of a scheduler node; unused in stores.
     pub scheduler_node: SchedulerNode,
@@ -105,7 +106,7 @@ pub struct Process {
     pub stalled: Vec<(Option<u64>, StoreEvent)>,
     /// Whether syncs are very slow.
     pub slow_disk: bool,
-    /// What every sync takes longer.
+    /// The time that is added to every sync.
     pub sync_delay: Nanos,
     /// Whether the threads that serve clients hang, so that their requests get no reply.
     pub is_blocked: bool,
@@ -115,9 +116,9 @@ pub struct Process {
     pub apply_hangs: bool,
     /// Whether applying is very slow.
     pub slow_apply: bool,
-    /// Values that the store loop has read from the engine since this was last looked at.
+    /// Values that the store loop has read from the engine and not yet spent time on.
     pub engine_reads: Arc<AtomicU64>,
-    /// Until then the store loop reads, and events wait.
+    /// Events wait until this time, because the store loop is reading.
     pub busy_until: Nanos,
     /// Number of jumps of the wall clock.
     pub jumps: u64,
@@ -207,12 +208,12 @@ impl Process {
         self.wiped = true;
     }
 
-    /// Whether it belongs to the cluster, running or not.
+    /// Whether the process belongs to the cluster, running or not.
     pub fn is_member(&self) -> bool {
         self.joined && !self.wiped
     }
 
-    /// Whether it is running or paused.
+    /// Whether the process is running or paused.
     pub fn is_up(&self) -> bool {
         self.running.is_some()
     }

@@ -104,8 +104,8 @@ impl Run {
         Err(Failure::new("I14 liveness during a fault", what))
     }
 
-    /// The store without a disk is cut off for a while. When it comes back with a disk that works,
-    /// the leaders must stay.
+    /// Cuts off the store whose disk has failed. When it returns with a working disk, the leaders
+    /// must stay.
     fn return_store(&mut self, store: usize, election: Nanos) -> Result<(), Failure> {
         let others: Vec<usize> =
             (0..self.cluster.config().stores).filter(|other| *other != store).collect();

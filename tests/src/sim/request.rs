@@ -43,6 +43,6 @@ pub enum ClientReply {
     /// The reply to a transactional request.
     Transacted(TxnAnswer),
     Error(RegionError),
-    /// No process is running there.
+    /// No process is running at the address.
     Unreachable,
 }

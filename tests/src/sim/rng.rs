@@ -21,7 +21,6 @@ pub enum Stream {
     Clients = 5,
     /// Delays inside a process.
     Process = 6,
-    Stores = 7,
     Operations = 8,
     Profile = 9,
     Transactions = 10,

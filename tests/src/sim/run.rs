@@ -18,7 +18,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 /// Election timeouts, after the faults have ended, within which every region must serve requests
 /// and every replica must catch up.
 const CONVERGENCE_ELECTIONS_MAX: u64 = 40;
-/// Factor on that time if a store was lost.
+/// The time for convergence is multiplied by this if a store was lost.
 const REPLACEMENT_FACTOR: u64 = 10;
 /// Upper bound on the delay of a repair by two earlier operators that fail only by timeout.
 const FAILED_OPERATORS_MAX: Nanos = Nanos::secs(300);
@@ -28,11 +28,12 @@ const OPERATOR_RETRY_MAX: Nanos = Nanos::secs(30);
 /// Transactions wait for the locks of crashed clients and for the stores' lock timeouts, both
 /// independent of the election timeout.
 const LOCK_WAIT_MAX: Nanos = Nanos::secs(30);
-/// Election timeouts of fault-free work after that.
+/// Election timeouts of fault-free work after the cluster has converged.
 const FAULT_FREE_ELECTIONS: u64 = 6;
 /// A run with fewer successful calls tests too little, and fails.
 const OK_CALLS_MIN: u64 = 40;
-/// Dense faults let few calls through. Their phase is repeated until it has that many.
+/// Dense faults let few calls through, so their phase is repeated, at most this often, until
+/// [`OK_CALLS_MIN`] calls have succeeded.
 const FAULT_PHASES_MAX: usize = 6;
 /// The fewest committed transactions, if the run has clients for them.
 const COMMITS_MIN: u64 = 1;
@@ -60,7 +61,7 @@ pub fn explain(failed: &Report) -> Report {
     explain_with(failed, |timeline| run_with(failed.seed, timeline))
 }
 
-/// The same for any run, which `repeat` executes again.
+/// Works like [`explain`] for any run, which `repeat` executes again.
 pub fn explain_with(failed: &Report, repeat: impl Fn(Timeline) -> Report) -> Report {
     let Some(focus) = failed.focus.clone() else {
         return repeat(Timeline::last(TIMELINE_LINES_MAX));
@@ -277,7 +278,7 @@ impl Run {
             true => limit.times(REPLACEMENT_FACTOR).max(FAILED_OPERATORS_MAX),
             false => limit.max(OPERATOR_RETRY_MAX),
         };
-        // Checked before the final reads, which wake hibernated regions.
+        // This is checked before the final reads, which wake hibernated regions.
         self.wait_until("every replica catches up", repair, Cluster::has_converged)?;
         self.end_transactions(timeout)?;
         for call in self.workload.final_reads() {

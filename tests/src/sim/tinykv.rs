@@ -61,7 +61,7 @@ pub fn cluster(seed: u64, stores: usize, max_raft_log: Option<u64>) -> Cluster {
     cluster_with_regions(seed, stores, max_raft_log, (144 << 20, 96 << 20))
 }
 
-/// The same with these limits for splits: maximum region size, and size of the parts.
+/// A cluster with TinyKV's parameters and limits for splits: the largest region and its parts.
 pub fn cluster_with_regions(
     seed: u64,
     stores: usize,
@@ -356,7 +356,7 @@ impl Generic {
                     self.cluster.request_peer_change(region, store, add);
                     Nanos::millis(50)
                 } else {
-                    // Done, or the region no longer exists.
+                    // The change has taken effect, or the region no longer exists.
                     self.changing = None;
                     self.rng.span(Nanos::ZERO, Nanos::millis(200))
                 }

@@ -43,7 +43,7 @@ impl Workload {
     pub fn new(seed: u64, config: &SimConfig, layout: Layout) -> Workload {
         let SimConfig { think_time, reads_per_mille, table_per_mille, .. } = *config;
         let clients = (0..config.clients).map(|_| Client::default()).collect();
-        // Separate from the stream that delays the clients' messages.
+        // This stream is separate from the one that delays the clients' messages.
         let rng = Rng::new(seed.rotate_left(32), Stream::Clients);
         Workload { clients, layout, think_time, reads_per_mille, table_per_mille, token: 0, rng }
     }

@@ -65,7 +65,7 @@ pub struct Transaction {
 pub enum Change {
     Put(Bytes),
     Delete,
-    /// Locked the key without changing it.
+    /// The transaction locked the key without changing it.
     Lock,
 }
 

@@ -66,7 +66,7 @@ fn violations_are_found() {
         ("read nothing", |all, _| all[1].reads[0].value = None),
         ("but the value was nothing", |all, _| all[0].reads[0].value = Some(bytes("1"))),
         ("read nothing", |all, _| all[1].reads[1].value = None),
-        // A lost update.
+        // This is a lost update.
         ("overlaps", |all, versions| {
             (all[1].locked, all[1].reads) = (BTreeMap::new(), vec![]);
             (all[1].start_ts, all[1].began) = (15, Moment(1));

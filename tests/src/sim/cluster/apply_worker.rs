@@ -77,7 +77,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Invariant I5 for the last entry, which implies it for all before it.
+    /// Checks invariant I5 for the last entry, which implies it for all before it.
     fn check_durable(&self, store: usize, region: u64, entries: &[Entry]) -> Result<(), Failure> {
         let Some(last) = entries.last() else { return Ok(()) };
         let at = (region, last.index.0, last.term.0);
@@ -169,8 +169,8 @@ impl Cluster {
             self.model.region(region).and_then(|model| model.state_at(result.applied_index.0));
         let Some(described) = point.map(|point| point.region.clone()) else { return Ok(()) };
         self.check_deposed(store, region, lead.raft.term.0)?;
-        // Comparing with every other region is expensive: done after a leader or version change,
-        // and at every 16th entry.
+        // Comparing with every other region is expensive, so it is done only after a change of the
+        // leader or version, and at every 16th entry.
         let epoch = described.region_epoch.unwrap_or_default();
         let seen = (lead.raft.term.0, epoch.version);
         let known = self.lease_checked_at.insert((store, region), seen) == Some(seen);

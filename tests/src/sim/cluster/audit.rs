@@ -62,7 +62,7 @@ impl Cluster {
         &self.coverage.coverage
     }
 
-    /// Invariant I2.
+    /// Checks that the logs of each region match (I2).
     pub fn check_logs(&self) -> Result<(), Failure> {
         for region in self.regions() {
             let logs: Vec<_> =

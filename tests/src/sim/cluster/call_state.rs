@@ -26,7 +26,7 @@ pub struct CallOptions {
     pub deadline: Option<Nanos>,
     /// Attempts that are made even after the deadline.
     pub attempts_min: u32,
-    /// Repeat writes that may have been applied already. Only for callers to whom this is harmless.
+    /// Whether writes that may have been applied are repeated. The caller must tolerate that.
     pub repeat_writes: bool,
 }
 
@@ -35,9 +35,9 @@ pub struct CallOptions {
 pub(super) enum Target {
     #[default]
     None,
-    /// The scheduler, to locate the next key.
+    /// The scheduler is asked to locate the next key.
     Scheduler,
-    /// A store, for this region.
+    /// The attempt went to this store, for this region.
     Store(usize, metapb::Region),
 }
 
@@ -76,7 +76,7 @@ pub(crate) struct Calls {
     pub(super) attempt_timeout: Nanos,
     /// Attempts sent to a random member of the region, per mille.
     pub(super) misrouted_per_mille: u64,
-    /// Let some plain puts time out early.
+    /// Whether some plain puts time out early.
     pub(super) short_put_timeouts: bool,
 }
 

@@ -14,13 +14,13 @@ pub struct Envelope {
     pub from: usize,
     pub to: usize,
     pub region: u64,
-    /// `None` for a message that is not Raft's.
+    /// The kind is `None` for a message that is not Raft's.
     pub kind: Option<MessageType>,
     pub commit: u64,
     pub reject: bool,
-    /// Set in the heartbeats that confirm a read, and in their responses.
+    /// Heartbeats that confirm a read have a context, and so do their responses.
     pub has_context: bool,
-    /// Whether it tells the receiver of its removal.
+    /// Whether the message tells the receiver of its removal.
     pub is_tombstone: bool,
 }
 
@@ -47,7 +47,7 @@ impl Envelope {
 #[derive(Default)]
 pub(super) struct HeldMessages {
     filter: Option<Box<dyn Fn(Envelope) -> bool>>,
-    /// In the order of sending.
+    /// The held messages, in the order of sending.
     messages: Vec<(Envelope, StoreEvent)>,
 }
 

@@ -19,7 +19,7 @@ use raftstore::{Config, Reply, Store};
 impl Cluster {
     pub(super) fn apply_fault(&mut self, fault: Fault) -> Result<(), Failure> {
         if fault.is_harmful() && !self.nemesis.is_active() {
-            // Scheduled before the faults ended.
+            // The fault was scheduled before the faults ended.
             return Ok(());
         }
         self.inject(fault)
@@ -182,7 +182,7 @@ impl Cluster {
             reads,
             cluster_id,
             store_id: store_id(store),
-            // Different election timeouts after a restart.
+            // Another seed gives other election timeouts after a restart.
             seed: self.store_config.seed ^ (store as u64) << 32 ^ process.incarnation,
             ..self.store_config.clone()
         };

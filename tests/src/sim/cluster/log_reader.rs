@@ -6,7 +6,7 @@ use crate::sim::time::Nanos;
 use raftstore::log_read::LogRead;
 
 impl Cluster {
-    /// The entries are those of now; the log may have changed when the store gets them.
+    /// Reads the entries at once and delivers them later, when the log may have changed.
     pub(super) fn read_log(&mut self, store: usize, read: LogRead) {
         let process = &self.processes[store];
         let result = read.run(process.engine.as_ref());

@@ -87,7 +87,8 @@ pub struct Setup {
     /// Store configuration; the store id is filled in for each store.
     pub store_config: Config,
     pub timeline: Timeline,
-    /// Record calls for the checkers. The keys and values must then be those of the workload.
+    /// Whether calls are recorded for the checkers. They must then use the workload's keys and
+    /// values.
     pub record: bool,
 }
 
@@ -100,7 +101,7 @@ pub struct Counts {
     pub crashes: u64,
     /// Write batches lost in crashes.
     pub batches_lost: u64,
-    /// Process starts.
+    /// How often a process was started.
     pub starts: u64,
     pub syncs_failed: u64,
     /// Snapshots received completely.
@@ -183,7 +184,7 @@ pub struct Cluster {
     pub(super) changed_at: BTreeMap<u64, Nanos>,
     /// Last timeline line of each region.
     pub(super) columns: BTreeMap<u64, String>,
-    /// Column family of the raw clients.
+    /// The column family that the raw clients use.
     pub cf: RawCf,
     /// History of the clients' calls.
     pub recorder: Recorder,

@@ -31,7 +31,7 @@ impl Cluster {
         read_inventory(self.processes[store].engine.as_ref()).ok()
     }
 
-    /// In other profiles the stores keep no checkpoints, like those of earlier versions.
+    /// Reports a store's checkpoint. In other profiles the stores keep none, like earlier versions.
     pub(super) fn report_checkpoint(&mut self, store: usize) {
         if self.config.profile == Profile::LostSchedulers
             && let Some(report) = self.inventory(store).and_then(|inventory| inventory.report)

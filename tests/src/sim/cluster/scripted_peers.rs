@@ -52,7 +52,7 @@ impl Cluster {
             }
             (Some(peer), true) => self.send_admin(&region, changed(peer, ConfChangeType::AddNode)),
             (None, true) => {
-                // Unique, since the scheduler allocates lower ids.
+                // The id is unique, since the scheduler allocates lower ones.
                 self.next_peer_id += 1;
                 let store_id = store_id(store).get();
                 let peer = metapb::Peer { id: self.next_peer_id, store_id, ..Default::default() };

@@ -19,11 +19,11 @@ const START_ELECTIONS: u64 = 10;
 
 pub(super) struct SecondCluster {
     cluster: Cluster,
-    /// The store whose address it has.
+    /// The store of the first cluster whose address was taken over.
     store: usize,
-    /// The time of the first cluster up to which it has run.
+    /// The time of the first cluster up to which the second one has run.
     ran_until: Nanos,
-    /// The leaders that it had elected when it got the address.
+    /// The number of leaders that the second cluster had elected when it got the address.
     leaders: u64,
 }
 

@@ -38,7 +38,7 @@ impl Cluster {
         let mut awaited = true;
         let faulty = self.nemesis.is_active();
         if faulty && self.process_rng.chance(200) {
-            // A long transfer, during which the sender may time out.
+            // The transfer takes so long that the sender may time out.
             extra += self.process_rng.span(Nanos::ZERO, election.times(6));
             if self.process_rng.chance(500) {
                 awaited = false;

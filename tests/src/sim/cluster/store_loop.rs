@@ -351,7 +351,7 @@ impl Cluster {
             RequestKind::Write(request) => {
                 let attempt = req.attempt;
                 let reply = Reply::new(move |result| {
-                    // Fails if the process has ended.
+                    // Sending fails if the process has ended.
                     let _ = reply_sender.send(StoreReply::Wrote(attempt, result));
                 });
                 let request = request.clone();
@@ -435,7 +435,7 @@ impl Cluster {
                     self.reply_to(attempt, ClientReply::Error(error))
                 }
                 StoreReply::ReadPermit(req, Ok(permit)) => {
-                    // Time until the reading thread runs.
+                    // The reading thread runs after a delay.
                     let delay = self.process_rng.span(Nanos::micros(1), Nanos::micros(50));
                     self.schedule(store, delay, StoreEvent::ReadPermitted(req, Box::new(permit)));
                 }

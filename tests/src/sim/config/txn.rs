@@ -41,7 +41,7 @@ pub struct TxnConfig {
     pub faulty_per_mille: u64,
     /// Transactions in which the client asks for something that it may not get, per mille.
     pub probe_per_mille: u64,
-    /// Mean time between two garbage collections; `None` for none.
+    /// Mean time between two garbage collections; `None` disables them.
     pub collection: Option<Nanos>,
     /// Garbage collections whose safe point may exceed the start of running readers, per mille.
     pub past_readers_per_mille: u64,

@@ -56,7 +56,7 @@ pub fn compare(scheduler: &ClusterView, actual: &ClusterView) -> Result<(), Fail
     for (id, expected) in &actual.stores {
         let Some(found) = scheduler.stores.get(id) else {
             if expected.life == StoreLife::Offline {
-                // Lost before it was registered.
+                // The store was lost before it was registered.
                 continue;
             }
             return fail(format!("the scheduler does not know store {id}"));

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Clone, Debug, Default)]
 pub struct DiskContents {
     pub regions: BTreeMap<u64, RegionLocalState>,
-    /// Regions with a hard state, and below those with other kinds of records.
+    /// The regions that have a hard state.
     pub hard_states: BTreeSet<u64>,
     pub logs: BTreeSet<u64>,
     pub apply_states: BTreeSet<u64>,
@@ -136,8 +136,8 @@ impl Disks {
         self.tombstones.retain(|(other, _), _| *other != store);
     }
 
-    /// Checks that the sender of a message is not destroyed (I9). Not for messages that waited for
-    /// the log and leave after the destruction of their peer.
+    /// Checks that the sender of a message is not destroyed (I9). A message that waited for the log
+    /// may leave after the destruction of its peer, and must not be passed in.
     pub fn sent(&self, sent: Sent<'_>) -> Result<(), Failure> {
         match self.tombstones.get(&(sent.store, sent.region)) {
             Some(dead) if sent.message.from <= *dead => {

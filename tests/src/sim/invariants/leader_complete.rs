@@ -36,12 +36,6 @@ impl LeaderComplete {
         group.committed.entry(index).or_insert(Committed { term, committed_by_term });
     }
 
-    /// The last committed index of a region.
-    pub fn last_committed(&self, region: u64) -> u64 {
-        let last = self.groups.get(&region).and_then(|group| group.committed.last_key_value());
-        last.map_or(0, |(index, _)| *index)
-    }
-
     /// The term of a committed entry.
     pub fn term(&self, region: u64, index: u64) -> Option<u64> {
         Some(self.groups.get(&region)?.committed.get(&index)?.term)

@@ -9,7 +9,7 @@ use txn::mvcc::TOMBSTONES_MAX;
 
 /// How often a request may read everything that is stored for a key.
 const PASSES_MAX: u64 = 6;
-/// The gets of a key's lock and value.
+/// A key takes one get for its lock and one for its value.
 const GETS: u64 = 2;
 
 /// Runs `request`, which reads the current state of `engine`, and checks its cost. Requests that

@@ -30,7 +30,7 @@ impl Promises {
         let message = sent.message;
         let (region, peer, term) = (sent.region, message.from, message.term);
         match sent.kind() {
-            // These carry no term, or that of a future election.
+            // These messages carry no term, or that of a future election.
             T::MsgRequestPreVote | T::MsgRequestPreVoteResponse => return Ok(()),
             T::MsgPropose | T::MsgReadIndex | T::MsgTransferLeader => return Ok(()),
             T::MsgRequestVote => self.vote(region, peer, term, peer)?,

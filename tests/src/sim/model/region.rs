@@ -43,12 +43,12 @@ pub struct RegionModel {
     pub data: BTreeMap<DataKey, Bytes>,
     /// Last sequence number of each client.
     pub sessions: BTreeMap<u64, u64>,
-    /// Index of the last request of each client. Inherited sessions have none.
+    /// Index of the last request of each client. Inherited sessions have no entry.
     pub session_uses: BTreeMap<u64, u64>,
     /// Last applied index.
     pub applied: u64,
     pub life: RegionLife,
-    /// Set from `PrepareMerge` until the merge is committed or rolled back.
+    /// The merge, from its `PrepareMerge` until it is committed or rolled back.
     pub merging: Option<PendingMerge>,
     digest: u64,
     history: BTreeMap<u64, AppliedState>,
@@ -175,7 +175,7 @@ impl RegionModel {
                 let value = raw_value::encode(whole.into(), expires_at);
                 self.set(append.cf, &append.key, Some(value))
             }
-            // Always the first mutation of a request, so that nothing has to be undone.
+            // A swap is always the first mutation of a request, so nothing has to be undone.
             Op::CompareAndSwap(swap) => {
                 let old = self.raw(swap.cf, &swap.key);
                 let old = old.and_then(|old| old.alive(UnixMs(swap.now_ms)));
@@ -185,7 +185,7 @@ impl RegionModel {
                 let value = raw_value::encode(swap.value, swap.expires_at_ms.map(UnixMs));
                 self.set(swap.cf, &swap.key, Some(value))
             }
-            // Affects reads only.
+            // The safe point affects only reads.
             Op::RaiseSafePoint(_) => Ok(()),
             Op::DeleteRange(range) => {
                 let start = range.start_key.max(self.region.start_key.clone());

@@ -9,7 +9,7 @@ use raftstore::msg::{NewRegion, SplitRequest};
 /// The sender of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Requester {
-    /// The store at this place.
+    /// The store with this process number.
     Store(usize),
     /// A client, with the number of its attempt.
     Client(u64),
@@ -49,8 +49,6 @@ pub enum SchedulerCall {
     Ids(u64),
     AddOperator(Box<flotillapb::AddOperatorRequest>),
     ChangeStore(flotillapb::ChangeStoreRequest),
-    /// Changes settings.
-    Configure(flotillapb::ConfigRequest),
     /// Runs the periodic work of the leader.
     Tick,
     /// Extends id and timestamp windows that run low.
@@ -58,7 +56,7 @@ pub enum SchedulerCall {
 }
 
 impl SchedulerCall {
-    /// Whether it is served before the stores have reported their checkpoints.
+    /// Whether the call is served before the stores have reported their checkpoints.
     pub fn is_early(&self) -> bool {
         matches!(
             self,

@@ -9,7 +9,7 @@
 //! # Files
 //! `node` (queue and decisions of a node) · `messages` (requests and replies) · `records` (initial
 //! content of the region). Their effects are in `cluster/scheduler_nodes.rs` and, for the stores,
-//! in `cluster/placement.rs`.
+//! in `cluster/scheduler_client.rs`.
 
 mod messages;
 mod node;

@@ -21,14 +21,14 @@ const QUEUE_MAX: usize = 1024;
 #[derive(Clone, Debug)]
 pub enum OutgoingReply {
     ToStore(usize, SchedulerReply),
-    /// To a client's attempt.
+    /// A reply to a client's attempt.
     ToClient(u64, ClientReply),
 }
 
 /// The scheduler part of one process.
 #[derive(Debug, Default)]
 pub struct SchedulerNode {
-    /// `None` in processes that are not scheduler nodes.
+    /// The leadership is `None` in processes that are not scheduler nodes.
     leadership: Option<Leadership>,
     queue: VecDeque<SchedulerRequest>,
     /// Replies to send when the current change is committed.
@@ -231,7 +231,6 @@ fn decide(
         SchedulerCall::Timestamps(count) => timestamps(core, from, count, now_ms),
         SchedulerCall::AddOperator(request) => without_reply(core.add_operator(*request, now_ms)),
         SchedulerCall::ChangeStore(request) => without_reply(core.change_store(request, now_ms)),
-        SchedulerCall::Configure(request) => without_reply(core.configure(&request)),
         SchedulerCall::Tick => {
             let (change, told) = core.tick(now_ms);
             (change, told.into_iter().map(instruction).collect())

@@ -22,9 +22,9 @@ pub type Region = Rc<metapb::Region>;
 enum Stage {
     #[default]
     Rest,
-    /// Resolving a page of locks.
+    /// The collector resolves a page of locks.
     Resolve(Box<MachineDriver>),
-    /// Collecting, region by region.
+    /// The collector collects garbage, region by region.
     Collect(VecDeque<Region>),
 }
 
@@ -129,7 +129,7 @@ impl Collector {
         Step::Over
     }
 
-    /// The current region was collected.
+    /// Continues after the current region was collected.
     pub fn collected(&mut self) -> Step {
         if let Stage::Collect(regions) = &mut self.stage {
             regions.pop_front();
@@ -137,7 +137,7 @@ impl Collector {
         self.next_region()
     }
 
-    /// An event for the resolver.
+    /// Handles an event for the resolver.
     pub fn on_event(&mut self, task: Option<TaskId>, io_event: IoEvent, now: Instant) -> Step {
         let Stage::Resolve(driver) = &mut self.stage else { return Step::IoRequests(Vec::new()) };
         let io_requests = driver.on_event(&mut self.core, now, task, io_event);

@@ -39,9 +39,9 @@ pub enum IoEvent {
     Attempt(Attempt),
     /// The scheduler's reply, or why there is none.
     Region(std::result::Result<Found, String>),
-    /// `None`: the scheduler did not reply.
+    /// The timestamp, or `None` if the scheduler did not reply.
     Timestamp(Option<u64>),
-    /// The time has come.
+    /// A timer has expired.
     Time,
 }
 
@@ -169,7 +169,7 @@ pub struct MachineDriver {
 }
 
 impl MachineDriver {
-    /// Start it by passing [`IoEvent::Time`] to [`MachineDriver::on_event`].
+    /// Creates a driver, which starts when [`MachineDriver::on_event`] gets [`IoEvent::Time`].
     pub fn new(work: AnyMachine, settings: &Settings, deadline: Instant) -> MachineDriver {
         let (tasks, settings) = (BTreeMap::new(), *settings);
         MachineDriver { work, tasks, settings, deadline, alarm: None, over: false }

@@ -9,17 +9,17 @@ use std::collections::BTreeMap;
 /// Numbers of transactions by outcome.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TxnCounts {
-    /// Committed with writes.
+    /// Transactions that committed writes.
     pub committed: u64,
-    /// Failed without effect.
+    /// Transactions that failed without effect.
     pub failed: u64,
     /// Failures because of a write conflict, a deadlock, or an expired lock.
     pub conflicts: u64,
-    /// The outcome is unknown.
+    /// Transactions whose outcome is unknown.
     pub unknown: u64,
     /// Reads of all keys at one timestamp.
     pub surveys: u64,
-    /// Pairs with both keys off in such a read, where write skew is allowed.
+    /// Pairs with both keys off in a read of all keys, where write skew is allowed.
     pub skews: u64,
     /// Clients that crashed, by the last request they had sent.
     pub crashes: BTreeMap<&'static str, u64>,
@@ -72,7 +72,7 @@ impl TxnHistory {
             lists::End::Unknown => self.counts.unknown += 1,
         }
         if matches!(op, TxnOp::Fill(_)) {
-            // They may be destroyed at any time, even before the commit.
+            // These keys may be destroyed at any time, even before the commit.
             record.writes.clear();
         }
         let name = |key: &Bytes| String::from_utf8_lossy(key).into_owned();

@@ -18,7 +18,7 @@
 //! no store may have a pending command.
 //!
 //! # Files
-//! `config`, `keys`, `operation`: parameters, keys and operations. `probe`: requests of other
+//! `keys`, `operation`: the keys and what is done to them. `probe`: requests of other
 //! client libraries. `driver`, `client`, `collector`: clients and garbage collection. `history`:
 //! the recorded transactions. `wire`, `node`: the store's side. The effects are in
 //! `cluster/transactions/`.

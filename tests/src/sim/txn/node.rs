@@ -57,7 +57,7 @@ impl Default for Node {
 pub struct TxnRead {
     pub attempt: u64,
     pub region: RegionId,
-    /// See [`TxnRequest::position`].
+    /// The index that the read must include, as in [`TxnRequest::position`].
     pub position: u64,
     pub read: Read,
     pub respond: Respond,

@@ -13,7 +13,7 @@ use proto::kvrpcpb::prewrite_request::PessimisticAction;
 use proto::kvrpcpb::{Assertion, Mutation, Op, PessimisticLockRequest, PrewriteRequest};
 use std::collections::VecDeque;
 
-/// A clock that is ahead by this much. Injected jumps of the scheduler's clock are shorter.
+/// How far the faulty clock is ahead. Injected jumps of the scheduler's clock are shorter.
 const AHEAD_MS: u64 = 1_000 * 60 * 60 * 1_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,11 +32,11 @@ pub enum Probe {
     PrewriteAfterCommit,
     /// Uses a timestamp from the future as the version of a read.
     FutureRead,
-    /// The same as the `for_update_ts` of a lock.
+    /// Uses a timestamp from the future as the `for_update_ts` of a lock.
     FutureLock,
-    /// The same as the `min_commit_ts` of a prewrite.
+    /// Uses a timestamp from the future as the `min_commit_ts` of a prewrite.
     FuturePrewrite,
-    /// The same as the `commit_version` of a commit.
+    /// Uses a timestamp from the future as the `commit_version` of a commit.
     FutureCommit,
 }
 
@@ -47,12 +47,12 @@ pub struct ProbedChange {
     pub primary: Bytes,
     pub key: Bytes,
     pub value: Bytes,
-    /// Zero if the transaction is optimistic.
+    /// This is zero if the transaction is optimistic.
     pub for_update_ts: u64,
     /// Whether the transaction has a pessimistic lock on the key.
     pub locked: bool,
     pub lock_ttl_ms: u64,
-    /// Zero before the commit.
+    /// This is zero before the commit.
     pub commit_ts: u64,
 }
 
@@ -79,7 +79,7 @@ impl Probe {
         probes.iter().copied().collect()
     }
 
-    /// Whether it belongs to the client's previous transaction.
+    /// Whether the probe belongs to the client's previous transaction.
     pub fn is_of_committed(self) -> bool {
         matches!(self, Probe::CommitAgain | Probe::PrewriteAfterCommit)
     }
@@ -143,7 +143,7 @@ fn lock(change: &ProbedChange, for_update_ts: u64, assertion: Assertion) -> Comm
         start_version: change.start_ts,
         lock_ttl: change.lock_ttl_ms,
         for_update_ts,
-        // Does not wait.
+        // The request does not wait for a lock.
         wait_timeout: -1,
         ..PessimisticLockRequest::default()
     })

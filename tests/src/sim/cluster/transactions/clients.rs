@@ -125,7 +125,7 @@ impl Cluster {
         Ok(true)
     }
 
-    /// A timeout or timer. Returns false if no transactional client waits for it.
+    /// Delivers a timeout or timer. Returns false if no transactional client waits for it.
     pub(in crate::sim::cluster) fn on_txn_timeout(
         &mut self,
         attempt: u64,

@@ -47,9 +47,9 @@ pub(super) enum Requester {
 /// Why a store fetches a timestamp.
 #[derive(Clone, Debug)]
 pub(super) enum FetchReason {
-    /// To sync `max_ts` before the first async commit under a leadership.
+    /// The store syncs `max_ts` before the first async commit under a leadership.
     SyncMaxTs(Leadership),
-    /// To check the timestamps of this request.
+    /// The store checks the timestamps of this request.
     Check(Box<TxnRequest>),
 }
 
@@ -121,7 +121,7 @@ impl Transactions {
             clock: None,
             keys,
             config: txn,
-            // Separate from the stream that draws the parameters.
+            // This stream is separate from the one that draws the parameters.
             rng: Rng::new(seed.rotate_left(32), Stream::Transactions),
             history: TxnHistory::default(),
             working: false,

@@ -130,7 +130,7 @@ impl Cluster {
         }
     }
 
-    /// The scheduler's reply to a store, or `None`.
+    /// Handles the scheduler's reply to a store; `None` means that there was none.
     pub(super) fn on_timestamp(&mut self, fetch: TimestampFetch, timestamp: Option<u64>) {
         let TimestampFetch { store, incarnation, sent_ms, tries, .. } = fetch;
         if self.processes[store].incarnation != incarnation || !self.processes[store].is_up() {

@@ -42,7 +42,7 @@ pub struct Address {
     pub task: Option<TaskId>,
 }
 
-/// What the main state machine does.
+/// What the client's main state machine does.
 #[derive(Debug)]
 enum Stage {
     Rest,
@@ -92,7 +92,7 @@ pub struct Client {
     current: Option<Current>,
     /// A change of the last transaction that committed.
     committed: Option<ProbedChange>,
-    /// Crashes after this many events.
+    /// The client crashes after this many events.
     crash_after: Option<u64>,
     /// Kind of the last request, for the crash statistics.
     sent: &'static str,
@@ -258,7 +258,7 @@ impl Client {
         };
     }
 
-    /// Crashes the client when its time has come: it loses all state.
+    /// Crashes the client, which loses all state, if it has handled its last event.
     fn maybe_crash(&mut self, context: &mut ClientContext<'_>, io_requests: &mut IoRequests) {
         let Some(crash_after) = &mut self.crash_after else { return };
         *crash_after -= 1;

@@ -65,7 +65,7 @@ impl Client {
         Ok(self.go_on(context))
     }
 
-    /// A range was destroyed up to the end of a region, or locks were left.
+    /// Continues after a range was destroyed up to the end of a region, or locks were left.
     pub(super) fn maintained(
         &mut self,
         outcome: Outcome,
