@@ -150,8 +150,8 @@ fn split_reads(reads: &Reads, time: Instant) -> [Latencies; 2] {
     parts
 }
 
-/// Has a thread and a connection of its own, so that it waits only for the server. It ends when it
-/// is dropped.
+/// Reads an unrelated key at short intervals until it is dropped. It has a thread and a connection
+/// of its own, so that it waits only for the server.
 struct Bystander {
     running: mpsc::Sender<()>,
     reads: oneshot::Receiver<Result<Reads>>,
@@ -167,7 +167,7 @@ impl Bystander {
             let read = Box::pin(Self::read(access, system, ready, is_running));
             done.send(runtime.map_err(Error::from).and_then(|runtime| runtime.block_on(read)))
         });
-        // If it has failed instead, `stop` returns the error.
+        // If the thread has failed before it was ready, `stop` returns its error.
         let _ = is_ready.await;
         Self { running, reads }
     }
@@ -210,7 +210,7 @@ mod tests {
     fn one_long_stall_among_many_fast_reads_raises_the_p99() {
         let (zero, fast) = (Instant::now(), Duration::from_micros(100));
         let mut reads: Reads = (0..5_000).map(|n| (zero + n * READ_INTERVAL, fast)).collect();
-        // It begins in the first tenth, but must not raise the reference.
+        // The stall begins in the first tenth, but must not raise the p99 of that tenth.
         reads.push((zero + Duration::from_millis(999), Duration::from_secs(1)));
         let [fresh, aged] = split_reads(&reads, zero + Duration::from_secs(1));
         assert_eq!(fresh.ms(1.0), 0.1);

@@ -29,7 +29,7 @@ const END_ROWS: u64 = 2_000;
 pub(crate) enum Workload {
     /// Appends a batch, reads the oldest one from the start of the queue, and deletes its keys.
     Queue,
-    /// The same, but deletes the range from the start of the queue.
+    /// Works like [`Workload::Queue`], but deletes a range from the start of the queue.
     QueueByRange,
     /// In each tenth, fills a table in batches and empties it again.
     Table,
@@ -61,9 +61,10 @@ pub(crate) struct AgedClient<'a> {
     driver: &'a dyn Driver,
     workload: Workload,
     number: u64,
-    /// Batches that it writes in a tenth of the run.
+    /// The batches that the client writes in a tenth of the run.
     batches: u64,
-    /// Less than the workload's only if a tenth has fewer rows.
+    /// The rows of a batch: those of [`Workload::shape`], or all rows of a tenth if these are
+    /// fewer.
     batch_rows: u64,
 }
 

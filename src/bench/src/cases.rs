@@ -13,10 +13,23 @@ pub(crate) struct Goal {
     pub(crate) title: &'static str,
     pub(crate) metric: Metric,
     pub(crate) flotilla: Scenario,
-    /// Without one, the levels apply to the figure itself.
+    /// The scenario to compare with. Without one, the levels apply to Flotilla's figure itself.
     pub(crate) reference: Option<Scenario>,
-    /// Must, target and stretch; ascending if more is better.
+    /// The levels *must*, *target* and *stretch*. They ascend if a higher result is better.
     pub(crate) levels: [f64; 3],
+}
+
+impl Goal {
+    /// What the report calls the case: its name if `--cases` has that, otherwise its number.
+    pub(crate) fn label(&self, args: &Args) -> &'static str {
+        let is_named = args.cases.iter().any(|name| name == self.case);
+        if is_named { self.case } else { number(self.case) }
+    }
+}
+
+/// A case without a number has its name instead.
+fn number(case: &'static str) -> &'static str {
+    NUMBERS.iter().find(|(name, _)| *name == case).map_or(case, |(_, number)| number)
 }
 
 const fn goal(
@@ -47,86 +60,97 @@ const GC: Scenario = OnePhase.under(Overwrite, 64);
 const LARGE: Scenario = Flotilla.under(Get, 16).with(LongRun);
 const LOAD: Scenario = Flotilla.under(Put, 8).with(Loading);
 
+/// The alias of a case, which scripts pass to `--cases` and find in the report.
+#[rustfmt::skip]
+const NUMBERS: [(&str, &str); 22] = [
+    ("put-stream", "g1"), ("put-unary", "g2"), ("put-latency", "g3"), ("put-p99", "g4"),
+    ("put-rocksdb", "g5"), ("put-storage", "g6"), ("get-stream", "g7"), ("get-unary", "g8"),
+    ("get-echo", "g9"), ("get-latency", "g10"), ("scan", "g11"), ("put-slow-disk", "g12"),
+    ("txn-put", "g13"), ("failover", "g14"), ("failover-many", "g14-many"), ("idle-cpu", "g15"),
+    ("idle-store-down", "g16"), ("many-regions", "g17"), ("many-regions-slow-disk", "g17-disk"),
+    ("idle-memory", "g18"), ("log-syncs", "g19"), ("cpu", "g20"),
+];
+
 /// Cases that run only if they are named.
 const LONG_CASES: [&str; 3] = ["large", "load", "aged"];
 
 /// All goals but those of [`AGED`], in groups that share their servers and rounds.
 #[rustfmt::skip]
 pub(crate) const GROUPS: &[&[Goal]] = &[
-    &[goal("g1", "put, 256 clients, stream / etcd",
+    &[goal("put-stream", "put, 256 clients, stream / etcd",
            Rate, PUT, Some(PUT.on(Etcd)), [1.5, 2.5, 4.0]),
-      goal("g2", "put, 256 clients, unary / etcd",
+      goal("put-unary", "put, 256 clients, unary / etcd",
            Rate, PUT.on(Unary), Some(PUT.on(Etcd)), [1.0, 1.4, 2.0]),
-      goal("g3", "put p50, 1 client / etcd",
+      goal("put-latency", "put p50, 1 client / etcd",
            P50, Stream.under(Put, 1), Some(Etcd.under(Put, 1)), [0.9, 0.68, 0.6]),
-      goal("g4", "put p99, 64 clients / etcd",
+      goal("put-p99", "put p99, 64 clients / etcd",
            P99, Stream.under(Put, 64), Some(Etcd.under(Put, 64)), [1.0, 0.35, 0.25]),
-      goal("g5", "put, 256 clients / RocksDB synced puts, 64 threads",
+      goal("put-rocksdb", "put, 256 clients / RocksDB synced puts, 64 threads",
            Rate, PUT, Some(SyncedPuts.under(Put, 64)), [0.4, 0.75, 1.2]),
-      goal("g6", "put, 256 clients / storage of 3 replicas, 64 per sync",
+      goal("put-storage", "put, 256 clients / storage of 3 replicas, 64 per sync",
            Rate, PUT, Some(Replicated.under(Batch, 3)), [0.2, 0.38, 0.6]),
-      goal("g7", "get, 256 clients, stream / etcd linearizable",
+      goal("get-stream", "get, 256 clients, stream / etcd linearizable",
            Rate, GET, Some(GET.on(Etcd)), [1.5, 3.0, 5.0]),
-      goal("g8", "get, 256 clients, unary / bare unary echo",
+      goal("get-unary", "get, 256 clients, unary / bare unary echo",
            Rate, GET.on(Unary), Some(GET.on(EchoUnary)), [0.6, 0.78, 0.88]),
-      goal("g9", "get, 256 clients, stream / bare stream echo",
+      goal("get-echo", "get, 256 clients, stream / bare stream echo",
            Rate, GET, Some(GET.on(EchoStream)), [0.08, 0.25, 0.35]),
-      goal("g10", "get p50, 1 client / etcd linearizable",
+      goal("get-latency", "get p50, 1 client / etcd linearizable",
            P50, Stream.under(Get, 1), Some(Etcd.under(Get, 1)), [0.7, 0.45, 0.3]),
-      goal("g11", "scan of 100, 64 clients / etcd bounded range",
+      goal("scan", "scan of 100, 64 clients / etcd bounded range",
            Rate, SCAN, Some(SCAN.on(Etcd)), [1.2, 2.0, 3.0]),
-      goal("g11", "scan of 100, 64 clients / bare echo of 100 rows",
+      goal("scan", "scan of 100, 64 clients / bare echo of 100 rows",
            Rate, SCAN, Some(SCAN.on(EchoUnary)), [0.3, 0.6, 0.7]),
-      goal("g12", "put, 256 clients, +2 ms per log sync / without",
+      goal("put-slow-disk", "put, 256 clients, +2 ms per log sync / without",
            Rate, PUT.on(SlowDisk), Some(PUT), [0.5, 0.85, 0.95]),
       goal("tls", "put, 256 clients, stream, TLS / plaintext",
            Rate, PUT.on(Tls), Some(PUT), [0.8, 0.9, 0.95]),
       goal("tls", "get, 256 clients, stream, TLS / plaintext",
            Rate, GET.on(Tls), Some(GET), [0.8, 0.9, 0.95]),
-      goal("g19", "log syncs per put, 256 clients, per store",
+      goal("log-syncs", "log syncs per put, 256 clients, per store",
            Syncs, PUT, None, [0.2, 0.05, 0.02]),
-      goal("g20", "CPU per put, 256 clients / etcd",
+      goal("cpu", "CPU per put, 256 clients / etcd",
            Cpu, PUT, Some(PUT.on(Etcd)), [0.7, 0.35, 0.25]),
-      goal("g20", "CPU per get, 256 clients / etcd",
+      goal("cpu", "CPU per get, 256 clients / etcd",
            Cpu, GET, Some(GET.on(Etcd)), [0.7, 0.35, 0.25])],
 
-    &[goal("g14", "leader kill -9, longest write gap / etcd",
+    &[goal("failover", "leader kill -9, longest write gap / etcd",
            Gap, ETCD_KILL.on(Failover(1)), Some(ETCD_KILL), [1.6, 0.3, 0.2])],
 
-    &[goal("g14-many", "store with 100 leaders kill -9, last region back / etcd",
+    &[goal("failover-many", "store with 100 leaders kill -9, last region back / etcd",
            Gap, Failover(100).under(Put, 100).with(StoreKill), Some(ETCD_KILL), [4.0, 0.3, 0.2]),
-      goal("g14-many", "store with 1,000 leaders kill -9, last region back / etcd",
+      goal("failover-many", "store with 1,000 leaders kill -9, last region back / etcd",
            Gap, Failover(1_000).under(Put, 1_000).with(StoreKill), Some(ETCD_KILL), [4.0, 0.3, 0.2])],
 
-    &[goal("g17", "put, 256 clients, 10 regions / 1",
+    &[goal("many-regions", "put, 256 clients, 10 regions / 1",
            Rate, PUT.on(Regions(10)), Some(PUT.on(Regions(1))), [0.8, 0.95, 1.1])],
 
-    &[goal("g17", "put, 256 clients, 100 regions / 1",
+    &[goal("many-regions", "put, 256 clients, 100 regions / 1",
            Rate, PUT.on(Regions(100)), Some(PUT.on(Regions(1))), [0.7, 0.8, 1.0])],
 
-    &[goal("g17", "put, 256 clients, 1,000 regions / 1",
+    &[goal("many-regions", "put, 256 clients, 1,000 regions / 1",
            Rate, PUT.on(Regions(1_000)), Some(PUT.on(Regions(1))), [0.6, 0.8, 0.9])],
 
-    &[goal("g17", "put, 256 clients, 10,000 regions / 1",
+    &[goal("many-regions", "put, 256 clients, 10,000 regions / 1",
            Rate, PUT.on(Regions(10_000)), Some(PUT.on(Regions(1))), [0.5, 0.7, 0.85])],
 
-    &[goal("g18", "memory per idle replica, KiB (resident, beside 1 region)",
+    &[goal("idle-memory", "memory per idle replica, KiB (resident, beside 1 region)",
            Resident, IDLE, Some(IDLE.on(Regions(1))), [40.0, 15.0, 6.0]),
-      goal("g15", "idle cores, 10,000 regions, all processes",
+      goal("idle-cpu", "idle cores, 10,000 regions, all processes",
            Cores, IDLE, None, [0.6, 0.1, 0.03]),
-      goal("g16", "idle cores, 10,000 regions, one store down",
+      goal("idle-store-down", "idle cores, 10,000 regions, one store down",
            Cores, IDLE.with(IdleStoreDown), None, [1.0, 0.3, 0.1])],
 
-    &[goal("g17-disk", "put, 32 clients, log syncs 2 ms slower, 10 regions / 1",
+    &[goal("many-regions-slow-disk", "put, 32 clients, log syncs 2 ms slower, 10 regions / 1",
            Rate, SLOW_PUT.on(SlowDiskRegions(10)), Some(SLOW_PUT), [0.7, 0.8, 0.95])],
 
-    &[goal("g17-disk", "put, 32 clients, log syncs 2 ms slower, 100 regions / 1",
+    &[goal("many-regions-slow-disk", "put, 32 clients, log syncs 2 ms slower, 100 regions / 1",
            Rate, SLOW_PUT.on(SlowDiskRegions(100)), Some(SLOW_PUT), [0.7, 0.8, 0.95])],
 
-    &[goal("g17-disk", "put, 32 clients, log syncs 2 ms slower, 1,000 regions / 1",
+    &[goal("many-regions-slow-disk", "put, 32 clients, log syncs 2 ms slower, 1,000 regions / 1",
            Rate, SLOW_PUT.on(SlowDiskRegions(1_000)), Some(SLOW_PUT), [0.7, 0.8, 0.95])],
 
-    &[goal("g17-disk", "put, 32 clients, log syncs 2 ms slower, 10,000 regions / 1",
+    &[goal("many-regions-slow-disk", "put, 32 clients, log syncs 2 ms slower, 10,000 regions / 1",
            Rate, SLOW_PUT.on(SlowDiskRegions(10_000)), Some(SLOW_PUT), [0.7, 0.8, 0.95])],
 
     &[goal("moving", "put p99 while 25 of 100 regions move / quiet",
@@ -135,13 +159,13 @@ pub(crate) const GROUPS: &[&[Goal]] = &[
     &[goal("transfer", "leader transfer, longest write gap of 20, ms",
            Gap, Regions(1).under(Put, 16).with(Transfers), None, [300.0, 100.0, 50.0])],
 
-    &[goal("g13", "transaction of one key, one phase, 256 clients / etcd compare-and-put",
+    &[goal("txn-put", "transaction of one key, one phase, 256 clients / etcd compare-and-put",
            Rate, TXN, Some(TXN.on(Etcd)), [0.4, 0.8, 1.3]),
-      goal("g13", "the same in two phases / etcd compare-and-put",
+      goal("txn-put", "the same in two phases / etcd compare-and-put",
            Rate, TXN.on(TwoPhase), Some(TXN.on(Etcd)), [0.4, 0.8, 1.3]),
-      goal("g13", "CPU per transaction of one key, one phase / etcd compare-and-put",
+      goal("txn-put", "CPU per transaction of one key, one phase / etcd compare-and-put",
            Cpu, TXN, Some(TXN.on(Etcd)), [1.5, 0.8, 0.5]),
-      goal("g13", "log syncs per transaction of one key, one phase, per store",
+      goal("txn-put", "log syncs per transaction of one key, one phase, per store",
            Syncs, TXN, None, [0.2, 0.05, 0.02]),
       goal("txn-get", "snapshot read at a fresh timestamp, 256 clients / raw get",
            Rate, GET.on(OnePhase), Some(GET.on(Raw)), [0.3, 0.6, 0.75]),
@@ -207,16 +231,18 @@ pub(crate) fn select(args: &Args) -> Result<Vec<Vec<Goal>>> {
     let mut known: Vec<&str> = groups.concat().iter().map(|goal| goal.case).collect();
     known.push("aged");
     known.dedup();
-    if let Some(name) = args.cases.iter().find(|name| !known.contains(&name.as_str())) {
+    let is_known = |name: &str| known.iter().any(|case| name == *case || name == number(case));
+    if let Some(name) = args.cases.iter().find(|name| !is_known(name)) {
         return Err(Error::UnknownCase { name: name.clone(), known: known.join(" ") });
     }
     let is_selected = |goal: &Goal| {
         let whole = if goal.flotilla.ages() { "aged" } else { goal.case };
-        let is_named = args.cases.iter().any(|name| name == goal.case || name == whole);
+        let label = goal.label(args);
+        let is_named = args.cases.iter().any(|name| name == label || name == whole);
         let is_default = args.cases.is_empty() && !LONG_CASES.contains(&whole);
         let excluded_by = excluding_flag(goal, args);
         if let Some(flag) = excluded_by.filter(|_| is_named) {
-            note(&format!("left out because of {flag}: {} ({})", goal.case, goal.title));
+            note(&format!("left out because of {flag}: {label} ({})", goal.title));
         }
         (is_named || is_default) && excluded_by.is_none()
     };

@@ -137,7 +137,7 @@ impl Cluster {
         retry(SPLIT_TIMEOUT, async || self.request_splits(&boundaries).await).await
     }
 
-    /// Fails unless there was nothing left to do.
+    /// Requests the missing splits. Succeeds only when all regions exist and have leaders.
     async fn request_splits(&self, boundaries: &BTreeSet<Bytes>) -> Result {
         let regions = self.client.regions().await?;
         for (region, _) in &regions {
@@ -150,7 +150,7 @@ impl Cluster {
                 let step = inside.len().div_ceil(BOUNDARIES_MAX);
                 let keys = inside.into_iter().skip(step / 2).step_by(step).cloned().collect();
                 let split = OperatorRequest::Split(Split { region_id: region.id, keys });
-                // Refused while the last split of the region is running.
+                // The request is refused while an earlier split of the region is running.
                 let _ = self.add_operator(split).await;
             }
         }

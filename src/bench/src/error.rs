@@ -13,7 +13,7 @@ pub enum Error {
     Interrupted,
     #[error("{0}")]
     Failed(String),
-    /// Ends the run, unlike other failures of requests.
+    /// A read has returned wrong data. Unlike other failures of requests, this ends the run.
     #[error("wrong data: {0}")]
     WrongData(String),
     #[error("storage: {0}")]

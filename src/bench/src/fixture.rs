@@ -28,11 +28,12 @@ pub(crate) struct Fixture<'a> {
     args: &'a Args,
     /// The cluster of `--cluster`.
     given: Option<Cluster>,
-    /// Of the keys in one region. With `--cluster` it is unique, so that no other data have it.
+    /// The prefix of keys that stay in one region. With `--cluster` it is unique, so that no other
+    /// data have it.
     prefix: String,
-    /// `None` until it is needed.
+    /// Whether an etcd binary was found; `None` until a scenario needs one.
     has_etcd: Option<bool>,
-    /// By [`System::host`].
+    /// The running servers, by [`System::host`].
     servers: BTreeMap<System, Server>,
 }
 

@@ -22,7 +22,6 @@ mod error;
 mod fixture;
 mod load;
 mod procedure;
-mod process;
 mod report;
 mod scenario;
 mod server;

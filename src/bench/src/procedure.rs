@@ -17,10 +17,9 @@ use crate::cluster::{READY_TIMEOUT, retry};
 use crate::driver::Drivers;
 use crate::error::{Error, Result, failed, note};
 use crate::load::{INTERRUPTION, Load, RETRY_DELAY, Totals};
-use crate::process::{cpu_seconds, machine_cpu_seconds};
 use crate::report::{cell, maximum, median, short, table};
 use crate::scenario::{Figures, Measurement, Metric, Procedure, Scenario, System};
-use crate::server::Server;
+use crate::server::{Server, cpu_seconds, machine_cpu_seconds};
 use crate::workload::{BATCH_PAIRS, Keys, Op, count, value};
 
 /// Longest wait for regions to move or to hibernate.
@@ -34,7 +33,7 @@ pub(crate) struct Run<'a> {
     pub(crate) scenario: Scenario,
     pub(crate) round: u32,
     pub(crate) server: &'a Server,
-    /// Also those of the servers that are idle meanwhile.
+    /// The processes of all running servers, including those that are idle meanwhile.
     pub(crate) all_pids: Vec<Pid>,
     pub(crate) keys: Keys,
     pub(crate) drivers: Drivers,
@@ -61,7 +60,8 @@ impl Run<'_> {
         }
     }
 
-    /// The time counts from the first success: the leader may be changing.
+    /// Starts the load and lets it run for `time`, counted from the first success, because the
+    /// leader may be changing.
     async fn warm_up(&self, time: Duration) -> Result<Load> {
         let load = Load::start(&self.drivers, self.scenario.op, self.scenario.clients, &self.keys);
         retry(READY_TIMEOUT, async || load.check_served()).await?;
@@ -241,7 +241,8 @@ impl Run<'_> {
         Ok(Measurement::of([(Metric::Cores, cores(20).await), (Metric::Resident, resident)]))
     }
 
-    /// Gets, puts and scans at once. Each has its own clients, so that reads hide no write stall.
+    /// Runs gets, puts and scans at once. Each has its own clients, so that reads hide no write
+    /// stall.
     async fn long_run(&self) -> Result<Measurement> {
         const WINDOWS: u32 = 10;
         let Scenario { system, clients, .. } = self.scenario;

@@ -40,7 +40,8 @@ pub struct Report {
 impl Report {
     pub(crate) fn new(args: &Args) -> Self {
         let scenarios = table("system,load,clients,rate/s,p50 µs,p99 µs,CPU µs,other,failures");
-        let mut goals = table("case,goal,ours,reference,ratio,range,must,target,stretch,reached,");
+        let mut goals =
+            table("case,goal,ours,reference,ratio,range,must,target,stretch,reached,,name");
         for column in goals.column_iter_mut().skip(2).take(4) {
             column.set_cell_alignment(CellAlignment::Right);
         }
@@ -71,10 +72,11 @@ impl Report {
             if self.args.reference_only && goal.flotilla.procedure == Procedure::Steady {
                 continue;
             }
-            let row = goal_row(goal, rounds);
+            let label = goal.label(&self.args);
+            let row = goal_row(label, goal, rounds);
             let has_no_figure = figures(rounds, Some(goal.flotilla), goal.metric).is_empty();
             if self.args.check && (has_no_figure || row.iter().any(|cell| cell == FAILS)) {
-                self.missed.push(format!("{} ({})", goal.case, goal.title));
+                self.missed.push(format!("{label} ({})", goal.title));
             }
             self.goals.add_row(row);
         }
@@ -114,7 +116,7 @@ fn scenario_row(scenario: Scenario, rounds: &[Round]) -> Vec<String> {
     row
 }
 
-pub(crate) fn goal_row(goal: &Goal, rounds: &[Round]) -> Vec<String> {
+pub(crate) fn goal_row(label: &str, goal: &Goal, rounds: &[Round]) -> Vec<String> {
     let sides = [Some(goal.flotilla), goal.reference];
     let is_quiet = |round: &&Round| {
         let mut both = sides.iter().flatten().filter_map(|side| round.get(side));
@@ -141,11 +143,12 @@ pub(crate) fn goal_row(goal: &Goal, rounds: &[Round]) -> Vec<String> {
     let notes = [detail(goal, counted), caveat, stall].into_iter().flatten().chain(failed);
     let notes: Vec<String> = notes.collect();
 
-    let mut row = vec![goal.case.to_owned(), goal.title.to_owned()];
+    let mut row = vec![label.to_owned(), goal.title.to_owned()];
     row.extend(sides.map(|side| median_text(counted, side, goal.metric)));
     row.extend([middle.map(short), range].map(Option::unwrap_or_default));
     row.extend(goal.levels.map(|level| format!("{sign} {level}")));
     row.extend([middle.map_or("–", |middle| verdict(goal, middle)).to_owned(), notes.join("; ")]);
+    row.push(goal.case.to_owned());
     row
 }
 
@@ -218,7 +221,7 @@ fn median_text(rounds: &[Round], scenario: Option<Scenario>, metric: Metric) -> 
     median(&figures(rounds, scenario, metric)).map_or(String::new(), |m| with_unit(metric, m))
 }
 
-/// For progress messages.
+/// The main figure of a measurement, for progress messages.
 pub(crate) fn first_figure(measured: &Measurement) -> String {
     match measured.figures.first_key_value() {
         Some((Metric::Rate, rate)) => format!("{rate:.0}/s"),
@@ -272,7 +275,7 @@ pub(crate) fn median(figures: &[f64]) -> Option<f64> {
     Some(f64::midpoint(sorted[last / 2], sorted[sorted.len() / 2]))
 }
 
-/// Not a number if there are no figures.
+/// Returns NaN if there are no figures.
 pub(crate) fn maximum(figures: &[f64]) -> f64 {
     figures.iter().copied().fold(f64::NAN, f64::max)
 }

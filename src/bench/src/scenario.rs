@@ -44,12 +44,12 @@ pub(crate) enum System {
     Raw,
     /// Stores with the budget of `--memory-mib`; regions split by themselves.
     Flotilla,
-    /// RocksDB alone with the same budget.
+    /// RocksDB alone with the budget of `--memory-mib`.
     RocksDb,
-    /// One store with that budget.
+    /// One store with the budget of `--memory-mib`.
     OneStore,
     OneStoreTxn,
-    /// One member that compacts its history.
+    /// One member of etcd that compacts its history.
     OneEtcd,
 }
 
@@ -204,7 +204,7 @@ pub(crate) struct Measurement {
     pub(crate) last_failure: String,
     /// A table of figures over time, or empty.
     pub(crate) series: String,
-    /// Its row in the table of the case `aged`, or empty.
+    /// The row of this measurement in the table of the case `aged`, or nothing.
     pub(crate) aged_cells: Vec<String>,
 }
 

@@ -1,4 +1,5 @@
 //! Starts and stops the servers of a system: `flotilla playground`, etcd, the echo, or RocksDB.
+//! Reads the processor time, memory and disk space that they use.
 
 use std::net::TcpListener;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
@@ -8,6 +9,7 @@ use std::sync::Arc;
 use std::{env, fs};
 
 use client::{Security, SecurityConfig, Settings};
+use metrics::process::TICKS_PER_SECOND;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::Deserialize;
@@ -20,7 +22,6 @@ use crate::driver::flotilla::Transactions;
 use crate::driver::storage::Storage;
 use crate::driver::{Driver, Drivers, etcd};
 use crate::error::{Result, failed, note};
-use crate::process::memory_kib;
 use crate::scenario::{System, VERSION_LIFE};
 
 /// The Python package that contains the etcd binary.
@@ -58,7 +59,7 @@ impl Access {
 pub(crate) struct Server {
     pub(crate) access: Access,
     children: Vec<Child>,
-    /// The children of a playground.
+    /// The stores and schedulers that a playground has started.
     members: Vec<Member>,
     directory: Option<TempDir>,
 }
@@ -162,7 +163,7 @@ impl Server {
         pids.try_into().map_err(|_| failed("the cluster does not have three stores"))
     }
 
-    /// Ignores errors: they mean that a process has already ended.
+    /// Stops the servers. Errors are ignored, because they mean that a process has already ended.
     pub(crate) async fn stop(mut self) {
         // A playground must stop its own children before their directory is deleted.
         let signal = if self.members.is_empty() { Signal::SIGKILL } else { Signal::SIGTERM };
@@ -257,7 +258,7 @@ fn open_storage(system: System, args: &Args, directory: &Path) -> Result<Server>
     Ok(Server::new(Access::Storage(drivers), Vec::new()))
 }
 
-/// With default settings, every commit is synced.
+/// Starts etcd with its default durability, under which every commit is synced.
 async fn start_etcd(system: System, binary: &Path, directory: &Path) -> Result<Server> {
     // A retention of zero keeps all versions.
     let (members, retention) = match system {
@@ -313,4 +314,25 @@ pub(crate) async fn find_etcd(args: &Args) -> Result<PathBuf> {
     }
     fs::set_permissions(&cached, fs::Permissions::from_mode(0o755))?;
     Ok(cached)
+}
+
+/// The user and system time of processes. One that has ended counts as zero.
+pub(crate) fn cpu_seconds(pids: &[Pid]) -> f64 {
+    pids.iter().map(|pid| metrics::process::cpu_seconds(pid.as_raw().cast_unsigned())).sum()
+}
+
+/// User, nice, system, irq and softirq time of all processors.
+pub(crate) fn machine_cpu_seconds() -> f64 {
+    let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
+    sum_of_fields(&stat, &[1, 2, 3, 6, 7]) / TICKS_PER_SECOND
+}
+
+/// `field` is `VmRSS` for resident memory, `VmHWM` for its peak.
+pub(crate) fn memory_kib(pid: Pid, field: &str) -> f64 {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    sum_of_fields(status.lines().find(|line| line.starts_with(field)).unwrap_or_default(), &[1])
+}
+
+fn sum_of_fields(text: &str, indexes: &[usize]) -> f64 {
+    indexes.iter().filter_map(|&at| text.split_whitespace().nth(at)?.parse::<f64>().ok()).sum()
 }

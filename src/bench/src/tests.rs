@@ -17,7 +17,7 @@ use crate::load::{Load, Recorder};
 use crate::report::{Round, goal_row, median, short, verdict};
 use crate::scenario::{Measurement, Metric};
 use crate::workload::{Keys, Op, count};
-use crate::{Args, Report, process};
+use crate::{Args, Report, server};
 
 pub(crate) fn args(flags: &str) -> Args {
     let command = Args::augment_args(clap::Command::new("bench").no_binary_name(true));
@@ -38,17 +38,18 @@ fn rounds(goal: &Goal, rounds: &[[f64; 3]]) -> Vec<Round> {
     rounds.iter().map(round).collect()
 }
 
-/// Result, range, verdict and note.
+/// Returns the cells with the result, range, verdict and note of a case.
 fn result(case: &str, figures: &[[f64; 3]]) -> [String; 4] {
-    let row = goal_row(&goal(case), &rounds(&goal(case), figures));
+    let row = goal_row("", &goal(case), &rounds(&goal(case), figures));
     [4, 5, 9, 10].map(|column| row[column].clone())
 }
 
 #[test]
 fn flags_select_cases() {
     let selected = |flags| {
-        let goals = cases::select(&args(flags)).unwrap().concat();
-        let mut names: Vec<_> = goals.iter().map(|goal| goal.case).collect();
+        let args = args(flags);
+        let goals = cases::select(&args).unwrap().concat();
+        let mut names: Vec<_> = goals.iter().map(|goal| goal.label(&args)).collect();
         names.dedup();
         names.join(" ")
     };
@@ -62,7 +63,22 @@ fn flags_select_cases() {
     assert_eq!(selected("--cases=load,large,g15 --max-regions=1000"), "large load");
     assert_eq!(selected("--cases=aged-hot,aged-queue-txn"), "aged-queue-txn aged-hot");
     assert_eq!(selected("--cases=aged").matches("aged-").count(), 10);
+    assert_eq!(selected("--cases=failover,g7,put-stream,g1"), "put-stream g7 failover");
     assert!(cases::select(&args("--cases=g99")).is_err());
+}
+
+#[test]
+fn a_row_begins_with_the_case_as_it_was_selected_and_ends_with_its_name() {
+    for (flags, label) in [("", "g19"), ("--cases=g19", "g19"), ("--cases=log-syncs", "log-syncs")]
+    {
+        let mut report = Report::new(&args(flags));
+        report.add(&[goal("log-syncs")], &[Round::new()]);
+        let text = report.to_string().replace(' ', "");
+        assert!(
+            text.contains(&format!("\n|{label}|")) && text.ends_with("|log-syncs|\n"),
+            "{text}"
+        );
+    }
 }
 
 #[test]
@@ -82,9 +98,9 @@ fn the_targets_of_aged_data_have_no_tolerance_and_do_not_depend_on_etcd() {
 
 #[test]
 fn every_scenario_is_measured_once_per_round() {
-    let (g1, g2) = (goal("g1"), goal("g2"));
-    let expected = [g1.flotilla, g1.reference.unwrap(), g2.flotilla];
-    assert_eq!(cases::scenarios(&[g1, g2, goal("g19")]), expected);
+    let (stream, unary) = (goal("put-stream"), goal("put-unary"));
+    let expected = [stream.flotilla, stream.reference.unwrap(), unary.flotilla];
+    assert_eq!(cases::scenarios(&[stream, unary, goal("log-syncs")]), expected);
 }
 
 #[test]
@@ -93,18 +109,27 @@ fn levels_are_ordered_and_only_counts_have_no_tolerance() {
         let verdicts = goal.levels.map(|level| verdict(goal, level));
         assert_eq!(verdicts, ["must", "target", "stretch"], "{}", goal.title);
     }
-    assert_eq!([1.2, 0.9].map(|ratio| verdict(&goal("g1"), ratio)), ["below must", "FAILS"]);
-    assert_eq!([0.9, 1.1].map(|ratio| verdict(&goal("g20"), ratio)), ["below must", "FAILS"]);
-    assert_eq!(verdict(&goal("g19"), 0.21), "FAILS");
+    assert_eq!(
+        [1.2, 0.9].map(|ratio| verdict(&goal("put-stream"), ratio)),
+        ["below must", "FAILS"]
+    );
+    assert_eq!([0.9, 1.1].map(|ratio| verdict(&goal("cpu"), ratio)), ["below must", "FAILS"]);
+    assert_eq!(verdict(&goal("log-syncs"), 0.21), "FAILS");
 }
 
 #[test]
 fn the_result_is_the_median_of_the_ratios_of_quiet_rounds() {
     let all = [[99.0, 1.0, 0.5], [10.0, 1.0, 0.0], [20.0, 10.0, 0.1], [90.0, 30.0, 0.0]];
-    assert_eq!(result("g1", &all), ["3.00", "2.00–10.0", "target", "1 noisy rounds ignored"]);
-    assert_eq!(result("g1", &all[..1]), ["99.0", "99.0–99.0", "stretch", "every round was noisy"]);
-    assert_eq!(result("g1", &[]), ["", "", "–", "not measured"]);
-    assert_eq!(result("g18", &[[150_000.0, 30_000.0, 0.0]])[0], "12.0");
+    assert_eq!(
+        result("put-stream", &all),
+        ["3.00", "2.00–10.0", "target", "1 noisy rounds ignored"]
+    );
+    assert_eq!(
+        result("put-stream", &all[..1]),
+        ["99.0", "99.0–99.0", "stretch", "every round was noisy"]
+    );
+    assert_eq!(result("put-stream", &[]), ["", "", "–", "not measured"]);
+    assert_eq!(result("idle-memory", &[[150_000.0, 30_000.0, 0.0]])[0], "12.0");
     assert_eq!(median(&[4.0, 1.0, 3.0, 2.0]), Some(2.5));
     let shown = [123_456.0, 12_345.0, 1_234.0, 12.34, 1.234, 0.0123].map(short);
     assert_eq!(shown, ["123k", "12.3k", "1234", "12.3", "1.23", "0.0123"]);
@@ -122,7 +147,7 @@ fn one_second_without_progress_fails_the_check() {
 #[test]
 fn a_goal_without_a_figure_fails_the_check() {
     let mut report = Report::new(&args("--check"));
-    report.add(&[goal("g19")], &[Round::new()]);
+    report.add(&[goal("log-syncs")], &[Round::new()]);
     assert_eq!(report.missed.len(), 1);
 }
 
@@ -166,8 +191,8 @@ async fn a_stall_at_the_end_of_the_window_is_reported() {
     }
     let (figures, _) = load.stop_with_figures().await.unwrap();
     assert!(figures[&Metric::P99] >= 500_000.0, "{figures:?}");
-    let round = Round::from([(goal("g4").flotilla, Measurement::of(figures))]);
-    assert!(goal_row(&goal("g4"), &[round])[10].contains("no response for"));
+    let round = Round::from([(goal("put-p99").flotilla, Measurement::of(figures))]);
+    assert!(goal_row("", &goal("put-p99"), &[round])[10].contains("no response for"));
 }
 
 #[tokio::test]
@@ -221,7 +246,7 @@ fn one_key_per_part_is_one_key_per_region() {
 
 #[test]
 fn processor_time_and_memory_are_read() {
-    let before = process::cpu_seconds(&[Pid::this()]);
-    assert!((0..1_000_000).any(|_| process::cpu_seconds(&[Pid::this()]) > before));
-    assert!(process::memory_kib(Pid::this(), "VmRSS") > 0.0);
+    let before = server::cpu_seconds(&[Pid::this()]);
+    assert!((0..1_000_000).any(|_| server::cpu_seconds(&[Pid::this()]) > before));
+    assert!(server::memory_kib(Pid::this(), "VmRSS") > 0.0);
 }

@@ -11,7 +11,7 @@ use crate::driver::{Driver, SCAN_ROWS};
 use crate::error::{Error::WrongData, Result};
 
 pub(crate) const VALUE_BYTES: usize = 256;
-/// Pairs of [`Op::Batch`].
+/// The number of pairs that [`Op::Batch`] writes.
 pub(crate) const BATCH_PAIRS: u32 = 64;
 
 /// One of 64 values. Half of the bytes of each are random.

@@ -194,7 +194,7 @@ impl Driver for Etcd {
         Ok(rows.into_iter().map(|kv| (kv.key, kv.value)).collect())
     }
 
-    /// The pairs share a lease.
+    /// All pairs share one lease.
     async fn write_expiring(&self, pairs: Vec<Pair>, ttl_seconds: u64) -> Result {
         let grant = wire::LeaseGrant { ttl_seconds };
         let wire::Lease { id: lease } = self.call("/etcdserverpb.Lease/LeaseGrant", grant).await?;

@@ -190,7 +190,7 @@ impl Driver for Unary {
         Ok(self.check(stub.raw_scan(request).await, |scan| &scan.region_error).await?.kvs.len())
     }
 
-    /// Only loads the keys, which is not measured.
+    /// Uses the client library: this call only loads the keys, which is not measured.
     async fn write(&self, pairs: Vec<Pair>) -> Result {
         Ok(self.cluster.client.batch_put(pairs).await?)
     }
