@@ -7,24 +7,29 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use client::Error;
-use client::scheduler::{CallError, HasHeader, Rpc, Scheduler, get_members};
+use client::scheduler::{CallError, HasHeader, Scheduler, get_members};
+use proto::flotillapb::add_operator_request::Wish as OperatorRequest;
 use proto::flotillapb::gc_request::Change;
 use proto::flotillapb::operations_client::OperationsClient;
-use proto::flotillapb::{GcRequest, GcResponse};
+use proto::flotillapb::{
+    AddOperatorRequest, ConfigItem, ConfigRequest, GcRequest, GcResponse, ListOperatorsRequest,
+    ListOperatorsResponse, ListRegionsRequest, ListStoresRequest, Operator, RegionView, StoreView,
+};
 use proto::metapb::{Peer, Region};
 use proto::pdpb::pd_client::PdClient;
 use proto::pdpb::{AskBatchSplitRequest, ErrorType, GetMembersResponse, RequestHeader, SplitId};
 use security::{Security, host_port};
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Status};
+use tonic::{Code, Response, Status};
 
 use crate::failure::Failure;
 
 /// Time limit of one call to one scheduler.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// A list of many regions is large.
-const RESPONSE_BYTES_MAX: usize = 256 << 20;
+/// Limit of a response. Those that list all regions of a cluster or of a store are large.
+pub(crate) const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// A long call pings its server at this interval and waits as long for the answer, so it ends soon
 /// if the server is frozen.
 const PING_TIME: Duration = Duration::from_secs(5);
@@ -32,12 +37,12 @@ const PING_TIME: Duration = Duration::from_secs(5);
 /// The schedulers of a cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct Admin {
-    /// Accepts responses of any cluster: `scheduler recover` changes the id. The scheduler checks
-    /// the id in each request.
+    /// This connection accepts responses of any cluster, because `scheduler recover` changes the
+    /// id. The scheduler checks the id in each request.
     scheduler: Arc<Scheduler>,
-    cluster_id: u64,
+    pub(crate) cluster_id: u64,
     timeout: Duration,
-    /// Also for connections to stores.
+    /// The certificates for connections to schedulers and stores.
     pub(crate) security: Security,
 }
 
@@ -51,7 +56,7 @@ impl Admin {
         timeout: Duration,
         security: &Security,
     ) -> Result<Admin, Failure> {
-        // A shell may be idle for long.
+        // Pings keep the connection of an idle shell alive.
         let configure = |endpoint: Endpoint| endpoint.keep_alive_while_idle(true);
         let scheduler = Scheduler::new(endpoints, security, configure).map_err(failure)?;
         let members = scheduler.members(CALL_TIMEOUT).await.map_err(failure)?;
@@ -90,8 +95,7 @@ impl Admin {
 
     /// Asks for the state of garbage collection, and for a change if there is one.
     pub(crate) async fn gc(&self, change: Option<Change>) -> Result<GcResponse, Failure> {
-        let request = &GcRequest { header: self.header(), change, idle: false };
-        self.call(|mut client: Operations| async move { client.gc(request.clone()).await }).await
+        self.call(Operations::gc, GcRequest { header: self.header(), change, idle: false }).await
     }
 
     /// The same schedulers, with another time limit for the attempts of a call.
@@ -99,15 +103,78 @@ impl Admin {
         Admin { timeout, ..self }
     }
 
-    /// Calls the leader; retries while there is none or it does not answer.
-    pub(crate) async fn call<R: HasHeader, F: Rpc<R>>(
+    /// Calls a method of the leader, such as `Operations::balance`. Retries while there is no
+    /// leader or it does not answer.
+    pub(crate) async fn call<Q: Clone, R: HasHeader>(
         &self,
-        call: impl Fn(Operations) -> F,
+        method: impl AsyncFn(&mut Operations, Q) -> Result<Response<R>, Status>,
+        request: Q,
     ) -> Result<R, Failure> {
-        let rpc =
-            |channel| call(Operations::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX));
+        let (method, request) = (&method, &request);
+        let rpc = |channel| async move {
+            let mut client = Operations::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
+            method(&mut client, request.clone()).await
+        };
         self.scheduler.call_within(self.timeout, CALL_TIMEOUT, rpc).await.map_err(failure)
     }
+
+    /// Changes the settings in `set`, and returns all settings.
+    pub(crate) async fn config(&self, set: Vec<ConfigItem>) -> Result<Vec<ConfigItem>, Failure> {
+        Ok(self.call(Operations::config, ConfigRequest { header: self.header(), set }).await?.items)
+    }
+
+    /// Lists the store with this id, or all stores if the id is 0.
+    pub(crate) async fn stores(&self, store_id: u64) -> Result<Vec<StoreView>, Failure> {
+        let request = ListStoresRequest { header: self.header(), store_id };
+        Ok(self.call(Operations::list_stores, request).await?.stores)
+    }
+
+    /// Lists the regions that match a filter, in key order.
+    pub(crate) async fn regions(
+        &self,
+        filter: ListRegionsRequest,
+    ) -> Result<Vec<RegionView>, Failure> {
+        let request = ListRegionsRequest { header: self.header(), ..filter };
+        Ok(self.call(Operations::list_regions, request).await?.regions)
+    }
+
+    pub(crate) async fn region_by_id(&self, region_id: u64) -> Result<RegionView, Failure> {
+        let found = self.regions(ListRegionsRequest { region_id, ..Default::default() }).await?;
+        found
+            .into_iter()
+            .next()
+            .ok_or_else(|| Failure::NotFound(format!("there is no region {region_id}")))
+    }
+
+    pub(crate) async fn region_by_key(&self, key: Bytes) -> Result<RegionView, Failure> {
+        let filter = ListRegionsRequest { by_key: true, key, ..Default::default() };
+        let missing = || "the scheduler knows no region that contains this key".to_owned();
+        self.regions(filter).await?.into_iter().next().ok_or_else(|| Failure::NotFound(missing()))
+    }
+
+    /// Lists the running operators, or with `history` the finished ones. A `limit` of 0 lists all.
+    pub(crate) async fn operators(
+        &self,
+        history: bool,
+        limit: u32,
+    ) -> Result<ListOperatorsResponse, Failure> {
+        let request = ListOperatorsRequest { header: self.header(), history, limit };
+        self.call(Operations::list_operators, request).await
+    }
+
+    /// Requests a change of regions, and returns the operators that carry it out.
+    pub(crate) async fn add_operator(
+        &self,
+        wish: OperatorRequest,
+    ) -> Result<Vec<Operator>, Failure> {
+        let request = AddOperatorRequest { header: self.header(), wish: Some(wish) };
+        Ok(self.call(Operations::add_operator, request).await?.operators)
+    }
+}
+
+/// A setting for [`Admin::config`].
+pub(crate) fn setting(name: &str, value: impl ToString) -> ConfigItem {
+    ConfigItem { name: name.to_owned(), value: value.to_string(), ..ConfigItem::default() }
 }
 
 /// A connection to host:port that is made with the first call.

@@ -42,7 +42,7 @@ async fn interrupted() {
     }
 }
 
-/// True under `nohup`, which a handler would override.
+/// Whether SIGHUP is ignored, as under `nohup`. A handler would override that.
 fn ignores_hangup() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));

@@ -53,7 +53,7 @@ pub(crate) fn create(
     hosts: &[String],
     days: u32,
 ) -> Result<(), Failure> {
-    std::fs::create_dir_all(dir).map_err(io(dir))?;
+    std::fs::create_dir_all(dir).map_err(Failure::file(dir))?;
     let issuer = authority(dir)?;
     for name in holders {
         let SecurityConfig { cert_path, key_path, .. } = config(dir, name);
@@ -100,7 +100,7 @@ fn all_hosts(earlier: &Path, given: &[String]) -> Result<Vec<String>, Failure> {
 fn authority(dir: &Path) -> Result<Issuer<'static, KeyPair>, Failure> {
     let files = config(dir, "ca");
     if let Some(pem) = read(&files.cert_path)? {
-        files.key_path.metadata().map_err(io(&files.key_path))?;
+        files.key_path.metadata().map_err(Failure::file(&files.key_path))?;
         let key = key(&files.key_path)?;
         // While the authority is being changed, the file has two.
         let has_key = |pem: &&str| {
@@ -152,7 +152,7 @@ fn key(path: &Path) -> Result<KeyPair, Failure> {
 fn read(path: &Path) -> Result<Option<String>, Failure> {
     match std::fs::read_to_string(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        text => text.map(Some).map_err(io(path)),
+        text => text.map(Some).map_err(Failure::file(path)),
     }
 }
 
@@ -166,9 +166,15 @@ fn write(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
         file.sync_all()?;
         std::fs::rename(&draft, path)
     };
-    write().map_err(io(path))
+    write().map_err(Failure::file(path))
 }
 
-fn io(path: &Path) -> impl FnOnce(std::io::Error) -> Failure {
-    Failure::io(path.display().to_string())
+/// Warns of a certificate that ends within 30 days. Both times are Unix times in seconds.
+pub(crate) fn expiry(end: u64, now: u64) -> Option<String> {
+    match end.saturating_sub(now).div_ceil(DAY.as_secs()) {
+        0 => Some("has expired".to_owned()),
+        1 => Some("expires within a day".to_owned()),
+        days @ ..=30 => Some(format!("expires within {days} days")),
+        _ => None,
+    }
 }

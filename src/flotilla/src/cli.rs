@@ -1,10 +1,16 @@
-//! The command line: `flotilla [options] <verb>`. Without a verb, a terminal gets the interactive
-//! shell.
+//! The command line, `flotilla [options] <verb>`, and the completion scripts and man pages that are
+//! generated from it. Without a verb, a terminal gets the interactive shell.
 
-use clap::{Args, Parser, Subcommand};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
 
+use clap::{Args, Command, CommandFactory, Parser, Subcommand};
+use clap_complete::Shell;
+use clap_mangen::Man;
+
+use crate::failure::Failure;
 use crate::options::GlobalOptions;
-use crate::{manual, playground, servers, verbs};
+use crate::{playground, servers, verbs};
 
 /// Flotilla: a sharded, replicated, transactional key-value store. Without a command, starts the
 /// interactive shell.
@@ -51,7 +57,7 @@ pub(crate) enum Verb {
     #[cfg(feature = "rocksdb")]
     Bench(bench::Args),
     #[command(flatten)]
-    Manual(manual::Verb),
+    Manual(Manual),
     /// Start the interactive shell
     Shell,
 }
@@ -84,9 +90,47 @@ pub(crate) enum Config {
     Cluster(verbs::cluster_config::Verb),
 }
 
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Manual {
+    /// Print the script that completes commands and options in a shell
+    Completion {
+        /// The shell that loads the script
+        shell: Shell,
+    },
+    /// Write a man page for each command
+    Man {
+        /// Directory for the pages, such as ~/.local/share/man/man1
+        dir: PathBuf,
+    },
+}
+
+pub(crate) fn run_manual(verb: Manual) -> Result<(), Failure> {
+    let mut command = Cli::command();
+    match verb {
+        Manual::Completion { shell } => {
+            // The generator panics if a write fails.
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut command, "flotilla", &mut script);
+            io::stdout().write_all(&script).map_err(Failure::io("stdout"))
+        }
+        Manual::Man { dir } => {
+            command = command.disable_help_subcommand(true);
+            command.build();
+            let written = std::fs::create_dir_all(&dir).and_then(|()| write_pages(&command, &dir));
+            written.map_err(Failure::file(&dir))
+        }
+    }
+}
+
+fn write_pages(command: &Command, dir: &Path) -> io::Result<()> {
+    let source = concat!("Flotilla ", env!("CARGO_PKG_VERSION"));
+    Man::new(command.clone()).source(source).generate_to(dir)?;
+    let mut shown = command.get_subcommands().filter(|verb| !verb.is_hide_set());
+    shown.try_for_each(|verb| write_pages(verb, dir))
+}
+
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
 
     use super::*;
     use crate::options::OutputFormat;

@@ -11,10 +11,10 @@ use client::{Client, Error, Security, Settings, Transaction, WriteMode};
 
 use crate::admin::Admin;
 use crate::failure::Failure;
+use crate::interrupt::Stdin;
 use crate::options::GlobalOptions;
 use crate::output::{Output, note};
 use crate::space::{OtherSpace, Space, Wanted};
-use crate::stdin::Stdin;
 use crate::timestamp_arg::TimestampArg;
 use crate::transaction::{self, OpenTxn, ReadSource, SETTLE_TIMEOUT};
 use crate::write_target::{TxnTarget, WriteTarget};
@@ -130,7 +130,7 @@ impl Context {
     /// Ends the hold of finished reads on garbage collection, so that the next command meets none.
     pub(crate) async fn release_barrier(&self) {
         if let Some(client) = &self.client {
-            // Otherwise the barrier expires.
+            // If the release fails, the barrier expires.
             let _ = tokio::time::timeout(SETTLE_TIMEOUT, client.release_barrier()).await;
         }
     }

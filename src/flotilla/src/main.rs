@@ -1,11 +1,11 @@
 //! The `flotilla` binary: servers, playground, shell, commands for data and cluster, benchmark.
 //!
-//! Parses the command line, runs the verb, and turns its outcome into an exit code. Data goes to
-//! stdout, everything else to stderr.
+//! This file parses the command line, runs the verb, and turns its outcome into an exit code. Data
+//! goes to stdout, everything else to stderr.
 //!
-//! Layers, from the bottom: [`parse`], [`escape`], [`stdin`], [`dirs`] and [`options`];
-//! [`failure`], [`interrupt`] and [`output`]; [`admin`] and [`endpoints`]; [`context`] with what
-//! verbs share; [`load`]; [`verbs`], [`servers`], [`playground`]; [`shell`]; [`cli`].
+//! Layers, from the bottom: [`parse`], [`escape`], [`dirs`] and [`options`]; [`failure`],
+//! [`interrupt`] and [`output`]; [`admin`] and [`endpoints`]; [`context`] with what verbs share;
+//! [`load`]; [`verbs`], [`servers`], [`playground`]; [`shell`]; [`cli`].
 
 mod admin;
 #[cfg(feature = "rocksdb")]
@@ -15,19 +15,17 @@ mod cli;
 mod context;
 mod dirs;
 mod endpoints;
-mod explain;
 mod failure;
 mod interrupt;
 mod load;
-mod manual;
 mod options;
 mod output;
 mod playground;
 mod playground_registry;
+mod progress;
 mod servers;
 mod shell;
 mod space;
-mod stdin;
 mod timestamp_arg;
 mod tokenizer;
 mod transaction;
@@ -49,9 +47,9 @@ use interrupt::exit_if_blocked;
 use options::GlobalOptions;
 use output::note;
 
-/// Also for RocksDB. Threads of a store constantly free memory that other threads allocated. With
-/// the heaps for each thread of glibc and mimalloc, a store holds more than twice what it uses. The
-/// options are in `.cargo/config.toml`.
+/// jemalloc also serves RocksDB. Threads of a store constantly free memory that other threads
+/// allocated. With the heaps for each thread of glibc and mimalloc, a store holds more than twice
+/// what it uses. The options are in `.cargo/config.toml`.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
@@ -68,7 +66,7 @@ fn main() -> ExitCode {
             if !failure.is_silent() {
                 note(&format!("error: {failure}"));
             }
-            ExitCode::from(&failure)
+            ExitCode::from(failure.code())
         }
     }
 }
@@ -96,7 +94,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Some(Verb::Config(cli::Config::Cluster(verb))) => {
             run_verb(options, async |context| verbs::cluster_config::run(context, verb).await)
         }
-        Some(Verb::Manual(verb)) => manual::run(verb, Cli::command()),
+        Some(Verb::Manual(verb)) => cli::run_manual(verb),
         Some(Verb::Cert(verb)) => verbs::cert::run(&mut Context::new(options), verb),
         Some(Verb::Playground(playground::Playground { verb: Some(verb), .. })) => {
             with_runtime(|runtime| runtime.block_on(playground::control::run(verb, &options)))
@@ -124,7 +122,7 @@ fn with_runtime(run: impl FnOnce(&Runtime) -> Result<(), Failure>) -> Result<(),
     let runtime = Builder::new_multi_thread().enable_all().build();
     let runtime = runtime.map_err(Failure::io("cannot start threads"))?;
     let outcome = run(&runtime);
-    // Does not wait for a thread that is blocked in a read from stdin.
+    // This does not wait for a thread that is blocked in a read from stdin.
     runtime.shutdown_background();
     #[cfg(feature = "rocksdb")]
     if !engine::rocks::wait_until_closed(CLOSE_TIMEOUT) {
@@ -153,7 +151,8 @@ fn run_verb(
                 _ = tokio::signal::ctrl_c() => note("interrupted again: locks will expire"),
             }
         } else {
-            // Otherwise the next reader has to resolve the locks of committed transactions.
+            // Without this wait, the next reader would have to resolve the locks of committed
+            // transactions.
             context.settle(transaction::SETTLE_TIMEOUT).await;
         }
         outcome

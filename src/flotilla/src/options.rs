@@ -70,6 +70,15 @@ pub(crate) struct GlobalOptions {
     pub(crate) key_path: Option<String>,
 }
 
+impl GlobalOptions {
+    /// The time limit of one operation of a load or a backup. If `--timeout` has its default, it is
+    /// a minute, which outlasts a restart of the cluster and the locks of a dead client.
+    pub(crate) fn long_timeout(&self) -> Duration {
+        let is_default = self.timeout == client::Settings::default().budget;
+        if is_default { Duration::from_secs(60) } else { self.timeout }
+    }
+}
+
 /// An item of a list, which may have a space after each comma.
 fn trimmed(typed: &str) -> Result<String, std::convert::Infallible> {
     Ok(typed.trim().to_owned())

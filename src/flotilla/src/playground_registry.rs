@@ -9,7 +9,7 @@ use std::io::ErrorKind;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
-use nix::sys::signal::kill;
+use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
@@ -36,18 +36,30 @@ pub(crate) struct RunningPlayground {
 /// One child process of a playground.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ProcessInfo {
-    /// `scheduler-1`, `store-2`.
+    /// A name such as `scheduler-1` or `store-2`.
     pub(crate) name: String,
     pub(crate) pid: u32,
-    /// host:port.
+    /// The address that it listens on, host:port.
     pub(crate) address: String,
     /// Path of its log file.
     pub(crate) log: PathBuf,
 }
 
-/// The file of a running playground; removed when dropped.
+impl ProcessInfo {
+    /// Sends a signal, and returns whether the process has received it.
+    pub(crate) fn signal(&self, signal: impl Into<Option<Signal>>) -> bool {
+        // The ids up to 0 stand for groups of processes.
+        i32::try_from(self.pid).is_ok_and(|pid| pid > 0 && kill(Pid::from_raw(pid), signal).is_ok())
+    }
+
+    pub(crate) fn exists(&self) -> bool {
+        self.signal(None)
+    }
+}
+
+/// A file in the state directory that is removed when this value is dropped.
 #[derive(Debug)]
-pub(crate) struct Registration(PathBuf);
+pub(crate) struct Registration(pub(crate) PathBuf);
 
 impl Drop for Registration {
     fn drop(&mut self) {
@@ -55,31 +67,22 @@ impl Drop for Registration {
     }
 }
 
-/// Writes the file of this playground. `None` without a home directory.
-pub(crate) fn register(running: &RunningPlayground) -> Result<Option<Registration>, Failure> {
-    Ok(write(running)?.map(Registration))
-}
-
-/// Rewrites the file after a process was restarted.
-pub(crate) fn update(running: &RunningPlayground) -> Result<(), Failure> {
-    write(running).map(drop)
-}
-
-fn write(running: &RunningPlayground) -> Result<Option<PathBuf>, Failure> {
+/// Writes the file of this playground, at its start and after a process was restarted. Returns the
+/// path, or `None` without a home directory.
+pub(crate) fn write(running: &RunningPlayground) -> Result<Option<PathBuf>, Failure> {
     let Some(dir) = dir() else { return Ok(None) };
-    let shown = dir.display().to_string();
-    std::fs::create_dir_all(&dir).map_err(Failure::io(shown.clone()))?;
+    std::fs::create_dir_all(&dir).map_err(Failure::file(&dir))?;
     let path = dir.join(format!("{}.json", running.pid));
-    // Renamed into place, so that readers never see a partial file.
+    // The file is renamed into place, so that readers never see a part of it.
     let draft = dir.join(format!("{}.new", running.pid));
     let text = serde_json::to_string_pretty(running).map_err(|e| Failure::Input(e.to_string()))?;
-    std::fs::write(&draft, text).map_err(Failure::io(shown.clone()))?;
+    std::fs::write(&draft, text).map_err(Failure::file(&dir))?;
     // The time of the file is that of the playground's start.
     if let Ok(started) = path.metadata().and_then(|metadata| metadata.modified()) {
         let dated = std::fs::File::open(&draft).and_then(|file| file.set_modified(started));
-        dated.map_err(Failure::io(shown.clone()))?;
+        dated.map_err(Failure::file(&dir))?;
     }
-    std::fs::rename(&draft, &path).map_err(Failure::io(shown))?;
+    std::fs::rename(&draft, &path).map_err(Failure::file(&dir))?;
     Ok(Some(path))
 }
 

@@ -7,7 +7,7 @@
 //! | `2026-12-17T20:03:18.123Z`, `2026-12-17 21:03:18+01:00` | the end of that millisecond |
 //! | `467182394823948290` | that timestamp, as shown in error messages and by `mvcc` |
 //!
-//! "Now" is a timestamp from the scheduler; the clock of this machine is not used.
+//! In an argument, "now" is a timestamp from the scheduler, not the clock of this machine.
 
 use std::time::Duration;
 
@@ -78,6 +78,16 @@ impl TimestampArg {
             false => Ok(timestamp),
         }
     }
+}
+
+/// Milliseconds from a timestamp to a later one.
+pub(crate) fn age_ms(timestamp: u64, now: u64) -> u64 {
+    physical_ms(now).saturating_sub(physical_ms(timestamp))
+}
+
+/// Unix time by the clock of this machine.
+pub(crate) fn clock_ms() -> u64 {
+    std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
 }
 
 /// The time of a timestamp in UTC, with milliseconds.

@@ -14,10 +14,10 @@ use std::str::Chars;
 /// A word in the two forms in which keys and values are read.
 #[derive(Clone, Debug, Default)]
 struct Word {
-    /// For [`crate::escape`].
+    /// The form that [`crate::escape`] parses.
     escaped: String,
-    /// For `--literal`: it has every backslash, except one that keeps a quote, a space or `;` from
-    /// ending the word.
+    /// The form for `--literal`. It has every backslash, except one that keeps a quote, a space or
+    /// `;` from ending the word.
     literal: String,
 }
 

@@ -7,11 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::{
-    Client, Mode, Pair, ScanOptions, Scanner, Snapshot, Transaction, TransactionScanner, TxnOptions,
+    Client, Pair, ScanOptions, Scanner, Snapshot, Transaction, TransactionScanner, TxnOptions,
 };
 
-use crate::explain::explain;
-use crate::failure::Failure;
+use crate::failure::{Failure, explain};
 use crate::timestamp_arg::{self, TimestampArg};
 
 /// How long a process waits before it exits for its transactions' locks to be resolved. Later
@@ -161,7 +160,7 @@ pub(crate) enum ReadSource<'a> {
     Raw(Client),
     /// Transactional data as of a timestamp.
     Snapshot(Snapshot),
-    /// The same, with the open transaction's own writes.
+    /// Transactional data as of the start of the open transaction, with its own writes.
     Transaction(&'a Transaction),
 }
 
@@ -218,13 +217,4 @@ impl ScanPages<'_> {
             ScanPages::Transactional(scanner) => scanner.next_page().await,
         }
     }
-}
-
-pub(crate) fn is_pessimistic(transaction: &Transaction) -> bool {
-    transaction.mode() == Mode::Pessimistic
-}
-
-/// "1 key", "2 keys".
-pub(crate) fn count(keys: usize) -> String {
-    if keys == 1 { "1 key".to_owned() } else { format!("{keys} keys") }
 }

@@ -34,13 +34,10 @@ fn value(number: u64, bytes: u32) -> Bytes {
     Bytes::from(value)
 }
 
-/// Maps consecutive numbers to evenly distributed ones, without collisions (the finalizer of
-/// SplitMix64).
+/// Maps consecutive numbers to evenly distributed ones, without collisions: the first output of
+/// SplitMix64 is a permutation of its seeds.
 fn mix(number: u64) -> u64 {
-    let mut z = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
+    client::core::backoff::Jitter::new(number).next_u64()
 }
 
 #[cfg(test)]

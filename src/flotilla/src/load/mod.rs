@@ -5,8 +5,8 @@
 //! in the order of the input, and the last one wins. All queues are bounded. Batches are retried
 //! until `--timeout` (here 60 s by default), for example while a leader is elected.
 //!
-//! The reader decodes the text, splits it into records (crate `input`), and
-//! checks their size, so that an invalid one is reported with its line.
+//! The reader decodes the text, splits it into records with the crate `input`, and checks their
+//! size, so that an invalid one is reported with its line.
 //!
 //! Only acknowledged records are counted. The first batch that fails after its retries ends the
 //! load.
@@ -16,22 +16,16 @@ mod progress;
 mod source;
 mod writer;
 
-use std::time::Duration;
-
 use client::Settings;
 use input::records;
+use records::{Record, RecordError};
 
 use crate::context::{Context, settings};
-use crate::failure::Failure;
+use crate::failure::{Failure, is_interrupted};
 use crate::output::note;
-use crate::stdin::is_interrupted;
 pub(crate) use generate::key as generated_key;
 use progress::Progress;
-use records::{Record, RecordError};
 use source::Source;
-
-/// Timeout of a batch if `--timeout` has its default: long enough for a restart of the cluster.
-const BATCH_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -62,11 +56,8 @@ pub(crate) struct Args {
 /// Loads the records, and reports their number and the throughput.
 pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure> {
     let prefix = context.key(&args.key_prefix)?;
-    let default_budget = Settings::default().budget;
-    let mut settings = settings(&context.options);
-    if settings.budget == default_budget {
-        settings.budget = BATCH_TIMEOUT;
-    }
+    let budget = context.options.long_timeout();
+    let settings = Settings { budget, ..settings(&context.options) };
     let client = context.client().await?.with_settings(settings);
     let Source { progress, records, read_as } = match args.generate {
         Some(count) => Source {
@@ -76,7 +67,8 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
         },
         None => args.input.open(&context.options).await?,
     };
-    let limits = args.limits(settings.budget);
+    let (writers, batch_records) = (args.concurrency.into(), args.batch as usize);
+    let limits = writer::Limits { budget, writers, batch_records };
     let writers = writer::Writers::start(&client, context.space(None), &limits, &progress);
     let source = args.input.name();
     let loading = writers.feed(records, prefix, args.skip_bad, source.to_owned());
@@ -99,16 +91,6 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
 }
 
 type RecordSource = Box<dyn Iterator<Item = Result<Record, RecordError>> + Send>;
-
-impl Args {
-    fn limits(&self, budget: Duration) -> writer::Limits {
-        writer::Limits {
-            budget,
-            writers: usize::from(self.concurrency),
-            batch_records: self.batch as usize,
-        }
-    }
-}
 
 /// The error for an invalid record.
 fn bad_record(path: &str, error: &RecordError) -> Failure {

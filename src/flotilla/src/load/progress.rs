@@ -3,9 +3,10 @@
 use std::io::Read;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
-use indicatif::{HumanBytes, HumanCount, HumanDuration, ProgressBar, ProgressStyle};
+use indicatif::{HumanBytes, HumanCount, HumanDuration, ProgressBar};
+
+use crate::progress::bar;
 
 /// Clones share the counters and the bar.
 #[derive(Clone)]
@@ -26,21 +27,16 @@ struct Counters {
 impl Progress {
     /// Progress by bytes read; without a known length only a spinner.
     pub(super) fn for_input(length: Option<u64>) -> Progress {
-        let bar = match length {
-            Some(length) => ProgressBar::new(length).with_style(style(
-                "{bar:32} {percent:>3}%  {msg}  {binary_bytes_per_sec}  {eta} left",
-            )),
-            None => ProgressBar::new_spinner().with_style(style("{spinner} {msg}  {elapsed}")),
+        let template = match length {
+            Some(_) => "{bar:32} {percent:>3}%  {msg}  {binary_bytes_per_sec}  {eta} left",
+            None => "{spinner} {msg}  {elapsed}",
         };
-        bar.enable_steady_tick(Duration::from_millis(200));
-        Progress { bar, counters: Arc::default(), counts_records: false }
+        Progress { bar: bar(length, template), counters: Arc::default(), counts_records: false }
     }
 
     /// Progress by records written.
     pub(super) fn for_records(count: u64) -> Progress {
-        let style = style("{bar:32} {percent:>3}%  {msg}  {per_sec}  {eta} left");
-        let bar = ProgressBar::new(count).with_style(style);
-        bar.enable_steady_tick(Duration::from_millis(200));
+        let bar = bar(Some(count), "{bar:32} {percent:>3}%  {msg}  {per_sec}  {eta} left");
         Progress { bar, counters: Arc::default(), counts_records: true }
     }
 
@@ -97,8 +93,4 @@ impl Progress {
             HumanCount(rate),
         )
     }
-}
-
-fn style(template: &str) -> ProgressStyle {
-    ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar())
 }

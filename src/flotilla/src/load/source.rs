@@ -9,9 +9,9 @@ use input::text::TextReader;
 use super::progress::Progress;
 use super::{RecordSource, bad_record};
 use crate::failure::Failure;
+use crate::interrupt::Stdin;
 use crate::options::GlobalOptions;
 use crate::output::note;
-use crate::stdin::Stdin;
 
 #[derive(Debug, clap::Args)]
 #[group(id = "input")]

@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use client::{Class, Client, Mutation};
+use crc32fast::hash;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -126,15 +127,7 @@ fn prefixed(prefix: &[u8], key: Bytes) -> Bytes {
     if prefix.is_empty() || key.is_empty() {
         return key;
     }
-    let mut whole = BytesMut::with_capacity(prefix.len() + key.len());
-    whole.put_slice(prefix);
-    whole.put_slice(&key);
-    whole.freeze()
-}
-
-/// FNV-1a, to choose the writer of a key.
-fn hash(key: &[u8]) -> u32 {
-    key.iter().fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193))
+    [prefix, &key].concat().into()
 }
 
 async fn write_all(
@@ -145,7 +138,6 @@ async fn write_all(
     progress: Progress,
 ) -> Result<(), Failure> {
     let mut waiting = Vec::with_capacity(records_max);
-    let mut batch = Vec::new();
     loop {
         if waiting.is_empty() && records.recv_many(&mut waiting, records_max).await == 0 {
             return Ok(());
@@ -157,8 +149,7 @@ async fn write_all(
             fits
         });
         let count = batch_records.count();
-        batch.extend(waiting.drain(..count));
-        write_batch(&client, space, std::mem::take(&mut batch), budget).await?;
+        write_batch(&client, space, waiting.drain(..count).collect(), budget).await?;
         progress.written(count as u64, bytes as u64);
     }
 }

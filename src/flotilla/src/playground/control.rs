@@ -6,11 +6,10 @@
 //! line, `ok` or an error.
 
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{mpsc, oneshot};
@@ -20,7 +19,8 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::options::GlobalOptions;
 use crate::output::note;
-use crate::playground_registry::{self as registry, ProcessInfo, RunningPlayground};
+use crate::playground_registry as registry;
+use crate::playground_registry::{ProcessInfo, Registration, RunningPlayground};
 
 const REQUEST_BYTES_MAX: u64 = 256;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -32,30 +32,21 @@ pub(crate) enum Verb {
     /// Delete the data and logs of stopped playgrounds; other files in their directories are kept
     Clean(inventory::Clean),
     /// Kill a process as in a crash (SIGKILL)
-    Kill {
-        /// Process name, such as store-2 or scheduler-1
-        name: String,
-    },
+    Kill(Process),
     /// Stop a process gracefully (SIGTERM)
-    Stop {
-        /// Process name, such as store-2 or scheduler-1
-        name: String,
-    },
+    Stop(Process),
     /// Freeze a process (SIGSTOP)
-    Pause {
-        /// Process name, such as store-2 or scheduler-1
-        name: String,
-    },
+    Pause(Process),
     /// Continue a paused process (SIGCONT)
-    Resume {
-        /// Process name, such as store-2 or scheduler-1
-        name: String,
-    },
+    Resume(Process),
     /// Start a killed or stopped process again, with its data
-    Start {
-        /// Process name, such as store-2 or scheduler-1
-        name: String,
-    },
+    Start(Process),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Process {
+    /// Process name, such as store-2 or scheduler-1
+    name: String,
 }
 
 /// Runs the verb. After `kill` and `stop`, the process has ended.
@@ -64,20 +55,19 @@ pub(crate) async fn run(verb: Verb, options: &GlobalOptions) -> Result<(), Failu
     let (name, signal) = match verb {
         Verb::Ls => return inventory::list(&Context::new(options.clone())),
         Verb::Clean(args) => return inventory::clean(&Context::new(options.clone()), &args),
-        Verb::Start { name } => return start(&running()?, &name).await,
-        Verb::Kill { name } => (name, Signal::SIGKILL),
-        Verb::Stop { name } => (name, Signal::SIGTERM),
-        Verb::Pause { name } => (name, Signal::SIGSTOP),
-        Verb::Resume { name } => (name, Signal::SIGCONT),
+        Verb::Start(Process { name }) => return start(&running()?, &name).await,
+        Verb::Kill(process) => (process.name, Signal::SIGKILL),
+        Verb::Stop(process) => (process.name, Signal::SIGTERM),
+        Verb::Pause(process) => (process.name, Signal::SIGSTOP),
+        Verb::Resume(process) => (process.name, Signal::SIGCONT),
     };
     let running = running()?;
     let process = find(&running, &name)?;
-    let pid = i32::try_from(process.pid).unwrap_or_default();
-    if pid <= 0 || kill(Pid::from_raw(pid), signal).is_err() {
-        return Err(refused(format!("{name} is not running")));
+    if !process.signal(signal) {
+        return Err(Failure::refused(format!("{name} is not running")));
     }
     match signal {
-        Signal::SIGKILL | Signal::SIGTERM => wait_for_end(pid, &name, options.timeout).await,
+        Signal::SIGKILL | Signal::SIGTERM => wait_for_end(process, options.timeout).await,
         _ => Ok(()),
     }
 }
@@ -92,8 +82,7 @@ fn choose(
         playground
             .endpoints
             .iter()
-            .filter_map(|own| local_port(own))
-            .any(|own| ports.contains(&own))
+            .any(|own| local_port(own).is_some_and(|own| ports.contains(&own)))
     };
     let chosen = match endpoints.iter().all(String::is_empty) {
         true => running.iter().rposition(|playground| !playground.with_parent),
@@ -125,17 +114,16 @@ fn local_port(address: &str) -> Option<&str> {
 }
 
 /// Waits until the playground has noticed the end of the process, so that `start` can follow.
-async fn wait_for_end(pid: i32, name: &str, timeout: Duration) -> Result<(), Failure> {
-    // A paused process does not stop before it continues. An error means that it has ended.
-    let _ = kill(Pid::from_raw(pid), Signal::SIGCONT);
+async fn wait_for_end(process: &ProcessInfo, timeout: Duration) -> Result<(), Failure> {
+    // A paused process does not stop before it continues.
+    process.signal(Signal::SIGCONT);
     let ended = async {
-        // Without a signal, `kill` only checks that the process exists.
-        while kill(Pid::from_raw(pid), None).is_ok() {
+        while process.exists() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     tokio::time::timeout(timeout, ended).await.map_err(|_| {
-        let last = format!("{name} is still stopping");
+        let last = format!("{} is still stopping", process.name);
         Failure::Client(client::Error::Timeout { budget: timeout, last })
     })
 }
@@ -150,15 +138,10 @@ fn find<'a>(running: &'a RunningPlayground, name: &str) -> Result<&'a ProcessInf
     })
 }
 
-fn refused(reason: String) -> Failure {
-    Failure::Client(client::Error::Refused(reason))
-}
-
 async fn start(running: &RunningPlayground, name: &str) -> Result<(), Failure> {
     find(running, name)?;
     let path = registry::socket_path(running.pid)
         .ok_or_else(|| Failure::NotFound("there is no home directory".to_owned()))?;
-    let shown = path.display().to_string();
     let response = async {
         let mut stream = UnixStream::connect(&path).await?;
         stream.write_all(format!("{name}\n").as_bytes()).await?;
@@ -166,32 +149,23 @@ async fn start(running: &RunningPlayground, name: &str) -> Result<(), Failure> {
         stream.read_to_string(&mut response).await?;
         Ok(response)
     };
-    let response = response.await.map_err(Failure::io(shown))?;
+    let response = response.await.map_err(Failure::file(&path))?;
     match response.trim() {
         "ok" => Ok(()),
-        reason => Err(refused(reason.to_owned())),
+        reason => Err(Failure::refused(reason.to_owned())),
     }
 }
 
 /// A request to start a process again.
 pub(super) struct StartRequest {
     pub(super) process_name: String,
-    /// Takes `ok` or an error message.
+    /// The channel for `ok` or an error message.
     pub(super) response: oneshot::Sender<String>,
-}
-
-/// The socket of this playground; removed when dropped.
-pub(super) struct ControlSocket(PathBuf);
-
-impl Drop for ControlSocket {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_file(&self.0);
-    }
 }
 
 /// Listens on the control socket; requests arrive on the returned channel. If the socket cannot be
 /// created, none arrive.
-pub(super) fn listen() -> (Option<ControlSocket>, mpsc::Receiver<StartRequest>) {
+pub(super) fn listen() -> (Option<Registration>, mpsc::Receiver<StartRequest>) {
     let (sender, requests) = mpsc::channel(16);
     let pid = i32::try_from(std::process::id()).unwrap_or_default();
     let Some(path) = registry::socket_path(pid) else { return (None, requests) };
@@ -200,7 +174,7 @@ pub(super) fn listen() -> (Option<ControlSocket>, mpsc::Receiver<StartRequest>) 
     match UnixListener::bind(&path) {
         Ok(listener) => {
             tokio::spawn(serve(listener, sender));
-            (Some(ControlSocket(path)), requests)
+            (Some(Registration(path)), requests)
         }
         Err(error) => {
             let shown = Path::display(&path);
@@ -222,13 +196,10 @@ async fn serve(listener: UnixListener, requests: mpsc::Sender<StartRequest>) {
             }
             let (sender, response) = oneshot::channel();
             let request = StartRequest { process_name: line.trim().to_owned(), response: sender };
-            let response = match requests.send(request).await {
-                Ok(()) => {
-                    response.await.unwrap_or_else(|_| "the playground is stopping".to_owned())
-                }
-                Err(_) => "the playground is stopping".to_owned(),
-            };
-            // Fails if the client has disconnected.
+            // If the request cannot be sent, it is dropped, and so is the sender of its response.
+            drop(requests.send(request).await);
+            let response = response.await.unwrap_or_else(|_| "the playground is stopping".into());
+            // An error means that the client has disconnected.
             let _ = write.write_all(format!("{response}\n").as_bytes()).await;
         });
     }
@@ -244,7 +215,7 @@ mod tests {
             certificates: None,
             pid,
             endpoints: endpoints.iter().map(|address| (*address).to_owned()).collect(),
-            data_dir: PathBuf::new(),
+            data_dir: Default::default(),
             processes: Vec::new(),
             with_parent: pid == 4,
         };

@@ -29,7 +29,7 @@ pub(super) const CERTIFICATES: &str = "certs";
 struct Manifest {
     /// The schedulers of the last start.
     endpoints: Vec<String>,
-    /// Names in the directory.
+    /// The names in the directory that playgrounds have created.
     created_entries: BTreeSet<String>,
     created_directory: bool,
 }
@@ -41,7 +41,7 @@ pub(super) struct DataDir {
     /// The locked manifest. Closing any other handle of it in this process would end the lock.
     file: File,
     manifest: Manifest,
-    /// It is deleted when dropped.
+    /// Whether the directory is deleted when this value is dropped.
     is_temporary: bool,
 }
 
@@ -72,7 +72,7 @@ impl DataDir {
 
     /// Creates the directory if it is missing, and locks it.
     pub(super) fn lock(path: &Path) -> Result<DataDir, Failure> {
-        let failed = || Failure::io(path.display().to_string());
+        let failed = || Failure::file(path);
         let mut manifest = initial_manifest(path);
         fs::create_dir_all(path).map_err(failed())?;
         let mut options = File::options();
@@ -112,7 +112,7 @@ impl DataDir {
         let own: Vec<String> = entries.into_iter().filter(is_own).collect();
         self.manifest.created_entries.extend(own);
         self.manifest.endpoints = endpoints;
-        self.save().map_err(Failure::io(self.path.join(MANIFEST).display().to_string()))?;
+        self.save().map_err(Failure::file(&self.path.join(MANIFEST)))?;
         registry::add_data_dir(&self.path);
         Ok(())
     }
@@ -197,7 +197,7 @@ pub(super) struct Inspected {
     pub(super) path: PathBuf,
     /// The playground, or else a store or scheduler, that uses it.
     pub(super) pid: Option<i32>,
-    /// Empty unless a playground runs.
+    /// The schedulers of the playground that runs in it; empty if none does.
     pub(super) endpoints: Vec<String>,
     /// The disk space of what playgrounds have created.
     pub(super) bytes: u64,

@@ -72,7 +72,7 @@ pub(super) fn clean(context: &Context, args: &Clean) -> Result<(), Failure> {
         // A process may have started while the user was asked.
         inspect_stopped(&found.path)?;
         let deleted = DataDir::lock(&found.path)?.delete();
-        let has_others = deleted.map_err(Failure::io(found.path.display().to_string()))?;
+        let has_others = deleted.map_err(Failure::file(&found.path))?;
         let others = if has_others { "; its other files are kept" } else { "" };
         note(&format!("deleted the playground data in {}{others}", describe(found)));
     }

@@ -13,6 +13,7 @@ mod processes;
 mod regions;
 mod start;
 
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
@@ -22,12 +23,12 @@ use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-use crate::certificates;
 use crate::failure::Failure;
 use crate::output::note;
 use crate::parse::{size, size_text};
-use crate::playground_registry::{self as registry, RunningPlayground};
+use crate::playground_registry::{Registration, RunningPlayground};
 use crate::servers::shutdown::parent_ended;
+use crate::{certificates, playground_registry as registry};
 use data_dir::DataDir;
 use ports::{Counts, Ports};
 use processes::{ChildProcess, kill_all, stop_all};
@@ -200,11 +201,12 @@ async fn supervise(
         processes: process_infos,
         with_parent: options.with_parent,
     };
-    let _registration = registry::register(&running).unwrap_or_else(|failure| {
+    let file = registry::write(&running).unwrap_or_else(|failure| {
         let endpoints = running.endpoints.join(",");
         note(&format!("{failure}\nOther commands need FLOTILLA_ENDPOINTS={endpoints}"));
         None
     });
+    let _registration = file.map(Registration);
     let (_socket, start_requests) = control::listen();
     report_ready(options, &running, started.elapsed())?;
     let endpoints = running.endpoints.join(",");
@@ -280,7 +282,7 @@ async fn watch(
                 let outcome = restart(processes, &request.process_name, running);
                 let response =
                     outcome.map_or_else(|failure| failure.to_string(), |()| "ok".to_owned());
-                // Fails if the client has disconnected.
+                // An error means that the client has disconnected.
                 let _ = request.response.send(response);
             }
             // The control socket could not be created.
@@ -300,7 +302,7 @@ fn restart(
     process.restart()?;
     note(&format!("{name} was started again, pid {}", process.info.pid));
     running.processes = processes.iter().map(|process| process.info.clone()).collect();
-    if let Err(failure) = registry::update(running) {
+    if let Err(failure) = registry::write(running) {
         note(&failure.to_string());
     }
     Ok(())
@@ -331,14 +333,15 @@ fn report_ready(
         "processes": processes.collect::<Vec<_>>(),
     });
     if let Some(path) = &options.ready_file {
-        let shown = path.display().to_string();
-        // Renamed into place, so that readers never see a partial file.
+        // The file is renamed into place, so that readers never see a part of it.
         let draft = path.with_extension("new");
-        std::fs::write(&draft, report.to_string()).map_err(Failure::io(shown.clone()))?;
-        std::fs::rename(&draft, path).map_err(Failure::io(shown))?;
+        std::fs::write(&draft, report.to_string()).map_err(Failure::file(path))?;
+        std::fs::rename(&draft, path).map_err(Failure::file(path))?;
     }
     match options.print {
-        Some(ReportFormat::Json) => print_line(&report.to_string())?,
+        Some(ReportFormat::Json) => {
+            writeln!(std::io::stdout(), "{report}").map_err(Failure::io("stdout"))?
+        }
         None => {
             for process in &running.processes {
                 note(&format!("{:12} {:21} pid {}", process.name, process.address, process.pid));
@@ -353,11 +356,6 @@ fn report_ready(
     note(&format!("status page: {page}"));
     note(&format!("ready in {:.1} s: {endpoints} (Ctrl-C stops)", start_time.as_secs_f64()));
     Ok(())
-}
-
-fn print_line(line: &str) -> Result<(), Failure> {
-    use std::io::Write;
-    writeln!(std::io::stdout().lock(), "{line}").map_err(Failure::io("stdout"))
 }
 
 async fn exec(command: &str, endpoints: &str, tls: &SecurityConfig) -> Result<ExitStatus, Failure> {

@@ -13,8 +13,9 @@ use crate::output::note;
 pub(crate) struct Ports {
     pub(crate) schedulers: Vec<u16>,
     pub(crate) stores: Vec<u16>,
-    /// Bound, but not listening. Linux lets a server listen on such a port, and gives it to nobody
-    /// who asks for a free one: neither before the server has started, nor after it was killed.
+    /// Sockets that are bound to the ports, but do not listen. Linux lets a server listen on such a
+    /// port, and gives it to nobody who asks for a free one: neither before the server has started,
+    /// nor after it was killed.
     _reserved: Vec<TcpSocket>,
 }
 

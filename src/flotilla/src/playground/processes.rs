@@ -9,8 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 use tokio::process::{Child, Command};
 
 use crate::failure::Failure;
@@ -73,18 +72,17 @@ impl ChildProcess {
             Err(error) => note(&format!("the state of {} is unknown: {error}", self.info.name)),
         }
         self.ended = true;
-        for line in last_lines(&self.info.log) {
+        let log = std::fs::read(&self.info.log).unwrap_or_default();
+        let log = String::from_utf8_lossy(&log);
+        for line in log.lines().skip(log.lines().count().saturating_sub(LOG_LINES_SHOWN)) {
             note(&format!("    {line}"));
         }
         false
     }
 
     fn terminate(&self) {
-        if !self.ended
-            && let Ok(pid) = i32::try_from(self.info.pid)
-        {
-            // An error means that it has already ended.
-            let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
+        if !self.ended {
+            self.info.signal(Signal::SIGTERM);
         }
     }
 
@@ -102,9 +100,8 @@ impl ChildProcess {
 }
 
 fn spawn(binary: &Path, name: &str, log: &Path, args: &[String]) -> Result<(Child, u32), Failure> {
-    let shown = log.display().to_string();
     let file = File::options().create(true).append(true).open(log);
-    let file = file.map_err(Failure::io(shown.clone()))?;
+    let file = file.map_err(Failure::file(log))?;
     let mut command = Command::new(binary);
     // Variables such as FLOTILLA_ADDR would apply to every child.
     let inherited =
@@ -114,7 +111,7 @@ fn spawn(binary: &Path, name: &str, log: &Path, args: &[String]) -> Result<(Chil
         .env_clear()
         .envs(inherited)
         .stdin(Stdio::piped())
-        .stdout(Stdio::from(file.try_clone().map_err(Failure::io(shown))?))
+        .stdout(Stdio::from(file.try_clone().map_err(Failure::file(log))?))
         .stderr(Stdio::from(file))
         .process_group(0)
         .kill_on_drop(true);
@@ -142,13 +139,4 @@ pub(crate) async fn kill_all(processes: &mut [ChildProcess]) {
         // An error means that it has already ended.
         let _ = process.child.kill().await;
     }
-}
-
-fn last_lines(log: &PathBuf) -> Vec<String> {
-    let text = std::fs::read(log).unwrap_or_default();
-    let text = String::from_utf8_lossy(&text);
-    let mut lines: Vec<String> =
-        text.lines().rev().take(LOG_LINES_SHOWN).map(str::to_owned).collect();
-    lines.reverse();
-    lines
 }

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proto::codec::boundary_at_or_below;
+use proto::flotillapb::ListRegionsRequest;
 use proto::flotillapb::add_operator_request::{Split, Wish as OperatorRequest};
-use proto::flotillapb::{AddOperatorRequest, ConfigItem, ConfigRequest, ListRegionsRequest};
 use proto::metapb::Region;
 use security::Security;
 
-use crate::admin::{Admin, Operations};
+use crate::admin::{Admin, setting};
 use crate::failure::Failure;
 use crate::load::generated_key;
 use crate::output::note;
@@ -32,17 +32,7 @@ pub(super) async fn lower_merge_size(
     max_bytes: u64,
 ) -> Result<(), Failure> {
     let admin = Admin::connect(endpoints, TIMEOUT, security).await?;
-    let item = ConfigItem {
-        name: "merge_max_bytes".to_owned(),
-        value: (max_bytes / MERGE_SIZE_DIVISOR).to_string(),
-        ..ConfigItem::default()
-    };
-    let request = ConfigRequest { header: admin.header(), set: vec![item] };
-    let call = |mut client: Operations| {
-        let request = request.clone();
-        async move { client.config(request).await }
-    };
-    admin.call(call).await.map(drop)
+    admin.config(vec![setting("merge_max_bytes", max_bytes / MERGE_SIZE_DIVISOR)]).await.map(drop)
 }
 
 /// Splits the range of generated keys evenly into `count` regions. Existing boundaries are kept.
@@ -75,7 +65,10 @@ async fn split_step(admin: &Admin, boundaries: &[Bytes]) -> Result<bool, Failure
     let mut missing: Vec<Bytes> = Vec::new();
     let mut to_split: Option<Region> = None;
     for boundary in boundaries {
-        let region = region_by_key(admin, boundary.clone()).await?;
+        let filter =
+            ListRegionsRequest { by_key: true, key: boundary.clone(), ..Default::default() };
+        let region =
+            admin.regions(filter).await?.pop().and_then(|view| view.region).unwrap_or_default();
         if region.start_key == *boundary {
             continue;
         }
@@ -86,30 +79,10 @@ async fn split_step(admin: &Admin, boundaries: &[Bytes]) -> Result<bool, Failure
     }
     let Some(to_split) = to_split else { return Ok(true) };
     let split = OperatorRequest::Split(Split { region_id: to_split.id, keys: missing });
-    let request = AddOperatorRequest { header: admin.header(), wish: Some(split) };
-    let call = |mut client: Operations| {
-        let request = request.clone();
-        async move { client.add_operator(request).await }
-    };
-    match admin.call(call).await {
+    match admin.add_operator(split).await {
         // A refusal is temporary: the region has an operator already, or has just been split. The
         // caller tries again.
         Ok(_) | Err(Failure::Client(client::Error::Refused(_)) | Failure::NotFound(_)) => Ok(false),
         Err(failure) => Err(failure),
     }
-}
-
-async fn region_by_key(admin: &Admin, key: Bytes) -> Result<Region, Failure> {
-    let request = ListRegionsRequest {
-        header: admin.header(),
-        by_key: true,
-        key,
-        ..ListRegionsRequest::default()
-    };
-    let call = |mut client: Operations| {
-        let request = request.clone();
-        async move { client.list_regions(request).await }
-    };
-    let found = admin.call(call).await?.regions.into_iter().next();
-    Ok(found.and_then(|view| view.region).unwrap_or_default())
 }

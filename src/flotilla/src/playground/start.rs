@@ -9,7 +9,7 @@ use super::ports::{Counts, Ports};
 use super::processes::ChildProcess;
 use crate::certificates::{self, ACCESS_FILE, DEFAULT_DAYS, HOLDERS};
 use crate::failure::Failure;
-use crate::output::note;
+use crate::output::{counted, note};
 
 /// The peers of a dead store are recreated on other stores after this time. Much shorter than the
 /// default for production, so that users can watch it.
@@ -43,10 +43,10 @@ pub(super) fn process_counts(requested: Counts, data_dir: &Path) -> Counts {
     };
     let explain = |what: &str, existing: usize, requested: usize| {
         note(&format!(
-            "{} has the data of a cluster with {existing} {what}{}: starting {existing}, not \
+            "{} has the data of a cluster with {}: starting {existing}, not \
              {requested} (for a new cluster, use another --data-dir)",
             data_dir.display(),
-            if existing == 1 { "" } else { "s" },
+            counted(existing, what),
         ));
     };
     if counts.schedulers != requested.schedulers {

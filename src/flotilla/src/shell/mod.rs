@@ -7,8 +7,8 @@
 //! space, and scripts, are not recorded.
 //!
 //! `begin` opens a transaction, which the prompt shows until it ends. If it is still open at exit,
-//! it is rolled back. So it is at `commit` if one of its writes or locks has failed and was not
-//! repeated.
+//! it is rolled back. `commit` rolls it back too if one of its writes or locks has failed and was
+//! not repeated.
 
 mod complete;
 mod help;
@@ -113,7 +113,7 @@ impl ShellVerb {
             ShellVerb::Store(verb) => verbs::store::run(context, verb).await,
             ShellVerb::Config(verb) => verbs::cluster_config::run(context, verb).await,
             ShellVerb::Scheduler(verb) => verbs::scheduler::run(context, verb).await,
-            // Handled by `Shell::command`.
+            // `Shell::command` runs these itself.
             ShellVerb::Timing { .. }
             | ShellVerb::Echo { .. }
             | ShellVerb::Clear
@@ -131,7 +131,8 @@ enum Next {
 struct Shell<'a> {
     runtime: &'a Runtime,
     context: Context,
-    /// For the prompt without an open transaction; a script has none.
+    /// The state of the cluster, which the prompt shows outside of a transaction. A script has no
+    /// prompt.
     cluster_prompt: Option<prompt::ClusterPrompt>,
     timing: bool,
     /// Stdin is not a terminal.
@@ -237,7 +238,7 @@ impl Shell<'_> {
         match &client {
             Err(Failure::Interrupted) if self.is_script => return Err(Failure::Interrupted),
             Ok(client) => {
-                // Also the default address must not give way to a later playground.
+                // The shell keeps the default address too, even if a playground is started later.
                 if self.context.options.endpoints.is_empty() {
                     self.context.options.endpoints = endpoints::discover(&[]);
                 }
@@ -372,7 +373,7 @@ impl Shell<'_> {
             }
             verb => verb,
         };
-        // Ctrl-C since the last command.
+        // Ctrl-C was pressed since the last command.
         if self.ctrl_c.recv().now_or_never().is_some() {
             return Err(Failure::Interrupted);
         }

@@ -1,7 +1,7 @@
-//! The state of the cluster in the prompt, as `status` judges it.
+//! The state of the cluster in the prompt, by the same rules as `status`.
 //!
-//! A thread asks the cluster before a prompt is shown. If that takes long, the prompt repeats
-//! bad news, but never good news.
+//! A thread asks the cluster before a prompt is shown. If that takes long, the prompt repeats the
+//! last state if that was unhealthy, and otherwise says "no answer".
 
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
@@ -15,11 +15,11 @@ use crate::failure::Failure;
 use crate::options::GlobalOptions;
 use crate::verbs::doctor;
 
-/// The longest wait for a result, after bad news and after good news.
+/// The longest wait for a result after an unhealthy state, and after a healthy one.
 const WAIT_MAX: Duration = Duration::from_millis(250);
 const HEALTHY_WAIT_MAX: Duration = Duration::from_secs(3);
 const HEALTHY: &str = "ok";
-/// Pasted lines do not ask more often.
+/// The shortest time between two queries, so that pasted lines do not cause one each.
 const INTERVAL_MIN: Duration = Duration::from_millis(500);
 const NOT_CONNECTED: &str = "not connected";
 
@@ -47,7 +47,7 @@ impl ClusterPrompt {
 
     pub(super) fn text(&mut self, options: &GlobalOptions) -> String {
         if let Ok(late) = self.results.try_recv() {
-            // It may be old by now, so it keeps the time of the one before.
+            // A late result may be outdated, so it keeps the time of the previous one.
             self.is_asking = false;
             self.last = self.last.take().map(|(_, at)| (late, at));
         }
@@ -70,7 +70,7 @@ impl ClusterPrompt {
     }
 }
 
-/// Has a runtime of its own, so that it leaves no connection open.
+/// Queries the cluster. The query has a runtime of its own, so that it leaves no connection open.
 fn describe(options: &GlobalOptions) -> Result<String, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(Failure::io("cannot start a runtime"))?.block_on(async {
@@ -78,7 +78,7 @@ fn describe(options: &GlobalOptions) -> Result<String, Failure> {
             (endpoints::discover(&options.endpoints), endpoints::security(options)?);
         let client = Client::connect_with(&at, settings(options), &security).await?;
         let admin = Admin::connect(&at, options.timeout, &security).await?;
-        let doctor::Health { summary, problems } = doctor::health(&client, &admin).await?;
+        let doctor::Health { summary, problems, .. } = doctor::health(&client, &admin).await?;
         let up = summary.status.stores.iter().filter(|store| store.is_up()).count();
         Ok(format!("{up} stores {}", if problems.is_empty() { HEALTHY } else { "unhealthy" }))
     })

@@ -9,6 +9,7 @@ use proto::flotillapb::{BalanceRequest, Balancer};
 use serde_json::json;
 
 use super::format;
+use crate::admin::Operations;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::Record;
@@ -49,11 +50,7 @@ pub(crate) async fn run(context: &mut Context, verb: Verb) -> Result<(), Failure
         balancer: balancer.unwrap_or_default(),
         pause_ms: time.map_or(0, |time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
     };
-    let call = |mut client: crate::admin::Operations| {
-        let request = request.clone();
-        async move { client.balance(request).await }
-    };
-    let balancers = admin.call(call).await?.balancers;
+    let balancers = admin.call(Operations::balance, request).await?.balancers;
     let header = ["balancer", "state", "running", "made", "sees"];
     context.output.records(&header, balancers.iter().map(record).collect())
 }

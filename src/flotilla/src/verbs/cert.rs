@@ -7,12 +7,12 @@ use security::CertificateInfo;
 use serde_json::json;
 
 use super::format;
-use super::security_warnings::expiry;
 use crate::certificates::{self, ACCESS_FILE, AUTHORITY_DAYS, DEFAULT_DAYS, HOLDERS};
 use crate::context::Context;
 use crate::escape;
 use crate::failure::Failure;
 use crate::output::{Record, note};
+use crate::timestamp_arg::clock_ms;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Verb {
@@ -88,9 +88,9 @@ fn show(context: &mut Context, paths: &[PathBuf]) -> Result<(), Failure> {
     let mut records = Vec::new();
     for path in paths {
         let before = records.len();
-        for file in files(path).map_err(Failure::io(path.display().to_string()))? {
+        for file in files(path).map_err(Failure::file(path))? {
             let shown = file.display().to_string();
-            let pem = std::fs::read(&file).map_err(Failure::io(shown.clone()))?;
+            let pem = std::fs::read(&file).map_err(Failure::file(&file))?;
             match CertificateInfo::from_pem(&pem) {
                 Ok(all) => records.extend(all.iter().map(|one| record(&shown, one))),
                 // Other tools name their keys *.pem, too.
@@ -125,7 +125,8 @@ fn record(file: &str, certificate: &CertificateInfo) -> Record {
     ];
     let uses: Vec<&str> = uses.into_iter().filter_map(|(name, is)| is.then_some(name)).collect();
     let end = u64::try_from(certificate.not_after).unwrap_or(0);
-    let (until, warning) = (format::time(end.saturating_mul(1000)), expiry(end));
+    let until = format::time(end.saturating_mul(1000));
+    let warning = certificates::expiry(end, clock_ms() / 1000);
     let cells: [&str; 7] = [
         file,
         name,

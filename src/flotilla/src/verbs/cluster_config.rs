@@ -1,9 +1,10 @@
 //! `config get`, `config set`: settings of the running cluster, which the scheduler stores. (The
 //! settings of a single process are in its configuration file, environment and flags.)
 
-use proto::flotillapb::{ConfigItem, ConfigRequest};
+use proto::flotillapb::ConfigItem;
 use serde_json::json;
 
+use crate::admin::setting;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::Record;
@@ -33,7 +34,8 @@ pub(crate) async fn run(context: &mut Context, verb: Verb) -> Result<(), Failure
             (changes.iter().map(|item| item.name.clone()).collect::<Vec<_>>(), changes)
         }
     };
-    let items = request(context, Vec::new()).await?;
+    let admin = context.admin().await?;
+    let items = admin.config(Vec::new()).await?;
     for name in &names {
         let known = || items.iter().map(|item| item.name.as_str());
         if !known().any(|known| known == name) {
@@ -41,30 +43,15 @@ pub(crate) async fn run(context: &mut Context, verb: Verb) -> Result<(), Failure
             return Err(Failure::NotFound(format!("there is no setting `{name}`{suggestion}")));
         }
     }
-    let items = if changes.is_empty() { items } else { request(context, changes).await? };
+    let items = if changes.is_empty() { items } else { admin.config(changes).await? };
     let shown = items.iter().filter(|item| names.is_empty() || names.contains(&item.name));
     let records = shown.map(record).collect();
     context.output.records(&["setting", "value", "default", "meaning"], records)
 }
 
-/// Changes these settings; returns all settings.
-async fn request(context: &mut Context, set: Vec<ConfigItem>) -> Result<Vec<ConfigItem>, Failure> {
-    let admin = context.admin().await?;
-    let request = ConfigRequest { header: admin.header(), set };
-    let call = |mut client: crate::admin::Operations| {
-        let request = request.clone();
-        async move { client.config(request).await }
-    };
-    Ok(admin.call(call).await?.items)
-}
-
 /// Parses `a=1 b=2`, or `a 1`.
 fn parse_changes(typed: &[String]) -> Result<Vec<ConfigItem>, Failure> {
-    let item = |name: &str, value: &str| ConfigItem {
-        name: name.trim().to_owned(),
-        value: value.trim().to_owned(),
-        ..ConfigItem::default()
-    };
+    let item = |name: &str, value: &str| setting(name.trim(), value.trim());
     if let [name, value] = typed
         && !name.contains('=')
     {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use indicatif::ProgressBar;
 use proto::flotillapb::compaction_client::CompactionClient;
-use proto::flotillapb::{CompactRequest, ListStoresRequest, StoreLife};
+use proto::flotillapb::{CompactRequest, StoreLife};
 use proto::metapb::Store;
 use security::Security;
 use serde_json::json;
@@ -14,11 +14,11 @@ use tonic::{Code, Status};
 
 use super::format;
 use super::scan::Range;
-use super::wait::progress_bar;
-use crate::admin::{Operations, connect_lazily, describe};
+use crate::admin::{connect_lazily, describe};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::Record;
+use crate::progress;
 
 /// Time limit of one part, which is about as large as the memory of the store's engine.
 const PART_TIMEOUT: Duration = Duration::from_secs(600);
@@ -45,20 +45,18 @@ pub(super) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
         return Err(Failure::Usage("END is before START".to_owned()));
     }
     let admin = context.admin().await?;
-    let list = ListStoresRequest { header: admin.header(), store_id: 0 };
-    let views = admin.call(|mut client: Operations| async move { client.list_stores(list).await });
-    let views = views.await?.stores.into_iter().filter(|view| view.life() != StoreLife::Tombstone);
+    let views =
+        admin.stores(0).await?.into_iter().filter(|view| view.life() != StoreLife::Tombstone);
     let stores: Vec<Store> = views.filter_map(|view| view.store).collect();
-    let cluster_id = admin.header().map_or(0, |header| header.cluster_id);
-    let request =
-        CompactRequest { cluster_id, start_key: range.start, end_key: range.end, resume: None };
-    let bar = progress_bar(STEPS * stores.len() as u64).with_message("compacting");
+    let (cluster_id, start_key, end_key) = (admin.cluster_id, range.start, range.end);
+    let request = CompactRequest { cluster_id, start_key, end_key, resume: None };
+    let bar = progress::steps(STEPS * stores.len() as u64).with_message("compacting");
     let all = stores.iter().map(|store| compact(store, &admin.security, request.clone(), &bar));
     let outcomes = join_all(all).await;
     bar.finish_and_clear();
     let mut errors = outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
     if let Some(denied) = errors.find(|status| status.code() == Code::PermissionDenied) {
-        return Err(client::Error::Refused(describe(denied)).into());
+        return Err(Failure::refused(describe(denied)));
     }
     let records = stores.iter().zip(&outcomes).map(|(store, outcome)| record(store, outcome));
     context

@@ -1,4 +1,4 @@
-//! `del-range START END`.
+//! `del-range START END`: deletes a range of keys after a confirmation.
 
 use client::ScanOptions;
 

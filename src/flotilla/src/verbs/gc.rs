@@ -12,16 +12,17 @@ use client::core::txn::{LOGICAL_BITS, physical_ms};
 use proto::barriers::COLLECTOR;
 use proto::flotillapb::barriers::Barrier;
 use proto::flotillapb::gc_request::{Change, SetBarrier};
-use proto::flotillapb::{ConfigItem, ConfigRequest, GcResponse, RaftRole};
+use proto::flotillapb::{GcResponse, RaftRole};
 use serde_json::json;
 
 use super::{format, wait};
-use crate::admin::Operations;
+use crate::admin::setting;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Record, note};
 use crate::parse::duration;
-use crate::timestamp_arg::{TimestampArg, parse, show as time};
+use crate::progress;
+use crate::timestamp_arg::{self, TimestampArg, parse, show as time};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Verb {
@@ -75,7 +76,10 @@ pub(crate) async fn run(context: &mut Context, verb: Verb) -> Result<(), Failure
     match verb {
         Verb::Status => status(context).await,
         Verb::Run { safe_point, wait } => collect(context, safe_point, &wait).await,
-        Verb::SetLife { time } => set_life(context, time).await,
+        Verb::SetLife { time } => {
+            context.admin().await?.config(vec![setting("gc_life_ms", time.as_millis())]).await?;
+            status(context).await
+        }
         Verb::Barriers { verb } => barriers(context, verb.unwrap_or(BarrierVerb::Ls)).await,
     }
 }
@@ -124,7 +128,7 @@ fn safe_point(timestamp: u64, now: u64) -> String {
     if timestamp == 0 {
         return "0 (nothing was removed yet)".to_owned();
     }
-    let age = format::duration(physical_ms(now).saturating_sub(physical_ms(timestamp)));
+    let age = format::duration(timestamp_arg::age_ms(timestamp, now));
     format!("{timestamp} ({}, {age} ago)", time(timestamp))
 }
 
@@ -185,7 +189,7 @@ impl Regions {
     }
 }
 
-/// `gc run`.
+/// Runs `gc run`: raises the safe point, and waits until all regions are clean.
 async fn collect(
     context: &mut Context,
     safe_point: Option<TimestampArg>,
@@ -208,7 +212,7 @@ async fn collect(
     }
     if let Some(timeout) = wait.timeout() {
         let deadline = wait::Deadline::after(timeout);
-        let bar = wait::progress_bar(0);
+        let bar = progress::steps(0);
         loop {
             let gc = request(context, None).await?;
             let regions = Regions::count(&context.client().await?.status().await?, &started);
@@ -226,19 +230,6 @@ async fn collect(
         }
         bar.finish_and_clear();
     }
-    status(context).await
-}
-
-async fn set_life(context: &mut Context, time: Duration) -> Result<(), Failure> {
-    let admin = context.admin().await?;
-    let (name, value) = ("gc_life_ms".to_owned(), time.as_millis().to_string());
-    let set = vec![ConfigItem { name, value, ..ConfigItem::default() }];
-    let request = ConfigRequest { header: admin.header(), set };
-    let call = |mut client: Operations| {
-        let request = request.clone();
-        async move { client.config(request).await }
-    };
-    admin.call(call).await?;
     status(context).await
 }
 

@@ -1,13 +1,16 @@
-//! `get KEY`.
+//! `get` and `mget`: read the values of keys.
+
+use std::collections::BTreeSet;
 
 use crate::context::Context;
 use crate::escape::show;
 use crate::failure::Failure;
 use crate::output::note;
+use crate::space::Wanted;
 use crate::timestamp_arg::{self, TimestampArg};
 
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct Get {
     /// Key
     key: String,
     #[command(flatten)]
@@ -24,7 +27,7 @@ pub(crate) struct ReadTime {
 }
 
 /// Prints the value; exit code 3 if the key does not exist.
-pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure> {
+pub(crate) async fn get(context: &mut Context, args: Get) -> Result<(), Failure> {
     let key = context.key(&args.key)?;
     let value = context.read_source(args.at.at).await?.get(key.clone()).await?;
     let Some(value) = value else { return Err(context.not_found(args.at.at, key).await) };
@@ -36,4 +39,29 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
         );
     }
     Ok(())
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct Mget {
+    /// Keys
+    #[arg(required = true)]
+    keys: Vec<String>,
+    #[command(flatten)]
+    at: ReadTime,
+}
+
+/// Prints the pairs that exist, in the order of the arguments; exit code 3 if a key does not exist.
+pub(crate) async fn mget(context: &mut Context, args: Mget) -> Result<(), Failure> {
+    let keys = context.keys(&args.keys)?;
+    let requested = keys.len();
+    let found = context.read_source(args.at.at).await?.batch_get(keys.clone()).await?;
+    context.output.all_pairs(&found)?;
+    if found.len() == requested {
+        return Ok(());
+    }
+    note(&format!("{} of {requested} keys found", found.len()));
+    let found_keys: BTreeSet<_> = found.iter().map(|(key, _)| key).collect();
+    let missing = keys.into_iter().filter(|key| !found_keys.contains(key)).collect();
+    context.note_other_space(args.at.at, Wanted::Keys(missing)).await;
+    Err(Failure::NotFound(format!("{} keys", requested - found.len())))
 }

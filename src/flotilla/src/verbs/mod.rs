@@ -1,36 +1,23 @@
-//! The verbs for data and for the cluster, one file each. The command line and the shell share
-//! them.
+//! The verbs for data and for the cluster. The command line and the shell share them.
 
-mod append;
 mod backup;
 mod balance;
-mod cas;
 pub(crate) mod cert;
 pub(crate) mod cluster_config;
 mod compact;
-mod count;
-mod del;
 mod del_range;
 pub(crate) mod doctor;
-mod expire;
-mod export;
 mod format;
 mod gc;
 mod get;
-mod incr;
-mod members;
-mod mget;
-mod mput;
 mod mvcc;
 mod op;
 mod pages;
-mod put;
 mod recover;
 mod region;
 pub(crate) mod safe_to_stop;
 mod scan;
 pub(crate) mod scheduler;
-mod security_warnings;
 mod status;
 pub(crate) mod store;
 mod summary;
@@ -39,6 +26,7 @@ mod tso;
 mod ttl;
 pub(crate) mod txn;
 mod wait;
+mod write;
 
 use clap::Subcommand;
 
@@ -49,35 +37,35 @@ use crate::load;
 #[derive(Debug, Subcommand)]
 pub(crate) enum DataVerb {
     /// Print the value of a key
-    Get(get::Args),
+    Get(get::Get),
     /// Set the value of a key
     #[command(visible_alias = "set")]
-    Put(put::Args),
+    Put(write::Put),
     /// Delete keys
     #[command(visible_alias = "delete")]
-    Del(del::Args),
+    Del(write::Del),
     /// Print the keys and values of a range, in ascending order
-    Scan(scan::Args),
+    Scan(scan::Scan),
     /// Print the keys and values of a range, in descending order
-    Rscan(scan::Args),
+    Rscan(scan::Scan),
     /// Print the number of keys in a range
-    Count(count::Args),
+    Count(scan::Count),
     /// Print the values of several keys
-    Mget(mget::Args),
+    Mget(get::Mget),
     /// Set the values of several keys
-    Mput(mput::Args),
+    Mput(write::Mput),
     /// Delete all keys of a range
     DelRange(del_range::Args),
     /// Append to a value, exactly once, and print its new length in bytes
-    Append(append::Args),
+    Append(write::Append),
     /// Add to a counter, exactly once, and print its new value
-    Incr(incr::Args),
+    Incr(write::Incr),
     /// Compare and swap: set or delete a value if it is as expected; exit code 6 if not
-    Cas(cas::Args),
+    Cas(write::Cas),
     /// Print the remaining time to live of a key in seconds
-    Ttl(ttl::Args),
+    Ttl(ttl::Ttl),
     /// Set or remove the time to live of a key
-    Expire(expire::Args),
+    Expire(ttl::Expire),
     /// Run several operations as one transaction; exit code 6 on a conflict
     Txn(txn::script::Args),
     /// Print the stored versions, locks and rollback records of a key (transactional data)
@@ -85,7 +73,7 @@ pub(crate) enum DataVerb {
     /// Write many records from a file, from stdin, or generated ones
     Load(load::Args),
     /// Print the data of a range as JSON lines, which `load` reads
-    Export(export::Args),
+    Export(scan::Export),
     /// Save, verify and restore backups of all data
     #[command(subcommand)]
     Backup(backup::Verb),
@@ -106,25 +94,25 @@ impl DataVerb {
             return Err(Failure::Usage(reason.to_owned()));
         }
         match self {
-            DataVerb::Get(args) => get::run(context, args).await,
-            DataVerb::Put(args) => put::run(context, args).await,
-            DataVerb::Del(args) => del::run(context, args).await,
-            DataVerb::Scan(args) => scan::run(context, args, false).await,
-            DataVerb::Rscan(args) => scan::run(context, args, true).await,
-            DataVerb::Count(args) => count::run(context, args).await,
-            DataVerb::Mget(args) => mget::run(context, args).await,
-            DataVerb::Mput(args) => mput::run(context, args).await,
+            DataVerb::Get(args) => get::get(context, args).await,
+            DataVerb::Put(args) => write::put(context, args).await,
+            DataVerb::Del(args) => write::del(context, args).await,
+            DataVerb::Scan(args) => scan::scan(context, args, false).await,
+            DataVerb::Rscan(args) => scan::scan(context, args, true).await,
+            DataVerb::Count(args) => scan::count(context, args).await,
+            DataVerb::Mget(args) => get::mget(context, args).await,
+            DataVerb::Mput(args) => write::mput(context, args).await,
             DataVerb::DelRange(args) => del_range::run(context, args).await,
-            DataVerb::Append(args) => append::run(context, args).await,
-            DataVerb::Incr(args) => incr::run(context, args).await,
-            DataVerb::Cas(args) => cas::run(context, args).await,
-            DataVerb::Ttl(args) => ttl::run(context, args).await,
-            DataVerb::Expire(args) => expire::run(context, args).await,
+            DataVerb::Append(args) => write::append(context, args).await,
+            DataVerb::Incr(args) => write::incr(context, args).await,
+            DataVerb::Cas(args) => write::cas(context, args).await,
+            DataVerb::Ttl(args) => ttl::ttl(context, args).await,
+            DataVerb::Expire(args) => ttl::expire(context, args).await,
             DataVerb::Txn(args) => txn::script::run(context, args).await,
             DataVerb::Mvcc(args) => mvcc::run(context, args).await,
             DataVerb::Load(args) => load::run(context, args).await,
             DataVerb::Backup(verb) => backup::run(context, verb).await,
-            DataVerb::Export(args) => export::run(context, args).await,
+            DataVerb::Export(args) => scan::export(context, args).await,
             DataVerb::Status => status::run(context).await,
         }
     }
@@ -214,7 +202,7 @@ impl ClusterVerb {
             ClusterVerb::Gc(verb) => gc::run(context, verb).await,
             ClusterVerb::Compact(args) => compact::run(context, args).await,
             ClusterVerb::Recover(verb) => recover::run(context, verb).await,
-            ClusterVerb::Members => members::run(context).await,
+            ClusterVerb::Members => scheduler::members(context).await,
             ClusterVerb::Tso(args) => tso::run(context, args).await,
         }
     }

@@ -1,9 +1,10 @@
 //! `op ls`, `op cancel`, `op history`: the scheduler's operators, each a plan that changes one
 //! region in steps.
 
-use proto::flotillapb::{CancelOperatorRequest, ListOperatorsRequest};
+use proto::flotillapb::CancelOperatorRequest;
 
 use super::format;
+use crate::admin::Operations;
 use crate::context::Context;
 use crate::failure::Failure;
 
@@ -25,24 +26,22 @@ pub(crate) enum Verb {
 }
 
 pub(crate) async fn run(context: &mut Context, verb: Verb) -> Result<(), Failure> {
-    match verb {
-        Verb::Ls => list(context, false, 0).await,
-        Verb::History { limit } => list(context, true, limit).await,
-        Verb::Cancel { region: region_id } => {
-            let admin = context.admin().await?;
-            let request = CancelOperatorRequest { header: admin.header(), region_id };
-            let cancel =
-                admin.call(|mut client| async move { client.cancel_operator(request).await });
-            let cancelled = cancel.await?.operator.unwrap_or_default();
-            context.output.records(&format::OPERATOR_COLUMNS, vec![format::operator(&cancelled)])
-        }
-    }
-}
-
-async fn list(context: &mut Context, history: bool, limit: u32) -> Result<(), Failure> {
     let admin = context.admin().await?;
-    let request = ListOperatorsRequest { header: admin.header(), history, limit };
-    let list = admin.call(|mut client| async move { client.list_operators(request).await });
-    let records = list.await?.operators.iter().map(format::operator).collect();
-    context.output.records(&format::OPERATOR_COLUMNS, records)
+    let operators = match verb {
+        Verb::Ls => admin.operators(false, 0).await?.operators,
+        Verb::History { limit } => admin.operators(true, limit).await?.operators,
+        Verb::Cancel { region: region_id } => {
+            let request = CancelOperatorRequest { header: admin.header(), region_id };
+            vec![
+                admin
+                    .call(Operations::cancel_operator, request)
+                    .await?
+                    .operator
+                    .unwrap_or_default(),
+            ]
+        }
+    };
+    context
+        .output
+        .records(&format::OPERATOR_COLUMNS, operators.iter().map(format::operator).collect())
 }

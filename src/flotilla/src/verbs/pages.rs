@@ -8,18 +8,16 @@ use proto::flotillapb::{StoreStatusRequest, StoreStatusResponse};
 use scheduler::overview::{self, Overview};
 use security::Security;
 
-use crate::admin::{Admin, connect_lazily, describe};
+use crate::admin::{Admin, RESPONSE_BYTES_MAX, connect_lazily, describe};
 use crate::failure::Failure;
 
 /// A store that takes longer is shown as not responding.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
-/// The status of a store lists all of its regions.
-const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
 /// Values by name, without the common prefix.
 pub(super) type Metrics = BTreeMap<String, u64>;
 
-/// Answered without a leader.
+/// Reads the metrics of a scheduler, which it serves also without a leader.
 pub(super) async fn metrics(address: &str, security: &Security) -> Result<Metrics, String> {
     let page = security.get(address, "/metrics").await.map_err(|error| error.to_string())?;
     let metric = |line: &str| {

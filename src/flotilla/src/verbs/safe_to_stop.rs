@@ -28,7 +28,7 @@ pub(crate) struct Args {
     wait: Option<Duration>,
 }
 
-/// Exit code 7 if it is not safe.
+/// Prints the answer; exit code 7 if the store is not safe to stop.
 pub(super) async fn run(context: &mut Context, Args { store, wait }: Args) -> Result<(), Failure> {
     let client = context.client().await?;
     let deadline = Deadline::after(wait.unwrap_or_default());

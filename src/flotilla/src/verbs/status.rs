@@ -8,44 +8,37 @@ use proto::flotillapb::{RaftRole, RegionView, StoreLife, StoreView};
 use serde_json::{Value, json};
 
 use super::summary::Summary;
-use super::{doctor, format, members, security_warnings, store};
+use super::{doctor, format, scheduler, store};
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::options::OutputFormat;
-use crate::output::note;
+use crate::output::{counted, note};
 
 /// Prints schedulers, stores and totals over the regions; exit code 7 if there is a problem.
 pub(crate) async fn run(context: &mut Context) -> Result<(), Failure> {
     let client = context.client().await?;
     let admin = context.admin().await?;
-    let doctor::Health { summary, problems } = doctor::health(&client, &admin).await?;
-    let warnings = security_warnings::collect(&summary.status, &admin.security).await;
-    match context.output.format {
-        OutputFormat::Json | OutputFormat::Jsonl => {
-            let mut json = summary.json(&problems);
-            json["warnings"] = json!(warnings);
-            context.output.value(&json, "")?
-        }
-        OutputFormat::Table | OutputFormat::Plain | OutputFormat::Csv | OutputFormat::Raw => {
-            summary.print(context)?
-        }
+    let doctor::Health { summary, problems, warnings } = doctor::health(&client, &admin).await?;
+    if context.output.is_json() {
+        let mut json = summary.json(&problems);
+        json["warnings"] = json!(warnings);
+        context.output.value(&json, "")?;
+    } else {
+        summary.print(context)?;
     }
     warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
     match problems.len() {
         0 => Ok(()),
         count => {
             problems.iter().for_each(|problem| note(&format!("! {problem}")));
-            Err(Failure::Unhealthy(format!("{count} problem{}", if count == 1 { "" } else { "s" })))
+            Err(Failure::Unhealthy(counted(count, "problem")))
         }
     }
 }
 
 /// One line of the totals.
 struct Total {
-    /// Its name in tables and lines.
+    /// Scripts compare it. Its words, joined by `_`, are the key in JSON.
     label: &'static str,
-    /// Its name in JSON.
-    key: &'static str,
     shown: String,
     number: u64,
 }
@@ -59,48 +52,28 @@ impl Summary {
         let led = answers.flat_map(|a| &a.regions).filter(|r| r.role() == RaftRole::Leader);
         let hibernated = led.filter(|region| region.hibernating).count() as u64;
         let with = |test: fn(&&RegionView) -> bool| regions.iter().filter(test).count() as u64;
-        let count =
-            |label, key, number: u64| Total { label, key, shown: format::count(number), number };
-        let rate = |name, bytes: u64| Total {
-            label: name,
-            key: name,
-            shown: format!("{}/s", format::size(bytes)),
-            number: bytes,
-        };
+        let count = |label, number| Total { label, shown: format::count(number), number };
+        let size =
+            |label, number, unit| Total { label, shown: format::size(number) + unit, number };
         let bytes = sum(|view| view.approximate_bytes);
-        let written = sum(|view| view.write_bytes_rate);
-        let read = sum(|view| view.read_bytes_rate);
         vec![
-            count("regions", "regions", self.status.regions.len() as u64),
-            count("without a leader", "without_a_leader", self.leaderless().len() as u64),
-            count(
-                "with a silent peer",
-                "with_a_silent_peer",
-                with(|view| !view.down_peers.is_empty()),
-            ),
-            count(
-                "with a peer that catches up",
-                "with_a_peer_that_catches_up",
-                with(|view| !view.pending_peers.is_empty()),
-            ),
-            count("asleep", "asleep", hibernated),
-            Total {
-                label: "data, one copy, about",
-                key: "data_one_copy_about",
-                shown: format::size(bytes),
-                number: bytes,
-            },
-            count("keys, about", "keys_about", sum(|view| view.approximate_keys)),
-            rate("written", written),
-            rate("read", read),
-            count("operators", "operators", self.scheduler.operators.len() as u64),
+            count("regions", self.status.regions.len() as u64),
+            count("without a leader", self.leaderless().len() as u64),
+            count("with a silent peer", with(|view| !view.down_peers.is_empty())),
+            count("with a peer that catches up", with(|view| !view.pending_peers.is_empty())),
+            count("asleep", hibernated),
+            size("data, one copy, about", bytes, ""),
+            count("keys, about", sum(|view| view.approximate_keys)),
+            size("written", sum(|view| view.write_bytes_rate), "/s"),
+            size("read", sum(|view| view.read_bytes_rate), "/s"),
+            count("operators", self.scheduler.operators.len() as u64),
         ]
     }
 
     fn print(&self, context: &Context) -> Result<(), Failure> {
-        let cells = |member| members::cells(member, &self.scheduler.members);
+        let cells = |member| scheduler::member_cells(member, &self.scheduler.members);
         let schedulers = self.status.members.iter().map(cells).collect();
-        context.output.section("scheduler", &members::HEADER, schedulers)?;
+        context.output.section("scheduler", &scheduler::MEMBER_COLUMNS, schedulers)?;
         let stores = self.status.stores.iter().map(|row| self.store_cells(row)).collect();
         let header =
             ["store", "address", "state", "leaders", "regions", "size", "free", "up", "notes"];
@@ -133,7 +106,7 @@ impl Summary {
 
     /// Ids and counters as strings: JSON numbers lose the low bits of a u64.
     fn json(&self, problems: &[String]) -> Value {
-        let json_of = |member| members::json_of(member, &self.scheduler.members);
+        let json_of = |member| scheduler::member_json(member, &self.scheduler.members);
         let schedulers = self.status.members.iter().map(json_of);
         let stores = self.status.stores.iter().map(|row| {
             let (counts, view) = (row.counts(), self.view(row));
@@ -150,8 +123,8 @@ impl Summary {
         });
         let leaderless: Vec<String> = self.leaderless().iter().map(u64::to_string).collect();
         let totals = self.totals().into_iter();
-        let totals =
-            totals.map(|total| (total.key.to_owned(), Value::from(total.number.to_string())));
+        let key = |total: &Total| total.label.replace(',', "").replace(' ', "_");
+        let totals = totals.map(|total| (key(&total), Value::from(total.number.to_string())));
         json!({
             "cluster_id": self.status.cluster_id.to_string(),
             "healthy": problems.is_empty(),

@@ -1,8 +1,7 @@
 //! `store ls|status|safe-to-stop|drain|remove|replace|label`: lists and changes stores.
 
-use proto::flotillapb::change_store_request as change;
 use proto::flotillapb::change_store_request::Change;
-use proto::flotillapb::{ChangeStoreRequest, ListStoresRequest, StoreLife, StoreView};
+use proto::flotillapb::{ChangeStoreRequest, StoreLife, StoreView, change_store_request as change};
 use proto::metapb::StoreLabel;
 use serde_json::{Value, json};
 
@@ -11,6 +10,7 @@ use crate::admin::{Admin, Operations};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Record, note};
+use crate::progress;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Verb {
@@ -128,21 +128,14 @@ const COLUMNS: [&str; 10] =
 
 async fn list(context: &mut Context, all: bool) -> Result<(), Failure> {
     let admin = context.admin().await?;
-    let mut stores = stores(&admin, 0).await?;
+    let mut stores = admin.stores(0).await?;
     stores.retain(|view| all || view.life() != StoreLife::Tombstone);
     context.output.records(&COLUMNS, stores.iter().map(record).collect())
 }
 
-/// The store with this id; 0 for all stores.
-pub(super) async fn stores(admin: &Admin, store_id: u64) -> Result<Vec<StoreView>, Failure> {
-    let request = ListStoresRequest { header: admin.header(), store_id };
-    let call = |mut client: Operations| async move { client.list_stores(request).await };
-    Ok(admin.call(call).await?.stores)
-}
-
 /// The store with this id; exit code 3 if there is none.
 async fn store_by_id(admin: &Admin, id: u64) -> Result<StoreView, Failure> {
-    let found = stores(admin, id).await?.into_iter();
+    let found = admin.stores(id).await?.into_iter();
     let mut found = found.filter(|view| view.store.as_ref().is_some_and(|store| store.id == id));
     found.next().ok_or_else(|| Failure::NotFound(format!("there is no store {id}")))
 }
@@ -280,8 +273,7 @@ async fn drain(
     context.confirm(yes, &format!("This moves all regions away from store {store}."))?;
     request_change(context, store, Change::Drain(change::Drain { cancel: false })).await?;
     let admin = context.admin().await?;
-    let others_up =
-        stores(&admin, 0).await?.into_iter().filter(|view| view.life() == StoreLife::Up);
+    let others_up = admin.stores(0).await?.into_iter().filter(|view| view.life() == StoreLife::Up);
     let others_up = others_up.count();
     if others_up < DEFAULT_REPLICAS {
         note(&format!(
@@ -291,7 +283,7 @@ async fn drain(
     let mut view = store_by_id(&admin, store).await?;
     let Some(timeout) = wait.timeout() else { return print(context, &view) };
     let deadline = wait::Deadline::after(timeout);
-    let bar = wait::progress_bar(view.drain_peers_total);
+    let bar = progress::steps(view.drain_peers_total);
     let mut reported = Vec::new();
     while !is_empty(&view) {
         bar.set_length(view.drain_peers_total);
@@ -308,8 +300,7 @@ async fn drain(
         view = store_by_id(&admin, store).await?;
         if !matches!(view.life(), StoreLife::Draining | StoreLife::Offline | StoreLife::Tombstone) {
             bar.finish_and_clear();
-            let reason = format!("the drain of store {store} was cancelled");
-            return Err(Failure::Client(client::Error::Refused(reason)));
+            return Err(Failure::refused(format!("the drain of store {store} was cancelled")));
         }
     }
     bar.finish_and_clear();
@@ -371,11 +362,7 @@ pub(super) async fn request_change(
 ) -> Result<StoreView, Failure> {
     let admin = context.admin().await?;
     let request = ChangeStoreRequest { header: admin.header(), store_id, change: Some(change) };
-    let call = |mut client: Operations| {
-        let request = request.clone();
-        async move { client.change_store(request).await }
-    };
-    Ok(admin.call(call).await?.store.unwrap_or_default())
+    Ok(admin.call(Operations::change_store, request).await?.store.unwrap_or_default())
 }
 
 #[cfg(test)]

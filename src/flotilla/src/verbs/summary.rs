@@ -3,10 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use client::{Client, ClusterStatus, StoreRow};
-use proto::flotillapb::{
-    ListOperatorsRequest, ListRegionsRequest, ListStoresRequest, Operator, RegionStatus,
-    RegionView, StoreView,
-};
+use proto::flotillapb::{ListStoresRequest, Operator, RegionStatus, RegionView, StoreView};
 
 use super::format;
 use super::region::silent_peers::{describe, lost_entries, silent_peers};
@@ -21,30 +18,21 @@ pub(super) struct SchedulerView {
     pub(super) regions: Vec<RegionView>,
     pub(super) operators: Vec<Operator>,
     pub(super) stuck_work: Vec<proto::flotillapb::StuckWork>,
-    /// Not empty if the scheduler has lost the records of the stores' cluster.
+    /// What to do if the scheduler has lost the records of the stores' cluster; otherwise empty.
     pub(super) recovery_advice: String,
 }
 
 impl SchedulerView {
     pub(super) async fn request(admin: &Admin) -> Result<SchedulerView, Failure> {
-        let regions = ListRegionsRequest { header: admin.header(), ..Default::default() };
-        let regions = |mut client: Operations| {
-            let request = regions.clone();
-            async move { client.list_regions(request).await }
-        };
-        let operators = ListOperatorsRequest { header: admin.header(), history: false, limit: 0 };
-        let operators =
-            |mut client: Operations| async move { client.list_operators(operators).await };
         let stores = ListStoresRequest { header: admin.header(), store_id: 0 };
-        let stores = |mut client: Operations| async move { client.list_stores(stores).await };
-        let listed = admin.call(stores).await?;
-        let scheduled = admin.call(operators).await?;
+        let listed = admin.call(Operations::list_stores, stores).await?;
+        let scheduled = admin.operators(false, 0).await?;
         let by_id = |view: StoreView| (view.store.as_ref().map_or(0, |store| store.id), view);
         Ok(SchedulerView {
             stores: listed.stores.into_iter().map(by_id).collect(),
             recovery_advice: listed.recovery_advice,
             members: admin.members().await?.members,
-            regions: admin.call(regions).await?.regions,
+            regions: admin.regions(Default::default()).await?,
             operators: scheduled.operators,
             stuck_work: scheduled.stuck_work,
         })
@@ -57,7 +45,7 @@ pub(crate) struct Summary {
 }
 
 impl Summary {
-    /// For a cluster whose regions cannot be listed.
+    /// Summarizes only the schedulers, for a cluster whose regions cannot be listed.
     pub(super) async fn of_schedulers(
         client: &Client,
         scheduler: SchedulerView,

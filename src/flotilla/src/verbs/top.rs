@@ -10,7 +10,7 @@ use proto::flotillapb::RegionView;
 use scheduler::overview::{Overview, Rate, Store};
 use serde_json::{Value, json};
 
-use super::region::{bounds, list, lookup};
+use super::region::{bounds, list};
 use super::{format, pages};
 use crate::admin::Admin;
 use crate::context::Context;
@@ -73,16 +73,14 @@ fn redraw(text: &str) -> Result<(), Failure> {
 /// One update.
 struct Frame {
     overview: Overview,
-    /// The busiest first.
+    /// The regions to show, the busiest first.
     regions: Vec<RegionView>,
 }
 
 impl Frame {
     async fn request(admin: &Admin, limit: usize) -> Result<Frame, Failure> {
-        let (mut overview, mut regions) = tokio::try_join!(
-            pages::overview(admin, None),
-            lookup::regions(admin, Default::default())
-        )?;
+        let (mut overview, mut regions) =
+            tokio::try_join!(pages::overview(admin, None), admin.regions(Default::default()))?;
         overview.events.truncate(EVENTS_SHOWN);
         regions.sort_by_key(|view| {
             Reverse((

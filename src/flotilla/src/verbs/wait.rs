@@ -5,12 +5,10 @@
 //! checkers complete or undo a partial change.
 
 use std::collections::BTreeMap;
-use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 use client::Error;
-use indicatif::{ProgressBar, ProgressStyle};
-use proto::flotillapb::{ListOperatorsRequest, Operator, OperatorState};
+use proto::flotillapb::{Operator, OperatorState};
 
 use super::format;
 use crate::admin::Admin;
@@ -18,6 +16,7 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::note;
 use crate::parse::duration;
+use crate::progress;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Polls without a trace of an operator before it counts as lost.
@@ -48,18 +47,6 @@ impl Args {
     pub(super) fn timeout(&self) -> Option<Duration> {
         (!self.no_wait).then_some(self.wait)
     }
-}
-
-/// A progress bar on stderr; hidden if stderr is not a terminal.
-pub(super) fn progress_bar(length: u64) -> ProgressBar {
-    if !std::io::stderr().is_terminal() {
-        return ProgressBar::hidden();
-    }
-    let style = ProgressStyle::with_template("{bar:32} {pos}/{len}  {msg}  {elapsed}");
-    let style = style.unwrap_or_else(|_| ProgressStyle::default_bar());
-    let bar = ProgressBar::new(length).with_style(style);
-    bar.enable_steady_tick(Duration::from_millis(200));
-    bar
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -105,13 +92,13 @@ pub(super) async fn wait_for_operators(
     });
     match failed {
         None => Ok(()),
-        Some(operator) => Err(Failure::Client(Error::Refused(format!(
+        Some(operator) => Err(Failure::refused(format!(
             "region {}: '{}' was {}: {}",
             operator.region_id,
             operator.description,
             format::operator_state(operator.state()),
             operator.reason
-        )))),
+        ))),
     }
 }
 
@@ -124,7 +111,7 @@ async fn wait_for_end(
     mut operators: Vec<Operator>,
     deadline: Deadline,
 ) -> Result<Vec<Operator>, Failure> {
-    let bar = progress_bar(operators.iter().map(|operator| operator.steps.len() as u64).sum());
+    let bar = progress::steps(operators.iter().map(|operator| operator.steps.len() as u64).sum());
     let mut missing_polls = vec![0; operators.len()];
     while let Some(first) = operators.iter().find(|operator| is_running(operator)) {
         let id = first.operator_id;
@@ -157,7 +144,6 @@ async fn wait_for_end(
 
 /// The running or the finished operators, by id.
 async fn list(admin: &Admin, history: bool) -> Result<BTreeMap<u64, Operator>, Failure> {
-    let request = ListOperatorsRequest { header: admin.header(), history, limit: 0 };
-    let list = admin.call(|mut client| async move { client.list_operators(request).await });
-    Ok(list.await?.operators.into_iter().map(|found| (found.operator_id, found)).collect())
+    let operators = admin.operators(history, 0).await?.operators;
+    Ok(operators.into_iter().map(|found| (found.operator_id, found)).collect())
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use client::{Client, Mutation, ScanOptions, Transaction, TxnFuture, TxnOptions};
 
 use crate::failure::Failure;
-use crate::output::note;
+use crate::output::{counted, note};
 use crate::space::Space;
 
 /// Keys that one transaction deletes of a range. Also the longest keys stay within its limits.
@@ -169,7 +169,7 @@ struct DeletionReport {
 
 impl Drop for DeletionReport {
     fn drop(&mut self) {
-        let keys = crate::transaction::count(self.keys);
+        let keys = counted(self.keys, "key");
         match self.transactions {
             0 => {}
             1 => note(&format!("deleted {keys} in one transaction")),
@@ -240,7 +240,7 @@ async fn set(
     }
 }
 
-/// For a verb that uses transactional data.
+/// Refuses `--ttl` for a verb that uses transactional data.
 pub(crate) fn refuse_ttl(has_ttl: bool) -> Result<(), Failure> {
     if has_ttl { Err(ttl_refused()) } else { Ok(()) }
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde_json::{Map, Value};
 
 use super::Fields;
-use super::notes::{Notes, excerpt};
+use super::record::{Notes, excerpt};
 
 const FIELDS: [&str; 5] = ["key", "key_b64", "value", "value_b64", "ttl_seconds"];
 
@@ -83,7 +83,7 @@ pub(super) struct Element {
     pub(super) text: Vec<u8>,
     /// Lines before the first character of the element, counted from where the search began.
     pub(super) lines_before: u64,
-    /// Line ends that were read.
+    /// The number of line ends that were read.
     pub(super) lines: u64,
     /// What follows the element.
     pub(super) next: ArrayState,

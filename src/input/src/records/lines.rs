@@ -22,7 +22,7 @@ pub(super) enum LineEnd {
 pub(super) struct Lines<R> {
     pub(super) input: R,
     pub(super) end: LineEnd,
-    /// Lines read.
+    /// The number of lines that were read.
     pub(super) count: u64,
 }
 

@@ -14,7 +14,6 @@ mod csv;
 mod detect;
 pub mod json;
 mod lines;
-mod notes;
 mod options;
 mod record;
 mod tsv;
@@ -28,9 +27,8 @@ use csv::CsvReader;
 use detect::Basis;
 use json::ArrayState;
 use lines::{LINE_BYTES_MAX, Lines, is_blank_row, without_mark};
-use notes::Notes;
 pub use options::{Escapes, InputFormat, Options};
-use record::{Fields, NOT_UTF8, looks_like_header};
+use record::{Fields, NOT_UTF8, Notes, looks_like_header};
 pub use record::{Record, RecordError};
 
 /// Why no record of an input can be read.
@@ -55,7 +53,7 @@ pub struct Records<R> {
     /// The start of the line that has the key of a stanza.
     key_field: Vec<u8>,
     csv: CsvReader,
-    /// Set if the input is a JSON array.
+    /// The position in the array, if the input is a JSON array.
     array: Option<ArrayState>,
     notes: Notes,
 }
@@ -158,11 +156,13 @@ impl<R: BufRead> Records<R> {
             self.lines.count += element.lines;
             self.array = Some(element.next);
             if element.next == ArrayState::CutOff {
-                // Not to be skipped: after a stray quote this is all the rest of the input.
+                // This error cannot be skipped: after a stray quote, the element is all the rest of
+                // the input.
                 let error = std::io::Error::other("the input ends within the JSON array");
                 return Err(RecordError::Io { line, error });
             }
-            // Blank: an empty array, or a comma after the last element.
+            // The element is blank in an empty array, and after a comma that follows the last
+            // element.
             if !element.text.is_empty() {
                 self.notes.line = line;
                 let parsed = json::parse(&element.text, &mut self.notes);

@@ -30,18 +30,18 @@ pub enum Escapes {
     Off,
 }
 
-/// What is `None` is taken from the input.
+/// The options of `load`. One that is `None` is guessed from the input.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
     pub format: Option<InputFormat>,
     /// Whether the first row of CSV or TSV has names.
     pub header: Option<bool>,
     pub escapes: Option<Escapes>,
-    /// Of CSV.
+    /// The character between the cells of CSV.
     pub delimiter: Option<u8>,
-    /// The field of a stanza, or the column of CSV.
+    /// The field of a stanza, or the column of CSV, that has the key.
     pub key_field: Option<String>,
-    /// The column of CSV.
+    /// The column of CSV that has the value.
     pub value_field: Option<String>,
     /// Records may end in a NUL byte.
     pub null: bool,

@@ -1,7 +1,8 @@
-//! A record, and what the readers of all formats share.
+//! What the readers of all formats return: records, errors and notes.
 
 use bytes::Bytes;
 use proto::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use std::collections::BTreeSet;
 
 pub(super) const NOT_UTF8: &str = "not UTF-8 (convert the file, as with `iconv -f WINDOWS-1252 -t UTF-8`, or \
                         write other bytes as \\xNN)";
@@ -15,7 +16,7 @@ pub struct Record {
     pub line: u64,
     pub key: Bytes,
     pub value: Bytes,
-    /// 0: the value does not expire.
+    /// The time to live; 0 if the value does not expire.
     pub ttl_seconds: u64,
 }
 
@@ -51,4 +52,35 @@ pub enum RecordError {
 
 pub(super) fn looks_like_header(key: &[u8], value: &[u8]) -> bool {
     key.eq_ignore_ascii_case(b"key") && value.eq_ignore_ascii_case(b"value")
+}
+
+/// Limits the notes for an input in which each record has other fields.
+const SUBJECTS_MAX: usize = 32;
+/// Characters of the input that a message quotes.
+const EXCERPT_CHARS: usize = 40;
+
+/// What the readers have guessed or dropped. Each subject is reported once, with its first line.
+#[derive(Debug, Default)]
+pub(super) struct Notes {
+    /// The first line of the record that is being read.
+    pub(super) line: u64,
+    subjects: BTreeSet<String>,
+    pub(super) pending: Vec<String>,
+}
+
+impl Notes {
+    pub(super) fn once(&mut self, subject: &str, text: impl FnOnce() -> String) {
+        if self.subjects.len() < SUBJECTS_MAX && !self.subjects.contains(subject) {
+            self.subjects.insert(subject.to_owned());
+            self.pending.push(format!("line {}: {}", self.line, text()));
+        }
+    }
+}
+
+/// The start of a text in quotes, safe for a terminal. Backslashes are shown as they are.
+pub(super) fn excerpt(text: &[u8]) -> String {
+    let text = String::from_utf8_lossy(text);
+    let mut chars = text.chars().map(|c| if c.is_control() { ' ' } else { c });
+    let start: String = chars.by_ref().take(EXCERPT_CHARS).collect();
+    format!("\"{start}{}\"", if chars.next().is_some() { "…" } else { "" })
 }

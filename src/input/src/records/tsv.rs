@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use proto::escape;
 
-use super::notes::{Notes, excerpt};
+use super::record::{Notes, excerpt};
 use super::{Escapes, Fields, looks_like_header};
 
 pub(super) fn parse(

@@ -46,7 +46,7 @@ pub(super) async fn hold(snapshot: &Snapshot, header: &Header) -> Result<Option<
             Err(Error::Refused(why)) => {
                 let time = timestamp_arg::show(header.timestamp);
                 let reason = format!("cannot keep the data as of {time}: {why}");
-                return Err(Error::Refused(reason).into());
+                return Err(Failure::refused(reason));
             }
             outcome => return Ok(Some(outcome?)),
         }
@@ -61,11 +61,11 @@ pub(super) async fn hold(snapshot: &Snapshot, header: &Header) -> Result<Option<
 /// A restore that has begun and not finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct RestoreMark {
-    /// Its cluster id and creation.
+    /// The [`Header::id`] of the backup.
     backup: (u64, u64),
-    /// So many keys from the start of the file are written.
+    /// The number of keys, from the start of the file, that are written.
     keys: u64,
-    /// Tells apart marks of one name that were set at different times.
+    /// The expiry, which tells apart marks of one name that were set at different times.
     until_ms: u64,
 }
 
@@ -114,7 +114,7 @@ impl RestoreMark {
 pub(super) fn superseded() -> Failure {
     let reason = "this restore has stopped, because its mark is gone: another command has taken it \
                   over, or the barrier was removed or lost";
-    Error::Refused(reason.to_owned()).into()
+    Failure::refused(reason)
 }
 
 /// The keys that an unfinished restore of this backup has written; `None` if there is none.
@@ -152,7 +152,8 @@ impl<'a> OwnMark<'a> {
         self.check().await?;
         if keys > self.mark.keys {
             let (mark, others) = RestoreMark::set(self.admin, self.mark.backup, keys).await?;
-            // If it went since the check, the new one stays: it may be the only one.
+            // If the old mark was removed since the check, the new one stays, because it may be the
+            // only one.
             if !others.contains(&self.mark) {
                 return Err(superseded());
             }

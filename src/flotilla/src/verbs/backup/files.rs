@@ -183,7 +183,7 @@ impl PartialFile {
     }
 
     pub(super) fn remove(self) {
-        // If it stays, the next save replaces it.
+        // If the file cannot be removed, the next save replaces it.
         let _ = fs::remove_file(&self.path);
     }
 }

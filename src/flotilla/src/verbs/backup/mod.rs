@@ -7,13 +7,12 @@
 //! 1. A file gets its name only when it is complete and synced ([`files`]).
 //! 2. A restore checks the whole file before its first write ([`verify`]).
 //! 3. From before that write until after the last one, the cluster is marked ([`barriers`]).
-//! 4. A restore skips only keys that it has found in the cluster ([`compare`]).
+//! 4. A restore skips only keys that it has found in the cluster ([`restore`]).
 //!
 //! Tests: `tests/processes/backup/`.
 
 mod archive;
 mod barriers;
-mod compare;
 mod files;
 mod pages;
 mod report;
@@ -30,9 +29,6 @@ use client::{Client, Settings};
 use crate::admin::Admin;
 use crate::context::Context;
 use crate::failure::Failure;
-
-/// Replaces the default of `--timeout`, which is shorter than the life of a dead client's locks.
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Verb {
@@ -59,7 +55,7 @@ pub(super) async fn run(context: &mut Context, verb: Verb) -> Result<(), Failure
             report::print(&context.output, &backup.path, &backup.summary)
         }
         Verb::Restore(args) => {
-            // Asks nothing, but refuses an empty list of endpoints.
+            // This call asks nothing, but refuses an empty list of endpoints.
             context.confirm(true, "")?;
             let (client, admin, timeout) = connect(context).await?;
             Box::pin(restore::Target { client, admin, timeout }.run(&context.output, args)).await
@@ -69,8 +65,7 @@ pub(super) async fn run(context: &mut Context, verb: Verb) -> Result<(), Failure
 
 /// Connections, and the time limit of each of their operations.
 async fn connect(context: &mut Context) -> Result<(Client, Admin, Duration), Failure> {
-    let (defaults, timeout) = (Settings::default(), context.options.timeout);
-    let budget = if timeout == defaults.budget { DEFAULT_TIMEOUT } else { timeout };
-    let client = context.client().await?.with_settings(Settings { budget, ..defaults });
+    let budget = context.options.long_timeout();
+    let client = context.client().await?.with_settings(Settings { budget, ..Settings::default() });
     Ok((client, context.admin().await?.with_time_limit(budget), budget))
 }

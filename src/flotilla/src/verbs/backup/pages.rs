@@ -22,7 +22,7 @@ impl<'a> Pages<'a> {
         }
     }
 
-    /// `None` at the end. A page is never empty.
+    /// Returns the next page, which is never empty, or `None` at the end.
     pub(super) async fn next(&mut self) -> client::Result<Option<Vec<Entry>>> {
         match self {
             Pages::Raw(scanner) => scanner.next_page().await,

@@ -2,15 +2,15 @@
 
 use std::path::Path;
 
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use serde_json::json;
 
 use super::archive::{Section, Summary};
 use crate::escape::show;
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::timestamp_arg;
-use crate::verbs::{format, wait};
+use crate::verbs::format;
+use crate::{progress, timestamp_arg};
 
 /// A bar on a terminal, which is removed when it is dropped.
 pub(super) struct Progress(ProgressBar);
@@ -18,10 +18,8 @@ pub(super) struct Progress(ProgressBar);
 impl Progress {
     /// `length` may be an estimate.
     pub(super) fn new(action: &'static str, length: u64) -> Progress {
-        let style =
-            ProgressStyle::with_template("{prefix} {bar:32} {percent:>3}%  {msg}  {elapsed}");
-        let bar = wait::progress_bar(length.max(1)).with_prefix(action);
-        Progress(bar.with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar())))
+        let template = "{prefix} {bar:32} {percent:>3}%  {msg}  {elapsed}";
+        Progress(progress::bar(Some(length.max(1)), template).with_prefix(action))
     }
 
     /// Never shows 100 %: only the result says that the work is complete.

@@ -6,13 +6,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use client::{Class, Client, ScanOptions, TxnOptions};
+use bytes::Bytes;
+use client::{Class, Client, Entry, ScanOptions, TxnOptions};
 use futures::stream::{self, StreamExt};
 use tokio::time::Instant;
 
 use super::archive::{Block, Header, Section};
 use super::barriers::{OwnMark, restored_keys, superseded};
-use super::compare::first_difference;
 use super::files::unreadable;
 use super::pages::Pages;
 use super::report::{self, Progress};
@@ -21,7 +21,7 @@ use crate::admin::Admin;
 use crate::escape::show;
 use crate::failure::Failure;
 use crate::output::{Output, note};
-use crate::timestamp_arg;
+use crate::timestamp_arg::{self, clock_ms};
 
 const CONCURRENT_BLOCKS: usize = 4;
 /// Interval at which the progress is recorded in the cluster, and the mark is checked.
@@ -45,7 +45,7 @@ pub(crate) struct Args {
 pub(super) struct Target {
     pub(super) client: Client,
     pub(super) admin: Admin,
-    /// For the attempts of one block.
+    /// The time limit for all attempts to write one block.
     pub(super) timeout: Duration,
 }
 
@@ -153,7 +153,8 @@ impl Target {
         let (mut all_expired, mut written, mut next_mark) =
             (0, skip, Instant::now() + MARK_INTERVAL);
         loop {
-            // Also while writes wait, and before they go on after this process was suspended.
+            // The mark is also checked while writes wait, and before they go on after this process
+            // was suspended.
             if Instant::now() >= next_mark {
                 mark.advance(written).await?;
                 next_mark = Instant::now() + MARK_INTERVAL;
@@ -169,7 +170,7 @@ impl Target {
             })?;
             (all_expired, written) = (all_expired + expired, keys);
             progress.set(file_bytes, keys);
-            // Lets Ctrl-C end the command while blocks are skipped.
+            // Yielding lets Ctrl-C end the command while blocks are skipped.
             tokio::task::yield_now().await;
         }
     }
@@ -199,4 +200,48 @@ impl Target {
         }
         txn.commit().await.map(|_| 0)
     }
+}
+
+/// The first of the backup's first `keys` keys that is absent or has another value. The mark of
+/// an interrupted restore outlives its data, which a client or another restore may have changed.
+async fn first_difference(
+    client: &Client,
+    backup: &Verified,
+    keys: u64,
+) -> Result<Option<(Section, Bytes)>, Failure> {
+    let (mut reader, progress) = (backup.reader()?, Progress::new("comparing", keys));
+    while reader.summary.keys() < keys
+        && let Some(block) = reader.next_block().map_err(unreadable(&backup.path))?
+    {
+        if let Some(key) = compare_block(client, &block).await? {
+            return Ok(Some((block.section, key)));
+        }
+        progress.set(reader.summary.keys(), reader.summary.keys());
+    }
+    Ok(None)
+}
+
+async fn compare_block(client: &Client, block: &Block) -> client::Result<Option<Bytes>> {
+    let Some((first, last)) = block.entries.first().zip(block.entries.last()) else {
+        return Ok(None);
+    };
+    // The range does not end at the successor of the last key, which may be too long for a bound.
+    let options = ScanOptions::range(first.key.clone(), ScanOptions::prefix(last.key.clone()).end);
+    // Each block gets a new snapshot, because the safe point may pass an older one.
+    let snapshot = client.snapshot(client.timestamp().await?);
+    let mut pages = Pages::new(client, &snapshot, block.section, options);
+    let mut found = Vec::<Entry>::new();
+    for entry in &block.entries {
+        while found.last().is_none_or(|last| last.key < entry.key)
+            && let Some(page) = pages.next().await?
+        {
+            found = page;
+        }
+        let at = found.binary_search_by(|other| other.key.cmp(&entry.key));
+        let has_expired = || (1..=clock_ms()).contains(&entry.expires_at_ms);
+        if !at.is_ok_and(|at| found[at].value == entry.value) && !has_expired() {
+            return Ok(Some(entry.key.clone()));
+        }
+    }
+    Ok(None)
 }

@@ -12,7 +12,7 @@ use super::barriers::{hold, unfinished_restores};
 use super::files::PartialFile;
 use super::pages::Pages;
 use super::report::{self, Progress, shown};
-use crate::admin::{Admin, Operations};
+use crate::admin::Admin;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::note;
@@ -130,7 +130,7 @@ impl<'a> Save<'a> {
         let (mut reader, mut intact) = (Reader::start(&*self.partial.file).ok()?, None);
         while let Ok(Some(_)) = reader.next_block() {
             intact = Some(reader.summary.clone());
-            // Lets Ctrl-C end the command.
+            // Yielding lets Ctrl-C end the command.
             tokio::task::yield_now().await;
         }
         intact
@@ -178,7 +178,8 @@ impl<'a> Save<'a> {
         let Summary { header, last_key, .. } = writer.summary.clone();
         let saved = last_key.filter(|last| last.0 == section).map(|last| last.1);
         let mut options = ScanOptions::prefix(header.prefix);
-        // Not the successor of the saved key, which may be too long for a bound.
+        // The scan starts at the saved key itself, because its successor may be too long for a
+        // bound.
         options.start = saved.clone().unwrap_or(options.start);
         let mut pages = Pages::new(self.client, snapshot, section, options);
         while let Some(mut entries) = pages.next().await? {
@@ -192,10 +193,8 @@ impl<'a> Save<'a> {
     /// The size of the regions as last reported, old versions included.
     async fn estimated_bytes(&self, header: &Header) -> Result<u64, Failure> {
         let range = ScanOptions::prefix(header.prefix.clone());
-        let (header, start_key, end_key) = (self.admin.header(), range.start, range.end);
-        let request = &ListRegionsRequest { header, start_key, end_key, ..Default::default() };
-        let list =
-            |mut client: Operations| async move { client.list_regions(request.clone()).await };
-        Ok(self.admin.call(list).await?.regions.iter().map(|view| view.approximate_bytes).sum())
+        let (start_key, end_key) = (range.start, range.end);
+        let filter = ListRegionsRequest { start_key, end_key, ..Default::default() };
+        Ok(self.admin.regions(filter).await?.iter().map(|view| view.approximate_bytes).sum())
     }
 }

@@ -12,7 +12,7 @@ use crate::failure::Failure;
 /// A backup that is complete and undamaged.
 pub(super) struct Verified {
     pub(super) path: PathBuf,
-    /// Stays open, because a save may replace the file at `path`.
+    /// The file stays open, because a save may replace the one at `path`.
     file: File,
     pub(super) summary: Summary,
 }
@@ -38,7 +38,7 @@ pub(super) async fn open(path: &Path) -> Result<Verified, Failure> {
     let mut reader = Reader::start(&file).map_err(unreadable(&path))?;
     while reader.next_block().map_err(unreadable(&path))?.is_some() {
         progress.set(reader.summary.file_bytes, reader.summary.keys());
-        // Lets Ctrl-C end the command.
+        // Yielding lets Ctrl-C end the command.
         tokio::task::yield_now().await;
     }
     let summary = reader.summary;

@@ -3,21 +3,20 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use client::{Client, ClusterStatus, Settings, StoreRow};
 use futures::future::join_all;
-use nix::sys::signal::kill;
-use nix::unistd::Pid;
 use proto::flotillapb::locks_client::LocksClient;
-use proto::flotillapb::{CountLocksRequest, CountLocksResponse, GcRequest, TransactionLocks};
+use proto::flotillapb::{CountLocksRequest, CountLocksResponse, TransactionLocks};
 use proto::metapb::Store;
 use scheduler::overview::STORE_ADDRESSES_PATH;
 use security::{Security, host_port};
 
 use super::facts::{Cluster, Facts, Interval, Server};
-use crate::admin::{Admin, Operations, connect_lazily, describe};
+use crate::admin::{Admin, connect_lazily, describe};
 use crate::failure::Failure;
+use crate::timestamp_arg::clock_ms;
 use crate::verbs::pages;
 use crate::verbs::summary::{SchedulerView, Summary};
 use crate::{endpoints, playground_registry};
@@ -26,7 +25,7 @@ use crate::{endpoints, playground_registry};
 const DETAIL_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct Collector {
-    /// As the user gave them: see [`endpoints::discover`].
+    /// The addresses as the user gave them: see [`endpoints::discover`].
     pub(super) endpoints: Vec<String>,
     pub(super) settings: Settings,
     pub(super) security: Security,
@@ -60,7 +59,7 @@ impl Collector {
             Err(_) => Box::pin(self.recorded_stores(&schedulers)).await,
         };
         Facts {
-            now_ms: now_ms(),
+            now_ms: clock_ms(),
             schedulers,
             cluster,
             recorded,
@@ -120,7 +119,8 @@ impl Collector {
         Server { name, address: host_port(url), answer, asked, silent_ms }
     }
 
-    /// Makes its own connections: those of a shell may try a member that hangs first.
+    /// Collects the facts that need a leading scheduler. It makes new connections, because those of
+    /// a shell may try a member that hangs first.
     async fn cluster(&self, scheduler: &Server) -> Result<Cluster, Failure> {
         let at = std::slice::from_ref(&scheduler.address);
         let client = Client::connect_with(at, self.settings, &self.security).await?;
@@ -132,14 +132,10 @@ impl Collector {
             let (status, asked) = timed(client.status()).await;
             (Summary { status: status?, scheduler }, asked)
         };
-        let header = admin.header();
-        let gc = |mut scheduler: Operations| async move {
-            scheduler.gc(GcRequest { header, ..Default::default() }).await
-        };
         let mut missing = Vec::new();
         let ((timestamp, taken), gc, overview, locks) = tokio::join!(
             timed(within(DETAIL_TIMEOUT, client.timestamp())),
-            within(DETAIL_TIMEOUT, admin.call(gc)),
+            within(DETAIL_TIMEOUT, admin.gc(None)),
             within(DETAIL_TIMEOUT, pages::overview(&admin, None)),
             self.locks(&summary.status, &mut missing),
         );
@@ -199,7 +195,7 @@ impl Collector {
     }
 }
 
-fn store_server(row: &StoreRow, asked: Interval, silent_ms: Option<u64>) -> Server {
+pub(super) fn store_server(row: &StoreRow, asked: Interval, silent_ms: Option<u64>) -> Server {
     let answer = row.answer.as_ref().map_err(String::clone).map(|status| {
         status.counters.iter().map(|counter| (counter.name.clone(), counter.value)).collect()
     });
@@ -210,9 +206,7 @@ fn store_server(row: &StoreRow, asked: Interval, silent_ms: Option<u64>) -> Serv
 fn restarts() -> BTreeMap<String, String> {
     let processes = playground_registry::running().into_iter().flat_map(|found| found.processes);
     let restart = |process: playground_registry::ProcessInfo| {
-        // Without a signal, `kill` only checks that the process exists.
-        let exists = |pid| pid > 0 && kill(Pid::from_raw(pid), None).is_ok();
-        let verb = if i32::try_from(process.pid).is_ok_and(exists) { "resume" } else { "start" };
+        let verb = if process.exists() { "resume" } else { "start" };
         (process.address, format!("playground {verb} {}", process.name))
     };
     processes.map(restart).collect()
@@ -233,10 +227,6 @@ async fn within<T>(
 }
 
 async fn timed<T>(request: impl Future<Output = T>) -> (T, Interval) {
-    let from_ms = now_ms();
-    (Box::pin(request).await, Interval { from_ms, to_ms: now_ms() })
-}
-
-pub(super) fn now_ms() -> u64 {
-    UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
+    let from_ms = clock_ms();
+    (Box::pin(request).await, Interval { from_ms, to_ms: clock_ms() })
 }

@@ -13,11 +13,11 @@ pub(super) struct Facts {
     /// Unix time by this machine's clock.
     pub(super) now_ms: u64,
     pub(super) schedulers: Vec<Server>,
-    /// Or why the schedulers do not tell.
+    /// What the leading scheduler and the stores report, or why no scheduler reports it.
     pub(super) cluster: Result<Cluster, String>,
-    /// Only without `cluster`: the stores in the records of the schedulers that answer.
+    /// If `cluster` is missing, the stores in the records of the schedulers that answer.
     pub(super) recorded: Vec<(StoreRow, Server)>,
-    /// By address: the command that brings back a process of a playground on this machine.
+    /// The commands that bring back the processes of playgrounds on this machine, by address.
     pub(super) restarts: BTreeMap<String, String>,
     /// Unix time in seconds at which this client's certificate expires.
     pub(super) certificate_end: Option<u64>,
@@ -25,7 +25,7 @@ pub(super) struct Facts {
 
 /// A store or a scheduler.
 pub(super) struct Server {
-    /// `store 1`, `scheduler a`.
+    /// A name such as `store 1` or `scheduler a`.
     pub(super) name: String,
     pub(super) address: String,
     pub(super) answer: Result<Metrics, String>,
@@ -34,7 +34,7 @@ pub(super) struct Server {
     pub(super) silent_ms: Option<u64>,
 }
 
-/// From a request to its answer, in Unix time by this machine's clock.
+/// The time from a request to its answer, in Unix time by this machine's clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Interval {
     pub(super) from_ms: u64,
@@ -46,10 +46,10 @@ pub(super) struct Cluster {
     pub(super) stores: Vec<Server>,
     /// Regions of which no store claims the leadership; `confirmation.rs` keeps those that last.
     pub(super) leaderless: BTreeSet<u64>,
-    /// A new timestamp.
+    /// A new timestamp, and when it was requested.
     pub(super) timestamp: Option<(u64, Interval)>,
     pub(super) gc: Option<GcResponse>,
-    /// By start timestamp.
+    /// The locks of each transaction, by start timestamp.
     pub(super) locks: BTreeMap<u64, TransactionLocks>,
     pub(super) overview: Option<Overview>,
     /// What could not be collected, and why.
@@ -107,4 +107,8 @@ impl Facts {
         };
         missing.into_iter().chain(old).collect()
     }
+}
+
+pub(super) fn longest_uptime_ms<'a>(servers: impl IntoIterator<Item = &'a Server>) -> Option<u64> {
+    servers.into_iter().filter_map(|server| server.metric_ms("uptime_seconds")).max()
 }

@@ -5,7 +5,7 @@ use std::fmt::Display;
 /// Items of a list that are named; of more, only the number is.
 const LISTED_MAX: usize = 5;
 
-/// The most urgent first.
+/// The kinds of findings, the most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Rule {
     Unreachable,
@@ -30,26 +30,30 @@ pub(super) enum Rule {
 }
 
 impl Rule {
-    /// Scripts compare these.
     pub(super) fn name(self) -> &'static str {
+        self.name_and_title().0
+    }
+
+    /// Scripts compare the names. The title of a rule for one store follows "Store N".
+    fn name_and_title(self) -> (&'static str, &'static str) {
         match self {
-            Rule::Unreachable => "unreachable",
-            Rule::NoQuorum => "no-quorum",
-            Rule::NoRegions => "no-regions",
-            Rule::NoLeader => "no-leader",
-            Rule::SilentStore => "silent-store",
-            Rule::SilentScheduler => "silent-scheduler",
-            Rule::Replicas => "replicas",
-            Rule::FullDisk | Rule::LowSpace => "low-space",
-            Rule::HungDisk | Rule::SlowDisk => "slow-disk",
-            Rule::UnfinishedRestore => "unfinished-restore",
-            Rule::Clock => "clock",
-            Rule::StuckOperator => "stuck-operator",
-            Rule::StuckWork => "stuck-work",
-            Rule::LongTransaction => "long-transaction",
-            Rule::LockPile => "lock-pile",
-            Rule::FileLimit => "file-limit",
-            Rule::Plaintext => "plaintext",
+            Rule::Unreachable => ("unreachable", "The schedulers are unreachable"),
+            Rule::NoQuorum => ("no-quorum", "A majority is missing"),
+            Rule::NoRegions => ("no-regions", "Not serving yet"),
+            Rule::NoLeader => ("no-leader", "Regions have no leader"),
+            Rule::SilentStore => ("silent-store", "is silent"),
+            Rule::SilentScheduler => ("silent-scheduler", "A scheduler is silent"),
+            Rule::Replicas => ("replicas", "Copies need repair"),
+            Rule::FullDisk | Rule::LowSpace => ("low-space", "is low on space"),
+            Rule::HungDisk | Rule::SlowDisk => ("slow-disk", "has a slow disk"),
+            Rule::UnfinishedRestore => ("unfinished-restore", "A restore is unfinished"),
+            Rule::Clock => ("clock", "A clock is wrong"),
+            Rule::StuckOperator => ("stuck-operator", "An operator is stuck"),
+            Rule::StuckWork => ("stuck-work", "Automatic work is stuck"),
+            Rule::LongTransaction => ("long-transaction", "A transaction is too old"),
+            Rule::LockPile => ("lock-pile", "Many locks are old"),
+            Rule::FileLimit => ("file-limit", "A limit of open files is low"),
+            Rule::Plaintext => ("plaintext", "Plaintext beyond loopback"),
         }
     }
 
@@ -72,7 +76,7 @@ impl Rule {
 #[derive(Clone, Debug)]
 pub(super) struct Finding {
     pub(super) rule: Rule,
-    /// Set by the rules that make one finding for each store.
+    /// The store, for the rules that make one finding for each store.
     pub(super) store: Option<u64>,
     pub(super) what: String,
     /// For how long it has held, if a server knows.
@@ -86,32 +90,9 @@ pub(super) struct Finding {
 impl Finding {
     /// A few words for a headline, which stay the same while the finding holds.
     pub(super) fn title(&self) -> String {
-        let words = match self.rule {
-            Rule::Unreachable => "The schedulers are unreachable",
-            Rule::NoQuorum => "A majority is missing",
-            Rule::NoRegions => "Not serving yet",
-            Rule::NoLeader => "Regions have no leader",
-            Rule::SilentStore => "is silent",
-            Rule::SilentScheduler => "A scheduler is silent",
-            Rule::Replicas => "Copies need repair",
-            Rule::FullDisk | Rule::LowSpace => "is low on space",
-            Rule::HungDisk | Rule::SlowDisk => "has a slow disk",
-            Rule::UnfinishedRestore => "A restore is unfinished",
-            Rule::Clock => "A clock is wrong",
-            Rule::StuckOperator => "An operator is stuck",
-            Rule::StuckWork => "Automatic work is stuck",
-            Rule::LongTransaction => "A transaction is too old",
-            Rule::LockPile => "Many locks are old",
-            Rule::FileLimit => "A limit of open files is low",
-            Rule::Plaintext => "Plaintext beyond loopback",
-        };
+        let (_, words) = self.rule.name_and_title();
         self.store.map_or(words.to_owned(), |id| format!("Store {id} {words}"))
     }
-}
-
-/// `1 region`, `2 regions`.
-pub(super) fn counted(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 pub(super) fn joined(items: impl IntoIterator<Item = impl Display>, separator: &str) -> String {

@@ -6,18 +6,22 @@ use client::{Client, MemberStatus};
 use futures::future::join_all;
 use security::{Security, host_port};
 
+use super::collect::store_server;
 use super::facts::{Cluster, Facts, Interval, Server};
 use super::finding::Finding;
 use super::rules::{self, STUCK_AFTER_SECONDS};
 use crate::admin::Admin;
 use crate::failure::Failure;
+use crate::timestamp_arg::clock_ms;
 use crate::verbs::pages;
 use crate::verbs::summary::{SchedulerView, Summary};
 
 pub(crate) struct Health {
     pub(crate) summary: Summary,
-    /// A line each, the most urgent first; none if the cluster is healthy.
+    /// One line for each fault, the most urgent first; none if the cluster is healthy.
     pub(crate) problems: Vec<String>,
+    /// Risks to security, which leave the cluster healthy.
+    pub(crate) warnings: Vec<String>,
 }
 
 pub(crate) async fn health(client: &Client, admin: &Admin) -> Result<Health, Failure> {
@@ -29,8 +33,9 @@ pub(crate) async fn health(client: &Client, admin: &Admin) -> Result<Health, Fai
     let gc = if summary.status.regions.is_empty() { None } else { Some(admin.gc(None).await?) };
     let members = summary.status.members.iter();
     let schedulers = join_all(members.map(|member| ask(member, &admin.security))).await;
+    let store = |row| store_server(row, Interval::default(), None);
     let cluster = Cluster {
-        stores: Vec::new(),
+        stores: summary.status.stores.iter().map(store).collect(),
         leaderless: summary.leaderless().into_iter().collect(),
         timestamp: None,
         gc,
@@ -40,16 +45,16 @@ pub(crate) async fn health(client: &Client, admin: &Admin) -> Result<Health, Fai
         summary,
     };
     let facts = Facts {
-        now_ms: super::collect::now_ms(),
+        now_ms: clock_ms(),
         schedulers,
         cluster: Ok(cluster),
         recorded: Vec::new(),
         restarts: [].into(),
-        certificate_end: None,
+        certificate_end: admin.security.expires_at().map(|end| end.try_into().unwrap_or(0)),
     };
-    let problems = problems(&facts);
+    let (problems, warnings) = (problems(&facts), rules::security_warnings(&facts));
     let summary = facts.cluster.map_err(client::Error::Unreachable)?.summary;
-    Ok(Health { summary, problems })
+    Ok(Health { summary, problems, warnings })
 }
 
 async fn summarize(client: &Client, admin: &Admin) -> Result<Summary, Failure> {
@@ -73,7 +78,7 @@ async fn ask(member: &MemberStatus, security: &Security) -> Server {
     let url = member.client_urls.first().map_or("", String::as_str);
     let answer = match &member.silence {
         Some(reason) => Err(reason.clone()),
-        // It has answered, so it is not silent if this fails.
+        // The member has answered before, so it does not count as silent if this request fails.
         None => Ok(pages::metrics(url, security).await.unwrap_or_default()),
     };
     let (name, address) = (format!("scheduler {}", member.name), host_port(url));

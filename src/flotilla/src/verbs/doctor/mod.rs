@@ -30,6 +30,7 @@ pub(crate) use self::status_page::for_status_page;
 use crate::context::{Context, settings};
 use crate::endpoints;
 use crate::failure::Failure;
+use crate::output::counted;
 use crate::parse::duration;
 
 const CONFIRM_PAUSE: Duration = Duration::from_millis(750);
@@ -41,7 +42,7 @@ pub(crate) struct Args {
     stuck_after: Duration,
 }
 
-/// Exit code 7 if there is a finding, 4 if no scheduler answers.
+/// Prints the findings; exit code 7 if there are any, 4 if no scheduler answers.
 pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure> {
     let collector = Collector {
         endpoints: context.options.endpoints.clone(),
@@ -68,6 +69,6 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
     }
     match count {
         0 => Ok(()),
-        count => Err(Failure::Unhealthy(finding::counted(count, "finding"))),
+        count => Err(Failure::Unhealthy(counted(count, "finding"))),
     }
 }

@@ -3,12 +3,12 @@
 use serde_json::{Value, json};
 
 use super::facts::Facts;
-use super::finding::{Finding, counted, joined, quoted};
+use super::finding::{Finding, joined, quoted};
 use super::rules::notes;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::options::{GlobalOptions, OutputFormat};
-use crate::output::note;
+use crate::output::{counted, note};
 use crate::verbs::format;
 
 const COLUMNS: [&str; 6] = ["rule", "what", "since", "why", "remedy", "next"];
@@ -16,7 +16,7 @@ const WIDTH_MAX: usize = 100;
 /// The width of the labels of a paragraph.
 const INDENT: usize = 10;
 
-/// All that is told of one collection.
+/// The findings, notes and gaps of one collection of facts.
 pub(super) struct Report {
     pub(super) time_ms: u64,
     findings: Vec<Finding>,

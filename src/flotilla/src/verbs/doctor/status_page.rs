@@ -21,7 +21,7 @@ use super::finding::quoted;
 use super::report::Report;
 use super::rules::{self, STUCK_AFTER_SECONDS};
 
-/// The shortest pause between two examinations is this, plus the next for each region.
+/// The shortest pause between two examinations is this, plus [`PAUSE_PER_REGION`] for each region.
 const PAUSE: Duration = Duration::from_millis(750);
 const PAUSE_PER_REGION: Duration = Duration::from_micros(500);
 /// For how many such pauses a result is served: with findings that may end at any moment, and
@@ -37,11 +37,12 @@ struct State {
 
 struct Examination {
     started: Instant,
-    /// No other starts before this.
+    /// No other examination starts before this time.
     pause_end: Instant,
     valid_until: Instant,
     is_confirmed: bool,
-    /// For other callers and for restricted ones; or why the scheduler does not reach itself.
+    /// The report for unrestricted callers and that for restricted ones, or why the scheduler does
+    /// not reach itself.
     reports: Result<[Report; 2], String>,
 }
 
@@ -71,7 +72,7 @@ async fn answer(
         let runtime = Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| format!("cannot examine the cluster: {error}"))?;
         let examination = runtime.block_on(Examination::run(&collector, &mut state.confirmation));
-        // Does not wait for the look-up of a name.
+        // This does not wait for a pending DNS look-up.
         runtime.shutdown_background();
         state.last.insert(examination).json(&request)
     };

@@ -13,14 +13,14 @@ use proto::flotillapb::{RecoveryFence, RecoveryPlan, RegionPeer, SurvivorReport}
 use proto::metapb::Region;
 use raftstore::recovery::{self, fence_of};
 
-use self::stores::{STEP_TIMEOUT, Stores, refused};
-use super::region::lookup;
+use self::stores::{STEP_TIMEOUT, Stores};
 use super::store;
 use super::wait::Deadline;
 use crate::admin::Admin;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::note;
+use crate::timestamp_arg::clock_ms;
 
 /// New regions whose ids are allocated with one call.
 const REGIONS_PER_CALL: usize = 1024;
@@ -66,18 +66,14 @@ pub(crate) async fn run(context: &mut Context, verb: Verb) -> Result<(), Failure
     }
 }
 
-async fn known_regions(admin: &Admin) -> Result<Vec<Region>, Failure> {
-    let views = lookup::regions(admin, Default::default()).await?;
-    Ok(views.into_iter().filter_map(|view| view.region).collect())
-}
-
 async fn make_plan(
     admin: &Admin,
     lost: &[u64],
     reports: &[SurvivorReport],
 ) -> Result<RecoveryPlan, Failure> {
-    let known = known_regions(admin).await?;
-    recovery::plan(lost, reports, &known).map_err(|error| refused(error.to_string()))
+    let views = admin.regions(Default::default()).await?;
+    let known: Vec<Region> = views.into_iter().filter_map(|view| view.region).collect();
+    recovery::plan(lost, reports, &known).map_err(|error| Failure::refused(error.to_string()))
 }
 
 fn is_empty(plan: &RecoveryPlan) -> bool {
@@ -174,7 +170,7 @@ async fn abandon(
             store.fence(RecoveryFence::default()).await?;
         }
     }
-    Err(refused(format!(
+    Err(Failure::refused(format!(
         "plan {id:08x} is out of date, or was made for other stores; no data were changed. See \
          `flotilla recover plan --lost {}`",
         print::ids(lost)
@@ -197,8 +193,7 @@ async fn with_new_ids(
             range.created = ids.new_peer_ids.first().map(created);
         }
     }
-    let since_epoch = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
-    plan.applied_at_ms = since_epoch.as_millis() as u64;
+    plan.applied_at_ms = clock_ms();
     Ok(plan)
 }
 
@@ -212,7 +207,7 @@ async fn wait_until_served(
     let ended: BTreeSet<u64> = ended.map(|peer| peer.region_id).collect();
     let deadline = Deadline::after(STEP_TIMEOUT);
     loop {
-        let views = lookup::regions(admin, Default::default()).await?;
+        let views = admin.regions(Default::default()).await?;
         let waiting = views.iter().find_map(|view| {
             let id = view.region.as_ref()?.id;
             (view.leader.is_none() || ended.contains(&id)).then_some(id)

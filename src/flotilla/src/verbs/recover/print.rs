@@ -7,7 +7,6 @@ use serde_json::{Value, json};
 use crate::context::Context;
 use crate::escape::show;
 use crate::failure::Failure;
-use crate::options::OutputFormat;
 use crate::verbs::format;
 
 const COLUMNS: [&str; 7] = ["regions", "start", "end", "store", "kept", "lost", "new region"];
@@ -57,7 +56,7 @@ fn print(
     header: &[&str],
     rows: Vec<Vec<String>>,
 ) -> Result<(), Failure> {
-    if matches!(context.output.format, OutputFormat::Json | OutputFormat::Jsonl) {
+    if context.output.is_json() {
         return context.output.value(json, "");
     }
     context.output.rows(header, &rows)

@@ -13,9 +13,8 @@ use security::Security;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
-use crate::admin::{Admin, connect_lazily, describe};
+use crate::admin::{Admin, RESPONSE_BYTES_MAX, connect_lazily, describe};
 use crate::failure::Failure;
-use crate::verbs::store;
 use crate::verbs::wait::Deadline;
 
 /// Time for a store to restart, and for the regions to elect leaders.
@@ -23,12 +22,6 @@ pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for a store that is named as lost to answer.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-/// A report of many regions is large.
-const RESPONSE_BYTES_MAX: usize = 256 << 20;
-
-pub(super) fn refused(reason: String) -> Failure {
-    client::Error::Refused(reason).into()
-}
 
 pub(super) struct Stores {
     pub(super) surviving: Vec<Store>,
@@ -39,14 +32,13 @@ pub(super) struct Stores {
 impl Stores {
     /// Fails if a store of `lost` is unknown or alive.
     pub(super) async fn without(admin: &Admin, lost: &[u64]) -> Result<Stores, Failure> {
-        let cluster_id = admin.header().unwrap_or_default().cluster_id;
         let mut stores = Stores { surviving: Vec::new(), to_exclude: Vec::new() };
         let mut unknown = lost.to_vec();
-        for view in store::stores(admin, 0).await? {
+        for view in admin.stores(0).await? {
             let (life, meta) = (view.life(), view.store.unwrap_or_default());
             let (id, is_member) = (meta.id, life != StoreLife::Tombstone);
             let store = Store {
-                to: SurvivorRequest { cluster_id, store_id: id },
+                to: SurvivorRequest { cluster_id: admin.cluster_id, store_id: id },
                 address: meta.address,
                 security: admin.security.clone(),
             };
@@ -54,12 +46,12 @@ impl Stores {
             if !lost.contains(&id) {
                 stores.surviving.extend(is_member.then_some(store));
             } else if store.answers().await {
-                return Err(refused(format!(
+                return Err(Failure::refused(format!(
                     "store {id} answers at {}, so it is not lost: leave it out, or stop it",
                     store.address
                 )));
             } else if life == StoreLife::Up {
-                return Err(refused(format!(
+                return Err(Failure::refused(format!(
                     "the scheduler has heard of store {id} {} ms ago: wait until `flotilla store \
                      ls` shows it as disconnected",
                     view.heard_ms_ago
@@ -121,7 +113,7 @@ impl Store {
 
     fn failure(&self, status: &Status) -> Failure {
         let (id, address, reason) = (self.id(), &self.address, describe(status));
-        refused(match status.code() {
+        Failure::refused(match status.code() {
             Code::Unimplemented => format!("store {id} is too old for this command: upgrade it"),
             Code::PermissionDenied => format!("store {id}: {reason}"),
             Code::FailedPrecondition => {

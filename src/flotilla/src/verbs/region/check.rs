@@ -6,21 +6,19 @@ use std::time::Duration;
 use futures::stream::{self, StreamExt};
 use proto::flotillapb::diagnostics_client::DiagnosticsClient;
 use proto::flotillapb::{
-    CheckConsistencyRequest, CheckConsistencyResponse, ListRegionsRequest, ListStoresRequest,
-    RegionView,
+    CheckConsistencyRequest, CheckConsistencyResponse, ListRegionsRequest, RegionView,
 };
 use proto::kvrpcpb;
 use proto::metapb::{Peer, PeerRole};
 use serde_json::json;
 
-use super::lookup::{region_by_id, regions};
 use super::silent_peers::silent_peers;
-use crate::admin::{Admin, Operations, connect_lazily, describe};
+use crate::admin::{Admin, connect_lazily, describe};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::Record;
+use crate::progress;
 use crate::verbs::format;
-use crate::verbs::wait::progress_bar;
 
 /// Time limit of one check, in which each peer reads all data of the region.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
@@ -45,12 +43,12 @@ pub(crate) struct Args {
 pub(super) async fn run(context: &mut Context, args: Args) -> Result<(), Failure> {
     let admin = context.admin().await?;
     let ids: Vec<u64> = if args.all {
-        let all = regions(&admin, ListRegionsRequest::default()).await?;
+        let all = admin.regions(ListRegionsRequest::default()).await?;
         all.iter().filter_map(|view| view.region.as_ref()).map(|region| region.id).collect()
     } else {
         args.regions
     };
-    let bar = progress_bar(ids.len() as u64);
+    let bar = progress::steps(ids.len() as u64);
     let checks = stream::iter(ids).map(|id| {
         let (admin, bar) = (admin.clone(), bar.clone());
         async move {
@@ -114,7 +112,7 @@ fn stores(peers: &[Peer]) -> Vec<String> {
     peers.iter().map(|peer| peer.store_id.to_string()).collect()
 }
 
-/// "compared", with the stores that differ from the majority or have sent no hash.
+/// Returns "compared", with the stores that differ from the majority or have sent no hash.
 fn summary(answer: &CheckConsistencyResponse) -> String {
     let mut summary = "compared".to_owned();
     if !answer.damaged_peers.is_empty() {
@@ -136,7 +134,7 @@ async fn check(
         if attempt > 0 {
             tokio::time::sleep(RETRY_DELAY).await;
         }
-        let view = region_by_id(admin, id).await?;
+        let view = admin.region_by_id(id).await?;
         match check_at_leader(admin, &view).await? {
             Ok(CheckConsistencyResponse { region_error: Some(error), .. }) => last = error.message,
             // A peer may have joined during the check.
@@ -166,9 +164,7 @@ async fn check_at_leader(
     let Some(leader) = view.leader.filter(|leader| leader.id != 0) else {
         return Ok(Err("the region has no leader".to_owned()));
     };
-    let request = ListStoresRequest { header: admin.header(), store_id: leader.store_id };
-    let call = |mut client: Operations| async move { client.list_stores(request).await };
-    let stores = admin.call(call).await?.stores;
+    let stores = admin.stores(leader.store_id).await?;
     let Some(store) = stores.into_iter().filter_map(|view| view.store).next() else {
         return Ok(Err(format!("the scheduler does not know store {}", leader.store_id)));
     };
@@ -183,12 +179,11 @@ async fn check_at_leader(
         Ok(channel) => DiagnosticsClient::new(channel),
         Err(reason) => return Ok(Err(reason)),
     };
-    let cluster_id = admin.header().map_or(0, |header| header.cluster_id);
     let request = CheckConsistencyRequest { context: Some(context) };
-    let check = client.check_consistency(server::addressed(request, cluster_id, store.id));
+    let check = client.check_consistency(server::addressed(request, admin.cluster_id, store.id));
     Ok(match tokio::time::timeout(CHECK_TIMEOUT, check).await {
         Ok(Err(status)) if status.code() == tonic::Code::PermissionDenied => {
-            return Err(client::Error::Refused(describe(&status)).into());
+            return Err(Failure::refused(describe(&status)));
         }
         Ok(answer) => answer.map(tonic::Response::into_inner).map_err(|status| describe(&status)),
         Err(_) => Err(format!("no answer within {CHECK_TIMEOUT:?}")),

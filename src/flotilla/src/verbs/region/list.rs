@@ -1,10 +1,9 @@
-//! `region ls`.
+//! `region ls`: the regions as the scheduler knows them, one row each.
 
 use proto::flotillapb::{ListRegionsRequest, RegionView};
 use serde_json::{Value, json};
 
 use super::bounds;
-use super::lookup::regions;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::options::OutputFormat;
@@ -51,7 +50,7 @@ pub(super) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
         end_key: encode(range.end),
         ..ListRegionsRequest::default()
     };
-    let mut found = regions(&admin, request).await?;
+    let mut found = admin.regions(request).await?;
     if args.unsettled {
         found.retain(|view| !notes(view).is_empty());
     }

@@ -8,7 +8,6 @@ pub(super) mod bounds;
 mod change;
 mod check;
 pub(super) mod list;
-pub(super) mod lookup;
 mod show;
 pub(super) mod silent_peers;
 pub(super) mod why;
@@ -30,16 +29,8 @@ pub(crate) enum Verb {
         /// Key
         key: String,
     },
-    /// Split a region in two
-    Split(change::Split),
-    /// Merge two adjacent regions
-    Merge(change::Merge),
-    /// Move a peer of a region from one store to another
-    Move(change::Move),
-    /// Transfer the leadership of a region to the peer on another store
-    TransferLeader(change::Transfer),
-    /// Distribute regions and their leaders over the stores
-    Scatter(change::Scatter),
+    #[command(flatten)]
+    Change(change::Verb),
     /// Check that the peers of regions have identical data
     Check(check::Args),
 }
@@ -49,11 +40,7 @@ pub(crate) async fn run(context: &mut Context, verb: Verb) -> Result<(), Failure
         Verb::Ls(args) => list::run(context, args).await,
         Verb::Show { region } => show::by_id(context, region).await,
         Verb::OfKey { key } => show::by_key(context, &key).await,
-        Verb::Split(args) => change::split(context, args).await,
-        Verb::Merge(args) => change::merge(context, args).await,
-        Verb::Move(args) => change::move_peer(context, args).await,
-        Verb::TransferLeader(args) => change::transfer_leader(context, args).await,
-        Verb::Scatter(args) => change::scatter(context, args).await,
+        Verb::Change(verb) => change::run(context, verb).await,
         Verb::Check(args) => check::run(context, args).await,
     }
 }

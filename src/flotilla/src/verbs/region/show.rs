@@ -2,14 +2,11 @@
 //! its stores.
 
 use futures::future::join_all;
-use proto::flotillapb::{
-    ListStoresRequest, PeerState, RaftRole, RegionStatus, RegionView, StoreView,
-};
+use proto::flotillapb::{PeerState, RaftRole, RegionStatus, RegionView};
 use serde_json::{Value, json};
 
-use super::lookup::{region_by_id, region_by_key};
 use super::{bounds, list};
-use crate::admin::{Admin, Operations};
+use crate::admin::Admin;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::options::OutputFormat;
@@ -18,7 +15,7 @@ use crate::verbs::pages::store_status;
 
 pub(super) async fn by_id(context: &mut Context, id: u64) -> Result<(), Failure> {
     let admin = context.admin().await?;
-    let view = region_by_id(&admin, id).await?;
+    let view = admin.region_by_id(id).await?;
     print(context, &admin, view).await
 }
 
@@ -26,7 +23,7 @@ pub(super) async fn by_id(context: &mut Context, id: u64) -> Result<(), Failure>
 pub(super) async fn by_key(context: &mut Context, typed: &str) -> Result<(), Failure> {
     let key = context.key(typed)?;
     let admin = context.admin().await?;
-    let view = region_by_key(&admin, key).await?;
+    let view = admin.region_by_key(key).await?;
     print(context, &admin, view).await
 }
 
@@ -42,7 +39,7 @@ pub(super) const PEER_COLUMNS: [&str; 9] =
 
 /// Asks the stores of a region.
 pub(super) async fn peers(admin: &Admin, view: &RegionView) -> Result<Vec<PeerStatus>, Failure> {
-    let stores = stores(admin).await?;
+    let stores = admin.stores(0).await?;
     let region = view.region.clone().unwrap_or_default();
     let status_of = |peer: &proto::metapb::Peer| {
         let store = stores.iter().filter_map(|view| view.store.as_ref());
@@ -57,7 +54,7 @@ async fn print(context: &Context, admin: &Admin, view: RegionView) -> Result<(),
     let peers = peers(admin, &view).await?;
     let mut json = list::json_of(&view);
     json["on_stores"] = Value::Array(peers.iter().map(PeerStatus::json).collect());
-    if matches!(context.output.format, OutputFormat::Json | OutputFormat::Jsonl) {
+    if context.output.is_json() {
         return context.output.value(&json, "");
     }
     context.output.fields(&fields(&view, context.output.format), &json)?;
@@ -94,12 +91,6 @@ pub(super) fn fields(view: &RegionView, output: OutputFormat) -> Vec<(&'static s
         }
     }
     fields
-}
-
-async fn stores(admin: &Admin) -> Result<Vec<StoreView>, Failure> {
-    let request = ListStoresRequest { header: admin.header(), store_id: 0 };
-    let call = |mut client: Operations| async move { client.list_stores(request).await };
-    Ok(admin.call(call).await?.stores)
 }
 
 async fn region_status(

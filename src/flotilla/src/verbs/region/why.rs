@@ -13,7 +13,6 @@ use scheduler::overview::{Event, Overview};
 use serde_json::{Map, Value, json};
 
 use super::list;
-use super::lookup::region_by_key;
 use super::show::{self, PEER_COLUMNS, PeerStatus};
 use crate::admin::Admin;
 use crate::context::{Context, settings};
@@ -24,7 +23,7 @@ use crate::output::{Output, Record, insert_bytes};
 use crate::verbs::{format, mvcc, pages};
 
 const VERSIONS_SHOWN: usize = 5;
-/// Longer than an election.
+/// The time limit of the reads, which is longer than an election.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, clap::Args)]
@@ -33,14 +32,14 @@ pub(crate) struct Args {
     key: String,
 }
 
-/// Exit code 7 if the key cannot be read in time.
+/// Prints the report; exit code 7 if the key cannot be read in time.
 pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure> {
     let key = context.key(&args.key)?;
     if key.is_empty() || key.len() > KEY_BYTES_MAX {
         let reason = format!("a key has 1 to {KEY_BYTES_MAX} bytes, not {}", key.len());
         return Err(Failure::Usage(reason));
     }
-    // Before the reads, which wake a hibernated region.
+    // The regions are examined before the reads, which would wake a hibernated one.
     let regions = locate(&context.admin().await?, &key).await?;
     let budget = context.options.timeout.min(READ_TIMEOUT);
     let client = context.client().await?;
@@ -84,7 +83,7 @@ struct KeyRegion {
 async fn locate(admin: &Admin, key: &Bytes) -> Result<Vec<KeyRegion>, Failure> {
     let encoded = proto::codec::encode(key);
     let (raw, txn) =
-        tokio::try_join!(region_by_key(admin, key.clone()), region_by_key(admin, encoded))?;
+        tokio::try_join!(admin.region_by_key(key.clone()), admin.region_by_key(encoded))?;
     let id = |view: &RegionView| view.region.as_ref().map(|region| region.id);
     let found: Vec<(&'static [&'static str], _)> = match id(&raw) == id(&txn) {
         true => vec![(&["raw", "transactional"], raw)],
@@ -152,7 +151,7 @@ impl Report {
 }
 
 impl KeyRegion {
-    /// The log entries that a peer lacks. Of a silent peer only the leader knows that.
+    /// The number of log entries that a peer lacks. For a silent peer, only the leader knows it.
     fn behind(&self, peer: &PeerStatus) -> Option<u64> {
         let answers = || self.peers.iter().filter_map(|peer| peer.answer.as_ref().ok());
         let leaders = answers().filter(|status| status.role() == RaftRole::Leader);
@@ -161,7 +160,7 @@ impl KeyRegion {
             return Some(longest - peer.answer.as_ref().ok()?.last_index);
         };
         let progress = leader.progress.iter().find(|known| known.peer_id == peer.peer.id);
-        // 0: the peer has not answered this leader yet.
+        // An index of 0 means that the peer has not answered this leader yet.
         let matched = progress.map(|known| known.match_index).filter(|index| *index > 0);
         let reached = matched.or(peer.answer.as_ref().ok().map(|status| status.last_index))?;
         Some(leader.last_index.saturating_sub(reached))

@@ -14,15 +14,13 @@ use scheduler::core::{LOGICAL_BITS, RecoveryPlan, plan_recovery};
 use serde_json::json;
 use tonic::Code;
 
-use crate::admin::{Admin, Operations, connect_lazily, describe};
+use crate::admin::{Admin, Operations, RESPONSE_BYTES_MAX, connect_lazily, describe};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::note;
 use crate::timestamp_arg::show;
 
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
-/// An inventory of many regions is large.
-const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -62,7 +60,7 @@ pub(super) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
     if !is_allowed {
         let reason = "not all stores answer, and they may know later ids and timestamps. Start them, \
                       add their new addresses to --stores, or go on with --allow-missing";
-        return Err(Error::Refused(reason.to_owned()).into());
+        return Err(Failure::refused(reason));
     }
     note(match writes {
         true => "recovered; the stores connect by themselves. Check with: flotilla status",
@@ -73,11 +71,8 @@ pub(super) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
 
 /// Returns whether the scheduler served the cluster before.
 async fn send(admin: &Admin, plan: &RecoveryPlan, dry_run: bool) -> Result<bool, Failure> {
-    let call = |mut client: Operations| {
-        let request = RecoverSchedulerRequest { dry_run, ..plan.request.clone() };
-        async move { client.recover_scheduler(request).await }
-    };
-    Ok(admin.call(call).await?.was_recovered)
+    let request = RecoverSchedulerRequest { dry_run, ..plan.request.clone() };
+    Ok(admin.call(Operations::recover_scheduler, request).await?.was_recovered)
 }
 
 #[derive(Default)]
@@ -113,7 +108,7 @@ impl Answers {
                 true => failures,
                 false => format!("no store answers ({failures}); start the stores first"),
             };
-            return Err(Error::Refused(reason).into());
+            return Err(Failure::refused(reason));
         }
         Ok(answers)
     }

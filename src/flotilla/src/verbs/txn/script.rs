@@ -5,8 +5,9 @@
 //! prints nothing, and one that is retried after a conflict prints the values of the successful
 //! attempt.
 //!
-//! A script may begin with conditions. If one does not hold, the operations after `else` run
-//! instead of the others, in the same transaction; without `else` the script fails.
+//! A script may begin with conditions: `if KEY = VALUE`, `if KEY != VALUE`, `if KEY exists` or
+//! `if KEY absent`. If one does not hold, the operations after `else` run instead of the others, in
+//! the same transaction; without `else` the script fails.
 
 use std::io::Read;
 use std::time::Duration;
@@ -14,14 +15,16 @@ use std::time::Duration;
 use clap::{CommandFactory, Parser, Subcommand};
 use tokio::time::Instant;
 
-use super::{commit, condition, insert, lock, rollback};
+use super::{Insert, Lock, commit, insert, lock, rollback};
 use crate::context::Context;
-use crate::failure::Failure;
-use crate::output::{Columns, note};
-use crate::stdin::Stdin;
+use crate::escape::show;
+use crate::failure::{Failure, describe_value};
+use crate::interrupt::Stdin;
+use crate::output::note;
+use crate::space::Wanted;
 use crate::tokenizer;
 use crate::transaction::{OpenTxn, TxnArgs};
-use crate::verbs::{del, get, incr, mget, mput, put, scan};
+use crate::verbs::{get, scan, write};
 
 /// Delay before the first retry after a conflict; it doubles with each retry up to the maximum.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
@@ -67,19 +70,19 @@ struct Line {
 /// The same as the verbs of these names, except for `if` and `else`.
 #[derive(Clone, Debug, Subcommand)]
 enum Operation {
-    Get(get::Args),
+    Get(get::Get),
     #[command(alias = "set")]
-    Put(put::Args),
-    Insert(insert::Args),
+    Put(write::Put),
+    Insert(Insert),
     #[command(alias = "delete")]
-    Del(del::Args),
-    Incr(incr::Args),
-    Mget(mget::Args),
-    Mput(mput::Args),
-    Scan(scan::Args),
-    Rscan(scan::Args),
-    Lock(lock::Args),
-    If(condition::Args),
+    Del(write::Del),
+    Incr(write::Incr),
+    Mget(get::Mget),
+    Mput(write::Mput),
+    Scan(scan::Scan),
+    Rscan(scan::Scan),
+    Lock(Lock),
+    If(Condition),
     Else,
 }
 
@@ -87,7 +90,7 @@ enum Operation {
 struct Step {
     line: usize,
     operation: Operation,
-    /// For [`Context::unchanged_words`].
+    /// The value of [`Context::unchanged_words`] while the operation runs.
     unchanged_words: Vec<String>,
 }
 
@@ -144,17 +147,17 @@ async fn run_steps(context: &mut Context, steps: &[Step]) -> Result<(), (usize, 
 impl Operation {
     async fn run(self, context: &mut Context) -> Result<(), Failure> {
         match self {
-            Operation::Get(args) => get::run(context, args).await,
-            Operation::Put(args) => put::run(context, args).await,
-            Operation::Insert(args) => insert::run(context, args).await,
-            Operation::Del(args) => del::run(context, args).await,
-            Operation::Mget(args) => mget::run(context, args).await,
-            Operation::Mput(args) => mput::run(context, args).await,
-            Operation::Scan(args) => scan::run(context, args, false).await,
-            Operation::Rscan(args) => scan::run(context, args, true).await,
-            Operation::Lock(args) => lock::run(context, args).await,
-            Operation::Incr(args) => incr::run(context, args).await,
-            Operation::If(args) => condition::run(context, args).await,
+            Operation::Get(args) => get::get(context, args).await,
+            Operation::Put(args) => write::put(context, args).await,
+            Operation::Insert(args) => insert(context, args).await,
+            Operation::Del(args) => write::del(context, args).await,
+            Operation::Mget(args) => get::mget(context, args).await,
+            Operation::Mput(args) => write::mput(context, args).await,
+            Operation::Scan(args) => scan::scan(context, args, false).await,
+            Operation::Rscan(args) => scan::scan(context, args, true).await,
+            Operation::Lock(args) => lock(context, args).await,
+            Operation::Incr(args) => write::incr(context, args).await,
+            Operation::If(args) => evaluate(context, args).await,
             // `Script::push` keeps no step for it.
             Operation::Else => Ok(()),
         }
@@ -213,7 +216,7 @@ fn parse(lines: &[String], is_literal: bool) -> Result<Script, Failure> {
                 ));
             }
             let Line { operation } = Line::try_parse_from(arguments).map_err(|parse_error| {
-                // Without the usage, which follows an empty line.
+                // The usage, which follows an empty line, is left out.
                 let text = parse_error.to_string();
                 let reason = text.lines().take_while(|line| !line.is_empty()).map(str::trim);
                 error(reason.collect::<Vec<_>>().join(" ").trim_start_matches("error: "))
@@ -240,15 +243,60 @@ async fn attempt(context: &mut Context, args: &TxnArgs, script: &Script) -> Resu
     if let Err((line, failure)) = outcome {
         note(&format!("line {line} failed, so the transaction was rolled back"));
         // The first failure is reported. Locks that cannot be released now expire.
-        let _ = rollback::run(context).await;
+        let _ = rollback(context).await;
         return Err(failure);
     }
-    commit::run(context).await?;
-    let mut pairs = context.output.pairs(Columns::Pair);
-    for (key, value) in buffered.take() {
-        pairs.push(&key, &value)?;
+    commit(context).await?;
+    context.output.all_pairs(&buffered.take())
+}
+
+#[derive(Clone, Debug, clap::Args)]
+struct Condition {
+    key: String,
+    #[arg(value_enum, ignore_case = true)]
+    test: Test,
+    #[arg(allow_negative_numbers = true)]
+    value: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Test {
+    #[value(name = "=", alias = "==")]
+    Equal,
+    #[value(name = "!=")]
+    NotEqual,
+    Exists,
+    Absent,
+}
+
+impl Condition {
+    /// Checks what the grammar does not.
+    fn check(&self) -> Result<(), &'static str> {
+        match (self.test, &self.value) {
+            (Test::Equal | Test::NotEqual, None) => Err("= and != need a value"),
+            (Test::Exists | Test::Absent, Some(_)) => Err("`exists` and `absent` take no value"),
+            _ => Ok(()),
+        }
     }
-    pairs.finish().map(drop)
+}
+
+/// Fails with [`Failure::ConditionFailed`] unless the condition holds. It locks the key, so that
+/// the result is still true at the commit.
+async fn evaluate(context: &mut Context, args: Condition) -> Result<(), Failure> {
+    let key = context.key(&args.key)?;
+    let compared = args.value.map(|value| context.value(&value)).transpose()?;
+    let current = match &mut context.txn {
+        Some(OpenTxn::ReadWrite(transaction)) => transaction.get_for_update(key.clone()).await?,
+        _ => context.read_source(None).await?.get(key.clone()).await?,
+    };
+    if (current == compared) == matches!(args.test, Test::Equal | Test::Absent) {
+        return Ok(());
+    }
+    let (shown, found) = (show(&key), describe_value(current.as_deref()));
+    if current.is_none() {
+        context.note_other_space(None, Wanted::Keys(vec![key])).await;
+    }
+    Err(Failure::ConditionFailed(format!("the condition on '{shown}' does not hold: {found}")))
 }
 
 #[cfg(test)]

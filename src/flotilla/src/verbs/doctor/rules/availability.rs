@@ -9,8 +9,9 @@ use proto::metapb::{Impairment, Region};
 use raftstore::recovery::has_majority;
 use scheduler::core::WAITING_FOR_LIMITS;
 
-use crate::verbs::doctor::facts::{Cluster, Facts, Server};
-use crate::verbs::doctor::finding::{Finding, Rule, counted, joined, listed};
+use crate::output::counted;
+use crate::verbs::doctor::facts::{Cluster, Facts, Server, longest_uptime_ms};
+use crate::verbs::doctor::finding::{Finding, Rule, joined, listed};
 use crate::verbs::format;
 use crate::verbs::summary::Summary;
 
@@ -22,7 +23,7 @@ const WITHOUT_SCHEDULER: &str = "without a leading scheduler there are no transa
 
 pub(super) fn schedulers(facts: &Facts) -> Option<Finding> {
     let all = &facts.schedulers;
-    // Beside a leader, such a member does not replicate.
+    // A member that knows no leader while the others have one does not replicate.
     let is_apart =
         |server: &Server| facts.cluster.is_ok() && server.metric("has_leader") == Some(0);
     let is_silent = |server: &&Server| server.answer.is_err() || is_apart(server);
@@ -35,7 +36,7 @@ pub(super) fn schedulers(facts: &Facts) -> Option<Finding> {
     let mut stopped = silent.iter().filter(|server| server.answer.is_err());
     let restart = stopped.find_map(|server| facts.restarts.get(&server.address)).cloned();
     let Err(failure) = &facts.cluster else {
-        // The leader has no time for a member that has failed before its election.
+        // The leader does not know when a member failed if that was before its own election.
         let overview = facts.cluster.as_ref().ok().and_then(|cluster| cluster.overview.as_ref());
         let led_ms = overview.map(|all| all.time_ms.saturating_sub(all.leader_since_ms));
         return (!silent.is_empty()).then(|| Finding {
@@ -154,7 +155,7 @@ pub(super) fn no_regions(facts: &Facts, cluster: &Cluster) -> Option<Finding> {
             "there are no regions; {} registered",
             counted(cluster.summary.scheduler.stores.len(), "store")
         ),
-        age_ms: scheduler_uptime_ms(facts),
+        age_ms: longest_uptime_ms(&facts.schedulers),
         why: "nothing can be read or written",
         remedy: match advice.is_empty() {
             true => "start as many stores as the scheduler's `initial_stores` says".to_owned(),
@@ -164,14 +165,10 @@ pub(super) fn no_regions(facts: &Facts, cluster: &Cluster) -> Option<Finding> {
     })
 }
 
-fn scheduler_uptime_ms(facts: &Facts) -> Option<u64> {
-    facts.schedulers.iter().filter_map(|server| server.metric_ms("uptime_seconds")).max()
-}
-
 pub(super) fn no_leader(facts: &Facts, cluster: &Cluster) -> Option<Finding> {
     let down = down_stores(cluster);
     let stores = &cluster.summary.status.stores;
-    // Such a store may well lead; `silent_store` reports it.
+    // A store that only this client cannot reach may lead; `silent_store` reports it.
     let runs_unseen = |id: u64| {
         !down.contains_key(&id)
             && stores.iter().any(|row| row.store.id == id && row.answer.is_err())
@@ -192,8 +189,12 @@ pub(super) fn no_leader(facts: &Facts, cluster: &Cluster) -> Option<Finding> {
             counted(ids.len(), "region"),
             listed(&ids, ", ")
         ),
-        // 0: no leader has reported to this scheduler.
-        age_ms: ages.into_iter().max().filter(|ms| *ms > 0).or(scheduler_uptime_ms(facts)),
+        // An age of 0 means that no leader has reported to this scheduler.
+        age_ms: ages
+            .into_iter()
+            .max()
+            .filter(|ms| *ms > 0)
+            .or(longest_uptime_ms(&facts.schedulers)),
         why: "their keys can be neither read nor written until a leader is elected",
         remedy: "check that the stores reach each other at their addresses, that their disks \
             respond, and their setting `election_ticks`"
@@ -224,7 +225,7 @@ pub(super) fn silent_store(
     let own_address = format!("{address}: ");
     let answer = row.answer.as_ref().map_err(|reason| reason.trim_start_matches(&own_address));
     let (what, remedy) = match answer {
-        // It was replaced, and no region needs it.
+        // The store was replaced, and no region needs it.
         Err(_) if view.life() == StoreLife::Offline && view.region_count == 0 => return None,
         _ if !view.problem.is_empty() => {
             (format!("does not serve: {}", view.problem), "see its log".to_owned())

@@ -36,7 +36,7 @@ impl Offset {
     }
 }
 
-/// Of two in the middle, the one that is closer to this machine's.
+/// The median of all clocks. Of two in the middle, it is the one that is closer to this machine's.
 fn median(facts: &Facts) -> Offset {
     let mut all: Vec<_> =
         facts.servers().filter_map(Offset::of).chain([Offset::default()]).collect();

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use client::StoreRow;
 use proto::flotillapb::StoreView;
 
-use crate::verbs::doctor::facts::{Facts, Server};
+use crate::verbs::doctor::facts::{Facts, longest_uptime_ms};
 use crate::verbs::doctor::finding::{Finding, Rule, joined, listed, quoted};
 use crate::verbs::format;
 
@@ -38,7 +38,7 @@ pub(super) fn slow_disk(row: &StoreRow, view: &StoreView) -> Option<Finding> {
     })
 }
 
-/// Needs no scheduler: without one, `view` is `None`.
+/// This rule needs no scheduler: without one, `view` is `None`.
 pub(super) fn full_disk(row: &StoreRow, view: Option<&StoreView>) -> Option<Finding> {
     let problem = &row.answer.as_ref().ok()?.disk_problem;
     let stats = view.and_then(|view| view.stats.as_ref());
@@ -78,10 +78,6 @@ pub(super) fn low_space(row: &StoreRow, view: &StoreView) -> Option<Finding> {
         remedy: SPACE_REMEDY.to_owned(),
         next: format!("store status {}", row.id()),
     })
-}
-
-fn longest_uptime_ms<'a>(servers: impl IntoIterator<Item = &'a Server>) -> Option<u64> {
-    servers.into_iter().filter_map(|server| server.metric_ms("uptime_seconds")).max()
 }
 
 pub(super) fn file_limit(facts: &Facts) -> Option<Finding> {

@@ -5,17 +5,17 @@ mod clocks;
 mod machines;
 mod notes;
 mod progress;
-mod stuck_work;
 
 pub(super) use self::availability::time_until_stores_are_down;
-pub(super) use self::notes::notes;
+pub(super) use self::notes::{notes, security_warnings};
 use super::facts::Facts;
 use super::finding::Finding;
 
 /// The default age from which locks, steps of operators and automatic work count as stuck.
 pub(super) const STUCK_AFTER_SECONDS: u64 = 30;
 
-/// The most urgent first. Locks, operators and automatic work are stuck from the age `stuck_ms`.
+/// Returns all findings, the most urgent first. Locks, operators and automatic work are stuck from
+/// the age `stuck_ms`.
 pub(super) fn findings(facts: &Facts, stuck_ms: u64) -> Vec<Finding> {
     let mut found = Vec::new();
     found.extend(availability::schedulers(facts));
@@ -29,7 +29,7 @@ pub(super) fn findings(facts: &Facts, stuck_ms: u64) -> Vec<Finding> {
         found.extend(availability::replicas(facts, cluster));
         found.extend(clocks::timestamps_ahead(facts, cluster));
         found.extend(progress::stuck_operator(cluster, stuck_ms));
-        found.extend(stuck_work::stuck_work(cluster, stuck_ms));
+        found.extend(progress::stuck_work(cluster, stuck_ms));
         found.extend(progress::unfinished_restore(cluster));
         found.extend(progress::long_transaction(cluster));
         found.extend(progress::lock_pile(cluster, stuck_ms));

@@ -1,13 +1,14 @@
 //! What is worth knowing of a cluster, but does not make it unhealthy.
 
-use client::core::txn::physical_ms;
 use proto::barriers::COLLECTOR;
 use scheduler::overview::Overview;
-use security::Opening;
+use security::{Opening, PLAINTEXT_REMEDY};
 
-use crate::verbs::doctor::facts::{Cluster, Facts};
+use crate::certificates::expiry;
+use crate::timestamp_arg;
+use crate::verbs::doctor::facts::{Cluster, Facts, Server};
+use crate::verbs::doctor::finding::joined;
 use crate::verbs::format;
-use crate::verbs::security_warnings::{expiry_at, reload_failed};
 
 const RECENT_MS: u64 = 3_600_000;
 /// A store is back when it registers; its first heartbeat then shows the restart.
@@ -21,22 +22,44 @@ pub(crate) fn notes(facts: &Facts) -> Vec<String> {
             .extend(answering.filter_map(|row| returned(row.store.id, cluster.overview.as_ref()?)));
         notes.extend(barrier(cluster));
     }
-    let ends =
-        facts.servers().map(|server| (&*server.name, server.metric("certificate_expiry_seconds")));
-    notes.extend(ends.chain([("this client", facts.certificate_end)]).filter_map(
-        |(holder, end)| {
-            let expiry = expiry_at(end?, facts.now_ms / 1000)?;
-            Some(format!("the certificate of {holder}, or its authority, {expiry}: renew it"))
-        },
-    ));
-    let failed = facts.servers().filter(|s| s.metric("security_reload_failed") == Some(1));
-    notes.extend(failed.map(|server| reload_failed(&server.name)));
+    notes.extend(certificates(facts));
     notes.extend(Opening::ALL.into_iter().filter_map(|opening| {
         let open = facts.servers().filter(|server| server.metric(opening.metric()) == Some(1));
         let names: Vec<&str> = open.map(|server| &*server.name).collect();
         (!names.is_empty()).then(|| format!("at {}, {}", names.join(", "), opening.describe()))
     }));
     notes
+}
+
+/// The warnings of `status`: plaintext beyond loopback, and the notes about certificates.
+pub(crate) fn security_warnings(facts: &Facts) -> Vec<String> {
+    let exposed = facts.servers().filter(|server| server.metric("plaintext_exposed") == Some(1));
+    let exposed = joined(exposed.map(|server| &server.name), ", ");
+    let plaintext = (!exposed.is_empty()).then(|| {
+        format!(
+            "plaintext beyond loopback at {exposed}: whoever reaches them can read and delete all \
+             data. To end it, {PLAINTEXT_REMEDY}"
+        )
+    });
+    plaintext.into_iter().chain(certificates(facts)).collect()
+}
+
+/// Names certificates that expire soon, and servers that cannot use their changed files.
+fn certificates(facts: &Facts) -> impl Iterator<Item = String> {
+    let ends =
+        facts.servers().map(|server| (&*server.name, server.metric("certificate_expiry_seconds")));
+    let expiring =
+        ends.chain([("this client", facts.certificate_end)]).filter_map(|(holder, end)| {
+            let expiry = expiry(end?, facts.now_ms / 1000)?;
+            Some(format!("the certificate of {holder}, or its authority, {expiry}: renew it"))
+        });
+    let failed = facts.servers().filter(|s| s.metric("security_reload_failed") == Some(1));
+    expiring.chain(failed.map(|Server { name, .. }| {
+        format!(
+            "{name} cannot use its changed certificates or access rules, and keeps the earlier \
+             ones until it stops: its log says why"
+        )
+    }))
 }
 
 /// The last absence of a store that answers now.
@@ -72,7 +95,7 @@ fn barrier(cluster: &Cluster) -> Option<String> {
     // A collector is always behind, by its own choice; `gc status` shows it.
     let barriers = gc.barriers.as_ref()?.barriers.iter().filter(|one| one.name != COLLECTOR);
     let lowest = barriers.min_by_key(|barrier| barrier.timestamp)?;
-    (physical_ms(now).saturating_sub(physical_ms(lowest.timestamp)) > gc.life_ms).then(|| {
+    (timestamp_arg::age_ms(lowest.timestamp, now) > gc.life_ms).then(|| {
         let name = &lowest.name;
         format!("the barrier {name:?} holds back garbage collection: see `flotilla gc barriers`")
     })

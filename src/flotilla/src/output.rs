@@ -24,6 +24,11 @@ pub(crate) fn note(text: &str) {
     let _ = writeln!(io::stderr().lock(), "{text}");
 }
 
+/// A number with its noun: `1 region`, `2 regions`.
+pub(crate) fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 /// Which columns of key-value pairs are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Columns {
@@ -41,7 +46,7 @@ pub(crate) struct Output {
     is_chosen: bool,
     header: bool,
     separator: u8,
-    /// Receives pairs instead of stdout.
+    /// If it is set, pairs go to this buffer instead of stdout.
     buffer: Option<PairBuffer>,
 }
 
@@ -79,6 +84,10 @@ impl Output {
         Output { format, ..self.clone() }
     }
 
+    pub(crate) fn is_json(&self) -> bool {
+        matches!(self.format, OutputFormat::Json | OutputFormat::Jsonl)
+    }
+
     /// Whether pairs go to a pipe or file in a format that the user has not chosen.
     pub(crate) fn is_default_for_pipe(&self) -> bool {
         self.format == OutputFormat::Plain && !self.is_chosen && self.buffer.is_none()
@@ -101,28 +110,32 @@ impl Output {
         pairs.finish().map(drop)
     }
 
+    /// Prints pairs that are all in memory.
+    pub(crate) fn all_pairs(&self, all: &[(Bytes, Bytes)]) -> Result<(), Failure> {
+        let mut pairs = self.pairs(Columns::Pair);
+        all.iter().try_for_each(|(key, value)| pairs.push(key, value))?;
+        pairs.finish().map(drop)
+    }
+
     fn pairs_to<W: Write>(&self, columns: Columns, out: W) -> Pairs<W> {
         Pairs { output: self.clone(), columns, out, count: 0, block: Vec::new() }
     }
 
     /// Prints one value: `json` in the JSON formats, else `plain`.
     pub(crate) fn value(&self, json: &Value, plain: &str) -> Result<(), Failure> {
-        let text = match self.format {
-            OutputFormat::Json | OutputFormat::Jsonl => json.to_string(),
-            OutputFormat::Table | OutputFormat::Plain | OutputFormat::Csv | OutputFormat::Raw => {
-                plain.to_owned()
-            }
-        };
+        let text = if self.is_json() { json.to_string() } else { plain.to_owned() };
         let mut out = io::stdout().lock();
         let end = [self.separator];
-        out.write_all(text.as_bytes()).and_then(|()| out.write_all(&end)).map_err(stdout_failure)
+        out.write_all(text.as_bytes())
+            .and_then(|()| out.write_all(&end))
+            .map_err(Failure::io("stdout"))
     }
 
     /// Prints records: their JSON in the JSON formats, else their cells under the header.
     pub(crate) fn records(&self, header: &[&str], records: Vec<Record>) -> Result<(), Failure> {
         let mut out = BufWriter::new(io::stdout());
         let printed = self.records_to(&mut out, header, records);
-        printed.and_then(|()| out.flush()).map_err(stdout_failure)
+        printed.and_then(|()| out.flush()).map_err(Failure::io("stdout"))
     }
 
     fn records_to(
@@ -149,13 +162,11 @@ impl Output {
 
     /// Prints one record: its JSON in the JSON formats, else one field per line.
     pub(crate) fn fields(&self, fields: &[(&str, String)], json: &Value) -> Result<(), Failure> {
-        match self.format {
-            OutputFormat::Json | OutputFormat::Jsonl => self.value(json, ""),
-            OutputFormat::Table | OutputFormat::Plain | OutputFormat::Csv | OutputFormat::Raw => {
-                let row = |(name, value): &(&str, String)| vec![(*name).to_owned(), value.clone()];
-                self.rows(&["field", "value"], &fields.iter().map(row).collect::<Vec<_>>())
-            }
+        if self.is_json() {
+            return self.value(json, "");
         }
+        let row = |(name, value): &(&str, String)| vec![(*name).to_owned(), value.clone()];
+        self.rows(&["field", "value"], &fields.iter().map(row).collect::<Vec<_>>())
     }
 
     /// Prints one of several tables. In the formats with one record per line, each line begins with
@@ -175,7 +186,9 @@ impl Output {
     /// Prints rows of cells under a header, whatever the format.
     pub(crate) fn rows(&self, header: &[&str], rows: &[Vec<String>]) -> Result<(), Failure> {
         let mut out = BufWriter::new(io::stdout());
-        self.rows_to(&mut out, header, rows).and_then(|()| out.flush()).map_err(stdout_failure)
+        self.rows_to(&mut out, header, rows)
+            .and_then(|()| out.flush())
+            .map_err(Failure::io("stdout"))
     }
 
     fn rows_to(
@@ -231,10 +244,6 @@ fn printable(cell: &str) -> String {
     text
 }
 
-fn stdout_failure(error: io::Error) -> Failure {
-    Failure::io("stdout")(error)
-}
-
 fn new_table() -> comfy_table::Table {
     let mut table = comfy_table::Table::new();
     table.load_style(comfy_table::presets::UTF8_FULL_CONDENSED);
@@ -255,7 +264,7 @@ impl<W: Write> Pairs<W> {
     pub(crate) fn push(&mut self, key: &[u8], value: &[u8]) -> Result<(), Failure> {
         match &self.output.buffer {
             Some(buffer) => buffer.push(key, value),
-            None => self.write_pair(key, value).map_err(stdout_failure)?,
+            None => self.write_pair(key, value).map_err(Failure::io("stdout"))?,
         }
         self.count += 1;
         Ok(())
@@ -268,13 +277,12 @@ impl<W: Write> Pairs<W> {
         value: &[u8],
         ttl_seconds: u64,
     ) -> Result<(), Failure> {
-        let is_json = matches!(self.output.format, OutputFormat::Json | OutputFormat::Jsonl);
-        if ttl_seconds == 0 || !is_json {
+        if ttl_seconds == 0 || !self.output.is_json() {
             return self.push(key, value);
         }
         let mut object = json_pair(self.columns, key, value);
         object["ttl_seconds"] = ttl_seconds.into();
-        self.write_json(&object).map_err(stdout_failure)?;
+        self.write_json(&object).map_err(Failure::io("stdout"))?;
         self.count += 1;
         Ok(())
     }
@@ -282,7 +290,7 @@ impl<W: Write> Pairs<W> {
     /// Prints what is pending, and returns the number of pairs.
     pub(crate) fn finish(mut self) -> Result<u64, Failure> {
         if self.output.buffer.is_none() {
-            self.write_end().and_then(|()| self.out.flush()).map_err(stdout_failure)?;
+            self.write_end().and_then(|()| self.out.flush()).map_err(Failure::io("stdout"))?;
         }
         Ok(self.count)
     }
@@ -334,7 +342,7 @@ impl<W: Write> Pairs<W> {
 
     fn write_raw(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         match self.columns {
-            // Without a separator, so that `get k -o raw > file` writes exactly the value.
+            // No separator follows, so that `get k -o raw > file` writes exactly the value.
             Columns::Value => return self.out.write_all(value),
             Columns::Key => self.out.write_all(key)?,
             Columns::Pair => {
@@ -411,4 +419,176 @@ fn is_formula(text: &str) -> bool {
 }
 
 #[cfg(test)]
-mod tests;
+mod tests {
+    use input::records::json::json_bytes;
+
+    use super::*;
+
+    fn output(format: OutputFormat) -> Output {
+        Output { format, is_chosen: true, header: true, separator: b'\n', buffer: None }
+    }
+
+    fn print(format: OutputFormat, columns: Columns, pairs: &[(&[u8], &[u8])]) -> Vec<u8> {
+        let mut out = Vec::new();
+        let mut printer = output(format).pairs_to(columns, &mut out);
+        for (key, value) in pairs {
+            printer.push(key, value).unwrap();
+        }
+        assert_eq!(printer.finish().unwrap(), pairs.len() as u64);
+        out
+    }
+
+    fn text(format: OutputFormat, columns: Columns, pairs: &[(&[u8], &[u8])]) -> String {
+        String::from_utf8(print(format, columns, pairs)).unwrap()
+    }
+
+    const TWO: &[(&[u8], &[u8])] = &[(b"a", b"1\t2"), (b"\xff", b"say \"x\", y")];
+
+    #[test]
+    fn plain_is_one_escaped_record_per_line() {
+        assert_eq!(
+            text(OutputFormat::Plain, Columns::Pair, TWO),
+            "a\t1\\t2\n\\xff\tsay \"x\", y\n"
+        );
+        assert_eq!(text(OutputFormat::Plain, Columns::Key, TWO), "a\n\\xff\n");
+        assert_eq!(text(OutputFormat::Plain, Columns::Value, &TWO[..1]), "1\\t2\n");
+    }
+
+    #[test]
+    fn raw_is_the_bytes() {
+        assert_eq!(print(OutputFormat::Raw, Columns::Value, &[(b"k", b"\x00\xff")]), b"\x00\xff");
+        assert_eq!(print(OutputFormat::Raw, Columns::Pair, TWO), b"a\t1\t2\n\xff\tsay \"x\", y\n");
+    }
+
+    #[test]
+    fn json_is_one_document_with_base64_for_bytes() {
+        let list: Value =
+            serde_json::from_str(&text(OutputFormat::Json, Columns::Pair, TWO)).unwrap();
+        assert_eq!(list[0], serde_json::json!({"key": "a", "value": "1\t2"}));
+        assert_eq!(list[1]["key_b64"], "/w==");
+        assert_eq!(text(OutputFormat::Json, Columns::Pair, &[]), "[]\n");
+        let one: Value =
+            serde_json::from_str(&text(OutputFormat::Json, Columns::Value, &TWO[..1])).unwrap();
+        assert_eq!(one, serde_json::json!({"key": "a", "value": "1\t2"}));
+        assert_eq!(
+            text(OutputFormat::Jsonl, Columns::Key, TWO),
+            "{\"key\":\"a\"}\n{\"key_b64\":\"/w==\"}\n"
+        );
+    }
+
+    #[test]
+    fn json_has_the_time_to_live_of_values_that_expire() {
+        let mut out = Vec::new();
+        let mut pairs = output(OutputFormat::Json).pairs_to(Columns::Pair, &mut out);
+        pairs.push_with_ttl(b"a", b"1", 90).unwrap();
+        pairs.push_with_ttl(b"b", b"2", 0).unwrap();
+        assert_eq!(pairs.finish().unwrap(), 2);
+        let expected = b"[{\"key\":\"a\",\"value\":\"1\",\"ttl_seconds\":90},\n \
+                         {\"key\":\"b\",\"value\":\"2\"}]\n";
+        let list = |text: &[u8]| serde_json::from_slice::<Value>(text).unwrap();
+        assert_eq!(list(&out), list(expected));
+    }
+
+    #[test]
+    fn records_are_printed_in_every_format() {
+        let record = |id: u64| Record {
+            cells: vec![id.to_string(), "a,b".to_owned()],
+            json: serde_json::json!({ "id": id.to_string(), "start": "a,b" }),
+        };
+        let print = |format| {
+            let mut out = Vec::new();
+            output(format)
+                .records_to(&mut out, &["id", "start"], vec![record(1), record(2)])
+                .unwrap();
+            String::from_utf8(out).unwrap()
+        };
+        assert_eq!(print(OutputFormat::Plain), "1\ta,b\n2\ta,b\n");
+        assert_eq!(print(OutputFormat::Csv), "id,start\n1,\"a,b\"\n2,\"a,b\"\n");
+        assert_eq!(
+            print(OutputFormat::Json),
+            "[{\"id\":\"1\",\"start\":\"a,b\"},{\"id\":\"2\",\"start\":\"a,b\"}]\n"
+        );
+        assert_eq!(print(OutputFormat::Jsonl).lines().count(), 2);
+        assert!(print(OutputFormat::Table).contains("start"));
+    }
+
+    #[test]
+    fn json_fields_are_parsed() {
+        for (key, value) in TWO {
+            let Value::Object(object) = json_pair(Columns::Pair, key, value) else {
+                panic!("an object")
+            };
+            assert_eq!(json_bytes(&object, "key").unwrap().as_deref(), Some(*key));
+            assert_eq!(json_bytes(&object, "value").unwrap().as_deref(), Some(*value));
+            assert_eq!(json_bytes(&object, "other"), Ok(None));
+        }
+        let bad = serde_json::json!({"key": 1, "value_b64": "?"});
+        let Value::Object(bad) = bad else { panic!("an object") };
+        assert!(json_bytes(&bad, "key").is_err() && json_bytes(&bad, "value").is_err());
+    }
+
+    #[test]
+    fn csv_quotes_and_has_a_header_even_when_empty() {
+        let expected = "key,value\na,1\\t2\n\\xff,\"say \"\"x\"\", y\"\n";
+        assert_eq!(text(OutputFormat::Csv, Columns::Pair, TWO), expected);
+        assert_eq!(text(OutputFormat::Csv, Columns::Key, &[]), "key\n");
+    }
+
+    #[test]
+    fn csv_escapes_the_first_byte_of_a_formula() {
+        let line = |cell: &str| {
+            let printed =
+                text(OutputFormat::Csv, Columns::Pair, &[(cell.as_bytes(), cell.as_bytes())]);
+            printed.strip_prefix("key,value\n").unwrap().trim_end().to_owned()
+        };
+        for (cell, escaped) in [
+            ("=1+1", r"\x3d1+1"),
+            ("+1+1", r"\x2b1+1"),
+            ("-A1", r"\x2dA1"),
+            ("-inf", r"\x2dinf"),
+            ("@SUM(A1)", r"\x40SUM(A1)"),
+            (" =1", r"\x20=1"),
+            ("\t=1", r"\t=1"),
+            ("\r=1", r"\r=1"),
+        ] {
+            assert_eq!(line(cell), format!("{escaped},{escaped}"));
+            assert_eq!(crate::escape::parse(escaped).unwrap(), cell);
+        }
+        assert_eq!(csv_cell("=F(\"a\",1)"), r#""\x3dF(""a"",1)""#);
+        for cell in ["-5", "+5", "-1.5e-3", "-", "a=1", "é", ""] {
+            assert_eq!(line(cell), format!("{cell},{cell}"));
+        }
+    }
+
+    #[test]
+    fn a_table_of_several_blocks_has_every_row() {
+        let keys: Vec<String> = (0..BLOCK_ROWS + 3).map(|n| format!("key{n}")).collect();
+        let pairs: Vec<(&[u8], &[u8])> =
+            keys.iter().map(|key| (key.as_bytes(), &b"v"[..])).collect();
+        let table = text(OutputFormat::Table, Columns::Pair, &pairs);
+        assert!(keys.iter().all(|key| table.contains(key.as_str())));
+        assert_eq!(text(OutputFormat::Table, Columns::Value, &TWO[..1]), "1\\t2\n");
+    }
+
+    #[test]
+    fn buffered_pairs_are_not_printed() {
+        let mut output = output(OutputFormat::Json);
+        let buffer = output.buffer();
+        let mut out = Vec::new();
+        let mut pairs = output.pairs_to(Columns::Pair, &mut out);
+        pairs.push(b"k", b"v").unwrap();
+        assert_eq!(pairs.finish().unwrap(), 1);
+        assert_eq!(out, b"");
+        assert_eq!(buffer.take(), [("k".into(), "v".into())]);
+    }
+
+    #[test]
+    fn control_characters_in_cells_are_escaped() {
+        for format in [OutputFormat::Table, OutputFormat::Plain, OutputFormat::Csv] {
+            let output = Output { header: false, ..output(format) };
+            let mut printed = Vec::new();
+            output.rows_to(&mut printed, &[], &[vec!["\x1b[2J\t\n\\0".to_owned()]]).unwrap();
+            assert!(String::from_utf8(printed).unwrap().contains(r"\x1b[2J\t\n\0"), "{format:?}");
+        }
+    }
+}

@@ -1,0 +1,520 @@
+//! Reads CSV: that of `export -o csv`, of spreadsheets and of other programs.
+//!
+//! The first valid row decides the delimiter and the columns. It is a header if it names the
+//! columns of the key and the value; without one, they are the first two.
+
+use std::io::{self, BufRead};
+
+use bytes::Bytes;
+use csv_core::{ReadFieldResult, Reader, ReaderBuilder, Terminator};
+use proto::escape;
+
+use super::lines::{LINE_BYTES_MAX, LineEnd, Lines, is_blank_row, without_mark};
+use super::record::{Notes, excerpt};
+use super::{Escapes, NOT_UTF8, Options, Record, RecordError, looks_like_header};
+
+const KEY: &str = "key";
+const VALUE: &str = "value";
+const TTL: &str = "ttl_seconds";
+
+pub(super) struct CsvReader {
+    /// `delimiter` and `escapes` are set once the input has decided them.
+    options: Options,
+    parser: Option<RowParser>,
+    columns: Option<Columns>,
+}
+
+/// The positions of the key, the value and the time to live in a row.
+struct Columns {
+    key: usize,
+    value: usize,
+    ttl: Option<usize>,
+    /// The number of cells in the first row.
+    count: usize,
+    /// The cells of the header; empty if there is none.
+    names: Row,
+    /// The header is the one that `export` writes.
+    is_export: bool,
+}
+
+/// Whether the first row has the columns `key` and `value`.
+pub(super) fn starts_with_header(start: &[u8]) -> bool {
+    let line = start.split(|byte| b"\r\n\0".contains(byte)).next().unwrap_or_default();
+    let names = || line.split(|byte| b",;|\"".contains(byte));
+    [KEY, VALUE].iter().all(|wanted| names().any(|name| is_named(name, wanted)))
+}
+
+fn is_named(cell: &[u8], name: &str) -> bool {
+    cell.trim_ascii().eq_ignore_ascii_case(name.as_bytes())
+}
+
+impl CsvReader {
+    pub(super) fn new(options: Options) -> CsvReader {
+        CsvReader { options, parser: None, columns: None }
+    }
+
+    pub(super) fn next(
+        &mut self,
+        lines: &mut Lines<impl BufRead>,
+        notes: &mut Notes,
+    ) -> Result<Option<Record>, RecordError> {
+        loop {
+            let mut text = Vec::new();
+            if !lines.read(&mut text)? {
+                return Ok(None);
+            }
+            notes.line = lines.count;
+            let content = without_mark(lines.content(&text));
+            if is_blank_row(content) {
+                continue;
+            }
+            let is_first = self.columns.is_none();
+            // Excel reads the delimiter from such a line.
+            if is_first && let [b's', b'e', b'p', b'=', delimiter] = content {
+                self.options.delimiter.get_or_insert(*delimiter);
+                continue;
+            }
+            let mut guesses = Vec::new();
+            if self.options.delimiter.is_none() {
+                guesses = delimiters(content);
+            }
+            let delimiter = self.options.delimiter.or(guesses.first().copied()).unwrap_or(b',');
+            self.parser.take_if(|parser| parser.delimiter != delimiter);
+            let parser = self.parser.get_or_insert_with(|| RowParser::new(delimiter, lines.end));
+            let row = parser.parse(text, lines)?;
+            if row.iter().all(Vec::is_empty) {
+                continue;
+            }
+            let columns = match &self.columns {
+                Some(columns) => columns,
+                None => {
+                    let columns = Columns::of_first_row(&row, &self.options, notes)?;
+                    note_delimiter(&guesses, notes);
+                    self.options.delimiter = Some(delimiter);
+                    self.columns.insert(columns)
+                }
+            };
+            if !is_first || columns.names.is_empty() {
+                return columns.record(&row, &mut self.options.escapes, notes).map(Some);
+            }
+        }
+    }
+}
+
+fn note_delimiter(guesses: &[u8], notes: &mut Notes) {
+    if let Some(delimiter) = guesses.first().filter(|_| guesses != b",") {
+        notes.once("delimiter", || {
+            let delimiter = delimiter.escape_ascii();
+            format!("the delimiter is taken to be '{delimiter}' (--delimiter sets it)")
+        });
+    }
+}
+
+impl Columns {
+    fn of_first_row(row: &Row, options: &Options, notes: &mut Notes) -> Result<Self, RecordError> {
+        let line = notes.line;
+        let find = |name: &str| row.iter().position(|cell| is_named(cell, name));
+        // A column that an option names must exist.
+        let column = |given: &Option<String>, default| match given {
+            None => Ok(find(default)),
+            Some(name) => find(name).map(Some).ok_or_else(|| {
+                let names: Vec<String> = row.iter().take(20).map(|name| excerpt(name)).collect();
+                let reason = format!("no column is named \"{name}\": {}", names.join(", "));
+                RecordError::Io { line, error: io::Error::other(reason) }
+            }),
+        };
+        let (key, value) = (column(&options.key_field, KEY)?, column(&options.value_field, VALUE)?);
+        if row.len() < 2 {
+            return Err(too_few(row, 2, line));
+        }
+        let count = row.len();
+        let header = options.header.or(options.names_columns().then_some(true));
+        let is_header = header.unwrap_or(key.is_some() && value.is_some());
+        if header.is_none() {
+            notes.once("first row", || match is_header {
+                true => "skipped as a header (--no-header loads it)".to_owned(),
+                false => format!(
+                    "{}, {} is loaded as a record (--header skips it, --no-header confirms it)",
+                    excerpt(&row[0]),
+                    excerpt(&row[1])
+                ),
+            });
+        }
+        if !is_header {
+            let names = Row::new();
+            return Ok(Columns { key: 0, value: 1, ttl: None, count, names, is_export: false });
+        }
+        // A column without its name is the first one that the other does not take.
+        let key = key.unwrap_or(usize::from(value == Some(0)));
+        let value = value.unwrap_or(usize::from(key == 0));
+        let is_export = row.iter().eq([KEY, VALUE, TTL].iter().take(count).map(|n| n.as_bytes()));
+        Ok(Columns { key, value, ttl: find(TTL), count, names: row.clone(), is_export })
+    }
+
+    fn record(
+        &self,
+        row: &Row,
+        escapes: &mut Option<Escapes>,
+        notes: &mut Notes,
+    ) -> Result<Record, RecordError> {
+        let line = notes.line;
+        let bad = |reason| RecordError::Bad { line, reason };
+        let (Some(key), Some(value)) = (row.get(self.key), row.get(self.value)) else {
+            return Err(too_few(row, self.key.max(self.value) + 1, line));
+        };
+        if row.iter().skip(self.count).any(|cell| !cell.is_empty()) {
+            return Err(bad(format!(
+                "{} cells, but the first row has {} (a cell with the delimiter needs quotes)",
+                row.len(),
+                self.count
+            )));
+        }
+        self.note_dropped(row, notes);
+        if looks_like_header(key, value) {
+            notes.once("header", || "this looks like a header, but is loaded as a record".into());
+        }
+        let ttl_seconds = match self.ttl.and_then(|at| row.get(at)).map(|ttl| ttl.trim_ascii()) {
+            None | Some(b"") => 0,
+            Some(ttl) => {
+                let seconds = String::from_utf8_lossy(ttl).parse::<u64>().ok().filter(|s| *s > 0);
+                let invalid = || format!("{TTL} is {}, not a number of at least 1", excerpt(ttl));
+                seconds.ok_or_else(|| bad(invalid()))?
+            }
+        };
+        let mut decode = |cell: &[u8]| -> Result<Bytes, RecordError> {
+            let text = str::from_utf8(cell).map_err(|_| bad(NOT_UTF8.to_owned()))?;
+            if !self.is_export && text.trim_matches(' ').len() < text.len() {
+                notes.once("spaces", || format!("spaces are kept, as in {}", excerpt(cell)));
+            }
+            decode_backslashes(text, escapes, self.is_export, notes)
+        };
+        Ok(Record { line, key: decode(key)?, value: decode(value)?, ttl_seconds })
+    }
+
+    fn note_dropped(&self, row: &Row, notes: &mut Notes) {
+        let is_used = |at: usize| at == self.key || at == self.value || Some(at) == self.ttl;
+        if !row.iter().enumerate().any(|(at, cell)| !is_used(at) && !cell.is_empty()) {
+            return;
+        }
+        notes.once("columns", || {
+            let name = |at: usize| match self.names.get(at) {
+                Some(name) => format!("{} {}", at + 1, excerpt(name)),
+                None => (at + 1).to_string(),
+            };
+            let dropped: Vec<String> =
+                (0..self.count).filter(|at| !is_used(*at)).map(name).collect();
+            format!(
+                "dropped: column {} (--key-field and --value-field choose columns; \"{TTL}\" has \
+                 times to live)",
+                dropped.join(", ")
+            )
+        });
+    }
+}
+
+fn too_few(row: &Row, needed: usize, line: u64) -> RecordError {
+    let reason = format!("key and value need {needed} cells, but the row has {}", row.len());
+    RecordError::Bad { line, reason }
+}
+
+type Row = Vec<Vec<u8>>;
+
+/// Splits CSV into rows of cells, by RFC 4180 with any delimiter and line end.
+///
+/// `csv_core` accepts every input. Text after a closing quote and a quote that is never closed are
+/// refused here, because they change cells or join rows.
+struct RowParser {
+    delimiter: u8,
+    terminator: u8,
+    parser: Reader,
+}
+
+impl RowParser {
+    fn new(delimiter: u8, end: LineEnd) -> RowParser {
+        let (terminator, accepted) = match end {
+            LineEnd::Nul => (0, Terminator::Any(0)),
+            _ => (b'\n', Terminator::CRLF),
+        };
+        let parser = ReaderBuilder::new().delimiter(delimiter).terminator(accepted).build();
+        RowParser { delimiter, terminator, parser }
+    }
+
+    /// Parses the row that starts with `text`, the line read last. While a quote is open, it reads
+    /// more lines.
+    fn parse(
+        &mut self,
+        mut text: Vec<u8>,
+        lines: &mut Lines<impl BufRead>,
+    ) -> Result<Row, RecordError> {
+        let line = lines.count;
+        // These errors cannot be skipped, because the start of the next row is unknown.
+        let fatal = |reason: &str| RecordError::Io { line, error: io::Error::other(reason) };
+        self.parser.reset();
+        let (mut row, mut cell, mut output) = (Row::new(), Vec::new(), [0; 1024]);
+        let (mut cell_start, mut parsed, mut has_stray_quote) = (0, 0, false);
+        loop {
+            if text.len() >= LINE_BYTES_MAX || row.len() > usize::from(u16::MAX) {
+                return Err(fatal("the row is too long, or a quote is not closed"));
+            }
+            if parsed == text.len() {
+                if lines.content(&text).len() == text.len() {
+                    text.push(self.terminator);
+                } else if !lines.read(&mut text)? {
+                    return Err(fatal("a quote is not closed"));
+                }
+                continue;
+            }
+            let (result, read, written) = self.parser.read_field(&text[parsed..], &mut output);
+            parsed += read;
+            cell.extend_from_slice(&output[..written]);
+            let ReadFieldResult::Field { record_end } = result else { continue };
+            has_stray_quote |= !is_well_quoted(without_mark(&text[cell_start..parsed - 1]));
+            row.push(std::mem::take(&mut cell));
+            cell_start = parsed;
+            if record_end {
+                break;
+            }
+        }
+        let stray = "text follows a closing quote (a quote within quotes is written \"\")";
+        match has_stray_quote {
+            false => Ok(row),
+            true if lines.count > line => Err(fatal(&format!("a quote is not closed, or {stray}"))),
+            true => Err(RecordError::Bad { line, reason: stray.to_owned() }),
+        }
+    }
+}
+
+/// Whether a cell that starts with a quote also ends with one, and has only pairs between them.
+fn is_well_quoted(written: &[u8]) -> bool {
+    let Some(rest) = written.strip_prefix(b"\"") else { return true };
+    rest.strip_suffix(b"\"").is_some_and(|inside| {
+        inside.split(|byte| *byte != b'"').all(|quotes| quotes.len().is_multiple_of(2))
+    })
+}
+
+/// The usual delimiters that a line has outside of quotes, the most probable first: a TAB is rare
+/// in text, a bar is rare as a delimiter, and keys have fewer commas and semicolons than values.
+fn delimiters(line: &[u8]) -> Vec<u8> {
+    let mut found = Vec::new();
+    for byte in line.split(|byte| *byte == b'"').step_by(2).flatten() {
+        if b"\t,;|".contains(byte) && !found.contains(byte) {
+            found.push(*byte);
+        }
+    }
+    found.sort_by_key(|byte| (*byte != b'\t', *byte == b'|'));
+    found
+}
+
+/// Returns the bytes that a cell stands for. `export -o csv` writes escapes; other programs do not.
+///
+/// Without `--escapes`, the first cell with a backslash decides for the whole input, and sets
+/// `escapes`. It has escapes if the header is that of `export`, and `export` could have written it.
+fn decode_backslashes(
+    cell: &str,
+    escapes: &mut Option<Escapes>,
+    has_export_header: bool,
+    notes: &mut Notes,
+) -> Result<Bytes, RecordError> {
+    if *escapes == Some(Escapes::Off) || !cell.contains('\\') {
+        return Ok(Bytes::copy_from_slice(cell.as_bytes()));
+    }
+    let (line, shown) = (notes.line, || excerpt(cell.as_bytes()));
+    let decoded = has_only_exported_escapes(cell).then(|| escape::parse(cell).ok()).flatten();
+    match (*escapes, decoded) {
+        (Some(_), Some(decoded)) => Ok(decoded),
+        (Some(_), None) => {
+            let reason = format!(
+                "{} has a backslash that starts none of \\xNN \\0 \\t \\n \\r \\\\; --escapes off \
+                 loads the text as it is",
+                shown()
+            );
+            Err(RecordError::Bad { line, reason })
+        }
+        (None, Some(_)) if has_export_header && is_windows_path(cell) => {
+            let error = io::Error::other(format!(
+                "{} may be a Windows path (--escapes off), or have the escapes that `export` \
+                 writes (--escapes on): add one of these",
+                shown()
+            ));
+            Err(RecordError::Io { line, error })
+        }
+        (None, Some(decoded)) if has_export_header => {
+            *escapes = Some(Escapes::On);
+            notes.once("escapes", || {
+                format!(
+                    "the header is that of `export`, so escapes are decoded, as in {} (--escapes \
+                     off keeps them)",
+                    shown()
+                )
+            });
+            Ok(decoded)
+        }
+        (None, _) => {
+            *escapes = Some(Escapes::Off);
+            notes.once("escapes", || {
+                format!(
+                    "backslashes are kept, as in {} (--escapes on decodes the escapes that \
+                     `export` writes)",
+                    shown()
+                )
+            });
+            Ok(Bytes::copy_from_slice(cell.as_bytes()))
+        }
+    }
+}
+
+/// `escape::parse` also accepts a backslash before punctuation, as JSON has it.
+fn has_only_exported_escapes(cell: &str) -> bool {
+    let mut bytes = cell.bytes();
+    while bytes.any(|byte| byte == b'\\') {
+        if !bytes.next().is_some_and(|escaped| b"x0tnr\\".contains(&escaped)) {
+            return false;
+        }
+    }
+    true
+}
+
+/// Whether a cell starts with a drive and one backslash, as `C:\temp`, or with a server and a
+/// share, as `\\files\new`. `export` doubles the backslashes of a path.
+fn is_windows_path(cell: &str) -> bool {
+    match cell.as_bytes() {
+        // A prefix of one letter before a binary id, as `u:\0\x01`.
+        [b'a'..=b'z', b':', b'\\', b'0' | b'x', ..] => false,
+        [drive, b':', b'\\', next, ..] => drive.is_ascii_alphabetic() && *next != b'\\',
+        [b'\\', b'\\', next, ..] if next.is_ascii_alphanumeric() => {
+            cell[2..].split_once('\\').is_some_and(|(_, share)| !share.starts_with('\\'))
+        }
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::records::tests::{assert_parts, ok, read};
+    use crate::records::{Escapes, Options, RecordError, Records};
+
+    const HEADER: &str = "line 1: skipped as a header";
+
+    #[track_caller]
+    fn check_with(options: Options, input: &str, pairs: &[(&str, &str)], notes: &[&str]) {
+        let (got, got_notes) = read("a.csv", input.as_bytes(), options);
+        let expected: Vec<_> = pairs.iter().map(|(key, value)| ok(key, value)).collect();
+        assert_eq!(got, expected, "{input:?}");
+        assert_parts(&got_notes, notes);
+    }
+
+    #[track_caller]
+    fn check(input: &str, pairs: &[(&str, &str)], notes: &[&str]) {
+        check_with(Options::default(), input, pairs, notes);
+    }
+
+    fn errors(input: &[u8]) -> Vec<String> {
+        read("a.csv", input, Options::default()).0.into_iter().filter_map(Result::err).collect()
+    }
+
+    #[test]
+    fn quotes_and_line_ends_are_no_part_of_cells() {
+        let pairs = [("a", "say \"hi\", 5\""), ("b,", "x\r\n\ny"), ("c", ""), ("d", "5\" x")];
+        let rows =
+            ["key,value", "a,\"say \"\"hi\"\", 5\"\"\"", "", "\"b,\",\"x\r\n\ny\"", ",", "c,"];
+        for end in ["\n", "\r\n", "\r"] {
+            let input = rows.join(end) + end + "\u{feff}\"d\",5\" x";
+            check(&input, &pairs, &[HEADER]);
+            check(&(input + end), &pairs, &[HEADER]);
+        }
+        let null = Options { null: true, ..Options::default() };
+        check_with(null, "key,value\0a,\"x,\"\0b,\n\0", &[("a", "x,"), ("b", "\n")], &[HEADER]);
+    }
+
+    #[test]
+    fn the_first_row_decides_the_delimiter() {
+        check("key;value\na;1,5\n", &[("a", "1,5")], &[HEADER, "taken to be ';'"]);
+        check("key\tvalue\na,b\t\"1\"\n", &[("a,b", "1")], &[HEADER, "taken to be '\\t'"]);
+        check("key|value\na|1\n", &[("a", "1")], &[HEADER, "taken to be '|'"]);
+        check("\"a,b\";1,5\n", &[("a,b", "1,5")], &["as a record", "taken to be ';'"]);
+        check("a|b,x;y\n", &[("a|b", "x;y")], &["as a record", "taken to be ','"]);
+        check("sep=;\nkey;value\na;1\n", &[("a", "1")], &["line 2: skipped"]);
+        let options = Options { delimiter: Some(b';'), header: Some(false), ..Options::default() };
+        check_with(options, "Doe, J;1\n", &[("Doe, J", "1")], &[]);
+    }
+
+    #[test]
+    fn a_header_names_the_columns_and_the_others_are_reported() {
+        check("Value, KEY,ttl\n1,a,\n2,b,60\n", &[("a", "1"), ("b", "2")], &[HEADER, "3 \"ttl\""]);
+        let first = "line 1: \"id\", \"name\" is loaded as a record";
+        check("id,name\n1, x\n", &[("id", "name"), ("1", " x")], &[first, "line 2: spaces"]);
+        check("a,1,x,y\n", &[("a", "1")], &["as a record", "line 1: dropped: column 3, 4"]);
+        check("key,value\nkey,value\n", &[("key", "value")], &[HEADER, "line 2: this looks like"]);
+        let header = Options { header: Some(true), ..Options::default() };
+        check_with(header, "id,name\n1,x,,\n", &[("1", "x")], &[]);
+        let named = |key: &str| Options {
+            key_field: Some(key.to_owned()),
+            value_field: Some("name".to_owned()),
+            ..Options::default()
+        };
+        check_with(named("id"), "name,age,id\nx,30,1\n", &[("1", "x")], &["column 2 \"age\""]);
+        let missing = "line 1: no column is named \"nr\": \"name\", \"id\"".to_owned();
+        assert_eq!(read("a.csv", b"name,id\nx,1\n", named("nr")).0, [Err(missing)]);
+    }
+
+    #[test]
+    fn a_column_may_have_times_to_live() {
+        let input = &b"key,value,ttl_seconds\na,1,60\nb,2,\nc,3\nd,4,0\ne,5,1h\n"[..];
+        let records = Records::open(input, "-", Options::default()).unwrap();
+        let ttls: Vec<_> = records.map(|record| record.ok().map(|r| r.ttl_seconds)).collect();
+        assert_eq!(ttls, [Some(60), Some(0), Some(0), None, None]);
+    }
+
+    #[test]
+    fn only_an_export_has_escapes() {
+        let exported = "key,value\na,x'00'\n\\x3d1,C:\\\\temp\\n\n";
+        check(
+            exported,
+            &[("a", "x'00'"), ("=1", "C:\\temp\n")],
+            &[HEADER, "3: the header is that"],
+        );
+        for first in [r"C:\Users", r#"{x:"\"a"}"#, r"a\", r"\xZ"] {
+            let input = format!("key,value\na,{first}\nb,C:\\temp\\new\n");
+            check(
+                &input,
+                &[("a", first), ("b", r"C:\temp\new")],
+                &[HEADER, "2: backslashes are kept"],
+            );
+        }
+        check("key,value\nu:\\0\\x01,1\n", &[("u:\0\x01", "1")], &[HEADER, "the header is that"]);
+        check("Key,Value\na,C:\\temp\n", &[("a", r"C:\temp")], &[HEADER, "kept"]);
+        check("a,C:\\temp\n", &[("a", r"C:\temp")], &["as a record", "kept"]);
+        for path in [r"C:\temp\new", r"\\files\new"] {
+            let input = format!("key,value\na,{path}\n");
+            assert_parts(&errors(input.as_bytes()), &["may be a Windows path"]);
+            let off = Options { escapes: Some(Escapes::Off), ..Options::default() };
+            check_with(off, &input, &[("a", path)], &[HEADER]);
+        }
+        assert_parts(&errors(b"key,value\na,\\n\nb,C:\\Users\n"), &["line 3: \"C:\\Users\" has a"]);
+        let on = Options { escapes: Some(Escapes::On), header: Some(false), ..Options::default() };
+        check_with(on, "a,C:\\t\n", &[("a", "C:\t")], &[]);
+    }
+
+    #[test]
+    fn invalid_rows_are_named_by_their_first_line() {
+        let input = b"Title\nkey;value\na;\"1\n2\"\n\nb\nc;x;y\nd;\"Hi\" there\ne;\xfc\nf;1\n";
+        let parts = [
+            "1: key and value need 2",
+            "6: key and",
+            "7: 3 cells",
+            "8: text follows",
+            "9: not UTF-8",
+        ];
+        assert_parts(&errors(input), &parts);
+        assert_eq!(read("a.csv", input, Options::default()).0.last(), Some(&ok("f", "1")));
+    }
+
+    #[test]
+    fn rows_after_an_open_quote_are_never_loaded_or_skipped_as_one() {
+        for input in ["a,\"1\nb,2\n", "a,\"1", "a,\"1\nb,\"2\"\nc,3\n"] {
+            let first =
+                Records::open(input.as_bytes(), "a.csv", Options::default()).unwrap().next();
+            assert!(matches!(first, Some(Err(RecordError::Io { line: 1, .. }))), "{input:?}");
+        }
+    }
+}
