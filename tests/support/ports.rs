@@ -1,4 +1,4 @@
-//! Ports for servers under test that go down and come back at the same address.
+//! Ports for servers under test that are restarted at the same address.
 //!
 //! A port the system picks (port 0) may be picked again, for anybody, while its server is down.
 //! These lie below the range it picks from (32768 on for Linux, 49152 on elsewhere), and a test
@@ -13,7 +13,7 @@ const COUNT: u16 = 22_000;
 /// Test processes that run side by side begin this far apart.
 const APART: u32 = 501;
 
-/// A port nobody listens on, and nobody will be given while the test runs.
+/// Returns a free port that the system gives to no other program while the test runs.
 pub(crate) fn port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let start = (std::process::id().wrapping_mul(APART) % u32::from(COUNT)) as u16;

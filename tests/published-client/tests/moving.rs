@@ -304,7 +304,7 @@ fn change_regions(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_result_is_right_while_regions_split_merge_and_move() {
-    let playground = Arc::new(Playground::start_with(&["--stores", "5"]));
+    let playground = Arc::new(Playground::start_with(5, &[]));
     let mut split = vec!["region".to_owned(), "split".to_owned()];
     split.extend(boundaries().into_iter().flat_map(|cut| ["--at".to_owned(), cut]));
     let split: Vec<&str> = split.iter().map(String::as_str).collect();

@@ -145,8 +145,8 @@ async fn no_acknowledged_write_is_lost_when_a_leader_is_killed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn raw_calls_and_transactions_work_over_tls() {
-    let playground = Playground::start_with(&["--tls", "--schedulers", "3"]);
-    let file = |name| playground.dir().join("data/certs").join(name);
+    let playground = Playground::start_with(3, &["--tls", "--schedulers", "3"]);
+    let file = |name| playground.dir().join("certs").join(name);
     let config = tikv_client::Config::default();
     let config = config.with_security(file("ca.pem"), file("client.pem"), file("client.key"));
     let raw = RawClient::new_with_config(playground.endpoints(), config.clone()).await;

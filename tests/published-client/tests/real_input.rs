@@ -299,8 +299,8 @@ fn drive_cluster(playground: &Playground, shared: &Shared) {
 #[test]
 fn the_package_index_splits_and_spreads_under_both_clients_and_a_killed_store() {
     let shared = &Shared { index: package_index(), ..Shared::default() };
-    let (stores, size) = (STORES.to_string(), format!("{}MiB", REGION_BYTES >> 20));
-    let playground = &Playground::start_with(&["--stores", &stores, "--region-max-size", &size]);
+    let size = format!("{}MiB", REGION_BYTES >> 20);
+    let playground = &Playground::start_with(STORES, &["--region-max-size", &size]);
     let clients = async {
         let _finish = Finish(shared);
         let raw = RawClient::new(playground.endpoints()).await.expect("it connects");

@@ -1,52 +1,18 @@
 //! The verbs for the cluster: regions are split, merged and moved; stores are drained, removed and
 //! replaced; errors have their exit code and reason.
 
-#![allow(clippy::disallowed_methods, reason = "real processes need real time")]
-
 use std::collections::BTreeSet;
-use std::process::Output;
 
-use crate::harness::{Cluster, Playground, command, patient, wait_for};
 use serde_json::Value;
 
-fn code(output: &Output) -> i32 {
-    output.status.code().expect("it was not killed")
-}
-
-fn stderr(output: &Output) -> String {
-    String::from_utf8_lossy(&output.stderr).into_owned()
-}
-
-/// The output of a command that must succeed.
-fn ok(playground: &Playground, args: &[&str]) -> String {
-    let output = playground.flotilla(args);
-    assert_eq!(code(&output), 0, "{args:?}: {}", stderr(&output));
-    String::from_utf8(output.stdout).expect("UTF-8")
-}
-
-/// The same with JSON output.
-fn json(playground: &Playground, args: &[&str]) -> Value {
-    let text = ok(playground, &[args, &["-o", "json"]].concat());
-    serde_json::from_str(&text).unwrap_or_else(|error| panic!("{args:?}: {error}: {text}"))
-}
-
-/// A command must fail with this exit code and a message that contains these words.
-fn assert_error(playground: &Playground, args: &[&str], expected: i32, words: &[&str]) {
-    let output = playground.flotilla(args);
-    let text = stderr(&output);
-    assert_eq!(code(&output), expected, "{args:?}: {text}");
-    assert!(output.stdout.is_empty(), "{args:?}: there is output on stdout");
-    for word in words {
-        assert!(text.contains(word), "{args:?}: '{word}' is missing: {text}");
-    }
-}
+use crate::harness::{Cluster, Commands, Playground, commands, patient, wait_for};
 
 fn id(value: &Value) -> String {
     value["id"].as_str().unwrap_or_else(|| panic!("no id in {value}")).to_owned()
 }
 
 fn region_of(playground: &Playground, key: &str) -> Value {
-    json(playground, &["region", "of-key", key])
+    playground.json(&["region", "of-key", key])
 }
 
 fn stores_of(region: &Value) -> Vec<String> {
@@ -56,49 +22,47 @@ fn stores_of(region: &Value) -> Vec<String> {
 
 /// Pauses the balancers, so that only the test changes regions.
 fn pause_balancing(playground: &Playground) {
-    ok(playground, &["balance", "pause"]);
+    playground.ok(&["balance", "pause"]);
     wait_for("no operator runs", || {
-        let running = json(playground, &["op", "ls"]);
+        let running = playground.json(&["op", "ls"]);
         running.as_array().expect("a list").is_empty().then_some(())
     });
 }
 
 #[test]
 fn regions_are_split_merged_and_led_manually() {
-    let dir = tempfile::tempdir().unwrap();
-    let playground = Playground::start(dir.path(), &["--stores", "3"]);
+    let playground = Playground::new(&["--stores", "3"]);
     pause_balancing(&playground);
     for number in 0..40 {
-        ok(&playground, &["put", &format!("user{number:04}:name"), &format!("v{number}")]);
+        playground.ok(&["put", &format!("user{number:04}:name"), &format!("v{number}")]);
     }
-    let data = ok(&playground, &["scan"]);
+    let data = playground.ok(&["scan"]);
 
     // At a key: the right region starts with it.
-    let split = playground.flotilla(&["region", "split", "user0020"]);
-    assert_eq!(code(&split), 0, "{}", stderr(&split));
+    playground.run_args(&["region", "split", "user0020"]).ends(0);
     let (left, right) = wait_for("two regions", || {
         let left = region_of(&playground, "user0019:name");
         let right = region_of(&playground, "user0020");
         (id(&left) != id(&right)).then_some((left, right))
     });
     assert_eq!([&left["end"], &right["start"]], ["user0020"; 2]);
-    assert_eq!(ok(&playground, &["scan"]), data, "a scan crosses the boundary");
+    assert_eq!(playground.ok(&["scan"]), data, "a scan crosses the boundary");
 
     // In the middle of the data, and at a transactional key.
-    ok(&playground, &["region", "split", "--region", &id(&left)]);
+    playground.ok(&["region", "split", "--region", &id(&left)]);
     let halves = wait_for("the halves", || {
         let first = region_of(&playground, "user0001");
         (id(&first) != id(&region_of(&playground, "user0019"))).then_some(first)
     });
     assert_eq!(id(&halves), id(&left), "the left region keeps the id");
-    ok(&playground, &["region", "split", "--txn", "user0030"]);
+    playground.ok(&["region", "split", "--txn", "user0030"]);
     wait_for("the exact boundary", || {
         let found = region_of(&playground, "user0031");
         (found["start"] == "user0030\\xff\\0\\0\\0\\0\\0\\0\\0\\0\\xf7").then_some(())
     });
     let listed = |space: &[&str]| {
         let words = [&["region", "ls", "--prefix", "user0030:"], space].concat();
-        id(&json(&playground, &words)[0])
+        id(&playground.json(&words)[0])
     };
     assert_eq!(listed(&["--txn"]), id(&region_of(&playground, "user0031")));
     assert_ne!(listed(&[]), listed(&["--txn"]));
@@ -107,29 +71,29 @@ fn regions_are_split_merged_and_led_manually() {
     let region = region_of(&playground, "user0025");
     let leader = region["leader_store"].as_str().expect("it has a leader").to_owned();
     let other = stores_of(&region).into_iter().find(|store| *store != leader).unwrap();
-    ok(&playground, &["region", "transfer-leader", &id(&region), &other]);
+    playground.ok(&["region", "transfer-leader", &id(&region), &other]);
     wait_for("another leader", || {
         (region_of(&playground, "user0025")["leader_store"] == other.as_str()).then_some(())
     });
 
     // Merge. The left region absorbs the right one, in whichever order they are given.
     let (source, target) = (id(&region_of(&playground, "user0035")), id(&region));
-    ok(&playground, &["region", "merge", &target, &source]);
+    playground.ok(&["region", "merge", &target, &source]);
     wait_for("one region again", || {
         let merged = region_of(&playground, "user0035");
         (id(&merged) == target && id(&region_of(&playground, "user0025")) == target).then_some(())
     });
-    assert_eq!(ok(&playground, &["scan"]), data);
+    assert_eq!(playground.ok(&["scan"]), data);
     // A peer that is late on a busy machine makes a check incomplete.
     let checked = wait_for("a check of all peers", || {
-        let output = playground.flotilla(&["region", "check", "--all"]);
-        let checked = String::from_utf8_lossy(&output.stdout).into_owned();
+        let output = playground.run_args(&["region", "check", "--all"]);
+        let checked = output.stdout.clone();
         assert!(!checked.contains("wrong data"), "{checked}");
-        (code(&output) == 0).then_some(checked)
+        (output.code == 0).then_some(checked)
     });
     assert!(checked.lines().all(|line| line.contains("compared")), "{checked}");
     assert_eq!(
-        code(&playground.flotilla(&["region", "show", &source])),
+        playground.run_args(&["region", "show", &source]).code,
         3,
         "the region no longer exists"
     );
@@ -146,7 +110,7 @@ fn json_fields_are_stable(playground: &Playground) {
             assert!(object.contains_key(*field), "no '{field}' in {value}");
         }
     };
-    let regions = json(playground, &["region", "ls"]);
+    let regions = playground.json(&["region", "ls"]);
     let region_fields = [
         "id",
         "start",
@@ -164,10 +128,10 @@ fn json_fields_are_stable(playground: &Playground) {
     ];
     has(&regions[0], &region_fields);
     has(&regions[0]["peers"][0], &["id", "store", "role"]);
-    let shown = json(playground, &["region", "show", &id(&regions[0])]);
+    let shown = playground.json(&["region", "show", &id(&regions[0])]);
     has(&shown, &["on_stores"]);
     has(&shown["on_stores"][0], &["store", "role", "applied_index", "hibernating"]);
-    let stores = json(playground, &["store", "ls"]);
+    let stores = playground.json(&["store", "ls"]);
     assert_eq!(stores.as_array().map(Vec::len), Some(3));
     let store_fields = [
         "id",
@@ -185,38 +149,38 @@ fn json_fields_are_stable(playground: &Playground) {
         "blockers",
     ];
     has(&stores[0], &store_fields);
-    has(&json(playground, &["op", "history"])[0], &["id", "region", "steps", "step", "state"]);
-    has(&json(playground, &["balance", "show"])[0], &["name", "paused", "view"]);
-    has(&json(playground, &["config", "get"])[0], &["name", "value", "default", "meaning"]);
-    has(&json(playground, &["members"])[0], &["id", "name", "client_urls", "leads", "reachable"]);
-    let status = json(playground, &["status"]);
+    has(&playground.json(&["op", "history"])[0], &["id", "region", "steps", "step", "state"]);
+    has(&playground.json(&["balance", "show"])[0], &["name", "paused", "view"]);
+    has(&playground.json(&["config", "get"])[0], &["name", "value", "default", "meaning"]);
+    has(&playground.json(&["members"])[0], &["id", "name", "client_urls", "leads", "reachable"]);
+    let status = playground.json(&["status"]);
     has(&status, &["cluster_id", "healthy", "problems", "schedulers", "stores", "totals"]);
 
     // Plain output: one record per line, with a TAB between the columns.
-    let plain = ok(playground, &["region", "ls"]);
+    let plain = playground.ok(&["region", "ls"]);
     assert!(plain.lines().all(|line| line.split('\t').count() == 9), "{plain}");
-    assert!(ok(playground, &["store", "ls"]).lines().all(|line| line.split('\t').count() == 10));
-    let limited = ok(playground, &["region", "ls", "--limit", "1"]);
+    assert!(playground.ok(&["store", "ls"]).lines().all(|line| line.split('\t').count() == 10));
+    let limited = playground.ok(&["region", "ls", "--limit", "1"]);
     assert_eq!(limited.lines().count(), 1);
-    let below = ok(playground, &["region", "ls", "user0000", "user0001"]);
+    let below = playground.ok(&["region", "ls", "user0000", "user0001"]);
     assert_eq!(below.lines().count(), 1, "{below}");
 
     // Settings, labels and balancers can be changed.
-    ok(playground, &["config", "set", "leader_schedule_limit=3"]);
-    let changed = json(playground, &["config", "get", "leader_schedule_limit"]);
+    playground.ok(&["config", "set", "leader_schedule_limit=3"]);
+    let changed = playground.json(&["config", "get", "leader_schedule_limit"]);
     assert_eq!(changed[0]["value"], "3");
-    ok(playground, &["store", "label", "1", "zone=a", "host=h1"]);
-    let labels = json(playground, &["store", "status", "1"]);
+    playground.ok(&["store", "label", "1", "zone=a", "host=h1"]);
+    let labels = playground.json(&["store", "status", "1"]);
     assert_eq!(labels["labels"]["zone"], "a");
-    ok(playground, &["store", "label", "1", "--remove", "zone,host"]);
-    let paused = json(playground, &["balance", "pause", "--for", "10m"]);
+    playground.ok(&["store", "label", "1", "--remove", "zone,host"]);
+    let paused = playground.json(&["balance", "pause", "--for", "10m"]);
     assert!(paused.as_array().expect("a list").iter().all(|b| b["paused"] == true), "{paused}");
 }
 
 fn errors_have_a_reason(playground: &Playground) {
-    let error = |args: &[&str], code, words: &[&str]| assert_error(playground, args, code, words);
+    let error = |args: &[&str], code, words: &[&str]| playground.fails(args, code, words);
     let region = id(&region_of(playground, "user0020"));
-    let far = id(&json(playground, &["region", "ls"])[0]);
+    let far = id(&playground.json(&["region", "ls"])[0]);
     // Unknown ids and names.
     error(&["region", "show", "77777"], 3, &["77777"]);
     error(&["region", "split", "--region", "77777"], 3, &["77777"]);
@@ -256,38 +220,38 @@ fn a_region_is_moved_and_a_store_is_drained_and_removed() {
     let dir = tempfile::tempdir().unwrap();
     let args = ["--stores", "4", "--regions", "6"];
     let playground = Playground::start(dir.path(), &args);
-    ok(&playground, &["load", "--generate", "3000", "--value-bytes", "100"]);
+    playground.ok(&["load", "--generate", "3000", "--value-bytes", "100"]);
     pause_balancing(&playground);
-    let data = ok(&playground, &["scan"]);
+    let data = playground.ok(&["scan"]);
     assert_eq!(data.lines().count(), 3000);
 
     let region = region_of(&playground, "8");
     let here = stores_of(&region);
-    let all = json(&playground, &["store", "ls"]);
+    let all = playground.json(&["store", "ls"]);
     let all: Vec<String> = all.as_array().unwrap().iter().map(id).collect();
     let to = all.iter().find(|store| !here.contains(store)).expect("three of four");
     let (region, from) = (id(&region), here[0].clone());
-    ok(&playground, &["region", "move", &region, "--from", &from, "--to", to]);
+    playground.ok(&["region", "move", &region, "--from", &from, "--to", to]);
     let moved: BTreeSet<String> = stores_of(&region_of(&playground, "8")).into_iter().collect();
     assert!(moved.contains(to) && !moved.contains(&from), "{moved:?}");
-    assert_error(&playground, &["region", "move", &region, "--from", &from, "--to", to], 1, &[]);
-    assert_eq!(ok(&playground, &["scan"]), data);
+    playground.fails(&["region", "move", &region, "--from", &from, "--to", to], 1, &[]);
+    assert_eq!(playground.ok(&["scan"]), data);
 
     // A store is drained while it serves, then removed.
-    ok(&playground, &["balance", "resume"]);
-    ok(&playground, &["store", "drain", to, "--yes", "--wait=2m"]);
-    let drained = json(&playground, &["store", "status", to]);
+    playground.ok(&["balance", "resume"]);
+    playground.ok(&["store", "drain", to, "--yes", "--wait=2m"]);
+    let drained = playground.json(&["store", "status", to]);
     assert_eq!((&drained["state"], &drained["regions"]), (&"draining".into(), &"0".into()));
-    assert!(ok(&playground, &["region", "ls", "--store", to]).is_empty());
-    assert_eq!(ok(&playground, &["scan"]), data);
-    ok(&playground, &["store", "remove", to, "--yes"]);
-    assert_eq!(json(&playground, &["store", "ls"]).as_array().map(Vec::len), Some(3));
-    assert_eq!(json(&playground, &["store", "ls", "--all"]).as_array().map(Vec::len), Some(4));
+    assert!(playground.ok(&["region", "ls", "--store", to]).is_empty());
+    assert_eq!(playground.ok(&["scan"]), data);
+    playground.ok(&["store", "remove", to, "--yes"]);
+    assert_eq!(playground.json(&["store", "ls"]).as_array().map(Vec::len), Some(3));
+    assert_eq!(playground.json(&["store", "ls", "--all"]).as_array().map(Vec::len), Some(4));
     wait_for("a healthy cluster of three stores", || {
-        let status = playground.flotilla(&["status"]);
-        (code(&status) == 0).then_some(())
+        let status = playground.run_args(&["status"]);
+        (status.code == 0).then_some(())
     });
-    assert_eq!(ok(&playground, &["scan"]), data);
+    assert_eq!(playground.ok(&["scan"]), data);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -297,19 +261,11 @@ async fn a_store_with_lost_data_is_replaced() {
     for number in 0..50 {
         client.put(format!("key{number:04}"), "v").await.unwrap();
     }
-    let run = |args: &[&str]| {
-        let mut command = command(cluster.dir.path());
-        command.args(args).env("FLOTILLA_ENDPOINTS", cluster.endpoints.join(","));
-        command.output().expect("it ends")
-    };
-    let list = || -> Vec<Value> {
-        let output = run(&["store", "ls", "--all", "-o", "json"]);
-        assert_eq!(code(&output), 0, "{}", stderr(&output));
-        serde_json::from_slice(&output.stdout).expect("JSON")
-    };
-    let before: Vec<String> = list().iter().map(id).collect();
+    let list =
+        |cluster: &Cluster| commands::list(&cluster.json(&["store", "ls", "--all"])).to_vec();
+    let before: Vec<String> = list(&cluster).iter().map(id).collect();
     let address = cluster.stores[1].address().to_owned();
-    let lost = list().iter().find(|store| store["address"] == address.as_str()).map(id);
+    let lost = list(&cluster).iter().find(|store| store["address"] == address.as_str()).map(id);
     let lost = lost.expect("it has registered");
 
     // The store restarts at the same address without its data. It waits until the user confirms the
@@ -322,22 +278,23 @@ async fn a_store_with_lost_data_is_replaced() {
         let log = store.log();
         (log.contains("waiting for the address") && log.contains("store replace")).then_some(())
     });
-    let first = run(&["store", "replace", &lost, "--yes"]);
-    assert!(code(&first) == 0 || stderr(&first).contains("heard of"), "{}", stderr(&first));
+    let first = cluster.run_args(&["store", "replace", &lost, "--yes"]);
+    assert!(first.code == 0 || first.stderr.contains("heard of"), "{}", first.stderr);
     wait_for("the old store is down, so the replacement is accepted", || {
-        (code(&run(&["store", "replace", &lost, "--yes"])) == 0).then_some(())
+        (cluster.run_args(&["store", "replace", &lost, "--yes"]).code == 0).then_some(())
     });
     let new = wait_for("the new store", || {
-        let up =
-            list().into_iter().find(|s| s["address"] == address.as_str() && s["state"] == "up");
+        let up = list(&cluster)
+            .into_iter()
+            .find(|s| s["address"] == address.as_str() && s["state"] == "up");
         up.map(|store| id(&store)).filter(|id| !before.contains(id))
     });
     assert_ne!(new, lost);
     wait_for("the old store is removed and its peers are on other stores", || {
         let is_removed =
-            list().iter().any(|store| id(store) == lost && store["state"] == "tombstone");
-        let output = run(&["region", "ls", "-o", "json"]);
-        let regions: Vec<Value> = serde_json::from_slice(&output.stdout).ok()?;
+            list(&cluster).iter().any(|store| id(store) == lost && store["state"] == "tombstone");
+        let output = cluster.run_args(&["region", "ls", "-o", "json"]);
+        let regions: Vec<Value> = serde_json::from_str(&output.stdout).ok()?;
         let is_replicated = |region: &Value| {
             let stores = stores_of(region);
             stores.len() == 3
@@ -356,42 +313,31 @@ async fn a_store_with_lost_data_is_replaced() {
 #[cfg(feature = "rocksdb")]
 #[test]
 fn a_killed_store_of_a_playground_is_started_again() {
-    let dir = tempfile::tempdir().unwrap();
-    let playground = Playground::start(dir.path(), &["--stores", "3"]);
-    ok(&playground, &["put", "a", "1"]);
+    let playground = Playground::new(&["--stores", "3"]);
+    playground.ok(&["put", "a", "1"]);
     let addresses = |state: &str| -> Vec<String> {
-        let status = playground.flotilla(&["status", "-o", "json"]);
-        let status: Value = serde_json::from_slice(&status.stdout).expect("JSON");
+        let status = playground.run_args(&["status", "-o", "json"]);
+        let status: Value = serde_json::from_str(&status.stdout).expect("JSON");
         let stores = status["stores"].as_array().expect("a list").iter();
         let stores = stores.filter(|s| s["state"].as_str().is_some_and(|s| s.starts_with(state)));
         stores.map(|store| store["address"].as_str().expect("text").to_owned()).collect()
     };
-    assert_error(
-        &playground,
-        &["playground", "kill", "store-9"],
-        3,
-        &["store-1, store-2, store-3"],
-    );
-    assert_error(
-        &playground,
-        &["playground", "start", "store-2"],
-        1,
-        &["store-2 is already running"],
-    );
-    ok(&playground, &["playground", "kill", "store-2"]);
+    playground.fails(&["playground", "kill", "store-9"], 3, &["store-1, store-2, store-3"]);
+    playground.fails(&["playground", "start", "store-2"], 1, &["store-2 is already running"]);
+    playground.ok(&["playground", "kill", "store-2"]);
     wait_for("an unreachable store", || (addresses("unreachable").len() == 1).then_some(()));
-    ok(&playground, &["put", "a", "2"]);
-    ok(&playground, &["playground", "start", "store-2"]);
-    wait_for("three stores again", || (code(&playground.flotilla(&["status"])) == 0).then_some(()));
+    playground.ok(&["put", "a", "2"]);
+    playground.ok(&["playground", "start", "store-2"]);
+    wait_for("three stores again", || (playground.run_args(&["status"]).code == 0).then_some(()));
     assert_eq!(addresses("up").len(), 3);
     // The new process can be paused, too.
-    ok(&playground, &["playground", "pause", "store-2"]);
-    ok(&playground, &["playground", "resume", "store-2"]);
+    playground.ok(&["playground", "pause", "store-2"]);
+    playground.ok(&["playground", "resume", "store-2"]);
     // `stop` waits for the end of the process, so `start` can follow at once.
     for verb in ["stop", "start"] {
         for store in ["store-1", "store-2", "store-3"] {
-            ok(&playground, &["playground", verb, store]);
+            playground.ok(&["playground", verb, store]);
         }
     }
-    assert_eq!(ok(&playground, &["get", "a"]), "2\n");
+    assert_eq!(playground.ok(&["get", "a"]), "2\n");
 }

@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 
 use crate::harness::bank::{Bank, BankClient};
 use crate::harness::invariants::{check_invariants, wait_until};
-use crate::harness::locks::{is_pessimistic, list_locks};
+use crate::harness::invariants::{is_pessimistic, list_locks};
 use crate::harness::operations::Operations;
 use crate::harness::random::{SeededRng, env_number};
 use crate::harness::{Cluster, patient};

@@ -112,7 +112,8 @@ async fn scans_of_tiny_rows_take_bounded_memory() {
     assert_memory(&cluster.stores[0], 384).await;
 }
 
-/// Their reads wait for the ids at the end of each message, and do not fit the share together.
+/// The reads of a batch wait for the ids at the end of its message, and four batches do not fit the
+/// caller's share together.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn huge_batches_of_one_caller_do_not_wait_for_each_other() {
     let (cluster, _, context) = start(1).await;
@@ -142,18 +143,10 @@ impl Restricted {
     async fn start(disk: Option<&Disk>) -> Restricted {
         let store_args = &["--reserve-disk-bytes=134217728"];
         let mut cluster = Cluster::prepare(&Layout { stores: 1, store_args, ..Layout::default() });
-        let certs = Certificates(cluster.dir.path().to_owned());
-        for more in ["--host 127.0.0.1", "--client reader,shop"] {
-            assert_eq!(certs.run("", "", &format!("cert create . {more}")).0, 0);
-        }
-        let access = certs.0.join("access.toml");
-        std::fs::write(&access, RULES).expect("a file");
+        let certs = Certificates::for_cluster(&mut cluster, RULES);
+        assert_eq!(certs.run("", "", "cert create . --client reader,shop").0, 0);
         if let Some(disk) = disk {
             cluster.stores[0].data_dir = disk.data_dir();
-        }
-        for process in cluster.processes() {
-            certs.give_to(process, "store");
-            process.set_flag("access-path", access.to_str().expect("text"));
         }
         cluster.processes().for_each(ServerProcess::start);
         let client = certs.client("client", &cluster.endpoints).await;

@@ -400,7 +400,7 @@ async fn callers_that_do_not_read_take_bounded_memory_and_are_disconnected() {
     let others_are_served = wait_for_async("disconnections", async || {
         for scheduler in &cluster.schedulers {
             let other = Http2::connect(scheduler.address(), 3, WINDOW).await;
-            // Unavailable during an election.
+            // The call is unavailable during an election.
             let code = other.call(TSO, timestamp.clone()).await.code();
             assert!([Code::Ok, Code::Unavailable].contains(&code), "{code}");
         }
@@ -466,14 +466,7 @@ async fn followers_forward_bursts_of_small_messages_and_name_their_refusals() {
 
 fn with_certificates(rules: &str) -> (Cluster, Certificates) {
     let mut cluster = Cluster::prepare(&Layout { stores: 1, ..Layout::default() });
-    let certs = Certificates(cluster.dir.path().to_owned());
-    assert_eq!(certs.run("", "", "cert create . --host 127.0.0.1").0, 0);
-    let access = certs.0.join("access.toml");
-    std::fs::write(&access, rules).expect("a file");
-    for process in cluster.processes() {
-        certs.give_to(process, "store");
-        process.set_flag("access-path", access.to_str().expect("text"));
-    }
+    let certs = Certificates::for_cluster(&mut cluster, rules);
     (cluster, certs)
 }
 

@@ -10,7 +10,7 @@ use client::Settings;
 use crate::harness::machine::Disk;
 use crate::harness::random::{SeededRng, env_number};
 use crate::harness::write_load::WriteLoad;
-use crate::harness::{Cluster, Layout, ServerProcess, command, patient, wait_for, wait_for_async};
+use crate::harness::{Cluster, Commands, Layout, ServerProcess, patient, wait_for, wait_for_async};
 
 /// Returns the disks in the order of [`Cluster::processes`].
 fn start_on_disks(store_args: &[&str]) -> Option<(Vec<Disk>, Cluster)> {
@@ -121,23 +121,15 @@ async fn a_single_full_store_stays_up_and_catches_up_later() {
     let args = ["--memory-budget-bytes=16777216", "--reserve-disk-bytes=33554432"];
     let Some((disks, mut cluster)) = start_on_disks(&args) else { return };
     cluster.client(patient()).await;
-    let (home, endpoints) = (cluster.dir.path().to_owned(), cluster.endpoints.join(","));
-    let run = |args: &[&str]| {
-        let output = command(&home).args(args).env("FLOTILLA_ENDPOINTS", &endpoints).output();
-        let output = output.expect("the binary starts");
-        (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
-    };
     wait_for("the reserve", || disks[1].data_dir().join("reserved_space").exists().then_some(()));
     disks[1].fill(12 << 20);
     let problem = format!("{}: the disk is full", cluster.stores[0].address());
-    let (code, _) = wait_for("a status that names the disk", || {
-        Some(run(&["status"])).filter(|(_, problems)| problems.contains(&problem))
-    });
-    assert_eq!(code, Some(7));
+    let status = || Some(cluster.run("status")).filter(|status| status.stderr.contains(&problem));
+    wait_for("a status that names the disk", status).ends(7);
     cluster.load("bulk/", 40_000);
     assert!(cluster.stores[0].is_running(), "{}", cluster.logs());
     disks[1].empty();
-    for args in [&["status"][..], &["region", "check", "--all"]] {
-        wait_for("three equal replicas", || (run(args).0 == Some(0)).then_some(()));
+    for line in ["status", "region check --all"] {
+        wait_for("three equal replicas", || (cluster.run(line).code == 0).then_some(()));
     }
 }

@@ -1,7 +1,6 @@
 //! `doctor`, `why` and `top`. Each rule's situation is brought about, its command is run, and the
 //! finding ends.
 
-#![allow(clippy::disallowed_methods, reason = "real processes need real time")]
 #![allow(clippy::print_stdout, reason = "the output belongs to the test")]
 #![cfg(feature = "rocksdb")]
 
@@ -12,11 +11,10 @@ use client::TxnOptions;
 use nix::sys::signal::{Signal, kill};
 use serde_json::{Value, json};
 
-use crate::harness::machine::{Disk, WallClock};
+use crate::harness::commands::{list, number, text};
+use crate::harness::machine::{self, Disk, WallClock};
 use crate::harness::write_load::WriteLoad;
-use crate::harness::{
-    Cluster, Layout, Playground, ServerProcess, command_in, machine, patient, wait_for,
-};
+use crate::harness::{Cluster, Layout, Playground, ServerProcess, command_in, patient, wait_for};
 
 /// The documented limit is 34 seconds.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(40);
@@ -27,20 +25,8 @@ struct User {
     /// The flags that reach the cluster.
     flags: String,
     doctor: &'static str,
-    /// Otherwise the stores share the machine's disk, which may really lack space.
+    /// If this is false, the stores share the machine's disk, which may really lack space.
     has_own_disk: bool,
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_else(|| panic!("{value} is no text"))
-}
-
-fn list(value: &Value) -> &[Value] {
-    value.as_array().unwrap_or_else(|| panic!("{value} is no list"))
-}
-
-fn number(value: &Value) -> u64 {
-    text(value).parse().expect("a number")
 }
 
 impl User {
@@ -49,7 +35,7 @@ impl User {
         User { home: cluster.dir.path().to_owned(), flags, doctor: "doctor", has_own_disk: false }
     }
 
-    /// Exit code and stdout.
+    /// Runs a line, and returns its exit code and stdout.
     fn sh(&self, line: &str) -> (i32, String) {
         let script = format!("flotilla() {{ \"$0\" \"$@\"; }}; {line}");
         let mut command = command_in(&["sh".to_owned(), "-c".to_owned(), script], &self.home);
@@ -125,7 +111,7 @@ impl User {
         list(&report["findings"]).iter().map(|found| self.paste(text(&found["next"]))).collect()
     }
 
-    /// Without waiting.
+    /// Checks once, without waiting, that there is no finding.
     fn assert_healthy(&self) {
         assert_eq!(self.doctor()["findings"], json!([]));
     }
@@ -422,7 +408,7 @@ fn a_store_without_room_for_its_share_of_the_regions_is_found() {
     cluster.processes().for_each(ServerProcess::start);
     let user = User { doctor: "doctor --stuck-after 1s", has_own_disk: true, ..User::of(&cluster) };
     user.ok("config set max_replicas=1 low_space_percent=50");
-    // Above the reserve and within the headroom.
+    // The free space is now above the reserve and within the headroom.
     disk.fill(1050 << 20);
     let keys: Vec<_> = (0..12).map(|number| format!("--at k{number}")).collect();
     user.ok("balance pause");

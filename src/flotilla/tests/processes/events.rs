@@ -7,7 +7,7 @@ use proto::flotillapb::diagnostics_client::DiagnosticsClient;
 use scheduler::overview::{self, Overview};
 use security::Security;
 
-use crate::harness::{Cluster, command, wait_for_async};
+use crate::harness::{Cluster, Commands, wait_for_async};
 
 async fn overview(cluster: &Cluster) -> Option<Overview> {
     let page = Security::default().get(&cluster.endpoints[0], overview::PATH).await.ok()?;
@@ -17,17 +17,13 @@ async fn overview(cluster: &Cluster) -> Option<Overview> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_scheduler_does_not_report_old_changes_of_leader_as_elections() {
     let mut cluster = Cluster::start(3).await;
-    let run = |line: &str| {
-        let mut command = command(cluster.dir.path());
-        command.args(line.split(' ')).args(["-e", &cluster.endpoints[0]]).output().unwrap()
-    };
-    run("balance pause");
+    cluster.run("balance pause");
     let first = wait_for_async("an overview", async || overview(&cluster).await).await;
     // The regions swap their leaders: whichever store reports first has a stale heartbeat.
     for (at, store) in [(0, 0), (1, 1), (0, 1), (1, 0)] {
         let (region, store) = (first.band[at].id, first.stores[store].id);
         wait_for_async("a transfer", async || {
-            run(&format!("region transfer-leader {region} {store}"));
+            cluster.run(&format!("region transfer-leader {region} {store}"));
             overview(&cluster).await?.band[at].leaders.contains_key(&store).then_some(())
         })
         .await;

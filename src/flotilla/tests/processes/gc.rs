@@ -1,30 +1,15 @@
 //! The verb `gc`: it runs garbage collection, shows its progress, and manages barriers.
 //! Long readers hold it back.
 
-#![allow(clippy::disallowed_methods, reason = "real processes need real time")]
+use std::process::{Child, Stdio};
 
-use std::process::{Child, Command, Output, Stdio};
-
-use crate::harness::{Playground, command, patient, wait_for};
 use client::{Client, Error, TxnOptions};
 use proto::pdpb::pd_client::PdClient;
 use proto::pdpb::{RequestHeader, UpdateGcSafePointRequest};
 use serde_json::Value;
 
-fn stderr(output: &Output) -> String {
-    String::from_utf8_lossy(&output.stderr).into_owned()
-}
-
-/// The JSON output of a command that must succeed.
-fn json(playground: &Playground, args: &[&str]) -> Value {
-    let output = playground.flotilla(&[args, &["-o", "json"]].concat());
-    assert!(output.status.success(), "{args:?}: {}", stderr(&output));
-    serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{args:?}: {error}"))
-}
-
-fn number(value: &Value) -> u64 {
-    value.as_str().expect("numbers are strings").parse().expect("a number")
-}
+use crate::harness::commands::number;
+use crate::harness::{Commands, Playground, wait_for};
 
 /// Writes 30 keys, `versions` times each.
 async fn write(client: &Client, versions: usize) {
@@ -39,24 +24,22 @@ async fn write(client: &Client, versions: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gc_run_removes_old_versions_and_respects_barriers() {
-    let dir = tempfile::tempdir().unwrap();
-    let playground = Playground::start(dir.path(), &["--stores", "3"]);
-    let client = Client::connect(&playground.endpoints, patient()).await.unwrap();
+    let playground = Playground::new(&["--stores", "3"]);
+    let client = playground.client().await;
     write(&client, 3).await;
 
-    let held = number(&json(&playground, &["tso"])["timestamp"]);
-    let shown = json(&playground, &["tso", &held.to_string()]);
+    let held = number(&playground.json(&["tso"])["timestamp"]);
+    let shown = playground.json(&["tso", &held.to_string()]);
     assert_eq!(number(&shown["physical_ms"]), held >> 18);
-    let listed = json(&playground, &["gc", "barriers", "set", "dump", "--at", &held.to_string()]);
+    let listed = playground.json(&["gc", "barriers", "set", "dump", "--at", &held.to_string()]);
     assert_eq!((&listed[0]["name"], number(&listed[0]["timestamp"])), (&"dump".into(), held));
     write(&client, 2).await;
-    let life = json(&playground, &["gc", "set-life", "1s"]);
+    let life = playground.json(&["gc", "set-life", "1s"]);
     assert_eq!(number(&life["life_ms"]), 1000);
 
     let now = client.timestamp().await.unwrap().to_string();
-    let run = playground.flotilla(&["gc", "run", "--safe-point", &now]);
-    assert!(run.status.success() && stderr(&run).contains("dump"), "{}", stderr(&run));
-    let status = json(&playground, &["gc", "status"]);
+    playground.run_args(&["gc", "run", "--safe-point", &now]).ends(0).says("dump");
+    let status = playground.json(&["gc", "status"]);
     assert_eq!(number(&status["safe_point"]), held);
     assert!(status["held_back_by"].as_str().unwrap().contains("dump"), "{status}");
     assert_eq!(status["regions_clean"], status["regions"]);
@@ -65,23 +48,24 @@ async fn gc_run_removes_old_versions_and_respects_barriers() {
     assert!(matches!(below, Err(Error::TooOld(_))), "{below:?}");
 
     let before = (held - 1).to_string();
-    let late = playground.flotilla(&["gc", "barriers", "set", "late", "--at", &before]);
-    assert_eq!(late.status.code(), Some(1));
-    assert!(stderr(&late).contains("too late"), "{}", stderr(&late));
-    assert_eq!(json(&playground, &["gc", "barriers", "rm", "dump"]), Value::Array(Vec::new()));
-    let absent = playground.flotilla(&["gc", "barriers", "rm", "dump"]);
-    assert_eq!(absent.status.code(), Some(3), "{}", stderr(&absent));
-    let status = json(&playground, &["gc", "run", "--safe-point", &now]);
+    playground
+        .run_args(&["gc", "barriers", "set", "late", "--at", &before])
+        .ends(1)
+        .says("too late");
+    assert_eq!(playground.json(&["gc", "barriers", "rm", "dump"]), Value::Array(Vec::new()));
+    playground.run_args(&["gc", "barriers", "rm", "dump"]).ends(3);
+    let status = playground.json(&["gc", "run", "--safe-point", &now]);
     assert!(number(&status["safe_point"]) >= now.parse().unwrap(), "{status}");
     assert_eq!(status["regions_clean"], status["regions"]);
 }
 
 /// Starts a scan of more than a pipe holds, and waits until it has a barrier. Nobody reads its
 /// output yet. Returns the barrier's timestamp.
-fn blocked_scan(playground: &Playground, mut scan: Command) -> (Child, u64) {
+fn blocked_scan(playground: &Playground) -> (Child, u64) {
+    let mut scan = playground.command();
     let scan = scan.args(["scan", "--at", "now"]).stdout(Stdio::piped()).spawn().expect("it runs");
     let barrier = wait_for("the barrier of the scan", || {
-        let listed = json(playground, &["gc", "barriers"]);
+        let listed = playground.json(&["gc", "barriers"]);
         listed[0]["name"].as_str()?.starts_with("reader/").then(|| number(&listed[0]["timestamp"]))
     });
     (scan, barrier)
@@ -89,10 +73,9 @@ fn blocked_scan(playground: &Playground, mut scan: Command) -> (Child, u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_scan_into_a_full_pipe_and_a_client_that_collects_are_not_overtaken() {
-    let dir = tempfile::tempdir().unwrap();
-    let playground = Playground::start(dir.path(), &["--stores", "1"]);
-    let client = Client::connect(&playground.endpoints, patient()).await.unwrap();
-    // More than one page.
+    let playground = Playground::new(&["--stores", "1"]);
+    let client = playground.client().await;
+    // The data fill more than one page of a scan.
     for value in ["a", "b"] {
         let mut txn = client.begin(TxnOptions::optimistic()).await.unwrap();
         for key in 0..5 {
@@ -100,23 +83,20 @@ async fn a_scan_into_a_full_pipe_and_a_client_that_collects_are_not_overtaken() 
         }
         txn.commit().await.unwrap();
     }
-    let mut scan = command(dir.path());
-    scan.args(["-e", &playground.endpoints[0]]);
-    let (scan, held) = blocked_scan(&playground, scan);
+    let (scan, held) = blocked_scan(&playground);
     write(&client, 1).await;
-    let status = json(&playground, &["gc", "run", "--safe-point", "now"]);
+    let status = playground.json(&["gc", "run", "--safe-point", "now"]);
     assert_eq!(number(&status["safe_point"]), held);
     let output = scan.wait_with_output().unwrap();
     assert!(output.status.success() && output.stdout.len() > 5 << 20);
-    assert_eq!(json(&playground, &["gc", "barriers"]), Value::Array(Vec::new()), "it has ended");
+    assert_eq!(playground.json(&["gc", "barriers"]), Value::Array(Vec::new()), "it has ended");
 
     let mut pd = PdClient::connect(format!("http://{}", playground.endpoints[0])).await.unwrap();
     let header = Some(RequestHeader { cluster_id: client.cluster_id(), sender_id: 0 });
     let safe_point = held - ((3 * 3_600_000) << 18);
     pd.update_gc_safe_point(UpdateGcSafePointRequest { header, safe_point }).await.unwrap();
-    let status = json(&playground, &["gc", "status"]);
+    let status = playground.json(&["gc", "status"]);
     assert!(status["held_back_by"].as_str().unwrap().contains("collects by itself"), "{status}");
-    json(&playground, &["gc", "run", "--safe-point", "now"]);
-    let late = playground.flotilla(&["get", "key0", "--at", &held.to_string()]);
-    assert!(stderr(&late).contains("flotilla gc set-life"), "{}", stderr(&late));
+    playground.json(&["gc", "run", "--safe-point", "now"]);
+    playground.run_args(&["get", "key0", "--at", &held.to_string()]).says("flotilla gc set-life");
 }

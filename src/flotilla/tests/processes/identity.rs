@@ -75,7 +75,7 @@ async fn older_copies_of_a_data_directory_do_not_serve() {
     cluster.stores[0].start();
     wait_for_id(&client, &cluster.stores[0]).await;
 
-    // Beside the original.
+    // The copy starts beside the original.
     let address = format!("127.0.0.1:{}", crate::harness::free_ports(1)[0]);
     let args = ["store", "--addr", &address, "--schedulers", &cluster.endpoints[0]];
     let mut copy = ServerProcess::new("copy", cluster.dir.path(), &args);
@@ -84,7 +84,7 @@ async fn older_copies_of_a_data_directory_do_not_serve() {
     wait_for("a copy that ends", || (!copy.is_running()).then_some(()));
     assert!(copy.log().contains("which runs at"), "{}", copy.log());
 
-    // In its place.
+    // The copy starts in place of the original.
     client.put("k", "2").await.expect("it serves");
     cluster.stores[0].kill();
     std::fs::remove_dir_all(&cluster.stores[0].data_dir).expect("it exists");

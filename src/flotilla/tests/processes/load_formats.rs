@@ -1,26 +1,11 @@
 //! `load` with the files that `export` and `scan` write, and with those of other programs.
 
-use std::process::Output;
-
-use crate::harness::Playground;
-
-fn stderr(output: &Output) -> String {
-    String::from_utf8_lossy(&output.stderr).into_owned()
-}
-
-/// Runs a command whose words are separated by spaces. It must end with this exit code.
-#[track_caller]
-fn run(playground: &Playground, line: &str, input: &[u8], code: i32) -> Output {
-    let output = playground.flotilla_with(&line.split(' ').collect::<Vec<_>>(), input);
-    assert_eq!(output.status.code(), Some(code), "{line}: {}", stderr(&output));
-    output
-}
+use crate::harness::{Commands, Playground};
 
 #[test]
 fn every_export_is_loaded_unchanged() {
-    let dir = tempfile::tempdir().unwrap();
-    let playground = Playground::start(dir.path(), &["--stores", "1"]);
-    let ok = |line: &str, input: &[u8]| run(&playground, line, input, 0).stdout;
+    let playground = Playground::new(&["--stores", "1"]);
+    let ok = |line: &str, input: &[u8]| playground.feed(line, input).ends(0).bytes.clone();
     let all_bytes: Vec<u8> = (0..=u8::MAX).collect();
     let texts =
         ["", " ", "=1+1", "C:\\temp\\new", "say \"hi\", ok;", "a\r\n", "x'00'", "\u{feff}ü"];
@@ -52,8 +37,7 @@ fn every_export_is_loaded_unchanged() {
         assert!(ok("export", b"") == expected, "{export} | {load}");
     }
     for (export, cause) in [("scan -o table", "table"), ("scan -0", "--null")] {
-        let refused = run(&playground, "load", &ok(export, b""), 1);
-        assert!(stderr(&refused).contains(cause), "{}", stderr(&refused));
+        playground.feed("load", ok(export, b"")).ends(1).says(cause);
     }
 }
 
@@ -65,16 +49,18 @@ fn guesses_and_the_assumed_format_are_named() {
     let file = dir.path().join("sheet.csv");
     std::fs::write(&file, sheet.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>())
         .unwrap();
-    let notes = stderr(&playground.flotilla(&["load", file.to_str().unwrap()]));
+    let notes = playground.run_args(&["load", file.to_str().unwrap()]).stderr;
     for part in ["skipped as a header", "';'", "column 3 \"Note\"", "are kept", "2 records"] {
         assert!(notes.contains(part), "{part}: {notes}");
     }
-    assert_eq!(run(&playground, "get path -o raw", b"", 0).stdout, b"C:\\temp\\new");
-    assert_eq!(run(&playground, "get text -o raw", b"", 0).stdout, "1,5\n\"ü\"".as_bytes());
+    playground.run("get path -o raw").is(0, "C:\\temp\\new");
+    playground.run("get text -o raw").is(0, "1,5\n\"ü\"");
 
     for (line, code) in [("load", 1), ("load --skip-bad", 0)] {
-        let text = stderr(&run(&playground, line, b"a,1\n", code));
-        assert!(text.contains("stdin was read as jsonl, the default (--format"), "{text}");
+        playground
+            .feed(line, "a,1\n")
+            .ends(code)
+            .says("stdin was read as jsonl, the default (--format");
     }
-    run(&playground, "load --format jsonl --delimiter ;", b"{}", 2);
+    playground.feed("load --format jsonl --delimiter ;", "{}").ends(2);
 }

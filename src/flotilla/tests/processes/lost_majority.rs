@@ -1,13 +1,13 @@
 //! `flotilla recover` after a majority of the stores was killed for good.
 #![cfg(feature = "rocksdb")]
 
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use client::Client;
 use serde_json::Value;
 
 use crate::harness::invariants::{check_invariants, wait_until};
-use crate::harness::{Cluster, DEADLINE, Layout, command, patient, wait_for};
+use crate::harness::{Cluster, Commands, DEADLINE, Layout, Outcome, patient, wait_for};
 
 /// A cluster, its client, and the store id of each process.
 async fn start(stores: usize) -> (Cluster, Client, Vec<u64>) {
@@ -19,26 +19,14 @@ async fn start(stores: usize) -> (Cluster, Client, Vec<u64>) {
     };
     let cluster = Cluster::start_with(layout).await;
     let client = cluster.client(patient()).await;
-    let rows = client.status().await.expect("it answers").stores;
-    let id = |at: &str| rows.iter().find(|row| row.store.address == at).expect("known").store.id;
-    let ids = cluster.stores.iter().map(|process| id(process.address())).collect();
+    let ids = cluster.store_ids(&client).await;
     (cluster, client, ids)
-}
-
-fn flotilla(cluster: &Cluster, line: &str) -> Command {
-    let mut command = command(cluster.dir.path());
-    command.args(["-o", "json"]).args(line.split(' ')).stdin(Stdio::null());
-    command.env("FLOTILLA_ENDPOINTS", cluster.endpoints.join(","));
-    command
 }
 
 /// The output of a command, or its error message.
 fn run(cluster: &Cluster, line: &str) -> Result<Value, String> {
-    let output = flotilla(cluster, line).output().expect("the binary starts");
-    match output.status.success() {
-        true => Ok(serde_json::from_slice(&output.stdout).unwrap_or_default()),
-        false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
-    }
+    let Outcome { code, stdout, stderr, .. } = cluster.run(&format!("-o json {line}"));
+    if code == 0 { Ok(serde_json::from_str(&stdout).unwrap_or_default()) } else { Err(stderr) }
 }
 
 async fn until_refused(cluster: &Cluster, line: &str, reason: &str) {
@@ -155,7 +143,8 @@ async fn three_of_five_stores_are_lost_with_a_whole_range_and_the_recovery_is_in
 
     let apply = format!("{apply} --yes");
     for moment in ["restarting for a recovery", "executed a recovery plan"] {
-        let mut command = flotilla(&cluster, &apply);
+        let mut command = cluster.command();
+        command.args(apply.split(' ')).stdin(Stdio::null());
         let mut child = command.stdout(Stdio::null()).spawn().expect("the binary starts");
         let at = wait_for(moment, || {
             cluster.stores.iter().position(|store| store.log().contains(moment))

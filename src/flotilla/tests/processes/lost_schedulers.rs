@@ -8,7 +8,7 @@ use proto::flotillapb::{CheckpointReport, ExchangeCheckpointRequest, InventoryRe
 use proto::pdpb::pd_client::PdClient;
 use proto::pdpb::{AllocIdRequest, RequestHeader, UpdateGcSafePointRequest};
 
-use crate::harness::{Cluster, Layout, ServerProcess, command, patient, wait_for, wait_for_async};
+use crate::harness::{Cluster, Commands, Layout, ServerProcess, patient, wait_for, wait_for_async};
 use crate::identity::copy_files;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -68,22 +68,19 @@ fn run(cluster: &Cluster, line: &str, code: i32) -> String {
     // `status` asks the stores, so it sees a leader before the scheduler does.
     let has_leader = |(_, text): &(_, String)| !text.contains("no leader that has reported");
     let (found, text) = wait_for(line, || Some(attempt(cluster, line)).filter(has_leader));
-    assert_eq!(found, Some(code), "{line}: {text}\n{}", cluster.logs());
+    assert_eq!(found, code, "{line}: {text}\n{}", cluster.logs());
     text
 }
 
-fn attempt(cluster: &Cluster, line: &str) -> (Option<i32>, String) {
-    let mut command = command(cluster.dir.path());
-    command.args(line.split(' ')).env("FLOTILLA_ENDPOINTS", cluster.endpoints.join(","));
-    let output = command.arg("--timeout=60s").output().expect("the binary starts");
-    let text = [output.stdout, output.stderr].concat();
-    (output.status.code(), String::from_utf8_lossy(&text).into_owned())
+fn attempt(cluster: &Cluster, line: &str) -> (i32, String) {
+    let outcome = cluster.run(&format!("{line} --timeout=60s"));
+    (outcome.code, outcome.text())
 }
 
 fn wait_for_status(cluster: &Cluster, code: i32, words: &str) {
     wait_for(words, || {
         let (found, text) = attempt(cluster, "status -o json");
-        (found == Some(code) && text.contains(words)).then_some(())
+        (found == code && text.contains(words)).then_some(())
     });
 }
 
@@ -238,7 +235,7 @@ async fn a_store_starts_beside_an_empty_scheduler_and_only_that_one_is_recovered
     cluster.processes().for_each(ServerProcess::kill);
     cluster.schedulers[0].data_dir.set_extension("empty");
     cluster.schedulers[0].start();
-    wait_for("a scheduler", || (attempt(&cluster, "members").0 == Some(0)).then_some(()));
+    wait_for("a scheduler", || (attempt(&cluster, "members").0 == 0).then_some(()));
     cluster.stores[0].start();
     wait_for("a warning", || cluster.stores[0].log().find("flotilla scheduler recover"));
     report_of(&cluster.stores[0]).await;

@@ -1,6 +1,8 @@
 //! Tests against real processes of the binary: clusters that are killed, changed and read from the
 //! command line.
 
+#![allow(clippy::disallowed_methods, reason = "real processes need real time and threads")]
+
 mod access;
 mod admin;
 mod backup;

@@ -5,16 +5,15 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use crate::harness::{Playground, ServerProcess, command, free_ports, wait_for};
+use crate::harness::{Outcome, Playground, ServerProcess, command, free_ports, wait_for};
 
 /// Runs a command in the home directory, and returns its stdout and stderr.
 #[track_caller]
 fn run(home: &Path, line: &str, code: i32) -> (String, String) {
-    let output = command(home).args(line.split(' ')).current_dir(home).output().expect("it runs");
-    let [out, err] =
-        [output.stdout, output.stderr].map(|text| String::from_utf8(text).expect("text"));
-    assert_eq!(output.status.code(), Some(code), "{line}: {err}");
-    (out, err)
+    let Outcome { code: found, stdout, stderr, .. } =
+        Outcome::of(command(home).args(line.split(' ')).current_dir(home));
+    assert_eq!(found, code, "{line}: {stderr}");
+    (stdout, stderr)
 }
 
 #[track_caller]
@@ -51,7 +50,7 @@ fn store_n_has_the_id_n_also_if_it_joins_later() {
     }
 }
 
-/// With the id of the lost store it would vote without its log.
+/// With the id of the lost store, the new one would vote without the log of that store.
 #[test]
 fn a_store_that_has_lost_its_data_gets_a_new_id() {
     let home = tempfile::tempdir().unwrap();
@@ -81,7 +80,7 @@ fn clean_deletes_only_what_a_stopped_playground_has_created() {
     let [listed] = &list(home, "playground")[..] else { panic!("one playground") };
     assert_eq!((&listed["state"], &listed["endpoints"]), (&json!("running"), &json!([address])));
 
-    // Also for a user whose state directory does not list it.
+    // The directory is also protected from a user whose state directory does not list it.
     let other_home = &home.join("other");
     fs::create_dir(other_home).unwrap();
     for line in ["playground --port 0 --data-dir ../data", "playground clean ../data --yes"] {

@@ -5,7 +5,10 @@
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
 
-use crate::harness::{Playground, wait_for};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use crate::harness::{Commands, Playground, wait_for};
 
 /// A package index with fewer stanzas is replaced by a generated one.
 const STANZAS_MIN: usize = 10_000;
@@ -38,8 +41,7 @@ fn package_index() -> BTreeMap<String, String> {
 }
 
 /// Parses the output of `-o jsonl`.
-fn records(output: &[u8]) -> BTreeMap<String, String> {
-    let text = std::str::from_utf8(output).expect("the index is text");
+fn records(text: &str) -> BTreeMap<String, String> {
     let one = |line: &str| {
         let record: serde_json::Value = serde_json::from_str(line).expect("one JSON object a line");
         let field = |name: &str| record[name].as_str().expect("text").to_owned();
@@ -48,46 +50,43 @@ fn records(output: &[u8]) -> BTreeMap<String, String> {
     text.lines().map(one).collect()
 }
 
-fn leading_store(playground: &Playground) -> i32 {
+fn leading_store(playground: &Playground) -> Pid {
     wait_for("a store with a leader", || {
-        let output = playground.flotilla(&["status", "-o", "json"]);
-        let status: serde_json::Value = serde_json::from_slice(&output.stdout).ok()?;
+        let output = playground.run_args(&["status", "-o", "json"]);
+        let status: serde_json::Value = serde_json::from_str(&output.stdout).ok()?;
         let stores = status["stores"].as_array()?;
         let leads = |s: &&serde_json::Value| s["leaders"].as_u64().is_some_and(|n| n > 0);
         let address = stores.iter().find(leads)?["address"].as_str()?.to_owned();
         let processes = playground.report["processes"].as_array()?;
         let process = processes.iter().find(|p| p["address"] == address.as_str())?;
-        process["pid"].as_str()?.parse().ok()
+        process["pid"].as_str()?.parse().ok().map(Pid::from_raw)
     })
 }
 
 #[test]
 fn the_package_index_is_loaded_while_the_leader_is_killed() {
     let index = package_index();
-    let dir = tempfile::tempdir().expect("a directory");
-    let playground = Playground::start(dir.path(), &["--stores", "3"]);
+    let playground = Playground::new(&["--stores", "3"]);
     let leader_pid = leading_store(&playground);
 
     let input = index.values().cloned().collect::<Vec<_>>().join("\n");
     std::thread::scope(|scope| {
         let load = scope.spawn(|| {
-            playground.flotilla_with(&["load", "--format", "debian-stanzas"], input.as_bytes())
+            playground.feed_args(&["load", "--format", "debian-stanzas"], input.as_bytes())
         });
         wait_for("the first records", || {
             let output =
-                playground.flotilla(&["scan", "--limit", "2000", "--keys-only", "-o", "jsonl"]);
-            (output.stdout.split(|b| *b == b'\n').count() > 1_000).then_some(())
+                playground.run_args(&["scan", "--limit", "2000", "--keys-only", "-o", "jsonl"]);
+            (output.stdout.split('\n').count() > 1_000).then_some(())
         });
         assert!(!load.is_finished(), "the load ended before the kill, so the test proves nothing");
-        let pid = nix::unistd::Pid::from_raw(leader_pid);
-        nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL).expect("it is running");
-        let output = load.join().expect("the load ends");
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        kill(leader_pid, Signal::SIGKILL).expect("it is running");
+        load.join().expect("the load ends").ends(0);
     });
 
     let keys: Vec<&str> = index.keys().map(String::as_str).collect();
     for chunk in keys.chunks(KEYS_PER_CALL) {
-        let got = records(&playground.flotilla(&[&["mget", "-o", "jsonl"], chunk].concat()).stdout);
+        let got = records(&playground.run_args(&[&["mget", "-o", "jsonl"], chunk].concat()).stdout);
         assert_eq!(got.len(), chunk.len(), "keys are missing after {:?}", chunk.first());
         assert!(got.iter().all(|(key, value)| index[key] == *value), "a value differs");
     }
@@ -95,7 +94,7 @@ fn the_package_index_is_loaded_while_the_leader_is_killed() {
         index.keys().map(|key| key.chars().take(1).collect()).collect();
     for prefix in prefixes {
         let scan = ["scan", "--prefix", &prefix, "--limit", "1000000", "-o", "jsonl"];
-        let got = records(&playground.flotilla(&scan).stdout);
+        let got = records(&playground.run_args(&scan).stdout);
         let want = index.range(prefix.clone()..).take_while(|(key, _)| key.starts_with(&prefix));
         let want: BTreeMap<String, String> = want.map(|(k, v)| (k.clone(), v.clone())).collect();
         assert_eq!(got.len(), want.len(), "prefix {prefix}");

@@ -1,8 +1,6 @@
 //! Startup errors of server processes: one line on stderr, and exit code 1, or 2 for invalid
 //! settings.
 
-#![allow(clippy::disallowed_methods, reason = "real processes need real time")]
-
 use std::process::{Output, Stdio};
 
 use crate::harness::{ServerProcess, command, free_ports, wait_for_async};

@@ -35,22 +35,12 @@ async fn start() -> (Cluster, Client, Operations) {
     (cluster, client, operations)
 }
 
-/// The store id of each process.
-async fn store_ids(client: &Client, cluster: &Cluster) -> Vec<u64> {
-    let status = client.status().await.expect("it answers");
-    let id_of = |process: &crate::harness::ServerProcess| {
-        let row = status.stores.iter().find(|row| process.address() == row.store.address);
-        row.expect("every store has registered").store.id
-    };
-    cluster.stores.iter().map(id_of).collect()
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn draining_a_store_causes_no_errors() {
     let (cluster, client, operations) = start().await;
     let load = WriteLoad::start(&client, WRITERS, 200);
     load.wait_for_writes(WRITES, &cluster, "before the drain").await;
-    let leaving = store_ids(&client, &cluster).await[1];
+    let leaving = cluster.store_ids(&client).await[1];
     operations.drain(leaving).await.expect("it can be drained");
     let empty = async || {
         let stores = operations.stores().await?;
@@ -75,7 +65,7 @@ async fn draining_a_store_causes_no_errors() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_replicas_of_dead_stores_are_recreated() {
     let (mut cluster, client, _) = start().await;
-    let ids = store_ids(&client, &cluster).await;
+    let ids = cluster.store_ids(&client).await;
     let load = WriteLoad::start(&client, WRITERS, 200);
     for dead in [0, 3] {
         cluster.stores[dead].kill();

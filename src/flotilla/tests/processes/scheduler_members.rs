@@ -1,22 +1,14 @@
 //! All schedulers are replaced under a checked load; stores and clients keep their settings.
 #![cfg(feature = "rocksdb")]
 
-use std::process::Output;
-
 use crate::harness::bank::Bank;
-use crate::harness::{Cluster, Layout, ServerProcess, command, free_ports, patient, wait_for};
-
-fn flotilla(cluster: &Cluster, args: &[&str]) -> Output {
-    let mut command = command(cluster.dir.path());
-    command.args(args).env("FLOTILLA_ENDPOINTS", cluster.endpoints.join(","));
-    command.output().expect("the binary starts")
-}
+use crate::harness::{Cluster, Commands, Layout, ServerProcess, free_ports, patient, wait_for};
 
 /// Waits until these are the members, and all vote.
 fn wait_for_voters(cluster: &Cluster, names: &[&str]) {
     wait_for("the expected members", || {
-        let output = flotilla(cluster, &["members", "-o", "json"]);
-        let members: Vec<serde_json::Value> = serde_json::from_slice(&output.stdout).ok()?;
+        let output = cluster.run_args(&["members", "-o", "json"]);
+        let members: Vec<serde_json::Value> = serde_json::from_str(&output.stdout).ok()?;
         let votes =
             |name: &&str| members.iter().any(|m| m["name"] == *name && m["state"] == "voter");
         (members.len() == names.len() && names.iter().all(votes)).then_some(())
@@ -48,11 +40,11 @@ async fn all_schedulers_are_replaced_under_load() {
     interrupted.kill();
     interrupted.start();
     wait_for_voters(&cluster, &[old, new].concat());
-    assert_eq!(flotilla(&cluster, &["scheduler", "remove", "x", "--yes"]).status.code(), Some(3));
+    assert_eq!(cluster.run_args(&["scheduler", "remove", "x", "--yes"]).code, 3);
     for (at, name) in old.into_iter().enumerate() {
         // On a busy machine, running members may answer too late.
-        let remove = || flotilla(&cluster, &["scheduler", "remove", name, "--yes"]);
-        wait_for("a removal", || remove().status.success().then_some(()));
+        let remove = || cluster.run_args(&["scheduler", "remove", name, "--yes"]);
+        wait_for("a removal", || (remove().code == 0).then_some(()));
         let removed = &mut cluster.schedulers[at];
         wait_for("its end", || (!removed.is_running()).then_some(()));
         assert!(removed.log().contains("was removed from its group"), "{}", removed.log());
@@ -72,5 +64,5 @@ async fn all_schedulers_are_replaced_under_load() {
     wait_for("the store", || (registrations(&cluster) > earlier).then_some(()));
     bank.wait_for_transfers(5, &cluster, "after a restart").await;
     bank.verify(&client, &cluster).await;
-    wait_for("health", || flotilla(&cluster, &["status"]).status.success().then_some(()));
+    wait_for("health", || (cluster.run_args(&["status"]).code == 0).then_some(()));
 }

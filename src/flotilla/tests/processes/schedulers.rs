@@ -4,68 +4,26 @@
 //!
 //! Needs RocksDB: a member that has lost its data must not rejoin.
 #![cfg(feature = "rocksdb")]
-#![allow(clippy::disallowed_methods, reason = "real processes need real time")]
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::harness::{ServerProcess, free_ports, patient, wait_for, wait_for_async};
-use client::Client;
 use nix::sys::signal::{Signal, kill};
 use proto::pdpb::pd_client::PdClient;
 use proto::pdpb::{
     AllocIdRequest, GetMembersRequest, GetMembersResponse, RequestHeader, TsoRequest,
 };
-use tempfile::TempDir;
+
+use crate::harness::{Cluster, Layout, patient, wait_for, wait_for_async};
 
 /// Number of leaders that are killed or stopped.
 const FAILOVERS: usize = 4;
 
-/// Three schedulers and three stores.
-struct TestCluster {
-    schedulers: Vec<ServerProcess>,
-    stores: Vec<ServerProcess>,
-    endpoints: Vec<String>,
-    _dir: TempDir,
+async fn start() -> Cluster {
+    Cluster::start_with(Layout { schedulers: 3, ..Layout::default() }).await
 }
 
-impl TestCluster {
-    async fn start() -> TestCluster {
-        let dir = tempfile::tempdir().expect("a directory");
-        let ports: Vec<String> =
-            free_ports(6).iter().map(|port| format!("127.0.0.1:{port}")).collect();
-        let (endpoints, addresses) = ports.split_at(3);
-        let peers: Vec<String> =
-            (1..).zip(endpoints).map(|(number, address)| format!("s{number}={address}")).collect();
-        let peers = peers.join(",");
-        let scheduler = |(number, address): (usize, &String)| {
-            let name = format!("s{number}");
-            let args = ["scheduler", "--name", &name, "--peers", &peers, "--addr", address];
-            ServerProcess::new(&name, dir.path(), &args)
-        };
-        let all = endpoints.join(",");
-        let store = |(number, address): (usize, &String)| {
-            let args = ["store", "--addr", address, "--schedulers", &all];
-            ServerProcess::new(&format!("store-{number}"), dir.path(), &args)
-        };
-        let mut schedulers: Vec<ServerProcess> = (1..).zip(endpoints).map(scheduler).collect();
-        let mut stores: Vec<ServerProcess> = (1..).zip(addresses).map(store).collect();
-        schedulers.iter_mut().chain(&mut stores).for_each(ServerProcess::start);
-        let cluster = TestCluster { schedulers, stores, endpoints: endpoints.to_vec(), _dir: dir };
-        cluster.client().await;
-        cluster
-    }
-
-    /// A new client, after a write has succeeded.
-    async fn client(&self) -> Client {
-        wait_for_async("a cluster that serves", async || {
-            let client = Client::connect(&self.endpoints, patient()).await.ok()?;
-            client.delete("schedulers/probe").await.ok()?;
-            Some(client)
-        })
-        .await
-    }
-
+impl Cluster {
     async fn members(&self, at: usize) -> Option<GetMembersResponse> {
         let ask = async {
             let mut pd = PdClient::connect(format!("http://{}", self.endpoints[at])).await.ok()?;
@@ -107,8 +65,8 @@ impl TestCluster {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn timestamps_and_ids_stay_unique_when_leaders_end() {
-    let mut cluster = TestCluster::start().await;
-    let client = cluster.client().await;
+    let mut cluster = start().await;
+    let client = cluster.client(patient()).await;
     let (mut last, mut ids) = (0, BTreeSet::new());
     for round in 0..FAILOVERS {
         for _ in 0..3 {
@@ -125,21 +83,21 @@ async fn timestamps_and_ids_stay_unique_when_leaders_end() {
         // A client with cached routes does not need the scheduler; a new one waits for the next
         // leader.
         client.put(format!("round/{round}"), "old client").await.expect("stores serve");
-        cluster.client().await;
+        cluster.client(patient()).await;
         let (timestamp, id) = cluster.timestamp_and_id().await;
         assert!(timestamp > last && ids.insert(id), "round {round}, after the end of a leader");
         last = timestamp;
         let members = client.members().await.expect("two schedulers are running");
         let silent = members.iter().filter(|member| member.silence.is_some());
         let silent: Vec<String> = silent.map(|member| member.name.clone()).collect();
-        assert_eq!(silent, [format!("s{}", leader + 1)], "{members:?}");
+        assert_eq!(silent, [format!("scheduler-{}", leader + 1)], "{members:?}");
         cluster.schedulers[leader].start();
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_frozen_leader_is_replaced_and_becomes_a_follower() {
-    let mut cluster = TestCluster::start().await;
+    let mut cluster = start().await;
     let (before, _) = cluster.timestamp_and_id().await;
     let (leader, _) = cluster.leader().await;
     let frozen = cluster.schedulers[leader].pid();
@@ -163,8 +121,8 @@ async fn a_frozen_leader_is_replaced_and_becomes_a_follower() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn stores_serve_without_a_majority_of_schedulers() {
-    let mut cluster = TestCluster::start().await;
-    let client = cluster.client().await;
+    let mut cluster = start().await;
+    let client = cluster.client(patient()).await;
     client.put("k", "v").await.expect("it serves");
     let (before, _) = cluster.timestamp_and_id().await;
     let (leader, header) = cluster.leader().await;
@@ -195,7 +153,7 @@ async fn stores_serve_without_a_majority_of_schedulers() {
     assert!(after > before, "{after} after {before}");
     assert_eq!(cluster.leader().await.1, header, "the cluster id has changed");
     assert_eq!(
-        cluster.client().await.get("k").await.expect("it serves").as_deref(),
+        cluster.client(patient()).await.get("k").await.expect("it serves").as_deref(),
         Some(&b"w"[..])
     );
 }

@@ -1,6 +1,5 @@
 //! What a supervisor sees of a server, and a rolling restart as the manual describes it.
 #![cfg(feature = "rocksdb")]
-#![allow(clippy::disallowed_methods, reason = "real processes need real time")]
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -11,7 +10,7 @@ use nix::sys::signal::{Signal, kill};
 use crate::harness::certificates::Certificates;
 use crate::harness::operations::Operations;
 use crate::harness::write_load::WriteLoad;
-use crate::harness::{Cluster, DEADLINE, Layout, ServerProcess, command, patient, wait_for};
+use crate::harness::{Cluster, Commands, DEADLINE, Layout, ServerProcess, patient, wait_for};
 
 /// The HTTP status of a request such as `GET /livez`, without TLS.
 fn status_of(server: &ServerProcess, request: &str) -> Option<u16> {
@@ -25,15 +24,6 @@ fn status_of(server: &ServerProcess, request: &str) -> Option<u16> {
 fn await_ok(server: &ServerProcess, request: &str) {
     let what = format!("{request} at {}", server.name);
     wait_for(&what, || (status_of(server, request) == Some(200)).then_some(()));
-}
-
-/// The exit code and the output.
-fn flotilla(cluster: &Cluster, args: &str) -> (Option<i32>, String) {
-    let mut command = command(cluster.dir.path());
-    command.args(args.split(' ')).env("FLOTILLA_ENDPOINTS", cluster.endpoints.join(","));
-    let output = command.output().expect("the binary starts");
-    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    (output.status.code(), text)
 }
 
 #[test]
@@ -79,24 +69,19 @@ async fn a_rolling_restart_under_load_fails_no_request() {
     let load = WriteLoad::start(&client, 4, 100);
     load.wait_for_writes(500, &cluster, "the first writes").await;
     Operations::new(&client, &cluster.endpoints).split_until(6).await;
-    let stores = client.status().await.unwrap().stores;
-    let id = |server: &ServerProcess| {
-        stores.iter().find(|row| row.store.address == server.address()).unwrap().store.id
-    };
-    let ids: Vec<u64> = cluster.stores.iter().map(id).collect();
+    let ids = cluster.store_ids(&client).await;
     for number in 0..3 {
         assert_eq!(cluster.schedulers[number].stop(), Some(0));
         cluster.schedulers[number].start();
         await_ok(&cluster.schedulers[number], "GET /readyz");
     }
     for (number, id) in ids.iter().enumerate() {
-        let (code, text) = flotilla(&cluster, &format!("store safe-to-stop {id} --wait=2m"));
-        assert_eq!(code, Some(0), "{text}");
+        cluster.run(&format!("store safe-to-stop {id} --wait=2m")).ends(0);
         assert_eq!(cluster.stores[number].stop(), Some(0));
         load.wait_for_writes(1000, &cluster, "writes without a store").await;
         let next = ids[(number + 1) % 3];
-        let (code, text) = flotilla(&cluster, &format!("store safe-to-stop {next}"));
-        assert!(code == Some(7) && text.contains(&format!("store {id} does not answer")), "{text}");
+        let text = cluster.run(&format!("store safe-to-stop {next}")).ends(7).text();
+        assert!(text.contains(&format!("store {id} does not answer")), "{text}");
         cluster.stores[number].start();
         await_ok(&cluster.stores[number], "GET /readyz");
     }

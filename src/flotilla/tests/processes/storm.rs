@@ -6,7 +6,6 @@
 
 // Only RocksDB keeps the data of a killed process.
 #![cfg(feature = "rocksdb")]
-#![allow(clippy::disallowed_methods, reason = "real processes need real time")]
 
 use std::time::{Duration, Instant};
 

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use nix::sys::signal::{Signal, kill};
 
-use crate::harness::{Cluster, binary, command, wait_for};
+use crate::harness::{Cluster, Commands, binary, command, wait_for};
 
 struct Terminal(Cluster);
 
@@ -74,9 +74,7 @@ impl Terminal {
 
     /// Reads a raw value, apart from the shell.
     fn value(&self, key: &str) -> String {
-        let get =
-            command(self.0.dir.path()).args(["get", key, "-e", &self.0.endpoints[0]]).output();
-        String::from_utf8_lossy(&get.expect("the binary starts").stdout).trim_end().to_owned()
+        self.0.run_args(&["get", key]).stdout.trim_end().to_owned()
     }
 }
 

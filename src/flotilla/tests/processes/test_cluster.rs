@@ -42,7 +42,7 @@ async fn clusters_are_separate_and_end_on_drop() {
 
 #[test]
 fn a_new_cluster_does_not_wait_for_an_election_timeout() {
-    // 50 seconds: longer than a playground may take to start.
+    // The election timeout is 50 seconds, longer than a playground may take to start.
     let cluster =
         builder(3).args(["--tls", "--store-setting=election_ticks=1000"]).start().unwrap();
     succeeds(&cluster, &["put", "key", "value"]);

@@ -1,15 +1,13 @@
 //! Transactions in concurrent shells and in scripts, reads of old versions, and the locks of a
 //! killed shell.
 
-#![allow(clippy::disallowed_methods, reason = "real processes need real time and threads")]
-
 use std::io::{BufRead, BufReader, Write};
-use std::process::{Child, ChildStdin, Command, Output, Stdio};
+use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 
-use nix::sys::signal::Signal;
+use nix::sys::signal::{Signal, kill};
 
-use crate::harness::{DEADLINE, Playground, command, wait_for};
+use crate::harness::{Commands, DEADLINE, Playground, command, pid_of, wait_for};
 
 /// A running shell. After each line, an `echo` marks the end of its output (stdout and stderr).
 struct Shell {
@@ -84,23 +82,9 @@ fn assert_contains(text: &str, words: &[&str]) {
     }
 }
 
-fn outcome(output: &Output) -> (i32, String, String) {
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let code = output.status.code().expect("it was not killed");
-    (code, text(&output.stdout), text(&output.stderr))
-}
-
-#[track_caller]
-fn ok(playground: &Playground, args: &[&str]) -> String {
-    let (code, stdout, stderr) = outcome(&playground.flotilla(args));
-    assert_eq!(code, 0, "{args:?}: {stderr}");
-    stdout
-}
-
 #[test]
 fn transactions_in_shells_and_scripts() {
-    let dir = tempfile::tempdir().unwrap();
-    let playground = Playground::start(dir.path(), &["--stores", "1"]);
+    let playground = Playground::new(&["--stores", "1"]);
     transactions_are_isolated_and_conflict(&playground);
     pessimistic_transactions_wait_for_locks(&playground);
     a_deadlock_ends_one_transaction(&playground);
@@ -141,9 +125,7 @@ fn transactions_are_isolated_and_conflict(playground: &Playground) {
     assert_eq!((a.exit().1, b.exit().1), (Some(0), Some(0)));
 
     let script = "begin\ninsert k 1\ncommit\n";
-    let (code, _, stderr) = outcome(&playground.flotilla_with(&["shell"], script.as_bytes()));
-    assert_eq!(code, 6, "{stderr}");
-    assert_contains(&stderr, &["the key 'k' already exists"]);
+    playground.feed_args(&["shell"], script.as_bytes()).ends(6).says("the key 'k' already exists");
 }
 
 fn pessimistic_transactions_wait_for_locks(playground: &Playground) {
@@ -152,12 +134,12 @@ fn pessimistic_transactions_wait_for_locks(playground: &Playground) {
     b.run("begin --pessimistic");
     a.run("begin --pessimistic");
     assert_eq!(a.run("lock seats"), "seats\t1\n");
-    let (code, _, stderr) =
-        outcome(&playground.flotilla(&["txn", "--pessimistic", "--timeout=3s", "lock seats"]));
-    assert_eq!(code, 5, "{stderr}");
-    assert_contains(&stderr, &["'seats' is locked by the transaction", "line 1 failed"]);
-    let held = ok(playground, &["mvcc", "seats", "-o", "json"]);
-    let held: serde_json::Value = serde_json::from_str(&held).expect("JSON");
+    playground
+        .run_args(&["txn", "--pessimistic", "--timeout=3s", "lock seats"])
+        .ends(5)
+        .says("'seats' is locked by the transaction")
+        .says("line 1 failed");
+    let held = playground.json(&["mvcc", "seats"]);
     assert_eq!(
         (&held[0]["what"], &held[0]["is_expired"]),
         (&"locked: pessimistic".into(), &false.into())
@@ -195,15 +177,13 @@ fn a_deadlock_ends_one_transaction(playground: &Playground) {
 }
 
 fn is_locked(playground: &Playground, key: &str) -> bool {
-    let (_, versions, _) = outcome(&playground.flotilla(&["mvcc", key, "-o", "json"]));
-    versions.contains("locked: pessimistic")
+    playground.run_args(&["mvcc", key, "-o", "json"]).stdout.contains("locked: pessimistic")
 }
 
 /// Starts a command that locks the key `own` and then waits for a lock of `wanted`.
 fn start_waiting_for_a_lock(playground: &Playground) -> Child {
-    let mut command = command(&playground.dir);
+    let mut command = playground.command();
     command.args(["txn", "--pessimistic", "--timeout", "10m", "put own 2", "put wanted 2"]);
-    command.env("FLOTILLA_ENDPOINTS", playground.endpoints.join(","));
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     let waiting = command.spawn().expect("the binary starts");
     let locked = || is_locked(playground, "own").then_some(());
@@ -211,16 +191,12 @@ fn start_waiting_for_a_lock(playground: &Playground) -> Child {
     waiting
 }
 
-fn signal(pid: i32, signal: Signal) {
-    nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), signal).expect("it is running");
-}
-
 /// Ctrl-C ends a command that holds one lock and waits for another.
 fn an_interrupted_command_leaves_no_lock(playground: &Playground) {
     let mut holder = Shell::start(playground);
     holder.run("begin --pessimistic; put wanted 1");
     let mut waiting = start_waiting_for_a_lock(playground);
-    signal(i32::try_from(waiting.id()).expect("a pid"), Signal::SIGINT);
+    kill(pid_of(&waiting), Signal::SIGINT).expect("it is running");
     let status = wait_for("a command that ends", || waiting.try_wait().expect("a child"));
     assert_eq!(status.code(), Some(130));
     holder.run("rollback");
@@ -232,12 +208,12 @@ fn a_second_interrupt_ends_a_command_at_once(playground: &Playground) {
     let mut holder = Shell::start(playground);
     holder.run("begin --pessimistic; put wanted 1");
     let mut waiting = start_waiting_for_a_lock(playground);
-    playground.store_pids().into_iter().for_each(|pid| signal(pid, Signal::SIGSTOP));
+    playground.signal_stores(Signal::SIGSTOP);
     let status = wait_for("a command that ends", || {
-        signal(i32::try_from(waiting.id()).expect("a pid"), Signal::SIGINT);
+        kill(pid_of(&waiting), Signal::SIGINT).expect("it is running");
         waiting.try_wait().expect("a child")
     });
-    playground.store_pids().into_iter().for_each(|pid| signal(pid, Signal::SIGCONT));
+    playground.signal_stores(Signal::SIGCONT);
     assert_eq!(status.code(), Some(130));
     holder.run("rollback");
 }
@@ -254,17 +230,19 @@ fn an_invalid_command_does_not_end_a_transaction(playground: &Playground) {
     assert_contains(&shell.run("putt kept no"), &["was not run"]);
     assert_contains(&shell.run("get missing"), &["not found"]);
     assert_contains(&shell.run("commit"), &["committed 1 key"]);
-    assert_eq!(ok(playground, &["get", "kept", "--at", "now"]), "yes\n");
+    assert_eq!(playground.ok(&["get", "kept", "--at", "now"]), "yes\n");
     assert_contains(&shell.run("lock kept"), &["no transaction is open"]);
 }
 
 fn after_a_failed_begin_a_script_does_not_write_raw_data(playground: &Playground) {
     let script = "begin --at tomorrow\nput astray 1\ncommit\nput raw 1\n";
-    let (code, _, stderr) = outcome(&playground.flotilla_with(&["shell"], script.as_bytes()));
-    assert_eq!(code, 0, "{stderr}");
-    assert_contains(&stderr, &["not a time", "was not started"]);
-    assert_eq!(playground.flotilla(&["get", "astray"]).status.code(), Some(3));
-    assert_eq!(ok(playground, &["get", "raw"]), "1\n");
+    playground
+        .feed_args(&["shell"], script.as_bytes())
+        .ends(0)
+        .says("not a time")
+        .says("was not started");
+    assert_eq!(playground.run_args(&["get", "astray"]).code, 3);
+    assert_eq!(playground.ok(&["get", "raw"]), "1\n");
 }
 
 fn an_open_transaction_is_rolled_back_at_exit(playground: &Playground) {
@@ -275,27 +253,27 @@ fn an_open_transaction_is_rolled_back_at_exit(playground: &Playground) {
     assert_contains(&output, &["was not committed", "rolled back 1 key"]);
     // The lock is released, and nothing was written.
     let args = ["txn", "--pessimistic", "insert open 2", "get open"];
-    assert_eq!(ok(playground, &args), "open\t2\n");
+    assert_eq!(playground.ok(&args), "open\t2\n");
 }
 
 fn a_script_is_one_transaction(playground: &Playground) {
     let script = "# stock\nput s/a 1; put s/b 'two words'\nscan --prefix s/\nget none\ndel s/a\n";
-    let output = playground.flotilla_with(&["txn", "-o", "json"], script.as_bytes());
-    let (code, stdout, stderr) = outcome(&output);
-    assert_eq!(code, 0, "{stderr}");
-    let read: serde_json::Value = serde_json::from_str(&stdout).expect("one document");
+    let output = playground.feed_args(&["txn", "-o", "json"], script.as_bytes());
+    let read: serde_json::Value =
+        serde_json::from_str(&output.ends(0).stdout).expect("one document");
     let pair = |key: &str, value: &str| serde_json::json!({ "key": key, "value": value });
     assert_eq!(read, serde_json::json!([pair("s/a", "1"), pair("s/b", "two words")]));
 
     let file = playground.dir.join("script");
     std::fs::write(&file, "put s/c 3\ninsert s/b again\nget s/c\n").expect("a file");
     let file = file.to_str().expect("UTF-8");
-    let (code, stdout, stderr) = outcome(&playground.flotilla(&["txn", "-f", file]));
-    assert_eq!((code, stdout.as_str()), (6, ""), "{stderr}");
-    let (code, _, stderr) = outcome(&playground.flotilla(&["txn", "put s/c 3", "append s/b x"]));
-    assert_eq!(code, 2, "{stderr}");
-    assert_contains(&stderr, &["line 2", "append"]);
-    assert_eq!(ok(playground, &["scan", "--prefix", "s/", "--at", "now"]), "s/b\ttwo words\n");
+    playground.run_args(&["txn", "-f", file]).is(6, "");
+    playground
+        .run_args(&["txn", "put s/c 3", "append s/b x"])
+        .ends(2)
+        .says("line 2")
+        .says("append");
+    assert_eq!(playground.ok(&["scan", "--prefix", "s/", "--at", "now"]), "s/b\ttwo words\n");
 }
 
 /// The script reads a value from a named pipe. When the test has opened the pipe for writing, the
@@ -308,7 +286,7 @@ fn a_script_with_a_conflict_fails_or_is_retried(playground: &Playground) {
     let run = |args: &[&str], meanwhile: &dyn Fn()| {
         std::thread::scope(|scope| {
             let args = [&["txn"], args, &["get race", &put]].concat();
-            let script = scope.spawn(move || outcome(&playground.flotilla(&args)));
+            let script = scope.spawn(move || playground.run_args(&args));
             let mut end = std::fs::File::options().write(true).open(&pipe).expect("it is read");
             meanwhile();
             end.write_all(b"first").expect("it is read");
@@ -316,25 +294,22 @@ fn a_script_with_a_conflict_fails_or_is_retried(playground: &Playground) {
             script.join().expect("it ends")
         })
     };
-    let conflicting_write = || drop(ok(playground, &["txn", "put race other"]));
-    let (code, stdout, stderr) = run(&[], &conflicting_write);
-    assert_eq!((code, stdout.as_str()), (6, ""), "{stderr}");
-    assert_contains(&stderr, &["write conflict on the key 'race'", "--retry"]);
-    let (code, stdout, stderr) = run(&["--retry", "--timeout=60s"], &|| {
+    let conflicting_write = || drop(playground.ok(&["txn", "put race other"]));
+    run(&[], &conflicting_write).is(6, "").says("write conflict on the key 'race'").says("--retry");
+    run(&["--retry", "--timeout=60s"], &|| {
         conflicting_write();
         let file = playground.dir.join("second");
         std::fs::write(&file, "second").expect("a file");
         std::fs::rename(&file, &pipe).expect("a file");
-    });
-    assert_eq!((code, stdout.as_str()), (0, "race\tother\n"), "{stderr}");
-    assert_eq!(ok(playground, &["get", "race", "--at", "now"]), "second\n");
+    })
+    .is(0, "race\tother\n");
+    assert_eq!(playground.ok(&["get", "race", "--at", "now"]), "second\n");
 }
 
 /// Runs an operation as a transaction. Returns its commit timestamp as a number and as a time.
 fn committed(playground: &Playground, operation: &str) -> (String, String) {
-    let (code, _, stderr) = outcome(&playground.flotilla(&["txn", operation]));
-    assert_eq!(code, 0, "{stderr}");
-    let words: Vec<&str> = stderr.split_whitespace().collect();
+    let outcome = playground.run_args(&["txn", operation]);
+    let words: Vec<&str> = outcome.ends(0).stderr.split_whitespace().collect();
     let at = words.iter().position(|word| *word == "at").expect("the output has the time");
     (words[at + 2].trim_matches(['(', ')']).to_owned(), words[at + 1].to_owned())
 }
@@ -342,18 +317,16 @@ fn committed(playground: &Playground, operation: &str) -> (String, String) {
 fn old_versions_can_be_read(playground: &Playground) {
     let first = committed(playground, "put past 1");
     let second = committed(playground, "put past 2");
-    let read = |at: &str| outcome(&playground.flotilla(&["get", "past", "--at", at]));
-    assert_eq!((read(&first.0).1, read(&second.0).1), ("1\n".to_owned(), "2\n".to_owned()));
-    assert_eq!((read(&first.1).1, read(&second.1).1), ("1\n".to_owned(), "2\n".to_owned()));
-    assert_eq!(ok(playground, &["scan", "past", "past0", "--at", &first.1]), "past\t1\n");
-    assert_eq!(ok(playground, &["mget", "past", "--at", &first.0]), "past\t1\n");
-    assert_eq!(ok(playground, &["txn", "--at", &first.0, "get past"]), "past\t1\n");
+    let read = |at: &str| playground.run_args(&["get", "past", "--at", at]);
+    assert_eq!([&first.0, &second.0].map(|at| read(at).stdout), ["1\n", "2\n"]);
+    assert_eq!([&first.1, &second.1].map(|at| read(at).stdout), ["1\n", "2\n"]);
+    assert_eq!(playground.ok(&["scan", "past", "past0", "--at", &first.1]), "past\t1\n");
+    assert_eq!(playground.ok(&["mget", "past", "--at", &first.0]), "past\t1\n");
+    assert_eq!(playground.ok(&["txn", "--at", &first.0, "get past"]), "past\t1\n");
     let before = first.0.parse::<u64>().expect("a timestamp") - 1;
-    assert_eq!(read(&before.to_string()).0, 3);
-    assert_eq!(read("1ms ago").1, "2\n");
-    let (code, _, stderr) = read("2100-01-01T00:00:00Z");
-    assert_eq!(code, 2, "{stderr}");
-    assert_contains(&stderr, &["future"]);
+    assert_eq!(read(&before.to_string()).code, 3);
+    assert_eq!(read("1ms ago").stdout, "2\n");
+    read("2100-01-01T00:00:00Z").ends(2).says("future");
 }
 
 fn mvcc_prints_the_history_of_a_key(playground: &Playground) {
@@ -362,35 +335,34 @@ fn mvcc_prints_the_history_of_a_key(playground: &Playground) {
     for number in 0..12 {
         committed(playground, &format!("put history {number}"));
     }
-    let shown = ok(playground, &["mvcc", "history"]);
+    let shown = playground.ok(&["mvcc", "history"]);
     assert_eq!(shown.lines().count(), 10);
     assert!(
         shown.starts_with("put\t20") && shown.lines().next().is_some_and(|l| l.contains("\t11\t"))
     );
-    let all = ok(playground, &["mvcc", "history", "--all"]);
+    let all = playground.ok(&["mvcc", "history", "--all"]);
     let lines: Vec<&str> = all.lines().collect();
     assert_eq!(lines.len(), 14);
     assert!(lines[12].starts_with("delete\t"), "{all}");
     assert!(lines[13].starts_with(&format!("put\t{}\t{}\t", put.1, put.0)), "{all}");
-    assert_eq!(playground.flotilla(&["mvcc", "nobody"]).status.code(), Some(3));
+    assert_eq!(playground.run_args(&["mvcc", "nobody"]).code, 3);
 }
 
 /// Locks expire 20 seconds after the last heartbeat of their client. Then the next access removes
 /// them.
 #[test]
 fn the_locks_of_a_killed_shell_expire() {
-    let dir = tempfile::tempdir().unwrap();
-    let playground = Playground::start(dir.path(), &["--stores", "1"]);
+    let playground = Playground::new(&["--stores", "1"]);
     let mut killed = Shell::start(&playground);
     killed.run("begin --pessimistic; put k never");
     killed.child.kill().expect("it is running");
     killed.child.wait().expect("it has ended");
     assert_contains(
-        &ok(&playground, &["mvcc", "k"]),
+        &playground.ok(&["mvcc", "k"]),
         &["locked: pessimistic", "unless its owner renews it"],
     );
     let args = ["txn", "--pessimistic", "--timeout=60s", "insert k alive", "get k"];
-    assert_eq!(ok(&playground, &args), "k\talive\n");
+    assert_eq!(playground.ok(&args), "k\talive\n");
     assert_eq!(playground.stop(), Some(0));
 }
 
@@ -402,7 +374,7 @@ fn a_shell_does_not_commit_without_a_write_that_has_failed() {
     holder.run("begin --pessimistic; lock to");
     let output = shell.run("begin --pessimistic --timeout 1s\nput from 0\nput to 1\ncommit");
     assert_contains(&output, &["was not repeated"]);
-    assert_eq!(ok(&playground, &["scan", "--at", "now"]), "");
+    assert_eq!(playground.ok(&["scan", "--at", "now"]), "");
     holder.run("rollback");
 
     let file = dir.path().join("value");

@@ -11,7 +11,7 @@ use super::{leader_of, mark_restore, start};
 use crate::harness::random::SeededRng;
 use crate::harness::{Cluster, patient};
 
-/// In key order.
+/// Pairs with extreme keys and values, in key order.
 fn unusual_pairs(name: &'static str) -> Vec<Pair> {
     let mut rng = SeededRng::new(1);
     let large_bytes = if matches!(name, "default" | "txn") { VALUE_BYTES_MAX } else { 800 };

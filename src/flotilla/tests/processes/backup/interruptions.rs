@@ -13,12 +13,13 @@ use serde_json::Value;
 
 use super::{leader_of, mark_restore, start};
 use crate::harness::bank::Bank;
+use crate::harness::commands::number;
 use crate::harness::operations::Operations;
 use crate::harness::random::{SeededRng, env_number};
 use crate::harness::write_load::WriteLoad;
 use crate::harness::{Cluster, Layout, patient, wait_for, wait_for_async};
 
-/// Sorts after the keys of the other workloads.
+/// These keys sort after those of the other workloads.
 fn key(number: u64) -> String {
     format!("k{number:07}")
 }
@@ -49,10 +50,6 @@ async fn checksums(client: &Client, at: Option<u64>) -> [(usize, u64); 2] {
     };
     let raw = checksum(client.scan(ScanOptions::prefix("k")).collect().await);
     [raw, checksum(snapshot.scan(ScanOptions::default()).collect().await)]
-}
-
-fn number(text: &Value) -> u64 {
-    text.as_str().and_then(|text| text.parse().ok()).expect("a number as text")
 }
 
 fn barriers(cluster: &Cluster) -> Vec<Value> {

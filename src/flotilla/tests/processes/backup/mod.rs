@@ -2,8 +2,6 @@
 //!
 //! A save or restore is stopped at a known point by a lock on one of its keys.
 
-#![allow(clippy::disallowed_methods, reason = "real processes need real time")]
-
 mod contents;
 mod files;
 mod interruptions;
@@ -21,16 +19,16 @@ use proto::tikvpb::tikv_client::TikvClient;
 use serde_json::Value;
 use tonic::transport::Channel;
 
-use crate::harness::{Cluster, command, patient};
+use crate::harness::{Cluster, Commands, patient};
 
 /// A command of the binary; killed when dropped.
 struct Running(Option<Child>);
 
 /// Starts a command for a cluster in `dir`.
 fn start(cluster: &Cluster, dir: &Path, line: &str) -> Running {
-    let mut command = command(dir);
+    let mut command = cluster.command();
     command.args(line.split(' ')).args(["-o", "json"]).current_dir(dir);
-    command.env("FLOTILLA_ENDPOINTS", cluster.endpoints.join(",")).env("FLOTILLA_TIMEOUT", "150s");
+    command.env("FLOTILLA_TIMEOUT", "150s");
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     Running(Some(command.spawn().expect("the binary starts")))
 }

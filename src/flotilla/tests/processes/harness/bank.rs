@@ -21,7 +21,7 @@ use super::random::SeededRng;
 use super::{Cluster, DEADLINE, wait_for_async};
 
 const GROUPS: u64 = 32;
-/// Many, because accounts locked by a killed client stay locked for a while.
+/// There are many accounts, because those of a killed client stay locked for a while.
 const ACCOUNTS_PER_GROUP: u64 = 8;
 const ACCOUNTS: u64 = GROUPS * ACCOUNTS_PER_GROUP;
 const INITIAL_BALANCE: i64 = 1_000;

@@ -6,11 +6,25 @@ use std::process::Command;
 use client::{Client, Security, SecurityConfig};
 use tonic::transport::{Channel, Endpoint};
 
-use super::{ServerProcess, command, patient, wait_for_async};
+use super::{Cluster, Outcome, ServerProcess, command, patient, wait_for_async};
 
 pub(crate) struct Certificates(pub(crate) PathBuf);
 
 impl Certificates {
+    /// Creates certificates for a cluster that is not started yet, and gives all its processes
+    /// that of a store and these access rules.
+    pub(crate) fn for_cluster(cluster: &mut Cluster, rules: &str) -> Certificates {
+        let certs = Certificates(cluster.dir.path().to_owned());
+        assert_eq!(certs.run("", "", "cert create . --host 127.0.0.1").0, 0);
+        let access = certs.0.join("access.toml");
+        std::fs::write(&access, rules).expect("a file");
+        for process in cluster.processes() {
+            certs.give_to(process, "store");
+            process.set_flag("access-path", access.to_str().expect("text"));
+        }
+        certs
+    }
+
     /// Runs `openssl` in the directory.
     pub(crate) fn openssl(&self, args: &str) {
         let output = Command::new("openssl").args(args.split(' ')).current_dir(&self.0).output();
@@ -42,7 +56,7 @@ impl Certificates {
         ]
     }
 
-    /// For its next start.
+    /// Gives a process the certificate of `name` for its next start.
     pub(crate) fn give_to(&self, process: &mut ServerProcess, name: &str) {
         self.flags(name).iter().for_each(|(flag, path)| process.set_flag(flag, path));
     }
@@ -70,8 +84,7 @@ impl Certificates {
         if !name.is_empty() {
             command.args(self.flags(name).map(|(flag, path)| format!("--{flag}={path}")));
         }
-        let output = command.output().expect("the binary starts");
-        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        (output.status.code().expect("no signal"), text)
+        let outcome = Outcome::of(&mut command);
+        (outcome.code, outcome.text())
     }
 }

@@ -54,7 +54,7 @@ impl Http2 {
         let call = requests.send_request(request.body(()).expect("a request"), false);
         let (response, mut body) = call.expect("an open connection");
         if !data.is_empty() {
-            // Fails if the call is refused already.
+            // Sending fails if the call is refused already.
             let _ = body.send_data(data, ends);
         }
         OpenCall { body, response }

@@ -8,13 +8,15 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use client::{Client, ClusterStatus};
+use client::{Client, ClusterStatus, RegionRow};
 use proto::flotillapb::diagnostics_client::DiagnosticsClient;
 use proto::flotillapb::{
     CheckConsistencyRequest, PeerState, RaftRole, RegionStatus, balance_request,
 };
-use proto::kvrpcpb::Context;
+use proto::kvrpcpb::{Context, LockInfo, Op, ScanLockRequest};
+use proto::limits::SCAN_LIMIT_MAX;
 use proto::metapb::{PeerRole, Region};
+use proto::tikvpb::tikv_client::TikvClient;
 
 use super::operations::Operations;
 use super::{Cluster, DEADLINE, ServerProcess};
@@ -188,18 +190,23 @@ async fn compare_replicas(cluster: &Cluster, client: &Client, status: &ClusterSt
     }
 }
 
-async fn check_consistency(status: &ClusterStatus, row: &client::RegionRow) -> Result<(), String> {
+/// The URL of the store that leads a region, and the context of requests to it.
+fn leader_of(status: &ClusterStatus, row: &RegionRow) -> Result<(String, Context), String> {
     let leader = row.leader.ok_or("no leader")?;
     let store = status.stores.iter().find(|store| store.store.id == leader.store_id);
-    let address = &store.ok_or("the leader's store is unknown")?.store.address;
-    let connected = DiagnosticsClient::connect(format!("http://{address}")).await;
-    let mut client = connected.map_err(|error| error.to_string())?;
+    let url = format!("http://{}", store.ok_or("the leader's store is unknown")?.store.address);
     let context = Context {
         region_id: row.region.id,
         region_epoch: row.region.region_epoch,
         peer: Some(leader),
         ..Context::default()
     };
+    Ok((url, context))
+}
+
+async fn check_consistency(status: &ClusterStatus, row: &RegionRow) -> Result<(), String> {
+    let (url, context) = leader_of(status, row)?;
+    let mut client = DiagnosticsClient::connect(url).await.map_err(|error| error.to_string())?;
     let request = CheckConsistencyRequest { context: Some(context) };
     let answer = client.check_consistency(request).await.map_err(|status| status.to_string())?;
     match answer.into_inner().region_error {
@@ -214,4 +221,28 @@ fn no_snapshot_files(store: &ServerProcess) -> Result<(), String> {
     let left: Vec<String> =
         files.flatten().map(|file| file.file_name().to_string_lossy().into_owned()).collect();
     if left.is_empty() { Ok(()) } else { Err(format!("{}: {left:?}", store.name)) }
+}
+
+/// The locks of all regions, in key order.
+pub(crate) async fn list_locks(client: &Client) -> Result<Vec<LockInfo>, String> {
+    let status = client.status().await.map_err(|error| error.to_string())?;
+    let mut found = Vec::new();
+    for row in &status.regions {
+        let (url, context) = leader_of(&status, row)?;
+        let mut store = TikvClient::connect(url).await.map_err(|error| error.to_string())?;
+        let (context, max_version, limit) = (Some(context), u64::MAX, SCAN_LIMIT_MAX);
+        let request = ScanLockRequest { context, max_version, limit, ..ScanLockRequest::default() };
+        let answer = store.kv_scan_lock(request).await.map_err(|status| status.to_string())?;
+        let answer = answer.into_inner();
+        if answer.region_error.is_some() || answer.error.is_some() {
+            return Err(format!("{answer:?}"));
+        }
+        found.extend(answer.locks);
+    }
+    Ok(found)
+}
+
+/// Whether the lock was acquired before the commit. Reads ignore such locks.
+pub(crate) fn is_pessimistic(lock: &LockInfo) -> bool {
+    lock.lock_type() == Op::PessimisticLock
 }

@@ -147,7 +147,7 @@ impl MemoryLimit {
 
 impl Drop for MemoryLimit {
     fn drop(&mut self) {
-        // Fails if it was never created.
+        // This fails if the cgroup was never created.
         let _ = fs::remove_dir(&self.0);
     }
 }

@@ -2,13 +2,12 @@
 //! and a playground. Each uses a new directory and free ports, and is stopped when the test ends.
 
 #![allow(dead_code, reason = "no test file uses everything")]
-#![allow(clippy::disallowed_methods, reason = "real processes need real time")]
 
 pub(crate) mod bank;
 pub(crate) mod certificates;
+pub(crate) mod commands;
 pub(crate) mod http2;
 pub(crate) mod invariants;
-pub(crate) mod locks;
 pub(crate) mod machine;
 pub(crate) mod operations;
 #[path = "../../../../../tests/support/ports.rs"]
@@ -17,11 +16,16 @@ pub(crate) mod random;
 pub(crate) mod write_load;
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use client::{Client, Settings};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use tempfile::TempDir;
+
+pub(crate) use self::commands::{Commands, Outcome};
+use self::commands::{list, number, text};
 
 /// The binary under test: the one built with the tests, or `FLOTILLA_BIN`.
 pub(crate) fn binary() -> PathBuf {
@@ -43,7 +47,14 @@ pub(crate) fn command(home: &Path) -> Command {
     command_in(&[], home)
 }
 
-/// The same, started by `launcher`: a command that sets something up and executes its arguments.
+fn command_for(home: &Path, endpoints: &[String]) -> Command {
+    let mut command = command(home);
+    command.env("FLOTILLA_ENDPOINTS", endpoints.join(","));
+    command
+}
+
+/// Like [`command`], but started by `launcher`: a command that sets something up and executes its
+/// arguments.
 pub(crate) fn command_in(launcher: &[String], home: &Path) -> Command {
     let mut words = launcher.iter().map(PathBuf::from).chain([binary()]);
     let mut command = Command::new(words.next().expect("at least the binary"));
@@ -65,7 +76,7 @@ pub(crate) fn wait_for<T>(what: &str, mut ready: impl FnMut() -> Option<T>) -> T
     }
 }
 
-/// The same for an async function.
+/// Like [`wait_for`], for an async function.
 pub(crate) async fn wait_for_async<T>(what: &str, mut ready: impl AsyncFnMut() -> Option<T>) -> T {
     let started = Instant::now();
     loop {
@@ -77,6 +88,10 @@ pub(crate) async fn wait_for_async<T>(what: &str, mut ready: impl AsyncFnMut() -
     }
 }
 
+pub(crate) fn pid_of(child: &Child) -> Pid {
+    Pid::from_raw(child.id().cast_signed())
+}
+
 /// Ports for servers that may be restarted.
 pub(crate) fn free_ports(count: usize) -> Vec<u16> {
     (0..count).map(|_| ports::port()).collect()
@@ -86,7 +101,7 @@ pub(crate) fn free_ports(count: usize) -> Vec<u16> {
 pub(crate) struct ServerProcess {
     pub(crate) name: String,
     pub(crate) data_dir: PathBuf,
-    /// As for [`command_in`].
+    /// The command that starts the process: see [`command_in`].
     pub(crate) launcher: Vec<String>,
     args: Vec<String>,
     log: PathBuf,
@@ -128,15 +143,14 @@ impl ServerProcess {
 
     /// Stops the process with SIGTERM. Returns its exit code; `None` if it crashed.
     pub(crate) fn stop(&mut self) -> Option<i32> {
-        nix::sys::signal::kill(self.pid(), nix::sys::signal::Signal::SIGTERM).expect("it runs");
+        kill(self.pid(), Signal::SIGTERM).expect("it runs");
         let mut child = self.child.take().expect("it is running");
         wait_for("a server that stops", || child.try_wait().expect("a child")).code()
     }
 
     /// The process id. The process must be running.
-    pub(crate) fn pid(&self) -> nix::unistd::Pid {
-        let id = self.child.as_ref().expect("it is running").id();
-        nix::unistd::Pid::from_raw(i32::try_from(id).expect("a pid"))
+    pub(crate) fn pid(&self) -> Pid {
+        pid_of(self.child.as_ref().expect("it is running"))
     }
 
     /// The most memory that the process has had resident. It must be running.
@@ -157,19 +171,19 @@ impl ServerProcess {
         &self.args[at + 1]
     }
 
-    /// For the next start.
+    /// Adds an argument for the next start.
     pub(crate) fn add_arg(&mut self, arg: &str) {
         self.args.push(arg.to_owned());
     }
 
-    /// For the next start: replaces an earlier `--flag=value`.
+    /// Sets a flag for the next start, in place of an earlier `--flag=value`.
     pub(crate) fn set_flag(&mut self, flag: &str, value: &str) {
         let start = format!("--{flag}=");
         self.args.retain(|arg| !arg.starts_with(&start));
         self.args.push(start + value);
     }
 
-    /// The next start listens there.
+    /// Sets the address for the next start.
     pub(crate) fn set_address(&mut self, address: &str) {
         let at = self.args.iter().position(|arg| arg == "--addr").expect("there is an address");
         self.args[at + 1] = address.to_owned();
@@ -277,12 +291,17 @@ impl Cluster {
 
     /// Writes `records` generated values of 1,000 bytes with `flotilla load`.
     pub(crate) fn load(&self, key_prefix: &str, records: u64) {
-        let mut load = command(self.dir.path());
-        load.args(["load", "--value-bytes=1000", "--key-prefix", key_prefix]);
-        load.arg(format!("--generate={records}"));
-        let output = load.env("FLOTILLA_ENDPOINTS", self.endpoints.join(",")).output();
-        let output = output.expect("the binary starts");
-        assert!(output.status.success(), "{output:?}\n{}", self.logs());
+        let line =
+            format!("load --value-bytes=1000 --key-prefix {key_prefix} --generate={records}");
+        let load = self.run(&line);
+        assert_eq!(load.code, 0, "{}\n{}", load.stderr, self.logs());
+    }
+
+    /// The store id of each process, in the order of `stores`.
+    pub(crate) async fn store_ids(&self, client: &Client) -> Vec<u64> {
+        let rows = client.status().await.expect("it answers").stores;
+        let row = |at: &str| rows.iter().find(|row| row.store.address == at);
+        self.stores.iter().map(|store| row(store.address()).expect("registered").store.id).collect()
     }
 
     /// The end of the log of every process, for the message of a failed test.
@@ -298,15 +317,35 @@ impl Cluster {
     }
 }
 
+impl Commands for Cluster {
+    fn command(&self) -> Command {
+        command_for(self.dir.path(), &self.endpoints)
+    }
+}
+
 /// `flotilla playground` on free ports.
 pub(crate) struct Playground {
     pub(crate) endpoints: Vec<String>,
     pub(crate) report: serde_json::Value,
     pub(crate) dir: PathBuf,
     child: Child,
+    /// Deletes `dir` at the end, if the playground has created it.
+    temporary: Option<TempDir>,
 }
 
 impl Playground {
+    /// Starts a playground in a new directory, and waits until it is ready.
+    pub(crate) fn new(args: &[&str]) -> Playground {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut playground = Playground::start(dir.path(), args);
+        playground.temporary = Some(dir);
+        playground
+    }
+
+    pub(crate) async fn client(&self) -> Client {
+        Client::connect(&self.endpoints, patient()).await.expect("it is running")
+    }
+
     /// Starts a playground with its data in `dir`, and waits until it is ready.
     pub(crate) fn start(dir: &Path, args: &[&str]) -> Playground {
         let ready = dir.join("ready.json");
@@ -317,46 +356,27 @@ impl Playground {
         command.arg("--ready-file").arg(&ready).args(args);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
         let mut child = command.spawn().expect("the binary starts");
-        let text = wait_for("a playground that is ready", || {
+        let report = wait_for("a playground that is ready", || {
             if let Ok(Some(status)) = child.try_wait() {
                 let log = std::fs::read_to_string(dir.join("playground.log")).unwrap_or_default();
                 panic!("the playground has ended: {status}\n{log}");
             }
             std::fs::read_to_string(&ready).ok()
         });
-        let report: serde_json::Value = serde_json::from_str(&text).expect("JSON");
-        let endpoints = report["endpoints"].as_array().expect("a list").iter();
-        let endpoints = endpoints.map(|e| e.as_str().expect("text").to_owned()).collect();
-        Playground { endpoints, report, dir: dir.to_owned(), child }
-    }
-
-    /// Runs a command of the binary against the playground.
-    pub(crate) fn flotilla(&self, args: &[&str]) -> Output {
-        self.flotilla_with(args, b"")
-    }
-
-    /// The same with input on stdin.
-    pub(crate) fn flotilla_with(&self, args: &[&str], input: &[u8]) -> Output {
-        use std::io::Write;
-        let mut command = command(&self.dir);
-        command.args(args).env("FLOTILLA_ENDPOINTS", self.endpoints.join(","));
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = command.spawn().expect("the binary starts");
-        let mut stdin = child.stdin.take().expect("piped");
-        let input = input.to_vec();
-        // Fails if the command does not read all of stdin.
-        let feeder = std::thread::spawn(move || drop(stdin.write_all(&input)));
-        let output = child.wait_with_output().expect("it ends");
-        feeder.join().expect("the feeder ends");
-        output
+        let report: serde_json::Value = serde_json::from_str(&report).expect("JSON");
+        let endpoints = list(&report["endpoints"]).iter().map(|at| text(at).to_owned()).collect();
+        Playground { endpoints, report, dir: dir.to_owned(), child, temporary: None }
     }
 
     /// The process ids of the stores.
-    pub(crate) fn store_pids(&self) -> Vec<i32> {
-        let processes = self.report["processes"].as_array().expect("a list").iter();
-        let stores =
-            processes.filter(|p| p["name"].as_str().is_some_and(|n| n.starts_with("store")));
-        stores.map(|p| p["pid"].as_str().expect("text").parse().expect("a number")).collect()
+    pub(crate) fn store_pids(&self) -> Vec<Pid> {
+        let processes = list(&self.report["processes"]).iter();
+        let stores = processes.filter(|process| text(&process["name"]).starts_with("store"));
+        stores.map(|store| Pid::from_raw(number(&store["pid"]) as i32)).collect()
+    }
+
+    pub(crate) fn signal_stores(&self, signal: Signal) {
+        self.store_pids().into_iter().for_each(|pid| kill(pid, signal).expect("it is running"));
     }
 
     /// Stops the playground with SIGTERM, and returns its exit code.
@@ -366,8 +386,13 @@ impl Playground {
     }
 
     fn terminate(&self) {
-        let pid = nix::unistd::Pid::from_raw(i32::try_from(self.child.id()).expect("a pid"));
-        let _ = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM);
+        let _ = kill(pid_of(&self.child), Signal::SIGTERM);
+    }
+}
+
+impl Commands for Playground {
+    fn command(&self) -> Command {
+        command_for(&self.dir, &self.endpoints)
     }
 }
 

@@ -3,16 +3,19 @@
 use std::time::Duration;
 
 use client::Client;
-use proto::flotillapb::add_operator_request::{self as request, Wish as OperatorRequest};
-use proto::flotillapb::change_store_request::{self as change, Change};
+use client::scheduler::HasHeader;
+use proto::flotillapb::add_operator_request::Wish as OperatorRequest;
+use proto::flotillapb::change_store_request::Change;
 use proto::flotillapb::operations_client::OperationsClient;
 use proto::flotillapb::{
     AddOperatorRequest, BalanceRequest, ChangeStoreRequest, ConfigItem, ConfigRequest,
-    ListOperatorsRequest, ListStoresRequest, Operator, StoreView, balance_request,
+    ListOperatorsRequest, ListStoresRequest, Operator, StoreView, add_operator_request as request,
+    balance_request, change_store_request as change,
 };
 use proto::metapb::Region;
-use proto::pdpb::{RequestHeader, ResponseHeader};
+use proto::pdpb::RequestHeader;
 use tonic::transport::Channel;
+use tonic::{Response, Status};
 
 use super::random::SeededRng;
 use super::wait_for_async;
@@ -37,20 +40,21 @@ impl Operations {
 
     /// Calls the schedulers in turn until one succeeds; only the leader does. Otherwise returns the
     /// last error.
-    async fn call<T>(
+    async fn call<Q: Clone, T: HasHeader>(
         &self,
-        call: impl AsyncFn(OperationsClient<Channel>) -> Result<T, tonic::Status>,
+        method: impl AsyncFn(&mut OperationsClient<Channel>, Q) -> Result<Response<T>, Status>,
+        request: Q,
     ) -> Answer<T> {
         let mut last = String::new();
         for endpoint in &self.endpoints {
             let answer = async {
                 let connected = OperationsClient::connect(format!("http://{endpoint}")).await;
                 let client = connected.map_err(|error| error.to_string())?;
-                let client = client.max_decoding_message_size(64 << 20);
-                call(client).await.map_err(|status| status.to_string())
+                let mut client = client.max_decoding_message_size(64 << 20);
+                method(&mut client, request.clone()).await.map_err(|status| status.to_string())
             };
             match tokio::time::timeout(Duration::from_secs(5), answer).await {
-                Ok(Ok(answer)) => return Ok(answer),
+                Ok(Ok(answer)) => return accepted(answer.into_inner()),
                 Ok(Err(reason)) => last = reason,
                 Err(_) => last = format!("{endpoint}: no answer"),
             }
@@ -61,17 +65,13 @@ impl Operations {
     /// Requests a change of regions.
     pub(crate) async fn add_operator(&self, operator: OperatorRequest) -> Answer<Vec<Operator>> {
         let request = AddOperatorRequest { header: self.header(), wish: Some(operator) };
-        let answer = self.call(async |mut client| client.add_operator(request.clone()).await);
-        let answer = answer.await?.into_inner();
-        check(answer.header)?;
-        Ok(answer.operators)
+        Ok(self.call(OperationsClient::add_operator, request).await?.operators)
     }
 
     /// Requests a change of a store.
     pub(crate) async fn change_store(&self, store_id: u64, change: Change) -> Answer<()> {
         let request = ChangeStoreRequest { header: self.header(), store_id, change: Some(change) };
-        let answer = self.call(async |mut client| client.change_store(request.clone()).await);
-        check(answer.await?.into_inner().header)
+        self.call(OperationsClient::change_store, request).await.map(drop)
     }
 
     /// Starts to drain a store.
@@ -82,31 +82,20 @@ impl Operations {
     /// The stores as known by the scheduler.
     pub(crate) async fn stores(&self) -> Answer<Vec<StoreView>> {
         let request = ListStoresRequest { header: self.header(), store_id: 0 };
-        let answer = self.call(async |mut client| client.list_stores(request).await);
-        let answer = answer.await?.into_inner();
-        check(answer.header)?;
-        Ok(answer.stores)
+        Ok(self.call(OperationsClient::list_stores, request).await?.stores)
     }
 
     /// The running operators.
     pub(crate) async fn running(&self) -> Answer<Vec<Operator>> {
         let request = ListOperatorsRequest { header: self.header(), history: false, limit: 0 };
-        let answer = self.call(async |mut client| client.list_operators(request).await);
-        let answer = answer.await?.into_inner();
-        check(answer.header)?;
-        Ok(answer.operators)
+        Ok(self.call(OperationsClient::list_operators, request).await?.operators)
     }
 
     /// Pauses or resumes all balancers.
     pub(crate) async fn balance(&self, action: balance_request::Action) -> Answer<()> {
-        let request = BalanceRequest {
-            header: self.header(),
-            action: action as i32,
-            balancer: String::new(),
-            pause_ms: 0,
-        };
-        let answer = self.call(async |mut client| client.balance(request.clone()).await);
-        check(answer.await?.into_inner().header)
+        let (header, action) = (self.header(), action.into());
+        let request = BalanceRequest { header, action, ..BalanceRequest::default() };
+        self.call(OperationsClient::balance, request).await.map(drop)
     }
 
     /// Changes a setting of the running cluster.
@@ -114,8 +103,7 @@ impl Operations {
         let item =
             ConfigItem { name: name.to_owned(), value: value.to_owned(), ..ConfigItem::default() };
         let request = ConfigRequest { header: self.header(), set: vec![item] };
-        let answer = self.call(async |mut client| client.config(request.clone()).await);
-        check(answer.await?.into_inner().header)
+        self.call(OperationsClient::config, request).await.map(drop)
     }
 
     /// Splits regions at random keys until there are `count`. Panics after a timeout.
@@ -129,7 +117,7 @@ impl Operations {
             for (region, _) in regions {
                 let region_id = region.id;
                 let keys = vec![random_boundary(&mut rng, &region)?];
-                // Refused if the region is already being split.
+                // The request is refused if the region is already being split.
                 let _ = self
                     .add_operator(OperatorRequest::Split(request::Split { region_id, keys }))
                     .await;
@@ -195,9 +183,7 @@ fn random_boundary(rng: &mut SeededRng, region: &Region) -> Option<bytes::Bytes>
     boundaries.into_iter().find(inside)
 }
 
-fn check(header: Option<ResponseHeader>) -> Answer<()> {
-    match header.and_then(|header| header.error) {
-        Some(error) => Err(error.message),
-        None => Ok(()),
-    }
+fn accepted<T: HasHeader>(answer: T) -> Answer<T> {
+    let error = answer.header().and_then(|header| header.error.clone());
+    error.map_or(Ok(answer), |error| Err(error.message))
 }

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{Class, Client, Error, WriteMode};
+use client::{Class, Client, WriteMode};
 
 use super::random::SeededRng;
 use super::{Cluster, DEADLINE, wait_for_async};
@@ -112,7 +112,7 @@ async fn write(writer: u64, value_bytes: usize, client: Client, shared: Arc<Shar
                 log.written.insert(key, value);
                 acknowledge();
             }
-            Err(error) => log.add_error(&error),
+            Err(error) => log.errors.push(error.to_string()),
         }
         log.counter.1 = round;
         match client.put(counter.clone(), round.to_string()).await {
@@ -120,7 +120,7 @@ async fn write(writer: u64, value_bytes: usize, client: Client, shared: Arc<Shar
                 log.counter.0 = round;
                 acknowledge();
             }
-            Err(error) => log.add_error(&error),
+            Err(error) => log.errors.push(error.to_string()),
         }
         match client.append(appended.clone(), "x").await {
             Ok(_) => {
@@ -129,7 +129,7 @@ async fn write(writer: u64, value_bytes: usize, client: Client, shared: Arc<Shar
             }
             Err(error) => {
                 log.appended.1 += u64::from(error.class() == Class::Undetermined);
-                log.add_error(&error);
+                log.errors.push(error.to_string());
             }
         }
     }
@@ -140,12 +140,6 @@ async fn write(writer: u64, value_bytes: usize, client: Client, shared: Arc<Shar
 /// so the value of its counter key cannot be checked.
 fn is_plain(writer: u64) -> bool {
     writer % 2 == 1
-}
-
-impl WriterLog {
-    fn add_error(&mut self, error: &Error) {
-        self.errors.push(error.to_string());
-    }
 }
 
 impl AcknowledgedWrites {

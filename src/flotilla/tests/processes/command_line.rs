@@ -1,0 +1,273 @@
+//! What the verbs for data do with a user's own values (escapes, `--literal`), in both key spaces
+//! (`--txn`), with counters, and in scripts.
+
+use crate::harness::command;
+use crate::harness::wait_for;
+use crate::harness::{Commands, Outcome, Playground};
+use client::TxnOptions;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use std::collections::BTreeSet;
+use std::io::{BufRead, BufReader, Write};
+use std::process::Stdio;
+
+#[test]
+fn a_value_keeps_its_bytes_or_the_command_says_that_it_does_not() {
+    let cluster = Playground::new(&["--stores=1"]);
+    let stored = |value: &str| _ = cluster.run("get v -o raw").is(0, value).omits("warning");
+    cluster.run(r"put v C:\temp\new").is(0, "").says("--literal");
+    stored("C:\temp\new");
+    cluster.run("get v").is(0, "C:\\temp\\new\n").says("-o raw");
+    cluster.run("get v -o plain").is(0, "C:\\temp\\new\n").omits("warning");
+    cluster.run(r"put v ^\d+$").is(2, "").says("--literal");
+    cluster.run("put v @nobody").is(1, "").says("--literal");
+    cluster.run("put v grüße").is(0, "").omits("warning");
+    cluster.run("get v").is(0, "grüße\n").omits("warning");
+
+    for value in [r#"{"q":"say \"hi\""}"#, r"^\d+$", r"a\", "x'00'", "@nobody"] {
+        cluster.run_args(&["put", "--literal", "v", value]).is(0, "").omits("warning");
+        stored(value);
+    }
+    cluster.feed("put --literal v -", "input").is(0, "").says("'-' is the value");
+    stored("-");
+    for (variable, expected) in [("1", r"a\tb"), ("0", "a\tb"), ("true", r"a\tb"), ("", "a\tb")] {
+        let mut put = cluster.command();
+        Outcome::of(put.args(["put", "v", r"a\tb"]).env("FLOTILLA_LITERAL", variable)).is(0, "");
+        stored(expected);
+    }
+
+    for runner in ["shell", "txn"] {
+        let get = |value: &str| {
+            let space = if runner == "txn" { " --txn" } else { "" };
+            cluster.run(&format!("get v -o raw{space}")).is(0, value);
+        };
+        cluster.feed(runner, r"put v 'a\tb'").is(0, "").omits("warning");
+        get(r"a\tb");
+        cluster.feed(runner, r#"put v "a\tb""#).is(0, "").says("--literal");
+        get("a\tb");
+        cluster.feed(&format!("{runner} --literal"), r#"put v '\a'\b"\c\"""#).is(0, "");
+        get(r#"\a\b\c""#);
+    }
+    cluster.feed("shell", r"put --literal v 'a\'\d").is(0, "");
+    stored(r"a\\d");
+}
+
+#[test]
+fn every_verb_for_data_works_in_transactional_data() {
+    let cluster = Playground::new(&["--stores=1"]);
+    cluster.run("mput a raw z raw").is(0, "");
+    for (line, code, stdout) in [
+        ("put a 1", 0, ""),
+        ("mput b 2 c 3", 0, ""),
+        ("append a 0", 0, "2\n"),
+        ("incr a -3", 0, "7\n"),
+        ("cas b 1 4", 6, ""),
+        ("cas b 2 4", 0, ""),
+        ("cas d --absent 5", 0, ""),
+        ("cas d --absent 6", 6, ""),
+        ("cas d 6 --delete", 6, ""),
+        ("cas d 5 --delete", 0, ""),
+        ("del c", 0, ""),
+        ("get a", 0, "7\n"),
+        ("ttl a", 0, "never\n"),
+        ("ttl z", 3, ""),
+        ("mget b a", 0, "b\t4\na\t7\n"),
+        ("rscan -k", 0, "b\na\n"),
+        ("count", 0, "2\n"),
+        ("export b", 0, "{\"key\":\"b\",\"value\":\"4\"}\n"),
+        ("put a 1 --ttl 1h", 2, ""),
+        ("incr a --ttl 1h", 2, ""),
+        ("cas a 7 8 --ttl 1h", 2, ""),
+        ("expire a 1h", 2, ""),
+        ("export --ttl", 2, ""),
+        ("backup verify none", 2, ""),
+    ] {
+        cluster.run(&format!("{line} --txn")).is(code, stdout);
+    }
+    cluster.run("scan --at now").is(0, "a\t7\nb\t4\n");
+    cluster.feed("--txn shell", "put s 1\nget s --at now").is(0, "1\n");
+    let lines = "begin\nappend s 0\nincr s\ncas s 11 12\ncount s\nttl s\nrollback\nget s --txn";
+    cluster.feed("shell", lines).is(0, "2\n11\n1\nnever\n1\n");
+    let expiring = "{\"key\":\"e\",\"value\":\"1\",\"ttl_seconds\":9}";
+    cluster.feed("load --txn", expiring).is(1, "").says("line 1").says("does not expire");
+    cluster.run("del-range --all --yes --txn").is(0, "").says("3 keys in one transaction");
+    cluster.run("count --txn").is(0, "0\n");
+    cluster.run("scan").is(0, "a\traw\nz\traw\n");
+}
+
+#[test]
+fn load_and_del_range_use_as_many_transactions_as_they_need() {
+    let cluster = Playground::new(&["--stores=1"]);
+    let run = |line: &str| cluster.run(&format!("{line} --txn --timeout 2m"));
+    // One transaction holds 64 MiB.
+    run("load --generate 11 --value-bytes 6200000 --key-prefix large").is(0, "");
+    run("count").is(0, "11\n");
+    run("load --generate 4100 --value-bytes 1 --key-prefix small").is(0, "");
+    cluster.run("count").is(0, "0\n");
+    run("del-range --all --yes").is(0, "").says("4111 keys in 2 transactions");
+    run("count").is(0, "0\n");
+}
+
+#[test]
+fn a_miss_names_a_key_of_the_other_space() {
+    let cluster = Playground::new(&["--stores=1"]);
+    cluster.run_args(&["txn", "put t 1"]).is(0, "");
+    cluster.run("put r 1").is(0, "");
+    let (txn, raw) = ("transactional data has the key 't'", "raw data has the key 'r'");
+    for (line, code, stdout, note) in [
+        ("get t", 3, "", txn),
+        ("mget r t", 3, "r\t1\n", txn),
+        ("ttl t", 3, "", txn),
+        ("expire t 1h", 3, "", txn),
+        ("cas t 1 2", 6, "", txn),
+        ("del t", 0, "", txn),
+        ("scan s", 0, "", txn),
+        ("count s", 0, "0\n", txn),
+        ("export s", 0, "", txn),
+        ("del-range s --yes", 0, "", txn),
+        ("get r --txn", 3, "", raw),
+        ("scan a s --at now", 0, "", raw),
+        ("mvcc r", 3, "", raw),
+        ("del-range a s --yes --txn", 0, "", raw),
+    ] {
+        // On a busy machine the search may reach its time limit.
+        wait_for(line, || cluster.run(line).is(code, stdout).stderr.contains(note).then_some(()));
+    }
+    cluster.run("get neither").is(3, "").omits("note");
+    cluster.run("scan").is(0, "r\t1\n").omits("note");
+    cluster.run("scan --limit 0").is(0, "").omits("note");
+}
+
+/// With a timeout of an hour, a search that waited for it would outlast the test.
+#[test]
+fn the_search_in_the_other_space_does_not_wait_for_timestamps() {
+    let cluster = Playground::new(&["--stores=1"]);
+    let mut shell = command(&cluster.dir);
+    shell.args(["shell", "--timeout=1h", "-e", &cluster.endpoints[0]]);
+    shell.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+    let mut shell = shell.spawn().unwrap();
+    let mut stdin = shell.stdin.take().unwrap();
+    writeln!(stdin, "put r 1; get r").unwrap();
+    BufReader::new(shell.stdout.as_mut().unwrap()).read_line(&mut String::new()).unwrap();
+
+    let scheduler = cluster.report["processes"][0]["pid"].as_str().unwrap();
+    let scheduler = Pid::from_raw(scheduler.parse().unwrap());
+    kill(scheduler, Signal::SIGSTOP).unwrap();
+    // At the time limit of each search, these would outlast the test as well.
+    write!(stdin, "{}", "get k\n".repeat(1_000)).unwrap();
+    drop(stdin);
+    let status = wait_for("a shell that ends", || shell.try_wait().unwrap());
+    kill(scheduler, Signal::SIGCONT).unwrap();
+    assert_eq!(status.code(), Some(3));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn counters_expiry_and_conditional_deletion() {
+    let cluster = Playground::new(&["--stores=1"]);
+    let client = cluster.client().await;
+    let entry = async || client.get_entry("n").await.unwrap().expect("it exists");
+    cluster.run("incr n").is(0, "1\n");
+    cluster.run("incr n -5 -o json").is(0, "{\"key\":\"n\",\"value\":\"-4\"}\n");
+    cluster.run("incr n -9223372036854775807").is(1, "").says("exceeds 64 bits");
+    cluster.run("expire missing 1h").is(3, "");
+
+    // An increment that has read the value before its expiry was set or shortened is not applied.
+    for ttl in ["2h", "1h"] {
+        let before = entry().await;
+        cluster.run(&format!("expire n {ttl}")).is(0, "");
+        assert!(!client.replace_entry(before, "0").await.unwrap());
+    }
+    let expiry = entry().await.expires_at_ms;
+    cluster.run("incr n 6").is(0, "2\n");
+    assert!(expiry > 0 && entry().await.expires_at_ms == expiry);
+    cluster.run("incr n --ttl 3h").is(0, "3\n");
+    assert!(entry().await.expires_at_ms > expiry);
+    cluster.run("expire n never").is(0, "");
+    cluster.run("ttl n").is(0, "never\n");
+
+    cluster.run("cas n 2 --delete").is(6, "").says("the current value is '3'");
+    cluster.run("cas n 3 4 --delete").is(2, "");
+    cluster.run("cas n 3 --delete").is(0, "");
+    cluster.run("cas n 3 --delete").is(6, "").says("does not exist");
+    cluster.run("count").is(0, "0\n");
+
+    cluster.run("set text one").is(0, "");
+    cluster.run("incr text").is(1, "").says("'one' is not a decimal integer");
+    let longest = "k".repeat(proto::limits::KEY_BYTES_MAX);
+    cluster.run(&format!("incr {longest}")).is(0, "1\n");
+    cluster.run(&format!("incr {longest}")).is(0, "2\n");
+}
+
+#[test]
+fn concurrent_increments_are_all_counted_and_keep_the_expiry() {
+    let cluster = Playground::new(&["--stores=1"]);
+    for (shell, middle) in [("shell", "expire n 1h\n"), ("shell --txn", "")] {
+        let (shell, half) = (format!("{shell} --timeout 2m"), "incr n\n".repeat(20));
+        let printed: BTreeSet<u32> = std::thread::scope(|scope| {
+            let start = |middle: &str| {
+                let (cluster, shell, script) = (&cluster, &shell, [&half, middle, &half].concat());
+                scope.spawn(move || cluster.feed(shell, &script).omits("error").stdout.clone())
+            };
+            let stdout = [middle, "", "", ""].map(start).map(|shell| shell.join().unwrap());
+            stdout.concat().lines().map(|line| line.parse().unwrap()).collect()
+        });
+        assert_eq!(printed, (1..=160).collect());
+    }
+    let left: u64 = cluster.run("ttl n").stdout.trim().parse().expect("it expires");
+    assert!(left <= 3_600, "{left}");
+}
+
+#[test]
+fn a_script_decides_by_its_conditions() {
+    let cluster = Playground::new(&["--stores=1"]);
+    cluster.feed("txn", "if a absent\nset a 1\nINCR n 2 # counted").is(0, "n\t2\n");
+    for (condition, code) in [
+        ("a = 1", 0),
+        ("a = 2", 6),
+        ("a != 2", 0),
+        ("a != 1", 6),
+        ("none != 1", 0),
+        ("none = ''", 6),
+        ("a exists", 0),
+        ("none exists", 6),
+        ("a absent", 6),
+        ("a = 1; if n = 3", 6),
+    ] {
+        cluster.run("del done --txn").is(0, "");
+        cluster.feed("txn --retry", format!("if {condition}\nput done 1")).is(code, "");
+        assert_eq!(cluster.run("get done --txn").code == 0, code == 0, "{condition}");
+    }
+    let script = "if a = 1\nput a 2\nelse\nput late 1\nget a";
+    cluster.feed("txn --pessimistic", script).is(0, "");
+    cluster.run("get late --txn").is(3, "");
+    cluster.feed("txn", script).is(0, "a\t2\n").says("the current value is '2'");
+    cluster.feed("txn --read-only", "if a = 2; get late").is(0, "late\t1\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nothing_is_committed_without_a_lock_that_was_asked_for() {
+    let cluster = Playground::new(&["--stores=1"]);
+    let mut holder = cluster.client().await.begin(TxnOptions::pessimistic()).await.unwrap();
+    holder.lock_keys(vec!["seats".into()]).await.unwrap();
+    // The time limit of a line overrides that of its transaction.
+    let lines = "BEGIN --pessimistic --timeout 1h\nLOCK seats --timeout 500ms\nput order 1\ncommit";
+    cluster.feed("shell", lines).is(6, "").says("was not repeated");
+    let lines = "if seats absent\nput order 1";
+    assert_ne!(cluster.feed("txn --timeout 1s", lines).code, 0);
+    cluster.run("count --txn").is(0, "0\n");
+    holder.rollback().await.unwrap();
+
+    let lines = "begin\nput n one\nincr n\nput n 1\nINCR n --timeout 1m\ncommit";
+    cluster.feed("shell", lines).is(0, "2\n").says("committed 1 key");
+    cluster.feed("shell", "begin\nget n --ca-path other").is(2, "").says("another shell");
+}
+
+#[test]
+fn the_shell_takes_capitals_comments_and_pasted_commands() {
+    let cluster = Playground::new(&["--stores=1"]);
+    let lines = "# it's a comment\nSET color #fff # white\n$ flotilla -o raw get color\n\
+                 flotilla DELETE color\nGET color\n# the end";
+    cluster.feed("shell", lines).is(3, "#fff");
+    let lines = "flotilla BEGIN --typo\nput astray 1\nROLLBACK\ncount";
+    cluster.feed("shell", lines).is(0, "0\n");
+}
