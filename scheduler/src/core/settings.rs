@@ -14,29 +14,6 @@ use super::error::Error;
 const LABEL_BYTES_MAX: usize = 64;
 const DAY_MS: u64 = 86_400_000;
 
-/// The settings in force.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Settings {
-    pub(super) max_replicas: u64,
-    pub(super) location_labels: Vec<String>,
-    pub(super) isolation_label: Vec<String>,
-    pub(super) store_disconnect_ms: u64,
-    pub(super) max_store_down_ms: u64,
-    pub(super) low_space_percent: u64,
-    pub(super) leader_schedule_limit: u64,
-    pub(super) region_schedule_limit: u64,
-    pub(super) replica_schedule_limit: u64,
-    pub(super) merge_schedule_limit: u64,
-    pub(super) store_operator_limit: u64,
-    pub(super) region_max_bytes: u64,
-    pub(super) merge_max_bytes: u64,
-    pub(super) merge_max_keys: u64,
-    pub(super) split_merge_interval_ms: u64,
-    pub(super) hot_region_bytes_per_s: u64,
-    pub(super) prepare_ms: u64,
-    pub(super) gc_life_ms: u64,
-}
-
 /// Accepted values of a setting, and its field.
 #[derive(Clone, Copy, Debug)]
 enum SettingKind {
@@ -51,94 +28,73 @@ struct Setting {
     kind: SettingKind,
 }
 
-macro_rules! number {
-    ($name:ident, $min:expr, $max:expr, $meaning:expr) => {
-        Setting {
+/// Makes [`Settings`], their defaults and `SETTINGS` from one entry for each setting: its name,
+/// type and default, the values that it accepts, and its meaning.
+macro_rules! cluster_settings {
+    (|$config:ident| $(
+        $name:ident: $type:ty = $default:expr, $kind:ident { $($limits:tt)* }, $meaning:literal;
+    )*) => {
+        /// The settings in force.
+        #[derive(Clone, Debug, PartialEq, Eq)]
+        pub(super) struct Settings {
+            $(pub(super) $name: $type,)*
+        }
+
+        impl Settings {
+            pub(super) fn defaults($config: &Config) -> Self {
+                Self { $($name: $default,)* }
+            }
+        }
+
+        const SETTINGS: &[Setting] = &[$(Setting {
             name: stringify!($name),
             meaning: $meaning,
-            kind: SettingKind::Number {
-                min: $min,
-                max: $max,
-                field: |settings| &mut settings.$name,
-            },
-        }
+            kind: SettingKind::$kind { field: |settings| &mut settings.$name, $($limits)* },
+        },)*];
     };
 }
 
-macro_rules! names {
-    ($name:ident, $max:expr, $meaning:expr) => {
-        Setting {
-            name: stringify!($name),
-            meaning: $meaning,
-            kind: SettingKind::Names { max: $max, field: |settings| &mut settings.$name },
-        }
-    };
+cluster_settings! { |config|
+    max_replicas: u64 = 0, Number { min: 0, max: 7 },
+        "peers of each region; 0: three, or as many as there are stores";
+    location_labels: Vec<String> = vec!["zone".into(), "host".into()],
+        Names { max: STORE_LABELS_MAX },
+        "labels that say where a store is, from the largest unit to the smallest, with commas";
+    isolation_label: Vec<String> = vec!["host".into()], Names { max: 1 },
+        "peers of a region avoid sharing a value of this label; empty: none";
+    store_disconnect_ms: u64 = config.store_down_ms, Number { min: 100, max: DAY_MS },
+        "silence after which a store gets nothing new";
+    max_store_down_ms: u64 = config.max_store_down_ms, Number { min: 100, max: 30 * DAY_MS },
+        "silence after which a store's peers are replaced";
+    low_space_percent: u64 = 5, Number { min: 0, max: 90 },
+        "peers leave a store with less free space than this";
+    leader_schedule_limit: u64 = 8, Number { min: 0, max: 64 },
+        "leaders moved at once to balance";
+    region_schedule_limit: u64 = 16, Number { min: 0, max: 2048 },
+        "peers moved at once to balance";
+    replica_schedule_limit: u64 = 64, Number { min: 0, max: 2048 },
+        "regions repaired at once";
+    merge_schedule_limit: u64 = 4, Number { min: 0, max: 64 },
+        "regions merged at once";
+    store_operator_limit: u64 = 8, Number { min: 1, max: 256 },
+        "peers that come to or leave one store at once";
+    region_max_bytes: u64 = 128 << 20, Number { min: 1 << 10, max: 1 << 40 },
+        "a larger region is split";
+    merge_max_bytes: u64 = 8 << 20, Number { min: 0, max: 1 << 40 },
+        "a smaller region is merged if its keys are few, too";
+    merge_max_keys: u64 = 80_000, Number { min: 0, max: 1 << 40 },
+        "a region of fewer keys is merged if it is small, too";
+    split_merge_interval_ms: u64 = 600_000, Number { min: 0, max: 30 * DAY_MS },
+        "after a split nothing is merged for so long";
+    hot_region_bytes_per_s: u64 = 1 << 20, Number { min: 1, max: 1 << 40 },
+        "reads and writes that make a region hot";
+    prepare_ms: u64 = 30_000, Number { min: 0, max: DAY_MS },
+        "a new scheduler waits so long for the regions to report";
+    gc_life_ms: u64 = 600_000, Number { min: 1000, max: 3650 * DAY_MS },
+        "versions that were overwritten stay readable so long";
 }
-
-/// All settings, in the order in which they are listed.
-const SETTINGS: [Setting; 18] = [
-    number!(max_replicas, 0, 7, "peers of each region; 0: three, or as many as there are stores"),
-    names!(
-        location_labels,
-        STORE_LABELS_MAX,
-        "labels that say where a store is, from the largest unit to the smallest, with commas"
-    ),
-    names!(
-        isolation_label,
-        1,
-        "peers of a region avoid sharing a value of this label; empty: none"
-    ),
-    number!(store_disconnect_ms, 100, DAY_MS, "silence after which a store gets nothing new"),
-    number!(
-        max_store_down_ms,
-        100,
-        30 * DAY_MS,
-        "silence after which a store's peers are replaced"
-    ),
-    number!(low_space_percent, 0, 90, "peers leave a store with less free space than this"),
-    number!(leader_schedule_limit, 0, 64, "leaders moved at once to balance"),
-    number!(region_schedule_limit, 0, 2048, "peers moved at once to balance"),
-    number!(replica_schedule_limit, 0, 2048, "regions repaired at once"),
-    number!(merge_schedule_limit, 0, 64, "regions merged at once"),
-    number!(store_operator_limit, 1, 256, "peers that come to or leave one store at once"),
-    number!(region_max_bytes, 1 << 10, 1 << 40, "a larger region is split"),
-    number!(merge_max_bytes, 0, 1 << 40, "a smaller region is merged if its keys are few, too"),
-    number!(merge_max_keys, 0, 1 << 40, "a region of fewer keys is merged if it is small, too"),
-    number!(split_merge_interval_ms, 0, 30 * DAY_MS, "after a split nothing is merged for so long"),
-    number!(hot_region_bytes_per_s, 1, 1 << 40, "reads and writes that make a region hot"),
-    number!(prepare_ms, 0, DAY_MS, "a new scheduler waits so long for the regions to report"),
-    number!(
-        gc_life_ms,
-        1000,
-        3650 * DAY_MS,
-        "versions that were overwritten stay readable so long"
-    ),
-];
 
 impl Settings {
-    pub(super) fn defaults(config: &Config) -> Self {
-        Self {
-            max_replicas: 0,
-            location_labels: vec!["zone".into(), "host".into()],
-            isolation_label: vec!["host".into()],
-            store_disconnect_ms: config.store_down_ms,
-            max_store_down_ms: config.max_store_down_ms,
-            low_space_percent: 5,
-            leader_schedule_limit: 8,
-            region_schedule_limit: 16,
-            replica_schedule_limit: 64,
-            merge_schedule_limit: 4,
-            store_operator_limit: 8,
-            region_max_bytes: 128 << 20,
-            merge_max_bytes: 8 << 20,
-            merge_max_keys: 80_000,
-            split_merge_interval_ms: 600_000,
-            hot_region_bytes_per_s: 1 << 20,
-            prepare_ms: 30_000,
-            gc_life_ms: 600_000,
-        }
-    }
-
     /// The defaults, changed by the persisted settings. Names that this version does not know are
     /// ignored.
     pub(super) fn restore(config: &Config, set: &flotillapb::Settings) -> Self {

@@ -12,55 +12,38 @@ const REPLICAS: u32 = 3;
 /// Where the ids of a new cluster's regions begin: few enough digits to be typed.
 const REGION_IDS: std::ops::Range<u64> = 10_000..900_000;
 
-/// Settings of a scheduler process.
-#[derive(Clone, Debug, serde::Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Config {
-    /// This member's name. Default: `scheduler`.
-    pub name: String,
-    /// The first members, including this one: 1, 3 or 5 entries `name=host:port`, or
-    /// `name=host:port@host:port` if clients use another address than the members. Addresses may
-    /// change between starts. Default: none, for a scheduler of one member.
-    pub peers: Vec<String>,
-    /// Addresses of members of a running group, which this process joins if its data directory is
-    /// empty. Default: none.
-    pub join: Vec<String>,
-    /// Address that clients of a member without `peers` connect to, `http://host:port`; other
-    /// members too, if it listens on all interfaces. Default: the listener's address.
-    pub advertise_url: String,
-    /// Number of stores that must register before the first regions are created. Default: 3.
-    pub initial_stores: u32,
-    /// Replicas of each of the first regions; 0: three, or `initial_stores` if that is less.
-    /// Default: 0.
-    pub replicas: u32,
-    /// A store without a heartbeat for this long is disconnected. Default: 10 000.
-    pub store_down_ms: u64,
-    /// The peers of a store without a heartbeat for this long are replaced, unless the cluster
-    /// setting of the same name says otherwise. Default: 600 000.
-    pub max_store_down_ms: u64,
-    /// Seed for the id of a new cluster. Default: the operating system's randomness.
-    pub cluster_id_seed: Option<u64>,
-    /// Default: plaintext.
-    #[serde(skip)]
-    pub security: Security,
-}
-
-impl Default for Config {
-    fn default() -> Self {
-        let core::Config { initial_stores, store_down_ms, max_store_down_ms, .. } =
-            core::Config::default();
-        Self {
-            name: "scheduler".into(),
-            peers: Vec::new(),
-            join: Vec::new(),
-            advertise_url: String::new(),
-            initial_stores,
-            replicas: 0,
-            store_down_ms,
-            max_store_down_ms,
-            cluster_id_seed: None,
-            security: Security::default(),
-        }
+settings::declare! {
+    #[derive(Clone, Debug)]
+    pub struct Config {
+        /// URL that clients and stores connect to, if peers is empty; empty: the address it listens
+        /// on, or for 0.0.0.0 the one that each client uses.
+        advertise_url: String = String::new();
+        /// Name of this scheduler.
+        name: String = "scheduler".into();
+        // The addresses may change between starts.
+        /// The first schedulers of the cluster, with this one: 1, 3 or 5 times name=host:port, or
+        /// name=host:port@host:port if clients use another address (the second); empty: a single
+        /// scheduler.
+        peers: Vec<String> = Vec::new();
+        /// Addresses of running schedulers, host:port, whose group this one joins if its data
+        /// directory is empty.
+        join: Vec<String> = Vec::new();
+        /// Number of stores that must register before the first regions are created.
+        initial_stores: u32 = core::Config::default().initial_stores;
+        /// Replicas of the first regions, at most initial_stores; 0: three, or initial_stores if
+        /// that is less.
+        replicas: u32 = 0;
+        /// Milliseconds without a report after which a store is considered down; read only when the
+        /// cluster is created.
+        store_down_ms: u64 = core::Config::default().store_down_ms;
+        /// Milliseconds without a report after which the peers of a store are recreated on other
+        /// stores; read only when the cluster is created.
+        max_store_down_ms: u64 = core::Config::default().max_store_down_ms;
+        /// Number from which the id of a new cluster is derived, for tests; unset: random.
+        cluster_id_seed: Option<u64> = None, hidden = true;
+    }
+    internal {
+        security: Security = Security::default();
     }
 }
 

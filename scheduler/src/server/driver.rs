@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use metrics::Metric;
 use parking_lot::{Mutex, MutexGuard};
 use proto::ids::StoreId;
 use raft::Term;
@@ -26,7 +27,7 @@ use super::error::Error;
 use super::instruction_streams::InstructionStreams;
 use super::member_registry;
 use super::members::Members;
-use super::metrics::{Metrics, add};
+use super::metrics::Metrics;
 use super::replica::{LoadError, Replica, ReplicaStatus};
 use super::role::{Refusal, Role};
 use crate::core::{self, Change, Scheduler, Timestamp, TimestampError};
@@ -156,7 +157,7 @@ impl Driver {
         let task = self.leadership.lock().loaded(term, records, self.now_ms())?;
         let Some(task) = task else { return Ok(()) };
         if self.commit(task).await {
-            add(&self.metrics.leads_begun, 1);
+            self.metrics.leads_begun.increment();
             info!(self.log, "this member leads the scheduler"; "term" => term.0, "records" => count);
             for warning in self.leadership.lock().ignored_flags() {
                 warn!(self.log, "{warning}");
@@ -187,10 +188,10 @@ impl Driver {
         let outcome = self.replica.write(term, request).await;
         let applied = self.leadership.lock().committed(term, &outcome, self.now_ms());
         if applied {
-            add(&self.metrics.changes, 1);
+            self.metrics.changes.increment();
             self.regions_changed.notify_waiters();
         } else {
-            add(&self.metrics.changes_lost, 1);
+            self.metrics.changes_lost.increment();
             warn!(self.log, "a change may not have been committed"; "term" => term.0,
                 "outcome" => ?outcome);
             self.publish_role();
@@ -312,19 +313,37 @@ impl Driver {
     }
 
     /// The gauges of the cluster, if this member serves. Does not wait for a quorum.
-    pub(super) async fn gauges(&self) -> Option<[(&'static str, usize); 7]> {
+    pub(super) async fn gauges(&self) -> Option<Vec<Metric>> {
         let no_band = Selection { count: Some(0), ..Selection::default() };
         let Overview { regions, stores, operator_count, .. } =
             self.unconfirmed_overview(no_band).await?.1;
         let registered = self.leadership.lock().core()?.stores().count();
-        Some([
-            ("regions", regions.count),
-            ("regions_without_leader", regions.without_leader),
-            ("regions_lacking_copies", regions.lacking_copies),
-            ("stores", registered),
-            ("stores_silent", stores.iter().filter(|store| store.is_silent).count()),
-            ("operators", operator_count),
-            ("heartbeat_streams", self.instructions.len()),
+        let silent = stores.iter().filter(|store| store.is_silent).count();
+        let gauge = |name, help, value: usize| Metric::gauge(name, help, value as u64);
+        Some(vec![
+            gauge(
+                "regions",
+                "Regions with a peer on this store; at a scheduler, all regions.",
+                regions.count,
+            ),
+            gauge(
+                "regions_without_leader",
+                "Regions without a known leader or a live majority.",
+                regions.without_leader,
+            ),
+            gauge(
+                "regions_lacking_copies",
+                "Regions with fewer working voters than they should have.",
+                regions.lacking_copies,
+            ),
+            gauge("stores", "Stores ever registered.", registered),
+            gauge("stores_silent", "Stores whose heartbeat is overdue.", silent),
+            gauge("operators", "Operators under way.", operator_count),
+            gauge(
+                "heartbeat_streams",
+                "Stores with an open stream of region heartbeats.",
+                self.instructions.len(),
+            ),
         ])
     }
 
@@ -431,7 +450,7 @@ impl Driver {
     pub(super) async fn tick(self: &Arc<Self>) -> Result<(), Refusal> {
         self.maintain().await?;
         let instructions = self.change_early(|core, now_ms| Ok(core.tick(now_ms))).await?;
-        add(&self.metrics.instructions, instructions.len() as u64);
+        self.metrics.instructions.add(instructions.len() as u64);
         self.instructions.send(instructions, self.cluster_id().ok().flatten().unwrap_or_default());
         Ok(())
     }
@@ -446,8 +465,8 @@ impl Driver {
         while tries < TIMESTAMP_TRIES {
             match self.with_core(|core, now_ms| core.timestamp(count, now_ms)).await? {
                 Ok(timestamp) => {
-                    add(&self.metrics.timestamp_requests, 1);
-                    add(&self.metrics.timestamps, count.into());
+                    self.metrics.timestamp_requests.increment();
+                    self.metrics.timestamps.add(count.into());
                     return Ok(timestamp);
                 }
                 Err(TimestampError::Invalid(error)) => return Err(error.into()),

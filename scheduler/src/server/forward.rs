@@ -38,7 +38,6 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::driver::Driver;
 use super::error_map::{NOT_LEADER, not_leader};
-use super::metrics::add;
 use super::role::Role;
 
 /// How long a request waits for a leader that answers.
@@ -151,7 +150,7 @@ impl Forwarder {
         parts: &request::Parts,
         body: Body,
     ) -> Option<Response> {
-        add(&self.driver.metrics.forwarded, 1);
+        self.driver.metrics.forwarded.increment();
         let caller = parts.extensions.get::<Caller>()?.id(parts.uri.path());
         let (mut channel, request) =
             (self.channel(leader, caller)?, forwarded_request(parts, body));

@@ -175,19 +175,22 @@ async fn metrics(
     acceptor: Extension<Arc<Acceptor>>,
 ) -> Response {
     let mut page = Exposition::new("flotilla_scheduler_");
-    for (name, value) in driver.metrics.list().into_iter().chain(driver.replica.counters()) {
-        page.counter(name, value);
-    }
-    page.extend(&acceptor.metrics());
+    page.extend(driver.metrics.list());
+    page.extend(driver.replica.counters());
+    page.extend(acceptor.metrics());
     let role = driver.role().borrow().clone();
-    page.gauge("leads", matches!(role, Role::Serving(_)).into());
-    page.gauge("has_leader", matches!(role, Role::Serving(_) | Role::Follower(_)).into());
-    page.gauge("leaderless_seconds", driver.leaderless_for().as_secs());
-    page.gauge("members", driver.members.len() as u64);
-    page.gauge("members_active", driver.active().len() as u64);
-    for (name, value) in driver.gauges().await.into_iter().flatten() {
-        page.gauge(name, value as u64);
-    }
+    let has_leader = matches!(role, Role::Serving(_) | Role::Follower(_));
+    let (leaderless, active) = (driver.leaderless_for().as_secs(), driver.active().len() as u64);
+    page.gauge("leads", "1 if this member leads.", matches!(role, Role::Serving(_)).into());
+    page.gauge("has_leader", "1 if this member knows a leader.", has_leader.into());
+    page.gauge("leaderless_seconds", "Time since this member last knew a leader.", leaderless);
+    page.gauge("members", "Members of the scheduler.", driver.members.len() as u64);
+    page.gauge(
+        "members_active",
+        "Members with recent contact to this one, itself included.",
+        active,
+    );
+    page.extend(driver.gauges().await.into_iter().flatten());
     driver.metrics.expose_times(&mut page);
     driver.replica.histograms().expose(&mut page);
     ([(CONTENT_TYPE, metrics::CONTENT_TYPE)], page.finish()).into_response()

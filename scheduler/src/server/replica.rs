@@ -258,9 +258,8 @@ impl Replica {
     }
 
     /// Counters of the store's threads and of the transport.
-    pub(super) fn counters(&self) -> Vec<(&'static str, u64)> {
-        let worker = self.router.counters();
-        worker.pairs().into_iter().chain(self.counters.list()).collect()
+    pub(super) fn counters(&self) -> Vec<metrics::Metric> {
+        [self.router.counters().list(), self.counters.list()].concat()
     }
 
     pub(super) fn histograms(&self) -> &raftstore::worker::Histograms {

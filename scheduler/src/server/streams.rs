@@ -17,7 +17,6 @@ use super::caller_view::CallerView;
 use super::driver::Driver;
 use super::error_map::{header_error, not_leader, pd_error, status};
 use super::instruction_streams::{InstructionStream, with_header};
-use super::metrics::add;
 use super::role::{Refusal, Role};
 use super::service::check_cluster;
 use crate::core::{AskedKeys, RegionInfo, Scheduler};
@@ -200,7 +199,7 @@ async fn take_heartbeats(
     let mut from = StoreId::default();
     while let Some(request) = incoming.next().await? {
         let driver = &incoming.driver;
-        add(&driver.metrics.region_heartbeats, 1);
+        driver.metrics.region_heartbeats.increment();
         let store = StoreId::new(request.leader.as_ref().map_or(0, |leader| leader.store_id));
         // A store of another cluster may have the id of one of ours.
         if store != from

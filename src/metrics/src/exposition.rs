@@ -2,14 +2,33 @@
 
 use std::fmt::{Display, Write as _};
 
-use crate::help::help;
 use crate::histogram::{BOUNDS, Histogram};
 use crate::process;
 
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Name and value. Neither is escaped: both come from the program, never from users.
+/// The name and value of a label. Neither is escaped: both come from the program, never from users.
 type Label<'a> = Option<(&'a str, &'a str)>;
+
+/// A counter or a gauge, with its present value.
+#[derive(Clone, Debug)]
+pub struct Metric {
+    /// The name without the prefix of the process and without `_total`.
+    pub name: String,
+    pub value: u64,
+    help: &'static str,
+    is_counter: bool,
+}
+
+impl Metric {
+    pub fn counter(name: &str, help: &'static str, value: u64) -> Metric {
+        Metric { name: name.to_owned(), value, help, is_counter: true }
+    }
+
+    pub fn gauge(name: &str, help: &'static str, value: u64) -> Metric {
+        Metric { name: name.to_owned(), value, help, is_counter: false }
+    }
+}
 
 /// A page of metrics. The series of one name must be added one after the other.
 pub struct Exposition {
@@ -24,39 +43,47 @@ impl Exposition {
         Exposition { prefix, family: String::new(), text: String::new() }
     }
 
-    /// Adds `NAME_total`, and `NAME` for the queries that use it. That one has no type, because
-    /// Prometheus wants the names of counters to end in `_total`.
-    pub fn counter(&mut self, name: &str, value: u64) {
-        self.declare(&format!("{name}_total"), "counter", help(name));
-        self.sample("", &[], value);
-        self.declare(name, "untyped", &format!("The same as {}.", self.family));
-        self.sample("", &[], value);
-    }
-
-    pub fn gauge(&mut self, name: &str, value: u64) {
-        self.labelled_gauge(name, None, value);
-    }
-
-    pub fn labelled_gauge(&mut self, name: &str, label: Label<'_>, value: u64) {
-        self.declare(name, "gauge", help(name));
-        self.sample("", &[label], value);
-    }
-
-    /// Adds metrics given as type ("counter" or "gauge"), name and value.
-    pub fn extend(&mut self, metrics: &[(&str, &str, u64)]) {
-        for &(kind, name, value) in metrics {
-            match kind {
-                "counter" => self.counter(name, value),
-                _ => self.gauge(name, value),
+    /// Adds metrics. A counter appears as `NAME_total`, and as `NAME` for queries that use that.
+    /// The latter has no type, because Prometheus wants the names of counters to end in `_total`.
+    pub fn extend(&mut self, metrics: impl IntoIterator<Item = Metric>) {
+        for Metric { name, value, help, is_counter } in metrics {
+            if is_counter {
+                self.declare(&format!("{name}_total"), "counter", help);
+                self.sample("", &[], value);
+                self.declare(&name, "untyped", &format!("The same as {}.", self.family));
+                self.sample("", &[], value);
+            } else {
+                self.gauge(&name, help, value);
             }
         }
     }
 
+    pub fn gauge(&mut self, name: &str, help: &str, value: u64) {
+        self.labelled_gauge(name, help, None, value);
+    }
+
+    pub fn labelled_gauge(&mut self, name: &str, help: &str, label: Label<'_>, value: u64) {
+        self.declare(name, "gauge", help);
+        self.sample("", &[label], value);
+    }
+
+    /// Adds the durations of one kind of request to a store or scheduler.
+    pub fn request_durations(&mut self, request: &str, durations: &Histogram) {
+        let help = "Time from receiving a request until its response is ready.";
+        self.histogram("request_duration_seconds", help, Some(("request", request)), durations);
+    }
+
+    /// Adds the lengths of one thread's queue.
+    pub fn queue_lengths(&mut self, queue: &str, lengths: &Histogram) {
+        let help = "Items that a thread found in its queue, each time it took work.";
+        self.histogram("queue_length", help, Some(("queue", queue)), lengths);
+    }
+
     /// If the name ends in `_seconds`, the recorded values are microseconds.
-    pub fn histogram(&mut self, name: &str, label: Label<'_>, histogram: &Histogram) {
+    pub fn histogram(&mut self, name: &str, help: &str, label: Label<'_>, histogram: &Histogram) {
         let (unit, lowest) = if name.ends_with("_seconds") { (1e6, 10) } else { (1.0, 0) };
         let (values, mut below) = (histogram.distribution(), 0);
-        self.declare(name, "histogram", help(name));
+        self.declare(name, "histogram", help);
         for (bound, count) in BOUNDS.into_iter().zip(values.counts) {
             below += count;
             if bound >= lowest {
@@ -72,8 +99,9 @@ impl Exposition {
     /// Adds the metrics of the process, under their customary names.
     pub fn finish(mut self) -> String {
         self.prefix = "process_";
-        self.gauge("resident_memory_bytes", process::resident_bytes(std::process::id()));
-        self.declare("cpu_seconds_total", "counter", help("cpu_seconds"));
+        let resident = process::resident_bytes(std::process::id());
+        self.gauge("resident_memory_bytes", "Resident memory.", resident);
+        self.declare("cpu_seconds_total", "counter", "User and system processor time.");
         self.sample("", &[], process::cpu_seconds(std::process::id()));
         self.text
     }
@@ -104,9 +132,9 @@ mod tests {
         let histogram = Histogram::default();
         [3, 1_000, 60_000_000].into_iter().for_each(|us| histogram.record(us));
         let mut page = Exposition::new("f_");
-        page.histogram("t_seconds", Some(("a", "b")), &histogram);
-        page.histogram("t_seconds", Some(("a", "c")), &histogram);
-        page.counter("writes", 7);
+        page.histogram("t_seconds", "Time.", Some(("a", "b")), &histogram);
+        page.histogram("t_seconds", "Time.", Some(("a", "c")), &histogram);
+        page.extend([Metric::counter("writes", "Writes.", 7)]);
         let text = page.finish();
         for line in [
             "# TYPE f_t_seconds histogram",
@@ -115,6 +143,7 @@ mod tests {
             r#"f_t_seconds_bucket{a="b",le="10"} 2"#,
             r#"f_t_seconds_bucket{a="b",le="+Inf"} 3"#,
             r#"f_t_seconds_sum{a="c"} 60.001003"#,
+            "# HELP f_writes_total Writes.",
             "f_writes_total 7",
             "f_writes 7",
         ] {

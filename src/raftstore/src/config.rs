@@ -16,6 +16,8 @@ use std::time::Duration;
 
 use proto::ids::StoreId;
 use proto::limits::SESSION_LIFE_MS;
+pub use settings::ConfigError;
+use settings::{Declared, check_max};
 
 /// A tick is accepted up to `tick / 4` early, because timers of operating systems jitter.
 pub const TICK_SLACK_DIVISOR: u32 = 4;
@@ -23,7 +25,7 @@ pub const TICK_SLACK_DIVISOR: u32 = 4;
 /// Maximum size of a log entry that merges several waiting writes of a region.
 pub const MERGED_BYTES_MAX: usize = 512 << 10;
 
-/// Maximum number of requests in such an entry.
+/// Maximum number of requests in a log entry that merges several writes.
 pub const MERGED_REQUESTS_MAX: usize = 1024;
 
 /// Maximum size of a region's writes that wait to be proposed. Further writes are refused as busy,
@@ -39,166 +41,135 @@ pub const WAITING_READS_MAX: usize = 64 << 10;
 /// round.
 pub const READ_ROUNDS_MAX: usize = 4;
 
+/// Ticks after which a read that no quorum has confirmed fails.
+pub(crate) const READ_DEADLINE_TICKS: u32 = 30;
+
+/// Minimum number of ticks between two reports that a store is unreachable.
+pub(crate) const UNREACHABLE_REPORT_TICKS: u32 = 10;
+
+/// Maximum size of the old entries that a leader reads at once for a follower that lags.
+pub(crate) const OLD_ENTRIES_BYTES_MAX: u64 = 1 << 20;
+
+/// Size of a region's log above which it is compacted.
+pub(crate) const LOG_GC_BYTES_LIMIT: u64 = 32 << 20;
+
+/// Small multiples of the election timeout must fit into 32 bits as ticks.
+const ELECTION_TICKS_MAX: u32 = 1_000_000_000;
+/// Small multiples of the election timeout must fit into 64 bits as nanoseconds.
+const ELECTION_MS_MAX: u64 = 1_000_000_000_000;
+
 /// How a leader proves for a linearizable read that it still leads.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub enum ReadMode {
-    /// By its lease; if it has none, by asking a quorum.
+    /// The leader relies on its lease, and asks a quorum if it has none.
     #[default]
     Lease,
-    /// Always by asking a quorum. No clock is trusted.
+    /// The leader always asks a quorum, and trusts no clock.
     ReadIndex,
 }
 
-#[derive(Clone, Debug, PartialEq)]
-pub struct Config {
-    /// Messages of other clusters are dropped.
-    pub cluster_id: u64,
-    pub store_id: StoreId,
-    /// Seed for election timeouts; combined with store and region. Should differ at each start.
-    pub seed: u64,
+settings::declare! {
+    #[derive(Clone, Debug, PartialEq)]
+    pub struct Config {
+        /// Milliseconds per Raft tick.
+        tick_ms: u64 = 50, min = 1;
+        /// Ticks between a leader's heartbeats.
+        heartbeat_ticks: u32 = 2, min = 1;
+        /// Ticks without a leader before an election; the actual number is random, up to twice
+        /// this, and less if the leader's store has failed.
+        election_timeout_ticks as election_ticks: u32 = 12, max = ELECTION_TICKS_MAX;
+        /// How reads are made linearizable: lease (fast, relies on clocks), or read-index.
+        reads: ReadMode = ReadMode::Lease;
+        /// Number of applied entries above which a region's Raft log is compacted.
+        log_gc_count_limit as log_gc_count: u64 = 4096, min = 1;
+        /// Maximum snapshots sent concurrently.
+        snapshot_sends_max: usize = 4, min = 1;
+        /// Maximum snapshots installed concurrently.
+        snapshot_installs_max: usize = 2, min = 1;
+        /// Size of keys and values above which a region is split.
+        region_max_bytes: u64 = 64 << 20, min = 1;
+        /// Target size of the regions after a split; 0: three quarters of region_max_bytes.
+        region_part_bytes: u64 = 0;
+        /// Number of keys above which a region is split.
+        region_max_keys: u64 = 640_000, min = 1;
+        /// Target number of keys after a split; 0: three quarters of region_max_keys.
+        region_part_keys: u64 = 0;
+        /// Sustained requests per second above which a region is split; 0: never split by load.
+        split_requests_per_second: u64 = 30_000;
+        /// Ticks between the reports of a region's leader to the scheduler.
+        region_heartbeat_ticks: u32 = 200, min = 1;
+        // A lower value saves ticks, but costs as much for requests to the followers.
+        /// Ticks without activity after which a region hibernates (sends no heartbeats); 0: never.
+        hibernate_ticks: u32 = 40;
+        /// Ticks between the reports of a hibernated region's leader to the scheduler.
+        sleeping_heartbeat_ticks: u32 = 1200, min = 1;
+    }
+    internal {
+        /// Messages of other clusters are dropped.
+        cluster_id: u64 = 0;
+        store_id: StoreId = StoreId::new(0);
+        /// Seed for election timeouts, combined with store and region. It should differ at each
+        /// start.
+        seed: u64 = 0;
 
-    /// Milliseconds between ticks. Default 50, at least 1.
-    pub tick_ms: u64,
-    /// Ticks between a leader's heartbeats. Default 2, at least 1.
-    pub heartbeat_ticks: u32,
-    /// Ticks without a leader before an election; the actual number is drawn from [this, 2 × this).
-    /// Default 12.
-    pub election_timeout_ticks: u32,
-    /// Default [`ReadMode::Lease`].
-    pub reads: ReadMode,
-    /// Duration of a lease in milliseconds. Default 400; the module header has the upper limit.
-    pub lease_ms: u64,
-    /// Maximum deviation of any store's clock from real time, in percent. Default 10.
-    pub clock_drift_percent_max: u64,
-    /// Ticks after which a read without confirmation by a quorum fails. Default 30.
-    pub read_deadline_ticks: u32,
-    /// Ticks between a leader's region heartbeats to the scheduler. Default 200.
-    pub region_heartbeat_ticks: u32,
-    /// Ticks without activity in a region after which its peers hibernate; 0 disables hibernation.
-    /// Default 40.
-    // A lower value saves ticks, but costs as much for requests to the followers.
-    pub hibernate_ticks: u32,
-    /// Number of active regions from which on a store ticks the quiet ones less often. Default 64.
-    pub many_regions_min: usize,
-    /// Ticks between region heartbeats of a hibernated leader. Default 1200.
-    pub sleeping_heartbeat_ticks: u32,
-    /// Bytes of keys and values above which a region is split. Default 64 MiB.
-    pub region_max_bytes: u64,
-    /// Keys above which a region is split. Default 640 000.
-    pub region_max_keys: u64,
-    /// Target size of the regions that a split by size creates. Default 48 MiB; less than
-    /// `region_max_bytes`.
-    pub region_part_bytes: u64,
-    /// Target number of keys of these regions. Default 480 000.
-    pub region_part_keys: u64,
-    /// Ticks between checks of a region's growth and load. Default 20.
-    pub split_check_ticks: u32,
-    /// Requests per second above which a region is split by load, if sustained for ten periods of
-    /// `split_check_ticks`; 0 disables it. Default 30 000.
-    pub split_requests_per_second: u64,
-    /// Minimum number of ticks between two reports that a store is unreachable. Default 10.
-    pub unreachable_report_ticks: u32,
-    /// Ticks without a leader after which a peer asks whether it is still a member, and between two
-    /// such requests. Default 120.
-    pub stale_check_ticks: u32,
+        /// Duration of a lease; the module header has the upper limit.
+        lease_ms: u64 = 400, min = 1;
+        /// Maximum deviation of any store's clock from real time.
+        clock_drift_percent_max: u64 = 10;
+        /// Number of active regions from which on a store ticks the quiet ones less often.
+        many_regions_min: usize = 64;
+        /// Ticks between checks of a region's growth and load. A region is split by load after ten
+        /// such periods above `split_requests_per_second`.
+        split_check_ticks: u32 = 20, min = 1;
+        /// Ticks without a leader after which a peer asks whether it is still a member, and between
+        /// two such requests.
+        stale_check_ticks: u32 = 120, min = 1;
 
-    /// Bytes of entries in one append message. Default 1 MiB.
-    pub append_bytes_max: u64,
-    /// Append messages in flight to one follower. Default 256.
-    pub append_inflight_max: usize,
-    /// Bytes of a region's uncommitted entries. Default 32 MiB.
-    pub uncommitted_bytes_max: u64,
-    /// Bytes of a region's committed entries that are given to the applier at once. Default 4 MiB.
-    pub apply_bytes_max: u64,
-    /// Bytes of entries, of all regions, that wait for the applier. Above it, followers defer
-    /// acknowledgements, so that leaders send no more. Above twice as much, counting entries that
-    /// wait for the disk, they drop appends. Default 64 MiB.
-    pub unapplied_bytes_max: u64,
-    /// Number of old entries that leaders read at once from the engine for followers that lag.
-    /// Default 512.
-    pub old_entries_max: usize,
-    /// The same in bytes. Default 1 MiB.
-    pub old_entries_bytes_max: u64,
-    /// Bytes of a region's entries kept in memory, in addition to those not yet written. Default 4
-    /// MiB.
-    pub entry_cache_bytes_max: usize,
-    /// The same for all regions together; those that do not hibernate get equal shares. Default 32
-    /// MiB.
-    pub entry_caches_bytes_max: usize,
+        /// Bytes of entries in one append message.
+        append_bytes_max: u64 = 1 << 20, min = 1;
+        /// Append messages in flight to one follower.
+        append_inflight_max: usize = 256, min = 1;
+        /// Bytes of a region's uncommitted entries.
+        uncommitted_bytes_max: u64 = 32 << 20, min = 1;
+        /// Bytes of a region's committed entries that are given to the applier at once.
+        apply_bytes_max: u64 = 4 << 20, min = 1;
+        /// Bytes of entries, of all regions, that wait for the applier. Above it, followers defer
+        /// acknowledgements, so that leaders send no more. Above twice as much, counting entries
+        /// that wait for the disk, they drop appends.
+        unapplied_bytes_max: u64 = 64 << 20;
+        /// Number of old entries that a leader reads at once for a follower that lags.
+        old_entries_max: usize = 512, min = 1;
+        /// Bytes of a region's entries kept in memory, in addition to those not yet written.
+        entry_cache_bytes_max: usize = 4 << 20;
+        /// Bytes of the entry caches of all regions; those that do not hibernate get equal shares.
+        entry_caches_bytes_max: usize = 32 << 20;
 
-    /// Ticks between checks of the log's length. Default 20.
-    pub log_gc_ticks: u32,
-    /// Number of applied entries that all peers have, above which they are compacted. Low, so that
-    /// the engine can drop most entries before it flushes them. Large entries count once for each
-    /// 8 KiB. Default 32.
-    pub log_gc_settled_limit: u64,
-    /// Number of applied entries above which the log is compacted even if a peer lacks some of
-    /// them. Default 4096.
-    pub log_gc_count_limit: u64,
-    /// Size of the log above which it is compacted. Default 32 MiB.
-    pub log_gc_bytes_limit: u64,
-    /// For a live follower that lags, the limits are multiplied by this factor. Default 4.
-    pub log_gc_lag_factor: u64,
+        /// Ticks between checks of the log's length.
+        log_gc_ticks: u32 = 20, min = 1;
+        /// Number of applied entries that all peers have, above which they are compacted. It is
+        /// low, so that the engine can drop most entries before it flushes them. Large entries
+        /// count once for each 8 KiB.
+        log_gc_settled_limit: u64 = 32, min = 1;
+        /// For a live follower that lags, the log's limits are multiplied by this factor.
+        log_gc_lag_factor: u64 = 4, min = 1;
 
-    /// Snapshots sent at the same time. Default 4.
-    pub snapshot_sends_max: usize,
-    /// Snapshots installed at the same time. Default 2.
-    pub snapshot_installs_max: usize,
-    /// Ticks after which a snapshot that Raft never fetched is dropped. Default 100.
-    pub snapshot_keep_ticks: u32,
-
-    /// Ticks after which a merge that waits for a peer is rolled back. Default 200.
-    pub merge_timeout_ticks: u32,
-    /// Milliseconds after its last use until a session may expire. Clients rely on the default,
-    /// [`SESSION_LIFE_MS`].
-    pub session_life_ms: u64,
+        /// Ticks after which a snapshot that Raft never fetched is dropped.
+        snapshot_keep_ticks: u32 = 100;
+        /// Ticks after which a merge that waits for a peer is rolled back.
+        merge_timeout_ticks: u32 = 200, min = 1;
+        /// Time after its last use until a session may expire. Clients rely on the default.
+        session_life_ms: u64 = SESSION_LIFE_MS, min = 1;
+    }
 }
 
 impl Config {
     pub fn new(cluster_id: u64, store_id: StoreId) -> Config {
-        Config {
-            cluster_id,
-            store_id,
-            seed: store_id.get(),
-            tick_ms: 50,
-            heartbeat_ticks: 2,
-            election_timeout_ticks: 12,
-            reads: ReadMode::Lease,
-            lease_ms: 400,
-            clock_drift_percent_max: 10,
-            read_deadline_ticks: 30,
-            region_heartbeat_ticks: 200,
-            hibernate_ticks: 40,
-            many_regions_min: 64,
-            sleeping_heartbeat_ticks: 1200,
-            region_max_bytes: 64 << 20,
-            region_max_keys: 640_000,
-            region_part_bytes: 48 << 20,
-            region_part_keys: 480_000,
-            split_check_ticks: 20,
-            split_requests_per_second: 30_000,
-            unreachable_report_ticks: 10,
-            stale_check_ticks: 120,
-            append_bytes_max: 1 << 20,
-            append_inflight_max: 256,
-            uncommitted_bytes_max: 32 << 20,
-            apply_bytes_max: 4 << 20,
-            unapplied_bytes_max: 64 << 20,
-            old_entries_max: 512,
-            old_entries_bytes_max: 1 << 20,
-            entry_cache_bytes_max: 4 << 20,
-            entry_caches_bytes_max: 32 << 20,
-            log_gc_ticks: 20,
-            log_gc_settled_limit: 32,
-            log_gc_count_limit: 4096,
-            log_gc_bytes_limit: 32 << 20,
-            log_gc_lag_factor: 4,
-            snapshot_sends_max: 4,
-            snapshot_installs_max: 2,
-            snapshot_keep_ticks: 100,
-            merge_timeout_ticks: 200,
-            session_life_ms: SESSION_LIFE_MS,
-        }
+        Config::default().for_store(cluster_id, store_id)
+    }
+
+    pub fn for_store(self, cluster_id: u64, store_id: StoreId) -> Config {
+        Config { cluster_id, store_id, seed: store_id.get(), ..self }
     }
 
     /// Checks all limits. The error names the field.
@@ -210,29 +181,8 @@ impl Config {
         if self.store_id.get() == 0 {
             return refuse("store_id", "must not be 0".to_owned());
         }
-        for (field, value) in self.positive() {
-            if value == 0 {
-                return refuse(field, "must be at least 1".to_owned());
-            }
-        }
-        if self.election_timeout_ticks < 2 * self.heartbeat_ticks.max(1) + 1 {
-            let least = 2 * self.heartbeat_ticks.max(1) + 1;
-            return refuse("election_timeout_ticks", format!("must be at least {least}"));
-        }
-        for (field, part, max) in [
-            ("region_part_bytes", self.region_part_bytes, self.region_max_bytes),
-            ("region_part_keys", self.region_part_keys, self.region_max_keys),
-        ] {
-            if part > max {
-                return refuse(
-                    field,
-                    format!("must be at most {max}, the largest a region may be"),
-                );
-            }
-        }
-        if self.clock_drift_percent_max > 50 {
-            return refuse("clock_drift_percent_max", "must be at most 50".to_owned());
-        }
+        self.validate_settings()?;
+        check_max("clock_drift_percent_max", self.clock_drift_percent_max, 50)?;
         let lease_ms_max = self.lease_ms_max();
         if self.reads == ReadMode::Lease && self.lease_ms > lease_ms_max {
             let reason = format!("must be at most {lease_ms_max} with these timeouts");
@@ -241,37 +191,35 @@ impl Config {
         Ok(())
     }
 
-    /// The fields that must not be zero.
-    fn positive(&self) -> Vec<(&'static str, u64)> {
-        vec![
-            ("tick_ms", self.tick_ms),
-            ("session_life_ms", self.session_life_ms),
-            ("merge_timeout_ticks", self.merge_timeout_ticks.into()),
-            ("heartbeat_ticks", self.heartbeat_ticks.into()),
-            ("lease_ms", self.lease_ms),
-            ("read_deadline_ticks", self.read_deadline_ticks.into()),
-            ("region_heartbeat_ticks", self.region_heartbeat_ticks.into()),
-            ("sleeping_heartbeat_ticks", self.sleeping_heartbeat_ticks.into()),
-            ("region_max_bytes", self.region_max_bytes),
-            ("region_max_keys", self.region_max_keys),
-            ("region_part_bytes", self.region_part_bytes),
-            ("region_part_keys", self.region_part_keys),
-            ("split_check_ticks", self.split_check_ticks.into()),
-            ("unreachable_report_ticks", self.unreachable_report_ticks.into()),
-            ("stale_check_ticks", self.stale_check_ticks.into()),
-            ("append_bytes_max", self.append_bytes_max),
-            ("append_inflight_max", self.append_inflight_max as u64),
-            ("uncommitted_bytes_max", self.uncommitted_bytes_max),
-            ("apply_bytes_max", self.apply_bytes_max),
-            ("old_entries_max", self.old_entries_max as u64),
-            ("old_entries_bytes_max", self.old_entries_bytes_max),
-            ("log_gc_ticks", self.log_gc_ticks.into()),
-            ("log_gc_settled_limit", self.log_gc_settled_limit),
-            ("log_gc_count_limit", self.log_gc_count_limit),
-            ("log_gc_lag_factor", self.log_gc_lag_factor),
-            ("snapshot_sends_max", self.snapshot_sends_max as u64),
-            ("snapshot_installs_max", self.snapshot_installs_max as u64),
-        ]
+    /// Checks what operators set. Afterwards a lease can be computed without overflow.
+    pub fn validate_settings(&self) -> Result<(), ConfigError> {
+        self.check_limits()?;
+        if self.election_timeout_ticks <= self.heartbeat_ticks.saturating_mul(2) {
+            let reason = "must be more than twice heartbeat_ticks".to_owned();
+            return Err(ConfigError { field: "election_ticks", reason });
+        }
+        let tick_ms_max = ELECTION_MS_MAX / u64::from(self.election_timeout_ticks);
+        check_max("tick_ms", self.tick_ms, tick_ms_max)?;
+        for (field, part, max) in [
+            ("region_part_bytes", self.region_part_bytes, self.region_max_bytes),
+            ("region_part_keys", self.region_part_keys, self.region_max_keys),
+        ] {
+            if part > max {
+                let reason = format!("must be at most {max}, the largest a region may be");
+                return Err(ConfigError { field, reason });
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the bytes of each region that a split by size aims at.
+    pub(crate) fn part_bytes(&self) -> u64 {
+        split_target(self.region_part_bytes, self.region_max_bytes)
+    }
+
+    /// Returns the keys of each region that a split by size aims at.
+    pub(crate) fn part_keys(&self) -> u64 {
+        split_target(self.region_part_keys, self.region_max_keys)
     }
 
     /// The longest lease that is safe with these timeouts; see the module header.
@@ -301,12 +249,8 @@ impl Config {
     }
 }
 
-/// An invalid setting.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("store setting `{field}` {reason}")]
-pub struct ConfigError {
-    pub field: &'static str,
-    pub reason: String,
+fn split_target(given: u64, max: u64) -> u64 {
+    if given == 0 { (max / 4 * 3).max(1) } else { given }
 }
 
 #[cfg(test)]
@@ -334,12 +278,20 @@ mod tests {
     }
 
     #[test]
+    fn the_split_target_defaults_to_three_quarters_of_the_maximum() {
+        let part = |region_max_bytes, region_part_bytes| {
+            Config { region_max_bytes, region_part_bytes, ..config() }.part_bytes()
+        };
+        assert_eq!((part(1 << 20, 0), part(1 << 20, 77), part(1, 0)), (3 << 18, 77, 1));
+    }
+
+    #[test]
     fn the_error_names_the_field() {
         let mut config = config();
         config.log_gc_ticks = 0;
         let error = config.validate().unwrap_err();
-        assert_eq!(error.to_string(), "store setting `log_gc_ticks` must be at least 1");
+        assert_eq!(error.to_string(), "setting `log_gc_ticks` must be at least 1");
         config = Config { election_timeout_ticks: 4, ..self::config() };
-        assert_eq!(config.validate().map_err(|e| e.field), Err("election_timeout_ticks"));
+        assert_eq!(config.validate().map_err(|e| e.field), Err("election_ticks"));
     }
 }

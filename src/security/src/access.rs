@@ -102,6 +102,14 @@ impl Opening {
         }
     }
 
+    pub fn metric_help(self) -> &'static str {
+        match self {
+            Opening::Servers => "1 if an unlisted certificate can have the rights of a server.",
+            Opening::Admins => "1 if an unlisted name has the rights of an admin.",
+            Opening::Data => "1 if an unlisted name may write all data.",
+        }
+    }
+
     /// What it allows, and what closes it.
     pub fn describe(self) -> &'static str {
         match self {

@@ -2,28 +2,32 @@
 
 use std::path::{Path, PathBuf};
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
-/// Without any path, connections are plaintext. Clients need the first three settings only.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct SecurityConfig {
-    /// PEM file with the certificates of all trusted authorities.
-    pub ca_path: PathBuf,
-    /// PEM file with the own certificate, followed by those of intermediate authorities.
-    pub cert_path: PathBuf,
-    /// PEM file with the private key.
-    pub key_path: PathBuf,
-    /// Common names that may connect; empty: all.
-    pub cert_allowed_cn: Vec<String>,
-    /// TOML file that assigns rights to common names.
-    pub access_path: PathBuf,
-    /// Default: [`TlsMode::Require`].
-    pub tls_mode: Option<TlsMode>,
+settings::declare! {
+    /// Without any path, connections are plaintext. Clients need the first three settings only.
+    #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct SecurityConfig {
+        /// Certificates of the trusted authorities, PEM; empty: no TLS.
+        ca_path: PathBuf = PathBuf::new();
+        // The certificates of intermediate authorities may follow in the file.
+        /// Own certificate, PEM.
+        cert_path: PathBuf = PathBuf::new();
+        /// Private key, PEM.
+        key_path: PathBuf = PathBuf::new();
+        /// Common names of the certificates that may connect; empty: all.
+        cert_allowed_cn: Vec<String> = Vec::new();
+        /// File that names servers, admins and restricted clients; empty: every client is an admin.
+        access_path: PathBuf = PathBuf::new();
+        /// With certificates, unset or require: TLS only; to change a running cluster, first allow
+        /// (also accepts plaintext, and connects with it), then prefer (connects with TLS).
+        tls_mode: Option<TlsMode> = None;
+    }
 }
 
 /// The steps from plaintext to TLS. Servers in adjacent steps work together.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum TlsMode {
     /// Accepts plaintext and TLS; connects with plaintext.

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use admission::Readiness;
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
-use metrics::{Exposition, Histogram};
+use metrics::{Exposition, Histogram, Metric};
 use parking_lot::Mutex;
 use proto::flotillapb::diagnostics_server::Diagnostics;
 use proto::flotillapb::{
@@ -87,53 +87,34 @@ impl DiagnosticsService {
         receiver.await.unwrap_or(Err(not_here))
     }
 
-    fn counters(&self, store: Option<&StoreStatus>) -> Vec<(String, u64)> {
-        let ProcessInfo { kv, transport, engine, .. } = &*self.info;
-        let engine = engine.counters();
-        let mut counters: Vec<(String, u64)> = Vec::new();
-        let mut add = |name: &str, value| counters.push((name.to_owned(), value));
-        kv.list().into_iter().for_each(|(name, value)| add(name, value));
-        transport.list().into_iter().for_each(|(name, value)| add(name, value));
-        add("engine_writes", engine.writes);
-        add("engine_written_bytes", engine.written_bytes);
-        add("engine_syncs", engine.syncs);
-        add("engine_ingests", engine.ingests);
-        if let Some(router) = &self.store {
-            for (name, value) in router.counters().pairs() {
-                add(name, value);
-            }
-        }
+    /// Returns the metrics that both the status and `/metrics` show.
+    fn counters(&self, store: Option<&StoreStatus>) -> Vec<Metric> {
+        let mut all = [self.info.kv.list(), self.info.transport.list()].concat();
+        let engine = self.info.engine.counters();
+        let mut add = |name, help, value| all.push(Metric::counter(name, help, value));
+        add("engine_writes", "Write batches of the engine.", engine.writes);
+        add("engine_written_bytes", "Bytes in the engine's write batches.", engine.written_bytes);
+        add("engine_syncs", "Disk syncs of the engine.", engine.syncs);
+        add("engine_ingests", "Ingestions into the engine.", engine.ingests);
+
+        all.extend(self.store.iter().flat_map(|router| router.counters().list()));
         if let Some(scheduler) = &self.info.scheduler {
-            add("scheduler_unanswered", scheduler.failed_calls());
+            let help = "Calls of this store that the scheduler did not answer.";
+            all.push(Metric::counter("scheduler_unanswered", help, scheduler.failed_calls()));
         }
-        if let Some(store) = store {
-            let store = &store.counters;
-            add("ticks", store.ticks);
-            add("raft_messages_received", store.messages_received);
-            add("raft_messages_sent", store.messages_sent);
-            add("splits", store.splits);
-            add("merges", store.merges);
-            add("conf_changes", store.conf_changes);
-            add("peers_created", store.peers_created);
-            add("peers_destroyed", store.peers_destroyed);
-            add("raft_messages_malformed", store.messages_dropped.values().sum());
-            for (reason, count) in &store.messages_dropped {
-                counters.push((format!("raft_messages_dropped_{reason:?}").to_lowercase(), *count));
-            }
-        }
-        counters
+        all.extend(store.into_iter().flat_map(store_loop_counters));
+        all.extend(self.info.acceptor.metrics());
+        all
     }
 
     pub(crate) async fn status(&self) -> StoreStatusResponse {
         let store = self.store_status().await;
-        let mut counters = self.counters(store.as_ref());
-        let access = self.info.acceptor.metrics().into_iter();
-        counters.extend(access.map(|(_, name, value)| (name.to_owned(), value)));
+        let counters = self.counters(store.as_ref());
         let (cluster_id, store_id) = match self.info.identity {
             Some(identity) => (identity.cluster_id, identity.store_id.get()),
             None => (0, 0),
         };
-        let counter = |(name, value)| Counter { name, value };
+        let counter = |Metric { name, value, .. }| Counter { name, value };
         let gc_regions = self.info.gc_regions.lock().clone();
         let region = |status: raftstore::RegionStatus| {
             let gc_clean = gc_regions.clean(status.region.id.into()).get();
@@ -157,36 +138,19 @@ impl DiagnosticsService {
     async fn metrics(&self) -> String {
         let store = self.store_status().await;
         let (mut page, kv) = (Exposition::new("flotilla_"), &self.info.kv);
-        for (name, value) in self.counters(store.as_ref()) {
-            page.counter(&name, value);
-        }
-        page.extend(&self.info.acceptor.metrics());
+        page.extend(self.counters(store.as_ref()));
         kv.request_times.expose(&mut page);
         if let Some(router) = &self.store {
             router.histograms().expose(&mut page);
         }
-        page.histogram("queue_length", Some(("queue", "txn")), &kv.txn_queue);
+        page.queue_lengths("txn", &kv.txn_queue);
         if let Some(scheduler) = &self.info.scheduler {
-            page.gauge("scheduler_reachable", scheduler.is_reachable().into());
+            let help = "1 if the scheduler answers this store.";
+            page.gauge("scheduler_reachable", help, scheduler.is_reachable().into());
         }
         if let Some(store) = store {
             expose_follower_lag(&store, &kv.follower_lag, &mut page);
-            let led = store.regions.iter().filter(|r| r.raft.role == Role::Leader).count();
-            let mut gauge = |name: &str, value: usize| page.gauge(name, value as u64);
-            gauge("regions", store.regions.len());
-            gauge("regions_led", led);
-            let hibernated = store.regions.iter().filter(|r| r.hibernating).count();
-            gauge("regions_asleep", hibernated);
-            let damaged = store.regions.iter().filter(|r| r.damage.is_some()).count();
-            gauge("regions_damaged", damaged);
-            gauge("log_writes_in_flight", store.log_writes_in_flight);
-            gauge("log_stalled", usize::from(store.log_stalled));
-            gauge("apply_stalled", usize::from(store.apply_stalled));
-            gauge("impairment", self.impairment() as usize);
-            gauge("disk_usage_level", store.disk as usize);
-            gauge("unapplied_bytes", usize::try_from(store.unapplied_bytes).unwrap_or(usize::MAX));
-            gauge("snapshots_sending", store.snapshots_sending);
-            gauge("snapshots_installing", store.snapshots_installing);
+            expose_store(&store, self.impairment(), &mut page);
         }
         page.finish()
     }
@@ -233,7 +197,80 @@ pub(crate) async fn store_status(router: &Router) -> Option<StoreStatus> {
     receiver.await.ok()?.ok()
 }
 
-/// How many committed entries the followers of the regions led here have not acknowledged.
+fn store_loop_counters(store: &StoreStatus) -> Vec<Metric> {
+    let (counters, mut all) = (&store.counters, Vec::new());
+    let (sent, received) = (counters.messages_sent, counters.messages_received);
+    let dropped = counters.messages_dropped.values().sum();
+    let mut add = |name: &str, help, value| all.push(Metric::counter(name, help, value));
+    add("ticks", "Raft ticks.", counters.ticks);
+    add("raft_messages_received", "Raft messages handled by the store loop.", received);
+    add("raft_messages_sent", "Raft messages given to the transport.", sent);
+    add("splits", "Splits applied.", counters.splits);
+    add("merges", "Merges applied.", counters.merges);
+    add("conf_changes", "Membership changes applied.", counters.conf_changes);
+    add("peers_created", "Peers created by a message.", counters.peers_created);
+    add("peers_destroyed", "Peers destroyed by a removal or a merge.", counters.peers_destroyed);
+    add(
+        "raft_messages_malformed",
+        "Raft messages dropped by the store loop, for any reason.",
+        dropped,
+    );
+    for (reason, count) in &counters.messages_dropped {
+        let name = format!("raft_messages_dropped_{reason:?}").to_lowercase();
+        add(&name, "Raft messages dropped by the store loop, for the reason in the name.", *count);
+    }
+    all
+}
+
+fn expose_store(store: &StoreStatus, impairment: Impairment, page: &mut Exposition) {
+    let regions = || store.regions.iter();
+    let led = regions().filter(|region| region.raft.role == Role::Leader).count();
+    let hibernated = regions().filter(|region| region.hibernating).count();
+    let damaged = regions().filter(|region| region.damage.is_some()).count();
+    let mut gauge = |name, help, value: usize| page.gauge(name, help, value as u64);
+    gauge(
+        "regions",
+        "Regions with a peer on this store; at a scheduler, all regions.",
+        regions().len(),
+    );
+    gauge("regions_led", "Regions that this store leads.", led);
+    gauge("regions_asleep", "Hibernated peers.", hibernated);
+    gauge("regions_damaged", "Peers whose data are known to be wrong.", damaged);
+    gauge(
+        "log_writes_in_flight",
+        "Writes to the Raft log that have not completed.",
+        store.log_writes_in_flight,
+    );
+    gauge(
+        "log_stalled",
+        "1 if no log write has completed for an election timeout.",
+        store.log_stalled.into(),
+    );
+    gauge(
+        "apply_stalled",
+        "1 if the applier has made no progress for an election timeout.",
+        store.apply_stalled.into(),
+    );
+    gauge(
+        "impairment",
+        "What keeps the store from serving; 0 if nothing does.",
+        impairment as usize,
+    );
+    gauge(
+        "disk_usage_level",
+        "0: enough disk space; higher: writes are restricted.",
+        store.disk as usize,
+    );
+    gauge(
+        "unapplied_bytes",
+        "Size of the entries that wait for the applier.",
+        store.unapplied_bytes as usize,
+    );
+    gauge("snapshots_sending", "Snapshots being sent.", store.snapshots_sending);
+    gauge("snapshots_installing", "Snapshots being installed.", store.snapshots_installing);
+}
+
+/// Adds how many committed entries the followers of the regions led here have not acknowledged.
 fn expose_follower_lag(store: &StoreStatus, lags: &Histogram, page: &mut Exposition) {
     let mut by_store = BTreeMap::<u64, u64>::new();
     for led in store.regions.iter().filter(|region| region.raft.role == Role::Leader) {
@@ -245,9 +282,12 @@ fn expose_follower_lag(store: &StoreStatus, lags: &Histogram, page: &mut Exposit
             *most = lag.max(*most);
         }
     }
-    page.histogram("follower_lag_entries", None, lags);
+    let help = "Committed entries that a follower lacks; each scrape records all.";
+    page.histogram("follower_lag_entries", help, None, lags);
+    let help = "Most committed entries that a follower on that store lacks.";
     for (store, lag) in by_store {
-        page.labelled_gauge("follower_lag_max_entries", Some(("store", &store.to_string())), lag);
+        let store = store.to_string();
+        page.labelled_gauge("follower_lag_max_entries", help, Some(("store", &store)), lag);
     }
 }
 

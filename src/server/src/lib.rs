@@ -37,7 +37,7 @@ mod scheduler_client;
 mod wall_clock;
 
 pub use addressee::addressed;
-pub use config::{Config, ConfigError, Reads};
+pub use config::{Config, ConfigError};
 pub use node::standalone::run_standalone_on;
 pub use node::store::{run_store_on, run_store_with_routes};
 pub use node::{Hooks, Ready, RunError};

@@ -119,7 +119,7 @@ impl RequestTimes {
     pub(crate) fn expose(&self, page: &mut Exposition) {
         for ((name, _), times) in METHODS.iter().zip(&self.0) {
             if times.distribution().count() > 0 {
-                page.histogram("request_duration_seconds", Some(("request", name)), times);
+                page.request_durations(name, times);
             }
         }
     }

@@ -21,7 +21,6 @@
 //!
 //! Tests: unit tests in the modules, and `tests/loopback` with real sockets.
 
-mod counters;
 mod link;
 pub mod mailbox;
 mod rate_limiter;
@@ -32,11 +31,11 @@ mod shared;
 mod snapshot_receive;
 mod snapshot_send;
 
-pub use crate::counters::Counters;
 pub use crate::mailbox::{Batches, Mailbox, MailboxLimits};
 pub use crate::rate_limiter::RateLimiter;
 pub use crate::receive::{MessageHandler, Receiver, SnapshotReceiveOptions};
 pub use crate::resolve::{Resolve, ResolveError, ResolveFuture};
 pub use crate::sender::{Transport, TransportOptions};
+pub use crate::shared::Counters;
 pub use crate::shared::{IncarnationCheck, OnUnreachable, SendError};
 pub use raftstore::Identity;

@@ -30,7 +30,6 @@ use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::SendError;
-use crate::counters::add;
 use crate::mailbox::{Mailbox, MailboxLimits};
 use crate::shared::Shared;
 
@@ -156,8 +155,8 @@ impl Link {
         let shared = self.shared.clone();
         let mut check = shared.incarnations.get().cloned();
         mailbox.batches().map(move |messages| {
-            add(&shared.counters.messages_sent, messages.len());
-            add(&shared.counters.batches_sent, 1);
+            shared.counters.messages_sent.add(messages.len() as u64);
+            shared.counters.message_batches_sent.increment();
             RaftBatch {
                 cluster_id: identity.cluster_id,
                 from_store_id: identity.store_id.get(),
@@ -169,11 +168,11 @@ impl Link {
     }
 
     fn handle_failure(&self, error: &SendError, backoff: Duration) {
-        add(&self.shared.counters.connections_failed, 1);
+        self.shared.counters.connections_failed.increment();
         for mailbox in [&self.mailboxes.control, &self.mailboxes.bulk] {
             // Ends the other stream, which would go on taking messages.
             drop(mailbox.batches());
-            add(&self.shared.counters.messages_dropped, mailbox.clear());
+            self.shared.counters.messages_dropped.add(mailbox.clear() as u64);
         }
         self.shared.addresses.refresh(self.to);
         slog::debug!(self.shared.log, "connection to store failed";

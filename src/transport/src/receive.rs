@@ -17,7 +17,7 @@ use raftstore::snapshot::{ReceiveLimits, ReceivedSnapshot, Slots, SnapshotFiles}
 use raftstore::worker::{Router, SendError};
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::counters::{Counters, add};
+use crate::shared::Counters;
 use crate::{Identity, IncarnationCheck, RateLimiter};
 
 /// Handles received messages and snapshots.
@@ -103,7 +103,7 @@ impl Receiver {
     }
 
     fn refuse(&self, refusal: String) -> Result<(), Status> {
-        add(&self.counters.streams_refused, 1);
+        self.counters.streams_refused.increment();
         slog::warn!(self.log, "stream of another store refused"; "reason" => &refusal);
         Err(Status::failed_precondition(refusal))
     }
@@ -123,7 +123,7 @@ impl Transport for Receiver {
             if let Some(theirs) = incarnations {
                 self.check_incarnations(from_store_id, theirs).await?;
             }
-            add(&self.counters.messages_received, messages.len());
+            self.counters.messages_received.add(messages.len() as u64);
             // What they report about their sender, such as a full disk, would never be revoked.
             messages.retain(|m| m.from_peer.is_none_or(|from| from.store_id != to_store_id));
             if !self.handler.on_messages(messages) {

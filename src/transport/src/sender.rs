@@ -14,9 +14,9 @@ use raftstore::worker::SnapshotDone;
 use security::Security;
 use tokio::runtime::Handle;
 
-use crate::counters::{Counters, add};
 use crate::link::{Link, Mailboxes};
 use crate::resolve::AddressCache;
+use crate::shared::Counters;
 use crate::shared::{IncarnationCheck, Shared};
 use crate::{Identity, OnUnreachable, RateLimiter, Resolve, snapshot_send};
 
@@ -140,7 +140,7 @@ impl raftstore::worker::Transport for Transport {
                 let mailbox = if *is_bulk { &link.bulk } else { &link.control };
                 (dropped, *wakeup) = mailbox.push_all_without_waking(messages.drain(..));
             }
-            add(&self.shared.counters.messages_dropped, dropped);
+            self.shared.counters.messages_dropped.add(dropped as u64);
         }
         // The links share a thread. Woken earlier, it may sleep again before the next is filled.
         by_mailbox.into_iter().for_each(|(.., wakeup)| wakeup.wake());

@@ -10,7 +10,6 @@ use security::Security;
 use tokio::runtime::Handle;
 
 use crate::RateLimiter;
-use crate::counters::Counters;
 use crate::resolve::AddressCache;
 
 /// Keeps out senders that have the right ids but other data: a store that was started from an older
@@ -65,4 +64,32 @@ pub(crate) struct Shared {
     pub(crate) rate_limiter: RateLimiter,
     pub(crate) counters: Arc<Counters>,
     pub(crate) log: slog::Logger,
+}
+
+metrics::counters! {
+    /// The counters of a store's transport, for sending and receiving.
+    pub struct Counters {
+        /// Messages sent by the transport.
+        messages_sent,
+        /// Batches of messages sent by the transport.
+        message_batches_sent,
+        /// Messages dropped by the transport.
+        messages_dropped,
+        /// Messages received by the transport.
+        messages_received,
+        /// Connections for Raft messages that failed.
+        connections_failed,
+        /// Incoming Raft or snapshot streams that were refused.
+        streams_refused,
+        /// Snapshots sent.
+        snapshots_sent,
+        /// Snapshots received.
+        snapshots_received,
+        /// Snapshot transfers that failed.
+        snapshots_failed,
+        /// Bytes of snapshots sent.
+        snapshot_bytes_sent,
+        /// Bytes of snapshots received.
+        snapshot_bytes_received,
+    }
 }

@@ -18,7 +18,6 @@ use raftstore::snapshot::{ReceiveError, SnapshotReceiver, UnclaimedSnapshot};
 use tokio::sync::mpsc;
 use tonic::{Response, Status, Streaming};
 
-use crate::counters::add;
 use crate::receive::Receiver;
 
 /// Maximum number of chunks queued between the network and the writing thread.
@@ -47,7 +46,7 @@ impl Receiver {
         let counters = &self.counters;
         match outcome {
             Ok(file) => {
-                add(&counters.snapshots_received, 1);
+                counters.snapshots_received.increment();
                 slog::info!(self.log, "snapshot received"; "region_id" => region_id,
                     "from_store" => from_store_id, "bytes" => file.file().content_bytes);
                 if !self.handler.on_snapshot(message, file.file().clone()) {
@@ -57,7 +56,7 @@ impl Receiver {
                 Ok(Response::new(SnapshotDone {}))
             }
             Err(status) => {
-                add(&counters.snapshots_failed, 1);
+                counters.snapshots_failed.increment();
                 slog::warn!(self.log, "snapshot refused"; "region_id" => region_id,
                     "from_store" => from_store_id, "reason" => status.message());
                 Err(status)
@@ -85,7 +84,7 @@ impl Receiver {
         // The writing thread closes the queue when the snapshot is complete or invalid.
         while let Some(part) = next_part(&mut chunks).await? {
             if let Part::Data(data) = &part {
-                add(&self.counters.snapshot_bytes_received, data.data.len());
+                self.counters.snapshot_bytes_received.add(data.data.len() as u64);
                 // While this task does not read, flow control stops the sender.
                 tokio::time::sleep(self.snapshots.rate_limiter.take(data.data.len())).await;
             }

@@ -23,7 +23,6 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::SendError;
-use crate::counters::add;
 use crate::link::connect;
 use crate::shared::Shared;
 
@@ -42,11 +41,11 @@ pub(crate) async fn send(shared: Arc<Shared>, snapshot: SnapshotSend) -> bool {
     let log = &shared.log;
     match &outcome {
         Ok(()) => {
-            add(&shared.counters.snapshots_sent, 1);
+            shared.counters.snapshots_sent.increment();
             slog::info!(log, "snapshot sent"; "region_id" => region.get(), "to_store" => to.get());
         }
         Err(error) => {
-            add(&shared.counters.snapshots_failed, 1);
+            shared.counters.snapshots_failed.increment();
             shared.addresses.refresh(to);
             slog::warn!(log, "snapshot not sent"; "region_id" => region.get(),
                 "to_store" => to.get(), "reason" => %error);
@@ -104,7 +103,7 @@ fn read_chunks(
         let part = source.next_part().map_err(|error| SendError::Source(error.to_string()))?;
         let Some(part) = part else { return Ok(()) };
         if let Part::Data(data) = &part {
-            add(&shared.counters.snapshot_bytes_sent, data.data.len());
+            shared.counters.snapshot_bytes_sent.add(data.data.len() as u64);
             let wait = shared.rate_limiter.take(data.data.len());
             if !wait.is_zero() {
                 shared.runtime.block_on(tokio::time::sleep(wait));

@@ -16,6 +16,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::Duration;
 
+use metrics::Metric;
 use parking_lot::Mutex;
 use security::CallerLimits;
 use tokio::sync::oneshot;
@@ -137,12 +138,24 @@ impl Accounts {
         });
     }
 
-    pub(crate) fn metrics(&self) -> [(&'static str, &'static str, u64); 3] {
+    pub(crate) fn metrics(&self) -> [Metric; 3] {
         let used = |pools: &Pools| (pools.calls.used() + pools.unread.used()) as u64;
         [
-            ("counter", "limit_refused", self.shared.refusals.count()),
-            ("counter", "limit_delayed", self.shared.delays.load(Relaxed)),
-            ("gauge", "call_memory_bytes", used(&self.clients) + used(&self.servers)),
+            Metric::counter(
+                "limit_refused",
+                "Connections and calls refused or closed for a limit of their caller.",
+                self.shared.refusals.count(),
+            ),
+            Metric::counter(
+                "limit_delayed",
+                "Calls and messages that waited for their rate or for memory.",
+                self.shared.delays.load(Relaxed),
+            ),
+            Metric::gauge(
+                "call_memory_bytes",
+                "Memory reserved for calls, their requests and their responses.",
+                used(&self.clients) + used(&self.servers),
+            ),
         ]
     }
 }

@@ -12,6 +12,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures::StreamExt;
+use metrics::Metric;
 use security::{CallerLimits, CertificateInfo, Opening, Rights, Role, Security};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -95,24 +96,49 @@ impl Acceptor {
     }
 
     /// Type, name and value of each metric.
-    pub fn metrics(&self) -> Vec<(&'static str, &'static str, u64)> {
-        let clock = self.clock.read();
+    pub fn metrics(&self) -> Vec<Metric> {
+        let (clock, gauge) = (self.clock.read(), Metric::gauge);
+        let help = "Connections and requests refused for lack of rights.";
         let mut metrics = vec![
-            ("counter", "access_refused", self.refusals.count()),
-            ("gauge", "plaintext_exposed", self.is_exposed.into()),
-            ("gauge", "open_files_limit", self.open_files_limit),
-            ("gauge", "uptime_seconds", clock.uptime.as_secs()),
-            ("gauge", "clock_seconds", clock.unix_time.as_secs()),
-            ("gauge", "clock_steady_seconds", clock.steady.as_secs()),
+            Metric::counter("access_refused", help, self.refusals.count()),
+            gauge(
+                "plaintext_exposed",
+                "1 if plaintext is accepted beyond loopback.",
+                self.is_exposed.into(),
+            ),
+            gauge(
+                "open_files_limit",
+                "Limit of open files at the start of the process.",
+                self.open_files_limit,
+            ),
+            gauge(
+                "uptime_seconds",
+                "Time since the server began to listen.",
+                clock.uptime.as_secs(),
+            ),
+            gauge(
+                "clock_seconds",
+                "Unix time by the clock of the server.",
+                clock.unix_time.as_secs(),
+            ),
+            gauge(
+                "clock_steady_seconds",
+                "Time since the clock was last set, at most the uptime.",
+                clock.steady.as_secs(),
+            ),
         ];
         metrics.extend(self.accounts.metrics());
         if let Some(end) = self.security.expires_at() {
-            metrics.push(("gauge", "certificate_expiry_seconds", end.try_into().unwrap_or(0)));
+            let help = "Unix time at which the certificate or its authority expires.";
+            metrics.push(gauge("certificate_expiry_seconds", help, end.try_into().unwrap_or(0)));
             let failed = self.reload_failed.load(Ordering::Relaxed);
-            metrics.push(("gauge", "security_reload_failed", failed.into()));
+            let help = "1 if changed certificates or access rules cannot be used.";
+            metrics.push(gauge("security_reload_failed", help, failed.into()));
             let openings = self.security.openings();
-            let gauge = |one: Opening| ("gauge", one.metric(), openings.contains(&one).into());
-            metrics.extend(Opening::ALL.map(gauge));
+            for opening in Opening::ALL {
+                let is_open = openings.contains(&opening);
+                metrics.push(gauge(opening.metric(), opening.metric_help(), is_open.into()));
+            }
         }
         metrics
     }

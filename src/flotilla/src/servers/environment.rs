@@ -31,10 +31,10 @@ pub(crate) fn warn_of_misspelt_names() {
 fn meant_name(name: &str) -> Option<String> {
     let typed = name.to_ascii_uppercase();
     let suffix = typed.strip_prefix(PREFIX)?;
-    let settings = store::Store::SETTINGS.iter().chain(scheduler::Scheduler::SETTINGS);
+    let settings = [store::Store::defaults(), scheduler::Scheduler::defaults()].concat();
     let of_setting = |setting: &Setting| variable(setting.name);
     let known =
-        || OPTIONS.iter().map(|name| (*name).to_owned()).chain(settings.clone().map(of_setting));
+        || OPTIONS.iter().map(|name| (*name).to_owned()).chain(settings.iter().map(of_setting));
     if known().any(|known| known == name) {
         return None;
     }

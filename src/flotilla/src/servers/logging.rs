@@ -1,37 +1,49 @@
 //! Logging of the server processes: to stderr, as text or JSON. A separate thread writes, so that
 //! logging never blocks.
 
-use serde::de::Error;
-use serde::{Deserialize, Deserializer};
+use serde::{Deserialize, Serialize};
 use slog::{Drain, Level, Logger, o};
 
-/// The names of the settings below.
-pub(crate) const NAMES: &[&str] = &["log_level", "log_format"];
+use crate::servers::settings::declare;
 
 /// Capacity of the queue to the writing thread. Further records are dropped, and their number is
 /// logged.
 const CHANNEL_RECORDS: usize = 4_096;
 
-#[derive(Clone, Debug, Deserialize)]
-pub(crate) struct Settings {
-    #[serde(deserialize_with = "level")]
-    log_level: Level,
-    log_format: Format,
+declare! {
+    #[derive(Clone, Debug)]
+    pub(crate) struct Settings {
+        /// critical, error, warning, info, debug or trace
+        log_level: LogLevel = LogLevel(Level::Info);
+        /// text or json
+        log_format: Format = Format::Text;
+    }
 }
 
-#[derive(Clone, Copy, Debug, Deserialize)]
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
-enum Format {
+pub(crate) enum Format {
     Text,
     Json,
 }
 
-fn level<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Level, D::Error> {
-    let name = String::deserialize(deserializer)?;
-    name.parse().map_err(|()| {
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+#[serde(try_from = "String", into = "String")]
+pub(crate) struct LogLevel(Level);
+
+impl TryFrom<String> for LogLevel {
+    type Error = String;
+
+    fn try_from(name: String) -> Result<LogLevel, String> {
         let levels = "critical, error, warning, info, debug or trace";
-        D::Error::custom(format!("'{name}' is not {levels}"))
-    })
+        name.parse().map(LogLevel).map_err(|()| format!("'{name}' is not {levels}"))
+    }
+}
+
+impl From<LogLevel> for String {
+    fn from(level: LogLevel) -> String {
+        level.0.as_str().to_lowercase()
+    }
 }
 
 /// Starts a logger. Dropping the guard writes the queued records and ends it.
@@ -50,6 +62,6 @@ pub(crate) fn start(settings: &Settings) -> (Logger, slog_async::AsyncGuard) {
             slog_async::Async::new(drain.ignore_res()).chan_size(CHANNEL_RECORDS).build_with_guard()
         }
     };
-    let drain = drain.filter_level(settings.log_level).ignore_res();
+    let drain = drain.filter_level(settings.log_level.0).ignore_res();
     (Logger::root(drain, o!()), guard)
 }

@@ -7,6 +7,5 @@ pub(crate) mod logging;
 pub(crate) mod scheduler;
 pub(crate) mod shutdown;
 pub(crate) mod store;
-mod tls;
 
 pub(crate) use input::settings;

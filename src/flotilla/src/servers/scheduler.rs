@@ -3,15 +3,15 @@
 use std::path::{Path, PathBuf};
 
 use scheduler::server::Environment;
-use serde::Deserialize;
+use security::{Security, SecurityConfig};
 use server::config::is_host_port;
 use slog::{Logger, info};
 use tokio::net::TcpListener;
 use toml::Table;
 
 use crate::failure::Failure;
-use crate::servers::settings::{Setting, SettingsArgs, SettingsTable, into, take};
-use crate::servers::{logging, shutdown, tls};
+use crate::servers::settings::{Declared, Setting, SettingsArgs, SettingsTable, declare};
+use crate::servers::{logging, shutdown};
 use crate::verbs::doctor;
 
 /// The settings of a scheduler.
@@ -20,76 +20,16 @@ pub(crate) struct Scheduler;
 
 impl SettingsTable for Scheduler {
     const VERB: &'static str = "scheduler";
-    const SETTINGS: &'static [Setting] = &[
-        Setting {
-            name: "addr",
-            default: "\"127.0.0.1:2379\"",
-            description: "Address to listen on, host:port; port 0 chooses a free port",
-        },
-        Setting {
-            name: "advertise_url",
-            default: "\"\"",
-            description: "URL that clients and stores connect to, if peers is empty; empty: \
-                          the address it listens on, or for 0.0.0.0 the one that each client \
-                          uses",
-        },
-        Setting { name: "data_dir", default: "\"data/scheduler\"", description: "Data directory" },
-        Setting { name: "name", default: "\"scheduler\"", description: "Name of this scheduler" },
-        Setting {
-            name: "peers",
-            default: "[]",
-            description: "The first schedulers of the cluster, with this one: 1, 3 or 5 times \
-                          name=host:port, or name=host:port@host:port if clients use another \
-                          address (the second); empty: a single scheduler",
-        },
-        Setting {
-            name: "join",
-            default: "[]",
-            description: "Addresses of running schedulers, host:port, whose group this one joins \
-                          if its data directory is empty",
-        },
-        Setting {
-            name: "initial_stores",
-            default: "3",
-            description: "Number of stores that must register before the first regions are created",
-        },
-        Setting {
-            name: "replicas",
-            default: "0",
-            description: "Replicas of the first regions, at most initial_stores; 0: three, or \
-                          initial_stores if that is less",
-        },
-        Setting {
-            name: "store_down_ms",
-            default: "10000",
-            description: "Milliseconds without a report after which a store is considered down; \
-                          read only when the cluster is created",
-        },
-        Setting {
-            name: "max_store_down_ms",
-            default: "600000",
-            description: "Milliseconds without a report after which the peers of a store are \
-                          recreated on other stores; read only when the cluster is created",
-        },
-        Setting {
-            name: "cluster_id_seed",
-            default: "",
-            description: "Number from which the id of a new cluster is derived, for tests; unset: \
-                          random",
-        },
-        tls::CA_PATH,
-        tls::CERT_PATH,
-        tls::KEY_PATH,
-        tls::CERT_ALLOWED_CN,
-        tls::ACCESS_PATH,
-        tls::TLS_MODE,
-        Setting {
-            name: "log_level",
-            default: "\"info\"",
-            description: "critical, error, warning, info, debug or trace",
-        },
-        Setting { name: "log_format", default: "\"text\"", description: "text or json" },
-    ];
+
+    fn defaults() -> Vec<Setting> {
+        [
+            ProcessSettings::default().settings(),
+            scheduler::server::Config::default().settings(),
+            SecurityConfig::default().settings(),
+            logging::Settings::default().settings(),
+        ]
+        .concat()
+    }
 }
 
 #[derive(Debug, clap::Args)]
@@ -101,11 +41,15 @@ pub(crate) struct Options {
     with_parent: bool,
 }
 
-/// Settings that are not part of the scheduler crate's configuration.
-#[derive(Debug, Deserialize)]
-pub(crate) struct ProcessSettings {
-    addr: String,
-    data_dir: PathBuf,
+declare! {
+    /// The settings from which this file makes the scheduler's environment.
+    #[derive(Debug)]
+    struct ProcessSettings {
+        /// Address to listen on, host:port; port 0 chooses a free port.
+        addr: String = "127.0.0.1:2379".into();
+        /// Data directory.
+        data_dir: PathBuf = "data/scheduler".into();
+    }
 }
 
 /// The settings, separated by the component that uses them.
@@ -116,11 +60,13 @@ pub(crate) struct Parts {
 }
 
 /// Separates and validates the settings.
-pub(crate) fn split(mut table: Table) -> Result<Parts, String> {
+pub(crate) fn split(table: Table) -> Result<Parts, String> {
+    let security = Security::load_for_server(SecurityConfig::from_table(&table)?);
+    let security = security.map_err(|error| error.to_string())?;
     let parts = Parts {
-        process: take(&mut table, &["addr", "data_dir"])?,
-        logging: take(&mut table, logging::NAMES)?,
-        config: scheduler::server::Config { security: tls::load(&mut table)?, ..into(table)? },
+        process: ProcessSettings::from_table(&table)?,
+        logging: logging::Settings::from_table(&table)?,
+        config: scheduler::server::Config { security, ..Declared::from_table(&table)? },
     };
     if !is_host_port(&parts.process.addr) {
         return Err(format!(
@@ -170,21 +116,21 @@ fn environment(_: &Path, listener: TcpListener, logger: Logger) -> Result<Enviro
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::servers::settings::defaults;
+    use crate::servers::settings::table_of;
 
     #[test]
-    fn the_settings_table_matches_the_configuration() {
-        let parts = split(defaults(Scheduler::SETTINGS)).unwrap();
+    fn the_listed_defaults_are_those_of_the_configuration() {
+        let parts = split(table_of(Scheduler::defaults())).unwrap();
         let expected = scheduler::server::Config::default();
         assert_eq!(format!("{:?}", parts.config), format!("{expected:?}"));
-        let mut table = defaults(Scheduler::SETTINGS);
+        let mut table = table_of(Scheduler::defaults());
         table.insert("cluster_id_seed".to_owned(), toml::Value::Integer(7));
         assert_eq!(split(table).unwrap().config.cluster_id_seed, Some(7));
     }
 
     #[test]
     fn peers_must_include_this_scheduler() {
-        let mut table = defaults(Scheduler::SETTINGS);
+        let mut table = table_of(Scheduler::defaults());
         let peers = ["a=h:1", "b=h:2", "c=h:3"].map(|entry| toml::Value::String(entry.to_owned()));
         table.insert("peers".to_owned(), toml::Value::Array(peers.to_vec()));
         let refused = split(table.clone()).err().unwrap();

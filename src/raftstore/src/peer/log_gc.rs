@@ -15,6 +15,7 @@ use raft::{LogIndex, ProgressState, Term};
 
 use super::{Context, Peer};
 use crate::command::Command;
+use crate::config::LOG_GC_BYTES_LIMIT;
 use crate::ready::ReadyBuilder;
 
 /// The state of log compaction: how much log there is, what was proposed, and what may be deleted.
@@ -107,7 +108,7 @@ pub(crate) fn compact_index(
 }
 
 /// Larger entries count as several against `log_gc_settled_limit`. Otherwise each idle region could
-/// keep `log_gc_bytes_limit` on the disk.
+/// keep `LOG_GC_BYTES_LIMIT` on the disk.
 const SETTLED_ENTRY_BYTES: u64 = 8 << 10;
 
 impl Peer {
@@ -153,8 +154,7 @@ impl Peer {
                 return self.propose_compaction_to(common, context);
             }
         }
-        let limit =
-            self.log_gc.count_limit(count, config.log_gc_count_limit, config.log_gc_bytes_limit);
+        let limit = self.log_gc.count_limit(count, config.log_gc_count_limit, LOG_GC_BYTES_LIMIT);
         if count <= limit {
             return;
         }

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use raft::{Entry, LogIndex, Term};
 
 use super::{Context, Peer};
+use crate::config::OLD_ENTRIES_BYTES_MAX;
 use crate::log_read::{LogRead, LogReadResult};
 use crate::ready::ReadyBuilder;
 
@@ -88,7 +89,7 @@ impl Peer {
             term,
             from: wanted.start,
             to: wanted.end.min(wanted.start + config.old_entries_max as u64),
-            bytes_max: config.old_entries_bytes_max.min(config.append_bytes_max),
+            bytes_max: OLD_ENTRIES_BYTES_MAX.min(config.append_bytes_max),
         });
     }
 

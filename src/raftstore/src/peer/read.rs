@@ -16,7 +16,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use raft::{LogIndex, ReadState, Term};
 
 use super::{Context, Peer};
-use crate::config::{READ_ROUNDS_MAX, ReadMode, WAITING_READS_MAX};
+use crate::config::{READ_DEADLINE_TICKS, READ_ROUNDS_MAX, ReadMode, WAITING_READS_MAX};
 use crate::error::RegionError;
 use crate::local_reader::ReadPermit;
 use crate::msg::{ReadRequest, RequestHeader};
@@ -230,7 +230,7 @@ impl Peer {
         let retry_ticks = 2 * config.heartbeat_ticks;
         // A slow disk delays the confirmation; without a quorum this leader steps down.
         let is_delayed = self.region.others().any(|peer| context.waits_for_disk(peer.store_id));
-        let deadline_ticks = if is_delayed { u32::MAX } else { config.read_deadline_ticks };
+        let deadline_ticks = if is_delayed { u32::MAX } else { READ_DEADLINE_TICKS };
         let expired = self.requests.reads.tick(deadline_ticks, retry_ticks);
         for read in expired.reads {
             read.reply.fail(RegionError::ReadIndexNotReady { region: self.region.id() });

@@ -234,7 +234,7 @@ impl RegionSize {
         let checking =
             self.checking.as_ref().is_some_and(|last| since(last.0) < CHECK_RETRY_PERIODS);
         if self.is_outdated(config) && !checking && !self.is_filling(recent, config) {
-            self.start_check(config.region_part_bytes, config.region_part_keys, tick);
+            self.start_check(config.part_bytes(), config.part_keys(), tick);
         }
     }
 

@@ -6,6 +6,7 @@ use proto::metapb;
 use super::failover::ClientRequest;
 use super::{Drain, Store};
 use crate::apply::{ApplyResult, Effect, SnapshotReady};
+use crate::config::UNREACHABLE_REPORT_TICKS;
 use crate::error::RegionError;
 use crate::msg::{AdminCommand, AdminRequest, RequestHeader, StoreMsg};
 use crate::peer::Peer;
@@ -190,12 +191,12 @@ impl Store {
         }
     }
 
-    /// Tells the peers at most once in `unreachable_report_ticks`: a broken connection fails many
+    /// Tells the peers at most once in `UNREACHABLE_REPORT_TICKS`: a broken connection fails many
     /// messages at once.
     fn on_unreachable(&mut self, store: StoreId) {
         let tick = self.env.clock.count();
         self.env.liveness.suspect(store, tick);
-        let period = u64::from(self.env.config.unreachable_report_ticks);
+        let period = u64::from(UNREACHABLE_REPORT_TICKS);
         let last = self.unreachable.get(&store);
         if last.is_some_and(|last| tick < last + period) {
             return;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crossbeam_channel::{Receiver, Sender};
 
 use super::background::ScannerTask;
-use super::counters::{Counters, add};
+use super::counters::Counters;
 use super::router::Router;
 use crate::apply::{Applier, ApplyOutput, ApplyTask};
 use crate::msg::StoreMsg;
@@ -29,8 +29,8 @@ impl ApplyLoop {
             {
                 tasks.extend(more);
             }
-            add(&self.counters.apply_batches, 1);
-            add(&self.counters.applied_entries, tasks.iter().map(entries).sum());
+            self.counters.apply_batches.increment();
+            self.counters.applied_entries.add(tasks.iter().map(entries).sum::<usize>() as u64);
             let output = self.applier.handle(tasks).map_err(|error| error.to_string())?;
             self.hand_out(output);
         }
@@ -39,7 +39,7 @@ impl ApplyLoop {
 
     fn hand_out(&self, output: ApplyOutput) {
         let ApplyOutput { results, replies, snapshots, hashes } = output;
-        add(&self.counters.replies, replies.len());
+        self.counters.replies.add(replies.len() as u64);
         for (reply, outcome) in replies {
             reply.send(outcome);
         }

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use crossbeam_channel::Receiver;
 use engine::Engine;
 
-use super::counters::{Counters, add};
+use super::counters::Counters;
 use super::router::Router;
 use crate::apply::HashTask;
 use crate::log_read::LogRead;
@@ -49,7 +49,7 @@ impl Scanner {
     pub(super) fn run(self, queue: &Receiver<ScannerTask>) -> Result<(), String> {
         while let Ok(task) = queue.recv() {
             let msg = self.carry_out(task).map_err(|error| error.to_string())?;
-            add(&self.counters.scans, 1);
+            self.counters.scans.increment();
             // Fails only if the store has stopped.
             let _ = self.router.send(msg);
         }
@@ -95,7 +95,7 @@ impl Installer {
                 InstallerTask::Install(what) => {
                     install(self.engine.as_ref(), self.files.as_ref(), &what)
                         .map_err(|error| error.to_string())?;
-                    add(&self.counters.snapshots_installed, 1);
+                    self.counters.snapshots_installed.increment();
                     let region = what.region;
                     slog::info!(self.log, "snapshot installed"; "region_id" => region.get(),
                         "index" => what.meta.index.0, "bytes" => what.file.content_bytes);

@@ -1,7 +1,5 @@
 //! What the threads have done since they started, for metrics, the status page and benchmarks.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-
 use metrics::{Exposition, Histogram};
 
 /// Durations and queue lengths. A thread records the length of its queue when it takes work.
@@ -14,72 +12,51 @@ pub struct Histograms {
 }
 
 impl Histograms {
-    /// Ends with the queues, so that the caller can add its own.
+    /// Adds the queues last, so that the caller can append its own.
     pub fn expose(&self, page: &mut Exposition) {
-        page.histogram("log_sync_duration_seconds", None, &self.log_sync);
-        page.histogram("queue_length", Some(("queue", "store")), &self.store_queue);
-        page.histogram("queue_length", Some(("queue", "log")), &self.log_queue);
-        page.histogram("queue_length", Some(("queue", "apply")), &self.apply_queue);
+        page.histogram(
+            "log_sync_duration_seconds",
+            "Time of a disk sync of the Raft log.",
+            None,
+            &self.log_sync,
+        );
+        page.queue_lengths("store", &self.store_queue);
+        page.queue_lengths("log", &self.log_queue);
+        page.queue_lengths("apply", &self.apply_queue);
     }
 }
 
-macro_rules! counters {
-    ($($(#[$doc:meta])* $name:ident,)*) => {
-        /// Counters that only grow; shared by the threads.
-        #[derive(Debug, Default)]
-        pub struct Counters {
-            $($(#[$doc])* pub(super) $name: AtomicU64,)*
-            pub(super) histograms: Histograms,
-        }
-
-        /// The values of [`Counters`] at one time.
-        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-        pub struct CountersView {
-            $($(#[$doc])* pub $name: u64,)*
-        }
-
-        impl Counters {
-            /// Each value is read separately, so they may be slightly inconsistent.
-            pub fn view(&self) -> CountersView {
-                CountersView { $($name: self.$name.load(Ordering::Relaxed),)* }
-            }
-        }
-
-        impl CountersView {
-            pub fn pairs(&self) -> Vec<(&'static str, u64)> {
-                vec![$((stringify!($name), self.$name),)*]
-            }
-        }
-    };
-}
-
-counters! {
-    /// Inputs handled by the store loop.
-    inputs,
-    /// Rounds of the store loop that had output.
-    turns,
-    /// Raft messages dropped because too many were waiting.
-    raft_messages_dropped,
-    /// Log writes requested by the store.
-    log_writes,
-    /// Engine writes for the log. One engine write merges all log writes that are waiting.
-    log_batches,
-    /// Syncs of the log.
-    log_syncs,
-    log_bytes,
-    /// Calls of the applier. Each usually makes one engine write.
-    apply_batches,
-    /// Entries given to the applier.
-    applied_entries,
-    /// Client requests answered by the applier.
-    replies,
-    snapshots_installed,
-    /// Regions read by the scanner.
-    scans,
-    /// Faults that an operator must learn of; the log tells which.
-    alarms,
-}
-
-pub(super) fn add(counter: &AtomicU64, count: usize) {
-    counter.fetch_add(count as u64, Ordering::Relaxed);
+metrics::counters! {
+    /// The counters that the threads share.
+    pub struct Counters {
+        /// Inputs handled by the store loop.
+        inputs,
+        /// Rounds of the store loop that had output.
+        turns,
+        /// Received Raft messages dropped because the queue was full.
+        raft_messages_dropped,
+        /// Writes to the Raft log.
+        log_writes,
+        /// Engine writes for the Raft log; each merges the waiting writes.
+        log_batches,
+        /// Disk syncs of the Raft log.
+        log_syncs,
+        /// Bytes written to the Raft log.
+        log_bytes,
+        /// Batches of tasks run by the applier.
+        apply_batches,
+        /// Log entries given to the applier.
+        applied_entries,
+        /// Requests answered by the applier.
+        replies,
+        /// Snapshots installed.
+        snapshots_installed,
+        /// Regions read for their size, split keys or hash.
+        scans,
+        /// Faults that need an administrator; the log names them.
+        alarms,
+    }
+    unlisted {
+        pub(super) histograms: Histograms,
+    }
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::Receiver;
 use engine::Engine;
 
-use super::counters::{Counters, add};
+use super::counters::Counters;
 use super::router::Router;
 use crate::msg::{LogWrite, StoreMsg};
 
@@ -50,11 +50,11 @@ impl LogWriter {
                     std::thread::sleep(delay);
                 }
                 self.counters.histograms.log_sync.record_duration(started.elapsed());
-                add(&self.counters.log_syncs, 1);
+                self.counters.log_syncs.increment();
             }
-            add(&self.counters.log_writes, merged);
-            add(&self.counters.log_batches, 1);
-            add(&self.counters.log_bytes, bytes);
+            self.counters.log_writes.add(merged as u64);
+            self.counters.log_batches.increment();
+            self.counters.log_bytes.add(bytes as u64);
             last_number = number;
             // Fails only if the store has stopped. The write is durable in any case.
             let _ = self.router.send(StoreMsg::Persisted { number });

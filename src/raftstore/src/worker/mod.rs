@@ -52,7 +52,7 @@ use crossbeam_channel::{Receiver, bounded, unbounded};
 use engine::Engine;
 
 pub use clock::Clock;
-pub use counters::{Counters, CountersView, Histograms};
+pub use counters::{Counters, Histograms};
 pub use interfaces::{SchedulerSender, SnapshotDone, StoreEnvironment, Transport};
 pub use options::WorkerOptions;
 pub use router::{RAFT_BYTES_QUEUED_MAX, RAFT_MESSAGES_QUEUED_MAX, Router, SendError};

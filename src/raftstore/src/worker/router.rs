@@ -8,7 +8,7 @@ use crossbeam_channel::Sender;
 use proto::metapb::Impairment;
 use proto::raft_serverpb::RaftMessage;
 
-use super::counters::{Counters, CountersView, Histograms, add};
+use super::counters::{Counters, Histograms};
 use crate::msg::StoreMsg;
 
 /// Maximum number of Raft messages that wait for the store loop. Further ones are dropped: Raft
@@ -85,8 +85,8 @@ impl Router {
     }
 
     /// The work of the threads so far.
-    pub fn counters(&self) -> CountersView {
-        self.counters.view()
+    pub fn counters(&self) -> &Counters {
+        &self.counters
     }
 
     pub fn histograms(&self) -> &Histograms {
@@ -116,7 +116,7 @@ impl Router {
         let full = queued.messages.load(Ordering::Relaxed) >= RAFT_MESSAGES_QUEUED_MAX
             || (waiting > queued.bytes_max / 16 && bytes > 0 && waiting + bytes > queued.bytes_max);
         if full {
-            add(&self.counters.raft_messages_dropped, messages.len());
+            self.counters.raft_messages_dropped.add(messages.len() as u64);
             return Err(SendError::Full);
         }
         queued.messages.fetch_add(messages.len(), Ordering::Relaxed);

@@ -9,7 +9,7 @@ use proto::raft_serverpb::RaftMessage;
 
 use super::background::{InstallerTask, ScannerTask};
 use super::clock::Clock;
-use super::counters::{Counters, add};
+use super::counters::Counters;
 use super::fatal::Fatal;
 use super::interfaces::{SchedulerSender, SnapshotDone, Transport};
 use super::options::WorkerOptions;
@@ -157,7 +157,7 @@ impl StoreLoop {
             }
             arrival = poll(inputs);
         }
-        add(&self.counters.inputs, taken);
+        self.counters.inputs.add(taken as u64);
         true
     }
 
@@ -181,7 +181,7 @@ impl StoreLoop {
         if ready.is_empty() {
             return;
         }
-        add(&self.counters.turns, 1);
+        self.counters.turns.increment();
         let Queues { log, log_read, apply, install, scan } = &self.queues;
         // Sending fails only if the other thread has ended. It has reported the reason.
         if let Some(write) = ready.log_write {
@@ -222,7 +222,7 @@ impl StoreLoop {
             self.placement.query_regions(ready.region_queries);
         }
         for alarm in ready.alarms {
-            add(&self.counters.alarms, 1);
+            self.counters.alarms.increment();
             self.fatal.alarm(&alarm);
         }
         if ready.drained {

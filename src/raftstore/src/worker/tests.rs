@@ -204,16 +204,16 @@ fn writes_are_answered_durable_and_share_syncs() {
     let one = create(1, 1, &network);
     let router = one.worker.router();
     put_somewhere(std::slice::from_ref(&router), "first", "v");
-    let before = router.counters();
+    let counters = router.counters();
+    let (replies, log_syncs) = (counters.replies.get(), counters.log_syncs.get());
     let answers: Vec<_> = (0..500).map(|n| put(&router, &format!("k{n}"), "v")).collect();
     for answer in answers {
         let outcome = answer.recv_timeout(TIMEOUT).expect("an answer");
         assert_eq!(outcome, Ok(WriteResult::Applied));
     }
-    let counters = router.counters();
-    assert_eq!(counters.replies - before.replies, 500);
-    assert!(counters.log_syncs - before.log_syncs <= 250, "{counters:?}");
-    assert!(counters.log_batches <= counters.log_writes);
+    assert_eq!(counters.replies.get() - replies, 500);
+    assert!(counters.log_syncs.get() - log_syncs <= 250, "{counters:?}");
+    assert!(counters.log_batches.get() <= counters.log_writes.get());
     one.worker.stop();
     // Acknowledged writes are in the log after a power failure, and are applied from there.
     let disk = Arc::new(one.engine.crash(0));
@@ -259,7 +259,7 @@ fn a_store_that_was_down_for_long_gets_a_snapshot() {
     let disk = Arc::new(away.engine.crash(0));
     let back = start(3, disk, away.files.crash(false), &network);
     let router = back.worker.router();
-    eventually("a snapshot is installed", || router.counters().snapshots_installed > 0);
+    eventually("a snapshot is installed", || router.counters().snapshots_installed.get() > 0);
     assert!(value(&back.engine, "k1").is_some());
     put_somewhere(&routers[..2], "k", "after");
     eventually("and the log goes on", || {
@@ -327,7 +327,7 @@ fn only_raft_messages_are_dropped_if_too_many_wait() {
     }
     assert_eq!(router.send(message()), Err(SendError::Full));
     assert_eq!(router.send(StoreMsg::Tick), Ok(()));
-    assert_eq!(router.counters().raft_messages_dropped, 1);
+    assert_eq!(router.counters().raft_messages_dropped.get(), 1);
     let Ok(router::Input::Raft(taken, bytes)) = inputs.try_recv() else { panic!("a message") };
     router.taken(taken.len(), bytes);
     assert_eq!(router.send(message()), Ok(()));

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::counters::Counter;
+use metrics::Counter;
 
 /// Keys that a full batch deletes.
 const BATCH_KEYS: u64 = 256;

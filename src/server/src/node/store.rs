@@ -203,9 +203,9 @@ fn stats_source(
         store_id: identity.store_id.get(),
         incarnation: connections.incarnations.known.last().copied().unwrap_or_default(),
         split_limits: proto::pdpb::SplitLimits {
-            bytes: config.region_max_bytes,
-            keys: config.region_max_keys,
-            requests_per_second: config.split_requests_per_second,
+            bytes: config.raftstore.region_max_bytes,
+            keys: config.raftstore.region_max_keys,
+            requests_per_second: config.raftstore.split_requests_per_second,
         },
         data_dir: config.data_dir.clone(),
         low_water_bytes: DiskReserve::new(config).low_water_bytes,
@@ -238,7 +238,7 @@ impl Node {
     ) -> Result<(Node, Routes), RunError> {
         let no_thread = |error| RunError::System { action: "start a thread", error };
         let scheduler = Arc::new(scheduler);
-        let settings = config.raftstore(identity.cluster_id, identity.store_id);
+        let settings = config.raftstore_config(identity.cluster_id, identity.store_id);
         let (tick, clock) = (settings.tick(), Clock::start());
         let store = Store::open(settings, engine.clone(), &*files)?;
         let has_regions = !store.status().regions.is_empty();
@@ -279,7 +279,7 @@ impl Node {
         let (routes, readiness) = with_http_routes(routes, &diagnostics);
         let listener = listener.with_forwarder(Forwarder::new(scheduler.clone()));
         let server = listener.serve(&routes, readiness, config, &log).map_err(no_thread)?;
-        let interval = tick * config.election_ticks;
+        let interval = tick * config.raftstore.election_timeout_ticks;
         watchdog::start(&server, scheduler.clone(), kv, worker.router(), interval);
         let Connections { store_addresses, region_heartbeats, incarnations, .. } = connections;
         let node = Node {

@@ -60,7 +60,8 @@ async fn a_port_in_use_and_an_invalid_setting_are_reported() {
     let taken = Config { addr: addr.clone(), ..config(dir.path()) };
     let line = startup_error(run_standalone(taken, std::future::pending(), log())).await;
     assert!(line.starts_with(&format!("cannot listen on {addr}: ")), "{line}");
-    let bad = Config { election_ticks: 1, ..config(dir.path()) };
+    let mut bad = config(dir.path());
+    bad.raftstore.election_timeout_ticks = 1;
     let line = startup_error(run_store(bad, std::future::pending(), log())).await;
     assert!(line.starts_with("setting `election_ticks` "), "{line}");
 }

@@ -25,7 +25,8 @@ use bytes::Bytes;
 use proto::errorpb;
 use proto::flotillapb::StoreStatusResponse;
 use proto::kvrpcpb::{Context, RawGetRequest, RawPutRequest, RawScanRequest};
-use server::{Config, Reads};
+use raftstore::ReadMode;
+use server::Config;
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::harness::{Cluster, eventually};
@@ -196,7 +197,8 @@ async fn a_failed_sync_stops_the_store_with_the_reason() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn read_index_needs_no_lease() {
-    let settings = Config { reads: Reads::ReadIndex, ..Config::default() };
+    let mut settings = Config::default();
+    settings.raftstore.reads = ReadMode::ReadIndex;
     let cluster = Cluster::start_with(3, settings).await;
     assert!(cluster.get(b"k").await.not_found);
     assert_eq!(cluster.counter_sum("reads_by_lease").await, 0);
@@ -205,7 +207,8 @@ async fn read_index_needs_no_lease() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_store_that_missed_compacted_entries_gets_a_snapshot() {
-    let settings = Config { log_gc_count: 32, ..Config::default() };
+    let mut settings = Config::default();
+    settings.raftstore.log_gc_count_limit = 32;
     let mut cluster = Cluster::start_with(3, settings).await;
     let leader = cluster.leader(b"key").await;
     let stopped = cluster.ids().into_iter().find(|id| *id != leader).unwrap();

@@ -7,7 +7,8 @@ use proto::flotillapb::add_operator_request::{Split, Wish as OperatorRequest};
 use proto::kvrpcpb::*;
 use proto::pdpb::TsoRequest;
 use proto::pdpb::pd_client::PdClient;
-use server::{Config, Reads};
+use raftstore::ReadMode;
+use server::Config;
 
 use crate::harness::{Cluster, eventually};
 use crate::scheduling::{add_operator, transfer_leader};
@@ -115,7 +116,8 @@ async fn committed_values_are_read_by_lease() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn committed_values_are_read_by_read_index() {
-    write_and_read(Config { reads: Reads::ReadIndex, ..Config::default() }).await;
+    let raftstore = raftstore::Config { reads: ReadMode::ReadIndex, ..Default::default() };
+    write_and_read(Config { raftstore, ..Config::default() }).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -234,8 +234,7 @@ impl Sender {
 }
 
 pub(crate) fn count(counters: &Counters, name: &str) -> u64 {
-    let found = counters.list().into_iter().find(|(counter, _)| *counter == name);
-    found.expect("the counter exists").1
+    counters.list().iter().find(|counter| counter.name == name).expect("a counter").value
 }
 
 pub(crate) fn message(region_id: u64) -> RaftMessage {

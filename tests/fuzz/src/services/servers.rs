@@ -90,7 +90,7 @@ impl Scheduler {
         let config = server::Config {
             addr: "127.0.0.1:0".to_owned(),
             schedulers: vec![self.address.to_string()],
-            split_requests_per_second: 0,
+            raftstore: raftstore::Config { split_requests_per_second: 0, ..Default::default() },
             reserve_disk_bytes: 0,
             snapshot_receives_max: 16,
             drain_ms: 0,

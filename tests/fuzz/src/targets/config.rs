@@ -4,25 +4,30 @@
 use std::sync::LazyLock;
 
 use input::parse;
-use input::settings::{self, Given, Setting, SettingsTable};
+use input::settings::{Declared, Given, Setting, SettingsTable, table_of};
 use security::{AccessRules, CertificateInfo, Role};
 use toml::{Table, Value};
 
 use crate::random::Random;
 
-/// One setting of each kind that the file parser treats differently.
+/// The settings of stores and schedulers, without those that name files.
 struct Kinds;
 
 impl SettingsTable for Kinds {
     const VERB: &'static str = "store";
-    const SETTINGS: &'static [Setting] = &[
-        Setting { name: "addr", default: "\"a:1\"", description: "" },
-        Setting { name: "labels", default: "[]", description: "" },
-        Setting { name: "schedulers", default: "[]", description: "" },
-        Setting { name: "tick_ms", default: "50", description: "" },
-        Setting { name: "region_max_bytes", default: "1024", description: "" },
-        Setting { name: "cluster_id_seed", default: "", description: "" },
-    ];
+
+    fn defaults() -> Vec<Setting> {
+        let scheduler = scheduler::server::Config::default().settings();
+        [store_settings(&server::Config::default()), scheduler].concat()
+    }
+}
+
+fn store_settings(config: &server::Config) -> Vec<Setting> {
+    [config.settings(), config.raftstore.settings()].concat()
+}
+
+fn store_config(table: &Table) -> Result<server::Config, String> {
+    Ok(server::Config { raftstore: Declared::from_table(table)?, ..Declared::from_table(table)? })
 }
 
 pub(super) fn check(input: &[u8]) -> bool {
@@ -31,9 +36,8 @@ pub(super) fn check(input: &[u8]) -> bool {
     assert!(parse::size(text).is_none_or(|bytes| bytes >= 0));
     assert!(!parse::duration(text).is_ok_and(|duration| duration.is_zero()));
     let table = Given::in_file::<Kinds>("file", text).and_then(|given| given.parse(Ok));
-    let table = table.or_else(|error| {
+    let table = table.inspect_err(|error| {
         check_line(error.to_string().strip_prefix("file: ").expect("it names the file"), input);
-        text.parse()
     });
     table.is_ok_and(check_settings) || is_access_file
 }
@@ -46,14 +50,13 @@ fn check_line(error: &str, input: &[u8]) {
 }
 
 fn check_settings(table: Table) -> bool {
-    if let Ok(store) = settings::into::<server::Config>(table.clone())
-        && store.validate().is_ok()
-        && store.validate_schedulers().is_ok()
-    {
-        assert_eq!(settings::into(Table::try_from(&store).expect("TOML")), Ok(store));
-        return true;
+    let store = store_config(&table).ok();
+    let store = store.filter(|store| store.validate().and(store.validate_schedulers()).is_ok());
+    if let Some(store) = &store {
+        assert_eq!(store_config(&table_of(store_settings(store))).as_ref(), Ok(store));
     }
-    settings::into::<scheduler::server::Config>(table).is_ok_and(|config| config.validate().is_ok())
+    let scheduler = scheduler::server::Config::from_table(&table);
+    scheduler.is_ok_and(|config| config.validate().is_ok()) && store.is_some()
 }
 
 fn check_access_file(input: &[u8]) -> bool {
@@ -93,7 +96,7 @@ static EXAMPLES: LazyLock<[Table; 3]> = LazyLock::new(|| {
         clients = { a = { prefix = "a/" }, b = { read_only = true } }
     };
     let store = server::Config { labels: vec!["zone=a, host=b".into()], ..Default::default() };
-    [Table::try_from(store).expect("TOML"), scheduler, access]
+    [table_of(store_settings(&store)), scheduler, access]
 });
 
 pub(super) fn generate(random: &mut Random) -> Vec<u8> {

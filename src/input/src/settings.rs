@@ -1,7 +1,7 @@
 //! Settings of the server processes.
 //!
-//! Each process has one table with the name, default and description of every setting. Flags,
-//! environment variables, configuration file and `flotilla config default` are generated from it.
+//! Each process lists the structs that [`declare!`] its settings. Flags, environment variables,
+//! the configuration file and `flotilla config default` are generated from that list.
 //! The setting `tick_ms` is `--tick-ms` as a flag and `FLOTILLA_TICK_MS` as an environment
 //! variable. Flags override the environment, which overrides the file, which overrides the
 //! defaults. An empty variable counts as unset. An unknown name is an error that suggests the most
@@ -15,7 +15,7 @@ use std::path::PathBuf;
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
-use serde::de::DeserializeOwned;
+pub use settings::{Declared, Setting, declare};
 use toml::{Table, Value};
 
 use crate::parse::{labels, set_variable, size, suggestion};
@@ -28,20 +28,13 @@ pub enum SettingsError {
     Io { path: String, error: std::io::Error },
 }
 
-#[derive(Debug)]
-pub struct Setting {
-    pub name: &'static str,
-    /// The default as TOML; empty if there is none.
-    pub default: &'static str,
-    /// One line, without a period.
-    pub description: &'static str,
-}
-
 /// The settings of one kind of server process.
 pub trait SettingsTable {
     /// The verb that runs the process.
     const VERB: &'static str;
-    const SETTINGS: &'static [Setting];
+
+    /// Returns all settings with their defaults.
+    fn defaults() -> Vec<Setting>;
 }
 
 /// The settings given as flags, and the path of the configuration file.
@@ -65,7 +58,7 @@ pub struct Given {
 impl Given {
     fn defaults<S: SettingsTable>() -> Given {
         Given {
-            table: defaults(S::SETTINGS),
+            table: table_of(S::defaults()),
             origins: BTreeMap::new(),
             overridden: BTreeMap::new(),
         }
@@ -86,14 +79,14 @@ impl Given {
                 Some(line) => format!("{path}: line {line}"),
                 None => path.to_owned(),
             };
-            self.set(setting, value, origin);
+            self.set(&setting, value, origin);
         }
         Ok(())
     }
 
-    fn set(&mut self, setting: &'static Setting, value: Value, origin: String) {
+    fn set(&mut self, setting: &Setting, value: Value, origin: String) {
         // A setting without a default is unset if it is empty.
-        if setting.default.is_empty() && value.as_str() == Some("") {
+        if setting.value.is_none() && value.as_str() == Some("") {
             self.table.remove(setting.name);
         } else {
             self.table.insert(setting.name.to_owned(), value);
@@ -135,7 +128,7 @@ impl<S: SettingsTable> SettingsArgs<S> {
                 .map_err(|error| SettingsError::Io { path: shown.clone(), error })?;
             given.add_file::<S>(&shown, &text)?;
         }
-        for setting in S::SETTINGS {
+        for setting in &S::defaults() {
             let variable = variable(setting.name);
             let typed = std::env::var(&variable).ok().filter(|typed| !typed.is_empty());
             let from_variable = typed.map(|typed| (variable, typed));
@@ -160,15 +153,16 @@ impl<S: SettingsTable + Clone + Send + Sync + 'static> clap::Args for SettingsAr
             .env(set_variable("FLOTILLA_CONFIG"))
             .value_parser(clap::value_parser!(PathBuf))
             .help("Configuration file (TOML); `flotilla config default` prints one");
-        S::SETTINGS.iter().fold(command.arg(file), |command, setting| {
-            let default = match setting.default {
-                "" => String::new(),
-                default => format!(" [default: {default}]"),
+        S::defaults().iter().fold(command.arg(file), |command, setting| {
+            let default = match &setting.value {
+                None => String::new(),
+                Some(default) => format!(" [default: {default}]"),
             };
             let arg = Arg::new(setting.name)
                 .long(flag_name(setting.name))
                 .value_name("VALUE")
-                // They replace the common options of these names, which subcommands need.
+                .hide(setting.is_hidden)
+                // These flags replace the common options of the same names, which subcommands need.
                 .global(["ca_path", "cert_path", "key_path"].contains(&setting.name))
                 .help(format!("{}{default}", setting.description));
             command.arg(arg)
@@ -185,10 +179,9 @@ impl<S: SettingsTable> clap::FromArgMatches for SettingsArgs<S> {
         let typed = |setting: &Setting| matches.get_one::<String>(setting.name).cloned();
         // clap fills the common options for TLS from the environment.
         let is_flag = |s: &&Setting| matches.value_source(s.name) == Some(ValueSource::CommandLine);
-        let flags = S::SETTINGS
-            .iter()
-            .filter(is_flag)
-            .filter_map(|s| typed(s).map(|value| (s.name, value)));
+        let settings = S::defaults();
+        let flags =
+            settings.iter().filter(is_flag).filter_map(|s| typed(s).map(|value| (s.name, value)));
         Ok(SettingsArgs {
             file: matches.get_one::<PathBuf>("config").cloned(),
             flags: flags.collect(),
@@ -203,7 +196,7 @@ impl<S: SettingsTable> clap::FromArgMatches for SettingsArgs<S> {
 }
 
 /// Parses a configuration file. An unknown setting is an error.
-fn parse_file<S: SettingsTable>(text: &str) -> Result<Vec<(&'static Setting, Value)>, String> {
+fn parse_file<S: SettingsTable>(text: &str) -> Result<Vec<(Setting, Value)>, String> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let table: Table = text.parse().map_err(|error: toml::de::Error| {
         let line = error.span().map_or(0, |span| text[..span.start].matches('\n').count()) + 1;
@@ -213,13 +206,14 @@ fn parse_file<S: SettingsTable>(text: &str) -> Result<Vec<(&'static Setting, Val
         Some(line) => format!("line {line}: {error}"),
         None => error,
     };
+    let known = S::defaults();
     let setting = |(name, value): (String, Value)| {
-        let Some(setting) = S::SETTINGS.iter().find(|setting| setting.name == name) else {
-            let suggestion = suggestion(&name, S::SETTINGS.iter().map(|setting| setting.name));
+        let Some(setting) = known.iter().find(|setting| setting.name == name) else {
+            let suggestion = suggestion(&name, known.iter().map(|setting| setting.name));
             return Err(in_line(&name, format!("unknown setting `{name}`{suggestion}")));
         };
         match normalized(setting, value) {
-            Ok(value) => Ok((setting, value)),
+            Ok(value) => Ok((setting.clone(), value)),
             Err(error) => Err(in_line(&name, format!("`{name}`: {error}"))),
         }
     };
@@ -237,54 +231,35 @@ fn line_of(text: &str, name: &str) -> Option<usize> {
 
 /// The number of settings in the table that the process does not know.
 pub fn unknown_keys<S: SettingsTable>(table: &Table) -> usize {
-    let is_known = |name: &String| S::SETTINGS.iter().any(|setting| setting.name == name);
+    let known = S::defaults();
+    let is_known = |name: &String| known.iter().any(|setting| setting.name == name);
     table.keys().filter(|name| !is_known(name)).count()
 }
 
-/// Removes the settings with these names from the table, and converts them to a typed value.
-pub fn take<T: DeserializeOwned>(table: &mut Table, names: &[&str]) -> Result<T, String> {
-    let part: Table = names.iter().filter_map(|name| table.remove_entry(*name)).collect();
-    into(part)
+/// Returns the settings that have a value, by name.
+pub fn table_of(settings: Vec<Setting>) -> Table {
+    let entry = |setting: Setting| Some((setting.name.to_owned(), setting.value?));
+    settings.into_iter().filter_map(entry).collect()
 }
 
-/// Converts the table to a typed value; the error names the setting.
-pub fn into<T: DeserializeOwned>(table: Table) -> Result<T, String> {
-    table.try_into().map_err(|error: toml::de::Error| {
-        let lines = error.to_string();
-        let words: Vec<&str> = lines.split_whitespace().collect();
-        format!("invalid settings: {}", words.join(" "))
-    })
-}
-
-/// All settings that have a default.
-pub fn defaults(settings: &[Setting]) -> Table {
-    let given = settings.iter().filter(|setting| !setting.default.is_empty());
-    given.map(|setting| (setting.name.to_owned(), literal(setting.default))).collect()
-}
-
-/// A configuration file with all settings and their defaults, commented out.
+/// A configuration file with the listed settings and their defaults, commented out.
 pub fn commented_file<S: SettingsTable>() -> String {
     let mut text = format!(
         "# Settings of `flotilla {}`. Lines that are commented out show the defaults.\n",
         S::VERB
     );
-    for Setting { name, default, description } in S::SETTINGS {
-        let default = if default.is_empty() { "\"\"" } else { default };
+    for Setting { name, value, description, .. } in
+        S::defaults().into_iter().filter(|s| !s.is_hidden)
+    {
+        let default = value.unwrap_or_else(|| "".into());
         text.push_str(&format!("\n# {description}\n# {name} = {default}\n"));
     }
     text
 }
 
-/// Parses a default of a settings table. A test checks that all of them are valid.
-fn literal(toml: &str) -> Value {
-    let table: Table = format!("value = {toml}").parse().expect("defaults are TOML");
-    table["value"].clone()
-}
-
 /// Converts the text of a flag or variable to the type of the default.
 fn typed_value(setting: &Setting, typed: &str) -> Result<Value, String> {
-    let default = (!setting.default.is_empty()).then(|| literal(setting.default));
-    match default {
+    match &setting.value {
         // Without a default, the type is unknown: a number if it parses as one.
         None => Ok(typed.parse().map_or_else(|_| Value::String(typed.to_owned()), Value::Integer)),
         // An unset shell variable must not turn a directory into the current one.
@@ -319,7 +294,9 @@ fn typed_value(setting: &Setting, typed: &str) -> Result<Value, String> {
 fn normalized(setting: &Setting, value: Value) -> Result<Value, String> {
     match value {
         Value::String(typed) if is_size(setting.name) => typed_value(setting, &typed),
-        Value::String(typed) if setting.default.starts_with('"') => typed_value(setting, &typed),
+        Value::String(typed) if matches!(setting.value, Some(Value::String(_))) => {
+            typed_value(setting, &typed)
+        }
         Value::Array(items) => {
             let trimmed = |item| match item {
                 Value::String(item) if setting.name == "labels" => {
@@ -355,4 +332,144 @@ pub fn uncommented_file<S: SettingsTable>() -> String {
 }
 
 #[cfg(test)]
-mod tests;
+mod tests {
+    use super::*;
+
+    declare! {
+        #[derive(Clone, Debug)]
+        struct Example {
+            /// Address.
+            addr: String = "here:1".into();
+            /// Interval.
+            tick_ms: u64 = 50;
+            /// Addresses.
+            peers: Vec<String> = Vec::new();
+            /// Seed.
+            seed: Option<u64> = None;
+            /// Size.
+            cache_bytes: u64 = 1024;
+            /// Test switch.
+            delay_ms: u64 = 0, hidden = true;
+        }
+    }
+
+    impl SettingsTable for Example {
+        const VERB: &'static str = "example";
+
+        fn defaults() -> Vec<Setting> {
+            Example::default().settings()
+        }
+    }
+
+    fn resolve(args: &[&str]) -> Result<Table, SettingsError> {
+        let command = <SettingsArgs<Example> as clap::Args>::augment_args(Command::new("example"));
+        let matches = command
+            .try_get_matches_from(args)
+            .map_err(|e| SettingsError::Invalid(e.to_string()))?;
+        let args =
+            <SettingsArgs<Example> as clap::FromArgMatches>::from_arg_matches(&matches).unwrap();
+        args.resolve().map(|given| given.table)
+    }
+
+    #[test]
+    fn flags_override_the_file_which_overrides_defaults() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("example.toml");
+        std::fs::write(&path, "tick_ms = 7\naddr = \"there:2\"\n").unwrap();
+        let path = path.to_str().unwrap();
+        let table = resolve(&["example", "--config", path, "--tick-ms", "9", "--peers", "a:1,b:2"]);
+        let table = table.unwrap();
+        assert_eq!(table["addr"].as_str(), Some("there:2"));
+        assert_eq!(table["tick_ms"].as_integer(), Some(9));
+        assert_eq!(table["peers"].as_array().map(Vec::len), Some(2));
+        assert!(!table.contains_key("seed"));
+    }
+
+    #[test]
+    fn sizes_may_have_a_unit() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("example.toml");
+        std::fs::write(&path, "cache_bytes = \"64KiB\"\n").unwrap();
+        let path = path.to_str().unwrap();
+        let bytes = |args: &[&str]| {
+            let table = resolve(args).map_err(|failure| failure.to_string())?;
+            Ok::<_, String>(table["cache_bytes"].as_integer())
+        };
+        assert_eq!(bytes(&["example", "--config", path]), Ok(Some(64 << 10)));
+        assert_eq!(bytes(&["example", "--cache-bytes", "1MiB"]), Ok(Some(1 << 20)));
+        assert_eq!(bytes(&["example", "--cache-bytes", "4_096"]), Ok(Some(4096)));
+        assert!(bytes(&["example", "--cache-bytes", "1 ton"]).is_err());
+        assert!(resolve(&["example", "--tick-ms", "1K"]).is_err(), "not a size");
+    }
+
+    #[test]
+    fn an_unknown_setting_gets_a_suggestion() {
+        let error = parse_file::<Example>("tick = 5").unwrap_err();
+        assert!(error.contains("`tick`") && error.contains("`tick_ms`"), "{error}");
+        let error = parse_file::<Example>("\n  zzz = 5").unwrap_err();
+        assert!(!error.contains("did you mean") && error.contains("line 2"), "{error}");
+    }
+
+    #[test]
+    fn an_invalid_value_is_reported_with_its_origin() {
+        let file = "\u{feff}# tick_ms = 1\r\ntick_ms = 5\r\n";
+        let given = Given::in_file::<Example>("f.toml", file).unwrap();
+        let refuse = |_| Err::<(), _>("setting `tick_ms` must be odd".to_owned());
+        let error = given.parse(refuse).unwrap_err().to_string();
+        assert_eq!(error, "f.toml: line 2: setting `tick_ms` must be odd");
+        let syntax = Given::in_file::<Example>("f.toml", "tick_ms = 5\n\naddr = ?\n");
+        assert!(syntax.unwrap_err().to_string().starts_with("f.toml: line 3: "));
+        let size = Given::in_file::<Example>("f.toml", "cache_bytes = \"1 ton\"");
+        let error = size.unwrap_err().to_string();
+        assert!(error.starts_with("f.toml: line 1: `cache_bytes`: '1 ton'"), "{error}");
+        assert!(error.contains("64KiB"), "{error}");
+    }
+
+    #[test]
+    fn lists_may_have_spaces_after_commas() {
+        let items = |table: &Table| table["peers"].as_array().cloned().unwrap_or_default();
+        let expected = ["a:1", "b:2"].map(|item| Value::String(item.to_owned()));
+        assert_eq!(items(&resolve(&["example", "--peers", "a:1, b:2,"]).unwrap()), expected);
+        let file = Given::in_file::<Example>("f.toml", "peers = [\"a:1\", \" b:2\"]").unwrap();
+        assert_eq!(items(&file.table), expected);
+    }
+
+    #[test]
+    fn a_type_error_names_the_flag() {
+        let Err(SettingsError::Invalid(error)) = resolve(&["example", "--tick-ms", "often"]) else {
+            panic!("'often' is not a number");
+        };
+        assert!(error.contains("--tick-ms") && error.contains("often"), "{error}");
+    }
+
+    #[test]
+    fn an_empty_flag_is_refused_unless_the_default_is_empty() {
+        let Err(SettingsError::Invalid(error)) = resolve(&["example", "--addr", ""]) else {
+            panic!("an address is needed");
+        };
+        assert!(error.contains("--addr") && error.contains("empty"), "{error}");
+        assert!(resolve(&["example", "--peers", ""]).is_ok());
+    }
+
+    #[test]
+    fn the_generated_file_is_valid_and_complete() {
+        let text = commented_file::<Example>();
+        assert!(parse_file::<Example>(&text).unwrap().is_empty(), "all settings are commented out");
+        let enabled = uncommented_file::<Example>();
+        assert_eq!(parse_file::<Example>(&enabled).unwrap().len(), Example::defaults().len() - 1);
+        let given = Given::in_file::<Example>("f.toml", &enabled).unwrap();
+        assert_eq!(given.table, table_of(Example::defaults()), "an empty seed is unset");
+    }
+
+    #[test]
+    fn a_test_switch_works_but_is_not_listed() {
+        assert_eq!(
+            resolve(&["example", "--delay-ms", "2"]).unwrap()["delay_ms"].as_integer(),
+            Some(2)
+        );
+        assert_eq!(parse_file::<Example>("delay_ms = 2").unwrap().len(), 1);
+        let help = resolve(&["example", "--help"]).unwrap_err().to_string();
+        assert!(help.contains("--tick-ms") && !help.contains("delay"), "{help}");
+        assert!(!commented_file::<Example>().contains("delay"));
+    }
+}
