@@ -50,7 +50,7 @@ class Metrics(unittest.TestCase):
         self.send_requests()
         for name, address in self.cluster.addresses.items():
             text = http(f"http://{address}/metrics")
-            self.assertNotRegex(text, r"(?m)^# HELP \S+ *$", "add it to src/metrics/src/help.rs")
+            self.assertNotRegex(text, r"(?m)^# HELP \S+ *$", "a metric has no help text")
             check = subprocess.run(
                 ["promtool", "check", "metrics"], input=text, text=True, capture_output=True, check=False
             )

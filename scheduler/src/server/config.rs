@@ -1,7 +1,5 @@
 //! Settings of a scheduler process.
 
-use std::hash::{BuildHasher, RandomState};
-
 use security::Security;
 
 use super::configured_members::{ConfiguredMembers, MembersError};
@@ -90,10 +88,15 @@ impl Config {
 
     /// A random id for a new cluster: not 0, and positive as a signed 64-bit number.
     pub(super) fn fresh_cluster_id(&self) -> u64 {
-        let seed = self.cluster_id_seed.unwrap_or_else(|| RandomState::new().hash_one("cluster"));
+        let seed = self.cluster_id_seed.unwrap_or_else(random);
         let mut id = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
         id = (id ^ (id >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         id = (id ^ (id >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         ((id ^ (id >> 31)) >> 1).max(1)
     }
+}
+
+/// Returns a random number other than 0.
+pub(super) fn random() -> u64 {
+    getrandom::u64().expect("the operating system provides randomness").max(1)
 }

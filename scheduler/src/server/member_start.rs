@@ -1,7 +1,6 @@
 //! Finds out which member a process is: from its data directory, or if that is empty, by creating a
 //! group or joining one.
 
-use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use admission::ConnectionKind;
@@ -14,6 +13,7 @@ use slog::{Logger, info, warn};
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
+use super::config::random;
 use super::configured_members::ConfiguredMembers;
 use super::error::Error;
 use super::member_registry;
@@ -137,11 +137,6 @@ async fn ask_to_join(
     let me = list.members.iter().find(|member| member.join_token == own.join_token);
     let me = me.ok_or_else(|| Status::internal("the answer lacks the new member"))?.id;
     Ok((me, list))
-}
-
-/// Never 0.
-fn random() -> u64 {
-    RandomState::new().hash_one("member").max(1)
 }
 
 /// Refuses data without an identity.

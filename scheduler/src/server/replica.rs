@@ -4,7 +4,6 @@
 //! Offers this member's role, read permits for a term and replicated writes in a term; the content
 //! of the records is opaque here.
 
-use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -28,6 +27,7 @@ use slog::Logger;
 use tokio::sync::{Notify, oneshot};
 use transport::{RateLimiter, Receiver, SnapshotReceiveOptions, Transport};
 
+use super::config::random;
 use super::error::Error;
 use super::member_registry;
 use super::members::Members;
@@ -74,7 +74,7 @@ impl std::fmt::Debug for Replica {
 /// timeouts, on which their leases rely.
 fn config(members: &Members) -> raftstore::Config {
     let identity = members.identity();
-    let seed = RandomState::new().hash_one("scheduler");
+    let seed = random();
     raftstore::Config {
         seed,
         // The region is never split, so its size is not measured; and it is never idle for long.

@@ -23,7 +23,6 @@ mod account;
 mod call;
 mod clock_watch;
 mod connection;
-mod exceeded;
 mod open_files;
 mod refusals;
 
@@ -35,8 +34,7 @@ pub use self::call::message_body::{BatchMessages, Extent, Message};
 pub use self::call::response::{keep_until_sent, replace_body, with_memory};
 pub use self::connection::Connection;
 pub use self::connection::accept::Acceptor;
-pub use self::connection::caller::Caller;
-pub use self::connection::kind::{ConnectionKind, LINK_WINDOW_BYTES};
+pub use self::connection::caller::{Caller, ConnectionKind, LINK_WINDOW_BYTES};
 pub use self::connection::probes::{Listener, Readiness};
 pub use self::open_files::OpenFiles;
 

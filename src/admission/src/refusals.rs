@@ -1,4 +1,4 @@
-//! Counts and logs refused connections and calls.
+//! Refusals of connections and calls: their reasons, their responses, and their log.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -7,6 +7,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http::header::{CONTENT_TYPE, RETRY_AFTER};
+use tonic::codegen::http::{HeaderValue, Response, StatusCode};
 
 /// Refusals that are logged in one interval; further ones are only counted.
 const LOGGED_MAX: u64 = 50;
@@ -39,6 +43,77 @@ impl Refusals {
         if before - interval.1 < LOGGED_MAX {
             slog::warn!(self.log, "{}", self.message;
                 "who" => %who, "what" => what, "reason" => reason, "refusals" => before + 1);
+        }
+    }
+}
+
+/// A limit that a caller has exceeded, and the text by which it is told.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Exceeded {
+    #[error("the request has {bytes} bytes, the limit is {max}: send smaller requests")]
+    Size { bytes: usize, max: usize },
+    #[error("the decoded request needs more than {max} bytes of memory: send smaller requests")]
+    DecodedSize { max: usize },
+    #[error("the request has more than {max} elements in its lists: send smaller requests")]
+    Elements { max: usize },
+    #[error("the request is nested more than {max} levels deep")]
+    Nesting { max: usize },
+    #[error("the headers have more than {max} bytes")]
+    Headers { max: usize },
+    #[error("the caller sends more than {max} requests a second (requests_per_second)")]
+    Rate { max: u64 },
+    #[error("the read-only caller has more than {max} bytes of rollback records written a second")]
+    ReaderWrites { max: u64 },
+    #[error("the caller has {max} calls and streams open (calls_max)")]
+    Calls { max: usize },
+    #[error("the caller has {max} connections open (connections_max)")]
+    Connections { max: usize },
+    #[error("too many connections: raise the server's limit of open files")]
+    OpenFiles,
+    #[error("the caller has used up its share of the server's memory for calls: try again")]
+    Memory,
+    #[error("the TLS handshake or the first bytes take too long")]
+    SlowHandshake,
+    #[error("the headers arrive too slowly")]
+    SlowHeaders,
+    #[error("the request arrives too slowly")]
+    SlowRequest,
+    #[error("the caller reads its responses too slowly")]
+    SlowResponse,
+}
+
+impl Exceeded {
+    /// Not the region error `server_is_busy`, which is final to TiKV's client for Rust. TiKV's
+    /// clients repeat a call that fails with a status, after a pause.
+    pub(crate) fn status(self) -> Status {
+        Status::resource_exhausted(self.to_string())
+    }
+
+    pub(crate) fn response(self, is_grpc: bool) -> Response<Body> {
+        if is_grpc {
+            return self.status().into_http();
+        }
+        let mut response = Response::new(Body::new(format!("{self}\n")));
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+        *response.status_mut() = self.http_status();
+        if self.http_status() == StatusCode::TOO_MANY_REQUESTS {
+            response.headers_mut().insert(RETRY_AFTER, 1.into());
+        }
+        response
+    }
+
+    pub(crate) fn http_status(self) -> StatusCode {
+        use Exceeded::*;
+        match self {
+            Size { .. } | DecodedSize { .. } | Elements { .. } | Nesting { .. } => {
+                StatusCode::PAYLOAD_TOO_LARGE
+            }
+            Headers { .. } => StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
+            Rate { .. } | ReaderWrites { .. } | Calls { .. } | Connections { .. } | Memory => {
+                StatusCode::TOO_MANY_REQUESTS
+            }
+            OpenFiles => StatusCode::SERVICE_UNAVAILABLE,
+            SlowHandshake | SlowHeaders | SlowRequest | SlowResponse => StatusCode::REQUEST_TIMEOUT,
         }
     }
 }

@@ -1,14 +1,15 @@
 //! Counters of a store process. They are created once and passed down; there are no global ones.
 
-use metrics::{Counter, Histogram};
-use parking_lot::Mutex;
-use txn::KeyError;
+use std::sync::LazyLock;
 
-use crate::request_times::RequestTimes;
+use metrics::{Counter, Distribution, Exposition, Histogram};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use txn::KeyError;
 
 metrics::counters! {
     /// The counters of the key-value services.
-    pub struct Counters {
+    pub(crate) struct Counters {
         /// Reads served under the leader's lease.
         reads_by_lease,
         /// Reads for which a quorum confirmed the leadership.
@@ -64,5 +65,76 @@ impl Counters {
 
     pub(crate) fn last_corruption(&self) -> String {
         self.last_corruption.lock().clone()
+    }
+}
+
+/// How the status page counts a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Class {
+    Read,
+    Write,
+    /// Maintenance, and work on locks, which may wait for other clients.
+    Other,
+}
+
+/// A response; its type identifies the method.
+pub(crate) trait Timed {
+    /// The position of the method in the table of requests.
+    const METHOD: usize;
+}
+
+/// Room for the methods in the table of requests, which this module cannot import.
+pub(crate) const METHODS_MAX: usize = 64;
+
+/// Microseconds on a monotonic clock.
+pub(crate) fn now_us() -> u64 {
+    static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+    ORIGIN.elapsed().as_micros() as u64
+}
+
+/// How long requests take: one histogram for each method, shared by unary calls and streams.
+#[derive(Debug)]
+pub(crate) struct RequestTimes(Vec<Histogram>);
+
+impl Default for RequestTimes {
+    fn default() -> RequestTimes {
+        RequestTimes((0..METHODS_MAX).map(|_| Histogram::default()).collect())
+    }
+}
+
+impl RequestTimes {
+    /// Records a request that is answered now.
+    pub(crate) fn record<R: Timed>(&self, received_us: u64) {
+        self.0[R::METHOD].record(now_us().saturating_sub(received_us));
+    }
+
+    /// Records a request when the timer is dropped, so also one that its client gave up.
+    pub(crate) fn start<R: Timed>(&self) -> Timer<'_> {
+        Timer { histogram: &self.0[R::METHOD], started: Instant::now() }
+    }
+
+    pub(crate) fn of_class(&self, methods: &[(&str, Class)], class: Class) -> Distribution {
+        let methods = methods.iter().zip(&self.0).filter(|((_, of), _)| *of == class);
+        methods.fold(Distribution::default(), |sum, (_, times)| sum.plus(&times.distribution()))
+    }
+
+    /// Leaves out methods that were never called.
+    pub(crate) fn expose(&self, methods: &[(&str, Class)], page: &mut Exposition) {
+        for ((name, _), times) in methods.iter().zip(&self.0) {
+            if times.distribution().count() > 0 {
+                page.request_durations(name, times);
+            }
+        }
+    }
+}
+
+pub(crate) struct Timer<'a> {
+    histogram: &'a Histogram,
+    started: Instant,
+}
+
+impl Drop for Timer<'_> {
+    fn drop(&mut self) {
+        self.histogram.record_duration(self.started.elapsed());
     }
 }

@@ -15,19 +15,21 @@ use proto::flotillapb::{
     CheckConsistencyRequest, CheckConsistencyResponse, Counter, PeerProgress, PeerState, RaftRole,
     RegionStatus, StoreStatusRequest, StoreStatusResponse,
 };
+use proto::ids::RegionId;
 use proto::metapb::Impairment;
 use raft::Role;
 use raftstore::msg::ConsistencyHash;
 use raftstore::worker::Router;
-use raftstore::{RegionError, Reply, RequestHeader, StoreMsg, StoreStatus};
-use tokio::sync::oneshot;
+use raftstore::{RegionError, RequestHeader, StoreMsg, StoreStatus};
 use tonic::{Request, Response, Status};
 use transport::Identity;
 use txn::gc::GarbageTracker;
 
+use crate::backend::raft::ask_store;
 use crate::counters::Counters;
 use crate::disk_space::disk_problem;
 use crate::gc_failures::GcFailures;
+use crate::kv::service::METHODS;
 use crate::scheduler_client::SchedulerClient;
 
 /// Garbage collection progress of the regions led here.
@@ -35,7 +37,7 @@ pub(crate) type SharedGcRegions = Arc<Mutex<GarbageTracker>>;
 
 /// Serves the status; clones share it.
 #[derive(Clone)]
-pub struct DiagnosticsService {
+pub(crate) struct DiagnosticsService {
     pub(crate) info: Arc<ProcessInfo>,
     /// `None` in standalone mode.
     pub(crate) store: Option<Router>,
@@ -77,14 +79,8 @@ impl DiagnosticsService {
         header: RequestHeader,
     ) -> Result<ConsistencyHash, RegionError> {
         let not_here = RegionError::RegionNotFound { region: header.region };
-        let Some(router) = &self.store else { return Err(not_here) };
-        let (sender, receiver) = oneshot::channel();
-        let reply = Reply::new(move |outcome| {
-            let _ = sender.send(outcome);
-        });
-        // If the store has stopped, the reply has been answered.
-        let _ = router.send(StoreMsg::CheckConsistency { header, reply });
-        receiver.await.unwrap_or(Err(not_here))
+        let router = self.store.as_ref().ok_or(not_here)?;
+        ask_store(router, |reply| StoreMsg::CheckConsistency { header, reply }).await
     }
 
     /// Returns the metrics that both the status and `/metrics` show.
@@ -139,7 +135,7 @@ impl DiagnosticsService {
         let store = self.store_status().await;
         let (mut page, kv) = (Exposition::new("flotilla_"), &self.info.kv);
         page.extend(self.counters(store.as_ref()));
-        kv.request_times.expose(&mut page);
+        kv.request_times.expose(METHODS, &mut page);
         if let Some(router) = &self.store {
             router.histograms().expose(&mut page);
         }
@@ -188,13 +184,7 @@ const TIKV_CONFIG: &str = r#"{"storage":{"api-version":1,"enable-ttl":true}}"#;
 
 /// `None` if the store has stopped.
 pub(crate) async fn store_status(router: &Router) -> Option<StoreStatus> {
-    let (sender, receiver) = oneshot::channel();
-    let reply = Reply::new(move |status| {
-        let _ = sender.send(status);
-    });
-    // If the store has stopped, the reply has been answered.
-    let _ = router.send(StoreMsg::Status(reply));
-    receiver.await.ok()?.ok()
+    ask_store(router, StoreMsg::Status).await.ok()
 }
 
 fn store_loop_counters(store: &StoreStatus) -> Vec<Metric> {
@@ -366,4 +356,20 @@ impl Diagnostics for DiagnosticsService {
         };
         Ok(Response::new(response))
     }
+}
+
+/// Returns the regions that this store leads, for background workers that scan them.
+pub(crate) fn led_regions(status: StoreStatus) -> BTreeMap<RegionId, raftstore::RegionStatus> {
+    let is_served_here = |status: &raftstore::RegionStatus| {
+        status.raft.role == Role::Leader && !status.merging && !status.installing
+    };
+    let served = status.regions.into_iter().filter(is_served_here);
+    served.map(|status| (status.region.id.into(), status)).collect()
+}
+
+/// A header that is valid only for the term and epoch of this status.
+pub(crate) fn request_header(status: &raftstore::RegionStatus) -> RequestHeader {
+    let epoch = status.region.region_epoch.unwrap_or_default();
+    let header = RequestHeader::new(status.region.id.into(), epoch);
+    RequestHeader { term: Some(status.raft.term), ..header }
 }

@@ -7,16 +7,21 @@
 //! them. One full disk of three must not stop the writes of a whole cluster.
 
 use std::collections::BTreeSet;
-use std::sync::OnceLock;
+use std::io::{self, Read};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::RwLock;
-use proto::ids::StoreId;
+use proto::ids::{RegionId, StoreId};
 use proto::metapb;
+use proto::raft_serverpb::RaftMessage;
+use raft::{LogIndex, Term};
 use raftstore::command::{Mutation, Request};
 use raftstore::membership::is_voter;
+use raftstore::snapshot::{ReceivedSnapshot, SnapshotFileId, SnapshotFiles, SpoolWriter};
 use raftstore::worker::Router;
 use raftstore::{DiskUsage, LocalReader, StoreMsg};
+use transport::MessageHandler;
 use txn::command::{Command, MutationOp};
 
 /// Whether the disk has room for more data. `node::disk_reserve` keeps it up to date.
@@ -113,4 +118,94 @@ pub(crate) fn command_adds_data(command: &Command) -> bool {
     let Command::Prewrite(prewrite) = command else { return false };
     let adds = |op: &MutationOp| matches!(op, MutationOp::Put(_) | MutationOp::Insert(_));
     prewrite.mutations.iter().any(|mutation| adds(&mutation.op))
+}
+
+/// Reads from the Raft messages of other stores whether their disks are nearly full.
+pub(crate) struct DiskReports<T> {
+    pub(crate) inner: T,
+    pub(crate) disk_space: Arc<DiskSpace>,
+}
+
+impl<T: MessageHandler> MessageHandler for DiskReports<T> {
+    fn on_messages(&self, messages: Vec<RaftMessage>) -> bool {
+        // All are from one store.
+        if let Some(RaftMessage { from_peer: Some(from), disk_low, .. }) = messages.last() {
+            self.disk_space.set_other_low(from.store_id, *disk_low);
+        }
+        self.inner.on_messages(messages)
+    }
+
+    fn on_snapshot(&self, message: RaftMessage, file: ReceivedSnapshot) -> bool {
+        self.inner.on_snapshot(message, file)
+    }
+}
+
+/// Snapshot files, or one of them, that are written only while there is space. So a full disk also
+/// refuses the snapshots whose transfer has begun.
+#[derive(Debug)]
+pub(crate) struct SpaceChecked<T> {
+    pub(crate) inner: T,
+    pub(crate) disk_space: Arc<DiskSpace>,
+}
+
+impl<T> SpaceChecked<T> {
+    fn check(&self) -> io::Result<()> {
+        if self.disk_space.usage() >= DiskUsage::Full {
+            return Err(io::Error::new(io::ErrorKind::StorageFull, "the disk is full"));
+        }
+        Ok(())
+    }
+}
+
+impl SnapshotFiles for SpaceChecked<Arc<dyn SnapshotFiles>> {
+    fn create(
+        &self,
+        region: RegionId,
+        term: Term,
+        index: LogIndex,
+    ) -> io::Result<(SnapshotFileId, Box<dyn SpoolWriter>)> {
+        self.check()?;
+        let (id, inner) = self.inner.create(region, term, index)?;
+        Ok((id, Box::new(SpaceChecked { inner, disk_space: self.disk_space.clone() })))
+    }
+
+    fn open(&self, id: SnapshotFileId) -> io::Result<Box<dyn Read + Send>> {
+        self.inner.open(id)
+    }
+
+    fn remove(&self, id: SnapshotFileId) -> io::Result<()> {
+        self.inner.remove(id)
+    }
+
+    fn list(&self) -> io::Result<Vec<SnapshotFileId>> {
+        self.inner.list()
+    }
+}
+
+impl SpoolWriter for SpaceChecked<Box<dyn SpoolWriter>> {
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.check()?;
+        self.inner.append(bytes)
+    }
+
+    fn finish(self: Box<Self>) -> io::Result<()> {
+        self.inner.finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_disk_ends_a_transfer_and_begins_none() {
+        let inner: Arc<dyn SnapshotFiles> = Arc::new(raftstore::MemFiles::new());
+        let files = SpaceChecked { inner, disk_space: Arc::default() };
+        let create = || files.create(2.into(), Term(6), LogIndex(7));
+        files.disk_space.set_usage(DiskUsage::Low);
+        let (_, mut writer) = create().expect("there is space");
+        writer.append(b"data").expect("there is space");
+        files.disk_space.set_usage(DiskUsage::Full);
+        assert!(writer.append(b"data").is_err() && create().is_err());
+    }
 }

@@ -4,11 +4,11 @@
 //! # Modules
 //! - [`kv`]: the key-value services. [`backend`]: the store or engine that serves them.
 //! - [`node`]: starts and stops a process, talks to the scheduler, runs background workers.
-//! - [`config`]: settings. [`limits`]: the checks on requests. [`diagnostics`]: status, metrics,
-//!   health. `request_times`: latencies.
+//! - [`config`]: settings, and how the memory budget is divided. [`limits`]: the checks on
+//!   requests.
+//! - [`diagnostics`]: status, metrics and health. [`counters`]: counters and latencies.
 //! - `disk_space`: which writes are refused when the disk is nearly full. `scheduler_client`: calls
 //!   to the scheduler.
-//! - `memory_shares`: how the memory budget is divided.
 //!
 //! # Threads
 //! Network threads decode requests, serve lease reads and send responses. The store's own threads
@@ -18,21 +18,18 @@
 //! Region errors are converted to the wire format by `raftstore::error` only.
 
 mod addressee;
-pub mod backend;
+mod backend;
 mod compaction;
 pub mod config;
-pub mod counters;
-pub mod diagnostics;
+mod counters;
+mod diagnostics;
 mod disk_space;
 mod gc_failures;
-pub mod kv;
-mod led_regions;
-pub mod limits;
+mod kv;
+mod limits;
 mod lock_count;
-mod memory_shares;
-pub mod node;
+mod node;
 mod readiness;
-mod request_times;
 mod scheduler_client;
 mod wall_clock;
 

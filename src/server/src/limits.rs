@@ -13,11 +13,11 @@ use raftstore::keys::RawCf;
 
 /// Bytes of keys and values in one response to the client library of this project, which asks for
 /// the rest. Other clients get results of any size, as from TiKV.
-pub const REPLY_BYTES_MAX: usize = (4 << 20) - (128 << 10);
+pub(crate) const REPLY_BYTES_MAX: usize = (4 << 20) - (128 << 10);
 
 /// Bytes of one gRPC message from a client. TiKV has no limit; the largest message of its clients
 /// has 128 commands of up to 8 MiB. A compressed message must fit the memory for calls.
-pub const REQUEST_BYTES_MAX: usize = 1 << 30;
+pub(crate) const REQUEST_BYTES_MAX: usize = 1 << 30;
 
 /// Bytes of a raw key of API version 2: the longest whose encoding is a valid key.
 const V2_KEY_BYTES_MAX: usize = limits::KEY_BYTES_MAX / 9 * 8 - 1;
@@ -28,7 +28,7 @@ const CF_NAME_CHARS_MAX: usize = 32;
 
 /// A request that no store serves.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum InvalidRequest {
+pub(crate) enum InvalidRequest {
     #[error("{field} is empty")]
     EmptyField { field: &'static str },
     #[error("{field} is {got} {unit}, the limit is {max} ({limit})")]
@@ -81,7 +81,7 @@ impl InvalidRequest {
 }
 
 /// Checks the length of a key. `field` is its name in the request.
-pub fn check_key(field: &'static str, key: &[u8]) -> Result<(), InvalidRequest> {
+pub(crate) fn check_key(field: &'static str, key: &[u8]) -> Result<(), InvalidRequest> {
     check_max(field, key.len(), "bytes", "KEY_BYTES_MAX", limits::KEY_BYTES_MAX)
 }
 
@@ -91,22 +91,30 @@ pub(crate) fn check_v2_key(field: &'static str, key: &[u8]) -> Result<(), Invali
 }
 
 /// Checks the length of a value, which may be empty.
-pub fn check_value(field: &'static str, value: &[u8]) -> Result<(), InvalidRequest> {
+pub(crate) fn check_value(field: &'static str, value: &[u8]) -> Result<(), InvalidRequest> {
     check_max(field, value.len(), "bytes", "VALUE_BYTES_MAX", limits::VALUE_BYTES_MAX)
 }
 
 /// Checks that a write has mutations.
-pub fn check_not_empty(field: &'static str, count: usize) -> Result<(), InvalidRequest> {
+pub(crate) fn check_not_empty(field: &'static str, count: usize) -> Result<(), InvalidRequest> {
     if count == 0 { Err(InvalidRequest::EmptyField { field }) } else { Ok(()) }
 }
 
 /// Checks the total size of a request's mutations, which become one log entry.
-pub fn check_write_bytes(field: &'static str, bytes: usize) -> Result<(), InvalidRequest> {
+pub(crate) fn check_write_bytes(field: &'static str, bytes: usize) -> Result<(), InvalidRequest> {
     check_max(field, bytes, "bytes", "WRITE_BYTES_MAX", limits::WRITE_BYTES_MAX)
 }
 
+/// Checks the order of a range's bounds; an empty end is unbounded.
+pub(crate) fn check_bounds(start_key: &[u8], end_key: &[u8]) -> Result<(), InvalidRequest> {
+    if !end_key.is_empty() && start_key > end_key {
+        return Err(InvalidRequest::InvertedRange { field: "end_key" });
+    }
+    Ok(())
+}
+
 /// Parses the name of a column family.
-pub fn check_cf(name: &str) -> Result<RawCf, InvalidRequest> {
+pub(crate) fn check_cf(name: &str) -> Result<RawCf, InvalidRequest> {
     RawCf::from_name(name).ok_or_else(|| InvalidRequest::UnknownCf {
         name: name.chars().take(CF_NAME_CHARS_MAX).collect(),
     })

@@ -13,8 +13,7 @@ use tonic::{Request, Response, Status};
 use txn::Key;
 use txn::record::Lock;
 
-use crate::diagnostics::DiagnosticsService;
-use crate::led_regions::led_regions;
+use crate::diagnostics::{DiagnosticsService, led_regions};
 
 const LOCKS_MAX: usize = 100_000;
 /// The oldest ones are kept.

@@ -22,9 +22,9 @@ use proto::metapb;
 use proto::pdpb::pd_client::PdClient;
 use proto::pdpb::{
     AllocIdRequest, AskBatchSplitRequest, ErrorType, GetAllStoresRequest, GetMembersResponse,
-    GetRegionRequest, GetStoreRequest, GetStoreResponse, PutStoreRequest, ReportBatchSplitRequest,
-    RequestHeader, SplitId, StoreHeartbeatRequest, StoreHeartbeatResponse, StoreStats, Timestamp,
-    TsoRequest,
+    GetRegionRequest, GetRegionResponse, GetStoreRequest, GetStoreResponse, PutStoreRequest,
+    ReportBatchSplitRequest, RequestHeader, SplitId, StoreHeartbeatRequest, StoreHeartbeatResponse,
+    StoreStats, Timestamp, TsoRequest,
 };
 use security::{Security, host_port};
 use tokio::runtime::Handle;
@@ -270,24 +270,14 @@ impl SchedulerClient {
         self.call(rpc).await.map(drop)
     }
 
-    /// The region that contains a key.
+    /// Looks up the region that contains a key, and its leader.
     pub(crate) async fn region_by_key(
         &self,
         region_key: Bytes,
-    ) -> Result<Option<metapb::Region>, SchedulerError> {
+    ) -> Result<GetRegionResponse, SchedulerError> {
         let request = GetRegionRequest { header: self.header(), region_key, need_buckets: false };
         let rpc = |channel| async move { PdClient::new(channel).get_region(request).await };
-        Ok(self.call(rpc).await?.region)
-    }
-
-    /// The leader of the region that contains a key, if the scheduler knows it.
-    pub(crate) async fn leader_by_key(
-        &self,
-        region_key: Bytes,
-    ) -> Result<Option<metapb::Peer>, SchedulerError> {
-        let request = GetRegionRequest { header: self.header(), region_key, need_buckets: false };
-        let rpc = |channel| async move { PdClient::new(channel).get_region(request).await };
-        Ok(self.call(rpc).await?.leader)
+        self.call(rpc).await
     }
 
     /// A timestamp greater than all allocated before this call.

@@ -22,20 +22,17 @@
 //! Tests: unit tests in the modules, and `tests/loopback` with real sockets.
 
 mod link;
-pub mod mailbox;
-mod rate_limiter;
+mod mailbox;
 mod receive;
-pub mod resolve;
+mod resolve;
 mod sender;
 mod shared;
 mod snapshot_receive;
 mod snapshot_send;
 
 pub use crate::mailbox::{Batches, Mailbox, MailboxLimits};
-pub use crate::rate_limiter::RateLimiter;
 pub use crate::receive::{MessageHandler, Receiver, SnapshotReceiveOptions};
 pub use crate::resolve::{Resolve, ResolveError, ResolveFuture};
 pub use crate::sender::{Transport, TransportOptions};
-pub use crate::shared::Counters;
-pub use crate::shared::{IncarnationCheck, OnUnreachable, SendError};
+pub use crate::shared::{Counters, IncarnationCheck, OnUnreachable, RateLimiter, SendError};
 pub use raftstore::Identity;

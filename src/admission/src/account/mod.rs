@@ -1,10 +1,9 @@
-//! What each caller uses of a server, over all its connections: calls, its [`rate`], and its share
+//! What each caller uses of a server, over all its connections: calls, its [`Rate`], and its share
 //! of the [`memory`]. [`traffic`] counts what the HTTP library buffers for a connection, and
 //! [`progress`] finds transfers that are too slow.
 
 pub(crate) mod memory;
 pub(crate) mod progress;
-mod rate;
 pub(crate) mod retries;
 pub(crate) mod traffic;
 
@@ -24,10 +23,8 @@ use tokio::time::Instant;
 
 use self::memory::{GRANT_INTERVAL, MemoryLimits, Pool, Reservation, Share};
 use self::progress::CHECK_INTERVAL;
-use self::rate::Rate;
 use self::retries::Retries;
-use crate::exceeded::Exceeded;
-use crate::refusals::Refusals;
+use crate::refusals::{Exceeded, Refusals};
 
 /// A read-only client may have this many bytes of rollback records written in a second, and those
 /// of [`READER_BURST`] at once.
@@ -234,5 +231,48 @@ impl Account {
             tokio::time::sleep(delay).await;
         }
         Ok(())
+    }
+}
+
+/// The requests of one second may come at once.
+const SECOND_NS: u64 = 1_000_000_000;
+
+/// The rate of a caller's requests: a token bucket in one atomic number.
+#[derive(Default)]
+struct Rate {
+    /// When the bucket is full again.
+    full_at_ns: AtomicU64,
+}
+
+impl Rate {
+    /// How long the next request must wait.
+    fn delay(&self, now_ns: u64) -> Duration {
+        Duration::from_nanos(self.full_at_ns.load(Relaxed).saturating_sub(now_ns + SECOND_NS))
+    }
+
+    /// Counts requests. They delay later ones only, so a batch of any size passes.
+    fn take(&self, requests: usize, per_second: u64, now_ns: u64) {
+        self.full_at_ns.fetch_max(now_ns, Relaxed);
+        self.full_at_ns.fetch_add(requests as u64 * SECOND_NS / per_second, Relaxed);
+    }
+
+    fn is_unused(&self, now_ns: u64) -> bool {
+        self.full_at_ns.load(Relaxed) <= now_ns
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_beyond_those_of_one_second_wait() {
+        let (rate, now) = (Rate::default(), 60 * SECOND_NS);
+        rate.take(100, 100, now);
+        assert_eq!(rate.delay(now), Duration::ZERO);
+        rate.take(50, 100, now);
+        assert_eq!(rate.delay(now), Duration::from_millis(500));
+        assert_eq!(rate.delay(now + SECOND_NS), Duration::ZERO);
+        assert!(!rate.is_unused(now + SECOND_NS) && rate.is_unused(now + 2 * SECOND_NS));
     }
 }

@@ -23,7 +23,7 @@ use tonic::body::Body;
 use super::Account;
 use super::memory::Reservation;
 use super::progress::{CHECKS_MAX, Progress};
-use crate::exceeded::Exceeded;
+use crate::refusals::Exceeded;
 
 /// Size of two pings, which idle connections exchange too. Requests, responses and the heartbeats
 /// of other stores are larger.

@@ -15,9 +15,8 @@ use super::messages::limit_body;
 use super::response::ResponseBody;
 use super::schema::{Framing, Method};
 use crate::account::{Account, CallerId};
-use crate::connection::caller::Caller;
-use crate::connection::kind::ConnectionKind;
-use crate::exceeded::Exceeded;
+use crate::connection::caller::{Caller, ConnectionKind};
+use crate::refusals::Exceeded;
 
 /// The metadata key by which a client names the store to which its call is to be passed on.
 pub const FORWARD_KEY: &str = "tikv-forwarded-host";

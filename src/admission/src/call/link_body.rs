@@ -15,7 +15,7 @@ use tonic::body::Body;
 use super::message_body::PREFIX_BYTES;
 use super::schema::{Method, Rejected};
 use crate::account::Account;
-use crate::exceeded::Exceeded;
+use crate::refusals::Exceeded;
 
 /// Room for the heartbeats of half a million regions.
 const DECODED_BYTES_MAX: usize = 64 << 20;

@@ -24,7 +24,7 @@ use crate::account::memory::{LARGE_BYTES, Reservation, is_large};
 use crate::account::progress::{CHECK_INTERVAL, RequestProgress};
 use crate::account::retries::{Fingerprint, Place, START_BYTES};
 use crate::account::traffic::CountedBody;
-use crate::exceeded::Exceeded;
+use crate::refusals::Exceeded;
 
 /// A message needs this much in queues, however small it is.
 const MESSAGE_BYTES: usize = 512;

@@ -24,7 +24,7 @@ use crate::account::Account;
 use crate::account::memory::Reservation;
 use crate::account::retries::{Fingerprint, Place};
 use crate::account::traffic::Traffic;
-use crate::exceeded::Exceeded;
+use crate::refusals::Exceeded;
 
 /// The task of a call, and tonic's buffers.
 const CALL_BYTES: usize = 16 << 10;

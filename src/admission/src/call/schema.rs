@@ -11,7 +11,7 @@ use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 use tonic::Status;
 
-use crate::exceeded::Exceeded;
+use crate::refusals::Exceeded;
 
 const DEPTH_MAX: usize = 32;
 /// Messages, strings and byte strings in all lists of a request.

@@ -16,20 +16,17 @@ use metrics::Metric;
 use security::{CallerLimits, CertificateInfo, Opening, Rights, Role, Security};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::Connection;
-use super::caller::{Caller, CallerInfo};
-use super::handshake;
-use super::kind::ConnectionKind;
+use super::caller::{Caller, CallerInfo, ConnectionKind};
 use super::probes::{Listener, Probe, Readiness};
 use super::registry::{PAUSE, Registration, Registry};
+use super::{Connection, handshake};
 use crate::account::memory::MemoryLimits;
 use crate::account::progress::CHECK_INTERVAL;
 use crate::account::traffic::Traffic;
 use crate::account::{Account, Accounts, CallerId};
 use crate::clock_watch::ClockWatch;
-use crate::exceeded::Exceeded;
 use crate::open_files::OpenFiles;
-use crate::refusals::Refusals;
+use crate::refusals::{Exceeded, Refusals};
 
 /// Time for the TLS handshake and the first bytes of a request.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);

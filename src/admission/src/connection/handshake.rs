@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::Socket;
-use super::kind::ConnectionKind;
+use super::caller::ConnectionKind;
 
 const TLS_HANDSHAKE: u8 = 22;
 pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";

@@ -6,7 +6,6 @@
 pub(crate) mod accept;
 pub(crate) mod caller;
 mod handshake;
-pub(crate) mod kind;
 pub(crate) mod probes;
 mod registry;
 
@@ -23,12 +22,11 @@ use tokio::task::JoinHandle;
 use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
 
-use self::caller::Caller;
+use self::caller::{Caller, ConnectionKind};
 use self::handshake::http_refusal;
-use self::kind::ConnectionKind;
 use self::registry::Registration;
 use crate::account::traffic::{UNREAD_BYTES_FREE, Unread};
-use crate::exceeded::Exceeded;
+use crate::refusals::Exceeded;
 
 enum Socket {
     Plain(TcpStream),

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::caller::Caller;
 use crate::account::CallerId;
 use crate::account::traffic::PING_BYTES_MAX;
-use crate::exceeded::Exceeded;
+use crate::refusals::Exceeded;
 
 /// A connection without requests for this long is idle.
 const IDLE_MS: u64 = 1000;

@@ -104,6 +104,10 @@ impl ApplyBatch {
         self.staged.ops()
     }
 
+    pub(super) fn into_staged(self) -> WriteBatch {
+        self.staged
+    }
+
     /// Accepts the request: its staged operations join the batch and the state hash.
     pub(super) fn accept(&mut self, hash: &mut StateHash) {
         self.staged.ops().iter().for_each(|op| hash.op(op));

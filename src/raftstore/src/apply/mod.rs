@@ -53,6 +53,7 @@ pub use crate::records::{Damage, MergeState};
 pub use applier::Applier;
 pub use error::{ApplyError, SessionDecodeError};
 pub(crate) use lifecycle::put_tombstone;
+pub use mutate::{MutateError, mutate_unreplicated};
 pub(crate) use replay::Replay;
 pub use session::SESSIONS_MAX;
 pub(crate) use session::is_session;

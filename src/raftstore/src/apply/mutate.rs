@@ -1,10 +1,11 @@
 //! Executes the mutations of a request: all of them or, if one is refused, none.
 
 use bytes::{Bytes, BytesMut};
-use engine::{Cf, Op};
+use engine::{Cf, Engine, Op};
 use proto::limits::VALUE_BYTES_MAX;
 use proto::metapb;
 
+use super::batch::ApplyBatch;
 use super::error::ApplyError;
 use super::hash::StateHash;
 use super::region::{Context, RegionApply};
@@ -19,65 +20,17 @@ impl RegionApply {
         hash: &mut StateHash,
         context: &mut Context<'_>,
     ) -> Result<WriteResult, ApplyError> {
-        let mut result = WriteResult::Applied;
-        let mut safe_point = None;
-        for mutation in mutations {
-            match mutation {
-                Mutation::Put { cf: Family::Raw(cf), key, value } => {
-                    self.put_raw(cf, &key, value, None, context)?;
-                }
-                Mutation::PutExpiring { cf, key, value, expires_at } => {
-                    self.put_raw(cf, &key, value, Some(expires_at), context)?;
-                }
-                Mutation::Put { cf, key, value } => {
-                    let (cf, key) = self.engine_key(cf, &key)?;
-                    context.batch.stage(Op::Put { cf, key, value });
-                }
-                Mutation::Delete { cf, key } => {
-                    let (cf, key) = self.engine_key(cf, &key)?;
-                    context.batch.stage(Op::Delete { cf, key });
-                }
-                Mutation::DeleteRange { cf, start, end } => {
-                    let (start, end) = self.engine_range(cf, start, end);
-                    context.batch.stage(Op::DeleteRange { cf: cf.cf(), start, end });
-                }
-                Mutation::RaiseSafePoint { safe_point: raised } => {
-                    safe_point = safe_point.max(Some(raised));
-                }
-                Mutation::DeleteExpired { cf, key, now } => {
-                    let (engine_cf, engine_key) = self.engine_key(cf.into(), &key)?;
-                    let old = read_raw(&engine_key, context)?;
-                    if old.is_some_and(|old| old.is_expired(now)) {
-                        context.batch.stage(Op::Delete { cf: engine_cf, key: engine_key });
-                    }
-                }
-                Mutation::Append { cf, key, value, now } => {
-                    let old = self.read_alive(cf, &key, now, context)?;
-                    let expires_at = old.as_ref().and_then(|old| old.expires_at);
-                    match appended(old.map(|old| old.value), &value) {
-                        Ok(value) => {
-                            let value_bytes = value.len() as u64;
-                            result = WriteResult::Appended { value_bytes };
-                            self.put_raw(cf, &key, value, expires_at, context)?;
-                        }
-                        Err(reason) => {
-                            context.batch.refuse();
-                            return Ok(WriteResult::Refused { reason });
-                        }
-                    }
-                }
-                Mutation::CompareAndSwap { cf, key, expected, value, expires_at, now } => {
-                    let previous = self.read_alive(cf, &key, now, context)?.map(|old| old.value);
-                    let swapped = previous == expected;
-                    if !swapped {
-                        context.batch.refuse();
-                        return Ok(WriteResult::Swapped { swapped, previous });
-                    }
-                    self.put_raw(cf, &key, value, expires_at, context)?;
-                    result = WriteResult::Swapped { swapped, previous };
-                }
+        let mut staging = Staging::new(self.region(), context.batch, context.engine);
+        let (staged, safe_point) = (staging.stage(mutations), staging.safe_point);
+        let result = match staged {
+            Ok(Ok(result)) => result,
+            Ok(Err(refusal)) => {
+                context.batch.refuse();
+                return Ok(refusal);
             }
-        }
+            Err(MutateError::Engine(error)) => return Err(error.into()),
+            Err(MutateError::Invalid(reason)) => return Err(self.invalid_entry(reason)),
+        };
         if let Some(safe_point) = safe_point {
             self.state.gc_safe_point = self.state.gc_safe_point.max(safe_point);
             hash.number(safe_point);
@@ -86,51 +39,150 @@ impl RegionApply {
         context.batch.accept(hash);
         Ok(result)
     }
+}
+
+/// Executes mutations without a log, as the standalone store does. It keeps no safe point. The
+/// caller excludes other writers, and syncs the engine.
+pub fn mutate_unreplicated(
+    engine: &dyn Engine,
+    mutations: Vec<Mutation>,
+) -> Result<WriteResult, MutateError> {
+    let (all_keys, mut batch) = (metapb::Region::default(), ApplyBatch::default());
+    let result = match Staging::new(&all_keys, &mut batch, engine).stage(mutations)? {
+        Ok(result) => result,
+        Err(refusal) => return Ok(refusal),
+    };
+    engine.write(&batch.into_staged())?;
+    Ok(result)
+}
+
+/// Why mutations cannot be executed. The store must stop.
+#[derive(Debug, thiserror::Error)]
+pub enum MutateError {
+    #[error(transparent)]
+    Engine(#[from] engine::Error),
+    #[error("a request is invalid: {0}")]
+    Invalid(&'static str),
+}
+
+/// Converts the mutations of one request into operations of the engine.
+struct Staging<'a> {
+    region: &'a metapb::Region,
+    batch: &'a mut ApplyBatch,
+    engine: &'a dyn Engine,
+    /// The highest safe point that the mutations ask for.
+    safe_point: Option<u64>,
+}
+
+impl<'a> Staging<'a> {
+    fn new(region: &'a metapb::Region, batch: &'a mut ApplyBatch, engine: &'a dyn Engine) -> Self {
+        Staging { region, batch, engine, safe_point: None }
+    }
+
+    /// The inner error is the result of a refused request, whose operations must be dropped.
+    fn stage(
+        &mut self,
+        mutations: Vec<Mutation>,
+    ) -> Result<Result<WriteResult, WriteResult>, MutateError> {
+        let mut result = WriteResult::Applied;
+        for mutation in mutations {
+            match mutation {
+                Mutation::Put { cf: Family::Raw(cf), key, value } => {
+                    self.put_raw(cf, &key, value, None)?;
+                }
+                Mutation::PutExpiring { cf, key, value, expires_at } => {
+                    self.put_raw(cf, &key, value, Some(expires_at))?;
+                }
+                Mutation::Put { cf, key, value } => {
+                    let (cf, key) = self.engine_key(cf, &key)?;
+                    self.batch.stage(Op::Put { cf, key, value });
+                }
+                Mutation::Delete { cf, key } => {
+                    let (cf, key) = self.engine_key(cf, &key)?;
+                    self.batch.stage(Op::Delete { cf, key });
+                }
+                Mutation::DeleteRange { cf, start, end } => {
+                    let (start, end) = self.engine_range(cf, start, end);
+                    self.batch.stage(Op::DeleteRange { cf: cf.cf(), start, end });
+                }
+                Mutation::RaiseSafePoint { safe_point: raised } => {
+                    self.safe_point = self.safe_point.max(Some(raised));
+                }
+                Mutation::DeleteExpired { cf, key, now } => {
+                    let (engine_cf, engine_key) = self.engine_key(cf.into(), &key)?;
+                    let old = self.read_raw(&engine_key)?;
+                    if old.is_some_and(|old| old.is_expired(now)) {
+                        self.batch.stage(Op::Delete { cf: engine_cf, key: engine_key });
+                    }
+                }
+                Mutation::Append { cf, key, value, now } => {
+                    let old = self.read_alive(cf, &key, now)?;
+                    let expires_at = old.as_ref().and_then(|old| old.expires_at);
+                    match appended(old.map(|old| old.value), &value) {
+                        Ok(value) => {
+                            let value_bytes = value.len() as u64;
+                            result = WriteResult::Appended { value_bytes };
+                            self.put_raw(cf, &key, value, expires_at)?;
+                        }
+                        Err(reason) => return Ok(Err(WriteResult::Refused { reason })),
+                    }
+                }
+                Mutation::CompareAndSwap { cf, key, expected, value, expires_at, now } => {
+                    let previous = self.read_alive(cf, &key, now)?.map(|old| old.value);
+                    let swapped = previous == expected;
+                    if !swapped {
+                        return Ok(Err(WriteResult::Swapped { swapped, previous }));
+                    }
+                    self.put_raw(cf, &key, value, expires_at)?;
+                    result = WriteResult::Swapped { swapped, previous };
+                }
+            }
+        }
+        Ok(Ok(result))
+    }
 
     fn put_raw(
-        &self,
+        &mut self,
         cf: RawCf,
         key: &Bytes,
         value: Bytes,
         expires_at: Option<UnixMs>,
-        context: &mut Context<'_>,
-    ) -> Result<(), ApplyError> {
+    ) -> Result<(), MutateError> {
         let (cf, key) = self.engine_key(cf.into(), key)?;
         let value = raw_value::encode(value, expires_at);
-        context.batch.stage(Op::Put { cf, key, value });
+        self.batch.stage(Op::Put { cf, key, value });
         Ok(())
     }
 
     /// Reads a raw value; one that has expired by the proposer's clock counts as missing.
     fn read_alive(
-        &self,
+        &mut self,
         cf: RawCf,
         key: &Bytes,
         now: UnixMs,
-        context: &mut Context<'_>,
-    ) -> Result<Option<RawValue<Bytes>>, ApplyError> {
+    ) -> Result<Option<RawValue<Bytes>>, MutateError> {
         let (_, key) = self.engine_key(cf.into(), key)?;
-        Ok(read_raw(&key, context)?.and_then(|old| old.alive(now)))
+        Ok(self.read_raw(&key)?.and_then(|old| old.alive(now)))
     }
 
     /// The engine's column family and key. The proposer has checked that the key belongs to this
     /// region.
-    fn engine_key(&self, family: Family, key: &Bytes) -> Result<(Cf, Bytes), ApplyError> {
-        let metapb::Region { start_key, end_key, .. } = self.region();
+    fn engine_key(&self, family: Family, key: &Bytes) -> Result<(Cf, Bytes), MutateError> {
+        let metapb::Region { start_key, end_key, .. } = self.region;
         let position = family.position(key);
         let inside = position >= start_key && (end_key.is_empty() || position < end_key);
         if !inside {
-            return Err(self.invalid_entry("it writes outside of the region"));
+            return Err(MutateError::Invalid("it writes outside of the region"));
         }
         if cfg!(debug_assertions) && !family.is_well_formed(key) {
-            return Err(self.invalid_entry("it writes a malformed key"));
+            return Err(MutateError::Invalid("it writes a malformed key"));
         }
         Ok((family.cf(), family.engine_key(key)))
     }
 
     /// The engine's bounds of the part of `[start, end)` that belongs to this region.
     fn engine_range(&self, family: Family, start: Bytes, end: Bytes) -> (Bytes, Bytes) {
-        let metapb::Region { start_key, end_key, .. } = self.region();
+        let metapb::Region { start_key, end_key, .. } = self.region;
         let start = start.max(start_key.clone());
         let end = match (end.is_empty(), end_key.is_empty()) {
             (true, _) => end_key.clone(),
@@ -139,13 +191,11 @@ impl RegionApply {
         };
         family.bounds(&start, &end)
     }
-}
 
-/// Reads a raw value, expired or not.
-fn read_raw(key: &[u8], context: &mut Context<'_>) -> Result<Option<RawValue<Bytes>>, ApplyError> {
-    let stored = context.batch.read(context.engine, key)?;
-    let decoded = stored.map(raw_value::decode).transpose();
-    decoded.map_err(|error| ApplyError::from(engine::Error::from(error)))
+    /// Reads a raw value, expired or not.
+    fn read_raw(&mut self, key: &[u8]) -> engine::Result<Option<RawValue<Bytes>>> {
+        Ok(self.batch.read(self.engine, key)?.map(raw_value::decode).transpose()?)
+    }
 }
 
 /// Returns the value after an append, or the reason why it is refused.

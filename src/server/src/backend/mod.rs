@@ -13,16 +13,12 @@
 //! engine.
 
 mod long_read;
-pub mod raft;
-mod read_error;
-mod result_memory;
+pub(crate) mod raft;
 mod run_queue;
-pub mod standalone;
+pub(crate) mod standalone;
 mod time_limit;
 
-pub(crate) use self::long_read::{LongRead, ReadThread};
-pub(crate) use self::read_error::ReadError;
-pub(crate) use self::result_memory::{COUNTED_RESULT_BYTES_MIN, ResultMemory};
+pub(crate) use self::long_read::{COUNTED_RESULT_BYTES_MIN, LongRead, ReadThread, ResultMemory};
 pub(crate) use self::run_queue::RunQueue;
 #[cfg(test)]
 pub(crate) use self::time_limit::DELETED_MAX;
@@ -47,10 +43,10 @@ use crate::limits::InvalidRequest;
 
 /// A read of a region. May run more than once: if the lease or permit expires meanwhile, the result
 /// is discarded.
-pub type ReadFn<'a> = &'a mut dyn FnMut(&RegionReader<'_>);
+pub(crate) type ReadFn<'a> = &'a mut dyn FnMut(&RegionReader<'_>);
 
 /// Called by network threads; no method waits for replication.
-pub trait Backend: Send + Sync + 'static {
+pub(crate) trait Backend: Send + Sync + 'static {
     /// Reads at once if the leader's lease allows it.
     fn read_now(&self, header: &RequestHeader, read: ReadFn<'_>) -> Result<(), ReadMiss>;
 
@@ -76,7 +72,7 @@ pub trait Backend: Send + Sync + 'static {
 }
 
 #[derive(Clone, Copy)]
-pub struct RegionReader<'a> {
+pub(crate) struct RegionReader<'a> {
     source: Source<'a>,
     region: &'a metapb::Region,
     term: u64,
@@ -95,14 +91,14 @@ enum Source<'a> {
 }
 
 impl<'a> RegionReader<'a> {
-    pub fn new(engine: &'a dyn Engine, region: &'a metapb::Region) -> RegionReader<'a> {
+    pub(crate) fn new(engine: &'a dyn Engine, region: &'a metapb::Region) -> RegionReader<'a> {
         let (now, reply_bytes_max) = (UnixMs(0), usize::MAX);
         let source = Source::Engine { engine, slice: Duration::MAX };
         RegionReader { source, region, term: 0, grant: None, now, reply_bytes_max }
     }
 
     /// Reads under a lease or a permit, and counts what is read.
-    pub fn granted(engine: &'a dyn Engine, grant: Grant<'a>) -> RegionReader<'a> {
+    pub(crate) fn granted(engine: &'a dyn Engine, grant: Grant<'a>) -> RegionReader<'a> {
         let mut reader = RegionReader::new(engine, grant.region);
         (reader.term, reader.grant) = (grant.term.0, Some(grant));
         reader
@@ -307,4 +303,59 @@ fn count(meter: Option<&ReadMeter>, key: &[u8], value_bytes: usize) {
 
 fn contains_key(region: &metapb::Region, key: &[u8]) -> bool {
     key >= &region.start_key[..] && (region.end_key.is_empty() || key < &region.end_key[..])
+}
+
+/// Why a read of a region failed.
+#[derive(Debug)]
+pub(crate) enum ReadError {
+    /// Clients retry, perhaps at another store.
+    Region(RegionError),
+    /// Final: the same request fails everywhere.
+    Invalid(InvalidRequest),
+    /// The engine failed; the store must stop.
+    Engine(engine::Error),
+    /// The read takes too long for a network thread.
+    Interrupted,
+    /// The calls under way leave no memory for the result.
+    Overloaded,
+}
+
+impl ReadError {
+    /// Converts an error of the transaction layer. `not_in_region` adds the region's range to the
+    /// error about a key outside of it.
+    pub(crate) fn from_txn(
+        error: txn::Error,
+        not_in_region: impl FnOnce(Bytes) -> RegionError,
+    ) -> ReadError {
+        match error {
+            txn::Error::Engine(error) => error.into(),
+            // The replicas are identical, so stopping this store would only stop the next one.
+            txn::Error::Corrupt { .. } => {
+                ReadError::Region(RegionError::Refused { reason: error.to_string() })
+            }
+            txn::Error::KeyNotInRegion { key } => ReadError::Region(not_in_region(key)),
+            txn::Error::NoMemory => ReadError::Overloaded,
+        }
+    }
+}
+
+impl From<RegionError> for ReadError {
+    fn from(error: RegionError) -> ReadError {
+        ReadError::Region(error)
+    }
+}
+
+impl From<InvalidRequest> for ReadError {
+    fn from(invalid: InvalidRequest) -> ReadError {
+        ReadError::Invalid(invalid)
+    }
+}
+
+impl From<engine::Error> for ReadError {
+    fn from(error: engine::Error) -> ReadError {
+        match error {
+            engine::Error::Interrupted => ReadError::Interrupted,
+            failure => ReadError::Engine(failure),
+        }
+    }
 }

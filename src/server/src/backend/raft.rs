@@ -16,12 +16,12 @@ use raftstore::{
     RequestHeader, StoreMsg, WriteRequest,
 };
 
-use ::raft::Term;
+use tokio::sync::oneshot;
 use txn::concurrency::Leadership;
 
 use super::{Backend, ReadFn, RegionReader};
 
-pub struct RaftBackend {
+pub(crate) struct RaftBackend {
     engine: Arc<dyn Engine>,
     reader: LocalReader,
     router: Router,
@@ -30,7 +30,7 @@ pub struct RaftBackend {
 
 impl RaftBackend {
     /// `clock` must be the one that the store loop uses, as leases depend on it.
-    pub fn new(
+    pub(crate) fn new(
         engine: Arc<dyn Engine>,
         reader: LocalReader,
         router: Router,
@@ -70,7 +70,7 @@ impl Backend for RaftBackend {
     }
 
     fn is_still_leader(&self, leadership: Leadership) -> bool {
-        self.reader.leads(leadership.region, Term(leadership.term), leadership.version)
+        self.reader.leads(leadership.region, raft::Term(leadership.term), leadership.version)
     }
 
     fn led_region(&self, region: RegionId) -> Option<Arc<metapb::Region>> {
@@ -80,4 +80,25 @@ impl Backend for RaftBackend {
     fn engine_failed(&self, error: &engine::Error) {
         self.send(StoreMsg::WriteFailed { reason: format!("a read failed: {error}") });
     }
+}
+
+/// Waits for the reply to a request that `send` sends.
+pub(crate) async fn answer<T: Send + 'static>(
+    send: impl FnOnce(Reply<T>),
+) -> Result<T, RegionError> {
+    let (sender, receiver) = oneshot::channel();
+    send(Reply::new(move |outcome| {
+        // Fails only if the caller has gone.
+        let _ = sender.send(outcome);
+    }));
+    receiver.await.unwrap_or(Err(RegionError::StaleCommand))
+}
+
+/// Sends a message to the store loop and waits for its reply.
+pub(crate) async fn ask_store<T: Send + 'static>(
+    router: &Router,
+    message: impl FnOnce(Reply<T>) -> StoreMsg,
+) -> Result<T, RegionError> {
+    // If the store has stopped, the reply has been answered.
+    answer(|reply| router.send(message(reply)).unwrap_or(())).await
 }

@@ -21,7 +21,7 @@ use txn::executor::CommandResult;
 use super::context::parse_txn_context;
 use super::handlers::KvHandlers;
 use super::sink::{KvResponse, ResponseSink, unary};
-use crate::limits::InvalidRequest;
+use crate::limits::{InvalidRequest, check_bounds};
 
 impl KvHandlers {
     /// `KvDeleteRange`: deletes all versions and locks in the part of the range that the region
@@ -91,11 +91,4 @@ fn parse(request: DeleteRangeRequest) -> Result<(RequestHeader, KeyRange), Inval
     let bound = |key: &Bytes| (!key.is_empty()).then(|| codec::encode(key));
     let range = KeyRange { lower: bound(&start_key).unwrap_or_default(), upper: bound(&end_key) };
     Ok((parse_txn_context(context)?, range))
-}
-
-fn check_bounds(start_key: &Bytes, end_key: &Bytes) -> Result<(), InvalidRequest> {
-    match !end_key.is_empty() && start_key > end_key {
-        true => Err(InvalidRequest::InvertedRange { field: "end_key" }),
-        false => Ok(()),
-    }
 }

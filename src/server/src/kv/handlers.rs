@@ -14,18 +14,17 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use proto::errorpb;
 use proto::kvrpcpb::{Context, GetHealthFeedbackResponse, HealthFeedback};
-use raftstore::command::{Request, WriteResult};
+use raftstore::command::{Mutation, Request, WriteResult};
+use raftstore::keys::{Family, RawCf};
 use raftstore::raw_value::UnixMs;
 use raftstore::scan::expiry_work;
 use raftstore::{RegionError, Reply, RequestHeader};
 use tonic::Status;
 use transport::Identity;
 
-use super::client_cf::deleted_cf;
-use super::client_kind::ClientKind;
-use super::context::RawRequest;
+use super::context::KvRequest;
 use super::long_reads::{Limits, LongReads};
-use super::origin::Origin;
+use super::origin::{ClientKind, Origin};
 use super::response_errors::retry_later;
 use super::sink::{KvResponse, ResponseSink};
 use super::txn::deadlock_detection::DeadlockDetection;
@@ -33,10 +32,10 @@ use super::txn::scheduler_timestamps::TimestampOracle;
 use super::txn::{TxnRunner, WaitClock, wait_clock};
 use super::txn_requests::TxnRequest;
 use crate::backend::{Backend, COUNTED_RESULT_BYTES_MIN, ReadError, RegionReader};
+use crate::config::MemoryShares;
 use crate::counters::Counters;
 use crate::disk_space::{DiskSpace, adds_data};
 use crate::limits::InvalidRequest;
-use crate::memory_shares::MemoryShares;
 use crate::wall_clock::unix_now;
 
 /// A checked read of one region.
@@ -67,14 +66,14 @@ pub(crate) trait RegionRead: Sized + Send + 'static {
 
 /// A read request; the value holds the checked fields.
 pub(crate) trait ReadHandler: RegionRead {
-    type Request: RawRequest;
+    type Request: KvRequest;
 
     fn parse(request: Self::Request) -> Result<(RequestHeader, Self), InvalidRequest>;
 }
 
 /// A write request.
 pub(crate) trait WriteHandler: 'static {
-    type Request: RawRequest;
+    type Request: KvRequest;
     type Response: KvResponse;
 
     /// Whether a retry gets the right answer if the first attempt has taken effect.
@@ -108,7 +107,7 @@ pub(crate) type ClusterFuture = BoxFuture<'static, Result<(), String>>;
 
 /// The handlers of one store; clones share it.
 #[derive(Clone)]
-pub struct KvHandlers {
+pub(crate) struct KvHandlers {
     pub(super) backend: Arc<dyn Backend>,
     pub(super) counters: Arc<Counters>,
     pub(super) txn_runner: TxnRunner,
@@ -374,5 +373,23 @@ impl KvHandlers {
     pub(super) fn unavailable<R: KvResponse>(&self, why: Unavailable, client: ClientKind) -> R {
         self.counters.region_errors.increment();
         R::from_region_error(retry_later(why, client))
+    }
+}
+
+/// Returns a column family as the store's own client names it.
+pub(super) fn client_cf(cf: RawCf) -> client::RawCf {
+    match cf {
+        RawCf::Default => client::RawCf::Default,
+        RawCf::Lock => client::RawCf::Lock,
+        RawCf::Write => client::RawCf::Write,
+    }
+}
+
+/// The column family of a request that deletes a range of raw keys.
+fn deleted_cf(request: &Request) -> Option<client::RawCf> {
+    let Request::Mutate { mutations, .. } = request else { return None };
+    match mutations[..] {
+        [Mutation::DeleteRange { cf: Family::Raw(cf), .. }] => Some(client_cf(cf)),
+        _ => None,
     }
 }

@@ -1,10 +1,10 @@
 //! The key-value services: gRPC requests become reads of a region or commands of its log.
 //!
-//! - [`service`]: the gRPC methods, and `BatchCommands` streams.
+//! - [`service`]: the table of requests, and `BatchCommands` streams.
 //! - [`raw`]: one handler for each raw request. [`txn_requests`], [`txn_reads`],
 //!   [`region_rollback`], [`delete_range`]: transactional requests. [`split_region`]: splits.
 //! - [`access`], [`restricted_resolve`]: clients that are read-only or bound to a prefix.
-//! - [`client_kind`]: which client sends a request; they differ in large results and retries.
+//! - [`context`]: the region that a request names, and the encoding of its keys.
 //! - [`handlers`]: what all requests have in common: limits, replies, errors, counters.
 //! - [`reads`]: leases and read permits. [`long_reads`]: the reads that take too long for a network
 //!   thread.
@@ -20,12 +20,9 @@
 //! Tests: `kv/tests/mod.rs`.
 
 mod access;
-mod client_cf;
-mod client_kind;
 mod context;
 pub(crate) mod delete_range;
 pub(crate) mod handlers;
-mod key_encoding;
 mod long_reads;
 mod origin;
 mod raw;
@@ -33,7 +30,7 @@ mod reads;
 mod region_rollback;
 mod response_errors;
 mod restricted_resolve;
-pub mod service;
+pub(crate) mod service;
 mod sink;
 mod split_region;
 #[cfg(test)]
@@ -42,4 +39,4 @@ pub(crate) mod txn;
 mod txn_reads;
 mod txn_requests;
 
-pub use self::handlers::KvHandlers;
+pub(crate) use self::handlers::KvHandlers;

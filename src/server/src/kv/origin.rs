@@ -1,14 +1,27 @@
 //! Who has sent a request, and what its result costs that caller.
+//!
+//! [`ClientKind`] tells the client library of this project from those of TiKV by the metadata of a
+//! call, and TiKV's client for Go from the others, by its gRPC library.
+//!
+//! The library reads large results in pages, so that neither side holds more than a page. TiKV's
+//! clients do not: one takes a short page for the end of the region, another an error for an empty
+//! range. They get the whole result in one response, however large it is.
+//!
+//! The first release of the library does not identify itself, and it decodes no more than 64 MiB.
+//! It sends everything on `BatchCommands` streams and is built on tonic, as other clients may be.
+//! So such a stream gets whole results up to nearly that size, and pages beyond it.
 
 use admission::Caller;
 use engine::{Cf, Op};
+use proto::CLIENT_METADATA_KEY;
 use raftstore::RegionError;
 use security::Role;
+use tonic::metadata::MetadataMap;
 use txn::ReplyMemory;
 use txn::command::Outcome;
 
-use super::client_kind::ClientKind;
 use crate::backend::ResultMemory;
+use crate::limits::REPLY_BYTES_MAX;
 
 /// A rollback record takes this much on disk, besides its key.
 const RECORD_BYTES: usize = 64;
@@ -71,5 +84,94 @@ impl Allowance {
 impl ReplyMemory for Allowance {
     fn grow_to(&self, bytes: usize) -> bool {
         self.reply.grow_to(bytes)
+    }
+}
+
+/// Leaves room for the encoding within the 64 MiB of the library's first release.
+const TONIC_REPLY_BYTES_MAX: usize = 60 << 20;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ClientKind {
+    /// The client library of this project.
+    Flotilla,
+    /// A stream from tonic: the first release of the library, or another client.
+    Tonic,
+    /// TiKV's client for Go.
+    TikvGo,
+    /// Another client of TiKV.
+    Tikv,
+}
+
+impl ClientKind {
+    pub(crate) fn of_call(metadata: &MetadataMap) -> ClientKind {
+        if metadata.contains_key(CLIENT_METADATA_KEY) {
+            ClientKind::Flotilla
+        } else if user_agent(metadata).contains("grpc-go/") {
+            ClientKind::TikvGo
+        } else {
+            ClientKind::Tikv
+        }
+    }
+
+    pub(crate) fn of_stream(metadata: &MetadataMap) -> ClientKind {
+        match ClientKind::of_call(metadata) {
+            ClientKind::Tikv if user_agent(metadata).starts_with("tonic/") => ClientKind::Tonic,
+            kind => kind,
+        }
+    }
+
+    /// Whether a read may be refused because the store is busy. TiKV's client for Rust takes a
+    /// region error of a raw scan for an empty range, so its reads wait until it ends the call.
+    pub(crate) fn retries_reads(self) -> bool {
+        self != ClientKind::Tikv
+    }
+
+    /// Whether it takes `StaleCommand` for a write that may still take effect. TiKV's clients take
+    /// every region error for "not executed", and repeat a call that ends with a status.
+    pub(crate) fn knows_undetermined(self) -> bool {
+        self == ClientKind::Flotilla
+    }
+
+    /// Bytes of keys and values in one response.
+    pub(crate) fn reply_bytes_max(self) -> usize {
+        match self {
+            ClientKind::Flotilla => REPLY_BYTES_MAX,
+            ClientKind::Tonic => TONIC_REPLY_BYTES_MAX,
+            ClientKind::TikvGo | ClientKind::Tikv => usize::MAX,
+        }
+    }
+}
+
+fn user_agent(metadata: &MetadataMap) -> &str {
+    metadata.get("user-agent").and_then(|agent| agent.to_str().ok()).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn metadata(key: &'static str, value: &'static str) -> MetadataMap {
+        let mut metadata = MetadataMap::new();
+        metadata.insert(key, value.parse().unwrap());
+        metadata
+    }
+
+    #[test]
+    fn both_releases_of_the_client_library_are_recognised() {
+        let current = metadata(CLIENT_METADATA_KEY, "1");
+        assert_eq!(ClientKind::of_call(&current), ClientKind::Flotilla);
+        assert_eq!(ClientKind::of_stream(&current), ClientKind::Flotilla);
+        let first = metadata("user-agent", "tonic/0.14.2");
+        assert_eq!(ClientKind::of_stream(&first), ClientKind::Tonic);
+    }
+
+    #[test]
+    fn clients_of_tikv_are_not_mistaken_for_it() {
+        let rust = metadata("user-agent", "tonic/0.10.2");
+        assert_eq!(ClientKind::of_call(&rust), ClientKind::Tikv);
+        let go = metadata("user-agent", "grpc-go/1.63.2");
+        assert_eq!(ClientKind::of_call(&go), ClientKind::TikvGo);
+        assert_eq!(ClientKind::of_stream(&go), ClientKind::TikvGo);
+        assert_eq!(ClientKind::of_stream(&MetadataMap::new()), ClientKind::Tikv);
     }
 }

@@ -13,11 +13,10 @@ use parking_lot::Mutex;
 use raftstore::{ReadMiss, ReadPermit, RegionError, Reply, RequestHeader};
 use tokio::time::Instant;
 
-use super::client_kind::ClientKind;
-use super::context::RawRequest;
+use super::context::KvRequest;
 use super::handlers::{KvHandlers, ReadHandler, RegionRead};
-use super::origin::Origin;
-use super::sink::{EncodedLen, KvResponse, ResponseSink};
+use super::origin::{ClientKind, Origin};
+use super::sink::{Encoded, KvResponse, ResponseSink};
 use crate::backend::{LongRead, ReadError, ReadThread, RegionReader, ResultMemory, RunQueue};
 
 /// A long read starts once it has the memory for a result of this size.

@@ -7,134 +7,66 @@
 //! A request that the store cannot process now must be retried after a pause. Which region error
 //! has this effect depends on the client ([`retry_later`]).
 
-use proto::flotillapb::{
-    AppendResponse, CompareAndSwapResponse, OpenSessionResponse, WriteResponse, WriteResult,
-    write_result,
-};
-use proto::kvrpcpb::{
-    BatchGetResponse, BatchRollbackResponse, BufferBatchGetResponse, CheckSecondaryLocksResponse,
-    CheckTxnStatusResponse, CleanupResponse, CommitResponse, DeleteRangeResponse,
-    FlashbackToVersionResponse, FlushResponse, GcResponse, GetHealthFeedbackResponse, GetResponse,
-    KeyError, KvPair, MvccGetByKeyResponse, PessimisticLockResponse, PessimisticRollbackResponse,
-    PrepareFlashbackToVersionResponse, PrewriteResponse, RawBatchDeleteResponse,
-    RawBatchGetResponse, RawBatchPutResponse, RawBatchScanResponse, RawCasResponse,
-    RawChecksumResponse, RawCoprocessorResponse, RawDeleteRangeResponse, RawDeleteResponse,
-    RawGetKeyTtlResponse, RawGetResponse, RawPutResponse, RawScanResponse, ResolveLockResponse,
-    ScanLockResponse, ScanResponse, SplitRegionResponse, TxnHeartBeatResponse,
-    UnsafeDestroyRangeResponse,
-};
-use proto::{coprocessor, errorpb};
+use proto::errorpb;
+use proto::flotillapb::{WriteResult, write_result};
+use proto::kvrpcpb::{KeyError, KvPair};
 use raftstore::RegionError;
 use txn::executor::Unavailable;
 
-use super::client_kind::ClientKind;
-use super::sink::KvResponse;
+use super::origin::ClientKind;
 use crate::limits::InvalidRequest;
 
-macro_rules! string_error {
-    ($($response:ty),* $(,)?) => {$(
-        impl KvResponse for $response {
-            fn from_region_error(error: errorpb::Error) -> Self {
-                Self { region_error: Some(error), ..Self::default() }
-            }
+/// Builds the response `Self` to an invalid request. The first argument names its error field.
+macro_rules! invalid_response {
+    (text, $invalid:ident) => {
+        Self { error: $invalid.to_string(), ..Self::default() }
+    };
+    (other_error, $invalid:ident) => {
+        Self { other_error: $invalid.to_string(), ..Self::default() }
+    };
+    (region_error, $invalid:ident) => {
+        Self::from_region_error($invalid.final_region_error())
+    };
+    // client-go does not read the text of a checksum, and would take it for an empty range.
+    (text_and_region_error, $invalid:ident) => {
+        Self { error: $invalid.to_string(), ..invalid_response!(region_error, $invalid) }
+    };
+    (result, $invalid:ident) => {
+        Self { region_error: None, result: Some($invalid.write_result()) }
+    };
+    (key_error, $invalid:ident) => {
+        Self { error: Some($invalid.abort_error()), ..Self::default() }
+    };
+    (key_errors, $invalid:ident) => {
+        Self { errors: vec![$invalid.abort_error()], ..Self::default() }
+    };
+    // The published client looks for errors in the pairs.
+    (pair, $invalid:ident) => {
+        Self { pairs: vec![$invalid.error_pair()], ..invalid_response!(key_error, $invalid) }
+    };
+}
+pub(super) use invalid_response;
 
-            fn from_invalid_request(invalid: InvalidRequest) -> Self {
-                Self { error: invalid.to_string(), ..Self::default() }
-            }
+impl InvalidRequest {
+    pub(super) fn final_region_error(&self) -> errorpb::Error {
+        errorpb::Error {
+            message: self.to_string(),
+            raft_entry_too_large: Some(errorpb::RaftEntryTooLarge::default()),
+            ..errorpb::Error::default()
         }
-    )*};
-}
-
-/// Messages whose only error field is `region_error`.
-macro_rules! region_error_only {
-    ($($response:ty),* $(,)?) => {$(
-        impl KvResponse for $response {
-            fn from_region_error(error: errorpb::Error) -> Self {
-                Self { region_error: Some(error), ..Self::default() }
-            }
-
-            fn from_invalid_request(invalid: InvalidRequest) -> Self {
-                Self::from_region_error(final_region_error(&invalid))
-            }
-        }
-    )*};
-}
-
-/// Messages of `flotilla.Kv`: the error is a variant of the result.
-macro_rules! write_result_error {
-    ($($response:ty),* $(,)?) => {$(
-        impl KvResponse for $response {
-            fn from_region_error(error: errorpb::Error) -> Self {
-                Self { region_error: Some(error), ..Self::default() }
-            }
-
-            fn from_invalid_request(invalid: InvalidRequest) -> Self {
-                let result = Some(write_result::Result::Error(invalid.to_string()));
-                Self { region_error: None, result: Some(WriteResult { result }) }
-            }
-        }
-    )*};
-}
-
-/// Transactional messages with one `KeyError`.
-macro_rules! key_error {
-    ($($response:ty),* $(,)?) => {$(
-        impl KvResponse for $response {
-            fn from_region_error(error: errorpb::Error) -> Self {
-                Self { region_error: Some(error), ..Self::default() }
-            }
-
-            fn from_invalid_request(invalid: InvalidRequest) -> Self {
-                Self { error: Some(abort_error(&invalid)), ..Self::default() }
-            }
-        }
-    )*};
-}
-
-/// Transactional messages with a list of `KeyError`.
-macro_rules! key_error_list {
-    ($($response:ty),* $(,)?) => {$(
-        impl KvResponse for $response {
-            fn from_region_error(error: errorpb::Error) -> Self {
-                Self { region_error: Some(error), ..Self::default() }
-            }
-
-            fn from_invalid_request(invalid: InvalidRequest) -> Self {
-                Self { errors: vec![abort_error(&invalid)], ..Self::default() }
-            }
-        }
-    )*};
-}
-
-/// Transactional messages with pairs: the published client looks for errors there.
-macro_rules! key_error_pair {
-    ($($response:ty),* $(,)?) => {$(
-        impl KvResponse for $response {
-            fn from_region_error(error: errorpb::Error) -> Self {
-                Self { region_error: Some(error), ..Self::default() }
-            }
-
-            fn from_invalid_request(invalid: InvalidRequest) -> Self {
-                let error = Some(abort_error(&invalid));
-                let pair = KvPair { error: error.clone().map(Box::new), ..KvPair::default() };
-                Self { pairs: vec![pair], error, ..Self::default() }
-            }
-        }
-    )*};
-}
-
-/// `abort` is final to clients.
-fn abort_error(invalid: &InvalidRequest) -> KeyError {
-    KeyError { abort: invalid.to_string(), ..KeyError::default() }
-}
-
-impl KvResponse for coprocessor::Response {
-    fn from_region_error(error: errorpb::Error) -> Self {
-        Self { region_error: Some(error), ..Self::default() }
     }
 
-    fn from_invalid_request(invalid: InvalidRequest) -> Self {
-        Self { other_error: invalid.to_string(), ..Self::default() }
+    pub(super) fn write_result(&self) -> WriteResult {
+        WriteResult { result: Some(write_result::Result::Error(self.to_string())) }
+    }
+
+    /// Clients take `abort` as final.
+    pub(super) fn abort_error(&self) -> KeyError {
+        KeyError { abort: self.to_string(), ..KeyError::default() }
+    }
+
+    pub(super) fn error_pair(&self) -> KvPair {
+        KvPair { error: Some(Box::new(self.abort_error())), ..KvPair::default() }
     }
 }
 
@@ -166,47 +98,12 @@ pub(super) fn retry_later(why: Unavailable, client: ClientKind) -> errorpb::Erro
     error
 }
 
-fn final_region_error(invalid: &InvalidRequest) -> errorpb::Error {
-    errorpb::Error {
-        message: invalid.to_string(),
-        raft_entry_too_large: Some(errorpb::RaftEntryTooLarge::default()),
-        ..errorpb::Error::default()
-    }
-}
-
-/// client-go does not read `error` here, and would take the refusal for an empty range.
-impl KvResponse for RawChecksumResponse {
-    fn from_region_error(error: errorpb::Error) -> Self {
-        Self { region_error: Some(error), ..Self::default() }
-    }
-
-    fn from_invalid_request(invalid: InvalidRequest) -> Self {
-        Self { error: invalid.to_string(), ..Self::from_region_error(final_region_error(&invalid)) }
-    }
-}
-
-string_error! {
-    DeleteRangeResponse, FlashbackToVersionResponse, MvccGetByKeyResponse,
-    PrepareFlashbackToVersionResponse, UnsafeDestroyRangeResponse,
-    RawBatchDeleteResponse, RawBatchPutResponse, RawCasResponse,
-    RawCoprocessorResponse, RawDeleteRangeResponse, RawDeleteResponse, RawGetKeyTtlResponse,
-    RawGetResponse, RawPutResponse,
-}
-region_error_only! {
-    GetHealthFeedbackResponse, RawBatchGetResponse, RawBatchScanResponse, RawScanResponse,
-    SplitRegionResponse,
-}
-key_error! {
-    BatchRollbackResponse, BufferBatchGetResponse, CleanupResponse, GcResponse, CheckSecondaryLocksResponse, CheckTxnStatusResponse, CommitResponse,
-    GetResponse, ResolveLockResponse, ScanLockResponse, TxnHeartBeatResponse,
-}
-key_error_list! { FlushResponse, PessimisticLockResponse, PessimisticRollbackResponse, PrewriteResponse }
-key_error_pair! { BatchGetResponse, ScanResponse }
-write_result_error! { AppendResponse, CompareAndSwapResponse, OpenSessionResponse, WriteResponse }
-
 #[cfg(test)]
 mod tests {
+    use proto::kvrpcpb::RawChecksumResponse;
+
     use super::*;
+    use crate::kv::sink::KvResponse;
 
     #[test]
     fn a_refused_checksum_is_an_error_to_clients_that_read_either_field() {

@@ -15,9 +15,8 @@ use proto::kvrpcpb::{
 use proto::limits::SCAN_LIMIT_MAX;
 use raftstore::RegionError;
 
-use super::client_kind::ClientKind;
 use super::handlers::KvHandlers;
-use super::origin::Origin;
+use super::origin::{ClientKind, Origin};
 use super::sink::{KvResponse, ResponseSink, unary_reply};
 use super::txn_requests::TxnRequest;
 use crate::limits::InvalidRequest;

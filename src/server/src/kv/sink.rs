@@ -16,10 +16,9 @@ use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
 
 use super::access::{DataAccess, check};
-use super::client_kind::ClientKind;
-use super::origin::Origin;
+use super::origin::{ClientKind, Origin};
+use crate::counters::Timed;
 use crate::limits::InvalidRequest;
-use crate::request_times::Timed;
 
 /// Takes the response to one request.
 pub(crate) trait ResponseSink<R>: Sized + Send + 'static {
@@ -48,19 +47,37 @@ pub(crate) trait ResponseSink<R>: Sized + Send + 'static {
     fn defer(self, work: impl FnOnce(Self) + Send + 'static);
 }
 
-/// The size of a response on the wire.
-pub(crate) trait EncodedLen {
+/// A response as its handler builds it: a protobuf message, or rows that are encoded already.
+pub(crate) trait Encoded: Sized {
+    type Message: 'static;
+
+    /// Returns the size on the wire.
     fn encoded_len(&self) -> usize;
+
+    /// Converts the response for a stream, where it is a part of another message.
+    fn into_message(self) -> Self::Message;
+
+    fn into_unary(response: Response<Self>) -> Result<Response<Self::Message>, Status>;
 }
 
-impl<M: prost::Message> EncodedLen for M {
+impl<M: prost::Message + 'static> Encoded for M {
+    type Message = M;
+
     fn encoded_len(&self) -> usize {
         prost::Message::encoded_len(self)
+    }
+
+    fn into_message(self) -> M {
+        self
+    }
+
+    fn into_unary(response: Response<M>) -> Result<Response<M>, Status> {
+        Ok(response)
     }
 }
 
 /// A response message that can carry errors.
-pub(crate) trait KvResponse: EncodedLen + Timed + Sized + Send + 'static {
+pub(crate) trait KvResponse: Encoded + Timed + Send + 'static {
     fn from_region_error(error: errorpb::Error) -> Self;
 
     /// A final error: clients must not retry.

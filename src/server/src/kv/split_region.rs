@@ -14,12 +14,12 @@ use proto::boundary::View;
 use proto::codec;
 use proto::kvrpcpb::{SplitRegionRequest, SplitRegionResponse};
 use proto::metapb::Region;
-use raftstore::{RegionError, Reply, RequestHeader, SPLIT_KEYS_MAX};
-use tokio::sync::oneshot;
+use raftstore::{RegionError, RequestHeader, SPLIT_KEYS_MAX};
 use tokio::time::{Instant, sleep};
 
 use super::context::parse_context;
 use super::handlers::KvHandlers;
+use crate::backend::raft::answer;
 use crate::limits::{InvalidRequest, check_key, check_not_empty};
 
 /// Pause between two checks whether a split has been applied.
@@ -106,16 +106,6 @@ impl KvHandlers {
             }
         }
     }
-}
-
-/// Waits for the reply to a request that `send` sends.
-async fn answer<T: Send + 'static>(send: impl FnOnce(Reply<T>)) -> Result<T, RegionError> {
-    let (sender, receiver) = oneshot::channel();
-    send(Reply::new(move |outcome| {
-        // Fails only if the caller has gone.
-        let _ = sender.send(outcome);
-    }));
-    receiver.await.unwrap_or(Err(RegionError::StaleCommand))
 }
 
 /// The parts of the region that was split, if `current` is the result of this split.

@@ -7,7 +7,7 @@
 //! result in one response ([`ClientKind`]), its pages are joined, all from one snapshot. A read
 //! that is interrupted starts again on a read thread, with the locks in memory checked already.
 //!
-//! [`ClientKind`]: super::client_kind::ClientKind
+//! [`ClientKind`]: super::origin::ClientKind
 
 use std::borrow::Cow;
 use std::marker::PhantomData;

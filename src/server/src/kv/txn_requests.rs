@@ -6,12 +6,6 @@
 use std::sync::Arc;
 
 use proto::boundary::View;
-use proto::kvrpcpb::{
-    BatchGetRequest, BatchRollbackRequest, CheckSecondaryLocksRequest, CheckTxnStatusRequest,
-    CleanupRequest, CommitRequest, Context, GetRequest, MvccGetByKeyRequest,
-    PessimisticLockRequest, PessimisticRollbackRequest, PrewriteRequest, ResolveLockRequest,
-    ScanLockRequest, ScanRequest, TxnHeartBeatRequest,
-};
 use raftstore::{RegionError, RequestHeader};
 use txn::command::Reply;
 use txn::executor::{CommandResult, Unavailable};
@@ -20,7 +14,7 @@ use txn::wire::{
 };
 use txn::{KeyError, TimeStamp};
 
-use super::context::parse_txn_context;
+use super::context::{KvRequest, parse_txn_context};
 use super::handlers::KvHandlers;
 use super::origin::Allowance;
 use super::sink::{KvResponse, ResponseSink};
@@ -30,27 +24,9 @@ use crate::disk_space::command_adds_data;
 use crate::limits;
 
 /// A transactional request with the context that names its region.
-pub(crate) trait TxnRequest: Rpc + prost::Message + 'static {
-    fn context(&self) -> Option<&Context>;
-}
+pub(crate) trait TxnRequest: KvRequest + Rpc + prost::Message + 'static {}
 
-macro_rules! impl_txn_request {
-    ($($request:ty),* $(,)?) => {$(
-        impl TxnRequest for $request {
-            fn context(&self) -> Option<&Context> {
-                self.context.as_ref()
-            }
-        }
-    )*};
-}
-
-impl_txn_request! {
-    BatchGetRequest, BatchRollbackRequest, CheckSecondaryLocksRequest, CheckTxnStatusRequest,
-    CleanupRequest,
-    CommitRequest, GetRequest, MvccGetByKeyRequest, PessimisticLockRequest,
-    PessimisticRollbackRequest, PrewriteRequest,
-    ResolveLockRequest, ScanLockRequest, ScanRequest, TxnHeartBeatRequest,
-}
+impl<R: KvRequest + Rpc + prost::Message + 'static> TxnRequest for R {}
 
 impl KvHandlers {
     pub(crate) fn handle_txn<R>(&self, request: R, sink: impl ResponseSink<R::Response>)

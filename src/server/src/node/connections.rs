@@ -9,13 +9,12 @@ use raftstore::{LocalReader, StoreMsg};
 use tokio::runtime::Handle;
 use transport::{Identity, Transport};
 
-use super::disk_reports::DiskReports;
 use super::grpc_server::NetworkListener;
 use super::incarnations::StoreIncarnations;
 use super::region_heartbeats::RegionHeartbeats;
 use super::store_addresses::StoreAddresses;
 use crate::config::Config;
-use crate::disk_space::DiskSpace;
+use crate::disk_space::{DiskReports, DiskSpace};
 use crate::scheduler_client::{SchedulerClient, StoreResolver};
 
 /// Called with the reason when a thread of the store has failed.

@@ -14,8 +14,11 @@
 //!
 //! The initial regions are created once the scheduler has planned them. Repeating this is harmless:
 //! a store that restarts already has them, or a record that they were removed.
+//!
+//! A new cluster does not wait for an election timeout: the first peer of each initial region
+//! campaigns as soon as all stores of the region have created their peers. An earlier vote request
+//! would create an empty peer there, which needs a snapshot.
 
-use std::hash::BuildHasher;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,14 +30,13 @@ use proto::metapb;
 use raftstore::keys::Key;
 use raftstore::store::IdentError;
 use raftstore::worker::Router;
-use raftstore::{RegionError, Reply, StoreMsg};
-use tokio::sync::oneshot;
+use raftstore::{RegionError, StoreMsg};
 use transport::Identity;
 
-use super::RunError;
 use super::checkpoints::Checkpoints;
 use super::incarnations::{OwnAddress, refuse_second_process};
-use super::scheduler_addresses;
+use super::{RunError, scheduler_addresses};
+use crate::backend::raft::ask_store;
 use crate::config::Config;
 use crate::scheduler_client::{SchedulerClient, SchedulerError};
 
@@ -139,9 +141,8 @@ async fn new_id(scheduler: &SchedulerClient, config: &Config) -> Result<StoreId,
 }
 
 /// Draws a number for this start and records it.
-#[expect(clippy::disallowed_methods, reason = "two starts must never draw the same number")]
 fn record_start(engine: &dyn Engine) -> Result<Vec<u64>, RunError> {
-    let drawn = std::hash::RandomState::new().hash_one(std::process::id());
+    let drawn = getrandom::u64().expect("the operating system provides randomness");
     raftstore::store::record_start(engine, drawn.max(1)).map_err(unusable)
 }
 
@@ -249,7 +250,8 @@ pub(super) async fn join(
     retry(log, || checkpoints.exchange(scheduler)).await?;
     for region in &regions {
         let id = region.id;
-        match create(router, region.clone()).await {
+        match ask_store(router, |reply| StoreMsg::Bootstrap { region: region.clone(), reply }).await
+        {
             Ok(()) => slog::debug!(log, "created an initial region"; "region_id" => id),
             Err(RegionError::RegionNotFound { .. }) => {
                 slog::debug!(log, "an initial region was removed from this store before";
@@ -285,16 +287,6 @@ async fn register(
     }
 }
 
-async fn create(router: &Router, region: metapb::Region) -> Result<(), RegionError> {
-    let (sender, receiver) = oneshot::channel();
-    let reply = Reply::new(move |outcome| {
-        let _ = sender.send(outcome);
-    });
-    // If the store has stopped, the reply has been answered.
-    let _ = router.send(StoreMsg::Bootstrap { region, reply });
-    receiver.await.unwrap_or(Err(RegionError::StaleCommand))
-}
-
 /// Repeats a call until the scheduler responds.
 async fn retry<R>(
     log: &slog::Logger,
@@ -314,4 +306,42 @@ async fn retry<R>(
             Err(error) => return Err(error.into()),
         }
     }
+}
+
+/// Queries of one store, after which the election is left to the timeout.
+const ELECTION_QUERIES_MAX: u32 = 1000;
+const ELECTION_PAUSE_MAX: Duration = Duration::from_millis(20);
+
+/// Campaigns in the background for those `regions` whose first peer is on `store`.
+pub(super) fn start_first_elections(
+    regions: Vec<metapb::Region>,
+    store: StoreId,
+    scheduler: &Arc<SchedulerClient>,
+    router: &Router,
+) {
+    for region in regions {
+        if region.peers.first().is_some_and(|peer| peer.store_id == store.get()) {
+            tokio::spawn(campaign(region, scheduler.clone(), router.clone()));
+        }
+    }
+}
+
+async fn campaign(region: metapb::Region, scheduler: Arc<SchedulerClient>, router: Router) {
+    for peer in &region.peers {
+        if !wait_for_regions(&scheduler, peer.store_id.into()).await {
+            return;
+        }
+    }
+    // A peer that has a leader ignores this, and so does a store that has stopped.
+    let _ = router.send(StoreMsg::Campaign { region: region.id.into() });
+}
+
+async fn wait_for_regions(scheduler: &SchedulerClient, store: StoreId) -> bool {
+    for attempts in 1..=ELECTION_QUERIES_MAX {
+        if scheduler.has_regions(store).await.unwrap_or(false) {
+            return true;
+        }
+        tokio::time::sleep(pause(attempts, ELECTION_PAUSE_MAX)).await;
+    }
+    false
 }

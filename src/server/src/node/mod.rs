@@ -9,8 +9,7 @@
 //!    regions is ready at step 3. `/readyz` also waits until it has caught up.
 //!
 //! # Communication with the scheduler
-//! - `region_heartbeats`: the regions led here; `scheduler_instructions`: the instructions that
-//!   come back.
+//! - `region_heartbeats`: the regions led here, and the instructions that come back.
 //! - `store_heartbeat`: liveness, disk space, load. `scheduler_requests`: ids for splits, region
 //!   lookups.
 //! - `gc`: how far old versions may be removed.
@@ -24,17 +23,13 @@
 //! does not depend on this. The process also stops, with an error, after a disk failure, a panic or
 //! a rejection by the scheduler.
 //!
-//! Tests: `tests/cluster` (whole processes on the in-memory engine), `tests/data_dir.rs` (RocksDB).
+//! Tests: `tests/cluster` runs whole processes, on the in-memory engine but for `data_dir.rs`.
 
-mod activity;
 mod advertised_address;
 mod checkpoints;
 mod connections;
 mod data_dir;
-mod disk_conditions;
-mod disk_reports;
 mod disk_reserve;
-mod first_election;
 mod forward;
 mod gc;
 mod grpc_server;
@@ -44,11 +39,9 @@ mod pace;
 mod recovery;
 mod region_heartbeats;
 mod scheduler_addresses;
-mod scheduler_instructions;
 mod scheduler_requests;
-mod snapshot_space;
-pub mod standalone;
-pub mod store;
+pub(crate) mod standalone;
+pub(crate) mod store;
 mod store_addresses;
 mod store_heartbeat;
 mod ttl_checker;
@@ -72,7 +65,7 @@ use tonic_health::server::{HealthReporter, HealthService};
 use crate::config::ConfigError;
 use crate::diagnostics::DiagnosticsService;
 use crate::kv::KvHandlers;
-use crate::kv::service::{Service, unsupported};
+use crate::kv::service::{Service, with_unsupported_methods};
 use crate::limits::REQUEST_BYTES_MAX;
 use crate::scheduler_client::SchedulerError;
 
@@ -123,6 +116,10 @@ pub enum RunError {
     Stopped(String),
 }
 
+fn no_thread(error: std::io::Error) -> RunError {
+    RunError::System { action: "start a thread", error }
+}
+
 /// Runs a process on a thread and runtime of its own, whatever runtime the caller has. Dropping the
 /// future shuts the process down in the background.
 async fn on_own_thread(
@@ -144,7 +141,7 @@ async fn on_own_thread(
     let thread = std::thread::Builder::new().name("network-0".to_owned()).spawn(move || {
         let _ = tell_ended.send(run(hooks));
     });
-    thread.map_err(|error| RunError::System { action: "start a thread", error })?;
+    thread.map_err(no_thread)?;
     let outcome = tokio::select! {
         outcome = &mut ended => outcome,
         () = shutdown => {
@@ -186,7 +183,7 @@ impl Health {
 
 /// Adds the HTTP pages, and the answers to unsupported methods.
 fn with_http_routes(routes: Routes, diagnostics: &DiagnosticsService) -> (Routes, Readiness) {
-    let router = unsupported::with_unsupported_methods(routes.into_axum_router());
+    let router = with_unsupported_methods(routes.into_axum_router());
     let readiness = crate::readiness::readiness(diagnostics);
     (diagnostics.http_routes(router, readiness.clone()).into(), readiness)
 }

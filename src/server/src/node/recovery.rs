@@ -11,14 +11,15 @@ use proto::flotillapb::{
     ExecuteRecoveryRequest, ExecuteRecoveryResponse, FenceRequest, FenceResponse, RecoveryPlan,
     SurvivorReport, SurvivorRequest,
 };
+use raftstore::StoreMsg;
 use raftstore::recovery::{self, ExecuteError};
 use raftstore::worker::Router;
-use raftstore::{Reply, StoreMsg};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 use transport::Identity;
 
 use super::RunError;
+use crate::backend::raft::ask_store;
 
 /// Room for the plan of some hundred thousand regions.
 const REQUEST_BYTES_MAX: usize = 64 << 20;
@@ -116,11 +117,7 @@ impl MajorityRecovery for RecoveryService {
         let FenceRequest { to, fence } = request.into_inner();
         self.admit(to)?;
         let fence = fence.ok_or_else(|| Status::invalid_argument("fence: must be set"))?;
-        let (sender, durable) = oneshot::channel();
-        let reply = Reply::new(move |outcome| drop(sender.send(outcome)));
-        // If the store has stopped, the reply has been answered.
-        let _ = self.router.send(StoreMsg::Fence { fence, reply });
-        let outcome = durable.await.map_err(|_| stopping())?;
+        let outcome = ask_store(&self.router, |reply| StoreMsg::Fence { fence, reply }).await;
         outcome.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(Response::new(FenceResponse {}))
     }

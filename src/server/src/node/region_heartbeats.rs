@@ -4,6 +4,10 @@
 //! region is kept; those of regions still led here are sent again on the next stream, so that a
 //! restarted scheduler learns every leader at once. Heartbeats carry the term: the scheduler
 //! rejects stale ones, which are then not sent again.
+//!
+//! Each instruction names the epoch it was decided for; the store rejects it for any other. A
+//! rejection is only logged: the next heartbeat shows the scheduler the region's state, and it
+//! decides again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,15 +19,13 @@ use parking_lot::Mutex;
 use proto::metapb;
 use proto::pdpb::pd_client::PdClient;
 use proto::pdpb::{ErrorType, RegionHeartbeatRequest, RegionHeartbeatResponse};
-use raftstore::StoreMsg;
 use raftstore::msg::{Flow, RegionHeartbeat, RegionQuery, SplitRequest};
 use raftstore::worker::{Router, SchedulerSender};
+use raftstore::{Instruction, RegionError, Reply, StoreMsg};
 use transport::{Mailbox, MailboxLimits};
 
-use super::scheduler_instructions::handle_instruction;
 use super::scheduler_requests::{SchedulerRequest, SchedulerRequests};
-use crate::diagnostics::store_status;
-use crate::led_regions::led_regions;
+use crate::diagnostics::{led_regions, store_status};
 use crate::scheduler_client::SchedulerClient;
 use crate::wall_clock::unix_seconds;
 
@@ -209,4 +211,25 @@ fn add_flow(sum: &mut Flow, flow: &Flow) {
     sum.keys_written += flow.keys_written;
     sum.bytes_read += flow.bytes_read;
     sum.keys_read += flow.keys_read;
+}
+
+fn handle_instruction(response: RegionHeartbeatResponse, router: &Router, log: &slog::Logger) {
+    let region_id = response.region_id;
+    let header = Instruction::header(&response);
+    let Some(instruction) = Instruction::parse(response) else {
+        slog::warn!(log, "unknown instruction from the scheduler"; "region_id" => region_id);
+        return;
+    };
+    slog::debug!(log, "instruction from the scheduler";
+        "region_id" => region_id, "instruction" => format!("{instruction:?}"));
+    let log = log.clone();
+    let reply = Reply::new(move |outcome: Result<(), RegionError>| match outcome {
+        Ok(()) => slog::info!(log, "instruction accepted"; "region_id" => region_id),
+        Err(error) => {
+            // Often too early; the scheduler repeats unfinished instructions.
+            slog::debug!(log, "instruction rejected"; "region_id" => region_id, "reason" => %error);
+        }
+    });
+    // If the store has stopped, the reply has been answered.
+    let _ = router.send(instruction.into_message(header, reply));
 }

@@ -156,7 +156,7 @@ async fn get_region(
 ) -> Option<StoreMsg> {
     let RegionQuery { region, peer: _ } = request;
     match scheduler.region_by_key(region.start_key.clone()).await {
-        Ok(holder) => Some(StoreMsg::RegionFound { asked: region.id.into(), holder: holder? }),
+        Ok(found) => Some(StoreMsg::RegionFound { asked: region.id.into(), holder: found.region? }),
         Err(error @ SchedulerError::Unreachable { .. }) => {
             slog::debug!(log, "cannot look up which region holds a key"; "reason" => %error);
             None

@@ -9,7 +9,7 @@ use engine::Engine;
 
 use super::disk_reserve::DiskReserve;
 use super::grpc_server::NetworkListener;
-use super::{Health, Hooks, Ready, RunError, block_on, routes, with_http_routes};
+use super::{Health, Hooks, Ready, RunError, block_on, no_thread, routes, with_http_routes};
 use crate::backend::standalone::StandaloneBackend;
 use crate::config::Config;
 use crate::counters::Counters;
@@ -54,8 +54,7 @@ async fn serve(config: &Config, engine: Arc<dyn Engine>, hooks: Hooks) -> Result
     let Hooks { shutdown, on_ready, log } = hooks;
     let listener = NetworkListener::bind(config, &log)?;
     let address = listener.address();
-    let backend = StandaloneBackend::new(engine.clone())
-        .map_err(|error| RunError::System { action: "start a thread", error })?;
+    let backend = StandaloneBackend::new(engine.clone()).map_err(no_thread)?;
     let counters = Arc::new(Counters::default());
     let info = ProcessInfo {
         identity: None,
@@ -74,7 +73,7 @@ async fn serve(config: &Config, engine: Arc<dyn Engine>, hooks: Hooks) -> Result
     let health = Health::new();
     let cluster = (Arc::new(WallClockOracle) as _, Arc::new(LocalDeadlockDetection::new()) as _);
     let handlers = KvHandlers::start(Arc::new(backend), cluster, counters)
-        .map_err(|error| RunError::System { action: "start a thread", error })?
+        .map_err(no_thread)?
         .with_memory(config.memory());
     let disk_space = Arc::new(DiskSpace::default());
     let disk_reserve = DiskReserve::new(config);
@@ -82,9 +81,7 @@ async fn serve(config: &Config, engine: Arc<dyn Engine>, hooks: Hooks) -> Result
     let handlers = handlers.with_disk_space(disk_space.clone());
     let routes = routes(handlers, &diagnostics, &health)?;
     let (routes, readiness) = with_http_routes(routes, &diagnostics);
-    let server = listener
-        .serve(&routes, readiness, config, &log)
-        .map_err(|error| RunError::System { action: "start a thread", error })?;
+    let server = listener.serve(&routes, readiness, config, &log).map_err(no_thread)?;
     health.set(true).await;
     slog::info!(log, "ready, standalone"; "address" => %address);
     on_ready(&Ready { address, cluster_id: 0, store_id: 0 });

@@ -18,33 +18,28 @@ use tokio::sync::oneshot;
 use tonic::service::Routes;
 use transport::{Identity, RateLimiter, Receiver, SnapshotReceiveOptions};
 
-use super::advertised_address;
 use super::checkpoints::Checkpoints;
 use super::connections::{Connections, OnFatal};
 use super::data_dir::{open_engine, open_files};
 use super::disk_reserve::DiskReserve;
 use super::forward::Forwarder;
-use super::gc;
 use super::grpc_server::{NetworkListener, NetworkServer};
 use super::incarnations::{OwnAddress, StoreIncarnations};
 use super::join::Identified;
 use super::recovery::{self, AcceptedPlans};
 use super::region_heartbeats::RegionHeartbeats;
-use super::scheduler_addresses;
-use super::snapshot_space::SpaceChecked;
 use super::store_addresses::StoreAddresses;
 use super::store_heartbeat::{StatsSource, heartbeats};
 use super::ttl_checker::TtlChecker;
-use super::watchdog;
 use super::{
-    Health, Hooks, OnReady, Ready, RunError, block_on, first_election, join, routes,
-    with_http_routes,
+    Health, Hooks, OnReady, Ready, RunError, advertised_address, block_on, gc, join, no_thread,
+    routes, scheduler_addresses, watchdog, with_http_routes,
 };
 use crate::backend::raft::RaftBackend;
 use crate::config::Config;
 use crate::counters::Counters;
 use crate::diagnostics::{DiagnosticsService, ProcessInfo};
-use crate::disk_space::DiskSpace;
+use crate::disk_space::{DiskSpace, SpaceChecked};
 use crate::kv::KvHandlers;
 use crate::kv::txn::deadlock_detection::{
     ClusterDeadlockDetection, DeadlockService, SharedDetector,
@@ -236,7 +231,6 @@ impl Node {
         Identified { identity, scheduler, incarnations }: Identified,
         log: slog::Logger,
     ) -> Result<(Node, Routes), RunError> {
-        let no_thread = |error| RunError::System { action: "start a thread", error };
         let scheduler = Arc::new(scheduler);
         let settings = config.raftstore_config(identity.cluster_id, identity.store_id);
         let (tick, clock) = (settings.tick(), Clock::start());
@@ -374,7 +368,7 @@ impl Node {
         let regions =
             join::join(&self.scheduler, &self.checkpoints, record, router, &self.log).await?;
         if !self.has_regions {
-            first_election::start(regions, self.identity.store_id, &self.scheduler, router);
+            join::start_first_elections(regions, self.identity.store_id, &self.scheduler, router);
         }
         self.incarnations.set_registered(true);
         // The scheduler does not rely on reports from before a registration.

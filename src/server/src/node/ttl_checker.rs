@@ -28,8 +28,7 @@ use raftstore::{RegionError, RegionStatus, Reply, StoreMsg, WriteRequest};
 use tokio::sync::oneshot;
 
 use super::pace::{Deletion, Pace, Search, run_search, stopping};
-use crate::diagnostics::DiagnosticsService;
-use crate::led_regions::{led_regions, request_header};
+use crate::diagnostics::{DiagnosticsService, led_regions, request_header};
 use crate::wall_clock::unix_now;
 
 /// The longest pause between two rounds is so many times the shortest.

@@ -14,12 +14,12 @@ use raftstore::keys::RawCf;
 use raftstore::raw_value::UnixMs;
 
 use super::point::{error_text, put};
-use crate::backend::ReadError;
-use crate::backend::RegionReader;
-use crate::kv::context::parse_context;
+use crate::backend::{ReadError, RegionReader};
+use crate::kv::context::{KeyEncoding, parse_context};
 use crate::kv::handlers::{ReadHandler, RegionRead, WriteHandler};
-use crate::kv::key_encoding::KeyEncoding;
-use crate::limits::{InvalidRequest, check_cf, check_not_empty, check_value, check_write_bytes};
+use crate::limits::{
+    InvalidRequest, check_bounds, check_cf, check_not_empty, check_value, check_write_bytes,
+};
 
 /// `RawBatchGet`: returns the pairs found, in the order of the request.
 pub(crate) struct BatchGet {
@@ -154,8 +154,6 @@ pub(crate) fn check_range(
     start_key: Bytes,
     end_key: Bytes,
 ) -> Result<(Bytes, Bytes), InvalidRequest> {
-    if !end_key.is_empty() && start_key > end_key {
-        return Err(InvalidRequest::InvertedRange { field: "end_key" });
-    }
+    check_bounds(&start_key, &end_key)?;
     Ok((encoding.encode_bound(start_key), encoding.encode_bound(end_key)))
 }

@@ -6,17 +6,16 @@
 //! several regions by XOR and sums.
 
 use bytes::Bytes;
+use crc::{CRC_64_XZ, Crc};
 use engine::Iter as _;
 use proto::kvrpcpb::{ChecksumAlgorithm, KeyRange, RawChecksumRequest, RawChecksumResponse};
 use raftstore::RequestHeader;
 use raftstore::keys::{RawCf, raw_user_key};
 
 use super::batch::check_range;
-use crate::backend::ReadError;
-use crate::backend::RegionReader;
-use crate::kv::context::parse_context;
+use crate::backend::{ReadError, RegionReader};
+use crate::kv::context::{KeyEncoding, parse_context};
 use crate::kv::handlers::{ReadHandler, RegionRead};
-use crate::kv::key_encoding::KeyEncoding;
 use crate::limits::InvalidRequest;
 
 pub(crate) struct Checksum {
@@ -77,30 +76,12 @@ impl RegionRead for Checksum {
     }
 }
 
-/// The ECMA-182 polynomial, reflected.
-const POLYNOMIAL: u64 = 0xc96c_5795_d787_0f42;
-
-/// Remainder for each value of the lowest byte.
-const TABLE: [u64; 256] = {
-    let mut table = [0; 256];
-    let mut byte = 0;
-    while byte < 256 {
-        let mut crc = byte as u64;
-        let mut bit = 0;
-        while bit < 8 {
-            crc = (crc >> 1) ^ if crc & 1 == 1 { POLYNOMIAL } else { 0 };
-            bit += 1;
-        }
-        table[byte] = crc;
-        byte += 1;
-    }
-    table
-};
-
-/// The CRC-64/XZ of the concatenated parts.
+/// Returns the CRC-64/XZ of the concatenated parts.
 fn crc64(parts: &[&[u8]]) -> u64 {
-    let bytes = parts.iter().flat_map(|part| part.iter());
-    !bytes.fold(!0, |crc, byte| (crc >> 8) ^ TABLE[((crc ^ u64::from(*byte)) & 0xff) as usize])
+    static CRC64: Crc<u64> = Crc::<u64>::new(&CRC_64_XZ);
+    let mut digest = CRC64.digest();
+    parts.iter().for_each(|part| digest.update(part));
+    digest.finalize()
 }
 
 #[cfg(test)]

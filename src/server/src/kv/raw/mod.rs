@@ -10,7 +10,6 @@ pub(super) mod point;
 mod rounded_view;
 pub(super) mod scan;
 pub(super) mod session;
-mod session_owner;
 pub(super) mod wire_rows;
 
 use proto::kvrpcpb::{RawCoprocessorRequest, RawCoprocessorResponse};

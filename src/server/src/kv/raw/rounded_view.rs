@@ -12,8 +12,7 @@ use proto::boundary::{View, is_encoded, rounded_version};
 use raftstore::keys::RawCf;
 use raftstore::{RegionError, RequestHeader};
 
-use crate::kv::client_cf::client_cf;
-use crate::kv::handlers::KvHandlers;
+use crate::kv::handlers::{KvHandlers, client_cf};
 use crate::kv::sink::{KvResponse, ResponseSink};
 
 /// The memory of these responses is not reserved, so a larger one fails.

@@ -19,12 +19,10 @@ use raftstore::{RegionError, RequestHeader};
 
 use super::rounded_view::{self, lesser_end};
 use super::wire_rows::WireRows;
-use crate::backend::ReadError;
-use crate::backend::{RawSnapshot, RegionReader};
-use crate::kv::context::parse_context;
+use crate::backend::{RawSnapshot, ReadError, RegionReader};
+use crate::kv::context::{KeyEncoding, parse_context};
 use crate::kv::handlers::{KvHandlers, ReadHandler, RegionRead};
-use crate::kv::key_encoding::KeyEncoding;
-use crate::kv::sink::ResponseSink;
+use crate::kv::sink::{Encoded, ResponseSink};
 use crate::limits::{InvalidRequest, check_cf};
 
 /// Options that apply to every range of a request.

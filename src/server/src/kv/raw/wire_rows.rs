@@ -4,17 +4,23 @@
 //! socket. The bytes are those that prost writes for a `RawScanResponse`.
 
 use std::ops::Range;
+use std::pin::Pin;
+use std::task::{Context, Poll};
 
+use admission::replace_body;
 use bytes::Bytes;
+use http_body::Frame;
 use prost::Message;
 use prost::encoding::{encode_varint, encoded_len_varint};
 use proto::errorpb;
 use proto::kvrpcpb::{KvPair, RawScanResponse};
-use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http::HeaderMap;
+use tonic::{Response, Status};
 
-use crate::kv::sink::{EncodedLen, KvResponse};
+use crate::counters::Timed;
+use crate::kv::sink::{Encoded, KvResponse};
 use crate::limits::InvalidRequest;
-use crate::request_times::Timed;
 
 /// gRPC's flag for compression, and the length.
 const PREFIX_BYTES: usize = 5;
@@ -71,23 +77,12 @@ impl WireRows {
     }
 
     /// The gRPC message, with its prefix.
-    pub(crate) fn into_frame(mut self) -> Result<Bytes, Status> {
+    fn into_frame(mut self) -> Result<Bytes, Status> {
         self.rest.encode_raw(&mut self.buffer);
         let length = u32::try_from(self.buffer.len() - PREFIX_BYTES)
             .map_err(|_| Status::resource_exhausted("the rows exceed gRPC's limit of 4 GiB"))?;
         self.buffer[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
         Ok(freeze(self.buffer))
-    }
-
-    /// For a response within another message. The pairs share the buffer.
-    pub(crate) fn into_message(self) -> RawScanResponse {
-        let buffer = freeze(self.buffer);
-        let pair = |[key, value]: [Range<usize>; 2]| KvPair {
-            key: buffer.slice(key),
-            value: buffer.slice(value),
-            ..KvPair::default()
-        };
-        RawScanResponse { kvs: self.rows.into_iter().map(pair).collect(), ..self.rest }
     }
 }
 
@@ -102,9 +97,30 @@ fn freeze(mut buffer: Vec<u8>) -> Bytes {
     buffer.into()
 }
 
-impl EncodedLen for WireRows {
+impl Encoded for WireRows {
+    type Message = RawScanResponse;
+
     fn encoded_len(&self) -> usize {
         self.buffer.len() - PREFIX_BYTES + Message::encoded_len(&self.rest)
+    }
+
+    /// The pairs share the buffer.
+    fn into_message(self) -> RawScanResponse {
+        let buffer = freeze(self.buffer);
+        let pair = |[key, value]: [Range<usize>; 2]| KvPair {
+            key: buffer.slice(key),
+            value: buffer.slice(value),
+            ..KvPair::default()
+        };
+        RawScanResponse { kvs: self.rows.into_iter().map(pair).collect(), ..self.rest }
+    }
+
+    /// The rows bypass tonic's encoder.
+    fn into_unary(response: Response<WireRows>) -> Result<Response<RawScanResponse>, Status> {
+        let (metadata, rows, extensions) = response.into_parts();
+        let mut response = Response::from_parts(metadata, RawScanResponse::default(), extensions);
+        replace_body(&mut response, Body::new(EncodedBody::Message(rows.into_frame()?)));
+        Ok(response)
     }
 }
 
@@ -119,6 +135,35 @@ impl KvResponse for WireRows {
 
     fn from_invalid_request(invalid: InvalidRequest) -> WireRows {
         WireRows { rest: RawScanResponse::from_invalid_request(invalid), ..WireRows::new(0) }
+    }
+}
+
+/// The body of a unary response whose message is encoded already. The variant is sent next.
+enum EncodedBody {
+    Message(Bytes),
+    Trailers,
+    End,
+}
+
+impl http_body::Body for EncodedBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        Poll::Ready(match std::mem::replace(&mut *self, EncodedBody::End) {
+            EncodedBody::Message(data) => {
+                *self = EncodedBody::Trailers;
+                Some(Ok(Frame::data(data)))
+            }
+            EncodedBody::Trailers => {
+                let mut trailers = HeaderMap::new();
+                Some(Status::ok("").add_header(&mut trailers).map(|()| Frame::trailers(trailers)))
+            }
+            EncodedBody::End => None,
+        })
     }
 }
 

@@ -1,14 +1,25 @@
 //! Decodes the requests of a `BatchCommands` stream, each message with its memory.
+//!
+//! A message that is too large to be held whole arrives field by field ([`SplitBatches`]).
+//! client-go puts up to 128 requests of any size into one message, and their ids at its end. Writes
+//! of values start as they arrive, under provisional ids, so that their memory is released; their
+//! responses wait for the real ids. All other requests start at the end of the message.
+//!
+//! Tests: here; `caller_limits.rs` of the tests with processes.
 
+use std::collections::BTreeMap;
+use std::mem::take;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use admission::{BatchMessages, Extent, Reservation};
 use futures::{Stream, StreamExt};
-use proto::tikvpb::BatchCommandsRequest;
+use prost::Message;
+use proto::tikvpb::batch_commands_response::Response;
+use proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
 use tonic::Status;
 
-use super::split_batch::SplitBatches;
+use super::requests::starts_early;
 
 pub(super) struct BatchRequests {
     pub(super) body: BatchMessages,
@@ -40,5 +51,137 @@ impl Stream for BatchRequests {
             body.postpone(message);
             Ok(Received(batch, is_last.then(|| body.take_postponed())))
         }))
+    }
+}
+
+/// Far from the ids of clients, which count up from 0 or 1.
+const FIRST_PROVISIONAL_ID: u64 = 0xd3a9_5c17 << 32;
+
+#[derive(Default)]
+pub(super) struct SplitBatches {
+    provisional_ids: u64,
+    /// For each request of the current message its provisional id, if it has started.
+    order: Vec<Option<u64>>,
+    /// The other requests, and the ids of all.
+    postponed: BatchCommandsRequest,
+    /// The real ids, if known, by the provisional ones.
+    started: BTreeMap<u64, Option<u64>>,
+    /// Responses under provisional ids.
+    held: Vec<(u64, Response)>,
+    held_bytes: usize,
+    /// Whether real ids have arrived since `held` was last examined.
+    has_new_ids: bool,
+}
+
+fn memory_bytes(response: &Response) -> usize {
+    size_of::<Response>() + response.encoded_len()
+}
+
+impl SplitBatches {
+    pub(super) fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
+    /// Takes a part of a message, and returns the requests that start now.
+    pub(super) fn add(
+        &mut self,
+        part: BatchCommandsRequest,
+        is_last: bool,
+    ) -> Result<BatchCommandsRequest, Status> {
+        let mut starting = BatchCommandsRequest::default();
+        self.postponed.request_ids.extend(part.request_ids);
+        for request in part.requests {
+            if request.cmd.as_ref().is_some_and(starts_early) {
+                let id = FIRST_PROVISIONAL_ID + self.provisional_ids;
+                self.provisional_ids += 1;
+                self.order.push(Some(id));
+                self.started.insert(id, None);
+                starting.request_ids.push(id);
+                starting.requests.push(request);
+            } else {
+                self.order.push(None);
+                self.postponed.requests.push(request);
+            }
+        }
+        if is_last {
+            let (order, postponed) = (take(&mut self.order), take(&mut self.postponed));
+            if order.len() != postponed.request_ids.len() {
+                return Err(Status::invalid_argument("request_ids and requests differ in length"));
+            }
+            for (provisional, id) in order.into_iter().zip(postponed.request_ids) {
+                if let Some(provisional) = provisional {
+                    self.started.insert(provisional, Some(id));
+                } else {
+                    starting.request_ids.push(id);
+                }
+            }
+            starting.requests.extend(postponed.requests);
+            self.has_new_ids = true;
+        }
+        Ok(starting)
+    }
+
+    /// Replaces provisional ids. Takes out the responses whose real ids are unknown, and adds those
+    /// whose ids have arrived.
+    pub(super) fn restore_ids(&mut self, message: &mut BatchCommandsResponse) {
+        if self.started.is_empty() {
+            return;
+        }
+        let mut earlier = Vec::new();
+        if take(&mut self.has_new_ids) {
+            (earlier, self.held_bytes) = (take(&mut self.held), 0);
+        }
+        let new = take(&mut message.request_ids).into_iter().zip(take(&mut message.responses));
+        for (id, response) in earlier.into_iter().chain(new) {
+            if self.started.get(&id) == Some(&None) {
+                self.held_bytes += memory_bytes(&response);
+                self.held.push((id, response));
+            } else {
+                message.request_ids.push(self.started.remove(&id).flatten().unwrap_or(id));
+                message.responses.push(response);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::tikvpb::batch_commands_request::Request;
+    use proto::tikvpb::batch_commands_request::request::Cmd;
+
+    use super::*;
+
+    fn add(split: &mut SplitBatches, cmd: Cmd) -> Vec<u64> {
+        let requests = vec![Request { cmd: Some(cmd) }];
+        let part = BatchCommandsRequest { requests, request_ids: Vec::new() };
+        split.add(part, false).unwrap().request_ids
+    }
+
+    fn answer(split: &mut SplitBatches, ids: &[u64]) -> Vec<u64> {
+        let mut message = BatchCommandsResponse::default();
+        message.request_ids.extend(ids);
+        message.responses.resize(ids.len(), Response::default());
+        split.restore_ids(&mut message);
+        assert_eq!(message.responses.len(), message.request_ids.len());
+        message.request_ids
+    }
+
+    #[test]
+    fn each_request_is_answered_once_under_its_own_id() {
+        let split = &mut SplitBatches::default();
+        let put = || Cmd::RawPut(Default::default());
+        let ids = |request_ids| BatchCommandsRequest { requests: Vec::new(), request_ids };
+        let first = add(split, put())[0];
+        assert!(add(split, Cmd::RawGet(Default::default())).is_empty());
+        let third = add(split, put())[0];
+        assert_eq!(answer(split, &[third, 9]), [9], "9 is of an earlier message");
+        assert_eq!(split.add(ids(vec![11, 12, 13]), true).unwrap().request_ids, [12]);
+        let of_next_message = add(split, put());
+        assert_eq!(answer(split, &of_next_message), [13]);
+        assert_eq!(answer(split, &[12, first]), [12, 11]);
+        split.add(ids(vec![14]), true).unwrap();
+        assert_eq!(answer(split, &[]), [14]);
+        assert!(split.started.is_empty() && split.held_bytes() == 0);
+        assert!(split.add(ids(vec![15]), true).is_err());
     }
 }

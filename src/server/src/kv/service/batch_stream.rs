@@ -30,20 +30,23 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::vec;
 
-use admission::{LARGE_BYTES, Reservation};
+use admission::{LARGE_BYTES, Reservation, with_memory};
+use bytes::{BufMut, Bytes};
 use futures::Stream;
+use http_body::Frame;
+use prost::Message as _;
 use proto::tikvpb::BatchCommandsResponse;
 use proto::tikvpb::batch_commands_request::Request;
 use tonic::Status;
+use tonic::codegen::http::HeaderMap;
 
-use super::batch_reply::{Batch, Started};
 use super::batch_requests::{BatchRequests, Received};
-use super::dispatch::{dispatch, is_short, write_bytes};
-use super::response_queue::{Message, ResponseQueue};
+use super::requests::{dispatch, is_short, write_bytes};
+use super::response_queue::{Batch, Message, ResponseQueue, Started};
 use super::time_slice::{NextTurn, TimeSlice};
+use crate::counters::now_us;
 use crate::kv::KvHandlers;
 use crate::kv::origin::Origin;
-use crate::request_times::now_us;
 
 /// Unanswered requests of one stream at most.
 pub(crate) const IN_FLIGHT_MAX: usize = 16 * 1024;
@@ -175,7 +178,7 @@ impl<I> BatchStream<I> {
 }
 
 impl BatchStream<BatchRequests> {
-    /// The next responses that have the ids of the client ([`super::split_batch`]).
+    /// The next responses that have the ids of the client ([`super::batch_requests`]).
     pub(super) fn poll_responses(
         &mut self,
         cx: &mut Context<'_>,
@@ -321,4 +324,52 @@ impl<I> Drop for BatchStream<I> {
     fn drop(&mut self) {
         self.queue.close();
     }
+}
+
+/// The flag for compression, and the length.
+const PREFIX_BYTES: usize = 5;
+
+/// Encodes the responses of a stream, each message in a buffer of its own. tonic has one buffer for
+/// a stream, which keeps the size of its largest message: every client that has once scanned would
+/// hold megabytes as long as it is connected. The stream is `None` after the trailers.
+pub(super) struct BatchBody(pub(super) Option<BatchStream<BatchRequests>>);
+
+impl http_body::Body for BatchBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let Some(stream) = &mut self.0 else { return Poll::Ready(None) };
+        let next = stream.poll_responses(cx);
+        let status = match ready!(next).map(|message| encode(&message?)) {
+            Some(Ok(mut data)) => {
+                // A small frame is counted by the body around this one.
+                let memory = stream.take_memory(data.len());
+                if let Some(memory) = memory {
+                    data = with_memory(data, memory);
+                }
+                return Poll::Ready(Some(Ok(Frame::data(data))));
+            }
+            Some(Err(status)) => status,
+            None => Status::ok(""),
+        };
+        self.0 = None;
+        let mut trailers = HeaderMap::new();
+        Poll::Ready(Some(status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))))
+    }
+}
+
+fn encode(message: &BatchCommandsResponse) -> Result<Bytes, Status> {
+    let bytes = message.encoded_len();
+    let too_large = |_| Status::resource_exhausted("the response exceeds gRPC's limit of 4 GiB");
+    let length = u32::try_from(bytes).map_err(too_large)?;
+    let mut data = Vec::with_capacity(PREFIX_BYTES + bytes);
+    data.put_u8(0);
+    data.put_u32(length);
+    // `encode` would compute the length again.
+    message.encode_raw(&mut data);
+    Ok(data.into())
 }

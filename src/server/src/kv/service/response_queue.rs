@@ -17,15 +17,14 @@ use std::task::{Context, Poll, ready};
 
 use admission::{LARGE_BYTES, Reservation};
 use parking_lot::Mutex;
-use proto::tikvpb::BatchCommandsResponse;
-use proto::tikvpb::batch_commands_response as response;
+use proto::tikvpb::{BatchCommandsResponse, batch_commands_response as response};
 use queue::Queue;
 use tonic::Status;
 
 use super::time_slice::TimeSlice;
-use crate::counters::Counters;
+use crate::counters::{Counters, RequestTimes};
 use crate::kv::origin::Origin;
-use crate::request_times::RequestTimes;
+use crate::kv::sink::{KvResponse, ResponseSink};
 
 /// Responses are merged into messages up to this size; a single one may be larger. Clients accept 4
 /// MiB by default.
@@ -177,12 +176,76 @@ impl ResponseQueue {
     }
 }
 
+/// What the requests of one message share. It lives until the last of them is answered.
+pub(super) struct Batch {
+    pub(super) queue: Arc<ResponseQueue>,
+    /// One reading of the clock serves all requests.
+    pub(super) received_us: u64,
+    pub(super) _memory: Option<Reservation>,
+}
+
+/// A request that has been started.
+pub(super) struct Started {
+    pub(super) batch: Arc<Batch>,
+    pub(super) id: u64,
+    /// The bytes that it writes.
+    pub(super) write_bytes: usize,
+}
+
+impl Started {
+    /// The sink for a response that `wrap` turns into a command.
+    pub(super) fn reply<R>(self, wrap: fn(R) -> ResponseCmd) -> BatchReply<R> {
+        BatchReply { request: self, wrap }
+    }
+
+    /// Queues a response of about `bytes`. `None` answers a command that this store does not know.
+    pub(super) fn answer(
+        self,
+        cmd: Option<ResponseCmd>,
+        bytes: usize,
+        memory: Option<Reservation>,
+    ) {
+        let Started { batch, id, write_bytes } = self;
+        batch.queue.push(Answer { id, cmd, bytes, memory, write_bytes });
+    }
+}
+
+pub(super) struct BatchReply<R> {
+    request: Started,
+    wrap: fn(R) -> ResponseCmd,
+}
+
+impl<R: KvResponse> ResponseSink<R> for BatchReply<R::Message> {
+    fn origin(&self) -> &Origin {
+        &self.request.batch.queue.origin
+    }
+
+    fn is_abandoned(&self) -> bool {
+        self.request.batch.queue.is_closed()
+    }
+
+    fn send_counted(self, response: R, memory: Option<Reservation>) {
+        let batch = &self.request.batch;
+        batch.queue.times().record::<R>(batch.received_us);
+        let bytes = response.encoded_len();
+        self.request.answer(Some((self.wrap)(response.into_message())), bytes, memory);
+    }
+
+    fn end_call(self, status: Status) {
+        self.request.batch.queue.fail(status);
+    }
+
+    fn defer(self, work: impl FnOnce(Self) + Send + 'static) {
+        self.request.batch.queue.clone().defer(Box::new(move || work(self)));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use futures::task::noop_waker_ref;
 
     use super::*;
-    use crate::kv::client_kind::ClientKind;
+    use crate::kv::origin::ClientKind;
 
     fn queue() -> ResponseQueue {
         let origin = Origin { client: ClientKind::Tikv, caller: None };

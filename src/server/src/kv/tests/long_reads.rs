@@ -7,10 +7,10 @@ use futures::{FutureExt, StreamExt, stream};
 use proto::tikvpb::batch_commands_request::request::Cmd;
 use proto::tikvpb::{BatchCommandsRequest, batch_commands_request as request};
 
-use super::super::long_reads::{Limits, LongReads};
-use super::super::service::response_queue::ResponseCmd;
 use super::*;
-use crate::memory_shares::MemoryShares;
+use crate::config::MemoryShares;
+use crate::kv::long_reads::{Limits, LongReads};
+use crate::kv::service::response_queue::ResponseCmd;
 
 fn long_reads() -> Arc<LongReads> {
     let (slice, turn, memory_wait) = (Duration::ZERO, Duration::ZERO, Duration::ZERO);

@@ -20,8 +20,7 @@ use raftstore::raw_value::UnixMs;
 use tonic::Request;
 
 use super::KvHandlers;
-use super::client_kind::ClientKind;
-use super::origin::Origin;
+use super::origin::{ClientKind, Origin};
 use super::service::Service;
 use super::service::batch_stream::BatchStream;
 use super::txn::deadlock_detection::LocalDeadlockDetection;

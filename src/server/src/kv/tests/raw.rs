@@ -4,7 +4,8 @@ use proto::flotillapb::kv_server::Kv;
 use proto::flotillapb::{OpenSessionRequest, WriteRequest, mutation, write_result};
 
 use super::*;
-use crate::request_times::Class;
+use crate::counters::Class;
+use crate::kv::service::METHODS;
 
 #[tokio::test]
 async fn put_get_and_delete() {
@@ -18,7 +19,7 @@ async fn put_get_and_delete() {
     assert_eq!(store.get("k").await, None);
     store.put("k", "").await;
     assert_eq!(store.get("k").await.as_deref(), Some(""), "an empty value is a value");
-    let timed = |class| store.counters.request_times.of_class(class).count();
+    let timed = |class| store.counters.request_times.of_class(METHODS, class).count();
     assert_eq!([Class::Read, Class::Write, Class::Other].map(timed), [4, 4, 0]);
 }
 

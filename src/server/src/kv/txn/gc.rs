@@ -11,7 +11,7 @@ use super::{RunOn, TxnRunner};
 
 impl TxnRunner {
     /// Processes and proposes the removal of old versions that were found in a region. The receiver
-    /// tells when it is applied, or why it has to be done later.
+    /// tells when it is applied, or why it has to be done later. No request runs this command.
     pub(crate) async fn start_collection(
         &self,
         header: RequestHeader,

@@ -18,10 +18,9 @@ use txn::{RegionSnapshot, TimeStamp};
 
 use super::GcState;
 use crate::counters::Counters;
-use crate::diagnostics::DiagnosticsService;
+use crate::diagnostics::{DiagnosticsService, led_regions, request_header};
 use crate::gc_failures::{GcFailures, GcJob};
 use crate::kv::txn::TxnRunner;
-use crate::led_regions::{led_regions, request_header};
 use crate::node::pace::{Pace, Search, run_search};
 
 /// Check all regions every so many rounds, even if the safe point has not moved: this store may

@@ -125,7 +125,7 @@ impl EventSender {
     }
 
     async fn find_detector(&self) -> Option<DetectorLocation> {
-        let leader = self.scheduler.leader_by_key(Bytes::new()).await.ok()??;
+        let leader = self.scheduler.region_by_key(Bytes::new()).await.ok()?.leader?;
         if leader.store_id == self.store.get() {
             return Some(DetectorLocation::Local);
         }
