@@ -83,8 +83,8 @@ pub(crate) enum Exceeded {
 }
 
 impl Exceeded {
-    /// Not the region error `server_is_busy`, which is final to TiKV's client for Rust. TiKV's
-    /// clients repeat a call that fails with a status, after a pause.
+    /// A refusal is a status, not the region error `server_is_busy`, which is final to TiKV's
+    /// client for Rust. TiKV's clients repeat a call that fails with a status, after a pause.
     pub(crate) fn status(self) -> Status {
         Status::resource_exhausted(self.to_string())
     }

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Inclusive upper bounds. One more bucket takes all larger values.
+/// The inclusive upper bounds of the buckets. One more bucket takes all larger values.
 pub(crate) const BOUNDS: [u64; 23] = [
     0, 1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 2_000, 5_000, 10_000, 20_000, 50_000, 100_000,
     200_000, 500_000, 1_000_000, 2_000_000, 5_000_000, 10_000_000,
@@ -60,7 +60,7 @@ impl Distribution {
         Distribution { counts, sum: with(self.sum, other.sum) }
     }
 
-    /// Interpolates within a bucket; at most the highest bound, and 0 without values.
+    /// Interpolates within a bucket. The result is at most the highest bound, and 0 without values.
     pub fn quantile(&self, share: f64) -> u64 {
         let (mut rank, mut lower) = (share * self.count() as f64, 0);
         for (upper, count) in BOUNDS.into_iter().zip(self.counts) {

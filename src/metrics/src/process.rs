@@ -5,7 +5,7 @@ use std::fs;
 /// Clock ticks per second in `/proc`: 100 on every Linux.
 pub const TICKS_PER_SECOND: f64 = 100.0;
 
-/// User and system time; 0 if the process has ended.
+/// Returns the user and system time of a process, or 0 if it has ended.
 pub fn cpu_seconds(pid: u32) -> f64 {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     cpu_ticks(&stat).unwrap_or_default() as f64 / TICKS_PER_SECOND
@@ -17,7 +17,7 @@ fn cpu_ticks(stat: &str) -> Option<u64> {
     fields.skip(11).take(2).map(|ticks| ticks.parse::<u64>().ok()).sum()
 }
 
-/// 0 if the process has ended.
+/// Returns 0 if the process has ended.
 pub fn resident_bytes(pid: u32) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));

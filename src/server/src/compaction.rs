@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status};
 
 use crate::diagnostics::DiagnosticsService;
 
-/// One part at a time, also if callers do not wait for theirs.
+/// Only one part is compacted at a time, even if callers do not wait for theirs.
 static COMPACTING: Semaphore = Semaphore::const_new(1);
 
 #[tonic::async_trait]
@@ -42,7 +42,7 @@ impl Compaction for DiagnosticsService {
 /// A range of engine keys, and its number among those of a request.
 type Numbered = (u32, Cf, KeyRange);
 
-/// What is left to compact; at least one range.
+/// Returns the ranges that are left to compact: at least one.
 fn remaining_ranges(request: &CompactRequest) -> Result<Vec<Numbered>, Status> {
     let CompactRequest { start_key, end_key, resume, .. } = request;
     if !end_key.is_empty() && start_key > end_key {

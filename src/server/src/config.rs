@@ -186,13 +186,13 @@ pub fn is_host_port(address: &str) -> bool {
 
 /// What a busy store needs whatever its budget is: the program, threads, buffers of connections.
 const BASE_BYTES: usize = 64 << 20;
-/// With less, most of the engine's work is flushing.
+/// With less memory, most of the engine's work is flushing.
 const ENGINE_BYTES_MIN: usize = 16 << 20;
 /// Room for a few messages of the usual maximum size.
 const QUEUE_BYTES_MIN: usize = 4 << 20;
 /// Room for a few requests of the largest usual size.
 const CALLS_BYTES_MIN: usize = 96 << 20;
-/// Twice the default size of a region.
+/// A batch result may always have twice the default size of a region.
 const BATCH_RESULT_BYTES_MIN: usize = 128 << 20;
 
 /// Divides `memory_budget_bytes` among the parts of a store that hold data. A single request, entry

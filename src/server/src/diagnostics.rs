@@ -43,7 +43,7 @@ pub(crate) struct DiagnosticsService {
     pub(crate) store: Option<Router>,
 }
 
-/// What does not change while the process runs.
+/// The parts of a process from which its status is read.
 pub(crate) struct ProcessInfo {
     pub(crate) identity: Option<Identity>,
     pub(crate) address: String,
@@ -182,7 +182,7 @@ impl DiagnosticsService {
 /// The settings that TiKV's clients ask a store for, to choose how they encode keys.
 const TIKV_CONFIG: &str = r#"{"storage":{"api-version":1,"enable-ttl":true}}"#;
 
-/// `None` if the store has stopped.
+/// Returns `None` if the store has stopped.
 pub(crate) async fn store_status(router: &Router) -> Option<StoreStatus> {
     ask_store(router, StoreMsg::Status).await.ok()
 }

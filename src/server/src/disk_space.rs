@@ -28,9 +28,9 @@ use txn::command::{Command, MutationOp};
 #[derive(Debug, Default)]
 pub(crate) struct DiskSpace {
     usage: RwLock<DiskUsage>,
-    /// Follows `usage`; every write reads it.
+    /// A copy of what `usage` means for writes, which read it without a lock.
     is_low: AtomicBool,
-    /// Not set in standalone mode.
+    /// A standalone store never sets this.
     store: OnceLock<(Router, LocalReader)>,
     /// Other stores whose last message said that their disk is nearly full.
     others_low: RwLock<BTreeSet<u64>>,
@@ -89,7 +89,7 @@ impl DiskSpace {
     }
 }
 
-/// For operators; `None` if the disk has space.
+/// Describes the state of the disk for operators; `None` if it has space.
 pub(crate) fn disk_problem(usage: DiskUsage) -> Option<String> {
     let effect = match usage {
         DiskUsage::Normal => return None,
@@ -128,7 +128,7 @@ pub(crate) struct DiskReports<T> {
 
 impl<T: MessageHandler> MessageHandler for DiskReports<T> {
     fn on_messages(&self, messages: Vec<RaftMessage>) -> bool {
-        // All are from one store.
+        // All messages of a batch are from one store.
         if let Some(RaftMessage { from_peer: Some(from), disk_low, .. }) = messages.last() {
             self.disk_space.set_other_low(from.store_id, *disk_low);
         }

@@ -37,6 +37,6 @@ pub use addressee::addressed;
 pub use config::{Config, ConfigError};
 pub use node::standalone::run_standalone_on;
 pub use node::store::{run_store_on, run_store_with_routes};
-pub use node::{Hooks, Ready, RunError};
+pub use node::{Hooks, OnReady, Ready, RunError};
 pub use node::{standalone::run_standalone, store::run_store};
 pub use scheduler_client::SchedulerError;

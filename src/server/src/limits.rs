@@ -45,7 +45,7 @@ pub(crate) enum InvalidRequest {
     ReplyTooLarge { rpc: &'static str, limit: &'static str, max: u64 },
     #[error("cf {name:?} is unknown: it is one of \"\", \"default\", \"lock\", \"write\"")]
     UnknownCf {
-        /// Truncated to [`CF_NAME_CHARS_MAX`].
+        /// The name is truncated to [`CF_NAME_CHARS_MAX`].
         name: String,
     },
     #[error("context.api_version {got} is unknown: it is one of 0 (V1), 1 (V1TTL), 2 (V2)")]

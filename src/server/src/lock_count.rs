@@ -16,12 +16,12 @@ use txn::record::Lock;
 use crate::diagnostics::{DiagnosticsService, led_regions};
 
 const LOCKS_MAX: usize = 100_000;
-/// The oldest ones are kept.
+/// Maximum number of transactions in a response; the oldest ones are kept.
 const TRANSACTIONS_MAX: usize = 10_000;
 /// Bounds the response: the keys of further transactions are left empty.
 const KEY_BYTES_MAX: usize = 1 << 20;
 
-/// One count at a time, also if callers do not wait for theirs.
+/// Only one count runs at a time, even if callers do not wait for theirs.
 static COUNTING: Semaphore = Semaphore::const_new(1);
 
 #[tonic::async_trait]

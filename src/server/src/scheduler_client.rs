@@ -63,10 +63,10 @@ impl SchedulerError {
 
 pub(crate) struct SchedulerClient {
     pub(crate) members: Scheduler,
-    /// Also for connections to other stores.
+    /// Connections to other stores use these settings too.
     pub(crate) security: Security,
     store_id: StoreId,
-    /// Consecutive failed calls.
+    /// The number of consecutive failed calls.
     failed_calls: AtomicU64,
     /// The highest id that was allocated for a split of this store.
     split_id_max: AtomicU64,
@@ -102,7 +102,7 @@ impl SchedulerClient {
         self.failed_calls() == 0
     }
 
-    /// Consecutive failed calls.
+    /// The number of consecutive failed calls.
     pub(crate) fn failed_calls(&self) -> u64 {
         self.failed_calls.load(Ordering::Relaxed)
     }
@@ -398,7 +398,7 @@ mod tests {
         };
         let _still_connected =
             tokio::time::timeout(Duration::from_secs(120), timestamps).await.unwrap();
-        // An open stream is a task at each end.
+        // An open stream would be a task at each end.
         let tasks = Handle::current().metrics().num_alive_tasks();
         assert!(tasks < 100, "{tasks} tasks");
     }

@@ -46,7 +46,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// A connection is closed if a keepalive ping is not answered within this time.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The same where the ping may wait behind megabytes.
+/// The keepalive timeout of the connection for entries, where a ping may wait behind megabytes.
 const BULK_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Failures are logged as a warning once they have lasted this long.
 const WARN_AFTER: Duration = Duration::from_secs(3);

@@ -156,7 +156,7 @@ impl raftstore::worker::Transport for Transport {
 /// Estimates the encoded size of a message, rather too high. Computing it exactly would be as
 /// expensive as encoding the message.
 fn estimated_bytes(message: &RaftMessage) -> usize {
-    /// Ids, terms, indexes and lengths.
+    /// An envelope holds ids, terms, indexes and lengths.
     const ENVELOPE_BYTES: usize = 192;
     const ENTRY_BYTES: usize = 48;
     const COMPACT_MESSAGE_BYTES: usize = 64;

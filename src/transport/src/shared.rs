@@ -24,7 +24,7 @@ pub trait IncarnationCheck: Send + Sync + 'static {
     fn refusal(&self, store: StoreId, theirs: &Incarnations) -> Option<String>;
 }
 
-/// Called when messages to a store could not be delivered.
+/// A callback for stores to which messages could not be delivered.
 pub type OnUnreachable = Arc<dyn Fn(StoreId) + Send + Sync>;
 
 /// Why something could not be sent.

@@ -9,7 +9,7 @@
 //! # Waiting
 //! A request reserves what it will probably need before it is received, and waits for that in a
 //! queue. The large requests of one caller are served in their order; no caller waits behind
-//! another. A task hands out the memory while anybody waits, so a release needs no lock.
+//! another. A task hands out the memory while any request waits, so a release needs no lock.
 //!
 //! A request or result that turns out to be larger cannot rely on the pool: those that hold it may
 //! all need more. So one request and one result of a caller may *overdraw*: their growth does not
@@ -34,9 +34,9 @@ const GUARANTEED_BYTES: usize = 2 * LARGE_BYTES;
 const HEADROOM_BYTES: usize = 8 << 20;
 /// This many reservations of each kind may overdraw, each of another caller.
 const OVERDRAFTS_MAX: u32 = 2;
-/// Those that wait look for free memory this often.
+/// Requests that wait look for free memory this often.
 pub(crate) const GRANT_INTERVAL: Duration = Duration::from_millis(10);
-/// Memory counts as short for this many checks after somebody has not got any.
+/// Memory counts as short for this many checks after a request or result was denied some.
 pub(crate) const SHORT_CHECKS_MAX: u32 = 3;
 
 /// The memory that a server has for calls.
@@ -120,7 +120,7 @@ impl Pool {
         self.short_checks.load(Relaxed) > 0
     }
 
-    /// To be called after each check of the connections.
+    /// Must be called after each check of the connections.
     pub(crate) fn tick(&self) {
         self.short_checks.fetch_sub(self.is_short().into(), Relaxed);
     }
@@ -253,7 +253,7 @@ impl Reservation {
         self.share.count(0)
     }
 
-    /// The bytes that count.
+    /// The bytes that count against the pool.
     pub fn bytes(&self) -> usize {
         self.bytes
     }

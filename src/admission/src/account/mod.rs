@@ -73,10 +73,11 @@ impl Shared {
     }
 }
 
-/// For clients, or for servers.
+/// The pools of all clients, or of all servers.
 struct Pools {
     calls: Arc<Pool>,
-    /// Separate, so that the bytes of streams that wait cannot take the memory they wait for.
+    /// This pool is separate, so that the bytes of waiting streams cannot take the memory for which
+    /// those streams wait.
     unread: Arc<Pool>,
 }
 
@@ -122,7 +123,7 @@ impl Accounts {
         account
     }
 
-    /// To be called after each check of the connections. Forgets callers that have gone.
+    /// Forgets callers that have gone. Must be called after each check of the connections.
     pub(crate) fn tick(&self) {
         self.clients.calls.tick();
         self.servers.calls.tick();

@@ -24,7 +24,7 @@ impl Progress {
         self.bytes += bytes;
     }
 
-    /// To be called once in each [`CHECK_INTERVAL`].
+    /// Must be called once in each [`CHECK_INTERVAL`].
     pub(crate) fn is_too_slow(&mut self, pending: usize, is_memory_short: bool) -> bool {
         if self.bytes >= pending.div_ceil(8).min(STEP_BYTES_MAX) {
             *self = Progress::default();
@@ -51,7 +51,7 @@ impl RequestProgress {
         self.own.add(bytes);
     }
 
-    /// To be called once in each [`CHECK_INTERVAL`].
+    /// Must be called once in each [`CHECK_INTERVAL`].
     pub(crate) fn is_too_slow(&mut self, pending: usize, read_bytes: u64, is_short: bool) -> bool {
         let before = self.read_bytes.replace(read_bytes).unwrap_or(read_bytes);
         self.connection.add((read_bytes - before) as usize);

@@ -13,17 +13,17 @@ use tokio::sync::oneshot;
 use super::memory::Reservation;
 use super::traffic::Traffic;
 
-/// Ticks for which a place is kept while its connection is quiet, and at most. The next attempt
-/// may be behind other requests.
+/// A place is kept this long while its connection is quiet, and up to [`TICKS_MAX`] while it is
+/// not: the next attempt may be behind other requests.
 const QUIET_TICKS_MAX: u32 = 2;
 const TICKS_MAX: u32 = 15;
 /// A connection that reads less between two ticks is quiet.
 const QUIET_BYTES: u64 = 256 << 10;
-/// Places of one caller.
+/// Maximum number of places that are kept for one caller.
 const KEPT_MAX: usize = 2048;
 /// The first bytes of a message, from which its [`Fingerprint`] is taken.
 pub(crate) const START_BYTES: usize = 1024;
-/// Usually the key and the start of the value.
+/// A fingerprint usually covers the key and the start of the value.
 const FINGERPRINT_BYTES: usize = 768;
 
 #[derive(PartialEq, Eq)]

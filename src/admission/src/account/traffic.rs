@@ -33,7 +33,7 @@ pub(crate) const UNREAD_BYTES_FREE: usize = 64 << 10;
 
 pub(crate) struct Traffic {
     pub(crate) account: Arc<Account>,
-    /// Shared only by the tasks of one connection.
+    /// Only the tasks of one connection take this lock.
     state: Mutex<State>,
 }
 
@@ -69,7 +69,8 @@ impl State {
 pub(crate) enum Unread {
     Allowed,
     TooMany,
-    /// Many, and of no request body: headers, or data of calls that have ended or not yet begun.
+    /// There are many, and they belong to no request body: they are headers, or data of calls that
+    /// have ended or not yet begun.
     Unclaimed,
 }
 
@@ -93,7 +94,7 @@ impl Traffic {
         self.state.lock().runtime = Handle::current();
     }
 
-    /// Unless they are allowed, `reader` is woken when there may be fewer.
+    /// Judges the unread bytes. Unless they are allowed, `reader` is woken when there may be fewer.
     pub(crate) fn unread(&self, reader: &Waker) -> Unread {
         let mut state = self.state.lock();
         let unread = match state.backlogs {
@@ -163,7 +164,7 @@ impl Traffic {
 /// The waker of a request body. It learns that data have arrived even if nobody reads them.
 struct Backlog {
     traffic: Arc<Traffic>,
-    /// Changed under the lock of `traffic`. Stays set after the body is dropped.
+    /// It changes under the lock of `traffic`, and stays set after the body is dropped.
     is_counted: AtomicBool,
     task: AtomicWaker,
 }
@@ -197,7 +198,7 @@ impl CountedBody {
         CountedBody { body, waker: backlog.clone().into(), backlog }
     }
 
-    /// `None` at the end of the body. Trailers are ignored.
+    /// Returns `None` at the end of the body. Trailers are ignored.
     pub(crate) fn poll_data(&mut self, task: &Waker) -> Poll<Result<Option<Bytes>, Status>> {
         self.backlog.task.register(task);
         let frame = Pin::new(&mut self.body).poll_frame(&mut Context::from_waker(&self.waker))?;

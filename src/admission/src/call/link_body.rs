@@ -33,7 +33,7 @@ pub(crate) struct LinkBody {
 #[derive(Default)]
 struct Current {
     prefix: [u8; PREFIX_BYTES],
-    /// With the prefix.
+    /// The bytes received, including the prefix.
     received: usize,
     copy: Vec<u8>,
 }

@@ -36,9 +36,9 @@ pub enum Extent {
 pub struct Message {
     /// The bytes begin with the prefix.
     pub(super) data: Bytes,
-    /// Covers the decoded message too, and the copies of a write.
+    /// The reservation also covers the decoded message and the copies of a write.
     pub memory: Reservation,
-    /// The part of `memory` that it needs while it is not executed.
+    /// The part of `memory` that the message needs while it is not executed.
     pub(super) own_bytes: usize,
     pub extent: Extent,
 }
@@ -82,7 +82,7 @@ impl BatchMessages {
     }
 }
 
-/// The body of any other call.
+/// The body of a call other than `BatchCommands`.
 pub(super) struct MessageBody {
     pub(super) messages: Peekable<BoxStream<'static, Result<Message, Status>>>,
     pub(super) call: Arc<Call>,

@@ -78,7 +78,7 @@ struct Reader {
     call: Arc<Call>,
     method: Method,
     is_gzip: bool,
-    /// Received, and not yet part of a message.
+    /// Bytes that were received and are not yet part of a message.
     rest: Bytes,
     delivered_bytes: usize,
     /// The length of the message that is passed on field by field, and what is left of it.
@@ -153,7 +153,8 @@ impl Reader {
         matches!(self.method.framing, Framing::Stream | Framing::Batches)
     }
 
-    /// The next bytes of a transfer of `pending` bytes. Without a time limit if that is 0.
+    /// Returns the next bytes of a transfer of `pending` bytes. There is no time limit if that is
+    /// 0.
     async fn receive(&mut self, pending: usize) -> Result<Option<Bytes>, Status> {
         let mut data = poll_fn(|context| self.body.poll_data(context.waker()));
         if pending == 0 {

@@ -32,8 +32,8 @@ const CALL_BYTES: usize = 16 << 10;
 const HEADER_BYTES: usize = 128;
 /// A call that would have to wait longer for its caller's rate is refused.
 const DELAY_MAX: Duration = Duration::from_secs(1);
-/// Before the answer to a request that has found no memory. TiKV's client for Rust makes ten
-/// attempts, the first ones almost without a pause.
+/// The pause before the answer to a request that has found no memory. TiKV's client for Rust makes
+/// ten attempts, the first ones almost without a pause.
 const REFUSAL_PAUSE: Duration = Duration::from_millis(250);
 /// Seconds for which a unary call waits for memory.
 pub(crate) const UNARY_CHECKS_MAX: u32 = 5;

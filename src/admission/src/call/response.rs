@@ -22,7 +22,7 @@ use crate::account::memory::{LARGE_BYTES, Reservation};
 /// A frame takes this much in the queue of a connection, besides its data.
 const FRAME_BYTES: usize = 512;
 
-/// The memory of a result goes on to count its encoded response.
+/// Keeps the memory of a result reserved, for its encoded response, until that is sent.
 pub fn keep_until_sent<R>(response: &mut tonic::Response<R>, memory: Reservation) {
     response.extensions_mut().insert(Arc::new(memory));
 }

@@ -14,10 +14,10 @@ use tonic::Status;
 use crate::refusals::Exceeded;
 
 const DEPTH_MAX: usize = 32;
-/// Messages, strings and byte strings in all lists of a request.
+/// Maximum number of messages, strings and byte strings in all lists of a request.
 const ELEMENTS_MAX: usize = 1 << 20;
 const NUMBER_BYTES: usize = 8;
-/// Of a `Bytes`; a `String` or `Vec` is smaller.
+/// The size of a `Bytes`; a `String` or `Vec` is smaller.
 const HANDLE_BYTES: usize = 32;
 /// The boxed field (`proto/build.rs`) that matters: every pair of a batch put has it.
 const BOXED: (&str, &str) = ("KvPair", "error");
@@ -41,7 +41,7 @@ pub(crate) enum Framing {
     Stream,
     /// `BatchCommands`: a stream whose messages bypass tonic, unless it is forwarded.
     Batches,
-    /// No gRPC method that a server has.
+    /// The path is no gRPC method that a server has.
     Opaque,
 }
 
@@ -86,7 +86,7 @@ enum Content {
 #[derive(Clone, Copy, Default)]
 struct Field {
     content: Content,
-    /// Allocated each time the field occurs: 0 unless it is repeated or boxed.
+    /// The bytes that are allocated each time the field occurs: 0 unless it is repeated or boxed.
     bytes: usize,
 }
 
@@ -207,7 +207,7 @@ pub(crate) fn malformed() -> Status {
     Status::internal("the request is not valid protobuf")
 }
 
-/// The key of a field, and its length or number.
+/// Maximum size of a field's key together with its length or number.
 pub(crate) const FIELD_START_BYTES: usize = 20;
 
 /// The encoded size of the field that begins with `start`.
@@ -226,7 +226,7 @@ pub(crate) fn field_bytes(start: &[u8]) -> Option<usize> {
 /// The size of a message after decoding.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Decoded {
-    /// Without keys and values, which stay in the encoded message.
+    /// The size leaves out keys and values, which stay in the encoded message.
     pub(crate) bytes: usize,
     /// Elements of the lists of the outermost message.
     pub(crate) outer_elements: usize,

@@ -33,14 +33,14 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between checks whether certificates or access rules have changed.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Shared by all network threads of a server.
+/// Accepts connections and identifies their callers. All network threads of a server share it.
 pub struct Acceptor {
     security: Security,
     /// Whether other machines can connect without a certificate.
     is_exposed: bool,
     /// Whether the last reload of certificates and access rules has failed.
     reload_failed: AtomicBool,
-    /// As at the start, when it was divided.
+    /// The limit at the start of the process, when it was divided.
     open_files_limit: u64,
     clock: Arc<ClockWatch>,
     registry: Arc<Registry>,
@@ -50,12 +50,12 @@ pub struct Acceptor {
 }
 
 impl Acceptor {
-    /// For a server that listens on `address`. Must be called within a runtime.
+    /// Starts the acceptor of a server that listens on `address`. Must be called within a runtime.
     pub fn start(address: SocketAddr, security: &Security, log: &slog::Logger) -> Arc<Acceptor> {
         Acceptor::start_with(address, security, MemoryLimits::default(), log)
     }
 
-    /// The same with other limits of memory.
+    /// Like [`Acceptor::start`], with other limits of memory than a scheduler's.
     pub fn start_with(
         address: SocketAddr,
         security: &Security,
@@ -92,7 +92,7 @@ impl Acceptor {
         acceptor
     }
 
-    /// Type, name and value of each metric.
+    /// Returns the metrics that stores and schedulers have in common.
     pub fn metrics(&self) -> Vec<Metric> {
         let (clock, gauge) = (self.clock.read(), Metric::gauge);
         let help = "Connections and requests refused for lack of rights.";

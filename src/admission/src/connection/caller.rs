@@ -18,7 +18,7 @@ use crate::account::traffic::Traffic;
 use crate::account::{Account, CallerId};
 use crate::refusals::Refusals;
 
-/// An extension of every request.
+/// The other end of a connection. Every request carries it as an extension.
 #[derive(Clone)]
 pub struct Caller(pub(crate) Arc<CallerInfo>);
 
@@ -31,7 +31,7 @@ pub(crate) struct CallerInfo {
     pub(crate) kind: ConnectionKind,
     pub(crate) is_http2: bool,
     pub(crate) traffic: Arc<Traffic>,
-    /// For the calls that only servers make, if the caller may make them.
+    /// The account for the calls that only servers make, if the caller may make them.
     pub(crate) server_account: Option<Arc<Account>>,
     pub(crate) flags: AtomicU8,
 }
@@ -55,7 +55,7 @@ impl Caller {
         self.0.traffic.account.memory.count(0)
     }
 
-    /// Counts what is written for a read-only client. Returns false if it has had enough.
+    /// Counts what is written for a read-only client. Returns false if it exceeds its rate.
     pub fn may_write_as_reader(&self, bytes: usize) -> bool {
         self.0.traffic.account.may_write_as_reader(bytes)
     }
@@ -98,7 +98,7 @@ impl Display for Caller {
     }
 }
 
-/// Room for several batches.
+/// The flow control window of a Raft link has room for several batches.
 pub const LINK_WINDOW_BYTES: u32 = (16 << 20) - 61;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -127,7 +127,8 @@ impl ConnectionKind {
     fn window_bytes(self) -> Option<u32> {
         match self {
             ConnectionKind::Client => None,
-            // Small, so that a stream that is not read leaves the connection's window to others.
+            // This window is small, so that a stream that is not read leaves the connection's
+            // window to others.
             ConnectionKind::Forwarded => Some((256 << 10) - 61),
             ConnectionKind::Server => Some((2 << 20) - 61),
             ConnectionKind::Link => Some(LINK_WINDOW_BYTES),

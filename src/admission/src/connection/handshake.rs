@@ -57,7 +57,7 @@ pub(super) async fn read_start(socket: &mut Socket) -> io::Result<(Bytes, Connec
     }
 }
 
-/// `None` if more bytes are needed.
+/// Returns `None` if more bytes are needed.
 fn kind(start: &[u8]) -> Option<ConnectionKind> {
     let Some(frame) = start.strip_prefix(PREFACE) else {
         return (!PREFACE.starts_with(start)).then_some(ConnectionKind::Client);
@@ -77,7 +77,7 @@ pub(super) async fn answer(socket: Socket, start: &[u8], status: &str, reason: &
         let goaway = [&[0; 4], &REFUSED_STREAM.to_be_bytes(), reason.as_bytes()].concat();
         for (kind, payload) in [(SETTINGS, &[][..]), (GOAWAY, &goaway)] {
             reply.put_uint(payload.len() as u64, 3);
-            // No flags; stream 0.
+            // The frame has no flags, and belongs to stream 0.
             reply.put_slice(&[kind, 0, 0, 0, 0, 0]);
             reply.put_slice(payload);
         }

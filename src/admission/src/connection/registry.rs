@@ -71,7 +71,7 @@ impl State {
 /// What is known of a connection.
 #[derive(Default)]
 pub(super) struct Activity {
-    /// Set after the handshake.
+    /// The caller is set after the handshake.
     caller: OnceLock<Caller>,
     /// Time of the last request or response, in milliseconds since [`Registry::start`].
     used_ms: AtomicU64,
@@ -253,7 +253,7 @@ mod tests {
         for _ in 0..7 {
             let client = registry.register().await;
             registry.state.lock().add_client(client.id, &CALLER, 0);
-            // In use, however long the test takes.
+            // The connection counts as in use, however long the test takes.
             client.activity.used_ms.store(u64::MAX / 2, Ordering::Relaxed);
             clients.push(client);
         }

@@ -13,7 +13,7 @@ use txn::ReplyMemory;
 use super::run_queue::{IsAbandoned, RunPermit, RunQueue};
 use super::{RegionReader, Source};
 
-/// What a long read has of its own: turns to run, and memory for its result.
+/// The resources of one long read: its turns to run, and the memory for its result.
 pub(crate) struct ReadThread {
     pub(super) turn: Arc<RunPermit>,
     pub(super) memory: Arc<ResultMemory>,
@@ -122,7 +122,7 @@ impl ReplyMemory for ResultMemory {
             _ if bytes > self.bytes_max => false,
             ..COUNTED_RESULT_BYTES_MIN => true,
             COUNTED_RESULT_BYTES_MIN..LARGE_BYTES => memory.try_grow_result(bytes),
-            // Not every row changes the counters of the pool.
+            // Rounding up keeps most rows from changing the counters of the pool.
             _ => memory.try_grow_result(bytes.next_multiple_of(LARGE_BYTES)),
         }
     }

@@ -45,7 +45,7 @@ use crate::limits::InvalidRequest;
 /// is discarded.
 pub(crate) type ReadFn<'a> = &'a mut dyn FnMut(&RegionReader<'_>);
 
-/// Called by network threads; no method waits for replication.
+/// The storage of a store. Network threads call it, so no method waits for replication.
 pub(crate) trait Backend: Send + Sync + 'static {
     /// Reads at once if the leader's lease allows it.
     fn read_now(&self, header: &RequestHeader, read: ReadFn<'_>) -> Result<(), ReadMiss>;
@@ -84,9 +84,9 @@ pub(crate) struct RegionReader<'a> {
 /// Where a read finds the data, and how long it may take.
 #[derive(Clone, Copy)]
 enum Source<'a> {
-    /// On a network thread.
+    /// The read runs on a network thread.
     Engine { engine: &'a dyn Engine, slice: Duration },
-    /// On a read thread.
+    /// The read runs on a read thread.
     Snapshot { snapshot: &'a Arc<dyn Snapshot>, thread: &'a ReadThread },
 }
 
@@ -128,8 +128,8 @@ impl<'a> RegionReader<'a> {
         }
     }
 
-    /// The same for a read of many keys or ranges. They may repeat, so the size of the region does
-    /// not bound the result.
+    /// Like [`RegionReader::reserve`], with a limit for a read of many keys or ranges. They may
+    /// repeat, so the size of the region does not bound the result.
     pub(crate) fn reserve_batch(&self, rpc: &'static str, bytes: usize) -> Result<(), ReadError> {
         if let Source::Snapshot { thread, .. } = self.source
             && bytes > thread.batch_bytes_max
@@ -310,7 +310,7 @@ fn contains_key(region: &metapb::Region, key: &[u8]) -> bool {
 pub(crate) enum ReadError {
     /// Clients retry, perhaps at another store.
     Region(RegionError),
-    /// Final: the same request fails everywhere.
+    /// The error is final: the same request fails at every store.
     Invalid(InvalidRequest),
     /// The engine failed; the store must stop.
     Engine(engine::Error),

@@ -53,7 +53,7 @@ impl RunQueue {
         RunPermit { run_queue, started, is_abandoned: Box::new(|| false) }
     }
 
-    /// Returns whether the turns are still open.
+    /// Waits for a turn. Returns false if the queue was closed.
     fn wait(&self) -> bool {
         let mut state = self.state.lock();
         let number = state.asked;

@@ -36,7 +36,7 @@ pub(crate) struct StandaloneBackend {
     /// Its lock is held during a write. `None` once the backend is being dropped.
     writer: Mutex<Option<Sender<Unsynced>>>,
     syncer: Option<JoinHandle<()>>,
-    /// Set after a failed write or sync; shared with the sync thread.
+    /// The reason of the first failed write or sync. The sync thread shares it.
     failure: Arc<Mutex<Option<String>>>,
 }
 
@@ -77,7 +77,7 @@ impl Backend for StandaloneBackend {
     }
 
     fn request_permit(&self, _header: RequestHeader, reply: Reply<ReadPermit>) {
-        // Not called: `read_now` never reports a missing lease.
+        // Nothing calls this: `read_now` never reports a missing lease.
         reply.fail(RegionError::StaleCommand);
     }
 

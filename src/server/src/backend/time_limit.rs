@@ -30,12 +30,12 @@ const FREE_CHECKS: u32 = 16;
 
 /// How long a read may keep its thread.
 pub(super) enum TimeLimit {
-    /// Until this time; `None` is unlimited.
+    /// The read may run until this time; `None` is unlimited.
     Slice { ends: Option<Instant> },
     /// A slice that begins after [`FREE_CHECKS`], so that a usual request for few keys reads no
     /// clock and does not change threads because its own was descheduled.
     LateSlice { length: Duration, checks: AtomicU32, began: OnceLock<Instant> },
-    /// As long as it takes, with pauses.
+    /// The read may take any time, but pauses for other long reads.
     RoundRobin(Arc<RunPermit>),
 }
 
@@ -119,7 +119,7 @@ impl Snapshot for InterruptibleSnapshot {
 pub(crate) struct InterruptibleIter<'a> {
     inner: Box<dyn Iter + 'a>,
     time_limit: &'a TimeLimit,
-    /// Bytes read since the clock was, with [`STEP_BYTES`] for each step.
+    /// Bytes read since the last look at the clock, with [`STEP_BYTES`] for each step.
     work: Cell<usize>,
 }
 

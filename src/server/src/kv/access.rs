@@ -73,7 +73,7 @@ fn operation(rights: &Rights, context: Option<&Context>, op: Option<&Op>) -> boo
             fits_api_version(rights, context)
                 && rights.covers_range(&range.start_key, &range.end_key)
         }
-        // Only stores write the others.
+        // Only stores write the other kinds of mutation.
         _ => false,
     }
 }
@@ -99,7 +99,7 @@ data_access! { reads: true, |r, rights|
     RawBatchGetRequest | BatchGetRequest => keys(rights, &r.keys),
     ScanLockRequest => rights.covers_range(&r.start_key, &r.end_key),
     RawBatchScanRequest | RawChecksumRequest => ranges(rights, &r.ranges),
-    // Readers need these to get past locks; `restricted_resolve` makes them safe.
+    // Readers need the following requests to get past locks; `restricted_resolve` makes them safe.
     CheckTxnStatusRequest => rights.covers_key(&r.primary_key),
     CleanupRequest => rights.covers_key(&r.key),
     CheckSecondaryLocksRequest | ResolveLockRequest => keys(rights, &r.keys),
@@ -118,7 +118,7 @@ data_access! { reads: false, |r, rights|
     OpenSessionRequest => true,
     PrewriteRequest => locks(rights, &r.primary_lock, &r.mutations) && keys(rights, &r.secondaries),
     PessimisticLockRequest => locks(rights, &r.primary_lock, &r.mutations),
-    // Without keys it means all within the prefix.
+    // Without keys, the request means all keys within the prefix.
     PessimisticRollbackRequest => keys(rights, &r.keys),
     TxnHeartBeatRequest => rights.covers_key(&r.primary_lock),
 }

@@ -68,7 +68,7 @@ impl KvHandlers {
             return Ok(Response::new(KvResponse::from_invalid_request(invalid)));
         }
         let Some(cluster) = &self.cluster else {
-            // Standalone: the only region holds all keys.
+            // The only region of a standalone store holds all keys.
             let all = DeleteRangeRequest { start_key, end_key, ..DeleteRangeRequest::default() };
             let all = tonic::Request::new(all);
             let response = unary(all, |all, sink| self.delete_range(all, sink)).await?.into_inner();

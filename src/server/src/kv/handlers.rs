@@ -163,12 +163,12 @@ impl KvHandlers {
         })
     }
 
-    /// For a store of a cluster: refuses requests for another cluster.
+    /// Makes a store of a cluster refuse requests for another cluster.
     pub(crate) fn with_identity(self, identity: Identity) -> KvHandlers {
         KvHandlers { identity: Some(identity), ..self }
     }
 
-    /// For a store of a cluster: serves `UnsafeDestroyRange` through `cluster`.
+    /// Makes a store of a cluster serve `UnsafeDestroyRange` through `cluster`.
     pub(crate) fn with_cluster(self, cluster: impl ClusterOperations) -> KvHandlers {
         KvHandlers { cluster: Some(Arc::new(cluster)), ..self }
     }
@@ -198,7 +198,7 @@ impl KvHandlers {
         KvHandlers { disk_space, ..self }
     }
 
-    /// For background workers, which run transactional commands too.
+    /// Returns the runner for background workers, which run transactional commands too.
     pub(crate) fn txn_runner(&self) -> TxnRunner {
         self.txn_runner.clone()
     }

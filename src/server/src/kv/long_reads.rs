@@ -26,7 +26,7 @@ pub(super) struct Limits {
     /// How long a long read runs while others wait.
     pub(super) turn: Duration,
     pub(super) running_max: u64,
-    /// How long a long read waits for memory before the client has to.
+    /// How long a long read waits for memory before it is refused as busy.
     pub(super) memory_wait: Duration,
 }
 
@@ -46,7 +46,7 @@ impl Default for Limits {
 pub(super) struct LongReads {
     limits: Limits,
     run_queue: Arc<RunQueue>,
-    /// Only its pool of threads is used.
+    /// Only the runtime's pool of blocking threads is used.
     threads: Option<Runtime>,
 }
 
@@ -66,8 +66,8 @@ impl LongReads {
         LongReads { limits, run_queue, threads: None }
     }
 
-    /// For the handlers that a long read keeps: it must not keep the threads alive, because they
-    /// end with the store.
+    /// Returns a copy without threads, for the handlers that a long read keeps. The read must not
+    /// keep the threads alive, because they end with the store.
     pub(super) fn for_read_thread(&self) -> Arc<LongReads> {
         Arc::new(LongReads::without_threads(self.limits))
     }
@@ -83,7 +83,7 @@ impl LongReads {
 
     /// Whether there are so many long reads that another one must be refused.
     pub(super) fn is_full(&self) -> bool {
-        // Each of them shares the turns.
+        // Every long read holds a reference to the run queue.
         Arc::strong_count(&self.run_queue) > ACCEPTED_MAX
     }
 

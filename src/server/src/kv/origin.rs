@@ -50,7 +50,7 @@ impl Origin {
 /// What a transactional command may use on behalf of its caller.
 pub(crate) struct Allowance {
     pub(super) reply: ResultMemory,
-    /// Set for a read-only caller, with the error that a full disk gives.
+    /// The caller if it is read-only, with the error that a full disk gives.
     pub(super) reader: Option<(Caller, Option<RegionError>)>,
     /// Whether the command waits for the outcome of its write after a loss of leadership.
     pub(super) awaits_outcome: bool,
@@ -126,13 +126,14 @@ impl ClientKind {
         self != ClientKind::Tikv
     }
 
-    /// Whether it takes `StaleCommand` for a write that may still take effect. TiKV's clients take
-    /// every region error for "not executed", and repeat a call that ends with a status.
+    /// Whether the client takes `StaleCommand` for a write that may still take effect. TiKV's
+    /// clients take every region error for "not executed", and repeat a call that ends with a
+    /// status.
     pub(crate) fn knows_undetermined(self) -> bool {
         self == ClientKind::Flotilla
     }
 
-    /// Bytes of keys and values in one response.
+    /// Returns the maximum bytes of keys and values in one response.
     pub(crate) fn reply_bytes_max(self) -> usize {
         match self {
             ClientKind::Flotilla => REPLY_BYTES_MAX,

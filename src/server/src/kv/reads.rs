@@ -225,6 +225,6 @@ struct PendingRead<S> {
 enum StartedRead<R> {
     Done(Result<R, ReadError>),
     Large(R, Reservation),
-    /// It takes longer, or has to wait for memory.
+    /// The read takes longer, or has to wait for memory.
     Long(Box<LongRead>),
 }

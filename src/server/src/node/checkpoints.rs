@@ -26,12 +26,12 @@ const INTERVAL_MAX: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 pub(super) struct Checkpoints {
-    /// Does not keep the engine open: connections may outlive the store.
+    /// The reference is weak: connections may outlive the store, and must not keep the engine open.
     engine: Weak<dyn Engine>,
     disk_space: Arc<DiskSpace>,
-    /// With the time when its checkpoint was received or read.
+    /// The report, and the time when its checkpoint was received or read.
     report: Mutex<(CheckpointReport, Instant)>,
-    /// Held during an exchange, so that checkpoints are saved in order.
+    /// This lock is held during an exchange, so that checkpoints are saved in order.
     exchanging: tokio::sync::Mutex<()>,
     log: slog::Logger,
 }

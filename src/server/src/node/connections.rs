@@ -17,11 +17,11 @@ use crate::config::Config;
 use crate::disk_space::{DiskReports, DiskSpace};
 use crate::scheduler_client::{SchedulerClient, StoreResolver};
 
-/// Called with the reason when a thread of the store has failed.
+/// A callback that gets the reason when a thread of the store has failed.
 pub(super) type OnFatal = Box<dyn FnOnce(&str) + Send>;
 
-/// Created before the store's threads, which need them. [`Connections::connect`] then sets the
-/// router, through which they send messages to the store.
+/// The connections are created before the store's threads, which need them.
+/// [`Connections::connect`] then sets the router, through which they send messages to the store.
 pub(super) struct Connections {
     pub(super) acceptor: Arc<Acceptor>,
     pub(super) store_addresses: StoreAddresses,

@@ -49,7 +49,7 @@ impl FileSystem {
 pub(super) struct DiskReserve {
     data_dir: PathBuf,
     file_bytes: u64,
-    /// With less available, writes that add data are refused.
+    /// With less available space, writes that add data are refused.
     pub(super) low_water_bytes: u64,
 }
 
@@ -62,7 +62,7 @@ impl DiskReserve {
         DiskReserve { data_dir, file_bytes, low_water_bytes: reserve_bytes - file_bytes }
     }
 
-    /// Before the engine is opened: deletes the file if there is little other space.
+    /// Deletes the file if there is little other space. Must be called before the engine is opened.
     #[cfg_attr(not(feature = "rocksdb"), allow(dead_code, reason = "no engine on disk"))]
     pub(super) fn release_if_needed(&self, log: &slog::Logger) {
         let available = FileSystem::of(&self.data_dir).map(|system| system.available_bytes);

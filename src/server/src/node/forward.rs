@@ -26,12 +26,12 @@ use crate::scheduler_client::SchedulerClient;
 
 /// How long an address counts as that of a store before the scheduler is asked again.
 const TARGET_TTL: Duration = Duration::from_secs(60);
-/// For connecting, and for the answer to a ping.
+/// The timeout for connecting, and for the answer to a ping.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) struct Forwarder {
     scheduler: Arc<SchedulerClient>,
-    /// By address, each with the time of its expiry.
+    /// The channels by address, each with the time of its expiry.
     channels: Mutex<BTreeMap<String, (Channel, Instant)>>,
 }
 

@@ -8,9 +8,9 @@
 //! delays heartbeats.
 //!
 //! # Limits
-//! Connections are limited by the open files of the process ([`admission`]), and calls
-//! for each caller ([`admission`]). Excess streams of a connection wait. Calls have no
-//! timeout of their own: streams are long-lived, and unary calls carry the client's deadline.
+//! [`admission`] limits connections by the open files of the process, and the calls of each caller.
+//! Excess streams of a connection wait. Calls have no timeout of their own: streams are long-lived,
+//! and unary calls carry the client's deadline.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -74,7 +74,7 @@ pub(crate) struct NetworkServer {
     stop: watch::Sender<bool>,
     servers: Vec<tokio::task::JoinHandle<()>>,
     threads: Vec<NetworkThread>,
-    /// Those of the threads that serve clients.
+    /// The runtimes of the threads that serve clients.
     pub(super) client_runtimes: Vec<Handle>,
     pub(super) link_runtime: Handle,
 }

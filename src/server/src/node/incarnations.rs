@@ -32,7 +32,7 @@ pub(super) struct StoreIncarnations {
 }
 
 impl StoreIncarnations {
-    /// Does not keep the engine open: connections may outlive the store.
+    /// The reference is weak: connections may outlive the store, and must not keep the engine open.
     pub(super) fn new(known: Vec<u64>, engine: &Arc<dyn Engine>) -> Arc<Self> {
         let engine = Arc::downgrade(engine);
         Arc::new(Self { known, is_registered: AtomicBool::new(false), engine })
@@ -62,7 +62,7 @@ impl IncarnationCheck for StoreIncarnations {
 /// The address of this process, which does not answer yet.
 pub(crate) struct OwnAddress {
     pub(super) listening: SocketAddr,
-    /// As configured: the host may be unspecified.
+    /// The address as it is configured: its host may be unspecified.
     pub(super) advertised: String,
 }
 

@@ -46,7 +46,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const PLAN_PAUSE: Duration = Duration::from_millis(100);
 /// How long a store that stops waits for the scheduler to register that.
 const REGISTER_STOP_TIMEOUT: Duration = Duration::from_secs(2);
-/// Log one of so many failed attempts.
+/// One of so many failed attempts is logged.
 const ATTEMPTS_PER_LOG_LINE: u32 = 25;
 
 /// The pause after so many attempts. The first ones are short, because processes that are started

@@ -73,7 +73,7 @@ use crate::scheduler_client::SchedulerError;
 pub struct Hooks {
     /// The process stops when this resolves.
     pub shutdown: Pin<Box<dyn Future<Output = ()> + Send>>,
-    /// Called once, when the process is ready.
+    /// The process calls this once, when it is ready.
     pub on_ready: OnReady,
     pub log: slog::Logger,
 }

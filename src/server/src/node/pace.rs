@@ -72,11 +72,11 @@ pub(super) fn stopping<E>(_: E) -> String {
 pub(super) struct Pace<'a> {
     /// Counts the keys that clients write and this work will have to delete.
     written: &'a Counter,
-    /// Its value when the window began.
+    /// The value of `written` when the window began.
     written_before: u64,
     window: u64,
     deletions: Vec<Deletion>,
-    /// The pause that is owed.
+    /// The sum of the pauses that were too short to be made.
     pause: Duration,
     /// Rows read and keys found in the round.
     totals: (usize, usize),

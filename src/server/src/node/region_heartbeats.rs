@@ -33,7 +33,7 @@ use crate::wall_clock::unix_seconds;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Further pause after a scheduler of another cluster: every attempt sends all heartbeats.
 const FOREIGN_PAUSE: Duration = Duration::from_secs(1);
-/// Queued heartbeats at most.
+/// Maximum number of queued heartbeats.
 const QUEUED_MAX: usize = 64 * 1024;
 
 /// Receives heartbeats and requests from the store loop, without blocking it, and sends them to the
@@ -129,7 +129,7 @@ impl RegionHeartbeats {
         latest.retain(|id, heartbeat| {
             led.get(&(*id).into()).is_some_and(|now| now.raft.term.0 == heartbeat.term)
         });
-        // Under the lock, so that none follows a newer one.
+        // They are queued under the lock, so that no heartbeat follows a newer one.
         self.queue.push_all(latest.values().map(|heartbeat| (heartbeat.clone(), 0)));
     }
 
@@ -226,7 +226,7 @@ fn handle_instruction(response: RegionHeartbeatResponse, router: &Router, log: &
     let reply = Reply::new(move |outcome: Result<(), RegionError>| match outcome {
         Ok(()) => slog::info!(log, "instruction accepted"; "region_id" => region_id),
         Err(error) => {
-            // Often too early; the scheduler repeats unfinished instructions.
+            // Instructions often come too early; the scheduler repeats unfinished ones.
             slog::debug!(log, "instruction rejected"; "region_id" => region_id, "reason" => %error);
         }
     });

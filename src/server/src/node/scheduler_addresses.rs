@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use crate::scheduler_client::SchedulerClient;
 
-/// Shorter than the time for which the scheduler keeps its members after one has joined.
+/// The interval is shorter than the time for which the scheduler keeps its members after one has
+/// joined.
 const INTERVAL: Duration = Duration::from_secs(2);
 
 fn file(data_dir: &Path) -> PathBuf {

@@ -20,13 +20,13 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::scheduler_client::{SchedulerClient, SchedulerError};
 
-/// Queued requests at most.
+/// Maximum number of queued requests.
 const QUEUED_MAX: usize = 4096;
 const CONCURRENT_REQUESTS: usize = 8;
 /// Attempts to report a split. Until one succeeds, the scheduler learns the new regions one by one
 /// from their heartbeats.
 const REPORT_SPLIT_ATTEMPTS: usize = 5;
-/// Pause between these attempts.
+/// Pause between two attempts to report a split.
 const REPORT_SPLIT_PAUSE: Duration = Duration::from_millis(300);
 
 #[derive(Debug)]
@@ -41,7 +41,7 @@ pub(super) enum SchedulerRequest {
 
 pub(super) struct SchedulerRequests {
     queue: mpsc::Sender<SchedulerRequest>,
-    /// Taken by `run`.
+    /// `run` takes the queue's receiving end.
     waiting: Mutex<Option<mpsc::Receiver<SchedulerRequest>>>,
 }
 

@@ -177,7 +177,7 @@ struct Node {
     disk_space: Arc<DiskSpace>,
     health: Health,
     server: NetworkServer,
-    /// Unspecified until there is a route to a scheduler.
+    /// The host is unspecified until there is a route to a scheduler.
     advertised: Mutex<String>,
     labels: Vec<metapb::StoreLabel>,
     address: std::net::SocketAddr,

@@ -36,7 +36,7 @@ impl StoreAddresses {
         log: &slog::Logger,
     ) -> StoreAddresses {
         let file = data_dir.join("neighbours"); // The name is part of the on-disk format.
-        // No file: the first start. The transport then asks the scheduler.
+        // At the first start there is no file, and the transport asks the scheduler.
         transport.learn_addresses(parse(&std::fs::read_to_string(&file).unwrap_or_default()));
         StoreAddresses { transport, file, log: log.clone() }
     }
@@ -64,7 +64,7 @@ impl StoreAddresses {
         }
     }
 
-    /// Not synced: losing the file in a machine crash does no harm.
+    /// Writes the file without a sync: losing it in a machine crash does no harm.
     async fn write(&self, addresses: &Addresses) -> std::io::Result<()> {
         let (file, text) = (self.file.clone(), render(addresses));
         let write = move || {

@@ -28,7 +28,7 @@ const DISK_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between queries of the store's status, which interrupt the store loop.
 const STATUS_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Where the numbers come from.
+/// The sources of a store heartbeat's numbers.
 pub(super) struct StatsSource {
     pub(super) store_id: u64,
     pub(super) incarnation: u64,
@@ -68,7 +68,7 @@ pub(super) async fn heartbeats(
             source.read_disk_space(&mut stats).await;
             disk_read = Some(Instant::now());
         }
-        // The scheduler removes a store on its word that it is empty, so that is never cached.
+        // The scheduler removes a store that reports to be empty, so that report is never cached.
         if stats.region_count == 0 || is_old(status_read, STATUS_INTERVAL) {
             source.read_store_status(&mut stats).await;
             status_read = Some(Instant::now());

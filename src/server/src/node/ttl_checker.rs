@@ -56,7 +56,7 @@ impl ExpiryVersion {
 /// Result of the last complete scan of a region.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct ScanResult {
-    /// As of the start of the scan.
+    /// The version at the start of the scan.
     version: ExpiryVersion,
     /// Time at which the next value expires.
     next_expiry: Option<UnixMs>,

@@ -17,7 +17,8 @@ use crate::scheduler_client::SchedulerClient;
 /// Intervals in which a thread must start a new task. They are counted, so that a pause of the
 /// process is only one.
 const INTERVALS_MAX: u32 = 3;
-/// The same while reads are completed: a new task waits behind dozens of slow ones.
+/// Intervals in which a thread that completes reads must start a new task, which waits behind
+/// dozens of slow ones.
 const BUSY_INTERVALS_MAX: u32 = 30;
 
 /// `interval` is an election timeout. The watchdog ends with the server.

@@ -15,7 +15,7 @@ use server::Config;
 
 use crate::harness::{Cluster, eventually};
 
-/// Silence is noticed after a second.
+/// The scheduler of this cluster notices a silent store after a second.
 async fn impatient_cluster() -> Cluster {
     let settings = Config { store_heartbeat_ms: 100, ..Config::default() };
     let scheduler = scheduler::server::Config { store_down_ms: 1000, ..Default::default() };
@@ -95,7 +95,7 @@ async fn a_copy_of_a_running_store_does_not_displace_it() {
     let error = cluster.start_copy(copy).await.expect_err("it must not serve").to_string();
     assert!(error.contains(&format!("which runs at {}", cluster.address(id))), "{error}");
     assert_eq!(&cluster.get(b"k").await.value[..], b"2");
-    // After a clean stop it is an older copy.
+    // After a clean stop the copy is an older one.
     cluster.stop(id).await;
     assert_ne!(incarnations(&cluster.engine(id).clone_durable()), copied);
     until_registered(&cluster, id).await;

@@ -94,7 +94,7 @@ impl Store {
 
     /// Returns whether there was space for it.
     async fn put(&self, number: usize) -> bool {
-        // Not compressible.
+        // The bytes cannot be compressed.
         let mut state = number as u32;
         let random = std::iter::repeat_with(|| {
             state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);

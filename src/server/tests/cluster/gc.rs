@@ -1,5 +1,5 @@
 //! Garbage collection of old versions: identical on every replica, limited by barriers, after old
-//! locks are resolved. Also: ranges are destroyed in all regions.
+//! locks are resolved. Ranges are destroyed in all regions.
 
 use std::collections::BTreeMap;
 
@@ -209,7 +209,7 @@ async fn locks_of_a_crashed_client_are_resolved_first() {
     // Another transaction has prewritten all its keys with async commit, so it counts as committed.
     let async_ts = client.timestamp().await.unwrap();
     cluster.prewrite_async(b"key05", async_ts).await;
-    // On every replica: the two regions may have different leaders.
+    // Every replica is checked, because the two regions may have different leaders.
     wait_for_records(&cluster, Cf::Lock, 2).await;
     let safe_point = client.timestamp().await.unwrap();
     gc(&cluster, Some(Change::SafePoint(safe_point))).await;

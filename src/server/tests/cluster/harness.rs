@@ -212,7 +212,7 @@ impl Cluster {
         self.connect(store).await.unwrap()
     }
 
-    /// `None` if the store is not reachable.
+    /// Returns `None` if the store is not reachable.
     async fn connect(&self, store: u64) -> Option<TikvClient<Channel>> {
         let address = self.stores[&store].address;
         TikvClient::connect(format!("http://{address}")).await.ok()

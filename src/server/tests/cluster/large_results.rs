@@ -12,7 +12,7 @@ use tonic::codec::CompressionEncoding;
 use crate::clients::connect;
 use crate::harness::Cluster;
 
-/// Together they exceed a page, which has less than 4 MiB.
+/// The values together exceed a page, which has less than 4 MiB.
 const VALUES: usize = 9;
 
 async fn large_cluster() -> Cluster {
@@ -57,7 +57,8 @@ async fn our_client_gets_every_row_in_pages() {
     assert_eq!(rows.len(), VALUES);
 }
 
-/// It may be the first release of the client library, which decodes no more than 64 MiB.
+/// A stream from tonic may come from the first release of the client library, which decodes no more
+/// than 64 MiB.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_from_tonic_gets_every_row_up_to_60_mib() {
     let cluster = large_cluster().await;

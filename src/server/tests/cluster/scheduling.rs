@@ -14,7 +14,7 @@ pub(crate) async fn add_operator(cluster: &Cluster, request: OperatorRequest) {
     eventually("the scheduler accepts the operator", accepted).await;
 }
 
-/// `None` if the scheduler rejects the operator.
+/// Returns `None` if the scheduler rejects the operator.
 async fn try_add_operator(cluster: &Cluster, request: OperatorRequest) -> Option<()> {
     let url = format!("http://{}", cluster.scheduler());
     let mut client = OperationsClient::connect(url).await.ok()?;

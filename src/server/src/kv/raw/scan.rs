@@ -49,7 +49,7 @@ impl ScanOptions {
         KeyBounds { lower, upper }
     }
 
-    /// The same scan for the store's own client.
+    /// Converts the options for a scan by the store's own client.
     fn for_client(&self, start: Bytes, end: Bytes) -> client::ScanOptions {
         let (limit, reverse, keys_only) = (Some(self.limit.into()), self.reverse, self.key_only);
         client::ScanOptions { start, end, limit, reverse, keys_only }
@@ -97,9 +97,9 @@ impl ScanOptions {
 /// What happens to the result of a scan that exceeds the limit of one response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum OversizePolicy {
-    /// Fail: the client asks for fewer rows.
+    /// The scan fails, and the client asks for fewer rows.
     Reject,
-    /// Return the first rows: the client continues after the last one.
+    /// The scan returns the first rows, and the client continues after the last one.
     Truncate,
 }
 
@@ -118,7 +118,7 @@ struct Rows<'a> {
 
 enum Pushed {
     Added,
-    /// Skipped: a key of the other API version.
+    /// The key belongs to the other API version.
     Skipped,
     /// The response is full: this row and all later ones are left out.
     Full,

@@ -24,7 +24,7 @@ use crate::limits::InvalidRequest;
 
 /// gRPC's flag for compression, and the length.
 const PREFIX_BYTES: usize = 5;
-/// Most memory that is allocated for rows that may not exist.
+/// Maximum memory that is allocated in advance for rows that may not exist.
 const EXPECTED_BYTES_MAX: usize = 32 << 10;
 
 // Field numbers, each with the wire type "length-delimited".
@@ -43,7 +43,7 @@ pub(crate) struct WireRows {
 }
 
 impl WireRows {
-    /// For a scan of up to `limit` rows.
+    /// Creates the response to a scan of up to `limit` rows.
     pub(super) fn new(limit: u32) -> WireRows {
         let (buffer, rest) = (vec![0; PREFIX_BYTES], RawScanResponse::default());
         WireRows { buffer, rows: Vec::new(), limit: limit as usize, rest }

@@ -54,7 +54,7 @@ impl Stream for BatchRequests {
     }
 }
 
-/// Far from the ids of clients, which count up from 0 or 1.
+/// Provisional ids are far from the ids of clients, which count up from 0 or 1.
 const FIRST_PROVISIONAL_ID: u64 = 0xd3a9_5c17 << 32;
 
 #[derive(Default)]
@@ -62,7 +62,7 @@ pub(super) struct SplitBatches {
     provisional_ids: u64,
     /// For each request of the current message its provisional id, if it has started.
     order: Vec<Option<u64>>,
-    /// The other requests, and the ids of all.
+    /// The requests of the current message that have not started, and the ids of all its requests.
     postponed: BatchCommandsRequest,
     /// The real ids, if known, by the provisional ones.
     started: BTreeMap<u64, Option<u64>>,

@@ -48,7 +48,7 @@ use crate::counters::now_us;
 use crate::kv::KvHandlers;
 use crate::kv::origin::Origin;
 
-/// Unanswered requests of one stream at most.
+/// Maximum number of unanswered requests of one stream.
 pub(crate) const IN_FLIGHT_MAX: usize = 16 * 1024;
 /// The reservation of a message has room for the copies of about this many bytes of its writes.
 const WRITING_BYTES_MAX: usize = 6 << 20;
@@ -83,16 +83,17 @@ pub(crate) struct BatchStream<I> {
     started_in_turn: usize,
     /// Why the last poll stopped. Unless it was blocked, the next one only lets other tasks run.
     stopped: Stopped,
-    /// Set while the stream gives way.
+    /// This is set while the stream lets other tasks run.
     next_turn: Option<Arc<NextTurn>>,
-    /// Set when the client has closed its side, or to the status that ends the call.
+    /// `Ok` once the client has closed its side, or the status that ends the call.
     ended: Option<Result<(), Status>>,
 }
 
 /// Why no more requests are started in this poll.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stopped {
-    /// None has arrived, or responses must be sent first. The task is woken then.
+    /// No request has arrived, or responses must be sent first. The task is woken when that
+    /// changes.
     Blocked,
     /// The connection writes the finished responses first.
     ResponsesDue,

@@ -68,7 +68,7 @@ pub(crate) struct ResponseQueue {
 }
 
 struct State {
-    /// The last one is still being filled.
+    /// The last message is still being filled.
     messages: Queue<Message>,
     deferred: VecDeque<Deferred>,
     /// The status that ends the stream.
@@ -133,7 +133,7 @@ impl ResponseQueue {
         wakeup.wake();
     }
 
-    /// To be called after a poll, so that a later failure wakes the task.
+    /// Must be called after a poll, so that a later failure wakes the task.
     pub(crate) fn take_failure(&self) -> Option<Status> {
         self.state.lock().failure.take()
     }
@@ -188,7 +188,7 @@ pub(super) struct Batch {
 pub(super) struct Started {
     pub(super) batch: Arc<Batch>,
     pub(super) id: u64,
-    /// The bytes that it writes.
+    /// The bytes that the request writes.
     pub(super) write_bytes: usize,
 }
 

@@ -9,20 +9,20 @@ use std::time::Duration;
 use futures::task::AtomicWaker;
 use tokio::time::Instant;
 
-/// Long enough that a switch between tasks costs nothing in comparison.
+/// A slice is long enough that a switch between tasks costs nothing in comparison.
 const SLICE: Duration = Duration::from_millis(2);
 
 /// The time that the stream has worked in its turn. The clock is read only around requests that
 /// may take long.
 #[derive(Default)]
 pub(crate) struct TimeSlice {
-    /// Before the last pause.
+    /// The time used before the last pause.
     used: Duration,
     started: Option<Instant>,
 }
 
 impl TimeSlice {
-    /// Call before a request that may take long.
+    /// Must be called before a request that may take long.
     pub(crate) fn start(&mut self) {
         self.started.get_or_insert_with(Instant::now);
     }
@@ -31,12 +31,12 @@ impl TimeSlice {
         self.started.is_some_and(|started| self.used + started.elapsed() >= SLICE)
     }
 
-    /// Call when other tasks run within the turn.
+    /// Must be called when other tasks run within the turn.
     pub(crate) fn pause(&mut self) {
         self.used += self.started.take().map_or(Duration::ZERO, |started| started.elapsed());
     }
 
-    /// Call when the turn ends.
+    /// Must be called when the turn ends.
     pub(crate) fn end(&mut self) {
         *self = TimeSlice::default();
     }

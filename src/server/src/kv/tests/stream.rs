@@ -293,7 +293,7 @@ async fn a_busy_stream_lets_the_runtime_poll_sockets() {
     listener.accept().await.unwrap();
     let answered = answered.load(Ordering::Relaxed);
     busy.abort();
-    // Three turns; 61 polls of the task would answer more.
+    // The bound is three turns; 61 polls of the task would answer more.
     assert!(answered < 1600, "the connection was accepted after {answered} requests");
 }
 

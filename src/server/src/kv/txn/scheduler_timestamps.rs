@@ -12,7 +12,7 @@ use txn::wire::SchedulerTime;
 use crate::scheduler_client::SchedulerClient;
 use crate::wall_clock::unix_now;
 
-/// Called with the timestamp, or with `None` on failure.
+/// A callback that gets the timestamp, or `None` on failure.
 pub(crate) type OnTimestamp = Box<dyn FnOnce(Option<TimeStamp>) + Send>;
 
 pub(crate) trait TimestampOracle: Send + Sync + 'static {

@@ -21,10 +21,10 @@ use txn::executor::CommandId;
 use super::{Inner, RunOn, Target};
 use crate::backend::RegionReader;
 
-/// While commands wait for locks: interval of the checks whether this store still leads their
-/// regions.
+/// Interval of the checks whether this store still leads the regions in which commands wait for
+/// locks.
 const CHECK_PERIOD: Duration = Duration::from_millis(100);
-/// Sleep when no command waits.
+/// The worker's sleep while no command waits.
 const IDLE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Jobs run between two checks of the deadlines, not counting a large command.
@@ -36,7 +36,7 @@ pub(super) enum Job {
         target: Arc<Target>,
         command: Arc<Command>,
     },
-    /// Like `Run`, after the other jobs.
+    /// The command runs after the other jobs.
     RunLarge {
         id: CommandId,
         target: Arc<Target>,

@@ -19,7 +19,7 @@ use super::service::{deadlock_from_wire, event_to_wire};
 use super::{BATCH_MAX, DeadlockDetection, OnDeadlock, SharedDetector, WaitEvent};
 use crate::scheduler_client::SchedulerClient;
 
-/// Queued events at most; further ones are dropped.
+/// Maximum number of queued events; further ones are dropped.
 const QUEUED_MAX: usize = 16 * 1024;
 /// How long the location of the detector is cached.
 const LOCATION_TTL: Duration = Duration::from_secs(3);
@@ -31,7 +31,7 @@ const CALL_TIMEOUT: Duration = Duration::from_millis(500);
 /// Reports waits to the store that leads the region with the empty key.
 pub(crate) struct ClusterDeadlockDetection {
     queue: mpsc::Sender<WaitEvent>,
-    /// Taken by `start`.
+    /// `start` takes the sender and the queue's receiving end.
     parts: Mutex<Option<(EventSender, mpsc::Receiver<WaitEvent>)>>,
     runtime: Handle,
 }

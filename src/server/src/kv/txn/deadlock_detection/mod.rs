@@ -22,7 +22,7 @@ use txn::deadlock::{Deadlock, Detector, WaitForEdge};
 pub(crate) use self::cluster::ClusterDeadlockDetection;
 pub(crate) use self::service::DeadlockService;
 
-/// Events in one batch.
+/// Maximum number of events in one batch.
 const BATCH_MAX: usize = 1024;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
