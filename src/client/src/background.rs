@@ -18,7 +18,7 @@ type NoticeHandler = Arc<dyn Fn(&str) + Send + Sync>;
 
 /// The running tasks, and the handler for notices.
 pub(crate) struct Background {
-    /// Runs the tasks that are started outside of a runtime.
+    /// The runtime for tasks that are started outside of one.
     runtime: Handle,
     /// Number of running tasks.
     running: watch::Sender<usize>,
@@ -102,11 +102,6 @@ impl Client {
     pub async fn release_barrier(&self) {
         self.driver.readers.release_unused().await;
     }
-
-    /// Earlier name of [`Client::wait_for_background_tasks`].
-    pub async fn settle(&self, timeout: Duration) -> bool {
-        self.wait_for_background_tasks(timeout).await
-    }
 }
 
 impl Driver {
@@ -120,10 +115,10 @@ impl Driver {
     }
 }
 
-/// See [`Driver::run_to_end`].
+/// The future that [`Driver::run_to_end`] returns.
 pub(crate) struct RunToEnd<T: Send + 'static> {
     driver: Arc<Driver>,
-    /// `None` once it has ended.
+    /// The work is `None` once it has ended.
     work: Option<Pin<Box<dyn Future<Output = T> + Send>>>,
 }
 

@@ -85,16 +85,6 @@ impl Client {
         self.write_one(Mutation::PutFor { key, value, ttl_seconds }).await.map(drop)
     }
 
-    /// Earlier name of [`Client::put_with_ttl`].
-    pub async fn put_for(
-        &self,
-        key: impl Into<Bytes>,
-        value: impl Into<Bytes>,
-        ttl_seconds: u64,
-    ) -> Result<()> {
-        self.put_with_ttl(key, value, ttl_seconds).await
-    }
-
     /// Reads the remaining time to live of a key in seconds, rounded up; 0 means no limit. `None`
     /// if the key does not exist.
     pub async fn ttl(&self, key: impl Into<Bytes>) -> Result<Option<u64>> {

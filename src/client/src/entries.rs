@@ -1,4 +1,5 @@
-//! Copies raw data: reads and writes any column family, with the expiry of each value.
+//! Raw values with their expiry: scans and writes of any column family, for copying data, and the
+//! forms of compare-and-swap that delete a key or keep the time at which its value expires.
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -7,15 +8,16 @@ use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use proto::flotillapb::RawCf;
 
-use crate::client::{Client, check_bound, check_value};
+use crate::client::{Client, check_bound, check_key, check_value};
 use crate::core::batch::{self, Batch, PartOutput};
-use crate::core::raw_extension::RawExtension;
+use crate::core::raw_extension::{RawExtension, SwapTimes};
+use crate::core::route_key::successor;
 use crate::core::scan::{Next, Scan};
 use crate::core::{Mutation, Pair, Reply, Request, WriteMode};
 use crate::error::{Error, Result};
 use crate::scanner::ScanOptions;
 
-/// Concurrent reads of times to live, from a store whose scans do not return them.
+/// Most concurrent reads of times to live, which are needed if the scans of a store lack them.
 const TTL_READS: usize = 256;
 
 /// A key with its value and expiry.
@@ -25,7 +27,7 @@ pub struct Entry {
     pub key: Bytes,
     /// The value, which may be empty.
     pub value: Bytes,
-    /// Milliseconds since 1970; 0 if the value does not expire.
+    /// The time of expiry in milliseconds since 1970; 0 if the value does not expire.
     pub expires_at_ms: u64,
 }
 
@@ -50,14 +52,12 @@ pub struct EntryScanner {
 impl Client {
     /// Like [`Client::scan`], for any column family and with the expiry of each value.
     pub fn scan_entries(&self, cf: RawCf, options: ScanOptions) -> EntryScanner {
-        let ScanOptions { start, end, limit, reverse, keys_only } = options;
-        let scan = Scan::new(start, end, limit).reverse(reverse).keys_only(keys_only);
-        EntryScanner { client: self.clone(), cf, scan }
+        EntryScanner { client: self.clone(), cf, scan: options.into_scan() }
     }
 
     /// Writes the entries that have not expired by this machine's clock, and returns their number.
-    /// The time that each has left is rounded up to seconds. Atomic per region and message.
-    /// A key may be empty, because TiKV's clients can write such a one.
+    /// The time that each has left is rounded up to seconds. Atomic per region and message. A key
+    /// may be empty, because TiKV's clients can write an empty key.
     pub async fn put_entries(&self, cf: RawCf, entries: &[Entry]) -> Result<usize> {
         entries
             .iter()
@@ -98,6 +98,60 @@ impl Client {
                 }
                 batch::Next::Running | batch::Next::Finished => return batch.finish().map(drop),
             }
+        }
+    }
+
+    /// Removes a key if its value is `expected`. Returns whether it was removed, and the previous
+    /// value. Applied exactly once in any write mode.
+    pub async fn compare_and_delete(
+        &self,
+        key: impl Into<Bytes>,
+        expected: Bytes,
+    ) -> Result<(bool, Option<Bytes>)> {
+        // A value that has expired is invisible at once, and the store removes it.
+        let times = SwapTimes { compared_at_ms: 0, expires_at_ms: Some(0) };
+        self.swap(key.into(), expected, Bytes::new(), times).await
+    }
+
+    /// Reads the value of a key together with its expiry.
+    pub async fn get_entry(&self, key: impl Into<Bytes>) -> Result<Option<Entry>> {
+        let key = key.into();
+        check_key(&key)?;
+        let range = ScanOptions::range(key.clone(), successor(&key));
+        let mut scanner =
+            self.scan_entries(RawCf::Default, ScanOptions { limit: Some(1), ..range });
+        Ok(scanner.next_page().await?.and_then(|mut page| page.pop()))
+    }
+
+    /// Sets a value with the expiry of `entry`, if the key still has the value of `entry` and does
+    /// not expire sooner. Returns whether it was set. Applied exactly once in any write mode.
+    ///
+    /// A store cannot tell that the same value has been given a later expiry since `entry` was
+    /// read: that change is undone.
+    pub async fn replace_entry(&self, entry: Entry, value: impl Into<Bytes>) -> Result<bool> {
+        let expires_at_ms = (entry.expires_at_ms > 0).then_some(entry.expires_at_ms);
+        let compared_at_ms = expires_at_ms.map_or(u64::MAX, |at_ms| at_ms - 1);
+        let times = SwapTimes { compared_at_ms, expires_at_ms };
+        Ok(self.swap(entry.key, entry.value, value.into(), times).await?.0)
+    }
+
+    async fn swap(
+        &self,
+        key: Bytes,
+        expected: Bytes,
+        value: Bytes,
+        times: SwapTimes,
+    ) -> Result<(bool, Option<Bytes>)> {
+        check_key(&key).and(check_value(&expected)).and(check_value(&value))?;
+        let swap =
+            Mutation::CompareAndSwap { key, expected: Some(expected), value, ttl_seconds: 0 };
+        let Client { driver, settings } = self;
+        let request = Arc::new(Request::Write(vec![swap]));
+        let (mut extension, deadline) = (RawExtension::for_swap(times), driver.deadline(settings));
+        match driver.run_extended(request, settings, deadline, &mut extension).await? {
+            PartOutput::Reply(Reply::Swapped { swapped, previous }) => Ok((swapped, previous)),
+            PartOutput::Reply(other) => Err(other.unexpected()),
+            PartOutput::Regroup => unreachable!("a single key never spans regions"),
         }
     }
 }
@@ -145,7 +199,8 @@ impl EntryScanner {
         Ok(reads.try_collect::<Vec<_>>().await?.into_iter().flatten().collect())
     }
 
-    /// `None` if the key was deleted or has expired since its page was read.
+    /// Reads the expiry of a pair. Returns `None` if the key was deleted or has expired since its
+    /// page was read.
     async fn read_expiry(&self, (key, value): Pair) -> Result<Option<Entry>> {
         let expires_at_ms = match self.read(Request::GetTtl { key: key.clone() }).await?.0 {
             PartOutput::Reply(Reply::Ttl(None)) => return Ok(None),

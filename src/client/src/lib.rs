@@ -32,8 +32,8 @@
 //! write session in the meantime; with [`WriteMode::Plain`] any lost response is enough.
 //!
 //! **Long reads.** While a [`Snapshot`] or a [`Transaction`] lives, garbage collection does not
-//! pass it, for up to a day. A task of the client's runtime sees to that, so the runtime must not
-//! be blocked. Short ones cost no call.
+//! pass it, for up to a day. A task on the client's runtime renews the barrier, so the runtime must
+//! not be blocked. Short reads cost no call.
 //!
 //! **Structure.** [`core`] makes all decisions and does no IO; the other modules carry them out
 //! over gRPC.
@@ -41,8 +41,8 @@
 #![warn(missing_docs)]
 
 mod background;
-mod barrier;
 mod client;
+mod compat;
 pub mod core;
 mod driver;
 mod entries;
@@ -50,31 +50,27 @@ mod error;
 mod link;
 mod machine_run;
 mod maintenance;
-mod mvcc;
 mod readers;
 mod scanner;
 pub mod scheduler;
 mod status;
 mod stores;
-mod swap;
+#[cfg(test)]
+mod test_server;
 mod transaction;
 mod tso;
 
 pub use self::core::txn::resolve_locks::{ResolveLocksOptions, ResolveLocksReport, StuckLock};
 pub use self::core::{Mutation, Pair, Settings, WriteMode};
-pub use barrier::Barrier;
 pub use client::Client;
 pub use entries::{Entry, EntryScanner};
 pub use error::{Class, Conflict, Error, Result};
 pub use proto::flotillapb::RawCf;
+pub use readers::Barrier;
 pub use scanner::{ScanOptions, Scanner};
 pub use security::{Security, SecurityConfig, SecurityError};
 pub use status::{ClusterStatus, MemberStatus, RegionRow, StoreRow};
 pub use transaction::{Mode, Snapshot, Transaction, TransactionScanner, TxnFuture, TxnOptions};
 
-/// Earlier name of [`ResolveLocksOptions`].
-pub use self::core::txn::resolve_locks::ResolveLocksOptions as LocksWanted;
-/// Earlier name of [`ResolveLocksReport`].
-pub use self::core::txn::resolve_locks::ResolveLocksReport as Swept;
-/// Earlier name of [`TxnFuture`].
-pub use transaction::TxnFuture as Body;
+#[doc(hidden)]
+pub use crate::compat::root::*;

@@ -1,22 +1,23 @@
-//! Maintenance of transactional data: resolving locks of old transactions, destroying ranges.
+//! Maintenance and diagnosis of transactional data: resolving the locks of old transactions,
+//! destroying ranges, and reading all versions of a key.
 
 use bytes::Bytes;
-use proto::kvrpcpb::DeleteRangeRequest;
+use proto::kvrpcpb::{DeleteRangeRequest, MvccGetByKeyRequest, MvccInfo};
 
-use crate::client::{Client, check_bound};
+use crate::client::{Client, check_bound, check_key};
 use crate::core::txn::resolve_locks::{
     ResolveLockPage, ResolveLocks, ResolveLocksOptions, ResolveLocksReport, StuckLock,
 };
 use crate::core::txn::{Answer, Command, Execution};
+use crate::core::{Reply, Request};
 use crate::error::{Error, Result};
 
 impl Client {
     /// Resolves one page of the locks of old transactions. Garbage collection needs this before it
     /// can remove old versions.
     ///
-    /// # Errors
-    /// Also if a lock cannot be resolved; all others of the page are. See
-    /// [`Client::resolve_lock_page`].
+    /// # Errors A lock that cannot be resolved is an error; the other locks of the page are still
+    /// resolved. See [`Client::resolve_lock_page`].
     pub async fn resolve_locks(&self, wanted: ResolveLocksOptions) -> Result<ResolveLocksReport> {
         let Client { driver, settings } = self;
         let deadline = driver.deadline(settings);
@@ -65,5 +66,24 @@ impl Client {
             start_key = done.end_key.clone();
         }
         Ok(())
+    }
+
+    /// Reads the lock and the versions of a key, the newest first, as many as fit into one
+    /// response. With `below` it returns only versions older than that timestamp, and no lock; call
+    /// it repeatedly until no version is returned.
+    pub async fn mvcc(&self, key: impl Into<Bytes>, below: Option<u64>) -> Result<MvccInfo> {
+        let key = key.into();
+        check_key(&key)?;
+        let request = MvccGetByKeyRequest { context: None, key, below: below.unwrap_or_default() };
+        let command = Request::Txn(Box::new(Command::Mvcc(request)));
+        let answer = match self.run_single(command).await? {
+            Reply::Txn(answer) => *answer,
+            other => return Err(other.unexpected()),
+        };
+        match answer {
+            Answer::Mvcc(answer) if !answer.error.is_empty() => Err(Error::Refused(answer.error)),
+            Answer::Mvcc(answer) => Ok(answer.info.unwrap_or_default()),
+            other => Err(Error::Malformed(format!("{other:?} is no answer to this request"))),
+        }
     }
 }

@@ -12,16 +12,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use proto::barriers::READER_PREFIX;
+use proto::barriers::{READER_PREFIX, RENEWED_TTL_SECONDS};
+use proto::flotillapb::gc_request::{Change, SetBarrier};
+use proto::flotillapb::operations_client::OperationsClient;
+use proto::flotillapb::{GcRequest, GcResponse};
 use tokio::runtime::Handle;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
+use tonic::Code;
 
-use crate::barrier::{Barrier, RENEW_INTERVAL, gc};
-use crate::scheduler::Scheduler;
+use crate::error::{Error, Result};
+use crate::link::describe;
+use crate::scheduler::{CallError, Scheduler};
 
-/// With [`CHECK_INTERVAL`] less than the shortest life time of versions, one second.
+/// The age from which a reader is long. Together with [`CHECK_INTERVAL`] it must stay below the
+/// shortest life time of versions, one second.
 const LONG: Duration = Duration::from_millis(400);
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+const RENEW_INTERVAL: Duration = Duration::from_secs(5);
+/// Time limit of one attempt at one scheduler, which may have to sync a change.
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReaderKind {
@@ -29,12 +39,12 @@ pub(crate) enum ReaderKind {
     Transaction,
 }
 
-/// The timestamp of a reader, and a number that tells those of one timestamp apart.
+/// The timestamp of a reader, and a number that tells readers with the same timestamp apart.
 type ReaderId = (u64, u64);
 
 #[derive(Debug, Default)]
 struct ReaderList {
-    /// With the time at which each began.
+    /// The running readers, each with the time at which it began.
     live: BTreeMap<ReaderId, (ReaderKind, Instant)>,
     last_number: u64,
     has_task: bool,
@@ -62,7 +72,7 @@ impl ReaderList {
 #[derive(Debug, Default)]
 struct Held {
     gc: GcState,
-    /// Until then the scheduler is called only for an older reader.
+    /// Until this time the scheduler is called only to move the barrier to an older reader.
     next_round: Option<Instant>,
     /// The timestamp that was last asked for, also if that has failed.
     asked: Option<u64>,
@@ -80,7 +90,7 @@ pub(crate) struct Readers {
     held: tokio::sync::Mutex<Held>,
 }
 
-/// A reader's entry in the list, until this is dropped.
+/// A reader's entry in the list. Dropping it removes the entry.
 #[derive(Debug)]
 pub(crate) struct Reader {
     readers: Arc<Readers>,
@@ -120,7 +130,7 @@ impl Readers {
         Reader { readers: Arc::clone(self), id }
     }
 
-    /// Ends when there is neither a reader nor a barrier.
+    /// Keeps the barrier up to date, until there is neither a reader nor a barrier.
     async fn watch(self: Arc<Self>) {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
@@ -176,6 +186,64 @@ impl Readers {
             self.move_barrier(&mut held, None).await;
         }
     }
+}
+
+/// Keeps the versions of a timestamp readable; see [`crate::Snapshot::hold`]. Once it is dropped,
+/// or its process is stopped, it expires within a minute. If the safe point then passes it, stores
+/// refuse the reads: they fail, and are never wrong.
+#[derive(Debug)]
+#[must_use = "a barrier that is dropped expires"]
+pub struct Barrier {
+    scheduler: Arc<Scheduler>,
+    name: String,
+    /// The task that renews the barrier. It ends when the barrier is dropped.
+    renewal: JoinSet<()>,
+}
+
+impl Barrier {
+    /// Sets the barrier, or moves one of this name.
+    pub(crate) async fn set(
+        scheduler: &Arc<Scheduler>,
+        name: String,
+        timestamp: u64,
+        budget: Duration,
+    ) -> Result<Barrier> {
+        let ttl_seconds = RENEWED_TTL_SECONDS;
+        let set = Change::Barrier(SetBarrier { name: name.clone(), timestamp, ttl_seconds });
+        gc(scheduler, Some(set.clone()), budget).await?;
+        let (mut renewal, renewing) = (JoinSet::new(), Arc::clone(scheduler));
+        renewal.spawn(async move {
+            loop {
+                tokio::time::sleep(RENEW_INTERVAL).await;
+                // After a failure the barrier lives long enough for several more attempts.
+                let _ = gc(&renewing, Some(set.clone()), RENEW_INTERVAL).await;
+            }
+        });
+        Ok(Barrier { scheduler: Arc::clone(scheduler), name, renewal })
+    }
+
+    /// Removes the barrier. If the scheduler does not answer within seconds, it expires instead.
+    pub async fn release(mut self) {
+        self.renewal.shutdown().await;
+        let remove = Change::Barrier(SetBarrier { name: self.name, timestamp: 0, ttl_seconds: 0 });
+        let removal = gc(&self.scheduler, Some(remove), RENEW_INTERVAL);
+        let _ = tokio::time::timeout(RENEW_INTERVAL, removal).await;
+    }
+}
+
+/// Asks for the state of garbage collection, and for a change if there is one.
+async fn gc(scheduler: &Scheduler, change: Option<Change>, budget: Duration) -> Result<GcResponse> {
+    let request = &GcRequest { header: scheduler.header(), change, idle: false };
+    let rpc = |channel| async move { OperationsClient::new(channel).gc(request.clone()).await };
+    scheduler.call_within(budget, CALL_TIMEOUT, rpc).await.map_err(|error| match error {
+        CallError::Refused(error) => Error::Refused(error.message),
+        CallError::Status(_, status)
+            if matches!(status.code(), Code::PermissionDenied | Code::Unimplemented) =>
+        {
+            Error::Refused(describe(&status))
+        }
+        error => Error::Unreachable(error.to_string()),
+    })
 }
 
 #[cfg(test)]

@@ -31,7 +31,11 @@ impl ScanOptions {
     /// All keys with this prefix.
     pub fn prefix(prefix: impl Into<Bytes>) -> ScanOptions {
         let (start, end) = crate::core::scan::prefix_range(prefix.into());
-        ScanOptions { start, end, ..ScanOptions::default() }
+        ScanOptions::range(start, end)
+    }
+
+    pub(crate) fn into_scan(self) -> Scan {
+        Scan::new(self.start, self.end, self.limit).reverse(self.reverse).keys_only(self.keys_only)
     }
 }
 
@@ -46,9 +50,7 @@ pub struct Scanner {
 
 impl Scanner {
     pub(crate) fn new(client: Client, options: ScanOptions) -> Scanner {
-        let ScanOptions { start, end, limit, reverse, keys_only } = options.clone();
-        let scan = Scan::new(start, end, limit).reverse(reverse).keys_only(keys_only);
-        Scanner { client, options, scan }
+        Scanner { client, scan: options.clone().into_scan(), options }
     }
 
     /// Reads the next pairs in scan order; `None` at the end. The list is never empty.

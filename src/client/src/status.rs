@@ -223,15 +223,16 @@ fn peers(stores: &[StoreRow]) -> impl Iterator<Item = &RegionStatus> {
     stores.iter().flat_map(|row| &row.answer).flat_map(|status| &status.regions)
 }
 
-/// By region. If several peers report that they are the leader, the one with the highest term is.
+/// Returns the leader's status by region id. If several peers report that they lead, the one with
+/// the highest term counts.
 fn leaders(stores: &[StoreRow]) -> BTreeMap<u64, &RegionStatus> {
     let mut leading: Vec<_> = peers(stores).filter(|one| one.role() == RaftRole::Leader).collect();
     leading.sort_by_key(|status| status.term);
     leading.into_iter().filter_map(|status| Some((status.region.as_ref()?.id, status))).collect()
 }
 
-/// `own` is what the peer's store reports. The two reports are not of the same moment, so the
-/// better one counts.
+/// Returns whether a peer has to catch up with `leader`. `own` is what the peer's store reports.
+/// The two reports are not of the same moment, so the better one counts.
 fn is_behind(peer: &Peer, own: Option<&RegionStatus>, leader: &RegionStatus) -> bool {
     let Some(progress) = leader.progress.iter().find(|one| one.peer_id == peer.id) else {
         return false;

@@ -38,7 +38,7 @@ pub(crate) struct Stores {
 #[derive(Debug)]
 struct StoreEntry {
     address: String,
-    /// Opened on first use.
+    /// The connection, which is opened on first use.
     link: Option<Link>,
 }
 

@@ -12,11 +12,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::channel::mpsc;
 use proto::limits::TSO_COUNT_MAX;
 use proto::pdpb::{TsoRequest, TsoResponse};
-use tokio::sync::oneshot;
-use tonic::Streaming;
+use tokio::sync::{mpsc, oneshot};
 
 use crate::core::txn::LOGICAL_BITS;
 use crate::error::{Error, Result};
@@ -29,12 +27,12 @@ type Waiting = oneshot::Sender<Result<u64>>;
 
 /// A handle to the stream. Its task ends when the last clone is dropped.
 #[derive(Clone, Debug)]
-pub(crate) struct Tso(tokio::sync::mpsc::UnboundedSender<Waiting>);
+pub(crate) struct Tso(mpsc::UnboundedSender<Waiting>);
 
 impl Tso {
     /// Starts the task, which connects on the first request. Must be called within a tokio runtime.
     pub(crate) fn start(scheduler: Arc<Scheduler>) -> Tso {
-        let (sender, queue) = tokio::sync::mpsc::unbounded_channel();
+        let (sender, queue) = mpsc::unbounded_channel();
         tokio::spawn(Task { scheduler, queue, waiting: Vec::new(), last: 0 }.run());
         Tso(sender)
     }
@@ -56,16 +54,10 @@ impl Tso {
 
 struct Task {
     scheduler: Arc<Scheduler>,
-    queue: tokio::sync::mpsc::UnboundedReceiver<Waiting>,
+    queue: mpsc::UnboundedReceiver<Waiting>,
     waiting: Vec<Waiting>,
     /// The highest timestamp received so far.
     last: u64,
-}
-
-/// An open stream.
-struct TsoStream {
-    requests: mpsc::UnboundedSender<TsoRequest>,
-    responses: Streaming<TsoResponse>,
 }
 
 impl Task {
@@ -73,19 +65,17 @@ impl Task {
         let mut stream = None;
         while self.collect_waiting().await {
             if stream.is_none() {
-                stream = self.connect().await;
+                stream = self.scheduler.timestamps().await.ok();
             }
-            let Some(open) = &mut stream else {
+            let Some((requests, responses)) = &mut stream else {
                 tokio::time::sleep(RETRY_PAUSE).await;
                 continue;
             };
             let header = self.scheduler.header();
             let count = self.waiting.len() as u32;
             let request = TsoRequest { header, count, dc_location: String::new() };
-            let answered = match open.requests.unbounded_send(request) {
-                Ok(()) => {
-                    tokio::time::timeout(REQUEST_TIMEOUT, open.responses.message()).await.ok()
-                }
+            let answered = match requests.unbounded_send(request) {
+                Ok(()) => tokio::time::timeout(REQUEST_TIMEOUT, responses.message()).await.ok(),
                 Err(_) => None,
             };
             match answered {
@@ -114,11 +104,6 @@ impl Task {
             self.waiting.push(next);
         }
         true
-    }
-
-    async fn connect(&self) -> Option<TsoStream> {
-        let (requests, responses) = self.scheduler.timestamps().await.ok()?;
-        Some(TsoStream { requests, responses })
     }
 
     fn distribute(&mut self, response: &TsoResponse) {

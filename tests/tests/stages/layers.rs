@@ -2,7 +2,8 @@
 //! stay small.
 //!
 //! The check reads `use` statements and paths that begin with `crate::`, `super::` or `self::`, and
-//! follows re-exports to the file that defines the name. Tests and method calls do not count.
+//! follows re-exports to the file that defines the name. Tests, method calls and the earlier names
+//! in a module `compat` do not count.
 //!
 //! A type of a folder's `mod.rs` may have its methods in the files of that folder, each beside the
 //! state that they use. Such a file is a part of the type's definition, so its import of the type
@@ -139,7 +140,7 @@ fn source_files(folder: &Path, found: &mut Vec<PathBuf>) {
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
         if path.is_dir() && name != "tests" {
             source_files(&path, found);
-        } else if name.ends_with(".rs") && name != "tests.rs" {
+        } else if name.ends_with(".rs") && name != "tests.rs" && name != "compat.rs" {
             found.push(path);
         }
     }
@@ -257,7 +258,7 @@ fn circles(graph: &Graph) -> BTreeSet<BTreeSet<String>> {
 }
 
 /// The graph of what stands directly in `folder`: its files and subfolders. The folder's own
-/// `mod.rs` is left out, and `x.rs` beside `x/` belongs to `x/`.
+/// `mod.rs` is left out, and a file beside a folder of the same name belongs to that folder.
 fn entries(graph: &Graph, folder: &str) -> Graph {
     let is_folder = |name: &str| graph.keys().any(|file| file.starts_with(name));
     let entry = |file: &str| -> Option<String> {

@@ -122,9 +122,8 @@ fn complaints(path: &Path, text: &str) -> Vec<String> {
     }
     for (at, line) in text.lines().enumerate() {
         let code = line.trim_start();
-        // The list itself names them, and earlier names of public items stay valid.
-        let earlier_name = code.starts_with("pub use") && code.contains(" as ");
-        if stem != "tidy" && !earlier_name {
+        // This file lists the words, and the other two keep the earlier names of public items.
+        if !["tidy", "compat", "published_names"].contains(&stem.as_str()) {
             let words = banned_words(line);
             found.extend(words.iter().map(|word| format!("line {}: the word `{word}`", at + 1)));
         }

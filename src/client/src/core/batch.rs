@@ -20,6 +20,9 @@ use super::request::{Mutation, Reply, Request};
 use super::route_key::{LookupRange, successor};
 use crate::error::{Class, Error, Result};
 
+#[doc(hidden)]
+pub use crate::compat::batch::*;
+
 /// What the driver has to do next for a batch.
 #[derive(Debug, PartialEq)]
 pub enum Next {
@@ -41,9 +44,6 @@ pub enum PartOutput {
     /// The part spans several regions now; nothing of it was applied.
     Regroup,
 }
-
-/// Earlier name of [`PartOutput`].
-pub use PartOutput as End;
 
 /// A batch that is being carried out.
 #[derive(Debug)]
@@ -143,43 +143,66 @@ fn split(
         Request::Get { .. } | Request::GetTtl { .. } | Request::Scan(_) | Request::Txn(_) => {
             Ok(vec![request.clone()])
         }
-        Request::BatchGet { keys } => split_keys(keys, regions),
-        Request::Write(mutations) => split_mutations(mutations, regions),
+        Request::BatchGet { keys } => {
+            let mut parts = Parts::new(KEYS_MAX, usize::MAX);
+            keys.iter().for_each(|key| parts.add(regions, key, key.len(), key.clone()));
+            Ok(parts.finish()?.into_iter().map(|(_, keys)| Request::BatchGet { keys }).collect())
+        }
+        Request::Write(mutations) => {
+            let mut parts = Parts::new(BATCH_OPS_MAX, WRITE_BYTES_MAX);
+            for mutation in mutations {
+                match mutation {
+                    Mutation::DeleteRange { start, end } => parts.add_range(regions, start, end),
+                    _ => {
+                        parts.add(regions, mutation.key(), mutation.size_bytes(), mutation.clone())
+                    }
+                }
+            }
+            Ok(parts.finish()?.into_iter().map(|(_, part)| Request::Write(part)).collect())
+        }
     }
 }
 
-fn split_keys(
-    keys: &[Bytes],
-    regions: &mut RegionCache,
-) -> std::result::Result<Vec<Request>, LookupRange> {
-    let mut missing = MissingRange::default();
-    let mut parts: Vec<Vec<Bytes>> = Vec::new();
-    let mut last_part: BTreeMap<RegionId, usize> = BTreeMap::new();
-    for key in keys {
+/// Groups keys or mutations by region, into parts with a limited number of items and bytes.
+pub(super) struct Parts<T> {
+    items_max: usize,
+    bytes_max: usize,
+    parts: Vec<(RegionId, Vec<T>)>,
+    /// The index and the bytes of each region's last part. Only that one may grow, because the
+    /// mutations of a key must keep their order.
+    last: BTreeMap<RegionId, (usize, usize)>,
+    /// A range that encloses all keys without a cached region.
+    missing: Option<LookupRange>,
+}
+
+impl<T> Parts<T> {
+    pub(super) fn new(items_max: usize, bytes_max: usize) -> Parts<T> {
+        Parts { items_max, bytes_max, parts: Vec::new(), last: BTreeMap::new(), missing: None }
+    }
+
+    /// Adds an item of `bytes` bytes to the region of `key`, which is compared with the boundaries.
+    pub(super) fn add(&mut self, regions: &mut RegionCache, key: &Bytes, bytes: usize, item: T) {
         let Some(region) = regions.locate(key).map(|route| route.id()) else {
-            missing.add(key, successor(key));
-            continue;
+            return self.add_missing(key, successor(key));
         };
-        match last_part.get(&region) {
-            Some(part) if parts[*part].len() < KEYS_MAX => parts[*part].push(key.clone()),
+        match self.last.get_mut(&region) {
+            Some((at, filled))
+                if self.parts[*at].1.len() < self.items_max
+                    && *filled + bytes <= self.bytes_max =>
+            {
+                *filled += bytes;
+                self.parts[*at].1.push(item);
+            }
             _ => {
-                last_part.insert(region, parts.len());
-                parts.push(vec![key.clone()]);
+                self.last.insert(region, (self.parts.len(), bytes));
+                self.parts.push((region, vec![item]));
             }
         }
     }
-    missing.into_result()?;
-    Ok(parts.into_iter().map(|keys| Request::BatchGet { keys }).collect())
-}
 
-/// Collects keys without a cached region into one range to look up.
-#[derive(Default)]
-pub(super) struct MissingRange(Option<LookupRange>);
-
-impl MissingRange {
-    pub(super) fn add(&mut self, from: &Bytes, to: Bytes) {
+    fn add_missing(&mut self, from: &Bytes, to: Bytes) {
         let wanted =
-            self.0.get_or_insert_with(|| LookupRange { from: from.clone(), to: to.clone() });
+            self.missing.get_or_insert_with(|| LookupRange { from: from.clone(), to: to.clone() });
         if *from < wanted.from {
             wanted.from = from.clone();
         }
@@ -188,89 +211,29 @@ impl MissingRange {
         }
     }
 
-    pub(super) fn into_result(self) -> std::result::Result<(), LookupRange> {
-        self.0.map_or(Ok(()), Err)
+    /// Returns the parts, or the range whose regions have to be looked up first.
+    pub(super) fn finish(self) -> std::result::Result<Vec<(RegionId, Vec<T>)>, LookupRange> {
+        self.missing.map_or(Ok(self.parts), Err)
     }
 }
 
-#[derive(Default)]
-struct Parts {
-    parts: Vec<Part>,
-    /// Index of the last part of each region.
-    last: BTreeMap<RegionId, usize>,
-}
-
-struct Part {
-    bytes: usize,
-    mutations: Vec<Mutation>,
-}
-
-impl Parts {
-    fn add(&mut self, region: RegionId, mutation: Mutation) {
-        let size = mutation.size_bytes();
-        // Only the last part of a region may grow: earlier ones were full, and mutations of one key
-        // must keep their order.
-        let last = self.last.get(&region).map(|at| &mut self.parts[*at]);
-        match last {
-            Some(part)
-                if part.mutations.len() < BATCH_OPS_MAX && part.bytes + size <= WRITE_BYTES_MAX =>
-            {
-                part.bytes += size;
-                part.mutations.push(mutation);
-            }
-            _ => {
-                self.last.insert(region, self.parts.len());
-                self.parts.push(Part { bytes: size, mutations: vec![mutation] });
-            }
-        }
-    }
-
-    /// Splits a range at the region boundaries. Returns the rest of the range if a region is not
-    /// cached.
-    fn add_range(
-        &mut self,
-        range: (&Bytes, &Bytes),
-        regions: &mut RegionCache,
-    ) -> Option<LookupRange> {
-        let (start, end) = range;
+impl Parts<Mutation> {
+    /// Adds the deletion of a range, split at the region boundaries.
+    fn add_range(&mut self, regions: &mut RegionCache, start: &Bytes, end: &Bytes) {
         let mut from = start.clone();
-        loop {
-            let Some(route) = regions.locate(&from) else {
-                return Some(LookupRange { from, to: end.clone() });
-            };
+        while let Some(route) = regions.locate(&from) {
             let region_end = route.region.end_key.clone();
             let is_last = region_end.is_empty() || (!end.is_empty() && *end <= region_end);
             let to = if is_last { end.clone() } else { region_end.clone() };
-            let region = route.id();
-            self.add(region, Mutation::DeleteRange { start: from, end: to });
+            let part = Mutation::DeleteRange { start: from.clone(), end: to };
+            self.add(regions, &from, part.size_bytes(), part);
             if is_last {
-                return None;
+                return;
             }
             from = region_end;
         }
+        self.add_missing(&from, end.clone());
     }
-}
-
-fn split_mutations(
-    mutations: &[Mutation],
-    regions: &mut RegionCache,
-) -> std::result::Result<Vec<Request>, LookupRange> {
-    let (mut missing, mut parts) = (MissingRange::default(), Parts::default());
-    for mutation in mutations {
-        if let Mutation::DeleteRange { start, end } = mutation {
-            if let Some(wanted) = parts.add_range((start, end), regions) {
-                missing.add(&wanted.from, wanted.to);
-            }
-            continue;
-        }
-        let key = mutation.key();
-        match regions.locate(key).map(|route| route.id()) {
-            Some(region) => parts.add(region, mutation.clone()),
-            None => missing.add(key, successor(key)),
-        }
-    }
-    missing.into_result()?;
-    Ok(parts.parts.into_iter().map(|part| Request::Write(part.mutations)).collect())
 }
 
 /// Most keys of one batched read: fewer than servers accept, because all values come back in one
@@ -280,23 +243,11 @@ const _: () = assert!(KEYS_MAX <= BATCH_GET_KEYS_MAX, "servers accept at least a
 
 #[cfg(test)]
 mod tests {
-    use proto::metapb::{Peer, Region, RegionEpoch};
-
     use super::*;
+    use crate::core::test_driver::{self, region};
 
     fn regions() -> RegionCache {
-        let mut cache = RegionCache::default();
-        for (id, start, end) in [(1, "", "g"), (2, "g", "p"), (3, "p", "")] {
-            let region = Region {
-                id,
-                start_key: Bytes::from(start),
-                end_key: Bytes::from(end),
-                region_epoch: Some(RegionEpoch { conf_ver: 1, version: 1 }),
-                peers: vec![Peer { id: 1, store_id: 1, ..Peer::default() }],
-            };
-            cache.insert(region, None);
-        }
-        cache
+        test_driver::regions(["g", "p"].map(Bytes::from))
     }
 
     fn put(key: &str, bytes: usize) -> Mutation {
@@ -368,20 +319,12 @@ mod tests {
 
     #[test]
     fn a_part_whose_region_has_split_is_split_again() {
-        let mut cache = RegionCache::default();
-        let region = |id, start: &'static str, end: &'static str, version| Region {
-            id,
-            start_key: Bytes::from(start),
-            end_key: Bytes::from(end),
-            region_epoch: Some(RegionEpoch { conf_ver: 1, version }),
-            peers: vec![Peer { id: 1, store_id: 1, ..Peer::default() }],
-        };
-        cache.insert(region(1, "", "", 1), None);
+        let mut cache = test_driver::regions([]);
         let mut batch = Batch::new(Request::Write(vec![put("a", 1), put("x", 1)]));
         let Next::Part(both) = batch.next(&mut cache) else { panic!("one region, one part") };
         assert_eq!(batch.next(&mut cache), Next::Running);
-        cache.insert(region(2, "m", "", 2), None);
-        cache.insert(region(1, "", "m", 2), None);
+        cache.insert(region(2, "m".into(), "".into(), 2), None);
+        cache.insert(region(1, "".into(), "m".into(), 2), None);
         batch.on_part(both, Ok(PartOutput::Regroup));
         let mut seen = Vec::new();
         while let Next::Part(part) = batch.next(&mut cache) {

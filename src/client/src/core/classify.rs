@@ -9,6 +9,9 @@ use std::time::Duration;
 use proto::errorpb;
 use proto::metapb::{Peer, Region};
 
+#[doc(hidden)]
+pub use crate::compat::classify::*;
+
 /// What the client does next.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
@@ -45,9 +48,6 @@ pub struct Classification {
     /// Text for the error message, if the call fails with this error.
     pub reason: String,
 }
-
-/// Earlier name of [`Classification`].
-pub use Classification as Verdict;
 
 /// Classifies a region error.
 ///
@@ -147,9 +147,9 @@ pub fn classify(error: errorpb::Error) -> Classification {
     Classification { effect: Effect::Ambiguous, ..unknown }
 }
 
-/// Appears in the message of an error without a variant if the response to a raw read would exceed
-/// the size limit: raw read responses have no field for a refusal.
-const REPLY_TOO_LARGE: &str = "REPLY_BYTES_MAX";
+/// The protocol has no variant for a response that would exceed the size limit. A store puts this
+/// text into the message of a region error (raw reads) or into `abort` (transactions).
+pub(super) const REPLY_TOO_LARGE: &str = "REPLY_BYTES_MAX";
 
 /// Longest backoff that a busy store can request.
 const BUSY_WAIT_MS_MAX: u64 = 1_000;

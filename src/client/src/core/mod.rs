@@ -10,7 +10,7 @@
 //! - A write is *ambiguous* once one of its attempts may have been applied without a response; see
 //!   [`call`] for what may be retried then.
 //!
-//! Not implemented: follower reads, request hedging.
+//! Follower reads and request hedging are not implemented.
 //!
 //! Tests are next to each file. `call/tests/` runs calls against a model of regions that fail in
 //! every way the protocol allows. `tests/library/moving_regions.rs` runs whole clients while
@@ -27,6 +27,8 @@ pub mod route_key;
 pub mod scan;
 pub mod session;
 pub mod state;
+#[cfg(test)]
+mod test_driver;
 pub mod time;
 pub mod txn;
 pub mod txn_command;
@@ -39,15 +41,5 @@ pub use route_key::{LookupRange, RouteKey};
 pub use state::{Core, Settings, WriteMode};
 pub use time::Instant;
 
-/// Earlier name of [`SchedulerRequest`].
-pub use call::SchedulerRequest as Question;
-/// Earlier name of [`Payload`].
-pub use request::Payload as Body;
-/// Earlier name of [`StoreRequest`].
-pub use request::StoreRequest as Send;
-/// Earlier name of [`LookupRange`].
-pub use route_key::LookupRange as Wanted;
-/// Earlier name of [`RouteKey`].
-pub use route_key::RouteKey as Anchor;
-/// Earlier name of [`session`].
-pub use session as lane;
+#[doc(hidden)]
+pub use crate::compat::core::*;

@@ -28,12 +28,14 @@ impl SwapTimes {
     }
 }
 
-/// For one call: a scan, a read of a time to live, a write with a session, or a compare-and-swap.
+/// The additions to one call: a scan, a read of a time to live, a write with a session, or a
+/// compare-and-swap.
 #[derive(Debug)]
 pub(crate) struct RawExtension {
     cf: RawCf,
     swap_times: Option<SwapTimes>,
-    /// From the last response to a scan. Empty if the store is too old to send them.
+    /// The times of expiry in the last response to a scan. Empty if the store is too old to send
+    /// them.
     pub(crate) expiries: Vec<u64>,
 }
 

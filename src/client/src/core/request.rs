@@ -12,12 +12,8 @@ use super::route_key::RouteKey;
 use super::txn_command::{Answer, Command};
 use crate::error::Error;
 
-/// Earlier name of [`LookupRange`](super::route_key::LookupRange).
-pub use super::route_key::LookupRange as Wanted;
-/// Earlier name of [`RouteKey`].
-pub use super::route_key::RouteKey as Anchor;
-/// Earlier path of `successor` in `route_key`.
-pub use super::route_key::successor;
+#[doc(hidden)]
+pub use crate::compat::request::*;
 
 /// A key and its value.
 pub type Pair = (Bytes, Bytes);
@@ -29,14 +25,14 @@ pub enum Mutation {
     Put {
         /// The key to change.
         key: Bytes,
-        /// Its new value.
+        /// The new value.
         value: Bytes,
     },
     /// Sets the value of a key with a time to live.
     PutFor {
         /// The key to change.
         key: Bytes,
-        /// Its new value.
+        /// The new value.
         value: Bytes,
         /// Time to live in seconds; 0 means no limit.
         ttl_seconds: u64,
@@ -48,7 +44,7 @@ pub enum Mutation {
         key: Bytes,
         /// The expected current value; `None` if the key must not exist.
         expected: Option<Bytes>,
-        /// Its new value.
+        /// The new value.
         value: Bytes,
         /// Time to live in seconds; 0 means no limit.
         ttl_seconds: u64,
@@ -151,11 +147,6 @@ pub enum Request {
 }
 
 impl Request {
-    /// Earlier name of [`Request::route_key`].
-    pub fn anchor(&self) -> RouteKey {
-        self.route_key()
-    }
-
     /// The key by which the region of the request is located.
     pub fn route_key(&self) -> RouteKey {
         match self {
@@ -214,27 +205,28 @@ fn range_fits(route: &Route, start: &[u8], end: &[u8]) -> bool {
 /// The successful reply of a region.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
-    /// To `Get`.
+    /// The value that a `Get` has read; `None` if the key does not exist.
     Value(Option<Bytes>),
-    /// To `GetTtl`: seconds, 0 means no limit. `None` if the key does not exist.
+    /// The seconds that the key of a `GetTtl` has left; 0 means no limit. `None` if the key does
+    /// not exist.
     Ttl(Option<u64>),
-    /// To `Write` of one `CompareAndSwap`.
+    /// The result of a `Write` of one `CompareAndSwap`.
     Swapped {
         /// Whether the new value was written.
         swapped: bool,
         /// The value before the request.
         previous: Option<Bytes>,
     },
-    /// To `BatchGet` and `Scan`.
+    /// The pairs that a `BatchGet` or a `Scan` has found.
     Pairs(Vec<Pair>),
-    /// To `Write` of one `Append`.
+    /// The result of a `Write` of one `Append`.
     Appended {
         /// New length of the value.
         length_bytes: u64,
     },
-    /// To any other `Write`: it was applied.
+    /// A `Write` without a result of its own was applied.
     Written,
-    /// To `Txn`.
+    /// The answer to a transaction command.
     Txn(Box<Answer>),
 }
 
@@ -307,9 +299,6 @@ pub struct StoreRequest {
     pub timeout: Duration,
 }
 
-/// Earlier name of [`StoreRequest`].
-pub use StoreRequest as Send;
-
 /// What a store is asked to do.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Payload {
@@ -326,6 +315,3 @@ pub enum Payload {
         client_id: u64,
     },
 }
-
-/// Earlier name of [`Payload`].
-pub use Payload as Body;

@@ -102,8 +102,9 @@ impl Core {
         regions: impl IntoIterator<Item = (Region, Option<Peer>)>,
     ) -> usize {
         let regions: Vec<_> = regions.into_iter().collect();
-        // Sessions of all regions first: after a split one of the parts keeps the id, and inserting
-        // it would drop the old route that the other parts inherit from.
+        // The sessions are inherited before any region is inserted: after a split one of the parts
+        // keeps the id, and inserting it would drop the old route that the other parts inherit
+        // from.
         for (region, _) in &regions {
             for other in self.regions.predecessors(region) {
                 self.sessions.inherit(other, RegionId::from(region.id));
@@ -112,11 +113,6 @@ impl Core {
         let inserted =
             regions.into_iter().map(|(region, leader)| self.regions.insert(region, leader));
         inserted.filter(|is_new| *is_new).count()
-    }
-
-    /// Earlier name of [`Core::update_regions`].
-    pub fn adopt(&mut self, regions: impl IntoIterator<Item = (Region, Option<Peer>)>) -> usize {
-        self.update_regions(regions)
     }
 
     /// A new task id.
@@ -162,7 +158,8 @@ impl UnresponsiveStores {
         self.0.insert(store, Suspicion { until: now + duration, may_await_leader });
     }
 
-    /// Another store has named a leader on `store`.
+    /// Called when another store has named a leader on `store`. Stops avoiding it, if it may only
+    /// have waited for an election.
     pub(super) fn on_named_leader(&mut self, store: StoreId) {
         if self.0.get(&store).is_some_and(|suspicion| suspicion.may_await_leader) {
             self.remove(store);

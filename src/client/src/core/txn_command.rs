@@ -158,7 +158,7 @@ impl Command {
         mutations.iter().any(|mutation| mutation.key == *primary)
     }
 
-    /// The same command with a longer TTL of the locks that it writes; `None` if it writes none.
+    /// Returns a copy of the command whose locks live longer; `None` if it writes no locks.
     pub(super) fn extend_lock_ttl(&self, by: Duration) -> Option<Command> {
         let by_ms = u64::try_from(by.as_millis()).unwrap_or(u64::MAX);
         match self.clone() {
@@ -203,11 +203,6 @@ impl Command {
             Command::ResolveLock { request, .. } => request.keys.iter().collect(),
             Command::Mvcc(r) => vec![&r.key],
         }
-    }
-
-    /// Earlier name of [`Command::route_key`].
-    pub fn anchor(&self) -> RouteKey {
-        self.route_key()
     }
 
     /// The encoded key by which the region is located.

@@ -3,6 +3,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+#[doc(hidden)]
+pub use crate::compat::txn_status::*;
+
 /// Most entries; beyond that the oldest entry is removed.
 const STATUSES_MAX: usize = 4_096;
 
@@ -15,9 +18,6 @@ pub enum TxnStatus {
     RolledBack,
 }
 
-/// Earlier name of [`TxnStatus`].
-pub use TxnStatus as Fate;
-
 /// Final outcomes of transactions by start timestamp.
 #[derive(Debug, Default)]
 pub struct TxnStatusCache {
@@ -25,9 +25,6 @@ pub struct TxnStatusCache {
     /// Start timestamps in order of insertion.
     order: VecDeque<u64>,
 }
-
-/// Earlier name of [`TxnStatusCache`].
-pub use TxnStatusCache as Decided;
 
 impl TxnStatusCache {
     /// The outcome of the transaction with this start timestamp, if it is cached.

@@ -5,6 +5,7 @@
 //! `flotilla`. Writes without one use kvproto's raw requests, which behave the same for every
 //! client. A batch for which kvproto has no message is sent as a `Write` without a session.
 
+use bytes::Bytes;
 use proto::errorpb;
 use proto::flotillapb::{self, mutation, write_result};
 use proto::kvrpcpb::{self, Context, KvPair};
@@ -12,6 +13,7 @@ use proto::tikvpb::batch_commands_request::request::Cmd as RequestCmd;
 use proto::tikvpb::batch_commands_response::response::Cmd as ResponseCmd;
 
 use super::request::{Attempt, Mutation, Payload, Reply, Request, StoreRequest};
+use super::txn_command::{Answer, Command};
 
 /// Like [`encode_for`], for a store of any cluster.
 pub fn encode(send: &StoreRequest) -> RequestCmd {
@@ -28,7 +30,7 @@ fn context(cluster_id: u64, send: &StoreRequest) -> Option<Context> {
     })
 }
 
-/// The command for the batched stream. A store of another cluster refuses it.
+/// Encodes a request as a command of the batched stream. A store of another cluster refuses it.
 pub fn encode_for(cluster_id: u64, send: &StoreRequest) -> RequestCmd {
     let context = context(cluster_id, send);
     match &send.body {
@@ -73,7 +75,7 @@ pub fn encode_for(cluster_id: u64, send: &StoreRequest) -> RequestCmd {
                 Some(session) => encode_session_write(context, mutations, *session),
                 None => encode_plain_write(context, mutations),
             },
-            Request::Txn(command) => super::txn::wire::encode(command, context.unwrap_or_default()),
+            Request::Txn(command) => encode_command(command, context.unwrap_or_default()),
         },
     }
 }
@@ -126,24 +128,9 @@ fn encode_write(
 
 fn encode_plain_write(context: Option<Context>, mutations: &[Mutation]) -> RequestCmd {
     match mutations {
-        [Mutation::Put { key, value }] => {
-            let (key, value) = (key.clone(), value.clone());
-            return RequestCmd::RawPut(kvrpcpb::RawPutRequest {
-                context,
-                key,
-                value,
-                ..Default::default()
-            });
-        }
+        [Mutation::Put { key, value }] => return raw_put(context, key, value, 0),
         [Mutation::PutFor { key, value, ttl_seconds }] => {
-            let (key, value, ttl) = (key.clone(), value.clone(), *ttl_seconds);
-            return RequestCmd::RawPut(kvrpcpb::RawPutRequest {
-                context,
-                key,
-                value,
-                ttl,
-                ..Default::default()
-            });
+            return raw_put(context, key, value, *ttl_seconds);
         }
         [Mutation::Delete { key }] => {
             let key = key.clone();
@@ -169,6 +156,11 @@ fn encode_plain_write(context: Option<Context>, mutations: &[Mutation]) -> Reque
         return RequestCmd::RawBatchPut(request);
     }
     encode_write(context, None, mutations)
+}
+
+fn raw_put(context: Option<Context>, key: &Bytes, value: &Bytes, ttl: u64) -> RequestCmd {
+    let (key, value) = (key.clone(), value.clone());
+    RequestCmd::RawPut(kvrpcpb::RawPutRequest { context, key, value, ttl, ..Default::default() })
 }
 
 fn as_put(mutation: &Mutation) -> Option<KvPair> {
@@ -234,10 +226,7 @@ pub fn decode(answer: ResponseCmd) -> Option<Attempt> {
         ResponseCmd::CompareAndSwap(r) => decode_result(r.region_error, r.result),
         ResponseCmd::Append(r) => decode_result(r.region_error, r.result),
         ResponseCmd::OpenSession(r) => decode_result(r.region_error, r.result),
-        other => match super::txn::wire::decode(other)? {
-            Ok(answer) => Attempt::Ok(Reply::Txn(Box::new(answer))),
-            Err(error) => Attempt::RegionError(error),
-        },
+        other => return decode_answer(other),
     };
     Some(attempt)
 }
@@ -289,9 +278,67 @@ fn decode_result(
     }
 }
 
+/// Encodes a transaction command. `context` names the region and peer.
+fn encode_command(command: &Command, context: Context) -> RequestCmd {
+    macro_rules! with_context {
+        ($request:expr, $cmd:ident) => {{
+            let mut request = $request.clone();
+            // `resolved_locks` comes from the command, everything else from `context`.
+            let resolved_locks = request.context.take().unwrap_or_default().resolved_locks;
+            request.context = Some(Context { resolved_locks, ..context });
+            RequestCmd::$cmd(request)
+        }};
+    }
+    match command {
+        Command::Get(r) => with_context!(r, Get),
+        Command::BatchGet(r) => with_context!(r, BatchGet),
+        Command::Scan(r) => with_context!(r, Scan),
+        Command::Prewrite(r) => with_context!(r, Prewrite),
+        Command::Commit(r) => with_context!(r, Commit),
+        Command::BatchRollback(r) => with_context!(r, BatchRollback),
+        Command::PessimisticLock(r) => with_context!(r, PessimisticLock),
+        Command::PessimisticRollback(r) => with_context!(r, PessimisticRollback),
+        Command::TxnHeartBeat(r) => with_context!(r, TxnHeartBeat),
+        Command::CheckTxnStatus(r) => with_context!(r, CheckTxnStatus),
+        Command::CheckSecondaryLocks(r) => with_context!(r, CheckSecondaryLocks),
+        Command::ResolveLock { request, .. } => with_context!(request, ResolveLock),
+        Command::Mvcc(r) => with_context!(r, MvccGetByKey),
+        Command::ScanLock(r) => with_context!(r, ScanLock),
+        Command::DeleteRange(r) => with_context!(r, DeleteRange),
+    }
+}
+
+/// Decodes the response to a transaction command. Returns `None` for any other response.
+fn decode_answer(response: ResponseCmd) -> Option<Attempt> {
+    macro_rules! answer {
+        ($response:ident, $answer:ident) => {{
+            let mut response = $response;
+            let error = response.region_error.take();
+            attempt_from(error, String::new(), || Reply::Txn(Box::new(Answer::$answer(response))))
+        }};
+    }
+    Some(match response {
+        ResponseCmd::Get(r) => answer!(r, Get),
+        ResponseCmd::BatchGet(r) => answer!(r, BatchGet),
+        ResponseCmd::Scan(r) => answer!(r, Scan),
+        ResponseCmd::Prewrite(r) => answer!(r, Prewrite),
+        ResponseCmd::Commit(r) => answer!(r, Commit),
+        ResponseCmd::BatchRollback(r) => answer!(r, BatchRollback),
+        ResponseCmd::PessimisticLock(r) => answer!(r, PessimisticLock),
+        ResponseCmd::PessimisticRollback(r) => answer!(r, PessimisticRollback),
+        ResponseCmd::TxnHeartBeat(r) => answer!(r, TxnHeartBeat),
+        ResponseCmd::CheckTxnStatus(r) => answer!(r, CheckTxnStatus),
+        ResponseCmd::CheckSecondaryLocks(r) => answer!(r, CheckSecondaryLocks),
+        ResponseCmd::ResolveLock(r) => answer!(r, ResolveLock),
+        ResponseCmd::MvccGetByKey(r) => answer!(r, Mvcc),
+        ResponseCmd::ScanLock(r) => answer!(r, ScanLock),
+        ResponseCmd::DeleteRange(r) => answer!(r, DeleteRange),
+        _ => return None,
+    })
+}
+
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
     use proto::ids::RegionId;
     use proto::metapb::{Peer, RegionEpoch};
 

@@ -12,7 +12,8 @@ use tonic::{Response, Status, Streaming};
 
 use crate::link::{describe, endpoint, root_cause};
 
-/// Why a call to the scheduler failed. The first three begin with the member's address.
+/// Why a call to the scheduler failed. The first field of `Unreachable`, `Status` and
+/// `OtherCluster` is the member's address.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
     /// There is no connection, or no response in time.
@@ -21,7 +22,7 @@ pub enum CallError {
     /// The call ended with a gRPC status.
     #[error("{}: {}", .0, describe(.1))]
     Status(String, Status),
-    /// The member serves the first of these clusters instead of the second.
+    /// The member serves another cluster. Holds its address, its cluster id and the expected one.
     #[error("{0}: it serves cluster {1}, not {2}")]
     OtherCluster(String, u64, u64),
     /// The header of the response has an error.
@@ -35,7 +36,7 @@ pub enum CallError {
 /// A connection to one member, made at its first use and on the runtime of that caller.
 #[derive(Debug)]
 pub struct Connection {
-    /// `host:port`
+    /// The address of the member, as `host:port`.
     pub address: String,
     security: Security,
     configure: fn(Endpoint) -> Endpoint,
@@ -85,8 +86,8 @@ impl Connection {
         })
     }
 
-    /// The cluster comes first: a refusal by another one, such as a scheduler that was started
-    /// with an empty directory, says nothing about the request.
+    /// Checks the cluster id before the error: a refusal by another cluster, such as a scheduler
+    /// that was started with an empty directory, says nothing about the request.
     fn check<R: HasHeader>(&self, ours: u64, response: R) -> Result<R, CallError> {
         match response.header() {
             Some(header) if ours != 0 && ![0, ours].contains(&header.cluster_id) => {

@@ -12,9 +12,10 @@ const LEARNED_MAX: usize = 32;
 
 #[derive(Debug)]
 pub(super) struct Endpoints {
-    /// In the order in which they are tried; the first is in use. Never empty.
+    /// The connections in the order in which they are tried; the first is in use. Never empty.
     order: Vec<Arc<Connection>>,
-    /// These are never forgotten: the addresses that members advertise may be out of reach.
+    /// The configured addresses are never forgotten, because those that members advertise may be
+    /// out of reach.
     configured: Vec<String>,
     /// The leader must be looked up before the next call to it.
     pub(super) leader_unknown: bool,

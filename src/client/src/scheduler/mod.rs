@@ -32,17 +32,18 @@ use self::endpoints::Endpoints;
 /// Timeout of this library's requests, and of the search for the leader.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(150);
-/// Appears in the refusal of a member that neither leads nor forwards the request.
+/// This text appears in the refusal of a member that neither leads nor forwards the request.
 const NOT_LEADER: &str = "not the leader";
 
 /// The members of one scheduler.
 #[derive(Debug)]
 pub struct Scheduler {
     header: RequestHeader,
-    /// Also for the connections to stores.
+    /// The TLS settings, which the connections to stores use too.
     pub(crate) security: Security,
     endpoints: Mutex<Endpoints>,
-    /// Locked during a search for the leader; then its result, unless it was cancelled.
+    /// The result of the last search for the leader, or `None` if it was cancelled. A search holds
+    /// the lock.
     search: tokio::sync::Mutex<Option<bool>>,
 }
 
@@ -222,8 +223,8 @@ impl Scheduler {
         let (in_use, cluster_id) = (self.endpoints.lock().in_use(), self.cluster_id());
         let mut responses = Vec::new();
         for address in self.addresses() {
-            // A new connection, since an old one may be dead without an error. A task, so that no
-            // handshake is broken off when another member has responded.
+            // The connection is new, since an old one may be dead without an error. The call runs
+            // in a task, so that no handshake is broken off when another member has responded.
             let member = in_use.to(&address);
             let ask = async move { member.call(cluster_id, REQUEST_TIMEOUT, get_members).await };
             responses.push(tokio::spawn(ask));

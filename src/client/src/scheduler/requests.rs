@@ -28,8 +28,8 @@ use crate::core::{LookupRange, RouteKey};
 use crate::error::Error;
 use crate::link::{RESPONSE_BYTES_MAX, describe};
 
-/// Interval of asking for new members. Shorter than the time for which the scheduler keeps its
-/// members after one has joined.
+/// Interval of asking for new members. It is shorter than the time for which the scheduler keeps
+/// its members after one has joined.
 const MEMBERS_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Regions per request when all regions are read.
@@ -71,7 +71,7 @@ impl Scheduler {
             match route_key {
                 RouteKey::At(key) => self.region_at(key.clone(), false).await,
                 RouteKey::Before(end) if end.is_empty() => {
-                    // The highest possible boundary.
+                    // No boundary is above this key, so it lies in the last region.
                     self.region_at(Bytes::from(vec![0xff; BOUNDARY_BYTES_MAX]), false).await
                 }
                 RouteKey::Before(end) => match self.region_at(end.clone(), false).await? {
@@ -176,7 +176,7 @@ impl Scheduler {
             let page = self.regions(&wanted, PAGE_REGIONS).await?;
             let end = page.last().map_or_else(Bytes::new, |(region, _)| region.end_key.clone());
             all.extend(page);
-            // Also stops if a wrong response would repeat the same page.
+            // The second condition ends the loop if a wrong response would repeat the same page.
             if end.is_empty() || end <= wanted.from {
                 return Ok(all);
             }

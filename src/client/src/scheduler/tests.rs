@@ -1,29 +1,24 @@
 //! The scheduler client against members in this process, with leader changes and failed members.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
-use std::pin::Pin;
+use std::future::ready;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
 use futures::future::join_all;
-use futures::{FutureExt, Stream, StreamExt};
+use futures::{FutureExt, StreamExt};
+use parking_lot::MutexGuard;
 use proto::metapb::{Peer, Region};
 use proto::pdpb::{
     AllocIdRequest, AllocIdResponse, ResponseHeader, ScanRegionsResponse, Timestamp, TsoRequest,
     TsoResponse,
 };
 use security::host_port;
-use tokio::net::TcpListener;
-use tonic::body::Body;
-use tonic::codegen::{Service, http};
-use tonic::server::{Grpc, NamedService, StreamingService, UnaryService};
-use tonic::{Request as GrpcRequest, Streaming};
-use tonic_prost::ProstCodec;
+use tonic::Streaming;
 
 use super::requests::regions_of;
 use super::*;
 use crate::error::Error;
+use crate::test_server::{Call, Reply, listen, not_served, serve, streaming, unary};
 use crate::tso::Tso;
 
 const CLUSTER: u64 = 7;
@@ -46,31 +41,30 @@ struct Member {
     state: Arc<Mutex<SharedState>>,
 }
 
-type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
-type Timestamps = Pin<Box<dyn Stream<Item = Result<TsoResponse, Status>> + Send>>;
-
-fn ready<T: Send + 'static>(answer: T) -> BoxFuture<T> {
-    Box::pin(std::future::ready(answer))
-}
-
 fn header() -> Option<ResponseHeader> {
     Some(ResponseHeader { cluster_id: CLUSTER, error: None })
 }
 
 impl Member {
-    fn check(&self) -> Result<(), Status> {
-        match self.state.lock().leader == self.number {
-            true => Ok(()),
-            false => Err(Status::unavailable("another member is the leader")),
+    fn route(self, call: Call) -> Reply {
+        match call.uri().path() {
+            "/pdpb.PD/GetMembers" => unary(call, move |_: GetMembersRequest| Ok(self.members())),
+            "/pdpb.PD/AllocID" => unary(call, move |_: AllocIdRequest| self.alloc_id()),
+            "/pdpb.PD/Tso" => streaming(call, move |requests: Streaming<TsoRequest>| {
+                let member = self.clone();
+                requests.map(move |request| member.timestamps(request?.count))
+            }),
+            _ => not_served(&call),
         }
     }
-}
 
-impl UnaryService<GetMembersRequest> for Member {
-    type Response = GetMembersResponse;
-    type Future = BoxFuture<Result<Response<GetMembersResponse>, Status>>;
+    /// Locks the shared state, if this member is the leader.
+    fn lead(&self) -> Result<MutexGuard<'_, SharedState>, Status> {
+        let state = Some(self.state.lock()).filter(|state| state.leader == self.number);
+        state.ok_or_else(|| Status::unavailable("another member is the leader"))
+    }
 
-    fn call(&mut self, _: GrpcRequest<GetMembersRequest>) -> Self::Future {
+    fn members(&self) -> GetMembersResponse {
         let mut state = self.state.lock();
         state.member_requests += 1;
         let member = |(id, address): (u64, &String)| proto::pdpb::Member {
@@ -80,82 +74,22 @@ impl UnaryService<GetMembersRequest> for Member {
         };
         let members: Vec<_> = (0..).zip(&state.addresses).map(member).collect();
         let leader = members.get(state.leader).cloned();
-        let answer = GetMembersResponse { header: header(), members, leader, ..Default::default() };
-        ready(Ok(Response::new(answer)))
+        GetMembersResponse { header: header(), members, leader, ..Default::default() }
     }
-}
 
-impl UnaryService<AllocIdRequest> for Member {
-    type Response = AllocIdResponse;
-    type Future = BoxFuture<Result<Response<AllocIdResponse>, Status>>;
-
-    fn call(&mut self, _: GrpcRequest<AllocIdRequest>) -> Self::Future {
-        if let Err(status) = self.check() {
-            return ready(Err(status));
-        }
-        let mut state = self.state.lock();
+    fn alloc_id(&self) -> Result<AllocIdResponse, Status> {
+        let mut state = self.lead()?;
         state.last_id += 1;
-        ready(Ok(Response::new(AllocIdResponse { header: header(), id: state.last_id })))
-    }
-}
-
-impl StreamingService<TsoRequest> for Member {
-    type Response = TsoResponse;
-    type ResponseStream = Timestamps;
-    type Future = BoxFuture<Result<Response<Timestamps>, Status>>;
-
-    fn call(&mut self, request: GrpcRequest<Streaming<TsoRequest>>) -> Self::Future {
-        let member = self.clone();
-        let answers = request.into_inner().map(move |request| {
-            let count = request?.count;
-            member.check()?;
-            let mut state = member.state.lock();
-            state.clock += u64::from(count);
-            state.timestamp_messages += 1;
-            let (physical, logical) = (state.clock >> 18, state.clock & ((1 << 18) - 1));
-            let timestamp = Some(Timestamp {
-                physical: physical as i64,
-                logical: logical as i64,
-                ..Default::default()
-            });
-            Ok(TsoResponse { header: header(), count, timestamp })
-        });
-        ready(Ok(Response::new(Box::pin(answers))))
-    }
-}
-
-impl NamedService for Member {
-    const NAME: &'static str = "pdpb.PD";
-}
-
-impl Service<http::Request<Body>> for Member {
-    type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<Result<Self::Response, Infallible>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
+        Ok(AllocIdResponse { header: header(), id: state.last_id })
     }
 
-    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let member = self.clone();
-        Box::pin(async move {
-            Ok(match request.uri().path() {
-                "/pdpb.PD/GetMembers" => {
-                    let codec = ProstCodec::<GetMembersResponse, GetMembersRequest>::default();
-                    Grpc::new(codec).unary(member, request).await
-                }
-                "/pdpb.PD/AllocID" => {
-                    let codec = ProstCodec::<AllocIdResponse, AllocIdRequest>::default();
-                    Grpc::new(codec).unary(member, request).await
-                }
-                "/pdpb.PD/Tso" => {
-                    let codec = ProstCodec::<TsoResponse, TsoRequest>::default();
-                    Grpc::new(codec).streaming(member, request).await
-                }
-                path => Status::unimplemented(path.to_owned()).into_http(),
-            })
-        })
+    fn timestamps(&self, count: u32) -> Result<TsoResponse, Status> {
+        let mut state = self.lead()?;
+        state.clock += u64::from(count);
+        state.timestamp_messages += 1;
+        let (physical, logical) = (state.clock as i64 >> 18, state.clock as i64 % (1 << 18));
+        let timestamp = Some(Timestamp { physical, logical, ..Default::default() });
+        Ok(TsoResponse { header: header(), count, timestamp })
     }
 }
 
@@ -176,16 +110,10 @@ impl Members {
     }
 
     async fn add(&mut self) {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        let address = listener.local_addr().expect("bound").to_string();
+        let (listener, address) = listen().await;
         self.state.lock().addresses.push(address);
         let member = Member { number: self.running.len(), state: Arc::clone(&self.state) };
-        let incoming = tonic::transport::server::TcpIncoming::from(listener);
-        let server = tonic::transport::Server::builder().add_service(member);
-        self.running.push(tokio::spawn(async move {
-            // Runs until the runtime ends or the task is aborted.
-            let _ = server.serve_with_incoming(incoming).await;
-        }));
+        self.running.push(serve(listener, move |call| member.clone().route(call)));
     }
 
     fn set_leader(&self, member: usize) {

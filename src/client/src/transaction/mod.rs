@@ -12,21 +12,20 @@
 //! All futures may be dropped before their end. An interrupted request for locks releases them in
 //! the background; an interrupted commit or rollback is completed there.
 
-mod lock_attempt;
-mod lock_heartbeat;
-mod options;
-mod run;
-mod scanner;
+mod locks;
 mod snapshot;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use proto::kvrpcpb::{Mutation, Op};
 
+use self::locks::{LockAttempt, LockHeartbeat};
 use crate::client::{Client, check_key, check_value};
+use crate::core::backoff::Backoff;
 use crate::core::txn::acquire::{LOCK_TTL, LockRequest};
 use crate::core::txn::buffer::Buffer;
 use crate::core::txn::commit::{Commit, Plan};
@@ -36,12 +35,56 @@ use crate::error::{Error, Result};
 use crate::readers::ReaderKind;
 use crate::scanner::ScanOptions;
 
-use lock_attempt::LockAttempt;
-use lock_heartbeat::LockHeartbeat;
-pub use options::{Mode, TxnOptions};
-pub use run::TxnFuture;
-pub use scanner::TransactionScanner;
-pub use snapshot::Snapshot;
+pub use snapshot::{Snapshot, TransactionScanner};
+
+/// When a transaction locks the keys it writes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Mode {
+    /// Keys are locked by the commit, which fails if another transaction has written one of them
+    /// since the start. This suits workloads with few conflicts.
+    #[default]
+    Optimistic,
+    /// Each key is locked when it is written, which waits for other transactions. This suits
+    /// workloads with many conflicts.
+    Pessimistic,
+}
+
+/// How a transaction locks and commits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TxnOptions {
+    /// When keys are locked.
+    pub mode: Mode,
+    /// Return from a commit with few keys when all are prewritten, which saves a round trip.
+    pub async_commit: bool,
+    /// Commit in one phase if all keys lie in one region, which saves two round trips.
+    pub one_pc: bool,
+}
+
+impl Default for TxnOptions {
+    fn default() -> TxnOptions {
+        TxnOptions { mode: Mode::Optimistic, async_commit: true, one_pc: true }
+    }
+}
+
+impl TxnOptions {
+    /// Options for an optimistic transaction.
+    pub fn optimistic() -> TxnOptions {
+        TxnOptions::default()
+    }
+
+    /// Options for a pessimistic transaction.
+    pub fn pessimistic() -> TxnOptions {
+        TxnOptions { mode: Mode::Pessimistic, ..TxnOptions::default() }
+    }
+
+    /// Turns async commit and one-phase commit off, so that every commit has two phases.
+    pub fn two_phase(self) -> TxnOptions {
+        TxnOptions { async_commit: false, one_pc: false, ..self }
+    }
+}
+
+/// The future that the closure of [`Client::run`] returns: `Box::pin(async move { … })`.
+pub type TxnFuture<'t, T, E> = Pin<Box<dyn Future<Output = std::result::Result<T, E>> + Send + 't>>;
 
 /// A running transaction. End it with [`Transaction::commit`] or [`Transaction::rollback`].
 #[derive(Debug)]
@@ -79,6 +122,82 @@ impl Client {
             conflicted: false,
             ended: false,
         })
+    }
+
+    /// Runs commands of a transaction.
+    async fn execute(&self, commands: Vec<Command>) -> Result<()> {
+        let Client { driver, settings } = self;
+        let deadline = driver.deadline(settings);
+        let execution = Execution::new(commands, 0, settings, deadline);
+        driver.drive(execution, settings, deadline).await.result.map(drop)
+    }
+
+    fn execute_in_background(&self, commands: Vec<Command>) {
+        if commands.is_empty() {
+            return;
+        }
+        let client = self.clone();
+        self.driver.background.start(async move {
+            // On an error other clients resolve the remaining locks.
+            let _ = client.execute(commands).await;
+        });
+    }
+
+    /// Runs `body` in a transaction and commits it. Returns the result of `body`.
+    ///
+    /// After a conflict, a deadlock or a rollback by another client, `body` is run again in a new
+    /// transaction until the client's time budget is used up. So it must have no side effects
+    /// outside of the transaction. After any other error the transaction is rolled back and the
+    /// error is returned. A commit with an unknown outcome is returned as [`Error::Undetermined`]
+    /// and not retried. An error of `body` counts as a conflict if its last request for locks had
+    /// one.
+    ///
+    /// ```no_run
+    /// # async fn example(client: client::Client) -> Result<(), client::Error> {
+    /// let seen = client
+    ///     .run(client::TxnOptions::optimistic(), |txn| {
+    ///         Box::pin(async move {
+    ///             let value = txn.get("counter").await?;
+    ///             txn.put("copy", value.clone().unwrap_or_default()).await?;
+    ///             Ok::<_, client::Error>(value)
+    ///         })
+    ///     })
+    ///     .await?;
+    /// # drop(seen);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn run<T, E, F>(&self, options: TxnOptions, mut body: F) -> std::result::Result<T, E>
+    where
+        E: From<Error>,
+        F: for<'t> FnMut(&'t mut Transaction) -> TxnFuture<'t, T, E>,
+    {
+        let deadline = self.driver.deadline(&self.settings);
+        let mut backoff = Backoff::new(self.settings.backoff_min, self.settings.backoff_max);
+        loop {
+            let mut txn = self.begin(options).await?;
+            let (error, is_conflict) = match body(&mut txn).await {
+                Ok(value) => match txn.finish().await {
+                    Ok(_) => return Ok(value),
+                    // Conflicts that `body` has handled do not count: a commit with an unknown
+                    // outcome must not be repeated.
+                    Err(error) => {
+                        let is_conflict = error.is_conflict();
+                        (E::from(error), is_conflict)
+                    }
+                },
+                Err(error) => {
+                    // The error of the body is returned. If the rollback fails, the locks expire.
+                    let _ = txn.roll_back().await;
+                    (error, txn.conflicted)
+                }
+            };
+            if !is_conflict || self.driver.now() >= deadline {
+                return Err(error);
+            }
+            let delay = self.driver.with_core(|core| core.delay(&mut backoff));
+            tokio::time::sleep(delay).await;
+        }
     }
 }
 
@@ -226,7 +345,8 @@ impl Transaction {
         self.acquire(&unlocked, false, false).await.map(drop)
     }
 
-    /// Takes pessimistic locks. `absent`: fail if a key exists; `values`: return the values.
+    /// Takes pessimistic locks. With `absent` it fails if a key exists; with `values` it returns
+    /// the values of the keys.
     async fn acquire(
         &mut self,
         keys: &[Bytes],
@@ -369,27 +489,6 @@ async fn commit(
     };
     client.execute_in_background(ended.background);
     ended.result
-}
-
-impl Client {
-    /// Runs commands of a transaction.
-    async fn execute(&self, commands: Vec<Command>) -> Result<()> {
-        let Client { driver, settings } = self;
-        let deadline = driver.deadline(settings);
-        let execution = Execution::new(commands, 0, settings, deadline);
-        driver.drive(execution, settings, deadline).await.result.map(drop)
-    }
-
-    fn execute_in_background(&self, commands: Vec<Command>) {
-        if commands.is_empty() {
-            return;
-        }
-        let client = self.clone();
-        self.driver.background.start(async move {
-            // On an error other clients resolve the remaining locks.
-            let _ = client.execute(commands).await;
-        });
-    }
 }
 
 impl Drop for Transaction {

@@ -1,6 +1,5 @@
 //! Futures that are dropped before their end: every transaction ends, and no lock is left behind.
-//! Also what [`client::Client::run`] and [`client::Client::settle`] report about commits and
-//! background tasks.
+//! The tests also check what `Client::run` and `Client::wait_for_background_tasks` report.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -50,7 +49,7 @@ async fn drop_after<T>(polls: usize, pause: Duration, work: impl Future<Output =
 }
 
 async fn assert_no_locks(cluster: &GrpcCluster, client: &Client, what: &str) {
-    assert!(client.settle(TIMEOUT).await, "{what}: background tasks are still running");
+    assert!(client.wait_for_background_tasks(TIMEOUT).await, "{what}: tasks are still running");
     let locked = cluster.locked_keys();
     assert!(locked.is_empty(), "{what}: locked keys {locked:?}");
 }
@@ -147,8 +146,12 @@ async fn a_lock_granted_to_a_dropped_call_is_released() {
             () = cluster.lock_wait() => {}
         }
         let waiting = continues.then_some(waiting);
-        let settled = tokio::join!(client.settle(Duration::ZERO), client.settle(Duration::ZERO));
-        assert_eq!(settled, (false, false), "the request for the lock is in flight");
+        let is_idle = || client.wait_for_background_tasks(Duration::ZERO);
+        assert_eq!(
+            tokio::join!(is_idle(), is_idle()),
+            (false, false),
+            "the request for the lock is in flight"
+        );
         holder.rollback().await.expect("it answers");
 
         let mut next = client.begin(TxnOptions::pessimistic()).await.expect("it begins");

@@ -4,12 +4,8 @@
 //! The clock of the cluster stands still unless a test moves it. So no lock expires and no wait in
 //! a store ends because the machine is slow.
 
-use std::convert::Infallible;
-use std::future::{Ready, ready};
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -33,16 +29,12 @@ use proto::tikvpb::batch_commands_request::request::Cmd as RequestCmd;
 use proto::tikvpb::batch_commands_response::Response as BatchedResponse;
 use proto::tikvpb::batch_commands_response::response::Cmd as ResponseCmd;
 use proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
-use tokio::net::TcpListener;
 use tokio::time::sleep;
-use tonic::body::Body;
-use tonic::codegen::{Service, http};
-use tonic::server::{Grpc, NamedService, StreamingService, UnaryService};
-use tonic::{Request, Response, Status, Streaming};
-use tonic_prost::ProstCodec;
+use tonic::{Status, Streaming};
 use txn::wire::Rpc;
 
-use crate::txn_cluster::Cluster;
+use crate::cluster::Cluster;
+use crate::test_server::{Call, Reply, listen, not_served, serve, streaming, unary};
 
 /// Interval at which a store checks whether a lock has been released, and a test whether a request
 /// has arrived.
@@ -81,21 +73,18 @@ struct Shared {
 impl GrpcCluster {
     /// Starts a server that runs as long as the runtime.
     pub(crate) async fn start() -> GrpcCluster {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let (listener, address) = listen().await;
         let shared = Arc::new(Shared {
             cluster: Mutex::new(Cluster::with_two_regions(encode(BOUNDARY))),
-            address: listener.local_addr().expect("bound").to_string(),
+            address,
             lock_waits: AtomicUsize::new(0),
             address_requests: AtomicUsize::new(0),
             heartbeats: Mutex::default(),
             fault: Mutex::new(None),
             holds_commits: AtomicBool::new(false),
         });
-        let incoming = tonic::transport::server::TcpIncoming::from(listener);
-        let server = tonic::transport::Server::builder()
-            .add_service(SchedulerService(Arc::clone(&shared)))
-            .add_service(StoreService(Arc::clone(&shared)));
-        tokio::spawn(server.serve_with_incoming(incoming));
+        let server = Arc::clone(&shared);
+        serve(listener, move |call| Arc::clone(&server).route(call));
         GrpcCluster(shared)
     }
 
@@ -143,6 +132,48 @@ impl GrpcCluster {
 }
 
 impl Shared {
+    fn route(self: Arc<Self>, call: Call) -> Reply {
+        match call.uri().path() {
+            "/pdpb.PD/GetMembers" => unary(call, move |r| Ok(self.members(r))),
+            "/pdpb.PD/GetAllStores" => unary(call, move |r| Ok(self.stores(r))),
+            "/pdpb.PD/GetRegion" => unary(call, move |r| Ok(self.region(r))),
+            "/pdpb.PD/ScanRegions" => unary(call, move |r| Ok(self.regions(r))),
+            "/pdpb.PD/Tso" => streaming(call, move |requests: Streaming<TsoRequest>| {
+                let shared = Arc::clone(&self);
+                requests.map(move |r| Ok(shared.timestamps(r?.count)))
+            }),
+            "/tikvpb.Tikv/BatchCommands" => streaming(call, move |r| Arc::clone(&self).batches(r)),
+            _ => not_served(&call),
+        }
+    }
+
+    /// Answers each request of the stream in a task of its own, since some of them wait.
+    fn batches(
+        self: Arc<Self>,
+        mut batches: Streaming<BatchCommandsRequest>,
+    ) -> impl Stream<Item = Result<BatchCommandsResponse, Status>> {
+        let (sender, responses) = mpsc::unbounded();
+        tokio::spawn(async move {
+            while let Some(Ok(batch)) = batches.next().await {
+                for (id, request) in batch.request_ids.into_iter().zip(batch.requests) {
+                    let (shared, sender) = (Arc::clone(&self), sender.clone());
+                    tokio::spawn(async move {
+                        let cmd = request.cmd.expect("a command");
+                        let Some(cmd) = shared.respond(cmd).await else { return };
+                        let response = BatchCommandsResponse {
+                            responses: vec![BatchedResponse { cmd: Some(cmd) }],
+                            request_ids: vec![id],
+                            ..Default::default()
+                        };
+                        // Fails if the client has disconnected.
+                        let _ = sender.unbounded_send(Ok(response));
+                    });
+                }
+            }
+        });
+        responses
+    }
+
     fn members(&self, _: GetMembersRequest) -> GetMembersResponse {
         let url = format!("http://{}", self.address);
         let member = Member { member_id: 1, client_urls: vec![url], ..Default::default() };
@@ -239,7 +270,7 @@ fn header() -> Option<ResponseHeader> {
 /// that is deleted after a scan has returned it.
 const RAW_KEYS: [(&str, Option<u64>); 3] = [("a", None), ("b", Some(0)), ("z", Some(500))];
 
-/// Pages of one pair, without its expiry, as from a store of an earlier release.
+/// Returns pages of one pair without its expiry, as a store of an earlier release does.
 fn raw_scan(scan: &RawScanRequest) -> RawScanResponse {
     let mut keys = RAW_KEYS.into_iter().map(|(key, _)| Bytes::from(key));
     let key = keys.find(|key| scan.cf == "write" && *key >= scan.start_key);
@@ -249,29 +280,7 @@ fn raw_scan(scan: &RawScanRequest) -> RawScanResponse {
 }
 
 fn process(cluster: &mut Cluster, cmd: RequestCmd) -> ResponseCmd {
-    macro_rules! process {
-        ($request:ident, $cmd:ident) => {{
-            let region_id = $request.context.as_ref().map_or(0, |context| context.region_id);
-            ResponseCmd::$cmd(cluster.process(region_id, $request))
-        }};
-    }
     match cmd {
-        RequestCmd::Get(r) => process!(r, Get),
-        RequestCmd::BatchGet(r) => process!(r, BatchGet),
-        RequestCmd::Scan(r) => process!(r, Scan),
-        RequestCmd::Prewrite(r) => process!(r, Prewrite),
-        RequestCmd::Commit(r) => process!(r, Commit),
-        RequestCmd::BatchRollback(r) => process!(r, BatchRollback),
-        RequestCmd::PessimisticLock(r) => {
-            // The transaction retries, so it does not wait any more.
-            cluster.detector.remove_waiter(r.start_version.into());
-            process!(r, PessimisticLock)
-        }
-        RequestCmd::PessimisticRollback(r) => process!(r, PessimisticRollback),
-        RequestCmd::TxnHeartBeat(r) => process!(r, TxnHeartBeat),
-        RequestCmd::CheckTxnStatus(r) => process!(r, CheckTxnStatus),
-        RequestCmd::CheckSecondaryLocks(r) => process!(r, CheckSecondaryLocks),
-        RequestCmd::ResolveLock(r) => process!(r, ResolveLock),
         RequestCmd::RawScan(r) => ResponseCmd::RawScan(raw_scan(&r)),
         RequestCmd::RawGetKeyTtl(r) => {
             let found = RAW_KEYS.iter().find(|(key, _)| r.cf == "write" && r.key == key.as_bytes());
@@ -279,143 +288,6 @@ fn process(cluster: &mut Cluster, cmd: RequestCmd) -> ResponseCmd {
             let (not_found, ttl) = (ttl.is_none(), ttl.unwrap_or(0));
             ResponseCmd::RawGetKeyTtl(RawGetKeyTtlResponse { ttl, not_found, ..Default::default() })
         }
-        other => panic!("{other:?} is not served here"),
+        command => cluster.serve_command(command),
     }
-}
-
-#[derive(Clone)]
-struct SchedulerService(Arc<Shared>);
-
-#[derive(Clone)]
-struct StoreService(Arc<Shared>);
-
-type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
-type Responses<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
-
-macro_rules! unary {
-    ($method:ident, $request:ident, $response:ident) => {
-        impl UnaryService<$request> for SchedulerService {
-            type Response = $response;
-            type Future = Ready<Result<Response<$response>, Status>>;
-
-            fn call(&mut self, request: Request<$request>) -> Self::Future {
-                ready(Ok(Response::new(self.0.$method(request.into_inner()))))
-            }
-        }
-    };
-}
-
-unary!(members, GetMembersRequest, GetMembersResponse);
-unary!(stores, GetAllStoresRequest, GetAllStoresResponse);
-unary!(region, GetRegionRequest, GetRegionResponse);
-unary!(regions, ScanRegionsRequest, ScanRegionsResponse);
-
-impl StreamingService<TsoRequest> for SchedulerService {
-    type Response = TsoResponse;
-    type ResponseStream = Responses<TsoResponse>;
-    type Future = Ready<Result<Response<Self::ResponseStream>, Status>>;
-
-    fn call(&mut self, request: Request<Streaming<TsoRequest>>) -> Self::Future {
-        let shared = Arc::clone(&self.0);
-        let responses = request.into_inner().map(move |r| Ok(shared.timestamps(r?.count)));
-        ready(Ok(Response::new(Box::pin(responses))))
-    }
-}
-
-impl StreamingService<BatchCommandsRequest> for StoreService {
-    type Response = BatchCommandsResponse;
-    type ResponseStream = Responses<BatchCommandsResponse>;
-    type Future = Ready<Result<Response<Self::ResponseStream>, Status>>;
-
-    fn call(&mut self, request: Request<Streaming<BatchCommandsRequest>>) -> Self::Future {
-        let (shared, mut batches) = (Arc::clone(&self.0), request.into_inner());
-        let (sender, responses) = mpsc::unbounded();
-        tokio::spawn(async move {
-            while let Some(Ok(batch)) = batches.next().await {
-                for (id, request) in batch.request_ids.into_iter().zip(batch.requests) {
-                    let (shared, sender) = (Arc::clone(&shared), sender.clone());
-                    tokio::spawn(async move {
-                        let cmd = request.cmd.expect("a command");
-                        let Some(cmd) = shared.respond(cmd).await else { return };
-                        let response = BatchCommandsResponse {
-                            responses: vec![BatchedResponse { cmd: Some(cmd) }],
-                            request_ids: vec![id],
-                            transport_layer_load: 0,
-                            health_feedback: None,
-                        };
-                        // Fails if the client has disconnected.
-                        let _ = sender.unbounded_send(Ok(response));
-                    });
-                }
-            }
-        });
-        ready(Ok(Response::new(Box::pin(responses))))
-    }
-}
-
-impl SchedulerService {
-    async fn answer(self, request: http::Request<Body>) -> http::Response<Body> {
-        macro_rules! unary {
-            ($request:ident, $response:ident) => {{
-                let codec = ProstCodec::<$response, $request>::default();
-                Grpc::new(codec).unary(self, request).await
-            }};
-        }
-        match request.uri().path() {
-            "/pdpb.PD/GetMembers" => unary!(GetMembersRequest, GetMembersResponse),
-            "/pdpb.PD/GetAllStores" => unary!(GetAllStoresRequest, GetAllStoresResponse),
-            "/pdpb.PD/GetRegion" => unary!(GetRegionRequest, GetRegionResponse),
-            "/pdpb.PD/ScanRegions" => unary!(ScanRegionsRequest, ScanRegionsResponse),
-            "/pdpb.PD/Tso" => {
-                let codec = ProstCodec::<TsoResponse, TsoRequest>::default();
-                Grpc::new(codec).streaming(self, request).await
-            }
-            path => Status::unimplemented(path.to_owned()).into_http(),
-        }
-    }
-}
-
-impl StoreService {
-    async fn answer(self, request: http::Request<Body>) -> http::Response<Body> {
-        let codec = ProstCodec::<BatchCommandsResponse, BatchCommandsRequest>::default();
-        Grpc::new(codec).streaming(self, request).await
-    }
-}
-
-macro_rules! service {
-    ($service:ident, $name:literal) => {
-        impl NamedService for $service {
-            const NAME: &'static str = $name;
-        }
-
-        impl Service<http::Request<Body>> for $service {
-            type Response = http::Response<Body>;
-            type Error = Infallible;
-            type Future = BoxFuture<Result<Self::Response, Infallible>>;
-
-            fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-                Poll::Ready(Ok(()))
-            }
-
-            fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-                let service = self.clone();
-                Box::pin(async move { Ok(service.answer(request).await) })
-            }
-        }
-    };
-}
-
-service!(SchedulerService, "pdpb.PD");
-service!(StoreService, "tikvpb.Tikv");
-
-#[tokio::test]
-async fn concurrent_calls_share_a_request_for_addresses() {
-    let cluster = GrpcCluster::start().await;
-    let client = cluster.client(Settings::default()).await;
-    let scan = async || {
-        client.scan_entries(client::RawCf::Write, Default::default()).next_page().await.unwrap()
-    };
-    futures::future::join_all((0..100).map(|_| scan())).await;
-    let requests = cluster.0.address_requests.load(Ordering::SeqCst);
-    assert!(requests <= 3, "{requests} requests for the addresses of three stores");
 }

@@ -1,13 +1,15 @@
-//! Integration tests of the client library: whole clients against simulated clusters, and a compile
-//! test of the public names.
+//! Integration tests of the client library: whole clients against a simulated cluster, and a
+//! compile test of the public names.
 
 mod cancelled_futures;
+mod cluster;
 mod grpc_cluster;
+mod history;
 mod lock_lifetimes;
 mod moving_regions;
 mod older_stores;
 mod operation_orders;
 mod published_names;
-mod raw_cluster;
+#[path = "../../src/test_server.rs"]
+mod test_server;
 mod transactions;
-mod txn_cluster;

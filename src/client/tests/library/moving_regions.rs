@@ -4,20 +4,17 @@
 //! Several callers share one core. Each has its own key prefix, so the expected result of each
 //! request is known from a model. The regions do not follow the prefixes.
 
-#![allow(clippy::disallowed_methods, reason = "the number of seeds comes from the environment")]
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::raw_cluster::{self, Cluster, Faults};
 use bytes::Bytes;
 use client::Error;
 use client::core::batch::{self, Batch, PartOutput};
 use client::core::scan::{self, Missing, Scan};
-use client::core::{
-    Call, Core, Instant, Mutation, Page, Pair, Reply, Request, RouteKey, SchedulerRequest,
-    Settings, Step, StoreRequest,
-};
+use client::core::{Core, Instant, Mutation, Page, Pair, Reply, Request, RouteKey, Settings};
+
+use crate::cluster::driver::RunningCall;
+use crate::cluster::{Cluster, Faults, raw, seeds};
 
 const CALLERS: u8 = 4;
 const KEYS: u8 = 24;
@@ -25,13 +22,6 @@ const CALLS: usize = 60;
 
 fn key(caller: u8, n: u64) -> Bytes {
     Bytes::from(vec![b'a' + caller, b'0' + n as u8])
-}
-
-/// A call of the core, and its message in flight.
-struct RunningCall {
-    request: Arc<Request>,
-    call: Call,
-    in_flight: Option<StoreRequest>,
 }
 
 /// The current operation of a caller.
@@ -80,32 +70,17 @@ struct Run {
 
 impl Run {
     fn start(&self, request: Arc<Request>) -> RunningCall {
-        let call = Call::new(Arc::clone(&request), &self.core.settings, self.now);
-        RunningCall { request, call, in_flight: None }
+        RunningCall::new(
+            request,
+            &self.core.settings,
+            self.now,
+            self.now + self.core.settings.budget,
+        )
     }
 
     /// Runs one step of a call. Returns its outcome if it has ended.
     fn advance(&mut self, call: &mut RunningCall) -> Option<Result<PartOutput, Error>> {
-        if let Some(send) = call.in_flight.take() {
-            let attempt = self.cluster.deliver(&send);
-            call.call.on_attempt(&mut self.core, self.now, attempt);
-            return None;
-        }
-        match call.call.poll(&mut self.core, self.now) {
-            Step::Send(send) => call.in_flight = Some(send),
-            Step::Wait(until) => self.now = until,
-            Step::Regroup => return Some(Ok(PartOutput::Regroup)),
-            Step::Done(outcome) => return Some(outcome.map(PartOutput::Reply)),
-            Step::Ask(SchedulerRequest::ClientIds) => {
-                let id = self.cluster.below(u64::MAX);
-                call.call.on_client_ids(&mut self.core, self.now, Ok(vec![id]));
-            }
-            Step::Ask(SchedulerRequest::Region(route_key)) => {
-                let answer = self.cluster.locate(&route_key);
-                call.call.on_region(&mut self.core, self.now, Ok(answer));
-            }
-        }
-        None
+        call.step(&mut self.cluster, &mut self.core, &mut self.now)
     }
 
     fn begin(&mut self, caller: &Caller) -> Operation {
@@ -152,7 +127,7 @@ impl Run {
                 let reverse = self.cluster.below(2) == 0;
                 let limit = (self.cluster.below(2) == 0).then_some(count);
                 let most = limit.map_or(usize::MAX, |limit| limit as usize);
-                let wanted = raw_cluster::range(&caller.model, &start, &end, reverse, most);
+                let wanted = raw::range(&caller.model, &start, &end, reverse, most);
                 let scan = Scan::new(start, end, limit).reverse(reverse);
                 Operation::Scan { scan, page: None, call: None, seen: Vec::new(), wanted }
             }
@@ -198,7 +173,7 @@ impl Run {
     ) {
         match batch.next(&mut self.core.regions) {
             batch::Next::Missing(wanted) => {
-                let regions = self.cluster.scan_regions(&wanted, 3);
+                let regions = self.cluster.scan_regions(&wanted);
                 self.core.update_regions(regions);
             }
             batch::Next::Part(part) => calls.push(self.start(part)),
@@ -245,7 +220,7 @@ impl Run {
                     page = Some(next);
                 }
                 scan::Next::Missing(Missing::Ahead(wanted)) => {
-                    let regions = self.cluster.scan_regions(&wanted, 3);
+                    let regions = self.cluster.scan_regions(&wanted);
                     self.core.update_regions(regions);
                 }
                 scan::Next::Missing(Missing::Below(end)) => {
@@ -297,7 +272,7 @@ impl Run {
                 assert_eq!(reply, Reply::Value(caller.model.get(key).cloned()), "{key:?}");
             }
             Request::Write(mutations) => {
-                let expected = raw_cluster::write(&mut caller.model, mutations);
+                let expected = raw::write(&mut caller.model, mutations);
                 if !caller.uncertain.contains(mutations[0].key()) {
                     assert_eq!(reply, expected, "{mutations:?}");
                 }
@@ -319,7 +294,7 @@ impl Run {
         };
         self.counts.answered += 1;
         if keys.is_empty() {
-            raw_cluster::write(&mut caller.model, write);
+            raw::write(&mut caller.model, write);
             return;
         }
         let mut found = BTreeMap::new();
@@ -357,7 +332,7 @@ impl Run {
     }
 }
 
-fn run(seed: u64, faults: Faults) -> (Counts, [u32; 3]) {
+fn run(seed: u64, faults: Faults) -> (Counts, [u32; 4]) {
     let boundaries = (0..CALLERS)
         .flat_map(|caller| (0..u64::from(KEYS)).step_by(2).map(move |n| key(caller, n)));
     let mut run = Run {
@@ -395,7 +370,7 @@ fn run(seed: u64, faults: Faults) -> (Counts, [u32; 3]) {
 
 fn all(seeds: std::ops::Range<u64>, faults: Faults) -> Counts {
     let mut total = Counts::default();
-    let mut changes = [0; 3];
+    let mut changes = [0; 4];
     for seed in seeds.clone() {
         let (counts, changed) = run(seed, faults);
         total.answered += counts.answered;
@@ -406,12 +381,6 @@ fn all(seeds: std::ops::Range<u64>, faults: Faults) -> Counts {
     let runs = u32::try_from(seeds.count()).expect("few");
     assert!(changes.iter().all(|count| *count > 5 * runs), "too few changes: {changes:?}");
     total
-}
-
-/// The seeds to run; `FLOTILLA_SEEDS` sets their number.
-fn seeds(default: u64) -> std::ops::Range<u64> {
-    let wanted = std::env::var("FLOTILLA_SEEDS").ok().and_then(|text| text.parse().ok());
-    0..wanted.unwrap_or(default)
 }
 
 #[test]

@@ -4,6 +4,8 @@
 //!
 //! Most of it is only compiled, because it would need a cluster.
 
+#![allow(deprecated, reason = "the earlier names are what is tested")]
+
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -359,6 +361,7 @@ mod core_paths {
     use client::core::cache::RegionCache;
     use client::core::call::Question;
     use client::core::classify::{Verdict, classify};
+    use client::core::lane::{Lane, LanePool};
     use client::core::request::{Anchor, Body, Request, Send, Wanted, successor};
     use client::core::txn::command::{Answer, Command};
     use client::core::txn::decided::{Decided, Fate};
@@ -383,7 +386,9 @@ mod core_paths {
         let _: fn(&mut Spread, TaskId, Result<End>) -> Taken = SpreadOfTxn::on_task;
         let _: fn(LocksWanted, &Settings, Instant) -> LockPage = LockPage::new;
         let _: fn(LockPage) -> Result<Swept> = LockPage::finish;
+        let _: fn(&mut LanePool) -> Option<Lane> = LanePool::take_for_opening;
         assert!(Spread::default().is_waiting());
+        assert_eq!(Spread::default().take_failure(), None);
 
         let key = Bytes::from("k");
         assert_eq!(Request::Get { key: key.clone() }.anchor(), Anchor::At(key.clone()));
@@ -397,6 +402,12 @@ mod core_paths {
         let undetermined = Error::Undetermined(String::new());
         let timeout = Error::Timeout { budget: Duration::ZERO, last: String::new() };
         assert_eq!(without_doubt(undetermined, Duration::ZERO), timeout);
+    }
+
+    /// The variants of an enum can be imported by its earlier name.
+    pub(super) fn variants() -> Anchor {
+        use client::core::Anchor::Before;
+        Before(Bytes::new())
     }
 
     pub(super) fn regions() {
@@ -422,6 +433,7 @@ fn published_names_compile() {
     let _ = size_of::<core_paths::Types>();
     core_paths::functions();
     core_paths::regions();
+    core_paths::variants();
     let region = Region {
         id: 1,
         peers: vec![Peer { id: 1, store_id: 1, ..Peer::default() }],

@@ -2,7 +2,7 @@
 //! merge and change leaders, messages get lost or arrive late, and clients crash at any step. At
 //! the end the versions in the stores are compared with what the clients were told.
 //!
-//! Checked for every seed:
+//! For every seed the test checks that:
 //! - the sum over all accounts is the same in every snapshot;
 //! - every read returned the version at its timestamp;
 //! - both writes of a transfer exist, at one timestamp, or neither does;
@@ -16,9 +16,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::txn_cluster::driver::{MachineDriver, finish, now, settings};
-use crate::txn_cluster::history::{History, Record, Reported, Transfer};
-use crate::txn_cluster::{Cluster, Faults};
 use bytes::Bytes;
 use client::Error;
 use client::core::txn::acquire::{Acquire, AcquireOutcome, LockRequest};
@@ -30,11 +27,15 @@ use client::core::txn::{Answer, Command, Execution, Machine};
 use client::core::{Core, Pair};
 use proto::codec::encode;
 
+use crate::cluster::driver::{MachineDriver, settings};
+use crate::cluster::{Cluster, Faults, seeds};
+use crate::history::{History, Record, Reported, Transfer};
+
 const ACCOUNTS: u64 = 8;
 const OPENING: i64 = 100;
 const CLIENTS: u64 = 4;
 const TRANSACTIONS: u32 = 12;
-/// Short, so that locks of slow transactions expire and are resolved by others.
+/// With this time to live, the locks of slow transactions expire and are resolved by others.
 const SHORT_TTL_MS: u64 = 400;
 /// The time to live that real clients use.
 const TTL_MS: u64 = 20_000;
@@ -51,6 +52,24 @@ fn value(balance: i64, writer: u64) -> Bytes {
 fn balance(value: &[u8]) -> i64 {
     let text = std::str::from_utf8(value).expect("written here");
     text.split(':').next().expect("one part at least").parse().expect("a number")
+}
+
+/// The pairs that batched reads have returned.
+fn values(answers: Vec<(Command, Answer)>) -> BTreeMap<Bytes, Bytes> {
+    let pairs = answers.into_iter().flat_map(|(_, answer)| match answer {
+        Answer::BatchGet(answer) => answer.pairs,
+        other => panic!("{other:?} is no value"),
+    });
+    pairs.map(|pair| (pair.key, pair.value)).collect()
+}
+
+/// The faults of the cluster, and how the clients behave.
+#[derive(Clone, Copy)]
+struct Profile {
+    faults: Faults,
+    /// Crashes per thousand steps of a client.
+    crash: u64,
+    lock_ttl_ms: u64,
 }
 
 /// The current step of a client.
@@ -77,6 +96,7 @@ struct Client {
 
 struct Run {
     cluster: Cluster,
+    profile: Profile,
     record: Record,
 }
 
@@ -91,8 +111,7 @@ impl Run {
     }
 
     fn execution(&self, commands: Vec<Command>, caller: u64) -> MachineDriver<Execution> {
-        let deadline = now(&self.cluster) + settings().budget;
-        MachineDriver::new(Execution::new(commands, caller, &settings(), deadline), deadline)
+        MachineDriver::start(&self.cluster, |s, end| Execution::new(commands, caller, s, end))
     }
 
     fn step(&mut self, client: &mut Client) {
@@ -104,7 +123,7 @@ impl Run {
             }
             return;
         }
-        if !matches!(client.stage, Stage::Idle) && self.cluster.crashes() {
+        if !matches!(client.stage, Stage::Idle) && self.cluster.chance(self.profile.crash) {
             self.crash(client);
             return;
         }
@@ -177,23 +196,17 @@ impl Run {
             keys: accounts.to_vec(),
             absent: false,
             values: true,
-            lock_ttl_ms: self.cluster.faults.ttl_ms,
+            lock_ttl_ms: self.profile.lock_ttl_ms,
             first: true,
         };
-        let deadline = now(&self.cluster) + settings().budget;
-        Stage::Lock(MachineDriver::new(Acquire::new(request, &settings(), deadline), deadline))
+        Stage::Lock(MachineDriver::start(&self.cluster, |s, end| Acquire::new(request, s, end)))
     }
 
     fn on_read(&mut self, client: &mut Client, outcome: Outcome) -> Stage {
-        let answers = match outcome.result {
-            Ok(answers) => answers,
+        let seen = match outcome.result {
+            Ok(answers) => values(answers),
             Err(error) => return self.on_failure_before_commit(client, error),
         };
-        let mut seen = BTreeMap::new();
-        for (_, answer) in answers {
-            let Answer::BatchGet(answer) = answer else { panic!("{answer:?} is no value") };
-            seen.extend(answer.pairs.into_iter().map(|pair| (pair.key, pair.value)));
-        }
         let start_ts = client.transfer.as_ref().expect("a transfer is running").start_ts;
         self.record.reads.push((start_ts, seen.clone()));
         self.move_money(client, seen)
@@ -236,7 +249,7 @@ impl Run {
                 false => BTreeSet::new(),
             },
             for_update_ts: transfer.locked_at,
-            lock_ttl_ms: self.cluster.faults.ttl_ms + age_ms,
+            lock_ttl_ms: self.profile.lock_ttl_ms + age_ms,
             async_commit: self.cluster.chance(500),
             one_pc: self.cluster.chance(500),
         };
@@ -244,8 +257,7 @@ impl Run {
             "async commit {}, one phase {}, locked at {}",
             plan.async_commit, plan.one_pc, plan.for_update_ts
         );
-        let deadline = now(&self.cluster) + settings().budget;
-        Stage::Commit(MachineDriver::new(Commit::new(plan, &settings(), deadline), deadline))
+        Stage::Commit(MachineDriver::start(&self.cluster, |s, end| Commit::new(plan, s, end)))
     }
 
     fn on_commit(&mut self, client: &mut Client, ended: CommitOutcome) -> Stage {
@@ -344,20 +356,20 @@ fn open_accounts(run: &mut Run, core: &mut Core) {
         async_commit: false,
         one_pc: true,
     };
-    let deadline = now(&run.cluster) + settings().budget;
-    let ended = finish(Commit::new(plan, &settings(), deadline), &mut run.cluster, core);
+    let commit = MachineDriver::start(&run.cluster, |s, end| Commit::new(plan, s, end));
+    let ended = commit.finish(&mut run.cluster, core);
     run.record.acknowledged = ended.result.expect("there are no faults yet");
     assert!(ended.background.is_empty(), "one region: one phase");
 }
 
-fn run(seed: u64, faults: Faults) -> (Record, [u32; 3]) {
+fn run(seed: u64, profile: Profile) -> (Record, [u32; 4]) {
     println!("seed {seed}");
     let boundaries = (0..ACCOUNTS).map(|n| encode(&account(n))).collect();
-    let quiet = Faults { reshape: 0, loss: 0, crash: 0, ttl_ms: TTL_MS };
-    let mut run = Run { cluster: Cluster::new(seed, quiet, boundaries), record: Record::default() };
+    let cluster = Cluster::new(seed, Faults::NONE, boundaries);
+    let mut run = Run { cluster, profile, record: Record::default() };
     let mut core = Core::new(settings(), seed);
     open_accounts(&mut run, &mut core);
-    run.cluster.faults = faults;
+    run.cluster.faults = profile.faults;
     let client = |n| Client {
         core: Core::new(settings(), seed * 100 + n),
         stage: Stage::Idle,
@@ -385,14 +397,8 @@ fn run(seed: u64, faults: Faults) -> (Record, [u32; 3]) {
     let mut core = Core::new(settings(), seed);
     let keys: Vec<Bytes> = (0..ACCOUNTS).map(account).collect();
     let command = Command::batch_get(keys, version);
-    let deadline = now(&run.cluster) + settings().budget;
-    let read = Execution::new([command], version, &settings(), deadline);
-    let outcome = finish(read, &mut run.cluster, &mut core);
-    let mut last = BTreeMap::new();
-    for (_, answer) in outcome.result.expect("there are no more faults") {
-        let Answer::BatchGet(answer) = answer else { panic!("{answer:?} is no value") };
-        last.extend(answer.pairs.into_iter().map(|pair| (pair.key, pair.value)));
-    }
+    let outcome = run.execution(vec![command], version).finish(&mut run.cluster, &mut core);
+    let last = values(outcome.result.expect("there are no more faults"));
     let sum: i64 = last.values().map(|value| balance(value)).sum();
     assert_eq!(sum, OPENING * ACCOUNTS as i64, "seed {seed}: the final sum");
     run.record.reads.push((version, last));
@@ -410,13 +416,13 @@ struct Total {
     audits: u32,
     undetermined: u32,
     crashes: u32,
-    changes: [u32; 3],
+    changes: [u32; 4],
 }
 
-fn all(seeds: std::ops::Range<u64>, faults: Faults) -> Total {
+fn all(seeds: std::ops::Range<u64>, profile: Profile) -> Total {
     let mut total = Total::default();
     for seed in seeds {
-        let (record, changes) = run(seed, faults);
+        let (record, changes) = run(seed, profile);
         for (_, reported) in &record.transfers {
             match reported {
                 Reported::Committed(_) => total.committed += 1,
@@ -434,16 +440,10 @@ fn all(seeds: std::ops::Range<u64>, faults: Faults) -> Total {
     total
 }
 
-/// The seeds to run; `FLOTILLA_SEEDS` sets their number.
-fn seeds(default: u64) -> std::ops::Range<u64> {
-    let wanted = std::env::var("FLOTILLA_SEEDS").ok().and_then(|text| text.parse().ok());
-    0..wanted.unwrap_or(default)
-}
-
 #[test]
 fn no_outcome_is_unknown_while_no_message_is_lost() {
-    let faults = Faults { reshape: 100, loss: 0, crash: 0, ttl_ms: SHORT_TTL_MS };
-    let total = all(seeds(60), faults);
+    let faults = Faults { reshape: 100, loss: 0, ..Faults::NONE };
+    let total = all(seeds(60), Profile { faults, crash: 0, lock_ttl_ms: SHORT_TTL_MS });
     assert_eq!(total.unknown, 0, "{total:?}");
     assert!(total.committed > total.failed && total.audits > 60, "{total:?}");
     assert!(total.conflicts > 0 && total.changes.iter().all(|count| *count > 60), "{total:?}");
@@ -453,22 +453,22 @@ fn no_outcome_is_unknown_while_no_message_is_lost() {
 /// resolve this.
 #[test]
 fn no_transaction_times_out_while_all_clients_are_alive() {
-    let faults = Faults { reshape: 100, loss: 0, crash: 0, ttl_ms: TTL_MS };
-    let total = all(seeds(60), faults);
+    let faults = Faults { reshape: 100, loss: 0, ..Faults::NONE };
+    let total = all(seeds(60), Profile { faults, crash: 0, lock_ttl_ms: TTL_MS });
     assert_eq!((total.timed_out, total.unknown), (0, 0), "{total:?}");
     assert!(total.committed > total.failed && total.conflicts > 0, "{total:?}");
 }
 
 #[test]
 fn clients_are_told_the_truth_when_messages_get_lost() {
-    let faults = Faults { reshape: 80, loss: 150, crash: 0, ttl_ms: SHORT_TTL_MS };
-    let total = all(seeds(60), faults);
+    let faults = Faults { reshape: 80, loss: 150, ..Faults::NONE };
+    let total = all(seeds(60), Profile { faults, crash: 0, lock_ttl_ms: SHORT_TTL_MS });
     assert!(total.committed > 500 && total.undetermined * 20 < total.committed as u32, "{total:?}");
 }
 
 #[test]
 fn other_clients_resolve_what_a_crashed_client_left() {
-    let faults = Faults { reshape: 60, loss: 80, crash: 15, ttl_ms: SHORT_TTL_MS };
-    let total = all(seeds(100), faults);
+    let faults = Faults { reshape: 60, loss: 80, ..Faults::NONE };
+    let total = all(seeds(100), Profile { faults, crash: 15, lock_ttl_ms: SHORT_TTL_MS });
     assert!(total.crashes > 500 && total.unknown > 300 && total.committed > 500, "{total:?}");
 }

@@ -151,13 +151,6 @@ impl RegionCache {
         true
     }
 
-    /// Like [`RegionCache::insert`], but returns the ids of the other regions whose routes were
-    /// removed, or `None` if nothing has changed.
-    pub fn adopt(&mut self, region: Region, leader: Option<Peer>) -> Option<Vec<RegionId>> {
-        let others = self.predecessors(&region);
-        self.insert(region, leader).then_some(others)
-    }
-
     /// Other cached regions that `region` would take keys from if it were inserted.
     pub fn predecessors(&self, region: &Region) -> Vec<RegionId> {
         let (id, epoch) = (RegionId::from(region.id), region.region_epoch.unwrap_or_default());
@@ -214,11 +207,6 @@ impl RegionCache {
         if let Some(route) = self.get_mut(id) {
             route.stale = true;
         }
-    }
-
-    /// Earlier name of [`RegionCache::mark_stale`].
-    pub fn doubt(&mut self, id: RegionId) {
-        self.mark_stale(id);
     }
 
     /// Start keys of the routes that share a key with [start, end).

@@ -34,6 +34,9 @@ use super::state::{Core, Settings, WriteMode};
 use super::time::Instant;
 use crate::error::{Error, Result};
 
+#[doc(hidden)]
+pub use crate::compat::call::*;
+
 /// Most consecutive retries without backoff, after responses that name the right leader or region.
 const IMMEDIATE_RETRIES_MAX: u32 = 3;
 
@@ -69,9 +72,6 @@ pub enum SchedulerRequest {
     ClientIds,
 }
 
-/// Earlier name of [`SchedulerRequest`].
-pub use SchedulerRequest as Question;
-
 /// A request that is being carried out.
 #[derive(Debug)]
 pub struct Call {
@@ -95,11 +95,11 @@ pub struct Call {
     asked_leader: bool,
     /// Why an attempt may have been applied although no response says so.
     ambiguous: Option<String>,
-    /// When the first ambiguous attempt was sent; without one, the last attempt.
+    /// When the first ambiguous attempt was sent, or the last attempt if none was ambiguous.
     sent_at: Instant,
     /// Whether a session of this call was found to be expired.
     met_expired_session: bool,
-    /// See [`Call::is_lost`].
+    /// Whether an attempt that can decide a transaction got no response; see [`Call::is_lost`].
     lost: bool,
     /// Whether any server has responded; decides between `Timeout` and `Unreachable`.
     got_response: bool,
@@ -143,7 +143,7 @@ impl Call {
         self.lost
     }
 
-    /// Sets the deadline; for parts of a request, which share one budget.
+    /// Sets the deadline, so that the parts of a request can share one budget.
     pub fn with_deadline(mut self, deadline: Instant) -> Self {
         self.deadline = deadline;
         self

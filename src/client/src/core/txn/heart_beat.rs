@@ -4,12 +4,12 @@
 use bytes::Bytes;
 use proto::kvrpcpb::TxnHeartBeatRequest;
 
-use super::super::state::{Core, Settings};
-use super::super::time::Instant;
-use super::super::txn_command::Command;
 use super::execution::Execution;
 use super::machine::{Machine, Next, Task, TaskId, TaskOutput};
 use super::physical_ms;
+use crate::core::state::{Core, Settings};
+use crate::core::time::Instant;
+use crate::core::txn_command::Command;
 use crate::error::Result;
 
 /// State machine that sends one heartbeat.

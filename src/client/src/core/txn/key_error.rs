@@ -3,7 +3,11 @@
 
 use proto::kvrpcpb::{self, Assertion, KeyError, LockInfo, WriteConflict, write_conflict};
 
+use crate::core::classify::REPLY_TOO_LARGE;
 use crate::error::{Conflict, Error};
+
+#[doc(hidden)]
+pub use crate::compat::key_error::*;
 
 /// The kinds of key errors that a transaction handles differently.
 #[derive(Clone, Debug, PartialEq)]
@@ -26,9 +30,6 @@ pub enum KeyErrorKind {
     /// A final error; a retry would not help.
     Fatal(Error),
 }
-
-/// Earlier name of [`KeyErrorKind`].
-pub use KeyErrorKind as Obstacle;
 
 /// Classifies a key error. `Locked` always contains a lock that can be resolved.
 pub fn classify_key_error(error: KeyError) -> KeyErrorKind {
@@ -93,18 +94,11 @@ pub fn classify_key_error(error: KeyError) -> KeyErrorKind {
     })
 }
 
-/// Earlier name of [`classify_key_error`].
-pub use classify_key_error as obstacle;
-
-/// Appears in the `abort` text if the response would exceed the size limit: there is no variant for
-/// it.
-const REPLY_TOO_LARGE: &str = "REPLY_BYTES_MAX";
-
-/// Appears in the `abort` text if garbage collection may have removed the requested versions: there
-/// is no variant for it.
+/// This text appears in `abort` if garbage collection may have removed the requested versions:
+/// there is no variant for it.
 const SAFE_POINT: &str = "safe point";
 
-/// Begins the `abort` text if the client may not access a key.
+/// The `abort` text begins with this if the client may not access a key.
 const PERMISSION_DENIED: &str = "permission denied";
 
 fn write_conflict(conflict: WriteConflict) -> Error {

@@ -6,13 +6,16 @@
 
 use std::sync::Arc;
 
-use super::super::request::Request;
-use super::super::route_key::LookupRange;
-use super::super::state::Core;
-pub use super::super::state::TaskId;
-use super::super::time::Instant;
-use super::super::txn_command::Answer;
+use crate::core::request::Request;
+use crate::core::route_key::LookupRange;
+use crate::core::state::Core;
+pub use crate::core::state::TaskId;
+use crate::core::time::Instant;
+use crate::core::txn_command::Answer;
 use crate::error::Result;
+
+#[doc(hidden)]
+pub use crate::compat::machine::*;
 
 /// Work for the driver.
 #[derive(Clone, Debug, PartialEq)]
@@ -47,9 +50,6 @@ pub enum TaskOutput {
     /// Result of `Task::Timestamp`.
     Timestamp(u64),
 }
-
-/// Earlier name of [`TaskOutput`].
-pub use TaskOutput as End;
 
 /// What the driver has to do next.
 #[derive(Debug)]

@@ -1,5 +1,6 @@
 //! Splits commands by region and runs the parts in parallel. A part whose region has split in the
-//! meantime is split again.
+//! meantime is split again. A command over a range is clipped to the region in which the range
+//! starts; the caller continues after it.
 //!
 //! The fanout does not interpret answers: it passes them to its owner, which may add commands at
 //! any time.
@@ -8,14 +9,27 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use proto::kvrpcpb::{BatchGetRequest, GetRequest};
+use proto::boundary::{first_key_from, least_for};
+use proto::codec::encode;
+use proto::ids::RegionId;
+use proto::kvrpcpb::{
+    BatchGetRequest, BatchRollbackRequest, CheckSecondaryLocksRequest, CommitRequest,
+    DeleteRangeRequest, GetRequest, Mutation, PessimisticLockRequest, PessimisticRollbackRequest,
+    PrewriteRequest, ResolveLockRequest, ScanLockRequest, ScanRequest,
+};
+use proto::limits::{BATCH_GET_KEYS_MAX, BATCH_OPS_MAX, WRITE_BYTES_MAX};
 
-use super::super::request::Request;
-use super::super::state::Core;
-use super::super::txn_command::{Answer, Command};
 use super::machine::{Task, TaskId, TaskOutput};
-use super::partition::{MissingRegions, split};
-use crate::error::{Error, Result};
+use crate::core::batch::Parts;
+use crate::core::cache::RegionCache;
+use crate::core::request::Request;
+use crate::core::route_key::LookupRange;
+use crate::core::state::Core;
+use crate::core::txn_command::{Answer, Command, mutation_bytes};
+use crate::error::Error;
+
+#[doc(hidden)]
+pub use crate::compat::region_fanout::*;
 
 /// The result of a task, as far as the owner has to act on it.
 #[derive(Debug)]
@@ -40,9 +54,6 @@ pub enum FanoutEvent {
     Nothing,
 }
 
-/// Earlier name of [`FanoutEvent`].
-pub use FanoutEvent as Taken;
-
 /// Commands that are being carried out.
 #[derive(Debug, Default)]
 pub struct RegionFanout {
@@ -54,11 +65,7 @@ pub struct RegionFanout {
     lookup: Option<TaskId>,
     started: usize,
     lost: bool,
-    failure: Option<Error>,
 }
-
-/// Earlier name of [`RegionFanout`].
-pub use RegionFanout as Spread;
 
 impl RegionFanout {
     /// Adds a command.
@@ -99,11 +106,6 @@ impl RegionFanout {
         }
     }
 
-    /// Takes the error of a command that could not be split.
-    pub fn take_failure(&mut self) -> Option<Error> {
-        self.failure.take()
-    }
-
     /// How many requests have been started.
     pub fn started(&self) -> usize {
         self.started
@@ -127,18 +129,13 @@ impl RegionFanout {
         self.running.is_empty() && self.lookup.is_none()
     }
 
-    /// Earlier name of [`RegionFanout::is_quiescent`].
-    pub fn is_waiting(&self) -> bool {
-        self.is_quiescent()
-    }
-
     /// Whether an attempt of a command that can decide the transaction ever got no response.
     pub fn is_lost(&self) -> bool {
         self.lost
     }
 
     /// Takes the result of a task that belongs to this fanout.
-    pub fn on_task(&mut self, id: TaskId, result: Result<TaskOutput>) -> FanoutEvent {
+    pub fn on_task(&mut self, id: TaskId, result: Result<TaskOutput, Error>) -> FanoutEvent {
         if self.lookup == Some(id) {
             self.lookup = None;
             return match result {
@@ -203,5 +200,156 @@ pub fn undetermined_as_timeout(error: Error, budget: std::time::Duration) -> Err
     }
 }
 
-/// Earlier name of [`undetermined_as_timeout`].
-pub use undetermined_as_timeout as without_doubt;
+/// Size of one prewrite part, beyond which the next part begins. Other commands wait for the
+/// latches of a part, so it must not be too large; but a small transaction should fit into one
+/// part, so that it can commit in one phase.
+const PART_BYTES_AIM: usize = 32 << 10;
+const _: () = assert!(PART_BYTES_AIM < WRITE_BYTES_MAX, "servers accept parts of this size");
+
+/// Most keys of one part. The limit is low because all values of a batched read come back in one
+/// message.
+const KEYS_MAX: usize = 1_024;
+const _: () = assert!(KEYS_MAX <= BATCH_GET_KEYS_MAX && KEYS_MAX <= BATCH_OPS_MAX);
+
+/// The task that has to look up regions before a command can be split.
+#[derive(Debug, PartialEq)]
+struct MissingRegions(Task);
+
+impl From<LookupRange> for MissingRegions {
+    fn from(wanted: LookupRange) -> MissingRegions {
+        MissingRegions(Task::Learn(wanted))
+    }
+}
+
+/// Splits a command by region, and further by the size limits.
+fn split(command: &Command, regions: &mut RegionCache) -> Result<Vec<Command>, MissingRegions> {
+    let mut by_keys = |keys: &[Bytes], part: &dyn Fn(Vec<Bytes>) -> Command| {
+        let parts = group(keys.to_vec(), |key| (key, key.len()), regions);
+        parts.map(|parts| parts.into_iter().map(|(_, keys)| part(keys)).collect())
+    };
+    let parts = match command {
+        Command::Scan(r) => vec![clip(r, regions)?],
+        Command::Get(_)
+        | Command::TxnHeartBeat(_)
+        | Command::CheckTxnStatus(_)
+        | Command::Mvcc(_) => vec![command.clone()],
+        Command::ScanLock(r) => {
+            let end_key = end_within(&r.start_key, &r.end_key, regions)?;
+            vec![Command::ScanLock(ScanLockRequest { end_key, ..r.clone() })]
+        }
+        Command::DeleteRange(r) => {
+            let end_key = end_within(&r.start_key, &r.end_key, regions)?;
+            vec![Command::DeleteRange(DeleteRangeRequest { end_key, ..r.clone() })]
+        }
+        Command::ResolveLock { request, .. } if request.keys.is_empty() => vec![command.clone()],
+        Command::Prewrite(_) => split_prewrite(command, regions)?,
+        Command::PessimisticLock(r) => {
+            let parts = group(r.mutations.clone(), |m| (&m.key, mutation_bytes(m)), regions)?;
+            let part = |(_, mutations)| PessimisticLockRequest { mutations, ..r.clone() };
+            parts.into_iter().map(part).map(Command::PessimisticLock).collect()
+        }
+        Command::BatchGet(r) => {
+            by_keys(&r.keys, &|keys| Command::BatchGet(BatchGetRequest { keys, ..r.clone() }))?
+        }
+        Command::Commit(r) => {
+            by_keys(&r.keys, &|keys| Command::Commit(CommitRequest { keys, ..r.clone() }))?
+        }
+        Command::BatchRollback(r) => by_keys(&r.keys, &|keys| {
+            Command::BatchRollback(BatchRollbackRequest { keys, ..r.clone() })
+        })?,
+        Command::PessimisticRollback(r) => by_keys(&r.keys, &|keys| {
+            Command::PessimisticRollback(PessimisticRollbackRequest { keys, ..r.clone() })
+        })?,
+        Command::CheckSecondaryLocks(r) => by_keys(&r.keys, &|keys| {
+            Command::CheckSecondaryLocks(CheckSecondaryLocksRequest { keys, ..r.clone() })
+        })?,
+        Command::ResolveLock { at, request } => by_keys(&request.keys, &|keys| {
+            let request = ResolveLockRequest { keys, ..request.clone() };
+            Command::ResolveLock { at: at.clone(), request }
+        })?,
+    };
+    Ok(parts)
+}
+
+/// Clips a scan page to the region in which it starts.
+fn clip(page: &ScanRequest, regions: &mut RegionCache) -> Result<Command, MissingRegions> {
+    let mut page = page.clone();
+    if !page.reverse {
+        page.end_key = end_within(&page.start_key, &page.end_key, regions)?;
+        return Ok(Command::Scan(page));
+    }
+    let upper = least_for(&page.start_key);
+    let Some(route) = regions.locate_before(&upper) else {
+        return Err(MissingRegions(Task::LearnBelow(upper)));
+    };
+    page.end_key = page.end_key.max(first_key_from(&route.region.start_key));
+    Ok(Command::Scan(page))
+}
+
+/// The end of [lower, upper) clipped to the region that contains `lower`.
+fn end_within(
+    lower: &Bytes,
+    upper: &Bytes,
+    regions: &mut RegionCache,
+) -> Result<Bytes, MissingRegions> {
+    let from = encode(lower);
+    let Some(route) = regions.locate(&from) else {
+        let to = if upper.is_empty() { Bytes::new() } else { encode(upper) };
+        return Err(LookupRange { from, to }.into());
+    };
+    if route.region.end_key.is_empty() {
+        return Ok(upper.clone());
+    }
+    let end = first_key_from(&route.region.end_key);
+    Ok(if upper.is_empty() || end < *upper { end } else { upper.clone() })
+}
+
+/// Splits a prewrite. Only the part with the primary lists the secondaries, for async commit.
+/// One-phase commit is possible only if there is a single part.
+fn split_prewrite(
+    command: &Command,
+    regions: &mut RegionCache,
+) -> Result<Vec<Command>, LookupRange> {
+    let Command::Prewrite(whole) = command else { panic!("{command:?} is no prewrite") };
+    let actions = whole.pessimistic_actions.iter().map(|action| Some(*action));
+    let actions = actions.chain(std::iter::repeat(None));
+    let items: Vec<(Mutation, Option<i32>)> =
+        whole.mutations.iter().cloned().zip(actions).collect();
+    let parts = group(items, |(m, _)| (&m.key, mutation_bytes(m)), regions)?;
+    let mut keys_in: BTreeMap<RegionId, u64> = BTreeMap::new();
+    for (region, items) in &parts {
+        *keys_in.entry(*region).or_default() += items.len() as u64;
+    }
+    let is_single = parts.len() == 1;
+    let part = |(region, items): (RegionId, Vec<(Mutation, Option<i32>)>)| {
+        let has_primary = items.iter().any(|(m, _)| m.key == whole.primary_lock);
+        let secondaries = if has_primary { whole.secondaries.clone() } else { Vec::new() };
+        let (mutations, actions): (Vec<_>, Vec<_>) = items.into_iter().unzip();
+        Command::Prewrite(PrewriteRequest {
+            mutations,
+            pessimistic_actions: actions.into_iter().flatten().collect(),
+            secondaries,
+            try_one_pc: whole.try_one_pc && is_single,
+            // `txn_size` only tells few keys from many, so a part that is split again keeps the
+            // earlier count.
+            txn_size: keys_in[&region].max(whole.txn_size),
+            ..whole.clone()
+        })
+    };
+    Ok(parts.into_iter().map(part).collect())
+}
+
+/// Groups items by region. `measure` returns the user key and the size of an item.
+fn group<T>(
+    items: Vec<T>,
+    measure: impl Fn(&T) -> (&Bytes, usize),
+    regions: &mut RegionCache,
+) -> Result<Vec<(RegionId, Vec<T>)>, LookupRange> {
+    let mut parts = Parts::new(KEYS_MAX, PART_BYTES_AIM);
+    for item in items {
+        let (key, bytes) = measure(&item);
+        let encoded = encode(key);
+        parts.add(regions, &encoded, bytes, item);
+    }
+    parts.finish()
+}

@@ -10,13 +10,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use proto::kvrpcpb::{LockInfo, ScanLockRequest};
 
-use super::super::route_key::successor;
-use super::super::state::{Core, Settings};
-use super::super::time::Instant;
-use super::super::txn_command::{Answer, Command};
 use super::execution::{Execution, Outcome};
 use super::machine::{Machine, Next, TaskId, TaskOutput};
 use super::resolver::{Resolution, Resolver};
+use crate::core::route_key::successor;
+use crate::core::state::{Core, Settings};
+use crate::core::time::Instant;
+use crate::core::txn_command::{Answer, Command};
 use crate::error::{Error, Result};
 
 /// Most locks of one page.
@@ -197,7 +197,7 @@ fn is_final(error: &Error) -> bool {
 }
 
 impl Machine for ResolveLocks {
-    /// An error also if a lock cannot be resolved.
+    /// A lock that cannot be resolved is an error.
     type Output = Result<ResolveLocksReport>;
 
     fn next(&mut self, core: &mut Core, now: Instant) -> Next {
@@ -220,7 +220,7 @@ impl Machine for ResolveLocks {
             Stage::Resolve(resolver, ..) if resolver.owns(id) => {
                 resolver.on_task(core, now, id, result);
             }
-            // A task of an earlier stage.
+            // The task belongs to an earlier stage.
             Stage::Resolve(..) | Stage::Done(_) => {}
         }
     }
@@ -259,8 +259,8 @@ mod tests {
         CheckTxnStatusResponse, KeyError, PrimaryMismatch, ResolveLockResponse, ScanLockResponse,
     };
 
-    use super::super::test_driver::{TestDriver, answered, lock};
     use super::*;
+    use crate::core::test_driver::{TestDriver, answered, lock};
 
     fn page(from: &'static str, end_alive: u64) -> ResolveLocksOptions {
         ResolveLocksOptions { from: from.into(), up_to: 900, end_alive }

@@ -27,14 +27,14 @@ use proto::kvrpcpb::{
     CheckTxnStatusResponse, LockInfo, ResolveLockRequest,
 };
 
-use super::super::state::Core;
-use super::super::time::Instant;
-use super::super::txn_command::{Answer, Command};
-use super::super::txn_status::TxnStatus;
 use super::key_error::{KeyErrorKind, classify_key_error, is_pessimistic, still_locked};
 use super::machine::{Machine, Next, Task, TaskId, TaskOutput};
 use super::physical_ms;
 use super::region_fanout::{FanoutEvent, RegionFanout, undetermined_as_timeout};
+use crate::core::state::Core;
+use crate::core::time::Instant;
+use crate::core::txn_command::{Answer, Command};
+use crate::core::txn_status::TxnStatus;
 use crate::error::{Error, Result};
 
 /// A transaction with fewer locks in a region is resolved key by key; for a larger one the region
@@ -115,11 +115,6 @@ impl Resolver {
     /// have committed already.
     pub fn rollback_all(locks: Vec<LockInfo>, budget: Duration) -> Resolver {
         Resolver { current_ts: Some(u64::MAX), ..Resolver::new(locks, 0, budget) }
-    }
-
-    /// Earlier name of [`Resolver::rollback_all`].
-    pub fn ending(locks: Vec<LockInfo>, budget: Duration) -> Resolver {
-        Resolver::rollback_all(locks, budget)
     }
 
     /// Whether the task belongs to this resolver.
@@ -304,11 +299,10 @@ impl TxnLocks {
     ) -> Result<()> {
         let min_commit_ts = primary.min_commit_ts;
         let keys = primary.secondaries.clone();
+        self.stage = Stage::Secondaries { primary, missing: 0, committed: None, min_commit_ts };
         if keys.is_empty() {
-            self.stage = Stage::Secondaries { primary, missing: 0, committed: None, min_commit_ts };
             return self.decide(core, start_ts, TxnStatus::Committed(min_commit_ts));
         }
-        self.stage = Stage::Secondaries { primary, missing: 0, committed: None, min_commit_ts };
         self.fanout.push(Command::CheckSecondaryLocks(CheckSecondaryLocksRequest {
             context: None,
             keys,
@@ -408,10 +402,6 @@ impl Machine for Resolver {
         for txn in self.txns.values_mut() {
             if let Some((id, task)) = txn.fanout.next(core) {
                 return Next::Start(id, task);
-            }
-            if let Some(error) = txn.fanout.take_failure() {
-                self.failure = Some(error);
-                return Next::Done;
             }
         }
         let idle = self.txns.values().all(|txn| txn.fanout.is_idle());

@@ -561,7 +561,7 @@ fn the_outcome_of_every_write_is_true() {
     }
     let [exactly_once, plain, failed] = seen;
     assert!(exactly_once > 3 * plain / 2, "sessions are worth it: {exactly_once} against {plain}");
-    assert!(plain > 500 && failed > 500, "the model has lost its teeth: {seen:?}");
+    assert!(plain > 500 && failed > 500, "too few writes succeed or fail: {seen:?}");
 }
 
 /// The TTL of a lock counts from the start of its transaction, so a late attempt needs a longer

@@ -1,16 +1,44 @@
-//! Commits a transaction in the cheapest way that its keys allow:
+//! Commits a transaction (Percolator). [`Commit`] goes through the steps below, one `Stage` each.
 //!
-//! - One-phase commit (1PC), if all keys lie in one region and fit into one message: the prewrite
-//!   commits.
-//! - Async commit, if there are few keys: the transaction is committed once all keys are
-//!   prewritten. The commit timestamp is the largest `min_commit_ts` that the stores returned.
-//! - Two-phase commit otherwise.
+//! # Two-phase commit
+//! The transaction has a start timestamp and its buffered writes ([`Plan`]). One of its keys is the
+//! *primary*. The state of that key alone says whether the transaction has committed.
 //!
-//! The first two ways get a timestamp *before* the prewrite, as a lower bound of the commit
-//! timestamp. So a transaction that begins after this commit was acknowledged sees it, and commits
-//! are ordered as they were acknowledged.
+//! 1. **Prewrite** (`prewrite`). The keys are sent to their regions, to all of them in parallel.
+//!    For each key the store checks that no other transaction has locked it, or has committed it
+//!    since the start timestamp. Then it writes a lock with the new value, the name of the primary
+//!    and a time to live. If a region refuses, the transaction has failed, and its locks are rolled
+//!    back in the background (`fail`).
+//! 2. **Get the commit timestamp** from the scheduler (`on_prewritten`). It is requested only when
+//!    all locks exist, so a reader with a later timestamp finds the lock or the committed value.
+//! 3. **Commit the primary** (`on_commit_ts`). The store replaces its lock by a commit record. This
+//!    one write commits the transaction. It is refused if the lock has expired and another client
+//!    has rolled it back. If a reader has raised the lock's `min_commit_ts` above the commit
+//!    timestamp, step 2 is repeated. Without a response the outcome is `Undetermined`.
+//! 4. **Return to the caller** (`on_primary`), and commit the other keys, the *secondaries*, in the
+//!    background ([`CommitOutcome::background`]).
 //!
-//! Invariants:
+//! If the client dies on the way, the next client that meets one of the locks asks the primary. It
+//! commits the lock if the primary is committed, and rolls both back if the primary's lock has
+//! expired ([`super::resolver`]).
+//!
+//! # Shortcuts
+//! - *One-phase commit* (1PC), if all keys lie in one region and fit into one message: the store
+//!   chooses the commit timestamp and writes commit records instead of locks.
+//! - *Async commit*, if there are few keys: the primary's lock lists the secondaries, and the
+//!   transaction is committed once all locks exist. The commit timestamp is the largest
+//!   `min_commit_ts` that the stores returned, and all keys are committed in the background.
+//!
+//! Both end after step 1, and go on with step 2 if a store declines. Both get a timestamp *before*
+//! the prewrite, as a lower bound of the commit timestamp. So commits are ordered as they were
+//! acknowledged, and a transaction that begins after this one was acknowledged sees it.
+//!
+//! # The layers below
+//! Steps 1 and 3 each hand one command to an [`Execution`], which resolves the locks of other
+//! transactions and then repeats the command. Its [`super::RegionFanout`] splits the command by
+//! region, and a [`crate::core::Call`] retries each part until the region's leader has answered.
+//!
+//! # Invariants
 //! 1. The primary is committed only after all prewrites have succeeded.
 //! 2. Nothing is rolled back while the outcome is unknown.
 //! 3. The background commands are idempotent, and other clients can determine the outcome without
@@ -22,12 +50,15 @@ use bytes::Bytes;
 use proto::kvrpcpb::prewrite_request::PessimisticAction;
 use proto::kvrpcpb::{Assertion, AssertionLevel, Mutation, Op, PrewriteRequest};
 
-use super::super::state::{Core, Settings};
-use super::super::time::Instant;
-use super::super::txn_command::{Answer, Command};
 use super::execution::{Execution, Outcome};
 use super::machine::{Machine, Next, Task, TaskId, TaskOutput};
+use crate::core::state::{Core, Settings};
+use crate::core::time::Instant;
+use crate::core::txn_command::{Answer, Command};
 use crate::error::{Class, Error, Result};
+
+#[doc(hidden)]
+pub use crate::compat::commit::*;
 
 /// Limits for async commit: the primary lock contains all other keys.
 const ASYNC_KEYS_MAX: usize = 256;
@@ -40,7 +71,7 @@ pub struct Plan {
     pub start_ts: u64,
     /// Primary key; one of the keys that get a lock.
     pub primary: Bytes,
-    /// Changes, at most one per key.
+    /// The changes of the transaction, at most one per key.
     pub mutations: Vec<Mutation>,
     /// Keys with a pessimistic lock.
     pub locked: BTreeSet<Bytes>,
@@ -85,9 +116,6 @@ enum Stage {
     Done(Box<CommitOutcome>),
 }
 
-/// Earlier name of [`CommitOutcome`].
-pub use CommitOutcome as Ended;
-
 impl Commit {
     /// Starts a commit, which fails at `deadline`.
     pub fn new(plan: Plan, settings: &Settings, deadline: Instant) -> Commit {
@@ -96,7 +124,8 @@ impl Commit {
         let key_bytes: usize = plan.mutations.iter().map(|m| m.key.len()).sum();
         let writes_nothing = !plan.mutations.iter().any(writes_lock);
         plan.async_commit &= keys <= ASYNC_KEYS_MAX && key_bytes <= ASYNC_KEY_BYTES_MAX;
-        // An async commit is decided by its locks. A check that fails leaves none missing.
+        // An async commit counts as committed when all its locks exist. An existence check writes
+        // no lock, so other clients could not see that it has failed.
         plan.async_commit &= plan.mutations.iter().all(writes_lock);
         if writes_nothing {
             (plan.async_commit, plan.one_pc) = (false, false);
@@ -155,6 +184,14 @@ impl Commit {
     fn secondaries(&self) -> Vec<Bytes> {
         let locked = self.plan.mutations.iter().filter(|m| writes_lock(m));
         locked.map(|m| m.key.clone()).filter(|key| *key != self.plan.primary).collect()
+    }
+
+    fn on_executed(&mut self) {
+        match std::mem::replace(&mut self.stage, Stage::Bound(None)) {
+            Stage::Prewrite(execution) => self.on_prewritten(execution.finish()),
+            Stage::Primary(execution, commit_ts) => self.on_primary(execution.finish(), commit_ts),
+            other => panic!("{other:?} has no execution"),
+        }
     }
 
     fn on_prewritten(&mut self, outcome: Outcome) {
@@ -235,8 +272,8 @@ impl Commit {
         }
     }
 
-    /// Ends with an error. Rolls back, unless the transaction may have been committed. `locked`:
-    /// locks may have been written.
+    /// Ends with an error. If locks may have been written (`locked`) they are rolled back, unless
+    /// the transaction may have been committed.
     fn fail(&mut self, error: Error, locked: bool) {
         let background = match error.class() {
             Class::Undetermined => Vec::new(),
@@ -298,7 +335,7 @@ impl Machine for Commit {
             Stage::Prewrite(execution) | Stage::Primary(execution, _) => {
                 execution.on_task(core, now, id, result);
             }
-            // Result of a task that is not needed any more.
+            // The result of the task is not needed any more.
             Stage::Bound(_) | Stage::Timestamp(_) | Stage::Done(_) => {}
         }
     }
@@ -307,16 +344,6 @@ impl Machine for Commit {
         match self.stage {
             Stage::Done(ended) => *ended,
             other => panic!("finish was called before Done: {other:?}"),
-        }
-    }
-}
-
-impl Commit {
-    fn on_executed(&mut self) {
-        match std::mem::replace(&mut self.stage, Stage::Bound(None)) {
-            Stage::Prewrite(execution) => self.on_prewritten(execution.finish()),
-            Stage::Primary(execution, commit_ts) => self.on_primary(execution.finish(), commit_ts),
-            other => panic!("{other:?} has no execution"),
         }
     }
 }

@@ -5,10 +5,9 @@ use proto::kvrpcpb::{
     CommitResponse, CommitTsExpired, KeyError, PrewriteResponse, TxnNotFound, WriteConflict,
 };
 
-use super::super::super::request::Request;
 use super::super::machine::TaskOutput;
-use super::super::test_driver::{TestDriver, answered, lock, locked};
 use super::*;
+use crate::core::test_driver::{TestDriver, answered, lock, locked};
 
 const START: u64 = 900 << 18;
 
@@ -341,42 +340,11 @@ fn a_transaction_with_only_existence_checks_commits_nothing() {
 fn lost_and_split(mut then: impl FnMut(&Command) -> Result<TaskOutput>) -> CommitOutcome {
     let mut driver = TestDriver::new(&[]);
     let plan = Plan { one_pc: true, ..plan(&["k", "x"]) };
-    let mut split = Some(TestDriver::new(&["m"]));
-    let mut commit = Commit::new(plan, &Settings::default(), driver.deadline());
-    let mut tasks = Vec::new();
-    loop {
-        match commit.next(&mut driver.core, driver.now) {
-            Next::Start(id, Task::Timestamp) => {
-                commit.on_task(
-                    &mut driver.core,
-                    driver.now,
-                    id,
-                    Ok(TaskOutput::Timestamp(START + 9)),
-                );
-            }
-            Next::Start(id, Task::Run(request)) => tasks.push((id, request)),
-            Next::Start(_, other) => panic!("unexpected task, all regions are cached: {other:?}"),
-            Next::Idle(_) => {
-                let (id, request) = tasks.pop().expect("a task is running");
-                let end = match split.take() {
-                    Some(other) => {
-                        driver.core = other.core;
-                        // Keep task ids unique.
-                        for _ in 0..10 {
-                            driver.core.task_id();
-                        }
-                        Ok(TaskOutput::Regroup { lost: true })
-                    }
-                    None => {
-                        let Request::Txn(command) = &*request else { panic!("no command") };
-                        then(command)
-                    }
-                };
-                commit.on_task(&mut driver.core, driver.now, id, end);
-            }
-            Next::Done => return commit.finish(),
-        }
-    }
+    driver.after_split = Some(TestDriver::new(&["m"]).core.regions);
+    commit(&mut driver, plan, |command, _| match command {
+        Command::Prewrite(r) if r.try_one_pc => Ok(TaskOutput::Regroup { lost: true }),
+        part => then(part),
+    })
 }
 
 #[test]

@@ -13,19 +13,20 @@
 //!    an async commit whose prewrites have all succeeded.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
 use std::time::Duration;
 
 use bytes::Bytes;
 use proto::kvrpcpb::{KeyError, KvPair, LockInfo};
 
-use super::super::backoff::Backoff;
-use super::super::state::{Core, Settings};
-use super::super::time::Instant;
-use super::super::txn_command::{Answer, Command};
 use super::key_error::{KeyErrorKind, classify_key_error, still_locked};
 use super::machine::{Machine, Next, TaskId, TaskOutput, earlier};
 use super::region_fanout::{FanoutEvent, RegionFanout, split_in_half, undetermined_as_timeout};
 use super::resolver::{Resolution, Resolver};
+use crate::core::backoff::Backoff;
+use crate::core::state::{Core, Settings};
+use crate::core::time::Instant;
+use crate::core::txn_command::{Answer, Command};
 use crate::error::{Error, Result};
 
 /// How often locks are resolved before retries without a backoff.
@@ -34,9 +35,9 @@ const IMMEDIATE_ROUNDS: u32 = 2;
 /// How long a prewrite that holds locks waits for a lock of a younger transaction.
 const WAIT_FOR_YOUNGER_MAX: Duration = Duration::from_secs(1);
 
-/// How long it waits for a lock of an older transaction. This is shorter, so that of two prewrites
-/// that wait for each other the younger one fails and the older one gets through; but long enough
-/// for a running commit to finish.
+/// How long such a prewrite waits for a lock of an older transaction. This is shorter, so that of
+/// two prewrites that wait for each other the younger one fails and the older one gets through; but
+/// long enough for a running commit to finish.
 const WAIT_FOR_OLDER_MAX: Duration = Duration::from_millis(100);
 
 /// The outcome of an execution.
@@ -163,7 +164,7 @@ impl Execution {
         self.fail(if lost { Error::Undetermined(error.to_string()) } else { error });
     }
 
-    /// The resolver has finished with all locks that were met.
+    /// Continues after the resolver has finished with the locks that it was given.
     fn on_resolved(&mut self, core: &mut Core, now: Instant, resolution: Resolution) {
         let Resolution { live, pushed } = resolution;
         self.pushed.extend(pushed);
@@ -180,11 +181,11 @@ impl Execution {
         }
         self.live_lock = live.or(self.live_lock.take());
         if !self.locks.is_empty() {
-            // These were met meanwhile, and are resolved first.
+            // Further locks were met meanwhile, and are resolved first.
             return;
         }
         let left = self.deadline.since(self.wake.unwrap_or(now));
-        for mut command in std::mem::take(&mut self.blocked) {
+        for mut command in take(&mut self.blocked) {
             command.ignore_locks_of(&self.pushed);
             command.limit_lock_wait(left);
             self.fanout.push(command);
@@ -204,6 +205,13 @@ impl Execution {
             false => WAIT_FOR_YOUNGER_MAX,
         };
         !self.fanout.is_lost() && locked_at.is_some_and(|start_ts| waited >= wait_max(start_ts))
+    }
+
+    fn is_done(&self) -> bool {
+        if self.undetermined.is_some() {
+            return self.fanout.is_quiescent();
+        }
+        self.fanout.is_idle() && self.locks.is_empty() && self.resolver.is_none()
     }
 
     /// Fails because the commands are still blocked by locks at the deadline.
@@ -255,13 +263,9 @@ impl Machine for Execution {
             {
                 return Next::Start(id, task);
             }
-            if let Some(error) = self.fanout.take_failure() {
-                self.fail_externally(error);
-                return Next::Done;
-            }
         }
         if self.resolver.is_none() && !self.locks.is_empty() && self.undetermined.is_none() {
-            let locks = std::mem::take(&mut self.locks).into_values().collect();
+            let locks = take(&mut self.locks).into_values().collect();
             self.resolver = Some(Resolver::new(locks, self.caller_start_ts, self.budget));
             return self.next(core, now);
         }
@@ -273,7 +277,7 @@ impl Machine for Execution {
 
     fn on_task(&mut self, core: &mut Core, now: Instant, id: TaskId, result: Result<TaskOutput>) {
         if !self.fanout.owns(id) {
-            // Otherwise it is a task of a resolver that has ended.
+            // The task belongs to the current resolver, or to one that has ended.
             if let Some(resolver) = &mut self.resolver
                 && resolver.owns(id)
             {
@@ -317,84 +321,44 @@ impl Machine for Execution {
     }
 }
 
-impl Execution {
-    fn is_done(&self) -> bool {
-        if self.undetermined.is_some() {
-            return self.fanout.is_quiescent();
-        }
-        self.fanout.is_idle() && self.locks.is_empty() && self.resolver.is_none()
-    }
-}
-
-/// Classifies the answer to a command.
-fn classify_answer(command: Command, answer: Answer) -> CommandResult {
-    match (&command, answer) {
-        (Command::Get(_), Answer::Get(mut r)) => {
-            let error = r.error.take();
-            classify_single(command, error, Answer::Get(r))
-        }
-        (Command::BatchGet(_), Answer::BatchGet(mut r)) => {
-            let error = r.error.take();
-            let locked = locked_pairs(&mut r.pairs);
-            match (locked, error) {
-                // A store reports a refusal both as the error of the response and in a pair.
-                (Err(Error::Refused(reason)), _) => {
-                    CommandResult::TooLarge(Box::new(command), reason)
-                }
-                (Err(error), _) => CommandResult::Failed(error),
-                (Ok(locks), error) if locks.is_empty() => {
-                    classify_single(command, error, Answer::BatchGet(r))
-                }
-                // The store met the lock before it read anything, so no key was answered.
-                (Ok(locks), Some(_)) => CommandResult::Locked(locks, Box::new(command), None),
-                (Ok(locks), None) => classify_batch_get(&command, locks, r),
+/// Takes the errors out of the answer to a command, and classifies it by them.
+fn classify_answer(command: Command, mut answer: Answer) -> CommandResult {
+    let listed = |error: &mut Option<KeyError>| Vec::from_iter(error.take());
+    let errors = match (&command, &mut answer) {
+        (Command::Get(_), Answer::Get(r)) => listed(&mut r.error),
+        (Command::BatchGet(_), Answer::BatchGet(r)) => match locked_pairs(&mut r.pairs) {
+            // A store reports a refusal both as the error of the response and in a pair.
+            Err(Error::Refused(reason)) => {
+                return CommandResult::TooLarge(Box::new(command), reason);
             }
-        }
-        (Command::Scan(_), Answer::Scan(mut r)) => {
-            let error = r.error.take();
-            match locked_pairs(&mut r.pairs) {
-                Err(error) => CommandResult::Failed(error),
-                Ok(locks) if locks.is_empty() => classify_single(command, error, Answer::Scan(r)),
-                Ok(locks) => CommandResult::Locked(locks, Box::new(command), None),
-            }
-        }
-        (Command::Prewrite(_), Answer::Prewrite(mut r)) => {
-            let errors = std::mem::take(&mut r.errors);
-            classify_errors(command, errors, Answer::Prewrite(r))
-        }
-        (Command::PessimisticLock(_), Answer::PessimisticLock(mut r)) => {
-            let errors = std::mem::take(&mut r.errors);
-            classify_errors(command, errors, Answer::PessimisticLock(r))
-        }
-        (Command::PessimisticRollback(_), Answer::PessimisticRollback(mut r)) => {
-            let errors = std::mem::take(&mut r.errors);
-            classify_errors(command, errors, Answer::PessimisticRollback(r))
-        }
-        (Command::Commit(_), Answer::Commit(mut r)) => {
-            let error = r.error.take();
-            classify_single(command, error, Answer::Commit(r))
-        }
-        (Command::BatchRollback(_), Answer::BatchRollback(mut r)) => {
-            let error = r.error.take();
-            classify_single(command, error, Answer::BatchRollback(r))
-        }
-        (Command::TxnHeartBeat(_), Answer::TxnHeartBeat(mut r)) => {
-            let error = r.error.take();
-            classify_single(command, error, Answer::TxnHeartBeat(r))
-        }
-        (Command::ScanLock(_), Answer::ScanLock(mut r)) => {
-            let error = r.error.take();
-            classify_single(command, error, Answer::ScanLock(r))
-        }
-        (Command::DeleteRange(_), Answer::DeleteRange(r)) => match r.error.is_empty() {
-            true => CommandResult::Success(Box::new(Answer::DeleteRange(r))),
-            false => CommandResult::Failed(Error::Refused(r.error)),
+            Err(error) => return CommandResult::Failed(error),
+            Ok(locks) if locks.is_empty() => listed(&mut r.error),
+            Ok(locks) if r.error.is_none() => return classify_batch_get(&command, locks, take(r)),
+            // The store met the lock before it read anything, so no key was answered.
+            Ok(locks) => return CommandResult::Locked(locks, Box::new(command), None),
         },
+        (Command::Scan(_), Answer::Scan(r)) => match locked_pairs(&mut r.pairs) {
+            Err(error) => return CommandResult::Failed(error),
+            Ok(locks) if locks.is_empty() => listed(&mut r.error),
+            Ok(locks) => return CommandResult::Locked(locks, Box::new(command), None),
+        },
+        (Command::Prewrite(_), Answer::Prewrite(r)) => take(&mut r.errors),
+        (Command::PessimisticLock(_), Answer::PessimisticLock(r)) => take(&mut r.errors),
+        (Command::PessimisticRollback(_), Answer::PessimisticRollback(r)) => take(&mut r.errors),
+        (Command::Commit(_), Answer::Commit(r)) => listed(&mut r.error),
+        (Command::BatchRollback(_), Answer::BatchRollback(r)) => listed(&mut r.error),
+        (Command::TxnHeartBeat(_), Answer::TxnHeartBeat(r)) => listed(&mut r.error),
+        (Command::ScanLock(_), Answer::ScanLock(r)) => listed(&mut r.error),
+        (Command::DeleteRange(_), Answer::DeleteRange(r)) if r.error.is_empty() => Vec::new(),
+        (Command::DeleteRange(_), Answer::DeleteRange(r)) => {
+            return CommandResult::Failed(Error::Refused(take(&mut r.error)));
+        }
         (_, answer) => {
             let what = format!("{answer:?} is no answer to {command:?}");
-            CommandResult::Failed(Error::Malformed(what))
+            return CommandResult::Failed(Error::Malformed(what));
         }
-    }
+    };
+    classify_errors(command, errors, answer)
 }
 
 /// The error of a prewrite that already holds locks and met a lock of another transaction.
@@ -403,10 +367,6 @@ fn aborted_to_avoid_deadlock(lock: &LockInfo) -> Error {
     Error::RolledBack(format!(
         "the key \"{key}\" is locked by the transaction {holder}, which may be waiting for this one"
     ))
-}
-
-fn classify_single(command: Command, error: Option<KeyError>, answer: Answer) -> CommandResult {
-    classify_errors(command, error.into_iter().collect(), answer)
 }
 
 /// Classifies an answer by its errors. A fatal error takes precedence over locks, since waiting for

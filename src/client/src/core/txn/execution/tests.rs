@@ -7,8 +7,8 @@ use proto::kvrpcpb::{
 };
 
 use super::super::machine::TaskOutput;
-use super::super::test_driver::{TestDriver, answered, lock, locked};
 use super::*;
+use crate::core::test_driver::{TestDriver, answered, lock, locked};
 
 const ALIVE_MS: u64 = 1 << 40;
 

@@ -1,17 +1,25 @@
-//! A simulated cluster for raw keys. Regions split, merge, move and change leaders between any two
-//! messages, and the scheduler learns of it late. Responses get lost, requests arrive late, and
-//! stores send outdated region descriptions. Requests are checked and applied by the rules of the
-//! real stores: epoch, range, session.
+//! A simulated cluster. Regions split, merge, move and change leaders between any two messages, and
+//! the scheduler learns of it late. Responses get lost, requests arrive late or twice, and stores
+//! send outdated region descriptions. The test controls the clock.
+//!
+//! This file has the regions and the faults. [`raw`] serves raw keys by the rules of the real
+//! stores, [`txn`] runs their transaction commands, and [`driver`] drives the client core.
+
+pub(crate) mod driver;
+pub(crate) mod raw;
+mod txn;
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use client::core::backoff::Jitter;
-use client::core::{
-    Attempt, LookupRange, Mutation, Pair, Payload, Reply, Request, RouteKey, StoreRequest,
-};
+use client::core::{Attempt, LookupRange, Payload, Request, RouteKey, StoreRequest, wire};
+use engine::mem::MemEngine;
 use proto::errorpb;
 use proto::metapb::{Peer, Region, RegionEpoch};
+
+use self::raw::Session;
+use self::txn::Locking;
 
 /// Number of stores.
 const STORES: u64 = 5;
@@ -21,12 +29,16 @@ const STORES: u64 = 5;
 pub(crate) struct Faults {
     /// Rate of splits, merges, moves and leader transfers.
     pub(crate) reshape: u64,
-    /// Rate of lost or delayed messages.
+    /// Rate of lost, delayed or repeated messages.
     pub(crate) loss: u64,
     /// Rate of region errors: busy, no leader, merging.
     pub(crate) refusal: u64,
     /// Most sessions that a region remembers; beyond that the least recently used one is dropped.
     pub(crate) sessions_max: usize,
+}
+
+impl Faults {
+    pub(crate) const NONE: Faults = Faults { reshape: 0, loss: 0, refusal: 0, sessions_max: 1_000 };
 }
 
 #[derive(Clone, Debug)]
@@ -36,33 +48,29 @@ struct RegionState {
     sessions: BTreeMap<u64, Session>,
 }
 
-/// The state of a session in a region.
-#[derive(Clone, Debug)]
-struct Session {
-    sequence: u64,
-    reply: Reply,
-    used: u64,
-}
-
 /// The cluster and what the scheduler knows about it.
-#[derive(Debug)]
 pub(crate) struct Cluster {
-    /// All data, over all regions.
+    /// The raw data of all regions.
     pub(crate) data: BTreeMap<Bytes, Bytes>,
-    pub(crate) rng: Jitter,
-    /// Number of splits, merges and moves.
-    pub(crate) changes: [u32; 3],
+    /// The transactional data of all regions.
+    pub(crate) engine: MemEngine,
+    pub(crate) clock_ms: u64,
+    pub(crate) faults: Faults,
+    /// Number of splits, merges, moves and leader transfers.
+    pub(crate) changes: [u32; 4],
+    rng: Jitter,
+    locking: Locking,
+    last_ts: u64,
     regions: Vec<RegionState>,
     reported: Vec<(Region, Peer)>,
     old_regions: Vec<Region>,
     delayed: Vec<StoreRequest>,
-    faults: Faults,
     next_id: u64,
     boundaries: Vec<Bytes>,
 }
 
 impl Cluster {
-    /// One region, to be boundary at any of `boundaries`.
+    /// A cluster with one region, which may be split at any of `boundaries`.
     pub(crate) fn new(seed: u64, faults: Faults, boundaries: Vec<Bytes>) -> Cluster {
         let peers =
             (1..=3).map(|store| Peer { id: store + 10, store_id: store, ..Peer::default() });
@@ -76,7 +84,11 @@ impl Cluster {
         let mut cluster = Cluster {
             data: BTreeMap::new(),
             rng: Jitter::new(seed),
-            changes: [0; 3],
+            engine: MemEngine::new(),
+            clock_ms: 1_000_000,
+            changes: [0; 4],
+            locking: Locking::default(),
+            last_ts: 0,
             regions: vec![first],
             reported: Vec::new(),
             old_regions: Vec::new(),
@@ -89,11 +101,30 @@ impl Cluster {
         cluster
     }
 
+    /// A cluster without faults and with two regions, split at `boundary`.
+    pub(crate) fn with_two_regions(boundary: Bytes) -> Cluster {
+        let mut cluster = Cluster::new(1, Faults::NONE, vec![boundary]);
+        cluster.split();
+        cluster.report();
+        cluster
+    }
+
+    pub(crate) fn stop_faults(&mut self) {
+        self.faults = Faults::NONE;
+        self.delayed.clear();
+        self.report();
+    }
+
+    pub(crate) fn timestamp(&mut self) -> u64 {
+        self.last_ts = (self.clock_ms << 18).max(self.last_ts + 1);
+        self.last_ts
+    }
+
     pub(crate) fn below(&mut self, n: u64) -> u64 {
         self.rng.next_u64() % n.max(1)
     }
 
-    fn chance(&mut self, per_mille: u64) -> bool {
+    pub(crate) fn chance(&mut self, per_mille: u64) -> bool {
         self.below(1_000) < per_mille
     }
 
@@ -127,17 +158,13 @@ impl Cluster {
     }
 
     /// The scheduler's response to a lookup of a range.
-    pub(crate) fn scan_regions(
-        &mut self,
-        wanted: &LookupRange,
-        limit: usize,
-    ) -> Vec<(Region, Option<Peer>)> {
+    pub(crate) fn scan_regions(&mut self, wanted: &LookupRange) -> Vec<(Region, Option<Peer>)> {
         self.maybe_report();
         let all = self.reported.iter().filter(|(region, _)| {
             (region.end_key.is_empty() || region.end_key > wanted.from)
                 && (wanted.to.is_empty() || region.start_key < wanted.to)
         });
-        all.take(limit).map(|(region, leader)| (region.clone(), Some(*leader))).collect()
+        all.take(3).map(|(region, leader)| (region.clone(), Some(*leader))).collect()
     }
 
     fn maybe_report(&mut self) {
@@ -147,7 +174,7 @@ impl Cluster {
     }
 
     /// Applies random changes between two messages.
-    pub(crate) fn step(&mut self) {
+    fn step(&mut self) {
         if self.chance(self.faults.reshape) {
             match self.below(8) {
                 0..=2 => self.split(),
@@ -245,6 +272,7 @@ impl Cluster {
         let at = self.below(self.regions.len() as u64) as usize;
         let to = self.below(3) as usize;
         self.regions[at].leader = self.regions[at].region.peers[to].id;
+        self.changes[3] += 1;
     }
 
     /// Delivers a message, or injects a fault.
@@ -252,7 +280,11 @@ impl Cluster {
         self.step();
         let lost = |sent| Attempt::Lost { sent, reason: "connection reset".to_owned() };
         if self.chance(self.faults.loss) {
-            return match self.below(5) {
+            // Only commands are repeated after a response: a session must not be opened twice.
+            let is_command = |request: &Request| matches!(request, Request::Txn(_));
+            let may_repeat =
+                matches!(&send.body, Payload::Request { request, .. } if is_command(request));
+            return match self.below(if may_repeat { 6 } else { 5 }) {
                 0 => lost(false),
                 1 => lost(true),
                 2 => {
@@ -263,10 +295,14 @@ impl Cluster {
                     self.delayed.push(send.clone());
                     lost(true)
                 }
-                _ => {
+                4 => {
                     self.delayed.push(send.clone());
                     let stale_command = Some(errorpb::StaleCommand::default());
                     region_error(errorpb::Error { stale_command, ..Default::default() })
+                }
+                _ => {
+                    self.delayed.push(send.clone());
+                    self.execute(send)
                 }
             };
         }
@@ -284,7 +320,7 @@ impl Cluster {
         self.execute(send)
     }
 
-    /// What a store does with a message that has reached it.
+    /// Checks and serves a message that has reached its store.
     fn execute(&mut self, send: &StoreRequest) -> Attempt {
         let at = self.regions.iter().position(|state| state.region.id == send.region.get());
         let on_store =
@@ -303,23 +339,16 @@ impl Cluster {
         if state.region.region_epoch != Some(send.epoch) {
             return self.epoch_not_match(at);
         }
-        if !self.in_range(at, &send.body) {
-            let key_not_in_region = Some(errorpb::KeyNotInRegion::default());
-            return region_error(errorpb::Error { key_not_in_region, ..Default::default() });
-        }
         match &send.body {
-            Payload::OpenSession { client_id } => {
-                let sequence =
-                    self.regions[at].sessions.get(client_id).map_or(0, |known| known.sequence);
-                self.store_session(at, *client_id, (sequence, Reply::Written));
-                Attempt::Ok(Reply::Written)
+            Payload::Request { request, .. } if matches!(**request, Request::Txn(_)) => {
+                wire::decode(self.serve_command(wire::encode(send))).expect("a known response")
             }
-            Payload::Request { request, session } => self.request(at, request, *session),
+            body => self.serve_raw(at, body),
         }
     }
 
-    /// An epoch error with the current regions around, with this region only, with none, or with an
-    /// outdated one.
+    /// Returns an epoch error with the current neighbours, with this region only, with none, or
+    /// with an outdated one.
     fn epoch_not_match(&mut self, at: usize) -> Attempt {
         let around = at.saturating_sub(1)..(at + 2).min(self.regions.len());
         let neighbours = self.regions[around].iter().map(|state| state.region.clone()).collect();
@@ -336,138 +365,12 @@ impl Cluster {
         let epoch_not_match = Some(errorpb::EpochNotMatch { current_regions });
         region_error(errorpb::Error { epoch_not_match, ..Default::default() })
     }
-
-    fn in_range(&self, at: usize, body: &Payload) -> bool {
-        let region = &self.regions[at].region;
-        let Payload::Request { request, .. } = body else { return true };
-        let range_fits = |start: &Bytes, end: &Bytes| {
-            let end_fits = region.end_key.is_empty() || (!end.is_empty() && *end <= region.end_key);
-            *start >= region.start_key && end_fits
-        };
-        match &**request {
-            Request::Get { key } | Request::GetTtl { key } => contains(region, key),
-            Request::BatchGet { keys } => keys.iter().all(|key| contains(region, key)),
-            Request::Scan(page) => range_fits(&page.start, &page.end),
-            Request::Write(mutations) => mutations.iter().all(|mutation| match mutation {
-                Mutation::DeleteRange { start, end } => range_fits(start, end),
-                other => contains(region, other.key()),
-            }),
-            Request::Txn(_) => unreachable!("this cluster has no transactions"),
-        }
-    }
-
-    fn request(&mut self, at: usize, request: &Request, session: Option<(u64, u64)>) -> Attempt {
-        let Request::Write(mutations) = request else {
-            return Attempt::Ok(self.read(request));
-        };
-        let Some((client, sequence)) = session else {
-            return Attempt::Ok(write(&mut self.data, mutations));
-        };
-        let Some(known) = self.regions[at].sessions.get(&client).cloned() else {
-            return Attempt::SessionExpired;
-        };
-        if sequence < known.sequence {
-            return Attempt::StaleSequence;
-        }
-        if sequence == known.sequence {
-            return Attempt::Ok(known.reply);
-        }
-        let reply = write(&mut self.data, mutations);
-        self.store_session(at, client, (sequence, reply.clone()));
-        Attempt::Ok(reply)
-    }
-
-    fn store_session(&mut self, at: usize, client: u64, (sequence, reply): (u64, Reply)) {
-        let used = self.id();
-        let opened = self.regions[at].sessions.get(&client).is_some_and(|s| s.sequence == sequence);
-        let session = self.regions[at].sessions.entry(client).or_insert(Session {
-            sequence,
-            reply: reply.clone(),
-            used,
-        });
-        if !opened {
-            (session.sequence, session.reply) = (sequence, reply);
-        }
-        session.used = used;
-        self.forget(at);
-    }
-
-    fn forget(&mut self, at: usize) {
-        let sessions = &mut self.regions[at].sessions;
-        while sessions.len() > self.faults.sessions_max {
-            let oldest = sessions.iter().min_by_key(|(_, session)| session.used);
-            let oldest = *oldest.expect("it is not empty").0;
-            sessions.remove(&oldest);
-        }
-    }
-
-    fn read(&self, request: &Request) -> Reply {
-        match request {
-            Request::Get { key } => Reply::Value(self.data.get(key).cloned()),
-            Request::GetTtl { key } => Reply::Ttl(self.data.get(key).map(|_| 0)),
-            Request::BatchGet { keys } => {
-                let found =
-                    keys.iter().filter_map(|key| Some((key.clone(), self.data.get(key)?.clone())));
-                Reply::Pairs(found.collect())
-            }
-            Request::Scan(page) => {
-                let limit = (page.limit as usize).min(3);
-                Reply::Pairs(range(&self.data, &page.start, &page.end, page.reverse, limit))
-            }
-            Request::Write(_) | Request::Txn(_) => unreachable!("{request:?} is no raw read"),
-        }
-    }
 }
 
-/// The pairs in [start, end), in scan order.
-pub(crate) fn range(
-    data: &BTreeMap<Bytes, Bytes>,
-    start: &Bytes,
-    end: &Bytes,
-    reverse: bool,
-    limit: usize,
-) -> Vec<Pair> {
-    let inside = |key: &Bytes| *key >= *start && (end.is_empty() || *key < *end);
-    let pairs = data.iter().filter(|(key, _)| inside(key));
-    let mut pairs: Vec<Pair> = pairs.map(|(key, value)| (key.clone(), value.clone())).collect();
-    if reverse {
-        pairs.reverse();
-    }
-    pairs.truncate(limit);
-    pairs
-}
-
-/// Applies mutations in order.
-pub(crate) fn write(data: &mut BTreeMap<Bytes, Bytes>, mutations: &[Mutation]) -> Reply {
-    let mut reply = Reply::Written;
-    for mutation in mutations {
-        match mutation {
-            Mutation::Put { key, value } | Mutation::PutFor { key, value, .. } => {
-                data.insert(key.clone(), value.clone());
-            }
-            Mutation::CompareAndSwap { key, expected, value, .. } => {
-                let previous = data.get(key).cloned();
-                let swapped = previous == *expected;
-                reply = Reply::Swapped { swapped, previous };
-                if swapped {
-                    data.insert(key.clone(), value.clone());
-                }
-            }
-            Mutation::Delete { key } => {
-                data.remove(key);
-            }
-            Mutation::Append { key, suffix } => {
-                let old = data.get(key).cloned().unwrap_or_default();
-                let value = Bytes::from([&old[..], &suffix[..]].concat());
-                reply = Reply::Appended { length_bytes: value.len() as u64 };
-                data.insert(key.clone(), value);
-            }
-            Mutation::DeleteRange { start, end } => {
-                data.retain(|key, _| key < start || (!end.is_empty() && key >= end));
-            }
-        }
-    }
-    reply
+/// The seeds to run; `FLOTILLA_SEEDS` sets their number.
+pub(crate) fn seeds(default: u64) -> std::ops::Range<u64> {
+    let wanted = std::env::var("FLOTILLA_SEEDS").ok().and_then(|text| text.parse().ok());
+    0..wanted.unwrap_or(default)
 }
 
 fn region_error(error: errorpb::Error) -> Attempt {

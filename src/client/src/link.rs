@@ -10,8 +10,6 @@
 //!    flight* (it may have been sent). When the link breaks, the caller is told which.
 //! 2. A broken link stays broken; the next request opens a new one.
 
-mod unary;
-
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,6 +19,7 @@ use std::time::Duration;
 use futures::Stream;
 use parking_lot::Mutex;
 use proto::CLIENT_METADATA_KEY;
+use proto::flotillapb::kv_client::KvClient;
 use proto::limits::BATCH_COMMANDS_MAX;
 use proto::tikvpb::batch_commands_request::Request;
 use proto::tikvpb::batch_commands_request::request::Cmd as RequestCmd;
@@ -32,12 +31,12 @@ use security::{Security, host_port};
 use tokio::sync::oneshot;
 use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Streaming};
+use tonic::{Code, Response, Status, Streaming};
 
 /// Requests are merged into messages up to this size; a single one may be larger.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
 
-/// Largest response: must exceed the largest value.
+/// Size of the largest response, which must exceed that of the largest value.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -75,7 +74,7 @@ struct Shared(Arc<Mutex<Outbox>>);
 
 #[derive(Debug)]
 struct Outbox {
-    /// Closed and empty when the link is broken.
+    /// The requests that were not sent yet. The queue is closed and empty when the link is broken.
     waiting: Queue<WaitingRequest>,
     in_flight: BTreeMap<u64, oneshot::Sender<LinkResult>>,
     next_id: u64,
@@ -195,7 +194,7 @@ impl Shared {
     fn complete(&self, batch: BatchCommandsResponse) {
         let mut outbox = self.0.lock();
         for (id, response) in batch.request_ids.into_iter().zip(batch.responses) {
-            // No entry: the caller has stopped waiting.
+            // Without an entry, the caller has stopped waiting.
             let Some(reply) = outbox.in_flight.remove(&id) else { continue };
             let empty = || LinkError { sent: true, reason: "an empty response".to_owned() };
             let _ = reply.send(response.cmd.ok_or_else(empty));
@@ -224,7 +223,7 @@ impl Shared {
             for WaitingRequest { cmd, reply, .. } in taken {
                 let channel = channel.clone();
                 tokio::spawn(async move {
-                    let _ = reply.send(unary::call(channel, cmd).await);
+                    let _ = reply.send(call_unary(channel, cmd).await);
                 });
             }
         }
@@ -281,7 +280,7 @@ impl Stream for Requests {
 }
 
 /// Tells the store that the call comes from this library.
-pub(crate) fn identify(mut call: tonic::Request<()>) -> Result<tonic::Request<()>, tonic::Status> {
+pub(crate) fn identify(mut call: tonic::Request<()>) -> Result<tonic::Request<()>, Status> {
     call.metadata_mut().insert(CLIENT_METADATA_KEY, MetadataValue::from_static("1"));
     Ok(call)
 }
@@ -306,7 +305,7 @@ pub(crate) fn endpoint(address: &str) -> Result<Endpoint, String> {
 }
 
 /// A gRPC status as one line.
-pub(crate) fn describe(status: &tonic::Status) -> String {
+pub(crate) fn describe(status: &Status) -> String {
     match status.message() {
         "" => format!("{:?}", status.code()),
         message => format!("{:?}: {message}", status.code()),
@@ -325,5 +324,205 @@ pub(crate) fn root_cause(error: &dyn std::error::Error) -> String {
     cause.to_string()
 }
 
+/// Sends a request as a unary call. After an error status it is unknown whether the store has
+/// processed the request.
+async fn call_unary(channel: Channel, cmd: RequestCmd) -> LinkResult {
+    let mut tikv = TikvClient::with_interceptor(channel.clone(), identify)
+        .max_decoding_message_size(RESPONSE_BYTES_MAX);
+    let mut kv = KvClient::new(channel);
+    let response = match cmd {
+        RequestCmd::RawGet(r) => wrap(tikv.raw_get(r).await, ResponseCmd::RawGet),
+        RequestCmd::RawBatchGet(r) => wrap(tikv.raw_batch_get(r).await, ResponseCmd::RawBatchGet),
+        RequestCmd::RawScan(r) => wrap(tikv.raw_scan(r).await, ResponseCmd::RawScan),
+        RequestCmd::RawPut(r) => wrap(tikv.raw_put(r).await, ResponseCmd::RawPut),
+        RequestCmd::RawDelete(r) => wrap(tikv.raw_delete(r).await, ResponseCmd::RawDelete),
+        RequestCmd::RawBatchPut(r) => wrap(tikv.raw_batch_put(r).await, ResponseCmd::RawBatchPut),
+        RequestCmd::RawDeleteRange(r) => {
+            wrap(tikv.raw_delete_range(r).await, ResponseCmd::RawDeleteRange)
+        }
+        RequestCmd::Get(r) => wrap(tikv.kv_get(r).await, ResponseCmd::Get),
+        RequestCmd::BatchGet(r) => wrap(tikv.kv_batch_get(r).await, ResponseCmd::BatchGet),
+        RequestCmd::Scan(r) => wrap(tikv.kv_scan(r).await, ResponseCmd::Scan),
+        RequestCmd::Prewrite(r) => wrap(tikv.kv_prewrite(r).await, ResponseCmd::Prewrite),
+        RequestCmd::Commit(r) => wrap(tikv.kv_commit(r).await, ResponseCmd::Commit),
+        RequestCmd::BatchRollback(r) => {
+            wrap(tikv.kv_batch_rollback(r).await, ResponseCmd::BatchRollback)
+        }
+        RequestCmd::PessimisticLock(r) => {
+            wrap(tikv.kv_pessimistic_lock(r).await, ResponseCmd::PessimisticLock)
+        }
+        RequestCmd::PessimisticRollback(r) => {
+            wrap(tikv.kv_pessimistic_rollback(r).await, ResponseCmd::PessimisticRollback)
+        }
+        RequestCmd::TxnHeartBeat(r) => {
+            wrap(tikv.kv_txn_heart_beat(r).await, ResponseCmd::TxnHeartBeat)
+        }
+        RequestCmd::CheckTxnStatus(r) => {
+            wrap(tikv.kv_check_txn_status(r).await, ResponseCmd::CheckTxnStatus)
+        }
+        RequestCmd::CheckSecondaryLocks(r) => {
+            wrap(tikv.kv_check_secondary_locks(r).await, ResponseCmd::CheckSecondaryLocks)
+        }
+        RequestCmd::ResolveLock(r) => wrap(tikv.kv_resolve_lock(r).await, ResponseCmd::ResolveLock),
+        RequestCmd::MvccGetByKey(r) => {
+            wrap(tikv.mvcc_get_by_key(r).await, ResponseCmd::MvccGetByKey)
+        }
+        RequestCmd::Write(r) => wrap(kv.write(r).await, ResponseCmd::Write),
+        RequestCmd::Append(r) => wrap(kv.append(r).await, ResponseCmd::Append),
+        RequestCmd::OpenSession(r) => wrap(kv.open_session(r).await, ResponseCmd::OpenSession),
+        other => {
+            let reason = format!("no unary call is implemented for {other:?}");
+            return Err(LinkError { sent: false, reason });
+        }
+    };
+    response.map_err(|status| LinkError { sent: true, reason: describe(&status) })
+}
+
+fn wrap<R>(
+    response: Result<Response<R>, Status>,
+    cmd: fn(R) -> ResponseCmd,
+) -> Result<ResponseCmd, Status> {
+    response.map(|response| cmd(response.into_inner()))
+}
+
 #[cfg(test)]
-mod tests;
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use futures::StreamExt;
+    use proto::kvrpcpb::{RawGetRequest, RawGetResponse};
+    use proto::tikvpb::batch_commands_response::Response as BatchedResponse;
+
+    use super::*;
+    use crate::test_server::{self, Call, listen, not_served, streaming, unary};
+
+    /// How the server handles the stream.
+    #[derive(Clone, Copy, PartialEq)]
+    enum Behavior {
+        /// Returns the key of each request as the value, in reverse order.
+        Echo,
+        /// Ends the stream after the first message.
+        HangUp,
+        /// Reads requests and never responds.
+        NoResponse,
+        /// Only implements unary calls.
+        NoStream,
+    }
+
+    fn echo(get: RawGetRequest) -> RawGetResponse {
+        RawGetResponse { value: get.key, ..RawGetResponse::default() }
+    }
+
+    fn echo_batch(batch: BatchCommandsRequest) -> BatchCommandsResponse {
+        let responses = batch.requests.into_iter().map(|request| {
+            let Some(RequestCmd::RawGet(get)) = request.cmd else {
+                panic!("only gets are sent here")
+            };
+            BatchedResponse { cmd: Some(ResponseCmd::RawGet(echo(get))) }
+        });
+        let request_ids = batch.request_ids.into_iter().rev().collect();
+        BatchCommandsResponse {
+            responses: responses.rev().collect(),
+            request_ids,
+            ..Default::default()
+        }
+    }
+
+    /// Starts a server that runs as long as the runtime. Returns its address and the number of
+    /// stream messages it has read.
+    async fn serve(behavior: Behavior) -> (String, Arc<AtomicUsize>) {
+        let (messages, (listener, address)) = (Arc::new(AtomicUsize::new(0)), listen().await);
+        let counted = Arc::clone(&messages);
+        let respond = move |batch: Result<BatchCommandsRequest, Status>| {
+            counted.fetch_add(1, Ordering::SeqCst);
+            std::future::ready(match behavior {
+                Behavior::Echo | Behavior::NoStream => Some(batch.map(echo_batch)),
+                Behavior::HangUp => Some(Err(Status::unavailable("enough"))),
+                Behavior::NoResponse => None,
+            })
+        };
+        test_server::serve(listener, move |call: Call| match call.uri().path() {
+            "/tikvpb.Tikv/BatchCommands" if behavior != Behavior::NoStream => {
+                assert!(
+                    call.headers().contains_key(CLIENT_METADATA_KEY),
+                    "the library names itself"
+                );
+                let respond = respond.clone();
+                streaming(call, move |batches| batches.filter_map(respond.clone()))
+            }
+            "/tikvpb.Tikv/RawGet" => unary(call, |get| Ok(echo(get))),
+            _ => not_served(&call),
+        });
+        (address, messages)
+    }
+
+    const TIMEOUT: Duration = Duration::from_secs(120);
+
+    async fn get(link: &Link, key: String, timeout: Duration) -> Result<String, LinkError> {
+        let request = RawGetRequest { key: key.into(), ..RawGetRequest::default() };
+        match link.send(RequestCmd::RawGet(request), 64, timeout).await? {
+            ResponseCmd::RawGet(r) => Ok(String::from_utf8(r.value.to_vec()).expect("ours")),
+            other => panic!("unexpected response {other:?}"),
+        }
+    }
+
+    #[tokio::test]
+    async fn concurrent_requests_share_messages() {
+        let (address, messages) = serve(Behavior::Echo).await;
+        let link = Link::open(&address, &Security::default());
+        let gets = (0..1_000).map(|n| get(&link, format!("key{n}"), TIMEOUT));
+        let answers = futures::future::join_all(gets).await;
+        for (n, answer) in answers.into_iter().enumerate() {
+            assert_eq!(answer, Ok(format!("key{n}")));
+        }
+        let messages = messages.load(Ordering::SeqCst);
+        assert!(messages < 100, "{messages} messages for a thousand requests");
+        assert!(!link.is_broken());
+    }
+
+    #[tokio::test]
+    async fn stores_without_the_stream_get_unary_calls() {
+        let (address, messages) = serve(Behavior::NoStream).await;
+        let link = Link::open(&address, &Security::default());
+        // The refused stream may have taken the first request, which then fails as not sent.
+        if let Err(refused) = get(&link, "first".to_owned(), TIMEOUT).await {
+            assert!(!refused.sent, "{refused:?}");
+        }
+        for n in 0..3 {
+            assert_eq!(get(&link, format!("key{n}"), TIMEOUT).await, Ok(format!("key{n}")));
+        }
+        assert!(!link.is_broken());
+        assert_eq!(messages.load(Ordering::SeqCst), 0);
+    }
+
+    #[tokio::test]
+    async fn a_broken_link_reports_whether_a_request_may_have_been_sent() {
+        let (address, _) = serve(Behavior::HangUp).await;
+        let link = Link::open(&address, &Security::default());
+        let lost = get(&link, "key".to_owned(), TIMEOUT).await.unwrap_err();
+        assert!(lost.sent && lost.reason.contains("enough"), "{lost:?}");
+        let late = get(&link, "key".to_owned(), TIMEOUT).await.unwrap_err();
+        assert!(!late.sent && link.is_broken(), "{late:?}");
+    }
+
+    #[tokio::test]
+    async fn a_refused_connection_means_that_nothing_was_sent() {
+        let (listener, address) = listen().await;
+        drop(listener);
+        let broken = get(&Link::open(&address, &Security::default()), "key".to_owned(), TIMEOUT)
+            .await
+            .unwrap_err();
+        assert!(!broken.sent && broken.reason.contains("refused"), "{broken:?}");
+    }
+
+    #[tokio::test]
+    async fn a_timeout_removes_the_request() {
+        let (address, messages) = serve(Behavior::NoResponse).await;
+        let link = Link::open(&address, &Security::default());
+        let silent = get(&link, "key".to_owned(), Duration::from_millis(300)).await.unwrap_err();
+        // The server may count a message after the timeout.
+        assert!(silent.sent || messages.load(Ordering::SeqCst) == 0);
+        let outbox = link.0.0.0.lock();
+        assert!(outbox.in_flight.is_empty() && outbox.waiting.is_empty());
+    }
+}

@@ -7,7 +7,7 @@ use engine::{Cf, Engine, KeyRange};
 use txn::Key;
 use txn::record::{Write, WriteKind};
 
-use super::Cluster;
+use crate::cluster::Cluster;
 
 /// One transfer between two accounts.
 #[derive(Clone)]

@@ -1,5 +1,5 @@
-//! For tests: runs the tasks of a state machine one after the other, with answers from a closure.
-//! The clock only advances while the machine waits.
+//! A driver for tests, which runs the tasks of a state machine one after the other, with answers
+//! from a closure. The clock only advances while the machine waits.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -9,11 +9,12 @@ use proto::codec::encode;
 use proto::kvrpcpb::{KeyError, LockInfo, Op};
 use proto::metapb::{Peer, Region, RegionEpoch};
 
-use super::super::request::Request;
-use super::super::state::{Core, Settings};
-use super::super::time::Instant;
-use super::super::txn_command::{Answer, Command};
-use super::machine::{Machine, Next, Task, TaskOutput};
+use crate::core::cache::RegionCache;
+use crate::core::request::Request;
+use crate::core::state::{Core, Settings};
+use crate::core::time::Instant;
+use crate::core::txn::{Machine, Next, Task, TaskOutput};
+use crate::core::txn_command::{Answer, Command};
 use crate::error::Result;
 
 /// A core with cached regions, and a record of the commands that were run.
@@ -24,24 +25,17 @@ pub(super) struct TestDriver {
     pub(super) commands: Vec<Command>,
     /// The last timestamp that was returned.
     pub(super) timestamp: u64,
+    /// The regions that are cached from the first `Regroup` on.
+    pub(super) after_split: Option<RegionCache>,
 }
 
 impl TestDriver {
+    /// A driver whose regions are split at these user keys.
     pub(super) fn new(boundaries: &[&str]) -> TestDriver {
         let mut core = Core::new(Settings::default(), 1);
-        let mut starts = vec![Bytes::new()];
-        starts.extend(boundaries.iter().map(|key| encode(key.as_bytes())));
-        for (at, start_key) in starts.iter().enumerate() {
-            let region = Region {
-                id: at as u64 + 1,
-                start_key: start_key.clone(),
-                end_key: starts.get(at + 1).cloned().unwrap_or_default(),
-                region_epoch: Some(RegionEpoch { conf_ver: 1, version: 1 }),
-                peers: vec![Peer { id: 1, store_id: 1, ..Peer::default() }],
-            };
-            core.update_regions([(region, None)]);
-        }
-        TestDriver { core, now: Instant(0), commands: Vec::new(), timestamp: 1_000 << 18 }
+        core.regions = regions(boundaries.iter().map(|key| encode(key.as_bytes())));
+        let (now, timestamp) = (Instant(0), 1_000 << 18);
+        TestDriver { core, now, commands: Vec::new(), timestamp, after_split: None }
     }
 
     pub(super) fn deadline(&self) -> Instant {
@@ -71,6 +65,9 @@ impl TestDriver {
                         };
                         let result = answer(&command, &mut self.timestamp);
                         self.commands.push(*command);
+                        if matches!(result, Ok(TaskOutput::Regroup { .. })) {
+                            self.core.regions = self.after_split.take().expect("one split");
+                        }
                         machine.on_task(&mut self.core, self.now, id, result);
                     }
                     Some((_, other)) => {
@@ -82,6 +79,22 @@ impl TestDriver {
         }
         panic!("the machine does not end");
     }
+}
+
+/// The regions 1, 2, … that cover all keys and are split at `boundaries`, which must ascend.
+pub(super) fn regions(boundaries: impl IntoIterator<Item = Bytes>) -> RegionCache {
+    let (mut cache, mut start_key) = (RegionCache::default(), Bytes::new());
+    for (id, end_key) in (1..).zip(boundaries.into_iter().chain([Bytes::new()])) {
+        assert!(cache.insert(region(id, start_key, end_key.clone(), 1), None));
+        start_key = end_key;
+    }
+    cache
+}
+
+pub(super) fn region(id: u64, start_key: Bytes, end_key: Bytes, version: u64) -> Region {
+    let region_epoch = Some(RegionEpoch { conf_ver: 1, version });
+    let peers = vec![Peer { id: 1, store_id: 1, ..Peer::default() }];
+    Region { id, start_key, end_key, region_epoch, peers }
 }
 
 pub(super) fn answered(answer: Answer) -> Result<TaskOutput> {

@@ -7,18 +7,10 @@
 use bytes::Bytes;
 use proto::kvrpcpb::ScanRequest;
 
-use super::super::request::Pair;
-use super::super::route_key::successor;
-use super::super::txn_command::Command;
-
-/// Limit of the first page; later ones adapt to the size of the pairs.
-const PAGE_PAIRS_FIRST: u32 = 256;
-
-/// Highest limit of a page.
-const PAGE_PAIRS_MAX: u32 = 4_096;
-
-/// Target size of a page.
-const PAGE_BYTES_TARGET: usize = 512 << 10;
+use crate::core::request::Pair;
+use crate::core::route_key::successor;
+use crate::core::scan::{PAGE_PAIRS_FIRST, next_page_limit};
+use crate::core::txn_command::Command;
 
 /// The remaining range [lower, upper) of a scan and its options; an empty `upper` is +inf.
 #[derive(Clone, Debug)]
@@ -77,12 +69,7 @@ impl Cursor {
     /// Advances the scan past a page. `page` is the request as it was clipped to its region.
     /// Returns the range [lower, upper) that the page covers.
     pub fn on_page(&mut self, page: &ScanRequest, pairs: &[Pair]) -> (Bytes, Bytes) {
-        let bytes: usize = pairs.iter().map(|(key, value)| key.len() + value.len()).sum();
-        if let Some(average) = bytes.checked_div(pairs.len()) {
-            let fitting = u32::try_from(PAGE_BYTES_TARGET / average.max(1)).unwrap_or(u32::MAX);
-            let growth = self.page_pairs.saturating_mul(2);
-            self.page_pairs = fitting.clamp(1, PAGE_PAIRS_MAX).min(growth);
-        }
+        self.page_pairs = next_page_limit(self.page_pairs, pairs);
         let covered = if self.reverse {
             let from = pairs.last().map_or_else(|| page.end_key.clone(), |(key, _)| key.clone());
             let covered = (from.clone(), std::mem::replace(&mut self.upper, from));
@@ -113,4 +100,61 @@ impl Cursor {
 }
 
 #[cfg(test)]
-mod tests;
+mod tests {
+    use super::*;
+
+    fn pairs(keys: &[&str]) -> Vec<Pair> {
+        keys.iter().map(|key| (Bytes::copy_from_slice(key.as_bytes()), Bytes::new())).collect()
+    }
+
+    fn page(cursor: &Cursor) -> ScanRequest {
+        match cursor.page(u64::MAX) {
+            Some(Command::Scan(page)) => page,
+            other => panic!("{other:?} is no page"),
+        }
+    }
+
+    #[test]
+    fn a_forward_scan_covers_the_range_once() {
+        let mut cursor = Cursor::new("a".into(), "z".into(), 7);
+        let first = page(&cursor);
+        assert_eq!(
+            (&first.start_key[..], &first.end_key[..], first.version),
+            (&b"a"[..], &b"z"[..], 7)
+        );
+        // Clipped to a region that ends at m; the store returns only a part.
+        let clipped = ScanRequest { end_key: "m".into(), ..first };
+        assert_eq!(cursor.on_page(&clipped, &pairs(&["b", "c"])), ("a".into(), "c\0".into()));
+        let clipped = ScanRequest { end_key: "m".into(), ..page(&cursor) };
+        assert_eq!(cursor.on_page(&clipped, &[]), ("c\0".into(), "m".into()));
+        let last = page(&cursor);
+        assert_eq!(cursor.on_page(&last, &[]), ("m".into(), "z".into()));
+        assert!(cursor.is_finished() && cursor.page(1).is_none());
+    }
+
+    #[test]
+    fn a_reverse_scan_ends_at_the_empty_key() {
+        let mut cursor = Cursor::new(Bytes::new(), Bytes::new(), 7).reverse(true);
+        let first = page(&cursor);
+        assert!(first.reverse && first.start_key.is_empty() && first.end_key.is_empty());
+        let clipped = ScanRequest { end_key: "m".into(), ..first };
+        assert_eq!(cursor.on_page(&clipped, &pairs(&["x"])), ("x".into(), Bytes::new()));
+        let clipped = ScanRequest { end_key: "m".into(), ..page(&cursor) };
+        assert_eq!(&clipped.start_key[..], b"x", "the upper bound is exclusive");
+        assert_eq!(cursor.on_page(&clipped, &[]), ("m".into(), "x".into()));
+        let last = page(&cursor);
+        assert_eq!(cursor.on_page(&last, &[]), (Bytes::new(), "m".into()));
+        assert!(cursor.is_finished());
+    }
+
+    #[test]
+    fn a_refused_page_shrinks_down_to_one_pair() {
+        let mut cursor = Cursor::new("a".into(), "z".into(), 7);
+        let mut rounds = 0;
+        while cursor.shrink(&page(&cursor)) {
+            rounds += 1;
+        }
+        assert_eq!((page(&cursor).limit, rounds), (1, 8));
+        assert!(Cursor::new("b".into(), "b".into(), 7).page(1).is_none());
+    }
+}
