@@ -32,8 +32,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     tonic_prost_build::configure()
         .bytes(".")
         .btree_map(".")
-        // Boxed because they are large and often absent, or moved through many queues. Boxing the
-        // `region_error` of responses would save only 80 ns per get.
+        // These fields are boxed because they are large and often absent, or moved through many
+        // queues. Boxing the `region_error` of responses would save only 80 ns per get.
         .boxed(".raft_serverpb.RaftMessage.message")
         .boxed(".raft_serverpb.RaftMessage.merge_target")
         .boxed(".kvrpcpb.KvPair.error")

@@ -4,8 +4,9 @@
 /// only the automatic safe point. PD's clients use this service name for their collector.
 pub const COLLECTOR: &str = "gc_worker";
 
-/// Begins the names of the barriers of running readers. Restricted clients may set them, too.
+/// The prefix of the names of running readers' barriers. Restricted clients may set such barriers
+/// too.
 pub const READER_PREFIX: &str = "reader/";
 
-/// Time to live of a barrier that its process renews, and the longest of a reader's.
+/// Time to live of a barrier that its process renews. A reader's barrier may not have a longer one.
 pub const RENEWED_TTL_SECONDS: u64 = 60;

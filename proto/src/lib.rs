@@ -6,9 +6,9 @@
 //!   numbers of kvproto, `eraftpb` those of raft-rs 0.7, `etcdserverpb` those of etcd;
 //!   [`flotillapb`] is specific to this project. Every `bytes` field is a [`bytes::Bytes`]. Service
 //!   stubs exist only with the feature `grpc`.
-//! - **Written by hand**: [`ids`] (typed ids), [`codec`] (memcomparable keys), [`boundary`]
-//!   (region boundaries as callers see them), [`escape`] (keys as text) and
-//!   [`limits`] (limits of requests and messages).
+//! - **Written by hand**: [`ids`] (typed ids), [`codec`] (memcomparable keys), [`boundary`] (region
+//!   boundaries as callers see them), [`escape`] (keys as text), [`limits`] (limits of requests and
+//!   messages) and [`barriers`] (names of barriers of garbage collection).
 //!
 //! Invariant: a field number never changes and is never reused. `tests/wire.rs` checks this with
 //! encodings written by hand.
@@ -23,9 +23,8 @@ pub mod boundary;
 pub mod codec;
 pub mod escape;
 pub mod ids;
-mod impairment;
 pub mod limits;
-mod store_address;
+mod store;
 
 /// gRPC metadata key by which the client library of this project identifies itself. Stores send it
 /// large results in pages; every other client gets the whole result in one response, as from TiKV.

@@ -37,6 +37,7 @@
 
 mod batch;
 mod cf;
+mod compat;
 mod error;
 pub mod mem;
 mod range;

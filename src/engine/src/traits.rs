@@ -37,7 +37,8 @@ pub trait Engine: Send + Sync + Debug {
     ) -> Result<()>;
 
     /// Estimated size of the data in `[start, end)`; an empty `end` means to the end of the column
-    /// family. Only for decisions such as when to split a region: RocksDB counts compressed bytes.
+    /// family. It is only good for decisions such as when to split a region: RocksDB counts
+    /// compressed bytes.
     fn approximate_size_bytes(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<u64>;
 
     /// Starts to free the disk space of deleted data at once; needs little free space itself. May

@@ -6,11 +6,12 @@ use crate::{LogIndex, NodeId};
 /// How a leader confirms, before a read, that it is still the leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReadOnlyOption {
-    /// By a round of heartbeats to a majority (Raft thesis §6.4). Does not depend on clocks.
+    /// The leader sends a round of heartbeats to a majority (Raft thesis §6.4). This does not
+    /// depend on clocks.
     #[default]
     Safe,
-    /// By a lease, based on the election timeout of the followers (§6.4.1). Requires
-    /// `check_quorum`, and ticks with bounded drift between nodes.
+    /// The leader holds a lease, based on the election timeout of the followers (§6.4.1). This
+    /// requires `check_quorum`, and ticks with bounded drift between nodes.
     LeaseBased,
 }
 
@@ -25,12 +26,12 @@ pub struct Config {
     /// Ticks without a leader after which a node campaigns; the actual timeout is random in `[T,
     /// 2T)`. Default 10.
     pub election_timeout_ticks: u32,
-    /// Additional ticks that a follower with a known leader waits before it campaigns. For drivers
-    /// that detect a failed leader themselves and let the followers campaign one after the other
-    /// ([`crate::RawNode::forget_leader`]): random timeouts in between would split the votes.
+    /// Additional ticks that a follower with a known leader waits before it campaigns. This is for
+    /// drivers that detect a failed leader themselves and let the followers campaign one after the
+    /// other ([`crate::RawNode::forget_leader`]): random timeouts in between would split the votes.
     /// Default 0.
     pub campaign_delay_ticks: u32,
-    /// Ticks between heartbeats. Less than the election timeout. Default 2.
+    /// Ticks between heartbeats; must be less than the election timeout. Default 2.
     pub heartbeat_interval_ticks: u32,
     /// Ask for pre-votes before campaigning (§9.6), so that a node returning from a partition does
     /// not force an election. Default true.

@@ -36,7 +36,7 @@ pub struct Entry {
     pub kind: EntryKind,
     /// The command, or the encoded membership change.
     pub data: Bytes,
-    /// For use by the proposer; replicated with the entry.
+    /// Data of the proposer, which is replicated with the entry.
     pub context: Bytes,
 }
 

@@ -23,7 +23,7 @@ pub enum Error {
     UncommittedFull {
         /// Payload bytes that are uncommitted now.
         bytes: u64,
-        /// `Config::uncommitted_bytes_max`.
+        /// The limit, `Config::uncommitted_bytes_max`.
         bytes_max: u64,
     },
     /// An earlier membership change is not applied yet: retry later.
@@ -44,7 +44,7 @@ pub enum Error {
     /// A snapshot cannot be requested now.
     #[error("a snapshot cannot be requested: {reason}")]
     RequestSnapshot {
-        /// Why not.
+        /// Why the request is not possible.
         reason: &'static str,
     },
     /// The message is malformed or contradicts this node's state. It was dropped.

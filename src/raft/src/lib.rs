@@ -103,17 +103,17 @@
 //! [`conf_change`] and [`quorum`] the membership and its majorities, [`wire`] the conversion to
 //! protobuf. The other modules define the types that all of them share.
 //!
-//! # Tests
-//! `testscripts/` (behaviour, run by `tests/core/scripts`), `tests/core/safety` (random schedules
-//! that check all invariants, then convergence), `tests/core/invalid_messages.rs`,
+//! # Tests `testscripts/` (behaviour, run by `tests/core/scripts`), `tests/core/safety` (random
+//! schedules that check all invariants, then convergence), `tests/core/invalid_messages.rs`,
 //! `tests/core/persistence.rs` (writes and syncs), and unit tests next to the code.
+//! `tests/core/group` is the simulated group on which scripts and schedules run.
 
 #![warn(missing_docs)]
 
+mod compat;
 pub mod conf_change;
 mod config;
 mod core;
-mod earlier_names;
 mod entry;
 mod error;
 mod log;
@@ -131,7 +131,6 @@ pub mod wire;
 pub use crate::core::RawNode;
 pub use conf_change::{ConfChange, ConfChangeKind, ConfChangeV2, Transition};
 pub use config::{Config, ReadOnlyOption};
-pub use earlier_names::{CompactBody, CompactMessage};
 pub use entry::{ConfState, ENTRY_OVERHEAD_BYTES, Entry, EntryKind, HardState, Snapshot};
 pub use error::{ConfChangeError, ConfigError, Error, MessageError};
 pub use log::RaftLog;
@@ -144,9 +143,5 @@ pub use status::{ProgressState, ProgressStatus, Role, SoftState, Status};
 pub use storage::{InitialState, Storage, StorageError};
 pub use types::{LogIndex, NodeId, Term};
 
-/// Earlier name of [`CompactBody`].
-pub use earlier_names::CompactBody as BriefBody;
-/// Earlier name of [`CompactMessage`].
-pub use earlier_names::CompactMessage as Brief;
-/// Earlier name of [`MessageError`].
-pub use error::MessageError as Refusal;
+#[doc(hidden)]
+pub use compat::*;

@@ -57,11 +57,11 @@ pub enum MessageBody {
     },
     /// Asks the leader to transfer leadership to `Message::from` (§3.10).
     TransferLeader,
-    /// Sent by the leader to the target of a transfer: campaign at once.
+    /// Tells the target of a leader transfer to campaign at once.
     TimeoutNow,
     /// Requests a read index from the leader (§6.4).
     ReadIndex {
-        /// Opaque to the leader; the response repeats it.
+        /// A context that the leader does not read; the response repeats it.
         context: Bytes,
     },
     /// Response to `ReadIndex`.
@@ -92,7 +92,7 @@ pub struct AppendResponse {
     /// If accepted, the last index known to match; if rejected, the `prev_index` that did not
     /// match.
     pub index: LogIndex,
-    /// Present if the append was rejected.
+    /// Where to try next, if the append was rejected.
     pub reject: Option<Reject>,
     /// The follower's commit index.
     pub commit: LogIndex,

@@ -28,12 +28,12 @@ pub struct SoftState {
 /// How the leader replicates to one member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ProgressState {
-    /// One append at a time, until the logs are known to match.
+    /// The leader sends one append at a time, until the logs are known to match.
     #[default]
     Probe,
-    /// Several appends in flight, within the inflight limits.
+    /// The leader keeps several appends in flight, within the inflight limits.
     Replicate,
-    /// A snapshot was sent; no appends until it has arrived.
+    /// The leader has sent a snapshot, and sends no appends until it has arrived.
     Snapshot,
 }
 

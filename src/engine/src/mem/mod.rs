@@ -138,11 +138,6 @@ impl MemEngine {
         Self::with_image(self.state.lock().durable.clone())
     }
 
-    /// Earlier name of [`MemEngine::clone_durable`].
-    pub fn fork(&self) -> Self {
-        self.clone_durable()
-    }
-
     /// Number of batches that a loss of power could lose.
     pub fn unsynced_batches(&self) -> usize {
         self.state.lock().unsynced.len()

@@ -15,7 +15,7 @@ use crate::{Cf, Error, Iter, KeyRange, Result, Snapshot};
 pub struct ReadCost {
     /// Gets, movements of iterators, and the tombstones that those passed.
     pub steps: u64,
-    /// The tombstones among the steps.
+    /// How many of the steps passed a tombstone.
     pub tombstones: u64,
 }
 

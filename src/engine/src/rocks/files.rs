@@ -14,10 +14,10 @@ use crate::{Cf, KeyRange, Result};
 /// takes, and the bytes that are rewritten for each byte that is freed.
 const GARBAGE_DIVISOR: u64 = 5;
 
-/// Less garbage is not worth a compaction.
+/// Fewer bytes of garbage than this are not worth a compaction.
 pub(super) const GARBAGE_BYTES_MIN: u64 = 4 << 20;
 
-/// Fewer tombstones are not worth one either, unless they delete [`GARBAGE_BYTES_MIN`].
+/// Fewer tombstones than this are not worth a compaction, unless they delete [`GARBAGE_BYTES_MIN`].
 pub(super) const TOMBSTONES_MIN: u64 = 1000;
 
 #[derive(Clone, Debug)]
@@ -27,7 +27,8 @@ struct File {
     start: Bytes,
     end: Bytes,
     bytes: u64,
-    /// Includes the tombstones. For some time after a restart, RocksDB may report 0.
+    /// The number of entries, tombstones included. For some time after a restart, RocksDB may
+    /// report 0.
     entries: u64,
     tombstones: u64,
 }
@@ -61,7 +62,8 @@ impl Files {
         bytes(&self.0)
     }
 
-    /// The end of the first part of `range` that has `part_bytes` in files, unless that is all.
+    /// The end of the first part of `range` that has `part_bytes` in files; `None` if that part is
+    /// the whole range.
     pub(super) fn end_of_part(&self, range: &KeyRange, part_bytes: u64) -> Option<Bytes> {
         let mut inside: Vec<&File> = self
             .0
@@ -98,7 +100,8 @@ impl Files {
 
     /// The bounds of the files above the last level, if they and `deleted_bytes` may have made much
     /// of the column family garbage. RocksDB keeps the upper levels at a ninth of the last one, but
-    /// leaves level 0 and the next alone up to a fixed size. So this concerns small databases.
+    /// leaves level 0 and the next alone up to a fixed size. So this matters only for small
+    /// databases.
     pub(super) fn oversized_upper_levels(&self, deleted_bytes: u64) -> Option<Vec<(Bytes, Bytes)>> {
         let last_level = self.0.last()?.level.max(1);
         let (upper, last) = self.0.split_at(self.0.partition_point(|file| file.level < last_level));
@@ -148,7 +151,7 @@ mod tests {
         File { level, start, end, bytes, entries, tombstones }
     }
 
-    /// `upper` above a last level of 100 files of 16 MiB.
+    /// Puts the files `upper` above a last level of 100 files of 16 MiB.
     fn above_100_files(upper: &[File]) -> Files {
         let last = (0..100).map(|at| file(6, (at, at + 1), 16_384, 0));
         Files(upper.iter().cloned().chain(last).collect())

@@ -93,7 +93,7 @@ impl Default for RocksConfig {
 #[derive(Debug)]
 pub struct RocksEngine {
     db: Arc<Database>,
-    /// `None` only in tests, which run the cleaner themselves.
+    /// The thread of the cleaner; `None` only in tests, which run the cleaner themselves.
     cleaner: Option<CleanerThread>,
     path: PathBuf,
     options: OptionsFactory,
@@ -132,7 +132,7 @@ impl RocksEngine {
         check_layout(path)?;
         let options = OptionsFactory::new(config);
         let (db, last_sync) = open_database(path, &options)?;
-        // Do this only while holding the database lock: another process may be ingesting files.
+        // The database lock must be held here, or another process may be ingesting files.
         ingest::remove_unfinished_files(path)?;
         let engine = Self {
             db: Arc::new(Database::new(db)),
@@ -236,8 +236,8 @@ impl Engine for RocksEngine {
         Ok(())
     }
 
-    /// RocksDB weighs a file by the data that it deletes, so compactions follow the flush. A manual
-    /// compaction could need more space than is left.
+    /// Only flushes the memtables: RocksDB itself compacts the files that delete much data. A
+    /// manual compaction could need more space than is left.
     fn reclaim_space(&self) -> Result<()> {
         self.flush()
     }
@@ -273,7 +273,8 @@ impl Engine for RocksEngine {
     }
 
     fn approximate_size_bytes(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<u64> {
-        /// Greater than every key in use, because no key starts with this many 0xff bytes.
+        /// This key is greater than every key in use, because no key starts with this many 0xff
+        /// bytes.
         const LAST_KEY: &[u8] = &[u8::MAX; 256];
         let end = if end.is_empty() { LAST_KEY } else { end };
         let sizes =

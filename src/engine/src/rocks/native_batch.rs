@@ -23,7 +23,8 @@ use crate::{Cf, Iter, KeyRange, Op, Result, WriteBatch};
 const BY_KEY_KEYS_MAX: usize = 256;
 const BY_KEY_BYTES_MAX: usize = 256 << 10;
 
-/// So does a range in which the search for the next key passes more deleted entries.
+/// A range also gets a range tombstone if the search for its next key passes more deleted entries
+/// than this.
 const SKIPPED_MAX: u64 = 4096;
 
 /// The column family, start and end of a range tombstone.

@@ -55,7 +55,7 @@ struct OpenCount {
     none_left: Condvar,
 }
 
-/// Counts until it is dropped.
+/// Counts one database as open until it is dropped.
 #[derive(Debug)]
 struct Entry<'a>(&'a OpenCount);
 

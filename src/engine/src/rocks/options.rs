@@ -17,7 +17,7 @@
 //! so it has no filters on the last level. The log entries of a region are written in order, so the
 //! memtable keeps an insert hint per region ([`INSERT_HINTS`]). The other column families contain
 //! data. The sizes of their levels follow their memtables. Twice as large ones save a sixth of the
-//! compactions, but make each put 6 % dearer.
+//! compactions, but make each put 6 % more expensive.
 
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, LogLevel,
@@ -65,7 +65,7 @@ const GAP_FILE_PARTS_MAX: usize = 16;
 /// where they stay. The cleaner lifts it while the engine is quiet.
 pub(super) const BOTTOMMOST_DELAY: (&str, &str) = ("bottommost_file_compaction_delay", "600");
 
-/// The column families that have this delay, and the partitioner.
+/// The column families that use [`BOTTOMMOST_DELAY`] and the partitioner.
 pub(super) const DATA_FAMILIES: [Cf; 3] = [Cf::Raw, Cf::Default, Cf::Write];
 
 /// The manifest grows with each flush and compaction. It is rewritten at this size or, if that is

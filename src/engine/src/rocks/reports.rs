@@ -13,8 +13,8 @@ use rocksdb::perf::{PerfContext, PerfMetric};
 use super::range_set::RangeSet;
 use crate::{Cf, KeyRange};
 
-/// A movement with more comparisons has passed deleted entries. A seek needs about 50 for each
-/// memtable, file of level 0 and other level; a deleted entry needs a few, or about 30 when a
+/// A movement with more comparisons than this has passed deleted entries. A seek needs about 50 for
+/// each memtable, file of level 0 and other level; a deleted entry needs a few, or about 30 when a
 /// memtable is read backwards.
 pub(super) const SLOW_MOVEMENT_COMPARISONS: u64 = 2000;
 
@@ -53,7 +53,7 @@ struct State {
 #[derive(Debug, Default)]
 struct SlowReads {
     spent: Duration,
-    /// How long that compaction took.
+    /// How long the last such compaction took. Slow movements may take as long before the next one.
     allowance: Duration,
     /// The keys passed by the movement that used up the allowance. So the chance of a range to be
     /// compacted is its share of the time spent.
@@ -73,7 +73,7 @@ impl Reports {
         self.state.lock().deleted[cf.index()].insert(start, end);
     }
 
-    /// A movement over `passed` has needed [`SLOW_MOVEMENT_COMPARISONS`] or more.
+    /// Records a movement over `passed` that has needed [`SLOW_MOVEMENT_COMPARISONS`] or more.
     pub(super) fn slow_movement(&self, cf: Cf, passed: KeyRange, comparisons: u64) {
         let reads = &mut self.state.lock().slow_reads[cf.index()];
         reads.spent += Duration::from_nanos(comparisons.saturating_mul(COMPARISON_NANOS));

@@ -75,7 +75,8 @@ impl Snapshot for RocksSnapshot {
     }
 }
 
-/// The most that an iterator needs to pass a deleted key, which is backwards in a memtable.
+/// The most comparisons that an iterator needs to pass a deleted key. The worst case is a backward
+/// movement in a memtable.
 const COMPARISONS_PER_DELETED_KEY: u64 = 32;
 
 pub(super) struct RocksIter<'a> {
@@ -99,7 +100,7 @@ enum Direction {
 }
 
 impl<'a> RocksIter<'a> {
-    /// `range` must not be empty.
+    /// Creates an iterator over `range`, which must not be empty.
     pub(super) fn new(db: &'a Database, cf: Cf, range: KeyRange, mut options: ReadOptions) -> Self {
         if !range.lower.is_empty() {
             options.set_iterate_lower_bound(&range.lower[..]);

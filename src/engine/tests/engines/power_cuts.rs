@@ -12,11 +12,11 @@ use engine::{Cf, Engine, Error, WriteBatch};
 use tempfile::TempDir;
 
 const PAGE: usize = 4096;
-/// Enough for two log files: column family `lock` begins a new one after 512 KiB.
+/// This many writes fill two log files: column family `lock` begins a new one after 512 KiB.
 const WRITES: u32 = 220;
 const CUTS: u64 = 250;
 
-/// SplitMix64.
+/// A seeded random number generator (SplitMix64).
 struct Rng(u64);
 
 impl Rng {
@@ -143,7 +143,7 @@ impl Recording {
         }
         let last_sync = &moment.last_syncs[rng.below(moment.last_syncs.len())];
         fs::write(directory.path().join("LAST_SYNC"), last_sync).expect("written");
-        // From every page lost to hardly any.
+        // The share of lost pages ranges from all to hardly any.
         let one_in = 1 << rng.below(8);
         for (name, bytes) in &moment.sizes {
             let synced = moment.synced_sizes.get(name).copied();
@@ -276,7 +276,7 @@ fn the_last_record_of_the_manifest_may_be_torn() {
     let current = fs::read_to_string(directory.path().join("CURRENT")).expect("readable");
     let path = directory.path().join(current.trim());
     let mut manifest = fs::read(&path).expect("readable");
-    // Checksum, a length of 2048, and type.
+    // The header of a record is a checksum, the length 2048 and a type.
     manifest.extend([1, 2, 3, 4, 0, 8, 1]);
     manifest.extend([0; 2048]);
     fs::write(path, manifest).expect("written");

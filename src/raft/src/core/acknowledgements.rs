@@ -18,13 +18,13 @@ pub(crate) struct Acknowledgements {
 }
 
 impl Acknowledgements {
-    /// The term has changed, or a snapshot has replaced the log.
+    /// Forgets both indexes, because the term has changed or a snapshot has replaced the log.
     pub(crate) fn restart(&mut self) {
         *self = Acknowledgements { deferred: self.deferred, ..Acknowledgements::default() };
     }
 
-    /// The log matches the leader's up to `last`, after an append behind `prev`. Returns the index
-    /// to acknowledge.
+    /// Records that the log matches the leader's up to `last`, after an append behind `prev`.
+    /// Returns the index to acknowledge.
     pub(crate) fn next(&mut self, prev: LogIndex, last: LogIndex) -> LogIndex {
         self.matched = self.matched.max(last);
         if self.deferred {

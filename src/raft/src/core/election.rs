@@ -9,7 +9,7 @@
 use crate::core::Raft;
 use crate::quorum::VoteResult;
 use crate::{
-    Entry, LogIndex, MessageBody, NodeId, Role, Storage, StorageError, Term, VoteRequest,
+    Entry, Error, LogIndex, MessageBody, NodeId, Role, Storage, StorageError, Term, VoteRequest,
     VoteResponse,
 };
 
@@ -96,10 +96,52 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// A vote of the current term has arrived after the election timeout: the election goes on.
-    /// Otherwise nobody would be elected while a vote takes longer to persist than that timeout.
-    /// Voters repeat their votes without another write.
-    pub(crate) fn resume_election(&mut self, voter: NodeId) {
+    /// Handles a message of the current term as a candidate or a pre-candidate.
+    pub(crate) fn step_candidate(
+        &mut self,
+        from: NodeId,
+        term: Term,
+        body: MessageBody,
+    ) -> Result<(), Error> {
+        match (self.role, body) {
+            (
+                _,
+                body @ (MessageBody::Append(_)
+                | MessageBody::Heartbeat { .. }
+                | MessageBody::Snapshot(_)),
+            ) => {
+                // Another node has won this term.
+                self.become_follower(self.term, Some(from));
+                self.step_follower(from, body)
+            }
+            (Role::Candidate, MessageBody::RequestVoteResponse(response)) => {
+                self.count_vote(from, !response.reject);
+                self.commit_if_matches(response.commit, response.commit_term);
+                Ok(())
+            }
+            (Role::PreCandidate, MessageBody::RequestVoteResponse(response)) => {
+                if self.awaits_votes && !response.reject {
+                    self.resume_election(from);
+                }
+                Ok(())
+            }
+            (Role::PreCandidate, MessageBody::RequestPreVoteResponse(response)) => {
+                // A grant carries the term of its request, so grants of earlier rounds are ignored.
+                if response.reject || term == self.term.next() {
+                    self.count_vote(from, !response.reject);
+                    self.commit_if_matches(response.commit, response.commit_term);
+                }
+                Ok(())
+            }
+            (_, MessageBody::Propose(_)) => Err(Error::NotLeader { leader: None }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Continues the election for a vote of the current term that has arrived after the election
+    /// timeout. Otherwise nobody would be elected while a vote takes longer to persist than that
+    /// timeout. Voters repeat their votes without another write.
+    fn resume_election(&mut self, voter: NodeId) {
         assert_eq!(self.vote, Some(self.id), "a candidate has voted for itself");
         self.become_follower(self.term, None);
         self.role = Role::Candidate;
@@ -143,7 +185,7 @@ impl<S: Storage> Raft<S> {
     }
 
     /// Records a vote and ends the election if it is decided.
-    pub(crate) fn count_vote(&mut self, from: NodeId, granted: bool) {
+    fn count_vote(&mut self, from: NodeId, granted: bool) {
         self.tracker.record_vote(from, granted);
         match (self.tracker.vote_result(), self.role) {
             (VoteResult::Won, Role::PreCandidate) => self.start_election(false),
@@ -178,7 +220,8 @@ impl<S: Storage> Raft<S> {
         let free = term > self.term || (term == self.term && self.may_vote_for(from, request));
         let is_fit = self.accepts_candidate(request);
         if !is_fit && !self.writes.has_term_or_vote() {
-            // The sender waits for no write of this election, and cannot win the next.
+            // The sender waits for no write of this election, and its log cannot win the next one.
+            // So this node stops waiting for slow voters.
             self.election_extension_ticks = 0;
         }
         let granted = free && is_fit;

@@ -75,7 +75,7 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// A proposal forwarded by a follower.
+    /// Handles a proposal that a follower has forwarded.
     fn handle_propose(&mut self, from: NodeId, entries: Vec<Entry>) -> Result<(), Error> {
         for entry in entries {
             if entry.kind.is_conf_change() {

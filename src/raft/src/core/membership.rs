@@ -72,7 +72,7 @@ impl<S: Storage> Raft<S> {
         self.tracker.change(membership, index.next());
     }
 
-    /// This node is no longer a voter: it stops leading or campaigning.
+    /// Stops leading or campaigning, because this node is no longer a voter.
     fn step_down_as_non_voter(&mut self) {
         if self.role == Role::Leader {
             // The other members still have to learn that the removal is committed.
@@ -82,7 +82,7 @@ impl<S: Storage> Raft<S> {
         self.become_follower(self.term, None);
     }
 
-    /// The voters have changed: entries and reads that waited for a majority may have one now.
+    /// Commits entries and confirms reads that have a majority now that the voters have changed.
     fn on_voters_changed(&mut self) {
         self.advance_commit();
         self.confirm_reads();

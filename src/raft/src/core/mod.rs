@@ -2,7 +2,6 @@
 //! is in a module of its own.
 
 mod acknowledgements;
-mod candidate;
 mod election;
 mod follower;
 mod leader;
@@ -50,7 +49,8 @@ pub(crate) struct Raft<S> {
 
     pub(crate) election_elapsed_ticks: u32,
     pub(crate) election_timeout_ticks: u32,
-    /// Without a leader: what the write of the own vote has added to the election timeout.
+    /// Ticks that slow writes of this node's vote have added to the election timeout, while there
+    /// is no leader.
     pub(crate) election_extension_ticks: u16,
     pub(crate) heartbeat_elapsed_ticks: u32,
     /// Remaining ticks in which this node grants no votes, because it has heard from a leader, or
@@ -77,7 +77,7 @@ pub(crate) struct Raft<S> {
     pub(crate) acknowledgements: Acknowledgements,
     /// Pre-candidate: its election in the current term has timed out undecided, in this process.
     pub(crate) awaits_votes: bool,
-    /// Set by [`RawNode::allow_campaign`].
+    /// Whether the driver lets this node campaign; see [`RawNode::allow_campaign`].
     pub(crate) may_campaign: bool,
 
     pub(crate) read_states: Vec<ReadState>,
@@ -222,7 +222,7 @@ impl<S: Storage> Raft<S> {
         self.leader_lease_ticks = self.config.election_timeout_ticks;
     }
 
-    /// Marks a node as active. For drivers that know it to be alive although it has sent no message
+    /// Marks a node as active, which the driver knows to be alive although it has sent no message
     /// of this group.
     pub(crate) fn mark_active(&mut self, id: NodeId) {
         if self.role == Role::Leader {

@@ -21,11 +21,11 @@ pub struct RawNode<S: Storage> {
     raft: Raft<S>,
     /// Number of the last Ready.
     number: u64,
-    /// State as of the last Ready, to detect changes.
+    /// Role and leader as of the last Ready, to detect changes.
     soft_state: SoftState,
-    /// State as of the last Ready, to detect changes.
+    /// Term, vote and commit index as of the last Ready, to detect changes.
     hard_state: HardState,
-    /// Set by [`RawNode::defer_apply`].
+    /// Whether committed entries are held back; see [`RawNode::defer_apply`].
     apply_deferred: bool,
 }
 
@@ -61,7 +61,7 @@ impl<S: Storage> RawNode<S> {
     }
 
     /// With `false`, this node does not campaign, not even if its leader transfers leadership to
-    /// it. For a node that could not persist entries as a leader. Initially `true`.
+    /// it. This is for a node that could not persist entries as a leader. Initially `true`.
     pub fn allow_campaign(&mut self, allowed: bool) {
         self.raft.may_campaign = allowed;
     }
@@ -208,16 +208,16 @@ impl<S: Storage> RawNode<S> {
         taken
     }
 
-    /// With `true`, committed entries are held back until the next call: no Ready contains them.
-    /// For followers whose state is not needed soon, so that more entries are applied at once.
+    /// With `true`, committed entries are held back until the next call: no Ready contains them. A
+    /// follower whose state is not needed soon can thus apply more entries at once.
     pub fn defer_apply(&mut self, defer: bool) {
         self.apply_deferred = defer;
     }
 
     /// With `true`, this node acknowledges no further entries to its leader, which therefore stops
     /// sending them when its limit of appends in flight is reached. The call with `false`
-    /// acknowledges everything. Heartbeats and elections go on. For followers that cannot apply
-    /// entries as fast as they receive them.
+    /// acknowledges everything. Heartbeats and elections go on. This is for followers that cannot
+    /// apply entries as fast as they receive them.
     pub fn defer_acknowledgements(&mut self, defer: bool) {
         self.raft.defer_acknowledgements(defer);
     }
@@ -228,8 +228,9 @@ impl<S: Storage> RawNode<S> {
         self.raft.acknowledgements.has_deferred()
     }
 
-    /// Sends these members heartbeats but neither entries nor snapshots, and resumes replication
-    /// to all others. For members that cannot store more. Ends with this node's leadership.
+    /// Sends these members heartbeats but neither entries nor snapshots, and resumes replication to
+    /// all others. This is for members that cannot store more, and ends with this node's
+    /// leadership.
     pub fn suspend_replication(&mut self, members: &[NodeId]) {
         for (id, progress) in self.raft.tracker.iter_mut() {
             progress.suspended = members.contains(&id);
@@ -338,7 +339,8 @@ impl<S: Storage> RawNode<S> {
         self.raft.leave_joint_if_due();
     }
 
-    /// Reports that a Ready is written, synced and applied. For drivers that do this synchronously.
+    /// Reports that a Ready is written, synced and applied. This is for drivers that do all of that
+    /// synchronously.
     pub fn advance(&mut self, ready: Ready) {
         self.advance_append_async(&ready);
         self.on_persist(ready.number);

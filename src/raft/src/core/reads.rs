@@ -4,11 +4,15 @@
 //! number. It confirms every read that arrived before it: responses of a majority to the round, or
 //! to any later one, prove that this node was the leader when the round began.
 //!
-//! Invariants: 1. a context is used for one round of one term only, so a duplicated or late
-//! response cannot confirm a read that arrived after its round; 2. no read is answered before an
-//! entry of the leader's own term is committed; 3. every read ends either as a read state or in
-//! `Ready::dropped_reads`; 4. a response to a forwarded read is accepted only if the read is still
-//! pending and was sent since this node's last start. Tests: `testscripts/read_*`.
+//! Invariants:
+//! 1. A context is used for one round of one term only, so a duplicated or late response cannot
+//!    confirm a read that arrived after its round.
+//! 2. No read is answered before an entry of the leader's own term is committed.
+//! 3. Every read ends either as a read state or in `Ready::dropped_reads`.
+//! 4. A response to a forwarded read is accepted only if the read is still pending and was sent
+//!    since this node's last start.
+//!
+//! Tests: `testscripts/read_*`.
 
 use std::collections::VecDeque;
 
@@ -35,9 +39,9 @@ struct Read {
 pub(crate) struct LeaderReads {
     /// The last round begun in this term.
     round: u64,
-    /// Waiting for a round, in order of rounds.
+    /// Reads that wait for a round, in the order of the rounds.
     waiting: VecDeque<Read>,
-    /// Waiting for the first commit of the term.
+    /// Reads that wait for the first commit of the term.
     postponed: Vec<(Option<NodeId>, Bytes)>,
     /// The newest round that each member has responded to.
     acks: Vec<(NodeId, u64)>,
@@ -84,7 +88,7 @@ impl LeaderReads {
 /// Reads that a follower has forwarded to the leader.
 #[derive(Clone, Debug)]
 pub(crate) struct ForwardedReads {
-    /// Differs between two starts of this node, if their seeds do.
+    /// A random number that differs between two starts of this node, if their seeds do.
     nonce: u64,
     sequence: u64,
     pending: VecDeque<(u64, u32, Bytes)>,
@@ -157,8 +161,8 @@ impl<S: Storage> Raft<S> {
         if self.reads.len() >= WAITING_READS_MAX {
             self.drop_read(from, context);
         } else if !self.is_term_committed() {
-            // Until then this leader's commit index may lag behind what earlier leaders have
-            // committed.
+            // Until it has committed an entry of its own term, this leader's commit index may lag
+            // behind what earlier leaders have committed.
             self.reads.postponed.push((from, context));
         } else if self.is_only_voter() || self.holds_lease() {
             self.respond_to_read(from, self.log.committed, context);

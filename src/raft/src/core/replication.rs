@@ -49,7 +49,7 @@ impl<S: Storage> Raft<S> {
             return false;
         }
         let prev_index = next.prev();
-        // The entries first: if they are not available yet, the term need not be read.
+        // The entries are read first: if they are not available yet, the term need not be read.
         let is_empty = full || next > last || progress.drops_appends();
         let entries = if is_empty { Ok(Vec::new()) } else { self.fetch(next, last) };
         let found = entries.and_then(|entries| Ok((self.log.term(prev_index)?, entries)));
@@ -59,7 +59,8 @@ impl<S: Storage> Raft<S> {
                 self.send_snapshot(id);
                 return false;
             }
-            // Not readable yet: the driver or the next heartbeat response triggers another attempt.
+            // The entries cannot be read yet. The driver or the next heartbeat response triggers
+            // another attempt.
             Err(_) => return false,
         };
         let commit = self.log.committed;
@@ -87,7 +88,8 @@ impl<S: Storage> Raft<S> {
             return;
         }
         let Ok(snapshot) = self.log.storage.snapshot(progress.requested_snapshot, id) else {
-            // Not ready, or failed: the next heartbeat response triggers another attempt.
+            // The snapshot is not ready, or has failed. The next heartbeat response triggers
+            // another attempt.
             return;
         };
         let usable = snapshot.index > LogIndex(0)
@@ -127,7 +129,8 @@ impl<S: Storage> Raft<S> {
         self.send_heartbeats(&context);
     }
 
-    /// A message to `id` could not be delivered: the appends in flight are probably lost too.
+    /// Handles a message to `id` that could not be delivered: the appends in flight are probably
+    /// lost too.
     pub(crate) fn report_unreachable(&mut self, id: NodeId) {
         if self.role == Role::Leader
             && let Some(progress) = self.tracker.get_mut(id)

@@ -7,7 +7,7 @@ use crate::core::Raft;
 use crate::core::election::CampaignReason;
 use crate::{Role, Storage};
 
-/// How many election timeouts slow writes may add to one.
+/// Slow writes extend an election by at most this many election timeouts.
 const EXTENSION_TIMEOUTS_MAX: u32 = 32;
 
 impl<S: Storage> Raft<S> {

@@ -8,7 +8,7 @@
 use crate::core::Raft;
 use crate::{MessageBody, NodeId, Role, Storage, Term};
 
-/// A transfer has a timer of its own, so that it delays no quorum check.
+/// The state of a leader transfer. It has a timer of its own, so that it delays no quorum check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Transfer {
     None,

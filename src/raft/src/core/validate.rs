@@ -13,8 +13,8 @@ use crate::{
 
 /// How far the term of a message from a non-member may be ahead of this node's term.
 const TERM_JUMP_UNKNOWN_MAX: u64 = 1_000_000;
-/// The same for members. No correct group has so many elections, and exhausting the terms would
-/// take 2^32 such messages.
+/// How far the term of a member's message may be ahead. No correct group has so many elections, and
+/// exhausting the terms would take 2^32 such messages.
 const TERM_JUMP_MAX: u64 = 1 << 32;
 /// Larger log indexes are refused; with smaller ones no sum in this crate overflows.
 const INDEX_MAX: LogIndex = LogIndex(1 << 62);

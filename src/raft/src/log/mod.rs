@@ -130,7 +130,7 @@ impl<S: Storage> RaftLog<S> {
         self.read(from, to, max_bytes, S::entries)
     }
 
-    /// The same for an append; see [`Storage::entries_to_send`].
+    /// Reads entries for an append to a follower; see [`Storage::entries_to_send`].
     pub(crate) fn entries_to_send(
         &self,
         from: LogIndex,
@@ -272,7 +272,7 @@ impl<S: Storage> RaftLog<S> {
         self.unstable = Unstable::new(index.next());
     }
 
-    /// Everything up to `index` is persisted on this node.
+    /// Records that everything up to `index` is persisted on this node.
     pub(crate) fn persist_to(&mut self, index: LogIndex) {
         if index > self.persisted {
             assert!(index <= self.last.0, "persisted {index} beyond the last entry");

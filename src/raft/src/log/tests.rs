@@ -30,7 +30,8 @@ fn terms(log: &RaftLog<MemStorage>) -> Vec<u64> {
 
 #[test]
 fn append_requires_a_matching_previous_entry() {
-    // Log 1 2 2 | 3: previous entry, terms appended, outcome.
+    // A case is the previous entry, the terms that are appended to the log 1 2 2 | 3, and the
+    // outcome.
     type Case = ((u64, u64), &'static [u64], Option<&'static [u64]>);
     let cases: [Case; 9] = [
         ((4, 3), &[4], Some(&[1, 2, 2, 3, 4])),

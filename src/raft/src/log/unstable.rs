@@ -123,7 +123,7 @@ impl Unstable {
         self.snapshot.is_some() && !self.snapshot_in_progress
     }
 
-    /// The snapshot at `index` is persisted.
+    /// Records that the snapshot at `index` is persisted.
     pub(crate) fn persist_snapshot(&mut self, index: LogIndex) {
         if self.snapshot.as_ref().is_some_and(|snapshot| snapshot.index == index) {
             self.snapshot = None;

@@ -75,7 +75,7 @@ impl Progress {
         self.pending_snapshot = index;
     }
 
-    /// The member acknowledged `index`. Returns whether `matched` has advanced.
+    /// Records that the member has acknowledged `index`. Returns whether `matched` has advanced.
     pub(crate) fn acknowledge(&mut self, index: LogIndex) -> bool {
         let advanced = index > self.matched;
         if advanced {
@@ -86,8 +86,8 @@ impl Progress {
         advanced
     }
 
-    /// The member rejected an append after `rejected`; its log may match up to `hint`. Returns
-    /// false if the response is stale.
+    /// Records that the member has rejected an append after `rejected`; its log may match up to
+    /// `hint`. Returns false if the response is stale.
     pub(crate) fn reject(&mut self, rejected: LogIndex, hint: LogIndex) -> bool {
         match self.state {
             ProgressState::Replicate => {
@@ -97,8 +97,8 @@ impl Progress {
                 self.become_probe();
             }
             ProgressState::Probe | ProgressState::Snapshot => {
-                // What a member has acknowledged it cannot reject, unless it has lost it. Another
-                // append at once would be rejected as well, without end.
+                // A member rejects entries that it has acknowledged only if it has lost them. An
+                // append that is sent again at once would be rejected too, in an endless loop.
                 let is_acknowledged = rejected <= self.matched;
                 if self.next.0 != rejected.0 + 1 || is_acknowledged {
                     return false;
@@ -120,8 +120,8 @@ impl Progress {
         }
     }
 
-    /// Whether the member answers heartbeats but no appends, as one without memory does. It is then
-    /// probed without entries.
+    /// Whether the member answers heartbeats but no appends, as one does that is short of memory.
+    /// It is then probed without entries.
     pub(crate) fn drops_appends(&self) -> bool {
         self.unanswered_probes >= 3
     }

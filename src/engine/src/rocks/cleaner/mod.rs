@@ -93,15 +93,16 @@ struct Cleaner {
     db: Arc<Database>,
     /// Size of the files that one step compacts.
     part_bytes: u64,
-    /// The time since the start, and the bytes written until then.
+    /// The time of the last check, counted from the start, and the bytes written until then.
     last_check: (Duration, u64),
     last_round: Duration,
     /// Whether data have changed since the last quiet round.
     is_changed: bool,
     /// Whether [`BOTTOMMOST_DELAY`] is in effect.
     is_delaying: bool,
-    /// The range tombstones that the last round has seen, if it was busy. RocksDB has flushed
-    /// earlier ones, and weighs a file by the data that it deletes.
+    /// The range tombstones that the last round has seen, if the engine was busy then. Earlier ones
+    /// need no record: RocksDB has flushed them, and compacts a file sooner the more data it
+    /// deletes.
     deleted_while_busy: [RangeSet; Cf::COUNT],
     /// Size of the deleted ranges that were too small for a compaction of their own.
     small_ranges_bytes: [u64; Cf::COUNT],

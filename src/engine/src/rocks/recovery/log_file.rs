@@ -19,7 +19,8 @@ const FULL: u8 = 1;
 const FIRST: u8 = 2;
 const MIDDLE: u8 = 3;
 const LAST: u8 = 4;
-/// Names the previous log file: its number (8 bytes), size (8), last sequence number (8).
+/// The type of the record that names the previous log file: its number (8 bytes), size (8), last
+/// sequence number (8).
 const PREDECESSOR: u8 = 130;
 
 /// Sequence number and count at the start of a batch.
@@ -28,9 +29,9 @@ const BATCH_HEADER_BYTES: usize = 12;
 /// How a log file begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Start {
-    /// It continues the log file `number`, which had `bytes` bytes.
+    /// The file continues the log file `number`, which had `bytes` bytes.
     Successor { number: u64, bytes: u64 },
-    /// It is the first one after a restart.
+    /// The file is the first one after a restart.
     AfterRestart,
     /// The file is empty, or damaged at its beginning.
     Unreadable,
@@ -125,7 +126,7 @@ impl Reader {
                     Start::Successor { number: u64_at(data, 0), bytes: u64_at(data, 8) };
                 self.log.intact_bytes = end;
             }
-            // Settings of the log.
+            // The other types of records hold settings of the log.
             _ => self.log.intact_bytes = end,
         }
     }
@@ -161,7 +162,7 @@ fn decode_fragment(bytes: &[u8]) -> Option<(u8, &[u8])> {
     bytes.starts_with(&checksum.to_le_bytes()).then_some((*kind, data))
 }
 
-/// `begun` with the bytes of `data` that belong to the header of the batch.
+/// Extends `begun` by the bytes of `data` that belong to the header of the batch.
 fn batch_header(mut begun: Vec<u8>, data: &[u8]) -> Vec<u8> {
     let missing = BATCH_HEADER_BYTES - begun.len();
     begun.extend(data.iter().take(missing));

@@ -67,7 +67,8 @@ pub(super) fn drop_torn_end(directory: &Path, synced: u64) -> Result<()> {
         );
         return Err(Error::Corruption { action: "read the write-ahead log", detail });
     }
-    // From the end, so that an interruption leaves a log that is torn at the same place.
+    // Files are removed from the end, so that an interruption leaves a log that is torn at the same
+    // place.
     for (_, path) in files[tear.log + 1..].iter().rev() {
         fs::remove_file(path).map_err(|e| io_error("remove a torn log file", &e))?;
     }
@@ -121,8 +122,8 @@ fn find_tear(logs: &[LogFile]) -> Option<Tear> {
     tear
 }
 
-/// Whether another process has the database open. One of an earlier version holds only RocksDB's
-/// lock, not that of [`LastSync`], and a record that it is writing looks torn.
+/// Whether another process has the database open. A process of an earlier version holds only
+/// RocksDB's lock, not that of [`LastSync`], and a record that it is writing looks torn.
 fn is_in_use(directory: &Path) -> std::io::Result<bool> {
     let file = match File::open(directory.join("LOCK")) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(false),

@@ -1,14 +1,95 @@
-//! The compact form as a type of its own, for callers that use it. It is the form of
-//! [`crate::wire::message_to_compact`], which replaces it.
+//! Earlier names of public functions and types, so that programs that use them still compile.
+//! Nothing in this workspace uses them.
+
+#![allow(deprecated, reason = "the earlier items refer to each other")]
 
 use bytes::Bytes;
-use proto::raft_serverpb::{Brief, BriefKind};
+use proto::raft_serverpb::{Brief as WireBrief, BriefKind};
 
+use crate::conf_change::Membership;
+use crate::quorum::{JointMajority, Majority};
 use crate::wire::{message_from_compact, message_to_compact};
-use crate::{LogIndex, Message, NodeId, Term};
+use crate::{
+    ConfChangeError, ConfChangeV2, ConfState, LogIndex, Message, NodeId, RawNode, Storage, Term,
+};
+
+pub use self::{CompactBody as BriefBody, CompactMessage as Brief};
+pub use crate::MessageError as Refusal;
+
+#[doc(hidden)]
+impl<S: Storage> RawNode<S> {
+    #[deprecated = "use `initialize_at`"]
+    pub fn begin_at(&mut self, index: LogIndex, term: Term, state: &ConfState) {
+        self.initialize_at(index, term, state);
+    }
+
+    #[deprecated = "use `commit_if_matches`"]
+    pub fn learn_commit(&mut self, index: LogIndex, term: Term) -> bool {
+        self.commit_if_matches(index, term)
+    }
+
+    #[deprecated = "use `mark_active`"]
+    pub fn heard_of(&mut self, id: NodeId) {
+        self.mark_active(id);
+    }
+
+    #[deprecated = "use `forget_leader`"]
+    pub fn give_up_leader(&mut self, wait_ticks: u32) {
+        self.forget_leader(wait_ticks);
+    }
+
+    #[deprecated = "use `ping_if_idle`"]
+    pub fn beat(&mut self) {
+        self.ping_if_idle();
+    }
+
+    /// Like [`RawNode::take_heartbeat_messages`], if all of them have a compact form.
+    #[deprecated = "use `take_heartbeat_messages`"]
+    pub fn take_heartbeats(&mut self, settled: bool, heartbeats: &mut Vec<CompactMessage>) {
+        let has_compact_form = |message: &Message| CompactMessage::from_message(message).is_some();
+        let taken = self.take_heartbeats_if(settled, has_compact_form);
+        heartbeats.extend(taken.iter().filter_map(CompactMessage::from_message));
+    }
+
+    #[deprecated = "use `take_heartbeat_messages`"]
+    pub fn take_beats(&mut self, settled: bool, heartbeats: &mut Vec<CompactMessage>) {
+        self.take_heartbeats(settled, heartbeats);
+    }
+
+    #[deprecated = "use `defer_apply`"]
+    pub fn keep_committed(&mut self, keep: bool) {
+        self.defer_apply(keep);
+    }
+}
+
+#[doc(hidden)]
+impl Membership {
+    #[deprecated = "use `with_change`"]
+    pub fn changed(&self, change: &ConfChangeV2) -> Result<Membership, ConfChangeError> {
+        self.with_change(change)
+    }
+}
+
+#[doc(hidden)]
+impl Majority {
+    #[deprecated = "use `quorum_value`"]
+    pub fn reached(&self, value_of: impl Fn(NodeId) -> u64) -> u64 {
+        self.quorum_value(value_of)
+    }
+}
+
+#[doc(hidden)]
+impl JointMajority {
+    #[deprecated = "use `quorum_value`"]
+    pub fn reached(&self, value_of: impl Fn(NodeId) -> u64) -> u64 {
+        self.quorum_value(value_of)
+    }
+}
 
 /// A message in compact form. On the wire it is `raft_serverpb.Brief`.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+#[deprecated = "use `wire::message_to_compact` and `wire::message_from_compact`"]
 pub struct CompactMessage {
     /// Sender.
     pub from: NodeId,
@@ -24,6 +105,8 @@ pub struct CompactMessage {
 
 /// Type and content of a [`CompactMessage`].
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+#[deprecated = "use `wire::message_to_compact` and `wire::message_from_compact`"]
 pub enum CompactBody {
     /// [`crate::MessageBody::Heartbeat`].
     Heartbeat {
@@ -74,19 +157,19 @@ impl CompactMessage {
         let CompactMessage { from, to, term, commit, body } = self;
         let with = |kind: BriefKind| {
             let (from, to, term, commit) = (from.0, to.0, term.0, commit.0);
-            Brief { from, to, term, commit, kind: kind.into(), ..Brief::default() }
+            WireBrief { from, to, term, commit, kind: kind.into(), ..WireBrief::default() }
         };
         let wire = match body {
-            CompactBody::Heartbeat { round } => Brief { round, ..with(BriefKind::Heartbeat) },
+            CompactBody::Heartbeat { round } => WireBrief { round, ..with(BriefKind::Heartbeat) },
             CompactBody::HeartbeatResponse { round } => {
-                Brief { round, ..with(BriefKind::HeartbeatResponse) }
+                WireBrief { round, ..with(BriefKind::HeartbeatResponse) }
             }
             CompactBody::Append { prev_index, prev_term, commands } => {
                 let (index, log_term) = (prev_index.0, prev_term.0);
-                Brief { index, log_term, commands, ..with(BriefKind::Append) }
+                WireBrief { index, log_term, commands, ..with(BriefKind::Append) }
             }
             CompactBody::AppendAccepted { index } => {
-                Brief { index: index.0, ..with(BriefKind::Accepted) }
+                WireBrief { index: index.0, ..with(BriefKind::Accepted) }
             }
         };
         message_from_compact(wire).expect("the kind is known")
@@ -105,6 +188,26 @@ impl CompactMessage {
         )
     }
 
+    /// Earlier name of `from_message`.
+    pub fn of(message: &Message) -> Option<CompactMessage> {
+        CompactMessage::from_message(message)
+    }
+
+    /// Earlier name of `into_message`.
+    pub fn to_message(self) -> Message {
+        self.into_message()
+    }
+
+    /// Earlier name of `is_heartbeat`.
+    pub fn is_beat(&self) -> bool {
+        self.is_heartbeat()
+    }
+
+    /// Earlier name of `is_response`.
+    pub fn is_answer(&self) -> bool {
+        self.is_response()
+    }
+
     /// Total bytes of the commands.
     pub fn payload_bytes(&self) -> usize {
         match &self.body {
@@ -117,6 +220,7 @@ impl CompactMessage {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::MessageBody;
 
     #[test]
     fn conversion_loses_nothing() {
@@ -139,5 +243,18 @@ mod tests {
                 Some(compact)
             );
         }
+    }
+
+    #[test]
+    fn earlier_names_return_the_same_results() {
+        let body = MessageBody::Heartbeat { commit: LogIndex(3), context: Bytes::new() };
+        let heartbeat = Message { to: NodeId(2), from: NodeId(1), term: Term(4), body };
+        let compact = Brief::of(&heartbeat).unwrap();
+        assert_eq!(compact.body, BriefBody::Heartbeat { round: 0 });
+        assert!(compact.is_beat() && !compact.is_answer());
+        assert_eq!(compact.to_message(), heartbeat);
+
+        let voters: Majority = [1, 2, 3].map(NodeId).into_iter().collect();
+        assert_eq!(voters.reached(|id| id.0 * 10), 20);
     }
 }
