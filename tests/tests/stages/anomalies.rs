@@ -1,42 +1,36 @@
-//! What transactions may see of each other, by the names of the anomalies (Adya; Berenson and
-//! others): one short story each, told to the real commands over one region. That the same holds
-//! while everything fails is the simulator's to show.
+//! The anomalies of isolation (Adya; Berenson and others), one test each, against the real commands
+//! in one region. The simulator checks the same under faults.
 //!
 //! Snapshot isolation forbids dirty reads, non-repeatable reads, lost updates, fractured reads and
-//! long forks. It allows write skew; who must not have it holds what he has read.
+//! long forks. It allows write skew; a transaction prevents that by locking the keys it has read.
 
 use bytes::Bytes;
-use engine::mem::MemEngine;
-use engine::{Engine, KeyRange};
 use proto::kvrpcpb::{
     CommitRequest, GetRequest, KeyError, Mutation, Op, PrewriteRequest, PrewriteResponse,
 };
-use txn::command::{Next, Outcome};
-use txn::concurrency::ConcurrencyManager;
-use txn::wire::{ParsedRequest, Rpc};
-use txn::{RegionSnapshot, TimeStamp};
+
+use crate::project4;
 
 /// One region, and the clock of all transactions.
 #[derive(Default)]
 struct Store {
-    engine: MemEngine,
-    concurrency: ConcurrencyManager,
+    region: project4::Store,
     clock: u64,
 }
 
-/// What a read has come to.
+/// The result of a read.
 #[derive(Debug, PartialEq, Eq)]
 enum Seen {
     Value(&'static str),
     Nothing,
-    /// Somebody else's lock is in the way: the reader waits.
+    /// Another transaction has locked the key, so the reader has to wait.
     Waits,
 }
 
 const NAMES: [&str; 6] = ["old", "new", "one", "two", "on", "off"];
 
 impl Store {
-    /// With one committed value in each key.
+    /// Creates a store in which each key has one committed value.
     fn with(pairs: &[(&'static str, &'static str)]) -> Store {
         let mut store = Store::default();
         let first = store.time();
@@ -44,32 +38,15 @@ impl Store {
         store
     }
 
-    /// A new timestamp: where a transaction begins, or is committed.
+    /// Returns a new start or commit timestamp.
     fn time(&mut self) -> u64 {
         self.clock += 10;
         self.clock
     }
 
-    fn ask<R: Rpc>(&self, request: R) -> R::Response {
-        let everything = KeyRange::all();
-        let view = RegionSnapshot::new(self.engine.snapshot(), everything, TimeStamp::ZERO);
-        match request.parse().expect("within the limits") {
-            ParsedRequest::Read(read) => R::respond(match read.prepare(&self.concurrency) {
-                Err(reply) => reply,
-                Ok(()) => read.read(&view).expect("the engine works"),
-            }),
-            ParsedRequest::Command(command) => {
-                let outcome = command.process(&view, &self.concurrency).expect("the engine works");
-                let Outcome::Done(done) = outcome else { panic!("nobody waits here") };
-                self.engine.write(&done.modifies.to_batch()).expect("the engine works");
-                let Next::Reply(reply) = done.next else { panic!("one piece is enough") };
-                R::respond(reply)
-            }
-        }
-    }
-
     fn read(&self, at: u64, key: &'static str) -> Seen {
-        let answer = self.ask(GetRequest { key: key.into(), version: at, ..Default::default() });
+        let answer =
+            self.region.run(GetRequest { key: key.into(), version: at, ..Default::default() });
         match answer.error {
             Some(error) if error.locked.is_some() => Seen::Waits,
             Some(error) => panic!("{error:?}"),
@@ -81,7 +58,7 @@ impl Store {
         }
     }
 
-    /// Locks keys with what is to be written to them; an empty value only holds the key.
+    /// Prewrites the pairs; a key with an empty value is only locked.
     fn prewrite(
         &self,
         start: u64,
@@ -93,7 +70,7 @@ impl Store {
             value: Bytes::from_static(value.as_bytes()),
             ..Mutation::default()
         };
-        let PrewriteResponse { errors, .. } = self.ask(PrewriteRequest {
+        let PrewriteResponse { errors, .. } = self.region.run(PrewriteRequest {
             mutations: writes.iter().map(mutation).collect(),
             primary_lock: writes[0].0.into(),
             start_version: start,
@@ -113,11 +90,11 @@ impl Store {
         let keys = keys.iter().map(|key| Bytes::from_static(key.as_bytes())).collect();
         let request =
             CommitRequest { start_version, keys, commit_version, ..CommitRequest::default() };
-        let answer = self.ask(request);
+        let answer = self.region.run(request);
         assert_eq!(answer.error, None);
     }
 
-    /// A whole commit; its timestamp.
+    /// Prewrites and commits the pairs, and returns the commit timestamp.
     fn write(
         &mut self,
         start: u64,
@@ -133,7 +110,7 @@ fn is_conflict(outcome: &Result<u64, Vec<KeyError>>) -> bool {
     outcome.as_ref().is_err_and(|errors| errors.iter().all(|error| error.conflict.is_some()))
 }
 
-/// Nobody sees what is not committed.
+/// No reader sees an uncommitted value.
 #[test]
 fn dirty_read_is_forbidden() {
     let mut store = Store::with(&[("x", "old")]);
@@ -145,7 +122,7 @@ fn dirty_read_is_forbidden() {
     assert_eq!(store.read(earlier, "x"), Seen::Value("old"));
 }
 
-/// Who reads twice sees the same twice.
+/// A transaction that reads a key twice gets the same value.
 #[test]
 fn non_repeatable_read_is_forbidden() {
     let mut store = Store::with(&[("x", "old")]);
@@ -158,7 +135,7 @@ fn non_repeatable_read_is_forbidden() {
     assert_eq!(store.read(later, "x"), Seen::Value("new"));
 }
 
-/// Of two who build on the same value one must begin anew.
+/// Of two transactions that read and then write the same key, the second to commit fails.
 #[test]
 fn lost_update_is_forbidden() {
     let mut store = Store::with(&[("x", "old")]);
@@ -173,7 +150,7 @@ fn lost_update_is_forbidden() {
     assert_eq!(store.read(later, "x"), Seen::Value("one"));
 }
 
-/// Nobody sees a part of a transaction, though its keys are committed one after the other.
+/// No reader sees a part of a transaction, though its keys are committed one after the other.
 #[test]
 fn fractured_read_is_forbidden() {
     let mut store = Store::with(&[("x", "old"), ("y", "old")]);
@@ -181,7 +158,7 @@ fn fractured_read_is_forbidden() {
     store.prewrite(writer, &[("x", "new"), ("y", "new")]).expect("nobody else writes");
     let commit_ts = store.commit(writer, &["x"]);
     let after = store.time();
-    // Half of it is committed.
+    // Only `x` is committed so far.
     assert_eq!(store.read(after, "x"), Seen::Value("new"));
     assert_eq!(store.read(after, "y"), Seen::Waits, "never the old value beside the new one");
     store.commit_at(writer, &["y"], commit_ts);
@@ -211,7 +188,7 @@ fn long_fork_is_forbidden() {
     );
 }
 
-/// Two who read the same and write different keys do not notice each other. Snapshot isolation
+/// Two transactions that each write the key that the other has read both commit. Snapshot isolation
 /// allows it.
 #[test]
 fn write_skew_is_allowed() {
@@ -229,7 +206,7 @@ fn write_skew_is_allowed() {
     );
 }
 
-/// Who holds what he has read is told of the other one.
+/// If both transactions lock the keys that they have read, the second one gets a conflict.
 #[test]
 fn write_skew_is_prevented_by_locking_what_was_read() {
     let mut store = Store::with(&[("alice", "on"), ("bob", "on")]);

@@ -16,6 +16,7 @@ mod project4;
 mod project4a;
 mod project4b;
 mod project4c;
+#[path = "../../../src/raft/tests/core/group/mod.rs"]
 mod raft_group;
 mod simulator;
 mod tidy;

@@ -3,7 +3,7 @@
 
 use raft::{ConfState, LogIndex, MemStorage, MessageBody, RawNode, Snapshot, Term};
 
-use crate::raft_group::{Group, Member, heartbeat, log_of, message, plain_raft, with_state};
+use crate::raft_group::{Group, Node, heartbeat, log_of, message, plain_raft, with_state};
 
 fn snapshot(index: u64, term: u64, voters: &[u64]) -> Snapshot {
     Snapshot {
@@ -16,19 +16,17 @@ fn snapshot(index: u64, term: u64, voters: &[u64]) -> Snapshot {
 
 #[test]
 fn restore_snapshot_2c() {
-    let mut member = Member::with_empty_log(1, 2);
+    let mut member = Node::with_empty_log(1, 2);
     member.step(message(2, 1, 11, MessageBody::Snapshot(snapshot(11, 11, &[1, 2, 3]))));
-    assert_eq!(member.node.last_index(), LogIndex(11));
-    assert_eq!(raft::Storage::term(member.node.storage(), LogIndex(11)), Ok(Term(11)));
+    assert_eq!(member.raw.last_index(), LogIndex(11));
+    assert_eq!(raft::Storage::term(member.raw.storage(), LogIndex(11)), Ok(Term(11)));
     assert_eq!((member.commit(), member.snapshots), (11, 1));
-    let voters: Vec<u64> =
-        member.node.status().conf_state.voters.iter().map(|id| id.get()).collect();
-    assert_eq!(voters, [1, 2, 3]);
+    assert_eq!(member.voters(), [1, 2, 3]);
 }
 
 #[test]
 fn restore_ignore_snapshot_2c() {
-    let mut member = Member::new(&plain_raft(1), with_state(log_of(2, &[1, 1, 1]), 1, None, 3));
+    let mut member = Node::new(&plain_raft(1), with_state(log_of(2, &[1, 1, 1]), 1, None, 3));
     member.process_ready();
     for index in [1, 3] {
         member.step(message(2, 1, 1, MessageBody::Snapshot(snapshot(index, 1, &[1, 2]))));
@@ -42,18 +40,13 @@ fn restore_ignore_snapshot_2c() {
 }
 
 /// A leader whose log begins after index 11, with node 2 far behind it.
-fn leader_with_compacted_log() -> Member {
+fn leader_with_compacted_log() -> Node {
     let mut storage = MemStorage::with_voters([1, 2]);
     storage.install(&snapshot(11, 11, &[1, 2]));
     storage.hard_state.term = Term(11);
     storage.snapshot = Some(snapshot(11, 11, &[1, 2]));
     let config = raft::Config { applied: LogIndex(11), ..plain_raft(1) };
-    let mut leader = Member::new(&config, storage);
-    leader.node.campaign();
-    leader.process_ready();
-    let term = leader.term();
-    leader.step(message(2, 1, term, MessageBody::RequestVoteResponse(Default::default())));
-    leader
+    Node::new(&config, storage).into_role(raft::Role::Leader)
 }
 
 #[test]
@@ -78,7 +71,7 @@ fn provide_snap_2c() {
 
 #[test]
 fn restore_from_snap_msg_2c() {
-    let mut member = Member::with_empty_log(2, 2);
+    let mut member = Node::with_empty_log(2, 2);
     member.step(message(1, 2, 11, MessageBody::Snapshot(snapshot(11, 11, &[1, 2]))));
     assert_eq!(member.leader_id(), 1, "the sender of a snapshot is the leader");
     assert_eq!(member.term(), 11);
@@ -86,18 +79,15 @@ fn restore_from_snap_msg_2c() {
 
 #[test]
 fn restore_from_snap_with_overlapping_peers_msg_2c() {
-    let mut member = Member::with_empty_log(2, 3);
+    let mut member = Node::with_empty_log(2, 3);
     member.step(message(3, 2, 11, MessageBody::Snapshot(snapshot(11, 11, &[2, 3, 4]))));
     assert_eq!(member.leader_id(), 3);
-    let voters: Vec<u64> =
-        member.node.status().conf_state.voters.iter().map(|id| id.get()).collect();
-    assert_eq!(voters, [2, 3, 4], "the snapshot's membership replaces the old one");
+    assert_eq!(member.voters(), [2, 3, 4], "the snapshot's membership replaces the old one");
 }
 
 #[test]
 fn slow_node_restore_2c() {
-    let mut group = Group::new(3);
-    group.campaign(1);
+    let mut group = Group::elected(3);
     group.isolate(3);
     for i in 0..=100 {
         group.propose(1, &format!("{i}"));

@@ -4,23 +4,17 @@
 use bytes::Bytes;
 use raft::{ConfChangeKind, ConfChangeV2, MemStorage, MessageBody, NodeId, Role, wire};
 
-use crate::raft_group::{ELECTION_TICKS, Group, Member, message, plain_raft, request_vote};
+use crate::raft_group::{ELECTION_TICKS, Group, Node, message, plain_raft, request_vote, vote};
 
 /// Applies a membership change directly, as if its entry had been committed.
-fn apply(member: &mut Member, kind: ConfChangeKind, id: u64) -> Result<Vec<u64>, raft::Error> {
+fn apply(member: &mut Node, kind: ConfChangeKind, id: u64) -> Result<Vec<u64>, raft::Error> {
     let change = ConfChangeV2::single(kind, NodeId(id));
-    let state = member.node.apply_conf_change(&change)?;
+    let state = member.raw.apply_conf_change(&change)?;
     Ok(state.voters.iter().map(|id| id.get()).collect())
 }
 
-fn elected(n: u64) -> Group {
-    let mut group = Group::new(n);
-    group.campaign(1);
-    group
-}
-
-fn check_leader(group: &mut Group, leader: u64) {
-    for (id, member) in &group.members {
+fn check_leader(group: &Group, leader: u64) {
+    for (id, member) in &group.nodes {
         if *id == leader {
             assert_eq!(member.role(), Role::Leader, "node {id}");
         } else {
@@ -31,13 +25,13 @@ fn check_leader(group: &mut Group, leader: u64) {
 
 #[test]
 fn add_node_3a() {
-    let mut member = Member::with_empty_log(1, 1);
+    let mut member = Node::with_empty_log(1, 1);
     assert_eq!(apply(&mut member, ConfChangeKind::AddVoter, 2).unwrap(), [1, 2]);
 }
 
 #[test]
 fn remove_node_3a() {
-    let mut member = Member::with_empty_log(1, 2);
+    let mut member = Node::with_empty_log(1, 2);
     assert_eq!(apply(&mut member, ConfChangeKind::Remove, 2).unwrap(), [1]);
     // TinyKV allows removing the last voter. Here it is rejected, because a group without
     // voters can never commit anything.
@@ -46,18 +40,18 @@ fn remove_node_3a() {
 
 #[test]
 fn commit_after_remove_node_3a() {
-    let mut leader = Member::leader(2);
+    let mut leader = Node::leader(2);
     let change = ConfChangeV2::single(ConfChangeKind::Remove, NodeId(2));
     // Its own entry must be committed first.
     let accept = |index| {
         let response = raft::AppendResponse { index, ..Default::default() };
         MessageBody::AppendResponse(response)
     };
-    let last = leader.node.last_index();
+    let last = leader.raw.last_index();
     leader.step(message(2, 1, 1, accept(last)));
-    leader.node.propose_conf_change(Bytes::new(), &change).unwrap();
+    leader.raw.propose_conf_change(Bytes::new(), &change).unwrap();
     leader.process_ready();
-    let removal = leader.node.last_index();
+    let removal = leader.raw.last_index();
     leader.propose("hello");
     assert!(leader.applied.is_empty(), "the majority of two is two");
     // Node 2 acknowledges its own removal, but not the command. Once the removal is applied, one
@@ -68,39 +62,39 @@ fn commit_after_remove_node_3a() {
 
 #[test]
 fn leader_transfer_to_up_to_date_node_3a() {
-    let mut group = elected(3);
+    let mut group = Group::elected(3);
     group.transfer(1, 2);
-    check_leader(&mut group, 2);
+    check_leader(&group, 2);
     group.propose(2, "one");
     group.transfer(2, 1);
-    check_leader(&mut group, 1);
+    check_leader(&group, 1);
 }
 
 #[test]
 fn leader_transfer_to_up_to_date_node_from_follower_3a() {
-    let mut group = elected(3);
+    let mut group = Group::elected(3);
     // The request goes to the target, which forwards it to the leader.
     group.transfer(2, 2);
-    check_leader(&mut group, 2);
+    check_leader(&group, 2);
     group.propose(2, "one");
     group.transfer(1, 1);
-    check_leader(&mut group, 1);
+    check_leader(&group, 1);
 }
 
 #[test]
 fn leader_transfer_to_slow_follower_3a() {
-    let mut group = elected(3);
+    let mut group = Group::elected(3);
     group.isolate(3);
     group.propose(1, "one");
     group.heal();
     group.transfer(1, 3);
-    check_leader(&mut group, 3);
+    check_leader(&group, 3);
     assert_eq!(group.at(3).applied_data(), ["one"], "it was brought up to date first");
 }
 
 #[test]
 fn leader_transfer_after_snapshot_3a() {
-    let mut group = elected(3);
+    let mut group = Group::elected(3);
     group.isolate(3);
     group.propose(1, "one");
     group.compact(1);
@@ -108,30 +102,30 @@ fn leader_transfer_after_snapshot_3a() {
     group.transfer(1, 3);
     // A heartbeat resumes replication if the first attempt was lost.
     group.send_heartbeats(1);
-    check_leader(&mut group, 3);
+    check_leader(&group, 3);
     assert_eq!(group.at(3).snapshots, 1);
 }
 
 #[test]
 fn leader_transfer_to_self_3a() {
-    let mut group = elected(3);
+    let mut group = Group::elected(3);
     group.transfer(1, 1);
-    check_leader(&mut group, 1);
+    check_leader(&group, 1);
     assert_eq!(group.at(1).term(), 1);
 }
 
 #[test]
 fn leader_transfer_to_non_existing_node_3a() {
-    let mut group = elected(3);
+    let mut group = Group::elected(3);
     group.transfer(1, 4);
-    check_leader(&mut group, 1);
+    check_leader(&group, 1);
     group.propose(1, "one");
     assert_eq!(group.at(1).applied_data(), ["one"], "proposals continue");
 }
 
 #[test]
 fn leader_transfer_receive_higher_term_vote_3a() {
-    let mut group = elected(3);
+    let mut group = Group::elected(3);
     group.isolate(3);
     group.transfer(1, 3);
     assert_eq!(group.at(1).role(), Role::Leader, "the transfer is pending");
@@ -143,10 +137,10 @@ fn leader_transfer_receive_higher_term_vote_3a() {
 
 #[test]
 fn leader_transfer_remove_node_3a() {
-    let mut group = elected(3);
+    let mut group = Group::elected(3);
     group.drop_kind("TimeoutNow");
     group.transfer(1, 3);
-    assert!(group.at(1).node.propose(Bytes::new(), Bytes::from_static(b"x")).is_err(), "pending");
+    assert!(group.at(1).raw.propose(Bytes::new(), Bytes::from_static(b"x")).is_err(), "pending");
     apply(group.at(1), ConfChangeKind::Remove, 3).unwrap();
     group.deliver_all();
     group.isolate(3);
@@ -157,59 +151,52 @@ fn leader_transfer_remove_node_3a() {
 
 #[test]
 fn leader_transfer_back_3a() {
-    let mut group = elected(3);
+    let mut group = Group::elected(3);
     group.isolate(3);
     group.transfer(1, 3);
     assert_eq!(group.at(1).role(), Role::Leader);
     // A transfer to the leader itself cancels the pending one.
     group.transfer(1, 1);
-    check_leader(&mut group_without(group, 3), 1);
+    group.nodes.remove(&3);
+    check_leader(&group, 1);
 }
 
 #[test]
 fn leader_transfer_second_transfer_to_another_node_3a() {
-    let mut group = elected(3);
+    let mut group = Group::elected(3);
     group.isolate(3);
     group.transfer(1, 3);
     assert_eq!(group.at(1).role(), Role::Leader);
     group.transfer(1, 2);
-    check_leader(&mut group_without(group, 3), 2);
-}
-
-fn group_without(mut group: Group, id: u64) -> Group {
-    group.members.remove(&id);
-    group
+    group.nodes.remove(&3);
+    check_leader(&group, 2);
 }
 
 #[test]
 fn transfer_non_member_3a() {
-    let mut member = Member::new(&plain_raft(1), MemStorage::with_voters([2, 3, 4]));
+    let mut member = Node::new(&plain_raft(1), MemStorage::with_voters([2, 3, 4]));
     member.step(message(2, 1, 1, MessageBody::TimeoutNow));
-    let grant = || MessageBody::RequestVoteResponse(Default::default());
-    member.step(message(2, 1, 1, grant()));
-    member.step(message(3, 1, 1, grant()));
+    member.step(message(2, 1, 1, vote(true)));
+    member.step(message(3, 1, 1, vote(true)));
     assert_eq!(member.role(), Role::Follower, "it is no member and cannot lead");
 }
 
 #[test]
 fn raw_node_propose_and_conf_change_3a() {
-    let mut member = Member::new(&plain_raft(1), MemStorage::with_voters([1]));
-    member.node.campaign();
-    member.process_ready();
+    let mut member = Node::leader(1);
     member.propose("somedata");
     let change = ConfChangeV2::single(ConfChangeKind::AddVoter, NodeId(2));
-    let index = member.node.propose_conf_change(Bytes::new(), &change).unwrap();
+    let index = member.raw.propose_conf_change(Bytes::new(), &change).unwrap();
     member.process_ready();
     assert_eq!(member.applied_data(), ["somedata"]);
     assert_eq!(member.voters(), [1, 2]);
-    let entry = member.node.storage().entries.iter().find(|e| e.index == index).unwrap();
+    let entry = member.raw.storage().entries.iter().find(|e| e.index == index).unwrap();
     assert_eq!(wire::decode_conf_change(entry).unwrap().changes, change.changes);
 }
 
 #[test]
 fn raw_node_propose_add_duplicate_node_3a() {
-    let mut group = Group::with_logs(vec![Some(MemStorage::with_voters([1]))]);
-    group.campaign(1);
+    let mut group = Group::elected(1);
     group.change(1, ConfChangeKind::AddVoter, 1);
     group.change(1, ConfChangeKind::AddVoter, 1);
     assert_eq!(group.at(1).voters(), [1]);
@@ -221,7 +208,7 @@ fn raw_node_propose_add_duplicate_node_3a() {
 /// Not part of TinyKV: a removed node that campaigns does not disturb the group for long.
 #[test]
 fn removed_node_does_not_disturb_the_group_3a() {
-    let mut group = elected(3);
+    let mut group = Group::elected(3);
     group.change(1, ConfChangeKind::Remove, 3);
     let sent = group.at(3).tick(2 * ELECTION_TICKS);
     assert!(

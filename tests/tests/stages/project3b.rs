@@ -80,7 +80,7 @@ fn basic_conf_change(cluster: &mut Cluster) -> Result<(), Failure> {
     cluster.must_be_empty(1)?;
 
     for _ in 0..2 {
-        // Twice, each time with a new peer id.
+        // The peer is added twice, each time with a new id.
         cluster.must_add_peer(region, 1)?;
         cluster.must_store(1, "k1", Some("v1"))?;
         cluster.must_store(1, "k4", Some("v4"))?;

@@ -29,7 +29,7 @@ fn a_lock() -> Lock {
 fn TestPutLock4A() {
     let mut modifies = Modifies::new();
     modifies.put_lock(&key(), &a_lock());
-    // TinyKV keys locks by the plain key; TiKV, and we, by the encoded one.
+    // TinyKV stores a lock under the plain key; TiKV and Flotilla use the encoded one.
     let (cf, key, value) = (Cf::Lock, key().encoded().clone(), a_lock().encode());
     assert_eq!(only(modifies), Op::Put { cf, key, value });
 }
@@ -142,7 +142,7 @@ fn TestGetValueOverwritten4A() {
 
 #[test]
 fn TestGetValueNotOverwritten4A() {
-    // The second had begun at 50; what counts is when it committed.
+    // The second transaction began at 50, but a read goes by its commit timestamp.
     assert_eq!(get(&two_entries(), 50), Some(value(42)));
 }
 

@@ -132,7 +132,7 @@ fn TestSinglePrewrite4B() {
     assert_eq!(prewrite(&store, 100, vec![put(3, 42)]), PrewriteResponse::default());
     assert_eq!(store.lens(), [0, 1, 0]);
     assert_locked(&store, 3, 42, 100);
-    // A long value does go beside.
+    // A long value goes into that family here too.
     let long = mutation(4, &[42; 300], Op::Put);
     assert_eq!(prewrite(&store, 100, vec![long]), PrewriteResponse::default());
     assert_eq!(store.lens(), [1, 2, 0]);
@@ -285,9 +285,9 @@ fn TestCommitConflictRepeat4B() {
     assert_eq!(store.lens(), [0, 0, 1]);
 }
 
-/// Here TinyKV and TiKV disagree: TinyKV answers without an error though nothing was
-/// committed. A client would believe that its transaction had committed; TiKV answers
-/// `TxnLockNotFound`, a retryable error, and so do we.
+/// Here TinyKV and TiKV disagree: TinyKV answers without an error though nothing was committed. A
+/// client would believe that its transaction had committed; TiKV answers `TxnLockNotFound`, a
+/// retryable error, and so does Flotilla.
 #[test]
 fn TestCommitMissingPrewrite4B() {
     let store = Store::new();

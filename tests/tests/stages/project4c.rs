@@ -220,7 +220,7 @@ fn scan(store: &Store, limit: u32, version: u64) -> Vec<(u8, u8)> {
     response.pairs.iter().map(|pair| (pair.key[0], pair.value[0])).collect()
 }
 
-/// Eleven keys, the value of each its key and ten.
+/// Stores eleven keys; the value of each is its key plus ten.
 fn eleven() -> Store {
     let store = Store::new();
     for key in 1..=11 {

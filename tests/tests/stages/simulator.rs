@@ -1,10 +1,10 @@
-//! The simulator's promises about itself, and seeds that once failed.
+//! Tests of the simulator itself, and seeds that once failed.
 
 use tests::sim::config::{Profile, SimConfig};
 use tests::sim::trace::Timeline;
 use tests::sim::{run, run_with};
 
-/// The same seed takes the same course, event by event.
+/// The same seed produces the same events.
 #[test]
 fn a_seed_runs_the_same_way_twice() {
     for seed in [1, 2, 3] {
@@ -41,13 +41,13 @@ fn the_scenarios_pass() {
     }
 }
 
-/// Other seeds take other courses.
+/// Different seeds produce different events.
 #[test]
 fn seeds_differ() {
     assert_ne!(run(4).hash, run(5).hash);
 }
 
-/// A few seeds in every test run; `make sim SEEDS=n` for more.
+/// Every test run checks a few seeds; `make sim SEEDS=n` checks more.
 #[test]
 fn some_seeds_pass() {
     for seed in 100..106 {

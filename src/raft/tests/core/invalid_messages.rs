@@ -3,20 +3,17 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 use raft::{
-    Append, AppendResponse, ConfState, Config, Entry, EntryKind, Error, HardState, LogIndex,
-    MemStorage, Message, MessageBody, MessageError, NodeId, RawNode, Reject, Role, Snapshot, Term,
-    VoteRequest, VoteResponse,
+    AppendResponse, ConfState, Config, Entry, EntryKind, Error, LogIndex, MemStorage, Message,
+    MessageBody, MessageError, NodeId, RawNode, Reject, Role, Snapshot, Term, VoteRequest,
+    VoteResponse,
 };
 
-fn entry(index: u64, term: u64) -> Entry {
-    Entry { index: LogIndex(index), term: Term(term), ..Entry::default() }
-}
+use crate::group::node::write;
+use crate::group::{append, entry, heartbeat, log_of, vote, with_state};
 
 /// Node 1 of 3 in term 3, with entries (index:term) 1:1 2:2 3:2, of which two are committed.
 fn node(role: Role) -> RawNode<MemStorage> {
-    let mut storage = MemStorage::with_voters([1, 2, 3]);
-    storage.append(&[entry(1, 1), entry(2, 2), entry(3, 2)]);
-    storage.hard_state = HardState { term: Term(3), vote: None, commit: LogIndex(2) };
+    let storage = with_state(log_of(3, &[1, 2, 2]), 3, None, 2);
     let config = Config {
         id: NodeId(1),
         pre_vote: role == Role::PreCandidate,
@@ -28,21 +25,10 @@ fn node(role: Role) -> RawNode<MemStorage> {
         assert!(raw.campaign());
     }
     if role == Role::Leader {
-        let body = MessageBody::RequestVoteResponse(VoteResponse::default());
-        let vote = Message { to: NodeId(1), from: NodeId(2), term: raw.term(), body };
-        raw.step(vote).expect("a vote");
+        raw.step(message(raw.term().0, vote(true))).expect("a vote");
     }
     assert_eq!(raw.role(), role);
     raw
-}
-
-fn append(prev: (u64, u64), entries: &[Entry], commit: u64) -> MessageBody {
-    MessageBody::Append(Append {
-        prev_index: LogIndex(prev.0),
-        prev_term: Term(prev.1),
-        entries: entries.to_vec(),
-        commit: LogIndex(commit),
-    })
 }
 
 fn message(term: u64, body: MessageBody) -> Message {
@@ -62,7 +48,7 @@ fn assert_refused(raw: &mut RawNode<MemStorage>, message: Message, expected: Mes
 #[test]
 fn sender_receiver_and_term_are_checked() {
     let mut raw = node(Role::Follower);
-    let good = message(3, append((3, 2), &[], 2));
+    let good = message(3, append((3, 2), vec![], 2));
     let cases = [
         (Message { to: NodeId(2), ..good.clone() }, MessageError::WrongReceiver(NodeId(2))),
         (Message { from: NodeId(0), ..good.clone() }, MessageError::WrongSender),
@@ -92,27 +78,20 @@ fn entries_must_be_consecutive() {
     let broken = |index| MessageError::EntriesBroken(LogIndex(index));
     let huge = u64::MAX;
     let cases = [
-        (append((3, 2), &[entry(5, 3)], 2), broken(5)),
-        (append((3, 2), &[entry(4, 3), entry(4, 3)], 2), broken(4)),
-        (append((3, 2), &[entry(4, 1)], 2), broken(4)),
-        (append((3, 2), &[entry(4, 4)], 2), broken(4)),
-        (append((3, 4), &[], 2), MessageError::WrongTerm(Term(4))),
-        (append((huge, 2), &[entry(0, 3)], 2), MessageError::IndexTooLarge(LogIndex(huge))),
-        (append((3, 2), &[], huge), MessageError::IndexTooLarge(LogIndex(huge))),
-        (
-            append((2, 2), &[entry(3, 3)], 2),
-            // Valid, because entry 3 is not committed. The loop below expects success here.
-            MessageError::MalformedProposal,
-        ),
+        (append((3, 2), vec![entry(5, 3)], 2), broken(5)),
+        (append((3, 2), vec![entry(4, 3), entry(4, 3)], 2), broken(4)),
+        (append((3, 2), vec![entry(4, 1)], 2), broken(4)),
+        (append((3, 2), vec![entry(4, 4)], 2), broken(4)),
+        (append((3, 4), vec![], 2), MessageError::WrongTerm(Term(4))),
+        (append((huge, 2), vec![entry(0, 3)], 2), MessageError::IndexTooLarge(LogIndex(huge))),
+        (append((3, 2), vec![], huge), MessageError::IndexTooLarge(LogIndex(huge))),
     ];
     for (body, expected) in cases {
-        if expected == MessageError::MalformedProposal {
-            assert_eq!(raw.step(message(3, body)), Ok(()));
-        } else {
-            assert_refused(&mut raw, message(3, body), expected);
-        }
+        assert_refused(&mut raw, message(3, body), expected);
     }
-    let contradiction = append((0, 0), &[entry(1, 3)], 2);
+    let overwrite = append((2, 2), vec![entry(3, 3)], 2);
+    assert_eq!(raw.step(message(3, overwrite)), Ok(()), "entry 3 is not committed");
+    let contradiction = append((0, 0), vec![entry(1, 3)], 2);
     assert_eq!(raw.step(message(3, contradiction)), Ok(()), "it is below the commit index: stale");
 }
 
@@ -120,11 +99,10 @@ fn entries_must_be_consecutive() {
 fn committed_entries_cannot_be_overwritten() {
     let mut raw = node(Role::Follower);
     let expected = MessageError::CommitBeyondLog { commit: LogIndex(9), last_index: LogIndex(3) };
-    let heartbeat = MessageBody::Heartbeat { commit: LogIndex(9), context: Bytes::new() };
-    assert_refused(&mut raw, message(3, heartbeat), expected);
+    assert_refused(&mut raw, message(3, heartbeat(9)), expected);
     assert_refused(
         &mut raw,
-        Message { from: NodeId(3), ..message(3, append((3, 2), &[], 2)) },
+        Message { from: NodeId(3), ..message(3, append((3, 2), vec![], 2)) },
         MessageError::SecondLeader(NodeId(2)),
     );
 }
@@ -137,7 +115,7 @@ fn a_leader_refuses_impossible_responses() {
     let body = MessageBody::AppendResponse(AppendResponse { index, ..Default::default() });
     let expected = MessageError::AcknowledgesUnknown { index, last_index };
     assert_refused(&mut raw, message(term, body), expected);
-    let second = message(term, append((3, 2), &[], 2));
+    let second = message(term, append((3, 2), vec![], 2));
     assert_refused(&mut raw, second, MessageError::SecondLeader(NodeId(1)));
 }
 
@@ -203,7 +181,7 @@ fn any_body() -> impl Strategy<Value = MessageBody> {
             let response = VoteResponse { reject: flag, commit: LogIndex(a), commit_term: Term(b) };
             match kind {
                 0 => MessageBody::Propose(entries),
-                1 => append((a, b), &entries, c),
+                1 => append((a, b), entries, c),
                 2 => MessageBody::AppendResponse(AppendResponse {
                     index: LogIndex(a),
                     reject: flag.then_some(Reject { hint_index: LogIndex(b), hint_term: Term(c) }),
@@ -257,10 +235,7 @@ proptest! {
             let _ = raw.step(message);
             if raw.has_ready() {
                 let ready = raw.ready();
-                if let Some(snapshot) = &ready.snapshot {
-                    raw.storage_mut().install(snapshot);
-                }
-                raw.storage_mut().append(&ready.entries);
+                write(raw.storage_mut(), &ready);
                 raw.advance(ready);
             }
             raw.tick();

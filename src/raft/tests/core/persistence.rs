@@ -5,43 +5,25 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use raft::{
-    Append, Config, Entry, EntryKind, LogIndex, MemStorage, Message, MessageBody, NodeId, RawNode,
-    Role, Term, VoteRequest, VoteResponse,
+    Config, Entry, EntryKind, LogIndex, MemStorage, Message, MessageBody, NodeId, RawNode, Role,
+    Term, VoteRequest, VoteResponse,
 };
 
-fn node(voters: u64) -> RawNode<MemStorage> {
-    let storage = MemStorage::with_voters(1..=voters);
-    let config = Config {
-        id: NodeId(1),
-        pre_vote: false,
-        check_quorum: false,
-        vote_cooldown_after_restart: false,
-        ..Config::default()
-    };
-    RawNode::new(&config, storage).expect("an empty log")
-}
+use crate::group::node::write;
+use crate::group::{self, entry, log_of, message, plain_raft, request_vote, vote};
 
-fn entry(index: u64, term: u64) -> Entry {
-    Entry { index: LogIndex(index), term: Term(term), ..Entry::default() }
+fn node(voters: u64) -> RawNode<MemStorage> {
+    RawNode::new(&plain_raft(1), log_of(voters, &[])).expect("an empty log")
 }
 
 fn append(from: u64, term: u64, prev: (u64, u64), entries: &[Entry], commit: u64) -> Message {
-    let body = MessageBody::Append(Append {
-        prev_index: LogIndex(prev.0),
-        prev_term: Term(prev.1),
-        entries: entries.to_vec(),
-        commit: LogIndex(commit),
-    });
-    Message { to: NodeId(1), from: NodeId(from), term: Term(term), body }
+    message(from, 1, term, group::append(prev, entries.to_vec(), commit))
 }
 
 /// Takes a Ready and begins its write; returns its number.
 fn begin_write(raw: &mut RawNode<MemStorage>) -> u64 {
     let ready = raw.ready();
-    raw.storage_mut().append(&ready.entries);
-    if let Some(hard_state) = ready.hard_state {
-        raw.storage_mut().hard_state = hard_state;
-    }
+    write(raw.storage_mut(), &ready);
     raw.advance_append_async(&ready);
     ready.number
 }
@@ -104,9 +86,7 @@ fn term_vote_and_entries_are_synced_but_not_the_commit_index() {
     assert_eq!(ready.hard_state.map(|state| state.term), Some(Term(4)));
     raw.advance(ready);
 
-    let request = VoteRequest { last_index: LogIndex(9), last_term: Term(4), ..Default::default() };
-    let body = MessageBody::RequestVote(request);
-    raw.step(Message { to: NodeId(1), from: NodeId(3), term: Term(5), body }).unwrap();
+    raw.step(message(3, 1, 5, request_vote((9, 4)))).unwrap();
     let ready = raw.ready();
     assert!(ready.must_sync && ready.messages.is_empty(), "a vote waits for its sync");
     assert_eq!(ready.persisted_messages.len(), 1);
@@ -147,9 +127,7 @@ fn a_synchronous_driver_only_calls_advance() {
 /// not synced.
 #[test]
 fn the_commit_index_is_at_least_the_applied_index() {
-    let mut storage = MemStorage::with_voters([1]);
-    storage.append(&[entry(1, 1), entry(2, 1)]);
-    storage.hard_state.term = Term(1);
+    let mut storage = log_of(1, &[1, 1]);
     let config = Config { id: NodeId(1), applied: LogIndex(2), ..Config::default() };
     let raw = RawNode::new(&config, storage.clone()).unwrap();
     assert_eq!(raw.commit_index(), LogIndex(2));
@@ -193,12 +171,7 @@ fn a_node_that_must_not_campaign_stays_a_follower() {
     for _ in 0..100 {
         raw.tick();
     }
-    let transfer = |term| Message {
-        to: NodeId(1),
-        from: NodeId(2),
-        term: Term(term),
-        body: MessageBody::TimeoutNow,
-    };
+    let transfer = |term| message(2, 1, term, MessageBody::TimeoutNow);
     raw.step(transfer(4)).unwrap();
     assert!(!raw.campaign());
     assert_eq!((raw.role(), raw.term()), (Role::Follower, Term(4)));
@@ -211,16 +184,16 @@ fn a_node_that_must_not_campaign_stays_a_follower() {
 fn a_vote_that_takes_longer_than_the_election_timeout_still_elects() {
     let config = Config { id: NodeId(1), vote_cooldown_after_restart: false, ..Config::default() };
     let mut raw = RawNode::new(&config, MemStorage::with_voters(1..=3)).expect("an empty log");
-    let from_2 = |body| Message { to: NodeId(1), from: NodeId(2), term: Term(1), body };
+    let from_2 = |body| message(2, 1, 1, body);
     raw.campaign();
     raw.step(from_2(MessageBody::RequestPreVoteResponse(VoteResponse::default()))).unwrap();
-    let write = begin_write(&mut raw);
-    raw.on_persist(write);
+    let number = begin_write(&mut raw);
+    raw.on_persist(number);
     assert_eq!(raw.status().role, Role::Candidate);
     while raw.status().role == Role::Candidate {
         raw.tick();
     }
-    raw.step(from_2(MessageBody::RequestVoteResponse(VoteResponse::default()))).unwrap();
+    raw.step(from_2(vote(true))).unwrap();
     assert_eq!((raw.status().role, raw.status().term), (Role::Leader, Term(1)));
 }
 
@@ -272,18 +245,15 @@ fn nodes_with_slow_disks_elect_a_leader_in_their_first_election() {
 #[test]
 fn a_candidate_stops_waiting_for_a_voter_that_campaigns_in_vain() {
     let config = Config { id: NodeId(1), vote_cooldown_after_restart: false, ..Config::default() };
-    let mut storage = MemStorage::with_voters(1..=3);
-    storage.append(&[entry(1, 1)]);
-    storage.hard_state.term = Term(1);
-    let mut raw = RawNode::new(&config, storage).expect("a valid log");
-    let from_2 = |body| Message { to: NodeId(1), from: NodeId(2), term: Term(2), body };
+    let mut raw = RawNode::new(&config, log_of(3, &[1])).expect("a valid log");
+    let from_2 = |body| message(2, 1, 2, body);
     raw.campaign();
     raw.step(from_2(MessageBody::RequestPreVoteResponse(VoteResponse::default()))).unwrap();
-    let write = begin_write(&mut raw);
+    let number = begin_write(&mut raw);
     for _ in 0..10 * config.election_timeout_ticks {
         raw.tick();
     }
-    raw.on_persist(write);
+    raw.on_persist(number);
     raw.tick();
     assert_eq!(raw.role(), Role::Candidate, "it waits for voters that may be as slow");
     raw.step(from_2(MessageBody::RequestPreVote(VoteRequest::default()))).unwrap();

@@ -2,34 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use raft::{MemStorage, MessageBody, NodeId, Role, VoteResponse};
+use raft::{MessageBody, NodeId, Role, VoteResponse};
 
 use crate::raft_group::{
-    ELECTION_TICKS, Group, Member, append, heartbeat, log_of, message, plain_raft, request_vote,
-    with_state,
+    ELECTION_TICKS, Group, Node, append, heartbeat, log_of, message, plain_raft, request_vote,
+    vote, with_state,
 };
 
-fn vote(granted: bool) -> MessageBody {
-    MessageBody::RequestVoteResponse(VoteResponse { reject: !granted, ..VoteResponse::default() })
-}
-
-fn group_with_dead_nodes(n: u64, dead: &[u64]) -> Group {
-    let live = |id| (!dead.contains(&id)).then(|| MemStorage::with_voters(1..=n));
-    Group::with_logs((1..=n).map(live).collect())
-}
-
-/// A member of three in the given role, in term 1 unless it is a follower.
-fn in_role(role: Role) -> Member {
-    match role {
-        Role::Follower => Member::with_empty_log(1, 3),
-        Role::Leader => Member::leader(3),
-        Role::Candidate | Role::PreCandidate => {
-            let mut member = Member::with_empty_log(1, 3);
-            member.node.campaign();
-            member.process_ready();
-            member
-        }
-    }
+/// Node 1 of three in the given role, in term 1 unless it is a follower.
+fn in_role(role: Role) -> Node {
+    Node::with_empty_log(1, 3).into_role(role)
 }
 
 const ROLES: [Role; 3] = [Role::Follower, Role::Candidate, Role::Leader];
@@ -45,7 +27,7 @@ fn leader_election_2aa() {
         (5, &[2, 3, 4], Role::Candidate),
     ];
     for (n, dead, role) in table {
-        let mut group = group_with_dead_nodes(*n, dead);
+        let mut group = Group::with_dead_nodes(*n, dead);
         group.campaign(1);
         assert_eq!(
             (group.at(1).role(), group.at(1).term()),
@@ -60,7 +42,7 @@ fn leader_cycle_2aa() {
     let mut group = Group::new(3);
     for candidate in 1..=3 {
         group.campaign(candidate);
-        for (id, member) in &group.members {
+        for (id, member) in &group.nodes {
             let want = if *id == candidate { Role::Leader } else { Role::Follower };
             assert_eq!(member.role(), want, "node {id} after node {candidate} campaigned");
         }
@@ -75,7 +57,7 @@ fn vote_from_any_state_2aa() {
         let last = member.log().last().copied().unwrap_or((0, 0));
         let sent = member.step(message(2, 1, term, request_vote(last)));
         assert_eq!((member.role(), member.term()), (Role::Follower, term), "was {role:?}");
-        assert_eq!(member.node.storage().hard_state.vote, Some(NodeId(2)));
+        assert_eq!(member.raw.storage().hard_state.vote, Some(NodeId(2)));
         let granted =
             |m: &&raft::Message| matches!(m.body, MessageBody::RequestVoteResponse(r) if !r.reject);
         assert_eq!(sent.iter().filter(granted).count(), 1, "was {role:?}");
@@ -84,14 +66,12 @@ fn vote_from_any_state_2aa() {
 
 #[test]
 fn single_node_candidate_2aa() {
-    let mut group = Group::new(1);
-    group.campaign(1);
+    let mut group = Group::elected(1);
     assert_eq!(group.at(1).role(), Role::Leader);
 }
 
 fn candidate_reset_term(body: fn() -> MessageBody) {
-    let mut group = Group::new(3);
-    group.campaign(1);
+    let mut group = Group::elected(3);
     group.isolate(3);
     // The isolated node campaigns without success and increments its term.
     let ticks = 2 * ELECTION_TICKS;
@@ -121,16 +101,15 @@ fn candidate_reset_term_message_type_msg_append_2aa() {
 
 #[test]
 fn disruptive_follower_2aa() {
-    let mut group = Group::new(3);
+    let mut group = Group::elected(3);
     group.campaign(1);
-    group.campaign(1);
-    group.at(2).node.campaign();
+    group.at(2).raw.campaign();
     group.deliver_all();
     group.campaign(1);
     let leader_term = group.at(1).term();
     // Node 3 receives nothing from the leader and times out.
     group.isolate(3);
-    group.at(3).node.campaign();
+    group.at(3).raw.campaign();
     group.deliver_all();
     assert_eq!((group.at(3).role(), group.at(3).term()), (Role::Candidate, leader_term + 1));
     group.heal();
@@ -148,15 +127,14 @@ fn heartbeats(sent: &[raft::Message]) -> usize {
 fn recv_message_type_msg_beat_2aa() {
     for (role, want) in [(Role::Leader, 2), (Role::Candidate, 0), (Role::Follower, 0)] {
         let mut member = in_role(role);
-        member.node.ping();
+        member.raw.ping();
         assert_eq!(heartbeats(&member.process_ready()), want, "{role:?}");
     }
 }
 
 #[test]
 fn campaign_while_leader_2aa() {
-    let mut group = Group::new(1);
-    group.campaign(1);
+    let mut group = Group::elected(1);
     let term = group.at(1).term();
     group.campaign(1);
     assert_eq!((group.at(1).role(), group.at(1).term()), (Role::Leader, term));
@@ -164,14 +142,13 @@ fn campaign_while_leader_2aa() {
 
 #[test]
 fn split_vote_2aa() {
-    let mut group = Group::new(3);
-    group.campaign(1);
+    let mut group = Group::elected(3);
     group.campaign(1);
     let term = group.at(1).term();
     group.isolate(1);
     // Both followers campaign before they receive each other's request, so each votes for itself.
-    group.at(2).node.campaign();
-    group.at(3).node.campaign();
+    group.at(2).raw.campaign();
+    group.at(3).raw.campaign();
     group.deliver_all();
     for id in [2, 3] {
         assert_eq!((group.at(id).role(), group.at(id).term()), (Role::Candidate, term + 1));
@@ -204,12 +181,12 @@ fn leader_update_term_from_message_2aa() {
 
 #[test]
 fn start_as_follower_2aa() {
-    assert_eq!(Member::with_empty_log(1, 3).role(), Role::Follower);
+    assert_eq!(Node::with_empty_log(1, 3).role(), Role::Follower);
 }
 
 #[test]
 fn leader_bcast_beat_2aa() {
-    let mut leader = Member::leader(3);
+    let mut leader = Node::leader(3);
     for i in 0..10 {
         leader.propose(&i.to_string());
     }
@@ -226,13 +203,13 @@ fn leader_bcast_beat_2aa() {
 }
 
 /// Ticks until an election starts, and checks what the candidate does.
-fn start_election(member: &mut Member, term: u64) {
+fn start_election(member: &mut Node, term: u64) {
     let mut sent = Vec::new();
     for _ in 1..2 * ELECTION_TICKS {
         sent.extend(member.tick(1));
     }
     assert_eq!((member.role(), member.term()), (Role::Candidate, term));
-    assert_eq!(member.node.storage().hard_state.vote, Some(NodeId(1)), "it votes for itself");
+    assert_eq!(member.raw.storage().hard_state.vote, Some(NodeId(1)), "it votes for itself");
     let asked: Vec<(u64, u64)> = sent
         .iter()
         .filter(|m| matches!(m.body, MessageBody::RequestVote(_)) && m.term.get() == term)
@@ -243,7 +220,7 @@ fn start_election(member: &mut Member, term: u64) {
 
 #[test]
 fn follower_start_election_2aa() {
-    let mut member = Member::new(&plain_raft(1), with_state(log_of(3, &[]), 1, None, 0));
+    let mut member = Node::new(&plain_raft(1), with_state(log_of(3, &[]), 1, None, 0));
     start_election(&mut member, 2);
 }
 
@@ -282,8 +259,8 @@ fn leader_election_in_one_round_rpc_2aa() {
         (5, &[], Role::Candidate),
     ];
     for (n, votes, role) in table {
-        let mut member = Member::with_empty_log(1, *n);
-        member.node.campaign();
+        let mut member = Node::with_empty_log(1, *n);
+        member.raw.campaign();
         member.process_ready();
         for (id, granted) in *votes {
             member.step(message(*id, 1, 1, vote(*granted)));
@@ -298,7 +275,7 @@ fn follower_vote_2aa() {
         [(0, 2, true), (0, 3, true), (2, 2, true), (3, 3, true), (2, 3, false), (3, 2, false)]
     {
         let voted_for = (voted != 0).then_some(voted);
-        let mut member = Member::new(&plain_raft(1), with_state(log_of(3, &[]), 1, voted_for, 0));
+        let mut member = Node::new(&plain_raft(1), with_state(log_of(3, &[]), 1, voted_for, 0));
         let sent = member.step(message(asks, 1, 1, request_vote((0, 0))));
         let want = VoteResponse { reject: !granted, ..VoteResponse::default() };
         assert_eq!(sent.len(), 1);
@@ -320,7 +297,7 @@ fn candidate_fallback_2aa() {
 }
 
 /// Ticks until the next campaign.
-fn ticks_to_campaign(member: &mut Member) -> u32 {
+fn ticks_to_campaign(member: &mut Node) -> u32 {
     let term = member.term();
     let mut ticks = 0;
     while member.term() == term {
@@ -335,7 +312,7 @@ fn ticks_to_campaign(member: &mut Member) -> u32 {
 /// other.
 fn timeouts_are_randomized(back_to_follower: bool) {
     let mut seen = BTreeSet::new();
-    let mut member = Member::with_empty_log(1, 3);
+    let mut member = Node::with_empty_log(1, 3);
     for _ in 0..500 {
         if back_to_follower {
             let term = member.term() + 1;
@@ -362,21 +339,21 @@ fn candidate_election_timeout_randomized_2aa() {
 /// Of 1000 rounds with five nodes: in how many do at least two nodes time out first, in the same
 /// tick?
 fn conflicts(back_to_follower: bool) -> u32 {
-    let mut members: Vec<Member> = (1..=5).map(|id| Member::with_empty_log(id, 5)).collect();
+    let mut members: Vec<Node> = (1..=5).map(|id| Node::with_empty_log(id, 5)).collect();
     let mut conflicts = 0;
     for _ in 0..1_000 {
         let mut first = 0;
-        let term = members.iter().map(Member::term).max().unwrap_or(0) + 1;
+        let term = members.iter().map(Node::term).max().unwrap_or(0) + 1;
         for (id, member) in (1..).zip(&mut members) {
             // All nodes start in the same term, as followers or as candidates.
             let from = if id == 5 { 4 } else { 5 };
             member.step(message(from, id, term, append((0, 0), Vec::new(), 0)));
             if !back_to_follower {
-                member.node.campaign();
+                member.raw.campaign();
                 member.process_ready();
             }
         }
-        let before: Vec<u64> = members.iter().map(Member::term).collect();
+        let before: Vec<u64> = members.iter().map(Node::term).collect();
         while first == 0 {
             for (member, term) in members.iter_mut().zip(&before) {
                 member.tick(1);

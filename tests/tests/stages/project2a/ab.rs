@@ -2,13 +2,12 @@
 
 use bytes::Bytes;
 use raft::{
-    AppendResponse, Entry, LogIndex, MemStorage, Message, MessageBody, NodeId, Reject, Role, Term,
-    VoteRequest,
+    AppendResponse, Entry, LogIndex, Message, MessageBody, NodeId, Reject, Role, Term, VoteRequest,
 };
 
 use crate::raft_group::{
-    ELECTION_TICKS, Group, Member, append, entries, entry, heartbeat, log_of, message, plain_raft,
-    request_vote, with_state,
+    ELECTION_TICKS, Group, Node, append, entries, entry, heartbeat, log_of, message, plain_raft,
+    request_vote, vote, with_state,
 };
 
 fn accept(index: u64) -> MessageBody {
@@ -19,8 +18,8 @@ fn accept(index: u64) -> MessageBody {
 }
 
 /// Acknowledges the leader's whole log on behalf of these members.
-fn acknowledge(leader: &mut Member, ids: impl IntoIterator<Item = u64>) -> Vec<Message> {
-    let (term, last) = (leader.term(), leader.node.last_index().get());
+fn acknowledge(leader: &mut Node, ids: impl IntoIterator<Item = u64>) -> Vec<Message> {
+    let (term, last) = (leader.term(), leader.raw.last_index().get());
     let answers = ids.into_iter().map(|id| message(id, 1, term, accept(last)));
     answers.collect::<Vec<_>>().into_iter().flat_map(|m| leader.step(m)).collect()
 }
@@ -48,7 +47,7 @@ fn answer(sent: &[Message]) -> AppendResponse {
 
 #[test]
 fn progress_leader_2ab() {
-    let mut leader = Member::leader(2);
+    let mut leader = Node::leader(2);
     for i in 1..=5 {
         assert_eq!(leader.progress(1), Some((i, i + 1)), "its own log counts once it is on disk");
         leader.propose("foo");
@@ -59,18 +58,13 @@ fn progress_leader_2ab() {
 fn leader_election_overwrite_newer_logs_2ab() {
     // Node 1 missed the entry that node 3 wrote as leader of term 2 with the votes of 4 and 5.
     let voted = || with_state(log_of(5, &[]), 2, Some(3), 0);
-    let mut group = Group::with_logs(vec![
-        Some(log_of(5, &[1])),
-        Some(log_of(5, &[1])),
-        Some(log_of(5, &[2])),
-        Some(voted()),
-        Some(voted()),
-    ]);
+    let logs = [log_of(5, &[1]), log_of(5, &[1]), log_of(5, &[2]), voted(), voted()];
+    let mut group = Group::with_logs(logs);
     group.campaign(1);
     assert_eq!((group.at(1).role(), group.at(1).term()), (Role::Follower, 2), "rejected in term 2");
     group.campaign(1);
     assert_eq!((group.at(1).role(), group.at(1).term()), (Role::Leader, 3));
-    for (id, member) in &group.members {
+    for (id, member) in &group.nodes {
         assert_eq!(member.log(), [(1, 1), (2, 3)], "node {id}");
     }
 }
@@ -78,8 +72,7 @@ fn leader_election_overwrite_newer_logs_2ab() {
 #[test]
 fn log_replication_2ab() {
     for (with_change, committed) in [(false, 2), (true, 4)] {
-        let mut group = Group::new(3);
-        group.campaign(1);
+        let mut group = Group::elected(3);
         group.propose(1, "one");
         let mut want = vec!["one"];
         if with_change {
@@ -87,7 +80,7 @@ fn log_replication_2ab() {
             group.propose(2, "two");
             want.push("two");
         }
-        for (id, member) in &group.members {
+        for (id, member) in &group.nodes {
             assert_eq!(member.commit(), committed, "node {id}");
             assert_eq!(member.applied_data(), want, "node {id}");
         }
@@ -96,8 +89,7 @@ fn log_replication_2ab() {
 
 #[test]
 fn single_node_commit_2ab() {
-    let mut group = Group::new(1);
-    group.campaign(1);
+    let mut group = Group::elected(1);
     group.propose(1, "one");
     group.propose(1, "two");
     assert_eq!(group.at(1).commit(), 3);
@@ -105,8 +97,7 @@ fn single_node_commit_2ab() {
 
 #[test]
 fn commit_without_new_term_entry_2ab() {
-    let mut group = Group::new(5);
-    group.campaign(1);
+    let mut group = Group::elected(5);
     for id in 3..=5 {
         group.disconnect(1, id);
     }
@@ -120,8 +111,7 @@ fn commit_without_new_term_entry_2ab() {
 
 #[test]
 fn commit_with_heartbeat_2ab() {
-    let mut group = Group::new(5);
-    group.campaign(1);
+    let mut group = Group::elected(5);
     group.isolate(5);
     group.propose(1, "one");
     group.propose(1, "two");
@@ -142,10 +132,8 @@ fn dueling_candidates_2ab() {
     group.heal();
     // A higher term ends the leadership, a shorter log does not win the next one.
     group.campaign(3);
-    assert_eq!(
-        group.states(),
-        [(Role::Follower, 2, 1), (Role::Follower, 2, 1), (Role::Follower, 2, 0)]
-    );
+    let states: Vec<_> = group.nodes.values().map(|n| (n.role(), n.term(), n.commit())).collect();
+    assert_eq!(states, [(Role::Follower, 2, 1), (Role::Follower, 2, 1), (Role::Follower, 2, 0)]);
     assert_eq!(group.at(1).log(), [(1, 1)]);
     assert_eq!(group.at(3).log(), []);
 }
@@ -161,7 +149,7 @@ fn candidate_concede_2ab() {
     group.propose(3, "force follower");
     group.send_heartbeats(3);
     assert_eq!((group.at(1).role(), group.at(1).term()), (Role::Follower, 1));
-    for (id, member) in &group.members {
+    for (id, member) in &group.nodes {
         assert_eq!(member.log(), [(1, 1), (2, 1)], "node {id}");
         assert_eq!(member.applied_data(), ["force follower"], "node {id}");
     }
@@ -169,14 +157,14 @@ fn candidate_concede_2ab() {
 
 #[test]
 fn old_messages_2ab() {
-    let mut group = Group::new(3);
-    group.campaign(1);
+    let mut group = Group::elected(3);
     group.campaign(2);
     group.campaign(1);
     // A delayed message from the leader of term 2.
-    group.send(message(2, 1, 2, append((2, 2), vec![entry(3, 2)], 0)));
+    group.send(vec![message(2, 1, 2, append((2, 2), vec![entry(3, 2)], 0))]);
+    group.deliver_all();
     group.propose(1, "somedata");
-    for (id, member) in &group.members {
+    for (id, member) in &group.nodes {
         assert_eq!(member.log(), [(1, 1), (2, 2), (3, 3), (4, 3)], "node {id}");
         assert_eq!((member.commit(), member.applied_data()), (4, vec!["somedata".to_owned()]));
     }
@@ -192,11 +180,10 @@ fn proposal_2ab() {
         (5, &[2, 3], true),
     ];
     for (n, dead, commits) in table {
-        let live = |id| (!dead.contains(&id)).then(|| MemStorage::with_voters(1..=*n));
-        let mut group = Group::with_logs((1..=*n).map(live).collect());
+        let mut group = Group::with_dead_nodes(*n, dead);
         group.campaign(1);
         group.propose(1, "somedata");
-        for (id, member) in &group.members {
+        for (id, member) in &group.nodes {
             let want: &[&str] = if *commits { &["somedata"] } else { &[] };
             assert_eq!(member.applied_data(), want, "{n} nodes, dead {dead:?}, node {id}");
         }
@@ -223,9 +210,9 @@ fn handle_message_type_msg_append_2ab() {
     ];
     for (at, (prev, new, leader_commit, last, commit, rejected)) in table.into_iter().enumerate() {
         // A term above all entries' terms, so that the table's terms are consistent.
-        let mut member = Member::new(&plain_raft(1), with_state(log_of(3, &[1, 2]), 4, None, 0));
+        let mut member = Node::new(&plain_raft(1), with_state(log_of(3, &[1, 2]), 4, None, 0));
         let sent = member.step(message(2, 1, 4, append(prev, new, leader_commit)));
-        assert_eq!(member.node.last_index().get(), last, "row {at}: last index");
+        assert_eq!(member.raw.last_index().get(), last, "row {at}: last index");
         assert_eq!(member.commit(), commit, "row {at}: commit");
         assert_eq!(answer(&sent).reject.is_some(), rejected, "row {at}: rejected");
     }
@@ -247,20 +234,11 @@ fn recv_message_type_msg_request_vote_2ab() {
     table.extend([(Leader, 3, 2, 1, false), (Candidate, 3, 2, 1, false)]);
     assert_eq!(table.len(), 20);
     for (role, index, term, voted, granted) in table {
-        let mut member = match role {
-            Leader => Member::leader_with_log(3, log_of(3, &[2, 2])),
-            Candidate => {
-                let mut member = Member::new(&plain_raft(1), log_of(3, &[2, 2]));
-                member.node.campaign();
-                member.process_ready();
-                member
-            }
-            _ => {
-                let vote = (voted != 0).then_some(voted);
-                Member::new(&plain_raft(1), with_state(log_of(3, &[2, 2]), 4, vote, 0))
-            }
+        let log = match role {
+            Follower => with_state(log_of(3, &[2, 2]), 4, (voted != 0).then_some(voted), 0),
+            _ => log_of(3, &[2, 2]),
         };
-        assert_eq!(member.role(), role);
+        let mut member = Node::new(&plain_raft(1), log).into_role(role);
         let sent = member.step(message(2, 1, member.term(), request_vote((index, term))));
         let got = sent.iter().find_map(|m| match m.body {
             MessageBody::RequestVoteResponse(r) => Some(!r.reject),
@@ -274,19 +252,12 @@ fn recv_message_type_msg_request_vote_2ab() {
 fn all_server_stepdown_2ab() {
     for role in [Role::Follower, Role::Candidate, Role::Leader] {
         for by_vote in [true, false] {
-            let mut member = match role {
-                Role::Leader => Member::leader(3),
-                _ => Member::with_empty_log(1, 3),
-            };
-            if role == Role::Candidate {
-                member.node.campaign();
-                member.process_ready();
-            }
-            let entries = member.node.last_index().get();
+            let mut member = Node::with_empty_log(1, 3).into_role(role);
+            let entries = member.raw.last_index().get();
             let body = if by_vote { request_vote((5, 2)) } else { append((0, 0), vec![], 0) };
             member.step(message(2, 1, 3, body));
             assert_eq!((member.role(), member.term()), (Role::Follower, 3), "{role:?}");
-            assert_eq!(member.node.last_index().get(), entries, "the log stays");
+            assert_eq!(member.raw.last_index().get(), entries, "the log stays");
             let leader = if by_vote { 0 } else { 2 };
             assert_eq!(member.leader_id(), leader, "{role:?}, by vote: {by_vote}");
         }
@@ -296,8 +267,7 @@ fn all_server_stepdown_2ab() {
 #[test]
 fn heartbeat_update_commit_2ab() {
     for (failed, succeeded) in [(1, 1), (5, 3), (5, 10)] {
-        let mut group = Group::new(5);
-        group.campaign(1);
+        let mut group = Group::elected(5);
         group.isolate(1);
         for i in 0..failed {
             group.propose(1, &format!("lost {i}"));
@@ -324,7 +294,7 @@ fn heartbeat_update_commit_2ab() {
 #[test]
 fn leader_increase_next_2ab() {
     let previous = [1, 2, 3];
-    let mut group = Group::with_logs(vec![Some(log_of(2, &previous)), Some(log_of(2, &previous))]);
+    let mut group = Group::with_logs([log_of(2, &previous), log_of(2, &previous)]);
     group.campaign(1);
     group.propose(1, "somedata");
     // The previous entries, the new leader's empty entry, the proposal.
@@ -336,11 +306,11 @@ fn leader_increase_next_2ab() {
 
 #[test]
 fn leader_start_replication_2ab() {
-    let mut leader = Member::leader(3);
+    let mut leader = Node::leader(3);
     acknowledge(&mut leader, [2, 3]);
-    let last = leader.node.last_index().get();
-    leader.node.propose(Bytes::new(), Bytes::from_static(b"some data")).unwrap();
-    let ready = leader.node.ready();
+    let last = leader.raw.last_index().get();
+    leader.raw.propose(Bytes::new(), Bytes::from_static(b"some data")).unwrap();
+    let ready = leader.raw.ready();
     assert_eq!(ready.entries.len(), 1, "the entry is to be written");
     assert_eq!(ready.entries[0].data, "some data");
     let mut sent = appends(&ready.messages);
@@ -350,14 +320,14 @@ fn leader_start_replication_2ab() {
         [(2, (last, 1), 1, last), (3, (last, 1), 1, last)],
         "sent before its own sync"
     );
-    assert_eq!((leader.node.last_index().get(), leader.commit()), (last + 1, last));
+    assert_eq!((leader.raw.last_index().get(), leader.commit()), (last + 1, last));
 }
 
 #[test]
 fn leader_commit_entry_2ab() {
-    let mut leader = Member::leader(3);
+    let mut leader = Node::leader(3);
     acknowledge(&mut leader, [2, 3]);
-    let last = leader.node.last_index().get();
+    let last = leader.raw.last_index().get();
     leader.propose("some data");
     let sent = acknowledge(&mut leader, [2, 3]);
     assert_eq!((leader.commit(), leader.applied_data()), (last + 1, vec!["some data".to_owned()]));
@@ -382,9 +352,9 @@ fn leader_acknowledge_commit_2ab() {
         (5, &[2, 3, 4, 5], true),
     ];
     for (n, acceptors, committed) in table {
-        let mut leader = Member::leader(*n);
+        let mut leader = Node::leader(*n);
         acknowledge(&mut leader, 2..=*n);
-        let last = leader.node.last_index().get();
+        let last = leader.raw.last_index().get();
         leader.propose("some data");
         acknowledge(&mut leader, acceptors.iter().copied());
         assert_eq!(leader.commit() > last, *committed, "{n} nodes, {acceptors:?} accept");
@@ -395,7 +365,7 @@ fn leader_acknowledge_commit_2ab() {
 fn leader_commit_preceding_entries_2ab() {
     for previous in [&[][..], &[2], &[1, 2], &[1]] {
         let storage = with_state(log_of(3, previous), 2, None, 0);
-        let mut leader = Member::leader_with_log(3, storage);
+        let mut leader = Node::new(&plain_raft(1), storage).into_role(Role::Leader);
         assert_eq!(leader.term(), 3);
         leader.propose("some data");
         acknowledge(&mut leader, [2, 3]);
@@ -413,7 +383,7 @@ fn follower_commit_entry_2ab() {
     for (count, commit) in [(1, 1), (2, 2), (2, 1), (3, 2)] {
         let new = entries(1, &vec![1; count]);
         let want: Vec<Entry> = new[..commit as usize].to_vec();
-        let mut member = Member::with_empty_log(1, 3);
+        let mut member = Node::with_empty_log(1, 3);
         member.step(message(2, 1, 1, append((0, 0), new, commit)));
         assert_eq!(member.commit(), commit);
         assert_eq!(member.applied, want, "{count} entries, {commit} committed");
@@ -426,7 +396,7 @@ fn follower_check_message_type_msg_append_2ab() {
         [(0, 0, false), (1, 1, false), (2, 2, false), (2, 1, true), (3, 3, true)]
     {
         let storage = with_state(log_of(3, &[1, 2]), 3, None, 1);
-        let mut member = Member::new(&plain_raft(1), storage);
+        let mut member = Node::new(&plain_raft(1), storage);
         let sent = member.step(message(2, 1, 3, append((index, term), vec![], 0)));
         let got: Option<Reject> = answer(&sent).reject;
         assert_eq!(got.is_some(), rejected, "({index}, {term})");
@@ -447,13 +417,13 @@ fn follower_append_entries_2ab() {
         ((0, 0), entries(1, &[3]), vec![(1, 3)], vec![1]),
     ];
     for (prev, new, log, written) in table {
-        let mut member = Member::new(&plain_raft(1), with_state(log_of(3, &[1, 2]), 4, None, 0));
-        member.node.step(message(2, 1, 4, append(prev, new, 0))).unwrap();
-        let ready = member.node.ready();
+        let mut member = Node::new(&plain_raft(1), with_state(log_of(3, &[1, 2]), 4, None, 0));
+        member.raw.step(message(2, 1, 4, append(prev, new, 0))).unwrap();
+        let ready = member.raw.ready();
         let got: Vec<u64> = ready.entries.iter().map(|e| e.index.get()).collect();
         assert_eq!(got, written, "after {prev:?}: only what is new is written");
-        member.node.storage_mut().append(&ready.entries);
-        member.node.advance(ready);
+        member.raw.storage_mut().append(&ready.entries);
+        member.raw.advance(ready);
         assert_eq!(member.log(), log, "after {prev:?}");
     }
 }
@@ -473,11 +443,11 @@ fn leader_sync_follower_log_2ab() {
     for follower in followers {
         let lead = with_state(log_of(3, &leader), 8, None, leader.len() as u64);
         let behind = with_state(log_of(3, follower), 7, None, 0);
-        let mut group = Group::with_logs(vec![Some(lead), Some(behind), None]);
+        let mut group = Group::with_logs([lead, behind]);
         // The third member only votes.
         group.campaign(1);
-        let grant = MessageBody::RequestVoteResponse(Default::default());
-        group.send(message(3, 1, 9, grant));
+        group.send(vec![message(3, 1, 9, vote(true))]);
+        group.deliver_all();
         group.propose(1, "some data");
         let want = group.at(1).log();
         assert_eq!(want.len(), leader.len() + 2);
@@ -489,7 +459,7 @@ fn leader_sync_follower_log_2ab() {
 fn vote_request_2ab() {
     for (new, term) in [(entries(1, &[1]), 2), (entries(1, &[1, 2]), 3)] {
         let last = new.last().map(|e| (e.index, e.term)).unwrap();
-        let mut member = Member::with_empty_log(1, 3);
+        let mut member = Node::with_empty_log(1, 3);
         member.step(message(2, 1, term - 1, append((0, 0), new, 0)));
         let mut sent = Vec::new();
         for _ in 1..2 * ELECTION_TICKS {
@@ -522,7 +492,7 @@ fn voter_2ab() {
         (&[1, 2], (1, 1), false),
     ];
     for (log, last, granted) in table {
-        let mut member = Member::new(&plain_raft(1), log_of(2, log));
+        let mut member = Node::new(&plain_raft(1), log_of(2, log));
         let sent = member.step(message(2, 1, 3, request_vote(*last)));
         let refused = sent.iter().find_map(|m| match m.body {
             MessageBody::RequestVoteResponse(r) => Some(r.reject),
@@ -535,15 +505,15 @@ fn voter_2ab() {
 #[test]
 fn leader_only_commits_log_from_current_term_2ab() {
     for (index, commit) in [(1, 0), (2, 0), (3, 3)] {
-        let mut leader = Member::leader_with_log(2, log_of(2, &[1, 2]));
+        let mut leader = Node::new(&plain_raft(1), log_of(2, &[1, 2])).into_role(Role::Leader);
         assert_eq!(leader.term(), 3);
         leader.propose("some data");
         leader.step(message(2, 1, 3, accept(index)));
         assert_eq!(leader.commit(), commit, "acknowledged up to {index}");
     }
     // A heartbeat does not acknowledge entries.
-    let mut follower = Member::new(&plain_raft(2), log_of(2, &[1]));
+    let mut follower = Node::new(&plain_raft(2), log_of(2, &[1]));
     follower.step(message(1, 2, 3, heartbeat(0)));
-    assert_eq!((follower.commit(), follower.node.term()), (0, Term(3)));
-    assert_eq!(follower.node.leader_id(), Some(NodeId(1)));
+    assert_eq!((follower.commit(), follower.raw.term()), (0, Term(3)));
+    assert_eq!(follower.raw.leader_id(), Some(NodeId(1)));
 }

@@ -66,7 +66,7 @@ fn replicas3_3c() {
     assert_eq!(moves(&mut cluster).unwrap(), "1 to store 5");
     cluster.add_loaded_store(6, 0);
     assert_eq!(moves(&mut cluster).unwrap(), "1 to store 6");
-    // Unless it is disconnected.
+    // A disconnected store is no target, however low its load is.
     cluster.silence(6);
     assert_eq!(moves(&mut cluster).unwrap(), "1 to store 5");
     // The store with the highest load is the source.

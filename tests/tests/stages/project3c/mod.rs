@@ -275,7 +275,7 @@ fn region_split_and_merge_3c() {
         }
         check(&cluster, &parts);
     }
-    // Splits and merges in turn.
+    // The rounds split and merge in turn.
     for round in 0..7 {
         version += 1;
         let cut = 16 + round * 13;

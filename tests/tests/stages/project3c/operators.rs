@@ -210,7 +210,7 @@ fn peers_of_lost_and_leaving_stores_are_replaced() {
     cluster.tick();
     let operator = &cluster.operators()[0];
     assert_eq!(operator.origin, "drain-store");
-    // It is the leader: the leadership is transferred before the peer is removed.
+    // The peer is the leader, so the leadership is transferred before the peer is removed.
     assert!(operator.steps[1].starts_with("transfer leader"), "{:?}", operator.steps);
 }
 
@@ -339,7 +339,7 @@ fn a_merge_moves_the_peers_first_and_ends_with_the_source() {
     let [(ConfChangeType::AddLearnerNode, 4)] = read(&instruction)[..] else {
         panic!("{instruction:?}")
     };
-    // All changes at once, as if heartbeats had been lost.
+    // The heartbeat reports all changes at once, as if earlier ones had been lost.
     source.meta.peers[2] = instruction.change_peer_v2.unwrap().changes[0].peer.unwrap();
     source.meta.peers[2].set_role(PeerRole::Voter);
     source.meta.region_epoch.as_mut().unwrap().conf_ver += 4;

@@ -1,18 +1,20 @@
-//! A group of nodes, its network, and random events.
+//! Random events in a group, each followed by the checks of the oracle.
+
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
+use raft::{
+    ConfChange, ConfChangeKind, ConfChangeV2, Config, LogIndex, MemStorage, Message, MessageBody,
+    NodeId, RawNode, Role, Term, Transition,
+};
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore as _, SeedableRng as _};
 
-use raft::{
-    ConfChange, ConfChangeKind, ConfChangeV2, Config, LogIndex, Message, MessageBody, NodeId, Role,
-    Term, Transition, wire,
-};
-
-use super::node::{Counts, Node};
 use super::oracle::Oracle;
+use crate::group::{Group, Node};
 
 const NODES: u64 = 6;
+const IDS: RangeInclusive<u64> = 1..=NODES;
 const INITIAL_VOTERS: [u64; 3] = [1, 2, 3];
 const MESSAGES_MAX: usize = 400;
 const HEAL_ROUNDS_MAX: usize = 3_000;
@@ -31,14 +33,11 @@ pub(crate) struct Coverage {
 /// A group under test.
 pub(crate) struct Cluster {
     rng: ChaCha8Rng,
-    nodes: Vec<Node>,
-    network: Vec<Bytes>,
+    group: Group,
     /// Messages that are delayed for a long time.
-    delayed: Vec<Bytes>,
-    /// The side of the network partition that each node is on; messages between sides are lost.
-    sides: [u64; NODES as usize],
+    delayed: Vec<Message>,
     /// A node that does not apply entries for a while.
-    slow_applier: Option<usize>,
+    slow_applier: Option<u64>,
     oracle: Oracle,
     loss_percent: u64,
     crash_weight: u64,
@@ -66,16 +65,15 @@ impl Cluster {
         };
         let (loss_percent, crash_weight, conf_change_weight) = (draw(20), draw(8), draw(30));
         let node = |id: u64| {
-            let config = Config { id: NodeId(id), seed: seed * 100 + id, ..template.clone() };
-            Node::new(config, if INITIAL_VOTERS.contains(&id) { &INITIAL_VOTERS } else { &[] })
+            let seed = next_seed(seed * 100 + id, 0);
+            let voters = INITIAL_VOTERS.into_iter().filter(|_| INITIAL_VOTERS.contains(&id));
+            let config = Config { id: NodeId(id), seed, ..template.clone() };
+            Node::new(&config, MemStorage::with_voters(voters))
         };
-        let nodes = (1..=NODES).map(node).collect();
         Cluster {
             rng,
-            nodes,
-            network: Vec::new(),
+            group: IDS.map(node).collect(),
             delayed: Vec::new(),
-            sides: [0; NODES as usize],
             slow_applier: None,
             oracle: Oracle::default(),
             loss_percent,
@@ -90,162 +88,159 @@ impl Cluster {
     }
 
     pub(crate) fn random_event(&mut self) {
-        let at = self.draw(NODES) as usize;
+        let id = 1 + self.draw(NODES);
         match self.draw(1_000) {
             0..400 => self.deliver_random(),
-            400..560 => self.take_ready(at),
-            560..700 => self.complete_write(at),
-            700..780 => self.apply(at),
-            780..880 => self.tick(at),
-            880..920 => self.propose(at),
-            920..940 => self.read(at),
-            940..945 => self.nodes[at].compact(self.rng.next_u64() % 4),
+            400..560 => self.take_ready(id),
+            560..700 => self.complete_write(id),
+            700..780 => self.apply(id),
+            780..880 => self.call(id, RawNode::tick),
+            880..920 => self.propose(id),
+            920..940 => self.read(id),
+            940..945 => self.compact(id),
             945..949 => self.partition(),
-            949..954 => self.transfer(at),
-            954..970 if self.conf_change_weight > self.rng.next_u64() % 30 => self.change(at),
-            970..977 if self.crash_weight > self.rng.next_u64() % 8 => self.crash_or_restart(at),
-            977..980 => self.campaign(at),
+            949..954 => {
+                let to = NodeId(1 + self.draw(NODES));
+                self.call(id, |raw| raw.transfer_leader(to));
+            }
+            954..970 if self.conf_change_weight > self.rng.next_u64() % 30 => self.change(id),
+            970..977 if self.crash_weight > self.rng.next_u64() % 8 => self.crash_or_restart(id),
+            977..980 => self.call(id, RawNode::campaign),
             980..988 => self.run_without_faults(),
             _ => {}
         }
-        self.check(at);
+        self.check(id);
+    }
+
+    /// Calls a node unless it is down, and ignores whether it refuses.
+    fn call<T>(&mut self, id: u64, call: impl FnOnce(&mut RawNode<MemStorage>) -> T) {
+        self.group.up(id).map(call);
     }
 
     /// Runs some rounds without faults, so that the group makes progress.
     fn run_without_faults(&mut self) {
         let loss = std::mem::take(&mut self.loss_percent);
         for round in 0..self.draw(12) {
-            (0..self.nodes.len()).for_each(|at| self.tick(at));
+            IDS.for_each(|id| self.call(id, RawNode::tick));
             if round % 3 == 0 {
-                (0..self.nodes.len()).for_each(|at| self.propose(at));
+                IDS.for_each(|id| self.propose(id));
             }
-            for at in 0..self.nodes.len() {
-                self.take_ready(at);
-                self.complete_write(at);
-                (0..3).for_each(|_| self.apply(at));
-                self.check(at);
-            }
-            for bytes in std::mem::take(&mut self.network) {
-                self.deliver(bytes);
-            }
+            self.round(3);
         }
         self.loss_percent = loss;
     }
 
-    fn check(&mut self, at: usize) {
-        if let Some(raw) = &self.nodes[at].raw {
+    /// Lets every node take a Ready, complete a write and apply up to `entries` entries. Then
+    /// delivers all messages.
+    fn round(&mut self, entries: u32) {
+        for id in IDS {
+            self.take_ready(id);
+            self.complete_write(id);
+            (0..entries).for_each(|_| self.apply(id));
+            self.check(id);
+        }
+        std::mem::take(&mut self.group.queue).iter().for_each(|message| self.deliver(message));
+    }
+
+    fn check(&mut self, id: u64) {
+        if let Some(raw) = self.group.up(id) {
             self.oracle.check_node(raw);
         }
     }
 
     fn send(&mut self, messages: Vec<Message>) {
         for message in messages {
-            let lossy = self.rng.next_u64() % 100 < self.loss_percent;
-            if lossy
-                || !self.connected(message.from, message.to)
-                || self.network.len() > MESSAGES_MAX
-            {
-                if matches!(message.body, MessageBody::Snapshot(_)) {
-                    self.report(message.from, message.to, false);
-                }
-                continue;
+            let is_lost = self.draw(100) < self.loss_percent;
+            if is_lost || !self.group.carries(&message) || self.group.queue.len() > MESSAGES_MAX {
+                self.report_if_snapshot(&message, false);
+            } else if self.loss_percent > 0 && self.draw(20) == 0 {
+                self.delayed.push(message);
+            } else {
+                self.group.queue.push(message);
             }
-            let slow = self.loss_percent > 0 && self.draw(20) == 0;
-            let queue = if slow { &mut self.delayed } else { &mut self.network };
-            queue.push(wire::encode_message(message));
         }
     }
 
-    fn report(&mut self, from: NodeId, to: NodeId, ok: bool) {
-        if let Some(raw) = &mut self.nodes[from.0 as usize - 1].raw {
-            raw.report_snapshot(to, ok);
+    fn report_if_snapshot(&mut self, message: &Message, is_delivered: bool) {
+        if matches!(message.body, MessageBody::Snapshot(_)) {
+            self.call(message.from.0, |raw| raw.report_snapshot(message.to, is_delivered));
         }
     }
 
     fn deliver_random(&mut self) {
-        if self.network.is_empty() {
+        if self.group.queue.is_empty() {
             return;
         }
-        let at = self.draw(self.network.len() as u64) as usize;
-        let duplicate = self.draw(20) == 0;
-        let bytes = if duplicate { self.network[at].clone() } else { self.network.swap_remove(at) };
-        self.deliver(bytes);
+        let at = self.draw(self.group.queue.len() as u64) as usize;
+        let (duplicate, queue) = (self.draw(20) == 0, &mut self.group.queue);
+        let message = if duplicate { queue[at].clone() } else { queue.swap_remove(at) };
+        self.deliver(&message);
     }
 
-    fn deliver(&mut self, bytes: Bytes) {
-        let message = wire::decode_message(bytes).expect("we encoded it");
-        let (from, to) = (message.from, message.to);
-        let snapshot = matches!(message.body, MessageBody::Snapshot(_));
-        let at = to.0 as usize - 1;
-        let Some(raw) = &mut self.nodes[at].raw else {
-            if snapshot {
-                self.report(from, to, false);
-            }
-            return;
-        };
-        let (was_leader, term) = (raw.role() == Role::Leader, raw.term());
-        if let Err(error) = raw.step(message.clone()) {
-            assert!(is_expected(&error), "node {to} refuses {message:?}: {error}");
+    fn deliver(&mut self, message: &Message) {
+        let to = message.to.0;
+        let led_term = |node: &Node| (node.role() == Role::Leader).then(|| node.term());
+        let before = led_term(self.group.at(to));
+        let delivery = self.group.deliver(message);
+        if let Some(Err(error)) = &delivery {
+            assert!(is_expected(error), "node {to} refuses {message:?}: {error}");
         }
-        if raw.role() == Role::Leader && (!was_leader || raw.term() != term) {
-            self.oracle.check_new_leader(raw);
+        let node = self.group.at(to);
+        if led_term(node).is_some_and(|term| Some(term) != before) {
+            self.oracle.check_new_leader(&node.raw);
         }
-        if snapshot {
-            self.report(from, to, true);
-        }
-        self.check(at);
+        self.report_if_snapshot(message, delivery.is_some());
+        self.check(to);
     }
 
-    fn take_ready(&mut self, at: usize) {
-        let messages = self.nodes[at].take_ready(&mut self.oracle);
-        self.send(messages);
+    fn take_ready(&mut self, id: u64) {
+        let Some(ready) = self.group.at(id).take_ready() else { return };
+        self.oracle.check_reads(id, &ready.read_states);
+        ready.dropped_reads.iter().for_each(|context| self.oracle.drop_read(context));
+        self.send(ready.messages);
     }
 
-    fn complete_write(&mut self, at: usize) {
-        let messages = self.nodes[at].complete_write();
-        if let Some(raw) = &self.nodes[at].raw {
-            self.oracle.check_promise(raw.id().0, raw.storage().hard_state);
+    fn complete_write(&mut self, id: u64) {
+        let messages = self.group.at(id).complete_write();
+        if let Some(raw) = self.group.up(id) {
+            self.oracle.check_promise(id, raw.storage().hard_state);
         }
-        self.send(messages);
+        self.send(messages.unwrap_or_default());
     }
 
-    fn tick(&mut self, at: usize) {
-        if let Some(raw) = &mut self.nodes[at].raw {
-            raw.tick();
+    fn apply(&mut self, id: u64) {
+        if self.slow_applier != Some(id)
+            && let Some(entry) = self.group.at(id).apply_one()
+        {
+            self.oracle.check_applied(id, &entry);
         }
     }
 
-    fn campaign(&mut self, at: usize) {
-        if let Some(raw) = &mut self.nodes[at].raw {
-            raw.campaign();
+    /// Drops the log up to a few entries before the applied one, as far as it is durable.
+    fn compact(&mut self, id: u64) {
+        let (lag, node) = (self.draw(4), self.group.at(id));
+        if node.is_up {
+            let index = LogIndex(node.raw.applied_index().0.saturating_sub(lag));
+            node.compact(index.min(node.durable_commit()));
         }
     }
 
-    fn propose(&mut self, at: usize) {
+    fn propose(&mut self, id: u64) {
         self.serial += 1;
         let data = Bytes::from(format!("command {}", self.serial));
-        if let Some(raw) = &mut self.nodes[at].raw {
-            let _ = raw.propose(Bytes::new(), data);
-        }
+        self.call(id, |raw| raw.propose(Bytes::new(), data));
     }
 
-    fn read(&mut self, at: usize) {
+    fn read(&mut self, id: u64) {
         self.serial += 1;
         let context = Bytes::from(self.serial.to_string());
-        if let Some(raw) = &mut self.nodes[at].raw {
+        if let Some(raw) = self.group.up(id) {
             self.oracle.ask_read(context.clone());
             raw.read_index(context);
         }
     }
 
-    fn transfer(&mut self, at: usize) {
-        let to = NodeId(1 + self.draw(NODES));
-        if let Some(raw) = &mut self.nodes[at].raw {
-            raw.transfer_leader(to);
-        }
-    }
-
-    fn change(&mut self, at: usize) {
+    fn change(&mut self, id: u64) {
         let count = 1 + self.draw(3);
         let changes = (0..count).map(|_| {
             let node = NodeId(1 + self.draw(NODES));
@@ -267,135 +262,107 @@ impl Cluster {
             true => ConfChangeV2::leave_joint(),
             false => ConfChangeV2 { transition, changes, context: Bytes::new() },
         };
-        if let Some(raw) = &mut self.nodes[at].raw {
-            let _ = raw.propose_conf_change(Bytes::new(), &change);
-        }
+        self.call(id, |raw| raw.propose_conf_change(Bytes::new(), &change));
     }
 
     /// Partitions the network in two, or heals it, and selects the node that does not apply.
     fn partition(&mut self) {
         let split = self.draw(3) > 0;
-        for at in 0..self.sides.len() {
-            self.sides[at] = if split { self.draw(2) } else { 0 };
+        let (left, right): (Vec<u64>, Vec<u64>) = IDS.partition(|_| split && self.draw(2) == 1);
+        self.group.heal();
+        for a in left {
+            right.iter().for_each(|b| self.group.disconnect(a, *b));
         }
-        self.slow_applier = Some(self.draw(2 * NODES) as usize);
-        self.network.append(&mut self.delayed);
+        self.slow_applier = Some(1 + self.draw(2 * NODES));
+        self.group.queue.append(&mut self.delayed);
     }
 
-    fn connected(&self, from: NodeId, to: NodeId) -> bool {
-        self.sides[from.0 as usize - 1] == self.sides[to.0 as usize - 1]
+    fn first_down(&mut self) -> Option<u64> {
+        IDS.into_iter().find(|id| self.group.up(*id).is_none())
     }
 
-    fn apply(&mut self, at: usize) {
-        if self.slow_applier != Some(at) {
-            self.nodes[at].apply_one(&mut self.oracle);
-        }
-    }
-
-    fn crash_or_restart(&mut self, mut at: usize) {
-        if let Some(down) = self.nodes.iter().position(|node| node.raw.is_none())
-            && self.draw(8) > 0
-        {
-            at = down;
-        }
+    fn crash_or_restart(&mut self, id: u64) {
+        let id = self.first_down().filter(|_| self.draw(8) > 0).unwrap_or(id);
         let (kept, lag) = (self.draw(4) as usize, self.draw(4));
-        let node = &mut self.nodes[at];
-        self.oracle.forget(node.id);
-        if node.raw.is_some() {
-            node.crash(kept);
-        } else {
-            node.restart(lag);
+        match self.group.at(id) {
+            node if node.is_up => node.crash(kept),
+            _ => self.restart(id, lag),
         }
     }
 
-    /// What this run has covered so far.
-    pub(crate) fn coverage(&self) -> Coverage {
-        let counts = self.nodes.iter().map(|node| node.counts);
-        let sum = |of: fn(&Counts) -> u64| counts.clone().map(|counts| of(&counts)).sum();
-        Coverage {
-            terms: self.oracle.terms(),
-            commits: self.oracle.commit_max().0,
-            reads: self.oracle.reads_answered,
-            snapshots: sum(|counts| counts.snapshots),
-            changes: sum(|counts| counts.changes),
-            crashes: sum(|counts| counts.crashes),
+    fn restart(&mut self, id: u64, lag: u64) {
+        self.oracle.forget(id);
+        let node = self.group.at(id);
+        node.config.seed = next_seed(node.config.seed, node.crashes);
+        node.restart(lag);
+    }
+
+    /// Adds what this run has covered to `total`.
+    pub(crate) fn add_coverage(&self, total: &mut Coverage) {
+        total.terms += self.oracle.terms();
+        total.commits += self.oracle.commit_max().0;
+        total.reads += self.oracle.reads_answered;
+        for node in self.group.nodes.values() {
+            total.snapshots += node.snapshots;
+            total.changes += node.changes;
+            total.crashes += node.crashes;
         }
     }
 
     /// Removes all faults and checks that the group commits and applies a new entry.
     pub(crate) fn heal(&mut self) {
-        self.sides = [0; NODES as usize];
+        self.group.heal();
         self.slow_applier = None;
-        self.network.append(&mut self.delayed);
+        self.group.queue.append(&mut self.delayed);
         self.loss_percent = 0;
-        for at in 0..self.nodes.len() {
-            if self.nodes[at].raw.is_none() {
-                self.oracle.forget(self.nodes[at].id);
-                self.nodes[at].restart(1);
-            }
+        while let Some(id) = self.first_down() {
+            self.restart(id, 1);
         }
-        let mut target = None;
+        let mut target: Option<(Term, LogIndex)> = None;
         for _ in 0..HEAL_ROUNDS_MAX {
-            (0..self.nodes.len()).for_each(|at| self.tick(at));
+            IDS.for_each(|id| self.call(id, RawNode::tick));
             self.settle();
-            if target.is_none_or(|(term, _)| Some(term) != self.leader_term()) {
-                target = self.propose_target();
+            let nodes = self.group.nodes.values_mut().map(|node| &mut node.raw);
+            let leaders = nodes.filter(|raw| raw.role() == Role::Leader);
+            let Some(leader) = leaders.max_by_key(|raw| raw.term()) else { continue };
+            if target.is_none_or(|(term, _)| term != leader.term()) {
+                let index = leader.propose(Bytes::new(), Bytes::from_static(b"the end"));
+                target = index.ok().map(|index| (leader.term(), index));
             }
-            if target.is_some_and(|(_, index)| self.all_members_applied(index)) {
-                self.check_all_logs();
-                return;
+            let members = leader.status().conf_state;
+            let mut members = self.raws().filter(|raw| members.contains(raw.id()));
+            if target.is_some_and(|(_, index)| members.all(|raw| raw.applied_index() >= index)) {
+                return self.check_all_logs();
             }
         }
-        let states: Vec<_> = self.nodes.iter().flat_map(|n| &n.raw).map(|r| r.status()).collect();
+        let states: Vec<_> = self.raws().map(RawNode::status).collect();
         panic!("no convergence: target {target:?}, {states:#?}");
     }
 
     fn settle(&mut self) {
         for _ in 0..10_000 {
-            for at in 0..self.nodes.len() {
-                self.take_ready(at);
-                self.complete_write(at);
-                self.apply(at);
-                self.check(at);
-            }
-            for bytes in std::mem::take(&mut self.network) {
-                self.deliver(bytes);
-            }
-            if self.network.is_empty() && !self.nodes.iter().any(Node::has_work) {
+            self.round(1);
+            if self.group.queue.is_empty() && !self.group.nodes.values().any(Node::has_work) {
                 return;
             }
         }
         panic!("the group never comes to rest");
     }
 
-    fn leader_term(&self) -> Option<Term> {
-        let up = self.nodes.iter().flat_map(|node| &node.raw);
-        up.filter(|raw| raw.role() == Role::Leader).map(|raw| raw.term()).max()
-    }
-
-    fn propose_target(&mut self) -> Option<(Term, LogIndex)> {
-        let up = self.nodes.iter_mut().flat_map(|node| &mut node.raw);
-        let leader = up.filter(|raw| raw.role() == Role::Leader).max_by_key(|raw| raw.term())?;
-        let index = leader.propose(Bytes::new(), Bytes::from_static(b"the end")).ok()?;
-        Some((leader.term(), index))
-    }
-
-    fn all_members_applied(&self, index: LogIndex) -> bool {
-        let up = || self.nodes.iter().flat_map(|node| &node.raw);
-        let leader = up().filter(|raw| raw.role() == Role::Leader).max_by_key(|raw| raw.term());
-        let Some(leader) = leader else { return false };
-        let members = leader.status().conf_state;
-        up().filter(|raw| members.contains(raw.id())).all(|raw| raw.applied_index() >= index)
+    fn raws(&self) -> impl Iterator<Item = &RawNode<MemStorage>> {
+        self.group.nodes.values().map(|node| &node.raw)
     }
 
     fn check_all_logs(&self) {
-        let up: Vec<_> = self.nodes.iter().flat_map(|node| &node.raw).collect();
-        for (at, left) in up.iter().enumerate() {
-            for right in &up[at + 1..] {
-                self.oracle.check_logs(left, right);
-            }
+        for (at, left) in self.raws().enumerate() {
+            self.raws().skip(at + 1).for_each(|right| self.oracle.check_logs(left, right));
         }
     }
+}
+
+/// The seed of a node's next start, which must differ from those before.
+fn next_seed(seed: u64, crashes: u64) -> u64 {
+    seed.wrapping_mul(31).wrapping_add(crashes + 1)
 }
 
 /// Whether correct nodes can cause this error, with an unreliable network.

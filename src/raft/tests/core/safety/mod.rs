@@ -3,10 +3,10 @@
 //!
 //! A seed determines the settings and some thousand events: deliver, drop, duplicate and reorder
 //! messages, tick, propose, change the membership, transfer leadership, read, complete a write,
-//! apply, compact, crash and restart, where a crash loses everything that was not synced. Checked
-//! are election safety, log matching, leader completeness, state machine safety (thesis figure
-//! 3.2), linearizability of reads, and that the hard state never goes back. At the end all faults
-//! are removed and the group must converge.
+//! apply, compact, crash and restart, where a crash loses everything that was not synced. The
+//! oracle checks election safety, log matching, leader completeness, state machine safety (thesis
+//! figure 3.2), linearizability of reads, and that the hard state never goes back. At the end all
+//! faults are removed and the group must converge.
 
 #![allow(
     clippy::unwrap_used,
@@ -16,7 +16,6 @@
 )]
 
 mod cluster;
-mod node;
 mod oracle;
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -25,31 +24,21 @@ use cluster::{Cluster, Coverage};
 
 const EVENTS: usize = 6_000;
 
-fn run(seed: u64) -> Coverage {
+fn run(seed: u64, total: &mut Coverage) {
     let mut cluster = Cluster::new(seed);
     for _ in 0..EVENTS {
         cluster.random_event();
     }
     cluster.heal();
-    cluster.coverage()
+    cluster.add_coverage(total);
 }
 
 fn run_all(seeds: std::ops::Range<u64>) -> Coverage {
     let mut all = Coverage::default();
     for seed in seeds {
-        match catch_unwind(AssertUnwindSafe(|| run(seed))) {
-            Ok(coverage) => {
-                all.terms += coverage.terms;
-                all.commits += coverage.commits;
-                all.reads += coverage.reads;
-                all.snapshots += coverage.snapshots;
-                all.changes += coverage.changes;
-                all.crashes += coverage.crashes;
-            }
-            Err(panic) => {
-                eprintln!("safety: seed {seed} failed");
-                resume_unwind(panic);
-            }
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| run(seed, &mut all))) {
+            eprintln!("safety: seed {seed} failed");
+            resume_unwind(panic);
         }
     }
     all
@@ -64,7 +53,7 @@ fn random_schedules_are_safe() {
     assert!(all.snapshots > 80 && all.changes > 300 && all.crashes > 300, "{all:?}");
 }
 
-/// Sixty other seeds, or those in the variable `SEEDS`, for example `SEEDS=0..1000`.
+/// Runs sixty other seeds, or those in the variable `SEEDS`, for example `SEEDS=0..1000`.
 #[test]
 fn more_random_schedules_are_safe() {
     let range = std::env::var("SEEDS").unwrap_or_else(|_| "1000..1060".to_owned());

@@ -6,6 +6,8 @@ use raft::{
     ConfState, Entry, MemStorage, Message, MessageBody, NodeId, RawNode, Ready, Role, Status, wire,
 };
 
+use crate::group::Event;
+
 fn ids(ids: &[NodeId]) -> String {
     ids.iter().map(|id| id.0.to_string()).collect::<Vec<_>>().join(",")
 }
@@ -113,6 +115,16 @@ pub(crate) fn message(message: &Message) -> String {
     format!("{from}→{to} t{term} {name} {what}").trim_end().to_string()
 }
 
+/// A delivered message with its error, or the reads that a Ready has ended.
+pub(crate) fn event(event: Event<'_>) -> String {
+    match event {
+        Event::Ready(id, ready) => reads(ready).lines().map(|l| format!("n{id}{l}\n")).collect(),
+        Event::Delivered(sent, Some(Ok(()))) => format!("{}\n", message(sent)),
+        Event::Delivered(sent, Some(Err(error))) => format!("{} ✗ {error}\n", message(sent)),
+        Event::Delivered(sent, None) => format!("{} ✗ node {} is down\n", message(sent), sent.to),
+    }
+}
+
 pub(crate) fn ready(ready: &Ready) -> String {
     let mut out = format!("ready {}", ready.number);
     out += if ready.must_sync { " (sync)\n" } else { "\n" };
@@ -144,7 +156,7 @@ pub(crate) fn ready(ready: &Ready) -> String {
     out
 }
 
-pub(crate) fn reads(ready: &Ready) -> String {
+fn reads(ready: &Ready) -> String {
     let mut out = String::new();
     for read in &ready.read_states {
         let context = String::from_utf8_lossy(&read.context);

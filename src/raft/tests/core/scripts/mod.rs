@@ -12,7 +12,6 @@
 )]
 
 mod display;
-mod group;
 
 use std::error::Error;
 use std::fmt::Write as _;
@@ -20,9 +19,12 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use goldenscript::Context;
-use raft::{LogIndex, NodeId};
+use raft::{
+    ConfChange, ConfChangeKind, ConfChangeV2, ConfState, Config, LogIndex, MemStorage, Message,
+    NodeId, RawNode, ReadOnlyOption, Transition,
+};
 
-use group::{Group, Settings};
+use crate::group::{Event, Group, Node, log_of, plain_raft, with_state};
 
 #[derive(goldenscript::Command)]
 enum Command {
@@ -35,7 +37,7 @@ enum Command {
         /// Comma-separated.
         #[arg(key, optional)]
         learners: String,
-        /// Settings by name, as in `Settings`.
+        /// Settings by name, as in `settings`.
         #[arg(key, optional)]
         with: String,
     },
@@ -153,56 +155,63 @@ impl goldenscript::Runner for Runner {
         let mut out = String::new();
         match command {
             Command::Nodes { count, voters, learners, with } => {
-                *group = Group::new(*count, voters, learners, Settings::parse(with)?);
+                *group = new_group(*count, voters, learners, &settings(with)?);
             }
             Command::Log { id, terms, term, vote, commit } => {
-                group.replace_log(*id, terms, *term, *vote, *commit);
+                let (node, term) = (group.at(*id), term.or(terms.last().copied()).unwrap_or(0));
+                let conf_state = node.raw.storage().conf_state.clone();
+                let log = with_state(log_of(0, terms), term, *vote, *commit);
+                *node = Node::new(&node.config, MemStorage { conf_state, ..log });
             }
             Command::Campaign(id) => {
-                if !group.raw(*id)?.campaign() {
+                if !raw(group, *id)?.campaign() {
                     writeln!(out, "it may not campaign")?;
                 }
             }
             Command::Propose(id, commands) => {
                 for data in commands {
-                    let index = group.raw(*id)?.propose(Bytes::new(), data.clone().into())?;
+                    let index = raw(group, *id)?.propose(Bytes::new(), data.clone().into())?;
                     writeln!(out, "{data} at {index}")?;
                 }
             }
             Command::Tick(id, count) => {
                 for _ in 0..count.unwrap_or(1) {
-                    group.raw(*id)?.tick();
+                    raw(group, *id)?.tick();
                 }
             }
-            Command::Run(ticks) => group.run(*ticks),
-            Command::Ready(id) => out = group.take_ready(*id)?,
+            Command::Run(ticks) => {
+                for _ in 0..*ticks {
+                    for node in group.nodes.values_mut().filter(|node| node.is_up) {
+                        node.raw.tick();
+                    }
+                    group.deliver_all();
+                }
+            }
+            Command::Ready(id) => match group.at(*id).take_ready() {
+                Some(ready) => {
+                    out = display::ready(&ready);
+                    group.send(ready.messages);
+                }
+                None => writeln!(out, "nothing to do")?,
+            },
             Command::Persist(id, count) => {
                 for _ in 0..count.unwrap_or(1) {
-                    group.persist(*id)?;
+                    let sent = group.at(*id).complete_write().ok_or("no write is in progress")?;
+                    group.send(sent);
                 }
             }
-            Command::Apply(id, count) => out = group.apply(*id, count.unwrap_or(u64::MAX))?,
-            Command::Deliver { from, to, kind, count } => {
-                let count = count.unwrap_or(usize::MAX);
-                for message in group.take_messages(*from, *to, kind.as_deref(), count) {
-                    writeln!(out, "{}", group.deliver(message))?;
+            Command::Apply(id, count) => {
+                let steps = 0..count.unwrap_or(u64::MAX);
+                for entry in steps.map_while(|_| group.at(*id).apply_one()) {
+                    writeln!(out, "applied {}", display::entry(&entry))?;
                 }
             }
-            Command::Drop { from, to, kind } => {
-                for message in group.take_messages(*from, *to, kind.as_deref(), usize::MAX) {
-                    writeln!(out, "{}", display::message(&message))?;
-                }
-            }
-            Command::Duplicate { from, to, kind } => {
-                group.duplicate(*from, *to, kind.as_deref());
-            }
-            Command::Isolate(ids) => group.isolated.extend(ids),
-            Command::Heal => group.isolated.clear(),
             Command::Stabilize(ids) => {
-                let trace = group.stabilize(ids);
-                if context.tags.contains("trace") {
-                    out = trace;
-                }
+                group.stabilize(&or_all(ids, group), |event| {
+                    if context.tags.contains("trace") {
+                        out += &display::event(event);
+                    }
+                });
             }
             other => out = run_other(group, other)?,
         }
@@ -210,49 +219,151 @@ impl goldenscript::Runner for Runner {
     }
 }
 
-/// Runs the commands that print state, and the less frequent ones.
+/// Runs the commands for the network, those that print state, and the less frequent ones.
 fn run_other(group: &mut Group, command: &Command) -> Result<String, Box<dyn Error>> {
     let mut out = String::new();
     match command {
-        Command::Status(ids) => out = group.status(ids),
-        Command::Entries(id) => out = display::entries(group.raw(*id)?),
-        Command::Progress(id) => out = display::progress(&group.raw(*id)?.status()),
+        Command::Deliver { from, to, kind, count } => {
+            for message in take_messages(group, (*from, *to, kind.as_deref()), *count) {
+                out += &display::event(Event::Delivered(&message, group.deliver(&message)));
+            }
+        }
+        Command::Drop { from, to, kind } => {
+            for message in take_messages(group, (*from, *to, kind.as_deref()), None) {
+                writeln!(out, "{}", display::message(&message))?;
+            }
+        }
+        Command::Duplicate { from, to, kind } => {
+            let taken = take_messages(group, (*from, *to, kind.as_deref()), None);
+            group.queue.extend([taken.clone(), taken].concat());
+        }
+        Command::Isolate(ids) => ids.iter().for_each(|id| group.isolate(*id)),
+        Command::Heal => group.heal(),
+        Command::Status(ids) => {
+            for id in or_all(ids, group) {
+                match group.up(id) {
+                    Some(raw) => writeln!(out, "{}", display::status(&raw.status()))?,
+                    None => writeln!(out, "n{id} is down")?,
+                }
+            }
+        }
+        Command::Entries(id) => out = display::entries(raw(group, *id)?),
+        Command::Progress(id) => out = display::progress(&raw(group, *id)?.status()),
         Command::Queue => {
             for message in &group.queue {
                 writeln!(out, "{}", display::message(message))?;
             }
         }
         Command::ConfChange { id, changes, transition } => {
-            let change = group::conf_change(changes, transition)?;
-            let index = group.raw(*id)?.propose_conf_change(Bytes::new(), &change)?;
+            let change = conf_change(changes, transition)?;
+            let index = raw(group, *id)?.propose_conf_change(Bytes::new(), &change)?;
             writeln!(out, "change at {index}")?;
         }
         Command::LeaveJoint(id) => {
-            let change = raft::ConfChangeV2::leave_joint();
-            let index = group.raw(*id)?.propose_conf_change(Bytes::new(), &change)?;
+            let change = ConfChangeV2::leave_joint();
+            let index = raw(group, *id)?.propose_conf_change(Bytes::new(), &change)?;
             writeln!(out, "change at {index}")?;
         }
-        Command::Transfer(id, to) => group.raw(*id)?.transfer_leader(NodeId(*to)),
+        Command::Transfer(id, to) => raw(group, *id)?.transfer_leader(NodeId(*to)),
         Command::Read(id, contexts) => {
             for context in contexts {
-                group.raw(*id)?.read_index(context.clone().into());
+                raw(group, *id)?.read_index(context.clone().into());
             }
         }
-        Command::Compact(id, index) => group.compact(*id, LogIndex(*index))?,
+        Command::Compact(id, index) => group.at(*id).compact(LogIndex(*index)),
         Command::Snapshots { id, ready } => {
-            group.raw(*id)?.storage_mut().snapshot_unavailable = !ready;
+            raw(group, *id)?.storage_mut().snapshot_unavailable = !ready;
         }
         Command::ReportSnapshot { id, to, ok } => {
-            group.raw(*id)?.report_snapshot(NodeId(*to), *ok);
+            raw(group, *id)?.report_snapshot(NodeId(*to), *ok);
         }
-        Command::Unreachable(id, to) => group.raw(*id)?.report_unreachable(NodeId(*to)),
-        Command::RequestSnapshot(id) => group.raw(*id)?.request_snapshot()?,
-        Command::Ping(id) => group.raw(*id)?.ping(),
-        Command::Crash(id) => group.crash(*id),
-        Command::Restart(id) => group.restart(*id),
+        Command::Unreachable(id, to) => raw(group, *id)?.report_unreachable(NodeId(*to)),
+        Command::RequestSnapshot(id) => raw(group, *id)?.request_snapshot()?,
+        Command::Ping(id) => raw(group, *id)?.ping(),
+        Command::Crash(id) => group.at(*id).crash(usize::MAX),
+        Command::Restart(id) => group.at(*id).restart(0),
         _ => unreachable!("handled by the runner"),
     }
     Ok(out)
+}
+
+fn raw(group: &mut Group, id: u64) -> Result<&mut RawNode<MemStorage>, String> {
+    group.up(id).ok_or_else(|| format!("node {id} is down"))
+}
+
+fn or_all(ids: &[u64], group: &Group) -> Vec<u64> {
+    if ids.is_empty() { group.ids() } else { ids.to_vec() }
+}
+
+fn new_group(count: u64, voters: &[u64], learners: &str, settings: &Config) -> Group {
+    let voters = if voters.is_empty() { (1..=count).collect() } else { voters.to_vec() };
+    let members = ConfState::simple(voters, learners.split(',').filter_map(|id| id.parse().ok()));
+    let node = |id| {
+        let conf_state = Some(members.clone()).filter(|members| members.contains(NodeId(id)));
+        let disk = MemStorage { conf_state: conf_state.unwrap_or_default(), ..Default::default() };
+        Node::new(&Config { id: NodeId(id), seed: id, ..settings.clone() }, disk)
+    };
+    (1..=count).map(node).collect()
+}
+
+/// Parses comma-separated settings, each `name` or `name=number`. Without any, optional features
+/// are off.
+fn settings(text: &str) -> Result<Config, Box<dyn Error>> {
+    let mut config = Config { bootstrap_index: Config::default().bootstrap_index, ..plain_raft(1) };
+    for setting in text.split(',').filter(|setting| !setting.is_empty()) {
+        let (name, value) = setting.split_once('=').unwrap_or((setting, "1"));
+        let value: u64 = value.parse()?;
+        match name {
+            "pre_vote" => config.pre_vote = true,
+            "check_quorum" => config.check_quorum = true,
+            "no_commit_broadcast" => config.commit_broadcast = false,
+            "cooldown" => config.vote_cooldown_after_restart = true,
+            "lease" => config.read_only = ReadOnlyOption::LeaseBased,
+            "message_bytes" => config.message_entries_bytes_max = value,
+            "inflight" => config.inflight_messages_max = value as usize,
+            "inflight_bytes" => config.inflight_bytes_max = value,
+            "uncommitted_bytes" => config.uncommitted_bytes_max = value,
+            "committed_bytes" => config.ready_committed_bytes_max = value,
+            _ => return Err(format!("unknown setting {name}").into()),
+        }
+    }
+    Ok(config)
+}
+
+/// Parses a membership change from words like `v4`, `l4`, `r4`.
+fn conf_change(words: &[String], transition: &str) -> Result<ConfChangeV2, Box<dyn Error>> {
+    let change = |word: &String| -> Result<ConfChange, Box<dyn Error>> {
+        let (kind, node) = word.split_at(1);
+        let kind = match kind {
+            "v" => ConfChangeKind::AddVoter,
+            "l" => ConfChangeKind::AddLearner,
+            "r" => ConfChangeKind::Remove,
+            _ => return Err(format!("unknown change {word}").into()),
+        };
+        Ok(ConfChange { kind, node: NodeId(node.parse()?) })
+    };
+    let transition = match transition {
+        "" | "auto" => Transition::Auto,
+        "implicit" => Transition::Implicit,
+        "explicit" => Transition::Explicit,
+        other => return Err(format!("unknown transition {other}").into()),
+    };
+    let changes = words.iter().map(change).collect::<Result<_, _>>()?;
+    Ok(ConfChangeV2 { transition, changes, context: Bytes::new() })
+}
+
+/// Removes the queued messages that have this sender, receiver and kind; at most `count`.
+fn take_messages(
+    group: &mut Group,
+    (from, to, kind): (Option<u64>, Option<u64>, Option<&str>),
+    count: Option<usize>,
+) -> Vec<Message> {
+    let fits = |m: &mut Message| {
+        from.is_none_or(|id| id == m.from.0)
+            && to.is_none_or(|id| id == m.to.0)
+            && kind.is_none_or(|kind| kind == m.body.name())
+    };
+    group.queue.extract_if(.., fits).take(count.unwrap_or(usize::MAX)).collect()
 }
 
 fn script_paths() -> Vec<PathBuf> {

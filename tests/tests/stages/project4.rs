@@ -7,7 +7,6 @@
 //! TinyKV's tests pin record encodings and keep every value in the column family for long values.
 //! Flotilla's encodings differ, so these tests compare decoded records.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-#![allow(dead_code, reason = "each stage uses its part")]
 
 use bytes::Bytes;
 use engine::{Cf, Engine, KeyRange};
@@ -67,18 +66,18 @@ impl Store {
         self.engine.write(&modifies.to_batch()).unwrap();
     }
 
-    /// A committed value.
+    /// Stores a committed value.
     pub(crate) fn committed(&self, key: &[u8], value: &[u8], start_ts: u64, commit_ts: u64) {
         let value = Some(Bytes::copy_from_slice(value));
         self.record(key, commit_ts, &Write::new(WriteKind::Put, start_ts.into(), value));
     }
 
-    /// A committed delete.
+    /// Stores a committed delete.
     pub(crate) fn deleted(&self, key: &[u8], start_ts: u64, commit_ts: u64) {
         self.record(key, commit_ts, &Write::new(WriteKind::Delete, start_ts.into(), None));
     }
 
-    /// A rollback record.
+    /// Stores a rollback record.
     pub(crate) fn rolled_back(&self, key: &[u8], start_ts: u64) {
         self.record(key, start_ts, &Write::rollback(start_ts.into(), true));
     }
@@ -89,7 +88,7 @@ impl Store {
         self.apply(&modifies);
     }
 
-    /// A lock with a value.
+    /// Stores a lock with a value.
     pub(crate) fn locked(&self, key: &[u8], primary: &[u8], start_ts: u64, ttl_ms: u64) {
         let primary = Bytes::copy_from_slice(primary);
         let lock = Lock {
@@ -141,7 +140,7 @@ fn validate_latches(latched: &[Key], modifies: &Modifies) {
     }
 }
 
-/// Bytes of a test.
+/// Copies a slice into `Bytes`.
 pub(crate) fn b(bytes: &[u8]) -> Bytes {
     Bytes::copy_from_slice(bytes)
 }
