@@ -121,6 +121,14 @@ pub fn least_for(key: &[u8]) -> Bytes {
     }
 }
 
+impl Region {
+    /// Whether `key` lies in the range of the region. An empty end key is unbounded.
+    #[inline]
+    pub fn contains(&self, key: &[u8]) -> bool {
+        self.start_key[..] <= *key && (self.end_key.is_empty() || *key < self.end_key[..])
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

@@ -46,9 +46,13 @@ pub const BATCH_COMMANDS_MAX: usize = 4 << 10;
 /// Maximum bytes of data in one chunk of a snapshot stream.
 pub const SNAPSHOT_CHUNK_BYTES_MAX: usize = 1 << 20;
 
+/// The low bits of a timestamp, which count within one millisecond. The others are Unix
+/// milliseconds.
+pub const LOGICAL_BITS: u32 = 18;
+
 /// Maximum number of timestamps in one TSO request: those of one physical millisecond, except the
 /// first.
-pub const TSO_COUNT_MAX: u32 = (1 << 18) - 1;
+pub const TSO_COUNT_MAX: u32 = (1 << LOGICAL_BITS) - 1;
 
 /// Maximum bytes of a store's address.
 pub const ADDRESS_BYTES_MAX: usize = 256;

@@ -79,7 +79,7 @@ pub use self::recovery::{RecoveryPlan, plan_recovery};
 pub use self::region_info::{Flow, RegionInfo};
 pub use self::region_lookup::{AskedKeys, Library, RegionLookup};
 pub use self::stores::StoreInfo;
-pub use self::tso::{LOGICAL_BITS, TIMESTAMP_WINDOW_MS, Timestamp, TimestampError};
+pub use self::tso::{Timestamp, TimestampError};
 
 use self::checkpoints::StoreReports;
 use self::gc::Barriers;

@@ -79,8 +79,7 @@ pub enum KeyError {
     },
     /// The primary key has neither a lock nor a record of the transaction.
     TxnNotFound { start_ts: TimeStamp, primary: Bytes },
-    /// The commit timestamp of an async or one-phase commit exceeds the client's limit.
-    CommitTsTooLarge { commit_ts: TimeStamp },
+
     /// The assertion of a mutation does not hold.
     AssertionFailed {
         start_ts: TimeStamp,

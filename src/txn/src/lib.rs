@@ -53,6 +53,6 @@ pub mod wire;
 pub use error::Error;
 pub use key::Key;
 pub use key_error::KeyError;
-pub use modify::{Modifies, Modify};
+pub use modify::Modifies;
 pub use region_snapshot::{RegionSnapshot, ReplyMemory};
 pub use time_stamp::TimeStamp;

@@ -9,9 +9,6 @@ use crate::key::Key;
 use crate::record::{Lock, Write};
 use crate::time_stamp::TimeStamp;
 
-/// Earlier name of [`engine::Op`].
-pub use engine::Op as Modify;
-
 /// An ordered list of changes, applied atomically.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Modifies {

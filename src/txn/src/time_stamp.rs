@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-const LOGICAL_BITS: u32 = 18;
+use proto::limits::LOGICAL_BITS;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TimeStamp(u64);

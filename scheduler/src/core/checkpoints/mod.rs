@@ -25,12 +25,13 @@ use std::collections::BTreeSet;
 
 use proto::flotillapb::{self, CheckpointReport, InitialPlan, SchedulerCheckpoint};
 use proto::ids::StoreId;
+use proto::limits::LOGICAL_BITS;
 use proto::metapb::{self, StoreState};
 
 use super::ids::USED_MAX;
 use super::record::{Change, Record};
 use super::stores::StoreInfo;
-use super::{Error, LOGICAL_BITS, Scheduler};
+use super::{Error, Scheduler};
 
 /// More ids than are handed out between two checkpoints.
 pub(super) const ID_MARGIN: u64 = 100_000;

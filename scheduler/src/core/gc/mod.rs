@@ -29,10 +29,11 @@ use proto::barriers::{COLLECTOR, READER_PREFIX, RENEWED_TTL_SECONDS};
 use proto::flotillapb::gc_request::Change as GcChange;
 use proto::flotillapb::{self, GcProgress, GcRequest, GcResponse};
 use proto::ids::StoreId;
+use proto::limits::LOGICAL_BITS;
 
+use super::Scheduler;
 use super::error::Error;
 use super::record::{Change, Record};
-use super::{LOGICAL_BITS, Scheduler};
 
 /// Longest name of a barrier, in bytes.
 const BARRIER_NAME_BYTES_MAX: usize = 256;

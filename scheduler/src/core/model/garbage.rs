@@ -3,8 +3,8 @@
 
 use proto::flotillapb::gc_request::{Change, SetBarrier};
 use proto::flotillapb::{GcProgress, GcRequest, GcResponse};
+use proto::limits::LOGICAL_BITS;
 
-use super::super::LOGICAL_BITS;
 use super::super::test_leader::{HOUR_MS, Leader};
 use super::SeededRng;
 

@@ -13,18 +13,17 @@
 //!
 //! Not implemented: timestamps local to a data centre (`dc_location`), suffix bits.
 
-use proto::limits::TSO_COUNT_MAX;
+use proto::limits::{LOGICAL_BITS, TSO_COUNT_MAX};
 use proto::pdpb;
 
 use super::error::Error;
 use super::record::{Change, Record};
 
 /// How far ahead of the current time the persisted limit is set.
-pub const TIMESTAMP_WINDOW_MS: u64 = 3000;
+const TIMESTAMP_WINDOW_MS: u64 = 3000;
 /// The window is extended when less than this is left.
 const LOW_MS: u64 = 1500;
-/// Bits of the logical part.
-pub const LOGICAL_BITS: u32 = 18;
+
 const LOGICAL_END: u64 = 1 << LOGICAL_BITS;
 /// How far a request for few timestamps may get ahead of the clock.
 const LEAD_MS_MAX: u64 = 100;

@@ -5,13 +5,12 @@
 //! that is neither is rolled back with a protected record, so that a late prewrite cannot complete
 //! the set after the transaction was reported as incomplete. A pessimistic lock counts as missing.
 
-use super::outcome::{Done, Outcome};
-use super::rollback_writer::RollbackWriter;
+use super::outcome::Outcome;
+use super::rollback_writer::{Changes, RollbackWriter};
 use crate::concurrency::Concurrency;
 use crate::error::Error;
 use crate::key::Key;
-use crate::modify::Modifies;
-use crate::mvcc::{MvccReader, Overlapped, TxnRecord};
+use crate::mvcc::{MvccReader, TxnRecord};
 use crate::record::Lock;
 use crate::region_snapshot::RegionSnapshot;
 use crate::reply::{Reply, SecondaryLocks};
@@ -39,12 +38,8 @@ impl CheckSecondaryLocks {
         // records written here.
         concurrency.update_max_ts(self.start_ts);
         let mut reader = MvccReader::for_keys(snapshot, self.keys.len());
-        let (mut modifies, mut released) = (Modifies::new(), Vec::new());
-        let mut writer = RollbackWriter {
-            reader: &mut reader,
-            modifies: &mut modifies,
-            released: &mut released,
-        };
+        let mut changes = Changes::default();
+        let mut writer = changes.writer(&mut reader);
         let (mut locks, mut reply_bytes) = (Vec::new(), 0);
         let mut decided = None;
         for key in &self.keys {
@@ -64,7 +59,7 @@ impl CheckSecondaryLocks {
             }
         }
         let reply = decided.unwrap_or(SecondaryLocks::Locked(locks));
-        Ok(Done::new(modifies, Reply::CheckSecondaryLocks(reply)).releasing(released).into())
+        Ok(changes.finish(Reply::CheckSecondaryLocks(reply)))
     }
 
     fn check(&self, writer: &mut RollbackWriter<'_, '_>, key: &Key) -> Result<Secondary, Error> {
@@ -85,18 +80,10 @@ impl CheckSecondaryLocks {
             TxnRecord::RolledBack { is_protected: false } => {
                 writer.put_rollback(key, (self.start_ts, true), None, false)?;
             }
-            TxnRecord::None { overlapped } => self.roll_back(writer, key, overlapped, other)?,
+            TxnRecord::None { overlapped } => {
+                writer.rollback_missing_lock(key, self.start_ts, true, overlapped, other)?;
+            }
         }
         Ok(Secondary::RolledBack)
-    }
-
-    fn roll_back(
-        &self,
-        writer: &mut RollbackWriter<'_, '_>,
-        key: &Key,
-        overlapped: Option<Overlapped>,
-        other: Option<Lock>,
-    ) -> Result<(), Error> {
-        writer.rollback_missing_lock(key, self.start_ts, true, overlapped, other)
     }
 }

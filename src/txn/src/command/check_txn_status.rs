@@ -15,13 +15,12 @@
 //! - a commit or rollback record: that outcome;
 //! - neither: `TxnNotFound`, or a protected rollback record with `rollback_if_not_exist`.
 
-use super::outcome::{Done, Outcome, ReleasedLock};
-use super::rollback_writer::RollbackWriter;
+use super::outcome::Outcome;
+use super::rollback_writer::{Changes, RollbackWriter};
 use crate::concurrency::Concurrency;
 use crate::error::Error;
 use crate::key::Key;
 use crate::key_error::KeyError;
-use crate::modify::Modifies;
 use crate::mvcc::{MvccReader, TxnRecord};
 use crate::record::Lock;
 use crate::region_snapshot::RegionSnapshot;
@@ -60,18 +59,14 @@ impl CheckTxnStatus {
             }
         }
         let mut reader = MvccReader::new(snapshot);
-        let (mut modifies, mut released) = (Modifies::new(), Vec::<ReleasedLock>::new());
+        let mut changes = Changes::default();
         let lock = reader.lock(&self.primary)?;
-        let mut writer = RollbackWriter {
-            reader: &mut reader,
-            modifies: &mut modifies,
-            released: &mut released,
-        };
+        let mut writer = changes.writer(&mut reader);
         let status = match lock {
             Some(lock) if lock.start_ts == self.start_ts => self.locked(&mut writer, lock)?,
             other => self.unlocked(&mut writer, other)?,
         };
-        Ok(Done::new(modifies, Reply::CheckTxnStatus(status)).releasing(released).into())
+        Ok(changes.finish(Reply::CheckTxnStatus(status)))
     }
 
     fn locked(

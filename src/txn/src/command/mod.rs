@@ -28,7 +28,6 @@ pub(crate) mod gc;
 mod heart_beat;
 mod outcome;
 mod pessimistic_lock;
-mod pessimistic_rollback;
 mod prewrite;
 mod resolve_lock;
 mod rollback;
@@ -47,9 +46,8 @@ pub use delete_range::DeleteRange;
 pub use heart_beat::TxnHeartBeat;
 pub use outcome::{Done, LockWait, Next, Outcome, ReleasedLock, WaitTimeout};
 pub use pessimistic_lock::{PessimisticLock, Report};
-pub use pessimistic_rollback::PessimisticRollback;
 pub use prewrite::{Mutation, MutationOp, PessimisticAction, Prewrite};
-pub use rollback::{BatchRollback, Cleanup};
+pub use rollback::{BatchRollback, Cleanup, PessimisticRollback};
 
 pub use crate::reply::{
     CommitReply, PessimisticLockReply, PrewriteReply, Reply, SecondaryLocks, TxnStatus,

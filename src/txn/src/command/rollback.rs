@@ -1,18 +1,18 @@
 //! BatchRollback: the client rolls back its own transaction on some keys. Cleanup: another client
-//! rolls back an expired transaction on its primary key.
+//! rolls back an expired transaction on its primary key. PessimisticRollback: a transaction
+//! gives back pessimistic locks.
 //!
 //! A rollback is idempotent and may arrive before the prewrite, which it then forbids. It cannot
 //! undo a commit; the reply says so.
 
 use super::batch::NextBatch;
-use super::outcome::{Done, Outcome};
-use super::rollback_writer::RollbackWriter;
+use super::outcome::Outcome;
+use super::rollback_writer::{Changes, RollbackWriter};
 use super::write_size::KeyBatch;
 use crate::concurrency::Concurrency;
 use crate::error::Error;
 use crate::key::Key;
 use crate::key_error::KeyError;
-use crate::modify::Modifies;
 use crate::mvcc::{MvccReader, TxnRecord};
 use crate::region_snapshot::RegionSnapshot;
 use crate::reply::Reply;
@@ -64,7 +64,7 @@ impl Cleanup {
     ) -> Result<Outcome, Error> {
         concurrency.update_max_ts(self.start_ts);
         let mut reader = MvccReader::new(snapshot);
-        let (mut modifies, mut released) = (Modifies::new(), Vec::new());
+        let mut changes = Changes::default();
         if let Some(lock) = reader.lock(&self.key)?.filter(|lock| lock.start_ts == self.start_ts)
             && (lock.use_async_commit
                 || !(self.current_ts.is_zero() || lock.is_expired(self.current_ts)))
@@ -77,14 +77,10 @@ impl Cleanup {
         {
             return Ok(Reply::Cleanup(Ok(commit_ts)).into());
         }
-        let mut writer = RollbackWriter {
-            reader: &mut reader,
-            modifies: &mut modifies,
-            released: &mut released,
-        };
+        let mut writer = changes.writer(&mut reader);
         let reply = rollback_key(&mut writer, &self.key, self.start_ts, true)?;
         let reply = Reply::Cleanup(reply.map(|()| TimeStamp::ZERO));
-        Ok(Done::new(modifies, reply).releasing(released).into())
+        Ok(changes.finish(reply))
     }
 }
 
@@ -111,5 +107,29 @@ pub(super) fn rollback_key(
             writer.rollback_missing_lock(key, start_ts, protected, overlapped, other)?;
             Ok(Ok(()))
         }
+    }
+}
+
+/// Releases pessimistic locks. It writes no rollback record, because the transaction may continue.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PessimisticRollback {
+    pub keys: Vec<Key>,
+    pub start_ts: TimeStamp,
+    /// Release only locks up to this `for_update_ts`: a later one belongs to a later statement.
+    pub for_update_ts: TimeStamp,
+}
+
+impl PessimisticRollback {
+    pub(super) fn process(&self, snapshot: &RegionSnapshot) -> Result<Outcome, Error> {
+        let mut reader = MvccReader::new(snapshot);
+        let mut changes = Changes::default();
+        for key in &self.keys {
+            let Some(lock) = reader.lock(key)? else { continue };
+            let ours = lock.start_ts == self.start_ts && lock.is_pessimistic();
+            if ours && lock.for_update_ts <= self.for_update_ts {
+                changes.writer(&mut reader).remove_lock(key, &lock);
+            }
+        }
+        Ok(changes.finish(Reply::PessimisticRollback))
     }
 }

@@ -15,13 +15,33 @@
 //! transaction (on the primary key, or by a status check) or belong to a pessimistic transaction,
 //! whose prewrites ignore later rollbacks.
 
-use super::outcome::ReleasedLock;
+use super::outcome::{Done, Next, Outcome, ReleasedLock};
 use crate::error::Error;
 use crate::key::Key;
 use crate::modify::Modifies;
 use crate::mvcc::{MvccReader, Overlapped, TxnRecord};
 use crate::record::{Lock, LockKind, Write, WriteKind};
 use crate::time_stamp::TimeStamp;
+
+/// The changes of a command that ends locks, and the locks that they release.
+#[derive(Default)]
+pub(super) struct Changes {
+    pub(super) modifies: Modifies,
+    released: Vec<ReleasedLock>,
+}
+
+impl Changes {
+    pub(super) fn writer<'u, 'v>(
+        &'u mut self,
+        reader: &'u mut MvccReader<'v>,
+    ) -> RollbackWriter<'u, 'v> {
+        RollbackWriter { reader, modifies: &mut self.modifies, released: &mut self.released }
+    }
+
+    pub(super) fn finish(self, next: impl Into<Next>) -> Outcome {
+        Done::new(self.modifies, next).releasing(self.released).into()
+    }
+}
 
 pub(super) struct RollbackWriter<'u, 'v> {
     pub(super) reader: &'u mut MvccReader<'v>,

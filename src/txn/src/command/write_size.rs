@@ -6,11 +6,10 @@ use engine::Op;
 use proto::limits::{LOCK_BYTES_MAX, WRITE_BYTES_MAX};
 
 use super::batch::NextBatch;
-use super::outcome::{Done, Next, Outcome, ReleasedLock};
-use super::rollback_writer::RollbackWriter;
+use super::outcome::{Next, Outcome};
+use super::rollback_writer::{Changes, RollbackWriter};
 use crate::key::Key;
 use crate::key_error::KeyError;
-use crate::modify::Modifies;
 use crate::mvcc::MvccReader;
 
 /// The changes of a command that ends locks. They may be many times the size of its request: a
@@ -20,14 +19,13 @@ use crate::mvcc::MvccReader;
 /// fails at any key changes nothing.
 #[derive(Default)]
 pub(super) struct KeyBatch {
-    modifies: Modifies,
-    released: Vec<ReleasedLock>,
+    changes: Changes,
     /// Size of the keys and values of the first `counted` changes.
     bytes: usize,
     counted: usize,
     rest: Vec<Key>,
     /// Takes the changes of a key that is left to the next batch.
-    discarded: (Modifies, Vec<ReleasedLock>),
+    discarded: Changes,
 }
 
 impl KeyBatch {
@@ -39,17 +37,15 @@ impl KeyBatch {
         key: &Key,
         lock_primary: Option<&Bytes>,
     ) -> RollbackWriter<'u, 'v> {
-        let new = &self.modifies.as_slice()[self.counted..];
+        let new = &self.changes.modifies.as_slice()[self.counted..];
         self.bytes += new.iter().map(Op::payload_bytes).sum::<usize>();
-        self.counted = self.modifies.len();
+        self.counted = self.changes.modifies.len();
         if self.bytes < WRITE_BYTES_MAX || lock_primary.is_some_and(|primary| key.is_of(primary)) {
-            let (modifies, released) = (&mut self.modifies, &mut self.released);
-            return RollbackWriter { reader, modifies, released };
+            return self.changes.writer(reader);
         }
         self.rest.push(key.clone());
         self.discarded = Default::default();
-        let (modifies, released) = &mut self.discarded;
-        RollbackWriter { reader, modifies, released }
+        self.discarded.writer(reader)
     }
 
     /// `next_batch` is the command for the keys that are left; without any, `last` follows.
@@ -62,7 +58,7 @@ impl KeyBatch {
             true => last.into(),
             false => Next::Continue(next_batch(self.rest)),
         };
-        Done::new(self.modifies, next).releasing(self.released).into()
+        self.changes.finish(next)
     }
 }
 

@@ -48,9 +48,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::ids::{PeerId, RegionId, StoreId};
-use proto::metapb;
-
 use self::task::{LockChanges, Stage, Task};
 use crate::command::{Command, Done, Next, Outcome, Reply};
 use crate::concurrency::{Concurrency, ConcurrencyManager, Leadership};
@@ -62,16 +59,6 @@ use crate::latch::Latches;
 use crate::modify::Modifies;
 use crate::time_stamp::TimeStamp;
 use crate::wait::WaitQueue;
-
-/// The request header of callers that name none. Stores use `raftstore::RequestHeader`.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Target {
-    pub region: RegionId,
-    pub epoch: metapb::RegionEpoch,
-    pub peer: Option<PeerId>,
-    pub store: Option<StoreId>,
-    pub term: Option<u64>,
-}
 
 /// Limits of pending commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,7 +80,7 @@ impl Default for Limits {
 /// What the caller must do. `T` is the callback type, `E` the store's error type, `H` its request
 /// header, which the executor only passes on.
 #[derive(Debug, PartialEq)]
-pub enum Effect<T, E, H = Target> {
+pub enum Effect<T, E, H> {
     /// Take a snapshot of the region and process the command. Ends with [`Executor::on_processed`],
     /// [`Executor::on_max_ts_unsynced`], [`Executor::on_corrupt`] or [`Executor::on_failed`].
     Run { id: CommandId, target: Arc<H>, command: Arc<Command> },
@@ -145,7 +132,7 @@ pub enum Unavailable {
 }
 
 #[derive(Debug)]
-pub struct Executor<T, E, H = Target> {
+pub struct Executor<T, E, H> {
     concurrency: Arc<ConcurrencyManager>,
     limits: Limits,
     latches: Latches,

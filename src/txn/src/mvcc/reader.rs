@@ -7,7 +7,6 @@
 use bytes::Bytes;
 use engine::{Cf, Iter, KeyRange};
 
-use super::row::skip_target;
 use crate::error::Error;
 use crate::key::Key;
 use crate::record::{Lock, Write, WriteKind};
@@ -235,4 +234,14 @@ fn current_record(cursor: &dyn Iter, key: &Key) -> Result<Option<(TimeStamp, Wri
         Some(ts) => Ok(Some((ts, Write::decode(cursor.value())?))),
         None => Ok(None),
     }
+}
+
+/// Lock and rollback records that are stepped over before a reader seeks the version below them.
+const RECORDS_SKIPPED_MAX: usize = if cfg!(test) { 1 } else { 8 };
+
+/// The timestamp to seek for the next version below `write`, a record that is no version. `None`:
+/// step to the next record.
+pub(super) fn skip_target(write: &Write, steps: &mut usize) -> Option<TimeStamp> {
+    *steps += 1;
+    write.last_change.filter(|_| *steps > RECORDS_SKIPPED_MAX)
 }

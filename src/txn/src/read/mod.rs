@@ -9,12 +9,10 @@
 //! because versions that it should see may be gone. A read at [`TimeStamp::MAX`] sees the newest
 //! committed version and does not raise `max_ts`.
 
-mod mvcc;
 mod points;
 mod ranges;
 
-pub use mvcc::MvccGet;
-pub use points::{BatchGet, Get};
+pub use points::{BatchGet, Get, MvccGet};
 pub use ranges::{Scan, ScanLock};
 
 use crate::concurrency::Concurrency;

@@ -11,11 +11,10 @@ use crate::concurrency::Concurrency;
 use crate::error::Error;
 use crate::key::Key;
 use crate::key_error::KeyError;
-use crate::mvcc::{BackwardScanner, ForwardScanner, LockScanner, MvccReader, ReadView, Row};
+use crate::mvcc::{LockScanner, MvccReader, ReadView, Row, ValueScanner};
 use crate::record::Lock;
 use crate::region_snapshot::RegionSnapshot;
-use crate::reply::Pair;
-use crate::reply::Reply;
+use crate::reply::{Pair, Reply};
 use crate::time_stamp::TimeStamp;
 
 /// A key with a blocking lock is returned as an error row and counts towards the limit.
@@ -73,26 +72,19 @@ impl Scan {
         rows: &Rows,
     ) -> Result<(Vec<Row>, bool), Error> {
         let (wanted, mut bytes) = (self.limit.min(ROWS_MAX) - rows.pairs.len(), rows.bytes);
-        let mut collect = |next: &mut dyn FnMut(bool) -> Result<Option<Row>, Error>| {
-            let mut values = Vec::new();
-            while values.len() < wanted && bytes <= ROWS_BYTES_MAX {
-                let Some(row) = next(values.len() + 1 == wanted)? else {
-                    return Ok((values, false));
-                };
-                if let Row::Value(key, value) = &row {
-                    bytes += key.encoded().len() + value.len();
-                }
-                values.push(row);
+        let mut scanner =
+            ValueScanner::new(snapshot, range, self.view.ts, self.key_only, self.reverse)?;
+        let mut values = Vec::new();
+        while values.len() < wanted && bytes <= ROWS_BYTES_MAX {
+            let Some(row) = scanner.next_row(values.len() + 1 == wanted)? else {
+                return Ok((values, false));
+            };
+            if let Row::Value(key, value) = &row {
+                bytes += key.encoded().len() + value.len();
             }
-            Ok((values, true))
-        };
-        if self.reverse {
-            let mut scanner = BackwardScanner::new(snapshot, range, self.view.ts, self.key_only)?;
-            collect(&mut |is_last| scanner.next_row(is_last))
-        } else {
-            let mut scanner = ForwardScanner::new(snapshot, range, self.view.ts, self.key_only)?;
-            collect(&mut |_| scanner.next_row())
+            values.push(row);
         }
+        Ok((values, true))
     }
 
     /// Ends `range` after `key`, in the direction of the scan, and returns the rest.

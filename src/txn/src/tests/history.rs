@@ -1,9 +1,9 @@
 //! MvccGet returns all records of a key in replies of bounded size.
 
 use super::*;
-use crate::mvcc::{HISTORY_BYTES_MAX, History};
 use crate::read::MvccGet;
 use crate::record::{LockKind, WriteKind};
+use crate::reply::{HISTORY_BYTES_MAX, History};
 
 impl Store {
     fn history(&self, key: &str, below: u64) -> History {

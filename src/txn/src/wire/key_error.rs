@@ -81,10 +81,7 @@ pub fn key_error(error: KeyError) -> kvrpcpb::KeyError {
             let start_ts = start_ts.get();
             result.txn_not_found = Some(kvrpcpb::TxnNotFound { start_ts, primary_key: primary });
         }
-        KeyError::CommitTsTooLarge { commit_ts } => {
-            let commit_ts = commit_ts.get();
-            result.commit_ts_too_large = Some(kvrpcpb::CommitTsTooLarge { commit_ts });
-        }
+
         KeyError::AssertionFailed {
             start_ts,
             key,

@@ -1,7 +1,6 @@
 //! KvPessimisticLock, KVPessimisticRollback, KvTxnHeartBeat.
 
 use bytes::Bytes;
-use proto::errorpb;
 use proto::kvrpcpb::{
     self, Op, PessimisticLockRequest, PessimisticLockResponse, PessimisticLockWakeUpMode,
     PessimisticRollbackRequest, PessimisticRollbackResponse, TxnHeartBeatRequest,
@@ -9,8 +8,8 @@ use proto::kvrpcpb::{
 };
 
 use super::validation::{
-    InvalidRequest, KEYS_MAX, count, key, optional_ts, start_ts, unknown_op, unset, user_key_bytes,
-    write_keys,
+    InvalidRequest, KEYS_MAX, assertion, count, key, optional_ts, start_ts, unknown_op, unset,
+    user_key_bytes, write_keys,
 };
 use super::{ParsedRequest, Rpc, key_error, mismatched};
 use crate::command::{
@@ -19,7 +18,7 @@ use crate::command::{
 };
 use crate::deadlock::TAG_BYTES_MAX;
 use crate::key::Key;
-use crate::key_error::KeyError;
+use crate::key_error::{Assertion, KeyError};
 
 impl Rpc for PessimisticLockRequest {
     type Response = PessimisticLockResponse;
@@ -33,10 +32,7 @@ impl Rpc for PessimisticLockRequest {
                     mode.as_str_name()
                 )));
             }
-            Err(_) => {
-                let why = format_args!("unknown: {}", self.wake_up_mode);
-                return Err(InvalidRequest::new("wake_up_mode", why));
-            }
+            Err(_) => return Err(InvalidRequest::unknown("wake_up_mode", self.wake_up_mode)),
         }
         count("mutations", self.mutations.len(), KEYS_MAX)?;
         user_key_bytes("primary_lock", &self.primary_lock)?;
@@ -102,10 +98,6 @@ impl Rpc for PessimisticLockRequest {
             ..PessimisticLockResponse::default()
         }
     }
-
-    fn region_error(error: errorpb::Error) -> PessimisticLockResponse {
-        PessimisticLockResponse { region_error: Some(error), ..PessimisticLockResponse::default() }
-    }
 }
 
 /// The key, and whether it must not have a value.
@@ -116,18 +108,9 @@ fn key_to_lock(request: &kvrpcpb::Mutation) -> Result<(Key, bool), InvalidReques
             let why = format_args!("{} in a pessimistic lock", op.as_str_name());
             return Err(InvalidRequest::new("mutations.op", why));
         }
-        Err(_) => {
-            return Err(unknown_op(request.op));
-        }
+        Err(_) => return Err(unknown_op(request.op)),
     }
-    let should_not_exist = match kvrpcpb::Assertion::try_from(request.assertion) {
-        Ok(kvrpcpb::Assertion::None | kvrpcpb::Assertion::Exist) => false,
-        Ok(kvrpcpb::Assertion::NotExist) => true,
-        Err(_) => {
-            let why = format_args!("unknown: {}", request.assertion);
-            return Err(InvalidRequest::new("mutations.assertion", why));
-        }
-    };
+    let should_not_exist = assertion(request.assertion)? == Assertion::NotExist;
     Ok((key("mutations.key", &request.key)?, should_not_exist))
 }
 
@@ -163,11 +146,6 @@ impl Rpc for PessimisticRollbackRequest {
         let errors = vec![key_error(error)];
         PessimisticRollbackResponse { errors, ..PessimisticRollbackResponse::default() }
     }
-
-    fn region_error(error: errorpb::Error) -> PessimisticRollbackResponse {
-        let region_error = Some(error);
-        PessimisticRollbackResponse { region_error, ..PessimisticRollbackResponse::default() }
-    }
 }
 
 impl Rpc for TxnHeartBeatRequest {
@@ -195,9 +173,5 @@ impl Rpc for TxnHeartBeatRequest {
 
     fn failed(error: KeyError) -> TxnHeartBeatResponse {
         TxnHeartBeatResponse { error: Some(key_error(error)), ..TxnHeartBeatResponse::default() }
-    }
-
-    fn region_error(error: errorpb::Error) -> TxnHeartBeatResponse {
-        TxnHeartBeatResponse { region_error: Some(error), ..TxnHeartBeatResponse::default() }
     }
 }

@@ -9,7 +9,6 @@
 
 mod key_error;
 mod locking;
-mod mvcc;
 mod reads;
 mod resolution;
 #[cfg(test)]
@@ -22,7 +21,7 @@ pub use key_error::{key_error, lock_info};
 pub use timestamps::{SchedulerTime, TimestampCheck, check_timestamp};
 pub use validation::InvalidRequest;
 
-use proto::errorpb;
+use proto::{errorpb, kvrpcpb};
 
 use crate::command::{Command, Reply};
 use crate::key_error::KeyError;
@@ -48,7 +47,7 @@ impl From<Command> for ParsedRequest {
 
 /// A request of the transactional API, with its response.
 pub trait Rpc: Sized {
-    type Response: Default;
+    type Response: WithRegionError;
 
     /// Validates the request.
     fn parse(self) -> Result<ParsedRequest, InvalidRequest>;
@@ -58,12 +57,47 @@ pub trait Rpc: Sized {
 
     fn failed(error: KeyError) -> Self::Response;
 
-    fn region_error(error: errorpb::Error) -> Self::Response;
+    fn region_error(error: errorpb::Error) -> Self::Response {
+        Self::Response::with_region_error(error)
+    }
 
     fn invalid_request(error: InvalidRequest) -> Self::Response {
         Self::failed(error.into())
     }
 }
+
+/// A response that has the field `region_error`.
+pub trait WithRegionError: Default {
+    fn with_region_error(error: errorpb::Error) -> Self;
+}
+
+macro_rules! with_region_error {
+    ($($response:ident),+ $(,)?) => {
+        $(impl WithRegionError for kvrpcpb::$response {
+            fn with_region_error(error: errorpb::Error) -> Self {
+                Self { region_error: Some(error), ..Self::default() }
+            }
+        })+
+    };
+}
+
+with_region_error!(
+    BatchGetResponse,
+    BatchRollbackResponse,
+    CheckSecondaryLocksResponse,
+    CheckTxnStatusResponse,
+    CleanupResponse,
+    CommitResponse,
+    GetResponse,
+    MvccGetByKeyResponse,
+    PessimisticLockResponse,
+    PessimisticRollbackResponse,
+    PrewriteResponse,
+    ResolveLockResponse,
+    ScanLockResponse,
+    ScanResponse,
+    TxnHeartBeatResponse,
+);
 
 fn mismatched(request: &str, reply: &Reply) -> ! {
     panic!("a reply to {request} was expected, not {reply:?}")

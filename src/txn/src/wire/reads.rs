@@ -1,21 +1,22 @@
-//! KvGet, KvBatchGet, KvScan, KvScanLock.
+//! KvGet, KvBatchGet, KvScan, KvScanLock, MvccGetByKey.
 //!
 //! The limits and keys of a read may have any size: a limit is only the maximum number of rows, and
 //! a key that is too long to be written is merely absent.
 
-use proto::errorpb;
 use proto::kvrpcpb::{
-    BatchGetRequest, BatchGetResponse, GetRequest, GetResponse, KvPair, ScanLockRequest,
+    BatchGetRequest, BatchGetResponse, GetRequest, GetResponse, KvPair, MvccGetByKeyRequest,
+    MvccGetByKeyResponse, MvccInfo, MvccLock, MvccValue, MvccWrite, Op, ScanLockRequest,
     ScanLockResponse, ScanRequest, ScanResponse,
 };
 
-use super::validation::{InvalidRequest, range, unset, view};
+use super::validation::{InvalidRequest, key, optional_ts, range, unset, view};
 use super::{ParsedRequest, Rpc, key_error, lock_info, mismatched};
 use crate::command::Reply;
 use crate::key::Key;
 use crate::key_error::KeyError;
-use crate::read::{BatchGet, Get, Read, Scan, ScanLock};
-use crate::reply::{Pair, Value};
+use crate::read::{BatchGet, Get, MvccGet, Read, Scan, ScanLock};
+use crate::record::{Lock, Write, WriteKind};
+use crate::reply::{History, Pair, Value};
 use crate::time_stamp::TimeStamp;
 
 impl Rpc for GetRequest {
@@ -41,10 +42,6 @@ impl Rpc for GetRequest {
 
     fn failed(error: KeyError) -> GetResponse {
         GetResponse { error: Some(key_error(error)), ..GetResponse::default() }
-    }
-
-    fn region_error(error: errorpb::Error) -> GetResponse {
-        GetResponse { region_error: Some(error), ..GetResponse::default() }
     }
 }
 
@@ -73,10 +70,6 @@ impl Rpc for BatchGetRequest {
         let error = key_error(error);
         let pairs = vec![error_pair(error.clone())];
         BatchGetResponse { error: Some(error), pairs, ..BatchGetResponse::default() }
-    }
-
-    fn region_error(error: errorpb::Error) -> BatchGetResponse {
-        BatchGetResponse { region_error: Some(error), ..BatchGetResponse::default() }
     }
 }
 
@@ -108,10 +101,6 @@ impl Rpc for ScanRequest {
         let pairs = vec![error_pair(error.clone())];
         ScanResponse { error: Some(error), pairs, ..ScanResponse::default() }
     }
-
-    fn region_error(error: errorpb::Error) -> ScanResponse {
-        ScanResponse { region_error: Some(error), ..ScanResponse::default() }
-    }
 }
 
 impl Rpc for ScanLockRequest {
@@ -139,10 +128,6 @@ impl Rpc for ScanLockRequest {
     fn failed(error: KeyError) -> ScanLockResponse {
         ScanLockResponse { error: Some(key_error(error)), ..ScanLockResponse::default() }
     }
-
-    fn region_error(error: errorpb::Error) -> ScanLockResponse {
-        ScanLockResponse { region_error: Some(error), ..ScanLockResponse::default() }
-    }
 }
 
 fn pairs(found: Vec<Pair>) -> Vec<KvPair> {
@@ -163,4 +148,75 @@ fn pairs(found: Vec<Pair>) -> Vec<KvPair> {
 fn error_pair(error: proto::kvrpcpb::KeyError) -> KvPair {
     let key = error.locked.as_ref().map(|lock| lock.key.clone()).unwrap_or_default();
     KvPair { key, error: Some(Box::new(error)), ..KvPair::default() }
+}
+
+impl Rpc for MvccGetByKeyRequest {
+    type Response = MvccGetByKeyResponse;
+
+    fn parse(self) -> Result<ParsedRequest, InvalidRequest> {
+        let below = optional_ts("below", self.below)?;
+        Ok(Read::Mvcc(MvccGet { key: key("key", &self.key)?, below }).into())
+    }
+
+    fn respond(reply: Reply) -> MvccGetByKeyResponse {
+        match reply {
+            Reply::Mvcc(history) => {
+                let info = Some(mvcc_info(*history));
+                MvccGetByKeyResponse { info, ..MvccGetByKeyResponse::default() }
+            }
+            other => mismatched("mvcc", &other),
+        }
+    }
+
+    fn failed(error: KeyError) -> MvccGetByKeyResponse {
+        let error = match error {
+            KeyError::Abort(why) | KeyError::Corrupt(why) | KeyError::Retryable(why) => why,
+            other => format!("{other:?}"),
+        };
+        MvccGetByKeyResponse { error, ..MvccGetByKeyResponse::default() }
+    }
+}
+
+fn mvcc_info(history: History) -> MvccInfo {
+    let History { lock, records, values, .. } = history;
+    let value = |(start_ts, value): (TimeStamp, _)| MvccValue { start_ts: start_ts.get(), value };
+    MvccInfo {
+        lock: lock.map(mvcc_lock),
+        writes: records.into_iter().map(mvcc_write).collect(),
+        values: values.into_iter().map(value).collect(),
+    }
+}
+
+fn mvcc_lock(mut lock: Lock) -> MvccLock {
+    let short_value = lock.short_value.take().unwrap_or_default();
+    let rollback_ts = lock.rollback_ts.iter().map(|ts| ts.get()).collect();
+    let info = lock_info(short_value.clone(), lock);
+    MvccLock {
+        r#type: info.lock_type,
+        start_ts: info.lock_version,
+        primary: info.primary_lock,
+        short_value,
+        ttl: info.lock_ttl,
+        for_update_ts: info.lock_for_update_ts,
+        txn_size: info.txn_size,
+        use_async_commit: info.use_async_commit,
+        secondaries: info.secondaries,
+        rollback_ts,
+    }
+}
+
+fn mvcc_write((ts, write): (TimeStamp, Write)) -> MvccWrite {
+    let kind = match write.kind {
+        WriteKind::Put => Op::Put,
+        WriteKind::Delete => Op::Del,
+        WriteKind::Lock => Op::Lock,
+        WriteKind::Rollback => Op::Rollback,
+    };
+    MvccWrite {
+        r#type: kind.into(),
+        start_ts: write.start_ts.get(),
+        commit_ts: ts.get(),
+        short_value: write.short_value.unwrap_or_default(),
+        has_overlapped_rollback: write.has_overlapped_rollback,
+    }
 }

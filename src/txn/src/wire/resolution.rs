@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use proto::errorpb;
 use proto::kvrpcpb::{
     Action, CheckSecondaryLocksRequest, CheckSecondaryLocksResponse, CheckTxnStatusRequest,
     CheckTxnStatusResponse, CleanupRequest, CleanupResponse, ResolveLockRequest,
@@ -76,10 +75,6 @@ impl Rpc for CheckTxnStatusRequest {
             ..CheckTxnStatusResponse::default()
         }
     }
-
-    fn region_error(error: errorpb::Error) -> CheckTxnStatusResponse {
-        CheckTxnStatusResponse { region_error: Some(error), ..CheckTxnStatusResponse::default() }
-    }
 }
 
 impl Rpc for CleanupRequest {
@@ -103,10 +98,6 @@ impl Rpc for CleanupRequest {
 
     fn failed(error: KeyError) -> CleanupResponse {
         CleanupResponse { error: Some(key_error(error)), ..CleanupResponse::default() }
-    }
-
-    fn region_error(error: errorpb::Error) -> CleanupResponse {
-        CleanupResponse { region_error: Some(error), ..CleanupResponse::default() }
     }
 }
 
@@ -138,11 +129,6 @@ impl Rpc for CheckSecondaryLocksRequest {
     fn failed(error: KeyError) -> CheckSecondaryLocksResponse {
         let error = Some(key_error(error));
         CheckSecondaryLocksResponse { error, ..CheckSecondaryLocksResponse::default() }
-    }
-
-    fn region_error(error: errorpb::Error) -> CheckSecondaryLocksResponse {
-        let region_error = Some(error);
-        CheckSecondaryLocksResponse { region_error, ..CheckSecondaryLocksResponse::default() }
     }
 }
 
@@ -188,10 +174,6 @@ impl Rpc for ResolveLockRequest {
 
     fn failed(error: KeyError) -> ResolveLockResponse {
         ResolveLockResponse { error: Some(key_error(error)), ..ResolveLockResponse::default() }
-    }
-
-    fn region_error(error: errorpb::Error) -> ResolveLockResponse {
-        ResolveLockResponse { region_error: Some(error), ..ResolveLockResponse::default() }
     }
 }
 

@@ -317,7 +317,6 @@ fn every_key_error_sets_one_field() {
             min_commit_ts: ts,
         },
         Error::TxnNotFound { start_ts: ts, primary: key() },
-        Error::CommitTsTooLarge { commit_ts: ts },
         Error::AssertionFailed {
             start_ts: ts,
             key: key(),
@@ -338,7 +337,6 @@ fn every_key_error_sets_one_field() {
             response.deadlock.is_some(),
             response.commit_ts_expired.is_some(),
             response.txn_not_found.is_some(),
-            response.commit_ts_too_large.is_some(),
             response.assertion_failed.is_some(),
             response.primary_mismatch.is_some(),
         ];

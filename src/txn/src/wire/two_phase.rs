@@ -1,7 +1,6 @@
 //! KvPrewrite, KvCommit, KvBatchRollback.
 
 use bytes::Bytes;
-use proto::errorpb;
 use proto::kvrpcpb::prewrite_request::PessimisticAction as WireAction;
 use proto::kvrpcpb::{
     self, AssertionLevel, BatchRollbackRequest, BatchRollbackResponse, CommitRequest,
@@ -10,14 +9,14 @@ use proto::kvrpcpb::{
 use proto::limits::VALUE_BYTES_MAX;
 
 use super::validation::{
-    InvalidRequest, KEYS_MAX, commit_ts, count, key, optional_ts, start_ts, unknown_op, unset,
-    user_key_bytes, write_bytes, write_keys,
+    InvalidRequest, KEYS_MAX, assertion, commit_ts, count, key, optional_ts, start_ts, unknown_op,
+    unset, user_key_bytes, write_bytes, write_keys,
 };
 use super::{ParsedRequest, Rpc, key_error, mismatched};
 use crate::command::{
     BatchRollback, Command, Commit, Mutation, MutationOp, PessimisticAction, Prewrite, Reply,
 };
-use crate::key_error::{Assertion, KeyError};
+use crate::key_error::KeyError;
 
 /// The primary's lock holds all secondaries, and must not exceed the largest value.
 const SECONDARY_BYTES_MAX: usize = 5 << 20;
@@ -33,12 +32,8 @@ impl Rpc for PrewriteRequest {
         user_key_bytes("primary_lock", &self.primary_lock)?;
         let start_ts = start_ts("start_version", self.start_version)?;
         let for_update_ts = optional_ts("for_update_ts", self.for_update_ts)?;
-        let level = AssertionLevel::try_from(self.assertion_level).map_err(|_| {
-            InvalidRequest::new(
-                "assertion_level",
-                format_args!("unknown: {}", self.assertion_level),
-            )
-        })?;
+        let level = AssertionLevel::try_from(self.assertion_level)
+            .map_err(|_| InvalidRequest::unknown("assertion_level", self.assertion_level))?;
         let secondary_bytes =
             if self.use_async_commit { secondaries(&self.secondaries)? } else { 0 };
         let bytes: usize = self.mutations.iter().map(|m| m.key.len() + m.value.len()).sum();
@@ -92,10 +87,6 @@ impl Rpc for PrewriteRequest {
     fn failed(error: KeyError) -> PrewriteResponse {
         PrewriteResponse { errors: vec![key_error(error)], ..PrewriteResponse::default() }
     }
-
-    fn region_error(error: errorpb::Error) -> PrewriteResponse {
-        PrewriteResponse { region_error: Some(error), ..PrewriteResponse::default() }
-    }
 }
 
 /// Validates the secondaries of an async commit. Returns their total size.
@@ -133,9 +124,7 @@ fn mutation(
         }
         Ok(Op::CheckNotExists) => MutationOp::CheckNotExists,
         Ok(op @ (Op::Rollback | Op::PessimisticLock)) => return Err(unserved(op)),
-        Err(_) => {
-            return Err(unknown_op(request.op));
-        }
+        Err(_) => return Err(unknown_op(request.op)),
     };
     let pessimistic_action = match action.map(|action| (action, WireAction::try_from(action))) {
         None | Some((_, Ok(WireAction::SkipPessimisticCheck))) => {
@@ -144,10 +133,7 @@ fn mutation(
         Some((_, Ok(WireAction::DoPessimisticCheck))) => PessimisticAction::DoPessimisticCheck,
         Some((_, Ok(WireAction::DoConstraintCheck))) => PessimisticAction::DoConstraintCheck,
         Some((action, Err(_))) => {
-            return Err(InvalidRequest::new(
-                "pessimistic_actions",
-                format_args!("unknown: {action}"),
-            ));
+            return Err(InvalidRequest::unknown("pessimistic_actions", action));
         }
     };
     if pessimistic_action != PessimisticAction::SkipPessimisticCheck && !is_pessimistic {
@@ -156,15 +142,7 @@ fn mutation(
             "zero, and pessimistic_actions asks for a check",
         ));
     }
-    let assertion = match kvrpcpb::Assertion::try_from(request.assertion) {
-        Ok(kvrpcpb::Assertion::None) => Assertion::None,
-        Ok(kvrpcpb::Assertion::Exist) => Assertion::Exist,
-        Ok(kvrpcpb::Assertion::NotExist) => Assertion::NotExist,
-        Err(_) => {
-            let why = format_args!("unknown: {}", request.assertion);
-            return Err(InvalidRequest::new("mutations.assertion", why));
-        }
-    };
+    let assertion = assertion(request.assertion)?;
     Ok(Mutation { key, op, assertion, pessimistic_action })
 }
 
@@ -193,10 +171,6 @@ impl Rpc for CommitRequest {
     fn failed(error: KeyError) -> CommitResponse {
         CommitResponse { error: Some(key_error(error)), ..CommitResponse::default() }
     }
-
-    fn region_error(error: errorpb::Error) -> CommitResponse {
-        CommitResponse { region_error: Some(error), ..CommitResponse::default() }
-    }
 }
 
 impl Rpc for BatchRollbackRequest {
@@ -222,9 +196,5 @@ impl Rpc for BatchRollbackRequest {
 
     fn failed(error: KeyError) -> BatchRollbackResponse {
         BatchRollbackResponse { error: Some(key_error(error)), ..BatchRollbackResponse::default() }
-    }
-
-    fn region_error(error: errorpb::Error) -> BatchRollbackResponse {
-        BatchRollbackResponse { region_error: Some(error), ..BatchRollbackResponse::default() }
     }
 }

@@ -6,11 +6,11 @@ use std::fmt;
 use bytes::Bytes;
 use engine::KeyRange;
 use proto::codec;
-use proto::kvrpcpb::{Context, IsolationLevel};
+use proto::kvrpcpb::{self, Context, IsolationLevel};
 use proto::limits::{KEY_BYTES_MAX, WRITE_BYTES_MAX};
 
 use crate::key::Key;
-use crate::key_error::KeyError;
+use crate::key_error::{Assertion, KeyError};
 use crate::mvcc::ReadView;
 use crate::time_stamp::TimeStamp;
 
@@ -26,6 +26,11 @@ pub struct InvalidRequest(String);
 impl InvalidRequest {
     pub fn new(field: &str, why: impl fmt::Display) -> Self {
         Self(format!("{field}: {why}"))
+    }
+
+    /// The refusal of a number that its enumeration does not have.
+    pub(super) fn unknown(field: &str, number: i32) -> Self {
+        Self::new(field, format_args!("unknown: {number}"))
     }
 
     pub(super) fn not_served(field: &str) -> Self {
@@ -57,7 +62,7 @@ pub(super) fn unknown_op(op: i32) -> InvalidRequest {
     match op {
         7 => InvalidRequest::not_served("mutations.op SharedLock"),
         8 => InvalidRequest::not_served("mutations.op SharedPessimisticLock"),
-        _ => InvalidRequest::new("mutations.op", format_args!("unknown: {op}")),
+        _ => InvalidRequest::unknown("mutations.op", op),
     }
 }
 
@@ -105,16 +110,14 @@ pub(super) fn write_bytes(field: &str, len: usize) -> Validated<()> {
 pub(super) fn start_ts(field: &str, ts: u64) -> Validated<TimeStamp> {
     match ts {
         0 => Err(InvalidRequest::new(field, "zero")),
-        u64::MAX => Err(InvalidRequest::new(field, "the greatest number is not a timestamp")),
-        ts => Ok(TimeStamp::new(ts)),
+        ts => optional_ts(field, ts),
     }
 }
 
 /// A commit timestamp; it must be above `start`.
 pub(super) fn commit_ts(field: &str, start: TimeStamp, ts: u64) -> Validated<TimeStamp> {
     if ts <= start.get() || ts == u64::MAX {
-        let why = format_args!("{ts} is not a timestamp after the start of transaction {start}")
-            .to_string();
+        let why = format!("{ts} is not a timestamp after the start of transaction {start}");
         return Err(InvalidRequest::new(field, why));
     }
     Ok(TimeStamp::new(ts))
@@ -152,4 +155,13 @@ pub(super) fn view(context: Option<&Context>, version: u64) -> Validated<ReadVie
 pub(super) fn range(lower: &[u8], upper: &[u8]) -> KeyRange {
     let bound = |key: &[u8]| (!key.is_empty()).then(|| codec::encode(key));
     KeyRange { lower: bound(lower).unwrap_or_default(), upper: bound(upper) }
+}
+
+pub(super) fn assertion(assertion: i32) -> Validated<Assertion> {
+    match kvrpcpb::Assertion::try_from(assertion) {
+        Ok(kvrpcpb::Assertion::None) => Ok(Assertion::None),
+        Ok(kvrpcpb::Assertion::Exist) => Ok(Assertion::Exist),
+        Ok(kvrpcpb::Assertion::NotExist) => Ok(Assertion::NotExist),
+        Err(_) => Err(InvalidRequest::unknown("mutations.assertion", assertion)),
+    }
 }

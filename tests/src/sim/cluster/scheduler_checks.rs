@@ -11,9 +11,10 @@ use crate::sim::scheduler::{OutgoingReply, SCHEDULER_REGION, SchedulerReply};
 use engine::{Cf, Engine};
 use proto::eraftpb::ConfChangeType;
 use proto::flotillapb::{ListStoresRequest, StoreLife};
+use proto::limits::LOGICAL_BITS;
 use proto::{metapb, pdpb};
 use raftstore::keys::{self, RawCf};
-use scheduler::core::{Key, LOGICAL_BITS};
+use scheduler::core::Key;
 
 impl Cluster {
     /// Checks a reply before it is sent.

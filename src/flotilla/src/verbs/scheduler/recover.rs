@@ -9,8 +9,9 @@ use client::Error;
 use futures::future::join_all;
 use proto::flotillapb::store_inventory_client::StoreInventoryClient;
 use proto::flotillapb::{InventoryRequest, InventoryResponse, RecoverSchedulerRequest};
+use proto::limits::LOGICAL_BITS;
 use proto::metapb::{Store, StoreState};
-use scheduler::core::{LOGICAL_BITS, RecoveryPlan, plan_recovery};
+use scheduler::core::{RecoveryPlan, plan_recovery};
 use serde_json::json;
 use tonic::Code;
 

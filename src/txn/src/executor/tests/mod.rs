@@ -8,19 +8,21 @@ mod random;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use engine::Op;
+use proto::ids::RegionId;
+
 use super::*;
 use crate::command::{
     Commit, CommitReply, LockWait, NextBatch, PessimisticLock, PessimisticLockReply, ReleasedLock,
     Report, ResolveLock, ResolveStep, WaitTimeout,
 };
 use crate::record::{Lock, LockKind};
-use engine::Op;
 
 type StoreError = &'static str;
-type TestEffect = Effect<u64, StoreError>;
+type TestEffect = Effect<u64, StoreError, ()>;
 
 struct Lab {
-    executor: Executor<u64, StoreError>,
+    executor: Executor<u64, StoreError, ()>,
     concurrency: Arc<ConcurrencyManager>,
     leadership: Leadership,
     now: Duration,
@@ -114,7 +116,7 @@ impl Lab {
 
     fn submit(&mut self, command: Command) -> u64 {
         self.callbacks += 1;
-        let effects = self.executor.submit(Target::default(), command, 10, self.callbacks);
+        let effects = self.executor.submit((), command, 10, self.callbacks);
         self.take(effects);
         self.callbacks
     }

@@ -294,9 +294,9 @@ fn commands_and_waiters_have_separate_limits() {
     lab.submit(release(1, "a"));
     lab.settle();
     assert_eq!(lab.reply(waits), Some(locked()));
-    let large = lab.executor.submit(Target::default(), lock(40, "e", 0), 1_000, 100);
+    let large = lab.executor.submit((), lock(40, "e", 0), 1_000, 100);
     assert!(matches!(large[..], [Effect::Run { .. }]), "one alone may be larger");
-    let full = lab.executor.submit(Target::default(), lock(40, "f", 0), 1, 101);
+    let full = lab.executor.submit((), lock(40, "f", 0), 1, 101);
     let result = CommandResult::Unavailable(Unavailable::Overloaded);
     assert_eq!(full, vec![Effect::Reply { callback: 101, result }]);
 }
@@ -356,9 +356,9 @@ fn a_safe_point_is_replicated_even_if_nothing_else_changes() {
 /// A commit in the range would otherwise refer to values that are deleted before it is written.
 #[test]
 pub(crate) fn a_range_is_deleted_between_the_commands_in_it() {
-    let mut executor = Executor::<u64, StoreError>::new(Arc::default(), Limits::default());
-    let submit = |executor: &mut Executor<u64, StoreError>, command, callback| {
-        executor.submit(Target::default(), command, 1, callback)
+    let mut executor = Executor::<u64, StoreError, ()>::new(Arc::default(), Limits::default());
+    let submit = |executor: &mut Executor<u64, StoreError, ()>, command, callback| {
+        executor.submit((), command, 1, callback)
     };
     let first = submit(&mut executor, release(1, "a"), 1);
     let [Effect::Run { id: first, .. }] = first[..] else { panic!("{first:?}") };
