@@ -78,3 +78,7 @@ impl Error {
         Self::Invalid { field, reason: reason.to_string() }
     }
 }
+
+pub(super) fn refused<T>(reason: impl Into<String>) -> Result<T, Error> {
+    Err(Error::Refused(reason.into()))
+}

@@ -2,7 +2,9 @@
 
 use security::Security;
 
-use super::configured_members::{ConfiguredMembers, MembersError};
+use super::error::MembersError;
+use super::members::configured::ConfiguredMembers;
+use super::members::random;
 use crate::core;
 
 /// Replicas of the first regions if there are enough stores.
@@ -94,9 +96,4 @@ impl Config {
         id = (id ^ (id >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         ((id ^ (id >> 31)) >> 1).max(1)
     }
-}
-
-/// Returns a random number other than 0.
-pub(super) fn random() -> u64 {
-    getrandom::u64().expect("the operating system provides randomness").max(1)
 }

@@ -25,11 +25,9 @@ use tokio::time::Instant;
 use super::environment::WallClock;
 use super::error::Error;
 use super::instruction_streams::InstructionStreams;
-use super::member_registry;
-use super::members::Members;
+use super::members::{Members, registry};
 use super::metrics::Metrics;
 use super::replica::{LoadError, Replica, ReplicaStatus};
-use super::role::{Refusal, Role};
 use crate::core::{self, Change, Scheduler, Timestamp, TimestampError};
 use crate::journal;
 use crate::leadership::{self, Decision, Leadership, Task};
@@ -102,9 +100,6 @@ impl Driver {
         }
     }
 
-    // ---- role and leadership
-    // ------------------------------------------------------------------------
-
     /// Tracks the replica's role until the driver stops. An error is final.
     pub(super) async fn track_role(&self) -> Result<(), Error> {
         loop {
@@ -169,16 +164,16 @@ impl Driver {
     /// Records members that take part for the first time. Failures are retried with the next poll.
     async fn register_members(&self) {
         let Some(term) = self.leadership.lock().serving() else { return };
-        if self.replica.is_registered(member_registry::TOKEN) == Ok(false)
+        if self.replica.is_registered(registry::TOKEN) == Ok(false)
             && let Ok(Some(cluster_id)) = self.cluster_id()
         {
-            let _ = self.replica.write(term, member_registry::token_registration(cluster_id)).await;
+            let _ = self.replica.write(term, registry::token_registration(cluster_id)).await;
         }
         let mut new_members = self.replica_status.lock().replicating.clone();
         new_members.retain(|member| matches!(self.replica.is_registered(*member), Ok(false)));
         if !new_members.is_empty() {
             info!(self.log, "new members registered"; "members" => ?new_members);
-            let _ = self.replica.write(term, member_registry::registration(&new_members)).await;
+            let _ = self.replica.write(term, registry::registration(&new_members)).await;
         }
     }
 
@@ -284,6 +279,11 @@ impl Driver {
         served.map_or_else(|| self.replica.cluster_id(), |id| Ok(Some(id)))
     }
 
+    /// Returns the cluster's id, or 0 while this member does not know it.
+    pub(super) fn known_cluster_id(&self) -> u64 {
+        self.cluster_id().ok().flatten().unwrap_or_default()
+    }
+
     pub(super) fn now_ms(&self) -> u64 {
         (self.clock)()
     }
@@ -346,9 +346,6 @@ impl Driver {
             ),
         ])
     }
-
-    // ---- access to the scheduler
-    // --------------------------------------------------------------------
 
     /// Runs a step that persists nothing: reads, heartbeats, ids and timestamps within their
     /// windows.
@@ -451,7 +448,7 @@ impl Driver {
         self.maintain().await?;
         let instructions = self.change_early(|core, now_ms| Ok(core.tick(now_ms))).await?;
         self.metrics.instructions.add(instructions.len() as u64);
-        self.instructions.send(instructions, self.cluster_id().ok().flatten().unwrap_or_default());
+        self.instructions.send(instructions, self.known_cluster_id());
         Ok(())
     }
 
@@ -514,4 +511,34 @@ impl Driver {
         };
         tokio::time::timeout(timeout, search).await.unwrap_or(Ok(None))
     }
+}
+
+/// The role of this member, as published to request handlers and streams.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    /// No leader is known.
+    NoLeader,
+    /// Another member leads.
+    Follower(StoreId),
+    /// This member leads and is loading the records.
+    Loading(Term),
+    /// This member leads and serves.
+    Serving(Term),
+    /// This member has stopped, for the given reason.
+    Stopped(String),
+}
+
+/// Why a request is refused.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(super) enum Refusal {
+    /// The scheduler refused the request; nothing changed.
+    #[error(transparent)]
+    Core(#[from] core::Error),
+    /// This member does not lead, or lost the leadership in the meantime: then a change may or may
+    /// not have been committed.
+    #[error("this member does not lead the scheduler")]
+    NotLeader,
+    /// The scheduler no longer serves.
+    #[error("{0}")]
+    Stopped(String),
 }

@@ -69,14 +69,14 @@ impl Environment {
         dir: &std::path::Path,
         listener: TcpListener,
         logger: Logger,
-    ) -> Result<Environment, super::error::Error> {
+    ) -> Result<Environment, crate::server::error::Error> {
         use engine::rocks::{RocksConfig, RocksEngine};
         use raftstore::snapshot::DirFiles;
         /// The scheduler's data are small.
         const MEMORY_BUDGET_BYTES: usize = 16 << 20;
         // RocksDB's own file, which earlier versions kept at the top level.
         if dir.join("CURRENT").exists() {
-            return Err(super::member_start::earlier_version());
+            return Err(crate::server::members::start::earlier_version());
         }
         let config = RocksConfig { memory_budget_bytes: MEMORY_BUDGET_BYTES, ..Default::default() };
         let engine = Arc::new(RocksEngine::open(&dir.join("db"), &config)?);

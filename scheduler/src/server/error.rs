@@ -1,6 +1,5 @@
 //! Errors that end the scheduler process.
 
-use super::configured_members::MembersError;
 use crate::core;
 use crate::journal::JournalError;
 
@@ -45,4 +44,18 @@ pub enum Error {
     Transport(#[from] tonic::transport::Error),
     #[error("reflection: {0}")]
     Reflection(#[from] tonic_reflection::server::Error),
+}
+
+/// An invalid setting of the member list.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("setting `{setting}`: {reason}")]
+pub struct MembersError {
+    pub setting: &'static str,
+    pub reason: String,
+}
+
+impl MembersError {
+    pub(super) fn new(setting: &'static str, reason: impl ToString) -> MembersError {
+        MembersError { setting, reason: reason.to_string() }
+    }
 }

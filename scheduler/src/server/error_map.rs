@@ -3,7 +3,7 @@
 use proto::pdpb;
 use tonic::Status;
 
-use super::role::Refusal;
+use super::driver::Refusal;
 use crate::core::Error;
 
 /// Metadata key set by a member that does not lead, so that the forwarding member tries another.

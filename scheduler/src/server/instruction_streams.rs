@@ -1,7 +1,6 @@
 //! The open region heartbeat streams, on which stores receive their instructions.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use proto::ids::StoreId;
@@ -9,30 +8,16 @@ use proto::pdpb;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-/// Queue of the responses on one stream.
-type Responses = mpsc::Sender<Result<pdpb::RegionHeartbeatResponse, Status>>;
+/// The sending end of one store's stream.
+pub(super) type InstructionStream = mpsc::Sender<Result<pdpb::RegionHeartbeatResponse, Status>>;
 
 /// The streams of all connected stores.
 #[derive(Default)]
 pub(super) struct InstructionStreams {
     streams: Mutex<BTreeMap<StoreId, InstructionStream>>,
-    next_number: AtomicU64,
-}
-
-/// Sending end of one store's stream.
-#[derive(Clone)]
-pub(super) struct InstructionStream {
-    number: u64,
-    responses: Responses,
 }
 
 impl InstructionStreams {
-    /// A new stream; no store uses it before [`Self::open`].
-    pub(super) fn create(&self, responses: Responses) -> InstructionStream {
-        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
-        InstructionStream { number, responses }
-    }
-
     /// Sends each instruction to the store of its target peer, if it is connected.
     pub(super) fn send(&self, instructions: Vec<pdpb::RegionHeartbeatResponse>, cluster_id: u64) {
         let streams = self.streams.lock();
@@ -40,7 +25,7 @@ impl InstructionStreams {
             let to = instruction.target_peer.as_ref().map_or(0, |peer| peer.store_id);
             if let Some(stream) = streams.get(&StoreId::new(to)) {
                 // If the queue is full or the store has gone, the instruction is sent again later.
-                let _ = stream.responses.try_send(Ok(with_header(instruction, cluster_id)));
+                let _ = stream.try_send(Ok(with_header(instruction, cluster_id)));
             }
         }
     }
@@ -51,7 +36,7 @@ impl InstructionStreams {
     }
 
     pub(super) fn close(&self, stream: &InstructionStream) {
-        self.streams.lock().retain(|_, open| open.number != stream.number);
+        self.streams.lock().retain(|_, open| !open.same_channel(stream));
     }
 
     /// Number of connected stores.

@@ -2,23 +2,17 @@
 //! core in the middle.
 //!
 //! ```text
-//!  client ──▶ forward ──▶ service: pd, cluster, operations, streams, http ──▶ driver ──▶ core
-//!             (not leader?                                                      │ commit, load
-//!              to the leader)                                                   ▼
-//!  other members ◀──────────── transport ◀──────────────────────────────── replica: one region
+//!  client ──▶ middleware ──▶ api, page ──▶ driver ──▶ core
+//!             (not leader?                   │ commit, load
+//!              to the leader)                ▼
+//!  other members ◀──── transport ◀──── replica: one region
 //! ```
-//! From the bottom up: `configured_members` are those in the settings, `members` the current ones;
-//! `member_registry` records which of them ever took part, and `member_start` finds out which one
-//! this process is; `replica` is this member's copy of the scheduler's region;
-//! `instruction_streams` are the open streams to the stores; `role` says whether this member leads,
-//! and why it refuses; `driver` runs the leadership ([`crate::leadership`]); `error_map` maps
-//! refusals to wire errors; `service` checks and sets headers for `pd` (with `region_calls`),
-//! `cluster` and `operations`, which translate requests; `streams` serves the long-lived streams;
-//! `etcd` serves the safe point to clients that read it there; `http`, with `format` and `metrics`,
-//! serves HTTP/1.1; `forward` passes requests on to the leader; `unimplemented` names calls that
-//! nothing serves; `used_address` knows by which address a client came. `member_changes` adds and
-//! removes members, and `member_exchange` spreads their list. `access` refuses changes that the
-//! caller may not make. `page` is the status page.
+//! - `middleware` checks the caller's rights, and forwards requests to the leader.
+//! - `api` translates requests of gRPC and HTTP; `page` is the status page.
+//! - `driver` runs the leadership ([`crate::leadership`]), and `error_map` maps its refusals to
+//!   errors of the protocol.
+//! - `replica` is this member's copy of the scheduler's region.
+//! - `members` knows the members of the group, and which one this process is.
 //!
 //! # Invariants
 //! 1. An answer is sent only if the leadership was confirmed after the answer was computed.
@@ -31,44 +25,24 @@
 
 #![expect(clippy::disallowed_methods, reason = "the edge reads the clock and the OS's randomness")]
 
-mod access;
-mod caller_view;
-mod cluster;
+mod api;
 mod config;
-mod configured_members;
 mod driver;
 mod environment;
 mod error;
 mod error_map;
-mod etcd;
-mod format;
-mod forward;
-mod http;
 mod instruction_streams;
-mod member_changes;
-mod member_exchange;
-mod member_registry;
-mod member_start;
 mod members;
 mod metrics;
-mod operations;
+mod middleware;
 mod page;
-mod pd;
-mod region_calls;
 mod replica;
-mod role;
-mod service;
-mod split_calls;
-mod streams;
-mod unimplemented;
-mod used_address;
 
 use std::future::{Future, ready};
 use std::sync::Arc;
 use std::time::Duration;
 
-use admission::OpenFiles;
-use admission::{Acceptor, Authorize, Limit, Readiness, http_server};
+use admission::{Acceptor, Authorize, Limit, OpenFiles, Readiness, http_server};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use proto::etcdserverpb::cluster_server::ClusterServer;
@@ -84,18 +58,19 @@ use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::server::HealthReporter;
 use transport::Receiver;
 
+use self::api::member_changes::MemberChanges;
+use self::api::{Service, http};
+use self::driver::{Driver, Refusal, Role};
+use self::members::start::identify;
+use self::middleware::forward::{self, Forwarder};
+use self::middleware::{access, caller_view, used_address};
+use self::replica::Replica;
+use crate::leadership::Leadership;
+
 pub use self::config::Config;
-pub use self::configured_members::MembersError;
 pub use self::environment::{Doctor, DoctorRequest, Environment, WallClock};
 pub use self::error::Error;
-
-use self::driver::Driver;
-use self::forward::Forwarder;
-use self::member_changes::MemberChanges;
-use self::replica::Replica;
-use self::role::{Refusal, Role};
-use self::service::Service;
-use crate::leadership::Leadership;
+pub use self::error::MembersError;
 
 /// Interval of the leader's checks, balancing, and extension of windows.
 const TICK_INTERVAL: Duration = Duration::from_millis(200);
@@ -142,7 +117,7 @@ async fn run(
     OpenFiles::raise_limit(&logger);
     let acceptor = Acceptor::start(address, security, &logger);
     let mut listener = acceptor.clone().listen(listener);
-    let identified = member_start::identify(configured, security, engine.as_ref(), &logger);
+    let identified = identify(configured, security, engine.as_ref(), &logger);
     let members = tokio::select! {
         members = listener.while_starting(identified) => Arc::new(members?),
         () = &mut shutdown => return Ok(()),
@@ -218,7 +193,7 @@ fn routes(
     let routes = routes.layer(axum::middleware::from_fn(caller_view::middleware));
     let routes = routes.layer(axum::middleware::from_fn(access::middleware));
     let routes = routes.layer(axum::middleware::from_fn(used_address::middleware));
-    Ok(Routes::from(routes.layer(axum::middleware::from_fn(unimplemented::middleware))))
+    Ok(Routes::from(routes.layer(axum::middleware::from_fn(middleware::name_unknown_call))))
 }
 
 /// Runs the server, the leadership and its periodic tasks; ends them all when one ends.

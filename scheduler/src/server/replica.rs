@@ -27,10 +27,8 @@ use slog::Logger;
 use tokio::sync::{Notify, oneshot};
 use transport::{RateLimiter, Receiver, SnapshotReceiveOptions, Transport};
 
-use super::config::random;
 use super::error::Error;
-use super::member_registry;
-use super::members::Members;
+use super::members::{Members, random, registry};
 use crate::core::Record;
 use crate::journal::{self, JournalError};
 
@@ -62,12 +60,6 @@ pub(super) struct Replica {
     transport: Transport,
     counters: Arc<transport::Counters>,
     role_changed: Arc<Notify>,
-}
-
-impl std::fmt::Debug for Replica {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Replica").field("me", &self.me).finish_non_exhaustive()
-    }
 }
 
 /// Settings of the embedded store, with a new seed for each start. All members have the same
@@ -103,7 +95,7 @@ impl Replica {
         let (router_cell, role_changed) =
             (Arc::new(OnceLock::<Router>::new()), Arc::new(Notify::new()));
         let transport = connect(members, security, &router_cell, &counters, log);
-        let tokens = Arc::new(member_registry::TokenCheck(Arc::downgrade(&engine)));
+        let tokens = Arc::new(registry::TokenCheck(Arc::downgrade(&engine)));
         transport.send_incarnations(tokens.clone());
         let environment = StoreEnvironment {
             transport: Arc::new(transport.clone()),
@@ -254,7 +246,7 @@ impl Replica {
 
     /// Whether a member has taken part before, as far as this one knows.
     pub(super) fn is_registered(&self, member: StoreId) -> Result<bool, engine::Error> {
-        member_registry::is_registered(self.engine.as_ref(), member)
+        registry::is_registered(self.engine.as_ref(), member)
     }
 
     /// Counters of the store's threads and of the transport.

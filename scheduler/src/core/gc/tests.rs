@@ -2,8 +2,8 @@
 
 use proto::pdpb;
 
-use super::super::Config;
 use super::*;
+use crate::core::Config;
 
 const NOW: u64 = 1_700_000_000_000;
 const LIFE_MS: u64 = 600_000;
@@ -124,7 +124,7 @@ fn barriers_and_safe_point_outlive_a_restart() {
     let mut core = core();
     barrier(&mut core, "dump", at(NOW), 60);
     let records = vec![
-        Record::Format(super::super::FORMAT),
+        Record::Format(crate::core::FORMAT),
         Record::ClusterId(7),
         Record::Barriers(core.barriers(NOW)),
     ];

@@ -5,8 +5,8 @@ use proto::flotillapb::gc_request::{Change, SetBarrier};
 use proto::flotillapb::{GcProgress, GcRequest, GcResponse};
 use proto::limits::LOGICAL_BITS;
 
-use super::super::test_leader::{HOUR_MS, Leader};
 use super::SeededRng;
+use crate::core::test_leader::{HOUR_MS, Leader};
 
 const STEP_MS: u64 = 50_000;
 const LIFE_MS: u64 = 600_000;

@@ -137,7 +137,7 @@ impl Model {
         if target.meta.region_epoch != expected.region_epoch {
             return;
         }
-        let stores = |meta: &metapb::Region| super::super::placement::region_stores(meta);
+        let stores = |meta: &metapb::Region| crate::core::cluster::region_info::region_stores(meta);
         assert_eq!(stores(&source.meta), stores(&target.meta), "peers on the same stores");
         assert!(source.pending.is_empty() && target.pending.is_empty());
         assert_eq!(target.meta.end_key, source.meta.start_key, "into the left neighbour");

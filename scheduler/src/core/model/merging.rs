@@ -4,8 +4,8 @@ use proto::codec;
 use proto::flotillapb::add_operator_request::{self as add, Wish as OperatorRequest};
 use proto::flotillapb::{AddOperatorRequest, OperatorState};
 
-use super::super::sentinel;
 use super::Model;
+use crate::core::sentinel;
 
 fn add_operator(model: &mut Model, request: OperatorRequest) -> Result<u64, String> {
     let request = AddOperatorRequest { wish: Some(request), ..Default::default() };
@@ -61,8 +61,8 @@ fn a_larger_neighbour_is_merged_into_a_small_first_region() {
     let joined = &model.regions[&1].meta;
     assert_eq!(joined.end_key, right.end_key);
     assert_eq!(
-        super::super::placement::region_stores(joined),
-        super::super::placement::region_stores(&right)
+        crate::core::cluster::region_info::region_stores(joined),
+        crate::core::cluster::region_info::region_stores(&right)
     );
     model.assert_replicated(3);
 }
@@ -100,7 +100,7 @@ fn requested_operators_are_executed() {
     );
     model.run_until_idle(60);
     assert_eq!(state_of(&model, moved.unwrap()), OperatorState::Finished);
-    let stores = super::super::placement::region_stores(&model.regions[&1].meta);
+    let stores = crate::core::cluster::region_info::region_stores(&model.regions[&1].meta);
     assert_eq!(stores, [2, 3, 4].map(Model::store).into());
 
     let to = add_operator(

@@ -120,7 +120,7 @@ impl Model {
             ..Default::default()
         };
         // Registered directly, so that no first regions are planned.
-        let mut change = super::Change::default();
+        let mut change = crate::core::Change::default();
         for record in self.core.stores.register(store, self.now_ms, 1).unwrap() {
             change.put(Record::Store(record));
         }
@@ -364,7 +364,11 @@ impl Model {
             assert_eq!(meta.peers.len(), wanted, "{meta:?}");
             assert!(meta.peers.iter().all(|peer| peer.role() == PeerRole::Voter), "{meta:?}");
             assert!(meta.peers.iter().all(|peer| self.is_alive(peer)), "{meta:?}");
-            assert_eq!(super::placement::region_stores(meta).len(), wanted, "{meta:?}");
+            assert_eq!(
+                crate::core::cluster::region_info::region_stores(meta).len(),
+                wanted,
+                "{meta:?}"
+            );
         }
     }
 

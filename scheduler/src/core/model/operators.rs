@@ -5,8 +5,8 @@ use proto::flotillapb::add_operator_request::{MovePeer, TransferLeader, Wish as 
 use proto::flotillapb::{AddOperatorRequest, BalanceRequest, OperatorState};
 use proto::metapb::{self, PeerRole};
 
-use super::super::{Config, Scheduler};
 use super::Model;
+use crate::core::{Config, Scheduler};
 
 /// Four stores, three regions on the first three, balancers paused.
 fn model() -> Model {
@@ -203,10 +203,10 @@ fn a_new_scheduler_repairs_unfinished_operators() {
             model.step();
         }
         // A new leader knows the journal's records: here, the stores.
-        let mut records = vec![super::super::Record::Format(1), super::super::Record::ClusterId(7)];
-        records.push(super::super::Record::IdWindow(50_000));
+        let mut records = vec![crate::core::Record::Format(1), crate::core::Record::ClusterId(7)];
+        records.push(crate::core::Record::IdWindow(50_000));
         records.extend(
-            model.core.stores().map(|store| super::super::Record::Store(store.meta.clone())),
+            model.core.stores().map(|store| crate::core::Record::Store(store.meta.clone())),
         );
         let (core, change) = Scheduler::open(Config::default(), records, 7, model.now_ms).unwrap();
         model.core = core;

@@ -10,8 +10,8 @@ use proto::flotillapb::{
 };
 use proto::metapb::{self, PeerRole};
 
-use super::super::{Error, sentinel};
 use super::Model;
+use crate::core::{Error, sentinel};
 
 /// Five regions on stores 1 to 3 of five; store 4 is dead, store 5 empty; all have reported.
 fn model() -> Model {

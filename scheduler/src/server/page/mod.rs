@@ -3,11 +3,12 @@
 //!
 //! Tests: `tests/server/pages.rs`; in a browser, `tests/watching` of the workspace.
 
-mod findings;
-
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
+use admission::Caller;
 use axum::extract::State;
+use axum::http::request::Parts;
 use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -16,9 +17,10 @@ use bytes::Bytes;
 use percent_encoding::percent_decode_str;
 use proto::escape;
 use proto::limits::KEY_BYTES_MAX;
+use security::host_port;
 
 use super::driver::Driver;
-use super::environment::Doctor;
+use super::environment::{Doctor, DoctorRequest};
 use crate::overview::{self, Member, Overview, Selection};
 
 /// Path, content type and content.
@@ -30,14 +32,16 @@ const FILES: [(&str, &str, &str); 4] = [
 ];
 /// Browsers load nothing from elsewhere, and refuse to turn strings into markup.
 const POLICY: &str = "default-src 'self'; base-uri 'none'; require-trusted-types-for 'script'";
+const FINDINGS_PATH: &str = "/api/v1/findings";
+
 const TEXT: &str = "text/plain; charset=utf-8";
 /// With its headers, a request must stay within what the leader accepts of a member that forwards.
 const KEY_PARAMETER_BYTES_MAX: usize = 12 << 10;
 
 pub(super) fn routes(doctor: Option<Doctor>) -> Router<Arc<Driver>> {
-    let findings = get(findings::get).layer(Extension(doctor));
+    let findings = get(findings).layer(Extension(doctor));
     let mut router =
-        Router::new().route(overview::PATH, get(status)).route(findings::PATH, findings);
+        Router::new().route(overview::PATH, get(status)).route(FINDINGS_PATH, findings);
     for (path, kind, content) in FILES {
         router = router.route(path, get(async move || respond(StatusCode::OK, kind, content)));
     }
@@ -101,11 +105,60 @@ async fn status(State(driver): State<Arc<Driver>>, uri: Uri) -> Response {
     let members = driver.members.all_to_proto().map(|member| Member {
         is_leader: driver.members.me().get() == member.member_id,
         is_active: active.contains(&member.member_id.into()),
-        address: security::host_port(member.client_urls.first().map_or("", String::as_str)),
+        address: host_port(member.client_urls.first().map_or("", String::as_str)),
         name: member.name,
     });
     match serde_json::to_string(&Overview { schedulers: members.collect(), ..overview }) {
         Ok(json) => respond(StatusCode::OK, "application/json", json + "\n"),
         Err(error) => respond(StatusCode::INTERNAL_SERVER_ERROR, TEXT, error.to_string()),
+    }
+}
+
+/// Returns the findings of `flotilla doctor`. Its rules are in the binary, which passes them in as
+/// a [`Doctor`]. The request is not forwarded. So it is answered without a leader, and the member
+/// that answers knows the caller's certificate.
+async fn findings(
+    State(driver): State<Arc<Driver>>,
+    Extension(doctor): Extension<Option<Doctor>>,
+    Extension(caller): Extension<Caller>,
+    request: Parts,
+) -> Response {
+    let Some(doctor) = doctor else {
+        return respond(StatusCode::NOT_FOUND, TEXT, "this scheduler serves no findings\n");
+    };
+    let is_fresh = match request.uri.query().unwrap_or_default() {
+        "" => false,
+        "fresh" => true,
+        query => {
+            let reason = format!("unknown parameter {query:?}: use fresh\n");
+            return respond(StatusCode::BAD_REQUEST, TEXT, reason);
+        }
+    };
+    let own = driver.members.to_proto(driver.members.me()).unwrap_or_default();
+    let own_address = connectable(own.client_urls.first().map_or("", String::as_str));
+    let host = request.headers.get(header::HOST).and_then(|host| host.to_str().ok());
+    let used = request.uri.authority().map(|authority| authority.as_str()).or(host);
+    // Without a port, the caller came through a proxy, which commands cannot use.
+    let used = used
+        .filter(|used| used.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok()));
+    let used_address = used.unwrap_or(&own_address).to_owned();
+    let role = caller.rights().role;
+    match doctor(DoctorRequest { own_address, used_address, role, is_fresh }).await {
+        Ok(findings) => respond(StatusCode::OK, "application/json", format!("{findings}\n")),
+        Err(reason) => respond(StatusCode::SERVICE_UNAVAILABLE, TEXT, reason + "\n"),
+    }
+}
+
+/// A URL as host:port, with the loopback address for all interfaces: certificates name that one.
+fn connectable(url: &str) -> String {
+    let address = host_port(url);
+    match address.parse() {
+        Ok(SocketAddr::V4(all)) if all.ip().is_unspecified() => {
+            format!("{}:{}", Ipv4Addr::LOCALHOST, all.port())
+        }
+        Ok(SocketAddr::V6(all)) if all.ip().is_unspecified() => {
+            format!("[{}]:{}", Ipv6Addr::LOCALHOST, all.port())
+        }
+        _ => address,
     }
 }

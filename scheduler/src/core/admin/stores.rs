@@ -1,0 +1,200 @@
+//! Administrators' changes of stores: drain, remove, replace, label, restore, exclude.
+
+use proto::flotillapb::change_store_request::{
+    Change as StoreChange, Drain, Label, Remove, Replace,
+};
+use proto::flotillapb::{ChangeStoreRequest, ChangeStoreResponse};
+use proto::ids::StoreId;
+use proto::limits::STORE_LABELS_MAX;
+use proto::metapb;
+
+use crate::core::cluster::store::{
+    StateChange, StoreCondition, StoreInfo, condition_name, with_state,
+};
+use crate::core::error::refused;
+use crate::core::record::Record;
+use crate::core::{Change, Error, Scheduler};
+
+/// Largest size of a label's key, and of its value.
+const LABEL_BYTES_MAX: usize = 64;
+
+impl Scheduler {
+    pub fn change_store(
+        &mut self,
+        request: ChangeStoreRequest,
+        now_ms: u64,
+    ) -> Result<(Change, ChangeStoreResponse), Error> {
+        let now_ms = self.time.observe(now_ms);
+        let id = StoreId::new(request.store_id);
+        let store = self.stores.get(id).ok_or(Error::StoreUnknown(id))?.clone();
+        if store.is_tombstone() {
+            return Err(Error::StoreTombstone(id));
+        }
+        let mut change = Change::default();
+        let records = match request.change {
+            Some(StoreChange::Drain(request)) => vec![self.drain(&store, request, now_ms)?],
+            Some(StoreChange::Remove(request)) => vec![self.remove(&store, request, now_ms)?],
+            Some(StoreChange::Replace(request)) => self.replace(&store, request, now_ms)?,
+            Some(StoreChange::Label(request)) => vec![label(&store, request)?],
+            Some(StoreChange::Exclude(_)) => {
+                self.check_disconnected(&store, now_ms)?;
+                vec![with_state(store.meta.clone(), StateChange::Remove)]
+            }
+            // The next start registers its own.
+            Some(StoreChange::Restore(_)) => {
+                self.forget_epochs(id, &mut change, now_ms);
+                vec![metapb::Store { incarnation: 0, ..store.meta.clone() }]
+            }
+            None => return Err(Error::invalid("change", "must be set")),
+        };
+        let after = StoreInfo { meta: records[0].clone(), ..store };
+        for record in records {
+            change.put(Record::Store(record));
+        }
+        let store = Some(self.store_view(&after, now_ms));
+        Ok((change, ChangeStoreResponse { header: None, store }))
+    }
+
+    /// Restored stores have older epochs and terms: their reports would be rejected, and peers that
+    /// were moved since would destroy themselves. So all regions are learned anew, except those
+    /// that another running store leads.
+    fn forget_epochs(&mut self, restored: StoreId, change: &mut Change, now_ms: u64) {
+        let reset = self.regions.reset_epochs(|info| {
+            let store = info.leader.and_then(|leader| self.stores.get(leader.store_id.into()));
+            store.is_none_or(|store| {
+                store.id() == restored
+                    || store.is_disconnected(&self.settings, now_ms)
+                    || !store.is_described_by(info)
+            })
+        });
+        self.unsaved.extend(reset.into_iter().map(|meta| (meta.id.into(), Some(meta))));
+        self.save_regions(change);
+    }
+
+    fn drain(
+        &self,
+        store: &StoreInfo,
+        request: Drain,
+        now_ms: u64,
+    ) -> Result<metapb::Store, Error> {
+        let id = store.id();
+        if request.cancel {
+            if !store.is_leaving() {
+                return refused(format!("store {id} is not being drained"));
+            }
+            if store.is_lost()
+                && store.heartbeat_age_ms(now_ms) >= self.settings.store_disconnect_ms
+            {
+                return refused(format!("store {id} was given up and is not heard of"));
+            }
+            return Ok(with_state(store.meta.clone(), StateChange::Serve));
+        }
+        if store.is_lost() {
+            return refused(format!("store {id} was given up: its peers are being replaced"));
+        }
+        let serves = |other: &&StoreInfo| {
+            other.id() != id
+                && matches!(
+                    other.condition(&self.settings, now_ms),
+                    StoreCondition::Up | StoreCondition::Disconnected
+                )
+        };
+        if self.stores.iter().find(serves).is_none() {
+            return refused(format!("no store is left that could take the peers of store {id}"));
+        }
+        Ok(with_state(store.meta.clone(), StateChange::Drain))
+    }
+
+    fn remove(
+        &self,
+        store: &StoreInfo,
+        request: Remove,
+        now_ms: u64,
+    ) -> Result<metapb::Store, Error> {
+        let id = store.id();
+        let Some(reason) = self.has_peers(id) else {
+            return Ok(with_state(store.meta.clone(), StateChange::Remove));
+        };
+        if !request.lost {
+            return refused(format!(
+                "{reason}: drain it first; if it will never return, remove it as lost"
+            ));
+        }
+        self.check_disconnected(store, now_ms)?;
+        Ok(with_state(store.meta.clone(), StateChange::MarkLost))
+    }
+
+    /// The address becomes free at once; a store that registers with it inherits the labels.
+    fn replace(
+        &self,
+        store: &StoreInfo,
+        request: Replace,
+        now_ms: u64,
+    ) -> Result<Vec<metapb::Store>, Error> {
+        self.check_disconnected(store, now_ms)?;
+        let mut records = vec![with_state(store.meta.clone(), StateChange::MarkLost)];
+        if request.new_store_id == 0 {
+            return Ok(records);
+        }
+        let id = StoreId::new(request.new_store_id);
+        if id == store.id() {
+            return refused(format!("store {id} cannot take its own place"));
+        }
+        let new_store = self.stores.get(id).ok_or(Error::StoreUnknown(id))?;
+        let condition = new_store.condition(&self.settings, now_ms);
+        if condition != StoreCondition::Up {
+            let condition = condition_name(condition);
+            return refused(format!("store {id} is {condition}: it cannot take a place"));
+        }
+        let mut meta = new_store.meta.clone();
+        for label in &store.meta.labels {
+            if !meta.labels.iter().any(|known| known.key == label.key) {
+                meta.labels.push(label.clone());
+            }
+        }
+        records.push(meta);
+        Ok(records)
+    }
+
+    fn check_disconnected(&self, store: &StoreInfo, now_ms: u64) -> Result<(), Error> {
+        let (id, heartbeat_age_ms) = (store.id(), store.heartbeat_age_ms(now_ms));
+        let wanted_ms = self.settings.store_disconnect_ms;
+        if heartbeat_age_ms < wanted_ms {
+            return refused(format!(
+                "store {id} was heard of {heartbeat_age_ms} ms ago, so it is not lost: drain it, or stop it and \
+                 wait {wanted_ms} ms"
+            ));
+        }
+        Ok(())
+    }
+}
+
+fn label(store: &StoreInfo, request: Label) -> Result<metapb::Store, Error> {
+    let mut meta = store.meta.clone();
+    for name in &request.remove {
+        let before = meta.labels.len();
+        meta.labels.retain(|label| label.key != *name);
+        if meta.labels.len() == before {
+            return refused(format!("store {} has no label {name:?}", meta.id));
+        }
+    }
+    for label in request.labels {
+        let sound = |text: &str| !text.is_empty() && text.len() <= LABEL_BYTES_MAX;
+        if !sound(&label.key) || !sound(&label.value) || label.key.contains(',') {
+            let reason = format!(
+                "{:?} = {:?}: name and value have 1 to {LABEL_BYTES_MAX} bytes, the name no comma",
+                label.key, label.value
+            );
+            return Err(Error::invalid("labels", reason));
+        }
+        match meta.labels.iter_mut().find(|known| known.key == label.key) {
+            Some(known) => known.value = label.value,
+            None => meta.labels.push(label),
+        }
+    }
+    if meta.labels.len() > STORE_LABELS_MAX {
+        let reason = format!("{} labels, more than {STORE_LABELS_MAX}", meta.labels.len());
+        return Err(Error::invalid("labels", reason));
+    }
+    Ok(meta)
+}

@@ -1,0 +1,238 @@
+//! A region as reported by its leader's heartbeats.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use proto::ids::{RegionId, StoreId};
+use proto::metapb::{self, PeerRole};
+use proto::pdpb;
+
+/// Largest accepted estimate of a size or rate, so that sums cannot overflow.
+const ESTIMATE_MAX: u64 = 1 << 50;
+/// Unmeasured growth counts up to this fraction (1/n) of the measured size.
+const GROWTH_SHARE: u64 = 8;
+/// Added to each region's size in its score, so that empty regions count, too.
+const EMPTY_REGION_SCORE: u64 = 1 << 20;
+
+/// A region as last reported by its leader.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct RegionInfo {
+    /// Range, epoch and peers.
+    pub meta: metapb::Region,
+    /// `None` until the first heartbeat since this scheduler started.
+    pub leader: Option<metapb::Peer>,
+    /// The leader's Raft term.
+    pub term: u64,
+    /// Peers without contact to the leader.
+    pub down_peers: Vec<pdpb::PeerStats>,
+    /// Peers that do not have the region's data yet.
+    pub pending_peers: Vec<metapb::Peer>,
+    /// Estimated size in bytes.
+    pub approximate_size: u64,
+    /// The part of `approximate_size` written since the last measurement, overwrites included.
+    pub unmeasured_size: u64,
+    /// The leader has yet to measure the region; the sizes are from earlier reports, if any.
+    pub size_unknown: bool,
+    /// Estimated number of keys.
+    pub approximate_keys: u64,
+    /// Reads and writes, from the last heartbeat.
+    pub flow: Flow,
+    /// Time of the last heartbeat (monotonic time); 0 if there was none.
+    pub last_heartbeat_ms: u64,
+    /// Since when the region has its current version (monotonic time).
+    pub range_since_ms: u64,
+    /// When a part of the range was last split, or first seen (monotonic time).
+    pub split_ms: u64,
+}
+
+/// Reads and writes of a region per second.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Flow {
+    /// Bytes of written keys and values.
+    pub write_bytes: u64,
+    /// Bytes of read keys and values.
+    pub read_bytes: u64,
+    pub write_keys: u64,
+    pub read_keys: u64,
+}
+
+impl Flow {
+    /// Bytes read and written.
+    pub(crate) fn bytes(self) -> u64 {
+        self.write_bytes + self.read_bytes
+    }
+
+    /// Keys read and written.
+    pub(crate) fn keys(self) -> u64 {
+        self.write_keys + self.read_keys
+    }
+}
+
+impl From<pdpb::RegionHeartbeatRequest> for RegionInfo {
+    fn from(request: pdpb::RegionHeartbeatRequest) -> Self {
+        let interval = request.interval.unwrap_or_default();
+        let seconds = interval.end_timestamp.saturating_sub(interval.start_timestamp).max(1);
+        Self {
+            meta: request.region.unwrap_or_default(),
+            leader: request.leader,
+            term: request.term,
+            down_peers: request.down_peers,
+            pending_peers: request.pending_peers,
+            approximate_size: request.approximate_size,
+            unmeasured_size: request.unmeasured_size,
+            size_unknown: request.size_unknown,
+            approximate_keys: request.approximate_keys,
+            flow: Flow {
+                write_bytes: request.bytes_written / seconds,
+                read_bytes: request.bytes_read / seconds,
+                write_keys: request.keys_written / seconds,
+                read_keys: request.keys_read / seconds,
+            },
+            last_heartbeat_ms: 0,
+            range_since_ms: 0,
+            split_ms: 0,
+        }
+    }
+}
+
+impl RegionInfo {
+    /// A peer with wrong data has to be replaced like one that has been down for long.
+    pub(crate) fn count_as_down(&mut self, damaged: &pdpb::DamagedPeer) {
+        let id = damaged.peer.map(|peer| peer.id);
+        self.down_peers.retain(|down| down.peer.map(|peer| peer.id) != id);
+        self.down_peers.push(pdpb::PeerStats { peer: damaged.peer, down_seconds: u64::MAX });
+    }
+
+    pub fn id(&self) -> RegionId {
+        self.meta.id.into()
+    }
+
+    pub(crate) fn epoch(&self) -> metapb::RegionEpoch {
+        self.meta.region_epoch.unwrap_or_default()
+    }
+
+    /// Milliseconds since the last heartbeat; `None` if there was none.
+    pub(crate) fn heartbeat_age_ms(&self, now_ms: u64) -> Option<u64> {
+        self.leader.is_some().then(|| now_ms.saturating_sub(self.last_heartbeat_ms))
+    }
+
+    /// The measured size plus a bounded share of the growth since then.
+    pub(crate) fn stable_size(&self) -> u64 {
+        let measured = self.approximate_size.saturating_sub(self.unmeasured_size);
+        self.approximate_size.min(measured + measured / GROWTH_SHARE)
+    }
+
+    /// What a peer of the region adds to its store's score.
+    pub(crate) fn score(&self) -> u64 {
+        self.stable_size() + EMPTY_REGION_SCORE
+    }
+
+    /// Whether the sizes are based on a measurement of the current range.
+    pub(crate) fn is_measured(&self) -> bool {
+        self.last_heartbeat_ms > 0 && !self.size_unknown
+    }
+
+    /// Takes over what a heartbeat does not say from the known regions that its range overlaps.
+    pub(super) fn inherit(&mut self, parts: &[&Self], now_ms: u64) {
+        let same_bounds = parts.first().zip(parts.last()).is_some_and(|(first, last)| {
+            first.meta.start_key == self.meta.start_key && last.meta.end_key == self.meta.end_key
+        });
+        let split_ms = parts.iter().map(|part| part.split_ms).max();
+        self.split_ms = split_ms.filter(|_| same_bounds).unwrap_or(now_ms);
+        let sum = |of: fn(&Self) -> u64| {
+            parts.iter().fold(0, |sum, part| (sum + of(part)).min(ESTIMATE_MAX))
+        };
+        if self.size_unknown && same_bounds {
+            self.approximate_size = sum(|part| part.approximate_size);
+            self.unmeasured_size = sum(|part| part.unmeasured_size);
+            self.approximate_keys = sum(|part| part.approximate_keys);
+        }
+    }
+
+    /// Sanitizes a heartbeat: limits estimates and drops peers that the region does not have.
+    pub(crate) fn trim(&mut self) {
+        let peers = &self.meta.peers;
+        let known = |id: u64| peers.iter().any(|peer| peer.id == id);
+        self.pending_peers.retain(|peer| known(peer.id));
+        self.pending_peers.sort_by_key(|peer| peer.id);
+        self.pending_peers.dedup_by_key(|peer| peer.id);
+        self.down_peers.retain(|down| down.peer.as_ref().is_some_and(|peer| known(peer.id)));
+        // The store of a peer is taken from the region's peer list.
+        self.leader =
+            self.leader.and_then(|leader| peers.iter().find(|peer| peer.id == leader.id)).copied();
+        for place in self.pending_peers.iter_mut() {
+            if let Some(peer) = peers.iter().find(|peer| peer.id == place.id) {
+                *place = *peer;
+            }
+        }
+        let Flow { write_bytes, read_bytes, write_keys, read_keys } = &mut self.flow;
+        let sizes =
+            [&mut self.approximate_size, &mut self.unmeasured_size, &mut self.approximate_keys];
+        for estimate in sizes.into_iter().chain([write_bytes, read_bytes, write_keys, read_keys]) {
+            *estimate = (*estimate).min(ESTIMATE_MAX);
+        }
+    }
+
+    fn overlaps(&self, start: &[u8], end: &[u8]) -> bool {
+        before_end(start, &self.meta.end_key) && before_end(&self.meta.start_key, end)
+    }
+
+    /// The same metadata, cropped to `[start, end)`.
+    pub(crate) fn cut(&self, start: Bytes, end: Bytes) -> Self {
+        let meta = metapb::Region { start_key: start, end_key: end, ..self.meta.clone() };
+        Self { meta, ..self.clone() }
+    }
+
+    /// A cropped copy for each part of this region outside of `[start, end)`.
+    pub(crate) fn outside(&self, start: &Bytes, end: &Bytes) -> impl Iterator<Item = Self> {
+        let below = self.meta.start_key < start;
+        let above = !end.is_empty() && before_end(end, &self.meta.end_key);
+        let below = below.then(|| self.cut(self.meta.start_key.clone(), start.clone()));
+        let above = above.then(|| self.cut(end.clone(), self.meta.end_key.clone()));
+        below.into_iter().chain(above)
+    }
+
+    /// What is left of this region once `[start, end)` belongs to another: all of it if they do not
+    /// overlap.
+    pub(super) fn remains(&self, start: &Bytes, end: &Bytes) -> Vec<Self> {
+        if self.overlaps(start, end) {
+            self.outside(start, end).collect()
+        } else {
+            vec![self.clone()]
+        }
+    }
+}
+
+/// Whether `key` is below `end`; an empty `end` is unbounded.
+pub(crate) fn before_end(key: &[u8], end: &[u8]) -> bool {
+    end.is_empty() || key < end
+}
+
+/// Whether the leader has no contact with a peer.
+pub(crate) fn is_down(info: &RegionInfo, peer: u64) -> bool {
+    info.down_peers.iter().any(|down| down.peer.as_ref().is_some_and(|known| known.id == peer))
+}
+
+/// Whether a peer does not have the region's data yet.
+pub(crate) fn is_pending(info: &RegionInfo, peer: u64) -> bool {
+    info.pending_peers.iter().any(|known| known.id == peer)
+}
+
+/// Whether a peer is eligible as leader.
+pub(crate) fn can_lead(info: &RegionInfo, peer: &metapb::Peer) -> bool {
+    let votes = matches!(peer.role(), PeerRole::Voter | PeerRole::IncomingVoter);
+    votes && !is_down(info, peer.id) && !is_pending(info, peer.id)
+}
+
+/// Whether the region has a joint membership.
+pub(crate) fn is_joint(info: &RegionInfo) -> bool {
+    let joint = |peer: &metapb::Peer| {
+        matches!(peer.role(), PeerRole::IncomingVoter | PeerRole::DemotingVoter)
+    };
+    info.meta.peers.iter().any(joint)
+}
+
+/// The stores that hold a peer of a region.
+pub(crate) fn region_stores(meta: &metapb::Region) -> BTreeSet<StoreId> {
+    meta.peers.iter().map(|peer| peer.store_id.into()).collect()
+}

@@ -1,0 +1,253 @@
+//! Checks whether a region needs a repair; runs with each of its heartbeats and in the patrol.
+//!
+//! In this order: leave an abandoned joint membership; replace or remove peers on dead or draining
+//! stores; promote or remove abandoned learners; add missing peers; remove surplus ones; improve
+//! the isolation. A region that could not execute an operator gets none.
+
+use std::collections::BTreeSet;
+
+use proto::ids::{PeerId, StoreId};
+use proto::metapb::{self, PeerRole};
+use proto::pdpb;
+
+use super::{Blocked, ClusterView, Need};
+use crate::core::cluster::region_info::{RegionInfo, is_down, is_joint, is_pending, region_stores};
+use crate::core::operator::builder::{self, Goal};
+use crate::core::operator::step::Step;
+use crate::core::operator::{OperatorKind, OperatorPlan};
+
+pub(super) type AllocPeerId<'a> = &'a mut dyn FnMut() -> Option<PeerId>;
+
+impl ClusterView<'_> {
+    /// The most urgent repair that the region needs, apart from its isolation.
+    pub(super) fn check_peers(
+        &self,
+        info: &RegionInfo,
+        alloc_peer: AllocPeerId<'_>,
+    ) -> Result<Option<OperatorPlan>, Blocked> {
+        if let Some(reason) = self.why_unreachable(info) {
+            return Err(Blocked::Reason(reason.into()));
+        }
+        if is_joint(info) {
+            let (description, steps) =
+                ("leave the joint membership".into(), vec![Step::LeaveJoint]);
+            let kind = OperatorKind::Replica;
+            return Ok(Some(OperatorPlan::new(info.id(), kind, "leave-joint", description, steps)));
+        }
+        if let Some(plan) = self.check_lost_peers(info, alloc_peer)? {
+            return Ok(Some(plan));
+        }
+        if let Some(plan) = self.check_learners(info, alloc_peer) {
+            return Ok(Some(plan));
+        }
+        self.check_replica_count(info, alloc_peer)
+    }
+
+    /// The description of the repair that [`Self::check_peers`] would plan; uses no ids.
+    pub(crate) fn needed_repair(&self, info: &RegionInfo) -> Result<Option<String>, Blocked> {
+        let plan = self.check_peers(info, &mut || Some(PeerId::new(u64::MAX)))?;
+        Ok(plan.map(|plan| plan.description))
+    }
+
+    /// Whether a peer of the region has to be replaced because it is dead.
+    pub(super) fn has_lost_peer(&self, info: &RegionInfo) -> bool {
+        info.meta.peers.iter().any(|peer| self.is_lost(info, peer))
+    }
+
+    pub(crate) fn is_lost(&self, info: &RegionInfo, peer: &metapb::Peer) -> bool {
+        self.is_dead(peer.store_id.into())
+            || down_seconds(info, peer).saturating_mul(1000) >= self.settings.max_store_down_ms
+    }
+
+    /// Whether a peer has been down for long although its store is alive. If no other store is
+    /// available, it is removed to make room for a new peer on the same store, provided the others
+    /// have a quorum.
+    fn is_only_peer_broken(&self, info: &RegionInfo, peer: &metapb::Peer) -> bool {
+        let down_s = down_seconds(info, peer);
+        let peers = info.meta.peers.len();
+        let healthy = peers.saturating_sub(info.down_peers.len());
+        self.check_target(peer.store_id.into(), true).is_ok()
+            && down_s.saturating_mul(1000) / 3 >= self.settings.max_store_down_ms
+            && peers >= 3
+            && 2 * healthy > peers - 1
+    }
+
+    fn is_leaving(&self, peer: &metapb::Peer) -> bool {
+        self.stores.get(peer.store_id.into()).is_some_and(|store| store.is_leaving())
+    }
+
+    /// Replaces or removes peers whose store is dead or draining.
+    fn check_lost_peers(
+        &self,
+        info: &RegionInfo,
+        alloc_peer: AllocPeerId<'_>,
+    ) -> Result<Option<OperatorPlan>, Blocked> {
+        // A learner on a silent store cannot catch up, and would delay every other repair.
+        let stuck = info.meta.peers.iter().find(|peer| {
+            peer.role() == PeerRole::Learner && self.is_disconnected(peer.store_id.into())
+        });
+        let lost = stuck.or_else(|| info.meta.peers.iter().find(|peer| self.is_lost(info, peer)));
+        let leaving = || info.meta.peers.iter().find(|peer| self.is_leaving(peer));
+        let (peer, origin) = match (lost, leaving()) {
+            (Some(peer), _) => (peer, "replace-down-peer"),
+            (None, Some(peer)) => (peer, "drain-store"),
+            (None, None) => return Ok(None),
+        };
+        let from = StoreId::new(peer.store_id);
+        let learners = info.meta.peers.iter().filter(|peer| peer.role() == PeerRole::Learner);
+        let useful: Vec<StoreId> = learners
+            .filter(|learner| !self.is_lost(info, learner) && !self.is_leaving(learner))
+            .map(|learner| learner.store_id.into())
+            .collect();
+        let voters = info.meta.peers.len() - useful.len();
+        if peer.role() == PeerRole::Learner || voters > self.target_replicas() {
+            let description = format!("remove the peer on store {from}");
+            let goal = self.goal_without_learners(info, from);
+            return Ok(build_plan(info, origin, description, &goal, alloc_peer));
+        }
+        let mut others = region_stores(&info.meta);
+        others.remove(&from);
+        let need = if lost.is_some() { Need::Copy } else { Need::Drain(from) };
+        let to = match useful.first() {
+            Some(&store) => store,
+            None => match self.best_target(info, &others, need) {
+                Ok(store) => store,
+                Err(_) if self.is_only_peer_broken(info, peer) => {
+                    let description = format!("remove the broken peer on store {from}");
+                    let goal = Goal::of(info).without(from);
+                    return Ok(build_plan(info, origin, description, &goal, alloc_peer));
+                }
+                Err(blocked) => return Err(blocked),
+            },
+        };
+        let description = format!("replace the peer on store {from} by one on store {to}");
+        let goal = Goal::of(info).without(from).with(to);
+        Ok(build_plan(info, origin, description, &goal, alloc_peer))
+    }
+
+    /// The stores of the voters without `from`; learners are handled separately.
+    fn goal_without_learners(&self, info: &RegionInfo, from: StoreId) -> Goal {
+        let voters = info.meta.peers.iter().filter(|peer| peer.role() != PeerRole::Learner);
+        let stores: BTreeSet<StoreId> =
+            voters.map(|peer| peer.store_id.into()).filter(|&store| store != from).collect();
+        if stores.is_empty() { Goal::of(info).without(from) } else { Goal { stores, leader: None } }
+    }
+
+    /// Promotes or removes learners whose operator ended too early.
+    fn check_learners(
+        &self,
+        info: &RegionInfo,
+        alloc_peer: AllocPeerId<'_>,
+    ) -> Option<OperatorPlan> {
+        let learner = info.meta.peers.iter().find(|peer| peer.role() == PeerRole::Learner)?;
+        let store = StoreId::new(learner.store_id);
+        let learners =
+            info.meta.peers.iter().filter(|peer| peer.role() == PeerRole::Learner).count();
+        let voters = info.meta.peers.len() - learners;
+        if voters >= self.target_replicas() {
+            let goal = Goal::of(info).without(store);
+            let description = format!("remove the learner left behind on store {store}");
+            return build_plan(info, "remove-learner", description, &goal, alloc_peer);
+        }
+        if is_pending(info, learner.id) || is_down(info, learner.id) {
+            return None;
+        }
+        let description = format!("promote the learner left behind on store {store}");
+        build_plan(info, "promote-learner", description, &Goal::of(info), alloc_peer)
+    }
+
+    fn check_replica_count(
+        &self,
+        info: &RegionInfo,
+        alloc_peer: AllocPeerId<'_>,
+    ) -> Result<Option<OperatorPlan>, Blocked> {
+        let (have, wanted) = (info.meta.peers.len(), self.target_replicas());
+        if have < wanted {
+            let to = self.best_target(info, &region_stores(&info.meta), Need::Copy)?;
+            let description = format!("add a peer on store {to}: {have} of {wanted}");
+            let goal = Goal::of(info).with(to);
+            return Ok(build_plan(info, "add-replica", description, &goal, alloc_peer));
+        }
+        if have > wanted {
+            let Some(worst) = self.peer_to_remove(info) else { return Ok(None) };
+            let description = format!("remove the peer on store {worst}: {have}, {wanted} wanted");
+            let goal = Goal::of(info).without(worst);
+            return Ok(build_plan(info, "remove-replica", description, &goal, alloc_peer));
+        }
+        Ok(None)
+    }
+
+    /// Whether any store has a location label or the isolation label.
+    fn has_location_labels(&self) -> bool {
+        let mut labels = self.settings.location_labels.iter().chain(&self.settings.isolation_label);
+        labels.any(|label| self.stores.iter().any(|store| !store.label(label).is_empty()))
+    }
+
+    /// The store of the peer to remove: one that is down or pending, else the one whose removal
+    /// keeps the best isolation, else not the leader, else the one on the fullest store.
+    fn peer_to_remove(&self, info: &RegionInfo) -> Option<StoreId> {
+        let (influence, capacities) = (self.operators.influence(self.tree), self.capacities());
+        let held = region_stores(&info.meta);
+        let leader = info.leader.map(|leader| leader.id);
+        let rank = |peer: &&metapb::Peer| {
+            let store = StoreId::new(peer.store_id);
+            let mut rest = held.clone();
+            rest.remove(&store);
+            let broken = is_down(info, peer.id) || is_pending(info, peer.id);
+            let score = capacities.share(store, self.region_score(store, &influence));
+            (broken, self.isolation_score(&rest), Some(peer.id) != leader, score, peer.id)
+        };
+        info.meta.peers.iter().max_by_key(rank).map(|peer| peer.store_id.into())
+    }
+
+    /// Moves a peer if that improves the isolation.
+    pub(super) fn check_isolation(
+        &self,
+        info: &RegionInfo,
+        alloc_peer: AllocPeerId<'_>,
+    ) -> Option<OperatorPlan> {
+        let healthy = info.down_peers.is_empty() && info.pending_peers.is_empty();
+        if !healthy || !self.has_location_labels() {
+            return None;
+        }
+        let held = region_stores(&info.meta);
+        let now = self.isolation_score(&held);
+        let mut best: Option<(u128, StoreId, StoreId)> = None;
+        for &from in &held {
+            let mut others = held.clone();
+            others.remove(&from);
+            let Ok(to) = self.best_target(info, &others, Need::Spread(from)) else { continue };
+            let mut after = others;
+            after.insert(to);
+            let score = self.isolation_score(&after);
+            if score > best.map_or(now, |(score, _, _)| score) {
+                best = Some((score, from, to));
+            }
+        }
+        let (_, from, to) = best?;
+        let description = format!("move the peer on store {from} to store {to}: better spread");
+        let goal = Goal::of(info).without(from).with(to);
+        build_plan(info, "spread", description, &goal, alloc_peer)
+    }
+}
+
+/// How long the leader has had no contact with a peer.
+fn down_seconds(info: &RegionInfo, peer: &metapb::Peer) -> u64 {
+    let same =
+        |down: &&pdpb::PeerStats| down.peer.as_ref().is_some_and(|known| known.id == peer.id);
+    info.down_peers.iter().find(same).map_or(0, |down| down.down_seconds)
+}
+
+fn build_plan(
+    info: &RegionInfo,
+    origin: &'static str,
+    description: String,
+    goal: &Goal,
+    alloc_peer: AllocPeerId<'_>,
+) -> Option<OperatorPlan> {
+    if goal.stores.is_empty() {
+        return None;
+    }
+    let steps = builder::steps(info, goal, alloc_peer).filter(|steps| !steps.is_empty())?;
+    Some(OperatorPlan::new(info.id(), OperatorKind::Replica, origin, description, steps))
+}

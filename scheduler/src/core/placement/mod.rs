@@ -1,0 +1,404 @@
+//! Decides where peers and leaders belong. [`ClusterView`] judges regions and chooses stores for
+//! new peers, by store state, free space, limits and location labels.
+//!
+//! - [`checkers`] repair a region's peers, [`size_checkers`] split and merge regions, and
+//!   [`balance`] and [`scatter`] spread them. All of them return plans of operators.
+//! - [`schedule`] decides when they run, and starts the operators.
+//! - [`stuck_work`] and [`blocked_moves`] report what does not get done.
+//!
+//! A region without a leader sends no heartbeats and a hibernated one few, so its last report is
+//! combined with the heartbeats of its stores.
+
+mod balance;
+mod blocked_moves;
+mod capacity;
+mod checkers;
+mod scatter;
+pub(super) mod schedule;
+pub(super) mod size_checkers;
+mod stuck_work;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use proto::ids::StoreId;
+use proto::metapb::{self, PeerRole};
+use proto::pdpb;
+
+use self::capacity::{Capacities, KeepFree};
+use super::cluster::region_info::{RegionInfo, can_lead, is_down, region_stores};
+use super::cluster::regions::RegionTree;
+use super::cluster::store::{StoreCondition, StoreInfo, condition_name};
+use super::cluster::stores::Stores;
+use super::operator::controller::OperatorController;
+use super::operator::step::Step;
+use super::operator::{OperatorPlan, StoreInfluence};
+use super::settings::Settings;
+
+/// Replicas of each region unless `max_replicas` is set.
+const REPLICAS: usize = 3;
+
+/// The reason of a repair that is possible, and waits until other operators have ended.
+pub const WAITING_FOR_LIMITS: &str = "waiting for limits";
+
+/// Orders candidates by better isolation, then being below the operator limit, then lower share of
+/// the capacity, then lower id.
+type Rank = (u128, bool, Reverse<i128>, Reverse<StoreId>);
+
+/// Why a region needs a new peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Need {
+    /// A copy is missing or lost: one with poor isolation is better than none.
+    Copy,
+    /// The peer on this store works, but has to leave.
+    Drain(StoreId),
+    /// The peer on this store may stay.
+    Spread(StoreId),
+}
+
+/// Why a repair is not possible now.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Blocked {
+    #[error("{WAITING_FOR_LIMITS}")]
+    Limits,
+    #[error("{0}")]
+    Reason(String),
+}
+
+/// The state on which a scheduling decision is based.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ClusterView<'a> {
+    pub(super) settings: &'a Settings,
+    pub(super) stores: &'a Stores,
+    pub(super) tree: &'a RegionTree,
+    pub(super) operators: &'a OperatorController,
+    /// Replicas of the first regions; if there are more than three, that many are kept.
+    pub(super) first_replicas: usize,
+    pub(super) now_ms: u64,
+}
+
+/// Why a store cannot receive a peer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum TargetRejection {
+    Unknown,
+    Condition(StoreCondition),
+    /// Percentage of free space.
+    LowSpace(u64),
+    /// Number of operators that already move peers to or from the store.
+    OperatorLimit(u64),
+    /// The isolation label and the value that another peer's store has, too.
+    SharedLabel(String, String),
+}
+
+impl std::fmt::Display for TargetRejection {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Unknown => write!(out, "is not registered"),
+            Self::Condition(condition) => write!(out, "is {}", condition_name(*condition)),
+            Self::LowSpace(percent) => write!(out, "has only {percent} % of its space free"),
+            Self::OperatorLimit(count) => write!(out, "has {count} operators under way already"),
+            Self::SharedLabel(label, value) => {
+                write!(out, "shares {label} {value} with another peer")
+            }
+        }
+    }
+}
+
+impl<'a> ClusterView<'a> {
+    /// A store's condition; an unknown store is a tombstone.
+    pub(super) fn condition(&self, store: StoreId) -> StoreCondition {
+        let known = self.stores.get(store);
+        known.map_or(StoreCondition::Tombstone, |store| store.condition(self.settings, self.now_ms))
+    }
+
+    /// Whether a store is not expected to return, even if it is draining.
+    pub(super) fn is_dead(&self, store: StoreId) -> bool {
+        match self.condition(store) {
+            StoreCondition::Down | StoreCondition::Offline | StoreCondition::Tombstone => true,
+            StoreCondition::Draining => self.stores.get(store).is_none_or(|store| {
+                store.heartbeat_age_ms(self.now_ms) >= self.settings.max_store_down_ms
+            }),
+            StoreCondition::Up | StoreCondition::Disconnected => false,
+        }
+    }
+
+    /// The number of replicas that a region should have.
+    pub(super) fn target_replicas(&self) -> usize {
+        if self.settings.max_replicas > 0 {
+            return self.settings.max_replicas as usize;
+        }
+        // A store that is down may come back, so it still counts.
+        let counts = |store: &&StoreInfo| {
+            matches!(
+                store.condition(self.settings, self.now_ms),
+                StoreCondition::Up | StoreCondition::Disconnected | StoreCondition::Down
+            )
+        };
+        self.stores.iter().filter(counts).count().clamp(1, REPLICAS.max(self.first_replicas))
+    }
+
+    /// Checks whether a store may receive a peer; with `limits`, also whether it may do so now.
+    pub(super) fn check_target(
+        &self,
+        store: StoreId,
+        limits: bool,
+    ) -> Result<&'a StoreInfo, TargetRejection> {
+        let info = self.stores.get(store).ok_or(TargetRejection::Unknown)?;
+        match self.condition(store) {
+            StoreCondition::Up => {}
+            condition => return Err(TargetRejection::Condition(condition)),
+        }
+        match info.free_percent() {
+            Some(percent) if percent < self.settings.low_space_percent => {
+                return Err(TargetRejection::LowSpace(percent));
+            }
+            _ => {}
+        }
+        if limits && self.is_at_limit(store) {
+            return Err(TargetRejection::OperatorLimit(self.operators.count_on(store)));
+        }
+        Ok(info)
+    }
+
+    /// Whether no further peer may join or leave a store now.
+    pub(super) fn is_at_limit(&self, store: StoreId) -> bool {
+        self.operators.count_on(store) >= self.settings.store_operator_limit
+    }
+
+    /// The bytes that a store can take, beyond the peers on their way to it.
+    pub(super) fn room_bytes(&self, store: StoreId, keep: KeepFree) -> i128 {
+        let spare = self.spare_bytes(store, keep);
+        spare.map_or(i128::MAX, |spare| spare - self.operators.incoming_bytes(store))
+    }
+
+    pub(super) fn spare_bytes(&self, store: StoreId, keep: KeepFree) -> Option<i128> {
+        self.stores.get(store)?.spare_bytes(self.settings, keep)
+    }
+
+    pub(super) fn is_below_reserve(&self, store: StoreId) -> bool {
+        self.spare_bytes(store, KeepFree::Reserve).is_some_and(|spare| spare < 0)
+    }
+
+    /// Whether a store is below its reserve while most stores of the region are not. The region's
+    /// leader may refuse a transfer to it.
+    fn lacks_space_to_lead(&self, info: &RegionInfo, store: StoreId) -> bool {
+        let is_low = |store: StoreId| self.is_below_reserve(store);
+        let low = info.meta.peers.iter().filter(|peer| is_low(peer.store_id.into()));
+        is_low(store) && 2 * low.count() < info.meta.peers.len()
+    }
+
+    pub(super) fn is_leader_target(&self, info: &RegionInfo, peer: &metapb::Peer) -> bool {
+        can_lead(info, peer) && !self.lacks_space_to_lead(info, peer.store_id.into())
+    }
+
+    /// Replaces the successor of a leaving leader if its store lacks space.
+    pub(super) fn choose_successor_with_space(&self, plan: &mut OperatorPlan) {
+        let Some(info) = self.tree.by_id(plan.region) else { return };
+        let stays = |store: &StoreId| {
+            let removes =
+                |step: &Step| matches!(step, Step::RemovePeer(old) if old.store == *store);
+            !plan.steps.iter().any(removes)
+        };
+        let targets = info.meta.peers.iter().filter(|peer| self.is_leader_target(info, peer));
+        let successor = targets.map(|peer| StoreId::new(peer.store_id)).find(stays);
+        for step in &mut plan.steps {
+            if let Step::TransferLeader { to, leave: Some(leave) } = step
+                && self.lacks_space_to_lead(info, *to)
+            {
+                *to = successor.filter(|store| *store != *leave).unwrap_or(*to);
+            }
+        }
+    }
+
+    pub(super) fn capacities(&self) -> Capacities {
+        Capacities::new(self.stores, self.settings)
+    }
+
+    /// Whether two stores have the same value of the isolation label.
+    fn share_label(&self, one: &StoreInfo, other: &StoreInfo) -> bool {
+        let label = self.settings.isolation_label.first();
+        label
+            .is_some_and(|name| !one.label(name).is_empty() && one.label(name) == other.label(name))
+    }
+
+    /// Checks the isolation label for a move: `to` may not share its value with more stores of
+    /// `others` than `from` does.
+    pub(super) fn isolation_conflict(
+        &self,
+        from: StoreId,
+        to: &StoreInfo,
+        others: &BTreeSet<StoreId>,
+    ) -> Option<TargetRejection> {
+        let label = self.settings.isolation_label.first()?;
+        let sharing = |store: &StoreInfo| {
+            let others = others.iter().filter_map(|other| self.stores.get(*other));
+            others.filter(|other| self.share_label(store, other)).count()
+        };
+        let worse = sharing(to) > self.stores.get(from).map_or(0, sharing);
+        worse.then(|| TargetRejection::SharedLabel(label.clone(), to.label(label).to_owned()))
+    }
+
+    /// Isolation of a set of stores: every pair scores by the isolation label, then by the highest
+    /// location label in which it differs.
+    pub(super) fn isolation_score(&self, stores: &BTreeSet<StoreId>) -> u128 {
+        let labels = &self.settings.location_labels;
+        let known: Vec<&StoreInfo> = stores.iter().filter_map(|&id| self.stores.get(id)).collect();
+        let mut sum = 0;
+        for (at, one) in known.iter().enumerate() {
+            for other in &known[at + 1..] {
+                let differs =
+                    labels.iter().position(|label| one.label(label) != other.label(label));
+                // A region has at most 64 peers, so pairs that differ at a lower level never
+                // outweigh one at a higher level.
+                sum += differs.map_or(0, |level| 1u128 << (11 * (labels.len() - 1 - level).min(4)));
+                sum += u128::from(!self.share_label(one, other)) << 55;
+            }
+        }
+        sum
+    }
+
+    /// A store's region score, including unfinished operators.
+    pub(super) fn region_score(
+        &self,
+        store: StoreId,
+        influence: &BTreeMap<StoreId, StoreInfluence>,
+    ) -> i64 {
+        let now = self.tree.load(store).map_or(0, |load| load.score as i64);
+        now + influence.get(&store).map_or(0, |more| more.score)
+    }
+
+    /// The best store for another peer beside those on `others`, or the reason why there is none.
+    pub(super) fn best_target(
+        &self,
+        info: &RegionInfo,
+        others: &BTreeSet<StoreId>,
+        need: Need,
+    ) -> Result<StoreId, Blocked> {
+        let (from, keep) = match need {
+            Need::Copy => (None, KeepFree::Reserve),
+            Need::Drain(from) => (Some(from), KeepFree::Reserve),
+            Need::Spread(from) => (Some(from), KeepFree::ReserveAndHeadroom),
+        };
+        let held = region_stores(&info.meta);
+        let (influence, capacities) = (self.operators.influence(self.tree), self.capacities());
+        let mut best: Option<Rank> = None;
+        let mut reasons = Vec::new();
+        for store in self.stores.iter().filter(|store| !held.contains(&store.id())) {
+            let id = store.id();
+            let conflict = || self.isolation_conflict(from?, store, others);
+            if let Some(rejection) = self.check_target(id, false).err().or_else(conflict) {
+                reasons.push(rejection);
+            } else if self.room_bytes(id, keep) < info.approximate_size.into() {
+                reasons.push(TargetRejection::LowSpace(store.free_percent().unwrap_or(0)));
+            } else {
+                let mut with = others.clone();
+                with.insert(id);
+                let score = self.region_score(id, &influence) + info.score() as i64;
+                let (isolation, share) = (self.isolation_score(&with), capacities.share(id, score));
+                best =
+                    best.max(Some((isolation, !self.is_at_limit(id), Reverse(share), Reverse(id))));
+            }
+        }
+        match best {
+            Some((_, true, _, Reverse(id))) => Ok(id),
+            Some(_) => Err(Blocked::Limits),
+            None => Err(Blocked::Reason(self.explain(&reasons))),
+        }
+    }
+
+    fn explain(&self, reasons: &[TargetRejection]) -> String {
+        if let Some(label) = reasons.iter().find_map(|reason| match reason {
+            TargetRejection::SharedLabel(label, _) => Some(label),
+            _ => None,
+        }) {
+            format!("no store satisfies {label} isolation")
+        } else if reasons.iter().any(|reason| matches!(reason, TargetRejection::LowSpace(_))) {
+            "no other store has enough free space".into()
+        } else {
+            "no other store is up".into()
+        }
+    }
+
+    /// Whether a peer may move from `from` to `store` without worse isolation.
+    pub(super) fn can_replace(&self, info: &RegionInfo, from: StoreId, store: StoreId) -> bool {
+        let held = region_stores(&info.meta);
+        if held.contains(&store) {
+            return false;
+        }
+        let mut after = held.clone();
+        after.remove(&from);
+        after.insert(store);
+        self.isolation_score(&after) >= self.isolation_score(&held)
+    }
+}
+
+/// Whether a majority of the voters is live; in a joint membership, of the old and of the new ones.
+pub(super) fn has_majority(info: &RegionInfo, is_live: impl Fn(&metapb::Peer) -> bool) -> bool {
+    [PeerRole::IncomingVoter, PeerRole::DemotingVoter].into_iter().all(|joint| {
+        let votes = |peer: &&metapb::Peer| [PeerRole::Voter, joint].contains(&peer.role());
+        let voters = info.meta.peers.iter().filter(votes);
+        2 * voters.clone().filter(|peer| is_live(peer)).count() > voters.count()
+    })
+}
+
+impl ClusterView<'_> {
+    /// Whether a store is unknown or has stopped sending heartbeats.
+    pub(super) fn is_disconnected(&self, store: StoreId) -> bool {
+        self.stores.get(store).is_none_or(|store| store.is_disconnected(self.settings, self.now_ms))
+    }
+
+    /// Whether a store sends its heartbeats on time, and reports no impairment.
+    pub(super) fn can_serve(&self, store: StoreId) -> bool {
+        self.stores.get(store).is_some_and(|store| {
+            let impairment = store.stats.as_ref().map(pdpb::StoreStats::impairment);
+            store.overdue_in_ms(self.settings, self.now_ms, 0) > 0
+                && impairment.unwrap_or_default() == metapb::Impairment::None
+        })
+    }
+
+    /// Why the region cannot have the leader that reported last; `None` if it can.
+    pub(super) fn why_leaderless(&self, info: &RegionInfo) -> Option<&'static str> {
+        if !has_majority(info, |peer| !self.is_disconnected(peer.store_id.into())) {
+            Some("the region has no live majority")
+        } else if info.leader.is_none_or(|leader| self.is_disconnected(leader.store_id.into())) {
+            Some("the region has no leader")
+        } else {
+            None
+        }
+    }
+
+    /// Why the region gets no automatic operator; `None` if it could execute one.
+    pub(super) fn why_unreachable(&self, info: &RegionInfo) -> Option<&'static str> {
+        let unanswered = self.operators.is_unanswered(info.id());
+        self.why_leaderless(info).or(unanswered.then_some("the region's leader does not answer"))
+    }
+
+    /// Whether the stores of all peers send heartbeats, and the leader answers.
+    pub(super) fn is_fully_reachable(&self, info: &RegionInfo) -> bool {
+        info.leader.is_some()
+            && !self.operators.is_unanswered(info.id())
+            && !info.meta.peers.iter().any(|peer| self.is_disconnected(peer.store_id.into()))
+    }
+
+    /// The region's report, with damaged peers and those on disconnected stores counted as down.
+    pub(super) fn with_store_reports(&self, info: &RegionInfo) -> RegionInfo {
+        let mut known = info.clone();
+        for peer in &info.meta.peers {
+            if self.is_disconnected(peer.store_id.into()) && !is_down(info, peer.id) {
+                known.down_peers.push(pdpb::PeerStats { peer: Some(*peer), down_seconds: 0 });
+            }
+        }
+        self.stores.damaged_peers(&info.meta).for_each(|damaged| known.count_as_down(&damaged));
+        known
+    }
+
+    /// The number of voters that are neither lost nor on a disconnected store.
+    pub(super) fn live_copies(&self, info: &RegionInfo) -> usize {
+        let works = |peer: &&metapb::Peer| {
+            peer.role() != PeerRole::Learner
+                && !self.is_disconnected(peer.store_id.into())
+                && !self.is_lost(info, peer)
+        };
+        info.meta.peers.iter().filter(works).count()
+    }
+}

@@ -1,0 +1,475 @@
+//! Decides when to check and balance: each region heartbeat triggers the checks of its region, and
+//! each tick gives free slots to queued repairs, a slice of all regions, queued requests and the
+//! balancers that are due, in this order.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use bytes::Bytes;
+use proto::flotillapb::OperatorState;
+use proto::ids::{PeerId, RegionId, StoreId};
+use proto::pdpb;
+
+use super::balance::Round;
+use super::blocked_moves::BlockedMoves;
+use super::size_checkers::DueSplits;
+use super::{Blocked, ClusterView};
+use crate::core::Scheduler;
+use crate::core::cluster::region_info::RegionInfo;
+use crate::core::cluster::store::{StateChange, condition_name, with_state};
+use crate::core::operator::controller::OperatorController;
+use crate::core::operator::{Operator, OperatorKind, OperatorPlan};
+use crate::core::record::{Change, Record};
+
+/// Number of regions checked in one tick.
+const PATROL_REGIONS: usize = 64;
+/// A tick stops reading the repair queue after this many regions whose target stores are busy.
+const DEFERRED_REPAIRS_MAX: usize = 32;
+/// Most rounds of one balancer in one tick; bounds the time of a tick.
+const ROUNDS_MAX: usize = 128;
+/// Interval of a balancer that has running operators.
+const INTERVAL_MS: u64 = 50;
+/// A balancer without work increases its interval by a third each time, up to this.
+const INTERVAL_MS_MAX: u64 = 5000;
+
+/// Balancers and checkers that can be paused; the names are the origins of their operators.
+pub(crate) const BALANCERS: [&str; 6] =
+    ["balance-leader", "balance-region", "balance-hot", "merge-small", "split-large", "spread"];
+
+/// When a balancer runs next, and what it saw last.
+#[derive(Debug, Default)]
+struct BalancerState {
+    count: u64,
+    next_ms: u64,
+    interval_ms: u64,
+    view: String,
+}
+
+impl BalancerState {
+    fn is_due(&self, now_ms: u64) -> bool {
+        now_ms >= self.next_ms
+    }
+
+    fn finish_round(&mut self, busy: bool, view: String, now_ms: u64) {
+        self.count += 1;
+        self.view = view;
+        self.interval_ms = match busy {
+            true => INTERVAL_MS,
+            false => (self.interval_ms.max(INTERVAL_MS) * 4 / 3).min(INTERVAL_MS_MAX),
+        };
+        self.next_ms = now_ms + self.interval_ms;
+    }
+}
+
+/// Scheduling state that is not persisted.
+#[derive(Debug)]
+pub(crate) struct ScheduleState {
+    pub(crate) operators: OperatorController,
+    /// For each draining or lost store, the number of peers when that began.
+    pub(crate) drains: BTreeMap<StoreId, u64>,
+    pub(super) due_splits: DueSplits,
+    pub(super) blocked_moves: BlockedMoves,
+    repairs: RepairQueue,
+    opened_ms: u64,
+    /// Whether enough regions have reported; never reset.
+    prepared: bool,
+    /// Where the next slice of the patrol starts.
+    patrol: Bytes,
+    hot: BTreeSet<RegionId>,
+    balancers: BTreeMap<&'static str, BalancerState>,
+}
+
+impl ScheduleState {
+    pub(crate) fn new(now_ms: u64) -> Self {
+        Self {
+            operators: OperatorController::default(),
+            drains: BTreeMap::new(),
+            due_splits: DueSplits::default(),
+            blocked_moves: BlockedMoves::default(),
+            repairs: RepairQueue::default(),
+            opened_ms: now_ms,
+            prepared: false,
+            patrol: Bytes::new(),
+            hot: BTreeSet::new(),
+            balancers: BTreeMap::new(),
+        }
+    }
+
+    /// Waits anew for the regions to report.
+    pub(crate) fn restart_preparation(&mut self, now_ms: u64) {
+        self.opened_ms = now_ms;
+    }
+
+    /// What a balancer saw in its last round.
+    pub(crate) fn last_view(&self, balancer: &str) -> &str {
+        self.balancers.get(balancer).map_or("", |balancer| &balancer.view)
+    }
+}
+
+impl Scheduler {
+    pub(crate) fn cluster_view(&self, now_ms: u64) -> ClusterView<'_> {
+        ClusterView {
+            settings: &self.settings,
+            stores: &self.stores,
+            tree: &self.regions,
+            operators: &self.schedule.operators,
+            first_replicas: self.config.replicas as usize,
+            now_ms,
+        }
+    }
+
+    /// Makes a plan. Ids of new peers come from the persisted window, so that nothing has to be
+    /// committed first.
+    pub(crate) fn plan<R>(
+        &mut self,
+        now_ms: u64,
+        decide: impl FnOnce(ClusterView<'_>, &mut dyn FnMut() -> Option<PeerId>) -> R,
+    ) -> R {
+        let view = ClusterView {
+            settings: &self.settings,
+            stores: &self.stores,
+            tree: &self.regions,
+            operators: &self.schedule.operators,
+            first_replicas: self.config.replicas as usize,
+            now_ms,
+        };
+        let ids = &mut self.ids;
+        decide(view, &mut || Some(ids.try_take(1)?.start.into()))
+    }
+
+    /// Starts an operator and returns its id; `None` if one of its regions is busy or no id is
+    /// available.
+    pub(crate) fn start_operator(&mut self, mut plan: OperatorPlan, now_ms: u64) -> Option<u64> {
+        self.cluster_view(now_ms).choose_successor_with_space(&mut plan);
+        let id = self.ids.try_take(1)?.start;
+        self.schedule.operators.start(id, plan, &self.regions, now_ms).then_some(id)
+    }
+
+    /// Periodic work: call it every 100 ms to 1 s while leading. Each instruction is sent to the
+    /// store of its `target_peer`; a lost one is repeated after the region's next heartbeat.
+    pub fn tick(&mut self, now_ms: u64) -> (Change, Vec<pdpb::RegionHeartbeatResponse>) {
+        let unix_ms = now_ms;
+        let now_ms = self.time.observe(now_ms);
+        let mut change = Change::default();
+        self.history.tick(&self.stores, &self.settings, unix_ms, now_ms);
+        self.cancel_stuck_operators(now_ms);
+        let prepared = self.is_prepared(now_ms);
+        if prepared {
+            self.start_queued_repairs(unix_ms, now_ms);
+            self.patrol(unix_ms, now_ms);
+        }
+        self.schedule.operators.release_queued(self.settings.store_operator_limit);
+        if prepared {
+            self.balance_all(unix_ms, now_ms);
+            self.refresh_blocked_moves(unix_ms, now_ms);
+            self.update_leaving_stores(&mut change, now_ms);
+        }
+        (change, self.schedule.operators.advance_all(&self.regions, now_ms))
+    }
+
+    /// Cancels operators whose region or target store cannot execute them. A requested operator
+    /// waits for a silent target until that is down.
+    fn cancel_stuck_operators(&mut self, now_ms: u64) {
+        let view = self.cluster_view(now_ms);
+        let stuck = |operator: &Operator| {
+            let automatic = operator.plan.kind != OperatorKind::Admin;
+            let lost =
+                |store: &StoreId| view.is_dead(*store) || automatic && view.is_disconnected(*store);
+            let reason = match operator.required_stores().into_iter().find(lost) {
+                Some(store) => {
+                    format!("store {store} is {}", condition_name(view.condition(store)))
+                }
+                None => view.why_leaderless(view.tree.by_id(operator.plan.region)?)?.to_owned(),
+            };
+            Some((operator.id, reason))
+        };
+        let stuck: Vec<_> = view.operators.running().filter_map(stuck).collect();
+        for (id, reason) in stuck {
+            self.schedule.operators.end(id, OperatorState::Cancelled, reason, now_ms);
+        }
+    }
+
+    /// Whether enough is known to schedule: four regions of five have reported, or `prepare_ms` is
+    /// over.
+    fn is_prepared(&mut self, now_ms: u64) -> bool {
+        if self.awaits_stores() {
+            return false;
+        }
+        let (led, all) = (self.regions.led_count(), self.regions.len());
+        let heard = all > 0 && led * 5 >= all * 4;
+        let waited_ms = now_ms.saturating_sub(self.schedule.opened_ms);
+        let schedule = &mut self.schedule;
+        schedule.prepared |= heard || self.plan.is_some() && waited_ms >= self.settings.prepare_ms;
+        schedule.prepared
+    }
+
+    /// Checks a region after its heartbeat; returns the instruction for its leader.
+    pub(crate) fn schedule_region(
+        &mut self,
+        region: RegionId,
+        unix_ms: u64,
+        now_ms: u64,
+    ) -> Option<pdpb::RegionHeartbeatResponse> {
+        let hot = self
+            .regions
+            .by_id(region)
+            .is_some_and(|info| info.flow.bytes() >= self.settings.hot_region_bytes_per_s);
+        match hot {
+            true => self.schedule.hot.insert(region),
+            false => self.schedule.hot.remove(&region),
+        };
+        self.watch_size(region, now_ms);
+        self.schedule.operators.on_report(region);
+        let instruction = self.schedule.operators.advance(region, &self.regions, now_ms);
+        if instruction.is_none() && self.is_prepared(now_ms) {
+            self.refresh_repairs(now_ms);
+            self.check_region(region, true, unix_ms, now_ms);
+            return self.schedule.operators.advance(region, &self.regions, now_ms);
+        }
+        instruction
+    }
+
+    /// A region was replaced by others: advances its operator, which ends.
+    pub(crate) fn on_region_displaced(&mut self, region: RegionId, now_ms: u64) {
+        self.schedule.hot.remove(&region);
+        self.schedule.due_splits.forget(region);
+        self.schedule.operators.on_report(region);
+        let _ = self.schedule.operators.advance(region, &self.regions, now_ms);
+    }
+
+    fn patrol(&mut self, unix_ms: u64, now_ms: u64) {
+        let from = self.schedule.patrol.clone();
+        let slice: Vec<(RegionId, Bytes)> = self
+            .regions
+            .entries_from(&from, PATROL_REGIONS)
+            .map(|info| (info.id(), info.meta.end_key.clone()))
+            .collect();
+        self.schedule.patrol = match slice.last() {
+            Some((_, end)) if slice.len() == PATROL_REGIONS => end.clone(),
+            _ => Bytes::new(),
+        };
+        for (region, _) in slice {
+            self.check_region(region, false, unix_ms, now_ms);
+        }
+    }
+
+    fn refresh_repairs(&mut self, now_ms: u64) {
+        let mut repairs = std::mem::take(&mut self.schedule.repairs);
+        repairs.refresh(self.cluster_view(now_ms));
+        self.schedule.repairs = repairs;
+    }
+
+    fn refresh_blocked_moves(&mut self, unix_ms: u64, now_ms: u64) {
+        let mut blocked = std::mem::take(&mut self.schedule.blocked_moves);
+        blocked.refresh(self.cluster_view(now_ms), |name| self.is_paused(name, unix_ms));
+        self.schedule.blocked_moves = blocked;
+    }
+
+    pub(crate) fn has_repair_slot(&self) -> bool {
+        self.schedule.operators.count(OperatorKind::Replica) < self.settings.replica_schedule_limit
+    }
+
+    /// Gives the free repair slots to the regions with the fewest live copies.
+    fn start_queued_repairs(&mut self, unix_ms: u64, now_ms: u64) {
+        self.refresh_repairs(now_ms);
+        let (mut last, mut deferred) = (None, 0);
+        while deferred < DEFERRED_REPAIRS_MAX
+            && self.has_repair_slot()
+            && let Some(entry) = self.schedule.repairs.take_after(last)
+        {
+            deferred += usize::from(self.check_region(entry.1, false, unix_ms, now_ms));
+            last = Some(entry);
+        }
+    }
+
+    /// Starts the operator that a region needs most, if it has none; returns whether a repair was
+    /// queued instead. `between_ticks`: the queue has not been offered the free slots yet.
+    fn check_region(
+        &mut self,
+        region: RegionId,
+        between_ticks: bool,
+        unix_ms: u64,
+        now_ms: u64,
+    ) -> bool {
+        let view = self.cluster_view(now_ms);
+        let Some(info) = self.regions.by_id(region) else { return false };
+        let info = view.with_store_reports(info);
+        let entry = (view.live_copies(&info), region);
+        self.cancel_for_repair(&info, now_ms);
+        if self.schedule.operators.of_region(region).is_some() {
+            return false;
+        }
+        let yields = between_ticks && self.schedule.repairs.has_more_urgent(entry);
+        let has_slot = !yields && self.has_repair_slot();
+        let paused = |name| self.is_paused(name, unix_ms);
+        let (spread, merge, split) =
+            (has_slot && !paused("spread"), !paused("merge-small"), !paused("split-large"));
+        let plan = self.plan(now_ms, |view, alloc_peer| {
+            let repair = match has_slot {
+                true => view.check_peers(&info, alloc_peer)?,
+                false if view.needed_repair(&info)?.is_some() => return Err(Blocked::Limits),
+                false => None,
+            };
+            Ok(repair
+                .or_else(|| spread.then(|| view.check_isolation(&info, alloc_peer))?)
+                .or_else(|| split.then(|| view.check_split(&info))?)
+                .or_else(|| merge.then(|| view.check_merge(&info, alloc_peer))?))
+        });
+        let deferred = matches!(plan, Err(Blocked::Limits));
+        if deferred {
+            self.schedule.repairs.push(entry);
+        } else if let Ok(Some(plan)) = plan {
+            self.start_operator(plan, now_ms);
+        }
+        deferred
+    }
+
+    /// Cancels a merge if the region has lost a peer: a region freezes only when all its peers
+    /// follow, so the merge could not succeed and would block the repair of both regions. Other
+    /// repairs do not count, since a merge itself adds learners and joint memberships. A queued
+    /// operator is cancelled as well.
+    fn cancel_for_repair(&mut self, info: &RegionInfo, now_ms: u64) {
+        let busy = self.schedule.operators.of_region(info.id());
+        let Some(operator) = busy.filter(|busy| busy.is_unfrozen_merge() || busy.is_queued) else {
+            return;
+        };
+        if self.cluster_view(now_ms).has_lost_peer(info) {
+            let (id, region) = (operator.id, info.id());
+            let reason = format!("region {region} has lost a peer: its repair comes first");
+            self.schedule.operators.end(id, OperatorState::Cancelled, reason, now_ms);
+        }
+    }
+
+    fn balance_all(&mut self, unix_ms: u64, now_ms: u64) {
+        for name in ["balance-leader", "balance-region", "balance-hot"] {
+            let balancer = self.schedule.balancers.entry(name).or_default();
+            let (due, round_number) = (balancer.is_due(now_ms), balancer.count);
+            if !due || self.is_paused(name, unix_ms) {
+                continue;
+            }
+            let (mut made, view) = self.balance_once(name, round_number, now_ms);
+            for _ in 1..ROUNDS_MAX {
+                made = made && self.balance_once(name, round_number, now_ms).0;
+            }
+            let busy = self.schedule.operators.count_by_origin(name) > 0;
+            self.schedule.balancers.entry(name).or_default().finish_round(busy, view, now_ms);
+        }
+    }
+
+    /// Runs one round of a balancer; returns whether it started an operator, and what it saw.
+    fn balance_once(&mut self, name: &str, round_number: u64, now_ms: u64) -> (bool, String) {
+        let hot: Vec<RegionId> = self.schedule.hot.iter().copied().collect();
+        let round = self.plan(now_ms, |view, alloc_peer| {
+            let room = |kind, limit| view.operators.count(kind) < limit;
+            let leaders = room(OperatorKind::Leader, view.settings.leader_schedule_limit);
+            let regions = room(OperatorKind::Region, view.settings.region_schedule_limit);
+            match name {
+                "balance-leader" if leaders => view.balance_leaders(round_number),
+                "balance-region" if regions => view.balance_regions(round_number, alloc_peer),
+                "balance-hot" if leaders => view.balance_hot(hot.into_iter(), round_number),
+                _ => Round { view: Blocked::Limits.to_string(), ..Round::default() },
+            }
+        });
+        let mut made = false;
+        for plan in round.plans {
+            made |= self.start_operator(plan, now_ms).is_some();
+        }
+        (made, round.view)
+    }
+
+    /// Updates the progress of draining stores; a lost store without peers becomes a tombstone.
+    /// One that no administrator gave up has `max_store_down_ms` to return.
+    fn update_leaving_stores(&mut self, change: &mut Change, now_ms: u64) {
+        let leaving: Vec<StoreId> = self
+            .stores
+            .iter()
+            .filter(|store| store.is_leaving() && !store.is_tombstone())
+            .map(|store| store.id())
+            .collect();
+        self.schedule.drains.retain(|store, _| leaving.contains(store));
+        for store in leaving {
+            let peers = self.regions.counts(store).1 as u64;
+            let total = self.schedule.drains.entry(store).or_default();
+            *total = (*total).max(peers);
+            let lost = self.stores.get(store).filter(|info| info.is_lost());
+            if let Some(info) = lost
+                && (info.is_given_up() || !info.is_alive(now_ms, self.settings.max_store_down_ms))
+                && self.has_peers(store).is_none()
+            {
+                change.put(Record::Store(with_state(info.meta.clone(), StateChange::Remove)));
+            }
+        }
+    }
+
+    /// Why a store may still have peers; `None` if it certainly has none.
+    pub(crate) fn has_peers(&self, store: StoreId) -> Option<String> {
+        let peers = self.regions.counts(store).1;
+        let unheard = self.regions.len() - self.regions.led_count();
+        let coming = self.schedule.operators.count_on(store);
+        let reports_empty = self.stores.get(store).is_some_and(|store| {
+            !store.is_disconnected(&self.settings, self.time.now_ms())
+                && store.stats.as_ref().is_some_and(|stats| stats.is_empty)
+        });
+        if peers > 0 {
+            Some(format!("store {store} still has {peers} peers"))
+        } else if coming > 0 {
+            Some(format!("{coming} operators still move peers to or from store {store}"))
+        } else if !reports_empty && (unheard > 0 || !self.regions.is_whole()) {
+            let what = "have not reported since the scheduler started";
+            Some(format!("{} regions {what}: they may have peers on store {store}", unheard.max(1)))
+        } else {
+            None
+        }
+    }
+
+    pub(super) fn is_paused(&self, balancer: &str, unix_ms: u64) -> bool {
+        self.pauses.get(balancer).is_some_and(|&until_ms| until_ms == 0 || unix_ms < until_ms)
+    }
+}
+
+/// A region's live copies when it was queued, and the region.
+type Entry = (usize, RegionId);
+
+/// Regions that wait for a repair slot, ordered by their number of live copies.
+///
+/// An entry only requests a check: the region is judged anew when its turn comes. A region whose
+/// repair is impossible leaves the queue, and is found again by the patrol.
+#[derive(Debug, Default)]
+struct RepairQueue {
+    waiting: BTreeSet<Entry>,
+    /// For each store at the last scan: whether it was silent, and whether it was dead.
+    stores: Vec<(bool, bool)>,
+}
+
+impl RepairQueue {
+    /// Queues all regions that lack copies, if a store has failed, returned or joined.
+    fn refresh(&mut self, view: ClusterView<'_>) {
+        let ids = || view.stores.iter().map(|store| store.id());
+        let stores = || ids().map(|store| (view.is_disconnected(store), view.is_dead(store)));
+        if stores().eq(self.stores.iter().copied()) {
+            return;
+        }
+        self.stores = stores().collect();
+        let wanted = view.target_replicas();
+        let all = view.tree.entries_from(&[], usize::MAX);
+        let all = all.map(|info| (view.live_copies(info), info.id()));
+        self.waiting.extend(all.filter(|(copies, _)| *copies < wanted));
+    }
+
+    fn push(&mut self, entry: Entry) {
+        self.waiting.insert(entry);
+    }
+
+    /// Removes and returns the entry that follows `last`, or the first one.
+    fn take_after(&mut self, last: Option<Entry>) -> Option<Entry> {
+        let from = last.map_or(Bound::Unbounded, Bound::Excluded);
+        let entry = *self.waiting.range((from, Bound::Unbounded)).next()?;
+        self.waiting.take(&entry)
+    }
+
+    /// Whether another region with fewer live copies waits.
+    fn has_more_urgent(&self, (copies, region): Entry) -> bool {
+        let other = self.waiting.iter().find(|(_, other)| *other != region);
+        other.is_some_and(|(fewest, _)| *fewest < copies)
+    }
+}

@@ -1,0 +1,251 @@
+//! Splits regions that are too large and merges those that are too small.
+//!
+//! Of two neighbours the left one is always the merge target, because a region keeps its start key
+//! for life. So a small region is merged into its left neighbour, or its right neighbour is merged
+//! into it. In both cases the peers of the small region are moved to the stores of the other one
+//! first.
+//!
+//! Stores report the limits at which they split. A merged region stays well below the lowest limit
+//! of any store and of the scheduler, so no merge is undone by a split.
+
+use std::collections::BTreeMap;
+
+use proto::ids::{RegionId, StoreId};
+use proto::metapb::PeerRole;
+use proto::pdpb::SplitLimits;
+
+use super::ClusterView;
+use super::capacity::KeepFree;
+use super::checkers::AllocPeerId;
+use crate::core::cluster::bootstrap::sentinel;
+use crate::core::cluster::region_info::{RegionInfo, region_stores};
+use crate::core::operator::builder::{self, Goal};
+use crate::core::operator::step::Step;
+use crate::core::operator::{OperatorKind, OperatorPlan};
+
+/// Two regions with more reads and writes per second than this are not merged: a store may have
+/// split them because of their load.
+const MERGED_KEYS_PER_S_MAX: u64 = 5000;
+/// Minimum age of a region's range before an operator splits it.
+const SPLIT_PAUSE_MS: u64 = 60_000;
+/// Time between two merges of a region, in which its leader reports its load.
+const MERGE_PAUSE_MS: u64 = 10_000;
+/// The same on a store of an earlier version, which reports a merged region as empty for up to a
+/// minute.
+const MERGE_PAUSE_EARLIER_STORE_MS: u64 = 90_000;
+
+impl ClusterView<'_> {
+    /// Splits a region that exceeds the maximum size although its store should have split it.
+    pub(super) fn check_split(&self, info: &RegionInfo) -> Option<OperatorPlan> {
+        let large = info.is_measured() && info.stable_size() > self.settings.region_max_bytes;
+        // Size estimates lag behind a split, and a region that cannot be split must not be asked
+        // all the time.
+        let settled = self.now_ms.saturating_sub(info.range_since_ms) >= SPLIT_PAUSE_MS;
+        let description = format!("split: {} bytes", info.approximate_size);
+        let steps = vec![Step::SplitRegion { keys: Vec::new(), version: info.epoch().version }];
+        let plan =
+            OperatorPlan::new(info.id(), OperatorKind::Split, "split-large", description, steps);
+        (large && settled && self.is_healthy(info)).then_some(plan)
+    }
+
+    /// Merges a small region with a neighbour, after moving its peers to the same stores. If the
+    /// larger region is the merge source, the moves are an operator of their own.
+    pub(super) fn check_merge(
+        &self,
+        info: &RegionInfo,
+        alloc_peer: AllocPeerId<'_>,
+    ) -> Option<OperatorPlan> {
+        let settings = self.settings;
+        if info.approximate_size > settings.merge_max_bytes
+            || info.approximate_keys > settings.merge_max_keys
+            || self.operators.count(OperatorKind::Merge) >= settings.merge_schedule_limit
+            || !self.can_merge(info)
+        {
+            return None;
+        }
+        let held = region_stores(&info.meta);
+        let limits = self.merged_limits();
+        let neighbours = self.tree.neighbours(info).into_iter().flatten();
+        let fitting = neighbours.filter(|other| {
+            let together = other.approximate_size + info.approximate_size;
+            let keys = other.approximate_keys + info.approximate_keys;
+            // The merged region must not be split again at once, for its size or for its load.
+            merge_direction(info, other).is_ok()
+                && self.can_merge(other)
+                && together <= limits.bytes
+                && keys <= limits.keys
+                && other.flow.keys() + info.flow.keys() <= limits.requests_per_second
+        });
+        // Prefers a neighbour on the same stores, then the smaller one.
+        let rank = |other: &&RegionInfo| {
+            (region_stores(&other.meta) != held, other.approximate_size, other.id())
+        };
+        let other = fitting.min_by_key(rank)?;
+        let (target, source) = merge_direction(info, other).ok()?;
+        if source.id() != info.id() && region_stores(&other.meta) != held {
+            return self.align_peers_plan(info, other, alloc_peer);
+        }
+        self.merge_plan(source, target, OperatorKind::Merge, "merge-small", alloc_peer)
+    }
+
+    pub(crate) fn split_limits(&self, store: StoreId) -> Option<SplitLimits> {
+        self.stores.get(store)?.stats.as_ref()?.split_limits
+    }
+
+    /// The largest size and load of a merged region. All stores count, since it may move to any.
+    fn merged_limits(&self) -> SplitLimits {
+        let lowest = |of: fn(SplitLimits) -> u64| {
+            let stores = self.stores.iter().filter(|store| !self.is_dead(store.id()));
+            let limits = stores.filter_map(|store| self.split_limits(store.id())).map(of);
+            limits.filter(|limit| *limit > 0).min().unwrap_or(u64::MAX)
+        };
+        let requests_per_second = lowest(|limits| limits.requests_per_second) / 4;
+        SplitLimits {
+            bytes: (lowest(|limits| limits.bytes) / 2).min(self.settings.region_max_bytes / 4),
+            keys: (lowest(|limits| limits.keys) / 2).min(self.settings.merge_max_keys * 4),
+            requests_per_second: requests_per_second.min(MERGED_KEYS_PER_S_MAX),
+        }
+    }
+
+    fn can_merge(&self, info: &RegionInfo) -> bool {
+        let interval_ms = self.settings.split_merge_interval_ms;
+        let limits = info.leader.and_then(|leader| self.split_limits(leader.store_id.into()));
+        let pause_ms = limits.map_or(MERGE_PAUSE_EARLIER_STORE_MS, |_| MERGE_PAUSE_MS);
+        self.now_ms.saturating_sub(info.split_ms) >= interval_ms
+            && self.now_ms.saturating_sub(info.range_since_ms) >= pause_ms.min(interval_ms)
+            && info.is_measured()
+            && self.is_healthy(info)
+            && info.meta.peers.len() == self.target_replicas()
+            && self.operators.of_region(info.id()).is_none()
+    }
+
+    /// Whether there is a leader and all peers are voters that respond and have the data.
+    pub(crate) fn is_healthy(&self, info: &RegionInfo) -> bool {
+        self.is_fully_reachable(info)
+            && info.down_peers.is_empty()
+            && info.pending_peers.is_empty()
+            && info.meta.peers.iter().all(|peer| peer.role() == PeerRole::Voter)
+            && !info.meta.peers.iter().any(|peer| self.is_dead(peer.store_id.into()))
+    }
+
+    /// Moves a small region's peers to the stores of its right neighbour, which will be merged into
+    /// it.
+    fn align_peers_plan(
+        &self,
+        info: &RegionInfo,
+        right: &RegionInfo,
+        alloc_peer: AllocPeerId<'_>,
+    ) -> Option<OperatorPlan> {
+        Some(OperatorPlan {
+            region: info.id(),
+            partner: Some(right.id()),
+            kind: OperatorKind::Merge,
+            origin: "merge-small",
+            description: format!(
+                "move region {} to the stores of region {}",
+                info.id(),
+                right.id()
+            ),
+            steps: self.align_peers_steps(info, right, OperatorKind::Merge, alloc_peer)?,
+        })
+    }
+
+    /// The steps that move a region's peers to the stores of another one.
+    fn align_peers_steps(
+        &self,
+        moved: &RegionInfo,
+        other: &RegionInfo,
+        kind: OperatorKind,
+        alloc_peer: AllocPeerId<'_>,
+    ) -> Option<Vec<Step>> {
+        let goal = Goal { stores: region_stores(&other.meta), leader: None };
+        // The stores of `other` hold the merged region, so the new ones among them need room.
+        let accepts = |&store: &StoreId| {
+            let room_bytes = self.room_bytes(store, KeepFree::ReserveAndHeadroom);
+            self.check_target(store, true).is_ok() && room_bytes >= moved.approximate_size.into()
+        };
+        let accepted = goal.stores.difference(&region_stores(&moved.meta)).all(accepts);
+        (kind == OperatorKind::Admin || accepted)
+            .then(|| builder::steps(moved, &goal, alloc_peer))?
+    }
+
+    /// Moves the peers of the merge source to the stores of the target, then merges it.
+    pub(crate) fn merge_plan(
+        &self,
+        source: &RegionInfo,
+        target: &RegionInfo,
+        kind: OperatorKind,
+        origin: &'static str,
+        alloc_peer: AllocPeerId<'_>,
+    ) -> Option<OperatorPlan> {
+        let mut steps = self.align_peers_steps(source, target, kind, alloc_peer)?;
+        steps.push(Step::MergeRegion { target: target.id() });
+        Some(OperatorPlan {
+            region: source.id(),
+            partner: Some(target.id()),
+            kind,
+            origin,
+            description: format!("merge region {} into region {}", source.id(), target.id()),
+            steps,
+        })
+    }
+}
+
+/// Returns the merge target (the left region) and the source (the right one), or why they cannot be
+/// merged.
+pub(crate) fn merge_direction<'a>(
+    one: &'a RegionInfo,
+    other: &'a RegionInfo,
+) -> Result<(&'a RegionInfo, &'a RegionInfo), String> {
+    let meets = |left: &RegionInfo, right: &RegionInfo| {
+        !left.meta.end_key.is_empty() && left.meta.end_key == right.meta.start_key
+    };
+    let (left, right) = if meets(one, other) {
+        (one, other)
+    } else if meets(other, one) {
+        (other, one)
+    } else {
+        return Err(format!("regions {} and {} are not neighbours", one.id(), other.id()));
+    };
+    if left.meta.end_key == sentinel() {
+        return Err(format!(
+            "regions {} and {} are kept apart: the boundary between them ends every scan",
+            left.id(),
+            right.id()
+        ));
+    }
+    Ok((left, right))
+}
+
+/// The regions that their stores should split, each at one version. `stuck_work.rs` reports
+/// the splits that are overdue.
+#[derive(Debug, Default)]
+pub(super) struct DueSplits(BTreeMap<RegionId, DueSplit>);
+
+#[derive(Debug, Default)]
+pub(super) struct DueSplit {
+    pub(crate) version: u64,
+    /// Since when all heartbeats have shown the region above a limit.
+    pub(super) oversized_ms: Option<u64>,
+    /// The answer to the leader's last request for ids, which it makes once it has split keys.
+    pub(crate) ids: Option<Result<(), String>>,
+}
+
+impl DueSplits {
+    /// Starts anew if the region has another version.
+    pub(crate) fn entry(&mut self, info: &RegionInfo) -> &mut DueSplit {
+        let (due, version) = (self.0.entry(info.id()).or_default(), info.epoch().version);
+        if due.version != version {
+            *due = DueSplit { version, ..DueSplit::default() };
+        }
+        due
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&RegionId, &DueSplit)> {
+        self.0.iter()
+    }
+
+    pub(crate) fn forget(&mut self, region: RegionId) {
+        self.0.remove(&region);
+    }
+}

@@ -1,0 +1,142 @@
+//! Finds the splits, merges and moves that do not get done, and the reasons. No decision depends on
+//! this, and a new leader starts without any.
+//!
+//! - A region stays above the limit at which its leader's store splits. That ends with its next
+//!   version, or below the limit.
+//! - The last automatic operators of a region have all failed. That ends with one that finishes, or
+//!   when no other follows.
+//! - A move is not started for lack of disk space: see `blocked_moves.rs`.
+//!
+//! A repair without a target store starts no operator; `views.rs` reports it.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use proto::flotillapb::stuck_work::Kind;
+use proto::flotillapb::{OperatorState, StuckWork};
+use proto::ids::RegionId;
+
+use super::ClusterView;
+use super::size_checkers::DueSplit;
+use crate::core::Scheduler;
+use crate::core::cluster::region_info::RegionInfo;
+use crate::core::operator::{Operator, OperatorKind};
+
+/// Failures in a row from which a region is listed. Fewer happen when leaders change.
+const FAILURES_MIN: usize = 3;
+/// Work that is not tried again within this time is no longer wanted.
+const RETRY_MS_MAX: u64 = 120_000;
+const LISTED_MAX: usize = 1000;
+
+impl ClusterView<'_> {
+    /// The size of a region and the limit of its leader's store, if that is exceeded. The number of
+    /// keys includes overwrites since the last measurement, so it gets a margin.
+    fn excess(&self, info: &RegionInfo) -> Option<String> {
+        let limits = self.split_limits(info.leader?.store_id.into())?;
+        let bytes = info.approximate_size.saturating_sub(info.unmeasured_size);
+        let (size, limit, unit) = if bytes > limits.bytes {
+            (bytes, limits.bytes, "bytes")
+        } else if info.approximate_keys / 2 > limits.keys {
+            (info.approximate_keys, limits.keys, "keys")
+        } else {
+            return None;
+        };
+        (limit > 0).then(|| format!("it has {size} {unit}, the limit is {limit}"))
+    }
+}
+
+impl Scheduler {
+    /// Notes that a region's leader gets the ids for a split, or why not.
+    pub fn note_split_ids(&mut self, region: RegionId, answer: Result<(), String>) {
+        if let Some(info) = self.regions.by_id(region) {
+            self.schedule.due_splits.entry(info).ids = Some(answer);
+        }
+    }
+
+    /// Notes whether a heartbeat shows its region above a limit.
+    pub(super) fn watch_size(&mut self, region: RegionId, now_ms: u64) {
+        let Some(info) = self.regions.by_id(region).filter(|info| info.is_measured()) else {
+            return;
+        };
+        if self.cluster_view(now_ms).excess(info).is_none() {
+            return self.schedule.due_splits.forget(region);
+        }
+        let due = self.schedule.due_splits.entry(info);
+        due.oversized_ms.get_or_insert(now_ms);
+    }
+
+    /// The oldest first.
+    pub(crate) fn stuck_work(&self, now_ms: u64) -> Vec<StuckWork> {
+        let splits = self.schedule.due_splits.iter();
+        let mut stuck: BTreeMap<_, _> = self.failing_operators(now_ms).collect();
+        stuck.extend(
+            splits.filter_map(|(id, due)| Some((*id, self.stuck_split(*id, due, now_ms)?))),
+        );
+        let mut stuck: Vec<_> = stuck.into_values().collect();
+        stuck.extend(self.schedule.blocked_moves.stuck_work(now_ms));
+        stuck.sort_by_key(|work| Reverse(work.age_ms));
+        stuck.truncate(LISTED_MAX);
+        stuck
+    }
+
+    fn stuck_split(&self, region: RegionId, due: &DueSplit, now_ms: u64) -> Option<StuckWork> {
+        let view = self.cluster_view(now_ms);
+        let info = self.regions.by_id(region).filter(|info| info.epoch().version == due.version)?;
+        // A region without a leader has a larger problem.
+        let excess = view.excess(info).filter(|_| view.why_leaderless(info).is_none())?;
+        let no_key = "its leader finds no key to split at: one key, or its versions, fill it";
+        let cause = match &due.ids {
+            // A leader of an earlier release finds no key between two with a common prefix.
+            None => match self.allow_any_boundary(&[]) {
+                Ok(_) => no_key.to_owned(),
+                Err(refusal) => format!("{no_key}, or {refusal}"),
+            },
+            Some(Ok(())) => {
+                "its leader has split keys and ids, but the split is not applied".into()
+            }
+            Some(Err(refusal)) => refusal.clone(),
+        };
+        Some(StuckWork {
+            kind: Kind::Split.into(),
+            region_id: region.get(),
+            reason: format!("{excess}; {cause}"),
+            age_ms: now_ms.saturating_sub(due.oversized_ms?),
+            ..StuckWork::default()
+        })
+    }
+
+    fn failing_operators(&self, now_ms: u64) -> impl Iterator<Item = (RegionId, StuckWork)> {
+        let operators = &self.schedule.operators;
+        // The failures since each region's last success, the oldest first.
+        let mut failures: BTreeMap<RegionId, Vec<(u64, &Operator)>> = BTreeMap::new();
+        for (ended_ms, operator) in operators.ended().rev() {
+            let region = operator.plan.region;
+            if operator.state == OperatorState::Finished {
+                failures.remove(&region);
+            } else if operator.has_failed() && operator.plan.kind != OperatorKind::Admin {
+                failures.entry(region).or_default().push((*ended_ms, operator));
+            }
+        }
+        failures.into_iter().filter_map(move |(region, failures)| {
+            let ((first_ms, _), (last_ms, last)) = (*failures.first()?, *failures.last()?);
+            let is_retried = operators.of_region(region).is_some()
+                || now_ms.saturating_sub(last_ms) < RETRY_MS_MAX;
+            let count = failures.len();
+            let kind = match last.plan.kind {
+                OperatorKind::Split => Kind::Split,
+                OperatorKind::Merge => Kind::Merge,
+                _ => Kind::Move,
+            };
+            let (description, reason) = (&last.plan.description, &last.reason);
+            let work = StuckWork {
+                kind: kind.into(),
+                region_id: region.get(),
+                reason: format!("{count} operators in a row have failed ({description}): {reason}"),
+                age_ms: now_ms.saturating_sub(first_ms),
+                ..StuckWork::default()
+            };
+            let is_stuck = count >= FAILURES_MIN && is_retried;
+            (is_stuck && self.regions.by_id(region).is_some()).then_some((region, work))
+        })
+    }
+}

@@ -1,0 +1,509 @@
+//! Brings records that were restored from a backup up to date, from the stores' checkpoints.
+//!
+//! A *checkpoint* is the part of the records that must not go back: the ends of the id and
+//! timestamp windows, the safe point, the stores' records and the settings. Every second each store
+//! reports the checkpoint that it has on disk and gets the current one.
+//!
+//! - **Windows.** A reported window beyond the own one proves that the records are old. Allocation
+//!   continues above it, with a margin for what was handed out after the checkpoint.
+//! - **Stores and settings.** Each record has a *revision*, and the higher one wins, so the order
+//!   of reports does not matter. A tombstone always wins. Earlier versions write no revision: their
+//!   records get one, and are kept unless the windows prove them old.
+//! - **Waiting.** A process cannot tell a restored data directory from a current one. So a leader
+//!   hands out and changes nothing until the stores have reported, and then records its term. A
+//!   member that was running in the recorded term does not wait when it takes over. The record is
+//!   absent, and nobody waits, until a store keeps checkpoints.
+//! - **Unconfirmed records.** If the wait ends before a majority has reported, the records may
+//!   still be old. Until it has, ids are taken from above a margin, and changes get the lowest
+//!   possible revision, so that they do not replace later records.
+//!
+//! Regions are no part of a checkpoint: their heartbeats replace older epochs.
+
+use std::collections::BTreeSet;
+
+use proto::flotillapb::{self, CheckpointReport, InitialPlan, SchedulerCheckpoint};
+use proto::ids::StoreId;
+use proto::limits::LOGICAL_BITS;
+use proto::metapb::{self, StoreState};
+
+use crate::core::cluster::store::StoreInfo;
+use crate::core::ids::USED_MAX;
+use crate::core::record::{Change, Record};
+use crate::core::{Error, Scheduler};
+
+/// More ids than are handed out between two checkpoints.
+pub(super) const ID_MARGIN: u64 = 100_000;
+/// More than timestamps advance between two checkpoints, with failovers, which skip a window each.
+pub(super) const TIMESTAMP_MARGIN_MS: u64 = 10_000;
+/// How long a leader waits for the other stores after a majority has reported.
+const WAIT_AFTER_MAJORITY_MS: u64 = 2000;
+const WAIT_MS_MAX: u64 = 5000;
+/// Reports of later times (the year 2527) are faulty.
+const TIME_MS_MAX: u64 = 1 << 44;
+/// Bounds the set of stores that have reported.
+const STORES_MAX: usize = 1 << 16;
+
+/// What one leadership knows of the stores' reports.
+#[derive(Debug, Default)]
+pub(crate) struct StoreReports {
+    term: u64,
+    /// The last term whose leader had the reports.
+    recorded_term: Option<u64>,
+    /// When the wait ends at the latest, in monotonic time; `None` if this leader does not wait.
+    wait_until_ms: Option<u64>,
+    reported: BTreeSet<StoreId>,
+    /// This leader has had to wait, and no majority has reported yet.
+    is_unconfirmed: bool,
+    has_skipped_ids: bool,
+    /// The ends of the id and timestamp windows in the records that this leader has loaded.
+    loaded_ends: (u64, u64),
+}
+
+impl StoreReports {
+    pub(crate) fn apply(&mut self, term: u64) {
+        self.recorded_term = Some(term);
+        self.wait_until_ms = None;
+    }
+
+    /// Whether the next ids may have been handed out after the records were copied.
+    pub(crate) fn needs_id_margin(&self) -> bool {
+        self.is_unconfirmed && !self.has_skipped_ids
+    }
+
+    /// Notes the checkpoint of a recovery: the reports that it was made from are not ahead.
+    pub(super) fn note_recovery(&mut self, checkpoint: &SchedulerCheckpoint) {
+        self.loaded_ends = (
+            checkpoint.id_end.saturating_sub(ID_MARGIN),
+            checkpoint.timestamp_end_ms.saturating_sub(TIMESTAMP_MARGIN_MS),
+        );
+    }
+}
+
+impl Scheduler {
+    /// Decides whether the leader of `term` waits for the stores. `first_term` is the first term in
+    /// which this process has seen a leader; `opening` is the change of [`Self::open`].
+    pub(crate) fn begin_term(&mut self, term: u64, first_term: u64, opening: &mut Change) {
+        self.reports.term = term;
+        self.reports.loaded_ends = self.window_ends();
+        match self.reports.recorded_term {
+            None => {}
+            Some(recorded) if recorded >= first_term => opening.put(Record::ReportsTerm(term)),
+            Some(_) => self.reports.wait_until_ms = Some(self.time.now_ms() + WAIT_MS_MAX),
+        }
+        self.reports.is_unconfirmed = self.awaits_stores();
+    }
+
+    /// Skips a margin of ids, once, if the records are unconfirmed. It grows by one per millisecond
+    /// of their age: an earlier leader may have skipped a margin from the same records.
+    pub(crate) fn skip_unconfirmed_ids(&mut self) {
+        if self.reports.needs_id_margin() {
+            self.reports.has_skipped_ids = true;
+            let (id_end, end_ms) = self.window_ends();
+            let age_ms = end_ms.saturating_sub(self.reports.loaded_ends.1);
+            self.ids.skip_used(id_end + ID_MARGIN + age_ms);
+        }
+    }
+
+    /// Whether the records may be old, and the stores have yet to report.
+    pub fn awaits_stores(&self) -> bool {
+        self.reports.wait_until_ms.is_some()
+    }
+
+    fn window_ends(&self) -> (u64, u64) {
+        (self.ids.durable_end(), self.timestamps.durable_end_ms())
+    }
+
+    /// The checkpoint of the committed records.
+    pub fn checkpoint(&self) -> SchedulerCheckpoint {
+        let (id_end, timestamp_end_ms) = self.window_ends();
+        SchedulerCheckpoint {
+            id_end,
+            timestamp_end_ms,
+            safe_point: self.safe_point,
+            stores: self.stores.iter().map(|store| store.meta.clone()).collect(),
+            settings: Some(self.settings_record.clone()),
+            is_bootstrapped: self.is_bootstrapped(),
+        }
+    }
+
+    /// Takes over what a store knows better. Returns whether its windows were ahead.
+    pub fn merge_checkpoint(
+        &mut self,
+        report: CheckpointReport,
+        now_ms: u64,
+    ) -> Result<(Change, bool), Error> {
+        validate_report(&report)?;
+        let theirs = report.checkpoint.unwrap_or_default();
+        let reported = &mut self.reports.reported;
+        let is_first = reported.len() < STORES_MAX && reported.insert(report.store_id.into());
+        // Later reports contain the windows of this leader.
+        let (id_end, end_ms) = if is_first { self.reports.loaded_ends } else { self.window_ends() };
+        let is_ahead = theirs.id_end > id_end || theirs.timestamp_end_ms > end_ms;
+        if is_ahead || report.id_max >= self.ids.durable_end() {
+            self.ids.skip_used(theirs.id_end.max(report.id_max) + ID_MARGIN);
+        }
+        self.ids.skip_used(report.id_max);
+        if is_ahead {
+            self.timestamps.skip_to(theirs.timestamp_end_ms + report.age_ms + TIMESTAMP_MARGIN_MS);
+        }
+        let mut change = Change { has_revisions: true, ..Change::default() };
+        self.timestamps.maintain(now_ms, &mut change)?;
+        self.ids.maintain(&mut change);
+        self.add_missing_revisions(&mut change);
+        let adds_stores = theirs.stores.iter().any(|store| self.store(store.id.into()).is_none());
+        self.merge_records(theirs, is_ahead, &mut change);
+        if self.reports.recorded_term.is_none() {
+            change.put(self.reports_record());
+        } else if !adds_stores {
+            self.check_wait(now_ms, &mut change);
+        }
+        Ok((change, is_ahead))
+    }
+
+    fn merge_records(&self, theirs: SchedulerCheckpoint, is_ahead: bool, change: &mut Change) {
+        let may_replace = |own_revision: u64| own_revision != 0 || is_ahead;
+        if theirs.safe_point > self.safe_point {
+            change.put(Record::SafePoint(theirs.safe_point));
+        }
+        if theirs.is_bootstrapped && self.plan.is_none() {
+            change.put(Record::Plan(InitialPlan::default()));
+        }
+        for store in theirs.stores {
+            let replaces = |own: &StoreInfo| {
+                is_later(&store, &own.meta)
+                    && (may_replace(own.meta.revision) || store.state() == StoreState::Tombstone)
+            };
+            if self.store(store.id.into()).is_none_or(replaces) {
+                change.put(Record::Store(store));
+            }
+        }
+        let own = self.settings_record.revision;
+        if let Some(settings) =
+            theirs.settings.filter(|theirs| may_replace(own) && theirs.revision > own)
+        {
+            change.put(Record::Settings(settings));
+        }
+    }
+
+    /// Whether the records are known not to be an older copy.
+    pub(crate) fn has_confirmed_records(&self) -> bool {
+        !self.awaits_stores() && !self.reports.is_unconfirmed
+    }
+
+    /// The record that says that this leader has the stores' reports.
+    pub(super) fn reports_record(&self) -> Record {
+        Record::ReportsTerm(self.reports.term)
+    }
+
+    /// Ends the wait with `change` if all stores have reported, or the time is up.
+    pub(crate) fn check_wait(&mut self, now_ms: u64, change: &mut Change) {
+        if self.has_confirmed_records() {
+            return;
+        }
+        let expected =
+            || self.stores.iter().filter(|store| !store.is_tombstone() && !store.is_lost());
+        let all = expected().count();
+        let reported =
+            expected().filter(|store| self.reports.reported.contains(&store.id())).count();
+        let has_majority = 2 * reported > all;
+        if has_majority || all == 0 {
+            self.reports.is_unconfirmed = false;
+        }
+        let Some(until_ms) = &mut self.reports.wait_until_ms else { return };
+        let now_ms = self.time.observe(now_ms);
+        if has_majority {
+            *until_ms = (*until_ms).min(now_ms + WAIT_AFTER_MAJORITY_MS);
+        }
+        if reported == all || now_ms >= *until_ms {
+            change.put(self.reports_record());
+        }
+    }
+
+    /// A revision above `last`. Timestamps order it after those that an older copy does not know,
+    /// unless the records are unconfirmed.
+    fn next_revision(&self, last: u64) -> u64 {
+        // 1 is the revision of the records that a recovery makes up.
+        let next = last.max(1).saturating_add(1);
+        if self.reports.is_unconfirmed { next } else { next.max(self.timestamps.durable_end_ms()) }
+    }
+
+    /// Sets the revisions of the stores and settings that a decision has changed.
+    pub(crate) fn add_revisions(&self, change: &mut Change) {
+        if change.has_revisions || self.reports.recorded_term.is_none() {
+            return;
+        }
+        for record in &mut change.puts {
+            match record {
+                Record::Store(store) => {
+                    let last = self.store(store.id.into()).map_or(0, |own| own.meta.revision);
+                    store.revision = self.next_revision(last);
+                }
+                Record::Settings(settings) => {
+                    settings.revision = self.next_revision(self.settings_record.revision);
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Gives revisions to the records that earlier versions have written.
+    fn add_missing_revisions(&self, change: &mut Change) {
+        let revision = self.timestamps.durable_end_ms();
+        for store in self.stores.iter().filter(|store| store.meta.revision == 0) {
+            change.put(Record::Store(metapb::Store { revision, ..store.meta.clone() }));
+        }
+        if self.settings_record.revision == 0 {
+            let items = self.settings_record.items.clone();
+            change.put(Record::Settings(flotillapb::Settings { items, revision }));
+        }
+    }
+}
+
+/// Whether a record of a store replaces another one of the same store.
+pub(super) fn is_later(store: &metapb::Store, other: &metapb::Store) -> bool {
+    let order = |store: &metapb::Store| (store.state() == StoreState::Tombstone, store.revision);
+    order(store) > order(other)
+}
+
+pub(super) fn validate_report(report: &CheckpointReport) -> Result<(), Error> {
+    if report.store_id == 0 || report.id_max.max(report.store_id) > USED_MAX / 2 {
+        return Err(Error::invalid("report", "an id is out of range"));
+    }
+    if report.age_ms > TIME_MS_MAX / 2 {
+        return Err(Error::invalid("report.age_ms", "is out of range"));
+    }
+    report.checkpoint.as_ref().map_or(Ok(()), validate)
+}
+
+pub(crate) fn validate(checkpoint: &SchedulerCheckpoint) -> Result<(), Error> {
+    let problem = if checkpoint.id_end > USED_MAX / 2 || checkpoint.timestamp_end_ms > TIME_MS_MAX {
+        "a window is out of range"
+    } else if checkpoint.safe_point > checkpoint.timestamp_end_ms << LOGICAL_BITS {
+        "the safe point is above the timestamps"
+    } else if checkpoint.stores.iter().any(|store| store.id == 0) {
+        "a store has the id 0"
+    } else {
+        return Ok(());
+    };
+    Err(Error::invalid("checkpoint", problem))
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::flotillapb::CheckDirectoryRequest;
+    use proto::flotillapb::change_store_request::{Change as StoreChange, Drain, Restore};
+    use proto::flotillapb::check_directory_response::Verdict;
+
+    use super::*;
+    use crate::core::cluster::store::{StateChange, with_state};
+    use crate::core::test_leader::{HOUR_MS, Leader, NOW, Records};
+    use crate::core::{Key, TimestampError};
+
+    #[test]
+    fn ids_timestamps_and_the_safe_point_are_raised_before_anything_is_handed_out() {
+        let mut old = Leader::with_stores();
+        let copy = old.records.clone();
+        old.pass(HOUR_MS);
+        let safe_point = old.timestamp().unwrap();
+        old.decide(|core, now_ms| core.update_safe_point(safe_point, now_ms));
+        // The stores are cut off for a minute.
+        let reports = [1, 2, 3].map(|id| CheckpointReport { age_ms: 55_000, ..old.report(id) });
+        old.pass(60_000);
+        let (id, timestamp) = (old.ids(50_000), old.timestamp().unwrap());
+
+        let mut restored = Leader::start(&copy, 2, NOW - HOUR_MS);
+        for report in &reports {
+            assert_eq!(restored.timestamp(), Err(TimestampError::AwaitsStores));
+            assert_eq!(restored.core.try_alloc_ids(1), None);
+            assert!(restored.merge(report));
+        }
+        assert!(restored.ids(1) > id && restored.timestamp().unwrap() > timestamp);
+        assert_eq!(restored.core.safe_point(), safe_point);
+    }
+
+    #[test]
+    fn current_records_are_not_raised() {
+        let old = Leader::with_stores();
+        let mut leader = Leader::start(&old.records, 2, NOW + HOUR_MS);
+        let before = leader.core.checkpoint();
+        for id in 1..=3 {
+            assert!(!leader.merge(&old.report(id)) && !leader.merge(&leader.report(id)));
+        }
+        assert_eq!(leader.core.checkpoint(), before);
+    }
+
+    #[test]
+    fn the_wait_for_dead_stores_is_bounded_and_late_reports_count() {
+        for (reporting, wait_ms) in
+            [(0, WAIT_MS_MAX), (1, WAIT_MS_MAX), (2, WAIT_AFTER_MAJORITY_MS)]
+        {
+            let mut old = Leader::with_stores();
+            let mut leader = Leader::start(&old.records, 2, NOW);
+            (1..=reporting).for_each(|id| assert!(!leader.merge(&old.report(id))));
+            for _ in 0..wait_ms / 100 {
+                assert!(leader.core.awaits_stores());
+                leader.pass(100);
+            }
+            assert!(!leader.core.awaits_stores());
+            old.pass(HOUR_MS);
+            assert!(leader.merge(&old.report(3)));
+            assert!(leader.timestamp().unwrap() > old.timestamp().unwrap());
+        }
+    }
+
+    #[test]
+    fn a_new_store_gets_an_unused_id_before_the_others_have_reported() {
+        let first = Leader::with_stores();
+        let [mut old, mut earlier, mut restored] = [NOW, NOW, NOW + HOUR_MS].map(|now_ms| {
+            let mut leader = Leader::start(&first.records, 2, now_ms);
+            (0..WAIT_MS_MAX / 100).for_each(|_| leader.pass(100));
+            // This store has been down since the copy.
+            leader.merge(&first.report(1));
+            leader
+        });
+        old.merge(&first.report(2));
+        let used = old.ids(50_000);
+        assert!(used < ID_MARGIN, "no margin after a majority");
+        assert_eq!(restored.core.try_alloc_ids(1), None);
+        let id = restored.ids(1);
+        assert!(id > used && id > earlier.ids(50_000));
+        assert_eq!(restored.ids(1), id + 1);
+    }
+
+    #[test]
+    fn changes_of_unconfirmed_records_do_not_replace_later_ones() {
+        let mut old = Leader::with_stores();
+        let mut restored = Leader::start(&old.records, 2, NOW + HOUR_MS);
+        old.pass(60_000);
+        old.set_gc_life(24 * HOUR_MS);
+        old.register(4, 100);
+        old.change_store(1, StoreChange::Drain(Drain { cancel: false }));
+        (0..WAIT_MS_MAX / 100).for_each(|_| restored.pass(100));
+        restored.set_gc_life(HOUR_MS);
+        restored.register(1, 100);
+        restored.register(4, 200);
+        restored.change_store(2, StoreChange::Drain(Drain { cancel: false }));
+        restored.merge(&old.report(3));
+        assert_eq!(restored.core.settings.gc_life_ms, 24 * HOUR_MS);
+        let store = |id: u64| restored.core.store(id.into()).unwrap();
+        assert!(store(1).is_leaving());
+        assert!(store(2).is_leaving(), "it has no later record");
+        assert_eq!(store(4).meta.incarnation, 100);
+    }
+
+    #[test]
+    fn a_copy_from_an_earlier_version_does_not_replace_later_records() {
+        let mut old = Leader::start(&Records::new(), 1, NOW);
+        (1..=3).for_each(|id| old.register(id, 100));
+        let mut restored = Leader::start(&old.records, 2, NOW + HOUR_MS);
+        old.merge(&CheckpointReport { store_id: 1, ..Default::default() });
+        old.pass(60_000);
+        old.set_gc_life(HOUR_MS);
+        old.change_store(1, StoreChange::Drain(Drain { cancel: false }));
+        restored.merge(&old.report(1));
+        assert_eq!(restored.core.settings.gc_life_ms, HOUR_MS);
+        assert_eq!(restored.core.checkpoint().stores, old.core.checkpoint().stores);
+    }
+
+    #[test]
+    fn an_id_on_a_disk_counts_without_a_checkpoint() {
+        let mut leader = Leader::with_stores();
+        leader.merge(&CheckpointReport { store_id: 1, id_max: 70_000, ..Default::default() });
+        assert!(leader.ids(1) > 70_000 + ID_MARGIN);
+    }
+
+    #[test]
+    fn the_latest_stores_and_settings_win_in_any_order() {
+        let mut old = Leader::with_stores();
+        old.change_store(1, StoreChange::Drain(Drain { cancel: false }));
+        let copy = old.records.clone();
+        old.register(4, 100);
+        old.set_gc_life(HOUR_MS);
+        let early = old.report(1);
+        old.change_store(1, StoreChange::Drain(Drain { cancel: true }));
+        old.change_store(4, StoreChange::Drain(Drain { cancel: false }));
+        old.set_gc_life(2 * HOUR_MS);
+        let late = old.report(2);
+        for reports in [[&early, &late], [&late, &early]] {
+            let mut restored = Leader::start(&copy, 2, NOW + HOUR_MS);
+            for report in reports {
+                restored.merge(report);
+            }
+            assert_eq!(restored.core.checkpoint().stores, old.core.checkpoint().stores);
+            assert_eq!(restored.core.settings.gc_life_ms, 2 * HOUR_MS);
+        }
+    }
+
+    #[test]
+    fn a_store_whose_earlier_starts_are_gone_is_no_older_copy() {
+        let mut old = Leader::with_stores();
+        let mut restored = Leader::start(&old.records, 2, NOW);
+        old.change_store(1, StoreChange::Restore(Restore {}));
+        old.register(1, 200);
+        restored.merge(&old.report(1));
+        for (incarnation, verdict) in [(200, Verdict::Start), (100, Verdict::Wait)] {
+            let request = CheckDirectoryRequest {
+                header: None,
+                store_id: 1,
+                incarnations: vec![incarnation],
+            };
+            let checked = restored.decide(|core, now_ms| core.check_directory(&request, now_ms));
+            assert_eq!(checked.verdict(), verdict);
+        }
+    }
+
+    #[test]
+    fn a_removed_store_stays_removed_although_it_has_registered_again() {
+        let mut leader = Leader::with_stores();
+        let mut report = leader.report(1);
+        let store = &mut report.checkpoint.as_mut().unwrap().stores[2];
+        *store = with_state(store.clone(), StateChange::Remove);
+        leader.register(3, 100);
+        leader.merge(&report);
+        assert!(leader.core.store(3.into()).unwrap().is_tombstone());
+    }
+
+    #[test]
+    fn what_an_earlier_version_wrote_is_not_undone() {
+        let mut old = Leader::with_stores();
+        let report = old.report(1);
+        old.change_store(1, StoreChange::Drain(Drain { cancel: false }));
+        let Some(Record::Store(store)) = old.records.get_mut(&Key::Store(1.into())) else {
+            panic!()
+        };
+        store.revision = 0;
+        let mut leader = Leader::start(&old.records, 2, NOW);
+        for _ in 0..2 {
+            leader.merge(&report);
+            assert!(leader.core.store(1.into()).unwrap().is_leaving());
+        }
+    }
+
+    #[test]
+    fn a_copy_from_before_the_first_regions_plans_no_others() {
+        let mut restored = Leader::start(&Records::new(), 1, NOW);
+        restored.merge(&Leader::with_stores().report(1));
+        restored.register(1, 100);
+        assert_eq!(restored.core.initial_regions(1.into()), Ok(Some(vec![])));
+    }
+
+    #[test]
+    fn numbers_out_of_range_are_refused() {
+        let mut leader = Leader::with_stores();
+        let faults: [fn(&mut CheckpointReport) -> &mut u64; 5] = [
+            |report| &mut report.id_max,
+            |report| &mut report.age_ms,
+            |report| &mut report.checkpoint.as_mut().unwrap().id_end,
+            |report| &mut report.checkpoint.as_mut().unwrap().timestamp_end_ms,
+            |report| &mut report.checkpoint.as_mut().unwrap().safe_point,
+        ];
+        for field in faults {
+            let mut report = leader.report(1);
+            *field(&mut report) = u64::MAX;
+            assert!(matches!(
+                leader.core.merge_checkpoint(report, NOW),
+                Err(Error::Invalid { .. })
+            ));
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! The flags of a scheduler process that are policy of the whole cluster.
+//!
+//! They give the first values. Once the cluster has regions, its leader adds them to the record of
+//! the settings, and the recorded values replace the flags of every later leader. Earlier releases
+//! ignore these items.
+
+use proto::flotillapb::{self, ConfigItem};
+
+use super::Settings;
+use crate::core::{Change, Config, Record, Scheduler};
+
+/// Distinguishes the items of flags from those of settings.
+const PREFIX: &str = "flag.";
+
+/// The name and value of each flag, and the setting that changes its effect.
+fn flags(config: &Config) -> [(&'static str, u64, &'static str); 3] {
+    [
+        ("replicas", config.replicas.into(), "max_replicas"),
+        ("store_down_ms", config.store_down_ms, "store_disconnect_ms"),
+        ("max_store_down_ms", config.max_store_down_ms, "max_store_down_ms"),
+    ]
+}
+
+fn recorded<T: std::str::FromStr>(record: &flotillapb::Settings, flag: &str) -> Option<T> {
+    let item = record.items.iter().find(|item| item.name.strip_prefix(PREFIX) == Some(flag))?;
+    item.value.parse().ok()
+}
+
+impl Config {
+    /// Takes the values that the record has.
+    pub(crate) fn adopt(&mut self, record: &flotillapb::Settings) {
+        self.replicas = recorded(record, "replicas").unwrap_or(self.replicas);
+        self.store_down_ms = recorded(record, "store_down_ms").unwrap_or(self.store_down_ms);
+        self.max_store_down_ms =
+            recorded(record, "max_store_down_ms").unwrap_or(self.max_store_down_ms);
+    }
+}
+
+impl Scheduler {
+    /// The record of these settings. Until the cluster has regions, its flags may be corrected.
+    pub(crate) fn record_of(&self, settings: &Settings) -> flotillapb::Settings {
+        let mut record = settings.record(&self.config);
+        if self.plan.is_some() {
+            record.items.extend(flags(&self.config).map(|(flag, value, _)| ConfigItem {
+                name: format!("{PREFIX}{flag}"),
+                value: value.to_string(),
+                ..ConfigItem::default()
+            }));
+        }
+        record
+    }
+
+    /// Records the flags if that is due. It waits for the stores' checkpoints, which may have them.
+    pub(crate) fn record_flags(&mut self, change: &mut Change) {
+        let is_recorded = recorded::<u32>(&self.settings_record, "replicas").is_some();
+        if is_recorded || self.plan.is_none() || !self.has_confirmed_records() {
+            return;
+        }
+        // After an upgrade, this leader may not be the member that has created the cluster.
+        let first_regions = self.plan.iter().flat_map(|plan| &plan.regions);
+        let first_replicas = first_regions.map(|region| region.peers.len() as u32);
+        self.config.replicas = first_replicas.fold(self.config.replicas, Ord::max);
+        change.put(Record::Settings(self.record_of(&self.settings)));
+    }
+
+    /// A warning for each flag of a process that is not the default, and has no effect.
+    pub fn ignored_flags(&self, process: &Config) -> Vec<String> {
+        let (defaults, kept) = (flags(&Config::default()), flags(&self.config));
+        let mut warnings = Vec::new();
+        for (at, (flag, given, setting)) in flags(process).into_iter().enumerate() {
+            let (default, kept) = (defaults[at].1, kept[at].1);
+            // Fewer replicas than the default apply only to the first regions.
+            let is_set = if flag == "replicas" { given > default } else { given != default };
+            let in_force = self.settings.value_of(setting);
+            if is_set && given != kept && in_force != Some(given.to_string()) {
+                warnings.push(format!(
+                    "{flag} = {given} of this process is ignored, because the cluster was created \
+                     with {kept}; `flotilla config set {setting}={given}` changes the cluster"
+                ));
+            }
+        }
+        warnings
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::flotillapb::ConfigRequest;
+
+    use super::*;
+    use crate::core::test_leader::{Leader, NOW, Records};
+
+    #[test]
+    fn a_leader_with_other_flags_keeps_the_policy_of_the_cluster() {
+        let first = Config { initial_stores: 5, replicas: 5, ..Config::default() };
+        let first = Config { max_store_down_ms: 3_600_000, ..first };
+        let mut old = Leader::start_with(first.clone(), &Records::new(), 1, NOW);
+        old.decide(|core, _| Ok(core.alloc_ids(9)));
+        (1..=5).for_each(|id| old.register(id, 100));
+        old.pass(100);
+
+        let other = Config { store_down_ms: 77_000, ..Config::default() };
+        let mut new = Leader::start_with(other.clone(), &old.records, 2, NOW + 200);
+        new.pass(100);
+        assert_eq!(new.core.settings, old.core.settings);
+        assert_eq!(new.core.config.replicas, 5);
+        let [warning] = &new.core.ignored_flags(&other)[..] else { panic!("one flag differs") };
+        assert!(warning.contains("`flotilla config set store_disconnect_ms=77000`"), "{warning}");
+
+        // This is the default of the new leader's process.
+        let (name, value) = ("max_store_down_ms".into(), "600000".into());
+        let set = vec![ConfigItem { name, value, ..ConfigItem::default() }];
+        new.decide(|core, _| core.configure(&ConfigRequest { set, ..ConfigRequest::default() }));
+        let back = Leader::start_with(first, &new.records, 3, NOW + 400);
+        assert_eq!(back.core.settings.max_store_down_ms, 600_000);
+    }
+}

@@ -1,0 +1,206 @@
+//! Serves requests to add and remove members, and takes the steps of [`crate::membership`] while
+//! this member leads.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use proto::flotillapb::members_server::Members as MembersService;
+use proto::flotillapb::{JoinRequest, JoinResponse, MemberView};
+use raft::Term;
+use raftstore::command::WriteResult;
+use slog::Logger;
+use tonic::{Request, Response, Status};
+
+use super::member_exchange::MemberExchange;
+use crate::core;
+use crate::membership::{self, ChangeError, Member, MemberList, ReadError, Step};
+use crate::server::driver::{Driver, Refusal, Role};
+use crate::server::error::Error;
+use crate::server::error_map::status;
+use crate::server::members::configured::{bare, check_member, is_unspecified};
+use crate::server::members::registry;
+
+const STEP_INTERVAL: Duration = Duration::from_millis(100);
+/// For this long after a join no running voter is removed. Stores and clients ask for the members
+/// more often, so they learn the new address before the last one that they know is gone.
+const REMOVAL_DELAY: Duration = Duration::from_secs(5);
+
+pub(crate) struct MemberChanges {
+    driver: Arc<Driver>,
+    exchange: MemberExchange,
+}
+
+impl MemberChanges {
+    pub(crate) fn new(driver: Arc<Driver>, log: Logger) -> MemberChanges {
+        MemberChanges { exchange: MemberExchange::new(Arc::clone(&driver), log), driver }
+    }
+
+    /// Returns when this member was removed, runs on an old copy, or cannot read the list.
+    pub(crate) async fn run(&self) -> Error {
+        let stepping = async {
+            loop {
+                if let Err(error) = self.step().await {
+                    return error;
+                }
+                tokio::time::sleep(STEP_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            error = stepping => error,
+            () = self.exchange.run() => unreachable!("it never returns"),
+        }
+    }
+
+    /// Follows the replica's list; on the leader, takes one step.
+    async fn step(&self) -> Result<(), Error> {
+        let Driver { members, replica, .. } = &*self.driver;
+        let region = replica.region_status().await;
+        let list = self.stored_list()?;
+        self.exchange.adopt(list.clone()).await;
+        members.check_not_removed()?;
+        let Some(region) = region else { return Ok(()) };
+        let term = region.raft.term;
+        if self.serving() != Some(term) || list.version == 0 {
+            return Ok(());
+        }
+        self.check_not_old_copy(term).await?;
+        let deferred: Vec<u64> = match members.since_last_join() < REMOVAL_DELAY {
+            true => self.driver.active().iter().map(|id| id.get()).collect(),
+            false => Vec::new(),
+        };
+        let mut steps = membership::steps(&list, &region, &deferred);
+        let announced = list.members.iter().map(|member| members.as_announced(member));
+        let moved = announced.filter(|member| !list.members.contains(member));
+        steps.extend(moved.map(|member| Step::Write(membership::with_member(&list, member))));
+        for step in steps {
+            let is_taken = match step {
+                Step::ChangePeer(change) => replica.change_peer(&region, change).await.is_ok(),
+                Step::Write(next) => self.write(term, &list, next).await,
+            };
+            if is_taken {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if this leader's log lacks a committed list. Then its data are from before that
+    /// change, and the later members can elect a second leader.
+    async fn check_not_old_copy(&self, term: Term) -> Result<(), Error> {
+        let Driver { members, replica, .. } = &*self.driver;
+        let known = members.list().version;
+        let is_behind = || -> Result<bool, ReadError> {
+            Ok(membership::read(replica.engine())?.map_or(0, |list| list.version) < known)
+        };
+        if !is_behind()? {
+            return Ok(());
+        }
+        // A follower may apply a list first. After any write, all earlier entries are applied here.
+        let barrier = registry::registration(&[members.me()]);
+        if replica.write(term, barrier).await.is_ok() && is_behind()? {
+            return Err(Error::OldCopy(members.own().name));
+        }
+        Ok(())
+    }
+
+    /// Refuses the recovery of a cluster of which another group is known to be running.
+    pub(super) fn check_no_other_group(&self, cluster_id: u64) -> Result<(), Refusal> {
+        let Some(Member { name, peer_address, .. }) = self.exchange.foreign_member(cluster_id)
+        else {
+            return Ok(());
+        };
+        Err(refused(format!(
+            "scheduler {name} of cluster {cluster_id} is still running at {peer_address}. If \
+             `flotilla members` shows a leader there, remove the lost member there and start it \
+             with --join and an empty directory; otherwise stop all earlier members first"
+        )))
+    }
+
+    fn serving(&self) -> Option<Term> {
+        match *self.driver.role().borrow() {
+            Role::Serving(term) => Some(term),
+            _ => None,
+        }
+    }
+
+    /// The list in this member's replica; if there is none, the one that it knows.
+    fn stored_list(&self) -> Result<MemberList, ReadError> {
+        let stored = membership::read(self.driver.replica.engine())?;
+        Ok(stored.unwrap_or_else(|| self.driver.members.list()))
+    }
+
+    /// Returns whether `next` is known to have replaced `current`.
+    async fn write(&self, term: Term, current: &MemberList, next: MemberList) -> bool {
+        let outcome = self.driver.replica.write(term, membership::request(current, &next)).await;
+        let is_written = matches!(outcome, Ok(WriteResult::Swapped { swapped: true, .. }));
+        if is_written {
+            self.exchange.adopt(next).await;
+        }
+        is_written
+    }
+
+    /// Decides on the list, given the ids of the running members; returns the list afterwards.
+    async fn change(
+        &self,
+        decide: impl FnOnce(&MemberList, &[u64]) -> Result<Option<MemberList>, ChangeError>,
+    ) -> Result<MemberList, Refusal> {
+        let term = self.serving().ok_or(Refusal::NotLeader)?;
+        let answers = self.exchange.ask_all().await;
+        let list = self.stored_list().map_err(refused)?;
+        self.driver.replica.confirm(term).await.map_err(|_| Refusal::NotLeader)?;
+        if let Some(address) = answers.outdated.first().filter(|_| list.version == 0) {
+            return Err(refused(format!(
+                "the member at {address} runs a version with a fixed list of members: upgrade it \
+                 first"
+            )));
+        }
+        let Some(next) = decide(&list, &answers.running).map_err(refused)? else { return Ok(list) };
+        // After `NotLeader` the request is repeated, and decided on the list of then.
+        self.write(term, &list, next.clone()).await.then_some(next).ok_or(Refusal::NotLeader)
+    }
+
+    /// Begins the removal of a member.
+    pub(crate) async fn remove(&self, id: u64) -> Result<(), Refusal> {
+        self.change(|list, running| membership::remove(list, id, running)).await.map(drop)
+    }
+}
+
+fn refused(reason: impl ToString) -> Refusal {
+    core::Error::Refused(reason.to_string()).into()
+}
+
+#[tonic::async_trait]
+impl MembersService for MemberChanges {
+    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
+        let JoinRequest { member, used_address } = request.into_inner();
+        let new = member.filter(|member| member.join_token != 0);
+        let new = new.ok_or_else(|| Status::invalid_argument("a member with a token is needed"))?;
+        check_member(&new).map_err(Status::invalid_argument)?;
+        let used = bare(&used_address).map_err(Status::invalid_argument)?;
+        if is_unspecified(&new.peer_address) {
+            return Err(Status::invalid_argument(format!(
+                "other members cannot connect to {}: set --advertise-url",
+                new.peer_address
+            )));
+        }
+        let decide = |list: &MemberList, running: &[u64]| {
+            let mut list = list.clone();
+            // A single member on all interfaces is known by the address that has reached it.
+            if let [Member { peer_address, client_url, .. }] = &mut list.members[..]
+                && is_unspecified(&self.driver.members.own().peer_address)
+            {
+                (*client_url, *peer_address) = (format!("http://{used}"), used);
+            }
+            membership::join(&list, &new, running)
+        };
+        let list = self.change(decide).await.map_err(status)?;
+        Ok(Response::new(JoinResponse { list: Some(list) }))
+    }
+
+    async fn exchange(&self, request: Request<MemberView>) -> Result<Response<MemberView>, Status> {
+        match self.exchange.receive(request.into_inner()).await {
+            Some(_) => Ok(Response::new(self.exchange.view())),
+            None => Err(Status::failed_precondition("the sender is not of this group")),
+        }
+    }
+}

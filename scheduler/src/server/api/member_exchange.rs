@@ -1,0 +1,161 @@
+//! Members tell each other their addresses and the latest list that they know, beside Raft.
+//!
+//! Raft alone cannot do that: a member that was down needs the address of a leader that has joined
+//! since before it can answer it, and a removed member gets no more entries.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use admission::ConnectionKind;
+use futures::future::join_all;
+use parking_lot::Mutex;
+use proto::boundary::FORMAT_ANY_BYTES;
+use proto::flotillapb::MemberView;
+use proto::flotillapb::members_client::MembersClient;
+use slog::{Logger, info};
+use tokio::time::Instant;
+use tonic::Code;
+use tonic::transport::{Channel, Endpoint};
+
+use crate::membership::{Member, MemberList};
+use crate::server::driver::{Driver, Role};
+use crate::server::members::configured::check_member;
+use crate::server::members::registry;
+
+const INTERVAL: Duration = Duration::from_millis(500);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// For this long after its last view a member of another group counts as running.
+const FOREIGN_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) struct MemberExchange {
+    driver: Arc<Driver>,
+    /// Connections that have worked, by address.
+    channels: Mutex<BTreeMap<String, Channel>>,
+    /// The last view from another cluster: its id, the sender, and when it came.
+    foreign: Mutex<Option<(u64, Member, Instant)>>,
+    log: Logger,
+}
+
+/// The result of asking all members.
+#[derive(Debug, Default)]
+pub(super) struct Answers {
+    /// Ids of those that have answered, and of this one.
+    pub(super) running: Vec<u64>,
+    /// Addresses that do not know the call.
+    pub(super) outdated: Vec<String>,
+}
+
+impl MemberExchange {
+    pub(crate) fn new(driver: Arc<Driver>, log: Logger) -> MemberExchange {
+        MemberExchange { driver, channels: Mutex::default(), foreign: Mutex::default(), log }
+    }
+
+    /// Never returns.
+    pub(crate) async fn run(&self) {
+        loop {
+            self.ask_all().await;
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+
+    /// Exchanges views with all members; without a leader also with the addresses in the settings.
+    pub(super) async fn ask_all(&self) -> Answers {
+        let members = &self.driver.members;
+        let me = members.me().get();
+        let others = members.all().into_iter().filter(|member| member.id != me);
+        let mut addresses: BTreeSet<String> = others.map(|member| member.peer_address).collect();
+        if *self.driver.role().borrow() == Role::NoLeader {
+            addresses.extend(members.configured.other_addresses());
+        }
+        self.channels.lock().retain(|address, _| addresses.contains(address));
+        let outcomes = join_all(addresses.iter().map(|address| self.ask(address))).await;
+        let mut answers = Answers { running: vec![me], ..Answers::default() };
+        for (address, outcome) in addresses.into_iter().zip(outcomes) {
+            match outcome {
+                Ok(id) => answers.running.push(id),
+                Err(Code::Unimplemented) => answers.outdated.push(address),
+                Err(_) => drop(self.channels.lock().remove(&address)),
+            }
+        }
+        answers
+    }
+
+    /// Returns the id of the member at `address`.
+    async fn ask(&self, address: &str) -> Result<u64, Code> {
+        let endpoint = Endpoint::from_shared(format!("http://{address}"));
+        let endpoint = endpoint.map_err(|_| Code::InvalidArgument)?.connect_timeout(ANSWER_TIMEOUT);
+        let endpoint = ConnectionKind::Server.mark(endpoint);
+        let connect = || self.driver.replica.security.connect_lazy(&endpoint);
+        let channel =
+            self.channels.lock().entry(address.to_owned()).or_insert_with(connect).clone();
+        let mut client = MembersClient::new(channel);
+        let answer = tokio::time::timeout(ANSWER_TIMEOUT, client.exchange(self.view())).await;
+        let answer = answer.map_err(|_| Code::DeadlineExceeded)?.map_err(|status| status.code())?;
+        self.receive(answer.into_inner()).await.ok_or(Code::FailedPrecondition)
+    }
+
+    pub(crate) fn view(&self) -> MemberView {
+        let Driver { members, replica, .. } = &*self.driver;
+        let list = members.list();
+        let ids = list.members.iter().map(|member| member.id);
+        let registered = ids.filter(|id| replica.is_registered((*id).into()) == Ok(true)).collect();
+        let cluster_id = self.driver.known_cluster_id();
+        let (sender, list) = (Some(members.own()), Some(list));
+        MemberView { cluster_id, sender, list, registered, boundary_format: FORMAT_ANY_BYTES }
+    }
+
+    /// A running scheduler of that other cluster, which has this address in its list.
+    pub(super) fn foreign_member(&self, cluster_id: u64) -> Option<Member> {
+        let (cluster, member, seen_at) = self.foreign.lock().clone()?;
+        (cluster == cluster_id && seen_at.elapsed() < FOREIGN_TIMEOUT).then_some(member)
+    }
+
+    /// Takes the view of another member and returns its id; `None` if the view is invalid or from
+    /// another group.
+    pub(super) async fn receive(&self, view: MemberView) -> Option<u64> {
+        let (sender, list) = (view.sender?, view.list?);
+        let members = &self.driver.members;
+        let (me, known, ours) =
+            (members.me().get(), members.list(), self.driver.known_cluster_id());
+        // Groups whose first members have the same names have the same id.
+        let is_foreign = list.group_id != known.group_id
+            || (ours != 0 && view.cluster_id != 0 && ours != view.cluster_id);
+        check_member(&sender).ok()?;
+        if is_foreign && view.cluster_id != 0 {
+            *self.foreign.lock() = Some((view.cluster_id, sender.clone(), Instant::now()));
+        }
+        if is_foreign || sender.id == me {
+            return None;
+        }
+        // Only a member that has stored entries is registered, so that was an earlier process.
+        let is_new = ours == 0 && known.version == 0;
+        if is_new && view.registered.contains(&me) && self.driver.replica.is_pristine().await {
+            let error = registry::lost_disk(&members.own().name, &sender.name);
+            self.driver.stop(&error.to_string());
+            return None;
+        }
+        self.adopt(list).await;
+        let id = sender.id;
+        members.note_format(id, view.boundary_format);
+        members.note_address(sender);
+        Some(id)
+    }
+
+    /// Uses a committed list from now on, if it is later than the known one.
+    pub(crate) async fn adopt(&self, list: MemberList) {
+        if list.version <= self.driver.members.list().version {
+            return;
+        }
+        let describe = |member: &Member| format!("{} ({:?})", member.name, member.state());
+        let text = list.members.iter().map(describe).collect::<Vec<_>>().join(", ");
+        let (driver, log) = (Arc::clone(&self.driver), self.log.clone());
+        let save = move || match driver.members.adopt(driver.replica.engine(), list) {
+            Ok(true) => info!(log, "members changed"; "members" => text),
+            Ok(false) => {}
+            Err(error) => driver.stop(&error.to_string()),
+        };
+        // Fails only if the runtime is shutting down.
+        let _ = tokio::task::spawn_blocking(save).await;
+    }
+}

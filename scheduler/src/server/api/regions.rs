@@ -1,0 +1,170 @@
+//! Lookups and splits of regions in the service `pdpb.PD`.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use proto::boundary::{BOUNDARY_BYTES_MAX, FORMAT_ANY_BYTES, View};
+use proto::{codec, pdpb};
+use tokio::time::{Instant, sleep};
+
+use super::{ResponseError, Service};
+use crate::core::{self, RegionInfo, Scheduler};
+
+/// How long a lookup waits for a region that is about to be reported: at bootstrap, or after a
+/// restart. Clients retry ten times without a pause and then give up. Ours waits for a second.
+const REGION_TIMEOUT: Duration = Duration::from_millis(800);
+
+pub(super) fn region_response(found: Option<RegionInfo>) -> pdpb::GetRegionResponse {
+    let Some(info) = found else { return Default::default() };
+    pdpb::GetRegionResponse {
+        header: None,
+        region: Some(info.meta),
+        leader: info.leader,
+        down_peers: info.down_peers,
+        pending_peers: info.pending_peers,
+    }
+}
+
+/// The same regions in the old and in the new fields of the response.
+fn scan_response(found: Vec<RegionInfo>) -> pdpb::ScanRegionsResponse {
+    let mut response = pdpb::ScanRegionsResponse::default();
+    for info in found {
+        response.region_metas.push(info.meta.clone());
+        response.leaders.push(info.leader.unwrap_or_default());
+        response.regions.push(info.into());
+    }
+    response
+}
+
+/// Zero or less means no limit.
+fn limit(asked: i32) -> usize {
+    usize::try_from(asked).ok().filter(|&limit| limit > 0).unwrap_or(usize::MAX)
+}
+
+impl Service {
+    /// Looks something up; waits for it if the regions are about to be reported. `None` if it is
+    /// not there although the cluster has regions.
+    async fn find<R>(
+        &self,
+        find: impl Fn(&Scheduler) -> Option<R>,
+    ) -> Result<Option<R>, ResponseError> {
+        let found = self.driver.find_region(find, REGION_TIMEOUT).await?;
+        if found.is_none() {
+            self.check_bootstrapped().await?;
+        }
+        Ok(found)
+    }
+
+    pub(crate) async fn find_region(
+        &self,
+        find: impl Fn(&Scheduler) -> Option<RegionInfo>,
+    ) -> Result<pdpb::GetRegionResponse, ResponseError> {
+        Ok(region_response(self.find(find).await?))
+    }
+
+    pub(super) async fn scan_regions(
+        &self,
+        request: pdpb::ScanRegionsRequest,
+        view: View,
+    ) -> Result<pdpb::ScanRegionsResponse, ResponseError> {
+        let find = |core: &Scheduler| {
+            let (start, end) = (&request.start_key, &request.end_key);
+            let found = core.lookup(view).scan(start, end, limit(request.limit));
+            (!found.is_empty()).then_some(found)
+        };
+        Ok(scan_response(self.find(find).await?.unwrap_or_default()))
+    }
+
+    pub(super) async fn batch_scan_regions(
+        &self,
+        request: &pdpb::BatchScanRegionsRequest,
+        view: View,
+    ) -> Result<pdpb::BatchScanRegionsResponse, ResponseError> {
+        if request.ranges.is_empty() {
+            return Ok(Default::default());
+        }
+        let (limit, covered) = (limit(request.limit), request.contain_all_key_range);
+        let find = |core: &Scheduler| match core.lookup(view).batch_scan(
+            &request.ranges,
+            limit,
+            covered,
+        ) {
+            Ok(found) if found.is_empty() => None,
+            Ok(found) => Some(Ok(found.into_iter().map(pdpb::Region::from).collect())),
+            Err(_) if core.region_count() == 0 => None,
+            Err(error) => Some(Err(error)),
+        };
+        let regions = self.find(find).await?.transpose()?.unwrap_or_default();
+        Ok(pdpb::BatchScanRegionsResponse { header: None, regions })
+    }
+}
+
+/// How long `SplitRegions` waits for the new regions. PD's client for Go, and a member that
+/// forwards the call, give up after three seconds.
+const SPLIT_TIMEOUT: Duration = Duration::from_millis(2500);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+impl Service {
+    async fn allow_any_boundary(&self) -> Result<(), ResponseError> {
+        let members = self.driver.members.without_format(FORMAT_ANY_BYTES);
+        let allow = move |core: &mut Scheduler, _| Ok((core.allow_any_boundary(&members)?, ()));
+        Ok(self.driver.change(allow).await?)
+    }
+
+    /// Fails if one of the keys cannot be a boundary in this cluster yet.
+    pub(super) async fn allow_boundaries(&self, keys: &[Bytes]) -> Result<(), ResponseError> {
+        match keys.iter().all(|key| codec::is_boundary(key)) {
+            true => Ok(()),
+            false => self.allow_any_boundary().await,
+        }
+    }
+
+    pub(super) async fn ask_batch_split(
+        &self,
+        request: pdpb::AskBatchSplitRequest,
+    ) -> Result<pdpb::AskBatchSplitResponse, ResponseError> {
+        let pdpb::AskBatchSplitRequest { region, split_count, any_boundary, .. } = request;
+        let region = region.unwrap_or_default();
+        if any_boundary && let Err(refusal) = self.allow_any_boundary().await {
+            if let ResponseError::Header(error) = &refusal {
+                let (id, reason) = (region.id.into(), error.message.clone());
+                self.driver.with_core(|core, _| core.note_split_ids(id, Err(reason))).await?;
+            }
+            return Err(refusal);
+        }
+        let ask = move |core: &mut Scheduler, _| core.ask_split(&region, split_count);
+        let ids = self.driver.change(ask).await?;
+        Ok(pdpb::AskBatchSplitResponse { header: None, ids, any_boundary })
+    }
+
+    /// Splits at the keys as they are. Responds when regions start at all of them, or with those
+    /// that do when the time is up.
+    pub(super) async fn split_regions(
+        &self,
+        mut keys: Vec<Bytes>,
+    ) -> Result<pdpb::SplitRegionsResponse, ResponseError> {
+        if keys.iter().any(|key| !(1..=BOUNDARY_BYTES_MAX).contains(&key.len())) {
+            let reason = format!("a key must have 1 to {BOUNDARY_BYTES_MAX} bytes");
+            return Err(core::Error::Invalid { field: "split_keys", reason }.into());
+        }
+        self.check_bootstrapped().await?;
+        self.allow_boundaries(&keys).await?;
+        keys.sort_unstable();
+        keys.dedup();
+        let deadline = Instant::now() + SPLIT_TIMEOUT;
+        loop {
+            let step = |core: &mut Scheduler, now_ms| core.split_at_keys(&keys, now_ms);
+            let regions_id = self.driver.with_core(step).await?;
+            if regions_id.len() == keys.len() || Instant::now() >= deadline {
+                let finished = (100 * regions_id.len()).checked_div(keys.len()).unwrap_or(100);
+                let finished_percentage = finished as u64;
+                return Ok(pdpb::SplitRegionsResponse {
+                    header: None,
+                    finished_percentage,
+                    regions_id,
+                });
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
