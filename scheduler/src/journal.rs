@@ -11,7 +11,8 @@
 //! 2. `load` must run with a read permit of that same term: then it sees every committed write, and
 //!    nothing else can be committed in the meantime.
 //!
-//! The server and the simulator both use this mapping. Tests: below, and at [`crate::leadership`].
+//! The server and the simulator both use this mapping. The tests of [`crate::leadership`] use it,
+//! too.
 
 use bytes::Bytes;
 use engine::{Cf, Engine, KeyRange, Op};
@@ -26,14 +27,14 @@ use raftstore::raw_value;
 use crate::core::{Change, Key, Record, RecordError};
 
 pub const REGION: RegionId = RegionId::new(1);
-/// Its first epoch. Reads and writes depend only on `version`, which never changes.
+/// The region's first epoch. Reads and writes depend only on `version`, which never changes.
 const EPOCH: metapb::RegionEpoch = metapb::RegionEpoch { conf_ver: 1, version: 1 };
 /// The raw column family that holds the records.
 const DATA: RawCf = RawCf::Default;
 /// Holds [`Key::ReportsTerm`]: earlier versions refuse unknown records in [`DATA`].
 const EXTENSION: RawCf = RawCf::Write;
 
-/// Why the records cannot be read. Always final.
+/// Why the records cannot be read. A retry does not help.
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
     #[error("scheduler state cannot be read: {0}")]

@@ -23,9 +23,10 @@
 //! 4. After a start of all members the records may be an older copy: until the stores have reported
 //!    their checkpoints, only [`Leadership::decide_early`] changes them.
 //!
-//! Free of IO: the caller reports the role, executes each [`Task`] and reports the outcome. After
-//! it took an answer from the scheduler and before it sends it ([`Leadership::with_core`]), the
-//! caller must confirm the leadership: by a lease of the term, or by a read permit in it.
+//! This module does no IO: the caller reports the role, executes each [`Task`] and reports the
+//! outcome. After it took an answer from the scheduler and before it sends it
+//! ([`Leadership::with_core`]), the caller must confirm the leadership: by a lease of the term, or
+//! by a read permit in it.
 //!
 //! The crate's `tests/` and the simulator run it over real stores.
 

@@ -19,11 +19,11 @@
 //!
 //! **Placement.** Operators repair, move, split and merge regions: `docs/internals/placement.md`.
 //!
-//! **Not implemented.** TLS; balancing of follower reads (only load on leaders is balanced).
+//! **Not implemented.** Follower reads are not balanced, only the load on leaders is.
 //!
 //! **Tests.** Unit tests are beside the modules of `core`; `core/model` is a simulated cluster that
 //! executes the scheduler's instructions; `tests/` runs the service over gRPC, with restarts and
-//! failovers. The scenarios of project 3c are in `tests/tests/project3c.rs` of the workspace.
+//! failovers. The scenarios of project 3c are in `tests/tests/stages/project3c` of the workspace.
 
 pub mod core;
 pub mod journal;

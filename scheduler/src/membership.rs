@@ -1,4 +1,4 @@
-//! The list of the scheduler's members, and how it changes. Free of IO but for [`read`].
+//! The list of the scheduler's members, and how it changes. Only [`read`] does IO.
 //!
 //! The list is one value in the scheduler's region and says what is wanted. A request only changes
 //! the list ([`join`], [`remove`]). The leader then changes the region's peers to match it, one
@@ -31,7 +31,7 @@ use raftstore::raw_value::{self, UnixMs};
 pub use proto::flotillapb::{SchedulerMember as Member, SchedulerMembers as MemberList};
 pub use proto::pdpb::MemberState;
 
-/// Five, and two that replace some of them.
+/// A group has at most five members, and two more while some are replaced.
 pub const MEMBERS_MAX: usize = 7;
 /// A learner that lacks more committed entries than this is not promoted.
 const LAG_ENTRIES_MAX: u64 = 16;
@@ -209,7 +209,7 @@ pub fn steps(list: &MemberList, leader: &RegionStatus, deferred: &[u64]) -> Vec<
             }
         }
     };
-    // A member that was removed while the entry that adds its learner was not applied yet.
+    // A peer is not listed if its member was removed before the entry that adds it was applied.
     let unlisted = peers.iter().filter(|peer| is_removed(list, peer.id));
     let unlisted = unlisted.map(|peer| change(ConfChangeType::RemoveNode, peer.id));
     // The leader leaves last, so that it does not hand over to another member that leaves.

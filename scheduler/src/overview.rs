@@ -17,7 +17,7 @@ pub const STORE_ADDRESSES_PATH: &str = "/api/v1/store-addresses";
 pub struct Selection {
     /// Position, in key order, of the first region of the band.
     pub first: usize,
-    /// Regions in the band; `None`: all from `first` on.
+    /// Number of regions in the band; `None` means all from `first` on.
     pub count: Option<usize>,
     /// List only the events of this region.
     pub region: Option<u64>,
@@ -28,11 +28,11 @@ pub struct Selection {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Overview {
-    /// Text, because JavaScript would round the number.
+    /// The id is text, because JavaScript would round the number.
     pub cluster_id: String,
     pub version: String,
     pub time_ms: u64,
-    /// Events and history begin here.
+    /// When this leader took over; events and history begin then.
     pub leader_since_ms: u64,
     /// When to ask again so as to see a missing heartbeat at once.
     pub refresh_ms: u64,
@@ -74,9 +74,9 @@ pub struct Store {
     pub address: String,
     pub labels: BTreeMap<String, String>,
     pub state: String,
-    /// Its heartbeat is overdue, whatever its state.
+    /// The store's heartbeat is overdue, whatever its state.
     pub is_silent: bool,
-    /// Its disk does not respond.
+    /// The store's disk does not respond.
     pub is_busy: bool,
     pub problem: String,
     pub heard_ms_ago: u64,
@@ -84,7 +84,7 @@ pub struct Store {
     pub peers: usize,
     pub disk_capacity_bytes: u64,
     pub disk_available_bytes: u64,
-    /// The store's own files.
+    /// The size of the store's own files.
     pub disk_used_bytes: u64,
     pub memory_bytes: u64,
     pub reads: Rate,
@@ -122,7 +122,7 @@ pub struct Segment {
     /// Position and id of the first region.
     pub first: usize,
     pub id: u64,
-    /// For display: escaped and shortened. Empty means unbounded.
+    /// The boundaries, escaped and shortened for display. Empty means unbounded.
     pub start: String,
     pub end: String,
     pub regions: RegionTotals,
@@ -136,7 +136,7 @@ pub struct Segment {
 #[serde(default)]
 pub struct KeyLocation {
     pub region: u64,
-    /// Of the region, in key order.
+    /// The position of the region in key order.
     pub position: usize,
 }
 
@@ -159,7 +159,7 @@ pub struct Event {
     pub time_ms: u64,
     pub kind: String,
     pub region: Option<u64>,
-    /// The store that it is about: the new leader, or the target of a move.
+    /// The store that the event is about: the new leader, or the target of a move.
     pub store: Option<u64>,
     pub text: String,
 }
@@ -169,9 +169,9 @@ pub struct Event {
 #[serde(default)]
 pub struct EventGroup {
     pub count: usize,
-    /// The time of the oldest.
+    /// The time of the oldest event.
     pub since_ms: u64,
-    /// The latest few, newest first.
+    /// The latest few events, newest first.
     pub events: Vec<Event>,
 }
 

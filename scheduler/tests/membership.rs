@@ -68,7 +68,7 @@ impl Run {
         stored.unwrap_or_else(|| self.lists[&0].clone())
     }
 
-    /// All that consider themselves the leader.
+    /// The peers that consider themselves the leader.
     fn leaders(&self) -> Vec<RegionStatus> {
         let running = self.cluster.nodes.iter().filter(|node| !node.down);
         let peers = running.filter_map(|node| node.store.region_status(journal::REGION));

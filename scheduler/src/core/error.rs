@@ -51,7 +51,7 @@ pub enum Error {
     #[error("store {store} was started a second time, at {address}")]
     StartedAgain {
         store: StoreId,
-        /// That of the later process.
+        /// The address of the later process.
         address: String,
     },
     /// The heartbeat is older than the known state of the region.
@@ -65,7 +65,7 @@ pub enum Error {
     RegionUnknown(RegionId),
     #[error("no region is known that holds the key {0}")]
     KeyUnknown(String),
-    /// A range of keys is only partly known; has the first missing key.
+    /// A range of keys is only partly known. The field is the first missing key.
     #[error("no region is known that holds the keys from {0} on")]
     RangeNotCovered(String),
     /// The request is valid but cannot be executed in the current state.

@@ -10,11 +10,11 @@ use std::ops::Range;
 
 use super::record::{Change, Record};
 
-/// Size of a window.
+/// Number of ids in a window.
 pub const ID_WINDOW: u64 = 1000;
 /// The window is extended when fewer ids than this are left.
 const LOW: u64 = 200;
-/// 0 means "none" on the wire.
+/// The first id is 1, because 0 means "none" on the wire.
 const FIRST: u64 = 1;
 /// Reports of larger ids are faulty.
 pub(super) const USED_MAX: u64 = 1 << 62;

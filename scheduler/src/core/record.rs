@@ -13,7 +13,8 @@ use proto::{flotillapb, metapb};
 /// Version of the layout in a new cluster; data with an unknown version are rejected.
 pub const FORMAT: u64 = 1;
 
-/// The same layout, once regions may have boundaries that are not memcomparable encodings.
+/// Version of the same layout in a cluster whose regions may have boundaries that are not
+/// memcomparable encodings.
 pub(super) const FORMAT_ANY_BOUNDARY: u64 = 2;
 
 /// Key of a record. Tags are never renumbered.

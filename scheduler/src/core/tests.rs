@@ -204,8 +204,8 @@ fn ids_and_timestamps_are_never_repeated_by_a_crash_that_loses_what_was_not_sync
             assert!(largest.get() - 2 > last_timestamp);
             last_timestamp = largest.get();
         }
-        // Decided and written but not synced: the crash may keep or lose it, and no client has the
-        // ids.
+        // This change is written but not synced: the crash may keep or lose it, and no client has
+        // the ids.
         let (change, _) = fixture.core.alloc_ids(ID_WINDOW * 2);
         engine.write(&change.batch(Cf::Default)).unwrap();
         engine = Arc::new(engine.crash((life % 3) as usize));

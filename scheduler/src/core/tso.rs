@@ -11,7 +11,7 @@
 //!   a request asks for, the less it may get ahead of the clock: so nobody makes locks expire
 //!   early, and small requests do not wait for large ones.
 //!
-//! Not implemented: timestamps local to a data centre (`dc_location`), suffix bits.
+//! Timestamps local to a data centre (`dc_location`) and suffix bits are not implemented.
 
 use proto::limits::{LOGICAL_BITS, TSO_COUNT_MAX};
 use proto::pdpb;
@@ -37,7 +37,7 @@ const PHYSICAL_END_MS: u64 = 1 << (64 - LOGICAL_BITS);
 pub struct Timestamp {
     /// Unix milliseconds.
     pub physical_ms: u64,
-    /// Below 2^18.
+    /// The counter within the millisecond, below 2^18.
     pub logical: u64,
 }
 
@@ -61,7 +61,8 @@ impl From<Timestamp> for pdpb::Timestamp {
 /// Why no timestamp was allocated.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TimestampError {
-    /// Commit and apply [`crate::core::Scheduler::extend_timestamps`], then try again.
+    /// The caller must commit and apply [`crate::core::Scheduler::extend_timestamps`], then try
+    /// again.
     #[error("the durable timestamp window is used up")]
     WindowUsedUp,
     /// Try again in a millisecond.

@@ -36,7 +36,8 @@ use crate::overview::{Overview, Selection};
 /// Interval of polling the role. A new leader is notified at once; polling finds the end of a
 /// leadership and changes at other members.
 const ROLE_INTERVAL: Duration = Duration::from_millis(50);
-/// The same for a sole member that serves. Polling is most of what an idle scheduler does.
+/// Interval of polling the role for a sole member that serves. Polling is most of what an idle
+/// scheduler does.
 const SOLE_ROLE_INTERVAL: Duration = Duration::from_millis(250);
 /// A member without contact for this long is reported as inactive.
 const INACTIVE_AFTER: Duration = Duration::from_secs(2);
@@ -66,9 +67,9 @@ pub(super) struct Driver {
     had_leader: Mutex<Instant>,
     /// Held by the request for timestamps that waits for the clock. Others wait in line.
     clock_wait: tokio::sync::Mutex<()>,
-    /// Notified when regions may have become known.
+    /// Wakes the lookups that wait for a region.
     regions_changed: Notify,
-    /// Notified when the role must be polled at once.
+    /// Makes the driver poll the role at once.
     poll_role: Notify,
     log: Logger,
 }
@@ -306,7 +307,7 @@ impl Driver {
         }
     }
 
-    /// `None` unless this member leads.
+    /// Returns the overview, or `None` unless this member leads.
     pub(super) async fn overview(&self, selection: Selection) -> Option<Overview> {
         let (term, overview) = self.unconfirmed_overview(selection).await?;
         self.confirm(term).await.ok().map(|()| overview)

@@ -32,16 +32,16 @@ pub struct DoctorRequest {
 }
 
 pub struct Environment {
-    /// Used by this member only.
+    /// The member must be the only user of this engine.
     pub engine: Arc<dyn Engine>,
     /// Temporary files for snapshots received from other members.
     pub files: Arc<dyn SnapshotFiles>,
     /// Serves clients, stores and members.
     pub listener: TcpListener,
-    /// Used for timestamps, and for the age of heartbeats.
+    /// The source of timestamps, and of the age of heartbeats.
     pub clock: WallClock,
     pub logger: Logger,
-    /// Without one, the status page has no findings.
+    /// Without a doctor, the status page has no findings.
     pub doctor: Option<Doctor>,
 }
 

@@ -49,7 +49,7 @@ pub(super) struct ReplicaStatus {
 }
 
 pub(super) struct Replica {
-    /// For all connections to other members and to stores.
+    /// Secures all connections to other members and to stores.
     pub(super) security: Security,
     me: StoreId,
     engine: Arc<dyn Engine>,

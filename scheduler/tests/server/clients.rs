@@ -256,7 +256,7 @@ async fn client_java_takes_the_stores_for_recent_ones() {
     fixture.stop().await;
 }
 
-/// It refuses a store without an address, and with it all regions that have a peer there.
+/// client-go refuses a store without an address, and with it all regions that have a peer there.
 #[tokio::test]
 async fn client_go_gets_an_address_of_every_store() {
     let mut fixture = Fixture::bootstrapped().await;

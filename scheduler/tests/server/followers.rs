@@ -91,8 +91,8 @@ async fn calls_to_a_follower_survive_a_failover() {
     let header = group.header().await;
     let (leader, follower) = (group.leader().await, group.followers().await[0]);
     group.kill(leader);
-    // Sent at once, while the follower still regards the killed member as leader. It waits rather
-    // than refuse.
+    // The call is sent while the follower still regards the killed member as leader. The follower
+    // waits rather than refuse it.
     let mut pd = group.pd(follower);
     let mut tries = 0;
     let id = loop {

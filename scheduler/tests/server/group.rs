@@ -50,7 +50,7 @@ struct Member {
     files: MemFiles,
     /// Offset of its clock in milliseconds.
     clock_off_ms: Arc<AtomicI64>,
-    /// Whether it is in the setting `peers`, and gets that setting.
+    /// Whether the member is in the setting `peers`, and gets that setting.
     has_peers: bool,
     cluster_id_seed: u64,
     join: Vec<String>,

@@ -123,7 +123,8 @@ async fn a_member_without_its_disk_is_replaced_under_its_name_and_address() {
     remove(&group, 3).await;
     group.run(2).await;
     wait_for_voters(&group, 2, &[1, 2, 4]).await;
-    // With its first settings it is still the new member, and it is needed for the majority.
+    // With its first settings the process is still the new member, and it is needed for the
+    // majority.
     group.stop(2).await;
     group.set_join(2, None);
     group.run(2).await;
@@ -151,7 +152,7 @@ async fn a_member_that_was_down_while_all_others_were_replaced_finds_the_group()
     wait_for_voters(&group, 2, &[3, 4, 5]).await;
     group.kill(3);
     group.any_timestamp(header).await;
-    // One that is removed while it is down learns that at its next start.
+    // A member that is removed while it is down learns that at its next start.
     remove(&group, 4).await;
     wait_for_voters(&group, 2, &[3, 5]).await;
     assert_refused(&mut group, 3, "was removed").await;

@@ -64,8 +64,9 @@ impl<T> Queue<T> {
         Ok(())
     }
 
-    /// For items that are filled in place: counts `bytes` more for the last item, or for a new one
-    /// if that would exceed a batch, and returns the item. `None` if the queue is full or closed.
+    /// Serves items that are filled in place: counts `bytes` more for the last item, or for a new
+    /// one if that would exceed a batch, and returns the item. Returns `None` if the queue is full
+    /// or closed.
     pub fn grow_last(&mut self, bytes: usize) -> Option<&mut T>
     where
         T: Default,

@@ -110,7 +110,7 @@ impl Opening {
         }
     }
 
-    /// What it allows, and what closes it.
+    /// Says what the opening allows, and which setting closes it.
     pub fn describe(self) -> &'static str {
         match self {
             Opening::Servers => {
@@ -142,9 +142,10 @@ enum Unlisted {
 #[serde(default, deny_unknown_fields)]
 pub struct AccessRules {
     default: Unlisted,
-    /// Unset: every unlisted certificate that a server can use, unless its name has limits.
+    /// The names of servers. Without this list, every unlisted certificate that a server can use
+    /// counts as one, unless its name has limits.
     servers: Option<Vec<String>>,
-    /// Unset: every unlisted name.
+    /// The names of admins. Without this list, every unlisted name counts as one.
     admins: Option<Vec<String>>,
     /// Clients without restrictions, unless `clients` has some for them.
     read_write: Vec<String>,

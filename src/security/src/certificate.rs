@@ -18,12 +18,13 @@ pub struct CertificateInfo {
     pub hosts: Vec<String>,
     pub public_key: Vec<u8>,
     pub is_authority: bool,
-    /// Whether a server can use it: it names a host, and its usage allows it.
+    /// Whether a server can use the certificate: it names a host, and its usage allows it.
     pub for_server: bool,
     pub for_client: bool,
     /// End of the validity, in Unix seconds.
     pub not_after: i64,
-    /// Of a caller: the certificate and its intermediate ones, as it has sent them.
+    /// The certificate and its intermediate ones as a caller has sent them; empty if it comes from
+    /// a file.
     pub chain: Vec<CertificateDer<'static>>,
 }
 
@@ -55,7 +56,7 @@ impl CertificateInfo {
     }
 }
 
-/// The certificates of a PEM file: at least one.
+/// Returns the certificates of a PEM file, which must have at least one.
 pub(crate) fn parse_pem(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     match CertificateDer::pem_slice_iter(without_mark(pem)).collect::<Result<Vec<_>, _>>() {
         Ok(all) if all.is_empty() => Err("it has no certificate in PEM format".to_owned()),
@@ -68,7 +69,8 @@ pub(crate) fn without_mark(text: &[u8]) -> &[u8] {
     text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text)
 }
 
-/// In any of X.509's string types: a name that is not read would escape the rules for it.
+/// Reads the common name in any of X.509's string types: a name that is not read would escape the
+/// rules for it.
 fn common_name(name: &X509Name<'_>) -> String {
     let Some(name) = name.iter_common_name().last() else { return String::new() };
     let char_bytes = match name.attr_value().tag() {

@@ -111,7 +111,7 @@ fn may_be_refusal(status: &Status) -> bool {
     status.source().is_some() && !causes.any(|cause| cause.downcast_ref().is_some_and(timed_out))
 }
 
-/// Words an error of TLS for the user.
+/// Rewrites an error of TLS for the user.
 fn explain(error: io::Error) -> io::Error {
     let reason = match error.get_ref().and_then(|cause| cause.downcast_ref()) {
         None => return error,

@@ -25,7 +25,7 @@ use crate::config::{SecurityConfig, SecurityError, is_unset};
 struct File {
     setting: &'static str,
     path: PathBuf,
-    /// Or why it cannot be read.
+    /// The bytes of the file, or the reason why it cannot be read.
     content: Result<Vec<u8>, String>,
 }
 

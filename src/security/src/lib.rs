@@ -22,6 +22,6 @@ pub use self::connect::{Stream, host_port};
 pub use self::names::await_any_name;
 pub use self::state::Security;
 
-/// What ends plaintext.
+/// The advice for a cluster that runs without TLS.
 pub const PLAINTEXT_REMEDY: &str = "run `flotilla cert create DIR --host HOST`, then start the \
     servers with --ca-path, --cert-path, --key-path and --tls-mode require";

@@ -13,14 +13,14 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// The wait for a new answer, where an earlier one is known.
+/// How long a caller waits for a new answer if an earlier one is known.
 const PATIENCE: Duration = Duration::from_millis(100);
 /// The system asks the second name server after five seconds.
 const FIRST_LOOK_UP_MAX: Duration = Duration::from_secs(6);
 /// Names come from the network. Beyond this number, all are forgotten.
 const NAMES_MAX: usize = 4096;
 
-/// Those of this process.
+/// The names that this process has looked up.
 pub(crate) static NAMES: Names = Names(Mutex::new(BTreeMap::new()));
 
 type Answer = Result<Vec<SocketAddr>, String>;
@@ -36,7 +36,7 @@ struct Name {
 pub(crate) struct Names(Mutex<BTreeMap<String, Name>>);
 
 /// Waits until one of these `host:port` can be connected to without a long look-up, or none can.
-/// For callers that make a single attempt.
+/// It is meant for callers that make a single attempt.
 pub async fn await_any_name(addresses: &[String]) {
     if addresses.iter().any(|address| NAMES.knows(address)) {
         return;

@@ -20,7 +20,7 @@ struct Tls {
     config: SecurityConfig,
     is_server: bool,
     current: RwLock<Credentials>,
-    /// As [`Security::reload_if_stable`] has last read them.
+    /// The files as [`Security::reload_if_stable`] has last read them.
     last_read: Mutex<Files>,
 }
 
@@ -148,7 +148,7 @@ impl Security {
         own.unwrap_or_default()
     }
 
-    /// Its common name and file.
+    /// Returns the common name and the file of this process's certificate.
     pub fn own_certificate(&self) -> Option<(String, &Path)> {
         let tls = self.0.as_ref()?;
         Some((tls.current.read().own.name.clone(), &tls.config.cert_path))

@@ -10,7 +10,7 @@ pub enum Error {
     #[error(transparent)]
     Engine(#[from] engine::Error),
     /// Stored bytes are not what this crate writes. Replicas are identical, so another store would
-    /// find the same: it is an error for the requests that need the key, and an alarm.
+    /// find the same bytes: it is an error for the requests that need the key, and an alarm.
     #[error("stored transaction data is corrupt: {what} ({}): {why}", bytes.escape_ascii())]
     Corrupt {
         /// Kind of the record.

@@ -37,7 +37,7 @@ pub struct Latches {
     blocked: BTreeMap<CommandId, usize>,
     /// The command that has entered the queues of a range.
     range: Option<(CommandId, KeyRange)>,
-    /// Commands that latch their range after that one.
+    /// The commands that wait to latch a range, in their order.
     later_ranges: VecDeque<(CommandId, KeyRange)>,
 }
 

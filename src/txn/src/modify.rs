@@ -12,7 +12,8 @@ use crate::time_stamp::TimeStamp;
 /// An ordered list of changes, applied atomically.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Modifies {
-    /// Puts and deletes only: a range may be unbounded, which an [`Op`] cannot express.
+    /// The list has puts and deletes only: a range may be unbounded, which an [`Op`] cannot
+    /// express.
     list: Vec<Op>,
     deleted_range: Option<KeyRange>,
 }
@@ -92,7 +93,7 @@ impl Modifies {
     pub fn to_batch(&self) -> WriteBatch {
         let mut batch = WriteBatch::new();
         if let Some(KeyRange { lower, upper }) = &self.deleted_range {
-            // Longer than every encoded key, so it sorts after all of them.
+            // This bound is longer than every encoded key, so it sorts after all of them.
             let last = || vec![0xff; codec::encoded_len(KEY_BYTES_MAX) + 1].into();
             let end = upper.clone().unwrap_or_else(last);
             for cf in [Cf::Lock, Cf::Write, Cf::Default] {

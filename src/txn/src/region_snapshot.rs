@@ -21,7 +21,7 @@ pub struct RegionSnapshot {
     snapshot: Arc<dyn Snapshot>,
     range: KeyRange,
     safe_point: TimeStamp,
-    /// `None` if replies have no limit.
+    /// The source of memory for replies; `None` if they have no limit.
     reply_memory: Option<Arc<dyn ReplyMemory>>,
 }
 

@@ -52,7 +52,7 @@ pub type Pair = (Bytes, Result<Value, KeyError>);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Value {
     pub bytes: Bytes,
-    /// Zero unless the read needs it.
+    /// The commit timestamp; zero unless the read has asked for it.
     pub commit_ts: TimeStamp,
 }
 
@@ -90,7 +90,7 @@ pub enum PessimisticLockReply {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TxnStatus {
     Committed(TimeStamp),
-    /// It had been rolled back before.
+    /// The transaction had been rolled back before.
     RolledBack,
     /// The lock TTL had expired; the transaction is rolled back now.
     TtlExpireRollback,

@@ -9,7 +9,7 @@ use proto::limits::LOGICAL_BITS;
 pub struct TimeStamp(u64);
 
 impl TimeStamp {
-    /// Means "none" in requests and records.
+    /// This timestamp means "none" in requests and records.
     pub const ZERO: Self = Self(0);
     /// A read at this timestamp sees the newest committed version.
     pub const MAX: Self = Self(u64::MAX);

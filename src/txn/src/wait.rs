@@ -43,7 +43,7 @@ pub struct Waiter {
     pub tag: Bytes,
     /// The leadership under which the lock was read.
     pub leadership: Leadership,
-    /// Since the caller's time origin.
+    /// The end of the wait, counted from the caller's time origin.
     pub deadline: Duration,
 }
 

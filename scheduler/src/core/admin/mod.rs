@@ -74,8 +74,8 @@ impl Scheduler {
         Ok(ListStoresResponse { header: None, stores, recovery_advice })
     }
 
-    /// Running operators, or finished ones, newest first; the age of a finished operator is how
-    /// long it took.
+    /// Lists the running operators, or the finished ones from the newest on; the age of a finished
+    /// operator is how long it took.
     pub fn list_operators(
         &self,
         request: &ListOperatorsRequest,
@@ -148,7 +148,7 @@ impl Scheduler {
     }
 }
 
-/// Most drain blockers, and most regions that lack copies, listed for one store.
+/// A store's view lists at most this many drain blockers, and as many regions that lack copies.
 const BLOCKERS: usize = 32;
 
 impl Scheduler {

@@ -250,7 +250,7 @@ impl Scheduler {
         let set = set?;
         let set: Vec<&RegionInfo> = set.iter().collect();
         let mut change = Change::default();
-        // For each region an operator and a peer.
+        // Each region needs one id for its operator and one for a new peer.
         let mut ids = self.ids.take(2 * set.len() as u64, &mut change);
         let plans = self.cluster_view(now_ms).scatter(&set, &mut || ids.next().map(Into::into));
         let mut operators = Vec::new();

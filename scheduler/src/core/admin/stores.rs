@@ -40,7 +40,7 @@ impl Scheduler {
                 self.check_disconnected(&store, now_ms)?;
                 vec![with_state(store.meta.clone(), StateChange::Remove)]
             }
-            // The next start registers its own.
+            // The incarnation is cleared; the store's next start registers a new one.
             Some(StoreChange::Restore(_)) => {
                 self.forget_epochs(id, &mut change, now_ms);
                 vec![metapb::Store { incarnation: 0, ..store.meta.clone() }]

@@ -21,8 +21,8 @@ fn knows_any_boundary(store: &StoreInfo) -> bool {
 }
 
 impl Scheduler {
-    /// Allows any boundary once the change is applied, or says who is in the way. `unknown_members`
-    /// names the schedulers that have not said that they know such boundaries.
+    /// Allows any boundary once the change is applied, or names the servers that prevent it.
+    /// `unknown_members` names the schedulers that have not said that they know such boundaries.
     pub fn allow_any_boundary(&self, unknown_members: &[String]) -> Result<Change, Error> {
         let mut change = Change::default();
         if self.allows_any_boundary {

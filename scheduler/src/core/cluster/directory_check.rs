@@ -48,7 +48,7 @@ impl StoreInfo {
             && !self.waiting_copy.as_ref().is_some_and(is_replaced)
     }
 
-    /// Notes that a copy asks. Returns since when it does so.
+    /// Notes that a copy asks to start. Returns when it first asked.
     fn note_copy(&mut self, now_ms: u64, recent_ms: u64) -> u64 {
         let known = self.waiting_copy.take();
         let known = known.filter(|copy| now_ms.saturating_sub(copy.last_ms) < recent_ms);

@@ -236,7 +236,7 @@ impl Scheduler {
         self.regions.by_id(id)
     }
 
-    /// Shows the regions in one view.
+    /// Returns the regions as callers of this view see them.
     pub fn lookup(&self, view: View) -> RegionLookup<'_> {
         RegionLookup { regions: &self.regions, view }
     }

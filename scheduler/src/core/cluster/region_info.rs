@@ -39,7 +39,7 @@ pub struct RegionInfo {
     pub flow: Flow,
     /// Time of the last heartbeat (monotonic time); 0 if there was none.
     pub last_heartbeat_ms: u64,
-    /// Since when the region has its current version (monotonic time).
+    /// When the region got its current version (monotonic time).
     pub range_since_ms: u64,
     /// When a part of the range was last split, or first seen (monotonic time).
     pub split_ms: u64,
@@ -177,7 +177,7 @@ impl RegionInfo {
         before_end(start, &self.meta.end_key) && before_end(&self.meta.start_key, end)
     }
 
-    /// The same metadata, cropped to `[start, end)`.
+    /// Returns a copy that is cropped to `[start, end)`.
     pub(crate) fn cut(&self, start: Bytes, end: Bytes) -> Self {
         let meta = metapb::Region { start_key: start, end_key: end, ..self.meta.clone() };
         Self { meta, ..self.clone() }

@@ -21,14 +21,14 @@ use crate::core::Error;
 /// The client library that has made a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Library {
-    /// Ours, which rounds boundaries itself.
+    /// This project's library, which rounds boundaries itself.
     Flotilla,
-    /// TiKV's for Rust, or an earlier release of ours. Neither decodes the response to a request
-    /// without a key.
+    /// TiKV's client for Rust, or an earlier release of this project's. Neither decodes the
+    /// response to a request without a key.
     Tonic,
-    /// TiKV's for Go or Java.
+    /// TiKV's client for Go or Java.
     GoOrJava,
-    /// Any other. gRPC's C library shares a connection among all clients of a process.
+    /// Any other library. gRPC's C library shares a connection among all clients of a process.
     Other,
 }
 
@@ -40,7 +40,7 @@ impl AskedKeys {
     const RAW: AskedKeys = AskedKeys(1);
     const ENCODED: AskedKeys = AskedKeys(2);
 
-    /// A key whose region is wanted.
+    /// Classifies a key whose region is wanted.
     pub fn key(key: &[u8]) -> AskedKeys {
         match codec::encoded_prefix(key) {
             Some(encoding) if encoding.len() == key.len() => AskedKeys::ENCODED,
@@ -51,7 +51,7 @@ impl AskedKeys {
         }
     }
 
-    /// The start of a range. Clients of both kinds may leave it empty.
+    /// Classifies the start of a range. Clients of both kinds may leave it empty.
     pub fn start(key: &[u8]) -> AskedKeys {
         if key.is_empty() { AskedKeys::default() } else { AskedKeys::key(key) }
     }
@@ -208,7 +208,7 @@ impl RegionLookup<'_> {
         check_order(ranges)?;
         let mut all: Vec<RegionInfo> = Vec::new();
         for range in ranges {
-            // One more, because the first may be the last of the range before.
+            // One more region is read, because the first may be the last of the range before.
             let most = (limit - all.len()).saturating_add(1);
             let mut found = self.scan(&range.start_key, &range.end_key, most);
             let last = all.last().map(|info| &info.meta.start_key);
@@ -233,8 +233,8 @@ impl RegionLookup<'_> {
             regions_by_id.entry(info.id().get()).or_insert_with(|| (&info).into());
             info.id().get()
         };
-        // By id first: while a region is split, a key may be found in a part that has the id of the
-        // whole.
+        // Ids are looked up first: while a region is split, a key may be found in a part that has
+        // the id of the whole.
         for id in &request.ids {
             add(self.by_id(RegionId::new(*id)));
         }

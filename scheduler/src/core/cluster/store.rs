@@ -18,14 +18,14 @@ pub(crate) const HEARTBEAT_GRACE_MS: u64 = 500;
 pub struct StoreInfo {
     /// What the store said when it registered, with the state the scheduler gave it.
     pub meta: metapb::Store,
-    /// Its last heartbeat, if there was one since this scheduler started.
+    /// The store's last heartbeat, if there was one since this scheduler started.
     pub stats: Option<StoreStats>,
-    /// When it was last heard of, in the caller's milliseconds.
+    /// When the store was last heard of (monotonic time).
     pub last_heartbeat_ms: u64,
-    /// When it last registered; 0 if not since this scheduler started.
+    /// When the store last registered; 0 if not since this scheduler started.
     pub(crate) registered_ms: u64,
-    /// Whether it asked for another address than the registered one and waits for it: it does not
-    /// use the registered one any more.
+    /// Whether the store asked for another address than the registered one and waits for it: it
+    /// does not use the registered one any more.
     pub(crate) is_moving: bool,
     pub(crate) waiting_copy: Option<WaitingCopy>,
 }
@@ -39,7 +39,7 @@ impl StoreInfo {
         self.meta.state == StoreState::Tombstone as i32
     }
 
-    /// Whether it was heard of within `down_ms`.
+    /// Whether the store was heard of within `down_ms`.
     pub fn is_alive(&self, now_ms: u64, down_ms: u64) -> bool {
         !self.is_tombstone() && now_ms.saturating_sub(self.last_heartbeat_ms) < down_ms
     }
@@ -82,13 +82,13 @@ impl StoreInfo {
         self.is_leaving() && self.meta.physically_destroyed
     }
 
-    /// Whether another store has taken its place. If it returns before all its peers are replaced,
-    /// it is a member like before.
+    /// Whether another store has taken this one's place. If this one returns before all its peers
+    /// are replaced, it is a member like before.
     pub(crate) fn is_replaced(&self) -> bool {
         self.is_lost() && self.meta.node_state() == NodeState::Serving
     }
 
-    /// Whether an administrator declared it lost.
+    /// Whether an administrator declared the store lost.
     pub(crate) fn is_given_up(&self) -> bool {
         self.is_lost() && !self.is_replaced()
     }
@@ -113,8 +113,8 @@ impl StoreInfo {
         self.stats.as_ref()?.activity.as_deref()
     }
 
-    /// Time until the next heartbeat is overdue; 0 if it is. `paused_ms` of the time since the last
-    /// one do not count.
+    /// Time until the next heartbeat is overdue; 0 if it is. `paused_ms` is subtracted from the age
+    /// of the last heartbeat.
     pub(crate) fn overdue_in_ms(&self, settings: &Settings, now_ms: u64, paused_ms: u64) -> u64 {
         if self.is_disconnected(settings, now_ms) {
             return 0;
@@ -124,7 +124,7 @@ impl StoreInfo {
         period_ms.saturating_add(HEARTBEAT_GRACE_MS).saturating_sub(age_ms)
     }
 
-    /// Reads, writes and log syncs.
+    /// Returns the rates of reads, writes and log syncs.
     pub(crate) fn rates(&self) -> [Rate; 3] {
         let Some(activity) = self.activity() else { return Default::default() };
         [activity.reads, activity.writes, activity.syncs].map(|timings| {
@@ -147,10 +147,10 @@ impl StoreInfo {
 /// A copy of a store's data directory that waits to be started.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct WaitingCopy {
-    /// When it first asked, and when it asked last.
+    /// When the copy first asked, and when it asked last.
     pub(crate) since_ms: u64,
     pub(crate) last_ms: u64,
-    /// Why it has to wait.
+    /// Why the copy has to wait.
     pub(crate) reason: String,
 }
 

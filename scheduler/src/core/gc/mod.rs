@@ -131,7 +131,7 @@ impl Scheduler {
     }
 
     /// How far the safe point may advance now: by the life time, the barriers and a collector.
-    /// Never below the safe point.
+    /// The result is never below the safe point.
     pub fn safe_point_limit(&self, now_ms: u64) -> u64 {
         self.limit(&self.barriers, self.safe_point, now_ms)
     }
@@ -139,8 +139,8 @@ impl Scheduler {
     fn limit(&self, barriers: &Barriers, safe_point: u64, now_ms: u64) -> u64 {
         let aged = self.aged(now_ms);
         let lowest = barriers.lowest(aged, now_ms).min(barriers.collector_target(now_ms));
-        // Never above the newest timestamp: while no client asks for timestamps, the clock runs
-        // ahead of them.
+        // The limit stays at or below the newest timestamp: while no client asks for timestamps,
+        // the clock runs ahead of them.
         aged.min(lowest).min(self.timestamps.newest()).max(safe_point)
     }
 
@@ -149,8 +149,8 @@ impl Scheduler {
         self.timestamps.time_ms(now_ms).saturating_sub(self.settings.gc_life_ms) << LOGICAL_BITS
     }
 
-    /// [`Self::update_safe_point`] for a collector, whose next call is then awaited. Clients ask
-    /// for 0 to learn the safe point; they collect nothing.
+    /// Runs [`Self::update_safe_point`] for a collector, whose next call is then awaited. Clients
+    /// ask for 0 to learn the safe point; they collect nothing.
     pub fn collect_up_to(&mut self, wanted: u64, now_ms: u64) -> Result<(Change, u64), Error> {
         let (mut change, reached) = self.update_safe_point(wanted, now_ms)?;
         if wanted > 0 {

@@ -28,7 +28,7 @@ fn random_model(seed: u64) -> Model {
             some_stores(&mut rng, stores, count)
         })
         .collect();
-    // Large enough not to be merged, small enough not to be split.
+    // The regions are too large to be merged, and too small to be split.
     model.create_regions(&placement, 20 << 20);
     for region in model.regions.values_mut() {
         let last = region.meta.peers.len() - 1;

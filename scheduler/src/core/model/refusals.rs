@@ -106,7 +106,7 @@ fn a_region_with_a_missing_peer_is_not_merged() {
     let region = model.regions.get_mut(&2).unwrap();
     region.meta.peers.pop();
     region.meta.region_epoch.as_mut().unwrap().conf_ver += 1;
-    // Reported, but no operator has started to add the missing peer.
+    // The region reports, but no operator has started to add the missing peer.
     let report = model.report(&model.regions[&2]).unwrap();
     let (change, _) = model.core.region_heartbeat(report, model.now_ms).unwrap();
     model.core.apply(change, model.now_ms);

@@ -18,7 +18,8 @@ use super::cluster::regions::RegionTree;
 const REPEAT_MS: u64 = 2000;
 /// Longest wait for a region heartbeat after an instruction; an awake leader sends one every 10 s.
 const ANSWER_TIMEOUT_MS: u64 = 15_000;
-/// The same without an instruction; a hibernated leader sends one every minute.
+/// Longest wait for a region heartbeat without an instruction; a hibernated leader sends one every
+/// minute.
 const REPORT_TIMEOUT_MS: u64 = 150_000;
 
 const MERGE_ROLLED_BACK: &str = "the stores gave the merge up";
@@ -70,7 +71,8 @@ pub(super) struct Operator {
     pub(super) plan: OperatorPlan,
     pub(super) state: OperatorState,
     pub(super) reason: String,
-    /// It holds its region, but sends no instruction and uses no slot of a store yet.
+    /// A queued operator holds its region, but sends no instruction and uses no slot of a store
+    /// yet.
     pub(super) is_queued: bool,
     /// The region when the operator started.
     origin: RegionInfo,
@@ -90,9 +92,9 @@ pub(super) struct Operator {
 /// The result of advancing an operator.
 #[derive(Debug, PartialEq)]
 pub(super) enum Progress {
-    /// It is not finished; send this instruction, if there is one.
+    /// The operator is not finished. Its instruction, if there is one, must be sent.
     Running(Option<Box<pdpb::RegionHeartbeatResponse>>),
-    /// It ended in this state, for this reason.
+    /// The operator has ended in this state, for this reason.
     Ended(OperatorState, String),
 }
 
@@ -134,7 +136,8 @@ impl Operator {
         self.plan.partner.is_some() && self.frozen_version.is_none()
     }
 
-    /// Whether the stores did not carry it out. Other operators end because the cluster changed.
+    /// Whether the stores did not carry the operator out. Other operators end because the cluster
+    /// changed.
     pub(super) fn has_failed(&self) -> bool {
         self.state == OperatorState::TimedOut || self.reason == MERGE_ROLLED_BACK
     }

@@ -61,7 +61,7 @@ pub(crate) struct History {
     pub(super) samples: VecDeque<Sample>,
     of_regions: VecDeque<Entry>,
     last_leader_changes: BTreeMap<RegionId, Entry>,
-    /// With their monotonic time.
+    /// The events of stores, each with its monotonic time.
     of_stores: VecDeque<(u64, Event)>,
     stores: BTreeMap<StoreId, Seen>,
     /// Monotonic time of the last tick.
@@ -154,7 +154,8 @@ impl History {
         }
     }
 
-    /// Newest first. Those of one region include its last change of leader, however old.
+    /// Returns events from the newest on. The events of one region include its last change of
+    /// leader, however old.
     pub(crate) fn events(&self, of: Option<RegionId>) -> Vec<Event> {
         let wanted = |Entry { region, event, .. }: &&Entry| {
             of.is_none() || of == Some(*region) || of == event.other_region()
@@ -172,7 +173,7 @@ impl History {
         events.into_iter().map(|(_, event)| event).collect()
     }
 
-    /// Newest first, of all events that are kept.
+    /// Groups all events that are kept, from the newest on.
     pub(super) fn event_groups(&self) -> Vec<EventGroup> {
         let mut of_stores: Vec<_> = self.of_stores.iter().collect();
         of_stores.sort_by_key(|(monotonic_ms, _)| *monotonic_ms);
@@ -190,7 +191,7 @@ impl History {
 }
 
 impl Seen {
-    /// The kind of event, and a sentence without its subject.
+    /// Returns the kind of the store's event, and its text without the leading "store N".
     fn change_from(self, before: Option<Seen>) -> Option<(&'static str, String)> {
         let Some(before) = before else { return Some(("store_joined", "joined".to_owned())) };
         let has_restarted = before.start_time.is_some() && before.start_time != self.start_time;
@@ -295,7 +296,7 @@ impl RegionEvent {
         }
     }
 
-    /// The store, and a sentence without its subject.
+    /// Returns the store that the event is about, and its text without the leading "region N".
     pub(super) fn describe(self) -> (Option<u64>, String) {
         match self {
             Self::Election { from, to, term } => {
@@ -326,8 +327,9 @@ impl RegionEvent {
     }
 }
 
-/// `before` covered the start key of `now`, which neither a split nor a merge changes. Merges are
-/// known only once the report is applied.
+/// Derives the events from two consecutive reports of a range. `before` covered the start key of
+/// `now`, which neither a split nor a merge changes. Merges are known only once the report is
+/// applied.
 pub(super) fn events_between(
     before: &RegionInfo,
     now: &RegionInfo,

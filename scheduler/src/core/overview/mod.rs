@@ -36,7 +36,7 @@ pub(crate) struct OverviewBuilder {
     encoded_key: Option<Bytes>,
     per_segment: usize,
     replicas: usize,
-    /// Sorted.
+    /// The ids of the stores whose heartbeats are on time, in ascending order.
     live_stores: Vec<u64>,
     damaged_peers: BTreeSet<u64>,
     /// Where the next step starts.
@@ -44,7 +44,7 @@ pub(crate) struct OverviewBuilder {
 }
 
 impl Scheduler {
-    /// Everything but the members of the scheduler.
+    /// Builds the whole overview at once, without the members of the scheduler.
     pub fn overview(&self, selection: Selection, time_ms: u64) -> Overview {
         let mut builder = self.begin_overview(selection, time_ms);
         while builder.step(self) {}
@@ -138,8 +138,8 @@ impl Scheduler {
         events_between(before, report, transfers)
     }
 
-    /// Records the events of an accepted report. What a region displaces without being new, it has
-    /// absorbed.
+    /// Records the events of an accepted report. A region that is not new has absorbed the regions
+    /// that it displaces.
     pub(super) fn record_events(
         &mut self,
         id: RegionId,
@@ -316,7 +316,7 @@ mod tests {
                 report(leader, id, range, [1, 2, 3], [3, 6]);
             }
             report(leader, 101, [5, 0], [2, 1, 3], [3, 7]);
-            // Stale, so refused.
+            // This report is stale, so it is refused.
             report(leader, 101, [5, 0], [3, 1, 5], [2, 9]);
             report(leader, 101, [5, 0], [2, 1, 4], [4, 7]);
             report(leader, 100, [0, 0], [1, 2, 3], [5, 6]);

@@ -33,7 +33,7 @@ const ERROR_SHARE: i64 = 100;
 #[derive(Debug, Default)]
 pub(super) struct Round {
     pub(crate) plans: Vec<OperatorPlan>,
-    /// The values seen, for administrators.
+    /// The values that the balancer has compared, as text for administrators.
     pub(crate) view: String,
 }
 

@@ -33,7 +33,7 @@ const CHECKERS: [(&str, Kind, Checker); 2] = [
 
 #[derive(Debug, Default)]
 pub(super) struct BlockedMoves {
-    /// By the balancer or checker that would make the move.
+    /// The blocked moves, by the name of the balancer or checker that would make them.
     found: BTreeMap<&'static str, BlockedMove>,
     next_ms: u64,
     /// Where the next slice of regions starts.
@@ -45,7 +45,7 @@ struct BlockedMove {
     kind: Kind,
     region: RegionId,
     reason: String,
-    /// Since when every search has found such a move, of any region.
+    /// Every search since this time has found such a move, of any region.
     since_ms: u64,
 }
 

@@ -15,7 +15,7 @@ use crate::core::settings::Settings;
 
 /// The headroom is as large as the reserve, but at most this share of the disk.
 const HEADROOM_PERCENT_MAX: u64 = 5;
-/// It is also at most a tenth of the store's own files, or this if that is more.
+/// The headroom is also at most a tenth of the store's own files, or this size if that is more.
 const HEADROOM_BYTES_OF_SMALL_STORE: u64 = 1 << 30;
 
 /// The part of a disk that has to stay free.
@@ -44,7 +44,7 @@ impl StoreInfo {
 #[derive(Debug)]
 pub(crate) struct Capacities {
     reported: BTreeMap<StoreId, i128>,
-    /// Assumed for stores that report no disk.
+    /// The mean capacity, which is assumed for stores that report no disk.
     mean: i128,
 }
 
@@ -77,7 +77,7 @@ impl Capacities {
     }
 }
 
-/// Takes disk size, usable bytes and id of each store.
+/// Returns the capacity of each store, given its disk size, usable bytes and id.
 ///
 /// Stores measure at different moments, while compactions and other programs write. So among disks
 /// of one size, what is within an eighth of their median counts as the median. From a quarter on a

@@ -145,8 +145,8 @@ impl Scheduler {
         self.schedule.operators.start(id, plan, &self.regions, now_ms).then_some(id)
     }
 
-    /// Periodic work: call it every 100 ms to 1 s while leading. Each instruction is sent to the
-    /// store of its `target_peer`; a lost one is repeated after the region's next heartbeat.
+    /// Does the periodic work; call it every 100 ms to 1 s while leading. Each instruction is sent
+    /// to the store of its `target_peer`; a lost one is repeated after the region's next heartbeat.
     pub fn tick(&mut self, now_ms: u64) -> (Change, Vec<pdpb::RegionHeartbeatResponse>) {
         let unix_ms = now_ms;
         let now_ms = self.time.observe(now_ms);
@@ -229,7 +229,7 @@ impl Scheduler {
         instruction
     }
 
-    /// A region was replaced by others: advances its operator, which ends.
+    /// Forgets a region that others have replaced, and ends its operator.
     pub(crate) fn on_region_displaced(&mut self, region: RegionId, now_ms: u64) {
         self.schedule.hot.remove(&region);
         self.schedule.due_splits.forget(region);
@@ -283,7 +283,7 @@ impl Scheduler {
     }
 
     /// Starts the operator that a region needs most, if it has none; returns whether a repair was
-    /// queued instead. `between_ticks`: the queue has not been offered the free slots yet.
+    /// queued instead. `between_ticks` says that the queue has not been offered the free slots yet.
     fn check_region(
         &mut self,
         region: RegionId,

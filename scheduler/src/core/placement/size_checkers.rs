@@ -30,8 +30,8 @@ const MERGED_KEYS_PER_S_MAX: u64 = 5000;
 const SPLIT_PAUSE_MS: u64 = 60_000;
 /// Time between two merges of a region, in which its leader reports its load.
 const MERGE_PAUSE_MS: u64 = 10_000;
-/// The same on a store of an earlier version, which reports a merged region as empty for up to a
-/// minute.
+/// Time between two merges on a store of an earlier version, which reports a merged region as empty
+/// for up to a minute.
 const MERGE_PAUSE_EARLIER_STORE_MS: u64 = 90_000;
 
 impl ClusterView<'_> {
@@ -225,14 +225,14 @@ pub(super) struct DueSplits(BTreeMap<RegionId, DueSplit>);
 #[derive(Debug, Default)]
 pub(super) struct DueSplit {
     pub(crate) version: u64,
-    /// Since when all heartbeats have shown the region above a limit.
+    /// All heartbeats since this time have shown the region above a limit.
     pub(super) oversized_ms: Option<u64>,
     /// The answer to the leader's last request for ids, which it makes once it has split keys.
     pub(crate) ids: Option<Result<(), String>>,
 }
 
 impl DueSplits {
-    /// Starts anew if the region has another version.
+    /// Returns the entry of a region, which is reset if the region has another version.
     pub(crate) fn entry(&mut self, info: &RegionInfo) -> &mut DueSplit {
         let (due, version) = (self.0.entry(info.id()).or_default(), info.epoch().version);
         if due.version != version {

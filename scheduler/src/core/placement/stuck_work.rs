@@ -7,7 +7,7 @@
 //!   when no other follows.
 //! - A move is not started for lack of disk space: see `blocked_moves.rs`.
 //!
-//! A repair without a target store starts no operator; `views.rs` reports it.
+//! A repair without a target store starts no operator; `admin/mod.rs` reports it.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -65,7 +65,7 @@ impl Scheduler {
         due.oversized_ms.get_or_insert(now_ms);
     }
 
-    /// The oldest first.
+    /// Lists the work that does not get done, the oldest first.
     pub(crate) fn stuck_work(&self, now_ms: u64) -> Vec<StuckWork> {
         let splits = self.schedule.due_splits.iter();
         let mut stuck: BTreeMap<_, _> = self.failing_operators(now_ms).collect();

@@ -31,9 +31,10 @@ use crate::core::ids::USED_MAX;
 use crate::core::record::{Change, Record};
 use crate::core::{Error, Scheduler};
 
-/// More ids than are handed out between two checkpoints.
+/// This margin exceeds the number of ids that are handed out between two checkpoints.
 pub(super) const ID_MARGIN: u64 = 100_000;
-/// More than timestamps advance between two checkpoints, with failovers, which skip a window each.
+/// This margin exceeds the advance of timestamps between two checkpoints, even with failovers,
+/// which skip a window each.
 pub(super) const TIMESTAMP_MARGIN_MS: u64 = 10_000;
 /// How long a leader waits for the other stores after a majority has reported.
 const WAIT_AFTER_MAJORITY_MS: u64 = 2000;
@@ -126,7 +127,8 @@ impl Scheduler {
         }
     }
 
-    /// Takes over what a store knows better. Returns whether its windows were ahead.
+    /// Adopts the parts of a store's checkpoint that are later than the records. Returns whether
+    /// its windows were ahead.
     pub fn merge_checkpoint(
         &mut self,
         report: CheckpointReport,

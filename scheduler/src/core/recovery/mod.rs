@@ -28,8 +28,8 @@ use super::cluster::store::{StateChange, with_state};
 use super::record::{Change, Record};
 use super::{Error, Scheduler};
 
-/// Regions in one recovery, and their size, so that it fits one request and one write. Further
-/// ones are learned from their heartbeats.
+/// A recovery must fit one request and one write, which limits the number and size of its regions.
+/// Further regions are learned from their heartbeats.
 const REGIONS_MAX: usize = BATCH_OPS_MAX / 2;
 const REGION_BYTES_MAX: usize = 2 << 20;
 
@@ -113,7 +113,7 @@ fn latest_stores(reports: &[&CheckpointReport], regions: &[metapb::Region]) -> V
     let answering = reports.iter().map(|report| (report.store_id, &*report.address));
     let peers = regions.iter().flat_map(|region| &region.peers);
     for (id, address) in answering.chain(peers.map(|peer| (peer.store_id, ""))) {
-        // The lowest revision: a checkpoint that is reported later knows better.
+        // The record gets the lowest revision, so that any checkpoint replaces it.
         let new =
             || metapb::Store { id, address: address.into(), revision: 1, ..Default::default() };
         stores.entry(id).or_insert_with(|| with_state(new(), StateChange::Serve));
@@ -183,7 +183,8 @@ fn validate_regions(all: &[metapb::Region]) -> Result<(), Error> {
 }
 
 impl Scheduler {
-    /// Makes an empty scheduler that of the request's cluster. Returns whether it is that already.
+    /// Fills an empty scheduler with the records of the request's cluster. Returns whether it
+    /// serves that cluster already.
     pub fn recover(
         &mut self,
         request: RecoverSchedulerRequest,

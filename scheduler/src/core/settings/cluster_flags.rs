@@ -27,7 +27,7 @@ fn recorded<T: std::str::FromStr>(record: &flotillapb::Settings, flag: &str) -> 
 }
 
 impl Config {
-    /// Takes the values that the record has.
+    /// Replaces the flags by their recorded values, if the record has any.
     pub(crate) fn adopt(&mut self, record: &flotillapb::Settings) {
         self.replicas = recorded(record, "replicas").unwrap_or(self.replicas);
         self.store_down_ms = recorded(record, "store_down_ms").unwrap_or(self.store_down_ms);

@@ -7,7 +7,7 @@ use crate::core::error::Error;
 /// Settings of a scheduler process that affect decisions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Number of stores that must register before the first regions are planned. No effect
+    /// Number of stores that must register before the first regions are planned. It has no effect
     /// afterwards.
     pub initial_stores: u32,
     /// Replicas of each of the first regions; at most `initial_stores`.
@@ -42,7 +42,7 @@ impl Config {
         }
     }
 
-    /// An invalid setting, and the reason.
+    /// Returns the first invalid setting, and the reason.
     pub(crate) fn problem(&self) -> Option<(&'static str, String)> {
         if self.initial_stores == 0 {
             return Some(("initial_stores", "must be above 0".to_owned()));

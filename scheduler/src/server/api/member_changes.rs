@@ -155,7 +155,8 @@ impl MemberChanges {
             )));
         }
         let Some(next) = decide(&list, &answers.running).map_err(refused)? else { return Ok(list) };
-        // After `NotLeader` the request is repeated, and decided on the list of then.
+        // After `NotLeader` the request is repeated, and decided on the list that is stored by
+        // then.
         self.write(term, &list, next.clone()).await.then_some(next).ok_or(Refusal::NotLeader)
     }
 

@@ -40,9 +40,9 @@ pub(super) struct MemberExchange {
 /// The result of asking all members.
 #[derive(Debug, Default)]
 pub(super) struct Answers {
-    /// Ids of those that have answered, and of this one.
+    /// The ids of the members that have answered, and of this member.
     pub(super) running: Vec<u64>,
-    /// Addresses that do not know the call.
+    /// The addresses of members whose version does not know the call.
     pub(super) outdated: Vec<String>,
 }
 
@@ -51,7 +51,7 @@ impl MemberExchange {
         MemberExchange { driver, channels: Mutex::default(), foreign: Mutex::default(), log }
     }
 
-    /// Never returns.
+    /// Exchanges views at intervals, and never returns.
     pub(crate) async fn run(&self) {
         loop {
             self.ask_all().await;

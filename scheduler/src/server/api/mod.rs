@@ -170,7 +170,8 @@ impl Service {
         work: impl Future<Output = Result<R, ResponseError>>,
     ) -> Result<Response<R>, Status> {
         let started = Instant::now();
-        // Read once: a recovery changes it, and a store ends if its own cluster refuses it.
+        // The id is read once: a recovery changes it, and a store ends if its own cluster refuses
+        // it.
         let cluster_id = self.driver.known_cluster_id();
         let worked = match check_cluster_id(cluster_id, header) {
             Ok(_) => work.await,

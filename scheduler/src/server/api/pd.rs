@@ -448,7 +448,7 @@ impl Pd for Service {
     }
 }
 
-/// With PD's text, by which client-go recognizes a store that is gone.
+/// The error has PD's text, by which client-go recognizes a store that is gone.
 fn store_unknown(id: StoreId) -> pdpb::Error {
     let message = format!("{} (invalid store ID {id}, not found)", core::Error::StoreUnknown(id));
     pd_error(ErrorType::EntryNotFound, message)

@@ -11,7 +11,8 @@ use super::{ResponseError, Service};
 use crate::core::{self, RegionInfo, Scheduler};
 
 /// How long a lookup waits for a region that is about to be reported: at bootstrap, or after a
-/// restart. Clients retry ten times without a pause and then give up. Ours waits for a second.
+/// restart. Clients retry ten times without a pause and then give up. This project's client waits
+/// for a second.
 const REGION_TIMEOUT: Duration = Duration::from_millis(800);
 
 pub(super) fn region_response(found: Option<RegionInfo>) -> pdpb::GetRegionResponse {
@@ -25,7 +26,7 @@ pub(super) fn region_response(found: Option<RegionInfo>) -> pdpb::GetRegionRespo
     }
 }
 
-/// The same regions in the old and in the new fields of the response.
+/// Puts the regions both in the old and in the new fields of the response.
 fn scan_response(found: Vec<RegionInfo>) -> pdpb::ScanRegionsResponse {
     let mut response = pdpb::ScanRegionsResponse::default();
     for info in found {

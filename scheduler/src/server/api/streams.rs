@@ -22,7 +22,7 @@ use crate::server::middleware::caller_view::CallerView;
 
 type Answers<T> = BoxStream<'static, Result<T, Status>>;
 
-/// Instructions and refusals queued for one store. Those beyond are dropped and sent again after
+/// Instructions and refusals queued for one store. Further ones are dropped and sent again after
 /// the next heartbeat.
 const ANSWERS_QUEUED_MAX: usize = 1024;
 

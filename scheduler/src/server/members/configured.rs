@@ -18,7 +18,7 @@ const ADDRESS_BYTES_MAX: usize = 260;
 
 #[derive(Clone, Debug)]
 pub(crate) struct ConfiguredMembers {
-    /// Sorted by name.
+    /// The members, sorted by name.
     list: Vec<Member>,
     me: usize,
     /// Addresses of a running group, `host:port`.

@@ -93,7 +93,8 @@ impl Members {
     /// All members with their current addresses.
     pub(super) fn all(&self) -> Vec<Member> {
         let list = self.list();
-        // Alone on all interfaces, it is no longer tied to the address that a joining member used.
+        // A sole member that listens on all interfaces is no longer tied to the address that a
+        // joining member used.
         if let [only] = &list.members[..]
             && only.id == self.me().get()
         {
@@ -163,7 +164,7 @@ impl Members {
         }
     }
 
-    /// Saves and uses a committed list if it is later than the known one. Blocks.
+    /// Saves and uses a committed list if it is later than the known one. The call blocks.
     pub(super) fn adopt(&self, engine: &dyn Engine, list: MemberList) -> Result<bool, Error> {
         let _saving = self.saving.lock();
         if list.version <= self.known.read().list.version {

@@ -71,7 +71,7 @@ pub(crate) fn token_registration(cluster_id: u64) -> WriteRequest {
 pub(crate) struct TokenCheck(pub(crate) Weak<dyn Engine>);
 
 impl TokenCheck {
-    /// `None` while this member holds no records.
+    /// Returns the token, or `None` while this member holds no records.
     fn token(&self) -> Option<u64> {
         let engine = self.0.upgrade()?;
         // The id is read first: it changes only after the token is written.
@@ -98,7 +98,7 @@ impl IncarnationCheck for TokenCheck {
     }
 }
 
-/// Run before a member starts with an empty disk: fails if another member has it registered.
+/// Fails if another member has this one registered. It runs before a start with an empty disk.
 pub(super) async fn check_not_registered(
     members: &Members,
     security: &Security,

@@ -24,7 +24,8 @@ const EARLIER_FAMILY: Cf = Cf::Default;
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 const JOIN_PAUSE: Duration = Duration::from_secs(1);
 
-/// Afterwards the engine has this member's identity. Refuses the data of any other.
+/// Finds this member's identity, and writes it to an empty engine. Refuses the data of any other
+/// member.
 pub(crate) async fn identify(
     configured: ConfiguredMembers,
     security: &Security,
@@ -65,7 +66,7 @@ pub(crate) async fn identify(
     Ok(Members::new(configured, ident.store_id, list))
 }
 
-/// The first start of one of the first members.
+/// Creates the identity of one of the group's first members.
 async fn create(
     configured: ConfiguredMembers,
     security: &Security,

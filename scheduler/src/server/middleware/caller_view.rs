@@ -21,7 +21,8 @@ fn parse(value: &[u8]) -> AskedKeys {
     AskedKeys(str::from_utf8(value).ok().and_then(|text| text.parse().ok()).unwrap_or(0))
 }
 
-/// Middleware around all routes, outside of the one that forwards.
+/// Passes the connection's kinds of keys to the request, and takes the new ones from the response.
+/// It must run before the request is forwarded.
 pub(crate) async fn middleware(mut request: Request, next: Next) -> Response {
     let caller = request.extensions().get::<Caller>();
     // A connection from another member carries the calls of several clients.

@@ -256,7 +256,7 @@ impl Forwarder {
     }
 }
 
-/// Middleware around all routes.
+/// Serves a request here or forwards it, depending on its path and this member's role.
 pub(crate) async fn middleware(
     State(forwarder): State<Arc<Forwarder>>,
     request: Request,
@@ -278,7 +278,8 @@ fn is_not_leader(response: &Response) -> bool {
     response.headers().contains_key(NOT_LEADER)
 }
 
-/// While a cluster changes to TLS, a client and the member that forwards for it may differ in this.
+/// Whether the client of a request uses TLS. While a cluster changes to TLS, the member that
+/// forwards the request may not use it although the client does, or the reverse.
 pub(crate) fn client_uses_tls(parts: &request::Parts) -> bool {
     match parts.headers.get(FORWARDED).map(HeaderValue::as_bytes) {
         Some(b"https") => true,

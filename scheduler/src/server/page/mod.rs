@@ -1,5 +1,5 @@
 //! The status page, whose files are compiled in, and its JSON routes. Every member serves the files
-//! and the [`findings`]; the status comes from the leader.
+//! and the findings; the status comes from the leader.
 //!
 //! Tests: `tests/server/pages.rs`; in a browser, `tests/watching` of the workspace.
 

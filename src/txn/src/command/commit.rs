@@ -25,7 +25,7 @@ use crate::time_stamp::TimeStamp;
 pub struct Commit {
     pub keys: Vec<Key>,
     pub start_ts: TimeStamp,
-    /// Must be above `start_ts`.
+    /// The commit timestamp, which must be above `start_ts`.
     pub commit_ts: TimeStamp,
 }
 

@@ -13,7 +13,7 @@ use crate::reply::Reply;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeleteRange {
-    /// In encoded keys. The part outside of the region is ignored.
+    /// The range of encoded keys. The part outside of the region is ignored.
     pub range: KeyRange,
 }
 

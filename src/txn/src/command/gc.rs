@@ -11,7 +11,7 @@ use crate::region_snapshot::RegionSnapshot;
 use crate::reply::Reply;
 use crate::time_stamp::TimeStamp;
 
-/// Changes per batch. The last version may exceed it by one.
+/// Maximum number of changes per batch. The last version may exceed it by one.
 pub(crate) const CHANGES_MAX: usize = 1024;
 /// Size of the keys in one batch, which becomes one entry of the Raft log. The last version may
 /// exceed it.

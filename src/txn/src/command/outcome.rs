@@ -19,7 +19,7 @@ pub enum Outcome {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Done {
-    /// Changes to replicate and apply atomically. Often empty.
+    /// Changes to replicate and apply atomically. There are often none.
     pub modifies: Modifies,
     /// What follows once the changes are applied.
     pub next: Next,
@@ -27,7 +27,8 @@ pub struct Done {
     pub released: Vec<ReleasedLock>,
     /// Keys whose memory locks must be removed once the changes are applied or have failed.
     pub memory_locks: Vec<Key>,
-    /// If not zero: applying the changes raises the region's safe point to this, on every replica.
+    /// If this is not zero, applying the changes raises the region's safe point to this, on every
+    /// replica.
     pub safe_point: TimeStamp,
 }
 
@@ -101,6 +102,6 @@ pub enum WaitTimeout {
     /// The server's default.
     #[default]
     Default,
-    /// At least one.
+    /// A time of at least one millisecond.
     Millis(u64),
 }

@@ -30,11 +30,11 @@ pub struct PessimisticLock {
     pub start_ts: TimeStamp,
     /// Lock TTL in milliseconds after the start timestamp, see [`lock_ttl`].
     pub ttl_ms: u64,
-    /// Newer versions are a write conflict. Not below `start_ts`.
+    /// Newer versions are a write conflict. It is not below `start_ts`.
     pub for_update_ts: TimeStamp,
     /// Lower bound of the commit timestamp. Zero: none.
     pub min_commit_ts: TimeStamp,
-    /// `None`: do not wait.
+    /// How long to wait for another transaction's lock; `None` means not at all.
     pub wait: Option<WaitTimeout>,
     pub report: Report,
     /// Do not lock keys without a value. Requires `report`.
@@ -262,7 +262,8 @@ impl PessimisticLock {
     }
 }
 
-/// The key is already locked by this transaction: a new lock only if `for_update_ts` grows.
+/// Returns a new lock for a key that the transaction holds already, but only if `for_update_ts`
+/// grows.
 fn renewed_lock(new_lock: &Lock, held: &Lock) -> Option<Lock> {
     (new_lock.for_update_ts > held.for_update_ts).then(|| Lock {
         ttl_ms: new_lock.ttl_ms.max(held.ttl_ms),

@@ -27,9 +27,9 @@ use crate::region_snapshot::RegionSnapshot;
 use crate::reply::Reply;
 use crate::time_stamp::TimeStamp;
 
-/// Locks resolved per batch.
+/// Maximum number of locks that one batch resolves.
 const LOCKS_RESOLVED_MAX: usize = 256;
-/// Locks examined per batch.
+/// Maximum number of locks that one batch examines.
 const LOCKS_SCANNED_MAX: usize = 4096;
 
 impl ResolveLock {
@@ -123,7 +123,7 @@ impl ResolveLock {
         }))
     }
 
-    /// A requested key that has no lock of the transaction.
+    /// Resolves a requested key that has no lock of the transaction.
     fn resolve_missing_lock(
         &self,
         writer: &mut RollbackWriter<'_, '_>,
@@ -155,7 +155,7 @@ fn resolve_lock(
         return Ok(Ok(()));
     }
     if lock.is_pessimistic() {
-        // Left over from a retried statement; the transaction committed without it.
+        // The lock is left over from a retried statement; the transaction committed without it.
         writer.remove_lock(key, lock);
         return Ok(Ok(()));
     }

@@ -102,8 +102,8 @@ impl RollbackWriter<'_, '_> {
         }
     }
 
-    /// Writes a rollback record, or marks the commit record that is in its place. `is_unlocked`: no
-    /// other transaction has a lock, so all later commits are above `start_ts`.
+    /// Writes a rollback record, or marks the commit record that is in its place. `is_unlocked`
+    /// says that no other transaction has a lock, so all later commits are above `start_ts`.
     pub(super) fn put_rollback(
         &mut self,
         key: &Key,

@@ -63,9 +63,9 @@ use crate::wait::WaitQueue;
 /// Limits of pending commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Commands that do not wait for a lock.
+    /// Maximum number of commands that do not wait for a lock.
     pub commands_max: usize,
-    /// Total request size of these commands. A single larger one is accepted.
+    /// Maximum request size of all commands that do not wait. A single larger one is accepted.
     pub bytes_max: usize,
     /// Commands that wait for a lock.
     pub waiters_max: usize,
@@ -92,7 +92,7 @@ pub enum Effect<T, E, H> {
         /// The leadership under which the snapshot was taken.
         leadership: Leadership,
         modifies: Modifies,
-        /// If not zero: also raise the region's safe point to this.
+        /// If this is not zero, the write also raises the region's safe point to it.
         safe_point: TimeStamp,
     },
     /// Pass the result to the callback.
@@ -116,7 +116,7 @@ pub enum CommandResult<E> {
     StoreError(E),
     /// The store failed to apply its changes; the error tells whether they may still take effect.
     WriteFailed(E),
-    /// Not processed. The client should retry.
+    /// The command was not processed. The client should retry.
     Unavailable(Unavailable),
 }
 
@@ -269,7 +269,7 @@ impl<T, E, H> Executor<T, E, H> {
         self.take_effects()
     }
 
-    /// `None`: the scheduler could not be reached.
+    /// Takes the fetched timestamp, or `None` if the scheduler could not be reached.
     pub fn on_timestamp(
         &mut self,
         leadership: Leadership,

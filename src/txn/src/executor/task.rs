@@ -23,8 +23,8 @@ pub(super) struct Task<T, H> {
     pub(super) bytes: usize,
     pub(super) callback: T,
     pub(super) stage: Stage,
-    /// The key at which it waited for a lock and was woken. When it ends, the next command there
-    /// must be woken.
+    /// The key at which the command waited for a lock and was woken. When it ends, the next command
+    /// there must be woken.
     pub(super) woken_at: Option<Key>,
     /// Deadline for all its lock waits; set when the first one begins.
     pub(super) wait_until: Option<Duration>,
@@ -35,15 +35,15 @@ pub(super) struct Task<T, H> {
 /// Every stage from `Running` to `Writing` holds the latches.
 #[derive(Debug)]
 pub(super) enum Stage {
-    /// Queued for latches.
+    /// The command is queued for its latches.
     Latching,
-    /// Being processed.
+    /// The command is being processed.
     Running,
-    /// Waiting for a timestamp of the scheduler.
+    /// The command waits for a timestamp of the scheduler.
     Syncing,
-    /// Being replicated; then this follows.
+    /// The changes are being replicated; the fields say what follows them.
     Writing(Next, LockChanges),
-    /// Waiting for a lock; the reply if the wait times out.
+    /// The command waits for a lock, and gets this reply if the wait times out.
     Waiting(Reply),
 }
 

@@ -187,7 +187,7 @@ fn timed_out(locked_reply: Reply, since: Option<Duration>) -> Reply {
     if let (Reply::PessimisticLock(Err(errors)), Some(since)) = (&locked_reply, since)
         && let Some(KeyError::Locked { key, lock }) = errors.first().cloned()
     {
-        // 0 means that it has not changed.
+        // Clients read 0 as a lock that has not changed hands.
         let since_ms = u64::try_from(since.as_millis()).unwrap_or(u64::MAX).max(1);
         return with_error(locked_reply, KeyError::LockedAnew { key, lock, since_ms });
     }

@@ -39,7 +39,7 @@ struct ScannedRegion {
 }
 
 impl GarbageTracker {
-    /// Updates the set of led tracker. Returns those that must be scanned before they are free of
+    /// Updates the set of led regions. Returns those that must be scanned before they are free of
     /// garbage at `safe_point`.
     pub fn due(
         &mut self,

@@ -32,7 +32,7 @@ pub struct ReadView {
 }
 
 impl ReadView {
-    /// A view at `ts` that no lock may be bypassed by.
+    /// Returns a view at `ts` that bypasses no lock.
     pub const fn at(ts: TimeStamp) -> Self {
         Self {
             ts,

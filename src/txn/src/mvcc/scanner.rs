@@ -41,7 +41,7 @@ impl Row {
     }
 }
 
-/// Steps before a scanner seeks: for near records, stepping is cheaper.
+/// A scanner seeks after this many steps: for near records, stepping is cheaper.
 const STEPS_MAX: usize = 8;
 
 /// Finds the visible value of every key of a range, without regard to locks.

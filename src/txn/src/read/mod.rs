@@ -38,7 +38,7 @@ pub enum Read {
 /// request. The caller reads the rest, or truncates or refuses the result.
 pub const ROWS_BYTES_MAX: usize = 4 << 20;
 
-/// It also stops after this many rows, which take far more memory than their keys and values.
+/// A read also stops after this many rows, which take far more memory than their keys and values.
 const ROWS_MAX: usize = 16 << 10;
 
 /// Whether a read has stopped after these rows because of their size or number.

@@ -20,7 +20,7 @@ use crate::time_stamp::TimeStamp;
 /// A key with a blocking lock is returned as an error row and counts towards the limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scan {
-    /// In encoded keys.
+    /// The range of encoded keys.
     pub range: KeyRange,
     /// Maximum number of rows.
     pub limit: usize,
@@ -161,7 +161,7 @@ fn pair(row: Row) -> Pair {
 /// is left out: only its own key is unusable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScanLock {
-    /// In encoded keys.
+    /// The range of encoded keys.
     pub range: KeyRange,
     pub max_ts: TimeStamp,
     /// Maximum number of locks.

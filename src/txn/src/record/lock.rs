@@ -96,12 +96,12 @@ pub struct Lock {
 }
 
 impl Lock {
-    /// The size of the keys that it names.
+    /// The size of the keys that the lock names.
     pub(crate) fn key_bytes(&self) -> usize {
         self.primary.len() + self.secondaries.iter().map(Bytes::len).sum::<usize>()
     }
 
-    /// The memory that it takes as the lock of `key` in a reply.
+    /// The memory that this lock of `key` takes in a reply.
     pub(crate) fn reply_bytes(&self, key: &Key) -> usize {
         size_of::<Lock>() + key.user_len() + self.key_bytes()
     }

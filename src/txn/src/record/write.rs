@@ -28,9 +28,9 @@ const FLAGS: u8 = PAYLOAD | PROTECTED | OVERLAPPED_ROLLBACK;
 pub enum WriteKind {
     Put,
     Delete,
-    /// The key was locked and not changed. Not a version.
+    /// The key was locked and not changed. The record is no version.
     Lock,
-    /// Not a version.
+    /// The transaction was rolled back. The record is no version.
     Rollback,
 }
 

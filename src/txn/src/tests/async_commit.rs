@@ -43,7 +43,7 @@ pub(super) fn min_commit_ts_is_above_start_ts_for_update_ts_and_the_request() {
     );
 }
 
-/// A reader at 100 runs while the memory locks are inserted. Returns the commit timestamp.
+/// Runs a reader at 100 while the memory locks are inserted, and checks the commit timestamp.
 fn read_while_memory_locks_are_inserted(one_pc: bool) {
     let store = Store::new();
     let view = ReadView::at(100.into());
@@ -70,7 +70,7 @@ pub(super) fn memory_locks_exist_until_the_write_is_applied() {
     let store = Store::new();
     let command = Command::Prewrite(Prewrite { try_one_pc: true, ..async_prewrite(&["k"], 10) });
     let Outcome::Done(done) = store.decide(&command) else { panic!("free") };
-    // Processed but not applied: a snapshot would lack the lock.
+    // The command is processed but not applied: a snapshot would lack the lock.
     for read in [
         Read::Get(Get { key: k("k"), view: ReadView::at(100.into()), need_commit_ts: false }),
         Read::BatchGet(BatchGet {
@@ -236,7 +236,7 @@ pub(super) fn a_commit_over_a_rollback_record_marks_the_overlapped_rollback() {
     assert!(is_conflict(&store.prewrite(prewrite(&[("k", put("late"))], 11))));
 }
 
-/// The other order: the commit comes first.
+/// Here the commit precedes the rollback at its timestamp.
 #[test]
 pub(super) fn a_rollback_at_another_commits_timestamp_marks_that_commit() {
     let store = Store::new();

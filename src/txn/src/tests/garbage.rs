@@ -51,7 +51,7 @@ pub(super) fn visible_versions_stay_and_the_rest_is_removed() {
     gc(&store, 35);
     let after: Vec<_> = (35..60).map(|ts| store.scan(ts, false)).collect();
     assert_eq!(before, after);
-    // Of `a` 35, 45, 55; of `l` 15; nothing of `d` and `r`.
+    // The records 35, 45 and 55 of `a` and 15 of `l` remain; `d` and `r` have none.
     assert_eq!((records(&store, Cf::Write), records(&store, Cf::Default)), (4, 3));
     gc(&store, 35);
     assert_eq!(records(&store, Cf::Write), 4);

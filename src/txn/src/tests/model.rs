@@ -96,7 +96,7 @@ struct World {
     store: Store,
     tso: u64,
     txns: Vec<Txn>,
-    /// Key, timestamp, result.
+    /// The key, timestamp and result of every read.
     reads: Vec<(usize, u64, Option<String>)>,
 }
 

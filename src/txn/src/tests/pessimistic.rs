@@ -121,7 +121,7 @@ pub(super) fn a_prewrite_requires_its_pessimistic_lock() {
     // The lock is lost, and another transaction has written meanwhile.
     store.write(&[("k", put("other"))], 15, 16);
     assert!(matches!(&store.prewrite(request()).unwrap_err()[..], [KeyError::Abort(_)]));
-    // Locked by another transaction.
+    // Another transaction has locked the key.
     store.prewrite(prewrite(&[("k", put("other"))], 30)).unwrap();
     assert!(matches!(&store.prewrite(request()).unwrap_err()[..], [KeyError::Abort(_)]));
     // The lock is lost, but the key has not changed since the start: accepted, as in TiKV.

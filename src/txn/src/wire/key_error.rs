@@ -33,7 +33,7 @@ pub fn lock_info(user_key: Bytes, lock: Lock) -> LockInfo {
     }
 }
 
-/// Sets exactly one field.
+/// Converts an error. Exactly one field of the result is set.
 #[deny(clippy::wildcard_enum_match_arm)]
 pub fn key_error(error: KeyError) -> kvrpcpb::KeyError {
     let mut result = kvrpcpb::KeyError::default();

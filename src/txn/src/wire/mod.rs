@@ -3,7 +3,7 @@
 //! A request is validated as a whole before anything is latched or read: keys and values within
 //! [`proto::limits`], sensible timestamps, no unsupported feature. An invalid request gets a key
 //! error `abort` that names the field and the limit; clients report it to their callers and do not
-//! retry. Fields that are only hints (`is_first_lock`, `committed_locks`, …) are ignored.
+//! retry. Fields that are only hints (such as `is_first_lock`) are ignored.
 //!
 //! Conversions are `match` expressions without a wildcard, so a new variant cannot be forgotten.
 

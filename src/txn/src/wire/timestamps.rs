@@ -13,7 +13,7 @@ type Field = (&'static str, TimeStamp);
 /// What a store knows of the scheduler's time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SchedulerTime {
-    /// An estimate of its clock, which may be behind.
+    /// An estimate of the scheduler's clock, which may be behind.
     EstimatedMs(u64),
     /// The scheduler has allocated this timestamp since the request arrived.
     Allocated(TimeStamp),
@@ -63,7 +63,7 @@ impl ParsedRequest {
 }
 
 impl Read {
-    /// As [`ParsedRequest::latest_timestamp`].
+    /// Returns the timestamp of the read; see [`ParsedRequest::latest_timestamp`].
     pub fn latest_timestamp(&self) -> (&'static str, TimeStamp) {
         match self {
             Self::ScanLock(read) => latest([("max_version", read.max_ts)]),

@@ -60,7 +60,7 @@ pub(crate) struct Accepted {
     pub(super) displaced: Vec<RegionId>,
 }
 
-/// See the module header for the invariants.
+/// The module header lists the invariants of the tree.
 #[derive(Debug, Default)]
 pub(crate) struct RegionTree {
     entries: ByStart,

@@ -1,6 +1,6 @@
 //! Prewrite, the first phase: checks and locks every key of the request, or none.
 //!
-//! **Life of a prewrite.** First every mutation is checked conflict the lock and the records of its
+//! **Life of a prewrite.** First every mutation is checked against the lock and the records of its
 //! key ([`check`]), without changes. A failed check is the reply; `locked` errors are collected, so
 //! that the client resolves all locks at once. Then the locks are written. An async or one-phase
 //! commit computes its commit timestamp here ([`Prewrite::min_commit_ts_for`]): first it inserts
@@ -103,9 +103,10 @@ enum KeyCheck {
     /// The key can be locked. `pessimistic` is the transaction's own pessimistic lock, to be
     /// replaced.
     Free { pessimistic: Option<Lock> },
-    /// Already prewritten by this transaction. Zero: not as an async commit.
+    /// The transaction has prewritten the key already. `min_commit_ts` is zero unless it did so as
+    /// an async commit.
     Locked { min_commit_ts: TimeStamp },
-    /// Already committed by this transaction.
+    /// The transaction has committed the key already.
     Committed { commit_ts: TimeStamp },
     /// The mutation was only a check.
     Passed,
@@ -116,7 +117,7 @@ struct NewLock<'a> {
     lock: Lock,
     /// A value too long for the lock record.
     long_value: Option<Bytes>,
-    /// Whether it replaces a pessimistic lock.
+    /// Whether the new lock replaces a pessimistic one.
     replaces_pessimistic: bool,
 }
 
@@ -305,7 +306,8 @@ impl Prewrite {
         Ok(done.into())
     }
 
-    /// Locks the keys. `async_floor`: as an async commit, with a commit timestamp of at least this.
+    /// Locks the keys. With `async_floor` they are locked as an async commit, whose commit
+    /// timestamp is at least that.
     fn lock_keys(
         &self,
         mut locks: Vec<NewLock<'_>>,

@@ -30,7 +30,7 @@ struct Lab {
     locks: BTreeMap<Key, TimeStamp>,
     /// Effects that the test must still execute.
     due: VecDeque<TestEffect>,
-    /// By callback.
+    /// The results of commands, by callback.
     answers: BTreeMap<u64, CommandResult<StoreError>>,
     /// Waits that were reported as started and not as ended.
     detected: Vec<deadlock::WaitForEdge>,
@@ -73,7 +73,7 @@ fn release(start_ts: u64, names: &str) -> Command {
     Command::Commit(Commit { keys, start_ts: ts(start_ts), commit_ts: ts(start_ts + 1) })
 }
 
-/// The same as the next batch of a command.
+/// Like [`release`], as the next batch of a command.
 fn release_batch(start_ts: u64, names: &str) -> NextBatch {
     let txn_status = BTreeMap::from([(ts(start_ts), ts(start_ts + 1))]);
     NextBatch::ResolveLock(ResolveLock { txn_status, step: ResolveStep::Keys(keys(names)) })
