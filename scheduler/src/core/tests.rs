@@ -9,53 +9,36 @@ use super::*;
 
 const NOW: u64 = 1_700_000_000_000;
 
-/// A journal whose changes are synced writes to an engine.
-struct EngineJournal {
-    engine: Arc<MemEngine>,
-}
-
-impl EngineJournal {
-    fn new(engine: Arc<MemEngine>) -> Self {
-        Self { engine }
-    }
-
-    fn commit(&self, change: &Change) -> engine::Result<()> {
-        self.engine.write(&change.batch(Cf::Default))?;
-        self.engine.sync()
-    }
-
-    fn load(&self) -> Result<Vec<Record>, RecordError> {
-        let snapshot = self.engine.snapshot();
-        let mut rows = snapshot.iter(Cf::Default, KeyRange::all());
-        let mut records = Vec::new();
-        let mut valid = rows.seek_to_first().unwrap();
-        while valid {
-            records.push(Record::decode(rows.key(), rows.value())?);
-            valid = rows.next().unwrap();
-        }
-        Ok(records)
-    }
-}
-
 /// A scheduler whose changes are committed before they are applied.
 struct Fixture {
-    journal: EngineJournal,
+    engine: Arc<MemEngine>,
     core: Scheduler,
 }
 
 impl Fixture {
     fn open(engine: &Arc<MemEngine>, now_ms: u64) -> Self {
-        let journal = EngineJournal::new(Arc::clone(engine));
-        let records = journal.load().unwrap();
+        let snapshot = engine.snapshot();
+        let (mut rows, mut records) = (snapshot.iter(Cf::Default, KeyRange::all()), Vec::new());
+        let mut valid = rows.seek_to_first().unwrap();
+        while valid {
+            records.push(Record::decode(rows.key(), rows.value()).unwrap());
+            valid = rows.next().unwrap();
+        }
         let (core, change) = Scheduler::open(Config::default(), records, 77, now_ms).unwrap();
-        let mut fixture = Self { journal, core };
+        let mut fixture = Self { engine: Arc::clone(engine), core };
         fixture.commit(change, now_ms);
         fixture
     }
 
     fn commit(&mut self, change: Change, now_ms: u64) {
-        self.journal.commit(&change).unwrap();
+        self.engine.write(&change.batch(Cf::Default)).unwrap();
+        self.engine.sync().unwrap();
         self.core.apply(change, now_ms);
+    }
+
+    fn heartbeat(&mut self, meta: &metapb::Region) {
+        let (change, _) = self.core.region_heartbeat(report(meta), NOW).unwrap();
+        self.commit(change, NOW);
     }
 
     fn register(&mut self, id: u64) {
@@ -166,8 +149,7 @@ fn a_crash_between_the_reports_of_two_halves_leaves_no_hole() {
         region_epoch: Some(metapb::RegionEpoch { conf_ver: 1, version: 2 }),
         ..old.clone()
     };
-    let change = fixture.core.region_heartbeat(report(&right), NOW).unwrap().0;
-    fixture.commit(change, NOW);
+    fixture.heartbeat(&right);
     assert_eq!(fixture.core.region_by_key(b"").unwrap().meta.end_key, right.start_key);
     let after = Fixture::open(&Arc::new(engine.crash(0)), NOW).core;
     assert_eq!(after.region_by_key(b"").unwrap().meta, old);
@@ -225,8 +207,7 @@ fn a_scheduler_restored_from_a_backup_repeats_no_id_in_use() {
     let mut meta = restored.core.region_by_key(b"").unwrap().meta.clone();
     meta.peers[0].id = since.end - 1;
     meta.region_epoch = Some(metapb::RegionEpoch { conf_ver: 3, version: 1 });
-    let change = restored.core.region_heartbeat(report(&meta), NOW).unwrap().0;
-    restored.commit(change, NOW);
+    restored.heartbeat(&meta);
     let (_, fresh) = restored.core.alloc_ids(1);
     assert!(fresh.start >= since.end, "{fresh:?} after {since:?}");
 }
@@ -236,8 +217,7 @@ fn a_split_reported_at_once_shows_both_halves_and_late_reports_do_no_harm() {
     let mut fixture = Fixture::open(&Arc::new(MemEngine::new()), NOW);
     (1..=3).for_each(|id| fixture.register(id));
     let old = fixture.core.region_by_key(b"").unwrap().meta.clone();
-    let (change, _) = fixture.core.region_heartbeat(report(&old), NOW).unwrap();
-    fixture.commit(change, NOW);
+    fixture.heartbeat(&old);
     let (change, ids) = fixture.core.ask_split(&old, 1).unwrap();
     fixture.commit(change, NOW);
     assert_eq!(ids[0].new_peer_ids.len(), 3);
@@ -269,8 +249,7 @@ fn a_new_peer_in_a_reported_split_is_pending() {
     let mut fixture = Fixture::open(&Arc::new(MemEngine::new()), NOW);
     (1..=4).for_each(|id| fixture.register(id));
     let mut meta = fixture.core.region_by_key(b"").unwrap().meta.clone();
-    let (change, _) = fixture.core.region_heartbeat(report(&meta), NOW).unwrap();
-    fixture.commit(change, NOW);
+    fixture.heartbeat(&meta);
     let learner = metapb::Peer {
         id: 900,
         store_id: 4,
@@ -284,8 +263,7 @@ fn a_new_peer_in_a_reported_split_is_pending() {
     let pending =
         |fixture: &Fixture| fixture.core.region_by_key(b"").unwrap().pending_peers.clone();
     assert_eq!(pending(&fixture), vec![learner]);
-    let (change, _) = fixture.core.region_heartbeat(report(&meta), NOW).unwrap();
-    fixture.commit(change, NOW);
+    fixture.heartbeat(&meta);
     assert_eq!(pending(&fixture), vec![], "its leader says that it has the data");
 }
 
@@ -315,13 +293,4 @@ fn records_of_another_format_are_refused() {
     let config = Config { initial_stores: 1, replicas: 3, ..Config::default() };
     let error = Scheduler::open(config, vec![], 1, NOW).unwrap_err().to_string();
     assert_eq!(error, "configuration: replicas: 3 is not between 1 and 1");
-}
-
-#[test]
-fn a_failed_commit_is_reported() {
-    let engine = Arc::new(MemEngine::new());
-    let mut fixture = Fixture::open(&engine, NOW);
-    engine.fail_next_sync("disk gone");
-    let (change, _) = fixture.core.alloc_ids(ID_WINDOW * 2);
-    assert!(fixture.journal.commit(&change).is_err());
 }

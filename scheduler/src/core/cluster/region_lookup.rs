@@ -251,17 +251,24 @@ mod tests {
     use super::*;
     use crate::core::{Config, Scheduler};
 
-    /// Regions 1 to 6; only 2, 5 and 6 hold encoded keys.
-    fn core() -> Scheduler {
-        let boundaries = ["", "\0", "customers/1", "customers/5", "customers/9", "m", ""];
+    fn with_regions(regions: impl IntoIterator<Item = (u64, Bytes, Bytes)>) -> Scheduler {
         let (mut core, _) = Scheduler::open(Config::default(), Vec::new(), 7, 1_000).unwrap();
-        for (id, range) in (1..).zip(boundaries.windows(2)) {
+        for (id, start_key, end_key) in regions {
             let peers = vec![metapb::Peer { id: 10 + id, store_id: 1, ..Default::default() }];
-            let (start_key, end_key) = (range[0].into(), range[1].into());
             let meta = metapb::Region { id, start_key, end_key, peers, ..Default::default() };
             core.regions.report(RegionInfo { meta, ..Default::default() }, 1_000).unwrap();
         }
         core
+    }
+
+    /// Regions 1 to 6; only 2, 5 and 6 hold encoded keys.
+    fn core() -> Scheduler {
+        let boundaries = ["", "\0", "customers/1", "customers/5", "customers/9", "m", ""];
+        with_regions(
+            (1..)
+                .zip(boundaries.windows(2))
+                .map(|(id, range)| (id, range[0].into(), range[1].into())),
+        )
     }
 
     fn ids(found: impl IntoIterator<Item = RegionInfo>) -> Vec<u64> {
@@ -321,14 +328,8 @@ mod tests {
 
     /// Regions 1 and 2 with the keys up to `m`, and region 3 from `t` on.
     fn with_hole() -> Scheduler {
-        let (mut core, _) = Scheduler::open(Config::default(), Vec::new(), 7, 1_000).unwrap();
-        for (id, start, end) in [(1, "", "d"), (2, "d", "m"), (3, "t", "")] {
-            let peers = vec![metapb::Peer { id: 10 + id, store_id: 1, ..Default::default() }];
-            let (start_key, end_key) = (key(start), key(end));
-            let meta = metapb::Region { id, start_key, end_key, peers, ..Default::default() };
-            core.regions.report(RegionInfo { meta, ..Default::default() }, 1_000).unwrap();
-        }
-        core
+        let regions = [(1, "", "d"), (2, "d", "m"), (3, "t", "")];
+        with_regions(regions.map(|(id, start, end)| (id, key(start), key(end))))
     }
 
     fn scan(ranges: &[(&str, &str)], limit: usize, covered: bool) -> Result<Vec<u64>, Error> {

@@ -53,8 +53,8 @@ fn random_placements_become_balanced_and_stay() {
         model.assert_replicated(3);
         model.assert_even(|_| true, 1);
         let made = model.operator_count();
-        let (peers, ops) = (model.regions.len() * 5, made);
-        assert!(ops <= peers * 2 + 20, "seed {seed}: {ops} operators, {took} s");
+        let peers = model.regions.len() * 5;
+        assert!(made <= peers * 2 + 20, "seed {seed}: {made} operators, {took} s");
         model.run(120);
         assert_eq!(model.operator_count(), made, "seed {seed}: at rest, and yet it moves");
         assert!(
@@ -89,9 +89,7 @@ fn store_sizes_differ_by_at_most_a_fifth() {
 
 #[test]
 fn a_new_store_receives_its_share_of_regions() {
-    let mut model = Model::new(3);
-    model.create_regions(&vec![vec![1, 2, 3]; 30], 20 << 20);
-    model.run_until_idle(200);
+    let mut model = Model::balanced(3, &vec![vec![1, 2, 3]; 30]);
     model.assert_even(|_| true, 0);
     model.add_store(4, &[]);
     model.run_until_idle(300);
@@ -103,9 +101,7 @@ fn a_new_store_receives_its_share_of_regions() {
 
 #[test]
 fn hot_leaders_are_exchanged_for_cold_ones() {
-    let mut model = Model::new(3);
-    model.create_regions(&vec![vec![1, 2, 3]; 12], 20 << 20);
-    model.run_until_idle(200);
+    let mut model = Model::balanced(3, &vec![vec![1, 2, 3]; 12]);
     // All load is on the leaders of store 1.
     for region in model.regions.values_mut() {
         let leads = region.meta.peers.iter().find(|peer| peer.id == region.leader).unwrap();

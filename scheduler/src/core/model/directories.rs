@@ -28,9 +28,7 @@ impl Model {
             earlier_incarnations: vec![incarnation - 1],
             ..Default::default()
         };
-        let change = self.core.put_store(store, self.now_ms).unwrap();
-        self.core.apply(change, self.now_ms);
-        self.alive.insert(id);
+        self.put_store(store);
     }
 
     /// Asks for a store with a directory that knows only the first start.
@@ -108,9 +106,7 @@ fn an_older_copy_is_erased_when_the_others_have_all_regions() {
     assert_eq!(answer.0, Verdict::Erase, "{}", answer.1);
     // It joins as a new store.
     let new = metapb::Store { id: 9, address: "store-2:1".into(), ..Default::default() };
-    let change = model.core.put_store(new, model.now_ms).unwrap();
-    model.core.apply(change, model.now_ms);
-    model.alive.insert(9);
+    model.put_store(new);
     model.run_until_idle(300);
     model.assert_replicated(3);
     assert_eq!(model.store_view(2).life(), StoreLife::Tombstone);
@@ -223,9 +219,7 @@ fn a_store_returns_after_a_start_from_a_wrong_directory() {
             assert_eq!(model.wait_with_copies(&[2], 60).remove(0).0, Verdict::Erase);
         }
         let new = metapb::Store { id: 9, address: "store-2:1".into(), ..Default::default() };
-        let change = model.core.put_store(new, model.now_ms).unwrap();
-        model.core.apply(change, model.now_ms);
-        model.alive.insert(9);
+        model.put_store(new);
         model.run_until_idle(300);
         assert_eq!(model.store_view(2).region_count, 0);
         model.alive.remove(&9);

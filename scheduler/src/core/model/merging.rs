@@ -1,24 +1,12 @@
 //! Splits of large regions, merges of small ones, and operators requested by an administrator.
 
 use proto::codec;
+use proto::flotillapb::OperatorState;
 use proto::flotillapb::add_operator_request::{self as add, Wish as OperatorRequest};
-use proto::flotillapb::{AddOperatorRequest, OperatorState};
 
-use super::Model;
+use super::{Model, merge, move_peer, split, transfer};
+use crate::core::cluster::region_info::region_stores;
 use crate::core::sentinel;
-
-fn add_operator(model: &mut Model, request: OperatorRequest) -> Result<u64, String> {
-    let request = AddOperatorRequest { wish: Some(request), ..Default::default() };
-    let now_ms = model.now_ms;
-    let (_, response) =
-        model.core.add_operator(request, now_ms).map_err(|error| error.to_string())?;
-    Ok(response.operators.first().map_or(0, |operator| operator.operator_id))
-}
-
-fn state_of(model: &Model, id: u64) -> OperatorState {
-    let ended = model.finished_operators();
-    ended.iter().find(|operator| operator.operator_id == id).unwrap().state()
-}
 
 #[test]
 fn small_neighbours_are_merged_but_not_across_the_sentinel() {
@@ -47,23 +35,14 @@ fn a_larger_neighbour_is_merged_into_a_small_first_region() {
     let mut model = Model::new(5);
     model.set("split_merge_interval_ms", "10000");
     model.create_regions(&[vec![1, 2, 3], vec![3, 4, 5], vec![1, 2, 3]], 20 << 20);
-    let pause = proto::flotillapb::BalanceRequest {
-        action: 1,
-        balancer: "balance-region".into(),
-        ..Default::default()
-    };
-    let (change, _) = model.core.balance(&pause, model.now_ms).unwrap();
-    model.core.apply(change, model.now_ms);
+    model.pause("balance-region");
     model.regions.get_mut(&1).unwrap().bytes = 0;
     let right = model.regions[&2].meta.clone();
     model.run_until_idle(200);
     assert_eq!(model.regions.keys().copied().collect::<Vec<_>>(), [1, 3]);
     let joined = &model.regions[&1].meta;
     assert_eq!(joined.end_key, right.end_key);
-    assert_eq!(
-        crate::core::cluster::region_info::region_stores(joined),
-        crate::core::cluster::region_info::region_stores(&right)
-    );
+    assert_eq!(region_stores(joined), region_stores(&right));
     model.assert_replicated(3);
 }
 
@@ -87,61 +66,43 @@ fn large_regions_are_split_and_not_merged_again_at_once() {
 fn requested_operators_are_executed() {
     let mut model = Model::new(4);
     model.create_regions(&vec![vec![1, 2, 3]; 4], 20 << 20);
-    let pause = proto::flotillapb::BalanceRequest { action: 1, ..Default::default() };
-    let now_ms = model.now_ms;
-    let (change, _) = model.core.balance(&pause, now_ms).unwrap();
-    model.core.apply(change, now_ms);
+    model.pause("");
     model.run_until_idle(100);
     assert_eq!(model.operator_count(), 0, "balancers rest");
 
-    let moved = add_operator(
-        &mut model,
-        OperatorRequest::MovePeer(add::MovePeer { region_id: 1, from_store_id: 1, to_store_id: 4 }),
-    );
+    let moved = model.add_operator(move_peer(1, 1, 4)).unwrap().operator_id;
     model.run_until_idle(60);
-    assert_eq!(state_of(&model, moved.unwrap()), OperatorState::Finished);
-    let stores = crate::core::cluster::region_info::region_stores(&model.regions[&1].meta);
-    assert_eq!(stores, [2, 3, 4].map(Model::store).into());
+    assert_eq!(model.ended(moved).0, OperatorState::Finished);
+    let stores = region_stores(&model.regions[&1].meta);
+    assert_eq!(stores, [2, 3, 4].map(Into::into).into());
 
-    let to = add_operator(
-        &mut model,
-        OperatorRequest::TransferLeader(add::TransferLeader { region_id: 1, to_store_id: 4 }),
-    );
+    let to = model.add_operator(transfer(1, 4)).unwrap().operator_id;
     model.run_until_idle(60);
-    assert_eq!(state_of(&model, to.unwrap()), OperatorState::Finished);
+    assert_eq!(model.ended(to).0, OperatorState::Finished);
     assert_eq!(model.counts()[&4], (1, 1));
 
     let key = codec::encode(b"000001x");
-    let cut = add_operator(
-        &mut model,
-        OperatorRequest::Split(add::Split { region_id: 2, keys: vec![key.clone()] }),
-    );
+    let cut = model.add_operator(split(2, vec![key.clone()])).unwrap().operator_id;
     model.run_until_idle(60);
-    assert_eq!(state_of(&model, cut.unwrap()), OperatorState::Finished);
+    assert_eq!(model.ended(cut).0, OperatorState::Finished);
     assert_eq!(model.regions[&2].meta.end_key, key);
 
     // Their peers are on different stores, so they are moved first. The left region is the target,
     // in whatever order the two are named.
-    let merged = add_operator(
-        &mut model,
-        OperatorRequest::Merge(add::Merge { region_id: 1, neighbour_region_id: 2 }),
-    );
+    let merged = model.add_operator(merge(1, 2)).unwrap().operator_id;
     model.run_until_idle(60);
-    assert_eq!(state_of(&model, merged.unwrap()), OperatorState::Finished);
+    assert_eq!(model.ended(merged).0, OperatorState::Finished);
     assert!(!model.regions.contains_key(&2));
     assert_eq!(model.regions[&1].meta.end_key, key);
     let right = *model.regions.keys().find(|id| model.regions[id].meta.start_key == key).unwrap();
-    let merged = add_operator(
-        &mut model,
-        OperatorRequest::Merge(add::Merge { region_id: right, neighbour_region_id: 1 }),
-    );
+    let merged = model.add_operator(merge(right, 1)).unwrap().operator_id;
     model.run_until_idle(60);
-    assert_eq!(state_of(&model, merged.unwrap()), OperatorState::Finished);
+    assert_eq!(model.ended(merged).0, OperatorState::Finished);
     assert!(!model.regions.contains_key(&right));
     assert!(model.regions[&1].meta.end_key > key);
 
     let region_ids = model.regions.keys().copied().collect();
-    add_operator(&mut model, OperatorRequest::Scatter(add::Scatter { region_ids })).unwrap();
+    model.add_operator(OperatorRequest::Scatter(add::Scatter { region_ids })).unwrap();
     model.run_until_idle(60);
     model.assert_replicated(3);
     model.assert_even(|_| true, 1);
@@ -152,19 +113,16 @@ fn requested_operators_are_executed() {
 fn a_merge_is_cancelled_to_repair_either_region() {
     let mut model = Model::new(4);
     model.create_regions(&vec![vec![1, 2, 3]; 2], 20 << 20);
-    let pause = proto::flotillapb::BalanceRequest { action: 1, ..Default::default() };
-    let (change, _) = model.core.balance(&pause, model.now_ms).unwrap();
-    model.core.apply(change, model.now_ms);
+    model.pause("");
     model.run(2);
     // The scheduler does not know of it yet.
     model.alive.remove(&3);
-    let asked = OperatorRequest::Merge(add::Merge { region_id: 1, neighbour_region_id: 2 });
-    let id = add_operator(&mut model, asked).unwrap();
+    let id = model.add_operator(merge(1, 2)).unwrap().operator_id;
     model.run(45);
     let running: Vec<_> =
         model.core.schedule.operators.running().map(|running| running.id).collect();
     assert!(!running.contains(&id), "it still holds both regions");
-    assert_eq!(state_of(&model, id), OperatorState::Cancelled);
+    assert_eq!(model.ended(id).0, OperatorState::Cancelled);
     model.run_until_idle(100);
     model.assert_replicated(3);
     assert_eq!(model.regions.len(), 2);

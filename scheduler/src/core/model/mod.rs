@@ -18,9 +18,11 @@ mod stuck_work;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use proto::ids::StoreId;
+use proto::flotillapb::add_operator_request::Wish as OperatorRequest;
+use proto::flotillapb::change_store_request::{Change as StoreChange, Drain};
+use proto::flotillapb::{self, OperatorState, add_operator_request as add};
 use proto::metapb::{self, PeerRole};
-use proto::{codec, flotillapb, pdpb};
+use proto::{codec, pdpb};
 
 use super::{Config, FORMAT, Record, RegionInfo, Scheduler};
 
@@ -105,6 +107,14 @@ impl Model {
         };
         model.core.apply(change, START_MS);
         (1..=stores).for_each(|id| model.add_store(id, &[]));
+        model
+    }
+
+    /// A balanced cluster whose regions of 20 MiB began with this placement.
+    fn balanced(stores: u64, placement: &[Vec<u64>]) -> Self {
+        let mut model = Self::new(stores);
+        model.create_regions(placement, 20 << 20);
+        model.run_until_idle(200);
         model
     }
 
@@ -338,7 +348,7 @@ impl Model {
         self.core.list_regions(&Default::default(), self.now_ms).unwrap().regions
     }
 
-    fn change_store(&mut self, id: u64, change: flotillapb::change_store_request::Change) {
+    fn change_store(&mut self, id: u64, change: StoreChange) {
         let request = flotillapb::ChangeStoreRequest {
             store_id: id,
             change: Some(change),
@@ -346,6 +356,34 @@ impl Model {
         };
         let (change, _) = self.core.change_store(request, self.now_ms).unwrap();
         self.core.apply(change, self.now_ms);
+    }
+
+    fn drain(&mut self, id: u64) {
+        self.change_store(id, StoreChange::Drain(Drain { cancel: false }));
+    }
+
+    /// Registers a store as its process does, and lets it run.
+    fn put_store(&mut self, store: metapb::Store) {
+        self.alive.insert(store.id);
+        let change = self.core.put_store(store, self.now_ms).unwrap();
+        self.core.apply(change, self.now_ms);
+    }
+
+    /// Returns the first operator of a request, or the text of its refusal.
+    fn add_operator(&mut self, request: OperatorRequest) -> Result<flotillapb::Operator, String> {
+        let is_scatter = matches!(request, OperatorRequest::Scatter(_));
+        let request = flotillapb::AddOperatorRequest { header: None, wish: Some(request) };
+        let (change, response) =
+            self.core.add_operator(request, self.now_ms).map_err(|error| error.to_string())?;
+        assert!(is_scatter || change.is_empty(), "operators are not persisted");
+        Ok(response.operators.into_iter().next().unwrap_or_default())
+    }
+
+    /// The state and the reason of an operator that has ended.
+    fn ended(&self, id: u64) -> (OperatorState, String) {
+        let found = self.finished_operators().into_iter().find(|ended| ended.operator_id == id);
+        let found = found.expect("it ended");
+        (found.state(), found.reason)
     }
 
     fn store_view(&self, id: u64) -> flotillapb::StoreView {
@@ -382,8 +420,20 @@ impl Model {
         assert!(spread(|n| n.0) <= within, "leaders and peers {:?}", self.counts());
         assert!(spread(|n| n.1) <= 2 * within, "leaders and peers {:?}", self.counts());
     }
+}
 
-    fn store(id: u64) -> StoreId {
-        id.into()
-    }
+fn split(region_id: u64, keys: Vec<Bytes>) -> OperatorRequest {
+    OperatorRequest::Split(add::Split { region_id, keys })
+}
+
+fn merge(region_id: u64, neighbour_region_id: u64) -> OperatorRequest {
+    OperatorRequest::Merge(add::Merge { region_id, neighbour_region_id })
+}
+
+fn move_peer(region_id: u64, from_store_id: u64, to_store_id: u64) -> OperatorRequest {
+    OperatorRequest::MovePeer(add::MovePeer { region_id, from_store_id, to_store_id })
+}
+
+fn transfer(region_id: u64, to_store_id: u64) -> OperatorRequest {
+    OperatorRequest::TransferLeader(add::TransferLeader { region_id, to_store_id })
 }

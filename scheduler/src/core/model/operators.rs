@@ -1,42 +1,23 @@
 //! Operators that are overtaken by another change of their region, time out, are replaced by
 //! others, or are lost with their scheduler.
 
-use proto::flotillapb::add_operator_request::{MovePeer, TransferLeader, Wish as OperatorRequest};
-use proto::flotillapb::{AddOperatorRequest, BalanceRequest, OperatorState};
+use proto::flotillapb::OperatorState;
 use proto::metapb::{self, PeerRole};
 
-use super::Model;
+use super::{Model, merge, move_peer, transfer};
 use crate::core::{Config, Scheduler};
 
 /// Four stores, three regions on the first three, balancers paused.
 fn model() -> Model {
     let mut model = Model::new(4);
     model.create_regions(&vec![vec![1, 2, 3]; 3], 20 << 20);
-    let pause = BalanceRequest { action: 1, ..Default::default() };
-    let (change, _) = model.core.balance(&pause, model.now_ms).unwrap();
-    model.core.apply(change, model.now_ms);
+    model.pause("");
     model.run(2);
     model
 }
 
-fn add_operator(model: &mut Model, request: OperatorRequest) -> u64 {
-    let request = AddOperatorRequest { wish: Some(request), ..Default::default() };
-    let (change, response) = model.core.add_operator(request, model.now_ms).unwrap();
-    assert!(change.is_empty(), "operators are not persisted");
-    response.operators[0].operator_id
-}
-
 fn move_one(model: &mut Model) -> u64 {
-    add_operator(
-        model,
-        OperatorRequest::MovePeer(MovePeer { region_id: 1, from_store_id: 1, to_store_id: 4 }),
-    )
-}
-
-fn ended(model: &Model, id: u64) -> (OperatorState, String) {
-    let found = model.finished_operators().into_iter().find(|ended| ended.operator_id == id);
-    let found = found.expect("it ended");
-    (found.state(), found.reason)
+    model.add_operator(move_peer(1, 1, 4)).unwrap().operator_id
 }
 
 #[test]
@@ -46,7 +27,7 @@ fn an_operator_is_overtaken_by_another_change_of_the_region() {
     let epoch = model.regions.get_mut(&1).unwrap().meta.region_epoch.as_mut().unwrap();
     epoch.conf_ver += 2;
     model.run(2);
-    let (state, reason) = ended(&model, id);
+    let (state, reason) = model.ended(id);
     assert_eq!(state, OperatorState::Overtaken, "{reason}");
     assert!(reason.contains("conf_ver 3 after 1, 1 explained"), "{reason}");
 }
@@ -61,7 +42,7 @@ fn an_operator_ends_with_its_store_and_its_learner_is_removed() {
     assert_eq!(model.regions[&1].meta.peers[3].role(), PeerRole::Learner);
     model.alive.remove(&4);
     model.run(40);
-    assert_eq!(ended(&model, id), (OperatorState::Cancelled, "store 4 is down".into()));
+    assert_eq!(model.ended(id), (OperatorState::Cancelled, "store 4 is down".into()));
     model.run_until_idle(60);
     model.assert_replicated(3);
 }
@@ -76,7 +57,7 @@ fn an_operator_waits_for_a_pending_peer_until_its_timeout() {
         model.core.schedule.operators.running().map(|running| running.id).collect();
     assert_eq!(running, [id], "it waits");
     model.run(20);
-    let (state, reason) = ended(&model, id);
+    let (state, reason) = model.ended(id);
     assert_eq!(state, OperatorState::TimedOut);
     assert!(reason.starts_with("not done after 600 s: add learner"), "{reason}");
     model.catch_up_steps = 2;
@@ -88,17 +69,11 @@ fn an_operator_waits_for_a_pending_peer_until_its_timeout() {
 fn a_leader_transfer_times_out_after_ten_seconds() {
     let mut model = model();
     let candidate = model.regions[&2].meta.peers[1];
-    let id = add_operator(
-        &mut model,
-        OperatorRequest::TransferLeader(TransferLeader {
-            region_id: 2,
-            to_store_id: candidate.store_id,
-        }),
-    );
+    let id = model.add_operator(transfer(2, candidate.store_id)).unwrap().operator_id;
     // The new leader falls behind now, and the scheduler does not know.
     model.regions.get_mut(&2).unwrap().pending.insert(candidate.id, 100_000);
     model.run(12);
-    assert_eq!(ended(&model, id).0, OperatorState::TimedOut);
+    assert_eq!(model.ended(id).0, OperatorState::TimedOut);
 }
 
 #[test]
@@ -117,7 +92,7 @@ fn a_leadership_that_returns_to_a_leaving_peer_is_transferred_again() {
         }
     }
     model.run_until_idle(100);
-    assert_eq!(ended(&model, id).0, OperatorState::Finished);
+    assert_eq!(model.ended(id).0, OperatorState::Finished);
     model.assert_replicated(3);
 }
 
@@ -126,13 +101,7 @@ fn a_merge_that_was_rolled_back_is_not_repeated() {
     let mut model = model();
     // The stores freeze the source and then roll back, whatever the target does.
     model.rolls_merges_back = true;
-    let id = add_operator(
-        &mut model,
-        OperatorRequest::Merge(proto::flotillapb::add_operator_request::Merge {
-            region_id: 1,
-            neighbour_region_id: 2,
-        }),
-    );
+    let id = model.add_operator(merge(1, 2)).unwrap().operator_id;
     let version = |model: &Model| model.regions[&2].meta.region_epoch.unwrap().version;
     model.run(1);
     assert_eq!(version(&model), 1001, "frozen");
@@ -140,7 +109,7 @@ fn a_merge_that_was_rolled_back_is_not_repeated() {
     assert_eq!(version(&model), 1001, "sent once");
     model.regions.get_mut(&2).unwrap().meta.region_epoch.as_mut().unwrap().version += 1;
     model.run(2);
-    let (state, reason) = ended(&model, id);
+    let (state, reason) = model.ended(id);
     assert_eq!(
         (state, reason.as_str()),
         (OperatorState::Cancelled, "the stores gave the merge up")
@@ -154,10 +123,7 @@ fn the_history_is_bounded() {
     let mut model = model();
     for turn in 0..2060 {
         let to_store_id = 2 + turn % 2;
-        add_operator(
-            &mut model,
-            OperatorRequest::TransferLeader(TransferLeader { region_id: 1, to_store_id }),
-        );
+        model.add_operator(transfer(1, to_store_id)).unwrap();
         model.step();
         model.regions.get_mut(&1).unwrap().leader = model.regions[&1].meta.peers[0].id;
         model.heartbeat(1);
@@ -185,11 +151,8 @@ fn an_administrators_operator_replaces_a_balancers() {
     let leads = model.regions[&region.get()].clone();
     let to = leads.meta.peers.iter().find(|peer| peer.id != leads.leader && peer.store_id != 4);
     let to_store_id = to.unwrap().store_id;
-    add_operator(
-        &mut model,
-        OperatorRequest::TransferLeader(TransferLeader { region_id: region.get(), to_store_id }),
-    );
-    let (state, reason) = ended(&model, id);
+    model.add_operator(transfer(region.get(), to_store_id)).unwrap();
+    let (state, reason) = model.ended(id);
     assert_eq!(state, OperatorState::Cancelled);
     assert!(reason.starts_with("gives way"), "{reason}");
 }

@@ -6,11 +6,11 @@ use proto::flotillapb::add_operator_request::{self as add, Wish as OperatorReque
 use proto::flotillapb::change_store_request::{Change, Drain, Label, Remove, Replace};
 use proto::flotillapb::{
     AddOperatorRequest, BalanceRequest, CancelOperatorRequest, ChangeStoreRequest, ConfigItem,
-    ConfigRequest, ListRegionsRequest, ListStoresRequest, OperatorState,
+    ConfigRequest, ListRegionsRequest, ListStoresRequest, Operator, OperatorState,
 };
 use proto::metapb::{self, PeerRole};
 
-use super::Model;
+use super::{Model, merge, move_peer, split, transfer};
 use crate::core::{Error, sentinel};
 
 /// Five regions on stores 1 to 3 of five; store 4 is dead, store 5 empty; all have reported.
@@ -19,9 +19,7 @@ fn model() -> Model {
     model.create_regions(&vec![vec![1, 2, 3]; 5], 20 << 20);
     model.regions.get_mut(&4).unwrap().meta.end_key = sentinel();
     model.regions.get_mut(&5).unwrap().meta.start_key = sentinel();
-    let pause = BalanceRequest { action: 1, ..Default::default() };
-    let (change, _) = model.core.balance(&pause, model.now_ms).unwrap();
-    model.core.apply(change, model.now_ms);
+    model.pause("");
     model.alive.remove(&4);
     model.run(40);
     assert_eq!(model.operator_count(), 0);
@@ -29,27 +27,8 @@ fn model() -> Model {
 }
 
 fn add_operator(model: &mut Model, request: OperatorRequest) -> String {
-    let request = AddOperatorRequest { wish: Some(request), ..Default::default() };
-    match model.core.add_operator(request, model.now_ms) {
-        Ok((_, response)) => format!("accepted: {}", response.operators[0].description),
-        Err(error) => error.to_string(),
-    }
-}
-
-fn split(region_id: u64, keys: Vec<Bytes>) -> OperatorRequest {
-    OperatorRequest::Split(add::Split { region_id, keys })
-}
-
-fn merge(region_id: u64, neighbour_region_id: u64) -> OperatorRequest {
-    OperatorRequest::Merge(add::Merge { region_id, neighbour_region_id })
-}
-
-fn move_peer(region_id: u64, from_store_id: u64, to_store_id: u64) -> OperatorRequest {
-    OperatorRequest::MovePeer(add::MovePeer { region_id, from_store_id, to_store_id })
-}
-
-fn transfer(region_id: u64, to_store_id: u64) -> OperatorRequest {
-    OperatorRequest::TransferLeader(add::TransferLeader { region_id, to_store_id })
+    let accepted = |operator: Operator| format!("accepted: {}", operator.description);
+    model.add_operator(request).map_or_else(|refusal| refusal, accepted)
 }
 
 #[test]
@@ -119,7 +98,7 @@ fn a_region_with_a_missing_peer_is_not_merged() {
 #[test]
 fn invalid_moves() {
     let mut model = model();
-    model.change_store(3, Change::Drain(Drain { cancel: false }));
+    model.drain(3);
     for (asked, reason) in [
         (move_peer(99, 1, 5), "region 99 is not known"),
         (move_peer(1, 1, 77), "store 77 is not registered"),

@@ -1,7 +1,7 @@
 //! Which regions are repaired first, what a repair waits for, and what administrators see of it.
 
 use proto::flotillapb::ChangeStoreRequest;
-use proto::flotillapb::change_store_request::{Change, Drain, Remove};
+use proto::flotillapb::change_store_request::{Change, Remove};
 
 use super::Model;
 
@@ -58,7 +58,7 @@ fn a_leader_that_does_not_answer_loses_its_slot_until_it_reports() {
     model.set("replica_schedule_limit", "1");
     model.run(2);
     model.regions.get_mut(&1).unwrap().cut_off = true;
-    model.change_store(3, Change::Drain(Drain::default()));
+    model.drain(3);
     model.run(20);
     assert_eq!((running(&model), model.store_view(3).region_count), (vec![], 1));
     assert_eq!(model.region_views()[0].placement, "the region's leader does not answer");
@@ -90,7 +90,7 @@ fn with_too_few_hosts_new_disks_are_filled_and_drained() {
     model.run_until_idle(100);
     model.assert_even(|store| store != 4, 1);
     assert_eq!(model.counts()[&4].1, 30, "every region stays on both hosts");
-    model.change_store(1, Change::Drain(Drain::default()));
+    model.drain(1);
     model.run_until_idle(100);
     assert_eq!(model.counts()[&1].1, 0);
 }

@@ -99,7 +99,7 @@ fn a_drain_transfers_no_leadership_to_a_full_store() {
     model.pause("");
     model.disks.insert(2, (2000 * MIB, 2000 * MIB));
     model.run(2);
-    model.change_store(1, Change::Drain(Drain { cancel: false }));
+    model.drain(1);
     model.run(60);
     assert_eq!(model.counts().get(&1).map_or(0, |count| count.1), 0);
 }
@@ -223,7 +223,7 @@ fn a_thousand_regions_on_unequal_stores_end_balanced_whole_and_still() {
     overwrite(&mut model, 40);
     assert_eq!(model.used_bytes(2), 0, "repaired");
     model.alive.insert(2);
-    model.change_store(4, Change::Drain(Drain { cancel: false }));
+    model.drain(4);
     overwrite(&mut model, 30);
     assert_eq!(model.used_bytes(4), 0, "drained");
     model.change_store(4, Change::Drain(Drain { cancel: true }));

@@ -14,9 +14,7 @@ fn thirty(stores: &[u64]) -> Vec<Vec<u64>> {
 
 #[test]
 fn the_peers_of_a_down_store_are_replaced() {
-    let mut model = Model::new(5);
-    model.create_regions(&thirty(&[1, 2, 3, 4, 5]), 20 << 20);
-    model.run_until_idle(200);
+    let mut model = Model::balanced(5, &thirty(&[1, 2, 3, 4, 5]));
     model.alive.remove(&3);
     model.run(15);
     assert_eq!(model.store_view(3).life(), StoreLife::Disconnected);
@@ -35,9 +33,7 @@ fn the_peers_of_a_down_store_are_replaced() {
 
 #[test]
 fn with_three_stores_a_down_one_keeps_its_peers() {
-    let mut model = Model::new(3);
-    model.create_regions(&thirty(&[1, 2, 3]), 20 << 20);
-    model.run_until_idle(200);
+    let mut model = Model::balanced(3, &thirty(&[1, 2, 3]));
     let made = model.operator_count();
     model.alive.remove(&3);
     model.run(300);
@@ -52,11 +48,9 @@ fn with_three_stores_a_down_one_keeps_its_peers() {
 #[test]
 fn a_drained_store_is_emptied_and_can_be_removed() {
     for leaving in 1..=4 {
-        let mut model = Model::new(4);
-        model.create_regions(&thirty(&[1, 2, 3, 4]), 20 << 20);
-        model.run_until_idle(200);
+        let mut model = Model::balanced(4, &thirty(&[1, 2, 3, 4]));
         let before = model.store_view(leaving).region_count;
-        model.change_store(leaving, Change::Drain(Drain { cancel: false }));
+        model.drain(leaving);
         model.run(1);
         assert_eq!(model.store_view(leaving).life(), StoreLife::Draining);
         assert_eq!(model.store_view(leaving).drain_peers_total, before);
@@ -73,10 +67,8 @@ fn a_drained_store_is_emptied_and_can_be_removed() {
 #[test]
 fn a_drain_without_a_target_reduces_replicas_or_reports_blockers() {
     // One of three stores is drained: two stores can hold two replicas.
-    let mut model = Model::new(3);
-    model.create_regions(&thirty(&[1, 2, 3]), 20 << 20);
-    model.run_until_idle(200);
-    model.change_store(2, Change::Drain(Drain { cancel: false }));
+    let mut model = Model::balanced(3, &thirty(&[1, 2, 3]));
+    model.drain(2);
     model.run_until_idle(300);
     model.assert_replicated(2);
     assert_eq!(model.store_view(2).region_count, 0);
@@ -88,7 +80,7 @@ fn a_drain_without_a_target_reduces_replicas_or_reports_blockers() {
 
     // With `max_replicas` set to 3 the drain waits and reports the reason.
     model.set("max_replicas", "3");
-    model.change_store(2, Change::Drain(Drain { cancel: false }));
+    model.drain(2);
     model.run(30);
     let view = model.store_view(2);
     assert_eq!((view.drain_peers_left, view.drain_peers_total), (30, 30));
@@ -102,9 +94,7 @@ fn a_drain_without_a_target_reduces_replicas_or_reports_blockers() {
 
 #[test]
 fn a_lost_store_becomes_a_tombstone_when_its_peers_are_replaced() {
-    let mut model = Model::new(4);
-    model.create_regions(&thirty(&[1, 2, 3, 4]), 20 << 20);
-    model.run_until_idle(200);
+    let mut model = Model::balanced(4, &thirty(&[1, 2, 3, 4]));
     model.alive.remove(&4);
     model.run(12);
     model.change_store(4, Change::Remove(Remove { lost: true }));
@@ -116,9 +106,7 @@ fn a_lost_store_becomes_a_tombstone_when_its_peers_are_replaced() {
 
 #[test]
 fn a_new_store_takes_over_address_and_labels_of_a_replaced_one() {
-    let mut model = Model::new(3);
-    model.create_regions(&thirty(&[1, 2, 3]), 20 << 20);
-    model.run_until_idle(200);
+    let mut model = Model::balanced(3, &thirty(&[1, 2, 3]));
     let host = metapb::StoreLabel { key: "host".into(), value: "h2".into() };
     model.change_store(2, Change::Label(Label { labels: vec![host.clone()], remove: vec![] }));
     let newcomer = metapb::Store { id: 9, address: "store-2:1".into(), ..Default::default() };
@@ -128,9 +116,7 @@ fn a_new_store_takes_over_address_and_labels_of_a_replaced_one() {
     model.alive.remove(&2);
     model.run(12);
     model.change_store(2, Change::Replace(Replace { new_store_id: 0 }));
-    let change = model.core.put_store(newcomer, model.now_ms).unwrap();
-    model.core.apply(change, model.now_ms);
-    model.alive.insert(9);
+    model.put_store(newcomer);
     model.run_until_idle(300);
     model.assert_replicated(3);
     model.assert_even(|_| true, 1);
@@ -176,7 +162,7 @@ fn no_two_peers_share_a_host_and_a_drain_says_so() {
         let here = |store: u64| region.meta.peers.iter().any(|peer| peer.store_id == store);
         assert!(!(here(1) && here(4)), "{:?}", region.meta);
     }
-    model.change_store(2, Change::Drain(Drain { cancel: false }));
+    model.drain(2);
     model.run(20);
     let view = model.store_view(2);
     assert_eq!(view.drain_peers_left, 30);
@@ -207,9 +193,7 @@ fn a_single_store_grows_to_three_replicas_as_stores_join() {
 
 #[test]
 fn a_clock_jump_makes_no_store_look_down() {
-    let mut model = Model::new(4);
-    model.create_regions(&thirty(&[1, 2, 3, 4]), 20 << 20);
-    model.run_until_idle(200);
+    let mut model = Model::balanced(4, &thirty(&[1, 2, 3, 4]));
     let made = model.operator_count();
     for jump in [3_600_000u64, 86_400_000] {
         model.now_ms += jump;

@@ -2,7 +2,6 @@
 //! listed is checked by [`Model::run_until_idle`], in all tests.
 
 use proto::flotillapb::StuckWork;
-use proto::flotillapb::change_store_request::{Change, Drain};
 use proto::flotillapb::stuck_work::Kind;
 
 use super::Model;
@@ -83,7 +82,7 @@ fn a_move_that_fails_again_and_again_is_listed_until_one_finishes() {
     model.create_regions(&[vec![1, 2, 3]], 20 << 20);
     model.set_stuck(1, true);
     model.run(2);
-    model.change_store(3, Change::Drain(Drain { cancel: false }));
+    model.drain(3);
     model.run(1900);
     model.assert_stuck(Kind::Move, 1, "(replace the peer on store 3 by one on store 4): not done");
     model.set_stuck(1, false);

@@ -41,7 +41,7 @@
 
 mod task;
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;
 mod waiting;
 
 use std::collections::BTreeMap;

@@ -141,7 +141,7 @@ impl Round {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use super::*;
 
     const LIFE_MS: u64 = 600_000;
@@ -210,7 +210,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    pub(crate) fn a_transaction_that_is_too_old_is_rolled_back() {
+    fn a_transaction_that_is_too_old_is_rolled_back() {
         let mut advancer = SafePointAdvancer::default();
         let page = page(advancer.start_round(&status(0, 0, NOW_MS)));
         assert_eq!(page.end_alive, at(NOW_MS - HOLD_MAX_MS));

@@ -9,7 +9,7 @@ fn async_prewrite(keys: &[&str], start_ts: u64) -> Prewrite {
 }
 
 #[test]
-pub(super) fn min_commit_ts_is_above_every_read() {
+fn min_commit_ts_is_above_every_read() {
     let store = Store::new();
     assert_eq!(store.get("b", 50), None);
     let reply = store.prewrite(async_prewrite(&["a", "b"], 10)).unwrap();
@@ -29,7 +29,7 @@ pub(super) fn min_commit_ts_is_above_every_read() {
 }
 
 #[test]
-pub(super) fn min_commit_ts_is_above_start_ts_for_update_ts_and_the_request() {
+fn min_commit_ts_is_above_start_ts_for_update_ts_and_the_request() {
     let store = Store::new();
     let promised = |request| store.prewrite(request).unwrap().min_commit_ts;
     assert_eq!(promised(async_prewrite(&["a"], 10)), 11.into());
@@ -60,13 +60,13 @@ fn read_while_memory_locks_are_inserted(one_pc: bool) {
 }
 
 #[test]
-pub(super) fn a_reader_during_the_prewrite_is_blocked_or_below_the_commit() {
+fn a_reader_during_the_prewrite_is_blocked_or_below_the_commit() {
     read_while_memory_locks_are_inserted(false);
     read_while_memory_locks_are_inserted(true);
 }
 
 #[test]
-pub(super) fn memory_locks_exist_until_the_write_is_applied() {
+fn memory_locks_exist_until_the_write_is_applied() {
     let store = Store::new();
     let command = Command::Prewrite(Prewrite { try_one_pc: true, ..async_prewrite(&["k"], 10) });
     let Outcome::Done(done) = store.decide(&command) else { panic!("free") };
@@ -94,7 +94,7 @@ pub(super) fn memory_locks_exist_until_the_write_is_applied() {
 }
 
 #[test]
-pub(super) fn one_phase_commits_at_once_and_a_repeated_request_returns_the_commit() {
+fn one_phase_commits_at_once_and_a_repeated_request_returns_the_commit() {
     let store = Store::new();
     store.get("a", 40);
     let request = Prewrite { try_one_pc: true, ..async_prewrite(&["a", "b"], 10) };
@@ -125,7 +125,7 @@ fn a_repeated_request_returns_the_commit_although_a_checked_key_exists_now() {
 }
 
 #[test]
-pub(super) fn one_phase_replaces_pessimistic_locks_and_reports_them_released() {
+fn one_phase_replaces_pessimistic_locks_and_reports_them_released() {
     let store = Store::new();
     store.lock_pessimistically(pessimistic_lock("k", 10, 20)).unwrap();
     let mut request =
@@ -138,7 +138,7 @@ pub(super) fn one_phase_replaces_pessimistic_locks_and_reports_them_released() {
 }
 
 #[test]
-pub(super) fn above_max_commit_ts_it_falls_back_to_two_phases() {
+fn above_max_commit_ts_it_falls_back_to_two_phases() {
     let store = Store::new();
     store.get("k", 100);
     for try_one_pc in [true, false] {
@@ -152,7 +152,7 @@ pub(super) fn above_max_commit_ts_it_falls_back_to_two_phases() {
 }
 
 #[test]
-pub(super) fn an_existing_two_phase_lock_disables_async_commit() {
+fn an_existing_two_phase_lock_disables_async_commit() {
     let store = Store::new();
     store.prewrite(prewrite(&[("a", put("v"))], 10)).unwrap();
     let reply =
@@ -163,7 +163,7 @@ pub(super) fn an_existing_two_phase_lock_disables_async_commit() {
 }
 
 #[test]
-pub(super) fn a_repeated_async_prewrite_returns_the_same_reply() {
+fn a_repeated_async_prewrite_returns_the_same_reply() {
     let store = Store::new();
     let first = store.prewrite(async_prewrite(&["a", "b"], 10)).unwrap();
     store.get("a", first.min_commit_ts.get() - 1);
@@ -172,7 +172,7 @@ pub(super) fn a_repeated_async_prewrite_returns_the_same_reply() {
 }
 
 #[test]
-pub(super) fn a_status_check_of_an_async_commit_decides_nothing() {
+fn a_status_check_of_an_async_commit_decides_nothing() {
     let store = Store::new();
     store.prewrite(async_prewrite(&["a", "b"], 10)).unwrap();
     let overdue = check("a", 10, TimeStamp::MAX);
@@ -182,7 +182,7 @@ pub(super) fn a_status_check_of_an_async_commit_decides_nothing() {
 }
 
 #[test]
-pub(super) fn secondaries_are_locked_committed_or_rolled_back() {
+fn secondaries_are_locked_committed_or_rolled_back() {
     let store = Store::new();
     store.prewrite(async_prewrite(&["a", "b", "c"], 10)).unwrap();
     let SecondaryLocks::Locked(locks) = store.secondaries(&["b", "c"], 10) else {
@@ -196,7 +196,7 @@ pub(super) fn secondaries_are_locked_committed_or_rolled_back() {
 /// After the lock set was reported as incomplete, the missing prewrite must fail, even one that
 /// ignores newer rollbacks, and even after such rollbacks were recorded.
 #[test]
-pub(super) fn a_secondary_reported_missing_can_never_be_locked() {
+fn a_secondary_reported_missing_can_never_be_locked() {
     let store = Store::new();
     let late = |key: &str| {
         let request = Prewrite {
@@ -215,7 +215,7 @@ pub(super) fn a_secondary_reported_missing_can_never_be_locked() {
 }
 
 #[test]
-pub(super) fn a_rolled_back_secondary_is_protected_when_it_was_not() {
+fn a_rolled_back_secondary_is_protected_when_it_was_not() {
     let store = Store::new();
     store.rollback(&["b"], 10).unwrap();
     assert!(!store.write_at("b", 10).unwrap().is_protected);
@@ -226,7 +226,7 @@ pub(super) fn a_rolled_back_secondary_is_protected_when_it_was_not() {
 /// An async commit gets the very timestamp at which a transaction started that was rolled back on
 /// this key.
 #[test]
-pub(super) fn a_commit_over_a_rollback_record_marks_the_overlapped_rollback() {
+fn a_commit_over_a_rollback_record_marks_the_overlapped_rollback() {
     let store = Store::new();
     store.prewrite(async_prewrite(&["k"], 10)).unwrap();
     let dead = CheckTxnStatus { rollback_if_not_exist: true, ..check("k", 11, TimeStamp::new(11)) };
@@ -238,7 +238,7 @@ pub(super) fn a_commit_over_a_rollback_record_marks_the_overlapped_rollback() {
 
 /// Here the commit precedes the rollback at its timestamp.
 #[test]
-pub(super) fn a_rollback_at_another_commits_timestamp_marks_that_commit() {
+fn a_rollback_at_another_commits_timestamp_marks_that_commit() {
     let store = Store::new();
     store.prewrite(async_prewrite(&["k"], 10)).unwrap();
     store.commit(&["k"], 10, 11).unwrap();

@@ -69,7 +69,7 @@ fn use_keys(store: &Store, keys: &[&str]) {
 }
 
 #[test]
-pub(super) fn requests_for_one_key_pass_no_tombstones_of_others() {
+fn requests_for_one_key_pass_no_tombstones_of_others() {
     let (fresh, aged) = (Store::new(), emptied());
     assert_eq!(aged.cost(|| use_keys(&aged, &["a"])), fresh.cost(|| use_keys(&fresh, &["a"])));
     assert_eq!(aged.cost(|| assert_eq!(aged.get("m0000", 80), None)).tombstones, 2, "its own");

@@ -36,7 +36,7 @@ fn records(store: &Store, cf: Cf) -> usize {
 }
 
 #[test]
-pub(super) fn visible_versions_stay_and_the_rest_is_removed() {
+fn visible_versions_stay_and_the_rest_is_removed() {
     let store = Store::new();
     let long = |n: u64| "v".repeat(300) + &n.to_string();
     for n in 1..=5 {
@@ -58,7 +58,7 @@ pub(super) fn visible_versions_stay_and_the_rest_is_removed() {
 }
 
 #[test]
-pub(super) fn a_key_with_many_versions_is_collected_in_batches_and_its_delete_last() {
+fn a_key_with_many_versions_is_collected_in_batches_and_its_delete_last() {
     let store = Store::new();
     let count = 2 * CHANGES_MAX as u64 + 10;
     for n in 1..=count {
@@ -84,7 +84,7 @@ pub(super) fn a_key_with_many_versions_is_collected_in_batches_and_its_delete_la
 }
 
 #[test]
-pub(super) fn many_keys_are_collected_in_batches() {
+fn many_keys_are_collected_in_batches() {
     let store = Store::new();
     let names: Vec<String> = (0..900).map(|n| format!("k{n:04}")).collect();
     for ts in [10, 20] {
@@ -96,7 +96,7 @@ pub(super) fn many_keys_are_collected_in_batches() {
 }
 
 #[test]
-pub(super) fn a_key_with_a_lock_below_the_safe_point_is_left_alone() {
+fn a_key_with_a_lock_below_the_safe_point_is_left_alone() {
     let store = Store::new();
     store.write(&[("k", put("1")), ("l", put("1"))], 10, 15);
     store.write(&[("k", put("2")), ("l", put("2"))], 20, 25);
@@ -110,7 +110,7 @@ pub(super) fn a_key_with_a_lock_below_the_safe_point_is_left_alone() {
 }
 
 #[test]
-pub(super) fn below_the_safe_point_reads_and_locks_are_refused() {
+fn below_the_safe_point_reads_and_locks_are_refused() {
     let store = Store::new();
     store.write(&[("k", put("1"))], 10, 15);
     store.write(&[("k", put("2"))], 20, 25);
@@ -124,14 +124,14 @@ pub(super) fn below_the_safe_point_reads_and_locks_are_refused() {
     // The rollback record is gone, and late requests of its transaction still fail.
     assert_eq!(store.write_at("p", 22), None);
     let late = store.prewrite(prewrite(&[("p", put("late"))], 22));
-    assert!(matches!(&late.unwrap_err()[..], [KeyError::Abort(_)]));
+    assert!(is_abort(&late));
     let late = store.lock_pessimistically(pessimistic_lock("p", 22, 60));
-    assert!(matches!(&late.unwrap_err()[..], [KeyError::Abort(_)]));
+    assert!(is_abort(&late));
     store.prewrite(prewrite(&[("p", put("v"))], 31)).unwrap();
 }
 
 #[test]
-pub(super) fn a_garbage_collected_commit_is_not_reported_as_failed() {
+fn a_garbage_collected_commit_is_not_reported_as_failed() {
     let store = Store::new();
     store.write(&[("k", put("1"))], 10, 15);
     store.write(&[("k", put("2"))], 20, 25);
@@ -155,7 +155,7 @@ pub(super) fn a_garbage_collected_commit_is_not_reported_as_failed() {
 }
 
 #[test]
-pub(super) fn a_scan_returns_when_there_will_be_garbage() {
+fn a_scan_returns_when_there_will_be_garbage() {
     let store = Store::new();
     store.write(&[("a", put("1")), ("b", put("1"))], 10, 15);
     assert_eq!(gc(&store, 5), None, "one version alone never is garbage");

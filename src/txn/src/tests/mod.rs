@@ -269,6 +269,13 @@ impl Store {
         }
     }
 
+    fn release_pessimistic(&self, keys: &[&str], start_ts: u64, for_update_ts: u64) {
+        let keys = keys.iter().map(|key| k(key)).collect();
+        let (start_ts, for_update_ts) = (start_ts.into(), for_update_ts.into());
+        let command = PessimisticRollback { keys, start_ts, for_update_ts };
+        assert_eq!(self.run(Command::PessimisticRollback(command)), Reply::PessimisticRollback);
+    }
+
     fn lock_pessimistically(
         &self,
         lock: PessimisticLock,
@@ -312,7 +319,7 @@ fn values(rows: Vec<(String, Result<String, KeyError>)>) -> Vec<(String, String)
     rows.into_iter().map(|(key, value)| (key, value.unwrap())).collect()
 }
 
-fn put(value: &str) -> MutationOp {
+pub(crate) fn put(value: &str) -> MutationOp {
     MutationOp::Put(bytes(value))
 }
 
@@ -326,7 +333,7 @@ fn mutation(key: &str, op: MutationOp) -> Mutation {
 }
 
 /// An optimistic prewrite; the first key is the primary.
-fn prewrite(changes: &[(&str, MutationOp)], start_ts: u64) -> Prewrite {
+pub(crate) fn prewrite(changes: &[(&str, MutationOp)], start_ts: u64) -> Prewrite {
     let primary = changes.first().map_or("", |(key, _)| key);
     prewrite_of(primary, changes, start_ts)
 }
@@ -383,4 +390,8 @@ fn is_locked<T: std::fmt::Debug>(result: &Result<T, KeyError>, by: u64) -> bool 
 
 fn is_conflict<T>(result: &Result<T, Vec<KeyError>>) -> bool {
     matches!(result, Err(errors) if matches!(errors[..], [KeyError::Conflict { .. }]))
+}
+
+fn is_abort<T>(result: &Result<T, Vec<KeyError>>) -> bool {
+    matches!(result, Err(errors) if matches!(errors[..], [KeyError::Abort(_)]))
 }

@@ -218,14 +218,8 @@ impl World {
             return;
         }
         txn.given_up = true;
-        let keys: Vec<_> = txn.names().iter().map(|key| k(key)).collect();
-        let (start_ts, for_update_ts) = (txn.start_ts.into(), txn.for_update_ts.into());
         if txn.is_pessimistic() {
-            self.store.run(Command::PessimisticRollback(PessimisticRollback {
-                keys,
-                start_ts,
-                for_update_ts,
-            }));
+            self.store.release_pessimistic(&txn.names(), txn.start_ts, txn.for_update_ts);
         } else {
             // Without a reply the transaction may still have committed, in one phase or by a
             // resolver.

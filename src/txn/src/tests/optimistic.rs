@@ -4,7 +4,7 @@ use super::*;
 use crate::key_error::ConflictReason;
 
 #[test]
-pub(super) fn a_write_appears_at_its_commit_timestamp() {
+fn a_write_appears_at_its_commit_timestamp() {
     let store = Store::new();
     store.write(&[("k", put("a"))], 10, 20);
     store.write(&[("k", put("b"))], 30, 40);
@@ -18,7 +18,7 @@ pub(super) fn a_write_appears_at_its_commit_timestamp() {
 }
 
 #[test]
-pub(super) fn a_long_value_is_stored_in_the_default_family() {
+fn a_long_value_is_stored_in_the_default_family() {
     let store = Store::new();
     let long = "v".repeat(256);
     store.write(&[("k", put(&long)), ("short", put(&long[1..]))], 10, 20);
@@ -32,7 +32,7 @@ pub(super) fn a_long_value_is_stored_in_the_default_family() {
 }
 
 #[test]
-pub(super) fn the_last_of_several_mutations_counts() {
+fn the_last_of_several_mutations_counts() {
     let store = Store::new();
     store.write(&[("k", put(&"long".repeat(100))), ("k", put("short"))], 10, 20);
     assert_eq!(store.get("k", 20).unwrap(), "short");
@@ -40,7 +40,7 @@ pub(super) fn the_last_of_several_mutations_counts() {
 }
 
 #[test]
-pub(super) fn lost_update_is_a_conflict() {
+fn lost_update_is_a_conflict() {
     let store = Store::new();
     store.write(&[("k", put("mine"))], 15, 20);
     let late = store.prewrite(prewrite(&[("k", put("stale"))], 10));
@@ -60,7 +60,7 @@ pub(super) fn lost_update_is_a_conflict() {
 }
 
 #[test]
-pub(super) fn write_skew_is_a_conflict_on_locked_keys() {
+fn write_skew_is_a_conflict_on_locked_keys() {
     let store = Store::new();
     // Both read x and y at 10 and 11; each writes one and locks the other.
     store.write(&[("x", put("1")), ("y", MutationOp::Lock)], 10, 20);
@@ -72,7 +72,7 @@ pub(super) fn write_skew_is_a_conflict_on_locked_keys() {
 }
 
 #[test]
-pub(super) fn all_conflicting_locks_are_returned_and_nothing_is_written() {
+fn all_conflicting_locks_are_returned_and_nothing_is_written() {
     let store = Store::new();
     store.prewrite(prewrite(&[("a", put("1")), ("c", put("1"))], 10)).unwrap();
     let Err(errors) =
@@ -85,7 +85,7 @@ pub(super) fn all_conflicting_locks_are_returned_and_nothing_is_written() {
 }
 
 #[test]
-pub(super) fn a_repeated_prewrite_changes_nothing() {
+fn a_repeated_prewrite_changes_nothing() {
     let store = Store::new();
     let request = prewrite(&[("k", put("v"))], 10);
     store.prewrite(request.clone()).unwrap();
@@ -97,7 +97,7 @@ pub(super) fn a_repeated_prewrite_changes_nothing() {
 }
 
 #[test]
-pub(super) fn a_prewrite_repeated_after_the_commit_returns_the_commit() {
+fn a_prewrite_repeated_after_the_commit_returns_the_commit() {
     let store = Store::new();
     let request = prewrite(&[("a", put("v")), ("b", put("v"))], 10);
     store.prewrite(request.clone()).unwrap();
@@ -110,7 +110,7 @@ pub(super) fn a_prewrite_repeated_after_the_commit_returns_the_commit() {
 }
 
 #[test]
-pub(super) fn a_repeated_commit_succeeds_and_a_commit_after_a_rollback_fails() {
+fn a_repeated_commit_succeeds_and_a_commit_after_a_rollback_fails() {
     let store = Store::new();
     store.write(&[("k", put("v"))], 10, 20);
     store.commit(&["k"], 10, 20).unwrap();
@@ -122,7 +122,7 @@ pub(super) fn a_repeated_commit_succeeds_and_a_commit_after_a_rollback_fails() {
 }
 
 #[test]
-pub(super) fn one_bad_key_commits_none() {
+fn one_bad_key_commits_none() {
     let store = Store::new();
     store.prewrite(prewrite(&[("a", put("v"))], 10)).unwrap();
     assert!(store.commit(&["a", "b"], 10, 20).is_err());
@@ -130,7 +130,7 @@ pub(super) fn one_bad_key_commits_none() {
 }
 
 #[test]
-pub(super) fn insert_and_check_demand_that_there_is_no_value() {
+fn insert_and_check_demand_that_there_is_no_value() {
     let store = Store::new();
     store.write(&[("k", put("v"))], 10, 20);
     store.write(&[("k", MutationOp::Lock)], 21, 22);
@@ -147,7 +147,7 @@ pub(super) fn insert_and_check_demand_that_there_is_no_value() {
 }
 
 #[test]
-pub(super) fn a_failed_assertion_is_reported() {
+fn a_failed_assertion_is_reported() {
     let store = Store::new();
     store.write(&[("k", put("v"))], 10, 20);
     let claim = |key: &str, assertion| {
@@ -167,7 +167,7 @@ pub(super) fn a_failed_assertion_is_reported() {
 }
 
 #[test]
-pub(super) fn a_key_outside_of_the_region_is_an_error() {
+fn a_key_outside_of_the_region_is_an_error() {
     let mut store = Store::new();
     store.range = KeyRange::new(k("b").encoded().clone(), k("d").encoded().clone());
     store.write(&[("b", put("v"))], 10, 20);
@@ -192,7 +192,7 @@ fn a_repeated_prewrite_is_judged_by_its_own_commit() {
 }
 
 #[test]
-pub(super) fn a_request_for_something_else_is_no_repetition() {
+fn a_request_for_something_else_is_no_repetition() {
     let store = Store::new();
     store.write(&[("old", put("1"))], 1, 2);
     let refused = |changes: &[(&str, MutationOp)]| {

@@ -1,6 +1,9 @@
 //! Pessimistic transactions: locks before the prewrite, and the prewrites over them.
 
 use super::*;
+use crate::command::PessimisticAction::{
+    DoConstraintCheck, DoPessimisticCheck, SkipPessimisticCheck,
+};
 use crate::key_error::ConflictReason;
 
 fn protected(
@@ -16,7 +19,7 @@ fn protected(
 }
 
 #[test]
-pub(super) fn it_returns_the_newest_value_and_locks_the_key() {
+fn it_returns_the_newest_value_and_locks_the_key() {
     let store = Store::new();
     store.write(&[("k", put("1"))], 15, 20);
     let reply = store.lock_pessimistically(pessimistic_lock("k", 10, 20)).unwrap();
@@ -25,13 +28,13 @@ pub(super) fn it_returns_the_newest_value_and_locks_the_key() {
         &store.prewrite(prewrite(&[("k", put("2"))], 30)).unwrap_err()[..],
         [KeyError::Locked { .. }]
     ));
-    store.prewrite(protected("k", 10, 20, PessimisticAction::DoPessimisticCheck)).unwrap();
+    store.prewrite(protected("k", 10, 20, DoPessimisticCheck)).unwrap();
     store.commit(&["k"], 10, 40).unwrap();
     assert_eq!(store.get("k", 40).unwrap(), "v");
 }
 
 #[test]
-pub(super) fn a_newer_version_is_a_conflict_and_locks_nothing() {
+fn a_newer_version_is_a_conflict_and_locks_nothing() {
     let store = Store::new();
     store.write(&[("b", put("1"))], 15, 30);
     let both = PessimisticLock {
@@ -47,7 +50,7 @@ pub(super) fn a_newer_version_is_a_conflict_and_locks_nothing() {
 }
 
 #[test]
-pub(super) fn a_lock_of_another_transaction_makes_the_command_wait_if_allowed() {
+fn a_lock_of_another_transaction_makes_the_command_wait_if_allowed() {
     let store = Store::new();
     store.prewrite(prewrite(&[("k", put("v"))], 10)).unwrap();
     let lock = pessimistic_lock("k", 20, 20);
@@ -60,7 +63,7 @@ pub(super) fn a_lock_of_another_transaction_makes_the_command_wait_if_allowed() 
 }
 
 #[test]
-pub(super) fn locking_again_never_lowers_for_update_ts() {
+fn locking_again_never_lowers_for_update_ts() {
     let store = Store::new();
     store.lock_pessimistically(pessimistic_lock("k", 10, 20)).unwrap();
     store.lock_pessimistically(pessimistic_lock("k", 10, 15)).unwrap();
@@ -72,7 +75,7 @@ pub(super) fn locking_again_never_lowers_for_update_ts() {
 }
 
 #[test]
-pub(super) fn existence_only_and_only_if_it_exists() {
+fn existence_only_and_only_if_it_exists() {
     let store = Store::new();
     store.write(&[("a", put("1"))], 1, 2);
     let lock = PessimisticLock {
@@ -87,7 +90,7 @@ pub(super) fn existence_only_and_only_if_it_exists() {
 }
 
 #[test]
-pub(super) fn a_key_that_must_be_new() {
+fn a_key_that_must_be_new() {
     let store = Store::new();
     store.write(&[("a", put("1"))], 1, 2);
     let insert =
@@ -99,14 +102,10 @@ pub(super) fn a_key_that_must_be_new() {
 }
 
 #[test]
-pub(super) fn pessimistic_rollback_writes_no_record_and_keeps_later_locks() {
+fn pessimistic_rollback_writes_no_record_and_keeps_later_locks() {
     let store = Store::new();
     store.lock_pessimistically(pessimistic_lock("k", 10, 20)).unwrap();
-    let give_back = |for_update_ts: u64| {
-        let (keys, start_ts) = (vec![k("k"), k("none")], 10.into());
-        let command = PessimisticRollback { keys, start_ts, for_update_ts: for_update_ts.into() };
-        assert_eq!(store.run(Command::PessimisticRollback(command)), Reply::PessimisticRollback);
-    };
+    let give_back = |for_update_ts| store.release_pessimistic(&["k", "none"], 10, for_update_ts);
     give_back(19);
     assert!(store.lock("k").is_some());
     give_back(20);
@@ -115,113 +114,93 @@ pub(super) fn pessimistic_rollback_writes_no_record_and_keeps_later_locks() {
 }
 
 #[test]
-pub(super) fn a_prewrite_requires_its_pessimistic_lock() {
+fn a_prewrite_requires_its_pessimistic_lock() {
     let store = Store::new();
-    let request = || protected("k", 10, 20, PessimisticAction::DoPessimisticCheck);
+    let request = || protected("k", 10, 20, DoPessimisticCheck);
     // The lock is lost, and another transaction has written meanwhile.
     store.write(&[("k", put("other"))], 15, 16);
-    assert!(matches!(&store.prewrite(request()).unwrap_err()[..], [KeyError::Abort(_)]));
+    assert!(is_abort(&store.prewrite(request())));
     // Another transaction has locked the key.
     store.prewrite(prewrite(&[("k", put("other"))], 30)).unwrap();
-    assert!(matches!(&store.prewrite(request()).unwrap_err()[..], [KeyError::Abort(_)]));
+    assert!(is_abort(&store.prewrite(request())));
     // The lock is lost, but the key has not changed since the start: accepted, as in TiKV.
-    store.prewrite(protected("m", 10, 20, PessimisticAction::DoPessimisticCheck)).unwrap();
+    store.prewrite(protected("m", 10, 20, DoPessimisticCheck)).unwrap();
 }
 
 #[test]
-pub(super) fn keys_without_a_pessimistic_lock_are_checked_against_for_update_ts() {
+fn keys_without_a_pessimistic_lock_are_checked_against_for_update_ts() {
     let store = Store::new();
     store.write(&[("k", put("1"))], 15, 18);
     store.rollback(&["k"], 30).unwrap();
     // The commit at 18 is visible at 20; the rollback at 30 belongs to another transaction.
-    store.prewrite(protected("k", 10, 20, PessimisticAction::SkipPessimisticCheck)).unwrap();
+    store.prewrite(protected("k", 10, 20, SkipPessimisticCheck)).unwrap();
     store.rollback(&["k"], 10).unwrap();
     assert!(
-        is_conflict(&store.prewrite(protected(
-            "k",
-            10,
-            20,
-            PessimisticAction::SkipPessimisticCheck
-        ))),
+        is_conflict(&store.prewrite(protected("k", 10, 20, SkipPessimisticCheck))),
         "rolled back"
     );
     assert!(
-        is_conflict(&store.prewrite(protected(
-            "k",
-            11,
-            17,
-            PessimisticAction::SkipPessimisticCheck
-        ))),
+        is_conflict(&store.prewrite(protected("k", 11, 17, SkipPessimisticCheck))),
         "18 is newer"
     );
-    assert!(
-        is_conflict(&store.prewrite(protected("k", 12, 20, PessimisticAction::DoConstraintCheck))),
-        "18 > 12"
-    );
+    assert!(is_conflict(&store.prewrite(protected("k", 12, 20, DoConstraintCheck))), "18 > 12");
 }
 
 #[test]
-pub(super) fn a_rolled_back_transaction_takes_no_more_locks() {
+fn a_rolled_back_transaction_takes_no_more_locks() {
     let store = Store::new();
     store
         .status(CheckTxnStatus { rollback_if_not_exist: true, ..check("k", 10, 10.into()) })
         .unwrap();
     let refused = store.lock_pessimistically(pessimistic_lock("k", 10, 20));
-    assert!(matches!(&refused.unwrap_err()[..], [KeyError::Abort(_)]));
+    assert!(is_abort(&refused));
     store.write(&[("k", put("newer"))], 12, 15);
     let refused = store.lock_pessimistically(pessimistic_lock("k", 10, 20));
-    assert!(
-        matches!(&refused.unwrap_err()[..], [KeyError::Abort(_)]),
-        "also below a newer version"
-    );
+    assert!(is_abort(&refused), "also below a newer version");
 }
 
 #[test]
-pub(super) fn a_pessimistic_lock_is_never_committed() {
+fn a_pessimistic_lock_is_never_committed() {
     let store = Store::new();
     store.lock_pessimistically(pessimistic_lock("k", 10, 20)).unwrap();
     assert!(matches!(store.commit(&["k"], 10, 30), Err(KeyError::Retryable(_))));
     let as_optimistic = store.prewrite(prewrite(&[("k", put("v"))], 10));
-    assert!(matches!(&as_optimistic.unwrap_err()[..], [KeyError::Abort(_)]));
+    assert!(is_abort(&as_optimistic));
 }
 
 #[test]
-pub(super) fn a_repeated_prewrite_returns_its_commit_although_another_transaction_holds_the_key() {
+fn a_repeated_prewrite_returns_its_commit_although_another_transaction_holds_the_key() {
     let store = Store::new();
     store.lock_pessimistically(pessimistic_lock("k", 10, 20)).unwrap();
-    let request = protected("k", 10, 20, PessimisticAction::DoPessimisticCheck);
+    let request = protected("k", 10, 20, DoPessimisticCheck);
     store.prewrite(request.clone()).unwrap();
     store.commit(&["k"], 10, 30).unwrap();
     store.prewrite(prewrite(&[("k", put("w"))], 40)).unwrap();
     let repeated = store.prewrite(request).unwrap();
     assert_eq!(repeated.min_commit_ts, 30.into());
-    let lost = store.prewrite(protected("k", 11, 20, PessimisticAction::DoPessimisticCheck));
-    assert!(matches!(&lost.unwrap_err()[..], [KeyError::Abort(_)]), "one that never had it");
+    let lost = store.prewrite(protected("k", 11, 20, DoPessimisticCheck));
+    assert!(is_abort(&lost), "one that never had it");
 }
 
 /// Two increments: the first transaction reads the value by locking the key and loses its lock, the
 /// second one commits in one phase without a lower bound.
 #[test]
-pub(super) fn a_lock_that_returns_a_value_is_a_read() {
+fn a_lock_that_returns_a_value_is_a_read() {
     for report in [Report::Values, Report::Existence] {
         let store = Store::new();
         store.write(&[("k", put("10"))], 1, 2);
         let lock = PessimisticLock { report, ..pessimistic_lock("k", 20, 30) };
         store.lock_pessimistically(lock).unwrap();
-        store.run(Command::PessimisticRollback(PessimisticRollback {
-            keys: vec![k("k")],
-            start_ts: 20.into(),
-            for_update_ts: 30.into(),
-        }));
+        store.release_pessimistic(&["k"], 20, 30);
         let second = Prewrite { try_one_pc: true, ..prewrite(&[("k", put("11"))], 10) };
         assert!(store.prewrite(second).unwrap().one_pc_commit_ts > 30.into());
-        let first = protected("k", 20, 30, PessimisticAction::DoPessimisticCheck);
-        assert!(matches!(&store.prewrite(first).unwrap_err()[..], [KeyError::Abort(_)]));
+        let first = protected("k", 20, 30, DoPessimisticCheck);
+        assert!(is_abort(&store.prewrite(first)));
     }
 }
 
 #[test]
-pub(super) fn an_insert_of_a_locked_key_is_checked() {
+fn an_insert_of_a_locked_key_is_checked() {
     let store = Store::new();
     store.write(&[("k", put("1"))], 1, 5);
     let only_lock = PessimisticLock { report: Report::Nothing, ..pessimistic_lock("k", 10, 12) };
@@ -229,32 +208,28 @@ pub(super) fn an_insert_of_a_locked_key_is_checked() {
     let exists = || Err(vec![KeyError::AlreadyExist { key: bytes("k") }]);
     let insert = PessimisticLock { keys: vec![(k("k"), true)], ..only_lock.clone() };
     assert_eq!(store.lock_pessimistically(insert), exists());
-    let mut insert = protected("k", 10, 12, PessimisticAction::DoPessimisticCheck);
+    let mut insert = protected("k", 10, 12, DoPessimisticCheck);
     insert.mutations[0].op = MutationOp::Insert(bytes("2"));
     assert_eq!(store.prewrite(insert).map(drop), exists().map(drop));
     let values = PessimisticLock { report: Report::Values, ..only_lock.clone() };
     let reply = PessimisticLockReply::Values(vec![Some(bytes("1"))]);
     assert_eq!(store.lock_pessimistically(values.clone()), Ok(reply));
     let below_the_value = PessimisticLock { start_ts: 3.into(), ..values };
-    store.run(Command::PessimisticRollback(PessimisticRollback {
-        keys: vec![k("k")],
-        start_ts: 10.into(),
-        for_update_ts: 12.into(),
-    }));
+    store.release_pessimistic(&["k"], 10, 12);
     store.lock_pessimistically(below_the_value.clone()).unwrap();
     let late = PessimisticLock { for_update_ts: 4.into(), ..below_the_value };
     assert!(is_conflict(&store.lock_pessimistically(late)), "the value is newer than 4");
 }
 
 #[test]
-pub(super) fn a_committed_transaction_locks_nothing_again() {
+fn a_committed_transaction_locks_nothing_again() {
     let store = Store::new();
     let long = "v".repeat(300);
     store.write(&[("k", put(&long))], 10, 20);
     let lock = PessimisticLock { report: Report::Nothing, ..pessimistic_lock("k", 10, 30) };
     let refused = store.lock_pessimistically(lock).unwrap_err();
     assert!(matches!(&refused[..], [KeyError::Abort(why)] if why.contains("committed at 20")));
-    for action in [PessimisticAction::SkipPessimisticCheck, PessimisticAction::DoPessimisticCheck] {
+    for action in [SkipPessimisticCheck, DoPessimisticCheck] {
         let mut again = protected("k", 10, 30, action);
         again.mutations[0].op = put(&long);
         let refused = store.prewrite(again).unwrap_err();

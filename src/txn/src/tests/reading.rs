@@ -16,7 +16,7 @@ fn busy_key(store: &Store) {
 }
 
 #[test]
-pub(super) fn lock_and_rollback_records_are_skipped() {
+fn lock_and_rollback_records_are_skipped() {
     let store = Store::new();
     store.write(&[("k", put("v"))], 10, 20);
     for start in [30, 50, 70] {
@@ -30,7 +30,7 @@ pub(super) fn lock_and_rollback_records_are_skipped() {
 }
 
 #[test]
-pub(super) fn scans_see_what_points_see_among_many_versions() {
+fn scans_see_what_points_see_among_many_versions() {
     let store = Store::new();
     busy_key(&store);
     for ts in (0..1010).step_by(7) {
@@ -78,22 +78,22 @@ fn locked() -> Store {
 }
 
 #[test]
-pub(super) fn point_reads_meet_locks() {
+fn point_reads_meet_locks() {
     point_reads_are_blocked(&locked(), 30);
 }
 
 #[test]
-pub(super) fn a_forward_scan_meets_locks() {
+fn a_forward_scan_meets_locks() {
     scan_is_blocked(&locked(), 30, false);
 }
 
 #[test]
-pub(super) fn a_backward_scan_meets_locks() {
+fn a_backward_scan_meets_locks() {
     scan_is_blocked(&locked(), 30, true);
 }
 
 #[test]
-pub(super) fn a_read_below_the_lock_is_not_blocked() {
+fn a_read_below_the_lock_is_not_blocked() {
     let store = locked();
     assert_eq!(store.get("k", 29).unwrap(), "1");
     assert_eq!(values(store.scan(29, false)).len(), 3);
@@ -101,7 +101,7 @@ pub(super) fn a_read_below_the_lock_is_not_blocked() {
 }
 
 #[test]
-pub(super) fn a_lock_with_a_higher_min_commit_ts_does_not_block() {
+fn a_lock_with_a_higher_min_commit_ts_does_not_block() {
     let store = Store::new();
     store.write(&[("k", put("1"))], 10, 20);
     let request = Prewrite { min_commit_ts: 50.into(), ..prewrite(&[("k", put("2"))], 30) };
@@ -113,7 +113,7 @@ pub(super) fn a_lock_with_a_higher_min_commit_ts_does_not_block() {
 }
 
 #[test]
-pub(super) fn locks_that_change_nothing_do_not_block() {
+fn locks_that_change_nothing_do_not_block() {
     let store = Store::new();
     store.write(&[("k", put("1"))], 10, 20);
     store.prewrite(prewrite(&[("k", MutationOp::Lock)], 30)).unwrap();
@@ -124,7 +124,7 @@ pub(super) fn locks_that_change_nothing_do_not_block() {
 }
 
 #[test]
-pub(super) fn a_read_of_the_newest_version_bypasses_only_a_two_phase_primary() {
+fn a_read_of_the_newest_version_bypasses_only_a_two_phase_primary() {
     let store = Store::new();
     store.write(&[("k", put("1")), ("s", put("1"))], 10, 20);
     store.prewrite(prewrite(&[("k", put("2")), ("s", put("2"))], 30)).unwrap();
@@ -133,7 +133,7 @@ pub(super) fn a_read_of_the_newest_version_bypasses_only_a_two_phase_primary() {
 }
 
 #[test]
-pub(super) fn a_lock_in_bypass_locks_does_not_block() {
+fn a_lock_in_bypass_locks_does_not_block() {
     let store = locked();
     let view = ReadView { bypass_locks: [30.into()].into(), ..ReadView::at(40.into()) };
     let reply = store.read(Read::Get(Get { key: k("k"), view, need_commit_ts: false }));
@@ -168,7 +168,7 @@ fn a_reader_sees_through_locks_that_it_knows_to_be_committed_or_ignores() {
 }
 
 #[test]
-pub(super) fn scans_stay_in_their_range_and_limit() {
+fn scans_stay_in_their_range_and_limit() {
     let mut store = Store::new();
     let keys = ["a", "b", "c", "d", "e"];
     let changes: Vec<_> = keys.map(|key| (key, put(key))).into();
@@ -203,7 +203,7 @@ fn many_rows_stop_after_the_size_limit() {
 }
 
 #[test]
-pub(super) fn scan_lock_finds_locks_by_start() {
+fn scan_lock_finds_locks_by_start() {
     let store = Store::new();
     for (key, start) in [("a", 30), ("b", 10), ("c", 20)] {
         store.prewrite(prewrite(&[(key, put("v"))], start)).unwrap();
@@ -287,7 +287,7 @@ fn corrupt_data_make_only_their_own_key_unreadable() {
 }
 
 #[test]
-pub(super) fn a_timestamp_from_the_future_is_refused() {
+fn a_timestamp_from_the_future_is_refused() {
     let at = |physical_ms| TimeStamp::compose(physical_ms, 5);
     let check = |time| check_timestamp(("version", at(1_000)), time);
     assert_eq!(check(SchedulerTime::EstimatedMs(1_000)), TimestampCheck::Serve);

@@ -9,7 +9,7 @@ fn absent(key: &str, start_ts: u64) -> CheckTxnStatus {
 }
 
 #[test]
-pub(super) fn a_prewrite_after_the_rollback_fails() {
+fn a_prewrite_after_the_rollback_fails() {
     let store = Store::new();
     store.rollback(&["k"], 10).unwrap();
     let late = store.prewrite(prewrite(&[("k", put("v"))], 10));
@@ -22,7 +22,7 @@ pub(super) fn a_prewrite_after_the_rollback_fails() {
 
 /// Unprotected rollbacks collapse into the last one; those of status checks stay.
 #[test]
-pub(super) fn rollbacks_collapse_unless_they_are_protected() {
+fn rollbacks_collapse_unless_they_are_protected() {
     let store = Store::new();
     for ts in [10, 20] {
         store.rollback(&["k"], ts).unwrap();
@@ -37,7 +37,7 @@ pub(super) fn rollbacks_collapse_unless_they_are_protected() {
 }
 
 #[test]
-pub(super) fn a_commit_cannot_be_rolled_back() {
+fn a_commit_cannot_be_rolled_back() {
     let store = Store::new();
     store.write(&[("k", put("v"))], 10, 20);
     assert!(matches!(store.rollback(&["k"], 10), Err(KeyError::Abort(_))));
@@ -46,7 +46,7 @@ pub(super) fn a_commit_cannot_be_rolled_back() {
 }
 
 #[test]
-pub(super) fn a_rollback_keeps_another_transactions_lock() {
+fn a_rollback_keeps_another_transactions_lock() {
     let store = Store::new();
     store.prewrite(prewrite(&[("k", put("v"))], 10)).unwrap();
     store.rollback(&["k"], 20).unwrap();
@@ -56,7 +56,7 @@ pub(super) fn a_rollback_keeps_another_transactions_lock() {
 
 /// Expiry is judged by the physical part of the caller's timestamp, exact to the millisecond.
 #[test]
-pub(super) fn only_an_expired_transaction_is_rolled_back() {
+fn only_an_expired_transaction_is_rolled_back() {
     let store = Store::new();
     let start = 1000 * MS;
     store.prewrite(prewrite(&[("k", put("v"))], start)).unwrap();
@@ -71,7 +71,7 @@ pub(super) fn only_an_expired_transaction_is_rolled_back() {
 
 /// An unknown transaction is not reported as rolled back before a rollback record exists.
 #[test]
-pub(super) fn an_unknown_transaction_is_not_reported_as_rolled_back() {
+fn an_unknown_transaction_is_not_reported_as_rolled_back() {
     let store = Store::new();
     let unknown = CheckTxnStatus { rollback_if_not_exist: false, ..absent("k", 10) };
     assert!(matches!(store.status(unknown), Err(KeyError::TxnNotFound { .. })));
@@ -82,7 +82,7 @@ pub(super) fn an_unknown_transaction_is_not_reported_as_rolled_back() {
 }
 
 #[test]
-pub(super) fn resolving_a_pessimistic_lock_of_an_unknown_transaction_does_nothing() {
+fn resolving_a_pessimistic_lock_of_an_unknown_transaction_does_nothing() {
     let store = Store::new();
     let question = CheckTxnStatus { resolving_pessimistic_lock: true, ..absent("k", 10) };
     assert_eq!(store.status(question), Ok(TxnStatus::LockNotExistDoNothing));
@@ -95,7 +95,7 @@ pub(super) fn resolving_a_pessimistic_lock_of_an_unknown_transaction_does_nothin
 }
 
 #[test]
-pub(super) fn a_secondary_does_not_answer_for_the_primary() {
+fn a_secondary_does_not_answer_for_the_primary() {
     let store = Store::new();
     store.prewrite(prewrite(&[("p", put("v")), ("s", put("v"))], 10)).unwrap();
     let asked = store.status(check("s", 10, TimeStamp::MAX));
@@ -105,7 +105,7 @@ pub(super) fn a_secondary_does_not_answer_for_the_primary() {
 
 /// A read that bypassed the lock must not see the commit later.
 #[test]
-pub(super) fn a_pushed_transaction_commits_above_the_reader() {
+fn a_pushed_transaction_commits_above_the_reader() {
     let store = Store::new();
     let request = Prewrite { min_commit_ts: 11.into(), ..prewrite(&[("k", put("v"))], 10) };
     store.prewrite(request).unwrap();
@@ -134,7 +134,7 @@ fn a_read_of_the_newest_version_may_pass_a_transaction_without_min_commit_ts() {
 }
 
 #[test]
-pub(super) fn a_transaction_without_min_commit_ts_is_not_pushed() {
+fn a_transaction_without_min_commit_ts_is_not_pushed() {
     let store = Store::new();
     store.prewrite(prewrite(&[("k", put("v"))], 10)).unwrap();
     let caller = CheckTxnStatus { caller_start_ts: 50.into(), ..check("k", 10, 40.into()) };
@@ -146,7 +146,7 @@ pub(super) fn a_transaction_without_min_commit_ts_is_not_pushed() {
 }
 
 #[test]
-pub(super) fn cleanup_refuses_a_live_lock_and_returns_a_commit() {
+fn cleanup_refuses_a_live_lock_and_returns_a_commit() {
     let store = Store::new();
     let start = 1000 * MS;
     store.prewrite(prewrite(&[("k", put("v"))], start)).unwrap();
@@ -164,7 +164,7 @@ pub(super) fn cleanup_refuses_a_live_lock_and_returns_a_commit() {
 
 /// Every removal of a lock must be reported, so that waiting commands wake up.
 #[test]
-pub(super) fn every_released_lock_is_reported() {
+fn every_released_lock_is_reported() {
     let told = |end: &dyn Fn(&Store)| {
         let store = Store::new();
         store.prewrite(prewrite(&[("k", put("v"))], 10)).unwrap();
@@ -185,7 +185,7 @@ pub(super) fn every_released_lock_is_reported() {
 }
 
 #[test]
-pub(super) fn resolving_a_region_resolves_exactly_the_locks_of_the_transaction() {
+fn resolving_a_region_resolves_exactly_the_locks_of_the_transaction() {
     let store = Store::new();
     let names: Vec<String> = (0..700).map(|n| format!("k{n:04}")).collect();
     let changes: Vec<_> = names.iter().map(|name| (name.as_str(), put("v"))).collect();
@@ -202,7 +202,7 @@ pub(super) fn resolving_a_region_resolves_exactly_the_locks_of_the_transaction()
 }
 
 #[test]
-pub(super) fn resolving_several_transactions_and_by_keys() {
+fn resolving_several_transactions_and_by_keys() {
     let store = Store::new();
     store.prewrite(prewrite(&[("a", put("1")), ("b", put("1"))], 10)).unwrap();
     store.prewrite(prewrite(&[("c", put("2"))], 11)).unwrap();
@@ -229,7 +229,7 @@ pub(super) fn resolving_several_transactions_and_by_keys() {
 }
 
 #[test]
-pub(super) fn resolving_a_leftover_pessimistic_lock_of_a_committed_transaction_removes_it() {
+fn resolving_a_leftover_pessimistic_lock_of_a_committed_transaction_removes_it() {
     let store = Store::new();
     store.lock_pessimistically(pessimistic_lock("k", 10, 15)).unwrap();
     store.resolve(10, 20).unwrap();
@@ -237,7 +237,7 @@ pub(super) fn resolving_a_leftover_pessimistic_lock_of_a_committed_transaction_r
 }
 
 #[test]
-pub(super) fn a_heartbeat_extends_the_ttl_and_never_shortens_it() {
+fn a_heartbeat_extends_the_ttl_and_never_shortens_it() {
     let store = Store::new();
     store.prewrite(prewrite(&[("k", put("v"))], 10)).unwrap();
     let beat = |start: u64, ttl| {

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use proto::{codec, pdpb};
 
 use super::*;
+use crate::core::model::SeededRng;
 
 fn key(text: &str) -> Bytes {
     if text.is_empty() { Bytes::new() } else { codec::encode(text.as_bytes()) }
@@ -229,21 +230,21 @@ fn invalid_heartbeats_name_the_field() {
 #[test]
 fn region_split_and_merge_mixed() {
     for seed in 0..200u64 {
-        let mut random = Splitmix(seed);
+        let mut random = SeededRng::new(seed);
         let mut truth = vec![region(1, "", "", 1, 1)];
         let mut tree = RegionTree::default();
         tree.report(truth[0].clone(), 0).unwrap();
         let mut late = Vec::new();
         let mut next_id = 2;
         for _ in 0..30 {
-            let at = random.below(truth.len());
+            let at = random.below(truth.len() as u64) as usize;
             if random.below(3) > 0 {
                 late.extend(split(&mut truth, at, &mut next_id, &mut random));
             } else if at + 1 < truth.len() {
                 late.push(merge(&mut truth, at));
             }
             while random.below(3) > 0 && !late.is_empty() {
-                let report = late.swap_remove(random.below(late.len()));
+                let report = late.swap_remove(random.below(late.len() as u64) as usize);
                 let _ = tree.report(report, 0);
                 assert_tiled(&tree);
             }
@@ -258,24 +259,12 @@ fn region_split_and_merge_mixed() {
     }
 }
 
-struct Splitmix(u64);
-
-impl Splitmix {
-    fn below(&mut self, end: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        ((z ^ (z >> 31)) % end as u64) as usize
-    }
-}
-
 /// Splits `truth[at]` at a random key; returns the heartbeats of both halves.
 fn split(
     truth: &mut Vec<RegionInfo>,
     at: usize,
     next_id: &mut u64,
-    random: &mut Splitmix,
+    random: &mut SeededRng,
 ) -> Vec<RegionInfo> {
     let old = &truth[at];
     let middle = key(&format!("{:04}", random.below(10_000)));

@@ -3,7 +3,7 @@
 //! Two commands have a simplified meaning here: `PessimisticLock` locks all its keys or waits for
 //! the first that is locked; `Commit` releases the locks of its keys.
 
-pub(crate) mod one_by_one;
+mod one_by_one;
 mod random;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -121,6 +121,13 @@ impl Lab {
         self.callbacks
     }
 
+    /// Submits a command and executes all effects.
+    fn run(&mut self, command: Command) -> u64 {
+        let callback = self.submit(command);
+        self.settle();
+        callback
+    }
+
     /// Executes all effects successfully.
     fn settle(&mut self) {
         while let Some(effect) = self.due.pop_front() {
@@ -170,7 +177,7 @@ impl Lab {
                 }
                 modifies.put_lock(key, &lock(*start_ts));
             }
-            return self.done(modifies, locked(), Vec::new());
+            return Done::new(modifies, locked()).into();
         }
         let (keys, start_ts, commit_ts) = match command {
             Command::Commit(Commit { keys, start_ts, commit_ts }) => (keys, start_ts, commit_ts),
@@ -185,12 +192,7 @@ impl Lab {
         let gone: Vec<_> =
             held.map(|key| ReleasedLock { key: key.clone(), start_ts, commit_ts }).collect();
         gone.iter().for_each(|released| modifies.delete_lock(&released.key));
-        self.done(modifies, released(), gone)
-    }
-
-    fn done(&self, modifies: Modifies, reply: Reply, released: Vec<ReleasedLock>) -> Outcome {
-        let Outcome::Done(done) = Outcome::from(reply) else { unreachable!() };
-        Outcome::Done(Done { modifies, released, ..done })
+        Done::new(modifies, released()).releasing(gone).into()
     }
 
     fn apply(&mut self, modifies: &Modifies) {

@@ -3,10 +3,9 @@
 use engine::KeyRange;
 
 use super::*;
-use crate::command::DeleteRange;
-use crate::command::{Mutation, MutationOp, PessimisticAction, Prewrite};
+use crate::command::{DeleteRange, Prewrite};
 use crate::executor::waiting::WAIT_MAX;
-use crate::key_error::Assertion;
+use crate::tests::{prewrite, put};
 
 #[test]
 fn the_reply_follows_the_application() {
@@ -37,20 +36,17 @@ fn commands_of_one_key_run_one_after_the_other_and_of_others_at_once() {
 #[test]
 fn a_released_lock_wakes_the_oldest_and_the_others_wait_for_it() {
     let mut lab = Lab::new();
-    lab.submit(lock(1, "a", 0));
-    lab.settle();
+    lab.run(lock(1, "a", 0));
     let [young, old] = [30, 20].map(|start_ts| lab.submit(lock(start_ts, "a", 1_000)));
     lab.settle();
     assert_eq!(lab.executor.waiting_len(), 2);
     let holders = |lab: &Lab| lab.detected.iter().map(|wait| wait.holder).collect::<Vec<_>>();
     assert_eq!(holders(&lab), vec![ts(1), ts(1)]);
-    lab.submit(release(1, "a"));
-    lab.settle();
+    lab.run(release(1, "a"));
     assert_eq!(lab.reply(old), Some(locked()));
     assert_eq!(lab.answer(young), None);
     assert_eq!(holders(&lab), vec![ts(20)]);
-    lab.submit(release(20, "a"));
-    lab.settle();
+    lab.run(release(20, "a"));
     assert_eq!(lab.reply(young), Some(locked()));
     assert!(lab.executor.is_empty() && lab.detected.is_empty());
 }
@@ -58,8 +54,7 @@ fn a_released_lock_wakes_the_oldest_and_the_others_wait_for_it() {
 #[test]
 fn a_woken_command_that_fails_wakes_the_next() {
     let mut lab = Lab::new();
-    lab.submit(lock(1, "a", 0));
-    lab.settle();
+    lab.run(lock(1, "a", 0));
     let [first, second] = [10, 20].map(|start_ts| lab.submit(lock(start_ts, "a", 1_000)));
     lab.settle();
     lab.submit(release(1, "a"));
@@ -82,18 +77,15 @@ fn a_woken_command_that_fails_wakes_the_next() {
 fn a_woken_command_that_waits_at_another_key_wakes_the_next() {
     let mut lab = Lab::new();
     for command in [lock(1, "a", 0), lock(2, "b", 0)] {
-        lab.submit(command);
-        lab.settle();
+        lab.run(command);
     }
     let [both, one] = [lock(10, "ab", 1_000), lock(20, "a", 1_000)].map(|lock| lab.submit(lock));
     lab.settle();
-    lab.submit(release(1, "a"));
-    lab.settle();
+    lab.run(release(1, "a"));
     assert_eq!(lab.answer(both), None, "it waits for b now");
     assert_eq!(lab.reply(one), Some(locked()), "a is free");
     for command in [release(20, "a"), release(2, "b")] {
-        lab.submit(command);
-        lab.settle();
+        lab.run(command);
     }
     assert_eq!(lab.reply(both), Some(locked()));
     assert!(lab.executor.is_empty() && lab.detected.is_empty());
@@ -102,30 +94,24 @@ fn a_woken_command_that_waits_at_another_key_wakes_the_next() {
 #[test]
 fn a_woken_command_waits_again_if_an_earlier_one_took_the_lock() {
     let mut lab = Lab::new();
-    lab.submit(lock(1, "a", 0));
-    lab.settle();
-    let woken = lab.submit(lock(10, "a", 1_000));
-    lab.settle();
+    lab.run(lock(1, "a", 0));
+    let woken = lab.run(lock(10, "a", 1_000));
     lab.submit(release(1, "a"));
-    let earlier = lab.submit(lock(50, "a", 0));
-    lab.settle();
+    let earlier = lab.run(lock(50, "a", 0));
     assert_eq!(lab.reply(earlier), Some(locked()));
     assert_eq!(lab.answer(woken), None);
     assert_eq!(lab.detected[0].holder, ts(50));
-    lab.submit(release(50, "a"));
-    lab.settle();
+    lab.run(release(50, "a"));
     assert_eq!(lab.reply(woken), Some(locked()));
 }
 
 #[test]
 fn a_request_of_the_transaction_that_took_the_lock_does_not_wait_for_itself() {
     let mut lab = Lab::new();
-    lab.submit(lock(1, "a", 0));
-    lab.settle();
+    lab.run(lock(1, "a", 0));
     let twice = [lab.submit(lock(10, "a", 1_000)), lab.submit(lock(10, "a", 1_000))];
     lab.settle();
-    lab.submit(release(1, "a"));
-    lab.settle();
+    lab.run(release(1, "a"));
     assert_eq!(twice.map(|callback| lab.reply(callback)), [Some(locked()), Some(locked())]);
     assert!(lab.executor.is_empty() && lab.detected.is_empty());
 }
@@ -133,15 +119,12 @@ fn a_request_of_the_transaction_that_took_the_lock_does_not_wait_for_itself() {
 #[test]
 fn a_wait_ends_at_its_deadline_which_waking_does_not_move() {
     let mut lab = Lab::new();
-    lab.submit(lock(1, "a", 0));
-    lab.settle();
-    let waits = lab.submit(lock(10, "a", 60_000));
-    lab.settle();
+    lab.run(lock(1, "a", 0));
+    let waits = lab.run(lock(10, "a", 60_000));
     assert_eq!(lab.executor.next_deadline(), Some(WAIT_MAX), "clients do not wait longer");
     lab.pass(1_000);
     lab.submit(release(1, "a"));
-    lab.submit(lock(2, "a", 0));
-    lab.settle();
+    lab.run(lock(2, "a", 0));
     assert_eq!(lab.executor.next_deadline(), Some(WAIT_MAX), "it waits again, until then");
     lab.pass(499);
     assert_eq!(lab.answer(waits), None);
@@ -154,15 +137,13 @@ fn a_wait_ends_at_its_deadline_which_waking_does_not_move() {
 #[test]
 fn a_wait_that_times_out_tells_when_another_waiter_has_got_the_lock() {
     let mut lab = Lab::new();
-    lab.submit(lock(1, "a", 0));
-    lab.settle();
+    lab.run(lock(1, "a", 0));
     let [_, early, late] =
         [(2, 900), (3, 100), (4, 900)].map(|(ts, ms)| lab.submit(lock(ts, "a", ms)));
     lab.settle();
     lab.pass(700);
     assert_eq!(lab.reply(early), Some(locked_reply()));
-    lab.submit(release(1, "a"));
-    lab.settle();
+    lab.run(release(1, "a"));
     lab.pass(200);
     let Some(Reply::PessimisticLock(Err(mut errors))) = lab.reply(late) else { panic!("no error") };
     let lock = crate::wire::key_error(errors.remove(0)).locked.unwrap();
@@ -172,10 +153,8 @@ fn a_wait_that_times_out_tells_when_another_waiter_has_got_the_lock() {
 #[test]
 fn losing_the_leadership_ends_its_waits() {
     let mut lab = Lab::new();
-    lab.submit(lock(1, "a", 0));
-    lab.settle();
-    let waits = lab.submit(lock(10, "a", 1_000));
-    lab.settle();
+    lab.run(lock(1, "a", 0));
+    let waits = lab.run(lock(10, "a", 1_000));
     assert_eq!(lab.executor.waited_leaderships(), vec![lab.leadership]);
     let effects = lab.executor.on_leadership_lost(Leadership { term: 9, ..lab.leadership });
     lab.take(effects);
@@ -202,8 +181,7 @@ fn a_failed_write_returns_the_error_and_releases_everything() {
 fn a_deadlock_ends_the_wait_unless_it_is_already_over() {
     let mut lab = Lab::new();
     for command in [lock(1, "a", 0), lock(2, "b", 0)] {
-        lab.submit(command);
-        lab.settle();
+        lab.run(command);
     }
     let [one, two] = [lock(1, "b", 1_000), lock(2, "a", 1_000)].map(|command| lab.submit(command));
     lab.settle();
@@ -221,8 +199,7 @@ fn a_deadlock_ends_the_wait_unless_it_is_already_over() {
     assert_eq!(chain, [(1, 2, b'b'), (2, 1, b'a')]);
     let effects = lab.executor.on_deadlock(&found[0]);
     assert_eq!(effects, vec![]);
-    lab.submit(release(2, "b"));
-    lab.settle();
+    lab.run(release(2, "b"));
     assert_eq!(lab.reply(one), Some(locked()));
 }
 
@@ -278,12 +255,9 @@ fn latches_are_released_between_batches() {
 fn commands_and_waiters_have_separate_limits() {
     let limits = Limits { commands_max: 2, bytes_max: 25, waiters_max: 1 };
     let mut lab = Lab::with(limits);
-    lab.submit(lock(1, "a", 0));
-    lab.settle();
-    let waits = lab.submit(lock(10, "a", 1_000));
-    lab.settle();
-    let in_vain = lab.submit(lock(20, "a", 1_000));
-    lab.settle();
+    lab.run(lock(1, "a", 0));
+    let waits = lab.run(lock(10, "a", 1_000));
+    let in_vain = lab.run(lock(20, "a", 1_000));
     assert_eq!(lab.reply(in_vain), Some(locked_reply()), "no room to wait");
     let callbacks = ["b", "c", "d"].map(|name| lab.submit(lock(30, name, 0)));
     assert_eq!(
@@ -291,8 +265,7 @@ fn commands_and_waiters_have_separate_limits() {
         Some(&CommandResult::Unavailable(Unavailable::Overloaded))
     );
     lab.settle();
-    lab.submit(release(1, "a"));
-    lab.settle();
+    lab.run(release(1, "a"));
     assert_eq!(lab.reply(waits), Some(locked()));
     let large = lab.executor.submit((), lock(40, "e", 0), 1_000, 100);
     assert!(matches!(large[..], [Effect::Run { .. }]), "one alone may be larger");
@@ -305,32 +278,15 @@ fn commands_and_waiters_have_separate_limits() {
 fn memory_locks_exist_until_the_write_is_applied_or_has_failed() {
     for is_applied in [true, false] {
         let mut lab = Lab::new();
-        let mutation = Mutation {
-            key: key("a"),
-            op: MutationOp::Put("v".into()),
-            assertion: Assertion::None,
-            pessimistic_action: PessimisticAction::SkipPessimisticCheck,
-        };
-        let prewrite = Command::Prewrite(Prewrite {
-            mutations: vec![mutation],
-            primary: "a".into(),
-            start_ts: ts(5),
-            ttl_ms: 1,
-            txn_size: 1,
-            for_update_ts: TimeStamp::ZERO,
-            min_commit_ts: TimeStamp::ZERO,
-            max_commit_ts: TimeStamp::ZERO,
-            async_commit: None,
-            try_one_pc: true,
-            check_assertions: false,
-        });
+        let prewrite =
+            Command::Prewrite(Prewrite { try_one_pc: true, ..prewrite(&[("a", put("v"))], 5) });
         lab.submit(prewrite);
         let Some(Effect::Run { id, .. }) = lab.due.pop_front() else { panic!() };
         let lock = Lock::new(LockKind::Put, "a".into(), ts(5), 1);
         lab.concurrency.insert_memory_lock(&key("a"), lock.clone());
         let mut modifies = Modifies::new();
         modifies.put_lock(&key("a"), &lock);
-        let outcome = lab.done(modifies, locked(), Vec::new());
+        let outcome = Done::new(modifies, locked()).into();
         let effects = lab.executor.on_processed(id, lab.leadership, outcome, lab.now);
         lab.take(effects);
         assert!(lab.concurrency.memory_lock(&key("a")).is_some(), "not applied yet");
@@ -355,7 +311,7 @@ fn a_safe_point_is_replicated_even_if_nothing_else_changes() {
 
 /// A commit in the range would otherwise refer to values that are deleted before it is written.
 #[test]
-pub(crate) fn a_range_is_deleted_between_the_commands_in_it() {
+fn a_range_is_deleted_between_the_commands_in_it() {
     let mut executor = Executor::<u64, StoreError, ()>::new(Arc::default(), Limits::default());
     let submit = |executor: &mut Executor<u64, StoreError, ()>, command, callback| {
         executor.submit((), command, 1, callback)
