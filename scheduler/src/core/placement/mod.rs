@@ -58,7 +58,7 @@ pub(super) enum Need {
 
 /// Why a repair is not possible now.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Blocked {
+pub(crate) enum Blocked {
     #[error("{WAITING_FOR_LIMITS}")]
     Limits,
     #[error("{0}")]
