@@ -18,6 +18,7 @@ use proto::flotillapb::{
     gc_request,
 };
 use proto::ids::StoreId;
+use proto::limits::LOGICAL_BITS;
 use proto::metapb;
 use proto::pdpb::pd_client::PdClient;
 use proto::pdpb::{
@@ -352,7 +353,8 @@ fn foreign_cluster(ours: u64, theirs: u64) -> String {
 fn compose_timestamp(timestamp: &Timestamp) -> Option<TimeStamp> {
     let physical_ms = u64::try_from(timestamp.physical).ok().filter(|ms| *ms > 0)?;
     let logical = u64::try_from(timestamp.logical).ok()?;
-    (physical_ms < 1 << 46 && logical < 1 << 18).then(|| TimeStamp::compose(physical_ms, logical))
+    let fits = physical_ms >> (64 - LOGICAL_BITS) == 0 && logical >> LOGICAL_BITS == 0;
+    fits.then(|| TimeStamp::compose(physical_ms, logical))
 }
 
 /// Only a refusal by the store's own cluster is final.

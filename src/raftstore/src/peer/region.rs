@@ -156,7 +156,7 @@ impl RegionState {
 
     pub(crate) fn check_key(&self, key: &[u8]) -> Result<(), RegionError> {
         let meta = &self.meta;
-        if key >= meta.start_key && (meta.end_key.is_empty() || key < meta.end_key) {
+        if meta.contains(key) {
             Ok(())
         } else {
             Err(RegionError::key_not_in_region(Bytes::copy_from_slice(key), meta))

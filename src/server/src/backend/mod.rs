@@ -218,7 +218,7 @@ impl<'a> RegionReader<'a> {
 
     pub(crate) fn get(&self, cf: RawCf, key: &[u8]) -> engine::Result<Option<RawValue<Bytes>>> {
         debug_assert!(
-            contains_key(self.region, key),
+            self.region.contains(key),
             "key outside of the region: call `check_key` first"
         );
         let stored = match self.source {
@@ -241,7 +241,7 @@ impl<'a> RegionReader<'a> {
 
     /// Returns an error if the key is outside of the region.
     pub(crate) fn check_key(&self, key: &Bytes) -> Result<(), RegionError> {
-        if contains_key(self.region, key) {
+        if self.region.contains(key) {
             return Ok(());
         }
         Err(self.not_in_region(key.clone()))
@@ -259,7 +259,7 @@ pub(crate) struct RawSnapshot<'a> {
 impl RawSnapshot<'_> {
     pub(crate) fn get(&self, cf: RawCf, key: &[u8]) -> engine::Result<Option<Bytes>> {
         debug_assert!(
-            contains_key(self.region, key),
+            self.region.contains(key),
             "key outside of the region: call `check_key` first"
         );
         let stored = self.snapshot.get(Cf::Raw, &keys::raw(cf, key))?;
@@ -299,10 +299,6 @@ fn count(meter: Option<&ReadMeter>, key: &[u8], value_bytes: usize) {
     if let Some(meter) = meter {
         meter.count(key, value_bytes);
     }
-}
-
-fn contains_key(region: &metapb::Region, key: &[u8]) -> bool {
-    key >= &region.start_key[..] && (region.end_key.is_empty() || key < &region.end_key[..])
 }
 
 /// Why a read of a region failed.

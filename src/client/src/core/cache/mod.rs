@@ -48,8 +48,7 @@ impl Route {
 
     /// Whether `key` lies in the region.
     pub fn contains(&self, key: &[u8]) -> bool {
-        key >= &self.region.start_key[..]
-            && (self.region.end_key.is_empty() || key < &self.region.end_key[..])
+        self.region.contains(key)
     }
 
     /// Whether the caller should refresh the route at the scheduler before it uses it. True for one

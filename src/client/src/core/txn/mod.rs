@@ -47,8 +47,7 @@ pub use resolver::Resolver;
 #[doc(hidden)]
 pub use crate::compat::txn::*;
 
-/// The low bits of a timestamp, which count within one millisecond.
-pub const LOGICAL_BITS: u32 = 18;
+pub use proto::limits::LOGICAL_BITS;
 
 /// The physical part of a timestamp: milliseconds since 1970.
 pub fn physical_ms(timestamp: u64) -> u64 {
