@@ -65,7 +65,7 @@ fn a_read_waits_until_its_index_is_applied() {
     let mut cluster = Cluster::led_by(1);
     cluster.put(1, "k", "old");
     cluster.node(1).stall_apply = true;
-    let _write = cluster.write(1, super::cluster::put("k", "new"));
+    let _write = cluster.write(1, put("k", "new"));
     cluster.settle();
     let slot = cluster.ask_read(1);
     cluster.settle();
