@@ -230,7 +230,7 @@ mod tests {
             }
         }
 
-        /// Allocates timestamps, extends the window when needed, and checks that all of them are new.
+        /// Allocates timestamps, extends the window when needed, and checks that all are new.
         fn take(&mut self, count: u32, now_ms: u64) -> Timestamp {
             let largest = match self.oracle.take(count, now_ms) {
                 Ok(timestamp) => timestamp,

@@ -16,8 +16,8 @@
 //! 4. A unary call never waits with its request unread (`account/retries.rs`): such calls would use
 //!    up the flow control window of their connection, and stop the calls that have memory.
 //!
-//! Tests: in the modules; `caller_limits.rs`, `caller_costs.rs`, `tls.rs`, `access.rs` and
-//! `limits.rs` of the tests with processes.
+//! Tests: in the modules; `caller_limits`, `caller_costs`, `tls`, `access` and `limits` in
+//! `src/flotilla/tests/processes`.
 
 mod account;
 mod call;

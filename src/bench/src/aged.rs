@@ -1,6 +1,10 @@
 //! The procedure of the case `aged`: one workload on a new server, in ten parts of equal work.
 //!
-//! A *bystander* reads an unrelated key meanwhile. `docs/reference/measured.md` has the figures.
+//! The server is one store, or one member of etcd that compacts its history as soon as the store
+//! collects old versions, and is not defragmented. A *bystander* reads an unrelated key meanwhile.
+//! A read that was due during a slow one counts with the time that it would have waited.
+//!
+//! `docs/reference/measured.md` defines the figures.
 
 use std::sync::mpsc::{self, TryRecvError};
 use std::time::{Duration, Instant};

@@ -190,8 +190,8 @@ mod tests {
         assert!(detector.detect(&wait(3, 1, "a"), NOW).is_some(), "it is reported every time");
     }
 
-    /// The expected number comes from go-farm, which client-go uses. The crate `farmhash` differs from
-    /// it if the length is a multiple of 64 above 64. TiKV uses the same crate.
+    /// The expected number comes from go-farm, which client-go uses. The crate `farmhash` differs
+    /// from it if the length is a multiple of 64 above 64. TiKV uses the same crate.
     #[test]
     fn keys_have_the_hash_that_client_go_computes() {
         let key = b"\xfekey\0".repeat(60);
