@@ -265,8 +265,8 @@ mod tests {
         assert!(!concurrency.is_max_ts_synced(leadership));
     }
 
-    /// A reader and a prewrite on two threads: the read is below the commit, or it finds the lock,
-    /// or it sees what was written.
+    /// A reader and a prewrite run on two threads: the read is below the commit, or it finds the
+    /// lock, or it sees what was written.
     #[test]
     fn a_read_never_misses_a_commit_at_or_below_it() {
         for round in 1..2_000u64 {
