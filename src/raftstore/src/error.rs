@@ -67,9 +67,6 @@ pub enum RegionError {
     /// No quorum confirmed in time that this peer still leads.
     #[error("read index of region {region} is not ready: no quorum answered in time")]
     ReadIndexNotReady { region: RegionId },
-    /// A snapshot is being installed; until then the peer has no consistent data.
-    #[error("region {region} is being restored from a snapshot")]
-    RegionNotInitialized { region: RegionId },
     /// The region is the source of a merge and serves no requests until that is decided.
     #[error("region {region} is merging")]
     Merging { region: RegionId },
@@ -87,11 +84,6 @@ pub enum RegionError {
     #[error("the store has stopped: {reason}")]
     StoreStopped { reason: String },
 }
-
-/// An `errorpb.Error` that this store never sends.
-#[derive(Clone, Debug, PartialEq, thiserror::Error)]
-#[error("a region error of a kind this store does not know: {0:?}")]
-pub struct UnknownRegionError(pub Box<errorpb::Error>);
 
 impl RegionError {
     /// Whether a write that has failed with this error may still take effect.
@@ -173,10 +165,6 @@ impl From<RegionError> for errorpb::Error {
                     region_id: region.get(),
                 });
             }
-            RegionError::RegionNotInitialized { region } => {
-                wire.region_not_initialized =
-                    Some(errorpb::RegionNotInitialized { region_id: region.get() });
-            }
             RegionError::Merging { region } => {
                 wire.proposal_in_merging_mode =
                     Some(errorpb::ProposalInMergingMode { region_id: region.get() });
@@ -186,64 +174,11 @@ impl From<RegionError> for errorpb::Error {
                 wire.disk_full = Some(errorpb::DiskFull { store_id, reason });
             }
             RegionError::ServerIsBusy => wire.server_is_busy = Some(Default::default()),
-            RegionError::Refused { .. } => {}
-            // The protocol has no variant for it. After an error with only a message, clients drop
-            // their route and ask again elsewhere.
-            RegionError::StoreStopped { reason } => wire.message = stopped_message(&reason),
+            // The protocol has no variant for these. After an error with only a message, clients
+            // drop their route and ask again elsewhere.
+            RegionError::Refused { .. } | RegionError::StoreStopped { .. } => {}
         }
         wire
-    }
-}
-
-const REFUSED: &str = "refused: ";
-const STOPPED: &str = "the store has stopped: ";
-
-fn stopped_message(reason: &str) -> String {
-    format!("{STOPPED}{reason}")
-}
-
-impl TryFrom<errorpb::Error> for RegionError {
-    type Error = UnknownRegionError;
-
-    fn try_from(wire: errorpb::Error) -> Result<RegionError, UnknownRegionError> {
-        let error = if let Some(e) = wire.not_leader {
-            RegionError::NotLeader { region: e.region_id.into(), leader: e.leader }
-        } else if let Some(e) = wire.region_not_found {
-            RegionError::RegionNotFound { region: e.region_id.into() }
-        } else if let Some(e) = wire.key_not_in_region {
-            let errorpb::KeyNotInRegion { key, region_id, start_key, end_key } = e;
-            RegionError::KeyNotInRegion { key, region: region_id.into(), start_key, end_key }
-        } else if let Some(e) = wire.epoch_not_match {
-            RegionError::EpochNotMatch { current: e.current_regions }
-        } else if wire.stale_command.is_some() {
-            RegionError::StaleCommand
-        } else if let Some(e) = wire.store_not_match {
-            let (request, actual) = (e.request_store_id.into(), e.actual_store_id.into());
-            RegionError::StoreNotMatch { request, actual }
-        } else if let Some(e) = wire.mismatch_peer_id {
-            let (request, actual) = (e.request_peer_id.into(), e.store_peer_id.into());
-            RegionError::MismatchPeerId { request, actual }
-        } else if let Some(e) = wire.raft_entry_too_large {
-            let (region, entry_bytes) = (e.region_id.into(), e.entry_size);
-            RegionError::RaftEntryTooLarge { region, entry_bytes }
-        } else if let Some(e) = wire.read_index_not_ready {
-            RegionError::ReadIndexNotReady { region: e.region_id.into() }
-        } else if let Some(e) = wire.region_not_initialized {
-            RegionError::RegionNotInitialized { region: e.region_id.into() }
-        } else if let Some(e) = wire.proposal_in_merging_mode {
-            RegionError::Merging { region: e.region_id.into() }
-        } else if wire.server_is_busy.is_some() {
-            RegionError::ServerIsBusy
-        } else if let Some(e) = wire.disk_full {
-            RegionError::DiskFull { store: e.store_id.first().copied().unwrap_or_default().into() }
-        } else if let Some(reason) = wire.message.strip_prefix(REFUSED) {
-            RegionError::Refused { reason: reason.to_owned() }
-        } else if let Some(reason) = wire.message.strip_prefix(STOPPED) {
-            RegionError::StoreStopped { reason: reason.to_owned() }
-        } else {
-            return Err(UnknownRegionError(Box::new(wire)));
-        };
-        Ok(error)
     }
 }
 
@@ -251,50 +186,57 @@ impl TryFrom<errorpb::Error> for RegionError {
 mod tests {
     use super::*;
 
-    fn every_error() -> Vec<RegionError> {
+    fn wire(error: RegionError) -> errorpb::Error {
+        let wire = errorpb::Error::from(error.clone());
+        assert!(!wire.message.is_empty(), "{error:?} has no text");
+        wire
+    }
+
+    #[test]
+    fn routing_errors_keep_their_fields_on_the_wire() {
         let region = RegionId::from(7);
-        let key = Bytes::from_static(b"k");
-        let current = vec![metapb::Region { id: 7, ..Default::default() }];
-        let leader = Some(metapb::Peer { id: 3, store_id: 1, ..Default::default() });
-        vec![
-            RegionError::NotLeader { region, leader },
-            RegionError::NotLeader { region, leader: None },
-            RegionError::RegionNotFound { region },
-            RegionError::KeyNotInRegion {
-                key,
-                region,
-                start_key: Bytes::from_static(b"a"),
-                end_key: Bytes::new(),
-            },
-            RegionError::EpochNotMatch { current },
-            RegionError::StaleCommand,
-            RegionError::StoreNotMatch { request: 1.into(), actual: 2.into() },
-            RegionError::MismatchPeerId { request: 1.into(), actual: 2.into() },
-            RegionError::RaftEntryTooLarge { region, entry_bytes: 9 },
-            RegionError::ReadIndexNotReady { region },
-            RegionError::RegionNotInitialized { region },
-            RegionError::Merging { region },
-            RegionError::ServerIsBusy,
-            RegionError::DiskFull { store: 3.into() },
-            RegionError::Refused { reason: "no quorum would be left".to_owned() },
-            RegionError::StoreStopped { reason: "no space".to_owned() },
-        ]
-    }
-
-    #[test]
-    fn every_error_survives_the_wire() {
-        for error in every_error() {
-            let wire = errorpb::Error::from(error.clone());
-            assert!(!wire.message.is_empty(), "{error:?} has no text");
-            assert_eq!(RegionError::try_from(wire), Ok(error));
+        for leader in [None, Some(metapb::Peer { id: 3, store_id: 1, ..Default::default() })] {
+            let sent = wire(RegionError::NotLeader { region, leader }).not_leader.unwrap();
+            assert_eq!((sent.region_id, sent.leader), (7, leader));
         }
+        let sent = wire(RegionError::RegionNotFound { region }).region_not_found.unwrap();
+        assert_eq!(sent.region_id, 7);
+        let [key, start_key, end_key] = ["k", "a", "c"].map(Bytes::from);
+        let error = RegionError::KeyNotInRegion { key, region, start_key, end_key };
+        let sent = wire(error).key_not_in_region.unwrap();
+        assert_eq!(sent.region_id, 7);
+        assert_eq!([sent.key, sent.start_key, sent.end_key], ["k", "a", "c"]);
+        let current = vec![metapb::Region { id: 7, ..Default::default() }];
+        let sent = wire(RegionError::EpochNotMatch { current: current.clone() }).epoch_not_match;
+        assert_eq!(sent.unwrap().current_regions, current);
+        let error = RegionError::StoreNotMatch { request: 1.into(), actual: 2.into() };
+        let sent = wire(error).store_not_match.unwrap();
+        assert_eq!((sent.request_store_id, sent.actual_store_id), (1, 2));
+        let error = RegionError::MismatchPeerId { request: 1.into(), actual: 2.into() };
+        let sent = wire(error).mismatch_peer_id.unwrap();
+        assert_eq!((sent.request_peer_id, sent.store_peer_id), (1, 2));
     }
 
     #[test]
-    fn an_error_that_we_never_send_is_not_converted() {
-        let wire =
-            errorpb::Error { data_is_not_ready: Some(Default::default()), ..Default::default() };
-        assert!(RegionError::try_from(wire).is_err());
+    fn other_errors_have_their_variant_or_only_a_text_on_the_wire() {
+        let region = RegionId::from(7);
+        assert!(wire(RegionError::StaleCommand).stale_command.is_some());
+        assert!(wire(RegionError::ServerIsBusy).server_is_busy.is_some());
+        let error = RegionError::RaftEntryTooLarge { region, entry_bytes: 9 };
+        let sent = wire(error).raft_entry_too_large.unwrap();
+        assert_eq!((sent.region_id, sent.entry_size), (7, 9));
+        let sent = wire(RegionError::ReadIndexNotReady { region }).read_index_not_ready.unwrap();
+        assert_eq!(sent.region_id, 7);
+        let sent = wire(RegionError::Merging { region }).proposal_in_merging_mode.unwrap();
+        assert_eq!(sent.region_id, 7);
+        assert_eq!(
+            wire(RegionError::DiskFull { store: 3.into() }).disk_full.unwrap().store_id,
+            [3]
+        );
+        let text = |text: &str| errorpb::Error { message: text.to_owned(), ..Default::default() };
+        assert_eq!(wire(RegionError::Refused { reason: "x".into() }), text("refused: x"));
+        let stopped = RegionError::StoreStopped { reason: "x".into() };
+        assert_eq!(wire(stopped), text("the store has stopped: x"));
     }
 
     #[test]

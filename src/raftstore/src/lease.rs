@@ -49,7 +49,7 @@ impl Lease {
         longer
     }
 
-    /// Applies to later renewals.
+    /// Sets the duration of later renewals.
     pub(crate) fn set_duration(&mut self, duration: Duration) {
         self.duration = duration;
     }

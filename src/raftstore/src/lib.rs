@@ -1,13 +1,15 @@
 //! The store: region peers over one engine.
 //!
-//! Everything here is step-able. A [`Store`] takes messages and returns [`StoreReady`]s; an
-//! [`apply::Applier`] takes tasks and returns results. Their driver owns the threads, the clock,
-//! the network and the disk. Production ([`worker`]) and the simulator drive the same code.
+//! The logic here advances only when it is called. A [`Store`] takes messages and returns
+//! [`StoreReady`]s; an [`apply::Applier`] takes tasks and returns results. Their driver owns the
+//! threads, the clock, the network and the disk. Production ([`worker`]) and the simulator drive
+//! the same code.
 //!
 //! # Vocabulary
-//! *Store*: the identity of a process, and all its peers. *Region*: a key range with an epoch and a
-//! Raft group. *Peer*: a region's replica on a store. *Proposal*: a command given to Raft, with the
-//! replies that wait for it. *Apply*: to carry committed entries out on the data.
+//! A *store* is the identity of a process, and all its peers. A *region* is a key range with an
+//! epoch and a Raft group, and a *peer* is its replica on a store. A *proposal* is a command given
+//! to Raft, with the replies that wait for it. To *apply* is to carry committed entries out on the
+//! data.
 //!
 //! The life of a write is described in [`store`].
 //!
@@ -24,7 +26,7 @@
 //! | [`apply`], [`snapshot`], [`scan`] | the state machine, moving a whole region, reading one |
 //! | [`local_reader`], [`log_read`] | reads of data and of old entries without the store loop |
 //! | [`command`], [`keys`], `records`, [`raw_value`] | what is in the log and on disk |
-//! | [`config`], [`error`], [`status`] | settings, errors for clients, reports for operators |
+//! | [`config`], [`error`], `status` | settings, errors for clients, reports for operators |
 
 pub mod apply;
 pub mod command;
@@ -42,17 +44,17 @@ mod read_load;
 mod ready;
 mod records;
 pub mod recovery;
-pub mod reply;
+mod reply;
 mod request_header;
 pub mod scan;
 mod scheduler_wire;
 mod session;
 pub mod snapshot;
-pub mod status;
+mod status;
 pub mod store;
 mod store_liveness;
 mod store_reports;
-pub mod time;
+mod time;
 pub mod worker;
 
 pub use apply::split::SPLIT_KEYS_MAX;
@@ -61,20 +63,16 @@ pub use config::{Config, ReadMode};
 pub use error::RegionError;
 pub use local_reader::{Grant, KeptGrant, LocalReader, ReadMiss, ReadPermit};
 pub use msg::{
-    AdminCommand, AdminRequest, NewRegion, ReadRequest, RequestHeader, SnapshotSend, StoreMsg,
-    StoreReady, WriteRequest,
+    AdminCommand, AdminRequest, NewRegion, ReadRequest, RequestHeader, StoreMsg, StoreReady,
+    WriteRequest,
 };
 pub use peer::PeerOpenError;
 pub use read_load::ReadMeter;
-pub use records::{Corruption, INITIAL_INDEX, INITIAL_TERM, ReadError};
+pub use records::INITIAL_INDEX;
 pub use reply::Reply;
 pub use scheduler_wire::Instruction;
-pub use snapshot::{
-    DirFiles, MemFiles, ReceiveError, ReceiveLimits, ReceivedSnapshot, Slots, SnapshotFiles,
-    SnapshotReceiver, SnapshotSource, TokenBucket,
-};
+pub use snapshot::{MemFiles, ReceiveLimits, ReceivedSnapshot, SnapshotFiles, SnapshotReceiver};
 pub use status::{RegionStatus, StoreStatus};
 pub use store::{Identity, Store};
 pub use store_reports::DiskUsage;
 pub use time::Instant;
-pub use worker::Worker;

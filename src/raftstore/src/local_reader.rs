@@ -42,7 +42,7 @@ const NO_LEASE: u64 = 0;
 
 /// What readers need to know about a region that this store leads.
 #[derive(Debug)]
-pub struct ReadDelegate {
+pub(crate) struct ReadDelegate {
     region: Arc<metapb::Region>,
     peer: PeerId,
     term: Term,
@@ -117,7 +117,7 @@ impl ReadDelegate {
 
 /// The delegates of a store, shared by its loop and its readers.
 #[derive(Debug, Default)]
-pub struct ReadRegistry {
+pub(crate) struct ReadRegistry {
     delegates: RwLock<BTreeMap<RegionId, Arc<ReadDelegate>>>,
 }
 
@@ -162,8 +162,8 @@ pub struct Grant<'a> {
 }
 
 impl Grant<'_> {
-    /// For a read that goes on after this one has ended, in an engine snapshot that was taken
-    /// before. The result counts only if this read succeeds.
+    /// Keeps the grant for a read that goes on after this one has ended, in an engine snapshot that
+    /// was taken before. Its result counts only if this read succeeds.
     pub fn keep(&self) -> KeptGrant {
         KeptGrant(self.delegate.clone())
     }
@@ -213,7 +213,7 @@ impl ReadPermit {
         self.read_granted(|grant| read(grant.region))
     }
 
-    /// Like [`ReadPermit::read`]; `read` reports on the meter what it found.
+    /// Reads like [`ReadPermit::read`], and `read` reports on the meter what it found.
     pub fn read_granted<T>(&self, read: impl FnOnce(Grant<'_>) -> T) -> Result<T, RegionError> {
         let meter = self.delegate.counters.meter();
         let value = read(self.delegate.grant(&meter));
@@ -248,7 +248,7 @@ impl LocalReader {
     }
 
     /// A reader of the regions in `registry`, which belongs to `store`.
-    pub fn new(store: StoreId, registry: Arc<ReadRegistry>) -> LocalReader {
+    pub(crate) fn new(store: StoreId, registry: Arc<ReadRegistry>) -> LocalReader {
         LocalReader { store, registry }
     }
 
@@ -264,7 +264,7 @@ impl LocalReader {
         self.read_granted(header, now, |grant| read(grant.region))
     }
 
-    /// Like [`LocalReader::read`]; `read` reports on the meter what it found.
+    /// Reads like [`LocalReader::read`], and `read` reports on the meter what it found.
     pub fn read_granted<T>(
         &self,
         header: &RequestHeader,

@@ -23,7 +23,7 @@ pub struct LogReadResult {
     pub read: LogRead,
     /// The term of the entry before the first one, if the log has it.
     pub previous_term: Option<Term>,
-    /// An error also if the log was compacted meanwhile.
+    /// The entries, or why they cannot be read. The log may have been compacted meanwhile.
     pub entries: Result<Vec<Entry>, String>,
 }
 

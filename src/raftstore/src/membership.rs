@@ -61,26 +61,31 @@ pub fn is_voter(peer: &metapb::Peer) -> bool {
     peer.role() != PeerRole::Learner
 }
 
+/// Whether the peers that `counts` are a majority of the voters; in a joint membership, of the old
+/// and of the new ones.
+pub fn has_majority(region: &metapb::Region, counts: impl Fn(&metapb::Peer) -> bool) -> bool {
+    [PeerRole::IncomingVoter, PeerRole::DemotingVoter].into_iter().all(|joint| {
+        let voters =
+            region.peers.iter().filter(|peer| [PeerRole::Voter, joint].contains(&peer.role()));
+        2 * voters.clone().filter(|peer| counts(peer)).count() > voters.count()
+    })
+}
+
 /// Why a change of peers is refused. The result is the same at the leader and at every applier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeRefusal {
-    /// The joint membership must be left first.
     #[error("the region has a joint membership: leave it first")]
     Joint,
-    /// There is no joint membership to leave.
     #[error("the region has no joint membership to leave")]
     NotJoint,
-    /// A change without a peer, or a peer without ids.
     #[error("a change names no peer, or a peer without ids")]
     NoPeer,
-    /// An unknown kind of change.
     #[error("the change of peer {0} is of an unknown kind")]
     UnknownKind(u64),
     #[error("peer {0} is changed twice in one request")]
     Twice(u64),
     #[error("the region has no peer {peer} on store {store}")]
     UnknownPeer { peer: u64, store: u64 },
-    /// The peer exists already, in that role or on another store.
     #[error("peer {0} is a member already, in this role or on another store")]
     Exists(u64),
     /// A store can hold only one peer of a region.
@@ -97,7 +102,7 @@ pub enum ChangeRefusal {
     RemovesVoterJointly(u64),
     #[error("several learners cannot be changed at once without a voter among the changes")]
     OnlyLearners,
-    /// The limit of the protocol.
+    /// The region would have more peers than the protocol allows.
     #[error("a region may have {} peers", proto::limits::REGION_PEERS_MAX)]
     TooMany,
     /// The Raft part of the entry describes another change.
@@ -110,7 +115,7 @@ pub enum ChangeRefusal {
 pub struct ChangePeers {
     /// The region's epoch when the change was proposed.
     pub epoch: Epoch,
-    /// Never empty.
+    /// The changes, at least one.
     pub changes: Vec<pdpb::ChangePeer>,
 }
 

@@ -28,9 +28,9 @@ use crate::store_reports::DiskUsage;
 #[derive(Debug)]
 pub struct WriteRequest {
     pub header: RequestHeader,
-    /// Keys and values are within the limits of the protocol.
+    /// The request, whose keys and values are within the limits of the protocol.
     pub request: Request,
-    /// Answered when the write is applied, or can no longer be applied.
+    /// The reply is sent when the write is applied, or can no longer be applied.
     pub reply: Reply<WriteResult>,
 }
 
@@ -38,8 +38,8 @@ pub struct WriteRequest {
 #[derive(Debug)]
 pub struct ReadRequest {
     pub header: RequestHeader,
-    /// Answered when this store's data contain every write that was acknowledged before the request
-    /// arrived.
+    /// The reply is sent when this store's data contain every write that was acknowledged before
+    /// the request arrived.
     pub reply: Reply<ReadPermit>,
 }
 
@@ -47,7 +47,7 @@ pub struct ReadRequest {
 pub enum StoreMsg {
     /// The tick interval has passed.
     Tick,
-    /// From another store.
+    /// A message from another store.
     Raft(RaftMessage),
     Write(WriteRequest),
     /// A client's read that the lease did not cover.
@@ -68,11 +68,11 @@ pub enum StoreMsg {
     SchedulerReachable(bool),
     /// Whether a thread that serves clients makes no progress.
     ThreadBlocked(bool),
-    /// From the log reader.
+    /// The result of a [`LogRead`].
     LogRead(LogReadResult),
-    /// From the applier.
+    /// The progress that the applier reports.
     Applied(Vec<ApplyResult>),
-    /// From the applier: a requested snapshot.
+    /// The applier has made a requested snapshot.
     SnapshotReady(SnapshotReady),
     /// A snapshot was received: the checked file and the Raft message (`MsgSnapshot`) that it
     /// belongs to.
@@ -99,7 +99,7 @@ pub enum StoreMsg {
     Bootstrap {
         /// The region, with a peer on this store.
         region: metapb::Region,
-        /// Answered when the peer is durable.
+        /// The reply is sent when the peer is durable.
         reply: Reply<()>,
     },
     /// Starts an election without waiting for the election timeout.
@@ -110,7 +110,7 @@ pub enum StoreMsg {
     TransferLeader {
         header: RequestHeader,
         to: PeerId,
-        /// Answered when the transfer has started.
+        /// The reply is sent when the transfer has started.
         reply: Reply<()>,
     },
     /// An admin command to one region, from an administrator or the scheduler.
@@ -118,14 +118,15 @@ pub enum StoreMsg {
     /// The scheduler's answer to a [`SplitRequest`].
     SplitIds {
         request: SplitRequest,
-        /// One for each split key, or the reason why there are none.
+        /// The ids of one region for each split key, or the reason why there are none.
         ids: Result<Vec<NewRegion>, String>,
     },
     /// The result of a [`SplitCheck`].
     SplitChecked(SplitChecked),
-    /// From the scanner: the hash of a region's data, requested by a `ComputeHash` entry.
+    /// The scanner has hashed a region's data, as a `ComputeHash` entry asked.
     HashComputed(DataHash),
-    /// Lets all peers of a region compare their data. Answered when it is known which are right.
+    /// Lets all peers of a region compare their data. The reply is sent when it is known which are
+    /// right.
     CheckConsistency {
         header: RequestHeader,
         reply: Reply<ConsistencyHash>,
@@ -158,8 +159,8 @@ pub enum StoreMsg {
 pub struct AdminRequest {
     pub header: RequestHeader,
     pub command: AdminCommand,
-    /// Answered when the command has been proposed (not yet applied), or with the reason of a
-    /// refusal.
+    /// The reply is sent when the command has been proposed (not yet applied), or names the reason
+    /// of a refusal.
     pub reply: Reply<()>,
 }
 
@@ -220,7 +221,7 @@ pub struct SplitChecked {
     pub row_bytes_max: u64,
     /// Valid split keys. Empty if the region is small enough or cannot be split.
     pub split_keys: Vec<Bytes>,
-    /// For each of them, the region's data before it.
+    /// The region's data before each split key.
     pub amounts_before: Vec<Amount>,
 }
 
@@ -276,8 +277,8 @@ pub struct Flow {
 /// The changes of the log of all regions, written and synced together.
 #[derive(Debug)]
 pub struct LogWrite {
-    /// Starts at 1, without gaps. Writes are executed, and reported as [`StoreMsg::Persisted`], in
-    /// this order.
+    /// The numbers start at 1 and have no gaps. Writes are executed, and reported as
+    /// [`StoreMsg::Persisted`], in this order.
     pub number: u64,
     pub batch: WriteBatch,
     /// Whether the write must be synced before it is reported.
@@ -322,13 +323,14 @@ pub struct RegionHeartbeat {
 /// What the store wants its driver to do.
 #[derive(Debug, Default)]
 pub struct StoreReady {
-    /// For the log writer. The store can continue before the write is finished.
+    /// The write for the log writer. The store can continue before it is finished.
     pub log_write: Option<LogWrite>,
-    /// For the log reader; each ends with [`StoreMsg::LogRead`].
+    /// Reads for the log reader; each ends with [`StoreMsg::LogRead`].
     pub log_reads: Vec<LogRead>,
-    /// For other stores, in order. Any message may be lost. They need not wait for `log_write`.
+    /// Messages for other stores, in order. Any of them may be lost. They need not wait for
+    /// `log_write`.
     pub messages: Vec<RaftMessage>,
-    /// For the applier, in order.
+    /// Tasks for the applier, in order.
     pub apply: Vec<ApplyTask>,
     /// Snapshots to send. Each ends with [`StoreMsg::SnapshotSent`].
     pub snapshots: Vec<SnapshotSend>,
@@ -337,23 +339,23 @@ pub struct StoreReady {
     pub installs: Vec<SnapshotInstall>,
     /// Received snapshots that Raft did not accept: their files can be deleted.
     pub discarded_snapshots: Vec<ReceivedSnapshot>,
-    /// For the scheduler; any heartbeat may be lost.
+    /// Reports for the scheduler; any of them may be lost.
     pub heartbeats: Vec<RegionHeartbeat>,
-    /// For the scanner; each ends with [`StoreMsg::SplitChecked`], or never.
+    /// Size checks for the scanner; each ends with [`StoreMsg::SplitChecked`], or never.
     pub split_checks: Vec<SplitCheck>,
-    /// For the scheduler; each ends with [`StoreMsg::SplitIds`], or never.
+    /// Requests to the scheduler; each ends with [`StoreMsg::SplitIds`], or never.
     pub split_requests: Vec<SplitRequest>,
-    /// For the scheduler: all regions of a split together, so that it never sees a gap in the key
-    /// space. May be lost.
+    /// Reports for the scheduler, each with all regions of a split, so that it never sees a gap in
+    /// the key space. Any of them may be lost.
     pub split_reports: Vec<Vec<metapb::Region>>,
-    /// For the scheduler; each ends with [`StoreMsg::RegionFound`], or never.
+    /// Questions to the scheduler; each ends with [`StoreMsg::RegionFound`], or never.
     pub region_queries: Vec<RegionQuery>,
     /// Faults that an operator must learn of: peers with wrong data.
     pub alarms: Vec<String>,
-    /// Set once after [`StoreMsg::Drain`], when this store leads no region any more.
+    /// This is set once after [`StoreMsg::Drain`], when this store leads no region any more.
     pub drained: bool,
-    /// Set permanently after a failed write: the process must stop. All other fields are empty
-    /// then.
+    /// This is set permanently after a failed write: the process must stop. All other fields are
+    /// empty then.
     pub poisoned: Option<String>,
 }
 

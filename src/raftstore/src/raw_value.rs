@@ -18,7 +18,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-/// Part of the storage format: never change it.
+/// The mark is part of the storage format: never change it.
 const MARK: [u8; 8] = *b"\xf7ttl\x00\x9b\xc4\xe1";
 const KIND_ORDINARY: u8 = 0;
 const KIND_EXPIRING: u8 = 1;
@@ -97,7 +97,7 @@ pub fn decode(stored: Bytes) -> Result<RawValue<Bytes>, MalformedValue> {
     Ok(RawValue { value: stored.slice(..length), expires_at })
 }
 
-/// Like [`decode`], for a borrowed slice.
+/// Decodes like [`decode`], from a borrowed slice.
 pub fn decode_slice(stored: &[u8]) -> Result<RawValue<&[u8]>, MalformedValue> {
     let Some(marked) = stored.strip_suffix(&MARK) else {
         return Ok(RawValue { value: stored, expires_at: None });

@@ -26,7 +26,7 @@ pub(crate) struct KeySample {
 impl KeySample {
     /// Adds a key; replaces the oldest one if the sample is full.
     pub(crate) fn add(&mut self, key: Bytes) {
-        // Copied, because the sample would keep the key's whole message in memory.
+        // The key is copied, because the sample would keep its whole message in memory.
         let key = Bytes::copy_from_slice(&key);
         if self.keys.len() < SAMPLE_MAX {
             self.keys.push(key);

@@ -34,10 +34,10 @@ pub(crate) struct ReadyBuilder {
     pub(crate) installs_left: usize,
 }
 
-/// Compact messages in one batch at most.
+/// The most compact messages in one batch.
 const BATCH_MESSAGES_MAX: usize = 16 << 10;
 
-/// Bytes of entries in one batch at most; the last message may exceed it.
+/// The most bytes of entries in one batch; the last message may exceed it.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
 /// A batch that takes more messages.
@@ -60,7 +60,7 @@ struct OpenBatch {
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     messages: Vec<RaftMessage>,
-    /// At most one of each kind for each store.
+    /// The open batches, at most one of each kind for each store.
     open: Vec<OpenBatch>,
 }
 
@@ -171,7 +171,7 @@ impl HeldOutput {
 
 #[derive(Debug)]
 struct LogWriteInFlight {
-    /// The tick at which it began.
+    /// The tick at which the write began.
     tick: u64,
     /// Bytes of entries from other stores.
     received_bytes: u64,
@@ -180,16 +180,16 @@ struct LogWriteInFlight {
 
 /// The log writes under way, and the outputs that wait until each of them is durable.
 ///
-/// Invariants: 1. writes are numbered from 1 without gaps; 2. they complete in order.
+/// Writes are numbered from 1 without gaps, and complete in order.
 #[derive(Debug, Default)]
 pub(crate) struct LogWrites {
     last_number: u64,
     in_flight: VecDeque<LogWriteInFlight>,
     /// The tick at which writes were last completed.
     completed_tick: u64,
-    /// Waits for the write that begins next.
+    /// The output that waits for the write that begins next.
     next: HeldOutput,
-    /// Bytes of entries from other stores for that write.
+    /// Bytes of entries from other stores that the next write will hold.
     next_received_bytes: u64,
 }
 

@@ -18,7 +18,7 @@ use crate::keys::Key;
 pub const INITIAL_INDEX: LogIndex = LogIndex(5);
 
 /// The term at [`INITIAL_INDEX`].
-pub const INITIAL_TERM: Term = Term(5);
+pub(crate) const INITIAL_TERM: Term = Term(5);
 
 /// A record on disk is not one that this version writes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -149,19 +149,19 @@ pub(crate) struct RegionRecord {
     pub(crate) state: PeerState,
     /// This store's peer; for a tombstone the last one.
     pub(crate) peer: Option<metapb::Peer>,
-    /// Present while `state` is `Merging`.
+    /// The merge of which the region is the source, while `state` is `Merging`.
     pub(crate) merging: Option<MergeState>,
     /// Position of the entry that removed this store's peer, if it was applied here.
     pub(crate) removed_at: Option<(LogIndex, Term)>,
     /// The region's epoch when its state last came by a snapshot; every later change was applied
     /// from the log. `None` if no snapshot was installed.
     pub(crate) snapshot_epoch: Option<metapb::RegionEpoch>,
-    /// Set if the peer's data are known to be wrong. A split or merge passes it on; a snapshot,
-    /// which replaces the data, removes it.
+    /// The damage, if the peer's data are known to be wrong. A split or merge passes it on; a
+    /// snapshot, which replaces the data, removes it.
     pub(crate) damage: Option<Damage>,
 }
 
-/// Stands in a tombstone for a history that is no longer known: later than any epoch.
+/// The snapshot epoch of a tombstone whose history is no longer known. It is later than any epoch.
 const UNKNOWN_HISTORY: metapb::RegionEpoch =
     metapb::RegionEpoch { conf_ver: u64::MAX, version: u64::MAX };
 

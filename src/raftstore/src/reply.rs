@@ -14,7 +14,7 @@ type Answer<T> = Box<dyn FnOnce(Result<T, RegionError>) + Send>;
 
 /// The obligation to answer one request exactly once.
 pub struct Reply<T> {
-    /// `None` once answered.
+    /// The callback; `None` once it was called.
     answer: Option<Answer<T>>,
     awaits_outcome: bool,
 }

@@ -13,9 +13,9 @@ use crate::error::RegionError;
 pub struct RequestHeader {
     pub region: RegionId,
     pub epoch: metapb::RegionEpoch,
-    /// Checked only if the client sends it.
+    /// The peer, which is checked only if the client names it.
     pub peer: Option<PeerId>,
-    /// Checked only if the client sends it.
+    /// The store, which is checked only if the client names it.
     pub store: Option<StoreId>,
     /// The leader's term, if the client sends it: the request is served only in exactly this term.
     pub term: Option<Term>,
@@ -49,7 +49,7 @@ impl RequestHeader {
             let upper = if is_bounded { upper.max(other_upper) } else { upper.min(other_upper) };
             (lower.min(other_lower), upper)
         });
-        // Raw keys of API version 2 are encoded, so both views have the same.
+        // Raw keys of API version 2 are encoded, so they are the same in both views.
         let plain = enclosing.filter(|_| self.view == View::Exact);
         let raw_range = plain.map(|(lower, upper)| Box::new((lower.clone(), upper.clone())));
         RequestHeader { raw_range, ..self }

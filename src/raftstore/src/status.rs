@@ -15,7 +15,7 @@ use crate::store_reports::DiskUsage;
 pub struct StoreStatus {
     pub cluster_id: u64,
     pub store_id: StoreId,
-    /// In order of region ids.
+    /// The regions, in order of their ids.
     pub regions: Vec<RegionStatus>,
     /// Number of hibernated peers.
     pub hibernated: usize,
@@ -23,7 +23,7 @@ pub struct StoreStatus {
     /// Whether log writes have not completed for an election timeout. Other stores lead the regions
     /// with writes meanwhile, if their disks respond.
     pub log_stalled: bool,
-    /// The same for the applier.
+    /// Whether the applier has had entries and reported nothing for an election timeout.
     pub apply_stalled: bool,
     pub disk: DiskUsage,
     /// Bytes of entries given to the applier and not applied yet.
@@ -64,15 +64,16 @@ pub struct RegionStatus {
     pub installing: bool,
     /// Entries that were proposed here and not yet handed to the applier.
     pub proposals: usize,
-    /// Set if the peer's data are known to be wrong: it serves no requests.
+    /// The damage, if the peer's data are known to be wrong: it then serves no requests.
     pub damage: Option<Damage>,
-    /// Set if the peer has lost entries up to this index that it had acknowledged. It takes no part
-    /// any more and has to be replaced.
+    /// The index up to which the peer has lost entries that it had acknowledged, if it has. It then
+    /// takes no part any more and has to be replaced.
     pub lost_entries: Option<LogIndex>,
 }
 
 impl RegionStatus {
-    /// For the scheduler: this peer, if its data are known to be wrong or it has lost entries.
+    /// Describes this peer for the scheduler, if its data are known to be wrong or it has lost
+    /// entries.
     pub fn damaged_peer(&self) -> Option<pdpb::DamagedPeer> {
         let (region_id, peer) = (self.region.id, Some(self.peer));
         let named = pdpb::DamagedPeer { region_id, peer, ..Default::default() };

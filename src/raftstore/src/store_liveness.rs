@@ -24,7 +24,7 @@ use proto::ids::StoreId;
 use crate::config::Config;
 use crate::time::Instant;
 
-/// Stores remembered. Clusters are smaller; a hostile sender could name more.
+/// The most stores that are remembered. Clusters are smaller; a hostile sender could name more.
 pub(crate) const STORES_MAX: usize = 4096;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

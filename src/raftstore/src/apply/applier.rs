@@ -23,15 +23,15 @@ use crate::membership::conf_state;
 use crate::records::{Damage, RegionRecord};
 use crate::reply::Reply;
 
-/// A larger batch is written before the next entry: bounds memory, and how long other writers wait
-/// for the engine.
+/// A larger batch is written before the next entry. This bounds memory, and how long other writers
+/// wait for the engine.
 const BATCH_BYTES_MAX: usize = 8 << 20;
 
 /// Turns committed entries into data, for all regions of a store, on one thread.
 #[derive(Debug)]
 pub struct Applier {
     pub(super) engine: Arc<dyn Engine>,
-    /// Boxed because the map allocates room for more values than it holds.
+    /// The regions are boxed, because the map allocates room for more values than it holds.
     pub(super) regions: BTreeMap<RegionId, Box<RegionApply>>,
     batch: ApplyBatch,
     /// Regions whose apply state has changed since the last engine write.
@@ -104,7 +104,7 @@ impl Applier {
         Ok(output)
     }
 
-    /// For status reports and tests.
+    /// The apply state of a registered region.
     pub fn state(&self, region: RegionId) -> Option<&ApplyState> {
         self.regions.get(&region).map(|apply| &apply.state)
     }
@@ -143,7 +143,6 @@ impl Applier {
     ) -> Result<(), ApplyError> {
         let Some(apply) = self.regions.get_mut(&region) else { return Ok(()) };
         apply.damage = Some(damage);
-        apply.has_admin_entries = true;
         let mut context = Context {
             engine: self.engine.as_ref(),
             batch: &mut self.batch,
@@ -301,7 +300,6 @@ impl Applier {
             applied_term: apply.state.applied_term,
             state_hash: apply.state.state_hash,
             gc_safe_point: apply.state.gc_safe_point,
-            has_admin_entries: std::mem::take(&mut apply.has_admin_entries),
             has_sessions: !apply.sessions.is_empty(),
             effects: std::mem::take(&mut apply.effects),
             growth: std::mem::take(&mut apply.growth),

@@ -40,7 +40,7 @@ pub enum ApplyError {
     #[error("region {region}: the stored apply state {found:?} is not {expected:?}")]
     WrongState {
         region: RegionId,
-        /// `None` if there is none, or if it cannot be decoded.
+        /// The stored state; `None` if there is none, or if it cannot be decoded.
         found: Option<ApplyState>,
         expected: ApplyState,
     },

@@ -86,12 +86,12 @@ impl Applier {
         let applied = self.regions.remove(&id);
         let stored = self.stored_record(id)?;
         if let Some(found) = stored.filter(|found| found.state == PeerState::Tombstone) {
-            // Merged away, or destroyed by an earlier task.
+            // The region was merged away, or destroyed by an earlier task.
             let (peer, removed_at) = (found.peer.unwrap_or(peer), found.removed_at);
             return Ok(ApplyResult::of_lifecycle(id, Effect::Destroyed { peer, removed_at }));
         }
         let (region, removed_at) = match applied {
-            Some(apply) => (apply.region().clone(), apply.removed_at().or(known_removal)),
+            Some(apply) => (apply.region().clone(), apply.removed_at.or(known_removal)),
             None => (region, known_removal),
         };
         let mut batch = WriteBatch::new();

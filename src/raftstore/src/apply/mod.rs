@@ -49,9 +49,8 @@ mod task;
 #[cfg(test)]
 mod tests;
 
-pub use crate::records::{Damage, MergeState};
 pub use applier::Applier;
-pub use error::{ApplyError, SessionDecodeError};
+pub use error::ApplyError;
 pub(crate) use lifecycle::put_tombstone;
 pub use mutate::{MutateError, mutate_unreplicated};
 pub(crate) use replay::Replay;

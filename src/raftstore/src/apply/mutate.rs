@@ -168,10 +168,7 @@ impl<'a> Staging<'a> {
     /// The engine's column family and key. The proposer has checked that the key belongs to this
     /// region.
     fn engine_key(&self, family: Family, key: &Bytes) -> Result<(Cf, Bytes), MutateError> {
-        let metapb::Region { start_key, end_key, .. } = self.region;
-        let position = family.position(key);
-        let inside = position >= start_key && (end_key.is_empty() || position < end_key);
-        if !inside {
+        if !self.region.contains(family.position(key)) {
             return Err(MutateError::Invalid("it writes outside of the region"));
         }
         if cfg!(debug_assertions) && !family.is_well_formed(key) {

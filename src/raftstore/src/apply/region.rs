@@ -26,13 +26,13 @@ use crate::session::Session;
 
 /// What execution needs beside the region.
 pub(super) struct Context<'a> {
-    /// Holds everything before `batch`.
+    /// The engine, which holds all changes before those of `batch`.
     pub(super) engine: &'a dyn Engine,
     /// Changes that are not written yet.
     pub(super) batch: &'a mut ApplyBatch,
     /// Replies to send once the batch is written.
     pub(super) replies: &'a mut Vec<ReplyWithResult>,
-    /// For a `CommitMerge`: the region that is merged into this one.
+    /// The region that a `CommitMerge` merges into this one.
     pub(super) source: Option<RegionApply>,
 }
 
@@ -56,14 +56,6 @@ impl Content {
             }
             EntryKind::ConfChange | EntryKind::ConfChangeV2 => Ok(Content::ConfChange),
         }
-    }
-
-    /// Whether it concerns only the region's own data and log.
-    pub(super) fn is_plain(&self) -> bool {
-        matches!(
-            self,
-            Content::Nothing | Content::Command(Command::Write { .. } | Command::CompactLog { .. })
-        )
     }
 
     /// Whether it reads or changes records of other regions. Those must be in the engine.
@@ -93,20 +85,18 @@ pub(super) struct RegionApply {
     pub(super) peer: PeerId,
     /// Position of the entry that removed this store's peer, if there was one.
     pub(super) removed_at: Option<(LogIndex, Term)>,
-    /// As in `RegionRecord`.
+    /// The region's epoch when its state last came by a snapshot.
     pub(super) snapshot_epoch: Option<metapb::RegionEpoch>,
-    /// As in `RegionRecord`.
+    /// The damage of this peer's data, if any is known.
     pub(super) damage: Option<Damage>,
     pub(super) state: ApplyState,
     pub(super) sessions: Sessions,
-    /// Set while the region is the source of a merge.
+    /// The merge of which the region is the source, if any.
     pub(super) merging: Option<MergeState>,
-    /// Set while the region is a merge target that waits for its source.
+    /// The entries that wait while the region is a merge target and its source is behind.
     pub(super) blocked: Option<Blocked>,
     /// Effects not yet reported.
     pub(super) effects: Vec<Effect>,
-    /// Whether a split, merge, membership or consistency entry was applied since the last report.
-    pub(super) has_admin_entries: bool,
     /// Whether the last entry asks for a hash of the data.
     pub(super) hash_due: bool,
     /// Changes of the amount of data not yet reported.
@@ -134,7 +124,6 @@ impl RegionApply {
             merging: None,
             blocked: None,
             effects: Vec::new(),
-            has_admin_entries: false,
             hash_due: false,
             growth: Growth::default(),
         }
@@ -142,10 +131,6 @@ impl RegionApply {
 
     pub(super) fn id(&self) -> RegionId {
         self.id
-    }
-
-    pub(super) fn removed_at(&self) -> Option<(LogIndex, Term)> {
-        self.removed_at
     }
 
     pub(super) fn region(&self) -> &metapb::Region {
@@ -195,7 +180,6 @@ impl RegionApply {
         let mut hash = StateHash(self.state.state_hash);
         hash.entry(index, term);
         let (mut created, frozen) = (Vec::new(), self.merging.is_some());
-        self.has_admin_entries |= !content.is_plain();
         match content {
             Content::Nothing => {}
             Content::Command(Command::Write { epoch, requests }) => {

@@ -44,11 +44,11 @@ use crate::keys::{self, Key};
 use crate::records::INITIAL_INDEX;
 use crate::session::{ClientId, Session};
 
-/// Sessions of a region.
+/// The most sessions of a region.
 pub const SESSIONS_MAX: usize = 4096;
 
-/// With more records of a region in memory, half of this number are kept. A record takes about 100
-/// bytes, and a few KiB if it holds the previous value of a compare-and-swap.
+/// When more records of a region are in memory, they are trimmed to half of this number. A record
+/// takes about 100 bytes, and a few KiB if it holds the previous value of a compare-and-swap.
 const CACHED_MAX: usize = 512;
 
 /// Evictions for which the table is read once.
@@ -63,7 +63,7 @@ type Result<T> = std::result::Result<T, ApplyError>;
 pub(super) struct SessionRecord {
     /// Sequence number of the last request.
     sequence: u64,
-    /// Its result.
+    /// The result of the last request.
     result: WriteResult,
     /// Log index of the last use.
     last_used_index: LogIndex,
@@ -246,7 +246,8 @@ impl Sessions {
         self.count -= 1;
     }
 
-    /// Evicts the least recently used session. Returns the same as [`Sessions::open`].
+    /// Evicts the least recently used session. Returns inherited sessions, as [`Sessions::open`]
+    /// does.
     fn evict_oldest(
         &mut self,
         index: LogIndex,

@@ -52,7 +52,7 @@ pub(crate) enum SplitRefusal {
     Ids,
 }
 
-/// Split keys in one command.
+/// The most split keys in one command.
 pub const SPLIT_KEYS_MAX: usize = 256;
 
 /// Whether `region` can be split at `keys`.
@@ -73,7 +73,7 @@ pub(crate) fn check_keys(region: &metapb::Region, keys: &[Bytes]) -> Result<(), 
         if key.len() > BOUNDARY_BYTES_MAX && !proto::codec::is_boundary(key) {
             return Err(SplitRefusal::TooLong { bytes: key.len() });
         }
-        if key <= before || (!region.end_key.is_empty() && *key >= region.end_key) {
+        if key <= before || !region.contains(key) {
             return Err(SplitRefusal::Misplaced { key: key.clone() });
         }
         before = key;
@@ -170,9 +170,10 @@ impl RegionApply {
         };
         let known_id = known.peer.map_or(0, |peer| peer.id);
         match known.state {
-            // Removed here before this store applied the split.
+            // The peer was removed here before this store applied the split.
             PeerState::Tombstone => Ok(known_id < me.id),
-            // Created by a message: the same peer, or a newer one, added after `me` was removed.
+            // A message has created the peer: the same one, or a newer one that was added after
+            // `me` was removed.
             PeerState::Normal if known.region.peers.is_empty() => Ok(known_id <= me.id),
             state => {
                 let reason = format!("it creates region {}, which exists ({state:?})", part.id);

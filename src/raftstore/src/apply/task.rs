@@ -33,7 +33,7 @@ pub enum ApplyTask {
     /// Committed entries that are durable on this store. They continue where the last ones ended.
     Committed {
         region: RegionId,
-        /// In index order, without gaps, never empty.
+        /// The entries in index order, without gaps, never empty.
         entries: Vec<Entry>,
         /// Entries that have clients waiting on this store, in index order.
         proposals: Vec<Proposal>,
@@ -49,14 +49,14 @@ pub enum ApplyTask {
     MarkDamaged { region: RegionId, damage: Damage },
     /// Record a peer that a first message asks for. Answered by [`Effect::Created`].
     Create {
-        /// From the message: id, range and epoch, no peers.
+        /// The id, range and epoch that the message names, without peers.
         region: metapb::Region,
         peer: metapb::Peer,
     },
     /// Destroy this store's peer of a region. It gets no more tasks. Answered by
     /// [`Effect::Destroyed`].
     Destroy {
-        /// As the store loop knows it.
+        /// The region as the store loop knows it.
         region: metapb::Region,
         peer: metapb::Peer,
         /// A committed entry that removed the peer, or a later one, if the store was told.
@@ -83,7 +83,7 @@ pub struct Proposal {
     pub index: LogIndex,
     /// An entry of another term at this index is another leader's; the replies are stale then.
     pub term: Term,
-    /// One for each request of the entry, in order; empty if no client waits.
+    /// One reply for each request of the entry, in order; empty if no client waits.
     pub replies: Vec<Reply<WriteResult>>,
 }
 
@@ -91,24 +91,20 @@ pub struct Proposal {
 ///
 /// A result with [`Effect::Created`] or [`Effect::Destroyed`] has no other effect, and its
 /// positions mean nothing.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct ApplyResult {
     pub region: RegionId,
     pub applied_index: LogIndex,
     pub applied_term: Term,
     /// Running hash of everything applied so far; equal on all peers at the same index.
     pub state_hash: u64,
-    /// As in [`ApplyState`].
     pub gc_safe_point: u64,
-    /// Whether a split, merge, membership or consistency entry was applied, with an effect or
-    /// without.
-    pub has_admin_entries: bool,
     pub has_sessions: bool,
-    /// In log order.
+    /// The effects, in log order.
     pub effects: Vec<Effect>,
     /// Changes of the amount of data.
     pub growth: Growth,
-    /// Set if the region's data are recorded as wrong. Boxed because it is rare.
+    /// The recorded damage of the region's data, if any. It is boxed, because it is rare.
     pub damage: Option<Box<Damage>>,
 }
 
@@ -179,21 +175,7 @@ impl ApplyResult {
 
     /// Reports the creation or the destruction of a peer.
     pub(super) fn of_lifecycle(region: RegionId, effect: Effect) -> ApplyResult {
-        let effects = vec![effect];
-        let (applied_index, applied_term) = Default::default();
-        let (state_hash, gc_safe_point, growth, damage) = Default::default();
-        ApplyResult {
-            region,
-            applied_index,
-            applied_term,
-            state_hash,
-            gc_safe_point,
-            has_admin_entries: true,
-            has_sessions: false,
-            effects,
-            growth,
-            damage,
-        }
+        ApplyResult { region, effects: vec![effect], ..ApplyResult::default() }
     }
 }
 
@@ -255,10 +237,10 @@ pub enum Effect {
     /// which this one was split. The leader marks them as used, so that they are evicted before
     /// newer ones.
     InheritedSessions { clients: Vec<ClientId> },
-    /// Answer to [`ApplyTask::Create`].
+    /// The answer to [`ApplyTask::Create`].
     Created {
         peer: metapb::Peer,
-        /// `false` if an existing record rules it out.
+        /// Whether the peer was recorded; an existing record may rule it out.
         created: bool,
     },
     /// The region's data are deleted and a tombstone is written.
@@ -275,7 +257,7 @@ pub type ReplyWithResult = (Reply<WriteResult>, Result<WriteResult, RegionError>
 /// The result of one call of the applier.
 #[derive(Debug, Default)]
 pub struct ApplyOutput {
-    /// One for each region that made progress, in region order.
+    /// One result for each region that made progress, in region order.
     pub results: Vec<ApplyResult>,
     /// Replies to send.
     pub replies: Vec<ReplyWithResult>,
@@ -338,8 +320,8 @@ pub struct SnapshotMeta {
     pub region: metapb::Region,
     /// Running hash of everything applied up to `index`.
     pub state_hash: u64,
-    /// As in [`ApplyState`], at `index`.
+    /// The safe point at `index`.
     pub gc_safe_point: u64,
-    /// Present if the entry at `index` has frozen the region for a merge.
+    /// The merge for which the entry at `index` has frozen the region, if it has.
     pub merging: Option<MergeState>,
 }

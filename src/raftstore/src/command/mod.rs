@@ -60,7 +60,7 @@ impl From<&RegionEpoch> for Epoch {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewRegion {
     pub region: RegionId,
-    /// One for each peer of the region that is split, in the order of its peer list.
+    /// One id for each peer of the region that is split, in the order of its peer list.
     pub peers: Vec<PeerId>,
 }
 
@@ -70,7 +70,7 @@ pub enum Request {
     Mutate {
         /// Later mutations see the effect of earlier ones.
         mutations: Vec<Mutation>,
-        /// Set for a request that must be applied exactly once.
+        /// The session of a request that must be applied exactly once.
         session: Option<Session>,
     },
     /// Opens a session for a client. If it is open already, nothing changes.
@@ -159,9 +159,10 @@ pub(crate) const BY_MAJORITY: &[u8] = b"majority";
 /// peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WriteResult {
-    /// Applied, or the session is open. A retry gets the result of the first attempt.
+    /// The request was applied, or the session is open. A retry gets the result of the first
+    /// attempt.
     Applied,
-    /// Applied; the request contained an append.
+    /// The request was applied, and contained an append.
     Appended {
         /// Length of the last appended value after the append, in bytes.
         value_bytes: u64,
@@ -173,16 +174,16 @@ pub enum WriteResult {
         /// The value before; `None` if there was none.
         previous: Option<Bytes>,
     },
-    /// Not applied: the client has no session in this region, or it was evicted. Whether an
-    /// *earlier* attempt of the same request was applied is unknown.
+    /// The request was not applied: the client has no session in this region, or it was evicted.
+    /// Whether an *earlier* attempt of the same request was applied is unknown.
     SessionExpired { client: ClientId },
-    /// Not applied: the client has sent a later request since, and the result of this one is no
-    /// longer stored.
+    /// The request was not applied: the client has sent a later one since, and the result of this
+    /// one is no longer stored.
     StaleSequence {
         /// The sequence number of the client's last request.
         last: u64,
     },
-    /// Not applied; a retry gets the same result.
+    /// The request was not applied, and a retry gets the same result.
     Refused {
         /// A short text for people.
         reason: String,
@@ -423,10 +424,8 @@ pub enum CommandDecodeError {
 /// The unknown or missing part of a command or request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UnknownPart {
-    /// A mutation without a known operation.
     #[error("a mutation of unknown kind")]
     Mutation,
-    /// A column family with an unknown number.
     #[error("an unknown column family, number {0}")]
     ColumnFamily(i32),
     /// A request to open a session that names no client, or contains mutations.
@@ -438,7 +437,6 @@ pub enum UnknownPart {
     /// An admin command without a field that its kind requires.
     #[error("an administrative command without a usable `{0}`")]
     Admin(&'static str),
-    /// A result without a known variant.
     #[error("a result of unknown kind")]
     Result,
 }

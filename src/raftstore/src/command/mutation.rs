@@ -25,9 +25,7 @@ pub enum Mutation {
     /// the region.
     DeleteRange {
         cf: Family,
-        /// Inclusive.
         start: Bytes,
-        /// Exclusive.
         end: Bytes,
     },
     /// Appends to a value; a missing key counts as an empty value.
@@ -51,11 +49,11 @@ pub enum Mutation {
     CompareAndSwap {
         cf: RawCf,
         key: Bytes,
-        /// `None` if the key must not exist.
+        /// The expected value; `None` if the key must not exist.
         expected: Option<Bytes>,
         /// The new value.
         value: Bytes,
-        /// `None` if the new value does not expire.
+        /// The expiry of the new value; `None` if it does not expire.
         expires_at: Option<UnixMs>,
         /// The proposer's clock. A value that has expired by then counts as missing.
         now: UnixMs,

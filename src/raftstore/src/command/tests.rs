@@ -167,7 +167,7 @@ proptest! {
 fn an_unknown_field_is_refused() {
     let command = Command::CompactLog { index: LogIndex(9), term: Term(2) };
     let mut data = command.encode().to_vec();
-    // Field 15, varint 1.
+    // These bytes are field 15 with the varint 1.
     data.extend_from_slice(&[15 << 3, 1]);
     let error = Command::decode(Bytes::from(data)).expect_err("must not be skipped");
     assert!(matches!(error, CommandDecodeError::UnknownFields { .. }), "{error}");

@@ -25,7 +25,7 @@ use proto::{codec, metapb};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum RawCf {
-    /// `default`, or an empty name.
+    /// The family with the name `default`, or with an empty name.
     #[default]
     Default = 0,
     Lock = 1,
@@ -33,7 +33,7 @@ pub enum RawCf {
 }
 
 impl RawCf {
-    /// In key order.
+    /// All raw families, in key order.
     pub const ALL: [RawCf; 3] = [RawCf::Default, RawCf::Lock, RawCf::Write];
 
     /// The first byte of its keys, and its number in a replicated command.
@@ -118,7 +118,7 @@ impl From<RawCf> for Family {
 }
 
 impl Family {
-    /// By number.
+    /// All families, in the order of their numbers.
     pub const ALL: [Family; 6] = [
         Family::Raw(RawCf::Default),
         Family::Raw(RawCf::Lock),

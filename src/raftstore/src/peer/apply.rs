@@ -12,28 +12,29 @@ use crate::apply::{ApplyResult, ApplyState, ApplyTask, Effect};
 use crate::ready::ReadyBuilder;
 
 #[derive(Debug)]
-pub(crate) struct ApplyProgress {
+pub(super) struct ApplyProgress {
     /// The last entry given to the applier, or the position of an accepted snapshot.
     handed_index: LogIndex,
     applied_index: LogIndex,
     applied_term: Term,
     state_hash: u64,
-    /// At least the applied one: a leader raises it before it proposes the raise.
+    /// The safe point for readers. It may be above the applied one: a leader raises it before it
+    /// proposes the raise.
     gc_safe_point: u64,
     /// An [`ApplyTask::Register`] has not been answered.
     registering: bool,
-    /// For the next `StoreReady`.
-    tasks: Vec<ApplyTask>,
+    /// The tasks that go to the applier with the next `StoreReady`.
+    pub(super) tasks: Vec<ApplyTask>,
 }
 
 impl ApplyProgress {
     /// The progress of a region that has to be registered with the applier.
-    pub(crate) fn unregistered(state: &ApplyState) -> ApplyProgress {
+    pub(super) fn unregistered(state: &ApplyState) -> ApplyProgress {
         ApplyProgress { registering: true, ..ApplyProgress::registered(state) }
     }
 
     /// The progress of a region that is registered with the applier, or need not be yet.
-    pub(crate) fn registered(state: &ApplyState) -> ApplyProgress {
+    pub(super) fn registered(state: &ApplyState) -> ApplyProgress {
         ApplyProgress {
             handed_index: state.applied_index,
             applied_index: state.applied_index,
@@ -45,43 +46,43 @@ impl ApplyProgress {
         }
     }
 
-    pub(crate) fn handed_index(&self) -> LogIndex {
+    pub(super) fn handed_index(&self) -> LogIndex {
         self.handed_index
     }
 
-    pub(crate) fn applied_index(&self) -> LogIndex {
+    pub(super) fn applied_index(&self) -> LogIndex {
         self.applied_index
     }
 
-    pub(crate) fn applied_term(&self) -> Term {
+    pub(super) fn applied_term(&self) -> Term {
         self.applied_term
     }
 
-    pub(crate) fn state_hash(&self) -> u64 {
+    pub(super) fn state_hash(&self) -> u64 {
         self.state_hash
     }
 
-    pub(crate) fn gc_safe_point(&self) -> u64 {
+    pub(super) fn gc_safe_point(&self) -> u64 {
         self.gc_safe_point
     }
 
-    pub(crate) fn is_registering(&self) -> bool {
+    pub(super) fn is_registering(&self) -> bool {
         self.registering
     }
 
-    pub(crate) fn raise_safe_point(&mut self, safe_point: u64) {
+    pub(super) fn raise_safe_point(&mut self, safe_point: u64) {
         self.gc_safe_point = self.gc_safe_point.max(safe_point);
     }
 
     /// Entries are given to the applier, or kept for it while a snapshot is installed.
-    pub(crate) fn hand_over(&mut self, entries: &[Entry]) {
+    pub(super) fn hand_over(&mut self, entries: &[Entry]) {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return };
         assert_eq!(first.index, self.handed_index.next(), "committed entries are contiguous");
         self.handed_index = last.index;
     }
 
     /// Takes over the positions that the applier reports.
-    pub(crate) fn on_applied(&mut self, result: &ApplyResult) {
+    pub(super) fn on_applied(&mut self, result: &ApplyResult) {
         assert!(result.applied_index >= self.applied_index, "applied positions do not go back");
         assert!(result.applied_index <= self.handed_index, "applied what was never handed over");
         self.applied_index = result.applied_index;
@@ -91,30 +92,18 @@ impl ApplyProgress {
     }
 
     /// A snapshot up to `index` was accepted. Returns the last entry handed over before it.
-    pub(crate) fn skip_to(&mut self, index: LogIndex) -> LogIndex {
+    pub(super) fn skip_to(&mut self, index: LogIndex) -> LogIndex {
         assert!(index > self.handed_index, "a snapshot never takes back what was handed over");
         std::mem::replace(&mut self.handed_index, index)
     }
 
     /// The region's data was replaced by that of a snapshot; the region has to be registered with
     /// the applier again.
-    pub(crate) fn restart(&mut self, state: &ApplyState) {
+    pub(super) fn restart(&mut self, state: &ApplyState) {
         self.applied_index = state.applied_index;
         self.applied_term = state.applied_term;
         self.state_hash = state.state_hash;
         self.registering = true;
-    }
-
-    pub(crate) fn push_task(&mut self, task: ApplyTask) {
-        self.tasks.push(task);
-    }
-
-    pub(crate) fn move_tasks_to(&mut self, target: &mut Vec<ApplyTask>) {
-        target.append(&mut self.tasks);
-    }
-
-    pub(crate) fn has_tasks(&self) -> bool {
-        !self.tasks.is_empty()
     }
 }
 

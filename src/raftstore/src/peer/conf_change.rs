@@ -67,7 +67,7 @@ impl Peer {
         context: &Context<'_>,
     ) -> Result<(), RegionError> {
         let can_lead = |peer: &metapb::Peer| matches!(peer.role(), Voter | IncomingVoter);
-        let me = self.region.me().id;
+        let me = self.me().id;
         if next.peers.iter().any(|peer| peer.id == me && can_lead(peer)) {
             return Ok(());
         }

@@ -17,9 +17,10 @@
 //! damage.
 //!
 //! # Stores of earlier versions
-//! They send no hashes, and a leader among them proposes its own hash. Such a `VerifyHash` lacks
-//! the entry context [`BY_MAJORITY`] and is ignored here, because that leader may be the damaged
-//! one. They ignore the context and stop if their hash differs from that of the majority.
+//! Stores of earlier versions send no hashes, and a leader among them proposes its own hash. Such a
+//! `VerifyHash` lacks the entry context [`BY_MAJORITY`] and is ignored here, because that leader
+//! may be the damaged one. Those stores ignore the context and stop if their hash differs from that
+//! of the majority.
 
 use std::collections::BTreeMap;
 
@@ -55,7 +56,8 @@ struct Request {
     reply: Reply<ConsistencyHash>,
     /// The hashes of all peers, as far as they have arrived.
     hashes: BTreeMap<PeerId, u64>,
-    /// The tick from which on missing hashes are not awaited. Known when this peer has its own.
+    /// The tick from which missing hashes are no longer awaited. It is set when this peer has its
+    /// own hash.
     deadline_tick: Option<u64>,
     /// The hash of the majority is on its way through the log.
     decided: bool,
@@ -63,21 +65,21 @@ struct Request {
 
 /// What the hashes of a region's peers say.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(super) enum Verdict {
     /// More than half of the voters have this hash.
     Majority(u64),
     /// The hashes differ, and none has a majority.
     Disputed,
-    /// Too few have arrived.
+    /// Too few hashes have arrived.
     Unknown,
 }
 
 /// This peer's data are wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Mismatch {
-    pub(crate) damage: Damage,
+pub(super) struct Mismatch {
+    pub(super) damage: Damage,
     /// The region's version when the data were hashed.
-    pub(crate) version: u64,
+    pub(super) version: u64,
 }
 
 /// The comparisons that are under way, and their outcome.
@@ -85,68 +87,36 @@ pub(crate) struct Mismatch {
 /// A peer learns its own hash and that of the majority in either order. If it was restarted or got
 /// a snapshot in between, it has no hash of that index and compares nothing.
 #[derive(Debug, Default)]
-pub(crate) struct ConsistencyChecks {
+pub(super) struct ConsistencyChecks {
     comparisons: Vec<Comparison>,
     requests: Vec<Request>,
     damage: Option<Damage>,
     /// The applier has not confirmed yet that `damage` is recorded.
     recording: bool,
-    /// For the operators.
-    alarms: Vec<String>,
+    /// Faults that the next `StoreReady` reports to the operators.
+    pub(super) alarms: Vec<String>,
 }
 
 impl ConsistencyChecks {
     /// Whether nobody waits for a result. An open comparison continues when the missing hash
     /// arrives.
-    pub(crate) fn is_idle(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         self.requests.is_empty() && self.alarms.is_empty()
     }
 
     /// Whether there is nothing to remember.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.is_idle() && self.comparisons.is_empty() && self.damage.is_none()
     }
 
-    pub(crate) fn damage(&self) -> Option<Damage> {
-        self.damage
-    }
-
-    pub(crate) fn is_recording(&self) -> bool {
-        self.recording
-    }
-
-    /// This peer's data were found to be wrong; the applier is asked to record it.
-    pub(crate) fn begin_recording(&mut self, damage: Damage) {
-        self.damage = Some(damage);
-        self.recording = true;
-    }
-
-    /// The applier has recorded damage. Returns whether it was not known here.
-    pub(crate) fn on_recorded(&mut self, damage: Damage) -> bool {
-        self.recording = false;
-        self.damage.replace(damage).is_none()
-    }
-
-    pub(crate) fn alarm(&mut self, text: String) {
-        self.alarms.push(text);
-    }
-
-    pub(crate) fn has_alarms(&self) -> bool {
-        !self.alarms.is_empty()
-    }
-
-    pub(crate) fn move_alarms_to(&mut self, target: &mut Vec<String>) {
-        target.append(&mut self.alarms);
-    }
-
-    pub(crate) fn add_request(&mut self, index: LogIndex, reply: Reply<ConsistencyHash>) {
+    fn add_request(&mut self, index: LogIndex, reply: Reply<ConsistencyHash>) {
         let (hashes, deadline_tick, decided) = Default::default();
         self.requests.push(Request { index, reply, hashes, deadline_tick, decided });
     }
 
-    /// This peer's own hash. If the check was requested here, the others' are awaited until
-    /// `deadline_tick`.
-    pub(crate) fn on_own_hash(
+    /// Records this peer's own hash. If the check was requested here, the hashes of the others are
+    /// awaited until `deadline_tick`.
+    fn on_own_hash(
         &mut self,
         me: PeerId,
         own: DataHash,
@@ -159,16 +129,16 @@ impl ConsistencyChecks {
         self.compare(own.index, |comparison| comparison.own = Some(own))
     }
 
-    /// The hash of another peer; of use only if the check was requested here.
-    pub(crate) fn on_hash(&mut self, from: PeerId, index: LogIndex, hash: u64) {
+    /// Records the hash of another peer, if the check was requested here.
+    fn on_hash(&mut self, from: PeerId, index: LogIndex, hash: u64) {
         if let Some(request) = self.requests.iter_mut().find(|request| request.index == index) {
             request.hashes.insert(from, hash);
         }
     }
 
-    /// The checks that can be decided: all `awaited` peers have sent their hash, or the deadline is
-    /// over. Each comes once.
-    pub(crate) fn decide(
+    /// Returns the checks that can be decided, each once: all `awaited` peers have sent their hash,
+    /// or the deadline is over.
+    fn decide(
         &mut self,
         tick: u64,
         awaited: &[PeerId],
@@ -188,7 +158,7 @@ impl ConsistencyChecks {
     }
 
     /// The peers that have sent another hash than `majority` for the check at `index`.
-    pub(crate) fn outvoted(&self, index: LogIndex, majority: u64) -> Vec<OutvotedPeer> {
+    pub(super) fn outvoted(&self, index: LogIndex, majority: u64) -> Vec<OutvotedPeer> {
         let own = self.comparisons.iter().find(|c| c.index == index).and_then(|c| c.own);
         let since_ms = own.map_or(0, |own| own.at_ms);
         let hashes = self.requests.iter().filter(|r| r.index == index).flat_map(|r| &r.hashes);
@@ -197,7 +167,7 @@ impl ConsistencyChecks {
     }
 
     /// The hash of the majority is committed: compares it, and answers the request.
-    pub(crate) fn on_majority_hash(
+    fn on_majority_hash(
         &mut self,
         index: LogIndex,
         hash: u64,
@@ -214,14 +184,10 @@ impl ConsistencyChecks {
     }
 
     /// Refuses the request for the check at `index` and ends the comparison.
-    pub(crate) fn abandon(&mut self, index: LogIndex, error: &RegionError) {
+    pub(super) fn abandon(&mut self, index: LogIndex, error: &RegionError) {
         self.comparisons.retain(|comparison| comparison.index != index);
         let refused = self.requests.extract_if(.., |request| request.index == index);
         refused.for_each(|request| request.reply.fail(error.clone()));
-    }
-
-    pub(crate) fn take_requests(&mut self) -> Vec<Reply<ConsistencyHash>> {
-        self.requests.drain(..).map(|request| request.reply).collect()
     }
 
     fn compare(
@@ -305,7 +271,7 @@ impl Peer {
             if let Some(extra) = &mut message.extra_msg {
                 extra.hash = own.hash;
             }
-            self.outgoing.push(message);
+            self.outgoing.messages.push(message);
         }
         let (me, deadline_tick) = (self.peer_id(), context.tick + HASHES_WAIT_TICKS);
         let checks = self.consistency.get_or_insert_default();
@@ -380,13 +346,13 @@ impl Peer {
         }
     }
 
-    /// Which data are right is unknown, so no peer is stopped.
+    /// Raises an alarm. Which data are right is unknown, so no peer is stopped.
     fn on_dispute(&mut self, index: LogIndex) -> RegionError {
         let region = self.region.id();
         let text = format!(
             "region {region}: the data of its peers differ at index {index}, and no majority agrees"
         );
-        self.consistency.get_or_insert_default().alarm(text.clone());
+        self.consistency.get_or_insert_default().alarms.push(text.clone());
         refused(text)
     }
 
@@ -412,9 +378,10 @@ impl Peer {
         if self.is_damaged() || !self.snapshot.is_none() || !self.is_initialized() {
             return;
         }
-        self.consistency.get_or_insert_default().begin_recording(damage);
+        let checks = self.consistency.get_or_insert_default();
+        (checks.damage, checks.recording) = (Some(damage), true);
         let region = self.region.id();
-        self.apply.push_task(crate::apply::ApplyTask::MarkDamaged { region, damage });
+        self.apply.tasks.push(crate::apply::ApplyTask::MarkDamaged { region, damage });
         self.on_damage_found(damage, context);
     }
 
@@ -422,7 +389,7 @@ impl Peer {
         let (region, peer) = (self.region.id(), self.peer_id());
         let Damage { index, hash, majority_hash, .. } = damage;
         let checks = self.consistency.get_or_insert_default();
-        checks.alarm(format!(
+        checks.alarms.push(format!(
             "region {region}: the data of peer {peer} differ from those of the majority at index \
              {index}: hash {hash:016x}, not {majority_hash:016x}; it serves no requests and has to \
              be replaced"
@@ -430,10 +397,12 @@ impl Peer {
         self.stop_serving(context);
     }
 
-    /// The applier reports damage that is recorded: found here, read from disk, or inherited by a
+    /// The applier reports recorded damage, which was found here, read from disk, or inherited by a
     /// split or merge.
     pub(super) fn on_damage_recorded(&mut self, damage: Damage, context: &Context<'_>) {
-        if self.consistency.get_or_insert_default().on_recorded(damage) {
+        let checks = self.consistency.get_or_insert_default();
+        checks.recording = false;
+        if checks.damage.replace(damage).is_none() {
             self.on_damage_found(damage, context);
         }
     }
@@ -445,7 +414,7 @@ impl Peer {
     }
 
     pub(crate) fn damage(&self) -> Option<Damage> {
-        self.consistency.as_ref().and_then(|checks| checks.damage())
+        self.consistency.as_ref().and_then(|checks| checks.damage)
     }
 
     pub(super) fn is_damaged(&self) -> bool {
@@ -454,7 +423,7 @@ impl Peer {
 
     /// Whether the applier is about to rewrite the region's record, which a snapshot replaces.
     pub(super) fn is_recording_damage(&self) -> bool {
-        self.consistency.as_ref().is_some_and(|checks| checks.is_recording())
+        self.consistency.as_ref().is_some_and(|checks| checks.recording)
     }
 
     /// Transfers the leadership of a damaged peer, as soon as another one can take it.
@@ -466,8 +435,8 @@ impl Peer {
 
     /// Answers the requests for a comparison that this peer cannot complete any more.
     pub(super) fn fail_consistency_requests(&mut self, error: &RegionError) {
-        let requests = self.consistency.as_mut().map(|checks| checks.take_requests());
-        requests.into_iter().flatten().for_each(|reply| reply.fail(error.clone()));
+        let requests = self.consistency.iter_mut().flat_map(|checks| checks.requests.drain(..));
+        requests.for_each(|request| request.reply.fail(error.clone()));
     }
 }
 

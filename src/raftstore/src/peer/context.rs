@@ -14,14 +14,14 @@ pub(crate) struct Context<'a> {
     pub(crate) registry: &'a ReadRegistry,
     pub(crate) stores: &'a StoreLiveness,
     pub(crate) reports: &'a StoreReports,
-    /// Of this store.
+    /// How full this store's disk is.
     pub(crate) disk: DiskUsage,
     pub(crate) now: Instant,
     /// Ticks that the store has counted.
     pub(crate) tick: u64,
     /// The newest log write that is durable, and with it all before.
     pub(crate) persisted_write: u64,
-    /// Of this store.
+    /// What keeps this store from serving.
     pub(crate) impairment: Impairment,
     /// The store's applier is far behind: its followers must not receive more entries.
     pub(crate) apply_full: bool,
@@ -43,7 +43,7 @@ impl Context<'_> {
     }
 
     /// Whether the responses of another store's peers may be late because they wait for its disk.
-    pub(crate) fn waits_for_disk(&self, store: u64) -> bool {
+    pub(super) fn waits_for_disk(&self, store: u64) -> bool {
         let since = self.tick.saturating_sub(self.config.election_timeout_ticks.into());
         self.reports.has_slow_write_after(store, since)
     }

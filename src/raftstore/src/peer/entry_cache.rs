@@ -13,17 +13,12 @@ use raft::{Entry, LogIndex, Term};
 #[derive(Debug, Default)]
 pub(super) struct EntryCache {
     entries: VecDeque<Entry>,
-    size_bytes: u64,
+    pub(super) size_bytes: u64,
 }
 
 impl EntryCache {
     pub(super) fn first_index(&self) -> Option<LogIndex> {
         self.entries.front().map(|entry| entry.index)
-    }
-
-    #[cfg(test)]
-    pub(super) fn size_bytes(&self) -> u64 {
-        self.size_bytes
     }
 
     /// Appends `entries`, which replace all entries at their indexes and after.
@@ -102,7 +97,7 @@ impl EntryCache {
 pub(super) struct TermStarts(Vec<(LogIndex, Term)>);
 
 impl TermStarts {
-    /// For a log that ends at this position.
+    /// Begins with a log that ends at this position.
     pub(super) fn new(index: LogIndex, term: Term) -> TermStarts {
         TermStarts(vec![(index, term)])
     }
@@ -172,10 +167,10 @@ mod tests {
         assert_eq!(indexes(&cache, 6, 9, u64::MAX), Some(vec![6, 7, 8]));
         assert_eq!(cache.term(LogIndex(8)), Some(Term(2)));
         assert_eq!(cache.term(LogIndex(9)), None);
-        assert_eq!(cache.size_bytes(), 300);
+        assert_eq!(cache.size_bytes, 300);
         cache.append(&[entry(3, 3)]);
         assert_eq!(cache.first_index(), Some(LogIndex(3)));
-        assert_eq!(cache.size_bytes(), 100);
+        assert_eq!(cache.size_bytes, 100);
     }
 
     #[test]
@@ -184,6 +179,6 @@ mod tests {
         cache.trim(LogIndex(7), 0);
         assert_eq!(cache.first_index(), Some(LogIndex(8)));
         cache.trim(LogIndex(9), 150);
-        assert_eq!((cache.first_index(), cache.size_bytes()), (Some(LogIndex(9)), 100));
+        assert_eq!((cache.first_index(), cache.size_bytes), (Some(LogIndex(9)), 100));
     }
 }

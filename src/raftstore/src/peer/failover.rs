@@ -1,5 +1,6 @@
 //! The election after the leader's store has failed: the remaining voters campaign one after the
-//! other, so that they do not split the votes. The store decides when it begins.
+//! other, so that they do not split the votes. The store decides when it begins
+//! (`store/failover.rs`).
 
 use proto::metapb;
 use raft::{Message, MessageBody, Role};
@@ -22,7 +23,7 @@ impl Peer {
             let mixed = peer.id.wrapping_add(region).wrapping_mul(0x9e37_79b9_7f4a_7c15);
             (context.impairment_of(peer.store_id), mixed)
         };
-        let me = order(&self.region.me());
+        let me = order(&self.me());
         let rank = self.other_voters_left(context).filter(|peer| order(peer) < me).count();
         // A voter that campaigns already goes first.
         let rank = rank.max(usize::from(pre_vote.is_some()));

@@ -1,9 +1,10 @@
 //! What a leader does about peers whose stores lack disk space.
 //!
-//! A full follower gets heartbeats but no entries, as long as a majority takes new data. It is
-//! reported as pending, and catches up when it has space unless the scheduler has moved it by then.
-//! Otherwise it gets entries, so that deletions are committed and free its disk; the server then
-//! refuses new data ([`LocalReader::full_follower`](crate::LocalReader::full_follower)).
+//! A full follower gets heartbeats but no entries, as long as a majority can take new data without
+//! it. It is reported as pending, and catches up when it has space unless the scheduler has moved
+//! it by then. If there is no such majority it does get entries, so that deletions are committed
+//! and free its disk; the server then refuses new data
+//! ([`LocalReader::full_follower`](crate::LocalReader::full_follower)).
 //!
 //! The leader decides this because entries do not show whether they add data, and a deletion can
 //! only be stored after all entries before it.
@@ -15,7 +16,7 @@ use proto::metapb;
 use raft::{NodeId, ProgressState};
 
 use super::{Context, Peer};
-use crate::membership::is_voter;
+use crate::membership::{has_majority, is_voter};
 use crate::store_reports::DiskUsage;
 
 impl Peer {
@@ -31,7 +32,7 @@ impl Peer {
                 })
             };
             let is_full = |peer: &metapb::Peer| self.disk_of(peer, context) >= DiskUsage::Full;
-            let others_suffice = self.is_majority(|peer| {
+            let others_suffice = has_majority(self.region(), |peer| {
                 let follows = is_in_log(peer) && self.is_live(peer.id.into(), context);
                 self.has_space(peer, context) && (peer.id == self.me().id || follows)
             });
@@ -66,7 +67,8 @@ impl Peer {
             self.has_space(peer, context) && self.is_live_and_replicating(peer.id.into(), context)
         };
         let is_low = self.find_peer(id).is_some_and(|peer| !self.has_space(peer, context));
-        is_low && (self.raft.is_suspended(NodeId(id.get())) || self.is_majority(takes_data))
+        is_low
+            && (self.raft.is_suspended(NodeId(id.get())) || has_majority(self.region(), takes_data))
     }
 
     pub(super) fn has_space(&self, peer: &metapb::Peer, context: &Context<'_>) -> bool {

@@ -10,16 +10,21 @@
 //! A follower with a full disk hibernates without all entries; the leader wakes when it has space.
 //!
 //! # Waking
-//! Any message, read, write or admin command wakes a peer. A leader wakes the followers by what it
-//! sends next. A follower that something else than its leader woke tells the leader
-//! (`MsgRegionWakeUp`), and so does one that has not heard from its leader for most of an election
-//! timeout. The leader responds with heartbeats at once, so no follower campaigns against a leader
-//! that is only hibernated. A store that fails wakes all regions that it led
-//! ([`crate::store_liveness`]), and their peers campaign soon. It also wakes the leaders that
-//! have no majority without it: they step down, which a store that only sends could not cause.
+//! Any message, read, write or admin command wakes a peer, and the peers wake each other:
+//! - A leader wakes its followers with the next message that it sends.
+//! - A follower wakes its leader (`MsgRegionWakeUp`) when it was woken by something else, or has
+//!   not heard from the leader for most of an election timeout. The leader responds with heartbeats
+//!   at once, so no follower campaigns against a leader that is only hibernated.
 //!
-//! A store that was put back from an older copy may lack a peer that has agreed to hibernate. So
-//! the leader asks a store that returns, and all stores with each report; such a store wakes it.
+//! # Failures
+//! A hibernated follower has no election timeout; its store watches the leader's store instead
+//! ([`crate::store_liveness`]). When a store fails, the others wake the regions that it led, whose
+//! peers campaign soon. They also wake their own leaders that have no majority without it, so that
+//! these step down: followers that still hear such a leader's store would never replace it.
+//!
+//! A store whose disk was put back from an older copy may lack a peer that had agreed to hibernate.
+//! So a hibernated leader sends its last index to a store that returns, and to all stores with each
+//! report to the scheduler. A store that lacks the peer or the entries wakes the leader.
 //!
 //! # Invariants
 //! 1. A hibernated leader has no lease: leases rest on rounds of heartbeats, which it does not
@@ -42,9 +47,9 @@ use super::{Context, Peer};
 use crate::config::Config;
 use crate::store_reports::DiskUsage;
 
-/// What changes when something happens in a region: its term, its last index, and the activity
-/// count.
-pub(crate) type Progress = (Term, LogIndex, u64);
+/// The term, the last index and the activity count. One of them changes whenever something happens
+/// in a region.
+pub(super) type Progress = (Term, LogIndex, u64);
 
 #[derive(Debug, Default)]
 enum State {
@@ -69,51 +74,38 @@ struct Request {
 /// Invariant: only an awake leader asks the followers to hibernate, and it sends no heartbeats
 /// meanwhile.
 #[derive(Debug, Default)]
-pub(crate) struct Hibernation {
+pub(super) struct Hibernation {
     state: State,
     /// Ticks for which nothing has happened.
     idle_ticks: u32,
-    /// As of the last check.
+    /// The progress that the last check has found.
     progress: Progress,
     /// Counts activity that leaves no trace in the log.
-    activity_count: u64,
+    pub(super) activity_count: u64,
     /// Whether the store ticks this peer.
-    ticked: bool,
+    pub(super) ticked: bool,
     /// The tick of the last check.
     checked_tick: u64,
 }
 
 impl Hibernation {
     /// Notes a read or an administrative request.
-    pub(crate) fn note_activity(&mut self) {
+    pub(super) fn note_activity(&mut self) {
         self.activity_count += 1;
     }
 
-    /// Changes with every [`Hibernation::note_activity`].
-    pub(crate) fn activity_count(&self) -> u64 {
-        self.activity_count
-    }
-
-    pub(crate) fn is_hibernated(&self) -> bool {
-        matches!(self.state, State::Hibernated)
-    }
-
     /// Whether followers have been asked to hibernate, and not all have answered.
-    pub(crate) fn is_asking(&self) -> bool {
+    pub(super) fn is_asking(&self) -> bool {
         matches!(self.state, State::Asking(_))
     }
 
     /// Whether nothing has happened for at least `hibernate_ticks`; 0 disables hibernation.
-    pub(crate) fn is_idle(&self, hibernate_ticks: u32) -> bool {
+    pub(super) fn is_idle(&self, hibernate_ticks: u32) -> bool {
         hibernate_ticks > 0 && self.idle_ticks >= hibernate_ticks
     }
 
-    pub(crate) fn is_ticked(&self) -> bool {
-        self.ticked
-    }
-
     /// The store ticks this peer from `tick` on. Returns whether it did not before.
-    pub(crate) fn mark_ticked(&mut self, tick: u64) -> bool {
+    pub(super) fn mark_ticked(&mut self, tick: u64) -> bool {
         let new = !std::mem::replace(&mut self.ticked, true);
         if new {
             self.checked_tick = tick;
@@ -123,7 +115,7 @@ impl Hibernation {
 
     /// Checks whether anything has happened since the last check. Returns that, and the ticks since
     /// then.
-    pub(crate) fn check(&mut self, progress: Progress, tick: u64) -> (bool, u32) {
+    pub(super) fn check(&mut self, progress: Progress, tick: u64) -> (bool, u32) {
         let unchanged = std::mem::replace(&mut self.progress, progress) == progress;
         let since = std::mem::replace(&mut self.checked_tick, tick);
         let ticks = u32::try_from(tick - since).unwrap_or(u32::MAX);
@@ -131,24 +123,20 @@ impl Hibernation {
         (unchanged, ticks)
     }
 
-    pub(crate) fn is_unchanged(&self, progress: Progress) -> bool {
-        self.progress == progress
-    }
-
     /// These followers are being asked to hibernate once they have applied up to `index`.
-    pub(crate) fn ask(&mut self, index: LogIndex, followers: Vec<PeerId>) {
+    pub(super) fn ask(&mut self, index: LogIndex, followers: Vec<PeerId>) {
         self.state = State::Asking(Box::new(Request { index, ticks: 0, unanswered: followers }));
     }
 
     /// Ticks have passed. Returns for how long the followers have been asked, if they are.
-    pub(crate) fn tick_request(&mut self, ticks: u32) -> Option<u32> {
+    fn tick_request(&mut self, ticks: u32) -> Option<u32> {
         let State::Asking(request) = &mut self.state else { return None };
         request.ticks += ticks;
         Some(request.ticks)
     }
 
     /// A follower agrees to hibernate at `index`. Returns whether it was the last one.
-    pub(crate) fn on_response(&mut self, from: PeerId, index: LogIndex) -> bool {
+    pub(super) fn on_response(&mut self, from: PeerId, index: LogIndex) -> bool {
         let State::Asking(request) = &mut self.state else { return false };
         if request.index != index {
             return false;
@@ -158,25 +146,25 @@ impl Hibernation {
     }
 
     /// Withdraws the request to hibernate, because leadership is lost.
-    pub(crate) fn stop_asking(&mut self) {
+    pub(super) fn stop_asking(&mut self) {
         if self.is_asking() {
             self.state = State::Awake;
         }
     }
 
     /// From now on the store does not tick this peer.
-    pub(crate) fn hibernate(&mut self) {
+    pub(super) fn hibernate(&mut self) {
         let activity_count = self.activity_count;
         *self = Hibernation { state: State::Hibernated, activity_count, ..Hibernation::default() };
     }
 
-    pub(crate) fn wake(&mut self) {
+    pub(super) fn wake(&mut self) {
         self.state = State::Awake;
         self.idle_ticks = 0;
     }
 
-    /// This peer campaigns soon; its idle time goes on.
-    pub(crate) fn wake_to_campaign(&mut self) {
+    /// Wakes this peer without resetting its idle time, because it campaigns soon.
+    pub(super) fn wake_to_campaign(&mut self) {
         self.state = State::Awake;
     }
 }
@@ -200,22 +188,23 @@ pub(crate) struct HibernateInfo {
     pub(crate) leader: Option<StoreId>,
     /// The stores of the other peers.
     pub(crate) others: Box<[StoreId]>,
-    /// At the leader: stores that had failed, whose peers may lack entries.
+    /// The stores that had failed when this leader hibernated; their peers may lack entries. Empty
+    /// at a follower.
     pub(crate) without: Box<[StoreId]>,
 }
 
 impl Peer {
     pub(crate) fn is_hibernated(&self) -> bool {
-        self.hibernation.is_hibernated()
+        matches!(self.hibernation.state, State::Hibernated)
     }
 
     fn progress(&self) -> Progress {
-        let activity = self.hibernation.activity_count();
+        let activity = self.hibernation.activity_count;
         (self.raft.term(), self.raft.last_index(), activity)
     }
 
-    /// Checks whether the region is idle. To be called after the other work of a tick. Returns
-    /// `Some` if the peer hibernates.
+    /// Checks whether the region is idle, after the other work of a tick. Returns `Some` if the
+    /// peer hibernates.
     pub(crate) fn tick_hibernation(&mut self, context: &Context<'_>) -> Option<HibernateInfo> {
         let progress = self.progress();
         let (unchanged, ticks) = self.hibernation.check(progress, context.tick);
@@ -257,14 +246,14 @@ impl Peer {
         let index = self.raft.last_index();
         for peer in &followers {
             let request = self.extra_message(peer, ExtraMessageType::MsgHibernateRequest, index);
-            self.outgoing.push(request);
+            self.outgoing.messages.push(request);
         }
         let followers = followers.iter().map(|peer| PeerId::from(peer.id)).collect();
         self.hibernation.ask(index, followers);
         None
     }
 
-    /// Goes on as before; heartbeats wake the followers that have hibernated already.
+    /// Resumes the heartbeats, which wake the followers that have hibernated already.
     fn withdraw_hibernate_request(&mut self) {
         self.hibernation.wake();
         self.raft.ping();
@@ -283,17 +272,17 @@ impl Peer {
             let kind = ExtraMessageType::MsgRegionWakeUp;
             let others = self.region.others();
             let messages = others.map(|peer| self.extra_message(peer, kind, LogIndex(0)));
-            self.outgoing.extend(messages.collect::<Vec<_>>());
+            self.outgoing.messages.extend(messages.collect::<Vec<_>>());
         }
     }
 
     fn wake_leader(&mut self) {
-        let leader = self.raft.leader_id().filter(|leader| leader.0 != self.region.me().id);
+        let leader = self.raft.leader_id().filter(|leader| leader.0 != self.me().id);
         let leader = leader.and_then(|id| self.find_peer(PeerId::from(id.0)));
         if let Some(leader) = leader {
             let kind = ExtraMessageType::MsgRegionWakeUp;
             let message = self.extra_message(leader, kind, LogIndex(0));
-            self.outgoing.push(message);
+            self.outgoing.messages.push(message);
         }
     }
 
@@ -314,7 +303,7 @@ impl Peer {
             && self.apply.applied_index() == last
             && self.persistence.is_idle()
             && self.requests.is_idle()
-            && !self.apply.has_tasks()
+            && self.apply.tasks.is_empty()
             && self.outgoing.is_empty()
             && self.is_initialized()
             && !self.is_merging()
@@ -346,11 +335,6 @@ impl Peer {
         }
         let live: Vec<PeerId> =
             self.live_others(context).map(|peer| PeerId::from(peer.id)).collect();
-        let voters = self.region().peers.iter().filter(|peer| peer.role() == PeerRole::Voter);
-        let (count, live_count) = voters.fold((0, 0), |(count, live_count), peer| {
-            let is_live = peer.id == self.region.me().id || live.contains(&PeerId::from(peer.id));
-            (count + 1, live_count + usize::from(is_live))
-        });
         let last = self.raft.last_index();
         let has_all = |progress: &ProgressStatus| {
             progress.state == ProgressState::Replicate
@@ -361,7 +345,7 @@ impl Peer {
         let mut live_progress = progress
             .iter()
             .filter(|p| live.contains(&PeerId::from(p.id.0)) && !self.raft.is_suspended(p.id));
-        2 * live_count > count && live_progress.all(has_all)
+        self.has_live_majority(context) && live_progress.all(has_all)
     }
 
     /// The leader asks this peer to hibernate. Returns the response if it does.
@@ -393,7 +377,7 @@ impl Peer {
         if !self.hibernation.on_response(PeerId::from(from.id), index) {
             return None;
         }
-        let unchanged = self.hibernation.is_unchanged(self.progress());
+        let unchanged = self.hibernation.progress == self.progress();
         if unchanged && self.is_leader() && self.may_hibernate(context) {
             return Some(self.hibernate(context));
         }
@@ -415,7 +399,8 @@ impl Peer {
         HibernateInfo { leader, others, without }
     }
 
-    /// Something has come in for this hibernated peer; `by_leader` if its leader sent it.
+    /// Wakes this hibernated peer for an input. A follower also wakes its leader, unless the input
+    /// came from there (`by_leader`).
     pub(crate) fn wake(&mut self, by_leader: bool, context: &Context<'_>) {
         self.record_store_contacts(context);
         self.hibernation.wake();
@@ -446,7 +431,7 @@ impl Peer {
         if self.is_hibernated() {
             self.record_store_contacts(context);
         }
-        self.outgoing.request_heartbeat();
+        self.outgoing.heartbeat_due = true;
     }
 
     /// The periodic work of a hibernated peer. A leader reports to the scheduler. A follower asks
@@ -455,9 +440,9 @@ impl Peer {
     pub(crate) fn tick_hibernated(&mut self, context: &Context<'_>) {
         if self.is_leader() {
             self.report(context);
-            self.outgoing.extend(self.leader_questions());
+            self.outgoing.messages.extend(self.leader_questions());
         } else {
-            self.outgoing.extend(self.stale_questions());
+            self.outgoing.messages.extend(self.stale_questions());
         }
     }
 
@@ -489,7 +474,7 @@ mod tests {
         assert_eq!(hibernation.check(progress, 150), (true, 40));
         assert!(hibernation.is_idle(40) && !hibernation.is_idle(41) && !hibernation.is_idle(0));
         hibernation.note_activity();
-        let progress = (Term(6), LogIndex(9), hibernation.activity_count());
+        let progress = (Term(6), LogIndex(9), hibernation.activity_count);
         assert_eq!(hibernation.check(progress, 151), (false, 1));
         assert!(!hibernation.is_idle(1));
     }
@@ -503,6 +488,6 @@ mod tests {
         assert!(!hibernation.on_response(two, LogIndex(8)), "an answer to an earlier request");
         assert!(hibernation.on_response(two, LogIndex(9)));
         hibernation.hibernate();
-        assert!(hibernation.is_hibernated() && !hibernation.is_ticked());
+        assert!(matches!(hibernation.state, State::Hibernated) && !hibernation.ticked);
     }
 }

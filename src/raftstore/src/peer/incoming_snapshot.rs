@@ -19,6 +19,7 @@ use proto::metapb;
 use raft::{Entry, LogIndex, MessageBody, Snapshot};
 
 use super::apply::ApplyProgress;
+use super::log_gc::LogGc;
 use super::storage::LogStart;
 use super::{Context, Peer};
 use crate::apply::{ApplyState, ApplyTask};
@@ -27,10 +28,10 @@ use crate::snapshot::{self, MergedAway, ReceivedSnapshot, SnapshotInstall};
 
 /// A snapshot file that Raft has not accepted or refused yet.
 #[derive(Debug)]
-pub(crate) struct Received {
-    pub(crate) file: ReceivedSnapshot,
+pub(super) struct Received {
+    pub(super) file: ReceivedSnapshot,
     /// The regions that must be destroyed before its installation.
-    pub(crate) merged: Vec<MergedAway>,
+    pub(super) merged: Vec<MergedAway>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,43 +70,34 @@ impl Install {
     }
 }
 
-/// Both fields are boxed: most peers never need them.
+/// Both fields are boxed, because most peers never need them.
 #[derive(Debug, Default)]
-pub(crate) struct IncomingSnapshot {
+pub(super) struct IncomingSnapshot {
     received: Option<Box<Received>>,
     install: Option<Box<Install>>,
 }
 
 impl IncomingSnapshot {
-    pub(crate) fn is_none(&self) -> bool {
+    pub(super) fn is_none(&self) -> bool {
         self.received.is_none() && self.install.is_none()
     }
 
     /// Whether a snapshot waits for Raft's decision.
-    pub(crate) fn is_received(&self) -> bool {
+    pub(super) fn is_received(&self) -> bool {
         self.received.is_some()
     }
 
     /// Whether Raft has accepted a snapshot whose data is not installed yet.
-    pub(crate) fn is_installing(&self) -> bool {
+    pub(super) fn is_installing(&self) -> bool {
         self.install.is_some()
     }
 
-    pub(crate) fn receive(&mut self, file: ReceivedSnapshot, merged: Vec<MergedAway>) {
-        self.received = Some(Box::new(Received { file, merged }));
-    }
-
-    pub(crate) fn take_received(&mut self) -> Option<Received> {
+    fn take_received(&mut self) -> Option<Received> {
         self.received.take().map(|received| *received)
     }
 
     /// Raft has accepted the snapshot; its marker is part of log write `write_number`.
-    pub(crate) fn begin_install(
-        &mut self,
-        what: SnapshotInstall,
-        write_number: u64,
-        handed_before: LogIndex,
-    ) {
+    fn begin_install(&mut self, what: SnapshotInstall, write_number: u64, handed_before: LogIndex) {
         assert!(self.install.is_none(), "one installation at a time");
         self.install = Some(Box::new(Install {
             what,
@@ -118,12 +110,12 @@ impl IncomingSnapshot {
     }
 
     /// Size of the entries that wait for the end of the installation.
-    pub(crate) fn held_bytes(&self) -> u64 {
+    pub(super) fn held_bytes(&self) -> u64 {
         self.install.as_ref().map_or(0, |install| install.held_bytes)
     }
 
     /// Keeps committed entries for the applier; gives them back if no snapshot is being installed.
-    pub(crate) fn hold(&mut self, mut entries: Vec<Entry>) -> Option<Vec<Entry>> {
+    pub(super) fn hold(&mut self, mut entries: Vec<Entry>) -> Option<Vec<Entry>> {
         match &mut self.install {
             Some(install) => {
                 install.held_bytes += entries.iter().map(Entry::size_bytes).sum::<u64>();
@@ -135,7 +127,7 @@ impl IncomingSnapshot {
     }
 
     /// Log writes up to `number` are durable.
-    pub(crate) fn on_persisted(&mut self, number: u64) {
+    pub(super) fn on_persisted(&mut self, number: u64) {
         if let Some(install) = &mut self.install
             && matches!(install.step, Step::WritingMarker(at) if at <= number)
         {
@@ -144,13 +136,14 @@ impl IncomingSnapshot {
     }
 
     /// Whether the store must be asked to destroy merge sources.
-    pub(crate) fn wants_merge_sources_destroyed(&self, apply: &ApplyProgress) -> bool {
+    pub(super) fn wants_merge_sources_destroyed(&self, apply: &ApplyProgress) -> bool {
         self.install.as_ref().is_some_and(|install| install.wants_merge_sources_destroyed(apply))
     }
 
-    /// The merged regions to be destroyed before the installer begins. Given once, when the marker
-    /// is durable and the applier is done: until then it may still need them.
-    pub(crate) fn take_merge_sources(&mut self, apply: &ApplyProgress) -> Vec<RegionId> {
+    /// Takes the merged regions that must be destroyed before the installer begins. They are
+    /// returned once, when the marker is durable and the applier is done: until then it may still
+    /// need them.
+    pub(super) fn take_merge_sources(&mut self, apply: &ApplyProgress) -> Vec<RegionId> {
         let Some(install) = &mut self.install else { return Vec::new() };
         if !install.wants_merge_sources_destroyed(apply) {
             return Vec::new();
@@ -160,7 +153,7 @@ impl IncomingSnapshot {
     }
 
     /// A merge source is destroyed, or was never on this store.
-    pub(crate) fn on_merge_source_destroyed(&mut self, source: RegionId) {
+    pub(super) fn on_merge_source_destroyed(&mut self, source: RegionId) {
         let left = self.install.as_mut().and_then(|install| install.merge_sources_left.as_mut());
         if let Some(left) = left {
             left.retain(|region| *region != source);
@@ -168,7 +161,7 @@ impl IncomingSnapshot {
     }
 
     /// Whether the installer can begin.
-    pub(crate) fn is_ready(&self, apply: &ApplyProgress) -> bool {
+    pub(super) fn is_ready(&self, apply: &ApplyProgress) -> bool {
         self.install.as_ref().is_some_and(|install| {
             let alone = install.merge_sources_left.as_ref().is_some_and(Vec::is_empty);
             install.step == Step::Marked && alone && install.is_applier_done(apply)
@@ -176,22 +169,17 @@ impl IncomingSnapshot {
     }
 
     /// Starts the installation.
-    pub(crate) fn start(&mut self) -> Option<SnapshotInstall> {
+    pub(super) fn start(&mut self) -> Option<SnapshotInstall> {
         let install = self.install.as_mut()?;
         install.step = Step::Running;
         Some(install.what.clone())
     }
 
     /// The installer is done. Returns what was installed, and the entries held for the applier.
-    pub(crate) fn finish(&mut self) -> (SnapshotInstall, Vec<Entry>) {
+    pub(super) fn finish(&mut self) -> (SnapshotInstall, Vec<Entry>) {
         let install = self.install.take().filter(|install| install.step == Step::Running);
         let Install { what, held, .. } = *install.expect("a snapshot was being installed");
         (what, held)
-    }
-
-    /// The region as it will be once the snapshot is installed.
-    pub(crate) fn region(&self) -> Option<&metapb::Region> {
-        self.install.as_ref().map(|install| &install.what.meta.region)
     }
 }
 
@@ -226,7 +214,7 @@ impl Peer {
         if let Err(refusal) = self.check_snapshot(&message) {
             return Err((refusal, file));
         }
-        self.snapshot.receive(file, merged);
+        self.snapshot.received = Some(Box::new(Received { file, merged }));
         self.step(message, context).map_err(|error| {
             let received = self.snapshot.take_received().expect("it was received just now");
             (SnapshotRefusal::Raft(error), received.file)
@@ -279,7 +267,7 @@ impl Peer {
         self.withdraw_delegate(context);
         let start = LogStart { index: meta.index, term: meta.term };
         self.raft.storage_mut().restart_at(start, &mut out.batch);
-        self.log_gc.on_restarted();
+        self.log_gc = LogGc::default();
         let peer = meta.region.peers.iter().find(|peer| peer.id == self.me().id);
         let peer = *peer.expect("checked on receipt");
         let what = SnapshotInstall { region: self.region.id(), peer, meta, file, merged };
@@ -287,7 +275,8 @@ impl Peer {
         self.snapshot.begin_install(what, out.write_number, handed_before);
     }
 
-    /// The merged regions that must be destroyed before the installer begins. Given once.
+    /// Takes the merged regions that must be destroyed before the installer begins. Returns each of
+    /// them once.
     pub(crate) fn take_merge_sources(&mut self) -> Vec<RegionId> {
         self.snapshot.take_merge_sources(&self.apply)
     }
@@ -299,7 +288,7 @@ impl Peer {
 
     /// The region as it will be once the snapshot is installed.
     pub(crate) fn arriving_region(&self) -> Option<&metapb::Region> {
-        self.snapshot.region()
+        self.snapshot.install.as_ref().map(|install| &install.what.meta.region)
     }
 
     /// Starts the installer, if the snapshot is ready for it and the store allows another one.
@@ -322,15 +311,15 @@ impl Peer {
             ..ApplyState::initial(meta.index, meta.term)
         };
         self.apply.restart(&state);
-        self.region.restore_history(meta.merging, meta.region.region_epoch, context.tick);
+        self.restore_history(meta.merging, meta.region.region_epoch, context.tick);
         self.on_data_replaced(meta.index);
         self.raise_safe_point(meta.gc_safe_point);
         let (region, peer) = (meta.region.clone(), self.peer_id());
-        self.apply.push_task(ApplyTask::Register { region, peer, state });
+        self.apply.tasks.push(ApplyTask::Register { region, peer, state });
         if !held.is_empty() {
             let region = self.region.id();
             let proposals = self.requests.proposals.take_up_to(self.apply.handed_index());
-            self.apply.push_task(ApplyTask::Committed { region, entries: held, proposals });
+            self.apply.tasks.push(ApplyTask::Committed { region, entries: held, proposals });
         }
         self.set_region(meta.region, context);
         self.size.reset();
@@ -339,7 +328,7 @@ impl Peer {
         self.publish_delegate(context);
     }
 
-    /// A received file that Raft had no use for; it is to be deleted.
+    /// Takes a received file that Raft has not accepted, so that it can be deleted.
     pub(crate) fn take_refused_snapshot(&mut self) -> Option<ReceivedSnapshot> {
         self.snapshot.take_received().map(|received| received.file)
     }

@@ -11,28 +11,18 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::ids::{PeerId, RegionId, StoreId};
+use proto::ids::{PeerId, StoreId};
 use proto::metapb::Impairment;
 use raft::{LogIndex, Role, Term};
 
+use super::transfer::Transfer;
 use super::{Context, Peer};
 use crate::config::ReadMode;
 use crate::error::RegionError;
 use crate::lease::Lease;
-use crate::local_reader::{ReadDelegate, ReadRegistry};
+use crate::local_reader::ReadDelegate;
 use crate::msg::RequestHeader;
 use crate::time::Instant;
-
-/// The steps of a leader transfer.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Transfer {
-    #[default]
-    None,
-    /// The leader serves, and waits this many more ticks for a response of the target.
-    Asking { ticks_left: u32 },
-    /// Raft transfers the leadership, and requests are refused.
-    Running,
-}
 
 /// The term in which this peer leads, and its right to serve reads.
 ///
@@ -43,141 +33,58 @@ enum Transfer {
 ///    sent: the campaign that it starts overrides the followers' election timeouts, whenever it
 ///    arrives.
 #[derive(Debug, Default)]
-pub(crate) struct Leadership {
+pub(super) struct Leadership {
     term: Option<Term>,
-    lease: Option<Lease>,
+    pub(super) lease: Option<Lease>,
     delegate: Option<Arc<ReadDelegate>>,
-    transfer: Transfer,
+    pub(super) transfer: Transfer,
     /// The target of the last transfer in this term.
-    last_transferee: Option<NonZeroU64>,
+    pub(super) last_transferee: Option<NonZeroU64>,
 }
 
 impl Leadership {
     /// The term that this peer leads.
-    pub(crate) fn term(&self) -> Option<Term> {
+    pub(super) fn term(&self) -> Option<Term> {
         self.term
     }
 
-    pub(crate) fn begin(&mut self, term: Term, lease: Duration) {
+    pub(super) fn begin(&mut self, term: Term, lease: Duration) {
         self.term = Some(term);
         self.lease = Some(Lease::new(term, lease));
     }
 
     /// Leadership is lost. The delegate must have been withdrawn before.
-    pub(crate) fn end(&mut self) {
+    pub(super) fn end(&mut self) {
         debug_assert!(self.delegate.is_none(), "readers would go on");
         *self = Leadership::default();
     }
 
-    /// Where readers find the region, its lease and its safe point; published only while this peer
-    /// may serve.
-    pub(crate) fn delegate(&self) -> Option<&Arc<ReadDelegate>> {
+    /// The delegate in which readers find the region, its lease and its safe point. It is published
+    /// only while this peer may serve.
+    pub(super) fn delegate(&self) -> Option<&Arc<ReadDelegate>> {
         self.delegate.as_ref()
-    }
-
-    pub(crate) fn publish(
-        &mut self,
-        region: RegionId,
-        delegate: ReadDelegate,
-        registry: &ReadRegistry,
-    ) {
-        let delegate = Arc::new(delegate);
-        registry.publish(region, delegate.clone());
-        self.delegate = Some(delegate);
-    }
-
-    pub(crate) fn withdraw(&mut self, region: RegionId, registry: &ReadRegistry) {
-        if self.delegate.take().is_some() {
-            registry.withdraw(region);
-        }
-    }
-
-    pub(crate) fn set_lease_duration(&mut self, duration: Duration) {
-        if let Some(lease) = &mut self.lease {
-            lease.set_duration(duration);
-        }
     }
 
     /// Extends the lease after a quorum has confirmed a message sent at `sent`. Returns whether it
     /// became longer.
-    pub(crate) fn renew_lease(&mut self, sent: Instant) -> bool {
+    pub(super) fn renew_lease(&mut self, sent: Instant) -> bool {
         let Some(term) = self.term else { return false };
         self.lease.as_mut().is_some_and(|lease| lease.renew(term, sent))
     }
 
     /// This leader stops sending heartbeats: it has no lease until a later round is confirmed.
-    pub(crate) fn suspend_lease(&mut self) {
+    pub(super) fn suspend_lease(&mut self) {
         if let Some(lease) = &mut self.lease {
             lease.suspend();
         }
     }
 
-    pub(crate) fn is_lease_void(&self) -> bool {
+    pub(super) fn is_lease_void(&self) -> bool {
         self.lease.is_some_and(|lease| lease.is_void())
     }
 
-    pub(crate) fn is_lease_running_out(&self, now: Instant) -> bool {
+    pub(super) fn is_lease_running_out(&self, now: Instant) -> bool {
         self.lease.is_some_and(|lease| lease.is_running_out(now))
-    }
-
-    /// Publishes the end of the lease to the readers.
-    pub(crate) fn publish_lease(&self) {
-        if let (Some(lease), Some(delegate)) = (self.lease, &self.delegate) {
-            delegate.set_lease(lease.until());
-        }
-    }
-
-    /// A transfer begins if `to` responds within `ticks`.
-    pub(crate) fn ask_transferee(&mut self, to: PeerId, ticks: u32) {
-        self.last_transferee = NonZeroU64::new(to.get());
-        self.transfer = Transfer::Asking { ticks_left: ticks };
-    }
-
-    /// Whether a transfer waits for a response of this peer.
-    pub(crate) fn is_asking(&self, peer: PeerId) -> bool {
-        matches!(self.transfer, Transfer::Asking { .. }) && self.last_transferee() == Some(peer)
-    }
-
-    /// The target has responded that it cannot lead.
-    pub(crate) fn stop_asking(&mut self) {
-        self.transfer = Transfer::None;
-    }
-
-    pub(crate) fn tick_asking(&mut self) {
-        if let Transfer::Asking { ticks_left } = self.transfer {
-            let left = ticks_left.checked_sub(1);
-            self.transfer =
-                left.map_or(Transfer::None, |ticks_left| Transfer::Asking { ticks_left });
-        }
-    }
-
-    pub(crate) fn begin_transfer(&mut self) {
-        if let Some(lease) = &mut self.lease {
-            lease.void_for_transfer();
-        }
-        self.transfer = Transfer::Running;
-    }
-
-    pub(crate) fn last_transferee(&self) -> Option<PeerId> {
-        self.last_transferee.map(|id| PeerId::from(id.get()))
-    }
-
-    /// Whether a transfer has stopped this leader from serving.
-    pub(crate) fn is_transferring(&self) -> bool {
-        self.transfer == Transfer::Running
-    }
-
-    /// Whether a transfer is at any of its steps.
-    pub(crate) fn has_transfer(&self) -> bool {
-        self.transfer != Transfer::None
-    }
-
-    /// The transfer timed out; this peer goes on as leader.
-    pub(crate) fn give_up_transfer(&mut self, has_sent_timeout_now: bool) {
-        self.transfer = Transfer::None;
-        if let Some(lease) = self.lease.as_mut().filter(|_| !has_sent_timeout_now) {
-            lease.allow_renewal();
-        }
     }
 }
 
@@ -198,7 +105,7 @@ impl Peer {
         self.raft.defer_apply(false);
         if let Some(term) = leading {
             self.leadership.begin(term, context.config.lease());
-            self.outgoing.request_heartbeat();
+            self.outgoing.heartbeat_due = true;
             self.load.restart(context.now);
             self.heartbeats.reset(context.tick, self.region.meta());
             // Raft has proposed the first entry of the term itself. Its commit is the first thing
@@ -217,7 +124,7 @@ impl Peer {
         let all_wait =
             self.leadership.is_transferring() && context.impairment != Impairment::Stalled;
         self.leadership.end();
-        self.requests.proposals.set_boundary_index(LogIndex(0));
+        self.requests.proposals.boundary_index = LogIndex(0);
         self.removal_notices.clear();
         let error = self.not_leader();
         self.requests.fail_unproposed(&error);
@@ -258,7 +165,7 @@ impl Peer {
     /// The error for a request that only the leader can serve; it names the leader if that is
     /// known.
     pub(super) fn not_leader(&self) -> RegionError {
-        let leader = self.raft.leader_id().filter(|id| id.0 != self.region.me().id);
+        let leader = self.raft.leader_id().filter(|id| id.0 != self.me().id);
         let leader = leader.and_then(|id| self.find_peer(PeerId::from(id.0))).copied();
         RegionError::NotLeader { region: self.region.id(), leader }
     }
@@ -298,7 +205,8 @@ impl Peer {
         }
         let delegate = ReadDelegate::new(self.region.meta().clone(), self.peer_id(), term);
         delegate.raise_safe_point(self.apply.gc_safe_point());
-        self.leadership.publish(self.region.id(), delegate, context.registry);
+        let delegate = self.leadership.delegate.insert(Arc::new(delegate));
+        context.registry.publish(self.region.id(), delegate.clone());
         self.suspend_full_followers(context);
         self.publish_lease(context);
     }
@@ -309,10 +217,12 @@ impl Peer {
         self.leadership.term() == Some(self.apply.applied_term())
     }
 
-    /// From now on readers that still hold the delegate are refused.
+    /// Invalidates the read delegate: readers that still hold it are refused from now on.
     pub(super) fn withdraw_delegate(&mut self, context: &Context<'_>) {
         self.collect_reads();
-        self.leadership.withdraw(self.region.id(), context.registry);
+        if self.leadership.delegate.take().is_some() {
+            context.registry.withdraw(self.region.id());
+        }
     }
 
     /// Readers at a lower timestamp are refused from now on. A leader announces every raise here
@@ -336,13 +246,17 @@ impl Peer {
         }
         // A store with shorter timeouts would vote before a longer lease has ended.
         let limits = self.region.others().filter_map(|p| context.reports.of(p.store_id).lease());
-        self.leadership.set_lease_duration(limits.fold(context.config.lease(), Ord::min));
+        let duration = limits.fold(context.config.lease(), Ord::min);
+        if let Some(lease) = &mut self.leadership.lease {
+            lease.set_duration(duration);
+        }
         if self.leadership.renew_lease(sent) {
             self.publish_lease(context);
         }
     }
 
-    /// A committed entry was confirmed by a quorum after it was proposed.
+    /// Renews the lease from the time at which the newest committed entry was proposed: a quorum
+    /// has confirmed this leader since then.
     pub(super) fn renew_lease_by_commit(&mut self, context: &Context<'_>) {
         if !self.is_leader() {
             return;
@@ -354,8 +268,12 @@ impl Peer {
     }
 
     pub(super) fn publish_lease(&self, context: &Context<'_>) {
-        if self.has_applied_own_term() && context.config.reads == ReadMode::Lease {
-            self.leadership.publish_lease();
+        if self.has_applied_own_term()
+            && context.config.reads == ReadMode::Lease
+            && let (Some(lease), Some(delegate)) =
+                (self.leadership.lease, self.leadership.delegate())
+        {
+            delegate.set_lease(lease.until());
         }
     }
 

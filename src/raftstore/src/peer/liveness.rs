@@ -6,35 +6,38 @@
 //! nothing else to send ping each other.
 //!
 //! A store's messages do not tell whether its peer still leads. So a peer that has lost its
-//! leadership and knows no leader asks all others (`hibernate.rs`), and its former followers do not
-//! rely on its store from then on. Nor does any peer, leader or follower, that has missed two
-//! heartbeats or their responses: then the usual timeouts apply.
+//! leadership and knows no leader tells all others (`MsgRegionWakeUp`), and its former followers
+//! stop counting its store's messages. Any peer also stops counting them when it has missed two
+//! heartbeats or their responses; then the usual timeouts apply.
 //!
 //! A follower's responses wait for its log writes. While those are slow, its store says so, and
 //! counts for the quorum of a leader however long they take.
 //!
-//! Leases rest on the followers' election timeouts, which only get longer by all this.
+//! Leases stay safe: they rest on the followers' election timeouts, which these rules only
+//! lengthen.
 
 use proto::ids::{PeerId, StoreId};
-use proto::metapb::{self, PeerRole};
+use proto::metapb;
 use raft::{LogIndex, NodeId, ProgressState, Role};
 
 use super::tick::quiet_heartbeat_ticks;
 use super::{Context, Peer};
 use crate::config::Config;
+use crate::membership::has_majority;
 
 #[derive(Clone, Copy, Debug)]
 struct Contact {
     id: PeerId,
     tick: u64,
-    /// While the peer lacks committed entries: its matched index, and when that was first seen.
+    /// The matched index of a peer that lacks committed entries, and the tick at which it was first
+    /// seen.
     lag: Option<(LogIndex, u64)>,
 }
 
 /// When each of the region's peers was last heard from, and since when its log has not grown, in
 /// ticks of the store. Used by the leader.
 #[derive(Debug, Default)]
-pub(crate) struct PeerHeartbeats {
+pub(super) struct PeerHeartbeats {
     last: Box<[Contact]>,
 }
 
@@ -48,18 +51,18 @@ impl PeerHeartbeats {
     }
 
     /// Counts every peer as heard from at `tick`: this peer has just become leader.
-    pub(crate) fn reset(&mut self, tick: u64, region: &metapb::Region) {
+    pub(super) fn reset(&mut self, tick: u64, region: &metapb::Region) {
         self.last = Box::default();
         self.update_members(tick, region);
     }
 
     /// The region's peers have changed. New ones count as heard from at `tick`.
-    pub(crate) fn update_members(&mut self, tick: u64, region: &metapb::Region) {
+    pub(super) fn update_members(&mut self, tick: u64, region: &metapb::Region) {
         let ids = region.peers.iter().map(|peer| PeerId::from(peer.id));
         self.last = ids.map(|id| self.get(id).unwrap_or(Contact { id, tick, lag: None })).collect();
     }
 
-    pub(crate) fn record(&mut self, id: PeerId, tick: u64) {
+    pub(super) fn record(&mut self, id: PeerId, tick: u64) {
         if let Some(contact) = self.get_mut(id) {
             contact.tick = tick;
         }
@@ -67,14 +70,14 @@ impl PeerHeartbeats {
 
     /// The peer's store was heard from at `tick`, which counts for the peer unless it was heard
     /// from since.
-    pub(crate) fn record_store(&mut self, id: PeerId, tick: u64) {
+    fn record_store(&mut self, id: PeerId, tick: u64) {
         if let Some(contact) = self.get_mut(id) {
             contact.tick = tick.max(contact.tick);
         }
     }
 
     /// Notes the matched index of a peer that lags; `None` if it does not.
-    pub(crate) fn record_lag(&mut self, id: PeerId, matched: Option<LogIndex>, tick: u64) {
+    pub(super) fn record_lag(&mut self, id: PeerId, matched: Option<LogIndex>, tick: u64) {
         if let Some(contact) = self.get_mut(id)
             && contact.lag.map(|(index, _)| index) != matched
         {
@@ -83,18 +86,18 @@ impl PeerHeartbeats {
     }
 
     /// For how many ticks a peer has lagged at `matched`.
-    pub(crate) fn stalled_ticks(&self, id: PeerId, matched: LogIndex, tick: u64) -> Option<u64> {
+    pub(super) fn stalled_ticks(&self, id: PeerId, matched: LogIndex, tick: u64) -> Option<u64> {
         let (index, since) = self.get(id)?.lag?;
         (index == matched).then_some(tick.saturating_sub(since))
     }
 
     /// For how many ticks a peer has been silent; `None` if it is no member.
-    pub(crate) fn silent_ticks(&self, id: PeerId, tick: u64) -> Option<u64> {
+    pub(super) fn silent_ticks(&self, id: PeerId, tick: u64) -> Option<u64> {
         self.get(id).map(|contact| tick.saturating_sub(contact.tick))
     }
 
     /// Whether a peer was heard from within the last `timeout_ticks`.
-    pub(crate) fn is_live(&self, id: PeerId, tick: u64, timeout_ticks: u32) -> bool {
+    pub(super) fn is_live(&self, id: PeerId, tick: u64, timeout_ticks: u32) -> bool {
         self.silent_ticks(id, tick).is_some_and(|silent| silent < u64::from(timeout_ticks))
     }
 }
@@ -105,8 +108,8 @@ fn leader_store_ticks(config: &Config) -> u32 {
     2 * quiet_heartbeat_ticks(config)
 }
 
-/// For how long a leader relies on the store of a follower that sends nothing itself. Shorter, so
-/// that a leader without a quorum steps down in time.
+/// For how long a leader relies on the store of a follower that sends nothing itself. It is shorter
+/// than [`leader_store_ticks`], so that a leader without a quorum steps down in time.
 fn follower_store_ticks(config: &Config) -> u64 {
     u64::from(quiet_heartbeat_ticks(config)) * 3 / 2
 }
@@ -162,7 +165,8 @@ impl Peer {
             && !self.find_peer(id).is_some_and(has_store_failed)
     }
 
-    /// While the region was hibernated its peers sent nothing, but their stores did.
+    /// Counts the last message of each store as one of its peer, which sent nothing while the
+    /// region was hibernated.
     pub(super) fn record_store_contacts(&mut self, context: &Context<'_>) {
         for peer in &self.region.meta().peers {
             let tick = context.stores.last_contact_tick(StoreId::from(peer.store_id));
@@ -184,17 +188,8 @@ impl Peer {
 
     /// Whether the stores that have not failed hold a majority of the voters.
     pub(crate) fn has_live_majority(&self, context: &Context<'_>) -> bool {
-        self.is_majority(|peer| {
+        has_majority(self.region(), |peer| {
             peer.id == self.me().id || !context.stores.has_failed(peer.store_id.into())
-        })
-    }
-
-    /// Whether the voters that count are a majority, in both halves of a joint membership.
-    pub(super) fn is_majority(&self, counts: impl Fn(&metapb::Peer) -> bool) -> bool {
-        [PeerRole::IncomingVoter, PeerRole::DemotingVoter].into_iter().all(|half| {
-            let peers = self.region().peers.iter();
-            let voters = peers.filter(|peer| [PeerRole::Voter, half].contains(&peer.role()));
-            2 * voters.clone().filter(|peer| counts(peer)).count() > voters.count()
         })
     }
 }

@@ -24,24 +24,24 @@ const BUSY_PERIODS: u32 = 10;
 const SAMPLE_EVERY: u64 = 16;
 
 #[derive(Debug, Default)]
-pub(crate) struct RegionLoad {
+pub(super) struct RegionLoad {
     flow: Flow,
     flow_since: Instant,
     /// Requests since `period_since`.
     requests: u64,
     period_since: Instant,
     busy_periods: u32,
-    /// Only of regions that are written or read.
+    /// The sample exists only while the region is written or read.
     sample: Option<Box<KeySample>>,
 }
 
 impl RegionLoad {
     /// Starts counting anew: this peer has become leader.
-    pub(crate) fn restart(&mut self, now: Instant) {
+    pub(super) fn restart(&mut self, now: Instant) {
         *self = RegionLoad { flow_since: now, period_since: now, ..RegionLoad::default() };
     }
 
-    pub(crate) fn on_write(&mut self, request: &Request) {
+    pub(super) fn on_write(&mut self, request: &Request) {
         self.requests += 1;
         if self.requests.is_multiple_of(SAMPLE_EVERY)
             && let Some(key) = first_key(request)
@@ -50,12 +50,12 @@ impl RegionLoad {
         }
     }
 
-    pub(crate) fn on_applied(&mut self, growth: &Growth) {
+    pub(super) fn on_applied(&mut self, growth: &Growth) {
         self.flow.bytes_written += growth.written_bytes;
         self.flow.keys_written += growth.written_keys + growth.deleted_keys;
     }
 
-    pub(crate) fn on_reads(&mut self, load: ReadLoad) {
+    fn on_reads(&mut self, load: ReadLoad) {
         self.requests += load.reads;
         self.flow.keys_read += load.keys;
         self.flow.bytes_read += load.bytes;
@@ -66,14 +66,14 @@ impl RegionLoad {
     }
 
     /// What clients did since the last call.
-    pub(crate) fn take_flow(&mut self, now: Instant) -> Flow {
+    pub(super) fn take_flow(&mut self, now: Instant) -> Flow {
         let interval_ms = now.since(self.flow_since).as_millis() as u64;
         self.flow_since = now;
         Flow { interval_ms, ..std::mem::take(&mut self.flow) }
     }
 
     /// Ends a period. Returns sampled keys if the region has been too busy for too long.
-    pub(crate) fn end_period(&mut self, now: Instant, limit_per_second: u64) -> Option<Vec<Bytes>> {
+    fn end_period(&mut self, now: Instant, limit_per_second: u64) -> Option<Vec<Bytes>> {
         let ms = now.since(self.period_since).as_millis() as u64;
         let requests = std::mem::take(&mut self.requests);
         self.period_since = now;
@@ -110,7 +110,8 @@ impl Peer {
         }
     }
 
-    /// A period of `split_check_ticks` has passed at the leader.
+    /// Ends a period of `split_check_ticks` at the leader, and requests a split if the region has
+    /// been busy for too long.
     pub(super) fn tick_load(&mut self, context: &Context<'_>) {
         self.collect_reads();
         let limit = context.config.split_requests_per_second;

@@ -23,66 +23,46 @@ use crate::ready::ReadyBuilder;
 /// Entries are deleted only after the applier has recorded the truncated position with its data;
 /// after a crash the peer would otherwise look for entries that are gone.
 #[derive(Debug, Default)]
-pub(crate) struct LogGc {
+pub(super) struct LogGc {
     /// Estimated bytes appended since the start of the log.
     log_bytes: u64,
-    /// Whether entries were appended since [`LogGc::take_active`].
+    /// Whether entries were appended since the last check for an idle region.
     active: bool,
     /// The position last proposed, which is not proposed again.
     proposed: LogIndex,
-    /// Recorded by the applier; deleted with the next log write.
+    /// The position that the applier has recorded as truncated. The next log write deletes the
+    /// entries up to it.
     compacted: Option<(LogIndex, Term)>,
 }
 
 impl LogGc {
-    pub(crate) fn on_appended(&mut self, bytes: u64) {
+    pub(super) fn on_appended(&mut self, bytes: u64) {
         self.log_bytes += bytes;
         self.active = true;
     }
 
-    pub(crate) fn on_compacted(&mut self, index: LogIndex, term: Term) {
+    pub(super) fn on_compacted(&mut self, index: LogIndex, term: Term) {
         if self.compacted.is_none_or(|(old, _)| old < index) {
             self.compacted = Some((index, term));
         }
     }
 
-    /// A snapshot has replaced the log.
-    pub(crate) fn on_restarted(&mut self) {
-        *self = LogGc::default();
-    }
-
-    pub(crate) fn on_leadership_lost(&mut self) {
+    pub(super) fn on_leadership_lost(&mut self) {
         self.proposed = LogIndex(0);
     }
 
-    pub(crate) fn has_compacted(&self) -> bool {
+    pub(super) fn has_compacted(&self) -> bool {
         self.compacted.is_some()
     }
 
-    pub(crate) fn take_compacted(&mut self) -> Option<(LogIndex, Term)> {
-        self.compacted.take()
-    }
-
     /// The log was truncated: of `before` entries `after` are left.
-    pub(crate) fn on_truncated(&mut self, before: u64, after: u64) {
+    fn on_truncated(&mut self, before: u64, after: u64) {
         self.log_bytes = self.log_bytes * after / before.max(1);
-    }
-
-    pub(crate) fn take_active(&mut self) -> bool {
-        std::mem::take(&mut self.active)
-    }
-
-    pub(crate) fn is_proposed(&self, index: LogIndex) -> bool {
-        index <= self.proposed
-    }
-
-    pub(crate) fn on_proposed(&mut self, index: LogIndex) {
-        self.proposed = index;
     }
 
     /// The limit in entries for a log of `count` applied entries. The limit in bytes counts with
     /// the average entry size.
-    pub(crate) fn count_limit(&self, count: u64, count_max: u64, bytes_max: u64) -> u64 {
+    fn count_limit(&self, count: u64, count_max: u64, bytes_max: u64) -> u64 {
         let average_bytes = (self.log_bytes / count.max(1)).max(1);
         count_max.min(bytes_max / average_bytes)
     }
@@ -91,7 +71,7 @@ impl LogGc {
 /// Where to compact the log to, or `None` if it is short. `needed` is the lowest index that a live
 /// follower still has to be sent; for a slow one no more than `lag_factor` times the limit are
 /// kept.
-pub(crate) fn compact_index(
+fn compact_index(
     truncated: LogIndex,
     applied: LogIndex,
     needed: LogIndex,
@@ -112,7 +92,7 @@ pub(crate) fn compact_index(
 const SETTLED_ENTRY_BYTES: u64 = 8 << 10;
 
 impl Peer {
-    /// A tick has passed at the leader.
+    /// Checks every `log_gc_ticks` whether this leader's log can be compacted.
     pub(super) fn tick_log_gc(&mut self, context: &Context<'_>) {
         let period = u64::from(context.config.log_gc_ticks);
         if context.tick.wrapping_add(self.region.id().get()).is_multiple_of(period) {
@@ -123,7 +103,7 @@ impl Peer {
     /// Limits the entries in memory. A region in which nothing happens keeps none.
     pub(super) fn trim_entry_cache(&mut self, context: &Context<'_>) {
         let check = context.tick.is_multiple_of(u64::from(context.config.log_gc_ticks));
-        let idle = check && !self.log_gc.take_active();
+        let idle = check && !std::mem::take(&mut self.log_gc.active);
         let keep_bytes = if idle { 0 } else { context.entry_cache_bytes };
         let written = self.raft.persisted_index();
         let done = self.apply.applied_index().min(written);
@@ -132,7 +112,7 @@ impl Peer {
 
     /// Whether the entry at `index` is neither compacted nor proposed for compaction here.
     pub(super) fn keeps_entry(&self, index: LogIndex) -> bool {
-        index > self.raft.storage().truncated_index() && !self.log_gc.is_proposed(index)
+        index > self.raft.storage().truncated_index() && index > self.log_gc.proposed
     }
 
     fn propose_compaction(&mut self, context: &Context<'_>) {
@@ -166,19 +146,19 @@ impl Peer {
     }
 
     fn propose_compaction_to(&mut self, index: LogIndex, context: &Context<'_>) {
-        if self.log_gc.is_proposed(index) {
+        if index <= self.log_gc.proposed {
             return;
         }
         let Ok(term) = raft::Storage::term(self.raft.storage(), index) else { return };
         // If it cannot be proposed now, the next check tries again.
         if self.propose_command(Command::CompactLog { index, term }, context).is_ok() {
-            self.log_gc.on_proposed(index);
+            self.log_gc.proposed = index;
         }
     }
 
     /// The highest applied index that every member has, live or not.
     fn index_on_all_members(&self) -> LogIndex {
-        let (me, applied) = (self.region.me().id, self.apply.applied_index());
+        let (me, applied) = (self.me().id, self.apply.applied_index());
         let progress = self.raft.status().progress;
         let others = progress.iter().filter(|p| p.id.0 != me).map(|p| p.matched);
         others.min().unwrap_or(applied).min(applied)
@@ -186,10 +166,11 @@ impl Peer {
 
     /// The lowest index that a live follower still has to be sent.
     fn index_needed_by_followers(&self) -> LogIndex {
-        let me = self.region.me().id;
+        let me = self.me().id;
         let progress = self.raft.status().progress;
         let live = progress.iter().filter(|p| p.id.0 != me && p.recent_active);
-        // One without disk space would make the log take that of the others.
+        // A follower without disk space does not count: the log that is kept for it would fill the
+        // disks of the others.
         let live = live.filter(|p| !self.raft.is_suspended(p.id));
         let needed = live.map(|p| match p.state {
             ProgressState::Snapshot => p.pending_snapshot.next(),
@@ -200,7 +181,7 @@ impl Peer {
 
     /// Deletes the entries that the applier has recorded as truncated.
     pub(super) fn delete_compacted(&mut self, out: &mut ReadyBuilder) {
-        let Some((index, term)) = self.log_gc.take_compacted() else { return };
+        let Some((index, term)) = self.log_gc.compacted.take() else { return };
         let applied = self.apply.applied_index();
         let storage = self.raft.storage_mut();
         let before = applied.distance_from(storage.truncated_index());

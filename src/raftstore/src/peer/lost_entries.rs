@@ -1,4 +1,4 @@
-//! A peer whose log has less than it once acknowledged.
+//! A peer that has lost entries which it had acknowledged.
 //!
 //! A leader sends a peer no commit index beyond what that peer has acknowledged in this term. If
 //! the log ends before it, the peer has lost entries: the disk of its store was put back from an
@@ -19,14 +19,14 @@ use crate::records::{self, ReadError};
 
 /// Heartbeats with a commit index beyond this peer's log.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct LostEntries {
-    /// When the first of them arrived.
-    pub(crate) since_tick: u64,
-    pub(crate) commit: LogIndex,
+pub(super) struct LostEntries {
+    /// The tick at which the first of these heartbeats arrived.
+    pub(super) since_tick: u64,
+    pub(super) commit: LogIndex,
     /// Whether they have arrived for an election timeout, with no other in between.
-    pub(crate) is_certain: bool,
-    /// Whether that is on disk, or in a log write.
-    pub(crate) is_recorded: bool,
+    pub(super) is_certain: bool,
+    /// Whether the loss is recorded on disk, or in a log write.
+    pub(super) is_recorded: bool,
 }
 
 impl Peer {
@@ -50,17 +50,18 @@ impl Peer {
 
     /// Adds the record of a loss to the log write, once.
     pub(super) fn record_lost_entries(&mut self, out: &mut ReadyBuilder) {
+        let peer = self.peer_id();
         if self.has_unrecorded_loss()
             && let Some(lost) = &mut self.lost_entries
         {
-            let record = records::encode_lost_entries(self.region.peer_id(), lost.commit);
+            let record = records::encode_lost_entries(peer, lost.commit);
             out.batch.put(Cf::Raft, Key::LostEntries(self.region.id()).encode(), record);
             out.sync = true;
             lost.is_recorded = true;
         }
     }
 
-    /// Learns from the outcome of a heartbeat.
+    /// Notes whether Raft has refused a heartbeat because its commit index is beyond the log.
     pub(super) fn check_lost_entries(
         &mut self,
         outcome: &Result<(), raft::Error>,

@@ -18,7 +18,7 @@
 
 use proto::ids::{PeerId, RegionId};
 use proto::metapb::{self, PeerRole};
-use proto::raft_serverpb::{ExtraMessage, ExtraMessageType, RaftMessage};
+use proto::raft_serverpb::{ExtraMessageType, RaftMessage};
 use raft::{EntryKind, LogIndex, ProgressState, StorageError, Term};
 
 use super::propose::refused;
@@ -26,29 +26,48 @@ use super::{Context, Peer};
 use crate::apply::Effect;
 use crate::command::Command;
 use crate::error::RegionError;
-use crate::records::MergeState;
+use crate::records::{MergeState, has_passed};
 
 /// Bytes of entries read at once when looking for a `PrepareMerge`.
 const SCAN_BYTES_MAX: u64 = 1 << 20;
 
+/// The state of a region while it is the source of a merge.
+#[derive(Debug)]
+pub(super) struct Frozen {
+    merge: MergeState,
+    /// The tick at which the region was frozen here; 0 if that was before the store was opened.
+    since_tick: u64,
+}
+
 impl Peer {
+    /// Takes over the merge and the snapshot epoch that were read from disk or came by a snapshot.
+    pub(super) fn restore_history(
+        &mut self,
+        merging: Option<MergeState>,
+        snapshot_epoch: Option<metapb::RegionEpoch>,
+        tick: u64,
+    ) {
+        self.frozen = merging.map(|merge| Box::new(Frozen { merge, since_tick: tick }));
+        self.snapshot_epoch = snapshot_epoch.unwrap_or_default();
+    }
+
     /// Whether the region is frozen as the source of a merge.
     pub(crate) fn is_merging(&self) -> bool {
-        self.region.merging().is_some()
+        self.frozen.is_some()
     }
 
     pub(crate) fn merging(&self) -> Option<&MergeState> {
-        self.region.merging()
+        self.frozen.as_ref().map(|frozen| &frozen.merge)
     }
 
     /// The tick at which the region was frozen here.
     pub(crate) fn merging_since(&self) -> u64 {
-        self.region.merging_since()
+        self.frozen.as_ref().map_or(0, |frozen| frozen.since_tick)
     }
 
     /// Whether this store applied, from the log, the change that took the region past `epoch`.
     pub(crate) fn has_passed(&self, epoch: metapb::RegionEpoch) -> bool {
-        self.region.has_passed(epoch)
+        has_passed(self.region(), Some(self.snapshot_epoch), epoch)
     }
 
     /// The target of the last `PrepareMerge` in the log, applied or not.
@@ -80,11 +99,11 @@ impl Peer {
                 self.freeze(region.clone(), merging.clone(), context);
             }
             Effect::NewVersion { region } => {
-                self.region.unfreeze();
+                self.frozen = None;
                 self.set_region(region.clone(), context);
             }
             Effect::Merged { region, .. } => {
-                self.region.set_siblings(Default::default());
+                self.region.siblings = Default::default();
                 self.size.reset();
                 self.set_region(region.clone(), context);
                 // Tells the followers the commit index: the source's peers wait there for the
@@ -96,7 +115,7 @@ impl Peer {
     }
 
     fn freeze(&mut self, region: metapb::Region, merging: MergeState, context: &Context<'_>) {
-        self.region.freeze(merging, context.tick);
+        self.frozen = Some(Box::new(Frozen { merge: merging, since_tick: context.tick }));
         self.set_region(region, context);
         self.requests.fail_unproposed(&RegionError::Merging { region: self.region.id() });
         self.raft.storage_mut().snapshot_requests_mut().clear();
@@ -120,7 +139,7 @@ impl Peer {
             let replicating = progress.recent_active
                 && progress.state != ProgressState::Snapshot
                 && self.keeps_entry(progress.matched.next());
-            let me = progress.id.0 == self.region.me().id;
+            let me = progress.id.0 == self.me().id;
             if !me && !replicating {
                 let peer = progress.id;
                 return Err(refused(format!("peer {peer} is down, or waits for a snapshot")));
@@ -188,18 +207,12 @@ impl Peer {
         epoch: metapb::RegionEpoch,
     ) -> Option<RaftMessage> {
         let leader = self.raft.leader_id()?;
-        Some(RaftMessage {
-            region_id: self.region.id().get(),
-            from_peer: Some(self.me()),
-            to_peer: Some(*self.find_peer(PeerId::from(leader.0))?),
-            region_epoch: Some(epoch),
-            extra_msg: Some(ExtraMessage {
-                r#type: ExtraMessageType::MsgAbandonMerge.into(),
-                region_id: source.get(),
-                ..ExtraMessage::default()
-            }),
-            ..RaftMessage::default()
-        })
+        let leader = self.find_peer(PeerId::from(leader.0))?;
+        let mut message =
+            self.extra_message(leader, ExtraMessageType::MsgAbandonMerge, LogIndex(0));
+        message.region_epoch = Some(epoch);
+        message.extra_msg.as_mut()?.region_id = source.get();
+        Some(message)
     }
 
     /// The merge target's log says that the entry at `index`, of `term`, is committed in this

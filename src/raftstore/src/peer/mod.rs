@@ -2,8 +2,8 @@
 //!
 //! # Vocabulary
 //! *Leading* means being the Raft leader of a term; *serving* means leading and having applied
-//! everything of earlier terms.
-//! *Handed over*: given to the applier. *Applied*: reported back by it.
+//! everything of earlier terms. An entry is *handed over* when it is given to the applier, and
+//! *applied* when the applier has reported it back.
 //!
 //! # Structure
 //! Each file holds one feature: its state, which is a field of [`Peer`], and the methods of `Peer`
@@ -70,7 +70,6 @@ mod tick;
 mod transfer;
 mod write;
 
-use proto::ids::PeerId;
 use proto::metapb;
 use raft::{LogIndex, RawNode};
 
@@ -91,6 +90,7 @@ use self::liveness::PeerHeartbeats;
 use self::load::RegionLoad;
 use self::log_gc::LogGc;
 use self::lost_entries::LostEntries;
+use self::merge::Frozen;
 use self::messages::Outgoing;
 use self::propose::ClientRequests;
 use self::ready::Persistence;
@@ -99,7 +99,6 @@ use self::removal::{RemovalNotices, StaleCheck};
 use self::size::RegionSize;
 use self::storage::PeerStorage;
 use self::tick::TickRate;
-use crate::command::Epoch;
 
 /// This store's replica of one region.
 pub(crate) struct Peer {
@@ -125,6 +124,9 @@ pub(crate) struct Peer {
     tick_rate: TickRate,
     outgoing: Outgoing,
     lost_entries: Option<Box<LostEntries>>,
+    frozen: Option<Box<Frozen>>,
+    /// The region's epoch when its state last came by a snapshot; 0 if it never did.
+    snapshot_epoch: metapb::RegionEpoch,
 }
 
 impl Peer {
@@ -150,41 +152,9 @@ impl Peer {
             tick_rate: TickRate::default(),
             outgoing: Outgoing::default(),
             lost_entries: None,
+            frozen: None,
+            snapshot_epoch: metapb::RegionEpoch::default(),
         }
-    }
-
-    /// The region as of what is applied.
-    pub(crate) fn region(&self) -> &metapb::Region {
-        self.region.meta()
-    }
-
-    /// The region's epoch as of what is applied.
-    pub(crate) fn epoch(&self) -> Epoch {
-        self.region.epoch()
-    }
-
-    /// This store's entry in the region.
-    pub(crate) fn me(&self) -> metapb::Peer {
-        self.region.me()
-    }
-
-    pub(crate) fn peer_id(&self) -> PeerId {
-        self.region.peer_id()
-    }
-
-    pub(crate) fn find_peer(&self, id: PeerId) -> Option<&metapb::Peer> {
-        self.region.find_peer(id)
-    }
-
-    /// Whether this peer knows its region's members: a peer that a message created does not, until
-    /// its first snapshot is installed or its region is split off here.
-    pub(crate) fn is_initialized(&self) -> bool {
-        self.region.is_initialized()
-    }
-
-    /// Whether the region no longer lists this peer.
-    pub(crate) fn is_removed(&self) -> bool {
-        self.region.is_removed()
     }
 
     pub(crate) fn is_leader(&self) -> bool {

@@ -16,7 +16,7 @@ use crate::ready::ReadyBuilder;
 pub(super) struct LogReads {
     /// The first index of each wanted read; followers take turns.
     wanted: VecDeque<LogIndex>,
-    /// The store knows of the first one: it is queued or being read.
+    /// Whether the store knows of the first wanted read, which is then queued or running.
     requested: bool,
     /// The result of the last read, while Raft tries again.
     entries: Vec<Entry>,
@@ -55,7 +55,7 @@ impl LogReads {
         self.wanted.front().copied()
     }
 
-    /// Ends the first request.
+    /// Ends the first request, and keeps its entries for Raft.
     pub(super) fn on_read(&mut self, previous_term: Option<Term>, entries: Vec<Entry>) {
         self.wanted.pop_front();
         (self.requested, self.previous_term, self.entries) = (false, previous_term, entries);
@@ -69,13 +69,13 @@ impl LogReads {
 }
 
 impl Peer {
-    /// Whether this leader wants old entries for followers that lag, and has to wait for its turn.
-    /// Returns true once for each turn.
+    /// Whether this leader needs old entries for followers that lag. Returns true once for each
+    /// request, which the store then queues.
     pub(crate) fn requests_log_reads(&mut self) -> bool {
         self.raft.storage_mut().take_read_request()
     }
 
-    /// It is this peer's turn: has the entries read, if they are still of use.
+    /// Asks the log reader for the old entries that Raft wants, unless they are no longer needed.
     pub(crate) fn begin_log_read(&mut self, context: &Context<'_>, out: &mut ReadyBuilder) {
         let (Some(term), Some(wanted)) =
             (self.leadership.term(), self.raft.storage().wanted_entries())

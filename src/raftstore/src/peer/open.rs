@@ -68,8 +68,8 @@ impl Peer {
         let apply = ApplyProgress::unregistered(&state);
         let mut peer = Peer::build(region, me, storage, apply, config)?;
         peer.load_lost_entries(engine.as_ref())?;
-        peer.region.restore_history(merging, snapshot_epoch, 0);
-        peer.apply.push_task(register);
+        peer.restore_history(merging, snapshot_epoch, 0);
+        peer.apply.tasks.push(register);
         Ok(peer)
     }
 
@@ -191,7 +191,7 @@ fn raft_config(
         // the other.
         campaign_delay_ticks: config.election_timeout_ticks / 2,
         heartbeat_interval_ticks: config.heartbeat_ticks,
-        // Leases rest on both.
+        // Leases are safe only with both pre-vote and the check for a quorum.
         pre_vote: true,
         check_quorum: true,
         read_only: raft::ReadOnlyOption::Safe,

@@ -23,9 +23,9 @@ enum State {
     Wanted,
     /// The applier was asked.
     Requested,
-    /// Made, and waiting for Raft to ask again.
+    /// The snapshot is made, and waits for Raft to ask again.
     Made(SnapshotReady),
-    /// Given to Raft, whose message is about to be sent.
+    /// Raft has the snapshot, and its message is about to be sent.
     Taken(SnapshotReady),
 }
 
@@ -44,12 +44,12 @@ impl Request {
 
 /// The requests of one region, by receiver.
 #[derive(Debug, Default)]
-pub(crate) struct SnapshotRequests {
+pub(super) struct SnapshotRequests {
     requests: BTreeMap<PeerId, Request>,
 }
 
 impl SnapshotRequests {
-    /// Raft needs a snapshot for `to` at `at_least` or later. `None`: not yet.
+    /// Returns a snapshot for `to` at `at_least` or later. If there is none yet, it is requested.
     pub(super) fn get(&mut self, to: PeerId, at_least: LogIndex) -> Option<Snapshot> {
         let request = self.requests.entry(to).or_insert_with(|| Request::new(State::Wanted));
         let made = match &request.state {
@@ -71,12 +71,12 @@ impl SnapshotRequests {
     }
 
     /// Whether there are requests that the applier does not know of.
-    pub(crate) fn has_wanted(&self) -> bool {
+    pub(super) fn has_wanted(&self) -> bool {
         self.requests.values().any(|request| matches!(request.state, State::Wanted))
     }
 
     /// The receivers of up to `count_max` snapshots that the applier is now asked for.
-    pub(crate) fn take_wanted(&mut self, count_max: usize) -> Vec<PeerId> {
+    fn take_wanted(&mut self, count_max: usize) -> Vec<PeerId> {
         let requests = self.requests.iter_mut();
         let wanted = requests.filter(|(_, request)| matches!(request.state, State::Wanted));
         let mut taken = Vec::new();
@@ -88,7 +88,7 @@ impl SnapshotRequests {
     }
 
     /// The applier has made a snapshot.
-    pub(crate) fn on_made(&mut self, ready: SnapshotReady) {
+    fn on_made(&mut self, ready: SnapshotReady) {
         if let Some(request) = self.requests.get_mut(&ready.to)
             && matches!(request.state, State::Requested)
         {
@@ -97,7 +97,7 @@ impl SnapshotRequests {
     }
 
     /// Takes the snapshot that belongs to a message for `to`.
-    pub(crate) fn take_for_message(&mut self, to: PeerId) -> Option<SnapshotReady> {
+    fn take_for_message(&mut self, to: PeerId) -> Option<SnapshotReady> {
         let request = self.requests.remove(&to)?;
         match request.state {
             State::Taken(ready) => Some(ready),
@@ -109,12 +109,12 @@ impl SnapshotRequests {
     }
 
     /// How many requests hold, or will soon hold, a snapshot of the engine.
-    pub(crate) fn open_count(&self) -> usize {
+    fn open_count(&self) -> usize {
         self.requests.values().filter(|request| !matches!(request.state, State::Wanted)).count()
     }
 
     /// Drops the requests that have made no progress for `keep_ticks`.
-    pub(crate) fn tick(&mut self, keep_ticks: u32) {
+    pub(super) fn tick(&mut self, keep_ticks: u32) {
         self.requests.retain(|_, request| {
             request.age_ticks += 1;
             request.age_ticks < keep_ticks
@@ -122,7 +122,7 @@ impl SnapshotRequests {
     }
 
     /// Drops all requests, because leadership is lost.
-    pub(crate) fn clear(&mut self) {
+    pub(super) fn clear(&mut self) {
         self.requests.clear();
     }
 }

@@ -18,26 +18,26 @@ use crate::time::Instant;
 
 /// The client requests that this peer has taken in and not answered yet.
 #[derive(Debug, Default)]
-pub(crate) struct ClientRequests {
-    pub(crate) writes: WriteQueue,
-    pub(crate) proposals: Proposals,
-    pub(crate) reads: ReadQueue,
+pub(super) struct ClientRequests {
+    pub(super) writes: WriteQueue,
+    pub(super) proposals: Proposals,
+    pub(super) reads: ReadQueue,
 }
 
 impl ClientRequests {
-    pub(crate) fn is_idle(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         self.writes.is_empty() && self.proposals.len() == 0 && self.reads.is_idle()
     }
 
     /// Answers all requests that were not proposed, that is, queued writes and all reads, with
     /// `error`. They have had no effect.
-    pub(crate) fn fail_unproposed(&mut self, error: &RegionError) {
+    pub(super) fn fail_unproposed(&mut self, error: &RegionError) {
         self.writes.take_replies().into_iter().for_each(|reply| reply.fail(error.clone()));
         self.reads.take_replies().into_iter().for_each(|reply| reply.fail(error.clone()));
     }
 
     /// Answers all pending requests with `error`.
-    pub(crate) fn fail_all(&mut self, error: &RegionError) {
+    pub(super) fn fail_all(&mut self, error: &RegionError) {
         let writes = self.writes.take_replies();
         for reply in writes.into_iter().chain(self.proposals.take_replies()) {
             reply.fail(error.clone());
@@ -60,15 +60,15 @@ struct PendingProposal {
 /// 2. A proposal may outlast its leadership. Another leader may put another entry at the same
 ///    index, so the applier compares the terms.
 #[derive(Debug, Default)]
-pub(crate) struct Proposals {
+pub(super) struct Proposals {
     pending: VecDeque<PendingProposal>,
     /// The last change of the region's boundaries proposed by this leadership.
-    boundary_index: LogIndex,
+    pub(super) boundary_index: LogIndex,
 }
 
 impl Proposals {
     /// Notes an entry proposed at `now`. `replies` is empty if nobody waits for it.
-    pub(crate) fn push(
+    pub(super) fn push(
         &mut self,
         index: LogIndex,
         term: Term,
@@ -83,37 +83,27 @@ impl Proposals {
         self.pending.push_back(PendingProposal { proposal, proposed_at: now });
     }
 
-    /// The entry at `index` is a split, or belongs to a merge.
-    pub(crate) fn set_boundary_index(&mut self, index: LogIndex) {
-        self.boundary_index = index;
-    }
-
-    /// The last proposed change of the region's boundaries; 0 if there was none in this leadership.
-    pub(crate) fn boundary_index(&self) -> LogIndex {
-        self.boundary_index
-    }
-
     /// When the newest entry of `term` at or below `commit` was proposed.
-    pub(crate) fn newest_committed_at(&self, term: Term, commit: LogIndex) -> Option<Instant> {
+    pub(super) fn newest_committed_at(&self, term: Term, commit: LogIndex) -> Option<Instant> {
         let committed = self.pending.iter().take_while(|p| p.proposal.index <= commit);
         committed.last().filter(|p| p.proposal.term == term).map(|pending| pending.proposed_at)
     }
 
     /// Takes the proposals up to and including `last`, whose entries go to the applier; those
     /// without replies are left out.
-    pub(crate) fn take_up_to(&mut self, last: LogIndex) -> Vec<Proposal> {
+    pub(super) fn take_up_to(&mut self, last: LogIndex) -> Vec<Proposal> {
         let count = self.pending.partition_point(|pending| pending.proposal.index <= last);
         let taken = self.pending.drain(..count).map(|pending| pending.proposal);
         taken.filter(|proposal| !proposal.replies.is_empty()).collect()
     }
 
     /// Drops all proposals, which answers `StaleCommand`: a later leader may still commit them.
-    pub(crate) fn give_up(&mut self) {
+    pub(super) fn give_up(&mut self) {
         self.pending.clear();
     }
 
     /// Gives up all but the replies that await their outcome, of entries before `end`.
-    pub(crate) fn keep_awaited(&mut self, end: LogIndex) {
+    pub(super) fn keep_awaited(&mut self, end: LogIndex) {
         self.pending.retain_mut(|PendingProposal { proposal, .. }| {
             let others = proposal.replies.iter_mut().filter(|reply| !reply.awaits_outcome());
             others.for_each(|reply| *reply = Reply::ignored());
@@ -121,21 +111,21 @@ impl Proposals {
         });
     }
 
-    pub(crate) fn last_proposed_at(&self) -> Option<Instant> {
+    pub(super) fn last_proposed_at(&self) -> Option<Instant> {
         self.pending.back().map(|pending| pending.proposed_at)
     }
 
     /// Takes all replies, for another answer than `StaleCommand`.
-    pub(crate) fn take_replies(&mut self) -> impl Iterator<Item = Reply<WriteResult>> + '_ {
+    pub(super) fn take_replies(&mut self) -> impl Iterator<Item = Reply<WriteResult>> + '_ {
         self.pending.drain(..).flat_map(|pending| pending.proposal.replies)
     }
 
     /// Frees memory that is not in use.
-    pub(crate) fn shrink(&mut self) {
+    pub(super) fn shrink(&mut self) {
         self.pending.shrink_to_fit();
     }
 
-    pub(crate) fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.pending.len()
     }
 }
@@ -209,7 +199,7 @@ impl Peer {
         self.propose_with_context(Bytes::new(), command, context)
     }
 
-    /// The same, with a context for the entry.
+    /// Proposes a command without a reply, in an entry that has `entry_context`.
     pub(super) fn propose_with_context(
         &mut self,
         entry_context: Bytes,
@@ -244,13 +234,13 @@ impl Peer {
             matches!(command, Command::Split { .. }) && self.all_know_log_format(context);
         let mark = if renumber { Bytes::from_static(RENUMBER_SESSIONS) } else { Bytes::new() };
         let index = self.propose_with_context(mark, command, context)?;
-        self.requests.proposals.set_boundary_index(index);
+        self.requests.proposals.boundary_index = index;
         Ok(())
     }
 
     /// Whether a boundary change was proposed here and is not applied yet.
     pub(super) fn is_changing_boundaries(&self) -> bool {
-        self.requests.proposals.boundary_index() > self.apply.applied_index()
+        self.requests.proposals.boundary_index > self.apply.applied_index()
     }
 
     /// Refuses a change of boundaries or members while the boundaries are changing or a snapshot is

@@ -24,9 +24,9 @@ use crate::reply::Reply;
 use crate::time::Instant;
 
 #[derive(Debug)]
-pub(crate) struct QueuedRead {
-    pub(crate) header: RequestHeader,
-    pub(crate) reply: Reply<ReadPermit>,
+pub(super) struct QueuedRead {
+    pub(super) header: RequestHeader,
+    pub(super) reply: Reply<ReadPermit>,
     age_ticks: u32,
 }
 
@@ -40,9 +40,9 @@ struct Round {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct ReadQueue {
+pub(super) struct ReadQueue {
     waiting: Vec<QueuedRead>,
-    /// Oldest first.
+    /// The unconfirmed rounds, oldest first.
     rounds: VecDeque<Round>,
     /// Reads of confirmed rounds with the index that must be applied first; oldest first.
     confirmed: VecDeque<(LogIndex, Vec<QueuedRead>)>,
@@ -52,44 +52,36 @@ pub(crate) struct ReadQueue {
 
 /// The outcome of a tick.
 #[derive(Debug)]
-pub(crate) struct Expired {
+pub(super) struct Expired {
     /// Reads past their deadline.
-    pub(crate) reads: Vec<QueuedRead>,
+    pub(super) reads: Vec<QueuedRead>,
     /// Whether the newest round has been unconfirmed for so long that another one should start.
-    pub(crate) retry: bool,
+    pub(super) retry: bool,
 }
 
 impl ReadQueue {
     /// Whether a read waits for a round.
-    pub(crate) fn has_waiting(&self) -> bool {
+    pub(super) fn has_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }
 
     /// Whether no read waits and no round is under way.
-    pub(crate) fn is_idle(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         self.waiting.is_empty() && self.rounds.is_empty() && self.confirmed.is_empty()
     }
 
-    pub(crate) fn is_full(&self) -> bool {
-        self.count >= WAITING_READS_MAX
-    }
-
-    pub(crate) fn has_round(&self) -> bool {
-        !self.rounds.is_empty()
-    }
-
     /// Whether a round should start.
-    pub(crate) fn wants_round(&self) -> bool {
+    fn wants_round(&self) -> bool {
         self.has_waiting() && self.rounds.len() < READ_ROUNDS_MAX
     }
 
-    pub(crate) fn push(&mut self, header: RequestHeader, reply: Reply<ReadPermit>) {
+    pub(super) fn push(&mut self, header: RequestHeader, reply: Reply<ReadPermit>) {
         self.count += 1;
         self.waiting.push(QueuedRead { header, reply, age_ticks: 0 });
     }
 
     /// Starts a round for all waiting reads. Returns the context by which Raft will name the round.
-    pub(crate) fn start_round(&mut self, term: Term, now: Instant) -> Bytes {
+    fn start_round(&mut self, term: Term, now: Instant) -> Bytes {
         self.last_round += 1;
         let reads = std::mem::take(&mut self.waiting);
         self.rounds.push_back(Round { number: self.last_round, started: now, age_ticks: 0, reads });
@@ -99,7 +91,7 @@ impl ReadQueue {
     /// Raft has confirmed a round: its reads, and those of earlier rounds, may be served once
     /// `index` is applied. Returns when the round was started, unless a later one was confirmed
     /// before.
-    pub(crate) fn confirm_round(&mut self, context: &[u8], index: LogIndex) -> Option<Instant> {
+    fn confirm_round(&mut self, context: &[u8], index: LogIndex) -> Option<Instant> {
         let number = round_number(context)?;
         let (mut reads, mut started) = (Vec::new(), None);
         while self.rounds.front().is_some_and(|round| round.number <= number) {
@@ -115,7 +107,7 @@ impl ReadQueue {
     }
 
     /// Raft has given a round up; its reads wait for another one.
-    pub(crate) fn drop_round(&mut self, context: &[u8]) {
+    pub(super) fn drop_round(&mut self, context: &[u8]) {
         let Some(number) = round_number(context) else { return };
         if let Some(at) = self.rounds.iter().position(|round| round.number == number)
             && let Some(round) = self.rounds.remove(at)
@@ -125,19 +117,19 @@ impl ReadQueue {
     }
 
     /// The index that the oldest confirmed reads wait for.
-    pub(crate) fn next_confirmed(&self) -> Option<LogIndex> {
+    fn next_confirmed(&self) -> Option<LogIndex> {
         self.confirmed.front().map(|(index, _)| *index)
     }
 
     /// Takes the oldest confirmed reads.
-    pub(crate) fn take_confirmed(&mut self) -> Vec<QueuedRead> {
+    fn take_confirmed(&mut self) -> Vec<QueuedRead> {
         let reads = self.confirmed.pop_front().map(|(_, reads)| reads).unwrap_or_default();
         self.count -= reads.len();
         reads
     }
 
     /// Takes every reply, for an answer that ends the wait.
-    pub(crate) fn take_replies(&mut self) -> Vec<Reply<ReadPermit>> {
+    pub(super) fn take_replies(&mut self) -> Vec<Reply<ReadPermit>> {
         let rounds = self.rounds.drain(..).flat_map(|round| round.reads);
         let confirmed = self.confirmed.drain(..).flat_map(|(_, reads)| reads);
         let reads = self.waiting.drain(..).chain(rounds).chain(confirmed);
@@ -145,7 +137,7 @@ impl ReadQueue {
         reads.map(|read| read.reply).collect()
     }
 
-    pub(crate) fn tick(&mut self, deadline_ticks: u32, retry_ticks: u32) -> Expired {
+    pub(super) fn tick(&mut self, deadline_ticks: u32, retry_ticks: u32) -> Expired {
         let mut late = Vec::new();
         let rounds = self.rounds.iter_mut().map(|round| &mut round.reads);
         let confirmed = self.confirmed.iter_mut().map(|(_, reads)| reads);
@@ -161,7 +153,8 @@ impl ReadQueue {
     }
 }
 
-/// Unique: a round's number never repeats in a process, and another process leads in another term.
+/// The context of a round is unique: a round's number never repeats in a process, and another
+/// process leads in another term.
 fn round_context(term: Term, number: u64) -> Bytes {
     let mut context = BytesMut::with_capacity(16);
     context.put_u64(term.0);
@@ -181,7 +174,7 @@ impl Peer {
         if let Err(error) = self.check_request(&header, context) {
             return reply.fail(error);
         }
-        if self.requests.reads.is_full() {
+        if self.requests.reads.count >= WAITING_READS_MAX {
             return reply.fail(RegionError::ReadIndexNotReady { region: self.region.id() });
         }
         self.hibernation.note_activity();
@@ -242,7 +235,7 @@ impl Peer {
         let renew = used
             && config.reads == ReadMode::Lease
             && self.leadership.is_lease_running_out(context.now);
-        if expired.retry || (renew && !self.requests.reads.has_round()) {
+        if expired.retry || (renew && self.requests.reads.rounds.is_empty()) {
             self.force_read_round(context.now);
         }
     }

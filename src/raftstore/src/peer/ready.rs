@@ -43,33 +43,33 @@ enum MembershipRecord {
 ///    that destroys itself must not leave behind a region that counts on its vote again after a
 ///    crash.
 #[derive(Debug, Default)]
-pub(crate) struct Persistence {
-    /// Oldest first.
+pub(super) struct Persistence {
+    /// The writes under way, oldest first.
     pending: VecDeque<PendingWrite>,
     membership: MembershipRecord,
 }
 
 impl Persistence {
     /// Whether all that Raft wanted written is durable, as far as this peer has been told.
-    pub(crate) fn is_idle(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         self.pending.is_empty()
     }
 
     /// Log write `number` holds the writes of `ready`.
-    pub(crate) fn add(&mut self, number: u64, ready: u64) {
+    pub(super) fn add(&mut self, number: u64, ready: u64) {
         self.pending.push_back(PendingWrite { number, ready });
     }
 
     /// `ready` counts as durable with the last write under way; returns its number, or `None` if
     /// there is none.
-    pub(crate) fn attach(&mut self, ready: u64) -> Option<u64> {
+    fn attach(&mut self, ready: u64) -> Option<u64> {
         let last = self.pending.back_mut()?;
         last.ready = ready;
         Some(last.number)
     }
 
     /// Log writes up to `number` are durable. Returns the last Ready that became durable.
-    pub(crate) fn finish(&mut self, number: u64) -> Option<u64> {
+    pub(super) fn finish(&mut self, number: u64) -> Option<u64> {
         let mut durable = None;
         while self.pending.front().is_some_and(|write| write.number <= number) {
             durable = self.pending.pop_front();
@@ -78,30 +78,30 @@ impl Persistence {
     }
 
     /// The applier has written the record of a membership change.
-    pub(crate) fn membership_changed(&mut self) {
+    pub(super) fn membership_changed(&mut self) {
         self.membership = MembershipRecord::Unsynced;
     }
 
-    pub(crate) fn is_membership_durable(&self) -> bool {
+    pub(super) fn is_membership_durable(&self) -> bool {
         self.membership == MembershipRecord::Durable
     }
 
     /// Whether a log write is still to be asked for that makes the membership durable.
-    pub(crate) fn is_membership_unsynced(&self) -> bool {
+    fn is_membership_unsynced(&self) -> bool {
         self.membership == MembershipRecord::Unsynced
     }
 
-    pub(crate) fn is_membership_syncing(&self) -> bool {
+    fn is_membership_syncing(&self) -> bool {
         matches!(self.membership, MembershipRecord::Syncing(_))
     }
 
     /// Log write `number` is synced, and with it all that was written before.
-    pub(crate) fn sync_membership(&mut self, number: u64) {
+    fn sync_membership(&mut self, number: u64) {
         self.membership = MembershipRecord::Syncing(number);
     }
 
     /// Log writes up to `number` are durable.
-    pub(crate) fn finish_membership(&mut self, number: u64) {
+    fn finish_membership(&mut self, number: u64) {
         if matches!(self.membership, MembershipRecord::Syncing(at) if at <= number) {
             self.membership = MembershipRecord::Durable;
         }
@@ -113,13 +113,13 @@ impl Peer {
     pub(crate) fn is_dirty(&self) -> bool {
         !self.requests.writes.is_empty()
             || self.requests.reads.has_waiting()
-            || self.apply.has_tasks()
+            || !self.apply.tasks.is_empty()
             || self.log_gc.has_compacted()
             || self.size.has_request()
-            || (self.outgoing.is_heartbeat_due() && self.persistence.is_membership_durable())
+            || (self.outgoing.heartbeat_due && self.persistence.is_membership_durable())
             || self.persistence.is_membership_unsynced()
             || !self.outgoing.is_empty()
-            || self.consistency.as_ref().is_some_and(|checks| checks.has_alarms())
+            || self.consistency.as_ref().is_some_and(|checks| !checks.alarms.is_empty())
             || self.snapshot.is_ready(&self.apply)
             || self.snapshot.is_received()
             || self.snapshot.wants_merge_sources_destroyed(&self.apply)
@@ -151,7 +151,7 @@ impl Peer {
         }
         self.delete_compacted(out);
         self.start_install(out);
-        self.apply.move_tasks_to(&mut out.ready.apply);
+        out.ready.apply.append(&mut self.apply.tasks);
         while self.raft.has_ready() {
             let ready = self.raft.ready();
             self.raft.advance_append_async(&ready);
@@ -162,15 +162,15 @@ impl Peer {
             && self.tick_rate.may_defer_apply(self.apply.handed_index());
         self.raft.defer_apply(defer);
         out.ready.discarded_snapshots.extend(self.take_refused_snapshot());
-        out.outbox.extend(self.outgoing.take_messages());
-        self.outgoing.move_questions_to(&mut out.ready.region_queries);
+        out.outbox.extend(self.outgoing.messages.drain(..));
+        out.ready.region_queries.append(&mut self.outgoing.questions);
         if let Some(checks) = &mut self.consistency {
-            checks.move_alarms_to(&mut out.ready.alarms);
+            out.ready.alarms.append(&mut checks.alarms);
         }
         self.record_lost_entries(out);
         self.sync_membership(out);
         if self.persistence.is_membership_durable()
-            && self.outgoing.take_heartbeat_due()
+            && std::mem::take(&mut self.outgoing.heartbeat_due)
             && self.is_leader()
         {
             let heartbeat = self.region_heartbeat(context);

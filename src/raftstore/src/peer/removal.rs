@@ -21,7 +21,7 @@
 use std::sync::Arc;
 
 use proto::ids::{PeerId, StoreId};
-use proto::raft_serverpb::{ExtraMessage, ExtraMessageType, RaftMessage};
+use proto::raft_serverpb::{ExtraMessageType, RaftMessage};
 use proto::{eraftpb, metapb};
 use raft::LogIndex;
 
@@ -30,33 +30,33 @@ use crate::error::RegionError;
 use crate::msg::RegionQuery;
 
 #[derive(Debug, Default)]
-pub(crate) struct RemovalNotices {
-    /// Each peer with the index of the entry that removed it.
+pub(super) struct RemovalNotices {
+    /// The removed peers, each with the index of the entry that removed it.
     waiting: Vec<(metapb::Peer, LogIndex)>,
 }
 
 impl RemovalNotices {
-    pub(crate) fn add(&mut self, removed: &[metapb::Peer], at: LogIndex) {
+    pub(super) fn add(&mut self, removed: &[metapb::Peer], at: LogIndex) {
         self.waiting.extend(removed.iter().map(|peer| (*peer, at)));
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
 
-    pub(crate) fn clear(&mut self) {
+    pub(super) fn clear(&mut self) {
         self.waiting.clear();
     }
 
     /// Takes the peers whose removal is known to be committed up to `known`.
-    pub(crate) fn take_up_to(&mut self, known: LogIndex) -> Vec<(metapb::Peer, LogIndex)> {
+    pub(super) fn take_up_to(&mut self, known: LogIndex) -> Vec<(metapb::Peer, LogIndex)> {
         let (due, waiting) = self.waiting.drain(..).partition(|(_, at)| *at <= known);
         self.waiting = waiting;
         due
     }
 }
 
-/// Unknown peers remembered at once; the one that was heard from first makes room.
+/// Unknown peers that are remembered at once. Beyond this number the oldest one is forgotten.
 const UNKNOWN_PEERS_MAX: usize = 8;
 
 /// Questions to the other peers before each question to the scheduler.
@@ -64,13 +64,13 @@ const PEER_QUESTIONS: u32 = 3;
 
 /// Whom to ask whether this peer is still a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ask {
+pub(super) enum Ask {
     Peers,
     Scheduler,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct StaleCheck {
+pub(super) struct StaleCheck {
     /// Ticks since a leader was heard from, or since the last question.
     silent_ticks: u32,
     /// Questions since a leader was heard from.
@@ -81,24 +81,24 @@ pub(crate) struct StaleCheck {
 }
 
 impl StaleCheck {
-    pub(crate) fn on_leader_message(&mut self) {
+    pub(super) fn on_leader_message(&mut self) {
         (self.silent_ticks, self.asked) = (0, 0);
         self.leadership_lost = false;
     }
 
     /// The peer that was the leader says that it knows none.
-    pub(crate) fn on_leadership_lost(&mut self) {
+    pub(super) fn on_leadership_lost(&mut self) {
         self.leadership_lost = true;
     }
 
     /// Whether a leader was heard from less than `ticks` ago, and has not stepped down since.
-    pub(crate) fn has_heard_leader(&self, ticks: u32) -> bool {
+    pub(super) fn has_heard_leader(&self, ticks: u32) -> bool {
         self.silent_ticks < ticks && self.asked == 0 && !self.leadership_lost
     }
 
     /// A tick has passed in which this peer did not lead. Returns a question every `period_ticks`
     /// without a leader.
-    pub(crate) fn tick(&mut self, period_ticks: u32) -> Option<Ask> {
+    pub(super) fn tick(&mut self, period_ticks: u32) -> Option<Ask> {
         self.silent_ticks += 1;
         if self.silent_ticks < period_ticks {
             return None;
@@ -109,7 +109,7 @@ impl StaleCheck {
         Some(if scheduler { Ask::Scheduler } else { Ask::Peers })
     }
 
-    pub(crate) fn add_unknown_peer(&mut self, unknown: metapb::Peer) {
+    pub(super) fn add_unknown_peer(&mut self, unknown: metapb::Peer) {
         self.unknown_peers.retain(|known| known.id != unknown.id);
         if self.unknown_peers.len() == UNKNOWN_PEERS_MAX {
             self.unknown_peers.remove(0);
@@ -117,16 +117,12 @@ impl StaleCheck {
         self.unknown_peers.push(unknown);
     }
 
-    /// The region has changed and may list them now.
-    pub(crate) fn forget_unknown_peers(&mut self) {
+    /// Forgets the unknown peers, because the region has changed and may list them now.
+    pub(super) fn forget_unknown_peers(&mut self) {
         self.unknown_peers.clear();
     }
 
-    pub(crate) fn unknown_peers(&self) -> &[metapb::Peer] {
-        &self.unknown_peers
-    }
-
-    pub(crate) fn find_unknown_peer(&self, id: PeerId) -> Option<&metapb::Peer> {
+    fn find_unknown_peer(&self, id: PeerId) -> Option<&metapb::Peer> {
         self.unknown_peers.iter().find(|peer| peer.id == id.get())
     }
 }
@@ -140,7 +136,7 @@ impl Peer {
         let known = self.commit_known_to_majority();
         for (peer, at) in self.removal_notices.take_up_to(known) {
             let notice = self.tombstone_notice(peer, Some(at));
-            self.outgoing.push(notice);
+            self.outgoing.messages.push(notice);
         }
     }
 
@@ -152,7 +148,7 @@ impl Peer {
             .progress
             .iter()
             .filter(|progress| voters.contains(&progress.id))
-            .map(|p| if p.id.0 == self.region.me().id { status.commit } else { p.commit })
+            .map(|p| if p.id.0 == self.me().id { status.commit } else { p.commit })
             .collect();
         known.sort_unstable();
         let majority = known.len() / 2 + 1;
@@ -208,33 +204,22 @@ impl Peer {
     }
 
     /// Asks all known peers whether this one is still a member.
-    pub(crate) fn stale_questions(&self) -> Vec<RaftMessage> {
-        let known = self.region().peers.iter().chain(self.stale_check.unknown_peers());
+    pub(super) fn stale_questions(&self) -> Vec<RaftMessage> {
+        let known = self.region().peers.iter().chain(&self.stale_check.unknown_peers);
         let others = known.filter(|peer| peer.id != self.me().id);
-        let question = |to: &metapb::Peer| RaftMessage {
-            region_id: self.region.id().get(),
-            from_peer: Some(self.me()),
-            to_peer: Some(*to),
-            region_epoch: self.region().region_epoch,
-            extra_msg: Some(ExtraMessage {
-                r#type: ExtraMessageType::MsgCheckStalePeer.into(),
-                ..ExtraMessage::default()
-            }),
-            ..RaftMessage::default()
-        };
-        others.map(question).collect()
-    }
-
-    /// Asks the scheduler the same.
-    pub(super) fn region_question(&self) -> RegionQuery {
-        RegionQuery { region: Arc::clone(self.region.meta()), peer: self.me() }
+        others
+            .map(|to| self.extra_message(to, ExtraMessageType::MsgCheckStalePeer, LogIndex(0)))
+            .collect()
     }
 
     /// A peer that hears no leader asks now and then whether it is still a member.
     pub(super) fn tick_stale_check(&mut self, context: &Context<'_>) {
         match self.stale_check.tick(context.config.stale_check_ticks) {
-            Some(Ask::Peers) => self.outgoing.extend(self.stale_questions()),
-            Some(Ask::Scheduler) => self.outgoing.ask_scheduler(self.region_question()),
+            Some(Ask::Peers) => self.outgoing.messages.extend(self.stale_questions()),
+            Some(Ask::Scheduler) => {
+                let (region, peer) = (Arc::clone(self.region.meta()), self.me());
+                self.outgoing.questions.push(RegionQuery { region, peer });
+            }
             None => {}
         }
     }
@@ -293,6 +278,6 @@ mod tests {
         }
         assert!(check.find_unknown_peer(2.into()).is_none());
         assert!(check.find_unknown_peer(3.into()).is_some());
-        assert_eq!(check.unknown_peers().len(), UNKNOWN_PEERS_MAX);
+        assert_eq!(check.unknown_peers.len(), UNKNOWN_PEERS_MAX);
     }
 }

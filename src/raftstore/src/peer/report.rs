@@ -58,7 +58,7 @@ impl Peer {
         let flow = self.load.take_flow(context.now);
         let size = self.size.approximate();
         let unhealthy = self.unhealthy(context);
-        self.outgoing.set_reported_unhealthy(unhealthy.ids().collect());
+        self.outgoing.reported_unhealthy = unhealthy.ids().collect();
         let Unhealthy { down, pending } = unhealthy;
         RegionHeartbeat {
             region: self.region.meta().clone(),
@@ -85,7 +85,7 @@ impl Peer {
             ProgressState::Probe => p.is_learner,
             ProgressState::Replicate => p.matched == LogIndex(0),
         };
-        let others = || progress.iter().filter(|p| p.id.0 != self.region.me().id);
+        let others = || progress.iter().filter(|p| p.id.0 != self.me().id);
         let peer = |p: &ProgressStatus| self.find_peer(PeerId::from(p.id.0)).copied();
         let down = |p: &ProgressStatus| Some((peer(p)?, self.down_seconds(p, context)?));
         Unhealthy {
@@ -97,7 +97,7 @@ impl Peer {
     /// Reports as soon as a peer that was reported as unhealthy has recovered, because the
     /// scheduler may wait for it.
     pub(super) fn tick_unhealthy(&mut self, context: &Context<'_>) {
-        if self.outgoing.has_reported_unhealthy() {
+        if !self.outgoing.reported_unhealthy.is_empty() {
             let unhealthy = self.unhealthy(context);
             self.outgoing.compare_unhealthy(unhealthy.ids());
         }

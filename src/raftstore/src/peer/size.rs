@@ -51,25 +51,25 @@ const SPLIT_RETRY_PERIODS: u64 = 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct RegionSize {
-    /// As of the last size check.
+    /// The size that the last size check has found.
     measured: Option<Amount>,
-    /// The largest row that it has found.
+    /// The size of the largest row that the last check has found.
     row_bytes_max: u32,
-    /// The split keys that it has found. Boxed, because it is rarely set.
+    /// The split keys that the last check has found. They are boxed, because they are rare.
     marks: Option<Box<Marks>>,
     /// Consecutive checks after deletions that have found the region about as large as estimated.
     confirmations: u8,
-    /// Whether that check was made in the current leadership and range.
+    /// Whether the last check was made in the current leadership and range.
     is_current: bool,
-    /// Since the last size check.
+    /// The changes since the last size check.
     growth: Growth,
     /// The bytes and keys written in the current period of `split_check_ticks`.
     recent: (u32, u32),
     /// The size check under way: when it was requested, and the growth up to then.
     checking: Option<Box<(u64, Growth)>>,
-    /// Boxed, because it is rarely set.
+    /// The split for which ids are requested. It is boxed, because it is rare.
     split: Option<Box<WantedSplit>>,
-    /// For the next `StoreReady`.
+    /// The request that the next `StoreReady` takes.
     due: Option<Due>,
 }
 
@@ -91,17 +91,17 @@ enum Due {
 
 /// What the store is asked to do about the region's size.
 #[derive(Debug, PartialEq)]
-pub(crate) enum SizeRequest {
+pub(super) enum SizeRequest {
     Check(SplitCheck),
     SplitIds(SplitRequest),
 }
 
-pub(crate) fn is_too_large(amount: Amount, config: &Config) -> bool {
+fn is_too_large(amount: Amount, config: &Config) -> bool {
     amount.bytes > config.region_max_bytes || amount.keys > config.region_max_keys
 }
 
 impl RegionSize {
-    pub(crate) fn approximate(&self) -> Amount {
+    pub(super) fn approximate(&self) -> Amount {
         let Amount { bytes, keys } = self.measured.unwrap_or_default();
         let Growth { written_bytes, written_keys, deleted_keys, .. } = self.growth;
         let (bytes, keys) = (bytes + written_bytes, keys + written_keys);
@@ -119,11 +119,11 @@ impl RegionSize {
 
     /// Whether the estimate may be off by any amount: followers make no size checks, and a split
     /// or merge invalidates the last one.
-    pub(crate) fn is_unknown(&self, config: &Config) -> bool {
+    pub(super) fn is_unknown(&self, config: &Config) -> bool {
         !self.is_current && self.is_outdated(config)
     }
 
-    pub(crate) fn grow(&mut self, growth: Growth) {
+    pub(super) fn grow(&mut self, growth: Growth) {
         self.growth += growth;
         let add = |sum: u32, more: u64| u32::try_from(u64::from(sum) + more).unwrap_or(u32::MAX);
         let (bytes, keys) = self.recent;
@@ -131,23 +131,18 @@ impl RegionSize {
     }
 
     /// The data was replaced by a snapshot, or the range has grown by a merge.
-    pub(crate) fn reset(&mut self) {
+    pub(super) fn reset(&mut self) {
         *self = RegionSize::default();
     }
 
     /// The sizes of the `parts` into which the region was split. Each may have got all the growth
     /// since the last check. One that the check has not measured, or has found too large, counts as
     /// an equal share and is checked.
-    pub(crate) fn divide(
-        &self,
-        parts: &[metapb::Region],
-        leads: bool,
-        config: &Config,
-    ) -> Vec<RegionSize> {
+    fn divide(&self, parts: &[metapb::Region], leads: bool, config: &Config) -> Vec<RegionSize> {
         let (whole, count) = (self.approximate(), parts.len().max(1) as u64);
         let unmeasured = || RegionSize {
             measured: Some(Amount { bytes: whole.bytes / count, keys: whole.keys / count }),
-            // Makes the size outdated.
+            // A deleted range makes the size outdated.
             growth: Growth { deleted_ranges: 1, ..Growth::default() },
             ..RegionSize::default()
         };
@@ -174,7 +169,7 @@ impl RegionSize {
     }
 
     /// Whether a check or a split is due or under way.
-    pub(crate) fn is_busy(&self, config: &Config) -> bool {
+    pub(super) fn is_busy(&self, config: &Config) -> bool {
         self.due.is_some()
             || self.checking.is_some()
             || self.split.is_some()
@@ -211,12 +206,14 @@ impl RegionSize {
             && measured.keys + written_keys < config.region_max_keys + deleted_locks
     }
 
-    /// Locks do not count: every transaction deletes those that it has written.
+    /// The deleted keys without locks, which do not count: every transaction deletes those that it
+    /// has written.
     fn deleted_rows(&self) -> u64 {
         self.growth.deleted_keys - self.growth.deleted_locks
     }
 
-    /// A period of `split_check_ticks` has passed at the leader.
+    /// Requests a size check, or the ids for a split again, if that is due. The leader calls it
+    /// every `split_check_ticks`.
     pub(crate) fn tick(&mut self, config: &Config, tick: u64) {
         let since = |then: u64| (tick - then) / u64::from(config.split_check_ticks);
         let (bytes, keys) = std::mem::take(&mut self.recent);
@@ -240,12 +237,12 @@ impl RegionSize {
 
     /// Requests a size check that looks for split keys between parts of this size; 0 halves the
     /// region, whatever its size.
-    pub(crate) fn start_check(&mut self, part_bytes: u64, part_keys: u64, tick: u64) {
+    fn start_check(&mut self, part_bytes: u64, part_keys: u64, tick: u64) {
         self.due = Some(Due::Check { part_bytes, part_keys });
         self.checking = Some(Box::new((tick, self.growth)));
     }
 
-    pub(crate) fn on_checked(&mut self, measured: Amount, row_bytes_max: u64) {
+    fn on_checked(&mut self, measured: Amount, row_bytes_max: u64) {
         let estimated = self.approximate().bytes;
         if measured.bytes < estimated - estimated / (2 * CHECK_SHARE) {
             self.confirmations = 0;
@@ -264,13 +261,8 @@ impl RegionSize {
         self.marks = Some(Box::new(Marks(marks)));
     }
 
-    /// The size check was of another range, or this peer leads no more.
-    pub(crate) fn discard_check(&mut self) {
-        self.checking = None;
-    }
-
     /// The region is to be split at `keys`: asks for the ids of the new regions until it is.
-    pub(crate) fn request_split(&mut self, keys: Vec<Bytes>, tick: u64) {
+    pub(super) fn request_split(&mut self, keys: Vec<Bytes>, tick: u64) {
         self.split = Some(Box::new(WantedSplit { keys, asked_tick: tick }));
         self.ask_for_split_ids(tick);
     }
@@ -283,18 +275,18 @@ impl RegionSize {
     }
 
     /// Leadership is lost, or the range has changed.
-    pub(crate) fn cancel_requests(&mut self) {
+    pub(super) fn cancel_requests(&mut self) {
         self.is_current = false;
         self.split = None;
         self.due = None;
         self.checking = None;
     }
 
-    pub(crate) fn has_request(&self) -> bool {
+    pub(super) fn has_request(&self) -> bool {
         self.due.is_some()
     }
 
-    pub(crate) fn take_request(&mut self, region: &Arc<metapb::Region>) -> Option<SizeRequest> {
+    pub(super) fn take_request(&mut self, region: &Arc<metapb::Region>) -> Option<SizeRequest> {
         let due = self.due.take()?;
         let region = region.clone();
         match due {
@@ -315,13 +307,13 @@ impl Peer {
         self.size.start_check(0, 0, context.tick);
     }
 
-    /// The scanner has carried a size check out.
+    /// Takes the result of a size check, and requests a split if one is due.
     pub(crate) fn on_split_checked(&mut self, checked: SplitChecked, context: &Context<'_>) {
         let SplitChecked { check, bytes, keys, row_bytes_max, split_keys, amounts_before } =
             checked;
         let version = |region: &metapb::Region| region.region_epoch.unwrap_or_default().version;
         if !self.is_leader() || version(&check.region) != version(self.region()) {
-            self.size.discard_check();
+            self.size.checking = None;
             return;
         }
         self.size.on_checked(Amount { bytes, keys }, row_bytes_max);

@@ -27,7 +27,8 @@ impl Peer {
     /// Whether the region can be split now, at whatever keys.
     pub(crate) fn check_can_split(&self) -> Result<(), RegionError> {
         if self.is_merging() {
-            // Also when the ids for a split arrive late: the merge target expects the whole region.
+            // The ids for a split may arrive after the freeze, and the merge target expects the
+            // whole region.
             return Err(RegionError::Merging { region: self.region.id() });
         }
         self.check_unchanging()
@@ -57,14 +58,14 @@ impl Peer {
     pub(super) fn on_split(&mut self, regions: &[metapb::Region], context: &Context<'_>) {
         let [left, ..] = regions else { return };
         self.set_region(left.clone(), context);
-        self.region.set_siblings(regions.into());
+        self.region.siblings = regions.into();
         // Tells the followers the commit index, so that the new regions start there too.
         self.raft.ping();
     }
 
-    /// All regions of the split that created this one, for clients that still know the undivided
-    /// region.
+    /// Remembers all regions of the split that created this one, for clients that still know the
+    /// undivided region.
     pub(crate) fn set_siblings(&mut self, regions: Arc<[metapb::Region]>) {
-        self.region.set_siblings(regions);
+        self.region.siblings = regions;
     }
 }

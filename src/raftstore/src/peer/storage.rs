@@ -37,25 +37,25 @@ use crate::records::{self, Corruption, INITIAL_INDEX, INITIAL_TERM, ReadError};
 /// Above this many overwritten entries a range deletion is cheaper than single ones.
 const SINGLE_DELETES_MAX: u64 = 64;
 
-pub(crate) struct PeerStorage {
+pub(super) struct PeerStorage {
     engine: Arc<dyn Engine>,
     region: RegionId,
     rare: Box<RarelyUsed>,
     truncated_index: LogIndex,
     truncated_term: Term,
-    /// This process has deleted all entries below; `None` before its first deletion.
+    /// This process has deleted all entries below this index; `None` before its first deletion.
     deleted_below: Option<LogIndex>,
     last_index: LogIndex,
     last_term: Term,
     cache: EntryCache,
-    /// As of the last log write that holds one.
+    /// The hard state in the last log write that holds one.
     hard_state: HardState,
     snapshot_requests: RefCell<SnapshotRequests>,
-    /// Boxed, because few regions read old entries.
+    /// The reads are boxed, because few regions read old entries.
     log_reads: Cell<Option<Box<LogReads>>>,
 }
 
-/// Kept apart, so that a visit of the peer touches less memory.
+/// These fields are boxed, so that a visit of the peer touches less memory.
 struct RarelyUsed {
     initial: InitialState,
     terms: TermStarts,
@@ -63,15 +63,15 @@ struct RarelyUsed {
 
 /// The position before the first entry of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct LogStart {
-    pub(crate) index: LogIndex,
-    pub(crate) term: Term,
+pub(super) struct LogStart {
+    pub(super) index: LogIndex,
+    pub(super) term: Term,
 }
 
 impl PeerStorage {
     /// Reads a region's log position from the engine. `start` is its truncated position, `applied`
     /// its applied index.
-    pub(crate) fn load(
+    pub(super) fn load(
         engine: Arc<dyn Engine>,
         region: RegionId,
         conf_state: ConfState,
@@ -82,8 +82,8 @@ impl PeerStorage {
         let stored = records::read_hard_state(engine.as_ref(), region)?.unwrap_or_default();
         let mut hard_state = HardState { commit: stored.commit.max(applied), ..stored };
         if (start.index, start.term) == (INITIAL_INDEX, INITIAL_TERM) && stored.term < start.term {
-            // Split off from another region, and nothing was written since: all such peers start
-            // with this hard state.
+            // The region was split off from another one, and nothing was written since. All such
+            // peers start with this hard state.
             hard_state.term = start.term;
             hard_state.vote = None;
         }
@@ -109,7 +109,7 @@ impl PeerStorage {
     }
 
     /// The log of a new peer.
-    pub(crate) fn initial(
+    pub(super) fn initial(
         engine: Arc<dyn Engine>,
         region: RegionId,
         conf_state: ConfState,
@@ -136,7 +136,7 @@ impl PeerStorage {
     }
 
     /// Adds the hard state to `batch` if its term or vote has changed. Returns whether it did.
-    pub(crate) fn put_hard_state(&mut self, state: &HardState, batch: &mut WriteBatch) -> bool {
+    pub(super) fn put_hard_state(&mut self, state: &HardState, batch: &mut WriteBatch) -> bool {
         let promised = (state.term, state.vote) != (self.hard_state.term, self.hard_state.vote);
         if !promised {
             return false;
@@ -148,7 +148,7 @@ impl PeerStorage {
     }
 
     /// Adds new entries to `batch`; they replace all entries at their indexes and after.
-    pub(crate) fn append(&mut self, entries: &[Entry], batch: &mut WriteBatch) {
+    pub(super) fn append(&mut self, entries: &[Entry], batch: &mut WriteBatch) {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return };
         assert!(first.index > self.truncated_index, "appending below the log's start");
         assert!(first.index <= self.last_index.next(), "appending leaves a gap");
@@ -184,7 +184,7 @@ impl PeerStorage {
     }
 
     /// Deletes the log up to `index`. The applier has recorded this position.
-    pub(crate) fn truncate(&mut self, index: LogIndex, term: Term, batch: &mut WriteBatch) {
+    pub(super) fn truncate(&mut self, index: LogIndex, term: Term, batch: &mut WriteBatch) {
         if index <= self.truncated_index {
             return;
         }
@@ -199,21 +199,21 @@ impl PeerStorage {
     }
 
     /// Replaces the whole log by a snapshot.
-    pub(crate) fn restart_at(&mut self, start: LogStart, batch: &mut WriteBatch) {
+    pub(super) fn restart_at(&mut self, start: LogStart, batch: &mut WriteBatch) {
         let range = keys::log_range_all(self.region);
         batch.delete_range(Cf::Raft, range.lower, range.upper.unwrap_or_default());
         self.deleted_below = Some(start.index.next());
-        self.truncated_index = start.index;
-        self.truncated_term = start.term;
-        self.last_index = start.index;
-        self.last_term = start.term;
-        self.rare.terms = TermStarts::new(start.index, start.term);
+        self.set_empty(start);
         self.cache.clear();
     }
 
     /// Gives the empty log of an uninitialized peer its beginning.
-    pub(crate) fn begin_at(&mut self, start: LogStart) {
+    pub(super) fn begin_at(&mut self, start: LogStart) {
         assert_eq!(self.last_index, LogIndex(0), "an uninitialized peer has no log");
+        self.set_empty(start);
+    }
+
+    fn set_empty(&mut self, start: LogStart) {
         self.truncated_index = start.index;
         self.truncated_term = start.term;
         self.last_index = start.index;
@@ -223,27 +223,27 @@ impl PeerStorage {
 
     /// Drops cached entries up to `last`, which must be written and applied, until `bytes_max` are
     /// left.
-    pub(crate) fn trim_cache(&mut self, last: LogIndex, bytes_max: u64) {
+    pub(super) fn trim_cache(&mut self, last: LogIndex, bytes_max: u64) {
         self.cache.trim(last, bytes_max);
     }
 
-    pub(crate) fn truncated_index(&self) -> LogIndex {
+    pub(super) fn truncated_index(&self) -> LogIndex {
         self.truncated_index
     }
 
     /// The snapshots for other peers.
-    pub(crate) fn snapshot_requests_mut(&mut self) -> &mut SnapshotRequests {
+    pub(super) fn snapshot_requests_mut(&mut self) -> &mut SnapshotRequests {
         self.snapshot_requests.get_mut()
     }
 
     /// Whether Raft wants snapshots that the applier does not know of.
-    pub(crate) fn wants_snapshot(&self) -> bool {
+    pub(super) fn wants_snapshot(&self) -> bool {
         self.snapshot_requests.borrow().has_wanted()
     }
 
     /// Whether Raft wants old entries and the store does not know it. Returns true once for each
     /// request.
-    pub(crate) fn take_read_request(&mut self) -> bool {
+    pub(super) fn take_read_request(&mut self) -> bool {
         self.log_reads.get_mut().as_mut().is_some_and(|reads| reads.take_request())
     }
 
@@ -255,24 +255,20 @@ impl PeerStorage {
     }
 
     /// The old entries that Raft wants next; `None` if they are compacted or cached by now.
-    pub(crate) fn wanted_entries(&self) -> Option<Range<LogIndex>> {
+    pub(super) fn wanted_entries(&self) -> Option<Range<LogIndex>> {
         let from = self.with_log_reads(|reads| reads.as_ref()?.first_wanted())?;
         let to = self.cache.first_index().unwrap_or(self.last_index.next());
         (self.truncated_index < from && from < to).then_some(from..to)
     }
 
-    /// Ends that request. Raft gets `entries` until [`PeerStorage::release_old_entries`].
-    pub(crate) fn offer_old_entries(&mut self, previous_term: Option<Term>, entries: Vec<Entry>) {
+    /// Ends the request for the wanted entries. Raft gets `entries` until
+    /// [`PeerStorage::release_old_entries`].
+    pub(super) fn offer_old_entries(&mut self, previous_term: Option<Term>, entries: Vec<Entry>) {
         self.log_reads.get_mut().get_or_insert_default().on_read(previous_term, entries);
     }
 
-    pub(crate) fn release_old_entries(&mut self) {
+    pub(super) fn release_old_entries(&mut self) {
         self.log_reads.get_mut().take_if(|reads| reads.release());
-    }
-
-    #[cfg(test)]
-    pub(crate) fn cached_bytes(&self) -> u64 {
-        self.cache.size_bytes()
     }
 
     fn read_entry(&self, index: LogIndex) -> Result<Entry, StorageError> {
@@ -341,7 +337,7 @@ fn last_entry(engine: &dyn Engine, region: RegionId) -> Result<Option<Entry>, Re
 }
 
 /// Where the log of a region with this apply state begins.
-pub(crate) fn log_start(state: &ApplyState) -> LogStart {
+pub(super) fn log_start(state: &ApplyState) -> LogStart {
     LogStart { index: state.truncated_index, term: state.truncated_term }
 }
 
@@ -467,7 +463,7 @@ mod tests {
         append(&mut storage, &engine, &entries(6, 10, 6));
         let appended = all(&storage);
         storage.trim_cache(LogIndex(9), 0);
-        assert_eq!(storage.cached_bytes(), 0);
+        assert_eq!(storage.cache.size_bytes, 0);
         assert_eq!(all(&storage), appended, "from the engine");
         let storage = reload(&engine, START, 5).unwrap();
         assert_eq!(all(&storage), appended);

@@ -20,7 +20,7 @@ use crate::config::Config;
 const DEFERRED_BYTES_MAX: u64 = 64 << 10;
 
 #[derive(Debug)]
-pub(crate) struct TickRate {
+pub(super) struct TickRate {
     /// The last tick that the peer was given.
     last_tick: u64,
     /// Ticks between two visits.
@@ -29,7 +29,7 @@ pub(crate) struct TickRate {
     deferred_bytes: u64,
     /// Index of the last admin or membership entry.
     last_admin_index: LogIndex,
-    /// [`Hibernation::activity_count`](super::Hibernation::activity_count) as of the last visit.
+    /// The count of reads and admin requests at the last visit.
     activity_count: u64,
     /// Whether that count changed between the last two visits.
     had_activity: bool,
@@ -50,42 +50,24 @@ impl Default for TickRate {
 
 impl TickRate {
     /// The store ticks the peer from `tick` on, and visits it in every tick for now.
-    pub(crate) fn restart(&mut self, tick: u64) {
+    pub(super) fn restart(&mut self, tick: u64) {
         *self = TickRate { last_tick: tick, ..TickRate::default() };
     }
 
     /// The next tick to give to the peer, up to `now`.
-    pub(crate) fn next_tick(&mut self, now: u64) -> Option<u64> {
+    pub(super) fn next_tick(&mut self, now: u64) -> Option<u64> {
         (self.last_tick < now).then(|| {
             self.last_tick += 1;
             self.last_tick
         })
     }
 
-    pub(crate) fn period(&self) -> u32 {
-        self.period
-    }
-
-    pub(crate) fn set_period(&mut self, period: u32) {
-        self.period = period;
-    }
-
     /// Whether the peer is one of many and need not be visited in every tick.
-    pub(crate) fn is_quiet(&self) -> bool {
+    pub(super) fn is_quiet(&self) -> bool {
         self.period > 1
     }
 
-    pub(crate) fn observe_activity(&mut self, activity_count: u64) {
-        self.had_activity = self.activity_count != activity_count;
-        self.activity_count = activity_count;
-    }
-
-    /// Whether clients read, or sent administrative requests, between the last two visits.
-    pub(crate) fn had_activity(&self) -> bool {
-        self.had_activity
-    }
-
-    pub(crate) fn on_appended(&mut self, entries: &[Entry]) {
+    pub(super) fn on_appended(&mut self, entries: &[Entry]) {
         self.deferred_bytes += entries.iter().map(Entry::size_bytes).sum::<u64>();
         let is_admin =
             |entry: &&Entry| entry.kind.is_conf_change() || !command::is_write(&entry.data);
@@ -95,12 +77,12 @@ impl TickRate {
     }
 
     /// The applier was given entries.
-    pub(crate) fn on_handed_over(&mut self) {
+    pub(super) fn on_handed_over(&mut self) {
         self.deferred_bytes = 0;
     }
 
     /// Whether committed entries behind `handed` may wait for more.
-    pub(crate) fn may_defer_apply(&self, handed: LogIndex) -> bool {
+    pub(super) fn may_defer_apply(&self, handed: LogIndex) -> bool {
         self.is_quiet()
             && self.last_admin_index <= handed
             && self.deferred_bytes <= DEFERRED_BYTES_MAX
@@ -108,26 +90,28 @@ impl TickRate {
 }
 
 /// Ticks between a leader's heartbeats where many regions are active, while it waits for something.
-pub(crate) fn waiting_heartbeat_ticks(config: &Config) -> u32 {
+fn waiting_heartbeat_ticks(config: &Config) -> u32 {
     // Longer intervals raise throughput by 10 % at most; a leader without a quorum leads longer.
     (2 * config.heartbeat_ticks).min(config.election_timeout_ticks / 3).max(config.heartbeat_ticks)
 }
 
-/// The same while it serves reads: each visit renews the lease, a tick before it ends.
-pub(crate) fn reading_heartbeat_ticks(config: &Config) -> u32 {
+/// Ticks between the heartbeats of a leader that serves reads, where many regions are active. Each
+/// visit renews the lease, a tick before it ends.
+fn reading_heartbeat_ticks(config: &Config) -> u32 {
     let lease_ticks = u32::try_from(config.lease_ms / config.tick_ms).unwrap_or(u32::MAX);
     lease_ticks.saturating_sub(1).clamp(config.heartbeat_ticks, waiting_heartbeat_ticks(config))
 }
 
-/// The same while it waits for nothing. Its store's other messages prove that it is alive.
-pub(crate) fn quiet_heartbeat_ticks(config: &Config) -> u32 {
+/// Ticks between the heartbeats of a leader that waits for nothing, where many regions are active.
+/// Its store's other messages prove that it is alive.
+pub(super) fn quiet_heartbeat_ticks(config: &Config) -> u32 {
     config.election_timeout_ticks
 }
 
 impl Peer {
     /// Whether the store ticks this peer: all but the hibernated and the new ones.
     pub(crate) fn is_ticked(&self) -> bool {
-        self.hibernation.is_ticked()
+        self.hibernation.ticked
     }
 
     /// The store ticks this peer from `tick` on. Returns whether it did not before.
@@ -193,7 +177,7 @@ impl Peer {
         }
         self.raft.storage_mut().snapshot_requests_mut().tick(config.snapshot_keep_ticks);
         if reports {
-            self.outgoing.request_heartbeat();
+            self.outgoing.heartbeat_due = true;
         }
     }
 
@@ -201,12 +185,13 @@ impl Peer {
     /// store, leaders are visited when their heartbeats are due, and followers less often.
     pub(crate) fn choose_tick_period(&mut self, many_regions: bool, context: &Context<'_>) -> u32 {
         let config = context.config;
-        let activity = self.hibernation.activity_count();
-        self.tick_rate.observe_activity(activity);
+        let activity = self.hibernation.activity_count;
+        self.tick_rate.had_activity = self.tick_rate.activity_count != activity;
+        self.tick_rate.activity_count = activity;
         // A leader must not hibernate in the tick of a heartbeat, which would wake the followers.
         let quiet = many_regions && !self.hibernation.is_idle(config.hibernate_ticks);
         let period = if quiet { self.quiet_period(config) } else { 1 };
-        self.tick_rate.set_period(period);
+        self.tick_rate.period = period;
         let heartbeat_ticks = match self.raft.role() {
             Role::Leader if quiet => period,
             Role::Leader if many_regions => waiting_heartbeat_ticks(config),
@@ -223,7 +208,7 @@ impl Peer {
     /// The ticks between two visits of a peer that is one of many.
     fn quiet_period(&self, config: &Config) -> u32 {
         match self.raft.role() {
-            Role::Leader if self.tick_rate.had_activity() => reading_heartbeat_ticks(config),
+            Role::Leader if self.tick_rate.had_activity => reading_heartbeat_ticks(config),
             Role::Leader if self.is_waiting() => waiting_heartbeat_ticks(config),
             Role::Leader => quiet_heartbeat_ticks(config),
             Role::Follower
@@ -247,7 +232,7 @@ impl Peer {
     }
 
     /// Whether this leader waits for anything.
-    pub(super) fn is_waiting(&self) -> bool {
+    fn is_waiting(&self) -> bool {
         self.raft.commit_index() < self.raft.last_index() || self.is_waiting_for_ticks()
     }
 
@@ -266,7 +251,7 @@ impl Peer {
     /// is a leader that waits.
     pub(crate) fn needs_earlier_visit(&self, context: &Context<'_>) -> bool {
         let is_quiet_leader = self.is_leader() && !self.is_waiting_for_ticks();
-        !is_quiet_leader && self.tick_rate.period() > self.quiet_period(context.config)
+        !is_quiet_leader && self.tick_rate.period > self.quiet_period(context.config)
     }
 }
 
@@ -293,7 +278,7 @@ mod tests {
         let write = Command::Write { epoch, requests: Vec::new() }.encode();
         rate.on_appended(&[entry(6, write.clone())]);
         assert!(!rate.may_defer_apply(LogIndex(5)), "visited in every tick");
-        rate.set_period(4);
+        rate.period = 4;
         assert!(rate.may_defer_apply(LogIndex(5)));
         rate.on_appended(&[entry(7, Command::ComputeHash.encode()), entry(8, write)]);
         assert!(!rate.may_defer_apply(LogIndex(6)));

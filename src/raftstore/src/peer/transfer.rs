@@ -4,13 +4,17 @@
 //! nearly has the whole log. So a target that is dead, impaired or far behind costs the clients
 //! nothing.
 
+use std::num::NonZeroU64;
+
 use proto::ids::{PeerId, StoreId};
 use proto::metapb::{self, PeerRole};
 use raft::NodeId;
 
+use super::leadership::Leadership;
 use super::{Context, Peer};
 use crate::config::ReadMode;
 use crate::error::RegionError;
+use crate::membership::has_majority;
 use crate::msg::RequestHeader;
 use crate::reply::Reply;
 
@@ -19,6 +23,72 @@ const TARGET_LAG_MAX: u64 = 128;
 
 /// Election timeouts between two attempts to end a term that has lost its lease.
 const NEW_TERM_TIMEOUTS: u64 = 16;
+
+/// The steps of a leader transfer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Transfer {
+    #[default]
+    None,
+    /// The leader serves, and waits this many more ticks for a response of the target.
+    Asking { ticks_left: u32 },
+    /// Raft transfers the leadership, and requests are refused.
+    Running,
+}
+
+impl Leadership {
+    /// A transfer begins if `to` responds within `ticks`.
+    fn ask_transferee(&mut self, to: PeerId, ticks: u32) {
+        self.last_transferee = NonZeroU64::new(to.get());
+        self.transfer = Transfer::Asking { ticks_left: ticks };
+    }
+
+    /// Whether a transfer waits for a response of this peer.
+    pub(super) fn is_asking(&self, peer: PeerId) -> bool {
+        matches!(self.transfer, Transfer::Asking { .. }) && self.last_transferee() == Some(peer)
+    }
+
+    /// The target has responded that it cannot lead.
+    pub(super) fn stop_asking(&mut self) {
+        self.transfer = Transfer::None;
+    }
+
+    fn tick_asking(&mut self) {
+        if let Transfer::Asking { ticks_left } = self.transfer {
+            let left = ticks_left.checked_sub(1);
+            self.transfer =
+                left.map_or(Transfer::None, |ticks_left| Transfer::Asking { ticks_left });
+        }
+    }
+
+    pub(super) fn begin_transfer(&mut self) {
+        if let Some(lease) = &mut self.lease {
+            lease.void_for_transfer();
+        }
+        self.transfer = Transfer::Running;
+    }
+
+    pub(super) fn last_transferee(&self) -> Option<PeerId> {
+        self.last_transferee.map(|id| PeerId::from(id.get()))
+    }
+
+    /// Whether a transfer has stopped this leader from serving.
+    pub(super) fn is_transferring(&self) -> bool {
+        self.transfer == Transfer::Running
+    }
+
+    /// Whether a transfer is at any of its steps.
+    pub(super) fn has_transfer(&self) -> bool {
+        self.transfer != Transfer::None
+    }
+
+    /// The transfer timed out; this peer goes on as leader.
+    pub(super) fn give_up_transfer(&mut self, has_sent_timeout_now: bool) {
+        self.transfer = Transfer::None;
+        if let Some(lease) = self.lease.as_mut().filter(|_| !has_sent_timeout_now) {
+            lease.allow_renewal();
+        }
+    }
+}
 
 impl Peer {
     /// Each step of a leader transfer is given up after an election timeout. If that has cost the
@@ -99,9 +169,8 @@ impl Peer {
 
     /// Transfers leadership to the peer on `store`, if there is one and no transfer is under way.
     pub(crate) fn transfer_to_store(&mut self, store: StoreId, context: &Context<'_>) {
-        let to = self.region.peer_on(store).map(|peer| PeerId::from(peer.id));
-        if let Some(to) = to
-            && to != self.peer_id()
+        let to = self.region.others().find(|peer| peer.store_id == store.get());
+        if let Some(to) = to.map(|peer| PeerId::from(peer.id))
             && self.is_leader()
             && !self.leadership.has_transfer()
         {
@@ -120,15 +189,16 @@ impl Peer {
             return true;
         }
         let progress = self.raft.status().progress;
-        let others = progress.iter().filter(|p| p.id.0 != self.region.me().id && !p.is_learner);
+        let others = progress.iter().filter(|p| p.id.0 != self.me().id && !p.is_learner);
         let fit = others.filter(|p| {
             let id = PeerId::from(p.id.0);
             may_lead(id)
                 && self.can_store_lead(id, context)
                 && self.is_live_and_replicating(id, context)
         });
-        // A peer that did not take over has had its turn. So has a damaged leader: its successor
-        // may be damaged too, and must not hand the leadership back.
+        // The peers take turns, beginning after the last target, which did not take over. A damaged
+        // leader begins after itself: its successor may be damaged too, and must not hand the
+        // leadership back.
         let damaged = self.is_damaged().then(|| self.peer_id());
         let best = match self.leadership.last_transferee().or(damaged) {
             None => fit.max_by_key(|p| (p.matched, p.id)),
@@ -150,8 +220,9 @@ impl Peer {
         self.apply.applied_index() < self.raft.commit_index()
     }
 
-    /// Whether this peer leads, and a voter on one of the stores `to` could be elected instead. If
-    /// this store `may_vote` not, a transfer without a majority of others would only stop reads.
+    /// Whether this peer leads, and a voter on one of the stores `to` could be elected instead.
+    /// Unless `may_vote` is set, the others must be a majority by themselves, or a transfer would
+    /// only stop reads.
     pub(crate) fn has_successor(&self, to: &[u64], may_vote: bool, context: &Context<'_>) -> bool {
         let votes = |peer: &metapb::Peer| match peer.id == self.me().id {
             true => may_vote,
@@ -159,7 +230,7 @@ impl Peer {
         };
         let succeeds =
             |peer: &metapb::Peer| peer.role() != PeerRole::Learner && to.contains(&peer.store_id);
-        self.is_leader() && self.region.others().any(succeeds) && self.is_majority(votes)
+        self.is_leader() && self.region.others().any(succeeds) && has_majority(self.region(), votes)
     }
 
     /// Transfers leadership to a peer on one of the stores `to`.

@@ -34,34 +34,34 @@ struct QueuedWrite {
 
 /// The requests of one log entry, encoded.
 #[derive(Debug)]
-pub(crate) struct MergedWrites {
+pub(super) struct MergedWrites {
     version: u64,
-    pub(crate) data: Bytes,
-    /// In the order of the requests.
-    pub(crate) replies: Vec<Reply<WriteResult>>,
+    pub(super) data: Bytes,
+    /// The replies, in the order of the requests.
+    pub(super) replies: Vec<Reply<WriteResult>>,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct WriteQueue {
-    /// What Raft did not take last time.
+pub(super) struct WriteQueue {
+    /// The entry that Raft did not take last time.
     refused: Option<MergedWrites>,
     waiting: VecDeque<QueuedWrite>,
     size_bytes: usize,
 }
 
 impl WriteQueue {
-    pub(crate) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.refused.is_none() && self.waiting.is_empty()
     }
 
     /// Whether a request can be queued. The last one may exceed the limit, so that none is too
     /// large to be queued at all.
-    pub(crate) fn has_room(&self) -> bool {
+    pub(super) fn has_room(&self) -> bool {
         self.size_bytes < QUEUED_WRITES_BYTES_MAX
     }
 
     /// Queues a request that expects `version` of the region; `size_bytes` is its [`entry_bytes`].
-    pub(crate) fn push(
+    pub(super) fn push(
         &mut self,
         version: u64,
         request: Request,
@@ -72,13 +72,13 @@ impl WriteQueue {
         self.waiting.push_back(QueuedWrite { version, request, reply, size_bytes });
     }
 
-    /// Raft could not take these now.
-    pub(crate) fn put_back(&mut self, refused: MergedWrites) {
+    /// Keeps an entry that Raft cannot take now at the front of the queue.
+    fn put_back(&mut self, refused: MergedWrites) {
         self.refused = Some(refused);
     }
 
     /// Takes every reply, for an answer that ends the wait.
-    pub(crate) fn take_replies(&mut self) -> Vec<Reply<WriteResult>> {
+    pub(super) fn take_replies(&mut self) -> Vec<Reply<WriteResult>> {
         self.size_bytes = 0;
         let refused = self.refused.take().into_iter().flat_map(|merged| merged.replies);
         refused.chain(self.waiting.drain(..).map(|queued| queued.reply)).collect()
@@ -86,7 +86,7 @@ impl WriteQueue {
 
     /// The next entry: what Raft refused last time, or as many waiting requests as fit. The replies
     /// of requests that expect another version of the region are put into `stale`.
-    pub(crate) fn next_entry(
+    fn next_entry(
         &mut self,
         epoch: Epoch,
         stale: &mut Vec<Reply<WriteResult>>,
@@ -175,7 +175,7 @@ impl Peer {
     /// Readers must know a raised safe point before they can see the effect of the write that
     /// raises it, which deletes versions that readers below it need. So they are told when the
     /// write is accepted, though it may still fail.
-    pub(super) fn announce_safe_point(&mut self, request: &Request) {
+    fn announce_safe_point(&mut self, request: &Request) {
         let Request::Mutate { mutations, .. } = request else { return };
         let raised = mutations.iter().filter_map(|mutation| match mutation {
             Mutation::RaiseSafePoint { safe_point } => Some(*safe_point),
@@ -208,7 +208,7 @@ impl Peer {
     }
 
     /// Returns whether Raft may take more.
-    pub(super) fn propose_merged(&mut self, merged: MergedWrites, context: &Context<'_>) -> bool {
+    fn propose_merged(&mut self, merged: MergedWrites, context: &Context<'_>) -> bool {
         // The clone shares the bytes.
         match self.raft.propose(Bytes::new(), merged.data.clone()) {
             Ok(index) => self.on_proposed(index, merged.replies, context),

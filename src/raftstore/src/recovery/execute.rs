@@ -142,7 +142,7 @@ fn covers(region: &Region, range: &RecoveredRange) -> bool {
     region.start_key <= range.start_key && reaches
 }
 
-/// Those of the ordered ranges that overlap `region`.
+/// Returns the ranges that overlap `region`; `ranges` must be in key order.
 fn within<'a>(ranges: &'a [&'a RecoveredRange], region: &Region) -> &'a [&'a RecoveredRange] {
     let rest =
         &ranges[ranges.partition_point(|range| !is_before(&region.start_key, &range.end_key))..];

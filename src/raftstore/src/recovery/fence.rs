@@ -39,7 +39,8 @@ impl PeerSet {
 pub(crate) struct Fence {
     lost_stores: BTreeSet<u64>,
     suspended: PeerSet,
-    /// By executed plans. A store that has not executed yet may still ask to create these.
+    /// The peers that executed plans have discarded. A store that has not executed its part yet may
+    /// still ask to create them.
     discarded: PeerSet,
 }
 

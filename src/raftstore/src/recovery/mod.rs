@@ -32,4 +32,4 @@ pub(crate) use self::fence::Fence;
 pub use self::fence::fence_of;
 pub use self::plan::{PlanError, plan};
 pub use self::report::report;
-pub use self::survivors::has_majority;
+pub use crate::membership::has_majority;

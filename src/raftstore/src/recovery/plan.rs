@@ -61,7 +61,8 @@ pub fn plan(
     Ok(plan)
 }
 
-/// Covers which data are kept where, but nothing that changes while the live regions work.
+/// The checksum covers which data are kept where, but nothing that changes while the live regions
+/// work.
 fn checksum(mut plan: RecoveryPlan) -> u32 {
     plan.version = 0;
     if !plan.ranges.is_empty() {
@@ -153,7 +154,7 @@ impl<'a> Planner<'a> {
         &self.segments[segment_of(&self.segments, &region.start_key)]
     }
 
-    /// From left to right, so that a merge target is decided before its source.
+    /// Decides the regions from left to right, so that a merge target is decided before its source.
     fn find_live_regions(&mut self) {
         for Survivor { region, peer, .. } in self.survivors.newest() {
             let (id, own) = (region.id, version(region));

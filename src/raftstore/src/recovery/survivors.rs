@@ -3,19 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::flotillapb::{RegionPeer, SurvivingPeer, SurvivorReport};
-use proto::metapb::{Peer, PeerRole, Region};
+use proto::metapb::{Peer, Region};
 
-use crate::membership::is_voter;
-
-/// Whether the peers that `counts` are a majority of the voters; in a joint membership, of the old
-/// and of the new ones.
-pub fn has_majority(region: &Region, counts: impl Fn(&Peer) -> bool) -> bool {
-    [PeerRole::IncomingVoter, PeerRole::DemotingVoter].into_iter().all(|joint| {
-        let voters =
-            region.peers.iter().filter(|peer| [PeerRole::Voter, joint].contains(&peer.role()));
-        2 * voters.clone().filter(|peer| counts(peer)).count() > voters.count()
-    })
-}
+use crate::membership::{has_majority, is_voter};
 
 pub(super) fn version(region: &Region) -> u64 {
     region.region_epoch.unwrap_or_default().version
@@ -64,7 +54,7 @@ impl<'a> Survivor<'a> {
 #[derive(Default)]
 pub(super) struct Survivors<'a> {
     pub(super) stores: BTreeSet<u64>,
-    /// By region id and store id.
+    /// The peers, by region id and store id.
     peers: BTreeMap<(u64, u64), Survivor<'a>>,
     /// The id of the last destroyed peer, by region id and store id.
     tombstones: BTreeMap<(u64, u64), u64>,

@@ -45,7 +45,7 @@ pub struct ExpiredBatch {
     pub rows: usize,
     /// The earliest expiry among the values that have not expired.
     pub earliest: Option<UnixMs>,
-    /// `None` at the end of the region.
+    /// The start of the next batch; `None` at the end of the region.
     pub rest: Option<Cursor>,
 }
 

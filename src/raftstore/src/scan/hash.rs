@@ -61,8 +61,8 @@ impl ContentHash {
     fn add(&mut self, key: &[u8], value: &[u8]) {
         self.content.update(key);
         self.content.update(value);
-        // Lengths, so that the boundary between key and value counts; a checksum of each value, so
-        // that the order of pairs counts.
+        // The lengths make the boundary between key and value count, and a checksum of each value
+        // makes the order of pairs count.
         self.shape.update(&(key.len() as u64).to_be_bytes());
         self.shape.update(&(value.len() as u64).to_be_bytes());
         self.shape.update(&crc32fast::hash(value).to_be_bytes());

@@ -79,7 +79,7 @@ pub(crate) fn split_key_of_sample(mut sample: Vec<Bytes>) -> Option<Bytes> {
 /// the split.
 pub const SPLIT_PARTS_MAX: usize = 64;
 
-/// Recorded boundaries: several for each part.
+/// The most boundaries that are recorded: several for each part.
 const CANDIDATES_MAX: usize = 16 * SPLIT_PARTS_MAX;
 
 /// A possible split key.
@@ -200,7 +200,7 @@ pub fn boundary_between(previous: &[u8], next: &[u8]) -> Option<Bytes> {
         .or_else(|| shortest_between(previous, next).map(Bytes::copy_from_slice))
 }
 
-/// Like [`boundary_between`], but only an encoding.
+/// Returns an encoding `b` with `previous < b <= next`, if there is one.
 pub(super) fn encoding_between(previous: &[u8], next: &[u8]) -> Option<Bytes> {
     let start = |key: &[u8]| key.first_chunk::<{ GROUP + 1 }>().copied();
     if start(next).is_some_and(|bytes| start(previous) == Some(bytes) && bytes[GROUP] < 0xf7) {
@@ -211,8 +211,8 @@ pub(super) fn encoding_between(previous: &[u8], next: &[u8]) -> Option<Bytes> {
     let shortest = shortest_between(previous, next)?;
     let fits = |boundary: &Bytes| previous < &boundary[..] && &boundary[..] <= next;
     let short = (shortest.len() < GROUP).then(|| codec::encode(shortest));
-    // Greater than all keys that start with the eight bytes of `previous`, unless 0xff follows
-    // them.
+    // This boundary is greater than all keys that start with the eight bytes of `previous`, unless
+    // 0xff follows them.
     let behind_group = || codec::encode(&previous[..previous.len().min(GROUP)]);
     let own = || codec::encoded_prefix(next).map(Bytes::copy_from_slice);
     let least = || codec::encode(&first_key_from(&[previous, &[0]].concat()));
@@ -223,7 +223,8 @@ pub(super) fn encoding_between(previous: &[u8], next: &[u8]) -> Option<Bytes> {
         .or_else(|| Some(least()).filter(fits))
 }
 
-/// The shortest key between two ends with the first byte in which they differ.
+/// Returns the shortest key `b` with `previous < b <= next`. It ends with the first byte in which
+/// the two differ.
 fn shortest_between<'a>(previous: &[u8], next: &'a [u8]) -> Option<&'a [u8]> {
     let common = previous.iter().zip(next).take_while(|(a, b)| a == b).count();
     next.get(..=common)
@@ -231,7 +232,5 @@ fn shortest_between<'a>(previous: &[u8], next: &'a [u8]) -> Option<&'a [u8]> {
 
 /// Whether `region` may be split at `key`.
 pub fn is_valid_split_key(region: &metapb::Region, key: &[u8]) -> bool {
-    let inside =
-        key > &region.start_key[..] && (region.end_key.is_empty() || key < &region.end_key[..]);
-    inside && key.len() <= BOUNDARY_BYTES_MAX
+    region.contains(key) && key != region.start_key && key.len() <= BOUNDARY_BYTES_MAX
 }

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use prost::Message;
-use proto::{eraftpb, flotillapb};
-use raft::{ConfState, LogIndex, NodeId, Term};
+use proto::flotillapb;
+use raft::{LogIndex, Term};
 
 use super::files::ReceivedSnapshot;
 use crate::apply::SnapshotMeta;
@@ -13,8 +13,8 @@ use crate::records::MergeState;
 /// Version of the content's format ([`super::records`]).
 pub(super) const FORMAT_VERSION: u32 = 1;
 
-/// The same content, of a frozen region. A store that does not know this version refuses the
-/// snapshot; it would serve the region otherwise.
+/// The format version of a frozen region's snapshot, whose content is that of [`FORMAT_VERSION`]. A
+/// store that does not know this version refuses the snapshot; it would serve the region otherwise.
 const FROZEN_FORMAT_VERSION: u32 = 2;
 
 fn format_version(is_frozen: bool) -> u32 {
@@ -31,10 +31,9 @@ pub enum MetaError {
     Malformed(#[from] prost::DecodeError),
     #[error("snapshot description lacks `{0}`")]
     Missing(&'static str),
-    /// A field has an impossible value.
     #[error("snapshot description has an impossible `{0}`")]
     Impossible(&'static str),
-    /// Written by a version with another format.
+    /// A version with another format has written the snapshot.
     #[error("snapshot has format version {0}; this version reads {FORMAT_VERSION}")]
     Version(u32),
 }
@@ -47,24 +46,16 @@ pub fn decode_meta(data: Bytes) -> Result<SnapshotMeta, MetaError> {
     from_wire(flotillapb::SnapshotMeta::decode(data)?)
 }
 
-/// `file` adds the totals of the spool file.
+/// Encodes a description, with the totals of the spool file if `file` is given.
 pub(super) fn to_wire(
     meta: &SnapshotMeta,
     file: Option<&ReceivedSnapshot>,
 ) -> flotillapb::SnapshotMeta {
-    let numbers = |ids: &[NodeId]| ids.iter().map(|id| id.0).collect();
-    let conf_state = &meta.conf_state;
     flotillapb::SnapshotMeta {
         region: Some(meta.region.clone()),
         index: meta.index.0,
         term: meta.term.0,
-        conf_state: Some(eraftpb::ConfState {
-            voters: numbers(&conf_state.voters),
-            learners: numbers(&conf_state.learners),
-            voters_outgoing: numbers(&conf_state.voters_outgoing),
-            learners_next: numbers(&conf_state.learners_next),
-            auto_leave: conf_state.auto_leave,
-        }),
+        conf_state: Some(raft::wire::conf_state_to_proto(&meta.conf_state)),
         pairs: file.map_or(0, |file| file.pairs),
         bytes: file.map_or(0, |file| file.content_bytes),
         crc32: file.map_or(0, |file| file.crc32),
@@ -102,17 +93,10 @@ pub(super) fn from_wire(wire: flotillapb::SnapshotMeta) -> Result<SnapshotMeta, 
     let merging = wire.merging.map(|merging| {
         MergeState::from_wire(merging).filter(is_possible).ok_or(MetaError::Impossible("merging"))
     });
-    let ids = |numbers: Vec<u64>| numbers.into_iter().map(NodeId).collect();
     Ok(SnapshotMeta {
         index: LogIndex(wire.index),
         term: Term(wire.term),
-        conf_state: ConfState {
-            voters: ids(conf_state.voters),
-            voters_outgoing: ids(conf_state.voters_outgoing),
-            learners: ids(conf_state.learners),
-            learners_next: ids(conf_state.learners_next),
-            auto_leave: conf_state.auto_leave,
-        },
+        conf_state: raft::wire::conf_state_from_proto(conf_state),
         region,
         state_hash: wire.state_hash,
         gc_safe_point: wire.gc_safe_point,
@@ -123,6 +107,7 @@ pub(super) fn from_wire(wire: flotillapb::SnapshotMeta) -> Result<SnapshotMeta, 
 #[cfg(test)]
 mod tests {
     use proto::metapb;
+    use raft::{ConfState, NodeId};
 
     use super::*;
 

@@ -48,13 +48,10 @@ pub enum ReceiveError {
     /// A chunk does not match its checksum.
     #[error("snapshot chunk {0} is damaged")]
     ChunkDamaged(u64),
-    /// A chunk is empty or too long.
     #[error("snapshot chunk has {0} bytes; 1 to {SNAPSHOT_CHUNK_BYTES_MAX} are allowed")]
     ChunkSize(usize),
-    /// The content is too long.
     #[error("snapshot is larger than {0} bytes")]
     TooLarge(u64),
-    /// The footer's totals do not match the chunks.
     #[error("snapshot footer does not match its chunks")]
     Footer,
     /// A header after the start, or a part after the footer.
@@ -62,7 +59,6 @@ pub enum ReceiveError {
     OutOfPlace,
     #[error(transparent)]
     Content(#[from] ContentError),
-    /// The file cannot be written.
     #[error("snapshot file cannot be written: {0}")]
     Io(#[from] io::Error),
 }
@@ -72,7 +68,7 @@ pub struct SnapshotReceiver {
     limits: ReceiveLimits,
     meta: SnapshotMeta,
     id: SnapshotFileId,
-    /// `None` once finished.
+    /// The writer of the file; `None` once it is finished.
     writer: Option<Box<dyn SpoolWriter>>,
     totals: Totals,
     complete: bool,
@@ -117,7 +113,7 @@ impl SnapshotReceiver {
         let meta = announced(message)?;
         let region = RegionId::from(meta.region.id);
         let (id, mut writer) = files.create(region, meta.term, meta.index)?;
-        let begun = writer.append(spool::magic());
+        let begun = writer.append(spool::MAGIC);
         let (totals, complete) = Default::default();
         let receiver =
             SnapshotReceiver { files, limits, meta, id, writer: Some(writer), totals, complete };

@@ -37,7 +37,6 @@ pub(super) struct Record {
 pub enum ContentError {
     #[error(transparent)]
     Spool(#[from] SpoolError),
-    /// The content ends inside a record.
     #[error("snapshot content ends inside a record")]
     Truncated,
     /// A length beyond its limit, an unknown column family or an invalid session.

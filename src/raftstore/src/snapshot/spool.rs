@@ -15,7 +15,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crc32fast::Hasher;
 use proto::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 
-const MAGIC: &[u8; 8] = b"FLTLSNP1";
+pub(super) const MAGIC: &[u8; 8] = b"FLTLSNP1";
 const FOOTER_BYTES: usize = 8 + 8 + 4 + 4;
 
 pub(super) trait ChunkSource {
@@ -51,11 +51,6 @@ impl Totals {
     pub(super) fn crc32(&self) -> u32 {
         self.crc.clone().finalize()
     }
-}
-
-/// The first bytes of a file.
-pub(super) fn magic() -> &'static [u8] {
-    MAGIC
 }
 
 /// The length and checksum before a chunk's data.

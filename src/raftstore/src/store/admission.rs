@@ -75,11 +75,7 @@ impl Store {
     }
 
     /// Refuses an append for which the disk or the memory has no room.
-    pub(super) fn admit_entries(
-        &mut self,
-        region: RegionId,
-        message: &Message,
-    ) -> Result<(), DropReason> {
+    fn admit_entries(&mut self, region: RegionId, message: &Message) -> Result<(), DropReason> {
         let MessageBody::Append(append) = &message.body else { return Ok(()) };
         self.admit_catch_up(region, append.commit)?;
         self.admit_append(append.entries.iter().map(|entry| entry.data.len()).sum())
@@ -89,7 +85,7 @@ impl Store {
         if self.fence.drops(message) { Err(DropReason::Fenced) } else { Ok(()) }
     }
 
-    /// Messages that are not Raft's.
+    /// Handles a message that is not Raft's.
     fn on_extra(
         &mut self,
         kind: ExtraMessageType,
@@ -145,8 +141,7 @@ impl Store {
         let version = |region: &metapb::Region| region.region_epoch.unwrap_or_default().version;
         let mut merged = Vec::new();
         for other in self.overlapping(arriving) {
-            let contains_start = arriving.start_key <= other.start_key
-                && (arriving.end_key.is_empty() || other.start_key < arriving.end_key);
+            let contains_start = arriving.contains(&other.start_key);
             let peer = self.peers.get(other.id.into()).filter(|peer| peer.region() == other);
             match peer {
                 Some(peer) if self.fence.suspends(other.id.into(), peer.peer_id()) => {
@@ -234,7 +229,7 @@ impl Store {
     }
 
     /// Acts on the outcome of a message that a peer's Raft has stepped.
-    pub(super) fn check_step(
+    fn check_step(
         &mut self,
         region: RegionId,
         outcome: Result<(), raft::Error>,
@@ -249,7 +244,7 @@ impl Store {
         }
     }
 
-    pub(super) fn on_compact_messages(&mut self, message: RaftMessage) -> Result<(), DropReason> {
+    fn on_compact_messages(&mut self, message: RaftMessage) -> Result<(), DropReason> {
         let from = self.sending_store(&message)?;
         self.on_store_contact(from);
         for compact in message.briefs {
@@ -269,11 +264,7 @@ impl Store {
         Ok(StoreId::from(from.store_id))
     }
 
-    pub(super) fn on_compact_message(
-        &mut self,
-        store: StoreId,
-        compact: Brief,
-    ) -> Result<(), DropReason> {
+    fn on_compact_message(&mut self, store: StoreId, compact: Brief) -> Result<(), DropReason> {
         let region = RegionId::from(compact.region_id);
         let message = raft::wire::message_from_compact(compact).ok_or(DropReason::Malformed)?;
         let (from, to, term) = (message.from, PeerId::from(message.to.0), message.term);
@@ -299,8 +290,8 @@ impl Store {
         outcome.map_or(Ok(()), |outcome| self.check_step(region, outcome))
     }
 
-    /// A message between two peers of a region that is not Raft's.
-    pub(super) fn on_peer_message(
+    /// Handles a message between two peers of a region that is not Raft's.
+    fn on_peer_message(
         &mut self,
         kind: ExtraMessageType,
         message: &RaftMessage,

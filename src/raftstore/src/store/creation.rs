@@ -21,46 +21,28 @@ use crate::peer::{Peer, is_first_message};
 use crate::status::DropReason;
 
 #[derive(Debug)]
-pub(crate) struct PendingPeer {
-    /// As the message describes it: no members.
-    pub(crate) region: metapb::Region,
-    pub(crate) peer: metapb::Peer,
-    /// To be stepped once the peer exists.
-    pub(crate) first_message: RaftMessage,
+pub(super) struct PendingPeer {
+    /// The region as the message describes it, without members.
+    pub(super) region: metapb::Region,
+    pub(super) peer: metapb::Peer,
+    /// The message that is stepped once the peer exists.
+    pub(super) first_message: RaftMessage,
 }
 
 /// Peers that a first message asks for, until the applier has recorded them.
 #[derive(Debug, Default)]
-pub(crate) struct PendingPeers {
+pub(super) struct PendingPeers {
     recording: BTreeMap<RegionId, PendingPeer>,
-    /// The region that last occupied the range of a new one; looked at first the next time. When a
-    /// region is split into thousands and this store is the last to apply the split, it occupies
-    /// the range of every one of them.
-    pub(crate) last_occupant: Option<RegionId>,
+    /// The region that last occupied the range of a new one, which is looked at first the next
+    /// time. When a region is split into thousands and this store is the last to apply the split,
+    /// it occupies the range of every one of them.
+    pub(super) last_occupant: Option<RegionId>,
 }
 
-impl PendingPeers {
-    pub(crate) fn insert(&mut self, region: RegionId, pending: PendingPeer) {
-        self.recording.insert(region, pending);
-    }
-
-    pub(crate) fn take(&mut self, region: RegionId) -> Option<PendingPeer> {
-        self.recording.remove(&region)
-    }
-
-    pub(crate) fn contains(&self, region: RegionId) -> bool {
-        self.recording.contains_key(&region)
-    }
-
-    pub(crate) fn len(&self) -> usize {
-        self.recording.len()
-    }
-}
-
-/// Uninitialized peers at most, far above what the scheduler asks for at once.
+/// The most uninitialized peers of a store, far more than the scheduler asks for at once.
 const UNINITIALIZED_MAX: usize = 16 << 10;
 
-/// Longer than any region boundary: keys are encoded, eight bytes as nine.
+/// No region boundary is longer: an encoded key has nine bytes for every eight.
 const BOUNDARY_BYTES_MAX: usize = 2 * KEY_BYTES_MAX;
 
 fn overlap(a: &metapb::Region, b: &metapb::Region) -> bool {
@@ -85,10 +67,11 @@ impl Store {
     /// Whether a peer of the region is being created or destroyed, so that no other one can be
     /// created.
     pub(super) fn is_occupied(&self, region: RegionId) -> bool {
-        self.destroy_queue.is_destroying(region) || self.pending_peers.contains(region)
+        self.destroy_queue.is_destroying(region)
+            || self.pending_peers.recording.contains_key(&region)
     }
 
-    /// A message for a region without a peer on this store: creates one if it may.
+    /// Creates the peer that a message for an unknown region asks for, if that is allowed.
     pub(super) fn consider_creation(&mut self, message: RaftMessage) -> Result<(), DropReason> {
         let id = RegionId::from(message.region_id);
         if self.is_occupied(id) {
@@ -136,7 +119,9 @@ impl Store {
         }
         let peer = metapb::Peer { id: to.id, store_id: to.store_id, ..Default::default() };
         self.output.tasks.push(ApplyTask::Create { region: region.clone(), peer });
-        self.pending_peers.insert(id, PendingPeer { region, peer, first_message: message });
+        self.pending_peers
+            .recording
+            .insert(id, PendingPeer { region, peer, first_message: message });
         Ok(())
     }
 
@@ -153,12 +138,12 @@ impl Store {
 
     fn uninitialized_count(&self) -> usize {
         let waiting = self.peers.values().filter(|peer| !peer.is_initialized()).count();
-        waiting + self.pending_peers.len()
+        waiting + self.pending_peers.recording.len()
     }
 
     /// The applier has recorded a peer (`created`), or found a reason not to.
     pub(super) fn on_created(&mut self, region: RegionId, peer: metapb::Peer, created: bool) {
-        let Some(pending) = self.pending_peers.take(region) else { return };
+        let Some(pending) = self.pending_peers.recording.remove(&region) else { return };
         let expected = pending.peer.id;
         assert_eq!(expected, peer.id, "region {region}: created another peer than asked for");
         if !created || self.peers.contains(region) {

@@ -38,11 +38,11 @@ use crate::records::RegionRecord;
 
 /// What is remembered of a destroyed peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Tombstone {
+pub(super) struct Tombstone {
     /// The last peer of the region on this store.
-    pub(crate) peer: PeerId,
+    pub(super) peer: PeerId,
     /// Position of the entry that removed it, if that is known.
-    pub(crate) removed_at: Option<(LogIndex, Term)>,
+    pub(super) removed_at: Option<(LogIndex, Term)>,
 }
 
 #[derive(Debug)]
@@ -57,7 +57,7 @@ enum Step {
 
 /// The peers that are to be destroyed, and the tombstones of those that were.
 #[derive(Debug, Default)]
-pub(crate) struct DestroyQueue {
+pub(super) struct DestroyQueue {
     /// Peers to be destroyed as soon as they can end.
     scheduled: BTreeSet<RegionId>,
     /// Committed positions at or behind the removal of scheduled peers, as other stores reported
@@ -71,21 +71,8 @@ pub(crate) struct DestroyQueue {
 }
 
 impl DestroyQueue {
-    pub(crate) fn schedule(&mut self, region: RegionId) {
-        self.scheduled.insert(region);
-    }
-
-    pub(crate) fn set_removed_at(&mut self, region: RegionId, at: (LogIndex, Term)) {
-        self.removed_at.insert(region, at);
-    }
-
-    /// The snapshot of `target` waits until `source` is destroyed.
-    pub(crate) fn await_destroyed(&mut self, source: RegionId, target: RegionId) {
-        self.awaited.insert(source, target);
-    }
-
     /// Takes the scheduled regions whose peer `can_be_destroyed`.
-    pub(crate) fn take_scheduled(
+    fn take_scheduled(
         &mut self,
         can_be_destroyed: impl Fn(RegionId) -> bool,
     ) -> BTreeSet<RegionId> {
@@ -97,7 +84,7 @@ impl DestroyQueue {
 
     /// The applier is given the task to delete the data. Returns the position of the removal, if it
     /// was reported.
-    pub(crate) fn begin(&mut self, region: metapb::Region) -> Option<(LogIndex, Term)> {
+    pub(super) fn begin(&mut self, region: metapb::Region) -> Option<(LogIndex, Term)> {
         let id = RegionId::from(region.id);
         self.running.insert(id, Step::DeletingData(region));
         self.removed_at.remove(&id)
@@ -105,11 +92,7 @@ impl DestroyQueue {
 
     /// The data is deleted and the tombstone written; the log goes with the next log write. Returns
     /// the region whose snapshot waited for this.
-    pub(crate) fn data_deleted(
-        &mut self,
-        region: RegionId,
-        tombstone: Tombstone,
-    ) -> Option<RegionId> {
+    fn data_deleted(&mut self, region: RegionId, tombstone: Tombstone) -> Option<RegionId> {
         self.scheduled.remove(&region);
         self.removed_at.remove(&region);
         self.tombstones.insert(region, tombstone);
@@ -118,7 +101,7 @@ impl DestroyQueue {
     }
 
     /// The deletions of logs that wait are part of log write `number`.
-    pub(crate) fn begin_write(&mut self, number: u64) {
+    pub(super) fn begin_write(&mut self, number: u64) {
         for step in self.running.values_mut() {
             if matches!(step, Step::DeletingLog) {
                 *step = Step::WritingDeletion(number);
@@ -127,36 +110,31 @@ impl DestroyQueue {
     }
 
     /// Log writes up to `number` are durable.
-    pub(crate) fn on_persisted(&mut self, number: u64) {
+    pub(super) fn on_persisted(&mut self, number: u64) {
         self.running.retain(|_, step| !matches!(step, Step::WritingDeletion(at) if *at <= number));
     }
 
-    pub(crate) fn tombstone(&self, region: RegionId) -> Option<&Tombstone> {
+    pub(super) fn tombstone(&self, region: RegionId) -> Option<&Tombstone> {
         self.tombstones.get(&region)
     }
 
-    /// A tombstone was found on disk.
-    pub(crate) fn add_tombstone(&mut self, region: RegionId, tombstone: Tombstone) {
-        self.tombstones.insert(region, tombstone);
-    }
-
     /// A later peer of the region exists on this store; its record has replaced the tombstone.
-    pub(crate) fn forget_tombstone(&mut self, region: RegionId) {
+    pub(super) fn forget_tombstone(&mut self, region: RegionId) {
         self.tombstones.remove(&region);
     }
 
     /// Whether a peer of the region is being destroyed.
-    pub(crate) fn is_destroying(&self, region: RegionId) -> bool {
+    pub(super) fn is_destroying(&self, region: RegionId) -> bool {
         self.running.contains_key(&region)
     }
 
     /// Whether the applier is still deleting the region's data, so that there is no tombstone yet.
-    pub(crate) fn is_deleting_data(&self, region: RegionId) -> bool {
+    pub(super) fn is_deleting_data(&self, region: RegionId) -> bool {
         matches!(self.running.get(&region), Some(Step::DeletingData(_)))
     }
 
     /// The regions whose range is occupied by a peer that is being destroyed.
-    pub(crate) fn occupied(&self) -> impl Iterator<Item = &metapb::Region> {
+    pub(super) fn occupied(&self) -> impl Iterator<Item = &metapb::Region> {
         self.running.values().filter_map(|step| match step {
             Step::DeletingData(region) => Some(region),
             Step::DeletingLog | Step::WritingDeletion(_) => None,
@@ -168,15 +146,16 @@ impl Store {
     /// The region's peer is no longer a member: destroys it as soon as that is possible.
     pub(super) fn schedule_destroy(&mut self, region: RegionId) {
         if self.peers.contains(region) {
-            self.destroy_queue.schedule(region);
+            self.destroy_queue.scheduled.insert(region);
         }
     }
 
-    /// The same. The entry at `index`, at or behind the removal, is committed; other members may
-    /// have to be told (see [`Store::answer_for_destroyed`]).
+    /// Schedules the destruction of a peer whose removal is committed with the entry at `index` or
+    /// before. Other members may have to be told that position (see
+    /// [`Store::answer_for_destroyed`]).
     pub(super) fn schedule_destroy_at(&mut self, region: RegionId, index: LogIndex, term: Term) {
         if index > LogIndex(0) {
-            self.destroy_queue.set_removed_at(region, (index, term));
+            self.destroy_queue.removed_at.insert(region, (index, term));
         }
         self.schedule_destroy(region);
     }
@@ -186,7 +165,7 @@ impl Store {
         // If the source is destroyed already, because the merge was applied here after all, nothing
         // will report that again.
         if self.peers.contains(source) || self.destroy_queue.is_deleting_data(source) {
-            self.destroy_queue.await_destroyed(source, target);
+            self.destroy_queue.awaited.insert(source, target);
             self.schedule_destroy(source);
         } else {
             self.with_peer(target, |peer, _| peer.on_merge_source_destroyed(source));
@@ -311,7 +290,7 @@ pub(super) fn finish_interrupted(
         engine.write(&batch)?;
     }
     let removed_at = tombstone.removed_at;
-    destroy_queue.add_tombstone(region, Tombstone { peer: peer.id.into(), removed_at });
+    destroy_queue.tombstones.insert(region, Tombstone { peer: peer.id.into(), removed_at });
     Ok(None)
 }
 
@@ -330,7 +309,7 @@ mod tests {
     #[test]
     fn the_range_is_free_before_the_region_may_return() {
         let (mut queue, id) = (DestroyQueue::default(), RegionId::from(7));
-        queue.schedule(id);
+        queue.scheduled.insert(id);
         assert_eq!(queue.take_scheduled(|_| false).len(), 0);
         assert_eq!(queue.take_scheduled(|_| true).len(), 1);
         queue.begin(metapb::Region { id: 7, ..Default::default() });

@@ -14,38 +14,38 @@ use crate::store_reports::{DiskUsage, StoreReport, StoreReports};
 use crate::time::Instant;
 
 #[derive(Debug)]
-pub(crate) struct Environment {
-    pub(crate) config: Config,
-    pub(crate) registry: Arc<ReadRegistry>,
-    pub(crate) liveness: StoreLiveness,
-    pub(crate) reports: StoreReports,
-    pub(crate) disk: DiskUsage,
-    pub(crate) clock: TickClock,
-    pub(crate) now: Instant,
+pub(super) struct Environment {
+    pub(super) config: Config,
+    pub(super) registry: Arc<ReadRegistry>,
+    pub(super) liveness: StoreLiveness,
+    pub(super) reports: StoreReports,
+    pub(super) disk: DiskUsage,
+    pub(super) clock: TickClock,
+    pub(super) now: Instant,
     /// The newest log write that is durable.
-    pub(crate) persisted_write: u64,
+    pub(super) persisted_write: u64,
     /// Whether log writes are under way and none has completed for an election timeout.
-    pub(crate) log_stalled: bool,
+    pub(super) log_stalled: bool,
     /// Whether the applier has entries and has reported nothing for an election timeout.
-    pub(crate) apply_stalled: bool,
-    /// The last tick at which one of the two held.
-    pub(crate) last_stalled_tick: Option<u64>,
+    pub(super) apply_stalled: bool,
+    /// The last tick at which the log writer or the applier was stalled.
+    pub(super) last_stalled_tick: Option<u64>,
     /// Whether a thread that serves clients makes no progress.
-    pub(crate) has_blocked_thread: bool,
+    pub(super) has_blocked_thread: bool,
     /// Whether regions here need other stores, and none of them is heard.
-    pub(crate) is_unreached: bool,
+    pub(super) is_unreached: bool,
     /// The tick since which no scheduler answers.
-    pub(crate) without_scheduler_since: Option<u64>,
+    pub(super) without_scheduler_since: Option<u64>,
     /// Whether the store shuts down.
-    pub(crate) is_stopping: bool,
+    pub(super) is_stopping: bool,
     /// Whether the applier is so far behind that followers defer acknowledgements.
-    pub(crate) apply_full: bool,
+    pub(super) apply_full: bool,
     /// Bytes of applied entries that each region may keep in memory.
-    pub(crate) entry_cache_bytes: u64,
+    pub(super) entry_cache_bytes: u64,
 }
 
 impl Environment {
-    pub(crate) fn new(config: Config) -> Environment {
+    pub(super) fn new(config: Config) -> Environment {
         Environment {
             entry_cache_bytes: config.entry_cache_bytes_max as u64,
             config,
@@ -67,7 +67,7 @@ impl Environment {
         }
     }
 
-    pub(crate) fn impairment(&self) -> Impairment {
+    pub(super) fn impairment(&self) -> Impairment {
         if self.is_stopping {
             Impairment::Stopping
         } else if self.log_stalled || self.apply_stalled {
@@ -84,7 +84,7 @@ impl Environment {
     }
 
     /// What this store tells the others.
-    pub(crate) fn report(&self) -> StoreReport {
+    pub(super) fn report(&self) -> StoreReport {
         // A store that reads without leases may have any `lease_ms`.
         let lease_ms = self.config.lease_ms.min(self.config.lease_ms_max());
         let lease_ms = u32::try_from(lease_ms).unwrap_or(0);
@@ -93,7 +93,7 @@ impl Environment {
     }
 
     /// What a peer needs for one step.
-    pub(crate) fn context(&self) -> Context<'_> {
+    pub(super) fn context(&self) -> Context<'_> {
         Context {
             config: &self.config,
             registry: &self.registry,
@@ -117,7 +117,7 @@ impl Environment {
 /// would expire the election timeout while the lease is still valid. From one accepted tick to the
 /// `n`-th after it, at least `n * interval - 2 * slack` pass.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct TickClock {
+pub(super) struct TickClock {
     count: u64,
     /// When the next tick is due; `None` before the first.
     due: Option<Instant>,
@@ -125,12 +125,12 @@ pub(crate) struct TickClock {
 
 impl TickClock {
     /// The number of accepted ticks.
-    pub(crate) fn count(&self) -> u64 {
+    pub(super) fn count(&self) -> u64 {
         self.count
     }
 
     /// Handles a tick of the timer at `now`. Returns whether it is accepted.
-    pub(crate) fn accept(&mut self, now: Instant, interval: Duration) -> bool {
+    pub(super) fn accept(&mut self, now: Instant, interval: Duration) -> bool {
         let slack = interval / TICK_SLACK_DIVISOR;
         let due = self.due.unwrap_or(now);
         if now + slack < due {

@@ -29,30 +29,30 @@ const REQUEST_BYTES: usize = 1 << 10;
 
 /// What a store keeps while regions replace the leaders of a failed store.
 #[derive(Debug, Default)]
-pub(crate) struct Failover {
+pub(super) struct Failover {
     /// Regions that have given up their leader, each with the tick until which a new one is
     /// expected.
-    pub(crate) elections: BTreeMap<RegionId, u64>,
-    /// For regions whose leader's store is suspected, the last request for a pre-vote.
-    pub(crate) pre_votes: BTreeMap<RegionId, raft::Message>,
-    pub(crate) requests: WaitingRequests,
+    pub(super) elections: BTreeMap<RegionId, u64>,
+    /// The last request for a pre-vote in each region whose leader's store is suspected.
+    pub(super) pre_votes: BTreeMap<RegionId, raft::Message>,
+    pub(super) requests: WaitingRequests,
 }
 
 #[derive(Debug)]
-pub(crate) enum ClientRequest {
+pub(super) enum ClientRequest {
     Read(ReadRequest),
     Write(WriteRequest),
 }
 
 impl ClientRequest {
-    pub(crate) fn header(&self) -> &RequestHeader {
+    pub(super) fn header(&self) -> &RequestHeader {
         match self {
             ClientRequest::Read(read) => &read.header,
             ClientRequest::Write(write) => &write.header,
         }
     }
 
-    pub(crate) fn fail(self, error: RegionError) {
+    pub(super) fn fail(self, error: RegionError) {
         match self {
             ClientRequest::Read(read) => read.reply.fail(error),
             ClientRequest::Write(write) => write.reply.fail(error),
@@ -69,35 +69,35 @@ impl ClientRequest {
 
 /// Requests that wait for their region's next leader.
 #[derive(Debug, Default)]
-pub(crate) struct WaitingRequests {
-    /// In order of arrival, with the time of the first.
+pub(super) struct WaitingRequests {
+    /// The requests of each region in order of arrival, with the time of the first.
     regions: BTreeMap<RegionId, (Instant, Vec<ClientRequest>)>,
     bytes: usize,
 }
 
 impl WaitingRequests {
-    pub(crate) fn has_room(&self, request: &ClientRequest) -> bool {
+    pub(super) fn has_room(&self, request: &ClientRequest) -> bool {
         let bytes = request.size_bytes();
         bytes <= WRITE_BYTES_MAX && self.bytes + bytes <= WAITING_BYTES_MAX
     }
 
-    pub(crate) fn push(&mut self, request: ClientRequest, now: Instant) {
+    pub(super) fn push(&mut self, request: ClientRequest, now: Instant) {
         self.bytes += request.size_bytes();
         self.regions.entry(request.header().region).or_insert((now, Vec::new())).1.push(request);
     }
 
     /// The regions with requests, and since when they wait.
-    pub(crate) fn regions(&self) -> impl Iterator<Item = (RegionId, Instant)> {
+    pub(super) fn regions(&self) -> impl Iterator<Item = (RegionId, Instant)> {
         self.regions.iter().map(|(region, (since, _))| (*region, *since))
     }
 
-    pub(crate) fn take(&mut self, region: RegionId) -> Vec<ClientRequest> {
+    pub(super) fn take(&mut self, region: RegionId) -> Vec<ClientRequest> {
         let Some((_, requests)) = self.regions.remove(&region) else { return Vec::new() };
         self.bytes -= requests.iter().map(ClientRequest::size_bytes).sum::<usize>();
         requests
     }
 
-    pub(crate) fn fail_all(&mut self, error: &RegionError) {
+    pub(super) fn fail_all(&mut self, error: &RegionError) {
         for (_, requests) in std::mem::take(self).regions.into_values() {
             requests.into_iter().for_each(|request| request.fail(error.clone()));
         }

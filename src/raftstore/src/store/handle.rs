@@ -5,7 +5,7 @@ use proto::metapb;
 
 use super::failover::ClientRequest;
 use super::{Drain, Store};
-use crate::apply::{ApplyResult, Effect, SnapshotReady};
+use crate::apply::{ApplyResult, Effect};
 use crate::config::UNREACHABLE_REPORT_TICKS;
 use crate::error::RegionError;
 use crate::msg::{AdminCommand, AdminRequest, RequestHeader, StoreMsg};
@@ -31,7 +31,9 @@ impl Store {
             StoreMsg::DiskUsage(usage) => self.on_disk_usage(usage),
             StoreMsg::LogRead(result) => self.on_log_read(result),
             StoreMsg::Applied(results) => self.on_applied(results),
-            StoreMsg::SnapshotReady(ready) => self.on_snapshot_made(ready),
+            StoreMsg::SnapshotReady(ready) => {
+                self.with_peer(ready.region, |peer, _| peer.on_snapshot_made(ready));
+            }
             StoreMsg::SnapshotReceived { message, file } => self.on_snapshot(message, file),
             StoreMsg::SnapshotSent { region, to, ok } => self.on_snapshot_sent(region, to, ok),
             StoreMsg::SnapshotInstalled { region } => self.on_snapshot_installed(region),
@@ -172,10 +174,6 @@ impl Store {
             | Effect::AwaitsSource { .. }
             | Effect::Merged { .. } => self.on_merge_effect(region, effect),
         }
-    }
-
-    fn on_snapshot_made(&mut self, ready: SnapshotReady) {
-        self.with_peer(ready.region, |peer, _| peer.on_snapshot_made(ready));
     }
 
     fn on_snapshot_sent(&mut self, region: RegionId, to: PeerId, ok: bool) {
@@ -322,7 +320,7 @@ impl Store {
 
     /// An admin command is checked against what the leader has applied, proposed, and decided again
     /// when its entry is applied. The reply says that it was proposed, or why not.
-    pub(super) fn on_admin(&mut self, request: AdminRequest) {
+    fn on_admin(&mut self, request: AdminRequest) {
         let AdminRequest { header, command, reply } = request;
         let checked =
             self.with_peer(header.region, |peer, context| peer.check_admin(&header, context));

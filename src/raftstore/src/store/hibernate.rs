@@ -1,10 +1,13 @@
 //! Ticks, and hibernated regions as the store sees them: which peers are ticked or woken, and which
 //! stores are pinged.
 //!
-//! When a peer hibernates, and what it does when it wakes, is decided by the peer. Stores that
-//! share hibernated regions ping each other every heartbeat interval, one message for all of these
-//! regions. So does a store where so many regions are active that their leaders send few
-//! heartbeats. Any other message from a store has the same effect ([`crate::store_liveness`]).
+//! The peer decides when it hibernates and what it does when it wakes (`peer/hibernate.rs`).
+//!
+//! A store must notice when another one fails, although their hibernated regions send nothing. So
+//! stores that share such regions ping each other every heartbeat interval, with one message for
+//! all of them. A store also pings the others when so many of its regions are active that their
+//! leaders send few heartbeats. Any other message from a store has the effect of a ping
+//! ([`crate::store_liveness`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,10 +25,11 @@ use crate::store_liveness::promise;
 /// Which peers are awake and which are hibernated, indexed so that no lookup iterates over all
 /// peers.
 ///
-/// Invariants: 1. a peer is awake or hibernated, never both; 2. the indexes by store hold exactly
-/// the hibernated peers.
+/// Invariants:
+/// 1. A peer is awake or hibernated, never both.
+/// 2. The indexes by store hold exactly the hibernated peers.
 #[derive(Debug, Default)]
-pub(crate) struct PeerActivity {
+pub(super) struct PeerActivity {
     /// The peers that are ticked, with the ticks between two visits of each.
     awake: BTreeMap<RegionId, u32>,
     hibernated: BTreeMap<RegionId, Hibernated>,
@@ -56,28 +60,23 @@ fn remove(index: &mut BTreeMap<StoreId, BTreeSet<RegionId>>, store: StoreId, reg
 }
 
 impl PeerActivity {
-    pub(crate) fn awake(&self) -> impl ExactSizeIterator<Item = RegionId> {
+    pub(super) fn awake(&self) -> impl ExactSizeIterator<Item = RegionId> {
         self.awake.keys().copied()
     }
 
-    /// The awake peers, each with the ticks between two visits.
-    pub(crate) fn visit_periods(&mut self) -> impl Iterator<Item = (RegionId, &mut u32)> {
-        self.awake.iter_mut().map(|(region, period)| (*region, period))
-    }
-
     /// The next visit of an awake peer is due with the next tick.
-    pub(crate) fn visit_next_tick(&mut self, region: RegionId) {
+    pub(super) fn visit_next_tick(&mut self, region: RegionId) {
         if let Some(period) = self.awake.get_mut(&region) {
             *period = 1;
         }
     }
 
-    pub(crate) fn hibernated_count(&self) -> usize {
+    pub(super) fn hibernated_count(&self) -> usize {
         self.hibernated.len()
     }
 
     /// Marks a peer as hibernated. Its next report is due at `report_tick`.
-    pub(crate) fn hibernate(&mut self, region: RegionId, info: HibernateInfo, report_tick: u64) {
+    pub(super) fn hibernate(&mut self, region: RegionId, info: HibernateInfo, report_tick: u64) {
         self.forget(region);
         for store in info.others.iter() {
             *self.shared.entry(*store).or_default() += 1;
@@ -93,13 +92,13 @@ impl PeerActivity {
     }
 
     /// Marks a peer as awake.
-    pub(crate) fn wake(&mut self, region: RegionId) {
+    pub(super) fn wake(&mut self, region: RegionId) {
         self.forget(region);
         self.awake.insert(region, 1);
     }
 
     /// Removes a peer.
-    pub(crate) fn forget(&mut self, region: RegionId) {
+    pub(super) fn forget(&mut self, region: RegionId) {
         self.awake.remove(&region);
         let Some(Hibernated { info, report_tick }) = self.hibernated.remove(&region) else {
             return;
@@ -120,17 +119,17 @@ impl PeerActivity {
     }
 
     /// The hibernated peers whose leader is on `store`.
-    pub(crate) fn led_by(&self, store: StoreId) -> Vec<RegionId> {
+    pub(super) fn led_by(&self, store: StoreId) -> Vec<RegionId> {
         self.led_by.get(&store).into_iter().flatten().copied().collect()
     }
 
     /// The hibernated leaders whose peer on `store` may lack entries.
-    pub(crate) fn without(&self, store: StoreId) -> Vec<RegionId> {
+    pub(super) fn without(&self, store: StoreId) -> Vec<RegionId> {
         self.without.get(&store).into_iter().flatten().copied().collect()
     }
 
     /// The hibernated leaders whose region has a peer on `store`.
-    pub(crate) fn led_here_with_peer_on(&self, store: StoreId) -> Vec<RegionId> {
+    pub(super) fn led_here_with_peer_on(&self, store: StoreId) -> Vec<RegionId> {
         let has_peer = |(_, entry): &(&RegionId, &Hibernated)| {
             entry.info.leader.is_none() && entry.info.others.contains(&store)
         };
@@ -138,13 +137,13 @@ impl PeerActivity {
     }
 
     /// The stores that have peers of hibernated regions of this store.
-    pub(crate) fn sharing(&self) -> impl Iterator<Item = StoreId> + '_ {
+    fn sharing(&self) -> impl Iterator<Item = StoreId> + '_ {
         self.shared.keys().copied()
     }
 
     /// The hibernated peers whose report is due at `tick`. The next one is due a period later: the
     /// first period is for leaders, the second for the other peers.
-    pub(crate) fn take_due_reports(
+    fn take_due_reports(
         &mut self,
         tick: u64,
         (leader_period, follower_period): (u64, u64),
@@ -163,7 +162,7 @@ impl PeerActivity {
     }
 
     /// Makes the reports of all hibernated leaders due within `spread_ticks`.
-    pub(crate) fn reschedule_reports(&mut self, tick: u64, spread_ticks: u64) {
+    fn reschedule_reports(&mut self, tick: u64, spread_ticks: u64) {
         let led = self.hibernated.iter_mut().filter(|(_, entry)| entry.info.leader.is_none());
         for (number, (region, entry)) in led.enumerate() {
             self.reports.remove(&(entry.report_tick, *region));
@@ -180,13 +179,14 @@ const REPORT_SPREAD_TICKS: u64 = 20;
 /// member.
 const QUESTION_PERIODS: u64 = 5;
 
-/// [`ExtraMessage::index`] of a ping.
+/// [`ExtraMessage::index`] of a ping that asks for a response.
 const PING: u64 = 0;
 
-/// The same of a response to a ping, which is not answered.
+/// [`ExtraMessage::index`] of a response to a ping.
 const PING_RESPONSE: u64 = 1;
 
-/// The same of a ping that stands for responses which wait for a slow log write; not answered.
+/// [`ExtraMessage::index`] of a ping that stands for responses which wait for a slow log write. It
+/// is not answered.
 const PING_SLOW_WRITE: u64 = 2;
 
 /// Whether a message says that responses of its sender's peers wait for their disk.
@@ -197,8 +197,8 @@ pub fn announces_slow_write(message: &RaftMessage) -> bool {
 }
 
 impl Store {
-    /// Wakes a region's peer if it is hibernated, and ticks it from now on. `by_leader`: its leader
-    /// caused it.
+    /// Wakes a region's peer if it is hibernated, and ticks it from now on. `by_leader` is set if a
+    /// message of its leader is the cause.
     pub(super) fn wake(&mut self, region: RegionId, by_leader: bool) {
         let context = self.env.context();
         let Some(peer) = self.peers.get_mut(region) else { return };
@@ -238,7 +238,7 @@ impl Store {
         let context = self.env.context();
         let many_regions = self.has_many_regions();
         let mut hibernated = Vec::new();
-        for (region, period) in self.activity.visit_periods() {
+        for (&region, period) in &mut self.activity.awake {
             if !context.tick.wrapping_add(region.get()).is_multiple_of(u64::from(*period)) {
                 continue;
             }
@@ -276,7 +276,8 @@ impl Store {
         }
     }
 
-    /// Without this, a store whose syncs take longer than an election timeout would seem to fail.
+    /// Tells the other stores that responses wait for a log write. Otherwise a store whose syncs
+    /// take longer than an election timeout would seem to fail.
     fn announce_slow_write(&mut self) {
         let waited_ticks = self.log_writes.stalled_ticks(self.env.clock.count());
         if waited_ticks >= u64::from(self.env.config.heartbeat_ticks) {

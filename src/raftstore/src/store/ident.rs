@@ -63,8 +63,8 @@ pub fn record_start(engine: &dyn Engine, drawn: u64) -> Result<Vec<u64>, IdentEr
     Ok(ident.incarnations)
 }
 
-/// The scheduler knows of the last recorded start: all but the latest [`CONFIRMED_MAX`] are
-/// forgotten. Not synced, because losing it does no harm.
+/// Forgets all but the latest [`CONFIRMED_MAX`] starts, once the scheduler knows of the last one.
+/// The write is not synced, because losing it does no harm.
 pub fn confirm_start(engine: &dyn Engine) -> Result<(), IdentError> {
     let mut ident = read_ident(engine)?.ok_or(IdentError::Missing)?;
     if ident.incarnations.len() > CONFIRMED_MAX {

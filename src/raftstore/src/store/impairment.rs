@@ -1,8 +1,8 @@
 //! A store that cannot serve gives up its leaderships.
 //!
-//! Its [`Impairment`] travels with every message and with its heartbeats to the scheduler, so all
-//! decide by the same value. Times count in election timeouts, and those in ticks: ticks that a
-//! paused process has missed do not count.
+//! A store's [`Impairment`] travels with every message and with its heartbeats to the scheduler, so
+//! all decide by the same value. The numbers below are election timeouts. They are counted in
+//! ticks, and the ticks that a paused process has missed do not count.
 //!
 //! | impairment | begins | leaders leave |
 //! |---|---|---|
@@ -28,7 +28,7 @@ use proto::metapb::Impairment;
 use super::Store;
 use crate::peer::Peer;
 
-/// The times of the table above.
+/// The election timeouts of the table in the module's header.
 const APPLIER_TIMEOUTS: u64 = 2;
 const STALL_TIMEOUTS: u64 = 4;
 const SCHEDULER_TIMEOUTS: u64 = 8;
@@ -42,7 +42,8 @@ const LONG_STALL_TIMEOUTS: u64 = 16;
 /// Which leaders leave, and for which stores.
 #[derive(Clone, Copy, Debug)]
 struct Departure {
-    /// Otherwise only those with committed entries that wait for this store.
+    /// Whether all leaders leave. Otherwise only those leave whose committed entries wait for this
+    /// store.
     all: bool,
     /// The worst impairment of a successor.
     tolerated: Impairment,
@@ -51,16 +52,17 @@ struct Departure {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct CommitWait {
-    pub(crate) commit: raft::LogIndex,
-    /// Election timeouts for which it has waited, and after which it resigns.
-    pub(crate) timeouts: u64,
-    pub(crate) timeouts_max: u64,
+pub(super) struct CommitWait {
+    pub(super) commit: raft::LogIndex,
+    /// The election timeouts for which the leader has waited, and those after which it resigns.
+    pub(super) timeouts: u64,
+    pub(super) timeouts_max: u64,
 }
 
 impl Store {
-    /// For the scheduler and for operators, who look only now and then: a stall counts for a while
-    /// after its end. Else the balancer would move leaders between stores with slow syncs.
+    /// The impairment that the scheduler and operators see. They look only now and then, so a stall
+    /// counts for a while after its end. Otherwise the balancer would move leaders between stores
+    /// with slow syncs.
     pub fn impairment(&self) -> Impairment {
         let tick = self.env.last_stalled_tick;
         match tick.is_some() && self.timeouts_since(tick) < STALL_TIMEOUTS {
@@ -74,8 +76,8 @@ impl Store {
         self.env.without_scheduler_since = (!is_reachable).then_some(since);
     }
 
-    /// Notices whether the log writer and the applier make progress. To be called before peers are
-    /// ticked.
+    /// Notices whether the log writer and the applier make progress. It must be called before peers
+    /// are ticked.
     pub(super) fn check_progress(&mut self) {
         if self.peers.unapplied_bytes() == 0 {
             self.apply_awaited_since = None;

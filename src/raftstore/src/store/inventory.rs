@@ -10,7 +10,8 @@ use proto::flotillapb::{
 use super::ident::{IdentError, read_ident};
 use crate::keys::{self, Key};
 
-/// Not synced: it is durable with the next log write, and so before the data that follow it.
+/// Stores the scheduler's checkpoint without a sync: it is durable with the next log write, and so
+/// before the data that follow it.
 pub fn save_checkpoint(
     engine: &dyn Engine,
     checkpoint: &SchedulerCheckpoint,

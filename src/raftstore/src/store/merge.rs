@@ -34,23 +34,23 @@ use crate::status::DropReason;
 
 /// The `PrepareMerge` entry of a merge source, which is committed and not applied here yet.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct AwaitedSource {
-    pub(crate) source: RegionId,
-    pub(crate) index: LogIndex,
-    pub(crate) term: Term,
+pub(super) struct AwaitedSource {
+    pub(super) source: RegionId,
+    pub(super) index: LogIndex,
+    pub(super) term: Term,
 }
 
 /// The merges that this store takes part in.
 #[derive(Debug, Default)]
-pub(crate) struct Merges {
+pub(super) struct Merges {
     /// Merge sources that are frozen on this store.
-    pub(crate) frozen: BTreeSet<RegionId>,
+    pub(super) frozen: BTreeSet<RegionId>,
     /// Merge targets whose applier waits for their source.
-    pub(crate) awaited: BTreeMap<RegionId, AwaitedSource>,
+    pub(super) awaited: BTreeMap<RegionId, AwaitedSource>,
 }
 
 impl Store {
-    /// An admin command to merge region `id` into `target`. Its header was checked before.
+    /// Starts to merge region `id` into `target`. The header of the command was checked before.
     pub(super) fn start_merge(
         &mut self,
         id: RegionId,
@@ -98,7 +98,7 @@ impl Store {
         }
     }
 
-    /// Called with every tick.
+    /// Takes the next step of every merge. It is called with every tick.
     pub(super) fn drive_merges(&mut self) {
         let peers = &self.peers;
         self.merges.frozen.retain(|id| peers.get(*id).is_some_and(|peer| peer.is_merging()));
@@ -108,8 +108,8 @@ impl Store {
         self.help_awaited_sources();
     }
 
-    /// Tells merge sources what is committed in their logs. Repeated, because a source that leads
-    /// must lose its leadership first.
+    /// Tells merge sources what is committed in their logs. This is repeated, because a source that
+    /// leads must lose its leadership first.
     fn help_awaited_sources(&mut self) {
         let peers = &self.peers;
         self.merges.awaited.retain(|target, _| peers.contains(*target));
@@ -241,8 +241,8 @@ impl Store {
         Ok(())
     }
 
-    /// Only another store may be able to tell what has become of the target, so each leads the
-    /// source in turn.
+    /// Passes the source's leadership to the next store now and then: only another store may be
+    /// able to tell what has become of the target.
     fn rotate_leadership(&mut self, id: RegionId, waited: u64) {
         let period = 4 * u64::from(self.env.config.election_timeout_ticks);
         if waited == 0 || !waited.is_multiple_of(period) {

@@ -5,9 +5,9 @@
 //! carries it out.
 //!
 //! # Vocabulary
-//! *Visit*: any work on a peer; it begins by telling the peer what has happened since the last
-//! visit. *Dirty*: said of a peer that has something for the next `StoreReady`. *Held*: waiting for
-//! a log write.
+//! A *visit* is any work on a peer; it begins by telling the peer what has happened since the last
+//! visit. A peer is *dirty* when it has something for the next `StoreReady`. An output is *held*
+//! while it waits for a log write.
 //!
 //! # Structure
 //! Each file holds one feature: its state, which is a field of [`Store`], and the methods of
@@ -78,7 +78,7 @@ pub use self::ident::{
 pub use self::inventory::{read_inventory, save_checkpoint};
 pub use self::open::OpenError;
 pub use crate::ready::{is_bulk, unpack};
-pub use crate::status::{DropReason, StoreCounters, StoreStatus};
+pub use crate::status::{DropReason, StoreCounters};
 
 use self::creation::PendingPeers;
 use self::destroy::DestroyQueue;
@@ -91,12 +91,12 @@ use self::peers::{DirtyPeers, Peers};
 use self::ready::PendingOutput;
 use self::session_expiry::SessionRounds;
 use self::split::EarlyMessages;
-use crate::local_reader::{LocalReader, ReadRegistry};
+use crate::local_reader::LocalReader;
 use crate::log_read::LogReadResult;
 use crate::peer::{Context, Peer};
 use crate::ready::LogWrites;
 use crate::recovery::Fence;
-use crate::status::RegionStatus;
+use crate::status::{RegionStatus, StoreStatus};
 
 /// All region peers of one process. See [`crate::store`].
 #[derive(Debug)]
@@ -117,7 +117,7 @@ pub struct Store {
     early_messages: EarlyMessages,
     log_writes: LogWrites,
     log_reads_in_flight: usize,
-    /// Read since the last `StoreReady`.
+    /// The old entries that were read since the last `StoreReady`.
     old_entries: Vec<LogReadResult>,
     /// The tick since which a result of the applier is due.
     apply_awaited_since: Option<u64>,
@@ -181,7 +181,8 @@ impl Store {
         self.visit(region, |_| false, act)
     }
 
-    /// The same; `by_leader` tells of a hibernated peer whether its leader causes the visit.
+    /// Visits a peer like [`Store::with_peer`]. If the peer is hibernated, `by_leader` is asked
+    /// whether the input comes from its leader, which then need not be woken.
     fn visit<T>(
         &mut self,
         region: RegionId,
@@ -204,13 +205,8 @@ impl Store {
         Some(value)
     }
 
-    /// The regions that this store leads, as its readers see them.
-    pub fn registry(&self) -> Arc<ReadRegistry> {
-        self.env.registry.clone()
-    }
-
-    /// A reader that needs no store loop while there is a lease. Cheap to clone, usable on any
-    /// thread.
+    /// Returns a reader that needs no store loop while there is a lease. It is cheap to clone and
+    /// usable on any thread.
     pub fn local_reader(&self) -> LocalReader {
         LocalReader::new(self.env.config.store_id, self.env.registry.clone())
     }

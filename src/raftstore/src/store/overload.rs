@@ -13,7 +13,7 @@
 //! a rejection would make the leader repeat its entries with every heartbeat.
 //!
 //! # A full disk
-//! See `peer/full_disks.rs`.
+//! The leader decides what a store without space receives (`peer/full_disks.rs`).
 
 use std::collections::VecDeque;
 
@@ -27,14 +27,14 @@ use crate::store_reports::DiskUsage;
 
 /// The entries of one region that the applier was given and has not reported as applied.
 #[derive(Debug, Default)]
-pub(crate) struct UnappliedEntries {
+pub(super) struct UnappliedEntries {
     /// Last index and size of the entries that were given together, oldest first.
     batches: VecDeque<(LogIndex, u64)>,
 }
 
 impl UnappliedEntries {
     /// Adds the entries in tasks for the applier. Returns their size.
-    pub(crate) fn add(&mut self, tasks: &[ApplyTask]) -> u64 {
+    pub(super) fn add(&mut self, tasks: &[ApplyTask]) -> u64 {
         let mut added = 0;
         for task in tasks {
             if let ApplyTask::Committed { entries, .. } = task
@@ -49,7 +49,7 @@ impl UnappliedEntries {
     }
 
     /// Removes what is applied with the entry at `applied`. Returns its size.
-    pub(crate) fn remove_to(&mut self, applied: LogIndex) -> u64 {
+    pub(super) fn remove_to(&mut self, applied: LogIndex) -> u64 {
         let mut removed = 0;
         while let Some((last, bytes)) = self.batches.front()
             && *last <= applied
@@ -60,7 +60,7 @@ impl UnappliedEntries {
         removed
     }
 
-    pub(crate) fn bytes(&self) -> u64 {
+    pub(super) fn bytes(&self) -> u64 {
         self.batches.iter().map(|(_, bytes)| bytes).sum()
     }
 }
@@ -90,8 +90,9 @@ impl Store {
         }
     }
 
-    /// Keeps the last disk space for the peers that have all entries up to their leader's `commit`.
-    /// These are a majority, so deletions go on.
+    /// Refuses entries for a peer that lags while the disk is exhausted. The last space is kept for
+    /// the peers that have all entries up to their leader's `commit`: these are a majority, so
+    /// deletions go on.
     pub(super) fn admit_catch_up(
         &self,
         region: RegionId,

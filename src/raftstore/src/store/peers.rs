@@ -12,16 +12,16 @@ use crate::peer::Peer;
 
 /// A peer, and what the store knows of it without a visit.
 #[derive(Debug)]
-pub(crate) struct PeerSlot {
-    pub(crate) peer: Peer,
-    /// Changes are also counted with [`Peers::count_unapplied`].
-    pub(crate) unapplied: UnappliedEntries,
-    pub(crate) sessions: RegionSessions,
+pub(super) struct PeerSlot {
+    pub(super) peer: Peer,
+    /// Every change of this must also be counted with [`Peers::count_unapplied`].
+    pub(super) unapplied: UnappliedEntries,
+    pub(super) sessions: RegionSessions,
 }
 
 /// The peers to be visited, in the next round or after the next log write.
 #[derive(Debug, Default)]
-pub(crate) struct DirtyPeers {
+pub(super) struct DirtyPeers {
     /// Peers that have something for the next `StoreReady`; may hold duplicates.
     dirty: Vec<RegionId>,
     /// Peers that wait for a log write; may hold duplicates.
@@ -32,7 +32,7 @@ pub(crate) struct DirtyPeers {
 
 impl DirtyPeers {
     /// Notes what the peer waits for, and whether it has something for the next `StoreReady`.
-    pub(crate) fn end_visit(&mut self, region: RegionId, slot: &mut PeerSlot) {
+    pub(super) fn end_visit(&mut self, region: RegionId, slot: &mut PeerSlot) {
         if slot.peer.awaits_log_write() {
             self.awaiting_write.push(region);
         }
@@ -44,23 +44,23 @@ impl DirtyPeers {
         }
     }
 
-    pub(crate) fn mark(&mut self, region: RegionId) {
+    pub(super) fn mark(&mut self, region: RegionId) {
         self.dirty.push(region);
     }
 
     /// The peers for the next `StoreReady`, each once. They are in order of region ids, and so are
     /// their writes in the engine.
-    pub(crate) fn take(&mut self) -> Vec<RegionId> {
+    pub(super) fn take(&mut self) -> Vec<RegionId> {
         take_sorted(&mut self.dirty)
     }
 
-    /// The leaders that want to read old entries; the next of them leaves the queue.
-    pub(crate) fn next_awaiting_reads(&mut self) -> Option<RegionId> {
+    /// Takes the next leader that wants to read old entries.
+    pub(super) fn next_awaiting_reads(&mut self) -> Option<RegionId> {
         self.awaiting_reads.pop_front()
     }
 
     /// The peers that must be told that a log write is durable.
-    pub(crate) fn take_awaiting_write(&mut self) -> Vec<RegionId> {
+    pub(super) fn take_awaiting_write(&mut self) -> Vec<RegionId> {
         take_sorted(&mut self.awaiting_write)
     }
 }
@@ -73,16 +73,17 @@ fn take_sorted(regions: &mut Vec<RegionId>) -> Vec<RegionId> {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Peers {
-    /// Boxed, so that the map itself is small enough to stay in the processor's cache.
+pub(super) struct Peers {
+    /// The slots are boxed, so that the map itself is small enough to stay in the processor's
+    /// cache.
     // A hash map takes 10 % less time in the example `spread`; a whole cluster is not faster.
     slots: BTreeMap<RegionId, Box<PeerSlot>>,
-    /// The sum over all slots.
+    /// The bytes of the unapplied entries of all slots.
     unapplied_bytes: u64,
 }
 
 impl Peers {
-    pub(crate) fn insert(&mut self, region: RegionId, peer: Peer) {
+    pub(super) fn insert(&mut self, region: RegionId, peer: Peer) {
         let slot = PeerSlot {
             peer,
             unapplied: UnappliedEntries::default(),
@@ -92,7 +93,7 @@ impl Peers {
         self.slots.insert(region, Box::new(slot));
     }
 
-    pub(crate) fn remove(&mut self, region: RegionId) -> Option<Peer> {
+    pub(super) fn remove(&mut self, region: RegionId) -> Option<Peer> {
         let slot = self.slots.remove(&region)?;
         self.unapplied_bytes -= slot.unapplied.bytes();
         Some(slot.peer)
@@ -100,43 +101,43 @@ impl Peers {
 
     /// The applier was given `added` bytes of entries, and has applied `applied` bytes, according
     /// to a peer's [`PeerSlot::unapplied`].
-    pub(crate) fn count_unapplied(&mut self, added: u64, applied: u64) {
+    pub(super) fn count_unapplied(&mut self, added: u64, applied: u64) {
         self.unapplied_bytes = self.unapplied_bytes + added - applied;
     }
 
     /// Bytes of entries that the applier was given and has not reported as applied.
-    pub(crate) fn unapplied_bytes(&self) -> u64 {
+    pub(super) fn unapplied_bytes(&self) -> u64 {
         self.unapplied_bytes
     }
 
-    pub(crate) fn contains(&self, region: RegionId) -> bool {
+    pub(super) fn contains(&self, region: RegionId) -> bool {
         self.slots.contains_key(&region)
     }
 
     /// A peer as it was at its last visit.
-    pub(crate) fn get(&self, region: RegionId) -> Option<&Peer> {
+    pub(super) fn get(&self, region: RegionId) -> Option<&Peer> {
         self.slots.get(&region).map(|slot| &slot.peer)
     }
 
-    /// The same, for changes that do not depend on the ticks since then.
-    pub(crate) fn get_mut(&mut self, region: RegionId) -> Option<&mut Peer> {
+    /// A peer as it was at its last visit, for changes that do not depend on the ticks since then.
+    pub(super) fn get_mut(&mut self, region: RegionId) -> Option<&mut Peer> {
         self.slots.get_mut(&region).map(|slot| &mut slot.peer)
     }
 
     /// A peer to be visited.
-    pub(crate) fn slot(&mut self, region: RegionId) -> Option<&mut PeerSlot> {
+    pub(super) fn slot(&mut self, region: RegionId) -> Option<&mut PeerSlot> {
         self.slots.get_mut(&region).map(Box::as_mut)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (RegionId, &Peer)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (RegionId, &Peer)> {
         self.slots.iter().map(|(region, slot)| (*region, &slot.peer))
     }
 
-    pub(crate) fn values(&self) -> impl Iterator<Item = &Peer> {
+    pub(super) fn values(&self) -> impl Iterator<Item = &Peer> {
         self.slots.values().map(|slot| &slot.peer)
     }
 
-    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut Peer> {
+    pub(super) fn values_mut(&mut self) -> impl Iterator<Item = &mut Peer> {
         self.slots.values_mut().map(|slot| &mut slot.peer)
     }
 }

@@ -15,19 +15,19 @@ use crate::time::Instant;
 
 /// Outputs of the store for the next `StoreReady`, beside those that its peers keep themselves.
 #[derive(Debug, Default)]
-pub(crate) struct PendingOutput {
+pub(super) struct PendingOutput {
     /// Records of peers that are created or destroyed, for the next log write.
-    pub(crate) records: WriteBatch,
-    pub(crate) outbox: Outbox,
-    pub(crate) tasks: Vec<ApplyTask>,
-    pub(crate) discarded_snapshots: Vec<ReceivedSnapshot>,
-    pub(crate) split_requests: Vec<SplitRequest>,
-    pub(crate) split_reports: Vec<Vec<metapb::Region>>,
+    pub(super) records: WriteBatch,
+    pub(super) outbox: Outbox,
+    pub(super) tasks: Vec<ApplyTask>,
+    pub(super) discarded_snapshots: Vec<ReceivedSnapshot>,
+    pub(super) split_requests: Vec<SplitRequest>,
+    pub(super) split_reports: Vec<Vec<metapb::Region>>,
 }
 
 impl PendingOutput {
     /// Takes everything: the beginning of a `StoreReady`, the messages, and the log write.
-    pub(crate) fn take(&mut self) -> (StoreReady, Outbox, WriteBatch) {
+    pub(super) fn take(&mut self) -> (StoreReady, Outbox, WriteBatch) {
         let output = std::mem::take(self);
         let ready = StoreReady {
             apply: output.tasks,
@@ -40,7 +40,7 @@ impl PendingOutput {
     }
 }
 
-/// Reads of old entries under way. Limits their memory, and what one round sends.
+/// The most reads of old entries under way. This limits their memory, and what one round sends.
 const LOG_READS_MAX: usize = 4;
 
 /// What peers want from the store at the end of a round.
@@ -52,7 +52,7 @@ struct PeerRequests {
 }
 
 impl Store {
-    /// Takes everything that is to be done now. Cheap if there is nothing.
+    /// Takes everything that is to be done now. The call is cheap if there is nothing.
     pub fn ready(&mut self, now: Instant) -> StoreReady {
         self.env.now = self.env.now.max(now);
         if self.poisoned.is_some() {

@@ -15,21 +15,21 @@ use raft::LogIndex;
 use super::Store;
 use crate::apply::ApplyResult;
 
-/// The part that is kept with each peer.
+/// What the store keeps about the sessions of one region.
 #[derive(Debug, Default)]
-pub(crate) struct RegionSessions {
+pub(super) struct RegionSessions {
     /// The applied index, if the region has sessions.
     applied: Option<LogIndex>,
     /// The tick at which the current round began, and the applied index then.
     round: Option<(u64, LogIndex)>,
 }
 
-/// The rounds in the order in which they began.
+/// The rounds of expiry, in the order in which they began.
 #[derive(Debug, Default)]
-pub(crate) struct SessionRounds(VecDeque<(u64, RegionId)>);
+pub(super) struct SessionRounds(VecDeque<(u64, RegionId)>);
 
 impl SessionRounds {
-    pub(crate) fn on_applied(
+    pub(super) fn on_applied(
         &mut self,
         sessions: &mut RegionSessions,
         result: &ApplyResult,
@@ -40,7 +40,7 @@ impl SessionRounds {
     }
 
     /// Begins a round if the region has sessions and none is under way.
-    pub(crate) fn begin(&mut self, region: RegionId, sessions: &mut RegionSessions, tick: u64) {
+    pub(super) fn begin(&mut self, region: RegionId, sessions: &mut RegionSessions, tick: u64) {
         if let (Some(applied), None) = (sessions.applied, sessions.round) {
             sessions.round = Some((tick, applied));
             self.0.push_back((tick, region));
@@ -48,22 +48,22 @@ impl SessionRounds {
     }
 
     /// The next region whose round began before `tick`.
-    pub(crate) fn pop_before(&mut self, tick: u64) -> Option<RegionId> {
+    fn pop_before(&mut self, tick: u64) -> Option<RegionId> {
         self.0.front().filter(|(began, _)| *began < tick)?;
         self.0.pop_front().map(|(_, region)| region)
     }
 }
 
 impl RegionSessions {
-    /// Ends the round if it began before `tick`; that of a peer that was created anew has not.
-    /// Returns its index if there still are sessions.
-    pub(crate) fn end_round_before(&mut self, tick: u64) -> Option<LogIndex> {
+    /// Ends the round if it began before `tick`, which is not the case for a peer that was created
+    /// anew. Returns the round's index if there still are sessions.
+    fn end_round_before(&mut self, tick: u64) -> Option<LogIndex> {
         let (_, index) = self.round.take_if(|(began, _)| *began < tick)?;
         self.applied.map(|_| index)
     }
 }
 
-/// Limits the regions that wake together: after a start all rounds end with the same tick.
+/// The most regions that wake in one tick. After a start all rounds end with the same tick.
 const REGIONS_PER_TICK_MAX: usize = 4;
 
 impl Store {

@@ -26,12 +26,12 @@ const REGIONS_MAX: usize = 4096;
 /// timeout. So the last request for each unknown region is kept, and stepped when the split creates
 /// the region.
 #[derive(Debug, Default)]
-pub(crate) struct EarlyMessages {
+pub(super) struct EarlyMessages {
     by_region: BTreeMap<RegionId, RaftMessage>,
 }
 
 impl EarlyMessages {
-    pub(crate) fn keep(&mut self, region: RegionId, message: RaftMessage) {
+    pub(super) fn keep(&mut self, region: RegionId, message: RaftMessage) {
         if self.by_region.len() >= REGIONS_MAX && !self.by_region.contains_key(&region) {
             // Ids grow, so the lowest one is the least likely to be created.
             self.by_region.pop_first();
@@ -41,13 +41,13 @@ impl EarlyMessages {
         self.by_region.insert(region, message);
     }
 
-    pub(crate) fn take(&mut self, region: RegionId) -> Option<RaftMessage> {
+    pub(super) fn take(&mut self, region: RegionId) -> Option<RaftMessage> {
         self.by_region.remove(&region)
     }
 }
 
 impl Store {
-    /// An admin command to split a region. Its header was checked before. Without keys, a size
+    /// Starts to split a region; the header of the command was checked before. Without keys, a size
     /// check finds the middle first.
     pub(super) fn start_split(
         &mut self,
@@ -69,7 +69,7 @@ impl Store {
     }
 
     /// Whether a message may be for a region that a split has yet to create here (see
-    /// [`EarlyMessages`](super::state)): only vote requests are worth keeping.
+    /// [`EarlyMessages`]). Only vote requests are worth keeping.
     pub(super) fn may_be_early(&self, message: &RaftMessage) -> bool {
         let is_vote_request = |content: &eraftpb::Message| {
             let kinds = [MessageType::MsgRequestVote, MessageType::MsgRequestPreVote];

@@ -89,8 +89,9 @@ impl Store {
         removed
     }
 
-    /// The same, if the region's peer here was destroyed. When a region is merged away all its
-    /// peers end, but for those that were removed before and do not know.
+    /// Tells a sender that it was removed, if the tombstone of the region's peer here shows that.
+    /// When a region is merged away all its peers end, except those that were removed before and do
+    /// not know it.
     fn tell_by_tombstone(
         &mut self,
         region: RegionId,
@@ -131,8 +132,7 @@ impl Store {
         } else {
             let start = &peer.region().start_key;
             let is_later = |region: &metapb::Region| {
-                region.start_key <= *start
-                    && (region.end_key.is_empty() || *start < region.end_key)
+                region.contains(start)
                     && region.region_epoch.unwrap_or_default().version > known.version
             };
             let here = self.peers.get(holder_id);

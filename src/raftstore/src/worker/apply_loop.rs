@@ -43,7 +43,7 @@ impl ApplyLoop {
         for (reply, outcome) in replies {
             reply.send(outcome);
         }
-        // Fails only if the store has stopped.
+        // Sending fails only if the store has stopped.
         if !results.is_empty() {
             let _ = self.router.send(StoreMsg::Applied(results));
         }

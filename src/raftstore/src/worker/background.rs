@@ -14,43 +14,45 @@ use crate::msg::{SplitCheck, StoreMsg};
 use crate::scan;
 use crate::snapshot::{ReceivedSnapshot, SnapshotFiles, SnapshotInstall, install};
 
-/// The thread that reads old log entries, so that a cold or slow disk delays no heartbeat.
-pub(super) struct LogReader {
-    pub(super) engine: Arc<dyn Engine>,
-    pub(super) router: Router,
-}
-
-impl LogReader {
-    /// The store decides whether a failed read is fatal.
-    pub(super) fn run(self, queue: &Receiver<LogRead>) -> Result<(), String> {
-        for read in queue {
-            // Fails only if the store has stopped.
-            let _ = self.router.send(StoreMsg::LogRead(read.run(self.engine.as_ref())));
-        }
-        Ok(())
-    }
-}
-
 pub(super) enum ScannerTask {
     /// Measure a region and choose split keys.
     Measure(SplitCheck),
     Hash(HashTask),
 }
 
-/// The thread that reads whole regions to measure and hash them, so that these long reads delay
-/// nothing else.
-pub(super) struct Scanner {
-    pub(super) engine: Arc<dyn Engine>,
-    pub(super) router: Router,
-    pub(super) counters: Arc<Counters>,
+pub(super) enum InstallerTask {
+    Install(Box<SnapshotInstall>),
+    /// Delete a snapshot that is not needed.
+    Discard(ReceivedSnapshot),
 }
 
-impl Scanner {
-    pub(super) fn run(self, queue: &Receiver<ScannerTask>) -> Result<(), String> {
+/// What each of the three threads needs.
+#[derive(Clone)]
+pub(super) struct Background {
+    pub(super) engine: Arc<dyn Engine>,
+    pub(super) files: Arc<dyn SnapshotFiles>,
+    pub(super) router: Router,
+    pub(super) counters: Arc<Counters>,
+    pub(super) log: slog::Logger,
+}
+
+impl Background {
+    /// Reads old log entries, so that a cold or slow disk delays no heartbeat.
+    /// The store decides whether a failed read is fatal.
+    pub(super) fn read_log(self, queue: &Receiver<LogRead>) -> Result<(), String> {
+        for read in queue {
+            // Sending fails only if the store has stopped.
+            let _ = self.router.send(StoreMsg::LogRead(read.run(self.engine.as_ref())));
+        }
+        Ok(())
+    }
+
+    /// Reads whole regions to measure and hash them.
+    pub(super) fn scan(self, queue: &Receiver<ScannerTask>) -> Result<(), String> {
         while let Ok(task) = queue.recv() {
             let msg = self.carry_out(task).map_err(|error| error.to_string())?;
             self.counters.scans.increment();
-            // Fails only if the store has stopped.
+            // Sending fails only if the store has stopped.
             let _ = self.router.send(msg);
         }
         Ok(())
@@ -65,31 +67,9 @@ impl Scanner {
             ScannerTask::Hash(task) => task.run(unix_ms()),
         }
     }
-}
 
-fn unix_ms() -> u64 {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-}
-
-pub(super) enum InstallerTask {
-    Install(Box<SnapshotInstall>),
-    /// Delete a snapshot that is not needed.
-    Discard(ReceivedSnapshot),
-}
-
-/// The thread that installs snapshots and deletes unused ones, so that long file operations delay
-/// nothing else.
-pub(super) struct Installer {
-    pub(super) engine: Arc<dyn Engine>,
-    pub(super) files: Arc<dyn SnapshotFiles>,
-    pub(super) router: Router,
-    pub(super) counters: Arc<Counters>,
-    pub(super) log: slog::Logger,
-}
-
-impl Installer {
-    pub(super) fn run(self, queue: &Receiver<InstallerTask>) -> Result<(), String> {
+    /// Installs snapshots and deletes unused ones.
+    pub(super) fn install(self, queue: &Receiver<InstallerTask>) -> Result<(), String> {
         while let Ok(task) = queue.recv() {
             match task {
                 InstallerTask::Install(what) => {
@@ -99,7 +79,7 @@ impl Installer {
                     let region = what.region;
                     slog::info!(self.log, "snapshot installed"; "region_id" => region.get(),
                         "index" => what.meta.index.0, "bytes" => what.file.content_bytes);
-                    // Fails only if the store has stopped.
+                    // Sending fails only if the store has stopped.
                     let _ = self.router.send(StoreMsg::SnapshotInstalled { region });
                 }
                 InstallerTask::Discard(file) => {
@@ -112,4 +92,9 @@ impl Installer {
         }
         Ok(())
     }
+}
+
+fn unix_ms() -> u64 {
+    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }

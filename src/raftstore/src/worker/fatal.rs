@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use super::router::Router;
 use crate::msg::StoreMsg;
 
-/// Called with the reason.
+/// The function that is called with the reason of the first failure.
 type OnFatal = Box<dyn FnOnce(&str) + Send>;
 
 /// Reports the first failure. Later ones are only logged.

@@ -48,8 +48,8 @@ pub trait SchedulerSender: Send + Sync {
 pub struct StoreEnvironment {
     pub transport: Arc<dyn Transport>,
     pub placement: Arc<dyn SchedulerSender>,
-    /// Called once, on the thread that failed, with the reason. It should end the process, and must
-    /// not wait for the threads.
+    /// This is called once, on the thread that failed, with the reason. It should end the process,
+    /// and must not wait for the threads.
     pub on_fatal: Box<dyn FnOnce(&str) + Send>,
     pub log: slog::Logger,
 }
@@ -69,7 +69,7 @@ impl SnapshotDone {
 impl Drop for SnapshotDone {
     fn drop(&mut self) {
         let SnapshotDone { region, to, ok, .. } = *self;
-        // Fails only if the store has stopped.
+        // Sending fails only if the store has stopped.
         let _ = self.router.send(StoreMsg::SnapshotSent { region, to, ok });
     }
 }

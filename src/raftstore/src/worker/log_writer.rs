@@ -56,7 +56,7 @@ impl LogWriter {
             self.counters.log_batches.increment();
             self.counters.log_bytes.add(bytes as u64);
             last_number = number;
-            // Fails only if the store has stopped. The write is durable in any case.
+            // Sending fails only if the store has stopped. The write is durable in any case.
             let _ = self.router.send(StoreMsg::Persisted { number });
         }
         Ok(())

@@ -37,7 +37,6 @@ mod counters;
 mod fatal;
 mod interfaces;
 mod log_writer;
-mod options;
 mod router;
 mod store_loop;
 #[cfg(test)]
@@ -54,8 +53,7 @@ use engine::Engine;
 pub use clock::Clock;
 pub use counters::{Counters, Histograms};
 pub use interfaces::{SchedulerSender, SnapshotDone, StoreEnvironment, Transport};
-pub use options::WorkerOptions;
-pub use router::{RAFT_BYTES_QUEUED_MAX, RAFT_MESSAGES_QUEUED_MAX, Router, SendError};
+pub use router::{Router, SendError};
 
 use self::fatal::Fatal;
 use self::store_loop::Queues;
@@ -74,6 +72,21 @@ pub struct StoreParts {
     pub clock: Clock,
     /// Time between ticks.
     pub tick: Duration,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WorkerOptions {
+    /// Added to every sync of the log, to simulate a slow disk.
+    pub log_sync_delay: Option<Duration>,
+    /// Bytes of entries in Raft messages that wait for the store loop; further messages are
+    /// dropped.
+    pub raft_bytes_queued_max: usize,
+}
+
+impl Default for WorkerOptions {
+    fn default() -> WorkerOptions {
+        WorkerOptions { log_sync_delay: None, raft_bytes_queued_max: 256 << 20 }
+    }
 }
 
 /// The running threads of one store.
@@ -109,7 +122,6 @@ impl Worker {
         let (install, installs) = unbounded();
         let (scan, scans) = unbounded();
         let queues = Queues { log: log_write, log_read, apply, install, scan: scan.clone() };
-        let log_reader = background::LogReader { engine: engine.clone(), router: router.clone() };
         let writer = log_writer::LogWriter {
             engine: engine.clone(),
             router: router.clone(),
@@ -122,23 +134,18 @@ impl Worker {
             router: router.clone(),
             counters: counters.clone(),
         };
-        let scanner = background::Scanner {
-            engine: engine.clone(),
-            router: router.clone(),
-            counters: counters.clone(),
-        };
-        let installer = background::Installer {
+        let scanner = background::Background {
             engine,
             files,
             router: router.clone(),
             counters: counters.clone(),
             log,
         };
+        let (log_reader, installer) = (scanner.clone(), scanner.clone());
         let store_loop = store_loop::StoreLoop {
             store,
             clock,
             tick,
-            options,
             queues,
             transport,
             placement,
@@ -149,10 +156,10 @@ impl Worker {
         };
         let threads = vec![
             spawn("log-writer", &fatal, move || writer.run(&log_writes))?,
-            spawn("log-reader", &fatal, move || log_reader.run(&log_reads))?,
+            spawn("log-reader", &fatal, move || log_reader.read_log(&log_reads))?,
             spawn("applier", &fatal, move || applier.run(&tasks))?,
-            spawn("installer", &fatal, move || installer.run(&installs))?,
-            spawn("scanner", &fatal, move || scanner.run(&scans))?,
+            spawn("installer", &fatal, move || installer.install(&installs))?,
+            spawn("scanner", &fatal, move || scanner.scan(&scans))?,
             spawn("store", &fatal, move || {
                 store_loop.run(&inputs);
                 Ok(())

@@ -13,9 +13,7 @@ use crate::msg::StoreMsg;
 
 /// Maximum number of Raft messages that wait for the store loop. Further ones are dropped: Raft
 /// resends them, and an overloaded store gains nothing from old heartbeats.
-pub const RAFT_MESSAGES_QUEUED_MAX: usize = 16 << 10;
-/// Default maximum size of the entries in waiting Raft messages.
-pub const RAFT_BYTES_QUEUED_MAX: usize = 256 << 20;
+pub(super) const RAFT_MESSAGES_QUEUED_MAX: usize = 16 << 10;
 
 /// An input of the store loop.
 #[expect(
@@ -54,7 +52,7 @@ pub struct Router {
 struct Queued {
     messages: AtomicUsize,
     bytes: AtomicUsize,
-    /// Messages that arrive while no entries wait may be larger.
+    /// The limit of `bytes`. Messages that arrive while few entries wait may exceed it.
     bytes_max: usize,
 }
 
@@ -93,18 +91,18 @@ impl Router {
         &self.counters.histograms
     }
 
-    /// As of the last tick. Does not wait for the store loop.
+    /// The store's impairment at its last tick. The call does not wait for the store loop.
     pub fn impairment(&self) -> Impairment {
         self.impairment.load(Ordering::Relaxed).try_into().unwrap_or_default()
     }
 
-    /// Returns the previous value.
+    /// Publishes the store's impairment, and returns the previous one.
     pub(super) fn set_impairment(&self, impairment: Impairment) -> Impairment {
         self.impairment.swap(impairment.into(), Ordering::Relaxed).try_into().unwrap_or_default()
     }
 
     pub(super) fn stop(&self) {
-        // Fails only if the store has stopped already.
+        // Sending fails only if the store has stopped already.
         let _ = self.inputs.send(Input::Stop);
     }
 

@@ -12,13 +12,21 @@ use super::clock::Clock;
 use super::counters::Counters;
 use super::fatal::Fatal;
 use super::interfaces::{SchedulerSender, SnapshotDone, Transport};
-use super::options::WorkerOptions;
 use super::router::{Input, Router};
 use crate::apply::ApplyTask;
 use crate::log_read::LogRead;
 use crate::msg::{LogWrite, StoreMsg, StoreReady};
 use crate::store::Store;
 use crate::time::Instant;
+
+/// With this many log writes in flight the loop only collects inputs. A low number keeps batches
+/// large if the processor is the limit; a high one hides the latency of the disk. With thousands
+/// of active regions, a lower limit is not faster.
+const LOG_WRITES_IN_FLIGHT_MAX: usize = 4;
+
+/// Inputs that are handled at once. With thousands of active regions, neither a lower nor a higher
+/// limit is faster.
+const INPUTS_PER_TURN_MAX: usize = 4096;
 
 /// The queues that the store loop feeds.
 pub(super) struct Queues {
@@ -33,7 +41,6 @@ pub(super) struct StoreLoop {
     pub(super) store: Store,
     pub(super) clock: Clock,
     pub(super) tick: Duration,
-    pub(super) options: WorkerOptions,
     pub(super) queues: Queues,
     pub(super) transport: Arc<dyn Transport>,
     pub(super) placement: Arc<dyn SchedulerSender>,
@@ -66,7 +73,7 @@ impl StoreLoop {
                 self.store.handle(StoreMsg::Tick, now);
                 self.publish_impairment();
                 tick_at = next_tick(tick_at, self.tick, now);
-            } else if log_writes_in_flight.count() >= self.options.log_writes_in_flight_max {
+            } else if log_writes_in_flight.count() >= LOG_WRITES_IN_FLIGHT_MAX {
                 // The next `Persisted` wakes the loop. Until then a larger batch can form.
                 more = false;
                 continue;
@@ -152,7 +159,7 @@ impl StoreLoop {
                     self.take_raft(messages);
                 }
             }
-            if taken >= self.options.inputs_per_turn_max {
+            if taken >= INPUTS_PER_TURN_MAX {
                 break;
             }
             arrival = poll(inputs);
@@ -226,7 +233,7 @@ impl StoreLoop {
             self.fatal.alarm(&alarm);
         }
         if ready.drained {
-            // Sent only once, so the channel has room.
+            // This is sent only once, so the channel has room.
             let _ = self.drained.try_send(());
         }
     }

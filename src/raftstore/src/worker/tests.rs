@@ -13,6 +13,7 @@ use proto::metapb;
 use proto::raft_serverpb::RaftMessage;
 use raft::LogIndex;
 
+use super::router::RAFT_MESSAGES_QUEUED_MAX;
 use super::*;
 use crate::command::{Mutation, Request, WriteResult};
 use crate::config::Config;
@@ -320,7 +321,8 @@ fn drain_transfers_all_leaderships() {
 #[test]
 fn only_raft_messages_are_dropped_if_too_many_wait() {
     let (sender, inputs) = unbounded();
-    let router = Router::new(sender, RAFT_BYTES_QUEUED_MAX, Arc::default());
+    let router =
+        Router::new(sender, WorkerOptions::default().raft_bytes_queued_max, Arc::default());
     let message = || StoreMsg::Raft(RaftMessage::default());
     for _ in 0..RAFT_MESSAGES_QUEUED_MAX {
         router.send(message()).expect("room");
@@ -339,7 +341,8 @@ fn only_raft_messages_are_dropped_if_too_many_wait() {
 fn a_dropped_snapshot_report_counts_as_not_sent() {
     let seen = Arc::new(Mutex::new(Vec::new()));
     let (sender, inputs) = unbounded();
-    let router = Router::new(sender, RAFT_BYTES_QUEUED_MAX, Arc::default());
+    let router =
+        Router::new(sender, WorkerOptions::default().raft_bytes_queued_max, Arc::default());
     let done = || SnapshotDone {
         router: router.clone(),
         region: RegionId::from(2),

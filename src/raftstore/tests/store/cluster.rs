@@ -256,9 +256,7 @@ impl Cluster {
     pub(crate) fn move_lead(&mut self, to: u64) {
         let leader = self.leader();
         if leader != to {
-            let (slot, reply) = Slot::new();
-            let to = PeerId::from(to * 10);
-            self.send(leader, StoreMsg::TransferLeader { header: header(), to, reply });
+            let slot = self.ask_transfer(leader, to * 10);
             self.settle();
             assert_eq!(slot.take(), Some(Ok(())));
         }
@@ -266,19 +264,24 @@ impl Cluster {
         assert_eq!(self.leader(), to);
     }
 
-    /// The leader with the highest term.
+    /// Asks `store` to transfer the leadership of the first region to the peer `to`.
+    pub(crate) fn ask_transfer(&mut self, store: u64, to: u64) -> Slot<()> {
+        let (slot, reply) = Slot::new();
+        self.send(store, StoreMsg::TransferLeader { header: header(), to: to.into(), reply });
+        slot
+    }
+
     /// Starts a transfer, and runs until the leader has the target's response but has sent nothing
     /// more.
     pub(crate) fn begin_transfer(&mut self, to: u64) {
-        let (leader, (slot, reply)) = (self.leader(), Slot::new());
-        let to = PeerId::from(to * 10);
-        self.send(leader, StoreMsg::TransferLeader { header: header(), to, reply });
-        assert_eq!(slot.take(), Some(Ok(())));
+        let leader = self.leader();
+        assert_eq!(self.ask_transfer(leader, to * 10).take(), Some(Ok(())));
         while self.status(leader).raft.transferee.is_none() {
             assert!(self.round(), "the target responds");
         }
     }
 
+    /// The leader with the highest term.
     pub(crate) fn leader(&self) -> u64 {
         let leaders = self.nodes.iter().filter(|node| !node.down).filter_map(|node| {
             let status = node.store.status().regions.into_iter().next()?;
@@ -311,10 +314,14 @@ impl Cluster {
     }
 
     /// Writes and waits for the acknowledgement.
-    pub(crate) fn put(&mut self, store: u64, key: &str, value: &str) {
-        let slot = self.write(store, put(key, value));
+    pub(crate) fn write_applied(&mut self, store: u64, request: Request) {
+        let slot = self.write(store, request);
         self.settle();
         assert_eq!(slot.take(), Some(Ok(WriteResult::Applied)));
+    }
+
+    pub(crate) fn put(&mut self, store: u64, key: &str, value: &str) {
+        self.write_applied(store, put(key, value));
     }
 
     pub(crate) fn ask_read(&mut self, store: u64) -> Slot<ReadPermit> {
@@ -541,7 +548,13 @@ impl Cluster {
         self.settle();
     }
 
-    /// The same; no message is delivered yet.
+    /// Ends the processes at the same moment, and starts them again.
+    pub(crate) fn crash_and_restart(&mut self, stores: &[u64]) {
+        stores.iter().for_each(|store| self.crash(*store));
+        stores.iter().for_each(|store| self.restart(*store));
+    }
+
+    /// Starts the process again, and delivers no message yet.
     pub(crate) fn reopen(&mut self, store: u64) {
         let config = Config { seed: store + 100, ..self.config_of(store) };
         let (engine, files) = {

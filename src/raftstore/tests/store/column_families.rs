@@ -11,6 +11,7 @@ use raftstore::{RegionError, StoreMsg};
 use super::cluster::{Cluster, Slot, header, put};
 use super::members::ID;
 use super::regions::split_key;
+use super::snapshots::small_log;
 
 /// The engine key of a version or a lock.
 fn key(family: Family, user: &str, timestamp: u64) -> Bytes {
@@ -54,9 +55,7 @@ fn stored(cluster: &Cluster, store: u64) -> Vec<(Cf, Bytes)> {
 
 fn write(cluster: &mut Cluster, request: Request) {
     let leader = cluster.leader();
-    let slot = cluster.write(leader, request);
-    cluster.settle();
-    assert_eq!(slot.take(), Some(Ok(WriteResult::Applied)));
+    cluster.write_applied(leader, request);
 }
 
 #[test]
@@ -108,10 +107,7 @@ fn keys_outside_the_region_are_refused() {
 
 #[test]
 fn a_snapshot_contains_all_families() {
-    let mut cluster = Cluster::led_by_with(1, |config| {
-        config.log_gc_count_limit = 10;
-        config.log_gc_ticks = 2;
-    });
+    let mut cluster = Cluster::led_by_with(1, small_log);
     write(&mut cluster, version("gone", 1, 300));
     cluster.isolate(3);
     for i in 0..100 {
@@ -186,9 +182,7 @@ fn a_region_with_many_versions_is_split_between_keys() {
     for region in &regions {
         assert!(region.start_key.is_empty() || codec::decode(&region.start_key).is_ok());
         // The second measurement finds everything, and nothing twice.
-        let end_key = &region.end_key;
-        let inside =
-            |key: &Bytes| *key >= region.start_key && (end_key.is_empty() || key < end_key);
+        let inside = |key: &Bytes| region.contains(key);
         for account in 0..8 {
             let user = format!("account-{account:04}");
             let lock = inside(&key(Family::Lock, &user, 0));

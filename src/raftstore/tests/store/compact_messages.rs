@@ -19,7 +19,7 @@ fn active_regions() -> Cluster {
     active_regions_with(|_| {})
 }
 
-/// The same, but a few regions already count as many.
+/// Three stores whose active regions count as many.
 fn with_many_regions() -> Cluster {
     active_regions_with(|config| config.many_regions_min = 1)
 }
@@ -29,12 +29,7 @@ fn active_regions_with(adjust: impl FnOnce(&mut Config)) -> Cluster {
         config.hibernate_ticks = 0;
         adjust(config);
     });
-    for store in 1..=3 {
-        for id in 1..=REGIONS {
-            let (_slot, reply) = Slot::<()>::new();
-            cluster.send(store, StoreMsg::Bootstrap { region: region(id, REGIONS), reply });
-        }
-    }
+    cluster.bootstrap_regions(REGIONS);
     cluster.tick(100);
     assert_eq!(leaders(&cluster).len() as u64, REGIONS);
     cluster

@@ -63,8 +63,7 @@ fn a_flipped_byte_stops_the_peer_that_holds_it_for_good() {
         assert_eq!(damaged(&cluster), [3], "late: {late}");
         let [alarm] = &cluster.node(3).seen.alarms[..] else { panic!("one alarm") };
         assert!(alarm.starts_with("region 2: the data of peer 30 differ"), "{alarm}");
-        cluster.crash(3);
-        cluster.restart(3);
+        cluster.crash_and_restart(&[3]);
         assert_eq!(damaged(&cluster), [3], "late: {late}");
         assert_eq!(poisoned(&cluster), [0; 0]);
         cluster.put(1, "k", "w");
@@ -81,8 +80,7 @@ fn a_restart_between_the_hash_and_the_verdict_does_not_hide_the_damage() {
     let slot = check(&mut cluster, 1);
     // The entry that asks for the hash is not applied again.
     cluster.node(3).engine.sync().unwrap();
-    cluster.crash(3);
-    cluster.restart(3);
+    cluster.crash_and_restart(&[3]);
     cluster.node(2).stall_apply = false;
     cluster.tick(4);
     assert_eq!(slot.take().unwrap().unwrap().damaged.len(), 1);
@@ -115,8 +113,7 @@ fn a_damaged_peer_that_is_elected_serves_nothing() {
     let answer = check(&mut cluster, 1).take().expect("answered").expect("there is a majority");
     assert_eq!(answer.damaged.len(), 1);
     cluster.tick(4);
-    let (slot, reply) = Slot::new();
-    cluster.send(1, StoreMsg::TransferLeader { header: header(), to: 30.into(), reply });
+    let slot = cluster.ask_transfer(1, 30);
     cluster.settle();
     assert_eq!((slot.take(), cluster.leader()), (Some(Ok(())), 3));
     assert_eq!(cluster.lease_read(3, "k"), None);
@@ -140,8 +137,7 @@ fn two_damaged_peers_hand_the_leadership_to_the_third() {
     }
     cluster.tick(4);
     assert_eq!(damaged(&cluster), [2, 3]);
-    let (_slot, reply) = Slot::new();
-    cluster.send(1, StoreMsg::TransferLeader { header: header(), to: 20.into(), reply });
+    cluster.ask_transfer(1, 20);
     cluster.settle();
     assert_eq!(cluster.leader(), 2);
     cluster.tick(20);

@@ -57,8 +57,7 @@ fn a_peer_without_its_snapshot_survives_a_restart_and_serves_no_requests() {
     let write = cluster.write(4, super::cluster::put("k", "w"));
     cluster.settle();
     assert!(write.take().unwrap().is_err());
-    cluster.crash(4);
-    cluster.restart(4);
+    cluster.crash_and_restart(&[4]);
     assert_eq!(cluster.region(4, ID).unwrap().peer.id, 40);
     cluster.blocked_links.clear();
     cluster.until("the snapshot", |cluster| cluster.follows(4));
@@ -160,7 +159,6 @@ fn a_vote_before_the_first_snapshot_survives_a_crash() {
         (raft.term.0, raft.vote.map(|vote| vote.0))
     };
     assert_eq!(voted(&cluster), (8, Some(91)));
-    cluster.crash(4);
-    cluster.restart(4);
+    cluster.crash_and_restart(&[4]);
     assert_eq!(voted(&cluster), (8, Some(91)));
 }

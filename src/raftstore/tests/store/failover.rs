@@ -52,8 +52,7 @@ fn ticks_to_new_leader(cluster: &mut Cluster) -> usize {
 fn reconfigure_first(cluster: &mut Cluster, election_ticks: u32, lease_ms: u64) {
     cluster.move_lead(2);
     (cluster.config.election_timeout_ticks, cluster.config.lease_ms) = (election_ticks, lease_ms);
-    cluster.crash(1);
-    cluster.restart(1);
+    cluster.crash_and_restart(&[1]);
     cluster.tick(4);
     cluster.move_lead(1);
     cluster.put(1, "k", "v");
@@ -102,8 +101,7 @@ fn a_candidate_with_a_shorter_log_costs_no_time() {
 fn a_restarted_follower_waits_for_the_election_timeout() {
     let mut cluster = serving();
     cluster.isolate(1);
-    cluster.crash(2);
-    cluster.restart(2);
+    cluster.crash_and_restart(&[2]);
     assert!(disconnect_first(&mut cluster) >= ELECTION_TICKS);
 }
 

@@ -2,7 +2,7 @@
 
 use raftstore::{DiskUsage, RegionError, StoreMsg};
 
-use super::cluster::{Cluster, REGION, Slot, header};
+use super::cluster::{Cluster, REGION};
 
 fn set_disk(cluster: &mut Cluster, store: u64, usage: DiskUsage) {
     cluster.send(store, StoreMsg::DiskUsage(usage));
@@ -66,8 +66,7 @@ fn a_store_without_space_gives_its_leadership_up_and_gets_none() {
     set_disk(&mut cluster, 1, DiskUsage::Low);
     let leader = cluster.leader();
     assert_ne!(leader, 1);
-    let (slot, reply) = Slot::new();
-    cluster.send(leader, StoreMsg::TransferLeader { header: header(), to: 10.into(), reply });
+    let slot = cluster.ask_transfer(leader, 10);
     assert!(matches!(slot.take(), Some(Err(RegionError::Refused { .. }))));
 }
 

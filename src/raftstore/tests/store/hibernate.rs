@@ -1,10 +1,8 @@
 //! Regions without activity hibernate, cost nothing, and are woken by any activity.
 
-use proto::ids::PeerId;
 use raftstore::StoreMsg;
-use raftstore::command::WriteResult;
 
-use super::cluster::{Cluster, Slot, header, put};
+use super::cluster::{Cluster, Slot, header};
 
 /// Enough ticks for an idle region to hibernate.
 const HIBERNATE_TICKS: usize = 80;
@@ -95,9 +93,7 @@ fn reads_by_lease_keep_a_region_active() {
 #[test]
 fn a_leader_transfer_and_a_consistency_check_wake_the_region() {
     let mut cluster = hibernated();
-    let (slot, reply) = Slot::new();
-    let to = PeerId::from(20);
-    cluster.send(1, StoreMsg::TransferLeader { header: header(), to, reply });
+    let slot = cluster.ask_transfer(1, 20);
     cluster.settle();
     assert_eq!(slot.take(), Some(Ok(())));
     cluster.tick(1);
@@ -215,8 +211,7 @@ fn a_lost_response_causes_no_election() {
 fn a_restarted_store_finds_its_hibernated_leader() {
     let mut cluster = hibernated();
     let term = cluster.status(1).raft.term;
-    cluster.crash(2);
-    cluster.restart(2);
+    cluster.crash_and_restart(&[2]);
     cluster.tick(4);
     assert_eq!(cluster.status(2).raft.leader, cluster.status(1).raft.leader);
     assert_eq!(cluster.status(1).raft.term, term, "without an election");
@@ -244,12 +239,9 @@ fn the_messages_of_a_restarted_store_do_not_stand_in_for_its_lost_leader() {
 #[test]
 fn a_leader_restarted_during_hibernation_is_replaced_or_leads_again() {
     let mut cluster = hibernated();
-    cluster.crash(1);
-    cluster.restart(1);
+    cluster.crash_and_restart(&[1]);
     let leader = cluster.elect();
-    let slot = cluster.write(leader, put("k", "w"));
-    cluster.settle();
-    assert_eq!(slot.take(), Some(Ok(WriteResult::Applied)));
+    cluster.put(leader, "k", "w");
 }
 
 #[test]

@@ -12,12 +12,7 @@ const REGIONS: u64 = 400;
 /// Three stores on which all regions hibernate.
 fn all_hibernated(count: u64) -> Cluster {
     let mut cluster = Cluster::of(3, &[], |config| config.tick_ms = 50);
-    for store in 1..=3 {
-        for id in 1..=count {
-            let (_slot, reply) = Slot::<()>::new();
-            cluster.send(store, StoreMsg::Bootstrap { region: region(id, count), reply });
-        }
-    }
+    cluster.bootstrap_regions(count);
     cluster.settle();
     for _ in 0..40 {
         cluster.tick(10);

@@ -1,12 +1,11 @@
 //! Leaders leave a store that cannot serve, and stay where no other store is better.
 
-use proto::ids::PeerId;
 use proto::metapb::Impairment;
 use raft::Role;
 use raftstore::command::WriteResult;
 use raftstore::{RegionError, StoreMsg};
 
-use super::cluster::{Cluster, Slot, header, put};
+use super::cluster::{Cluster, put};
 use super::hibernate::hibernated;
 
 fn pass_timeouts(cluster: &mut Cluster, count: usize) {
@@ -20,9 +19,7 @@ fn a_hibernated_leader_leaves_blocked_threads_and_does_not_return() {
     cluster.tick(3);
     let leader = cluster.leader();
     assert_ne!(leader, 1);
-    let (answer, reply) = Slot::new();
-    let to = PeerId::from(cluster.status(1).peer.id);
-    cluster.send(leader, StoreMsg::TransferLeader { header: header(), to, reply });
+    let answer = cluster.ask_transfer(leader, cluster.status(1).peer.id);
     assert!(matches!(answer.take(), Some(Err(RegionError::Refused { .. }))));
 }
 

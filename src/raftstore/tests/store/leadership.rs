@@ -61,8 +61,7 @@ fn a_leader_serves_while_the_target_of_a_transfer_is_unreachable_or_stopping() {
             true => cluster.send(3, StoreMsg::Drain),
             false => cluster.isolate(3),
         }
-        let (to, reply) = (proto::ids::PeerId::from(30), Slot::new().1);
-        cluster.send(1, StoreMsg::TransferLeader { header: header(), to, reply });
+        cluster.ask_transfer(1, 30);
         for _ in 0..2 * cluster.config.election_timeout_ticks {
             cluster.put(1, "k", "v");
             assert!(cluster.lease_read(1, "k").is_some());
@@ -93,8 +92,7 @@ fn transfer_with_an_uncommitted_write() -> (Cluster, Slot<WriteResult>) {
     cluster.entries_blocked = Some(3);
     let write = cluster.write(1, put("k", "v"));
     cluster.settle();
-    let (to, reply) = (proto::ids::PeerId::from(20), Slot::new().1);
-    cluster.send(1, StoreMsg::TransferLeader { header: header(), to, reply });
+    cluster.ask_transfer(1, 20);
     cluster.settle();
     assert_eq!(cluster.leader(), 2);
     assert_eq!(write.take(), None);
@@ -158,9 +156,7 @@ fn a_write_awaits_its_outcome_until_it_is_overwritten_or_ten_timeouts_have_passe
 #[test]
 fn a_transfer_to_a_store_without_a_peer_is_refused() {
     let mut cluster = Cluster::led_by(1);
-    let (slot, reply) = Slot::new();
-    let to = proto::ids::PeerId::from(99);
-    cluster.send(1, StoreMsg::TransferLeader { header: header(), to, reply });
+    let slot = cluster.ask_transfer(1, 99);
     assert!(matches!(slot.take(), Some(Err(RegionError::MismatchPeerId { .. }))));
 }
 
@@ -221,17 +217,10 @@ fn acknowledged_writes_survive_the_loss_of_every_unsynced_byte() {
     for i in 0..20 {
         cluster.put(1, &format!("k{i}"), "v");
     }
-    for store in 1..=3 {
-        cluster.crash(store);
-    }
-    for store in 1..=3 {
-        cluster.restart(store);
-    }
+    cluster.crash_and_restart(&[1, 2, 3]);
     let leader = cluster.elect();
     for i in 0..20 {
         assert_eq!(cluster.stored(leader, &format!("k{i}")).as_deref(), Some("v"));
     }
-    let slot = cluster.write(leader, put("more", "v"));
-    cluster.settle();
-    assert_eq!(slot.take(), Some(Ok(WriteResult::Applied)));
+    cluster.put(leader, "more", "v");
 }

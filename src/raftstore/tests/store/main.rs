@@ -3,7 +3,6 @@
 //! Each fault is staged here; the simulator (`tests/src/sim`) creates faults at random.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
-mod boundaries;
 mod cluster;
 mod column_families;
 mod compact_messages;

@@ -7,7 +7,7 @@ use engine::mem::MemEngine;
 use engine::{Cf, Engine};
 use proto::ids::StoreId;
 use proto::metapb;
-use raftstore::command::{Mutation, Request, WriteResult};
+use raftstore::command::WriteResult;
 use raftstore::keys::{self, RawCf};
 use raftstore::store::format;
 use raftstore::{
@@ -91,10 +91,7 @@ impl SingleStore {
 
     fn put(&mut self, id: u64, key: &str) -> Slot<WriteResult> {
         let (slot, reply) = Slot::new();
-        let key = Bytes::copy_from_slice(key.as_bytes());
-        let mutations =
-            vec![Mutation::Put { cf: RawCf::Default.into(), key: key.clone(), value: key }];
-        let request = Request::Mutate { mutations, session: None };
+        let request = super::cluster::put(key, key);
         let header = RequestHeader::new(id.into(), epoch());
         let msg = StoreMsg::Write(WriteRequest { header, request, reply });
         self.store.handle(msg, self.now);

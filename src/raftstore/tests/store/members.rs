@@ -185,12 +185,7 @@ fn a_joint_membership_survives_a_restart_and_a_new_leader_leaves_it() {
         cluster.round();
     }
     assert!(joint(&cluster), "no store entered the joint membership");
-    for store in 1..=4 {
-        cluster.crash(store);
-    }
-    for store in 1..=4 {
-        cluster.restart(store);
-    }
+    cluster.crash_and_restart(&[1, 2, 3, 4]);
     cluster.until_led();
     cluster.until_roles(&[(10, Voter), (20, Voter), (30, Learner), (40, Voter)]);
 }
@@ -341,12 +336,12 @@ fn region_heartbeats_name_down_and_lagging_peers() {
     cluster.change_peers(&[learner(40, 4)]).unwrap();
     cluster.tick(120);
     let report = cluster.node(1).seen.heartbeats.last().unwrap().clone();
-    let ids = |peers: Vec<u64>| peers;
-    assert_eq!(ids(report.down_peers.iter().map(|(peer, _)| peer.id).collect()), [30, 40]);
+
+    assert_eq!(report.down_peers.iter().map(|(peer, _)| peer.id).collect::<Vec<_>>(), [30, 40]);
     for (peer, seconds) in &report.down_peers {
         assert!((5..=6).contains(seconds), "{peer:?} is down for {seconds} s, not 6");
     }
-    assert_eq!(ids(report.pending_peers.iter().map(|peer| peer.id).collect()), [40]);
+    assert_eq!(report.pending_peers.iter().map(|peer| peer.id).collect::<Vec<_>>(), [40]);
     cluster.restart(3);
     cluster.restart(4);
     cluster.until("the snapshot", |cluster| cluster.follows(4));

@@ -6,10 +6,11 @@ use raftstore::msg::SplitRequest;
 use raftstore::{AdminCommand, RegionError, StoreMsg};
 
 use super::merges::{
-    LEFT, check_merged, check_rolled_back, is_merging, request_merge, target, two_regions,
+    LEFT, check_merged, check_rolled_back, freeze, is_merging, request_merge, target, two_regions,
     two_regions_with,
 };
 use super::regions::split_key;
+use super::snapshots::small_log;
 
 /// A store whose applier was stalled learns of a split and a chain of merges at once.
 #[test]
@@ -66,13 +67,9 @@ fn a_source_that_its_target_still_needs_is_not_destroyed() {
 #[test]
 fn a_source_that_its_second_target_still_needs_is_not_destroyed() {
     let (mut cluster, right) = two_regions();
-    cluster.node(2).stall_log = true;
-    assert_eq!(request_merge(&mut cluster, right, LEFT), Ok(()));
-    cluster.settle();
-    assert!(is_merging(&cluster, 3, right));
+    freeze(&mut cluster, right, 2, 3);
     cluster.commit_hidden = Some((3, right));
-    let keys = vec![split_key("d")];
-    assert_eq!(cluster.run_admin(LEFT, AdminCommand::Split { keys }), Ok(()));
+    cluster.request_split(LEFT, &["d"]);
     let middle = cluster.answer_split_requests(1)[0];
     cluster.node(2).stall_log = false;
     cluster.until("the end of the first merge", |cluster| {
@@ -100,18 +97,11 @@ fn a_source_that_its_second_target_still_needs_is_not_destroyed() {
 /// learns it from a snapshot, and must lead the region.
 #[test]
 fn a_snapshot_ends_the_merging_state_of_a_peer() {
-    let (mut cluster, right) = two_regions_with(|config| {
-        config.log_gc_count_limit = 10;
-        config.log_gc_ticks = 2;
-    });
-    cluster.node(2).stall_log = true;
-    assert_eq!(request_merge(&mut cluster, right, LEFT), Ok(()));
-    cluster.settle();
-    assert!(is_merging(&cluster, 3, right));
+    let (mut cluster, right) = two_regions_with(small_log);
+    freeze(&mut cluster, right, 2, 3);
     cluster.isolate(3);
     // The target is split before the source is ready.
-    let keys = vec![split_key("d")];
-    assert_eq!(cluster.run_admin(LEFT, AdminCommand::Split { keys }), Ok(()));
+    cluster.request_split(LEFT, &["d"]);
     cluster.answer_split_requests(1);
     cluster.node(2).stall_log = false;
     cluster.settle();
@@ -136,13 +126,9 @@ fn a_snapshot_ends_the_merging_state_of_a_peer() {
 #[test]
 fn a_replica_that_missed_a_merge_rollback_is_not_destroyed_as_merged() {
     let (mut cluster, right) = two_regions();
-    cluster.node(2).stall_log = true;
-    assert_eq!(request_merge(&mut cluster, right, LEFT), Ok(()));
-    cluster.settle();
-    assert!(is_merging(&cluster, 3, right));
+    freeze(&mut cluster, right, 2, 3);
     cluster.region_blocked = Some((3, right));
-    let keys = vec![split_key("d")];
-    assert_eq!(cluster.run_admin(LEFT, AdminCommand::Split { keys }), Ok(()));
+    cluster.request_split(LEFT, &["d"]);
     cluster.answer_split_requests(1);
     cluster.node(2).stall_log = false;
     cluster.until("the end of the merge", |cluster| {
@@ -168,10 +154,7 @@ fn a_replica_that_missed_a_merge_rollback_is_not_destroyed_as_merged() {
 #[test]
 fn split_ids_that_arrive_during_a_merge_cause_no_split() {
     let (mut cluster, right) = two_regions();
-    cluster.node(3).stall_log = true;
-    assert_eq!(request_merge(&mut cluster, right, LEFT), Ok(()));
-    cluster.settle();
-    assert!(is_merging(&cluster, 1, right));
+    freeze(&mut cluster, right, 3, 1);
     let region = cluster.region(1, right).expect("there").region;
     let request = SplitRequest { region, keys: vec![split_key("t")] };
     let ids = Ok(cluster.new_ids(&request));

@@ -106,8 +106,7 @@ fn installing_a_snapshot_destroys_the_merged_regions_it_contains() {
     assert_eq!(cluster.stored(3, "a").as_deref(), Some("new"));
     assert_eq!(cluster.stored(3, "z").as_deref(), Some("old"));
     cluster.check_disjoint(3);
-    cluster.crash(3);
-    cluster.restart(3);
+    cluster.crash_and_restart(&[3]);
     assert!(cluster.region(3, middle).is_none());
     assert_eq!(cluster.stored(3, "m").as_deref(), Some("new"));
 }
@@ -133,8 +132,7 @@ fn a_crash_at_any_step_leaves_the_complete_old_or_new_state() {
         for _ in 0..rounds {
             cluster.turn_only(3);
         }
-        cluster.crash(3);
-        cluster.restart(3);
+        cluster.crash_and_restart(&[3]);
         cluster.check_disjoint(3);
         let value = cluster.stored(3, "m");
         let lives = cluster.region(3, middle).is_some();

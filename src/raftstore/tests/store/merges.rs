@@ -7,6 +7,7 @@ use raftstore::{AdminCommand, Config, RegionError};
 
 use super::cluster::{Cluster, REGION, append, put};
 use super::regions::split_key;
+use super::snapshots::small_log;
 
 pub(crate) const LEFT: u64 = REGION.get();
 
@@ -44,6 +45,15 @@ pub(crate) fn request_merge(
 
 pub(crate) fn is_merging(cluster: &Cluster, store: u64, id: u64) -> bool {
     cluster.region(store, id).is_some_and(|status| status.merging)
+}
+
+/// Starts a merge into the left region that waits for the log of store `stalled`, and checks that
+/// the source is frozen on store `frozen`.
+pub(crate) fn freeze(cluster: &mut Cluster, source: u64, stalled: u64, frozen: u64) {
+    cluster.node(stalled).stall_log = true;
+    assert_eq!(request_merge(cluster, source, LEFT), Ok(()));
+    cluster.settle();
+    assert!(is_merging(cluster, frozen, source));
 }
 
 /// Checks that the merge is complete on all stores.
@@ -91,12 +101,7 @@ fn a_region_merges_into_its_left_neighbour() {
         assert_eq!(cluster.node(store).store.status().counters.merges, 1);
     }
     // The result is the same after a restart.
-    for store in 1..=3 {
-        cluster.crash(store);
-    }
-    for store in 1..=3 {
-        cluster.restart(store);
-    }
+    cluster.crash_and_restart(&[1, 2, 3]);
     cluster.until_led();
     check_merged(&mut cluster, right, LEFT);
 }
@@ -134,10 +139,7 @@ fn a_merging_region_refuses_requests() {
     };
     assert!(read(&cluster, &header).is_some());
     // One peer does not apply its entries, so the merge cannot continue.
-    cluster.node(3).stall_log = true;
-    assert_eq!(request_merge(&mut cluster, right, LEFT), Ok(()));
-    cluster.settle();
-    assert!(is_merging(&cluster, 1, right));
+    freeze(&mut cluster, right, 3, 1);
     assert_eq!(read(&cluster, &header), None);
     let frozen = cluster.header_of(right);
     for header in [header, frozen.clone()] {
@@ -215,10 +217,7 @@ fn a_retry_across_a_merge_is_applied_once() {
 fn a_merge_with_an_unreachable_peer_is_rolled_back() {
     let (mut cluster, right) = two_regions();
     cluster.transfer_leader(LEFT, 2);
-    cluster.node(3).stall_log = true;
-    assert_eq!(request_merge(&mut cluster, right, LEFT), Ok(()));
-    cluster.settle();
-    assert!(is_merging(&cluster, 1, right));
+    freeze(&mut cluster, right, 3, 1);
     cluster.crash(3);
     let before = target(&cluster, LEFT).region_epoch.unwrap().version;
     cluster.until("the end of the merge", |cluster| {
@@ -235,10 +234,7 @@ fn a_merge_with_an_unreachable_peer_is_rolled_back() {
 
 /// Store 3 lags far behind in the source, whose leader has not checked its log for compaction yet.
 fn source_with_lagging_peer() -> (Cluster, u64) {
-    let (mut cluster, right) = two_regions_with(|config| {
-        config.log_gc_count_limit = 10;
-        config.log_gc_ticks = 2;
-    });
+    let (mut cluster, right) = two_regions_with(small_log);
     cluster.region_blocked = Some((3, right));
     for i in 0..100 {
         cluster.put_anywhere(&format!("p{i}"), "v");
@@ -255,7 +251,7 @@ fn check_serves_without_store_2(mut cluster: Cluster, source: u64) {
         cluster.stored(3, "p99").is_some() && !is_merging(cluster, 1, source)
     });
     cluster.until("a leader that serves", |cluster| {
-        cluster.try_region_with("pear").is_some_and(|region| !cluster.has_pending(region.id))
+        cluster.try_region_with("pear").is_some_and(|region| cluster.leader_of(region.id).is_some())
     });
     cluster.put_anywhere("pear", "v");
 }
@@ -305,10 +301,7 @@ fn a_merge_is_rolled_back_if_the_leaders_cannot_move_together() {
 /// its own log.
 #[test]
 fn a_merge_from_the_log_may_precede_the_snapshot_that_contains_it() {
-    let (mut cluster, right) = two_regions_with(|config| {
-        config.log_gc_count_limit = 10;
-        config.log_gc_ticks = 2;
-    });
+    let (mut cluster, right) = two_regions_with(small_log);
     cluster.node(3).stall_apply = true;
     assert_eq!(request_merge(&mut cluster, right, LEFT), Ok(()));
     cluster.until("the merge", |cluster| cluster.region(1, right).is_none());
@@ -337,8 +330,7 @@ fn a_target_that_has_changed_meanwhile_is_not_merged_into() {
     cluster.settle();
     cluster.node(3).stall_log = false;
     // The target is split before the source is ready.
-    let keys = vec![split_key("d")];
-    assert_eq!(cluster.run_admin(LEFT, AdminCommand::Split { keys }), Ok(()));
+    cluster.request_split(LEFT, &["d"]);
     cluster.answer_split_requests(1);
     cluster.settle();
     check_rolled_back(&mut cluster, right);
@@ -368,7 +360,7 @@ fn a_crash_of_any_store_at_any_step_ends_in_commit_or_rollback() {
                     let known = |store| cluster.region(store, right);
                     let gone = (1..=3).all(|store| known(store).is_none());
                     let back = (1..=3).all(|s| known(s).is_some_and(|status| !status.merging));
-                    gone || (back && !cluster.has_pending(right))
+                    gone || (back && cluster.leader_of(right).is_some())
                 });
                 if cluster.region(1, right).is_none() {
                     merged += 1;

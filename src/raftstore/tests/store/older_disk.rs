@@ -69,8 +69,7 @@ fn its_peer_does_not_vote_after_a_restart() {
     let mut cluster = with_older_disk();
     let lost = cluster.status(3).lost_entries;
     cluster.crash(1);
-    cluster.crash(3);
-    cluster.restart(3);
+    cluster.crash_and_restart(&[3]);
     cluster.tick(200);
     assert_eq!(cluster.leader_of(ID), None);
     assert_eq!(cluster.status(3).lost_entries, lost);
@@ -84,8 +83,7 @@ fn its_peer_is_reported_for_replacement_and_a_new_one_follows() {
     cluster.remove_peer(reported.peer.unwrap().id, 3);
     cluster.until_gone(3);
     cluster.add_peer(900, 3);
-    cluster.crash(3);
-    cluster.restart(3);
+    cluster.crash_and_restart(&[3]);
     cluster.until("the new peer follows", |cluster| cluster.follows(3));
     assert_eq!(cluster.status(3).damaged_peer(), None);
 }

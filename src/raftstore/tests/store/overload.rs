@@ -1,13 +1,11 @@
 //! Stores that cannot keep up: a disk that hangs, followers that lack many entries, a slow applier.
 //! Everybody else must go on.
 
-use proto::ids::PeerId;
 use raft::Role;
 use raftstore::command::WriteResult;
-use raftstore::{AdminCommand, RegionError, StoreMsg};
+use raftstore::{RegionError, StoreMsg};
 
-use super::cluster::{Cluster, Slot, header, put};
-use super::regions::split_key;
+use super::cluster::{Cluster, Slot, put};
 use super::splits::OLD_REGION;
 
 fn election_timeout(cluster: &Cluster) -> usize {
@@ -87,8 +85,7 @@ fn a_leader_stays_when_the_others_need_its_vote() {
 fn a_region_that_was_split_while_the_disk_hung_has_a_leader_at_once() {
     let mut cluster = Cluster::of(1, &[1], |_| {});
     cluster.elect();
-    let keys = vec![split_key("m")];
-    assert_eq!(cluster.run_admin(OLD_REGION, AdminCommand::Split { keys }), Ok(()));
+    cluster.request_split(OLD_REGION, &["m"]);
     let new = cluster.answer_split_requests(1);
     cluster.node(1).stall_log = true;
     cluster.tick(election_timeout(&cluster) + 1);
@@ -122,8 +119,7 @@ fn a_store_whose_applier_hangs_gives_its_leadership_up_and_takes_none() {
     cluster.tick(3);
     assert!(cluster.nodes[0].store.status().apply_stalled);
     cluster.put(2, "after", "v");
-    let (slot, reply) = Slot::new();
-    cluster.send(2, StoreMsg::TransferLeader { header: header(), to: 10.into(), reply });
+    let slot = cluster.ask_transfer(2, 10);
     assert!(matches!(slot.take(), Some(Err(RegionError::Refused { .. }))));
     cluster.isolate(2);
     cluster.tick(4 * election_timeout(&cluster));
@@ -347,8 +343,7 @@ fn a_follower_that_applies_slowly_can_become_leader() {
         cluster.put(1, &format!("k{i}"), "v");
     }
     cluster.node(2).stall_apply = false;
-    let (slot, reply) = Slot::new();
-    cluster.send(1, StoreMsg::TransferLeader { header: header(), to: PeerId::from(20), reply });
+    let slot = cluster.ask_transfer(1, 20);
     assert_eq!(slot.take(), Some(Ok(())));
     cluster.tick(5);
     assert_eq!(cluster.leader(), 2);

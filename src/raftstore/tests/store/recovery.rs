@@ -62,8 +62,7 @@ impl Cluster {
     pub(crate) fn execute(&mut self, store: u64, plan: &RecoveryPlan) {
         self.crash(store);
         recovery::execute(&*self.node(store).engine, plan).unwrap();
-        self.crash(store);
-        self.restart(store);
+        self.crash_and_restart(&[store]);
     }
 
     fn lose_and_fence(&mut self, lost: &[u64]) -> RecoveryPlan {
@@ -180,8 +179,7 @@ fn a_fence_holds_after_a_restart_and_only_its_suspensions_can_be_lifted() {
     ] {
         let mut cluster = Cluster::led_by(1);
         cluster.fence(3, fence);
-        cluster.crash(3);
-        cluster.restart(3);
+        cluster.crash_and_restart(&[3]);
         cluster.put(1, "k", "v");
         cluster.tick(30);
         assert_eq!(cluster.stored(3, "k"), None);

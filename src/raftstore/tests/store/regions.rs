@@ -6,7 +6,9 @@ use proto::ids::{PeerId, RegionId};
 use proto::metapb;
 use raftstore::command::{Request, WriteResult};
 use raftstore::msg::{NewRegion, SplitRequest};
-use raftstore::{AdminCommand, AdminRequest, RegionError, RegionStatus, RequestHeader, StoreMsg};
+use raftstore::{
+    AdminCommand, AdminRequest, RegionError, RegionStatus, Reply, RequestHeader, StoreMsg,
+};
 
 use super::cluster::{Cluster, Slot, put};
 
@@ -15,12 +17,17 @@ pub(crate) fn split_key(key: &str) -> Bytes {
     encode(key.as_bytes())
 }
 
-pub(crate) fn contains(region: &metapb::Region, key: &str) -> bool {
-    let key = key.as_bytes();
-    key >= &region.start_key[..] && (region.end_key.is_empty() || key < &region.end_key[..])
-}
-
 impl Cluster {
+    /// Divides the key space in `count` regions on three stores.
+    pub(crate) fn bootstrap_regions(&mut self, count: u64) {
+        for store in 1..=3 {
+            for id in 1..=count {
+                let (region, reply) = (super::key_space::region(id, count), Reply::ignored());
+                self.send(store, StoreMsg::Bootstrap { region, reply });
+            }
+        }
+    }
+
     pub(crate) fn regions(&self, store: u64) -> Vec<RegionStatus> {
         self.nodes[store as usize - 1].store.status().regions
     }
@@ -100,10 +107,6 @@ impl Cluster {
         });
     }
 
-    pub(crate) fn has_pending(&self, id: u64) -> bool {
-        self.leader_of(id).is_none()
-    }
-
     pub(crate) fn header_of(&self, id: u64) -> RequestHeader {
         let leader = self.leader_of(id).expect("there is a leader");
         let region = self.region(leader, id).expect("the store has a peer").region;
@@ -118,7 +121,7 @@ impl Cluster {
     pub(crate) fn try_region_with(&self, key: &str) -> Option<metapb::Region> {
         let statuses = self.stores().flat_map(|store| self.regions(store));
         let mut holders = statuses.filter(|status| {
-            status.raft.role == raft::Role::Leader && contains(&status.region, key)
+            status.raft.role == raft::Role::Leader && status.region.contains(key.as_bytes())
         });
         let newest = holders.by_ref().max_by_key(|s| s.region.region_epoch.map(|e| e.version));
         newest.map(|status| metapb::Region::clone(&status.region))
@@ -195,11 +198,16 @@ impl Cluster {
         }
     }
 
+    /// Asks a region's leader for a split, which then waits for ids.
+    pub(crate) fn request_split(&mut self, id: u64, keys: &[&str]) {
+        let keys = keys.iter().map(|key| split_key(key)).collect();
+        assert_eq!(self.run_admin(id, AdminCommand::Split { keys }), Ok(()));
+    }
+
     /// Splits a region and waits for the result. Returns the ids of the new regions.
     pub(crate) fn split(&mut self, id: u64, keys: &[&str]) -> Vec<u64> {
         let leader = self.leader_of(id).expect("led");
-        let keys = keys.iter().map(|key| split_key(key)).collect();
-        assert_eq!(self.run_admin(id, AdminCommand::Split { keys }), Ok(()));
+        self.request_split(id, keys);
         let ids = self.answer_split_requests(leader);
         self.settle();
         ids

@@ -1,8 +1,6 @@
 //! Destruction of peers: only the tombstone remains, whatever crashes in between, and the peer is
 //! not created again.
 
-use std::collections::BTreeSet;
-
 use engine::{Cf, Engine};
 use proto::metapb;
 use proto::raft_serverpb::RaftMessage;
@@ -11,6 +9,7 @@ use raftstore::{AdminCommand, RegionError, StoreMsg};
 
 use super::cluster::{Cluster, put};
 use super::members::{ID, gone, learner};
+use super::merges::target;
 use super::regions::split_key;
 
 /// All keys that a store holds for a region, except the region's record.
@@ -64,11 +63,6 @@ impl Cluster {
         });
         assert!(has_record(self, store), "a tombstone stays");
     }
-
-    fn region_now(&self) -> metapb::Region {
-        let leader = self.leader_of(ID).expect("led");
-        metapb::Region::clone(&self.region(leader, ID).unwrap().region)
-    }
 }
 
 #[test]
@@ -81,8 +75,7 @@ fn a_removed_peer_leaves_nothing_behind_but_a_tombstone() {
     cluster.remove_peer(30, 3);
     cluster.until_gone(3);
     assert_eq!(cluster.node(3).store.status().counters.peers_destroyed, 1);
-    cluster.crash(3);
-    cluster.restart(3);
+    cluster.crash_and_restart(&[3]);
     cluster.until_gone(3);
 }
 
@@ -243,14 +236,14 @@ fn a_peer_whose_region_moved_away_asks_the_scheduler() {
     let asked = question.region.id.into();
     // An answer that is not newer, or that still lists the peer, changes nothing.
     let old = metapb::Region::clone(&question.region);
-    let mut listed = cluster.region_now();
+    let mut listed = target(&cluster, ID);
     listed.peers.push(question.peer);
     for holder in [old, listed] {
         cluster.send(3, StoreMsg::RegionFound { asked, holder });
         cluster.settle();
         assert!(cluster.region(3, ID).is_some());
     }
-    let holder = cluster.region_now();
+    let holder = target(&cluster, ID);
     cluster.send(3, StoreMsg::RegionFound { asked, holder });
     cluster.until_gone(3);
 }
@@ -289,12 +282,7 @@ pub(crate) fn crash_at_every_step(
         for _ in 0..rounds {
             cluster.round();
         }
-        for store in victims {
-            cluster.crash(*store);
-        }
-        for store in victims {
-            cluster.restart(*store);
-        }
+        cluster.crash_and_restart(victims);
         end(&mut cluster);
     }
 }
@@ -372,8 +360,7 @@ pub(crate) fn removed_leader_of_two() -> Cluster {
     assert_eq!(cluster.region(2, ID).unwrap().region.peers.len(), 2);
     // The same peer becomes leader again: its partner was down for a while, and then unreachable
     // until its leader lease had ended.
-    cluster.crash(2);
-    cluster.restart(2);
+    cluster.crash_and_restart(&[2]);
     cluster.isolate(2);
     cluster.tick(14);
     cluster.blocked_links.clear();
@@ -417,8 +404,7 @@ fn requests_at_a_destroyed_peer_are_answered() {
     assert!(write.take().is_some_and(|outcome| outcome.is_err()));
     assert!(read.take().is_none_or(|outcome| outcome.is_err()));
     assert!(cluster.lease_read(1, "k").is_none(), "destroying the peer ends its read delegate");
-    let stores: BTreeSet<u64> = [1].into();
-    assert!(stores.iter().all(|store| cluster.region(*store, ID).is_none()));
+    assert!(cluster.region(1, ID).is_none());
 }
 
 /// In a crash, the only remaining voter has lost the information that the removal of the other one

@@ -7,6 +7,7 @@ use raftstore::{ReadMiss, ReadRequest, RegionError, StoreMsg};
 use super::cluster::{Cluster, Slot, header};
 use super::members::ID;
 use super::merges::{check_merged, request_merge, two_regions};
+use super::snapshots::small_log;
 
 fn raise(safe_point: u64) -> Request {
     Request::Mutate { mutations: vec![Mutation::RaiseSafePoint { safe_point }], session: None }
@@ -60,8 +61,7 @@ fn the_safe_point_rises_on_every_peer_and_never_falls() {
     let hashes: Vec<_> = (1..=3).map(|store| cluster.status(store).state_hash).collect();
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:?}");
     for store in 1..=3 {
-        cluster.crash(store);
-        cluster.restart(store);
+        cluster.crash_and_restart(&[store]);
     }
     cluster.elect();
     assert_eq!(permitted(&mut cluster, ID), 70);
@@ -85,9 +85,7 @@ fn readers_see_the_safe_point_before_it_is_applied() {
     assert_eq!(permit.read_granted(|grant| grant.gc_safe_point()), Ok(70));
     // A reader that began earlier sees it too, if it asks after it has taken its snapshot.
     let asked = permit.read_granted(|grant| {
-        let slot = cluster.write(1, raise(80));
-        cluster.settle();
-        assert_eq!(slot.take(), Some(Ok(WriteResult::Applied)));
+        cluster.write_applied(1, raise(80));
         grant.gc_safe_point()
     });
     assert_eq!(asked, Ok(80));
@@ -116,8 +114,7 @@ fn a_split_copies_the_safe_point() {
         assert_eq!(of(&cluster, id), [70; 3], "region {id}");
         assert_eq!(permitted(&mut cluster, id), 70, "region {id}");
     }
-    cluster.crash(3);
-    cluster.restart(3);
+    cluster.crash_and_restart(&[3]);
     cluster.until_equal();
     assert_eq!(of(&cluster, ID), [70; 3]);
 }
@@ -138,10 +135,7 @@ fn a_merge_keeps_the_higher_safe_point() {
 
 #[test]
 fn a_snapshot_contains_the_safe_point() {
-    let mut cluster = Cluster::led_by_with(1, |config| {
-        config.log_gc_count_limit = 10;
-        config.log_gc_ticks = 2;
-    });
+    let mut cluster = Cluster::led_by_with(1, small_log);
     cluster.isolate(3);
     raised(&mut cluster, ID, 70);
     for i in 0..100 {
@@ -152,8 +146,7 @@ fn a_snapshot_contains_the_safe_point() {
     cluster.tick(20);
     assert_eq!(cluster.node(3).store.status().counters.snapshots_installed, 1);
     assert_eq!(of(&cluster, ID), [70; 3]);
-    cluster.crash(3);
-    cluster.restart(3);
+    cluster.crash_and_restart(&[3]);
     cluster.tick(4);
     assert_eq!(of(&cluster, ID), [70; 3]);
     cluster.move_lead(3);

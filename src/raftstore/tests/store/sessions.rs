@@ -53,8 +53,7 @@ fn sessions_expire_only_after_the_last_store_is_upgraded() {
     cluster.tick(3 * LIFE_TICKS);
     assert_eq!(regions.map(|region| copies(&cluster, region, 7)), [3, 3]);
     cluster.earlier_version = None;
-    cluster.crash(3);
-    cluster.restart(3);
+    cluster.crash_and_restart(&[3]);
     cluster.tick(2 * LIFE_TICKS);
     assert_eq!(regions.map(|region| copies(&cluster, region, 7)), [0, 0]);
 }

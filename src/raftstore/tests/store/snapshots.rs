@@ -16,6 +16,13 @@ fn write_many(cluster: &mut Cluster, leader: u64, count: usize) {
     }
 }
 
+/// Isolates store 3, and writes until the leader has compacted the entries that it lacks.
+fn leave_behind(cluster: &mut Cluster) {
+    cluster.isolate(3);
+    write_many(cluster, 1, 200);
+    cluster.tick(30);
+}
+
 #[test]
 fn the_log_is_compacted_on_every_peer() {
     let mut cluster = Cluster::led_by_with(1, small_log);
@@ -26,8 +33,7 @@ fn the_log_is_compacted_on_every_peer() {
         let kept = status.raft.last_index.next().distance_from(status.raft.first_index);
         assert!(kept <= 15, "store {store} keeps {kept} entries");
     }
-    cluster.crash(2);
-    cluster.restart(2);
+    cluster.crash_and_restart(&[2]);
     cluster.put(1, "k", "v");
     cluster.tick(6);
     assert_eq!(cluster.stored(2, "k").as_deref(), Some("v"));
@@ -51,9 +57,7 @@ fn an_idle_region_keeps_no_large_entries() {
 fn a_peer_that_was_unreachable_for_long_gets_a_snapshot() {
     let mut cluster = Cluster::led_by_with(1, small_log);
     cluster.put(1, "early", "v");
-    cluster.isolate(3);
-    write_many(&mut cluster, 1, 200);
-    cluster.tick(30);
+    leave_behind(&mut cluster);
     assert!(cluster.status(1).raft.first_index > cluster.status(3).raft.last_index);
     cluster.blocked_links.clear();
     cluster.tick(20);
@@ -64,8 +68,7 @@ fn a_peer_that_was_unreachable_for_long_gets_a_snapshot() {
     cluster.put(1, "late", "v");
     cluster.tick(6);
     assert_eq!(cluster.stored(3, "late").as_deref(), Some("v"));
-    cluster.crash(3);
-    cluster.restart(3);
+    cluster.crash_and_restart(&[3]);
     cluster.tick(5);
     assert_eq!(cluster.stored(3, "k199").as_deref(), Some("v199"));
 }
@@ -73,15 +76,12 @@ fn a_peer_that_was_unreachable_for_long_gets_a_snapshot() {
 #[test]
 fn a_snapshot_that_is_lost_is_sent_again() {
     let mut cluster = Cluster::led_by_with(1, small_log);
-    cluster.isolate(3);
-    write_many(&mut cluster, 1, 200);
-    cluster.tick(30);
+    leave_behind(&mut cluster);
     // Responses arrive, snapshots do not.
     cluster.blocked_links.clear();
     cluster.node(3).stall_log = true;
     cluster.tick(3);
-    cluster.crash(3);
-    cluster.restart(3);
+    cluster.crash_and_restart(&[3]);
     cluster.tick(40);
     assert_eq!(cluster.stored(3, "k199").as_deref(), Some("v199"));
 }
@@ -91,9 +91,7 @@ fn an_installation_waits_for_the_applier() {
     let mut cluster = Cluster::led_by_with(1, small_log);
     cluster.node(3).stall_apply = true;
     write_many(&mut cluster, 1, 5);
-    cluster.isolate(3);
-    write_many(&mut cluster, 1, 200);
-    cluster.tick(30);
+    leave_behind(&mut cluster);
     cluster.blocked_links.clear();
     cluster.tick(20);
     assert!(cluster.status(3).installing, "the applier still has older entries pending");
@@ -111,14 +109,11 @@ fn a_crash_after_the_marker_finishes_the_installation_at_the_next_start() {
     let mut cluster = Cluster::led_by_with(1, small_log);
     cluster.node(3).stall_apply = true;
     write_many(&mut cluster, 1, 5);
-    cluster.isolate(3);
-    write_many(&mut cluster, 1, 200);
-    cluster.tick(30);
+    leave_behind(&mut cluster);
     cluster.blocked_links.clear();
     cluster.tick(20);
     assert!(cluster.status(3).installing);
-    cluster.crash(3);
-    cluster.restart(3);
+    cluster.crash_and_restart(&[3]);
     assert_eq!(cluster.stored(3, "k199").as_deref(), Some("v199"), "before anything else");
     cluster.tick(5);
     assert_eq!(cluster.status(3).state_hash, cluster.status(1).state_hash);
@@ -130,9 +125,7 @@ fn a_crash_before_the_marker_leaves_the_old_peer() {
     write_many(&mut cluster, 1, 5);
     cluster.tick(2);
     let before = cluster.status(3).raft.last_index;
-    cluster.isolate(3);
-    write_many(&mut cluster, 1, 200);
-    cluster.tick(30);
+    leave_behind(&mut cluster);
     cluster.blocked_links.clear();
     cluster.node(3).stall_log = true;
     cluster.tick(8);
@@ -151,18 +144,14 @@ fn a_crash_before_the_marker_leaves_the_old_peer() {
 #[test]
 fn a_second_installation_waits_until_the_first_is_registered() {
     let mut cluster = Cluster::led_by_with(1, small_log);
-    cluster.isolate(3);
-    write_many(&mut cluster, 1, 200);
-    cluster.tick(30);
+    leave_behind(&mut cluster);
     cluster.node(3).stall_apply = true;
     cluster.blocked_links.clear();
     cluster.tick(20);
     let installed =
         |cluster: &mut Cluster| cluster.node(3).store.status().counters.snapshots_installed;
     assert_eq!(installed(&mut cluster), 1);
-    cluster.isolate(3);
-    write_many(&mut cluster, 1, 200);
-    cluster.tick(30);
+    leave_behind(&mut cluster);
     cluster.blocked_links.clear();
     cluster.tick(20);
     assert_eq!(installed(&mut cluster), 1, "the applier has not registered the first");

@@ -6,8 +6,8 @@ use prost::Message as _;
 use proto::flotillapb::{PeerState, RegionLocalState};
 use proto::raft_serverpb::RaftMessage;
 use proto::{eraftpb, metapb};
+use raftstore::StoreMsg;
 use raftstore::keys::Key;
-use raftstore::{AdminCommand, StoreMsg};
 
 use super::cluster::{Cluster, REGION};
 use super::regions::split_key;
@@ -74,8 +74,7 @@ fn a_new_region_whose_peer_was_removed_here_is_not_created() {
         split(&mut cluster);
         assert!(cluster.region(3, NEW_REGION).is_none());
         assert_eq!(cluster.stored(3, "pear"), None, "data without a region are deleted");
-        cluster.crash(3);
-        cluster.restart(3);
+        cluster.crash_and_restart(&[3]);
         cluster.tick(10);
         assert!(cluster.region(3, NEW_REGION).is_none());
     }
@@ -107,16 +106,14 @@ fn a_peer_that_voted_before_the_split_keeps_its_vote() {
     assert_eq!((before.term.0, before.vote.map(|id| id.0)), (9, Some(103)));
     // No message disturbs it when the split initialises it.
     cluster.commit_hidden = Some((3, NEW_REGION));
-    let keys = vec![split_key("m")];
-    assert_eq!(cluster.run_admin(OLD_REGION, AdminCommand::Split { keys }), Ok(()));
+    cluster.request_split(OLD_REGION, &["m"]);
     cluster.answer_split_requests(1);
     cluster.settle();
     let after = cluster.region(3, NEW_REGION).expect("real");
     assert_eq!(after.region.peers.len(), 3);
     assert_eq!((after.raft.term.0, after.raft.vote.map(|id| id.0)), (9, Some(103)));
     // A crash does not either.
-    cluster.crash(3);
-    cluster.restart(3);
+    cluster.crash_and_restart(&[3]);
     let again = cluster.region(3, NEW_REGION).expect("real").raft;
     assert_eq!((again.term.0, again.vote.map(|id| id.0)), (9, Some(103)));
     cluster.commit_hidden = None;

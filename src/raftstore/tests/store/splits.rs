@@ -9,10 +9,11 @@ use proto::flotillapb::RegionLocalState;
 use raftstore::command::{ClientId, Request, WriteResult};
 use raftstore::keys::Key;
 use raftstore::msg::{SplitCheck, SplitChecked};
-use raftstore::{AdminCommand, Config, RegionError, RequestHeader, StoreMsg};
+use raftstore::{AdminCommand, RegionError, RequestHeader, StoreMsg};
 
 use super::cluster::{Cluster, REGION, append, put};
 use super::regions::split_key;
+use super::snapshots::small_log;
 
 pub(crate) const OLD_REGION: u64 = REGION.get();
 
@@ -79,8 +80,7 @@ fn the_scheduler_gets_all_regions_of_a_split_together() {
 fn writes_pending_during_a_split_get_all_new_regions() {
     let mut cluster = Cluster::led_by(1);
     let old = cluster.header_of(OLD_REGION);
-    let keys = vec![split_key("m")];
-    assert_eq!(cluster.run_admin(OLD_REGION, AdminCommand::Split { keys }), Ok(()));
+    cluster.request_split(OLD_REGION, &["m"]);
     let new = cluster.answer_split_requests(1);
     // Proposed after the split, in the same round or a later one.
     let behind = cluster.write(1, put("pear", "v"));
@@ -129,8 +129,7 @@ fn no_lease_outlives_a_committed_split() {
     cluster.put(1, "pear", "old");
     cluster.node(1).stall_apply = true;
     let new = {
-        let keys = vec![split_key("m")];
-        assert_eq!(cluster.run_admin(OLD_REGION, AdminCommand::Split { keys }), Ok(()));
+        cluster.request_split(OLD_REGION, &["m"]);
         cluster.answer_split_requests(1)
     };
     // The others have applied the split. Their new peers elect a leader without this store, and a
@@ -217,11 +216,6 @@ fn an_unreachable_store_applies_the_split_from_the_log_later() {
     assert_eq!(cluster.node(3).store.status().counters.snapshots_installed, 0);
 }
 
-fn small_log(config: &mut Config) {
-    config.log_gc_count_limit = 10;
-    config.log_gc_ticks = 2;
-}
-
 #[test]
 fn a_store_unreachable_for_long_gets_snapshots_of_all_regions() {
     let mut cluster = Cluster::led_by_with(1, small_log);
@@ -269,8 +263,7 @@ fn a_crash_of_any_store_at_any_step_leaves_the_old_or_all_new_regions() {
                 if keep_all {
                     Engine::sync(cluster.node(victim).engine.as_ref()).unwrap();
                 }
-                cluster.crash(victim);
-                cluster.restart(victim);
+                cluster.crash_and_restart(&[victim]);
                 cluster.check_disjoint(victim);
                 cluster.until_led();
                 cluster.put_anywhere("apple", "3");
@@ -292,8 +285,7 @@ pub(crate) fn can_be_half_written(store: u64) -> bool {
 /// Whether this happens after `rounds` rounds if `batches` of the unsynced batches are kept.
 fn is_half_written(store: u64, rounds: usize, batches: usize) -> bool {
     let mut cluster = Cluster::led_by(1);
-    let keys = vec![split_key("m")];
-    assert_eq!(cluster.run_admin(OLD_REGION, AdminCommand::Split { keys }), Ok(()));
+    cluster.request_split(OLD_REGION, &["m"]);
     cluster.answer_split_requests_in_rounds(1, rounds);
     let survivor = cluster.node(store).engine.crash(batches);
     let stored = survivor.get(Cf::Raft, &Key::RegionState(REGION).encode()).unwrap().unwrap();
@@ -314,12 +306,7 @@ fn all_stores_crash_after_the_split_and_no_synced_data_are_lost() {
     let new = cluster.split(OLD_REGION, &["m"]);
     cluster.until_led();
     cluster.put_anywhere("plum", "3");
-    for store in 1..=3 {
-        cluster.crash(store);
-    }
-    for store in 1..=3 {
-        cluster.restart(store);
-    }
+    cluster.crash_and_restart(&[1, 2, 3]);
     cluster.until_led();
     cluster.until_equal();
     assert!(cluster.region(2, new[0]).is_some());

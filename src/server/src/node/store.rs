@@ -487,6 +487,5 @@ fn worker_options(config: &Config) -> WorkerOptions {
     WorkerOptions {
         log_sync_delay: (!delay.is_zero()).then_some(delay),
         raft_bytes_queued_max: config.memory().raft_messages,
-        ..WorkerOptions::default()
     }
 }

@@ -141,7 +141,6 @@ fn after_error(open: &mut OpenCall, cache: &mut RegionCache, error: RegionError)
             Next::RetryLater
         }
         RegionError::ReadIndexNotReady { .. }
-        | RegionError::RegionNotInitialized { .. }
         | RegionError::Merging { .. }
         | RegionError::ServerIsBusy
         | RegionError::DiskFull { .. }

@@ -7,7 +7,7 @@ use proto::pdpb;
 use super::*;
 use crate::membership::{self, ChangePeers};
 use crate::msg::NewRegion;
-use crate::records::RegionRecord;
+use crate::records::{Damage, RegionRecord};
 
 fn change(kind: ConfChangeType, id: u64) -> pdpb::ChangePeer {
     let peer = Some(metapb::Peer { id, store_id: id, ..Default::default() });

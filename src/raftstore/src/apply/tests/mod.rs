@@ -312,7 +312,7 @@ fn a_retried_request_is_applied_once() {
     let length = |value_bytes| WriteResult::Appended { value_bytes };
     assert_eq!(fixture.one(once(7, 1, append("k", "ab"))), length(2));
     assert_eq!(fixture.one(once(7, 1, append("k", "ab"))), length(2), "the stored reply");
-    // Both tries in one entry.
+    // Both attempts are in one entry.
     let twice = fixture.write(vec![once(7, 2, append("k", "cd")), once(7, 2, append("k", "cd"))]);
     assert_eq!(twice, [Ok(length(4)), Ok(length(4))]);
     assert_eq!(fixture.get("k").as_deref(), Some("abcd"));

@@ -105,7 +105,7 @@ fn raw_cf() -> impl Strategy<Value = RawCf> {
 }
 
 fn key() -> impl Strategy<Value = Bytes> {
-    // Inside the region, which is [b, y).
+    // The keys are inside the region, which is [b, y).
     vec(b'c'..b'f', 1..3).prop_map(Bytes::from)
 }
 

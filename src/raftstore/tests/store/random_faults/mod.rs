@@ -18,7 +18,7 @@ use raftstore::{AdminCommand, StoreMsg};
 
 use super::cluster::{Cluster, Slot, put};
 use super::members::{gone, learner, voter};
-use super::regions::{contains, split_key};
+use super::regions::split_key;
 
 const STORES: u64 = 5;
 const KEYS: [&str; 8] = ["a", "d", "g", "k", "n", "q", "t", "x"];
@@ -50,6 +50,8 @@ struct KnownValues {
 struct Simulation {
     cluster: Cluster,
     rng: Rng,
+    /// Without changes of members all regions stay on the same stores, so more merges succeed.
+    changes_members: bool,
     known: BTreeMap<&'static str, KnownValues>,
     waiting: Vec<(&'static str, String, Slot<WriteResult>)>,
     /// Regions as their leaders report them to the scheduler.
@@ -89,6 +91,7 @@ impl Simulation {
         Simulation {
             cluster,
             rng,
+            changes_members: true,
             known,
             waiting,
             regions,
@@ -122,10 +125,7 @@ impl Simulation {
             }
             for question in seen.region_queries {
                 let start = &question.region.start_key;
-                let holds = |region: &&metapb::Region| {
-                    region.start_key <= *start
-                        && (region.end_key.is_empty() || *start < region.end_key)
-                };
+                let holds = |region: &&metapb::Region| region.contains(start);
                 let holder =
                     self.regions.values().filter(holds).max_by_key(|region| epoch_of(region));
                 if let Some(holder) = holder.cloned() {
@@ -223,9 +223,9 @@ impl Simulation {
     fn step(&mut self) {
         match self.rng.below(26) {
             0..=5 => self.write(),
-            6..=10 => self.request_change(),
-            11 => self.request_split(),
-            12 => self.request_merge(),
+            6..=10 if self.changes_members => self.request_change(),
+            6 | 7 | 11 => self.request_split(),
+            8..=10 | 12 => self.request_merge(),
             13 => self.transfer(),
             14 => {
                 let (from, to) = (1 + self.rng.below(STORES), 1 + self.rng.below(STORES));
@@ -285,7 +285,7 @@ impl Simulation {
         let Some(key) = self.rng.pick(&KEYS) else { return };
         let led = self.regions_with_leader();
         let holds = |(id, leader): &&(u64, u64)| {
-            self.cluster.region(*leader, *id).is_some_and(|s| contains(&s.region, key))
+            self.cluster.region(*leader, *id).is_some_and(|s| s.region.contains(key.as_bytes()))
         };
         let Some((id, leader)) = led.iter().find(holds).copied() else { return };
         // One writer for each key. A write with unknown outcome may take effect later; it is
@@ -499,8 +499,8 @@ impl Simulation {
 /// destroyed, writes.
 type EventCounts = [u64; 6];
 
-fn run(seed: u64) -> EventCounts {
-    let mut simulation = Simulation::new(seed);
+fn run(seed: u64, changes_members: bool) -> EventCounts {
+    let mut simulation = Simulation { changes_members, ..Simulation::new(seed) };
     for _ in 0..120 {
         simulation.step();
     }
@@ -522,14 +522,14 @@ fn run(seed: u64) -> EventCounts {
     counts
 }
 
-#[test]
-fn after_random_faults_the_cluster_recovers_and_keeps_acknowledged_writes() {
+/// Returns the events of the usual seeds, or `None` if the environment selects other ones.
+fn run_seeds(changes_members: bool) -> Option<EventCounts> {
     let number = |name| std::env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
     let (first, count) = (number("FLOTILLA_SEED"), number("FLOTILLA_SEEDS"));
     let first = first.unwrap_or(1);
     let mut counts = EventCounts::default();
     for seed in first..first + count.unwrap_or(40) {
-        match std::panic::catch_unwind(|| run(seed)) {
+        match std::panic::catch_unwind(|| run(seed, changes_members)) {
             Ok(sums) => counts.iter_mut().zip(sums).for_each(|(sum, count)| *sum += count),
             Err(panic) => {
                 eprintln!("FLOTILLA_SEED={seed} FLOTILLA_SEEDS=1 repeats this");
@@ -538,5 +538,19 @@ fn after_random_faults_the_cluster_recovers_and_keeps_acknowledged_writes() {
         }
     }
     println!("splits, merges, changes, created, destroyed, writes: {counts:?}");
-    assert!(count.is_some() || counts.iter().all(|sum| *sum > 0), "nothing happened: {counts:?}");
+    count.is_none().then_some(counts)
+}
+
+#[test]
+fn after_random_faults_the_cluster_recovers_and_keeps_acknowledged_writes() {
+    if let Some(counts) = run_seeds(true) {
+        assert!(counts.iter().all(|sum| *sum > 0), "nothing happened: {counts:?}");
+    }
+}
+
+#[test]
+fn random_splits_and_merges_lose_no_data() {
+    if let Some([splits, merges, ..]) = run_seeds(false) {
+        assert!(splits > 100 && merges > 100, "{splits} splits, {merges} merges");
+    }
 }
