@@ -120,6 +120,8 @@ impl Stores {
         running.unwrap_or_else(|| {
             let (scheduler, known) = (Arc::clone(&self.scheduler), Arc::clone(&self.known));
             let refresh = async move { get_addresses(&scheduler, &known).await }.boxed().shared();
+            // The request outlives its callers, who wait too briefly to pass over a frozen member.
+            tokio::spawn(refresh.clone());
             *last = refresh.downgrade();
             refresh
         })

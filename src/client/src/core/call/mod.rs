@@ -373,7 +373,10 @@ impl Call {
                 core.unresponsive.add(store, now, core.settings.suspicion, may_await_leader);
                 core.regions.unset_leader(region, store);
                 // The followers of a failed leader know its successor before the scheduler does.
-                if !self.asked_leader || self.has_failed_often() {
+                let has_follower = core.regions.get_mut(region).is_some_and(|route| {
+                    route.region.peers.iter().any(|peer| !core.unresponsive.contains(peer, now))
+                });
+                if !self.asked_leader || !has_follower || self.has_failed_often() {
                     core.regions.mark_stale(region);
                 }
                 self.last_failure = format!("store {store}: {reason}").into();

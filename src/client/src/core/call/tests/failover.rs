@@ -49,3 +49,14 @@ fn the_scheduler_is_asked_only_after_a_follower_has_failed_too() {
     let step = Call::new(get(), &core.settings, now).poll(&mut core, now);
     assert!(matches!(step, Step::Ask(SchedulerRequest::Region(_))), "{step:?}");
 }
+
+#[test]
+fn the_scheduler_is_asked_at_once_if_the_lost_leader_has_no_follower() {
+    let (mut core, now) = (core(WriteMode::Plain), Instant(0));
+    core.regions.insert(Region { peers: vec![peer(1)], ..region(1, "", "", 1) }, Some(peer(1)));
+    let mut call = Call::new(get(), &core.settings, now);
+    sent(call.poll(&mut core, now));
+    call.on_attempt(&mut core, now, lost(true));
+    let step = Call::new(get(), &core.settings, now).poll(&mut core, now);
+    assert!(matches!(step, Step::Ask(SchedulerRequest::Region(_))), "{step:?}");
+}
