@@ -25,6 +25,16 @@ use super::Cluster;
 pub(super) struct Locking {
     concurrency: ConcurrencyManager,
     detector: Detector,
+    /// The edges that were given to the detector.
+    waits: Vec<deadlock::WaitForEdge>,
+}
+
+impl Locking {
+    fn end_waits(&mut self, waiter: TimeStamp) {
+        for wait in self.waits.extract_if(.., |wait| wait.waiter == waiter) {
+            self.detector.remove_edge(&wait);
+        }
+    }
 }
 
 impl Cluster {
@@ -69,7 +79,7 @@ impl Cluster {
             }
             RequestCmd::PessimisticLock(r) => {
                 // The transaction retries, so it does not wait any more.
-                self.locking.detector.remove_waiter(r.start_version.into());
+                self.locking.end_waits(r.start_version.into());
                 ResponseCmd::PessimisticLock(self.respond(r.context.clone(), r))
             }
             other => panic!("{other:?} is not served here"),
@@ -137,10 +147,11 @@ impl Cluster {
             key: key.to_user(),
             tag,
         };
+        self.locking.waits.push(wait.clone());
         let found = self.locking.detector.detect(&wait, Duration::from_millis(self.clock_ms));
         match (locked_reply, found) {
             (txn::command::Reply::PessimisticLock(_), Some(found)) => {
-                self.locking.detector.remove_waiter(start_ts);
+                self.locking.end_waits(start_ts);
                 let (lock_ts, lock_key) = (wait.holder, wait.key);
                 let wait_chain = found.chain;
                 let error = txn::KeyError::Deadlock { lock_ts, lock_key, wait_chain };

@@ -523,6 +523,7 @@ fn run(seed: u64, changes_members: bool) -> EventCounts {
 }
 
 /// Returns the events of the usual seeds, or `None` if the environment selects other ones.
+#[expect(clippy::print_stdout, clippy::print_stderr, reason = "a failed test shows the output")]
 fn run_seeds(changes_members: bool) -> Option<EventCounts> {
     let number = |name| std::env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
     let (first, count) = (number("FLOTILLA_SEED"), number("FLOTILLA_SEEDS"));
