@@ -40,7 +40,7 @@ settings::declare! {
         /// stores; read only when the cluster is created.
         max_store_down_ms: u64 = core::Config::default().max_store_down_ms;
         /// Number from which the id of a new cluster is derived, for tests; unset: random.
-        cluster_id_seed: Option<u64> = None, hidden = true;
+        cluster_id_seed: Option<u64> = None, for_tests = true;
     }
     internal {
         security: Security = Security::default();

@@ -20,6 +20,9 @@ use toml::{Table, Value};
 
 use crate::parse::{labels, set_variable, size, suggestion};
 
+/// The heading under which test switches follow the settings of operators.
+const FOR_TESTS: &str = "Only for tests";
+
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
     #[error("{0}")]
@@ -161,11 +164,10 @@ impl<S: SettingsTable + Clone + Send + Sync + 'static> clap::Args for SettingsAr
             let arg = Arg::new(setting.name)
                 .long(flag_name(setting.name))
                 .value_name("VALUE")
-                .hide(setting.is_hidden)
                 // These flags replace the common options of the same names, which subcommands need.
                 .global(["ca_path", "cert_path", "key_path"].contains(&setting.name))
                 .help(format!("{}{default}", setting.description));
-            command.arg(arg)
+            command.arg(if setting.is_for_tests { arg.help_heading(FOR_TESTS) } else { arg })
         })
     }
 
@@ -242,15 +244,18 @@ pub fn table_of(settings: Vec<Setting>) -> Table {
     settings.into_iter().filter_map(entry).collect()
 }
 
-/// A configuration file with the listed settings and their defaults, commented out.
+/// A configuration file with all settings and their defaults, commented out.
 pub fn commented_file<S: SettingsTable>() -> String {
     let mut text = format!(
         "# Settings of `flotilla {}`. Lines that are commented out show the defaults.\n",
         S::VERB
     );
-    for Setting { name, value, description, .. } in
-        S::defaults().into_iter().filter(|s| !s.is_hidden)
-    {
+    let mut settings = S::defaults();
+    settings.sort_by_key(|setting| setting.is_for_tests);
+    for Setting { name, value, description, is_for_tests } in settings {
+        if is_for_tests && !text.contains(FOR_TESTS) {
+            text.push_str(&format!("\n# --- {FOR_TESTS} ---\n"));
+        }
         let default = value.unwrap_or_else(|| "".into());
         text.push_str(&format!("\n# {description}\n# {name} = {default}\n"));
     }
@@ -349,7 +354,7 @@ mod tests {
             /// Size.
             cache_bytes: u64 = 1024;
             /// Test switch.
-            delay_ms: u64 = 0, hidden = true;
+            delay_ms: u64 = 0, for_tests = true;
         }
     }
 
@@ -462,14 +467,17 @@ mod tests {
     }
 
     #[test]
-    fn a_test_switch_works_but_is_not_listed() {
+    fn a_test_switch_works_and_is_listed_apart() {
         assert_eq!(
             resolve(&["example", "--delay-ms", "2"]).unwrap()["delay_ms"].as_integer(),
             Some(2)
         );
         assert_eq!(parse_file::<Example>("delay_ms = 2").unwrap().len(), 1);
         let help = resolve(&["example", "--help"]).unwrap_err().to_string();
-        assert!(help.contains("--tick-ms") && !help.contains("delay"), "{help}");
-        assert!(!commented_file::<Example>().contains("delay"));
+        for text in [commented_file::<Example>(), help] {
+            let (for_operators, for_tests) = text.split_once(FOR_TESTS).unwrap();
+            assert!(!for_operators.contains("delay") && for_operators.contains("cache"), "{text}");
+            assert!(for_tests.contains("delay") && !for_tests.contains("cache"), "{text}");
+        }
     }
 }

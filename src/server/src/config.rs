@@ -57,7 +57,7 @@ settings::declare! {
         /// Maximum milliseconds for transferring leaderships at shutdown.
         drain_ms: u64 = 3000;
         /// Milliseconds added to every sync of the log, to simulate a slow disk in measurements.
-        log_sync_delay_ms: u64 = 0, hidden = true;
+        log_sync_delay_ms: u64 = 0, for_tests = true;
     }
     internal {
         /// Its identity, lease and memory limits are replaced when the store starts.

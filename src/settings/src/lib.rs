@@ -17,15 +17,15 @@ pub struct Setting {
     pub value: Option<Value>,
     /// The help text: one line, without a period.
     pub description: &'static str,
-    /// Whether help and `flotilla config default` leave it out, as they do with test switches.
-    pub is_hidden: bool,
+    /// Whether it is a test switch. Help and `flotilla config default` list those apart.
+    pub is_for_tests: bool,
 }
 
 impl Setting {
     /// Takes the description from `doc`, the joined lines of a documentation comment.
     pub fn new(name: &'static str, value: impl Serialize, doc: &'static str) -> Setting {
         let description = doc.trim_start().trim_end_matches('.');
-        Setting { name, value: Value::try_from(value).ok(), description, is_hidden: false }
+        Setting { name, value: Value::try_from(value).ok(), description, is_for_tests: false }
     }
 }
 
@@ -54,7 +54,7 @@ pub trait Declared: Default {
 ///
 /// A field is written `field: type = default;`, and its documentation comment is the help text.
 /// `field as name` gives the setting another name than the field. After the default may follow, in
-/// this order, `min = 1`, `max = 64` and `hidden = true`.
+/// this order, `min = 1`, `max = 64` and `for_tests = true`.
 ///
 /// The fields in the block `internal` are not settings: only programs and tests set them.
 #[macro_export]
@@ -64,7 +64,7 @@ macro_rules! declare {
         $vis:vis struct $struct:ident {$(
             $(#[doc = $doc:literal])+
             $field:ident $(as $name:ident)?: $type:ty = $default:expr
-                $(, min = $min:expr)? $(, max = $max:expr)? $(, hidden = $hidden:literal)?;
+                $(, min = $min:expr)? $(, max = $max:expr)? $(, for_tests = $for_tests:literal)?;
         )*}
         $(internal {$(
             $(#[$internal_doc:meta])*
@@ -86,7 +86,7 @@ macro_rules! declare {
         impl $crate::Declared for $struct {
             fn settings(&self) -> Vec<$crate::Setting> {
                 vec![$($crate::Setting {
-                    $(is_hidden: $hidden,)?
+                    $(is_for_tests: $for_tests,)?
                     ..$crate::Setting::new(
                         $crate::declare!(@name $field $($name)?),
                         &self.$field,
@@ -157,7 +157,7 @@ mod tests {
             /// clients.
             thread_count as threads: u32 = 2, min = 1, max = 8;
             /// Seed for tests.
-            seed: Option<u64> = None, hidden = true;
+            seed: Option<u64> = None, for_tests = true;
         }
         internal {
             retries: u32 = 3, min = 1;
@@ -168,8 +168,8 @@ mod tests {
     fn one_declaration_gives_the_list_the_parser_and_the_limits() {
         let [threads, seed] = &Example::default().settings()[..] else { panic!("two settings") };
         assert_eq!((threads.name, threads.description), ("threads", "Threads that serve clients"));
-        assert_eq!((&threads.value, threads.is_hidden), (&Some(2.into()), false));
-        assert_eq!((&seed.value, seed.is_hidden), (&None, true));
+        assert_eq!((&threads.value, threads.is_for_tests), (&Some(2.into()), false));
+        assert_eq!((&seed.value, seed.is_for_tests), (&None, true));
 
         let read = |text: &str| Example::from_table(&text.parse().unwrap());
         let given = read("seed = 7\nretries = 0").unwrap();
