@@ -10,7 +10,8 @@
 //! A follower with a full disk hibernates without all entries; the leader wakes when it has space.
 //!
 //! # Waking
-//! Any message, read, write or admin command wakes a peer, and the peers wake each other:
+//! A Raft message, read, write or admin command wakes a peer (`Store::with_peer`). Pings between
+//! stores and periodic reports do not. The peers wake each other:
 //! - A leader wakes its followers with the next message that it sends.
 //! - A follower wakes its leader (`MsgRegionWakeUp`) when it was woken by something else, or has
 //!   not heard from the leader for most of an election timeout. The leader responds with heartbeats
@@ -33,8 +34,10 @@
 //!    applied or being written.
 //!
 //! # The store's part
-//! The store stops ticking a hibernated peer, wakes it for every input, and pings the stores with
-//! which it shares hibernated regions (`store/hibernate.rs`).
+//! The store stops ticking a hibernated peer, wakes it, and pings the stores with which it shares
+//! hibernated regions (`store/hibernate.rs`). When a store fails, `store/failover.rs` wakes the
+//! followers and `store/impairment.rs` the leaders. `store/stale.rs` checks the last index that a
+//! hibernated leader sends.
 //!
 //! Tests: `tests/store/hibernate.rs`, `tests/store/idle_regions.rs`.
 

@@ -148,6 +148,7 @@ impl Store {
         self.leader_store(region).is_some_and(|store| self.env.liveness.is_suspected(store))
     }
 
+    /// Makes the followers of the leaders on `store` campaign, and wakes the hibernated ones.
     fn replace_leaders(&mut self, store: StoreId) {
         let until = self.env.clock.count() + u64::from(self.env.config.election_timeout_ticks);
         for region in self.led_by(store) {

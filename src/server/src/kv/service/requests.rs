@@ -3,11 +3,13 @@
 //!
 //! The name of an entry labels its histogram. Its fields are:
 //! - `unary`: the gRPC method and its messages.
-//! - `handler`: the function that serves the request.
+//! - `handler`: the function that serves the request. A closure can use the counters first:
+//!   `|handlers: &KvHandlers, request, sink| { … }`.
 //! - `class`: how the status page counts it ([`Class`]).
 //! - `errors`: the field in which the response reports an invalid request ([`invalid_response`]).
-//! - `stream`: its command on streams, if it has one. Then may follow `short` ([`is_short`]),
-//!   `bytes` ([`write_bytes`]) and `starts_early` ([`starts_early`]).
+//!   `text` means `string error`, and `result` means a `WriteResult`.
+//! - `stream`: its variant of `oneof cmd` in `tikvpb.proto`, if it has one. Then may follow, in
+//!   this order, `short` ([`is_short`]), `bytes` ([`write_bytes`]) and [`starts_early`].
 //!
 //! What a restricted client may send is stated in [`access`].
 
