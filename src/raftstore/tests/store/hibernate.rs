@@ -289,3 +289,18 @@ fn hibernation_can_be_disabled() {
     cluster.tick(4 * HIBERNATE_TICKS);
     assert_eq!(hibernated_stores(&cluster), []);
 }
+
+#[test]
+fn lost_requests_to_hibernate_do_not_keep_a_leader_without_a_quorum() {
+    let mut cluster = Cluster::led_by_with(1, |config| config.hibernate_ticks = 1);
+    cluster.put(1, "k", "v");
+    cluster.tick(2);
+    // The stores stay in contact, but the leader hears nothing from its followers.
+    cluster.region_blocked = Some((1, header().region.get()));
+    let ticks_max = 3 * cluster.config.election_timeout_ticks;
+    let has_stepped_down = |_| {
+        cluster.tick(1);
+        cluster.status(1).raft.role != raft::Role::Leader
+    };
+    assert!((0..ticks_max).any(has_stepped_down));
+}
