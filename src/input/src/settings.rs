@@ -461,7 +461,7 @@ mod tests {
         let text = commented_file::<Example>();
         assert!(parse_file::<Example>(&text).unwrap().is_empty(), "all settings are commented out");
         let enabled = uncommented_file::<Example>();
-        assert_eq!(parse_file::<Example>(&enabled).unwrap().len(), Example::defaults().len() - 1);
+        assert_eq!(parse_file::<Example>(&enabled).unwrap().len(), Example::defaults().len());
         let given = Given::in_file::<Example>("f.toml", &enabled).unwrap();
         assert_eq!(given.table, table_of(Example::defaults()), "an empty seed is unset");
     }
