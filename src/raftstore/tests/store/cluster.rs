@@ -105,8 +105,8 @@ pub(crate) struct Cluster {
     pub(crate) wire: VecDeque<(StoreId, RaftMessage)>,
     /// Directed links (from, to) that lose all messages.
     pub(crate) blocked_links: BTreeSet<(u64, u64)>,
-    /// This store, given as (store, region), gets only entries of the region, and does not learn what is
-    /// committed.
+    /// This store, given as (store, region), gets only entries of the region, and does not learn
+    /// what is committed.
     pub(crate) commit_hidden: Option<(u64, u64)>,
     /// This store, given as (store, region), gets no messages of the region.
     pub(crate) region_blocked: Option<(u64, u64)>,

@@ -8,7 +8,7 @@
 //! - `class`: how the status page counts it ([`Class`]).
 //! - `errors`: the field in which the response reports an invalid request ([`invalid_response`]).
 //!   `text` means `string error`, and `result` means a `WriteResult`.
-//! - `stream`: its variant of `oneof cmd` in `tikvpb.proto`, if it has one. Then may follow, in
+//! - `stream`: its variant of `oneof cmd` in `BatchCommands`, if it has one. Then may follow, in
 //!   this order, `short` ([`is_short`]), `bytes` ([`write_bytes`]) and [`starts_early`].
 //!
 //! What a restricted client may send is stated in [`access`].
