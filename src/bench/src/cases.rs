@@ -235,6 +235,9 @@ pub(crate) fn select(args: &Args) -> Result<Vec<Vec<Goal>>> {
     if let Some(name) = args.cases.iter().find(|name| !is_known(name)) {
         return Err(Error::UnknownCase { name: name.clone(), known: known.join(" ") });
     }
+    if args.against.is_some() {
+        args.cases.iter().try_for_each(|name| check_pairable(name))?;
+    }
     let is_selected = |goal: &Goal| {
         let whole = if goal.flotilla.ages() { "aged" } else { goal.case };
         let label = goal.label(args);
@@ -248,6 +251,18 @@ pub(crate) fn select(args: &Args) -> Result<Vec<Vec<Goal>>> {
     };
     let groups = groups.iter().map(|goals| goals.iter().copied().filter(is_selected).collect());
     Ok(groups.filter(|goals: &Vec<Goal>| !goals.is_empty()).collect())
+}
+
+/// Fails for a case whose results say nothing as a ratio of two builds.
+fn check_pairable(case: &str) -> Result {
+    let reason = match case {
+        "large" => "its result is the time without progress, which should be zero in both builds",
+        _ if case.starts_with("aged") => "its results compare a store with itself and with limits",
+        _ => return Ok(()),
+    };
+    Err(Error::Usage(format!(
+        "--against cannot compare the case {case}: {reason}; run it with each binary instead"
+    )))
 }
 
 fn excluding_flag(goal: &Goal, args: &Args) -> Option<&'static str> {

@@ -9,6 +9,9 @@ pub(crate) type Result<T = ()> = std::result::Result<T, Error>;
 pub enum Error {
     #[error("unknown case {name:?}; the cases are {known}")]
     UnknownCase { name: String, known: String },
+    /// The flags ask for something that cannot be measured.
+    #[error("{0}")]
+    Usage(String),
     #[error("interrupted")]
     Interrupted,
     #[error("{0}")]

@@ -1,6 +1,8 @@
 //! Gives each scenario its servers, its data and its drivers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::env;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,6 +35,8 @@ pub(crate) struct Fixture<'a> {
     prefix: String,
     /// Whether an etcd binary was found; `None` until a scenario needs one.
     has_etcd: Option<bool>,
+    /// The binary that runs new clusters, if it is not the running one.
+    build: Option<PathBuf>,
     /// The running servers, by [`System::host`].
     servers: BTreeMap<System, Server>,
 }
@@ -47,7 +51,7 @@ impl<'a> Fixture<'a> {
             given = Some(cluster);
         }
         let has_etcd = args.no_etcd.then_some(false);
-        Ok(Self { args, given, prefix, has_etcd, servers: BTreeMap::new() })
+        Ok(Self { args, given, prefix, has_etcd, build: None, servers: BTreeMap::new() })
     }
 
     /// Starts and loads the shared servers. Returns the scenarios that can be measured.
@@ -83,7 +87,10 @@ impl<'a> Fixture<'a> {
         if is_new {
             let server = match self.given.clone().filter(|_| host == System::Stream) {
                 Some(cluster) => Server::new(Access::Cluster(cluster), Vec::new()),
-                None => Server::start(host, self.args).await?,
+                None => {
+                    let flotilla = self.build.clone().map_or_else(env::current_exe, Ok)?;
+                    Server::start(host, &flotilla, self.args).await?
+                }
             };
             self.servers.insert(host, server);
         }
@@ -173,6 +180,22 @@ impl<'a> Fixture<'a> {
         {
             server.stop().await;
         }
+        Ok(measured)
+    }
+
+    /// Measures a scenario on a new cluster of `binary`, and stops that cluster.
+    pub(crate) async fn measure_build(
+        &mut self,
+        binary: &Path,
+        scenario: Scenario,
+        round: u32,
+    ) -> Result<Measurement> {
+        self.build = Some(binary.to_owned());
+        if !scenario.needs_own_servers() {
+            self.prepare(scenario).await?;
+        }
+        let measured = self.measure(scenario, round).await?;
+        self.stop_servers().await;
         Ok(measured)
     }
 

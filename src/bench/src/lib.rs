@@ -8,19 +8,25 @@
 //!
 //! The case [`aged`] has a procedure and workloads of its own: its clients know every row.
 //!
+//! With `--against`, [`paired`] runs the same scenarios on two [`builds`] instead, and reports each
+//! ratio with its [`interval`].
+//!
 //! `docs/reference/measured.md` says what keeps the comparisons fair.
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock and starts threads")]
 
 mod aged;
 mod aged_workload;
 mod args;
+mod builds;
 mod cases;
 mod cluster;
 mod driver;
 mod echo;
 mod error;
 mod fixture;
+mod interval;
 mod load;
+mod paired;
 mod procedure;
 mod report;
 mod scenario;
@@ -77,6 +83,10 @@ async fn measure(args: &Args, groups: &[Vec<Goal>], fixture: &mut Fixture<'_>) -
     let mut report = Report::new(args);
     if let Some(address) = args.serve_echo {
         return echo::serve(address).await.map(|()| report);
+    }
+    if let Some(other) = &args.against {
+        report.paired = Some(paired::measure(other, args, &groups.concat(), fixture).await?);
+        return Ok(report);
     }
     if args.check && groups.is_empty() {
         report.missed.push("no case is left to measure".to_owned());

@@ -19,7 +19,7 @@ use crate::error::{Error, Result, failed, note};
 use crate::load::{INTERRUPTION, Load, RETRY_DELAY, Totals};
 use crate::report::{cell, maximum, median, short, table};
 use crate::scenario::{Figures, Measurement, Metric, Procedure, Scenario, System};
-use crate::server::{Server, cpu_seconds, machine_cpu_seconds};
+use crate::server::{Server, TaskSwitches, cpu_seconds, machine_cpu_seconds};
 use crate::workload::{BATCH_PAIRS, Keys, Op, count, value};
 
 /// Longest wait for regions to move or to hibernate.
@@ -84,16 +84,21 @@ impl Run<'_> {
 
     async fn steady(&self) -> Result<Measurement> {
         let (syncs_before, sum_before) = (self.log_syncs().await, self.sum_of_counters().await?);
+        // The counts are read outside the load, because reading them would delay the clients.
+        let switches_before = TaskSwitches::read(&self.server.pids());
         let load = self.warm_up(self.args.warmup).await?;
         let [servers, clients, others] = self.cores_during(self.args.seconds).await;
         let (mut figures, totals) = load.stop_with_figures().await?;
         let (rate, successes) = (figures[&Metric::Rate], totals.successes);
+        let switches = TaskSwitches::read(&self.server.pids()).since(&switches_before);
+        figures.insert(Metric::Switches, switches / successes as f64);
         // The processes of a given cluster would count as other programs.
         if self.args.cluster.is_none() {
             figures.insert(Metric::OtherCores, others);
         }
         if servers > 0.0 && rate > 0.0 {
             figures.insert(Metric::Cpu, (servers + clients) * 1e6 / rate);
+            figures.insert(Metric::ServerCpu, servers * 1e6 / rate);
         }
         if self.scenario.op == Op::Batch {
             // Every put is stored by each replica.

@@ -30,6 +30,8 @@ pub struct Report {
     /// With `--check`: the goals without a figure for Flotilla, and those that miss their minimum
     /// by more than the tolerance.
     pub missed: Vec<String>,
+    /// With `--against`: the text that is printed instead of the tables.
+    pub(crate) paired: Option<String>,
     args: Args,
     scenarios: Table,
     series: String,
@@ -46,7 +48,15 @@ impl Report {
             column.set_cell_alignment(CellAlignment::Right);
         }
         let (series, aged) = (String::new(), table(AGED_COLUMNS));
-        Self { missed: Vec::new(), args: args.clone(), scenarios, series, aged, goals }
+        Self {
+            missed: Vec::new(),
+            paired: None,
+            args: args.clone(),
+            scenarios,
+            series,
+            aged,
+            goals,
+        }
     }
 
     pub(crate) fn add(&mut self, goals: &[Goal], rounds: &[Round]) {
@@ -85,6 +95,9 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(text) = &self.paired {
+            return f.write_str(text);
+        }
         f.write_str(&self.series)?;
         if !self.aged.is_empty() {
             let Args { memory_mib, aged_scale, .. } = self.args;
@@ -118,17 +131,15 @@ fn scenario_row(scenario: Scenario, rounds: &[Round]) -> Vec<String> {
 
 pub(crate) fn goal_row(label: &str, goal: &Goal, rounds: &[Round]) -> Vec<String> {
     let sides = [Some(goal.flotilla), goal.reference];
-    let is_quiet = |round: &&Round| {
-        let mut both = sides.iter().flatten().filter_map(|side| round.get(side));
-        both.all(|measured| measured.get(Metric::OtherCores) <= Some(OTHER_CORES_MAX))
-    };
-    let quiet: Vec<Round> = rounds.iter().filter(is_quiet).cloned().collect();
+    let both_quiet =
+        |round: &&Round| sides.iter().flatten().filter_map(|side| round.get(side)).all(is_quiet);
+    let quiet: Vec<Round> = rounds.iter().filter(both_quiet).cloned().collect();
     let counted = if quiet.is_empty() { rounds } else { &quiet };
     let results: Vec<f64> = counted.iter().filter_map(|round| result(goal, round)).collect();
     let middle = median(&results);
     let minimum = results.iter().copied().reduce(f64::min);
     let range = minimum.map(|minimum| format!("{}–{}", short(minimum), short(maximum(&results))));
-    let sign = if less_is_better(goal) { "≤" } else { "≥" };
+    let sign = if goal.metric.less_is_better() { "≤" } else { "≥" };
     let caveat = match rounds.len() - quiet.len() {
         _ if results.is_empty() => Some("not measured".to_owned()),
         0 => None,
@@ -167,8 +178,8 @@ fn result(goal: &Goal, round: &Round) -> Option<f64> {
     result.is_finite().then_some(result)
 }
 
-fn less_is_better(goal: &Goal) -> bool {
-    !matches!(goal.metric, Metric::Rate | Metric::Linearity)
+pub(crate) fn is_quiet(measured: &Measurement) -> bool {
+    measured.get(Metric::OtherCores) <= Some(OTHER_CORES_MAX)
 }
 
 /// The level that a result reaches. There is no tolerance for counts, which are exact, and for
@@ -177,8 +188,9 @@ pub(crate) fn verdict(goal: &Goal, result: f64) -> &'static str {
     let [must, target, stretch] = goal.levels;
     let is_exact = goal.metric == Metric::Syncs || goal.flotilla.ages();
     let tolerance = if is_exact { 1.0 } else { TOLERANCE };
-    let floor = if less_is_better(goal) { must / tolerance } else { must * tolerance };
-    let reaches = |level| if less_is_better(goal) { result <= level } else { result >= level };
+    let floor = if goal.metric.less_is_better() { must / tolerance } else { must * tolerance };
+    let reaches =
+        |level| if goal.metric.less_is_better() { result <= level } else { result >= level };
     let levels = [(stretch, "stretch"), (target, "target"), (must, "must"), (floor, "below must")];
     levels.into_iter().find(|(level, _)| reaches(*level)).map_or(FAILS, |(_, name)| name)
 }
@@ -229,16 +241,17 @@ pub(crate) fn first_figure(measured: &Measurement) -> String {
     }
 }
 
-fn with_unit(metric: Metric, figure: f64) -> String {
+pub(crate) fn with_unit(metric: Metric, figure: f64) -> String {
     let (figure, unit) = match metric {
         Metric::Rate => (figure, " /s"),
-        Metric::P50 | Metric::P99 | Metric::P999 | Metric::Cpu if figure < 1e3 => (figure, " µs"),
-        Metric::P50 | Metric::P99 | Metric::P999 | Metric::Cpu => (figure / 1e3, " ms"),
+        Metric::P50 | Metric::P99 | Metric::P999 | Metric::Cpu | Metric::ServerCpu => {
+            if figure < 1e3 { (figure, " µs") } else { (figure / 1e3, " ms") }
+        }
         Metric::Gap | Metric::MedianGap => (figure, " ms"),
         Metric::Stalls => (figure, " s"),
         Metric::Cores | Metric::OtherCores => (figure, " cores"),
         Metric::Resident => (figure, " KiB"),
-        Metric::Syncs | Metric::BudgetUse | Metric::Linearity => (figure, ""),
+        Metric::Switches | Metric::Syncs | Metric::BudgetUse | Metric::Linearity => (figure, ""),
         Metric::Bystander | Metric::DiskUse | Metric::Interruptions => (figure, ""),
     };
     short(figure) + unit

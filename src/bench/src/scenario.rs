@@ -171,6 +171,10 @@ pub(crate) enum Metric {
     P999,
     /// Processor time per request in µs, of servers and clients.
     Cpu,
+    /// Processor time per request in µs, of the servers alone.
+    ServerCpu,
+    /// Task switches of the servers per request.
+    Switches,
     /// Log syncs per request, on the store with the most.
     Syncs,
     /// Longest time without a successful request, in ms.
@@ -193,6 +197,12 @@ pub(crate) enum Metric {
     Bystander,
     /// Disk space in use, divided by what the live data justify.
     DiskUse,
+}
+
+impl Metric {
+    pub(crate) fn less_is_better(self) -> bool {
+        !matches!(self, Self::Rate | Self::Linearity)
+    }
 }
 
 pub(crate) type Figures = BTreeMap<Metric, f64>;

@@ -1,6 +1,7 @@
 //! Starts and stops the servers of a system: `flotilla playground`, etcd, the echo, or RocksDB.
-//! Reads the processor time, memory and disk space that they use.
+//! Reads the processor time, task switches, memory and disk space that they use.
 
+use std::collections::BTreeMap;
 use std::net::TcpListener;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
@@ -89,17 +90,15 @@ impl Server {
         Self { access, children, members: Vec::new(), directory: None }
     }
 
-    pub(crate) async fn start(system: System, args: &Args) -> Result<Self> {
-        let base = args.dir.clone().unwrap_or_else(env::temp_dir);
-        let directory = fs::create_dir_all(&base)
-            .and_then(|()| TempDir::with_prefix_in("flotilla-bench-", &base))
-            .map_err(|error| failed(format!("{}: {error}", base.display())))?;
+    /// `flotilla` is the binary that runs a playground.
+    pub(crate) async fn start(system: System, flotilla: &Path, args: &Args) -> Result<Self> {
+        let directory = temporary_directory(args)?;
         let path = directory.path();
         let server = match system {
             _ if system.is_etcd() => start_etcd(system, &find_etcd(args).await?, path).await?,
             System::EchoStream => start_echo().await?,
             _ if system.is_rocksdb() => open_storage(system, args, path)?,
-            _ => start_playground(&playground_flags(system, args), path).await?,
+            _ => start_playground(flotilla, &playground_flags(system, args), path).await?,
         };
         Ok(Self { directory: Some(directory), ..server })
     }
@@ -175,6 +174,14 @@ impl Server {
     }
 }
 
+/// A new directory in that of `--dir`.
+pub(crate) fn temporary_directory(args: &Args) -> Result<TempDir> {
+    let base = args.dir.clone().unwrap_or_else(env::temp_dir);
+    fs::create_dir_all(&base)
+        .and_then(|()| TempDir::with_prefix_in("flotilla-bench-", &base))
+        .map_err(|error| failed(format!("{}: {error}", base.display())))
+}
+
 /// Files that are deleted meanwhile count as empty.
 fn allocated_bytes(path: &Path) -> std::io::Result<u64> {
     let metadata = fs::symlink_metadata(path)?;
@@ -215,9 +222,9 @@ fn playground_flags(system: System, args: &Args) -> Vec<String> {
     }
 }
 
-async fn start_playground(flags: &[String], directory: &Path) -> Result<Server> {
+async fn start_playground(binary: &Path, flags: &[String], directory: &Path) -> Result<Server> {
     let (ready_file, log) = (directory.join("ready.json"), directory.join("playground.log"));
-    let mut command = Command::new(env::current_exe()?);
+    let mut command = Command::new(binary);
     command.args(["playground", "--port=0"]).args(flags).stderr(fs::File::create(&log)?);
     command.arg("--ready-file").arg(&ready_file).arg("--data-dir").arg(directory);
     // Keeps the user's own playground the one that other commands find.
@@ -319,6 +326,28 @@ pub(crate) async fn find_etcd(args: &Args) -> Result<PathBuf> {
 /// The user and system time of processes. One that has ended counts as zero.
 pub(crate) fn cpu_seconds(pids: &[Pid]) -> f64 {
     pids.iter().map(|pid| metrics::process::cpu_seconds(pid.as_raw().cast_unsigned())).sum()
+}
+
+/// How often each thread of some processes has left a processor, by the thread's path in `/proc`.
+pub(crate) struct TaskSwitches(BTreeMap<PathBuf, f64>);
+
+impl TaskSwitches {
+    pub(crate) fn read(pids: &[Pid]) -> Self {
+        let threads = pids.iter().flat_map(|pid| fs::read_dir(format!("/proc/{pid}/task")));
+        let counts = threads.flatten().flatten().filter_map(|thread| {
+            let status = fs::read_to_string(thread.path().join("status")).ok()?;
+            // One line has the voluntary switches, another the involuntary ones.
+            let lines = status.lines().filter(|line| line.contains("voluntary_ctxt_switches:"));
+            Some((thread.path(), lines.map(|line| sum_of_fields(line, &[1])).sum()))
+        });
+        Self(counts.collect())
+    }
+
+    /// The switches of a thread that has ended meanwhile are not counted.
+    pub(crate) fn since(&self, earlier: &Self) -> f64 {
+        let before = |thread| earlier.0.get(thread).copied().unwrap_or_default();
+        self.0.iter().map(|(thread, count)| (count - before(thread)).max(0.0)).sum()
+    }
 }
 
 /// User, nice, system, irq and softirq time of all processors.

@@ -19,10 +19,13 @@ use crate::scenario::{Measurement, Metric};
 use crate::workload::{Keys, Op, count};
 use crate::{Args, Report, server};
 
-pub(crate) fn args(flags: &str) -> Args {
+pub(crate) fn parse(flags: &str) -> std::result::Result<Args, clap::Error> {
     let command = Args::augment_args(clap::Command::new("bench").no_binary_name(true));
-    Args::from_arg_matches(&command.try_get_matches_from(flags.split_whitespace()).unwrap())
-        .unwrap()
+    Args::from_arg_matches(&command.try_get_matches_from(flags.split_whitespace())?)
+}
+
+pub(crate) fn args(flags: &str) -> Args {
+    parse(flags).unwrap()
 }
 
 fn goal(case: &str) -> Goal {
@@ -249,4 +252,15 @@ fn processor_time_and_memory_are_read() {
     let before = server::cpu_seconds(&[Pid::this()]);
     assert!((0..1_000_000).any(|_| server::cpu_seconds(&[Pid::this()]) > before));
     assert!(server::memory_kib(Pid::this(), "VmRSS") > 0.0);
+}
+
+#[tokio::test]
+async fn task_switches_are_counted_from_the_earlier_reading() {
+    let read = || server::TaskSwitches::read(&[Pid::this()]);
+    let before = read();
+    for _ in 0..5 {
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+    assert!(read().since(&before) > 0.0);
+    assert_eq!(before.since(&before), 0.0);
 }

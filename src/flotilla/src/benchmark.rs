@@ -21,7 +21,9 @@ pub(crate) fn run(args: &bench::Args, options: GlobalOptions) -> Result<(), Fail
     let runtime = runtime.map_err(Failure::io("cannot start a runtime"))?;
     let report = runtime.block_on(bench::run(args, security, Box::pin(interrupted())));
     let report = report.map_err(|error| match error {
-        bench::Error::UnknownCase { .. } => Failure::Usage(error.to_string()),
+        bench::Error::UnknownCase { .. } | bench::Error::Usage(_) => {
+            Failure::Usage(error.to_string())
+        }
         bench::Error::Interrupted => Failure::Interrupted,
         other => Failure::Server(format!("bench: {other}")),
     })?;

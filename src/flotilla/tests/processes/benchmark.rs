@@ -1,6 +1,8 @@
 //! `flotilla bench`. No test looks at how large a figure is.
 #![cfg(feature = "rocksdb")]
 
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::process::Stdio;
 
 use client::ScanOptions;
@@ -95,4 +97,37 @@ fn every_aged_workload_reads_the_right_rows_and_has_four_results() {
     assert_eq!(report.matches("|Flotilla|").count(), 10, "{output:?}");
     assert_eq!(report.matches("\n|aged-").count(), 10 + 4 * 10, "{report}");
     assert!(!report.contains("notmeasured"), "{report}");
+}
+
+#[test]
+fn two_builds_are_compared_on_a_new_cluster_for_every_run() {
+    let dir = tempfile::tempdir().unwrap();
+    let [other, calls, data] = ["other", "calls", "data"].map(|name| dir.path().join(name));
+    let flotilla = command(dir.path()).get_program().to_owned();
+    let against = |script: &str| {
+        fs::write(&other, format!("#!/bin/sh\n{script}\n")).unwrap();
+        fs::set_permissions(&other, fs::Permissions::from_mode(0o755)).unwrap();
+        let mut bench = command(dir.path());
+        bench.args("bench --cases=g3 --pairs=2 --seconds=0.1 --warmup=0 --keys=1000".split(' '));
+        let output = bench.arg("--against").arg(&other).arg("--dir").arg(&data).output().unwrap();
+        assert_eq!(fs::read_dir(&data).unwrap().count(), 0, "{output:?}");
+        let text = |bytes| String::from_utf8(bytes).unwrap();
+        (output.status.code(), text(output.stdout), text(output.stderr))
+    };
+
+    let (code, report, progress) =
+        against(&format!("echo $1 >> '{}'; exec '{}' \"$@\"", calls.display(), flotilla.display()));
+    assert_eq!(code, Some(0), "{progress}");
+    assert_eq!(fs::read_to_string(calls).unwrap(), "--version\nplayground\nplayground\n");
+    let runs =
+        progress.lines().filter_map(|line| line.split_once(" build: ")?.0.rsplit(' ').next());
+    assert_eq!(runs.collect::<Vec<_>>(), ["this", "other", "other", "this"]);
+    assert_eq!(report.matches("\n| g3 ").count(), 4, "{report}");
+    // Unlike a rate, this figure exists even if no request ends within the measured time.
+    let switches = report.lines().find(|row| row.contains("task switches per request")).unwrap();
+    let verdict = switches.split('|').nth(8).unwrap().trim();
+    assert!(["better", "worse", "no difference"].contains(&verdict), "{report}");
+
+    let (code, _, error) = against("echo etcd 3.5.1");
+    assert!(code == Some(2) && error.contains("does not print a version of flotilla"), "{error}");
 }
