@@ -75,7 +75,7 @@ test: planted-apply deps ## every test: units, stages, real processes, simulator
 	@# Downloads run beside the compiler. JuiceFS mostly waits, and the peers compile at low priority.
 	$(MAKE) $(TWO_JOBS) workspace-tests-build test-tools
 	$(MAKE) $(TWO_JOBS) workspace-tests juicefs peers-build
-	$(MAKE) $(TWO_JOBS) containers watching examples clients $(PEERS) some-seeds
+	$(MAKE) $(TWO_JOBS) containers watching examples clients $(PEERS) some-seeds bench-programs-test
 
 .PHONY: workspace-tests-build test-tools workspace-tests peers-build published-client-build some-seeds
 # Without MAKEFLAGS, cargo uses all cores and not only the two jobs of make.
@@ -198,6 +198,12 @@ cargo-install: ## as root, on a clean host: `cargo install --git` of the last co
 .PHONY: bench
 bench: build ## beside etcd and this machine's limits, interleaved in one run; prints ratios
 	$(FLOTILLA) bench
+
+.PHONY: bench-programs bench-programs-test
+bench-programs: build ## go-ycsb and JuiceFS beside etcd, about ten minutes: OPTIONS="--rows a,c --rounds 1"
+	@FLOTILLA_BIN=$(FLOTILLA) CACHE=$(CACHE) tests/programs/run $(OPTIONS)
+bench-programs-test:
+	python3 -B -m unittest discover -s tests/programs
 
 .PHONY: watching idle
 watching: build ## the status page in Chromium; metrics and dashboard in Prometheus

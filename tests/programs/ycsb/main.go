@@ -1,0 +1,108 @@
+// This program runs go-ycsb's workload with its drivers for TiKV and etcd. The arguments are
+// go-ycsb's properties as name=value, and the property db names the driver.
+//
+// go-ycsb's own command compiles twenty drivers, and goes on after a failed operation. This program
+// ends with exit code 1 at the first one. It prints one line when it has connected, and one when
+// all operations have succeeded.
+package main
+
+import (
+	"context"
+	"fmt"
+	"log"
+	"os"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/magiconair/properties"
+	_ "github.com/pingcap/go-ycsb/db/etcd"
+	_ "github.com/pingcap/go-ycsb/db/tikv"
+	"github.com/pingcap/go-ycsb/pkg/client"
+	"github.com/pingcap/go-ycsb/pkg/measurement"
+	_ "github.com/pingcap/go-ycsb/pkg/workload"
+	"github.com/pingcap/go-ycsb/pkg/ycsb"
+	tikverr "github.com/tikv/client-go/v2/error"
+)
+
+type record = map[string][]byte
+
+// checkedDB is a driver whose operations succeed or end the program.
+type checkedDB struct {
+	ycsb.DB
+	isRaw     bool
+	conflicts atomic.Int64
+}
+
+func check(what string, err error) {
+	if err != nil {
+		log.Fatalf("%s failed: %v", what, err)
+	}
+}
+
+// Read also fails for a missing record, which the drivers for TiKV return as an empty one.
+func (db *checkedDB) Read(ctx context.Context, table, key string, fields []string) (record, error) {
+	values, err := db.DB.Read(ctx, table, key, fields)
+	check("a read", err)
+	if len(values) == 0 {
+		log.Fatalf("a read failed: the record %s is missing", key)
+	}
+	return values, nil
+}
+
+// Scan ignores one error of the driver for etcd. After a successful request, that driver expects
+// the limit to equal the number of all keys up to the end of the key space.
+func (db *checkedDB) Scan(ctx context.Context, table, key string, limit int, fields []string) ([]record, error) {
+	records, err := db.DB.Scan(ctx, table, key, limit, fields)
+	if err != nil && !strings.HasPrefix(err.Error(), "unexpected number of result") {
+		check("a scan", err)
+	}
+	return records, nil
+}
+
+func (db *checkedDB) Insert(ctx context.Context, table, key string, values record) error {
+	check("an insert", db.DB.Insert(ctx, table, key, values))
+	return nil
+}
+
+// Update repeats a transaction that has lost a write conflict, as an application does.
+func (db *checkedDB) Update(ctx context.Context, table, key string, values record) error {
+	if db.isRaw {
+		// The raw driver sends the same two requests, but reports success if the first fails.
+		merged, _ := db.Read(ctx, table, key, nil)
+		for field, value := range values {
+			merged[field] = value
+		}
+		return db.Insert(ctx, table, key, merged)
+	}
+	err := db.DB.Update(ctx, table, key, values)
+	for tikverr.IsErrWriteConflict(err) {
+		db.conflicts.Add(1)
+		err = db.DB.Update(ctx, table, key, values)
+	}
+	check("an update", err)
+	return nil
+}
+
+func main() {
+	settings, err := properties.LoadString(strings.Join(os.Args[1:], "\n"))
+	check("reading the properties", err)
+	creator := ycsb.GetDBCreator(settings.GetString("db", ""))
+	if creator == nil {
+		log.Fatal("the arguments must include db=tikv or db=etcd")
+	}
+	measurement.InitMeasure(settings)
+	workload, err := ycsb.GetWorkloadCreator("core").Create(settings)
+	check("creating the workload", err)
+	driver, err := creator.Create(settings)
+	check("connecting", err)
+	db := &checkedDB{DB: driver, isRaw: settings.GetString("tikv.type", "") == "raw"}
+
+	// The drivers open their connections at the first request.
+	ctx := context.Background()
+	db.Scan(ctx, "usertable", "", 1, nil)
+	fmt.Println("connected")
+	started := time.Now()
+	client.NewClient(settings, workload, client.DbWrapper{DB: db}).Run(ctx)
+	fmt.Printf("finished in %.6f s with %d conflicts\n", time.Since(started).Seconds(), db.conflicts.Load())
+}
