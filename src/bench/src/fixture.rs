@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{ScanOptions, Security, Settings, WriteMode};
+use tempfile::TempDir;
 
 use crate::args::Args;
 use crate::cluster::{CALL_TIMEOUT, Cluster, READY_TIMEOUT, retry};
@@ -17,7 +18,7 @@ use crate::error::{Result, note};
 use crate::load::RETRY_DELAY;
 use crate::procedure::Run;
 use crate::scenario::{Measurement, Procedure, Scenario, System};
-use crate::server::{Access, Server, find_etcd};
+use crate::server::{Access, Server, find_etcd, temporary_directory};
 use crate::workload::{Keys, Op, VALUE_BYTES};
 
 const UNARY_CONNECTIONS: usize = 16;
@@ -39,6 +40,9 @@ pub(crate) struct Fixture<'a> {
     build: Option<PathBuf>,
     /// The running servers, by [`System::host`].
     servers: BTreeMap<System, Server>,
+    /// Holds the directories of the servers, and is deleted last. If the start of a playground is
+    /// interrupted, its stores may create files after their own directory was deleted.
+    directory: Option<TempDir>,
 }
 
 impl<'a> Fixture<'a> {
@@ -51,7 +55,15 @@ impl<'a> Fixture<'a> {
             given = Some(cluster);
         }
         let has_etcd = args.no_etcd.then_some(false);
-        Ok(Self { args, given, prefix, has_etcd, build: None, servers: BTreeMap::new() })
+        Ok(Self {
+            args,
+            given,
+            prefix,
+            has_etcd,
+            build: None,
+            servers: BTreeMap::new(),
+            directory: None,
+        })
     }
 
     /// Starts and loads the shared servers. Returns the scenarios that can be measured.
@@ -89,7 +101,7 @@ impl<'a> Fixture<'a> {
                 Some(cluster) => Server::new(Access::Cluster(cluster), Vec::new()),
                 None => {
                     let flotilla = self.build.clone().map_or_else(env::current_exe, Ok)?;
-                    Server::start(host, &flotilla, self.args).await?
+                    Server::start(host, &flotilla, &self.directory()?, self.args).await?
                 }
             };
             self.servers.insert(host, server);
@@ -112,6 +124,12 @@ impl<'a> Fixture<'a> {
                 .await?;
         }
         Ok(())
+    }
+
+    /// Creates the directory when the first server needs it.
+    fn directory(&mut self) -> Result<PathBuf> {
+        let directory = self.directory.take().map_or_else(|| temporary_directory(self.args), Ok)?;
+        Ok(self.directory.insert(directory).path().to_owned())
     }
 
     fn keys(&self, scenario: Scenario) -> Keys {

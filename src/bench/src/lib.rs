@@ -67,11 +67,13 @@ pub fn run<'a>(
         let groups = cases::select(args)?;
         let mut fixture = Fixture::connect(args, security).await?;
         let report = tokio::select! {
-                report = Box::pin(measure(args, &groups, &mut fixture)) => report,
-                () = interrupt => {
-                    tokio::time::sleep(DRAIN_TIME).await;
-                    Err(Error::Interrupted)
-                }
+            // The first poll installs the signal handlers, before any file is created.
+            biased;
+            () = interrupt => {
+                tokio::time::sleep(DRAIN_TIME).await;
+                Err(Error::Interrupted)
+            }
+            report = Box::pin(measure(args, &groups, &mut fixture)) => report,
         };
         fixture.stop_servers().await;
         fixture.delete_keys().await;

@@ -90,9 +90,14 @@ impl Server {
         Self { access, children, members: Vec::new(), directory: None }
     }
 
-    /// `flotilla` is the binary that runs a playground.
-    pub(crate) async fn start(system: System, flotilla: &Path, args: &Args) -> Result<Self> {
-        let directory = temporary_directory(args)?;
+    /// `flotilla` is the binary that runs a playground. The data get a directory in `parent`.
+    pub(crate) async fn start(
+        system: System,
+        flotilla: &Path,
+        parent: &Path,
+        args: &Args,
+    ) -> Result<Self> {
+        let directory = TempDir::new_in(parent)?;
         let path = directory.path();
         let server = match system {
             _ if system.is_etcd() => start_etcd(system, &find_etcd(args).await?, path).await?,
