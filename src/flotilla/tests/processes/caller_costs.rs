@@ -52,7 +52,8 @@ async fn the_result_of_a_command_has_the_limit_of_a_read() {
     let refused = store.kv_pessimistic_lock(lock(80)).await.unwrap().into_inner();
     assert_eq!(refused.values.len(), 0);
     assert!(refused.errors[0].abort.contains("the result exceeds 134217728 bytes"), "{refused:?}");
-    assert_eq!(store.kv_pessimistic_lock(lock(3)).await.unwrap().into_inner().values.len(), 3);
+    let locked = store.kv_pessimistic_lock(lock(3)).await.unwrap().into_inner();
+    assert_eq!((locked.values.len(), locked.region_error, locked.errors), (3, None, vec![]));
 
     // The lock names a primary key of 8 KB.
     let prewrite = PrewriteRequest {

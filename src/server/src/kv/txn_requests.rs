@@ -129,6 +129,8 @@ impl KvHandlers {
             CommandResult::StoreError(_)
                 if used.reply.wanted_bytes() > handlers.batch_bytes_max =>
             {
+                // The caller's next request may arrive at once, and needs this memory.
+                drop(used.reply.take());
                 let refusal =
                     limits::InvalidRequest::batch_too_large(name, handlers.batch_bytes_max);
                 sink.send(handlers.reject(refusal));
