@@ -159,7 +159,7 @@ impl Peer {
         }
         let defer = self.raft.role() == Role::Follower
             && self.requests.is_idle()
-            && self.tick_rate.may_defer_apply(self.apply.handed_index());
+            && self.tick_rate.may_defer_apply(self.apply.handed_index(), context.config);
         self.raft.defer_apply(defer);
         out.ready.discarded_snapshots.extend(self.take_refused_snapshot());
         out.outbox.extend(self.outgoing.messages.drain(..));

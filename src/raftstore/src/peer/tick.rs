@@ -6,8 +6,9 @@
 //! after the other. Whatever it does by itself comes a little later, never earlier; leases rest on
 //! that.
 //!
-//! Between two visits a quiet follower also defers committed entries, up to [`DEFERRED_BYTES_MAX`],
-//! so that they are applied together. Entries other than plain writes do not wait.
+//! Between two visits every follower defers committed entries, up to [`DEFERRED_BYTES_MAX`]: no
+//! client waits for them, and one large batch costs far less than many small ones. Entries other
+//! than plain writes do not wait.
 
 use proto::metapb::Impairment;
 use raft::{Entry, LogIndex, Role};
@@ -82,10 +83,10 @@ impl TickRate {
     }
 
     /// Whether committed entries behind `handed` may wait for more.
-    pub(super) fn may_defer_apply(&self, handed: LogIndex) -> bool {
-        self.is_quiet()
-            && self.last_admin_index <= handed
-            && self.deferred_bytes <= DEFERRED_BYTES_MAX
+    pub(super) fn may_defer_apply(&self, handed: LogIndex, config: &Config) -> bool {
+        // The store's limit does not count deferred entries, so they are only a small part of it.
+        let bytes_max = DEFERRED_BYTES_MAX.min(config.unapplied_bytes_max / 16);
+        self.last_admin_index <= handed && self.deferred_bytes <= bytes_max
     }
 }
 
@@ -272,20 +273,18 @@ mod tests {
     }
 
     #[test]
-    fn only_plain_writes_of_a_quiet_peer_are_deferred() {
-        let mut rate = TickRate::default();
+    fn only_plain_writes_are_deferred() {
+        let (mut rate, config) = (TickRate::default(), Config::new(1, 1.into()));
         let epoch = Epoch { conf_ver: 1, version: 1 };
         let write = Command::Write { epoch, requests: Vec::new() }.encode();
         rate.on_appended(&[entry(6, write.clone())]);
-        assert!(!rate.may_defer_apply(LogIndex(5)), "visited in every tick");
-        rate.period = 4;
-        assert!(rate.may_defer_apply(LogIndex(5)));
+        assert!(rate.may_defer_apply(LogIndex(5), &config));
         rate.on_appended(&[entry(7, Command::ComputeHash.encode()), entry(8, write)]);
-        assert!(!rate.may_defer_apply(LogIndex(6)));
-        assert!(rate.may_defer_apply(LogIndex(7)));
+        assert!(!rate.may_defer_apply(LogIndex(6), &config));
+        assert!(rate.may_defer_apply(LogIndex(7), &config));
         rate.on_appended(&[entry(9, vec![0; 1 << 17].into())]);
-        assert!(!rate.may_defer_apply(LogIndex(9)), "too many bytes");
+        assert!(!rate.may_defer_apply(LogIndex(9), &config), "too many bytes");
         rate.on_handed_over();
-        assert!(rate.may_defer_apply(LogIndex(9)));
+        assert!(rate.may_defer_apply(LogIndex(9), &config));
     }
 }
