@@ -105,7 +105,9 @@ impl Replica {
         };
         let (clock, reader) = (Clock::start(), store.local_reader());
         let parts = StoreParts { store, engine: engine.clone(), files: files.clone(), clock, tick };
-        let worker = Worker::start(parts, environment, WorkerOptions::default())?;
+        let (worker, store_loop) = Worker::start(parts, environment, WorkerOptions::default())?;
+        // The links share their runtime with the calls, and `stop` may block that runtime.
+        store_loop.spawn()?;
         let router = worker.router();
         assert!(router_cell.set(router.clone()).is_ok(), "connected once");
         let (slots, rate_limiter) = (Slots::new(1), RateLimiter::new(0));

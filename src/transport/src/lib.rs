@@ -4,6 +4,7 @@
 //! - *Link*: sends Raft messages to one store; each of its streams has a bounded [`Mailbox`].
 //! - *Snapshot stream*: sends one snapshot, in chunks with checksums.
 //! - [`Receiver`]: the gRPC service that receives both and passes them to a [`MessageHandler`].
+//! - [`Transport::spawn_store_loop`]: runs the store on the thread of the links.
 //!
 //! # Invariants
 //! 1. If a mailbox is full, further Raft messages are dropped and counted; sending never blocks.
@@ -29,6 +30,7 @@ mod sender;
 mod shared;
 mod snapshot_receive;
 mod snapshot_send;
+mod store_task;
 
 pub use crate::mailbox::{Batches, Mailbox, MailboxLimits};
 pub use crate::receive::{MessageHandler, Receiver, SnapshotReceiveOptions};

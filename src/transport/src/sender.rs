@@ -10,7 +10,7 @@ use proto::raft_serverpb::{Brief, RaftMessage};
 use queue::Wakeup;
 use raftstore::msg::SnapshotSend;
 use raftstore::store::is_bulk;
-use raftstore::worker::SnapshotDone;
+use raftstore::worker::{SnapshotDone, StoreLoop};
 use security::Security;
 use tokio::runtime::Handle;
 
@@ -18,7 +18,7 @@ use crate::link::{Link, Mailboxes};
 use crate::resolve::AddressCache;
 use crate::shared::Counters;
 use crate::shared::{IncarnationCheck, Shared};
-use crate::{Identity, OnUnreachable, RateLimiter, Resolve, snapshot_send};
+use crate::{Identity, OnUnreachable, RateLimiter, Resolve, snapshot_send, store_task};
 
 /// Default maximum of the bytes queued for one store.
 const QUEUED_BYTES_MAX: usize = 32 << 20;
@@ -86,6 +86,11 @@ impl Transport {
     /// Begins every later Raft stream with this store's incarnations. Only the first call counts.
     pub fn send_incarnations(&self, check: Arc<dyn IncarnationCheck>) {
         self.shared.incarnations.get_or_init(|| check);
+    }
+
+    /// Runs a store loop on the runtime of the links. It ends with that runtime at the latest.
+    pub fn spawn_store_loop(&self, store_loop: StoreLoop) {
+        self.shared.runtime.spawn(store_task::run(store_loop));
     }
 
     /// Sends a snapshot and returns whether the receiver has confirmed it.

@@ -1,8 +1,7 @@
 //! The thread that applies committed entries and answers clients.
 
 use std::sync::Arc;
-
-use crossbeam_channel::{Receiver, Sender};
+use std::sync::mpsc::{Receiver, Sender};
 
 use super::background::ScannerTask;
 use super::counters::Counters;
@@ -23,12 +22,14 @@ pub(super) struct ApplyLoop {
 impl ApplyLoop {
     pub(super) fn run(mut self, queue: &Receiver<Vec<ApplyTask>>) -> Result<(), String> {
         while let Ok(mut tasks) = queue.recv() {
-            self.counters.histograms.apply_queue.record(1 + queue.len() as u64);
+            let mut merged = 1;
             while tasks.len() < TASKS_MAX
                 && let Ok(more) = queue.try_recv()
             {
                 tasks.extend(more);
+                merged += 1;
             }
+            self.counters.histograms.apply_queue.record(merged);
             self.counters.apply_batches.increment();
             self.counters.applied_entries.add(tasks.iter().map(entries).sum::<usize>() as u64);
             let output = self.applier.handle(tasks).map_err(|error| error.to_string())?;

@@ -1,9 +1,9 @@
 //! The threads for long reads and file operations: the log reader, the scanner and the installer.
 
 use std::sync::Arc;
+use std::sync::mpsc::Receiver;
 use std::time::SystemTime;
 
-use crossbeam_channel::Receiver;
 use engine::Engine;
 
 use super::counters::Counters;

@@ -49,19 +49,20 @@ impl Fatal {
         }
     }
 
-    /// Runs a thread and reports an error or a panic.
-    pub(super) fn watch(
+    /// Runs work of a thread. An error or a panic is reported, and gives `None`.
+    pub(super) fn watch<T>(
         &self,
         thread: &'static str,
-        run: impl FnOnce() -> Result<(), String> + Send,
-    ) {
+        run: impl FnOnce() -> Result<T, String>,
+    ) -> Option<T> {
         // After a panic nothing that the thread owned is used again. It shares only the engine,
         // which refuses further use after a failure.
         match catch_unwind(AssertUnwindSafe(run)) {
-            Ok(Ok(())) => {}
+            Ok(Ok(value)) => return Some(value),
             Ok(Err(reason)) => self.report(thread, &reason),
             Err(panic) => self.report(thread, &format!("panic: {}", text(panic.as_ref()))),
         }
+        None
     }
 }
 

@@ -5,9 +5,9 @@
 //! log writer starts as soon as a write arrives.
 
 use std::sync::Arc;
+use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::Receiver;
 use engine::Engine;
 
 use super::counters::Counters;
@@ -28,7 +28,6 @@ impl LogWriter {
     pub(super) fn run(self, writes: &Receiver<LogWrite>) -> Result<(), String> {
         let mut last_number = 0;
         while let Ok(first) = writes.recv() {
-            self.counters.histograms.log_queue.record(1 + writes.len() as u64);
             let LogWrite { mut number, mut batch, mut sync } = first;
             assert!(number > last_number, "log writes come in order");
             let mut merged = 1;
@@ -41,6 +40,7 @@ impl LogWriter {
                 batch.append(&mut next.batch);
                 merged += 1;
             }
+            self.counters.histograms.log_queue.record(merged);
             let bytes = batch.size_bytes();
             self.engine.write(&batch).map_err(|error| format!("log write: {error}"))?;
             if sync {
@@ -52,7 +52,7 @@ impl LogWriter {
                 self.counters.histograms.log_sync.record_duration(started.elapsed());
                 self.counters.log_syncs.increment();
             }
-            self.counters.log_writes.add(merged as u64);
+            self.counters.log_writes.add(merged);
             self.counters.log_batches.increment();
             self.counters.log_bytes.add(bytes as u64);
             last_number = number;

@@ -11,8 +11,9 @@
 //!                 SnapshotInstalled, …
 //! ```
 //!
-//! Every thread waits for its queue and then takes everything that is in it. So batches form under
-//! load, and an idle store has no extra delay. Only the store loop has a timer, for ticks.
+//! Every thread sleeps until its queue has work, and then takes everything that is in it. So
+//! batches form under load, and an idle store has no extra delay. The store loop needs no thread of
+//! its own: a store runs it beside its links ([`StoreLoop`]).
 //!
 //! # Invariants
 //! 1. If too many Raft messages wait, they are dropped and counted. Nothing else is ever dropped:
@@ -34,7 +35,10 @@ mod apply_loop;
 mod background;
 mod clock;
 mod counters;
+mod cpu_pressure;
 mod fatal;
+mod group_commit;
+mod inbox;
 mod interfaces;
 mod log_writer;
 mod router;
@@ -44,19 +48,21 @@ mod tests;
 
 use std::io;
 use std::sync::Arc;
+use std::sync::mpsc::{Receiver, channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, bounded, unbounded};
 use engine::Engine;
+use parking_lot::Mutex;
 
 pub use clock::Clock;
 pub use counters::{Counters, Histograms};
 pub use interfaces::{SchedulerSender, SnapshotDone, StoreEnvironment, Transport};
 pub use router::{Router, SendError};
+pub use store_loop::StoreLoop;
 
 use self::fatal::Fatal;
-use self::store_loop::Queues;
+use self::store_loop::{Progress, Queues};
 use crate::apply::Applier;
 use crate::local_reader::LocalReader;
 use crate::msg::StoreMsg;
@@ -93,12 +99,12 @@ impl Default for WorkerOptions {
 pub struct Worker {
     router: Router,
     reader: LocalReader,
-    drained: Receiver<()>,
+    drained: Mutex<Receiver<()>>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl Worker {
-    /// Starts the threads.
+    /// Starts the threads. The store does nothing until the caller runs the returned loop.
     ///
     /// # Errors
     /// If the operating system cannot create a thread. Those already started end by themselves.
@@ -106,21 +112,20 @@ impl Worker {
         parts: StoreParts,
         environment: StoreEnvironment,
         options: WorkerOptions,
-    ) -> io::Result<Worker> {
+    ) -> io::Result<(Worker, StoreLoop)> {
         let StoreParts { store, engine, files, clock, tick } = parts;
         let StoreEnvironment { transport, placement, on_fatal, log } = environment;
         let counters = Arc::new(Counters::default());
-        let (input, inputs) = unbounded();
-        let (drained_sender, drained) = bounded(1);
-        let router = Router::new(input, options.raft_bytes_queued_max, counters.clone());
+        let (drained_sender, drained) = channel();
+        let router = Router::new(options.raft_bytes_queued_max, counters.clone());
         let fatal = Fatal::new(router.clone(), on_fatal, log.clone());
         let reader = store.local_reader();
 
-        let (log_write, log_writes) = unbounded();
-        let (log_read, log_reads) = unbounded();
-        let (apply, tasks) = unbounded();
-        let (install, installs) = unbounded();
-        let (scan, scans) = unbounded();
+        let (log_write, log_writes) = channel();
+        let (log_read, log_reads) = channel();
+        let (apply, tasks) = channel();
+        let (install, installs) = channel();
+        let (scan, scans) = channel();
         let queues = Queues { log: log_write, log_read, apply, install, scan: scan.clone() };
         let writer = log_writer::LogWriter {
             engine: engine.clone(),
@@ -142,7 +147,7 @@ impl Worker {
             log,
         };
         let (log_reader, installer) = (scanner.clone(), scanner.clone());
-        let store_loop = store_loop::StoreLoop {
+        let store_loop = StoreLoop {
             store,
             clock,
             tick,
@@ -153,6 +158,7 @@ impl Worker {
             counters,
             drained: drained_sender,
             fatal: fatal.clone(),
+            progress: Progress::new(clock.now() + tick),
         };
         let threads = vec![
             spawn("log-writer", &fatal, move || writer.run(&log_writes))?,
@@ -160,12 +166,8 @@ impl Worker {
             spawn("applier", &fatal, move || applier.run(&tasks))?,
             spawn("installer", &fatal, move || installer.install(&installs))?,
             spawn("scanner", &fatal, move || scanner.scan(&scans))?,
-            spawn("store", &fatal, move || {
-                store_loop.run(&inputs);
-                Ok(())
-            })?,
         ];
-        Ok(Worker { router, reader, drained, threads })
+        Ok((Worker { router, reader, drained: Mutex::new(drained), threads }, store_loop))
     }
 
     pub fn router(&self) -> Router {
@@ -179,10 +181,12 @@ impl Worker {
     /// Transfers all leaderships and waits until none is left, at most for `timeout`. Returns
     /// whether none is left.
     pub fn drain(&self, timeout: Duration) -> bool {
-        self.router.send(StoreMsg::Drain).is_ok() && self.drained.recv_timeout(timeout).is_ok()
+        self.router.send(StoreMsg::Drain).is_ok()
+            && self.drained.lock().recv_timeout(timeout).is_ok()
     }
 
-    /// Ends all threads and waits for them. Pending requests are answered with `StaleCommand`.
+    /// Ends the store loop and all threads, and waits for them: it must not be called on the thread
+    /// that runs the loop. Pending requests are answered with `StaleCommand`.
     pub fn stop(self) {
         self.router.stop();
         for thread in self.threads {
@@ -199,5 +203,5 @@ fn spawn(
     run: impl FnOnce() -> Result<(), String> + Send + 'static,
 ) -> io::Result<JoinHandle<()>> {
     let fatal = fatal.clone();
-    thread::Builder::new().name(name.to_owned()).spawn(move || fatal.watch(name, run))
+    thread::Builder::new().name(name.to_owned()).spawn(move || fatal.watch(name, run).unwrap_or(()))
 }

@@ -4,28 +4,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use crossbeam_channel::Sender;
 use proto::metapb::Impairment;
 use proto::raft_serverpb::RaftMessage;
 
 use super::counters::{Counters, Histograms};
+use super::inbox::{Inbox, Input};
 use crate::msg::StoreMsg;
 
 /// Maximum number of Raft messages that wait for the store loop. Further ones are dropped: Raft
 /// resends them, and an overloaded store gains nothing from old heartbeats.
 pub(super) const RAFT_MESSAGES_QUEUED_MAX: usize = 16 << 10;
-
-/// An input of the store loop.
-#[expect(
-    clippy::large_enum_variant,
-    reason = "most inputs are requests; a box for each costs more"
-)]
-pub(super) enum Input {
-    Msg(StoreMsg),
-    /// Raft messages that arrived together, and the size of their entries.
-    Raft(Vec<RaftMessage>, usize),
-    Stop,
-}
 
 /// Why an input was not accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -41,7 +29,7 @@ pub enum SendError {
 /// Sends inputs to a store. Cheap to clone; never blocks.
 #[derive(Clone)]
 pub struct Router {
-    inputs: Sender<Input>,
+    pub(super) inbox: Arc<Inbox>,
     queued: Arc<Queued>,
     impairment: Arc<AtomicI32>,
     counters: Arc<Counters>,
@@ -63,23 +51,21 @@ impl std::fmt::Debug for Router {
 }
 
 impl Router {
-    pub(super) fn new(inputs: Sender<Input>, bytes_max: usize, counters: Arc<Counters>) -> Router {
+    pub(super) fn new(bytes_max: usize, counters: Arc<Counters>) -> Router {
         let queued = Arc::new(Queued { bytes_max, ..Queued::default() });
-        Router { inputs, queued, impairment: Arc::default(), counters }
+        Router { inbox: Arc::default(), queued, impairment: Arc::default(), counters }
     }
 
     pub fn send(&self, msg: StoreMsg) -> Result<(), SendError> {
-        let input = match msg {
-            StoreMsg::Raft(message) => return self.send_raft(vec![message]),
-            msg => Input::Msg(msg),
-        };
-        self.inputs.send(input).map_err(|_| SendError::Stopped)
+        match msg {
+            StoreMsg::Raft(message) => self.send_raft(vec![message]),
+            msg => self.push(Input::Msg(msg)),
+        }
     }
 
     /// Queues Raft messages that arrived together: all of them, or none if too many wait already.
     pub fn send_raft(&self, messages: Vec<RaftMessage>) -> Result<(), SendError> {
-        let input = self.admit(messages)?;
-        self.inputs.send(input).map_err(|_| SendError::Stopped)
+        self.push(self.admit(messages)?)
     }
 
     /// The work of the threads so far.
@@ -103,7 +89,11 @@ impl Router {
 
     pub(super) fn stop(&self) {
         // Sending fails only if the store has stopped already.
-        let _ = self.inputs.send(Input::Stop);
+        let _ = self.push(Input::Stop);
+    }
+
+    fn push(&self, input: Input) -> Result<(), SendError> {
+        if self.inbox.push(input) { Ok(()) } else { Err(SendError::Stopped) }
     }
 
     fn admit(&self, messages: Vec<RaftMessage>) -> Result<Input, SendError> {

@@ -1,28 +1,33 @@
-//! The thread that runs the store: passes its inputs on and executes its output.
+//! The store loop: passes the store its inputs, and executes its output.
 
+use std::io;
 use std::sync::Arc;
+use std::sync::mpsc::Sender;
+use std::task::{Context, Poll, Wake, Waker};
+use std::thread::{self, Thread};
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError};
 use proto::metapb::Impairment;
-use proto::raft_serverpb::RaftMessage;
 
 use super::background::{InstallerTask, ScannerTask};
 use super::clock::Clock;
 use super::counters::Counters;
+use super::cpu_pressure::CpuPressure;
 use super::fatal::Fatal;
+use super::group_commit::GroupCommit;
+use super::inbox::Input;
 use super::interfaces::{SchedulerSender, SnapshotDone, Transport};
-use super::router::{Input, Router};
+use super::router::Router;
 use crate::apply::ApplyTask;
 use crate::log_read::LogRead;
-use crate::msg::{LogWrite, StoreMsg, StoreReady};
+use crate::msg::{LogWrite, StoreMsg, StoreReady, WriteRequest};
 use crate::store::Store;
 use crate::time::Instant;
 
 /// With this many log writes in flight the loop only collects inputs. A low number keeps batches
 /// large if the processor is the limit; a high one hides the latency of the disk. With thousands
 /// of active regions, a lower limit is not faster.
-const LOG_WRITES_IN_FLIGHT_MAX: usize = 4;
+const LOG_WRITES_IN_FLIGHT_MAX: u64 = 4;
 
 /// Inputs that are handled at once. With thousands of active regions, neither a lower nor a higher
 /// limit is faster.
@@ -37,7 +42,9 @@ pub(super) struct Queues {
     pub(super) scan: Sender<ScannerTask>,
 }
 
-pub(super) struct StoreLoop {
+/// Whoever runs the loop calls [`StoreLoop::turn`], waits for [`StoreLoop::poll_inputs`] or the
+/// time that the turn has named, and begins again. Dropping the loop ends the store's threads.
+pub struct StoreLoop {
     pub(super) store: Store,
     pub(super) clock: Clock,
     pub(super) tick: Duration,
@@ -48,49 +55,123 @@ pub(super) struct StoreLoop {
     pub(super) counters: Arc<Counters>,
     pub(super) drained: Sender<()>,
     pub(super) fatal: Fatal,
+    pub(super) progress: Progress,
 }
 
-/// Why there is no input.
-enum NoInput {
-    QueueEmpty,
-    QueueClosed,
+/// What the loop remembers between its turns.
+pub(super) struct Progress {
+    tick_at: Instant,
+    /// The numbers of the last log write that has begun, and of the last that is durable.
+    begun_write: u64,
+    durable_write: u64,
+    /// Whether the store may have more output.
+    has_more: bool,
+    is_poisoned: bool,
+    group_commit: GroupCommit,
+    cpu: CpuPressure,
+    /// The next turn is due once this many writes wait.
+    writes_awaited: usize,
+    /// This is empty between turns; its memory is reused.
+    writes: Vec<WriteRequest>,
+}
+
+impl Progress {
+    pub(super) fn new(tick_at: Instant) -> Progress {
+        Progress {
+            tick_at,
+            begun_write: 0,
+            durable_write: 0,
+            has_more: false,
+            is_poisoned: false,
+            group_commit: GroupCommit::default(),
+            cpu: CpuPressure::default(),
+            writes_awaited: 1,
+            writes: Vec::new(),
+        }
+    }
 }
 
 impl StoreLoop {
-    pub(super) fn run(mut self, inputs: &Receiver<Input>) {
-        let mut log_writes_in_flight = LogWritesInFlight::default();
-        let mut tick_at = self.clock.now() + self.tick;
-        // Opening the store may have left output.
-        let mut more = true;
-        let mut poisoned = false;
-        loop {
-            let first = self.wait(inputs, more, tick_at);
-            if !self.gather(first, inputs, &mut log_writes_in_flight) {
-                return;
-            }
-            let now = self.clock.now();
-            if now >= tick_at {
-                self.store.handle(StoreMsg::Tick, now);
-                self.publish_impairment();
-                tick_at = next_tick(tick_at, self.tick, now);
-            } else if log_writes_in_flight.count() >= LOG_WRITES_IN_FLIGHT_MAX {
-                // The next `Persisted` wakes the loop. Until then a larger batch can form.
-                more = false;
-                continue;
-            }
-            let ready = self.store.ready(now);
-            more = !ready.is_empty();
-            if let Some(reason) = &ready.poisoned {
-                if !poisoned {
-                    self.fatal.report("store", reason);
-                }
-                // From now on the store refuses all requests.
-                (poisoned, more) = (true, false);
-                continue;
-            }
-            log_writes_in_flight.begun(&ready);
-            self.carry_out(ready);
+    /// Handles the inputs that wait, and a tick that is due. Returns the latest time for the next
+    /// turn, or `None` if the loop has ended.
+    pub fn turn(&mut self) -> Option<Instant> {
+        self.fatal.clone().watch("store", || Ok(self.step()))?
+    }
+
+    /// Waits until there is work for a turn.
+    pub fn poll_inputs(&mut self, cx: &Context<'_>) -> Poll<()> {
+        if self.progress.has_more {
+            return Poll::Ready(());
         }
+        self.router.inbox.poll(cx, self.progress.writes_awaited)
+    }
+
+    pub fn time_until(&self, time: Instant) -> Duration {
+        time.since(self.clock.now())
+    }
+
+    /// Runs the loop on a thread of its own.
+    pub fn spawn(mut self) -> io::Result<()> {
+        let run = move || {
+            let waker = Waker::from(Arc::new(Unpark(thread::current())));
+            while let Some(due) = self.turn() {
+                if self.poll_inputs(&Context::from_waker(&waker)).is_pending() {
+                    thread::park_timeout(self.time_until(due));
+                }
+            }
+        };
+        thread::Builder::new().name("store".to_owned()).spawn(run).map(drop)
+    }
+
+    fn step(&mut self) -> Option<Instant> {
+        self.take_inputs()?;
+        self.take_writes();
+        let now = self.clock.now();
+        let is_tick = now >= self.progress.tick_at;
+        if is_tick {
+            self.store.handle(StoreMsg::Tick, now);
+            self.publish_impairment();
+            self.progress.tick_at = next_tick(self.progress.tick_at, self.tick, now);
+        }
+        // The output of one call often leads to no more, which only a second call shows. If the
+        // log is busy, the next `Persisted` wakes the loop; until then a larger batch can form.
+        self.progress.has_more = (is_tick || self.has_room_in_log())
+            && self.handle_ready(now)
+            && self.has_room_in_log()
+            && self.handle_ready(now);
+        // Without a waiting write no timer is set: the first one wakes the loop, which sets it.
+        let (waiting, _) = self.router.inbox.lengths();
+        let goal = self.progress.group_commit.missed_goal(waiting, now).filter(|_| waiting > 0);
+        self.progress.writes_awaited = goal.map_or(1, |goal| goal.writes);
+        let tick_at = self.progress.tick_at;
+        Some(goal.map_or(tick_at, |goal| goal.deadline.min(tick_at)))
+    }
+
+    fn has_room_in_log(&self) -> bool {
+        self.progress.begun_write - self.progress.durable_write < LOG_WRITES_IN_FLIGHT_MAX
+    }
+
+    /// Executes the store's output. Returns whether there was any.
+    fn handle_ready(&mut self, now: Instant) -> bool {
+        let ready = self.store.ready(now);
+        if let Some(reason) = &ready.poisoned {
+            // From now on the store refuses all requests.
+            if !std::mem::replace(&mut self.progress.is_poisoned, true) {
+                self.fatal.report("store", reason);
+            }
+            return false;
+        }
+        if ready.is_empty() {
+            return false;
+        }
+        if let Some(write) = &ready.log_write {
+            self.progress.begun_write = write.number;
+        }
+        if ready.apply.iter().any(answers_clients) {
+            self.progress.group_commit.on_committed(self.router.inbox.lengths().0);
+        }
+        self.carry_out(ready);
+        true
     }
 
     /// Lets other threads know what keeps the store from serving, and logs changes. The store's
@@ -113,81 +194,56 @@ impl StoreLoop {
         }
     }
 
-    /// Returns the next input. If there is `more` to do, it does not wait; otherwise it waits until
-    /// the next tick at most.
-    fn wait(
-        &self,
-        inputs: &Receiver<Input>,
-        more: bool,
-        tick_at: Instant,
-    ) -> Result<Input, NoInput> {
-        match poll(inputs) {
-            Err(NoInput::QueueEmpty) if !more => {
-                let timeout = tick_at.since(self.clock.now());
-                inputs.recv_timeout(timeout).map_err(|error| match error {
-                    RecvTimeoutError::Timeout => NoInput::QueueEmpty,
-                    RecvTimeoutError::Disconnected => NoInput::QueueClosed,
-                })
-            }
-            arrival => arrival,
+    /// Passes the store all waiting inputs but writes. Returns `None` if the loop ends.
+    fn take_inputs(&mut self) -> Option<()> {
+        let (writes, others) = self.router.inbox.lengths();
+        if writes + others > 0 {
+            self.counters.histograms.store_queue.record((writes + others) as u64);
         }
-    }
-
-    /// Passes all waiting inputs to the store. Returns whether the loop continues.
-    fn gather(
-        &mut self,
-        first: Result<Input, NoInput>,
-        inputs: &Receiver<Input>,
-        in_flight: &mut LogWritesInFlight,
-    ) -> bool {
-        if first.is_ok() {
-            self.counters.histograms.store_queue.record(1 + inputs.len() as u64);
-        }
-        let (mut arrival, mut taken) = (first, 0);
-        loop {
-            match arrival {
-                Err(NoInput::QueueClosed) => return false,
-                Err(NoInput::QueueEmpty) => break,
-                Ok(Input::Stop) => return false,
-                Ok(Input::Msg(msg)) => {
-                    self.take(msg, in_flight);
+        let mut taken = 0;
+        while taken < INPUTS_PER_TURN_MAX
+            && let Some(input) = self.router.inbox.pop()
+        {
+            let now = self.clock.now();
+            match input {
+                Input::Stop => return None,
+                Input::Msg(msg) => {
+                    if let StoreMsg::Persisted { number } = &msg {
+                        self.progress.durable_write = *number;
+                    }
+                    self.store.handle(msg, now);
                     taken += 1;
                 }
-                Ok(Input::Raft(messages, bytes)) => {
+                Input::Raft(messages, bytes) => {
                     self.router.taken(messages.len(), bytes);
                     taken += messages.len();
-                    self.take_raft(messages);
+                    for message in messages {
+                        self.store.handle(StoreMsg::Raft(message), now);
+                    }
                 }
             }
-            if taken >= INPUTS_PER_TURN_MAX {
-                break;
-            }
-            arrival = poll(inputs);
         }
         self.counters.inputs.add(taken as u64);
-        true
+        Some(())
     }
 
-    fn take(&mut self, msg: StoreMsg, in_flight: &mut LogWritesInFlight) {
-        if let StoreMsg::Persisted { number } = &msg {
-            in_flight.finished(*number);
+    /// Passes the store the waiting writes, unless they wait for more.
+    fn take_writes(&mut self) {
+        let Progress { group_commit, cpu, writes, .. } = &mut self.progress;
+        let ((waiting, _), now) = (self.router.inbox.lengths(), self.clock.now());
+        if waiting == 0 || group_commit.missed_goal(waiting, now).is_some() {
+            return;
         }
-        let now = self.clock.now();
-        self.store.handle(msg, now);
-    }
-
-    fn take_raft(&mut self, messages: Vec<RaftMessage>) {
-        let now = self.clock.now();
-        for message in messages {
-            self.store.handle(StoreMsg::Raft(message), now);
+        self.router.inbox.take_writes(INPUTS_PER_TURN_MAX, writes);
+        group_commit.on_proposed(writes.len(), now, || cpu.is_scarce(now));
+        self.counters.inputs.add(writes.len() as u64);
+        for write in writes.drain(..) {
+            self.store.handle(StoreMsg::Write(write), now);
         }
     }
 
     /// Hands out the log write first, so that the disk is busy while the rest is distributed.
     fn carry_out(&self, ready: StoreReady) {
-        if ready.is_empty() {
-            return;
-        }
         self.counters.turns.increment();
         let Queues { log, log_read, apply, install, scan } = &self.queues;
         // Sending fails only if the other thread has ended. It has reported the reason.
@@ -233,46 +289,33 @@ impl StoreLoop {
             self.fatal.alarm(&alarm);
         }
         if ready.drained {
-            // This is sent only once, so the channel has room.
-            let _ = self.drained.try_send(());
+            let _ = self.drained.send(());
         }
     }
 }
 
-fn poll(inputs: &Receiver<Input>) -> Result<Input, NoInput> {
-    inputs.try_recv().map_err(|error| match error {
-        TryRecvError::Empty => NoInput::QueueEmpty,
-        TryRecvError::Disconnected => NoInput::QueueClosed,
-    })
+impl Drop for StoreLoop {
+    fn drop(&mut self) {
+        self.router.inbox.close();
+    }
+}
+
+struct Unpark(Thread);
+
+impl Wake for Unpark {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
+}
+
+fn answers_clients(task: &ApplyTask) -> bool {
+    matches!(task, ApplyTask::Committed { proposals, .. } if !proposals.is_empty())
 }
 
 /// The time of the tick after the one due at `due`. If that has passed, one interval from `now`.
 fn next_tick(due: Instant, tick: Duration, now: Instant) -> Instant {
     let next = due + tick;
     if next > now { next } else { now + tick }
-}
-
-/// Counts log writes that have started and not finished.
-#[derive(Debug, Default)]
-struct LogWritesInFlight {
-    begun: u64,
-    finished: u64,
-}
-
-impl LogWritesInFlight {
-    fn begun(&mut self, ready: &StoreReady) {
-        if let Some(write) = &ready.log_write {
-            self.begun = write.number;
-        }
-    }
-
-    fn finished(&mut self, number: u64) {
-        self.finished = number;
-    }
-
-    fn count(&self) -> usize {
-        usize::try_from(self.begun.saturating_sub(self.finished)).unwrap_or(usize::MAX)
-    }
 }
 
 #[cfg(test)]

@@ -136,7 +136,9 @@ fn start(id: u64, engine: Arc<MemEngine>, files: MemFiles, network: &Arc<Network
         clock: Clock::start(),
         tick,
     };
-    let worker = Worker::start(parts, environment, WorkerOptions::default()).expect("threads");
+    let (worker, store_loop) =
+        Worker::start(parts, environment, WorkerOptions::default()).expect("threads");
+    store_loop.spawn().expect("a thread");
     let entry = (worker.router(), files.clone());
     network.stores.write().insert(id.into(), entry);
     Running { worker, engine, files, fatal }
@@ -320,9 +322,7 @@ fn drain_transfers_all_leaderships() {
 
 #[test]
 fn only_raft_messages_are_dropped_if_too_many_wait() {
-    let (sender, inputs) = unbounded();
-    let router =
-        Router::new(sender, WorkerOptions::default().raft_bytes_queued_max, Arc::default());
+    let router = Router::new(WorkerOptions::default().raft_bytes_queued_max, Arc::default());
     let message = || StoreMsg::Raft(RaftMessage::default());
     for _ in 0..RAFT_MESSAGES_QUEUED_MAX {
         router.send(message()).expect("room");
@@ -330,19 +330,17 @@ fn only_raft_messages_are_dropped_if_too_many_wait() {
     assert_eq!(router.send(message()), Err(SendError::Full));
     assert_eq!(router.send(StoreMsg::Tick), Ok(()));
     assert_eq!(router.counters().raft_messages_dropped.get(), 1);
-    let Ok(router::Input::Raft(taken, bytes)) = inputs.try_recv() else { panic!("a message") };
+    let Some(inbox::Input::Raft(taken, bytes)) = router.inbox.pop() else { panic!("a message") };
     router.taken(taken.len(), bytes);
     assert_eq!(router.send(message()), Ok(()));
-    drop(inputs);
+    router.inbox.close();
     assert_eq!(router.send(StoreMsg::Tick), Err(SendError::Stopped));
 }
 
 #[test]
 fn a_dropped_snapshot_report_counts_as_not_sent() {
     let seen = Arc::new(Mutex::new(Vec::new()));
-    let (sender, inputs) = unbounded();
-    let router =
-        Router::new(sender, WorkerOptions::default().raft_bytes_queued_max, Arc::default());
+    let router = Router::new(WorkerOptions::default().raft_bytes_queued_max, Arc::default());
     let done = || SnapshotDone {
         router: router.clone(),
         region: RegionId::from(2),
@@ -351,8 +349,8 @@ fn a_dropped_snapshot_report_counts_as_not_sent() {
     };
     drop(done());
     done().report(true);
-    for input in inputs.try_iter() {
-        if let router::Input::Msg(StoreMsg::SnapshotSent { ok, .. }) = input {
+    while let Some(input) = router.inbox.pop() {
+        if let inbox::Input::Msg(StoreMsg::SnapshotSent { ok, .. }) = input {
             seen.lock().push(ok);
         }
     }

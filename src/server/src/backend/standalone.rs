@@ -14,10 +14,10 @@
 //! Tests: `kv/tests/mod.rs`.
 
 use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
-use crossbeam_channel::{Receiver, Sender, unbounded};
 use engine::Engine;
 use parking_lot::Mutex;
 use proto::ids::RegionId;
@@ -48,7 +48,7 @@ struct Unsynced {
 
 impl StandaloneBackend {
     pub(crate) fn new(engine: Arc<dyn Engine>) -> std::io::Result<StandaloneBackend> {
-        let (sender, receiver) = unbounded();
+        let (sender, receiver) = channel();
         let failure = Arc::new(Mutex::new(None));
         let syncer = {
             let (engine, failure) = (engine.clone(), failure.clone());

@@ -4,8 +4,8 @@
 //! work of one runtime with two threads, because the locks and wake-ups of a connection stay on one
 //! core. The first thread accepts all connections and assigns them to the threads in turn.
 //!
-//! Raft links, in both directions, have a thread of their own, so that no request of a client
-//! delays heartbeats.
+//! Raft links, in both directions, share a thread with the store loop alone, so that no request of
+//! a client delays heartbeats.
 //!
 //! # Limits
 //! [`admission`] limits connections by the open files of the process, and the calls of each caller.
@@ -88,7 +88,7 @@ impl NetworkListener {
             let memory = MemoryLimits::new(config.memory().calls, REQUEST_BYTES_MAX);
             let acceptor = Acceptor::start_with(address, &config.security, memory, log);
             let listener = acceptor.clone().listen(tokio::net::TcpListener::from_std(listener)?);
-            let links = NetworkThread::start("raft-links".to_owned())?;
+            let links = NetworkThread::start("store".to_owned())?;
             Ok(NetworkListener { listener, address, acceptor, links, forwarder: None })
         };
         bind().map_err(|error| RunError::Listen { addr: config.addr.clone(), error })

@@ -242,8 +242,9 @@ impl Node {
         let (on_fatal, failed) = fatal_error_channel();
         let environment = connections.store_environment(on_fatal, &log);
         let parts = StoreParts { store, engine: engine.clone(), files: files.clone(), clock, tick };
-        let worker =
+        let (worker, store_loop) =
             Worker::start(parts, environment, worker_options(config)).map_err(no_thread)?;
+        connections.store_addresses.transport.spawn_store_loop(store_loop);
         connections.connect(worker.router(), worker.reader());
         let (address, advertised) = (listener.address(), config.advertised(listener.address()));
         let (kv, health) = (Arc::new(Counters::default()), Health::new());

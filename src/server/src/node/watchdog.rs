@@ -2,7 +2,7 @@
 //! and a scheduler that does not answer.
 //!
 //! Reads run on the network threads, so a disk that hangs blocks these before any write reaches
-//! the store. The watchdog runs beside the Raft links, which read no data.
+//! the store. The watchdog runs beside the store loop, which reads for no client.
 
 use std::sync::Arc;
 use std::time::Duration;

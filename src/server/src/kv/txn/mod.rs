@@ -28,9 +28,9 @@ mod worker;
 
 use std::io;
 use std::sync::Arc;
+use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
-use crossbeam_channel::{Sender, unbounded};
 use engine::{Cf, Op};
 use parking_lot::Mutex;
 use raftstore::command::{Request, WriteResult};
@@ -108,7 +108,7 @@ impl TxnRunner {
         wait_clock: WaitClock,
     ) -> io::Result<TxnRunner> {
         let concurrency = Arc::new(ConcurrencyManager::new());
-        let (jobs, queue) = unbounded();
+        let (jobs, queue) = channel();
         let inner = Arc::new(Inner {
             executor: Mutex::new(Executor::new(concurrency.clone(), Limits::default())),
             concurrency,

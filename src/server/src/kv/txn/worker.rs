@@ -8,11 +8,11 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, RecvTimeoutError};
 use raftstore::{ReadPermit, RegionError};
 use txn::command::Command;
 use txn::deadlock::Deadlock;
@@ -74,12 +74,12 @@ fn run(inner: &Weak<Inner>, jobs: &Receiver<Job>) {
             return;
         }
         let Some(inner) = inner.upgrade() else { return };
-        let queued = usize::from(job.is_ok()) + jobs.len() + large.len();
+        let arrived = Vec::from_iter(job.into_iter().chain(jobs.try_iter().take(JOBS_PER_CHECK)));
+        let queued = arrived.len() + large.len();
         if queued > 0 {
             inner.counters.txn_queue.record(queued as u64);
         }
-        let arrived = job.into_iter().chain(jobs.try_iter().take(JOBS_PER_CHECK));
-        for job in next_jobs(arrived, &mut large) {
+        for job in next_jobs(arrived.into_iter(), &mut large) {
             inner.run_job(job);
         }
         sleep = inner.end_expired_waits();

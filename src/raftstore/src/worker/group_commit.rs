@@ -1,0 +1,101 @@
+//! Decides when the store loop takes clients' writes.
+//!
+//! A round of replication (append, sync, acknowledge, apply) costs every replica about the same
+//! for one write as for dozens. So while processors are scarce, fewer and fuller rounds serve
+//! everybody sooner. Writes then wait until the round under way is committed and most of its
+//! clients have sent their next write.
+//!
+//! Nothing waits if processors are free, or after a round of a few writes. Nothing waits longer
+//! than [`WAIT_MAX`]: with slow disks or distant stores the rounds overlap, and a region that
+//! commits nothing does not hold up the others.
+
+use std::time::Duration;
+
+use crate::time::Instant;
+
+/// No write waits after a smaller round.
+const WRITES_MIN: usize = 4;
+/// This many writes do not wait for more: they cost more than their round.
+const WRITES_FULL: usize = 64;
+/// The time from the start of a round after which no write waits.
+const WAIT_MAX: Duration = Duration::from_millis(8);
+
+/// The next round begins once this many writes wait, or at the deadline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Goal {
+    pub(super) writes: usize,
+    pub(super) deadline: Instant,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct GroupCommit {
+    goal: Option<Goal>,
+    /// The number of writes in the last round, until it is committed.
+    uncommitted: Option<usize>,
+}
+
+impl GroupCommit {
+    /// The goal that `waiting` writes have yet to reach, or `None` if they are taken now.
+    pub(super) fn missed_goal(&self, waiting: usize, now: Instant) -> Option<Goal> {
+        self.goal.filter(|goal| waiting < goal.writes && now < goal.deadline)
+    }
+
+    /// A round begins with `writes`.
+    pub(super) fn on_proposed(
+        &mut self,
+        writes: usize,
+        now: Instant,
+        is_cpu_scarce: impl FnOnce() -> bool,
+    ) {
+        let goal = Goal { writes: WRITES_FULL, deadline: now + WAIT_MAX };
+        self.goal = (writes >= WRITES_MIN && is_cpu_scarce()).then_some(goal);
+        self.uncommitted = Some(writes);
+    }
+
+    /// Writes of this store are committed, while others are `waiting`.
+    pub(super) fn on_committed(&mut self, waiting: usize) {
+        if let (Some(goal), Some(answered)) = (&mut self.goal, self.uncommitted.take()) {
+            // A quarter of the clients may stay away without a delay for the others.
+            goal.writes = goal.writes.min((answered + waiting) * 3 / 4);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn after_round(writes: usize, is_cpu_scarce: bool) -> GroupCommit {
+        let mut group = GroupCommit::default();
+        group.on_proposed(writes, Instant::from_ms(100), || is_cpu_scarce);
+        group
+    }
+
+    fn waits(group: &GroupCommit, waiting: usize, ms: u64) -> bool {
+        group.missed_goal(waiting, Instant::from_ms(ms)).is_some()
+    }
+
+    #[test]
+    fn nothing_waits_with_few_clients_or_free_processors() {
+        assert!(!waits(&GroupCommit::default(), 1, 100));
+        assert!(!waits(&after_round(3, true), 1, 100));
+        assert!(!waits(&after_round(50, false), 1, 100));
+    }
+
+    #[test]
+    fn writes_wait_for_the_commit_and_for_most_of_its_clients() {
+        let mut group = after_round(10, true);
+        assert!(waits(&group, 30, 101));
+        group.on_committed(6);
+        assert_eq!([11, 12].map(|waiting| waits(&group, waiting, 102)), [true, false]);
+        group.on_committed(0);
+        assert!(waits(&group, 11, 102), "another region of the same round changes nothing");
+    }
+
+    #[test]
+    fn a_round_that_is_never_committed_delays_others_only_briefly() {
+        let group = after_round(10, true);
+        assert_eq!([107, 108].map(|ms| waits(&group, 1, ms)), [true, false]);
+        assert!(!waits(&group, WRITES_FULL, 100));
+    }
+}
