@@ -7,6 +7,7 @@ use proto::kvrpcpb::{Context, RawPutRequest, RawScanRequest};
 use proto::tikvpb::BatchCommandsRequest;
 use proto::tikvpb::batch_commands_request::{Request, request};
 use proto::tikvpb::batch_commands_response::response;
+use server::Config;
 use tonic::codec::CompressionEncoding;
 
 use crate::clients::connect;
@@ -16,7 +17,10 @@ use crate::harness::Cluster;
 const VALUES: usize = 9;
 
 async fn large_cluster() -> Cluster {
-    let cluster = Cluster::start(1).await;
+    // A split would end a scan early.
+    let mut settings = Config::default();
+    settings.raftstore.region_max_bytes = 1 << 30;
+    let cluster = Cluster::start_with(1, settings).await;
     for number in 0..VALUES {
         let (key, value) = (Bytes::from(format!("key{number}")), vec![b'x'; 1 << 20].into());
         cluster.put(RawPutRequest { key, value, ..Default::default() }).await;
