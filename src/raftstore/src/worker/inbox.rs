@@ -12,6 +12,7 @@ use std::task::{Context, Poll, Waker};
 use parking_lot::Mutex;
 use proto::raft_serverpb::RaftMessage;
 
+use crate::error::RegionError;
 use crate::msg::{StoreMsg, WriteRequest};
 
 /// An input of the store loop.
@@ -40,11 +41,14 @@ struct State {
 }
 
 impl Inbox {
-    /// Queues an input. Returns false, and drops the input, if the store loop has ended.
+    /// Queues an input. Returns false, and answers the input, if the store loop has ended.
     pub(super) fn push(&self, input: Input) -> bool {
         let mut state = self.0.lock();
         if state.is_closed {
             drop(state);
+            if let Input::Msg(StoreMsg::Write(write)) = input {
+                refuse(write);
+            }
             return false;
         }
         match input {
@@ -89,10 +93,16 @@ impl Inbox {
         Poll::Pending
     }
 
-    /// Drops the waiting inputs, and refuses later ones.
+    /// Answers the waiting inputs, and refuses later ones.
     pub(super) fn close(&self) {
         let closed = State { is_closed: true, ..State::default() };
         let left = std::mem::replace(&mut *self.0.lock(), closed);
-        drop(left);
+        left.writes.into_iter().for_each(refuse);
     }
+}
+
+/// The write was never proposed, so its client may send it to another store. A reply that is only
+/// dropped would report an unknown outcome.
+fn refuse(write: WriteRequest) {
+    write.reply.fail(RegionError::NotLeader { region: write.header.region, leader: None });
 }

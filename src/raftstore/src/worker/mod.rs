@@ -186,7 +186,8 @@ impl Worker {
     }
 
     /// Ends the store loop and all threads, and waits for them: it must not be called on the thread
-    /// that runs the loop. Pending requests are answered with `StaleCommand`.
+    /// that runs the loop. Writes that it has not taken are refused; other pending requests are
+    /// answered with `StaleCommand`.
     pub fn stop(self) {
         self.router.stop();
         for thread in self.threads {

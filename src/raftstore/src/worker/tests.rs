@@ -288,7 +288,18 @@ fn a_failed_sync_stops_the_store_with_a_reason() {
     assert!(one.fatal.recv_timeout(Duration::from_millis(1)).is_err(), "reported once");
     one.worker.stop();
     let late = put(&router, "k", "w").recv_timeout(TIMEOUT).expect("an answer");
-    assert_eq!(late, Err(RegionError::StaleCommand), "dropping the reply answers it");
+    assert_eq!(late, Err(RegionError::NotLeader { region: REGION.into(), leader: None }));
+}
+
+#[test]
+fn writes_that_the_store_loop_never_took_are_known_to_have_failed() {
+    let router = Router::new(WorkerOptions::default().raft_bytes_queued_max, Arc::default());
+    let waiting = put(&router, "k", "v");
+    router.inbox.close();
+    for answer in [waiting, put(&router, "k", "v")] {
+        let error = answer.try_recv().expect("an answer").expect_err("not written");
+        assert!(!error.is_undetermined(), "{error}");
+    }
 }
 
 #[test]
