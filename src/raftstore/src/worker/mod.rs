@@ -13,7 +13,8 @@
 //!
 //! Every thread sleeps until its queue has work, and then takes everything that is in it. So
 //! batches form under load, and an idle store has no extra delay. The store loop needs no thread of
-//! its own: a store runs it beside its links ([`StoreLoop`]).
+//! its own: a store runs it beside its links ([`StoreLoop`]). While processors are scarce, the loop
+//! lets clients' writes wait for a fuller round (`group_commit`).
 //!
 //! # Invariants
 //! 1. If too many Raft messages wait, they are dropped and counted. Nothing else is ever dropped:
