@@ -225,6 +225,7 @@ impl Run {
             if self.ok_calls() >= OK_CALLS_MIN {
                 break;
             }
+            self.cluster.make_long_delays_rarer();
         }
         Ok(())
     }

@@ -325,6 +325,14 @@ impl Cluster {
         self.schedule_next_fault();
     }
 
+    /// On a link that keeps the order of messages, each long delay holds up all later messages. If
+    /// there are many, the link is always late by several election timeouts, and no leader lasts.
+    pub fn make_long_delays_rarer(&mut self) {
+        let mut config = self.network.config();
+        config.tail_per_mille /= 4;
+        self.network.set_config(config);
+    }
+
     fn schedule_next_fault(&mut self) {
         if let Some(pause) = self.nemesis.pause() {
             self.queue.after(pause, Event::NextFault);
