@@ -43,6 +43,9 @@ pub const GRPC_REQUEST_BYTES_MAX: usize = 32 << 20;
 /// Maximum number of requests that the client library sends in one `BatchCommandsRequest`.
 pub const BATCH_COMMANDS_MAX: usize = 4 << 10;
 
+/// Milliseconds after which a store answers a `WaitForWrite` although nothing was written.
+pub const WAIT_FOR_WRITE_MS: u64 = 20_000;
+
 /// Maximum bytes of data in one chunk of a snapshot stream.
 pub const SNAPSHOT_CHUNK_BYTES_MAX: usize = 1 << 20;
 

@@ -39,6 +39,9 @@ const CLIENT_IDS_MAX: u32 = 16;
 pub(crate) struct Driver {
     pub(crate) scheduler: Arc<Scheduler>,
     pub(crate) stores: Stores,
+    /// Other connections, for the requests of watches that wait. A store keeps the memory of a
+    /// message until all of its requests are answered.
+    pub(crate) waiting_links: Stores,
     pub(crate) tso: Tso,
     pub(crate) background: Background,
     pub(crate) readers: Arc<Readers>,
@@ -64,13 +67,24 @@ impl Driver {
     /// A driver with empty caches. Must be called within a tokio runtime.
     pub(crate) fn new(scheduler: Arc<Scheduler>, settings: Settings) -> Driver {
         let stores = Stores::new(Arc::clone(&scheduler));
+        let waiting_links = Stores::new(Arc::clone(&scheduler));
         let core = Mutex::new(Core::new(settings, random()));
         let client_id_count = AtomicU32::new(1);
         let tso = Tso::start(Arc::clone(&scheduler));
         let origin = tokio::time::Instant::now();
         let background = Background::new();
         let readers = Readers::new(Arc::clone(&scheduler), random());
-        Driver { scheduler, stores, tso, background, readers, core, client_id_count, origin }
+        Driver {
+            scheduler,
+            stores,
+            waiting_links,
+            tso,
+            background,
+            readers,
+            core,
+            client_id_count,
+            origin,
+        }
     }
 
     pub(crate) fn now(&self) -> Instant {

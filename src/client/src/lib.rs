@@ -35,6 +35,9 @@
 //! pass it, for up to a day. A task on the client's runtime renews the barrier, so the runtime must
 //! not be blocked. Short reads cost no call.
 //!
+//! **Watches.** [`Client::watch`] delivers every committed change of a range, in commit order.
+//! [`Client::watch_raw`] follows the newest state of raw keys.
+//!
 //! **Structure.** [`core`] makes all decisions and does no IO; the other modules carry them out
 //! over gRPC.
 
@@ -59,8 +62,10 @@ mod stores;
 mod test_server;
 mod transaction;
 mod tso;
+mod watch;
 
 pub use self::core::txn::resolve_locks::{ResolveLocksOptions, ResolveLocksReport, StuckLock};
+pub use self::core::txn::watch::Change;
 pub use self::core::{Mutation, Pair, Settings, WriteMode};
 pub use client::Client;
 pub use entries::{Entry, EntryScanner};
@@ -71,6 +76,7 @@ pub use scanner::{ScanOptions, Scanner};
 pub use security::{Security, SecurityConfig, SecurityError};
 pub use status::{ClusterStatus, MemberStatus, RegionRow, StoreRow};
 pub use transaction::{Mode, Snapshot, Transaction, TransactionScanner, TxnFuture, TxnOptions};
+pub use watch::{RawWatch, Watch, WatchRange};
 
 #[doc(hidden)]
 pub use crate::compat::root::*;

@@ -39,6 +39,8 @@ const MESSAGE_BYTES_MAX: usize = 1 << 20;
 /// Size of the largest response, which must exceed that of the largest value.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
+const UNKNOWN_COMMAND: &str = "an empty response: the store may be of an earlier version";
+
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -196,7 +198,7 @@ impl Shared {
         for (id, response) in batch.request_ids.into_iter().zip(batch.responses) {
             // Without an entry, the caller has stopped waiting.
             let Some(reply) = outbox.in_flight.remove(&id) else { continue };
-            let empty = || LinkError { sent: true, reason: "an empty response".to_owned() };
+            let empty = || LinkError { sent: true, reason: UNKNOWN_COMMAND.to_owned() };
             let _ = reply.send(response.cmd.ok_or_else(empty));
         }
     }
@@ -329,7 +331,7 @@ pub(crate) fn root_cause(error: &dyn std::error::Error) -> String {
 async fn call_unary(channel: Channel, cmd: RequestCmd) -> LinkResult {
     let mut tikv = TikvClient::with_interceptor(channel.clone(), identify)
         .max_decoding_message_size(RESPONSE_BYTES_MAX);
-    let mut kv = KvClient::new(channel);
+    let mut kv = KvClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
     let response = match cmd {
         RequestCmd::RawGet(r) => wrap(tikv.raw_get(r).await, ResponseCmd::RawGet),
         RequestCmd::RawBatchGet(r) => wrap(tikv.raw_batch_get(r).await, ResponseCmd::RawBatchGet),
@@ -370,6 +372,8 @@ async fn call_unary(channel: Channel, cmd: RequestCmd) -> LinkResult {
         RequestCmd::Write(r) => wrap(kv.write(r).await, ResponseCmd::Write),
         RequestCmd::Append(r) => wrap(kv.append(r).await, ResponseCmd::Append),
         RequestCmd::OpenSession(r) => wrap(kv.open_session(r).await, ResponseCmd::OpenSession),
+        RequestCmd::Changes(r) => wrap(kv.changes(r).await, ResponseCmd::Changes),
+        RequestCmd::WaitForWrite(r) => wrap(kv.wait_for_write(r).await, ResponseCmd::WaitForWrite),
         other => {
             let reason = format!("no unary call is implemented for {other:?}");
             return Err(LinkError { sent: false, reason });

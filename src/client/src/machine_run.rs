@@ -23,7 +23,8 @@ pub(crate) type RunningTasks = FuturesUnordered<RunningTask>;
 pub(crate) struct MachineRun<M> {
     driver: Arc<Driver>,
     settings: Settings,
-    deadline: Instant,
+    /// `None`: each task has a whole budget.
+    deadline: Option<Instant>,
     machine: M,
     running: RunningTasks,
 }
@@ -34,9 +35,10 @@ impl<M: Machine> MachineRun<M> {
         driver: &Arc<Driver>,
         machine: M,
         settings: &Settings,
-        deadline: Instant,
+        deadline: impl Into<Option<Instant>>,
     ) -> MachineRun<M> {
         let (driver, running) = (Arc::clone(driver), FuturesUnordered::new());
+        let deadline = deadline.into();
         MachineRun { driver, settings: *settings, deadline, machine, running }
     }
 
@@ -74,7 +76,8 @@ impl<M: Machine> MachineRun<M> {
 
     fn start(&self, id: TaskId, task: Task) {
         let MachineRun { driver, settings, deadline, .. } = self;
-        let (driver, settings, deadline) = (Arc::clone(driver), *settings, *deadline);
+        let deadline = deadline.unwrap_or_else(|| driver.deadline(settings));
+        let (driver, settings) = (Arc::clone(driver), *settings);
         self.running
             .push(Box::pin(async move { (id, driver.task(task, &settings, deadline).await) }));
     }

@@ -119,7 +119,17 @@ impl Readers {
     }
 
     pub(crate) fn add(self: &Arc<Self>, kind: ReaderKind, timestamp: u64) -> Reader {
-        let began = Instant::now();
+        self.add_aged(kind, timestamp, Duration::ZERO)
+    }
+
+    /// Adds a reader that counts as having lived for `age`.
+    pub(crate) fn add_aged(
+        self: &Arc<Self>,
+        kind: ReaderKind,
+        timestamp: u64,
+        age: Duration,
+    ) -> Reader {
+        let began = Instant::now().checked_sub(age).unwrap_or_else(Instant::now);
         let mut list = self.list.lock();
         list.last_number += 1;
         let id = (timestamp, list.last_number);

@@ -91,7 +91,18 @@ impl Stores {
         attempt
     }
 
-    async fn link(&self, store: StoreId) -> Result<Link, String> {
+    /// Asks the scheduler for all stores. After a failure it returns the earlier list.
+    pub(crate) async fn ids(&self) -> Vec<StoreId> {
+        let _ = self.refresh().await;
+        self.known.lock().keys().copied().collect()
+    }
+
+    /// Whether the store was in the scheduler's last list.
+    pub(crate) fn contains(&self, store: StoreId) -> bool {
+        self.known.lock().contains_key(&store)
+    }
+
+    pub(crate) async fn link(&self, store: StoreId) -> Result<Link, String> {
         let known = self.known.lock().get(&store).map(StoreEntry::open_link);
         let refreshed = match known {
             Some(Some(link)) => return Ok(link),

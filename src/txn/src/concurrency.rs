@@ -23,6 +23,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
@@ -30,6 +31,7 @@ use parking_lot::RwLock;
 use proto::ids::RegionId;
 
 use crate::key::Key;
+use crate::recent_commits::RecentCommits;
 use crate::record::Lock;
 use crate::time_stamp::TimeStamp;
 
@@ -60,6 +62,8 @@ pub trait Concurrency {
         end: &[u8],
         wanted: &mut dyn FnMut(&Key, &Lock) -> bool,
     ) -> Option<(Key, Lock)>;
+
+    fn recent_commits(&self) -> &Arc<RecentCommits>;
 }
 
 /// A period in which this store leads a region with an unchanged key range.
@@ -85,6 +89,7 @@ pub struct ConcurrencyManager {
     lock_count: AtomicUsize,
     /// For each region the leadership for which `max_ts` was synced with the scheduler.
     synced: RwLock<BTreeMap<RegionId, Leadership>>,
+    recent_commits: Arc<RecentCommits>,
 }
 
 impl ConcurrencyManager {
@@ -169,6 +174,10 @@ impl Concurrency for ConcurrencyManager {
         let locks = self.locks.read();
         let mut inside = locks.range::<[u8], _>((Bound::Included(start), upper));
         inside.find(|(_, (key, lock))| wanted(key, lock)).map(|(_, found)| found.clone())
+    }
+
+    fn recent_commits(&self) -> &Arc<RecentCommits> {
+        &self.recent_commits
     }
 }
 

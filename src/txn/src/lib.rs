@@ -23,8 +23,8 @@
 //! 4. Bytes that this crate would not write are reported as corruption, never skipped.
 //!
 //! **Reading order.** [`record`] and [`key`] (storage format), [`mvcc`] (finding versions),
-//! [`command`] and [`read`], [`gc`], [`concurrency`] and [`executor`], [`wire`] (protobuf requests
-//! and responses).
+//! [`command`] and [`read`], [`gc`], [`concurrency`] and [`executor`], [`recent_commits`] (a cache
+//! for watches), [`wire`] (protobuf requests and responses).
 //!
 //! **Tests.** `tests/` runs commands over one in-memory region; `tests/model.rs` checks random
 //! clients, resolvers and readers against snapshot isolation.
@@ -41,6 +41,7 @@ pub mod latch;
 pub mod modify;
 pub mod mvcc;
 pub mod read;
+pub mod recent_commits;
 pub mod record;
 pub mod region_snapshot;
 pub mod reply;

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use engine::{Cf, Iter, KeyRange, Snapshot};
 
+use crate::concurrency::Leadership;
 use crate::error::Error;
 use crate::key::Key;
+use crate::recent_commits::RecentCommits;
 use crate::time_stamp::TimeStamp;
 
 /// Grants memory to a reply, which may be far larger than its request.
@@ -23,17 +25,27 @@ pub struct RegionSnapshot {
     safe_point: TimeStamp,
     /// The source of memory for replies; `None` if they have no limit.
     reply_memory: Option<Arc<dyn ReplyMemory>>,
+    recent_commits: Option<(Arc<RecentCommits>, Leadership)>,
 }
 
 impl RegionSnapshot {
     /// `range` is in encoded keys. Versions that are not visible at `safe_point` or later may be
     /// missing.
     pub fn new(snapshot: Arc<dyn Snapshot>, range: KeyRange, safe_point: TimeStamp) -> Self {
-        Self { snapshot, range, safe_point, reply_memory: None }
+        Self { snapshot, range, safe_point, reply_memory: None, recent_commits: None }
     }
 
     pub fn with_reply_memory(self, memory: Arc<dyn ReplyMemory>) -> Self {
         Self { reply_memory: Some(memory), ..self }
+    }
+
+    /// Lets a read of changes use the cache. The snapshot was taken under `leadership`.
+    pub fn with_recent_commits(self, recent: Arc<RecentCommits>, leadership: Leadership) -> Self {
+        Self { recent_commits: Some((recent, leadership)), ..self }
+    }
+
+    pub(crate) fn recent_commits(&self) -> Option<(&RecentCommits, Leadership)> {
+        self.recent_commits.as_ref().map(|(recent, leadership)| (&**recent, *leadership))
     }
 
     /// Adds `more` to the `bytes` of a reply, if there is memory for them.

@@ -15,6 +15,7 @@ pub enum Reply {
     Scan(Result<Vec<Pair>, KeyError>),
     ScanLock(Result<Vec<(Key, Lock)>, KeyError>),
     Mvcc(Box<History>),
+    Changes(Result<ChangePage, KeyError>),
     Prewrite(Result<PrewriteReply, Vec<KeyError>>),
     Commit(Result<CommitReply, KeyError>),
     BatchRollback(Result<(), KeyError>),
@@ -60,6 +61,36 @@ impl From<Bytes> for Value {
     fn from(bytes: Bytes) -> Self {
         Self { bytes, commit_ts: TimeStamp::ZERO }
     }
+}
+
+/// A committed put or delete. Changes sort in the order in which a watch delivers them.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Change {
+    pub commit_ts: TimeStamp,
+    pub start_ts: TimeStamp,
+    /// The user key.
+    pub key: Bytes,
+    /// `None` for a delete.
+    pub value: Option<Bytes>,
+}
+
+impl Change {
+    /// The memory that the change takes.
+    pub fn bytes(&self) -> usize {
+        size_of::<Change>() + self.key.len() + self.value.as_ref().map_or(0, Bytes::len)
+    }
+}
+
+/// The changes of the first keys of a range.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ChangePage {
+    pub changes: Vec<Change>,
+    /// The page has all changes of its keys up to this timestamp.
+    pub resolved: TimeStamp,
+    /// The lock that has determined `resolved`, if one has, and then the next oldest.
+    pub locks: Vec<(Key, Lock)>,
+    /// The first user key behind the page; `None` at the end of the range.
+    pub next_key: Option<Bytes>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -38,7 +38,7 @@ impl Report {
             f,
             "  txns     {} committed, {} failed ({} conflicts, {} too old), {} unknown; {} reads \
              of all keys saw {} write skews; {} garbage collections, {} ranges destroyed, {} \
-             requests of other clients; clients crashed after {:?}",
+             requests of other clients, {} changes watched; clients crashed after {:?}",
             counts.committed,
             counts.failed,
             counts.conflicts,
@@ -49,6 +49,7 @@ impl Report {
             counts.collections,
             counts.destroyed,
             counts.probes,
+            counts.watched,
             counts.crashes,
         )
     }

@@ -267,11 +267,7 @@ impl Run {
         }
         self.working = false;
         self.cluster.end_transactions();
-        self.wait_until("every call ends", limit, |cluster| cluster.open_calls() == 0)?;
-        let ended = |cluster: &Cluster| {
-            cluster.open_transactions() == 0 && cluster.has_no_pending_command()
-        };
-        self.wait_until("every transaction ends", timeout, ended)?;
+        self.end_calls(limit, timeout)?;
         // Replacing a lost store, or a replica with wrong data, takes several steps, each of which
         // waits for a heartbeat.
         let lost = self.cluster.counts.stores_lost + self.cluster.counts.damaged > 0;
@@ -306,6 +302,19 @@ impl Run {
             return Err(Failure::new("too little happened", what));
         }
         Ok(())
+    }
+
+    /// Waits until the clients are idle. The watchers have to get past the locks that are left.
+    fn end_calls(&mut self, limit: Nanos, timeout: Nanos) -> Result<(), Failure> {
+        self.wait_until("every call ends", limit, |cluster| cluster.open_calls() == 0)?;
+        let is_idle = |cluster: &Cluster| cluster.open_transactions() == 0;
+        self.wait_until("every transaction ends", timeout, is_idle)?;
+        let latest = self.cluster.latest_timestamp();
+        self.wait_until("every watcher catches up", timeout, |cluster| {
+            cluster.has_watched_until(latest)
+        })?;
+        self.cluster.end_watches();
+        self.wait_until("every command ends", timeout, Cluster::has_no_pending_command)
     }
 
     /// Resolves the locks of crashed clients and collects all garbage, then reads all keys in one

@@ -37,7 +37,7 @@ impl Store {
     pub(crate) fn run<R: Rpc>(&self, request: R) -> R::Response {
         let mut command = match request.parse() {
             Err(refusal) => return R::invalid_request(refusal),
-            Ok(ParsedRequest::Read(read)) => {
+            Ok(ParsedRequest::Read(mut read)) => {
                 let reply = match read.prepare(&self.concurrency) {
                     Err(reply) => reply,
                     Ok(()) => read.read(&self.view()).unwrap(),

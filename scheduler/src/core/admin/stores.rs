@@ -43,6 +43,8 @@ impl Scheduler {
             // The incarnation is cleared; the store's next start registers a new one.
             Some(StoreChange::Restore(_)) => {
                 self.forget_epochs(id, &mut change, now_ms);
+                // The writes since the copy may be lost.
+                self.break_history(&Default::default(), &mut change);
                 vec![metapb::Store { incarnation: 0, ..store.meta.clone() }]
             }
             None => return Err(Error::invalid("change", "must be set")),

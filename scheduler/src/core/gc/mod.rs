@@ -8,6 +8,8 @@
 //!   the current safe point is refused.
 //! - *Reader's barrier*: one that the client library sets by itself, for any client. So it has
 //!   bounds: a short time to live, half of all barriers, and one day beyond the life time.
+//! - *Follower's barrier*: that of a continuous backup ([`FollowerBarrier`]). It stays when its
+//!   process dies, to show how much would be lost. So it holds no longer than a reader's.
 //! - *Collector*: a client that advances the safe point through PD's calls. It expects the versions
 //!   since its last target, so the automatic safe point waits there for its next call. It is kept
 //!   as a barrier with a reserved name, which earlier versions store and ignore.
@@ -25,10 +27,13 @@ mod states;
 
 use std::collections::BTreeMap;
 
-use proto::barriers::{COLLECTOR, READER_PREFIX, RENEWED_TTL_SECONDS};
+use proto::barriers::{
+    COLLECTOR, FOLLOWER_PREFIX, FollowerBarrier, READER_PREFIX, RENEWED_TTL_SECONDS,
+};
 use proto::flotillapb::gc_request::Change as GcChange;
 use proto::flotillapb::{self, GcProgress, GcRequest, GcResponse};
 use proto::ids::StoreId;
+use proto::kvrpcpb::KeyRange;
 use proto::limits::LOGICAL_BITS;
 
 use super::Scheduler;
@@ -89,7 +94,9 @@ impl Barriers {
         let oldest_reader = aged.saturating_sub(READER_HOLD_MS_MAX << LOGICAL_BITS);
         let holding =
             self.0.iter().filter(|(name, barrier)| barrier.until_ms > now_ms && *name != COLLECTOR);
-        let held = holding.map(|(name, barrier)| match name.starts_with(READER_PREFIX) {
+        let is_bounded =
+            |name: &str| [READER_PREFIX, FOLLOWER_PREFIX].iter().any(|kind| name.starts_with(kind));
+        let held = holding.map(|(name, barrier)| match is_bounded(name) {
             true => (name.as_str(), barrier.timestamp.max(oldest_reader)),
             false => (name.as_str(), barrier.timestamp),
         });
@@ -106,6 +113,16 @@ impl Barriers {
     fn collector_target(&self, now_ms: u64) -> u64 {
         let awaited = |barrier: &&Barrier| barrier.until_ms > now_ms && barrier.until_ms < u64::MAX;
         self.0.get(COLLECTOR).filter(awaited).map_or(u64::MAX, |barrier| barrier.timestamp)
+    }
+
+    /// The barriers after a break in the history of a range of user keys.
+    fn after_break(&self, range: &KeyRange) -> Barriers {
+        let renamed = |(name, barrier): (&String, &Barrier)| {
+            let follower = FollowerBarrier::parse(name);
+            let follower = follower.map(|one| one.after_break(&range.start_key, &range.end_key));
+            (follower.map_or(name.clone(), |follower| follower.name()), *barrier)
+        };
+        Barriers(self.0.iter().map(renamed).collect())
     }
 
     /// Refuses a new barrier of this name if there are too many.
@@ -250,9 +267,22 @@ impl Scheduler {
                 }
                 change
             }
+            Some(GcChange::HistoryBreak(range)) => {
+                let mut change = Change::default();
+                self.break_history(range, &mut change);
+                change
+            }
         };
         let response = self.response_after(&change, now_ms);
         Ok((change, response))
+    }
+
+    /// Ends the continuous backups that overlap a range of user keys.
+    pub(super) fn break_history(&self, range: &KeyRange, change: &mut Change) {
+        let barriers = self.barriers.after_break(range);
+        if barriers != self.barriers {
+            change.put(Record::Barriers(barriers.record()));
+        }
     }
 
     fn too_late(&self, barrier: &str) -> Error {

@@ -335,3 +335,22 @@ fn the_barriers_of_readers_have_bounds() {
     assert!(core.set_barrier(b"reader/more", 1, 1, NOW).is_err());
     assert!(barrier(&mut core, "reader/old", 1, 1) && barrier(&mut core, "backup", 1, 1));
 }
+
+#[test]
+fn a_break_in_history_renames_the_followers_of_its_range_and_they_hold_for_a_day() {
+    let mut core = core();
+    let names =
+        [b"a", b"m"].map(|prefix| FollowerBarrier::new(prefix[0].into(), at(NOW), prefix).name());
+    names.iter().for_each(|name| assert!(barrier(&mut core, name, at(NOW), i64::MAX)));
+    let range = KeyRange { start_key: "k".into(), end_key: "n".into() };
+    let request = GcRequest { change: Some(GcChange::HistoryBreak(range)), ..GcRequest::default() };
+    let (change, _) = core.gc(&request, NOW).unwrap();
+    core.apply(change, NOW);
+    let left = Vec::from_iter(core.barriers(NOW).barriers.into_iter().map(|barrier| barrier.name));
+    assert_eq!(left, [format!("follow/109/{}/ended", at(NOW)), names[0].clone()]);
+    assert!(core.gc(&request, NOW).unwrap().0.puts.is_empty(), "nothing is left to write");
+    for (later_ms, held_at) in [(24 * HOUR_MS, NOW), (25 * HOUR_MS + LIFE_MS, NOW + HOUR_MS)] {
+        let now = NOW + later_ms;
+        assert_eq!(core.barriers.lowest(core.aged(now), now), at(held_at));
+    }
+}

@@ -37,6 +37,7 @@ fn by_content(path: &str) -> Option<RequiredRole> {
                 let is_reader = barrier.name.starts_with(READER_PREFIX);
                 Some(if is_reader { Role::Restricted } else { Role::Client })
             }
+            GcRequest { change: Some(Change::HistoryBreak(_)), .. } => Some(Role::Client),
             GcRequest { change, .. } => admin_if(change.is_some()),
         },
         _ => return None,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use proto::boundary::least_for;
 use proto::codec::encode;
-use proto::kvrpcpb;
+use proto::{flotillapb, kvrpcpb};
 
 use super::cache::Route;
 use super::route_key::RouteKey;
@@ -58,6 +58,8 @@ pub enum Command {
     ScanLock(kvrpcpb::ScanLockRequest),
     /// Removes all versions and locks of a range, within one region.
     DeleteRange(kvrpcpb::DeleteRangeRequest),
+    /// Reads one page of the changes between two timestamps, within one region.
+    Changes(flotillapb::ChangesRequest),
 }
 
 /// The answer of a region to a command. Region errors are handled earlier.
@@ -79,6 +81,7 @@ pub enum Answer {
     Mvcc(kvrpcpb::MvccGetByKeyResponse),
     ScanLock(kvrpcpb::ScanLockResponse),
     DeleteRange(kvrpcpb::DeleteRangeResponse),
+    Changes(flotillapb::ChangesResponse),
 }
 
 impl Command {
@@ -134,6 +137,7 @@ impl Command {
             Command::Get(r) => &mut r.context,
             Command::BatchGet(r) => &mut r.context,
             Command::Scan(r) => &mut r.context,
+            Command::Changes(r) => &mut r.context,
             _ => return,
         };
         let context = context.get_or_insert_default();
@@ -181,6 +185,7 @@ impl Command {
             Command::Scan(r) => Some((&r.start_key, &r.end_key)),
             Command::ScanLock(r) => Some((&r.start_key, &r.end_key)),
             Command::DeleteRange(r) => Some((&r.start_key, &r.end_key)),
+            Command::Changes(r) => Some((&r.start_key, &r.end_key)),
             _ => None,
         }
     }
@@ -190,7 +195,10 @@ impl Command {
         match self {
             Command::Get(r) => vec![&r.key],
             Command::BatchGet(r) => r.keys.iter().collect(),
-            Command::Scan(_) | Command::ScanLock(_) | Command::DeleteRange(_) => Vec::new(),
+            Command::Scan(_)
+            | Command::ScanLock(_)
+            | Command::DeleteRange(_)
+            | Command::Changes(_) => Vec::new(),
             Command::Prewrite(r) => r.mutations.iter().map(|m| &m.key).collect(),
             Command::Commit(r) => r.keys.iter().collect(),
             Command::BatchRollback(r) => r.keys.iter().collect(),

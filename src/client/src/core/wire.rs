@@ -305,6 +305,7 @@ fn encode_command(command: &Command, context: Context) -> RequestCmd {
         Command::Mvcc(r) => with_context!(r, MvccGetByKey),
         Command::ScanLock(r) => with_context!(r, ScanLock),
         Command::DeleteRange(r) => with_context!(r, DeleteRange),
+        Command::Changes(r) => with_context!(r, Changes),
     }
 }
 
@@ -333,6 +334,7 @@ fn decode_answer(response: ResponseCmd) -> Option<Attempt> {
         ResponseCmd::MvccGetByKey(r) => answer!(r, Mvcc),
         ResponseCmd::ScanLock(r) => answer!(r, ScanLock),
         ResponseCmd::DeleteRange(r) => answer!(r, DeleteRange),
+        ResponseCmd::Changes(r) => answer!(r, Changes),
         _ => return None,
     })
 }

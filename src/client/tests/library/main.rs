@@ -13,3 +13,4 @@ mod published_names;
 #[path = "../../src/test_server.rs"]
 mod test_server;
 mod transactions;
+mod watches;

@@ -5,7 +5,10 @@
 use admission::Caller;
 use bytes::Bytes;
 use proto::flotillapb::mutation::Op;
-use proto::flotillapb::{AppendRequest, CompareAndSwapRequest, OpenSessionRequest, WriteRequest};
+use proto::flotillapb::{
+    AppendRequest, ChangesRequest, CompareAndSwapRequest, OpenSessionRequest, WaitForWriteRequest,
+    WriteRequest,
+};
 use proto::kvrpcpb::*;
 use security::Rights;
 
@@ -97,7 +100,8 @@ data_access! { reads: true, |r, rights|
     RawGetRequest | RawGetKeyTtlRequest => rights.covers_key(&r.key),
     GetRequest | MvccGetByKeyRequest => rights.covers_key(&r.key),
     RawBatchGetRequest | BatchGetRequest => keys(rights, &r.keys),
-    ScanLockRequest => rights.covers_range(&r.start_key, &r.end_key),
+    ScanLockRequest | ChangesRequest | WaitForWriteRequest =>
+        rights.covers_range(&r.start_key, &r.end_key),
     RawBatchScanRequest | RawChecksumRequest => ranges(rights, &r.ranges),
     // Readers need the following requests to get past locks; `restricted_resolve` makes them safe.
     CheckTxnStatusRequest => rights.covers_key(&r.primary_key),

@@ -45,7 +45,7 @@ pub(crate) trait RegionRead: Sized + Send + 'static {
     /// Transactional reads raise `max_ts` and check the locks in memory, so that no transaction
     /// commits below the read's timestamp later. Must happen before the snapshot is taken. Returns
     /// the response if a lock conflicts.
-    fn check_memory_locks(&self, _memory: &ConcurrencyManager) -> Option<Self::Response> {
+    fn check_memory_locks(&mut self, _memory: &ConcurrencyManager) -> Option<Self::Response> {
         None
     }
 
@@ -98,6 +98,9 @@ pub(crate) trait ClusterOperations: Send + Sync + 'static {
     /// Destroys a range; an empty `end` is unbounded. The future ends when the range is gone, or
     /// with the reason why a part is left.
     fn destroy(&self, start: Bytes, end: Bytes) -> ClusterFuture;
+
+    /// Tells the scheduler that a range changes without leaving versions.
+    fn report_history_break(&self, start: Bytes, end: Bytes) -> ClusterFuture;
 
     /// A client for raw requests. It knows regions in the exact view.
     fn raw_client(&self) -> BoxFuture<'static, client::Result<client::Client>>;
@@ -242,7 +245,9 @@ impl KvHandlers {
         let (handlers, view) = (self.clone(), header.view);
         let range_deletion = deleted_cf(&request).map(|cf| (cf, Box::new(header.clone())));
         let awaits_outcome = !H::IS_REPEATABLE && !sink.client().knows_undetermined();
+        let written = self.txn_runner.watched_ranges().written_by(&request);
         let reply = Reply::new(move |outcome| {
+            handlers.txn_runner.watched_ranges().wake(&written);
             if let (Some((cf, header)), Err(error @ RegionError::EpochNotMatch { .. })) =
                 (range_deletion, &outcome)
             {

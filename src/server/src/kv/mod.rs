@@ -9,6 +9,7 @@
 //! - [`reads`]: leases and read permits. [`long_reads`]: the reads that take too long for a network
 //!   thread.
 //! - [`txn`]: runs transactional commands (latches, lock waits, deadlocks).
+//! - [`watched_ranges`], [`wait_for_write`]: tell watches when their keys were written.
 //! - [`origin`]: who has sent a request. [`sink`]: sends its response to a unary call or into a
 //!   stream. [`response_errors`]: the errors in a response.
 //!
@@ -38,5 +39,7 @@ mod tests;
 pub(crate) mod txn;
 mod txn_reads;
 mod txn_requests;
+mod wait_for_write;
+mod watched_ranges;
 
 pub(crate) use self::handlers::KvHandlers;

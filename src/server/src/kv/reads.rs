@@ -41,7 +41,7 @@ impl KvHandlers {
     pub(super) fn read_granted<H: RegionRead>(
         &self,
         header: RequestHeader,
-        handler: H,
+        mut handler: H,
         sink: impl ResponseSink<H::Response>,
     ) {
         if let Some(response) = handler.check_memory_locks(self.txn_runner.concurrency()) {

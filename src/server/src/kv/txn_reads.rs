@@ -1,4 +1,4 @@
-//! Transactional reads: `KvGet`, `KvBatchGet`, `KvScan`, `KvScanLock`, `MvccGetByKey`.
+//! Transactional reads: `KvGet`, `KvBatchGet`, `KvScan`, `KvScanLock`, `MvccGetByKey`, `Changes`.
 //!
 //! A read first raises `max_ts` and checks the locks in memory, then takes its snapshot under a
 //! lease or a read permit, like any other read.
@@ -16,8 +16,9 @@ use std::sync::Arc;
 use proto::codec;
 use proto::kvrpcpb::KvPair;
 use txn::command::Reply;
-use txn::concurrency::ConcurrencyManager;
+use txn::concurrency::{Concurrency, ConcurrencyManager};
 use txn::read::{ROWS_BYTES_MAX, Read, is_full_page, row_bytes};
+use txn::recent_commits::RecentCommits;
 use txn::reply::Pair;
 use txn::wire::Rpc;
 use txn::{KeyError, RegionSnapshot};
@@ -33,12 +34,14 @@ use crate::limits::InvalidRequest;
 pub(super) struct TxnRead<R> {
     read: Read,
     counters: Arc<Counters>,
+    /// This is set for a read of changes.
+    recent_commits: Option<Arc<RecentCommits>>,
     request: PhantomData<fn() -> R>,
 }
 
 impl<R> TxnRead<R> {
     pub(super) fn new(read: Read, counters: Arc<Counters>) -> TxnRead<R> {
-        TxnRead { read, counters, request: PhantomData }
+        TxnRead { read, counters, recent_commits: None, request: PhantomData }
     }
 }
 
@@ -49,16 +52,22 @@ where
 {
     type Response = R::Response;
 
-    fn check_memory_locks(&self, concurrency: &ConcurrencyManager) -> Option<R::Response> {
+    fn check_memory_locks(&mut self, concurrency: &ConcurrencyManager) -> Option<R::Response> {
+        if let Read::Changes(_) = self.read {
+            self.recent_commits = Some(concurrency.recent_commits().clone());
+        }
         self.read.prepare(concurrency).err().map(R::respond)
     }
 
     fn run(&self, reader: &RegionReader<'_>) -> Result<R::Response, ReadError> {
         let bytes_max = reader.reply_bytes_max();
-        let view = match &self.read {
+        let mut view = match &self.read {
             Read::Get(_) => reader.txn_view(),
             _ => reader.paced_txn_view(),
         };
+        if let Some(recent) = &self.recent_commits {
+            view = view.with_recent_commits(recent.clone(), reader.leadership());
+        }
         let mut reserved = Ok(());
         let mut reserve = |bytes| {
             reserved = match self.read {

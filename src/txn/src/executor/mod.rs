@@ -30,6 +30,8 @@
 //!    refused with an error that makes clients back off and retry; a command that would have to
 //!    wait gets its `locked` reply at once. Waiting commands have a limit of their own: otherwise
 //!    they could keep out the commit that they wait for.
+//! 6. Applied changes reach [`crate::recent_commits`] before their command replies, and before its
+//!    latches and memory locks are released.
 //!
 //! # Leadership
 //! A snapshot belongs to one [`Leadership`]; the write carries it, and the store refuses the write
@@ -208,7 +210,7 @@ impl<T, E, H> Executor<T, E, H> {
                     self.applied(id, next, changed);
                 } else {
                     let task = self.running(id);
-                    task.stage = Stage::Writing(next, changed);
+                    task.stage = Stage::Writing(next, changed, (leadership, modifies.clone()));
                     let target = task.target.clone();
                     self.effects.push(Effect::Write {
                         id,
@@ -256,12 +258,16 @@ impl<T, E, H> Executor<T, E, H> {
     /// The changes were applied, or failed, or their outcome is unknown.
     pub fn on_written(&mut self, id: CommandId, result: Result<(), E>) -> Vec<Effect<T, E, H>> {
         let task = self.task(id);
-        let Stage::Writing(next, changed) = std::mem::replace(&mut task.stage, Stage::Running)
+        let Stage::Writing(next, changed, (leadership, modifies)) =
+            std::mem::replace(&mut task.stage, Stage::Running)
         else {
             unreachable!("{id:?} was not being written");
         };
         match result {
-            Ok(()) => self.applied(id, next, changed),
+            Ok(()) => {
+                self.concurrency.recent_commits().record(leadership, &modifies);
+                self.applied(id, next, changed);
+            }
             Err(error) => {
                 self.finish(id, CommandResult::WriteFailed(error), LockChanges::default())
             }

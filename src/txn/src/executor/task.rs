@@ -8,6 +8,7 @@ use engine::{Cf, Op};
 
 use super::{CommandId, Effect};
 use crate::command::{Command, Next, ReleasedLock, Reply};
+use crate::concurrency::Leadership;
 use crate::key::Key;
 use crate::modify::Modifies;
 use crate::record::Lock;
@@ -42,7 +43,7 @@ pub(super) enum Stage {
     /// The command waits for a timestamp of the scheduler.
     Syncing,
     /// The changes are being replicated; the fields say what follows them.
-    Writing(Next, LockChanges),
+    Writing(Next, LockChanges, (Leadership, Modifies)),
     /// The command waits for a lock, and gets this reply if the wait times out.
     Waiting(Reply),
 }

@@ -9,9 +9,11 @@
 //! because versions that it should see may be gone. A read at [`TimeStamp::MAX`] sees the newest
 //! committed version and does not raise `max_ts`.
 
+mod changes;
 mod points;
 mod ranges;
 
+pub use changes::Changes;
 pub use points::{BatchGet, Get, MvccGet};
 pub use ranges::{Scan, ScanLock};
 
@@ -32,6 +34,7 @@ pub enum Read {
     ScanLock(ScanLock),
     /// All records of a key, for debugging.
     Mvcc(MvccGet),
+    Changes(Changes),
 }
 
 /// A read of many rows stops after the row that exceeds this size, whatever the limit of the
@@ -82,6 +85,7 @@ impl Read {
             Self::Scan(_) => "scan",
             Self::ScanLock(_) => "scan_lock",
             Self::Mvcc(_) => "mvcc",
+            Self::Changes(_) => "changes",
         }
     }
 
@@ -93,12 +97,13 @@ impl Read {
             Self::Scan(read) => read.view.ts,
             Self::ScanLock(read) => read.max_ts,
             Self::Mvcc(_) => TimeStamp::MAX,
+            Self::Changes(read) => read.up_to,
         }
     }
 
     /// Raises `max_ts` and checks the memory locks. Must run before the snapshot is taken. An error
     /// is the final reply.
-    pub fn prepare(&self, concurrency: &dyn Concurrency) -> Result<(), Reply> {
+    pub fn prepare(&mut self, concurrency: &dyn Concurrency) -> Result<(), Reply> {
         let ts = self.ts();
         if !ts.is_max() {
             concurrency.update_max_ts(ts);
@@ -109,6 +114,10 @@ impl Read {
             Self::Scan(read) => read.prepare(concurrency),
             Self::ScanLock(read) => read.prepare(concurrency),
             Self::Mvcc(_) => Ok(()),
+            Self::Changes(read) => {
+                read.prepare(concurrency);
+                Ok(())
+            }
         }
     }
 
@@ -120,6 +129,7 @@ impl Read {
             Self::Scan(read) => read.read(snapshot),
             Self::ScanLock(read) => read.read(snapshot),
             Self::Mvcc(read) => read.read(snapshot),
+            Self::Changes(read) => read.read(snapshot),
         }
     }
 }

@@ -146,6 +146,12 @@ impl Lock {
         }
     }
 
+    /// The transaction commits above this timestamp. `None`: the lock changes no value.
+    pub fn commits_above(&self) -> Option<TimeStamp> {
+        let changes_value = matches!(self.kind, LockKind::Put | LockKind::Delete);
+        changes_value.then(|| self.start_ts.max(self.min_commit_ts.prev()))
+    }
+
     fn flags(&self) -> u8 {
         let mut flags = 0;
         let mut set = |on: bool, flag: u8| flags |= if on { flag } else { 0 };

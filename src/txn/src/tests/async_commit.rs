@@ -51,7 +51,7 @@ fn read_while_memory_locks_are_inserted(one_pc: bool) {
     let met = std::rc::Rc::new(Cell::new(false));
     let (reader, saw) = (read.clone(), met.clone());
     *store.concurrency.on_memory_lock.borrow_mut() =
-        Some(Box::new(move |concurrency| saw.set(reader.prepare(concurrency).is_err())));
+        Some(Box::new(move |concurrency| saw.set(reader.clone().prepare(concurrency).is_err())));
     let reply =
         store.prewrite(Prewrite { try_one_pc: one_pc, ..async_prewrite(&["k"], 10) }).unwrap();
     let commit_ts = reply.min_commit_ts.max(reply.one_pc_commit_ts);
@@ -87,7 +87,7 @@ fn memory_locks_exist_until_the_write_is_applied() {
         }),
         Read::ScanLock(ScanLock { range: KeyRange::all(), max_ts: 100.into(), limit: 9 }),
     ] {
-        assert!(read.prepare(&store.concurrency).is_err(), "{read:?}");
+        assert!(read.clone().prepare(&store.concurrency).is_err(), "{read:?}");
     }
     store.apply(&command, done);
     assert_eq!(store.get("k", 100).unwrap(), "v");

@@ -97,7 +97,7 @@ fn a_reply_that_is_larger_than_its_request_needs_memory() {
         }),
     ] {
         let process = |bytes| {
-            let snapshot = store.snapshot().with_reply_memory(std::sync::Arc::new(Granted(bytes)));
+            let snapshot = store.snapshot().with_reply_memory(Arc::new(Granted(bytes)));
             command.process(&snapshot, &store.concurrency)
         };
         assert_eq!(process(1999), Err(crate::Error::NoMemory), "{}", command.name());

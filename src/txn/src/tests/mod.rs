@@ -5,6 +5,7 @@
 //! in between use [`Store::decide`] and [`Store::apply`].
 
 mod async_commit;
+mod changes;
 mod cost;
 mod garbage;
 mod history;
@@ -17,17 +18,19 @@ mod txn_status;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use engine::{Cf, Engine, KeyRange};
 use engine::{Op, mem::MemEngine};
 
 use crate::command::*;
-use crate::concurrency::Concurrency;
+use crate::concurrency::{Concurrency, Leadership};
 use crate::key::Key;
 use crate::key_error::{Assertion, KeyError};
 use crate::mvcc::ReadView;
 use crate::read::{BatchGet, Get, Read, Scan, ScanLock};
+use crate::recent_commits::RecentCommits;
 use crate::record::{Lock, Write};
 use crate::region_snapshot::RegionSnapshot;
 use crate::time_stamp::TimeStamp;
@@ -41,6 +44,7 @@ struct ConcurrencyManager {
     locks: RefCell<BTreeMap<Key, Lock>>,
     /// Called when a memory lock is inserted, to run a reader at that moment.
     on_memory_lock: RefCell<Option<OnMemoryLock>>,
+    recent_commits: Arc<RecentCommits>,
 }
 
 impl Concurrency for ConcurrencyManager {
@@ -81,7 +85,14 @@ impl Concurrency for ConcurrencyManager {
         let found = locks.iter().find(|(key, lock)| inside(key) && wanted(key, lock))?;
         Some((found.0.clone(), found.1.clone()))
     }
+
+    fn recent_commits(&self) -> &Arc<RecentCommits> {
+        &self.recent_commits
+    }
 }
+
+const LEADERSHIP: Leadership =
+    Leadership { region: proto::ids::RegionId::new(1), term: 1, version: 1 };
 
 struct Store {
     engine: MemEngine,
@@ -132,6 +143,7 @@ impl Store {
         }
         assert!(done.modifies.deleted_range().is_none_or(|r| command.latch_range() == Some(r)));
         self.engine.write(&done.modifies.to_batch()).unwrap();
+        self.concurrency.recent_commits.record(LEADERSHIP, &done.modifies);
         self.safe_point.set(self.safe_point.get().max(done.safe_point));
         done.memory_locks.iter().for_each(|key| self.concurrency.remove_memory_lock(key));
         self.released.borrow_mut().extend(done.released);
@@ -159,7 +171,7 @@ impl Store {
         }
     }
 
-    fn read(&self, read: Read) -> Reply {
+    fn read(&self, mut read: Read) -> Reply {
         match read.prepare(&self.concurrency) {
             Err(reply) => reply,
             Ok(()) => read.read(&self.snapshot()).unwrap(),

@@ -67,6 +67,7 @@ impl Read {
     pub fn latest_timestamp(&self) -> (&'static str, TimeStamp) {
         match self {
             Self::ScanLock(read) => latest([("max_version", read.max_ts)]),
+            Self::Changes(read) => latest([("up_to", read.up_to)]),
             _ => latest([("version", self.ts())]),
         }
     }

@@ -45,6 +45,9 @@ pub struct TxnConfig {
     pub collection: Option<Nanos>,
     /// Garbage collections whose safe point may exceed the start of running readers, per mille.
     pub past_readers_per_mille: u64,
+    pub watchers: usize,
+    /// Mean pause of a watcher between two rounds.
+    pub watch_pause: Nanos,
 }
 
 impl TxnConfig {
@@ -71,6 +74,8 @@ impl TxnConfig {
             probe_per_mille: 0,
             collection: None,
             past_readers_per_mille: 0,
+            watchers: 0,
+            watch_pause: Nanos::millis(20),
         }
     }
 
@@ -122,6 +127,8 @@ impl TxnConfig {
             collection: rng.chance(600).then(|| election.times(rng.between(4, 20))),
             past_readers_per_mille: *rng.pick(&[0, 200, 1000]),
             table_per_mille: *rng.pick(&[0, 0, 200]),
+            watchers: *rng.pick(&[0, 1, 2]) * usize::from(clients > 0),
+            watch_pause: *rng.pick(&[Nanos::millis(10), Nanos::millis(50), election.times(2)]),
         }
     }
 }

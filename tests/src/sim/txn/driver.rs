@@ -5,6 +5,7 @@ use client::core::txn::commit::{self, Commit};
 use client::core::txn::execution::Outcome;
 use client::core::txn::heart_beat::HeartBeat;
 use client::core::txn::resolve_locks::ResolveLockPage;
+use client::core::txn::watch::{Change, Feed, Round};
 use client::core::txn::{Acquire, Execution, Machine, Next, Task, TaskId, TaskOutput, acquire};
 use client::core::{
     Attempt, Call, Core, Instant, Reply, RouteKey, SchedulerRequest, Settings, Step, StoreRequest,
@@ -56,11 +57,11 @@ pub enum AnyMachine {
     Commit(Box<Commit>),
     Beat(Box<HeartBeat>),
     LockPage(Box<ResolveLockPage>),
+    Round(Box<Round>),
 }
 
 #[derive(Debug)]
 #[expect(missing_docs, reason = "one for each kind of work")]
-#[expect(clippy::large_enum_variant, reason = "taken apart at once, never kept")]
 pub enum MachineOutput {
     Asked(Result<u64>),
     Rested,
@@ -69,6 +70,7 @@ pub enum MachineOutput {
     Committed(commit::CommitOutcome),
     Beaten(Result<()>),
     Resolved(<ResolveLockPage as Machine>::Output),
+    Watched(Feed, Result<Vec<Change>>),
 }
 
 macro_rules! each {
@@ -81,6 +83,7 @@ macro_rules! each {
             AnyMachine::Commit($machine) => $call,
             AnyMachine::Beat($machine) => $call,
             AnyMachine::LockPage($machine) => $call,
+            AnyMachine::Round($machine) => $call,
         }
     };
 }
@@ -95,6 +98,10 @@ impl AnyMachine {
             AnyMachine::Commit(commit) => MachineOutput::Committed(commit.finish()),
             AnyMachine::Beat(beat) => MachineOutput::Beaten(beat.finish()),
             AnyMachine::LockPage(page) => MachineOutput::Resolved(page.finish()),
+            AnyMachine::Round(round) => {
+                let (feed, changes) = round.finish();
+                MachineOutput::Watched(feed, changes)
+            }
         }
     }
 }

@@ -31,6 +31,8 @@ pub struct TxnCounts {
     pub destroyed: u64,
     /// Requests that another client library could have sent.
     pub probes: u64,
+    /// Changes that watchers have delivered.
+    pub watched: u64,
 }
 
 #[derive(Debug, Default)]

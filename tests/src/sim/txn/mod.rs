@@ -19,9 +19,9 @@
 //!
 //! # Files
 //! `keys`, `operation`: the keys and what is done to them. `probe`: requests of other
-//! client libraries. `driver`, `client`, `collector`: clients and garbage collection. `history`:
-//! the recorded transactions. `wire`, `node`: the store's side. The effects are in
-//! `cluster/transactions/`.
+//! client libraries. `driver`, `client`, `watcher`, `collector`: clients, watches and garbage
+//! collection. `history`: the recorded transactions. `wire`, `node`: the store's side. The effects
+//! are in `cluster/transactions/`.
 
 pub mod client;
 pub mod collector;
@@ -31,6 +31,7 @@ pub mod keys;
 pub mod node;
 pub mod operation;
 pub mod probe;
+pub mod watcher;
 pub mod wire;
 
 pub use history::TxnHistory;

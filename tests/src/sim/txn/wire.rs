@@ -6,6 +6,7 @@
 use client::core::txn::{Answer, Command};
 use engine::KeyRange;
 use proto::codec;
+use proto::flotillapb::ChangesRequest;
 use proto::kvrpcpb::{
     BatchGetRequest, BatchRollbackRequest, CheckSecondaryLocksRequest, CheckTxnStatusRequest,
     CommitRequest, DeleteRangeResponse, GetRequest, MvccGetByKeyRequest, PessimisticLockRequest,
@@ -87,6 +88,7 @@ pub fn admit(body: RequestBody) -> Admitted {
         Command::Get(r) => rpc!(r: GetRequest, Get),
         Command::BatchGet(r) => rpc!(r: BatchGetRequest, BatchGet),
         Command::Scan(r) => rpc!(r: ScanRequest, Scan),
+        Command::Changes(r) => rpc!(r: ChangesRequest, Changes),
         Command::Mvcc(r) => rpc!(r: MvccGetByKeyRequest, Mvcc),
         Command::Prewrite(r) => rpc!(r: PrewriteRequest, Prewrite),
         Command::Commit(r) => rpc!(r: CommitRequest, Commit),

@@ -35,6 +35,7 @@ pub mod machine;
 pub mod region_fanout;
 pub mod resolve_locks;
 pub mod resolver;
+pub mod watch;
 
 pub use super::txn_command::{Answer, Command};
 pub use acquire::Acquire;

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proto::boundary::{first_key_from, least_for};
 use proto::codec::encode;
+use proto::flotillapb::ChangesRequest;
 use proto::ids::RegionId;
 use proto::kvrpcpb::{
     BatchGetRequest, BatchRollbackRequest, CheckSecondaryLocksRequest, CommitRequest,
@@ -213,7 +214,7 @@ const _: () = assert!(KEYS_MAX <= BATCH_GET_KEYS_MAX && KEYS_MAX <= BATCH_OPS_MA
 
 /// The task that has to look up regions before a command can be split.
 #[derive(Debug, PartialEq)]
-struct MissingRegions(Task);
+pub(super) struct MissingRegions(pub(super) Task);
 
 impl From<LookupRange> for MissingRegions {
     fn from(wanted: LookupRange) -> MissingRegions {
@@ -240,6 +241,10 @@ fn split(command: &Command, regions: &mut RegionCache) -> Result<Vec<Command>, M
         Command::DeleteRange(r) => {
             let end_key = end_within(&r.start_key, &r.end_key, regions)?;
             vec![Command::DeleteRange(DeleteRangeRequest { end_key, ..r.clone() })]
+        }
+        Command::Changes(r) => {
+            let end_key = end_within(&r.start_key, &r.end_key, regions)?;
+            vec![Command::Changes(ChangesRequest { end_key, ..r.clone() })]
         }
         Command::ResolveLock { request, .. } if request.keys.is_empty() => vec![command.clone()],
         Command::Prewrite(_) => split_prewrite(command, regions)?,
@@ -287,7 +292,7 @@ fn clip(page: &ScanRequest, regions: &mut RegionCache) -> Result<Command, Missin
 }
 
 /// The end of [lower, upper) clipped to the region that contains `lower`.
-fn end_within(
+pub(super) fn end_within(
     lower: &Bytes,
     upper: &Bytes,
     regions: &mut RegionCache,

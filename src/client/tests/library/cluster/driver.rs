@@ -107,6 +107,10 @@ impl<M: Machine> MachineDriver<M> {
         false
     }
 
+    pub(crate) fn task_count(&self) -> usize {
+        self.tasks.len()
+    }
+
     /// Runs the machine until it is done.
     pub(crate) fn finish(mut self, cluster: &mut Cluster, core: &mut Core) -> M::Output {
         while !self.step(cluster, core) {

@@ -57,6 +57,7 @@ impl Cluster {
             RequestCmd::Get(r) => ResponseCmd::Get(self.respond(r.context.clone(), r)),
             RequestCmd::BatchGet(r) => ResponseCmd::BatchGet(self.respond(r.context.clone(), r)),
             RequestCmd::Scan(r) => ResponseCmd::Scan(self.respond(r.context.clone(), r)),
+            RequestCmd::Changes(r) => ResponseCmd::Changes(self.respond(r.context.clone(), r)),
             RequestCmd::Prewrite(r) => ResponseCmd::Prewrite(self.respond(r.context.clone(), r)),
             RequestCmd::Commit(r) => ResponseCmd::Commit(self.respond(r.context.clone(), r)),
             RequestCmd::BatchRollback(r) => {
@@ -111,7 +112,7 @@ impl Cluster {
         };
         let mut command = match request.parse() {
             Err(refusal) => panic!("a store would refuse it: {refusal}"),
-            Ok(ParsedRequest::Read(read)) => {
+            Ok(ParsedRequest::Read(mut read)) => {
                 if let Err(reply) = read.prepare(&self.locking.concurrency) {
                     return Ok(R::respond(reply));
                 }

@@ -20,8 +20,9 @@ use prost::Message;
 use proto::errorpb;
 use proto::flotillapb::kv_server::Kv;
 use proto::flotillapb::{
-    AppendRequest, AppendResponse, CompareAndSwapRequest, CompareAndSwapResponse,
-    OpenSessionRequest, OpenSessionResponse, WriteRequest, WriteResponse,
+    AppendRequest, AppendResponse, ChangesRequest, ChangesResponse, CompareAndSwapRequest,
+    CompareAndSwapResponse, OpenSessionRequest, OpenSessionResponse, WaitForWriteRequest,
+    WaitForWriteResponse, WriteRequest, WriteResponse,
 };
 use proto::kvrpcpb::*;
 use proto::tikvpb::batch_commands_request::request::Cmd;
@@ -397,6 +398,15 @@ requests! {
             unary: open_session(OpenSessionRequest) -> OpenSessionResponse,
             handler: KvHandlers::write::<OpenSession>, class: Other, errors: result,
             stream: OpenSession,
+        }
+        Changes {
+            unary: changes(ChangesRequest) -> ChangesResponse,
+            handler: KvHandlers::command, class: Other, errors: key_error, stream: Changes,
+        }
+        WaitForWrite {
+            unary: wait_for_write(WaitForWriteRequest) -> WaitForWriteResponse,
+            handler: KvHandlers::wait_for_write, class: Other, errors: text,
+            stream: WaitForWrite, short: true,
         }
     }
 

@@ -45,6 +45,7 @@ use self::deadlock_detection::{DeadlockDetection, WaitEvent};
 use self::scheduler_timestamps::{SchedulerClock, TimestampOracle};
 use self::worker::Job;
 use super::origin::Allowance;
+use super::watched_ranges::{WatchedRanges, Written};
 use crate::backend::ReadError;
 use crate::backend::{Backend, RegionReader};
 use crate::counters::Counters;
@@ -77,6 +78,7 @@ struct Inner {
     wait_clock: WaitClock,
     counters: Arc<Counters>,
     jobs: Sender<Job>,
+    watched_ranges: Arc<WatchedRanges>,
 }
 
 /// The monotonic time by which lock waits end; tests replace it.
@@ -118,6 +120,7 @@ impl TxnRunner {
             wait_clock,
             counters,
             jobs,
+            watched_ranges: Arc::default(),
         });
         let jobs = inner.jobs.clone();
         inner.detection.start(Box::new(move |deadlock| {
@@ -130,6 +133,10 @@ impl TxnRunner {
 
     pub(crate) fn concurrency(&self) -> &ConcurrencyManager {
         &self.0.concurrency
+    }
+
+    pub(super) fn watched_ranges(&self) -> &Arc<WatchedRanges> {
+        &self.0.watched_ranges
     }
 
     pub(super) fn scheduler_clock(&self) -> &Arc<SchedulerClock> {
@@ -287,11 +294,18 @@ impl Inner {
     ) {
         let Leadership { region, term, version } = leadership;
         let header = RequestHeader::in_term(region, version, raft::Term(term));
-        let is_record = |op: &&Op| matches!(op, Op::Put { cf: Cf::Write, .. });
-        let records = modifies.as_slice().iter().filter(is_record).count();
-        if records > 0 {
-            self.counters.future_garbage.add(records as u64);
+        let puts = |wanted: Cf| {
+            modifies.as_slice().iter().filter_map(move |op| match op {
+                Op::Put { cf, key, .. } if *cf == wanted => Some(key.clone()),
+                _ => None,
+            })
+        };
+        let mut records: Vec<_> = puts(Cf::Write).collect();
+        if !records.is_empty() {
+            self.counters.future_garbage.add(records.len() as u64);
         }
+        // A transaction may be committed although its client never replaces these locks.
+        records.extend(puts(Cf::Lock));
         let deleted = modifies.deleted_range().cloned();
         let request = Request::transactional(deleted, modifies.into_vec(), safe_point.get());
         let inner = self.clone();
@@ -300,6 +314,7 @@ impl Inner {
                 .executor
                 .lock()
                 .on_written(id, result.and_then(WriteResult::into_transactional));
+            inner.watched_ranges.wake(&Written::Records(records));
             inner.run_effects(effects, RunOn::Worker);
         });
         let reply = reply.awaiting_outcome(target.1.as_ref().is_some_and(|own| own.awaits_outcome));

@@ -143,6 +143,14 @@ impl ClusterOperations for Arc<ClusterClient> {
         })
     }
 
+    fn report_history_break(&self, start_key: Bytes, end_key: Bytes) -> ClusterFuture {
+        let scheduler = self.scheduler.clone();
+        let change = Change::HistoryBreak(proto::kvrpcpb::KeyRange { start_key, end_key });
+        Box::pin(async move {
+            scheduler.gc(Some(change), false).await.map(drop).map_err(|error| error.to_string())
+        })
+    }
+
     fn raw_client(&self) -> BoxFuture<'static, client::Result<Client>> {
         let cluster = self.clone();
         Box::pin(async move { cluster.client().await.cloned() })

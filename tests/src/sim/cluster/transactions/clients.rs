@@ -26,6 +26,7 @@ impl Cluster {
             let pause = self.txns.rng.around(self.txns.config.think_time);
             self.await_time(Requester::Client(client, at), pause);
         }
+        self.begin_watches();
         self.await_collection();
     }
 
@@ -148,6 +149,9 @@ impl Cluster {
     fn deliver(&mut self, requester: Requester, io_event: IoEvent) -> Result<(), Failure> {
         match requester {
             Requester::Client(client, at) => self.serve_client(client, at, io_event),
+            Requester::Watcher(watcher, step, task) => {
+                self.serve_watcher((watcher, step), (task, io_event))
+            }
             Requester::Resolver(round, task) => self.on_resolver_event(round, task, io_event),
             Requester::Collector(_) if matches!(io_event, IoEvent::Time) => {
                 self.on_collector_event(&requester, None)

@@ -92,6 +92,10 @@ impl Cluster {
 
     /// Start timestamps of the transactions whose locks name each other as the primary.
     pub(super) fn unresolvable_locks(&self) -> Vec<TimeStamp> {
+        self.txns.keys.faulty.iter().filter_map(|pair| self.unresolvable_lock(pair)).collect()
+    }
+
+    pub(super) fn unresolvable_lock(&self, [first, second]: &[Bytes; 2]) -> Option<TimeStamp> {
         let lock = |key: &Bytes| {
             let key = Key::from_user(key);
             let region = self.model.region_of(key.encoded())?;
@@ -99,8 +103,7 @@ impl Cluster {
             let lock = Lock::decode(data.get(&(Cf::Lock, key.encoded().clone()))?).ok()?;
             (!key.is_of(&lock.primary)).then_some(lock.start_ts)
         };
-        let pairs = self.txns.keys.faulty.iter();
-        pairs.filter_map(|[first, second]| lock(first).filter(|_| lock(second).is_some())).collect()
+        lock(first).filter(|_| lock(second).is_some())
     }
 
     /// Locks have been resolved: those that cannot be must have been reported, and hold back only a
@@ -152,6 +155,7 @@ impl Cluster {
             Step::Again => self.await_time(Requester::Collector(round), self.config.tick.times(2)),
             Step::Resolved => {
                 self.check_progress()?;
+                self.txns.safe_point = self.txns.safe_point.max(resolved);
                 let regions = self.regions();
                 let step = self.txns.collector.collect(regions);
                 return self.take_step(step);

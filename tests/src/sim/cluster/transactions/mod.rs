@@ -6,7 +6,8 @@
 //!
 //! # Files
 //! `clients`: requests and events. `commands`, `reads`: the store's side. `waits`: lock waits,
-//! deadlocks, timestamps. `garbage`: the garbage collector. `verdict`: the checks at the end.
+//! deadlocks, timestamps. `garbage`: the garbage collector. `watches`: the watchers. `verdict`: the
+//! checks at the end.
 
 mod clients;
 mod commands;
@@ -14,6 +15,7 @@ mod garbage;
 mod reads;
 mod verdict;
 mod waits;
+mod watches;
 
 use crate::sim::config::SimConfig;
 use crate::sim::config::TxnConfig;
@@ -25,6 +27,7 @@ use crate::sim::txn::TxnHistory;
 use crate::sim::txn::client::{Address, Client};
 use crate::sim::txn::collector::Collector;
 use crate::sim::txn::keys::Keys;
+use crate::sim::txn::watcher::Watcher;
 use crate::sim::txn::wire::TxnRequest;
 use ::client::core::Settings;
 use ::client::core::txn::TaskId;
@@ -40,6 +43,8 @@ pub(super) enum Requester {
     /// The collector's resolver, in this round.
     Resolver(u64, Option<TaskId>),
     Collector(u64),
+    /// A watcher, in this step.
+    Watcher(usize, u64, Option<TaskId>),
     /// A store's executor that needs a timestamp.
     Store(TimestampFetch),
 }
@@ -79,7 +84,12 @@ pub(super) enum Awaited {
 /// All transactional state outside of the stores.
 pub(crate) struct Transactions {
     pub(super) clients: Vec<Client>,
+    watchers: Vec<Watcher>,
+    /// Whether the watchers begin further rounds.
+    watching: bool,
     collector: Collector,
+    /// The highest safe point up to which regions were collected.
+    safe_point: u64,
     /// Number of the collector's round; responses for earlier rounds are dropped.
     round: u64,
     /// Whether the collector makes its last rounds, until there is nothing left to collect.
@@ -112,7 +122,10 @@ impl Transactions {
         let keys = if txn.clients == 0 { Keys::default() } else { Keys::new(layout, txn.keys) };
         Transactions {
             clients: (0..txn.clients as u64).map(|id| Client::new(id, settings)).collect(),
+            watchers: (0..txn.watchers).map(|_| Watcher::new(settings)).collect(),
+            watching: false,
             collector: Collector::new(settings),
+            safe_point: 0,
             round: 0,
             collects_all: false,
             collected_all: false,

@@ -1,6 +1,7 @@
 //! Transactional reads: check the memory locks, get a lease or permit, then take the snapshot.
 
 use super::commands::view;
+use super::watches::compare_pages;
 use crate::sim::cluster::Cluster;
 use crate::sim::invariants::fresh_reads::FreshReads;
 use crate::sim::invariants::{Failure, point_cost};
@@ -13,6 +14,7 @@ use raftstore::error::RegionError;
 use raftstore::local_reader::{ReadMiss, ReadPermit};
 use raftstore::msg::{ReadRequest, StoreMsg};
 use txn::RegionSnapshot;
+use txn::concurrency::{Concurrency, Leadership};
 use txn::read::{Get, MvccGet, Read};
 
 impl Cluster {
@@ -20,7 +22,7 @@ impl Cluster {
         &mut self,
         store: usize,
         ask: TxnRequest,
-        (read, respond): (Read, Respond),
+        (mut read, respond): (Read, Respond),
     ) -> Result<(), Failure> {
         let TxnRequest { attempt, header, position, .. } = ask;
         let (process, now) = (&self.processes[store], self.queue.now());
@@ -37,7 +39,7 @@ impl Cluster {
             |grant| view(engine.as_ref(), grant),
         );
         match taken {
-            Ok((_, view)) => self.answer_read(store, &read, "lease", &view),
+            Ok(taken) => self.answer_read(store, &read, "lease", taken),
             Err(ReadMiss::Refused(error)) => {
                 self.reply_to(attempt, ClientReply::Error(error));
                 Ok(())
@@ -62,7 +64,7 @@ impl Cluster {
     ) -> Result<(), Failure> {
         let engine = self.processes[store].engine();
         match permit.read_granted(|grant| view(engine.as_ref(), grant)) {
-            Ok((_, view)) => self.answer_read(store, read, "permit", &view),
+            Ok(taken) => self.answer_read(store, read, "permit", taken),
             Err(error) => {
                 self.reply_to(read.attempt, ClientReply::Error(error));
                 Ok(())
@@ -75,7 +77,7 @@ impl Cluster {
         store: usize,
         read: &TxnRead,
         by: &str,
-        view: &RegionSnapshot,
+        (leadership, view): (Leadership, RegionSnapshot),
     ) -> Result<(), Failure> {
         let region = read.region.get();
         let applied = self.apply_state(store, region).applied_index.0;
@@ -85,11 +87,19 @@ impl Cluster {
                 std::slice::from_ref(key)
             }
             Read::BatchGet(get) => &get.keys,
-            Read::Scan(_) | Read::ScanLock(_) => &[],
+            Read::Scan(_) | Read::ScanLock(_) | Read::Changes(_) => &[],
         };
         let (engine, request) = (&self.processes[store].engine, (read.read.name(), keys));
-        let (reply, cost) = point_cost::check(engine, request, || read.read.read(view));
+        let (mut reply, cost) = point_cost::check(engine, request, || read.read.read(&view));
         cost?;
+        if let (Read::Changes(_), Ok(scanned), Some(running)) =
+            (&read.read, &reply, &self.processes[store].running)
+        {
+            let recent = running.txn.concurrency.recent_commits().clone();
+            let cached = read.read.read(&view.clone().with_recent_commits(recent, leadership));
+            cached.iter().try_for_each(|cached| compare_pages(cached, scanned))?;
+            reply = cached;
+        }
         let answer = match reply {
             Ok(reply) => {
                 assert_eq!(reply.corruption(), None, "transactional data cannot be read");

@@ -94,6 +94,10 @@ impl Cluster {
         self.check_collected()?;
         let mut versions = self.model.versions().for_checker();
         versions.retain(|key, _| !self.txns.keys.is_destroyed(key));
+        for watcher in &self.txns.watchers {
+            let judged = watcher.check(&versions, |key| self.txns.keys.is_destroyed(key));
+            judged.map_err(|what| Failure::new(super::watches::PROPERTY, what))?;
+        }
         let judged = self.txns.history.check(&versions);
         judged.map_err(|what| Failure::new("I12 snapshot isolation", what))
     }

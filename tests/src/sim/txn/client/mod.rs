@@ -248,7 +248,11 @@ impl Client {
             Command::Commit(_) if matches!(self.stage, Stage::Commit) => "commit of the primary",
             Command::Commit(_) => "commit of secondaries",
             Command::PessimisticLock(_) => "lock",
-            Command::Get(_) | Command::BatchGet(_) | Command::Scan(_) | Command::Mvcc(_) => "read",
+            Command::Get(_)
+            | Command::BatchGet(_)
+            | Command::Scan(_)
+            | Command::Mvcc(_)
+            | Command::Changes(_) => "read",
             Command::BatchRollback(_) | Command::PessimisticRollback(_) => "rollback",
             Command::TxnHeartBeat(_) => "heartbeat",
             Command::ScanLock(_) | Command::DeleteRange(_) => "maintenance",

@@ -1,0 +1,204 @@
+//! Watches: [`Watch`] for the history of transactional data, [`RawWatch`] for the state of raw
+//! data. Both read when a store tells of a write ([`wakeups`]), and now and then without one.
+//!
+//! Tests: `src/flotilla/tests/processes/watch.rs`.
+
+mod raw;
+mod wakeups;
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use proto::limits::KEY_BYTES_MAX;
+
+pub use self::raw::RawWatch;
+use self::wakeups::Wakeups;
+use crate::client::{Client, check_bound};
+use crate::core::Instant;
+use crate::core::route_key::successor;
+use crate::core::scan::prefix_range;
+use crate::core::txn::watch::{Change, Feed, Round};
+use crate::core::txn::{Machine, physical_ms};
+use crate::error::{Error, Result};
+use crate::machine_run::MachineRun;
+use crate::readers::{Reader, ReaderKind};
+
+/// A batch ends with the commit timestamp at which it has this many changes.
+const BATCH_CHANGES: usize = 1024;
+
+/// A cursor may lie this far ahead of the scheduler's time. Stores compute commit timestamps, which
+/// may exceed the last one that the scheduler has handed out.
+const AHEAD_MS_MAX: u64 = 1_000;
+
+/// The keys of a watch.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct WatchRange {
+    /// First key of the range.
+    pub start: Bytes,
+    /// End of the range, exclusive; empty is +inf.
+    pub end: Bytes,
+}
+
+impl WatchRange {
+    /// One key.
+    pub fn key(key: impl Into<Bytes>) -> WatchRange {
+        match key.into() {
+            // No longer key begins with it, and its successor would be too long for a bound.
+            key if key.len() >= KEY_BYTES_MAX => WatchRange::prefix(key),
+            key => WatchRange { end: successor(&key), start: key },
+        }
+    }
+
+    /// All keys with this prefix.
+    pub fn prefix(prefix: impl Into<Bytes>) -> WatchRange {
+        let (start, end) = prefix_range(prefix.into());
+        WatchRange { start, end }
+    }
+
+    fn check(&self) -> Result<()> {
+        check_bound(&self.start).and_then(|()| check_bound(&self.end))
+    }
+}
+
+impl Client {
+    /// Watches transactional data for the commits above the timestamp `after`, which is that of a
+    /// snapshot, from [`Client::timestamp`], or the [`Watch::cursor`] of an earlier watch.
+    ///
+    /// ```no_run
+    /// # async fn example(client: client::Client) -> Result<(), client::Error> {
+    /// use client::{ScanOptions, WatchRange};
+    ///
+    /// let now = client.timestamp().await?;
+    /// let state = client.snapshot(now).scan(ScanOptions::prefix("config/")).collect().await?;
+    /// let mut watch = client.watch(WatchRange::prefix("config/"), now);
+    /// loop {
+    ///     for change in watch.next().await? {
+    ///         println!("{:?} is {:?} now", change.key, change.value);
+    ///     }
+    /// }
+    /// # }
+    /// ```
+    pub fn watch(&self, range: WatchRange, after: u64) -> Watch {
+        let now = self.driver.now();
+        Watch {
+            feed: Feed::new((range.start.clone(), range.end.clone()), after, now),
+            round: None,
+            wakeups: Wakeups::new(self, &range, false),
+            undelivered: VecDeque::new(),
+            cursor: after,
+            is_checked: false,
+            reported_at: now,
+            _reader: self.driver.readers.add(ReaderKind::Snapshot, after),
+            client: self.clone(),
+            range,
+        }
+    }
+}
+
+/// Delivers every put and delete that is committed in a range, once and in commit order. While it
+/// lives, garbage collection keeps the changes from its last batch on, as for a
+/// [`crate::Transaction`]: from half their life time on. So a safe point that somebody moves to the
+/// present may end it.
+///
+/// [`Client::destroy_range`] leaves no versions, so a watch does not see it.
+pub struct Watch {
+    client: Client,
+    range: WatchRange,
+    feed: Feed,
+    round: Option<MachineRun<Round>>,
+    wakeups: Wakeups,
+    undelivered: VecDeque<Change>,
+    cursor: u64,
+    /// Whether the range and the first cursor were found valid.
+    is_checked: bool,
+    /// When a lock was last reported as an error.
+    reported_at: Instant,
+    _reader: Reader,
+}
+
+impl std::fmt::Debug for Watch {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Watch").field("feed", &self.feed).finish_non_exhaustive()
+    }
+}
+
+impl Watch {
+    /// The timestamp up to which all changes were delivered. A watch from it delivers the rest.
+    pub fn cursor(&self) -> u64 {
+        self.cursor
+    }
+
+    /// Sets the longest time for which the cursor of an idle range stands still. By default it is
+    /// ten seconds, and a minute once the range has been idle for as long.
+    pub fn set_idle_interval(&mut self, interval: Duration) {
+        self.feed.interval_max = interval;
+    }
+
+    /// Waits until the cursor has moved, and returns the changes up to it, which may be none. They
+    /// are sorted by commit timestamp, transaction and key, and each transaction is whole, as far
+    /// as it lies in the range. Dropping the future loses nothing.
+    ///
+    /// # Errors
+    /// If a region or a lock holds the watch back for the client's time budget, the error names the
+    /// region and [is retryable](Error::is_retryable): the next call goes on. [`Error::TooOld`]
+    /// means that changes after the cursor may have been garbage-collected.
+    pub async fn next(&mut self) -> Result<Vec<Change>> {
+        self.check().await?;
+        // Only now is the caller done with the last batch. Like a transaction, the watch gets a
+        // barrier when its timestamp has half the life time of versions.
+        let driver = &self.client.driver;
+        if let Some(age) = self.feed.age_of(self.cursor, driver.now()) {
+            self._reader = driver.readers.add_aged(ReaderKind::Transaction, self.cursor, age);
+        }
+        while self.cursor == self.feed.cursor() {
+            self.report_hold()?;
+            Box::pin(self.run_round()).await?;
+        }
+        let last = self.undelivered.get(BATCH_CHANGES - 1);
+        self.cursor = last.map_or(self.feed.cursor(), |last| last.commit_ts);
+        let count = self.undelivered.partition_point(|change| change.commit_ts <= self.cursor);
+        Ok(self.undelivered.drain(..count).collect())
+    }
+
+    async fn check(&mut self) -> Result<()> {
+        if !self.is_checked {
+            self.range.check()?;
+            let now = self.client.timestamp().await?;
+            if physical_ms(self.cursor) > physical_ms(now) + AHEAD_MS_MAX {
+                let reason = format!("{} is ahead of the cluster's timestamp {now}", self.cursor);
+                return Err(Error::InvalidArgument { field: "after", reason });
+            }
+            self.is_checked = true;
+        }
+        Ok(())
+    }
+
+    /// Fails once in each time budget for which a lock holds the cursor.
+    fn report_hold(&mut self) -> Result<()> {
+        let (now, budget) = (self.client.driver.now(), self.client.settings.budget);
+        match self.feed.held(now) {
+            Some((time, reason)) if time.min(now.since(self.reported_at)) >= budget => {
+                self.reported_at = now;
+                Err(Error::Timeout { budget, last: reason.to_owned() })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn run_round(&mut self) -> Result<()> {
+        let Client { driver, settings } = &self.client;
+        if self.round.is_none() {
+            let (earliest, latest) = self.feed.next_round();
+            self.wakeups.wait(earliest, latest).await;
+            let round = Round::new(self.feed.clone(), settings.budget);
+            self.round = Some(MachineRun::new(driver, round, settings, None));
+        }
+        self.round.as_mut().expect("a round has begun").until_done().await;
+        let (feed, changes) = self.round.take().expect("a round has ended").into_parts().0.finish();
+        self.feed = feed;
+        // The write that has started a round which fails is still to be read.
+        self.undelivered = changes.inspect_err(|_| self.wakeups.repeat())?.into();
+        Ok(())
+    }
+}
