@@ -57,6 +57,8 @@ const COUNT: Scenario = Pessimistic.under(Increment, 64);
 const BANK: Scenario = OnePhase.under(ReadOrWritePair, 64);
 const VERSIONS: Scenario = OnePhase.under(ScanVersions(20), 64);
 const GC: Scenario = OnePhase.under(Overwrite, 64);
+const DELIVERY: Scenario = OnePhase.under(Put, 1).with(Delivery);
+const BACKLOG: Scenario = OnePhase.under(Put, 1).with(CatchUp);
 const LARGE: Scenario = Flotilla.under(Get, 16).with(LongRun);
 const LOAD: Scenario = Flotilla.under(Put, 8).with(Loading);
 
@@ -186,6 +188,20 @@ pub(crate) const GROUPS: &[&[Goal]] = &[
 
     &[goal("txn-gc", "transaction of one key, 64 clients, versions live 1 s / a day",
            Rate, GC.with(VersionLife(1)), Some(GC.with(VersionLife(86_400))), [0.5, 0.8, 0.95])],
+
+    &[goal("watch", "write to delivery p50, 1 watcher / etcd",
+           P50, DELIVERY, Some(DELIVERY.on(Etcd)), [4.0, 2.0, 1.0]),
+      goal("watch", "write to delivery p99, 1 watcher / etcd",
+           P99, DELIVERY, Some(DELIVERY.on(Etcd)), [4.0, 2.0, 1.0])],
+
+    &[goal("watch", "transaction of one key, 256 clients, 10 watchers of all keys / none",
+           Rate, TXN.with(Watched(10)), Some(TXN), [0.6, 0.85, 0.95])],
+
+    &[goal("watch", "cores that 1,000 idle watchers add, servers and client",
+           Cores, OnePhase.under(Put, 1_000).with(IdleWatches), None, [0.1, 0.02, 0.005])],
+
+    &[goal("watch", "catching up with a million changes / a scan of them",
+           Rate, BACKLOG, Some(BACKLOG.with(FullScan)), [0.25, 0.5, 1.0])],
 
     &[goal("large", "ten times the memory budget, seconds without progress (beside RocksDB)",
            Stalls, LARGE, Some(LARGE.on(RocksDb)), [0.0, 0.0, 0.0])],

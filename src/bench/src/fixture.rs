@@ -137,6 +137,10 @@ impl<'a> Fixture<'a> {
         match (scenario.procedure, scenario.system, scenario.op) {
             (Procedure::LeaderKill, ..) => named("", 10_000),
             (Procedure::Loading, ..) => Keys::spread(self.args.records),
+            (Procedure::CatchUp | Procedure::FullScan, ..) => Keys::spread(10 * self.args.keys),
+            // The work that follows a large load would be most of the 99th percentile.
+            (Procedure::Delivery, ..) => Keys::spread(self.args.keys.min(1_000)),
+            (Procedure::IdleWatches, ..) => Keys::spread(self.args.keys),
             (Procedure::LongRun, ..) => {
                 Keys::spread((10 * self.args.memory_bytes() / VALUE_BYTES) as u64)
             }
@@ -170,7 +174,14 @@ impl<'a> Fixture<'a> {
             let leader = retry(READY_TIMEOUT, async || cluster.leader(&key).await).await?;
             unary_connections(|| Unary::new(cluster, key.clone(), &leader))
         } else if let Some(options) = scenario.system.txn_options() {
-            Ok(vec![Arc::new(Transactions { client, options })])
+            let mut drivers: Drivers = vec![Arc::new(Transactions { client, options })];
+            if scenario.procedure == Procedure::Delivery {
+                drivers.push(Arc::new(Transactions {
+                    client: cluster.reconnect().await?.client,
+                    options,
+                }));
+            }
+            Ok(drivers)
         } else if scenario.kills() {
             Ok(vec![Arc::new(client.with_settings(Settings {
                 budget: FAILOVER_TIMEOUT,

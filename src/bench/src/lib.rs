@@ -33,6 +33,7 @@ mod scenario;
 mod server;
 #[cfg(test)]
 mod tests;
+mod watches;
 mod workload;
 
 use std::time::Duration;

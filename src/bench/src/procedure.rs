@@ -54,6 +54,11 @@ impl Run<'_> {
             Procedure::Idle | Procedure::IdleStoreDown => self.idle().await,
             Procedure::LongRun => self.long_run().await,
             Procedure::Loading => self.loading().await,
+            Procedure::Delivery => self.delivery().await,
+            Procedure::IdleWatches => self.idle_watches().await,
+            Procedure::Watched(count) => self.watched(count).await,
+            Procedure::CatchUp => self.catch_up().await,
+            Procedure::FullScan => self.full_scan().await,
             Procedure::Aging(workload) => {
                 Box::pin(aged::measure(self.scenario, workload, self.server, self.args)).await
             }
@@ -70,7 +75,7 @@ impl Run<'_> {
     }
 
     /// Waits. Returns the cores used meanwhile by the servers, the clients, and other programs.
-    async fn cores_during(&self, time: Duration) -> [f64; 3] {
+    pub(crate) async fn cores_during(&self, time: Duration) -> [f64; 3] {
         let read = || {
             let clients = cpu_seconds(&[Pid::this()]);
             let others = machine_cpu_seconds() - clients - cpu_seconds(&self.all_pids);
@@ -82,7 +87,7 @@ impl Run<'_> {
         std::array::from_fn(|at| (after[at] - before[at]).max(0.0) / seconds)
     }
 
-    async fn steady(&self) -> Result<Measurement> {
+    pub(crate) async fn steady(&self) -> Result<Measurement> {
         let (syncs_before, sum_before) = (self.log_syncs().await, self.sum_of_counters().await?);
         // The counts are read outside the load, because reading them would delay the clients.
         let switches_before = TaskSwitches::read(&self.server.pids());

@@ -115,6 +115,13 @@ pub(crate) enum Procedure {
     LongRun,
     Loading,
     Aging(Workload),
+    /// The time from a write to its delivery by a watch.
+    Delivery,
+    IdleWatches,
+    /// Steady load under this number of watches of all keys.
+    Watched(usize),
+    CatchUp,
+    FullScan,
 }
 
 /// One system under one load.
@@ -155,7 +162,9 @@ impl Scenario {
             (Procedure::StoreKill, _) => args.kills.min(3),
             (Procedure::Steady, System::Regions(_) | System::SlowDiskRegions(_))
             | (Procedure::Moves, _) => args.rounds.min(3),
-            (Procedure::Steady | Procedure::VersionLife(_), _) => args.rounds,
+            (Procedure::Steady | Procedure::VersionLife(_), _)
+            | (Procedure::Delivery | Procedure::Watched(_), _) => args.rounds,
+            (Procedure::CatchUp | Procedure::FullScan, _) => args.rounds.min(3),
             _ => 1,
         }
     }

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::Pair;
+use client::{Pair, WatchRange};
+use futures::{StreamExt, TryStreamExt, future, stream};
 use proto::etcdserverpb::compare::{Figure, Relation, Target};
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -13,14 +14,14 @@ use proto::etcdserverpb::{self as pb, request_op::Request, response_op::Response
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 
-use super::{Change, Driver};
+use super::{Change, Changes, Driver};
 use crate::cluster::endpoint;
 use crate::error::{Result, failed};
 
 /// Most operations in one transaction, by default.
 const TXN_OPS_MAX: usize = 128;
 
-/// Deletions and leases, with etcd's field numbers. The messages of `proto` lack them.
+/// Deletions, leases and watches, with etcd's field numbers. The messages of `proto` lack them.
 mod wire {
     use bytes::Bytes;
 
@@ -55,6 +56,19 @@ mod wire {
         pub(super) key: Bytes,
         #[prost(bytes = "bytes", tag = 2)]
         pub(super) range_end: Bytes,
+    }
+
+    /// The request to create a watch begins with the same fields as a deletion.
+    #[derive(prost::Message)]
+    pub(super) struct Watch {
+        #[prost(message, optional, tag = 1)]
+        pub(super) create: Option<Delete>,
+    }
+
+    #[derive(prost::Message)]
+    pub(super) struct Events {
+        #[prost(bytes = "bytes", repeated, tag = 11)]
+        pub(super) events: Vec<Bytes>,
     }
 
     #[derive(prost::Message)]
@@ -209,6 +223,23 @@ impl Driver for Etcd {
 
     async fn delete_range(&self, start: Bytes, end: Bytes) -> Result {
         self.apply(vec![delete(start, end)]).await
+    }
+
+    async fn watch(
+        &self,
+        WatchRange { start: key, end: range_end }: WatchRange,
+    ) -> Result<Changes> {
+        let mut grpc = tonic::client::Grpc::new(self.channel());
+        grpc.ready().await?;
+        let create = wire::Watch { create: Some(wire::Delete { key, range_end }) };
+        let requests = tonic::Request::new(stream::iter([create]).chain(stream::pending()));
+        let path = PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
+        let codec = tonic_prost::ProstCodec::<wire::Watch, wire::Events>::default();
+        let mut responses = grpc.streaming(requests, path, codec).await?.into_inner();
+        // The first response confirms the watch.
+        responses.message().await?;
+        let counts = responses.map_ok(|response| response.events.len()).err_into();
+        Ok(counts.try_filter(|count| future::ready(*count > 0)).boxed())
     }
 
     async fn overwrite(&self, key: Bytes, value: Bytes) -> Result {

@@ -3,7 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use client::{Client, Mode, Mutation, Pair, ScanOptions, Snapshot, TxnOptions};
+use client::{Client, Mode, Mutation, Pair, ScanOptions, Snapshot, TxnOptions, WatchRange};
+use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use proto::errorpb;
 use proto::kvrpcpb::{Context, RawGetRequest, RawPutRequest, RawScanRequest};
@@ -11,7 +12,7 @@ use proto::tikvpb::tikv_client::TikvClient;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use super::{Change, Driver, SCAN_ROWS};
+use super::{Change, Changes, Driver, SCAN_ROWS};
 use crate::cluster::{Cluster, Leader};
 use crate::error::{Result, failed};
 
@@ -106,6 +107,18 @@ impl Driver for Transactions {
             })
         });
         transaction.await
+    }
+
+    async fn watch(&self, range: WatchRange) -> Result<Changes> {
+        let watch = self.client.watch(range, self.client.timestamp().await?);
+        let deliveries = stream::try_unfold(watch, async |mut watch| {
+            loop {
+                if let count @ 1.. = watch.next().await?.len() {
+                    return Ok(Some((count, watch)));
+                }
+            }
+        });
+        Ok(deliveries.boxed())
     }
 
     async fn update(&self, keys: Vec<Bytes>, change: Change) -> Result {

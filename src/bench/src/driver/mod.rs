@@ -7,7 +7,8 @@ pub(crate) mod storage;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use client::Pair;
+use client::{Pair, WatchRange};
+use futures::stream::BoxStream;
 
 use crate::error::{Result, failed};
 
@@ -18,6 +19,9 @@ pub(crate) type Drivers = Vec<Arc<dyn Driver>>;
 
 /// Computes the new value of a key from its old one.
 pub(crate) type Change = fn(Option<&Bytes>) -> Result<Bytes>;
+
+/// The number of changes in each delivery of a watch, which is never zero.
+pub(crate) type Changes = BoxStream<'static, Result<usize>>;
 
 /// Reads are linearizable; writes are durable when they return.
 #[tonic::async_trait]
@@ -63,6 +67,11 @@ pub(crate) trait Driver: Send + Sync {
 
     async fn delete_range(&self, _start: Bytes, _end: Bytes) -> Result {
         Err(failed("the driver does not delete ranges"))
+    }
+
+    /// Watches a range for the writes after this call.
+    async fn watch(&self, _range: WatchRange) -> Result<Changes> {
+        Err(failed("the driver has no watches"))
     }
 
     /// Whether calls block, so that each client needs a thread.
