@@ -8,7 +8,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::endpoints;
 use crate::failure::Failure;
 use crate::options::GlobalOptions;
-use crate::servers::shutdown;
+use crate::shutdown;
 
 pub(crate) fn run(args: &bench::Args, options: GlobalOptions) -> Result<(), Failure> {
     let security = match args.cluster.clone() {

@@ -60,7 +60,7 @@ pub(crate) enum Failure {
     /// Ctrl-C has ended the command.
     #[error("interrupted")]
     Interrupted,
-    /// A command run by `playground --exec` ended with this exit code, which is passed on.
+    /// A command that a verb has run, or a signal, gives this exit code.
     #[error("the command ended with exit code {0}")]
     Child(u8),
 }

@@ -35,6 +35,18 @@ pub(crate) fn exit_if_blocked(runtime: &Runtime) -> oneshot::Sender<()> {
     reacted
 }
 
+/// Drops `work` on SIGTERM, so that it cleans up, and then fails with the signal's exit code.
+pub(crate) async fn until_terminated(
+    work: impl Future<Output = Result<(), Failure>>,
+) -> Result<(), Failure> {
+    let kind = SignalKind::terminate();
+    let mut terminate = signal(kind).map_err(Failure::io("SIGTERM"))?;
+    tokio::select! {
+        outcome = work => outcome,
+        _ = terminate.recv() => Err(Failure::Child(128 + kind.as_raw_value() as u8)),
+    }
+}
+
 /// Interval of the checks for Ctrl-C, in milliseconds.
 const CHECK_INTERVAL_MS: u16 = 50;
 

@@ -25,6 +25,7 @@ mod playground_registry;
 mod progress;
 mod servers;
 mod shell;
+mod shutdown;
 mod space;
 mod timestamp_arg;
 mod tokenizer;
@@ -74,20 +75,26 @@ fn main() -> ExitCode {
 fn run(cli: Cli) -> Result<(), Failure> {
     let Cli { options, verb } = cli;
     match verb {
+        Some(Verb::Data(verb)) if verb.handles_interrupt() => {
+            with_runtime(|runtime| runtime.block_on(verb.run(&mut Context::new(options))))
+        }
+        Some(Verb::Data(verb)) if verb.runs_commands() => {
+            run_verb(options, async |context| interrupt::until_terminated(verb.run(context)).await)
+        }
         Some(Verb::Data(verb)) => run_verb(options, async |context| verb.run(context).await),
         Some(Verb::Cluster(verb)) => run_verb(options, async |context| verb.run(context).await),
         Some(Verb::Store(cli::Store { verb: Some(verb), .. })) => {
             run_verb(options, async |context| verbs::store::run(context, verb).await)
         }
         Some(Verb::Store(cli::Store { verb: None, options })) => {
-            servers::shutdown::abort_on_panic();
+            shutdown::abort_on_panic();
             with_runtime(|runtime| runtime.block_on(servers::store::run(options)))
         }
         Some(Verb::Scheduler(cli::Scheduler { verb: Some(verb), .. })) => {
             run_verb(options, async |context| verbs::scheduler::run(context, verb).await)
         }
         Some(Verb::Scheduler(cli::Scheduler { verb: None, options })) => {
-            servers::shutdown::abort_on_panic();
+            shutdown::abort_on_panic();
             with_runtime(|runtime| runtime.block_on(servers::scheduler::run(options)))
         }
         Some(Verb::Config(cli::Config::File(verb))) => servers::config::run(verb),

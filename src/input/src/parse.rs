@@ -15,7 +15,8 @@ pub fn duration(typed: &str) -> Result<Duration, String> {
         "s" | "" => 1_000,
         "m" => 60_000,
         "h" => 3_600_000,
-        _ => return Err(format!("unknown time unit '{unit}' (use ms, s, m or h)")),
+        "d" => 86_400_000,
+        _ => return Err(format!("unknown time unit '{unit}' (use ms, s, m, h or d)")),
     };
     number
         .checked_mul(millis)

@@ -27,7 +27,7 @@ use crate::failure::Failure;
 use crate::output::note;
 use crate::parse::{size, size_text};
 use crate::playground_registry::{Registration, RunningPlayground};
-use crate::servers::shutdown::parent_ended;
+use crate::shutdown::parent_ended;
 use crate::{certificates, playground_registry as registry};
 use data_dir::DataDir;
 use ports::{Counts, Ports};

@@ -10,8 +10,9 @@ use tokio::net::TcpListener;
 use toml::Table;
 
 use crate::failure::Failure;
+use crate::servers::logging;
 use crate::servers::settings::{Declared, Setting, SettingsArgs, SettingsTable, declare};
-use crate::servers::{logging, shutdown};
+use crate::shutdown;
 use crate::verbs::doctor;
 
 /// The settings of a scheduler.

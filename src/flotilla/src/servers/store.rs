@@ -5,8 +5,9 @@ use slog::info;
 use toml::Table;
 
 use crate::failure::Failure;
+use crate::servers::logging;
 use crate::servers::settings::{Declared, Setting, SettingsArgs, SettingsTable};
-use crate::servers::{logging, shutdown};
+use crate::shutdown;
 
 /// The settings of a store.
 #[derive(Clone, Debug)]

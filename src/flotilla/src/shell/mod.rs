@@ -371,6 +371,10 @@ impl Shell<'_> {
                     "a write or lock has failed and was not repeated, so nothing was written";
                 return Err(Failure::TransactionFailed(reason.to_owned()));
             }
+            ShellVerb::Data(verb) if verb.handles_interrupt() => {
+                let reason = "this command runs as a process of its own, not in the shell";
+                return Err(Failure::Usage(reason.to_owned()));
+            }
             verb => verb,
         };
         // Ctrl-C was pressed since the last command.

@@ -26,6 +26,7 @@ mod tso;
 mod ttl;
 pub(crate) mod txn;
 mod wait;
+mod watch;
 mod write;
 
 use clap::Subcommand;
@@ -74,6 +75,8 @@ pub(crate) enum DataVerb {
     Load(load::Args),
     /// Print the data of a range as JSON lines, which `load` reads
     Export(scan::Export),
+    /// Print the changes of a key or a range as they happen, or run a command for each
+    Watch(watch::Args),
     /// Save, verify and restore backups of all data
     #[command(subcommand)]
     Backup(backup::Verb),
@@ -111,10 +114,21 @@ impl DataVerb {
             DataVerb::Txn(args) => txn::script::run(context, args).await,
             DataVerb::Mvcc(args) => mvcc::run(context, args).await,
             DataVerb::Load(args) => load::run(context, args).await,
+            DataVerb::Watch(args) => Box::pin(watch::run(context, args)).await,
             DataVerb::Backup(verb) => backup::run(context, verb).await,
             DataVerb::Export(args) => scan::export(context, args).await,
             DataVerb::Status => status::run(context).await,
         }
+    }
+
+    /// Whether the verb ends in an orderly way on Ctrl-C, by itself.
+    pub(crate) fn handles_interrupt(&self) -> bool {
+        matches!(self, DataVerb::Backup(backup::Verb::Follow(_)))
+    }
+
+    /// Whether the verb starts commands, which must end with it.
+    pub(crate) fn runs_commands(&self) -> bool {
+        matches!(self, DataVerb::Watch(args) if !args.command.is_empty())
     }
 
     /// Whether the verb writes to the open transaction.
@@ -128,6 +142,7 @@ impl DataVerb {
             DataVerb::Expire(_) => InTransaction::Refused("expire"),
             DataVerb::Load(_) => InTransaction::Refused("load"),
             DataVerb::Backup(_) => InTransaction::Refused("backup"),
+            DataVerb::Watch(_) => InTransaction::Refused("watch"),
             DataVerb::Txn(_) => InTransaction::Refused("txn"),
             DataVerb::Put(_)
             | DataVerb::Del(_)
@@ -153,7 +168,7 @@ impl DataVerb {
 enum InTransaction {
     Reads,
     Writes,
-    /// The writes of the verb with this name would not be part of the transaction.
+    /// What the verb with this name does would not be part of the transaction.
     Refused(&'static str),
 }
 

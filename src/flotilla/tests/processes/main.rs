@@ -38,3 +38,4 @@ mod test_cluster;
 mod tls;
 mod transactions;
 mod verbs;
+mod watch;

@@ -1,29 +1,23 @@
 //! The format of a backup file, as `docs/operate/backup.md` specifies it: a header, compressed
 //! blocks of entries, and an end with the totals.
 //!
-//! Each frame ends with a checksum of the file so far, so a missing, repeated or moved frame is
-//! found like a changed byte. Reader and writer hold one block in memory.
+//! Reader and writer hold one block in memory.
 
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, Read, Write};
 
 use bytes::{Buf, BufMut, Bytes};
 use client::{Entry, RawCf};
-use crc32fast::Hasher;
-use flate2::Compression;
-use flate2::read::ZlibDecoder;
-use flate2::write::ZlibEncoder;
 use proto::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
-const MAGIC: &[u8; 16] = b"FLOTILLA BACKUP\n";
-const VERSION: u32 = 1;
-const HEADER_FRAME: u8 = b'H';
-const END_FRAME: u8 = b'E';
+use super::frames::{
+    BLOCK_BYTES, END_FRAME, Frames, ReadError, compress, crc, decompress, length, put_field,
+    take_field,
+};
 
-/// Most bytes of a frame's payload, before and after compression.
-const PAYLOAD_BYTES_MAX: usize = 8 << 20;
-/// A block ends when it has reached this size or this many entries. It is restored as one write.
-const BLOCK_BYTES: usize = 512 << 10;
-const BLOCK_ENTRIES: usize = 1024;
+const MAGIC: &[u8; 16] = b"FLOTILLA BACKUP\n";
+
+/// A block also ends with this many entries. It is restored as one write.
+pub(super) const BLOCK_ENTRIES: usize = 1024;
 
 /// The separate sets of keys of a cluster, in the order of the file. Transactional data are first,
 /// so that garbage collection is held back only while they are read.
@@ -60,8 +54,10 @@ pub(super) struct Header {
 }
 
 impl Header {
-    pub(super) fn id(&self) -> (u64, u64) {
-        (self.cluster_id, self.created)
+    /// The header of a moment and a prefix that are taken out of this backup.
+    pub(super) fn part(&self, timestamp: u64, prefix: &Bytes) -> Header {
+        let prefix = if self.prefix.starts_with(prefix) { &self.prefix } else { prefix }.clone();
+        Header { timestamp, prefix, ..*self }
     }
 
     /// Whether both are backups of the same keys of one cluster.
@@ -86,8 +82,7 @@ pub(super) struct Summary {
     /// The totals of each [`Section`].
     pub(super) totals: [Totals; 4],
     pub(super) last_key: Option<(Section, Bytes)>,
-    pub(super) file_bytes: u64,
-    file_checksum: u32,
+    pub(super) file: Frames,
 }
 
 impl Summary {
@@ -97,13 +92,6 @@ impl Summary {
 
     pub(super) fn data_bytes(&self) -> u64 {
         self.totals.iter().map(|totals| totals.bytes).sum()
-    }
-
-    /// Returns the checksum that ends the frame.
-    fn add_frame(&mut self, head: &[u8], payload: &[u8]) -> [u8; 4] {
-        self.file_bytes += (head.len() + payload.len() + 4) as u64;
-        self.file_checksum = crc(self.file_checksum, &[head, payload]);
-        self.file_checksum.to_be_bytes()
     }
 
     /// Adds an entry to the totals. Returns `None` if it is out of order or could not be restored.
@@ -131,16 +119,6 @@ impl Summary {
     }
 }
 
-fn crc(so_far: u32, parts: &[&[u8]]) -> u32 {
-    let mut hasher = Hasher::new_with_initial(so_far);
-    parts.iter().for_each(|part| hasher.update(part));
-    hasher.finalize()
-}
-
-fn length(bytes: &[u8]) -> [u8; 4] {
-    (bytes.len() as u32).to_be_bytes()
-}
-
 pub(super) struct Writer<W> {
     output: W,
     pub(super) summary: Summary,
@@ -148,16 +126,10 @@ pub(super) struct Writer<W> {
 
 impl<W: Write> Writer<W> {
     pub(super) fn start(mut output: W, header: Header) -> io::Result<Writer<W>> {
-        output.write_all(MAGIC)?;
-        let mut payload = VERSION.to_be_bytes().to_vec();
-        payload.put_u64(header.cluster_id);
-        payload.put_u64(header.created);
-        payload.put_u64(header.timestamp);
-        payload.put_slice(&header.prefix);
-        let summary = Summary { header, file_bytes: MAGIC.len() as u64, ..Summary::default() };
-        let mut writer = Writer { output, summary };
-        writer.frame(HEADER_FRAME, &payload)?;
-        Ok(writer)
+        let numbers = [header.cluster_id, header.created, header.timestamp].map(u64::to_be_bytes);
+        let fields = [numbers.as_flattened(), &header.prefix].concat();
+        let file = Frames::write_start(&mut output, MAGIC, &fields)?;
+        Ok(Writer { output, summary: Summary { header, file, ..Summary::default() } })
     }
 
     /// Continues a file; `output` is positioned after the part that `summary` describes.
@@ -170,15 +142,11 @@ impl<W: Write> Writer<W> {
         for (count, entry) in (1..).zip(entries) {
             let invalid = || io::Error::other("a store sent a key out of order or beyond a limit");
             self.summary.add_entry(section, entry).ok_or_else(invalid)?;
-            for field in [&entry.key, &entry.value] {
-                block.put_slice(&length(field));
-                block.put_slice(field);
-            }
+            put_field(&mut block, &entry.key);
+            put_field(&mut block, &entry.value);
             block.put_u64(entry.expires_at_ms);
             if block.len() >= BLOCK_BYTES || count % BLOCK_ENTRIES == 0 || count == entries.len() {
-                let mut encoder = ZlibEncoder::new(Vec::new(), Compression::fast());
-                encoder.write_all(&block)?;
-                self.frame(section as u8, &encoder.finish()?)?;
+                self.frame(section as u8, &compress(&block)?)?;
                 block.clear();
             }
         }
@@ -190,32 +158,7 @@ impl<W: Write> Writer<W> {
     }
 
     fn frame(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {
-        let head = [&[kind][..], &length(payload)].concat();
-        let checksum = self.summary.add_frame(&head, payload);
-        self.output.write_all(&[&head, payload, &checksum].concat())
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
-pub(super) enum ReadError {
-    #[error("not a backup of Flotilla")]
-    NoBackup,
-    #[error("the backup has format {0}; this release reads format {VERSION}")]
-    Version(u32),
-    #[error("the backup is incomplete: it was cut off, or its save did not finish")]
-    Incomplete,
-    #[error("the backup is damaged in the frame at byte {0}: {1}")]
-    Damaged(u64, &'static str),
-    #[error(transparent)]
-    Io(io::Error),
-}
-
-impl From<io::Error> for ReadError {
-    fn from(error: io::Error) -> ReadError {
-        match error.kind() {
-            ErrorKind::UnexpectedEof => ReadError::Incomplete,
-            _ => ReadError::Io(error),
-        }
+        self.summary.file.write(&mut self.output, kind, payload)
     }
 }
 
@@ -232,69 +175,29 @@ pub(super) struct Reader<R> {
 impl<R: Read> Reader<R> {
     /// Reads the header.
     pub(super) fn start(mut input: R) -> Result<Reader<R>, ReadError> {
-        let mut magic = Vec::new();
-        let file_bytes = input.by_ref().take(MAGIC.len() as u64).read_to_end(&mut magic)? as u64;
-        if !MAGIC.starts_with(&magic) {
-            return Err(ReadError::NoBackup);
-        }
-        let mut reader = Reader { input, summary: Summary { file_bytes, ..Summary::default() } };
-        let (kind, mut payload) = reader.frame()?;
-        match (kind, payload.try_get_u32()) {
-            (HEADER_FRAME, Ok(version)) if version != VERSION => Err(ReadError::Version(version)),
-            (HEADER_FRAME, Ok(_)) if payload.len() >= 3 * size_of::<u64>() => {
-                let [cluster_id, created, timestamp] = std::array::from_fn(|_| payload.get_u64());
-                reader.summary.header = Header { cluster_id, created, timestamp, prefix: payload };
-                Ok(reader)
-            }
-            _ => Err(ReadError::Damaged(file_bytes, "it is no header")),
-        }
+        let (file, [cluster_id, created, timestamp], prefix) =
+            Frames::read_start(&mut input, MAGIC)?;
+        let header = Header { cluster_id, created, timestamp, prefix };
+        Ok(Reader { input, summary: Summary { header, file, ..Summary::default() } })
     }
 
     /// Returns `None` at the end of a complete file.
     pub(super) fn next_block(&mut self) -> Result<Option<Block>, ReadError> {
-        let at = self.summary.file_bytes;
-        let (kind, payload) = self.frame()?;
+        let at = self.summary.file.bytes;
+        let (kind, payload) = self.summary.file.read(&mut self.input)?;
         if kind != END_FRAME {
             let block = self.block(kind, &payload);
             block.map(Some).ok_or(ReadError::Damaged(at, "it is no valid block"))
         } else if payload != self.summary.end_payload() {
             Err(ReadError::Damaged(at, "its totals differ from the data"))
-        } else if self.input.read(&mut [0])? > 0 {
-            Err(ReadError::Damaged(at, "data follow the end"))
         } else {
             Ok(None)
         }
     }
 
-    fn frame(&mut self) -> Result<(u8, Bytes), ReadError> {
-        let at = self.summary.file_bytes;
-        let (mut head, mut checksum) = ([0; 5], [0; 4]);
-        self.input.read_exact(&mut head)?;
-        let [kind, length @ ..] = head;
-        let length = u32::from_be_bytes(length) as usize;
-        if length > PAYLOAD_BYTES_MAX {
-            return Err(ReadError::Damaged(at, "it is too long"));
-        }
-        let mut payload = vec![0; length];
-        self.input.read_exact(&mut payload)?;
-        self.input.read_exact(&mut checksum)?;
-        if self.summary.add_frame(&head, &payload) != checksum {
-            return Err(ReadError::Damaged(at, "its checksum is wrong"));
-        }
-        Ok((kind, payload.into()))
-    }
-
     fn block(&mut self, kind: u8, payload: &[u8]) -> Option<Block> {
         let section = *Section::ALL.get(usize::from(kind))?;
-        let mut plain = Vec::new();
-        ZlibDecoder::new(payload)
-            .take(PAYLOAD_BYTES_MAX as u64 + 1)
-            .read_to_end(&mut plain)
-            .ok()?;
-        if plain.len() > PAYLOAD_BYTES_MAX {
-            return None;
-        }
-        let (mut rest, mut entries) = (Bytes::from(plain), Vec::new());
+        let (mut rest, mut entries) = (decompress(payload)?, Vec::new());
         while !rest.is_empty() && entries.len() < BLOCK_ENTRIES {
             let (key, value) = (take_field(&mut rest)?, take_field(&mut rest)?);
             let entry = Entry { key, value, expires_at_ms: rest.try_get_u64().ok()? };
@@ -305,11 +208,6 @@ impl<R: Read> Reader<R> {
     }
 }
 
-fn take_field(rest: &mut Bytes) -> Option<Bytes> {
-    let length = rest.try_get_u32().ok()? as usize;
-    (length <= rest.len()).then(|| rest.split_to(length))
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::collection::vec;
@@ -317,6 +215,7 @@ mod tests {
     use proptest::sample::Index;
     use proptest::test_runner::{Config, TestRng, TestRunner};
 
+    use super::super::frames::HEADER_FRAME;
     use super::*;
 
     fn entry(key: &str) -> Entry {
@@ -324,9 +223,7 @@ mod tests {
     }
 
     fn block(plain: &[u8]) -> Vec<u8> {
-        let mut encoder = ZlibEncoder::new(Vec::new(), Compression::fast());
-        encoder.write_all(plain).unwrap();
-        encoder.finish().unwrap()
+        compress(plain).unwrap()
     }
 
     fn writer() -> Writer<Vec<u8>> {
@@ -364,7 +261,7 @@ mod tests {
             writer.finish().unwrap();
             let (summary, found) = read(&writer.output).unwrap();
             assert_eq!(found, entries);
-            assert!(summary.file_bytes < summary.data_bytes(), "compressed: {summary:?}");
+            assert!(summary.file.bytes < summary.data_bytes(), "compressed: {summary:?}");
             summary.totals
         });
         assert_eq!(whole, paged);
@@ -418,21 +315,19 @@ mod tests {
         let (file, _) = small_file();
         let pairs = |entries: Vec<Entry>| entries.into_iter().map(|entry| (entry.key, entry.value));
         let (_, saved) = read(&file).unwrap();
-        let mut reader = Reader { input: &file[MAGIC.len()..], summary: Summary::default() };
-        let frames: Vec<_> = std::iter::from_fn(|| reader.frame().ok()).collect();
+        let (mut read_so_far, mut rest) = (Frames::default(), &file[MAGIC.len()..]);
+        let frames: Vec<_> = std::iter::from_fn(|| read_so_far.read(&mut rest).ok()).collect();
         let edits = vec((any::<Index>(), 0..3_usize, vec(any::<u8>(), 0..3)), 1..3);
         let config = Config { cases: 3000, failure_persistence: None, ..Config::default() };
         let rng = TestRng::deterministic_rng(config.rng_algorithm);
         let damage = (0..frames.len(), any::<bool>(), edits);
         let outcome =
             TestRunner::new_with_rng(config, rng).run(&damage, |(frame, unpack, edits)| {
-                let (mut frames, mut bytes) = (frames.clone(), Vec::new());
+                let mut frames = frames.clone();
                 let payload = &mut frames[frame].1;
-                let is_unpacked =
-                    unpack && ZlibDecoder::new(&payload[..]).read_to_end(&mut bytes).is_ok();
-                if !is_unpacked {
-                    bytes = payload.to_vec();
-                }
+                let unpacked = decompress(payload).filter(|_| unpack);
+                let is_unpacked = unpacked.is_some();
+                let mut bytes = unpacked.unwrap_or(payload.clone()).to_vec();
                 for (at, removed, inserted) in edits {
                     let at = at.index(bytes.len());
                     bytes.splice(at..bytes.len().min(at + removed), inserted);

@@ -21,9 +21,10 @@ use crate::timestamp_arg;
 use crate::verbs::format;
 
 const MARK_TIMESTAMP: u64 = i64::MAX as u64;
-const MARK_SECONDS: u64 = 100 * 365 * 24 * 3600;
+/// The time to live of a barrier that must not expire.
+pub(super) const LASTING_SECONDS: u64 = 100 * 365 * 24 * 3600;
 
-async fn set(
+pub(super) async fn set(
     admin: &Admin,
     name: &str,
     timestamp: u64,
@@ -33,7 +34,7 @@ async fn set(
     admin.gc(Some(Change::Barrier(barrier))).await
 }
 
-async fn remove(admin: &Admin, name: &str) -> Result<(), Failure> {
+pub(super) async fn remove(admin: &Admin, name: &str) -> Result<(), Failure> {
     set(admin, name, 0, 0).await.map(drop)
 }
 
@@ -61,7 +62,7 @@ pub(super) async fn hold(snapshot: &Snapshot, header: &Header) -> Result<Option<
 /// A restore that has begun and not finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct RestoreMark {
-    /// The [`Header::id`] of the backup.
+    /// The id of the backup ([`super::verify::Verified::id`]).
     backup: (u64, u64),
     /// The number of keys, from the start of the file, that are written.
     keys: u64,
@@ -94,7 +95,7 @@ impl RestoreMark {
         keys: u64,
     ) -> Result<(RestoreMark, Vec<RestoreMark>), Failure> {
         let name = RestoreMark { backup, keys, until_ms: 0 }.name();
-        let mut all = RestoreMark::all(&set(admin, &name, MARK_TIMESTAMP, MARK_SECONDS).await?);
+        let mut all = RestoreMark::all(&set(admin, &name, MARK_TIMESTAMP, LASTING_SECONDS).await?);
         let at = all.iter().position(|mark| mark.name() == name).ok_or_else(superseded)?;
         Ok((all.remove(at), all))
     }
@@ -118,9 +119,14 @@ pub(super) fn superseded() -> Failure {
 }
 
 /// The keys that an unfinished restore of this backup has written; `None` if there is none.
-pub(super) fn restored_keys(gc: &GcResponse, header: &Header) -> Option<u64> {
+pub(super) fn restored_keys(gc: &GcResponse, backup: (u64, u64)) -> Option<u64> {
     let marks = RestoreMark::all(gc).into_iter();
-    marks.filter(|mark| mark.backup == header.id()).map(|mark| mark.keys).min()
+    marks.filter(|mark| mark.backup == backup).map(|mark| mark.keys).min()
+}
+
+/// The ids of the backups whose restores are unfinished.
+pub(super) fn unfinished_backups(gc: &GcResponse) -> Vec<(u64, u64)> {
+    RestoreMark::all(gc).iter().map(|mark| mark.backup).collect()
 }
 
 /// The mark of the restore that this command runs.
@@ -133,11 +139,11 @@ impl<'a> OwnMark<'a> {
     /// Replaces the earlier marks of the backup. If `is_exclusive`, any other mark is a failure.
     pub(super) async fn take(
         admin: &'a Admin,
-        header: &Header,
+        backup: (u64, u64),
         keys: u64,
         is_exclusive: bool,
     ) -> Result<OwnMark<'a>, Failure> {
-        let (mark, others) = RestoreMark::set(admin, header.id(), keys).await?;
+        let (mark, others) = RestoreMark::set(admin, backup, keys).await?;
         if is_exclusive && let Some(other) = others.first() {
             remove(admin, &mark.name()).await?;
             return Err(Failure::Usage(format!("nothing was written: {}", other.describe())));

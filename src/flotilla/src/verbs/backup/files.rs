@@ -12,7 +12,8 @@ use clap::builder::{PathBufValueParser, TypedValueParser};
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg, OFlag};
 
-use super::archive::{Header, ReadError, Reader};
+use super::archive::{Header, Reader};
+use super::frames::ReadError;
 use super::report::shown;
 use crate::failure::Failure;
 use crate::output::note;
@@ -26,6 +27,10 @@ pub(super) fn unreadable(path: &Path) -> impl FnOnce(ReadError) -> Failure {
     move |error| Failure::Input(format!("{}: {error}", shown(path)))
 }
 
+pub(super) fn unwritable(path: &Path) -> impl Fn(io::Error) -> Failure {
+    move |error| Failure::io(format!("cannot write {}", shown(path)))(error)
+}
+
 /// Refuses a URL, with which TiKV's backup tool names a place. As a path it would mean a directory
 /// that has the name of the scheme.
 pub(super) fn path_parser() -> impl TypedValueParser<Value = PathBuf> {
@@ -36,14 +41,15 @@ pub(super) fn path_parser() -> impl TypedValueParser<Value = PathBuf> {
             None => return Ok(path),
             Some(("local" | "file", path)) if path.starts_with('/') => format!("use {path}"),
             Some(_) => {
-                "copy the file to or from other storage with the tool of that storage".into()
+                "use - and a pipe to or from the tool of that storage, or let it copy the files"
+                    .into()
             }
         };
         Err(format!("a backup is named by a path on this machine, not by a URL: {advice}"))
     })
 }
 
-fn read_header(path: &Path) -> Result<Header, ReadError> {
+pub(super) fn read_header(path: &Path) -> Result<Header, ReadError> {
     Ok(Reader::start(File::open(path)?)?.summary.header)
 }
 
@@ -53,10 +59,16 @@ fn partial_path(path: &Path) -> PathBuf {
     name
 }
 
+/// Whether the path stands for stdin or stdout.
+pub(super) fn is_pipe(path: &Path) -> bool {
+    path == Path::new("-")
+}
+
 /// A pipe or device can be neither renamed nor read twice.
 fn check_kind(path: &Path) -> Result<(), Failure> {
-    if path == Path::new("-") || (path.exists() && !path.is_file() && !path.is_dir()) {
-        return Err(Failure::Usage(format!("{} is neither a file nor a directory", shown(path))));
+    if path.exists() && !path.is_file() && !path.is_dir() {
+        let reason = "is neither a file nor a directory; - stands for a pipe";
+        return Err(Failure::Usage(format!("{} {reason}", shown(path))));
     }
     Ok(())
 }
@@ -84,7 +96,7 @@ pub(super) fn find(path: &Path) -> Result<PathBuf, Failure> {
 }
 
 /// The backups of a directory, the oldest first.
-fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
+pub(super) fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut backups = Vec::new();
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
@@ -114,9 +126,7 @@ impl PartialFile {
 
     fn lock(named: &Path) -> io::Result<PartialFile> {
         if named.as_os_str().as_encoded_bytes().ends_with(b"/") {
-            let new: Vec<&Path> = named.ancestors().take_while(|dir| !dir.exists()).collect();
-            fs::create_dir_all(named)?;
-            new.into_iter().try_for_each(sync_parent)?;
+            create_directory(named)?;
         }
         let destination = if named.is_symlink() { named.canonicalize()? } else { named.to_owned() };
         let path = partial_path(&destination);
@@ -166,10 +176,10 @@ impl PartialFile {
     }
 
     /// Makes the file a backup that survives a loss of power, and returns its path.
-    pub(super) fn publish(&self, header: &Header) -> io::Result<PathBuf> {
+    pub(super) fn publish(&self, created: u64) -> io::Result<PathBuf> {
         let mut path = self.destination.clone();
         if path.is_dir() {
-            let time = timestamp_arg::show(header.created).replace(['-', ':', 'Z'], "");
+            let time = timestamp_arg::show(created).replace(['-', ':', 'Z'], "");
             path.push(format!("{NAME_START}{time}{NAME_END}"));
         }
         self.file.sync_all()?;
@@ -186,6 +196,34 @@ impl PartialFile {
         // If the file cannot be removed, the next save replaces it.
         let _ = fs::remove_file(&self.path);
     }
+}
+
+/// Writes a whole file, which gets its name once it is complete and synced.
+pub(super) fn write_file(
+    path: &Path,
+    write: impl FnOnce(&File) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let partial = PartialFile::open(path)?;
+    let written = partial.truncate(0).map_err(unwritable(path)).and_then(write);
+    let published = written.and_then(|()| partial.publish(0).map_err(unwritable(path)));
+    published.map(drop).inspect_err(|_| partial.remove())
+}
+
+/// A file without a name in the directory for temporary files.
+pub(super) fn temporary_file() -> Result<File, Failure> {
+    tempfile::tempfile().map_err(unwritable_temporary)
+}
+
+pub(super) fn unwritable_temporary(error: io::Error) -> Failure {
+    let dir = shown(&std::env::temp_dir());
+    Failure::io(format!("cannot write a temporary file in {dir}, which TMPDIR names"))(error)
+}
+
+/// Creates a directory and its parents so that they survive a loss of power.
+pub(super) fn create_directory(path: &Path) -> io::Result<()> {
+    let new: Vec<&Path> = path.ancestors().take_while(|dir| !dir.exists()).collect();
+    fs::create_dir_all(path)?;
+    new.into_iter().try_for_each(sync_parent)
 }
 
 fn sync_parent(path: &Path) -> io::Result<()> {

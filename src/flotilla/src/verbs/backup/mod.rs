@@ -1,4 +1,5 @@
-//! `backup save|verify|restore`: all data of a cluster in one file.
+//! `backup save|verify|restore`: all data of a cluster in one file. `backup follow`: a directory
+//! that is kept current ([`continuous`]).
 //!
 //! A backup holds keys and values, and nothing about regions or stores. It is read and written with
 //! the calls of a client, which follow splits and leaders and resolve locks.
@@ -13,18 +14,20 @@
 
 mod archive;
 mod barriers;
+mod continuous;
 mod files;
+mod frames;
 mod pages;
 mod report;
 mod restore;
 mod save;
 mod verify;
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 pub(super) use barriers::unfinished_restores;
 use client::{Client, Settings};
+pub(super) use continuous::{Lag, lags};
 
 use crate::admin::Admin;
 use crate::context::Context;
@@ -34,12 +37,10 @@ use crate::failure::Failure;
 pub(crate) enum Verb {
     /// Save raw and transactional data while clients write
     Save(save::Args),
+    /// Keep a backup of transactional data current, from which any moment can be restored
+    Follow(continuous::follow::Args),
     /// Check that a backup is complete and undamaged; needs no cluster
-    Verify {
-        /// A backup, or a directory, whose newest backup is checked
-        #[arg(value_parser = files::path_parser())]
-        path: PathBuf,
-    },
+    Verify(verify::Selection),
     /// Check a backup, then write it into an empty cluster of any shape
     Restore(restore::Args),
 }
@@ -50,15 +51,19 @@ pub(super) async fn run(context: &mut Context, verb: Verb) -> Result<(), Failure
             let (client, admin, _) = connect(context).await?;
             Box::pin(save::run(context, &client, &admin, args)).await
         }
-        Verb::Verify { path } => {
-            let backup = verify::open(&path).await?;
+        Verb::Follow(args) => {
+            let (client, admin, _) = connect(context).await?;
+            Box::pin(continuous::follow::run(context, &client, &admin, args)).await
+        }
+        Verb::Verify(selection) => {
+            let backup = verify::open(context, &selection, Vec::new()).await?;
             report::print(&context.output, &backup.path, &backup.summary)
         }
         Verb::Restore(args) => {
             // This call asks nothing, but refuses an empty list of endpoints.
             context.confirm(true, "")?;
             let (client, admin, timeout) = connect(context).await?;
-            Box::pin(restore::Target { client, admin, timeout }.run(&context.output, args)).await
+            Box::pin(restore::Target { client, admin, timeout }.run(context, args)).await
         }
     }
 }

@@ -3,12 +3,12 @@
 use std::path::Path;
 
 use indicatif::ProgressBar;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::archive::{Section, Summary};
 use crate::escape::show;
 use crate::failure::Failure;
-use crate::output::Output;
+use crate::output::{Output, note};
 use crate::verbs::format;
 use crate::{progress, timestamp_arg};
 
@@ -41,18 +41,28 @@ pub(super) fn shown(path: &Path) -> String {
 }
 
 pub(super) fn print(output: &Output, path: &Path, summary: &Summary) -> Result<(), Failure> {
+    let (fields, json) = describe(path, summary);
+    output.fields(&fields, &json)
+}
+
+/// Describes a backup on stderr, where stdout is not free for that.
+pub(super) fn note_fields(path: &Path, summary: &Summary) {
+    describe(path, summary).0.iter().for_each(|(name, value)| note(&format!("{name}: {value}")));
+}
+
+fn describe(path: &Path, summary: &Summary) -> (Vec<(&'static str, String)>, Value) {
     let header = &summary.header;
     let time = timestamp_arg::show(header.timestamp);
     let mut fields = vec![
         ("file", shown(path)),
-        ("size", format::size(summary.file_bytes)),
+        ("size", format::size(summary.file.bytes)),
         ("cluster", header.cluster_id.to_string()),
         ("as of", format!("{time} ({})", header.timestamp)),
     ];
     fields.extend((!header.prefix.is_empty()).then(|| ("prefix", show(&header.prefix))));
     let mut json = json!({
         "file": path.to_string_lossy(),
-        "file_bytes": summary.file_bytes,
+        "file_bytes": summary.file.bytes,
         "cluster_id": header.cluster_id.to_string(),
         "timestamp": header.timestamp.to_string(),
         "time": time,
@@ -68,5 +78,8 @@ pub(super) fn print(output: &Output, path: &Path, summary: &Summary) -> Result<(
         json[section.name()] =
             json!({ "keys": totals.keys, "bytes": totals.bytes, "checksum": checksum });
     }
-    output.fields(&fields, &json)
+    if summary.keys() == 0 && !header.prefix.is_empty() {
+        note(&format!("warning: no key has the prefix '{}'", show(&header.prefix)));
+    }
+    (fields, json)
 }

@@ -3,7 +3,6 @@
 //! Writing a block twice does no harm, so a write with an unknown outcome is repeated. Transactions
 //! get their timestamps from the target, whose clock may therefore be behind that of the source.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,15 +11,18 @@ use futures::stream::{self, StreamExt};
 use tokio::time::Instant;
 
 use super::archive::{Block, Header, Section};
-use super::barriers::{OwnMark, restored_keys, superseded};
+use super::barriers::{
+    OwnMark, restored_keys, superseded, unfinished_backups, unfinished_restores,
+};
 use super::files::unreadable;
 use super::pages::Pages;
 use super::report::{self, Progress};
-use super::verify::{self, Verified};
+use super::verify::{self, Selection, Verified};
 use crate::admin::Admin;
+use crate::context::Context;
 use crate::escape::show;
 use crate::failure::Failure;
-use crate::output::{Output, note};
+use crate::output::note;
 use crate::timestamp_arg::{self, clock_ms};
 
 const CONCURRENT_BLOCKS: usize = 4;
@@ -30,10 +32,10 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// A backup, or a directory, whose newest backup is restored
-    #[arg(value_parser = super::files::path_parser())]
-    path: PathBuf,
-    /// Continue an interrupted restore, if there is one, instead of writing everything again
+    #[command(flatten)]
+    backup: Selection,
+    /// Continue an interrupted restore, if there is one, instead of writing everything again. A
+    /// continuous backup is continued at the same moment
     #[arg(long)]
     resume: bool,
     /// Restore into a cluster that has data: the keys of the backup are replaced, others stay
@@ -50,14 +52,20 @@ pub(super) struct Target {
 }
 
 impl Target {
-    pub(super) async fn run(&self, output: &Output, args: Args) -> Result<(), Failure> {
-        let backup = verify::open(&args.path).await?;
+    pub(super) async fn run(&self, context: &Context, args: Args) -> Result<(), Failure> {
+        let resumed = match args.resume {
+            true => unfinished_backups(&self.admin.gc(None).await?),
+            false => Vec::new(),
+        };
+        let backup = verify::open(context, &args.backup, resumed).await?;
         let header = &backup.summary.header;
-        let written = restored_keys(&self.admin.gc(None).await?, header);
+        let gc = self.admin.gc(None).await?;
+        let written = restored_keys(&gc, backup.id);
         let now = self.client.timestamp().await?;
         let needs_empty = written.is_none() && !args.overwrite;
         if needs_empty {
-            self.check_empty(header, now).await?;
+            let note_others = |_: &_| unfinished_restores(&gc).iter().for_each(|line| note(line));
+            self.check_empty(header, now).await.inspect_err(note_others)?;
         }
         if now < header.timestamp {
             note(&format!(
@@ -72,7 +80,7 @@ impl Target {
         };
         // Another restore may be about to write its first key. Prefixes may run in parallel.
         let is_exclusive = needs_empty && header.prefix.is_empty();
-        let mut mark = OwnMark::take(&self.admin, header, skip, is_exclusive).await?;
+        let mut mark = OwnMark::take(&self.admin, backup.id, skip, is_exclusive).await?;
         let expired = self.write_blocks(&backup, &mut mark, skip).await?;
         // Commits the remaining keys of transactions, which readers would have to do otherwise.
         self.client.wait_for_background_tasks(self.timeout).await;
@@ -81,7 +89,7 @@ impl Target {
             note(&format!("values that have expired since the save were left out: {expired}"));
         }
         note(&format!("restored into cluster {}", self.client.cluster_id()));
-        report::print(output, &backup.path, &backup.summary)
+        report::print(&context.output, &backup.path, &backup.summary)
     }
 
     /// Refuses a cluster that has a key with the prefix of the backup.
@@ -111,8 +119,7 @@ impl Target {
     ) -> Result<u64, Failure> {
         let difference = first_difference(&self.client, backup, written).await?;
         // The restore may have been running, and have finished meanwhile.
-        restored_keys(&self.admin.gc(None).await?, &backup.summary.header)
-            .ok_or_else(superseded)?;
+        restored_keys(&self.admin.gc(None).await?, backup.id).ok_or_else(superseded)?;
         let Some((section, key)) = difference else {
             note(&format!("continuing after {written} keys"));
             return Ok(written);
@@ -139,7 +146,7 @@ impl Target {
             Some((
                 reader.next_block().transpose()?,
                 reader.summary.keys(),
-                reader.summary.file_bytes,
+                reader.summary.file.bytes,
             ))
         });
         let writes = stream::iter(blocks).map(|(block, keys, file_bytes)| async move {
@@ -149,7 +156,7 @@ impl Target {
         });
         // Results come in the order of the file, so all keys before a result are written.
         let mut writes = writes.buffered(CONCURRENT_BLOCKS);
-        let progress = Progress::new("restoring", backup.summary.file_bytes);
+        let progress = Progress::new("restoring", backup.summary.file.bytes);
         let (mut all_expired, mut written, mut next_mark) =
             (0, skip, Instant::now() + MARK_INTERVAL);
         loop {

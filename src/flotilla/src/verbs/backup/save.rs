@@ -1,7 +1,8 @@
 //! `backup save`: reads one section after the other into a partial file, then publishes it.
 
 use std::fs::File;
-use std::path::PathBuf;
+use std::io::{self, BufWriter, IsTerminal, Write};
+use std::path::{Path, PathBuf};
 
 use clap::builder::NonEmptyStringValueParser;
 use client::{Client, ScanOptions, Snapshot};
@@ -9,7 +10,7 @@ use proto::flotillapb::ListRegionsRequest;
 
 use super::archive::{Header, Reader, Section, Summary, Writer};
 use super::barriers::{hold, unfinished_restores};
-use super::files::PartialFile;
+use super::files::{PartialFile, is_pipe, unwritable};
 use super::pages::Pages;
 use super::report::{self, Progress, shown};
 use crate::admin::Admin;
@@ -20,7 +21,8 @@ use crate::timestamp_arg::{self, TimestampArg};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// A file, or a directory (one that exists, or with a final /), which gets a new file each time
+    /// A file; a directory (one that exists, or with a final /), which gets a new file each time;
+    /// or - for stdout
     #[arg(value_parser = super::files::path_parser())]
     path: PathBuf,
     /// Only keys with this prefix
@@ -49,6 +51,9 @@ pub(super) async fn run(
     let timestamp = args.at.map_or(Ok(created), |at| at.timestamp(created));
     let timestamp = timestamp.map_err(|why| Failure::Usage(format!("--at: {why}")))?;
     let header = Header { cluster_id: client.cluster_id(), created, timestamp, prefix };
+    if is_pipe(&args.path) {
+        return save_to_stdout(client, admin, header, &args).await;
+    }
     let partial = PartialFile::open(&args.path)?;
     match (Save { client, admin, partial: &partial }).run(header, &args).await {
         Ok((path, summary)) => report::print(&context.output, &path, &summary),
@@ -69,6 +74,43 @@ pub(super) async fn run(
             Err(failure)
         }
     }
+}
+
+async fn save_to_stdout(
+    client: &Client,
+    admin: &Admin,
+    header: Header,
+    args: &Args,
+) -> Result<(), Failure> {
+    if args.resume {
+        return Err(Failure::Usage("--resume: a save to a pipe cannot be continued".to_owned()));
+    }
+    if io::stdout().is_terminal() {
+        return Err(Failure::Usage("a backup is binary: send stdout to a pipe or a file".into()));
+    }
+    // A reader that has gone is a failure here, unlike after a scan.
+    let write_failure = &|error| Failure::Input(format!("cannot write to stdout: {error}"));
+    let mut output = BufWriter::new(io::stdout());
+    let mut writer = Writer::start(&mut output, header).map_err(write_failure)?;
+    Copy { client, admin, write_failure }.run(&mut writer).await?;
+    let summary = writer.summary;
+    output.flush().map_err(write_failure)?;
+    report::note_fields(&args.path, &summary);
+    Ok(())
+}
+
+/// Saves a new file, and leaves nothing after a failure.
+pub(super) async fn save_new(
+    client: &Client,
+    admin: &Admin,
+    header: Header,
+    path: &Path,
+) -> Result<Summary, Failure> {
+    check_no_restore(admin).await?;
+    let partial = PartialFile::open(path)?;
+    let args = Args { path: path.into(), prefix: None, at: None, resume: false, overwrite: false };
+    let saved = Save { client, admin, partial: &partial }.run(header, &args).await;
+    saved.map(|(_, summary)| summary).inspect_err(|_| partial.remove())
 }
 
 fn check_continuation(saved: &Header, now: &Header) -> Result<(), Failure> {
@@ -104,25 +146,19 @@ impl<'a> Save<'a> {
                 .check_replacement(saved.as_ref().map_or(&header, |saved| &saved.header))?;
         }
         let mut writer = self.writer(header, saved)?;
-        if let Err(failure) = self.copy_sections(&mut writer).await {
-            if writer.summary.keys() == 0 {
-                self.partial.truncate(0).map_err(self.write_failure())?;
+        let (Save { client, admin, .. }, write_failure) = (self, &self.write_failure());
+        if let Err(failure) = (Copy { client, admin, write_failure }).run(&mut writer).await {
+            if writer.summary.keys() == 0 || matches!(failure, Failure::Unhealthy(_)) {
+                self.partial.truncate(0).map_err(write_failure)?;
             }
             return Err(failure);
         }
-        // A restore that has begun meanwhile may be in the raw data in part.
-        let checked = check_no_restore(self.admin).await;
-        if let Err(Failure::Unhealthy(_)) = checked {
-            self.partial.truncate(0).map_err(self.write_failure())?;
-        }
-        checked?;
-        writer.finish().map_err(self.write_failure())?;
-        let path = self.partial.publish(&writer.summary.header).map_err(self.write_failure())?;
+        let path = self.partial.publish(writer.summary.header.created).map_err(write_failure)?;
         Ok((path, writer.summary))
     }
 
-    fn write_failure(&self) -> impl FnOnce(std::io::Error) -> Failure {
-        Failure::io(format!("cannot write {}", shown(&self.partial.path)))
+    fn write_failure(&self) -> impl Fn(io::Error) -> Failure {
+        unwritable(&self.partial.path)
     }
 
     /// The partial file up to its last intact block; `None` if it has none.
@@ -143,13 +179,23 @@ impl<'a> Save<'a> {
                 check_continuation(&saved.header, &header)?;
                 let time = timestamp_arg::show(saved.header.timestamp);
                 note(&format!("continuing after {} keys, as of {time}", saved.keys()));
-                self.partial.truncate(saved.file_bytes).map(|file| Writer::resume(file, saved))
+                self.partial.truncate(saved.file.bytes).map(|file| Writer::resume(file, saved))
             }
         };
         writer.map_err(self.write_failure())
     }
+}
 
-    async fn copy_sections(&self, writer: &mut Writer<&File>) -> Result<(), Failure> {
+/// Copies the data of a cluster into a backup.
+struct Copy<'a> {
+    client: &'a Client,
+    admin: &'a Admin,
+    write_failure: &'a dyn Fn(io::Error) -> Failure,
+}
+
+impl Copy<'_> {
+    /// Copies what the file still lacks, and ends it.
+    async fn run(&self, writer: &mut Writer<impl Write>) -> Result<(), Failure> {
         let estimate = self.estimated_bytes(&writer.summary.header).await?;
         let first = writer.summary.last_key.as_ref().map_or(Section::Transactional, |last| last.0);
         let snapshot = self.client.snapshot(writer.summary.header.timestamp);
@@ -165,14 +211,16 @@ impl<'a> Save<'a> {
             }
             copied?;
         }
-        Ok(())
+        // A restore that has begun meanwhile may be in the raw data in part.
+        check_no_restore(self.admin).await?;
+        writer.finish().map_err(self.write_failure)
     }
 
     async fn copy(
         &self,
         section: Section,
         snapshot: &Snapshot,
-        writer: &mut Writer<&File>,
+        writer: &mut Writer<impl Write>,
         progress: &Progress,
     ) -> Result<(), Failure> {
         let Summary { header, last_key, .. } = writer.summary.clone();
@@ -184,7 +232,7 @@ impl<'a> Save<'a> {
         let mut pages = Pages::new(self.client, snapshot, section, options);
         while let Some(mut entries) = pages.next().await? {
             entries.retain(|entry| Some(&entry.key) != saved.as_ref());
-            writer.append(section, &entries).map_err(self.write_failure())?;
+            writer.append(section, &entries).map_err(self.write_failure)?;
             progress.set(writer.summary.data_bytes(), writer.summary.keys());
         }
         Ok(())

@@ -9,6 +9,7 @@ mod stores;
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::flotillapb::change_store_request::{Change, Exclude};
+use proto::flotillapb::gc_request::Change::HistoryBreak;
 use proto::flotillapb::{RecoveryFence, RecoveryPlan, RegionPeer, SurvivorReport};
 use proto::metapb::Region;
 use raftstore::recovery::{self, fence_of};
@@ -148,12 +149,16 @@ async fn apply(
         }
         with_new_ids(admin, fenced, &reports).await?
     };
+    // Writes may be lost, so continuous backups begin anew, and again if they do so meanwhile.
+    let report_break = async || admin.gc(Some(HistoryBreak(Default::default()))).await;
+    report_break().await?;
     for store in &stores.surviving {
         if plan.surviving_store_ids.contains(&store.id()) {
             store.execute(&plan).await?;
             note(&format!("store {} has executed the plan", store.id()));
         }
     }
+    report_break().await?;
     print::plan(context, &plan)?;
     wait_until_served(admin, lost, &plan).await
 }

@@ -7,7 +7,7 @@ use client::ScanOptions;
 
 use super::start;
 use crate::harness::machine::Disk;
-use crate::harness::{Cluster, patient};
+use crate::harness::{Cluster, Commands, patient};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bad_files_and_wrong_clusters_are_refused_before_anything_is_written() {
@@ -35,7 +35,7 @@ async fn bad_files_and_wrong_clusters_are_refused_before_anything_is_written() {
     on_target("backup save s3://bucket/").ends(2, "not by a URL");
     on_target("backup verify file:///b").ends(2, "use /b");
     on_target("backup restore gcs://bucket/b").ends(2, "not by a URL");
-    on_target("backup save -").ends(2, "neither a file");
+    on_target("backup save /dev/null").ends(2, "neither a file");
     on_target("backup save bad").ends(2, "--overwrite");
     on_target("backup save b").ends(2, "another cluster");
     assert!(!dir.join("b.partial").exists());
@@ -67,6 +67,32 @@ async fn bad_files_and_wrong_clusters_are_refused_before_anything_is_written() {
     assert_eq!(on_target("backup verify all/new").ok(), second);
     on_target("backup save all/new").ok();
     on_target("backup restore all/new").ends(2, "several clusters");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_passes_through_pipes_and_a_prefix_is_restored_out_of_it() {
+    let (source, target) = tokio::join!(Cluster::start(1), Cluster::start(1));
+    source.run("mput a/1 raw b/1 raw").ends(0);
+    source.run("mput a/2 txn b/2 txn --txn").ends(0);
+    let saved = source.run("backup save -");
+    let backup = &saved.ends(0).says("2 keys").bytes;
+    target.feed("backup restore -", &backup[..backup.len() - 1]).ends(1).says("incomplete");
+    target.feed("backup restore - --prefix c/", backup).ends(0).says("no key has the prefix 'c/'");
+    target
+        .feed("backup restore - --at 2020-01-01T00:00:00Z", backup)
+        .ends(2)
+        .says("only the data as of");
+    target.run("put b/own kept").ends(0);
+    target.feed("backup restore - --prefix b/", backup).ends(2).says("not empty");
+    target.feed("backup restore - --prefix a/", backup).ends(0);
+    target.run("scan").is(0, "a/1\traw\nb/own\tkept\n");
+    target.run("scan --txn").is(0, "a/2\ttxn\n");
+    source.run("backup save - --prefix c/").ends(0).says("no key has the prefix 'c/'");
+
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+    let unread = source.command().args(["backup", "save", "-"]).stdout(writer).output().unwrap();
+    assert_eq!(unread.status.code(), Some(1), "a backup that nobody has got is a failure");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

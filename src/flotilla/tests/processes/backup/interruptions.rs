@@ -8,10 +8,14 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Instant;
 
 use client::{Client, Pair, ScanOptions, Transaction, TxnOptions};
+use nix::sys::signal::Signal;
+use proto::flotillapb::WaitForWriteRequest;
+use proto::flotillapb::kv_client::KvClient;
 use proto::kvrpcpb::{CommitRequest, Mutation, PrewriteRequest};
 use serde_json::Value;
 
 use super::{leader_of, mark_restore, start};
+use crate::harness::background::Background;
 use crate::harness::bank::Bank;
 use crate::harness::commands::number;
 use crate::harness::operations::Operations;
@@ -324,4 +328,60 @@ async fn abandoned_async_commits_are_saved_whole_or_not_at_all() {
         .await;
     }
     assert_eq!(start(&source, dir, "backup save b").ok()["transactional"]["keys"], 2);
+}
+
+fn follow(source: &Cluster) -> Background {
+    let directory = source.dir.path().join("b");
+    let mut follower =
+        Background::start(source, &["backup", "follow", directory.to_str().expect("UTF-8")]);
+    follower.prints("following from", 1);
+    follower
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_killed_restore_of_a_continuous_backup_is_continued_at_its_moment() {
+    let (source, target) = tokio::join!(Cluster::start(1), Cluster::start(1));
+    let (dir, client) = (source.dir.path(), source.client(patient()).await);
+    fill(&client, 2000, 1).await;
+    let expected = checksums(&client, None).await;
+    let follower = follow(&source);
+    let restored = target.client(patient()).await;
+    let open = lock(&restored, key(1999)).await;
+    let restore = start(&target, dir, "backup restore b");
+    wait_for_restored_keys(&target);
+    drop(restore);
+    open.rollback().await.unwrap();
+    fill(&client, 10, 2).await;
+    follower.stop(Signal::SIGTERM).ends(0);
+    start(&target, dir, "backup restore b --resume").ends(0, "continuing after");
+    assert_eq!(checksums(&restored, None).await, expected);
+    assert_eq!(barriers(&target).len(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_that_is_stopped_while_it_is_held_back_goes_on_without_a_gap() {
+    let source = Cluster::start(1).await;
+    let client = source.client(patient()).await;
+    let follower = follow(&source);
+    let open = prewrite(&client, "k", 600_000).await;
+    follower.stop(Signal::SIGTERM).ends(0).says("without a last file");
+    commit(&client, open).await;
+    follow(&source).stop(Signal::SIGTERM).ends(0).omits("not covered");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lock_wakes_those_who_wait_for_a_write() {
+    let source = Cluster::start(1).await;
+    let client = source.client(patient()).await;
+    let address = format!("http://{}", source.stores[0].address());
+    let mut store = KvClient::connect(address).await.unwrap();
+    let mut wait = async |mark, end_key: &'static str| {
+        let (start_key, end_key) = ("k".into(), end_key.into());
+        let request = WaitForWriteRequest { start_key, end_key, mark, ..Default::default() };
+        store.wait_for_write(request).await.unwrap().into_inner()
+    };
+    assert_ne!(wait(0, "a").await.error, "", "the bounds are reversed");
+    let mark = wait(0, "l").await.mark;
+    prewrite(&client, "k", 600_000).await;
+    assert_ne!(wait(mark, "l").await.mark, mark);
 }

@@ -3,6 +3,7 @@
 //! A save or restore is stopped at a known point by a lock on one of its keys.
 
 mod contents;
+mod continuous;
 mod files;
 mod interruptions;
 

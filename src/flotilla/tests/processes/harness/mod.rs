@@ -3,6 +3,7 @@
 
 #![allow(dead_code, reason = "no test file uses everything")]
 
+pub(crate) mod background;
 pub(crate) mod bank;
 pub(crate) mod certificates;
 pub(crate) mod commands;

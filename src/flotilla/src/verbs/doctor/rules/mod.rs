@@ -31,6 +31,7 @@ pub(super) fn findings(facts: &Facts, stuck_ms: u64) -> Vec<Finding> {
         found.extend(progress::stuck_operator(cluster, stuck_ms));
         found.extend(progress::stuck_work(cluster, stuck_ms));
         found.extend(progress::unfinished_restore(cluster));
+        found.extend(progress::stale_backup(cluster, stuck_ms));
         found.extend(progress::long_transaction(cluster));
         found.extend(progress::lock_pile(cluster, stuck_ms));
         for row in &cluster.summary.status.stores {

@@ -4,6 +4,7 @@ use proto::barriers::COLLECTOR;
 use scheduler::overview::Overview;
 use security::{Opening, PLAINTEXT_REMEDY};
 
+use super::progress::backup_lags;
 use crate::certificates::expiry;
 use crate::timestamp_arg;
 use crate::verbs::doctor::facts::{Cluster, Facts, Server};
@@ -21,6 +22,7 @@ pub(crate) fn notes(facts: &Facts) -> Vec<String> {
         notes
             .extend(answering.filter_map(|row| returned(row.store.id, cluster.overview.as_ref()?)));
         notes.extend(barrier(cluster));
+        notes.extend(backup_lags(cluster).iter().map(ToString::to_string));
     }
     notes.extend(certificates(facts));
     notes.extend(Opening::ALL.into_iter().filter_map(|opening| {

@@ -10,9 +10,9 @@ use proto::flotillapb::{StuckWork, TransactionLocks};
 use crate::failure::key_argument;
 use crate::output::counted;
 use crate::timestamp_arg;
-use crate::verbs::backup::unfinished_restores;
+use crate::verbs::backup::{Lag, lags, unfinished_restores};
 use crate::verbs::doctor::facts::Cluster;
-use crate::verbs::doctor::finding::{Finding, Rule, listed};
+use crate::verbs::doctor::finding::{Finding, Rule, listed, quoted};
 use crate::verbs::format;
 
 const PILE_LOCKS_MIN: u64 = 1000;
@@ -47,6 +47,30 @@ pub(super) fn unfinished_restore(cluster: &Cluster) -> Option<Finding> {
         age_ms: None,
         why: "programs see only a part of the backup's data",
         remedy: "wait for the restore, or continue it".to_owned(),
+        next: "gc barriers ls".to_owned(),
+    })
+}
+
+pub(super) fn backup_lags(cluster: &Cluster) -> Vec<Lag> {
+    let known = cluster.gc.as_ref().zip(cluster.timestamp);
+    known.map(|(gc, (now, _))| lags(gc, now)).unwrap_or_default()
+}
+
+pub(super) fn stale_backup(cluster: &Cluster, stuck_ms: u64) -> Option<Finding> {
+    let mut stale = backup_lags(cluster);
+    stale.retain(|lag| !lag.is_stopped && lag.ms >= stuck_ms);
+    let first = stale.first()?;
+    Some(Finding {
+        rule: Rule::StaleBackup,
+        store: None,
+        what: listed(&stale, "; "),
+        age_ms: stale.iter().map(|lag| lag.ms).max(),
+        why: "a loss of the cluster would cost the commits since then",
+        remedy: format!(
+            "see what `backup follow` prints, or start it again; if the backup is no longer \
+             wanted, `flotilla gc barriers rm {}`",
+            quoted(&first.barrier)
+        ),
         next: "gc barriers ls".to_owned(),
     })
 }

@@ -1,4 +1,4 @@
-//! When a server process stops: on SIGINT or SIGTERM, when its parent process has ended, or
+//! When a long-running process stops: on SIGINT or SIGTERM, when its parent process has ended, or
 //! immediately after a panic.
 
 use std::io::Read;

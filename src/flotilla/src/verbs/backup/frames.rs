@@ -1,0 +1,158 @@
+//! The frames of which all files of a backup consist, as `docs/operate/backup.md` specifies them.
+//!
+//! Each frame ends with a checksum of the file so far, so a missing, repeated or moved frame is
+//! found like a changed byte.
+
+use std::io::{self, ErrorKind, Read, Write};
+
+use bytes::{Buf, Bytes};
+use crc32fast::Hasher;
+use flate2::Compression;
+use flate2::read::ZlibDecoder;
+use flate2::write::ZlibEncoder;
+
+pub(super) const VERSION: u32 = 1;
+pub(super) const HEADER_FRAME: u8 = b'H';
+pub(super) const END_FRAME: u8 = b'E';
+
+/// Most bytes of a frame's payload, before and after compression.
+const PAYLOAD_BYTES_MAX: usize = 8 << 20;
+/// A block ends when it has reached this size before compression.
+pub(super) const BLOCK_BYTES: usize = 512 << 10;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ReadError {
+    #[error("not a backup of Flotilla")]
+    NoBackup,
+    #[error("the backup has format {0}; this release reads format {VERSION}")]
+    Version(u32),
+    #[error("the backup is incomplete: it was cut off, or its save did not finish")]
+    Incomplete,
+    #[error("the backup is damaged in the frame at byte {0}: {1}")]
+    Damaged(u64, &'static str),
+    #[error(transparent)]
+    Io(io::Error),
+}
+
+impl From<io::Error> for ReadError {
+    fn from(error: io::Error) -> ReadError {
+        match error.kind() {
+            ErrorKind::UnexpectedEof => ReadError::Incomplete,
+            _ => ReadError::Io(error),
+        }
+    }
+}
+
+/// The size and the checksum of the part of a file that has been read or written.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Frames {
+    pub(super) bytes: u64,
+    checksum: u32,
+}
+
+impl Frames {
+    /// Begins a file with its magic and a header, whose `fields` follow the version.
+    pub(super) fn write_start(
+        output: &mut impl Write,
+        magic: &[u8],
+        fields: &[u8],
+    ) -> io::Result<Frames> {
+        output.write_all(magic)?;
+        let mut frames = Frames { bytes: magic.len() as u64, checksum: 0 };
+        frames.write(output, HEADER_FRAME, &[&VERSION.to_be_bytes(), fields].concat())?;
+        Ok(frames)
+    }
+
+    /// Returns the first `N` numbers of the header, and the rest of it.
+    pub(super) fn read_start<const N: usize>(
+        input: &mut impl Read,
+        magic: &[u8],
+    ) -> Result<(Frames, [u64; N], Bytes), ReadError> {
+        let mut found = Vec::new();
+        let bytes = input.take(magic.len() as u64).read_to_end(&mut found)? as u64;
+        if !magic.starts_with(&found) {
+            return Err(ReadError::NoBackup);
+        }
+        let mut frames = Frames { bytes, checksum: 0 };
+        let (kind, mut payload) = frames.read(input)?;
+        match (kind, payload.try_get_u32()) {
+            (HEADER_FRAME, Ok(version)) if version != VERSION => Err(ReadError::Version(version)),
+            (HEADER_FRAME, Ok(_)) if payload.len() >= N * size_of::<u64>() => {
+                Ok((frames, std::array::from_fn(|_| payload.get_u64()), payload))
+            }
+            _ => Err(ReadError::Damaged(bytes, "it is no header")),
+        }
+    }
+
+    pub(super) fn write(
+        &mut self,
+        output: &mut impl Write,
+        kind: u8,
+        payload: &[u8],
+    ) -> io::Result<()> {
+        let head = [&[kind][..], &length(payload)].concat();
+        let checksum = self.add(&head, payload);
+        output.write_all(&[&head, payload, &checksum].concat())
+    }
+
+    /// Returns the kind and the payload. An end frame must be the last.
+    pub(super) fn read(&mut self, input: &mut impl Read) -> Result<(u8, Bytes), ReadError> {
+        let (at, mut head, mut checksum) = (self.bytes, [0; 5], [0; 4]);
+        input.read_exact(&mut head)?;
+        let [kind, length @ ..] = head;
+        let length = u32::from_be_bytes(length) as usize;
+        if length > PAYLOAD_BYTES_MAX {
+            return Err(ReadError::Damaged(at, "it is too long"));
+        }
+        let mut payload = vec![0; length];
+        input.read_exact(&mut payload)?;
+        input.read_exact(&mut checksum)?;
+        if self.add(&head, &payload) != checksum {
+            return Err(ReadError::Damaged(at, "its checksum is wrong"));
+        }
+        if kind == END_FRAME && input.read(&mut [0])? > 0 {
+            return Err(ReadError::Damaged(at, "data follow the end"));
+        }
+        Ok((kind, payload.into()))
+    }
+
+    /// Returns the checksum that ends the frame.
+    fn add(&mut self, head: &[u8], payload: &[u8]) -> [u8; 4] {
+        self.bytes += (head.len() + payload.len() + 4) as u64;
+        self.checksum = crc(self.checksum, &[head, payload]);
+        self.checksum.to_be_bytes()
+    }
+}
+
+pub(super) fn crc(so_far: u32, parts: &[&[u8]]) -> u32 {
+    let mut hasher = Hasher::new_with_initial(so_far);
+    parts.iter().for_each(|part| hasher.update(part));
+    hasher.finalize()
+}
+
+pub(super) fn length(bytes: &[u8]) -> [u8; 4] {
+    (bytes.len() as u32).to_be_bytes()
+}
+
+pub(super) fn compress(block: &[u8]) -> io::Result<Vec<u8>> {
+    let mut encoder = ZlibEncoder::new(Vec::new(), Compression::fast());
+    encoder.write_all(block)?;
+    encoder.finish()
+}
+
+pub(super) fn decompress(payload: &[u8]) -> Option<Bytes> {
+    let mut block = Vec::new();
+    ZlibDecoder::new(payload).take(PAYLOAD_BYTES_MAX as u64 + 1).read_to_end(&mut block).ok()?;
+    (block.len() <= PAYLOAD_BYTES_MAX).then(|| block.into())
+}
+
+/// Appends a field with its length.
+pub(super) fn put_field(block: &mut Vec<u8>, field: &[u8]) {
+    block.extend(length(field));
+    block.extend(field);
+}
+
+pub(super) fn take_field(rest: &mut Bytes) -> Option<Bytes> {
+    let length = rest.try_get_u32().ok()? as usize;
+    (length <= rest.len()).then(|| rest.split_to(length))
+}

@@ -1,0 +1,154 @@
+//! `watch`: prints the changes of a key or a range, or runs a command for each.
+//!
+//! A watch outlasts every failure of the cluster: it says on stderr what holds it back, and goes
+//! on.
+//!
+//! Tests: `tests/processes/watch.rs`.
+
+mod sink;
+
+use std::ffi::OsString;
+use std::num::NonZero;
+use std::time::Duration;
+
+use client::{Client, Error, ScanOptions, WatchRange};
+
+use self::sink::{Cursor, Event, Sink};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::output::note;
+use crate::space::{Space, Wanted};
+use crate::timestamp_arg::{self, TimestampArg};
+
+/// Pause after a failure that has come at once.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The key to watch [default: all keys]
+    #[arg(conflicts_with = "prefix")]
+    key: Option<String>,
+    /// Watch all keys with this prefix
+    #[arg(long, short)]
+    prefix: Option<String>,
+    /// Watch transactional data from after this: a cursor that a watch has printed, 'now', '5m
+    /// ago', a time, or a timestamp. Raw data has no history
+    #[arg(long, value_name = "WHEN|CURSOR", value_parser = parse_start)]
+    from: Option<Start>,
+    /// End after this many changes, and the others of the same commit
+    #[arg(long, short, value_name = "COUNT")]
+    limit: Option<NonZero<u64>>,
+    /// Run this for each change, with the value on stdin, and WATCH_OP, WATCH_KEY and
+    /// WATCH_COMMIT_TS set. If it fails, the watch ends with its exit code
+    #[arg(last = true)]
+    pub(super) command: Vec<OsString>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Start {
+    Time(TimestampArg),
+    Cursor(Cursor),
+}
+
+fn parse_start(typed: &str) -> Result<Start, String> {
+    if !typed.contains('@') {
+        return timestamp_arg::parse(typed).map(Start::Time);
+    }
+    Cursor::parse(typed).map(Start::Cursor).ok_or_else(|| "not a cursor (TIMESTAMP@CLUSTER)".into())
+}
+
+pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure> {
+    let range = match (&args.key, &args.prefix) {
+        (Some(key), _) if key.is_empty() => {
+            return Err(Failure::Usage(
+                "the key is empty; without one, all keys are watched".into(),
+            ));
+        }
+        (Some(key), _) => WatchRange::key(context.key(key)?),
+        (None, prefix) => WatchRange::prefix(context.key(prefix.as_deref().unwrap_or_default())?),
+    };
+    let mut sink = Sink::new(&context.output, args.command, args.limit)?;
+    let client = context.client().await?;
+    let at = args.from.map(|_| TimestampArg::Now);
+    if context.space(at) == Space::Raw {
+        return watch_raw(context, &client, range, &mut sink).await;
+    }
+    let after = first_cursor(&client, args.from.unwrap_or(Start::Time(TimestampArg::Now))).await?;
+    watch_history(&client, range, after, &mut sink).await
+}
+
+async fn first_cursor(client: &Client, start: Start) -> Result<u64, Failure> {
+    let invalid = |why| Failure::Usage(format!("--from: {why}"));
+    match start {
+        Start::Time(time) => time.timestamp(client.timestamp().await?).map_err(invalid),
+        Start::Cursor(cursor) if cursor.cluster_id == client.cluster_id() => Ok(cursor.timestamp),
+        Start::Cursor(_) => {
+            Err(invalid(format!("the cursor is of another cluster than {}", client.cluster_id())))
+        }
+    }
+}
+
+async fn watch_history(
+    client: &Client,
+    range: WatchRange,
+    after: u64,
+    sink: &mut Sink,
+) -> Result<(), Failure> {
+    let cursor = |timestamp| Cursor { timestamp, cluster_id: client.cluster_id() };
+    let mut watch = client.watch(range, after);
+    sink.reach(cursor(after), true)?;
+    while !sink.is_done() {
+        let changes = with_retries(async || watch.next().await).await;
+        let changes = changes.inspect_err(|_| sink.forget_cursor())?;
+        for commit in changes.chunk_by(|a, b| a.commit_ts == b.commit_ts) {
+            for change in commit {
+                let times = Some((change.start_ts, change.commit_ts));
+                sink.send(Event { key: &change.key, value: change.value.as_ref(), times }).await?;
+            }
+            sink.reach(cursor(commit[0].commit_ts), sink.is_done())?;
+            if sink.is_done() {
+                return Ok(());
+            }
+        }
+        sink.reach(cursor(watch.cursor()), true)?;
+    }
+    Ok(())
+}
+
+async fn watch_raw(
+    context: &Context,
+    client: &Client,
+    range: WatchRange,
+    sink: &mut Sink,
+) -> Result<(), Failure> {
+    note(
+        "note: raw data have no history, so this shows the present values and then the newest \
+         ones, and may skip some in between. --txn shows every commit of transactional data",
+    );
+    let mut watch = client.watch_raw(range.clone());
+    let mut changes = with_retries(async || watch.next().await).await?;
+    if changes.is_empty() {
+        let wanted = Wanted::Range(ScanOptions::range(range.start, range.end));
+        context.note_other_space(None, wanted).await;
+    }
+    loop {
+        for (key, value) in &changes {
+            sink.send(Event { key, value: value.as_ref(), times: None }).await?;
+            if sink.is_done() {
+                return sink.flush();
+            }
+        }
+        sink.flush()?;
+        changes = with_retries(async || watch.next().await).await?;
+    }
+}
+
+async fn with_retries<T>(mut next: impl AsyncFnMut() -> Result<T, Error>) -> Result<T, Failure> {
+    loop {
+        match next().await {
+            Err(error) if error.is_retryable() => note(&format!("warning: {error}")),
+            outcome => return Ok(outcome?),
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
