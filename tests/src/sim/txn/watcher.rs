@@ -72,6 +72,11 @@ impl Watcher {
         self.deliveries.iter().map(|delivery| delivery.changes.len() as u64).sum()
     }
 
+    /// Ends the current round or pause.
+    pub fn interrupt(&mut self) {
+        (self.step, self.round) = (self.step + 1, None);
+    }
+
     /// Handles an event of the current step. Without a round, any event begins one.
     pub fn on_event(
         &mut self,
@@ -165,7 +170,7 @@ impl Watcher {
         times: u64,
         context: &mut WatchContext<'_>,
     ) -> Vec<(Option<TaskId>, IoRequest)> {
-        (self.step, self.round) = (self.step + 1, None);
+        self.interrupt();
         let pause = Duration::from_nanos(context.rng.around(context.pause).times(times).0);
         vec![(None, IoRequest::Sleep(context.now + pause))]
     }

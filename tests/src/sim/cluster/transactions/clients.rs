@@ -33,6 +33,7 @@ impl Cluster {
     /// Clients start no new transactions.
     pub fn end_transactions(&mut self) {
         self.txns.working = false;
+        self.hurry_watches();
     }
 
     /// One client repeatedly reads all keys; the others stay idle.

@@ -5,7 +5,7 @@ use crate::sim::cluster::Cluster;
 use crate::sim::invariants::Failure;
 use crate::sim::time::Nanos;
 use crate::sim::txn::driver::IoEvent;
-use crate::sim::txn::watcher::WatchContext;
+use crate::sim::txn::watcher::{WatchContext, Watcher};
 use client::core::txn::TaskId;
 use txn::reply::{Change, ChangePage, Reply};
 
@@ -17,6 +17,15 @@ impl Cluster {
         for watcher in 0..self.txns.watchers.len() {
             let requester = Requester::Watcher(watcher, self.txns.watchers[watcher].step, None);
             self.await_time(requester, self.txns.config.watch_pause);
+        }
+    }
+
+    /// Ends the pauses of the watchers, which may be longer than their time to catch up.
+    pub(super) fn hurry_watches(&mut self) {
+        if self.txns.watching {
+            self.txns.config.watch_pause = Nanos::millis(50);
+            self.txns.watchers.iter_mut().for_each(Watcher::interrupt);
+            self.begin_watches();
         }
     }
 
