@@ -34,8 +34,8 @@ const IDLE_INTERVALS: [Duration; 2] = [Duration::from_secs(10), Duration::from_s
 
 /// The pause after a round grows by this much with the root of its number of commits. So a lone
 /// commit is never delayed, and busy keys share their rounds.
-const PAUSE_STEP: Duration = Duration::from_micros(1500);
-const PAUSE_MAX: Duration = Duration::from_millis(50);
+const PAUSE_STEP: Duration = Duration::from_millis(5);
+const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// A quick page allows one more in flight, up to this number, and a slow one halves them.
 const PAGES_MAX: usize = 32;
