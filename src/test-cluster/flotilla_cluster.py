@@ -31,6 +31,8 @@ class Cluster:
 
     endpoint: str
     endpoints: list[str]
+    # The URLs of the gateways that `--etcd` starts.
+    etcd_endpoints: list[str]
     data_dir: str
 
     def __init__(self, stores: int = 3, args: Iterable[str] = (), binary: str | os.PathLike[str] | None = None) -> None:
@@ -57,6 +59,7 @@ class Cluster:
                     report = json.loads(line)
                     self.endpoints, self.data_dir = report["endpoints"], report["data_dir"]
                     self.endpoint = self.endpoints[0]
+                    self.etcd_endpoints = report.get("etcd_endpoints", [])
                     return
                 self.stop()
                 log.seek(0)

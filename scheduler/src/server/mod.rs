@@ -139,7 +139,7 @@ async fn run(
     let service = Service::new(Arc::clone(&driver), logger.clone());
     let changes = Arc::clone(&service.member_changes);
     let routes = routes(service, health_service, receiver, &acceptor, doctor)?;
-    let routes = Limit(Authorize(routes.prepare()));
+    let routes = Limit(Authorize(routes.prepare()), &admission::CLUSTER_SCHEMA);
     info!(logger, "scheduler listens"; "name" => &config.name, "members" => members.len(),
         "address" => %address);
     let server =

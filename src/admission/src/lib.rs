@@ -32,6 +32,7 @@ pub use self::call::authorize::{Authorize, is_grpc};
 pub use self::call::limit::{FORWARD_KEY, Limit};
 pub use self::call::message_body::{BatchMessages, Extent, Message};
 pub use self::call::response::{keep_until_sent, replace_body, with_memory};
+pub use self::call::schema::{CLUSTER_SCHEMA, Schema};
 pub use self::connection::Connection;
 pub use self::connection::accept::Acceptor;
 pub use self::connection::caller::{Caller, ConnectionKind, LINK_WINDOW_BYTES};

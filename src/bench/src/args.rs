@@ -22,7 +22,7 @@ const UNPAIRED_FLAGS: [&str; 9] = [
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
     /// Run only these cases, such as put-stream,failover; their numbers, such as g1,g14, work too
-    /// [default: all but large, load and aged]
+    /// [default: all but large, load, aged and etcd-api-large]
     #[arg(long, value_delimiter = ',', value_name = "CASE")]
     pub(crate) cases: Vec<String>,
     /// Number of rounds; the results are medians over the rounds
@@ -53,6 +53,9 @@ pub struct Args {
     #[arg(long, default_value_t = 10_000_000)]
     #[arg(value_parser = value_parser!(u64).range(1_000..=1_000_000_000))]
     pub(crate) records: u64,
+    /// Gigabytes of values; each replica needs about as much disk (case etcd-api-large)
+    #[arg(long, default_value = "12", value_parser = factor, value_name = "GB")]
+    pub(crate) etcd_gb: f64,
     /// Factor for the data that are written, such as 0.01 for a quick trial (case aged)
     #[arg(long, default_value = "1", value_parser = factor, value_name = "FACTOR")]
     pub(crate) aged_scale: f64,

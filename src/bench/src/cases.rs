@@ -60,6 +60,7 @@ const GC: Scenario = OnePhase.under(Overwrite, 64);
 const DELIVERY: Scenario = OnePhase.under(Put, 1).with(Delivery);
 const BACKLOG: Scenario = OnePhase.under(Put, 1).with(CatchUp);
 const LARGE: Scenario = Flotilla.under(Get, 16).with(LongRun);
+const GATEWAY_KILL: Scenario = ETCD_KILL.on(Gateways(2));
 const LOAD: Scenario = Flotilla.under(Put, 8).with(Loading);
 
 /// The alias of a case, which scripts pass to `--cases` and find in the report.
@@ -74,7 +75,7 @@ const NUMBERS: [(&str, &str); 22] = [
 ];
 
 /// Cases that run only if they are named.
-const LONG_CASES: [&str; 3] = ["large", "load", "aged"];
+const LONG_CASES: [&str; 4] = ["large", "load", "aged", "etcd-api-large"];
 
 /// All goals but those of [`AGED`], in groups that share their servers and rounds.
 #[rustfmt::skip]
@@ -202,6 +203,25 @@ pub(crate) const GROUPS: &[&[Goal]] = &[
 
     &[goal("watch", "catching up with a million changes / a scan of them",
            Rate, BACKLOG, Some(BACKLOG.with(FullScan)), [0.25, 0.5, 1.0])],
+
+    &[goal("etcd-api", "etcd's API, put, 256 clients / etcd",
+           Rate, PUT.on(Gateways(1)), Some(PUT.on(Etcd)), [0.5, 1.0, 2.0]),
+      goal("etcd-api", "the same through two gateways / etcd",
+           Rate, PUT.on(Gateways(2)), Some(PUT.on(Etcd)), [0.4, 0.7, 1.0]),
+      goal("etcd-api", "etcd's API, linearizable get, 256 clients / etcd",
+           Rate, GET.on(Gateways(1)), Some(GET.on(Etcd)), [0.5, 1.0, 2.0]),
+      goal("etcd-api", "etcd's API, put p50, 1 client / etcd",
+           P50, Gateways(1).under(Put, 1), Some(Etcd.under(Put, 1)), [4.0, 2.5, 1.5])],
+
+    &[goal("etcd-api", "etcd's API, store kill -9, longest write gap / etcd",
+           Gap, GATEWAY_KILL, Some(ETCD_KILL), [3.0, 1.5, 0.5]),
+      goal("etcd-api", "etcd's API, gateway kill -9, longest write gap / etcd",
+           Gap, GATEWAY_KILL.with(GatewayKill), Some(ETCD_KILL), [3.0, 1.5, 0.5])],
+
+    &[goal("etcd-api-large", "etcd's API, get of 4 KiB, 256 clients, --etcd-gb / 100 MB",
+           Rate, GET.on(GatewayLarge), Some(GET.on(GatewaySmall)), [0.4, 0.7, 0.9]),
+      goal("etcd-api-large", "etcd's API, put of 4 KiB, 256 clients, --etcd-gb / 100 MB",
+           Rate, PUT.on(GatewayLarge), Some(PUT.on(GatewaySmall)), [0.4, 0.7, 0.9])],
 
     &[goal("large", "ten times the memory budget, seconds without progress (beside RocksDB)",
            Stalls, LARGE, Some(LARGE.on(RocksDb)), [0.0, 0.0, 0.0])],

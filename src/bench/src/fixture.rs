@@ -19,7 +19,7 @@ use crate::load::RETRY_DELAY;
 use crate::procedure::Run;
 use crate::scenario::{Measurement, Procedure, Scenario, System};
 use crate::server::{Access, Server, find_etcd, temporary_directory};
-use crate::workload::{Keys, Op, VALUE_BYTES};
+use crate::workload::{Keys, LARGE_VALUE_BYTES, Op, VALUE_BYTES};
 
 const UNARY_CONNECTIONS: usize = 16;
 /// Timeout of a request to any system while a process is killed.
@@ -106,6 +106,9 @@ impl<'a> Fixture<'a> {
             };
             self.servers.insert(host, server);
         }
+        if is_new && matches!(host, System::GatewaySmall | System::GatewayLarge) {
+            self.servers[&host].cluster()?.configure("gc_life_ms", 10_000).await?;
+        }
         let versions = versions_to_load(scenario);
         if versions > 0 {
             note(&format!("{host:?}: loading {} keys", keys.count));
@@ -133,9 +136,18 @@ impl<'a> Fixture<'a> {
     }
 
     fn keys(&self, scenario: Scenario) -> Keys {
-        let named = |name: &str, count| Keys { prefix: Some(self.prefix.clone() + name), count };
+        let named = |name: &str, count| Keys {
+            prefix: Some(self.prefix.clone() + name),
+            ..Keys::spread(count)
+        };
+        let large = |bytes: f64| Keys {
+            value_bytes: LARGE_VALUE_BYTES,
+            ..named("", (bytes as u64 / LARGE_VALUE_BYTES as u64).max(1))
+        };
         match (scenario.procedure, scenario.system, scenario.op) {
-            (Procedure::LeaderKill, ..) => named("", 10_000),
+            (Procedure::LeaderKill | Procedure::GatewayKill, ..) => named("", 10_000),
+            (_, System::GatewaySmall, _) => large(1e8),
+            (_, System::GatewayLarge, _) => large(self.args.etcd_gb * 1e9),
             (Procedure::Loading, ..) => Keys::spread(self.args.records),
             (Procedure::CatchUp | Procedure::FullScan, ..) => Keys::spread(10 * self.args.keys),
             // The work that follows a large load would be most of the 99th percentile.
@@ -156,7 +168,17 @@ impl<'a> Fixture<'a> {
     }
 
     async fn drivers(&self, scenario: Scenario) -> Result<Drivers> {
-        let cluster = match &self.servers[&scenario.system.host()].access {
+        let server = &self.servers[&scenario.system.host()];
+        let cluster = match &server.access {
+            _ if scenario.system.gateways().is_some() => {
+                let addresses = server.gateways();
+                if scenario.kills() {
+                    return Ok(vec![Arc::new(Etcd::new(&addresses, 0, FAILOVER_TIMEOUT)?)]);
+                }
+                let mut gateways = (0..addresses.len()).cycle();
+                let mut next = || gateways.next().unwrap_or_default();
+                return unary_connections(|| Etcd::new(&addresses, next(), CALL_TIMEOUT));
+            }
             Access::Cluster(cluster) => cluster,
             Access::Storage(drivers) => return Ok(drivers.clone()),
             Access::Etcd(addresses) => {
@@ -248,8 +270,8 @@ impl<'a> Fixture<'a> {
 /// How often each key is written before the first measurement.
 fn versions_to_load(scenario: Scenario) -> u32 {
     match (scenario.procedure, scenario.system.host(), scenario.op) {
-        (Procedure::LeaderKill | Procedure::StoreKill | Procedure::Loading, ..)
-        | (Procedure::Aging(_), ..)
+        _ if scenario.kills() => 0,
+        (Procedure::Loading | Procedure::Aging(_), ..)
         | (_, System::EchoStream | System::SyncedPuts | System::Replicated, _)
         | (.., Op::Increment | Op::PutInRegions) => 0,
         (.., Op::ScanVersions(versions)) => versions,
@@ -257,6 +279,8 @@ fn versions_to_load(scenario: Scenario) -> u32 {
     }
 }
 
-fn unary_connections<D: Driver + 'static>(connect: impl Fn() -> Result<D>) -> Result<Drivers> {
+fn unary_connections<D: Driver + 'static>(
+    mut connect: impl FnMut() -> Result<D>,
+) -> Result<Drivers> {
     (0..UNARY_CONNECTIONS).map(|_| Ok(Arc::new(connect()?) as Arc<dyn Driver>)).collect()
 }

@@ -47,7 +47,7 @@ impl Run<'_> {
                 self.server.cluster()?.configure("gc_life_ms", seconds * 1_000).await?;
                 self.steady().await
             }
-            Procedure::LeaderKill => self.leader_kill().await,
+            Procedure::LeaderKill | Procedure::GatewayKill => self.leader_kill().await,
             Procedure::StoreKill => self.store_kill().await,
             Procedure::Moves => self.moves().await,
             Procedure::Transfers => self.transfers().await,
@@ -145,7 +145,12 @@ impl Run<'_> {
     async fn leader_kill(&self) -> Result<Measurement> {
         self.resume_balancing().await?;
         let load = self.warm_up(Duration::from_millis(1500)).await?;
-        let leader = self.server.leader_of(&self.keys.key(0)).await?;
+        let leader = match (self.scenario.procedure, self.scenario.system.gateways()) {
+            (Procedure::GatewayKill, _) => self.server.first_gateway()?,
+            // The newest records of the gateways' log lie just below this key.
+            (_, Some(_)) => self.server.leader_of(&proto::codec::encode(b"etcd/l/g")).await?,
+            _ => self.server.leader_of(&self.keys.key(0)).await?,
+        };
         let before = load.totals().interruptions;
         kill(leader, Signal::SIGKILL).map_err(failed)?;
         load.end_window();

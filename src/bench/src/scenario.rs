@@ -51,6 +51,11 @@ pub(crate) enum System {
     OneStoreTxn,
     /// One member of etcd that compacts its history.
     OneEtcd,
+    /// This number of gateways, under etcd's client. Its connections are spread over them.
+    Gateways(usize),
+    /// One gateway with values of 4 KiB: 100 MB of them, or `--etcd-gb`.
+    GatewaySmall,
+    GatewayLarge,
 }
 
 impl System {
@@ -91,6 +96,15 @@ impl System {
         matches!(self, Self::Etcd | Self::OneEtcd)
     }
 
+    /// The number of processes that serve etcd's API from a Flotilla cluster.
+    pub(crate) fn gateways(self) -> Option<usize> {
+        match self {
+            Self::Gateways(count) => Some(count),
+            Self::GatewaySmall | Self::GatewayLarge => Some(1),
+            _ => None,
+        }
+    }
+
     pub(crate) fn is_rocksdb(self) -> bool {
         matches!(self, Self::SyncedPuts | Self::Replicated | Self::RocksDb)
     }
@@ -107,6 +121,8 @@ pub(crate) enum Procedure {
     /// Steady load while overwritten versions are kept for this number of seconds.
     VersionLife(u64),
     LeaderKill,
+    /// Like a killed leader, with the gateway that gets all requests.
+    GatewayKill,
     StoreKill,
     Moves,
     Transfers,
@@ -143,7 +159,10 @@ impl Scenario {
     }
 
     pub(crate) fn kills(self) -> bool {
-        matches!(self.procedure, Procedure::LeaderKill | Procedure::StoreKill)
+        matches!(
+            self.procedure,
+            Procedure::LeaderKill | Procedure::GatewayKill | Procedure::StoreKill
+        )
     }
 
     pub(crate) fn ages(self) -> bool {
@@ -158,7 +177,7 @@ impl Scenario {
 
     pub(crate) fn rounds(self, args: &Args) -> u32 {
         match (self.procedure, self.system) {
-            (Procedure::LeaderKill, _) => args.kills,
+            (Procedure::LeaderKill | Procedure::GatewayKill, _) => args.kills,
             (Procedure::StoreKill, _) => args.kills.min(3),
             (Procedure::Steady, System::Regions(_) | System::SlowDiskRegions(_))
             | (Procedure::Moves, _) => args.rounds.min(3),

@@ -60,7 +60,7 @@ impl Access {
 pub(crate) struct Server {
     pub(crate) access: Access,
     children: Vec<Child>,
-    /// The stores and schedulers that a playground has started.
+    /// The servers that a playground has started.
     members: Vec<Member>,
     directory: Option<TempDir>,
 }
@@ -152,6 +152,17 @@ impl Server {
         self.pid_at(&address).ok_or_else(|| failed(format!("no store listens on {address}")))
     }
 
+    /// The addresses of the processes that serve etcd's API from a playground.
+    pub(crate) fn gateways(&self) -> Vec<String> {
+        let gateways = self.members.iter().filter(|member| member.name.starts_with("etcd"));
+        gateways.map(|member| member.address.clone()).collect()
+    }
+
+    pub(crate) fn first_gateway(&self) -> Result<Pid> {
+        let first = self.gateways().first().and_then(|address| self.pid_at(address));
+        first.ok_or_else(|| failed("the system has no gateway"))
+    }
+
     fn pid_at(&self, address: &str) -> Option<Pid> {
         self.members.iter().find(|member| member.address == address)?.pid()
     }
@@ -211,6 +222,11 @@ fn playground_flags(system: System, args: &Args) -> Vec<String> {
     let set = |name: &str, value: usize| format!("--store-setting={name}={value}");
     match system {
         System::Tls => vec!["--tls".to_owned()],
+        System::Gateways(count) => vec![format!("--etcd={count}")],
+        // Without compaction, the history would take as much disk as the values.
+        System::GatewaySmall | System::GatewayLarge => {
+            ["--etcd=1", "--etcd-setting=history_ms=10000"].map(str::to_owned).into()
+        }
         System::FourStores => vec!["--stores=4".to_owned()],
         System::SlowDisk | System::SlowDiskRegions(_) => vec![set("log_sync_delay_ms", 2)],
         System::Failover(_) => {

@@ -222,7 +222,8 @@ fn gaps_end_with_their_window_and_stalls_do_not() {
 
 #[tokio::test]
 async fn reads_fail_until_every_key_is_loaded() {
-    for keys in [Keys::spread(1_234), Keys { prefix: Some("k".to_owned()), count: 1_234 }] {
+    for keys in [Keys::spread(1_234), Keys { prefix: Some("k".to_owned()), ..Keys::spread(1_234) }]
+    {
         let directory = tempfile::tempdir().unwrap();
         let storage = Storage::open(directory.path(), 16 << 20).unwrap();
         let mut rng = Jitter::new(1);

@@ -11,6 +11,8 @@ use crate::driver::{Driver, SCAN_ROWS};
 use crate::error::{Error::WrongData, Result};
 
 pub(crate) const VALUE_BYTES: usize = 256;
+/// About the size of a pod in Kubernetes.
+pub(crate) const LARGE_VALUE_BYTES: usize = 4096;
 /// The number of pairs that [`Op::Batch`] writes.
 pub(crate) const BATCH_PAIRS: u32 = 64;
 
@@ -24,17 +26,36 @@ pub(crate) fn value(number: u64) -> Bytes {
     Bytes::from_static(&VALUES[number as usize % VALUES.len()])
 }
 
+/// A large value, cut from 16 MiB so that neighbours hardly ever share bytes. Half of its bytes are
+/// random.
+fn large_value(number: u64) -> Bytes {
+    static POOL: LazyLock<Vec<u8>> = LazyLock::new(|| {
+        let mut rng = SeededRng::new(0);
+        let byte =
+            |at| if at % VALUE_BYTES < VALUE_BYTES / 2 { rng.next_u64() as u8 } else { b'.' };
+        (0..16 << 20).map(byte).collect()
+    });
+    let start = number as usize % (POOL.len() / LARGE_VALUE_BYTES) * LARGE_VALUE_BYTES;
+    Bytes::from_static(&POOL[start..start + LARGE_VALUE_BYTES])
+}
+
 /// Numbered keys, which sort by their number.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Keys {
     /// Without a prefix, the first bytes of the keys are evenly distributed.
     pub(crate) prefix: Option<String>,
     pub(crate) count: u64,
+    /// [`VALUE_BYTES`] or [`LARGE_VALUE_BYTES`].
+    pub(crate) value_bytes: usize,
 }
 
 impl Keys {
     pub(crate) fn spread(count: u64) -> Self {
-        Self { prefix: None, count }
+        Self { prefix: None, count, value_bytes: VALUE_BYTES }
+    }
+
+    fn value(&self, number: u64) -> Bytes {
+        if self.value_bytes == VALUE_BYTES { value(number) } else { large_value(number) }
     }
 
     pub(crate) fn key(&self, number: u64) -> Bytes {
@@ -66,7 +87,7 @@ impl Keys {
             // RocksDB alone never yields, and a signal must still be seen.
             tokio::task::yield_now().await;
             let numbers = first..part.end.min(first + PAIRS);
-            let pair = |number| (self.key(number * stride % self.count), value(number));
+            let pair = |number| (self.key(number * stride % self.count), self.value(number));
             let attempt = || driver.write(numbers.clone().map(pair).collect());
             // The client does not repeat a write without a session if its outcome is unknown.
             for _ in 0..RETRIES {
@@ -104,9 +125,9 @@ impl Op {
         let (number, random) = (rng.next_u64() % keys.count, rng.next_u64());
         let key = |offset: u64| keys.key((number + offset) % keys.count);
         match self {
-            Self::Put => driver.put(key(0), value(random)).await,
+            Self::Put => driver.put(key(0), keys.value(random)).await,
             Self::Overwrite => driver.overwrite(key(0), value(random)).await,
-            Self::Get => check_value(driver.get(key(0)).await?.as_ref()),
+            Self::Get => check_value(driver.get(key(0)).await?.as_ref(), keys.value_bytes),
             Self::Scan | Self::ScanVersions(_) => {
                 let first = random % (keys.count - SCAN_ROWS);
                 let rows = driver.scan(keys.key(first), keys.key(first + SCAN_ROWS)).await?;
@@ -128,7 +149,9 @@ impl Op {
                 // Locks that are taken in order cause no deadlock.
                 pair.sort();
                 if rng.next_u64() % 10 < 3 {
-                    return driver.update(pair, |old| check_value(old).map(|()| value(0))).await;
+                    return driver
+                        .update(pair, |old| check_value(old, VALUE_BYTES).map(|()| value(0)))
+                        .await;
                 }
                 check("keys", driver.read(pair).await?.len(), 2)
             }
@@ -142,12 +165,8 @@ pub(crate) fn count(value: Option<&Bytes>) -> Result<u64> {
     number.map_err(|_| WrongData("the value of a counter is not a number".to_owned()))
 }
 
-fn check_value(value: Option<&Bytes>) -> Result {
-    check(
-        "bytes",
-        value.ok_or_else(|| WrongData("a key is missing".to_owned()))?.len(),
-        VALUE_BYTES,
-    )
+fn check_value(value: Option<&Bytes>, bytes: usize) -> Result {
+    check("bytes", value.ok_or_else(|| WrongData("a key is missing".to_owned()))?.len(), bytes)
 }
 
 fn check(unit: &str, found: usize, expected: usize) -> Result {

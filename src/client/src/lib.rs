@@ -76,7 +76,7 @@ pub use scanner::{ScanOptions, Scanner};
 pub use security::{Security, SecurityConfig, SecurityError};
 pub use status::{ClusterStatus, MemberStatus, RegionRow, StoreRow};
 pub use transaction::{Mode, Snapshot, Transaction, TransactionScanner, TxnFuture, TxnOptions};
-pub use watch::{RawWatch, Watch, WatchRange};
+pub use watch::{RawWatch, Watch, WatchRange, WriteSignal};
 
 #[doc(hidden)]
 pub use crate::compat::root::*;

@@ -45,11 +45,12 @@ pub(crate) fn config(dir: &Path, name: &str) -> SecurityConfig {
     SecurityConfig::new(dir.join("ca.pem"), file("pem"), file("key"))
 }
 
-/// Issues certificates to `holders`. Those of servers are valid for `hosts`, for the hosts of
-/// their earlier certificates, and for loopback.
+/// Issues certificates to `holders`. Those of servers and of `gateways` are valid for `hosts`, for
+/// the hosts of their earlier certificates, and for loopback.
 pub(crate) fn create(
     dir: &Path,
     holders: &[&str],
+    gateways: &[&str],
     hosts: &[String],
     days: u32,
 ) -> Result<(), Failure> {
@@ -57,7 +58,7 @@ pub(crate) fn create(
     let issuer = authority(dir)?;
     for name in holders {
         let SecurityConfig { cert_path, key_path, .. } = config(dir, name);
-        let is_server = HOLDERS[..2].contains(name);
+        let is_server = HOLDERS[..2].contains(name) || gateways.contains(name);
         let hosts = if is_server { all_hosts(&cert_path, hosts)? } else { Vec::new() };
         let mut params = params(name, hosts, days)?;
         params.is_ca = IsCa::ExplicitNoCa;

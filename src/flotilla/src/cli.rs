@@ -44,6 +44,9 @@ pub(crate) enum Verb {
     Store(Store),
     /// Run a scheduler; with a subcommand: remove one, or recover lost ones
     Scheduler(Scheduler),
+    /// Run a gateway that serves etcd's API; with a subcommand: import from etcd, or raise the
+    /// revision
+    Etcd(Etcd),
     /// Print or check configuration files; show or change settings of the running cluster
     #[command(subcommand)]
     Config(Config),
@@ -80,6 +83,16 @@ pub(crate) struct Scheduler {
     pub(crate) verb: Option<verbs::scheduler::SchedulerCommand>,
     #[command(flatten)]
     pub(crate) options: servers::scheduler::Options,
+}
+
+/// Without a verb, `etcd` runs a gateway.
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub(crate) struct Etcd {
+    #[command(subcommand)]
+    pub(crate) verb: Option<verbs::etcd::Verb>,
+    #[command(flatten)]
+    pub(crate) options: servers::gateway::Options,
 }
 
 #[derive(Debug, Subcommand)]

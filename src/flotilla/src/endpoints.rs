@@ -11,6 +11,8 @@ use crate::{certificates, playground_registry};
 pub(crate) const SCHEDULER_PORT: u16 = 2379;
 /// Default port of a store.
 pub(crate) const STORE_PORT: u16 = 20160;
+/// Default port of a gateway.
+pub(crate) const GATEWAY_PORT: u16 = 23790;
 
 /// The addresses given by the user; else those of the playground started last, if one is running;
 /// else the default port on this machine.

@@ -97,6 +97,13 @@ fn run(cli: Cli) -> Result<(), Failure> {
             shutdown::abort_on_panic();
             with_runtime(|runtime| runtime.block_on(servers::scheduler::run(options)))
         }
+        Some(Verb::Etcd(cli::Etcd { verb: Some(verb), .. })) => {
+            run_verb(options, async |context| verbs::etcd::run(context, verb).await)
+        }
+        Some(Verb::Etcd(cli::Etcd { verb: None, options: own })) => {
+            shutdown::abort_on_panic();
+            servers::gateway::run(&own, &options)
+        }
         Some(Verb::Config(cli::Config::File(verb))) => servers::config::run(verb),
         Some(Verb::Config(cli::Config::Cluster(verb))) => {
             run_verb(options, async |context| verbs::cluster_config::run(context, verb).await)

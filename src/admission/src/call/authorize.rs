@@ -23,10 +23,8 @@ fn required_role(path: &str) -> Option<Role> {
         ("tikvpb.Tikv" | "flotilla.Kv" | "keyspacepb.Keyspace", _) => Role::Restricted,
         ("/" | "/page.css" | "/page.js" | "/icon.svg" | "api", _) => Role::Restricted,
         ("pdpb.PD", _) => return pd_role(method),
-        ("etcdserverpb.KV", "Put" | "Txn") => Role::Client,
-        ("etcdserverpb.KV", "Range") | ("etcdserverpb.Cluster" | "etcdserverpb.Maintenance", _) => {
-            Role::Restricted
-        }
+        // A scheduler refuses all writes, and a gateway checks their keys.
+        _ if service.starts_with("etcdserverpb.") => Role::Restricted,
         ("flotilla.Diagnostics", "StoreStatus")
         | ("flotilla.Operations", "ListRegions" | "ListStores" | "ListOperators")
         | ("flotilla.Operations", "Balance" | "Config" | "Gc") => Role::Restricted,

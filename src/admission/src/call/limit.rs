@@ -13,7 +13,7 @@ use super::authorize::{is_for_servers, is_grpc};
 use super::link_body::LinkBody;
 use super::messages::limit_body;
 use super::response::ResponseBody;
-use super::schema::{Framing, Method};
+use super::schema::{Framing, Method, Schema};
 use crate::account::{Account, CallerId};
 use crate::connection::caller::{Caller, ConnectionKind};
 use crate::refusals::Exceeded;
@@ -48,7 +48,7 @@ fn not_found() -> Response<Body> {
 
 /// A service in front of all routes of a server.
 #[derive(Clone)]
-pub struct Limit<S>(pub S);
+pub struct Limit<S>(pub S, pub &'static Schema);
 
 impl<S> Service<Request<Body>> for Limit<S>
 where
@@ -69,7 +69,7 @@ where
             return Box::pin(async { Ok(refusal.into_http()) });
         };
         let (uri, headers) = (request.uri(), request.headers());
-        let mut method = Method::of(uri.path());
+        let mut method = Method::of(self.1, uri.path());
         if method.has_batches && headers.get(FORWARD_KEY).is_some_and(|to| !to.is_empty()) {
             method.framing = Framing::Stream;
         }

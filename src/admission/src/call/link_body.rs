@@ -102,7 +102,7 @@ mod tests {
     #[test]
     fn a_batch_of_empty_messages_is_refused_at_its_last_byte_in_frames_of_any_size() {
         const { assert!(UNCHECKED_BYTES_MAX / 2 * size_of::<RaftMessage>() < DECODED_BYTES_MAX) };
-        let method = Method::of("/flotilla.Transport/Raft");
+        let method = Method::of(&crate::CLUSTER_SCHEMA, "/flotilla.Transport/Raft");
         let batch = |count: u32| {
             [&[0][..], &(2 * count).to_be_bytes(), &[0x22, 0].repeat(count as usize)].concat()
         };

@@ -10,7 +10,7 @@ mod link_body;
 pub(crate) mod message_body;
 mod messages;
 pub(crate) mod response;
-mod schema;
+pub(crate) mod schema;
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};

@@ -30,9 +30,9 @@ const GROUP_START: usize = 3;
 const GROUP_END: usize = 4;
 const FIXED_32: usize = 5;
 
-static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
-    Schema::new(&Message::decode(proto::FILE_DESCRIPTOR_SET).expect("the build has written them"))
-});
+/// The services of stores and schedulers.
+pub static CLUSTER_SCHEMA: LazyLock<Schema> =
+    LazyLock::new(|| Schema::decode(proto::FILE_DESCRIPTOR_SET));
 
 /// What the body of a request consists of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ pub(crate) enum Framing {
     Opaque,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 pub(crate) struct Method {
     pub(crate) framing: Framing,
     /// Whether it carries Raft messages or snapshots.
@@ -54,22 +54,25 @@ pub(crate) struct Method {
     pub(crate) has_batches: bool,
     /// Index of the request's type.
     input: Option<usize>,
+    /// The types of the method's schema.
+    types: &'static [Vec<Field>],
 }
 
 impl Method {
-    pub(crate) fn of(path: &str) -> Method {
-        SCHEMA.methods.get(path).copied().unwrap_or_else(|| {
+    pub(crate) fn of(schema: &'static Schema, path: &str) -> Method {
+        let method = schema.methods.get(path).copied().unwrap_or_else(|| {
             // The requests for health and reflection have no lists.
             let framing =
                 if path.starts_with("/grpc.") { Framing::Stream } else { Framing::Opaque };
-            Method { framing, is_raft: false, has_batches: false, input: None }
-        })
+            Method { framing, is_raft: false, has_batches: false, input: None, types: &[] }
+        });
+        Method { types: &schema.types, ..method }
     }
 
     pub(crate) fn measure(self, mut message: &[u8]) -> Result<Decoded, Rejected> {
         let mut decoded = Decoded::default();
-        let fields = self.input.map_or(&[][..], |input| &SCHEMA.types[input]);
-        decoded.add(&SCHEMA, fields, &mut message, 1)?;
+        let fields = self.input.map_or(&[][..], |input| &self.types[input]);
+        decoded.add(self.types, fields, &mut message, 1)?;
         Ok(decoded)
     }
 }
@@ -90,7 +93,8 @@ struct Field {
     bytes: usize,
 }
 
-struct Schema {
+/// The methods and messages of a server.
+pub struct Schema {
     methods: BTreeMap<String, Method>,
     /// The fields of each type, indexed by their numbers.
     types: Vec<Vec<Field>>,
@@ -161,7 +165,9 @@ fn is_on_heap(message: &DescriptorProto, field: &FieldDescriptorProto) -> bool {
 }
 
 impl Schema {
-    fn new(files: &FileDescriptorSet) -> Schema {
+    /// Takes an encoded `FileDescriptorSet`.
+    pub fn decode(descriptors: &[u8]) -> Schema {
+        let files = FileDescriptorSet::decode(descriptors).expect("the build has written them");
         let (mut descriptors, mut methods) = (Descriptors::default(), BTreeMap::new());
         for file in &files.file {
             descriptors.add(&format!(".{}", file.package()), &file.message_type);
@@ -178,7 +184,8 @@ impl Schema {
                     let input = descriptors.index(method.input_type());
                     let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
                     let has_batches = framing == Framing::Batches;
-                    methods.insert(path, Method { framing, is_raft, has_batches, input });
+                    methods
+                        .insert(path, Method { framing, is_raft, has_batches, input, types: &[] });
                 }
             }
         }
@@ -238,7 +245,7 @@ impl Decoded {
     /// group that has not begun.
     fn add(
         &mut self,
-        schema: &Schema,
+        types: &[Vec<Field>],
         fields: &[Field],
         rest: &mut &[u8],
         depth: usize,
@@ -259,7 +266,7 @@ impl Decoded {
                 FIXED_32 => 4,
                 DELIMITED => varint(rest)?,
                 GROUP_START => {
-                    self.add(schema, &[], rest, depth + 1)?;
+                    self.add(types, &[], rest, depth + 1)?;
                     continue;
                 }
                 GROUP_END => break,
@@ -269,9 +276,7 @@ impl Decoded {
             match field.content {
                 Content::Shared => {}
                 Content::Copied => self.bytes += length,
-                Content::Message(of) => {
-                    self.add(schema, &schema.types[of], &mut value, depth + 1)?
-                }
+                Content::Message(of) => self.add(types, &types[of], &mut value, depth + 1)?,
                 Content::Numbers => {
                     self.bytes += length * field.bytes;
                     continue;
@@ -309,7 +314,7 @@ mod tests {
     use super::*;
 
     fn measure(method: &str, message: &[u8]) -> Result<Decoded, Rejected> {
-        Method::of(&format!("/tikvpb.Tikv/{method}")).measure(message)
+        Method::of(&CLUSTER_SCHEMA, &format!("/tikvpb.Tikv/{method}")).measure(message)
     }
 
     #[test]

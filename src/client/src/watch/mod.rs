@@ -4,6 +4,7 @@
 //! Tests: `src/flotilla/tests/processes/watch.rs`.
 
 mod raw;
+mod signal;
 mod wakeups;
 
 use std::collections::VecDeque;
@@ -13,6 +14,7 @@ use bytes::Bytes;
 use proto::limits::KEY_BYTES_MAX;
 
 pub use self::raw::RawWatch;
+pub use self::signal::WriteSignal;
 use self::wakeups::Wakeups;
 use crate::client::{Client, check_bound};
 use crate::core::Instant;

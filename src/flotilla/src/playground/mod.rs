@@ -52,6 +52,11 @@ pub(crate) struct Options {
     /// Number of schedulers: 1, 3 or 5. Of three, one may fail; of five, two
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=5))]
     schedulers: u16,
+    /// Also serve etcd's API, from this number of gateways on the ports from 23790 on
+    #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
+    #[arg(num_args = 0..=1, default_missing_value = "1")]
+    #[arg(value_parser = clap::value_parser!(u16).range(0..=9))]
+    etcd: u16,
     /// Split the keys that `load --generate` writes into this many regions
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4096))]
     regions: Option<u32>,
@@ -73,8 +78,8 @@ pub(crate) struct Options {
     /// the playground by themselves, and that of --exec, use those of the admin
     #[arg(long)]
     tls: bool,
-    /// Run a shell command with FLOTILLA_ENDPOINTS set, then stop the cluster and exit with the
-    /// command's exit code
+    /// Run a shell command with FLOTILLA_ENDPOINTS set, and with --etcd also ETCDCTL_ENDPOINTS;
+    /// then stop the cluster and exit with the command's exit code
     #[arg(long, value_name = "COMMAND")]
     exec: Option<String>,
     /// For programs that start a cluster of their own: stop when stdin is closed, as a pipe is when
@@ -93,6 +98,9 @@ pub(crate) struct Options {
     /// Setting for all schedulers, as in `flotilla config default scheduler`
     #[arg(long, value_name = "NAME=VALUE")]
     scheduler_setting: Vec<String>,
+    /// Setting for all gateways, as in `flotilla config default etcd`
+    #[arg(long, value_name = "NAME=VALUE", requires = "etcd")]
+    etcd_setting: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -136,7 +144,9 @@ pub(crate) async fn run(options: Options) -> Result<(), Failure> {
         false => DataDir::kept(options.data_dir.as_deref()).map_err(with_advice)?,
     };
     let data_dir = dir.path.clone();
-    let requested = Counts { schedulers: options.schedulers.into(), stores: options.stores.into() };
+    let [schedulers, stores, gateways] =
+        [options.schedulers, options.stores, options.etcd].map(usize::from);
+    let requested = Counts { schedulers, stores, gateways };
     let counts = start::process_counts(requested, &data_dir);
     let ports = Ports::choose(options.port, counts)?;
     dir.record_start(start::endpoints(&ports), start::entries(&options, counts))?;
@@ -187,7 +197,7 @@ async fn supervise(
     let mut interrupt = signal(SignalKind::interrupt()).map_err(Failure::io("SIGINT"))?;
     let mut terminate = signal(SignalKind::terminate()).map_err(Failure::io("SIGTERM"))?;
     tokio::select! {
-        ready = wait_until_ready(&endpoints, &security, options, processes) => ready?,
+        ready = wait_until_ready(ports, &security, options, processes) => ready?,
         _ = interrupt.recv() => return Err(Failure::Interrupted),
         _ = terminate.recv() => return Ok(()),
     }
@@ -208,11 +218,14 @@ async fn supervise(
     });
     let _registration = file.map(Registration);
     let (_socket, start_requests) = control::listen();
-    report_ready(options, &running, started.elapsed())?;
+    let scheme = if options.tls { "https" } else { "http" };
+    let gateways: Vec<String> =
+        start::gateways(ports).iter().map(|address| format!("{scheme}://{address}")).collect();
+    report_ready(options, &running, &gateways, started.elapsed())?;
     let endpoints = running.endpoints.join(",");
     let exec = async {
         match &options.exec {
-            Some(command) => exec(command, &endpoints, &admin).await,
+            Some(command) => exec(command, &endpoints, &gateways, &admin).await,
             None => std::future::pending().await,
         }
     };
@@ -226,14 +239,15 @@ async fn supervise(
     }
 }
 
-/// Waits until a client write succeeds, then prepares the regions.
+/// Waits until a client write succeeds and the gateways serve, then prepares the regions.
 async fn wait_until_ready(
-    endpoints: &[String],
+    ports: &Ports,
     security: &Security,
     options: &Options,
     processes: &mut [ChildProcess],
 ) -> Result<(), Failure> {
     let settings = Settings { budget: Duration::from_secs(2), ..Settings::default() };
+    let endpoints = &start::endpoints(ports);
     let ready = async {
         loop {
             let written = async {
@@ -244,6 +258,12 @@ async fn wait_until_ready(
                 break;
             }
             tokio::time::sleep(PROBE_INTERVAL).await;
+        }
+        for gateway in start::gateways(ports) {
+            // A gateway answers this page only once it has started.
+            while security.get(&gateway, "/version").await.is_err() {
+                tokio::time::sleep(PROBE_INTERVAL).await;
+            }
         }
         if let Some(max_bytes) = options.region_max_bytes() {
             regions::lower_merge_size(endpoints, security, max_bytes).await?;
@@ -312,6 +332,7 @@ fn restart(
 fn report_ready(
     options: &Options,
     running: &RunningPlayground,
+    gateways: &[String],
     start_time: Duration,
 ) -> Result<(), Failure> {
     let processes = running.processes.iter().map(|process| {
@@ -327,6 +348,7 @@ fn report_ready(
     let report = json!({
         "pid": running.pid.to_string(),
         "endpoints": running.endpoints,
+        "etcd_endpoints": gateways,
         "status_page": page,
         "data_dir": running.data_dir,
         "certificates": running.certificates,
@@ -354,12 +376,28 @@ fn report_ready(
     }
     let endpoints = running.endpoints.join(",");
     note(&format!("status page: {page}"));
+    if !gateways.is_empty() {
+        note(&format!("etcd's API: {}", gateways.join(",")));
+    }
     note(&format!("ready in {:.1} s: {endpoints} (Ctrl-C stops)", start_time.as_secs_f64()));
     Ok(())
 }
 
-async fn exec(command: &str, endpoints: &str, tls: &SecurityConfig) -> Result<ExitStatus, Failure> {
+async fn exec(
+    command: &str,
+    endpoints: &str,
+    gateways: &[String],
+    tls: &SecurityConfig,
+) -> Result<ExitStatus, Failure> {
+    let for_etcdctl = [
+        ("ETCDCTL_ENDPOINTS", &PathBuf::from(gateways.join(","))),
+        ("ETCDCTL_CACERT", &tls.ca_path),
+        ("ETCDCTL_CERT", &tls.cert_path),
+        ("ETCDCTL_KEY", &tls.key_path),
+    ];
+    let is_needed = |value: &Path| !gateways.is_empty() && !value.as_os_str().is_empty();
     tokio::process::Command::new("sh")
+        .envs(for_etcdctl.into_iter().filter(|(_, value)| is_needed(value)))
         .args(["-c", command])
         .env("FLOTILLA_ENDPOINTS", endpoints)
         .env("FLOTILLA_CA_PATH", &tls.ca_path)

@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, TcpListener};
 
 use tokio::net::TcpSocket;
 
-use crate::endpoints::{SCHEDULER_PORT, STORE_PORT};
+use crate::endpoints::{GATEWAY_PORT, SCHEDULER_PORT, STORE_PORT};
 use crate::failure::Failure;
 use crate::output::note;
 
@@ -13,6 +13,7 @@ use crate::output::note;
 pub(crate) struct Ports {
     pub(crate) schedulers: Vec<u16>,
     pub(crate) stores: Vec<u16>,
+    pub(crate) gateways: Vec<u16>,
     /// Sockets that are bound to the ports, but do not listen. Linux lets a server listen on such a
     /// port, and gives it to nobody who asks for a free one: neither before the server has started,
     /// nor after it was killed.
@@ -24,6 +25,7 @@ pub(crate) struct Ports {
 pub(crate) struct Counts {
     pub(crate) schedulers: usize,
     pub(crate) stores: usize,
+    pub(crate) gateways: usize,
 }
 
 impl Ports {
@@ -34,14 +36,17 @@ impl Ports {
             Some(0) => Ports::any_free(counts),
             Some(first) => {
                 let schedulers = u16::try_from(counts.schedulers).unwrap_or(u16::MAX);
-                let ports = Ports::consecutive(first, first.saturating_add(schedulers), counts)?;
+                let first_store = first.saturating_add(schedulers);
+                let stores = u16::try_from(counts.stores).unwrap_or(u16::MAX);
+                let firsts = [first, first_store, first_store.saturating_add(stores)];
+                let ports = Ports::consecutive(firsts, counts)?;
                 match ports.first_in_use() {
                     None => Ok(ports),
                     Some(port) => Err(Failure::Usage(format!("port {port} is in use"))),
                 }
             }
             None => {
-                let ports = Ports::consecutive(SCHEDULER_PORT, STORE_PORT, counts)?;
+                let ports = Ports::consecutive([SCHEDULER_PORT, STORE_PORT, GATEWAY_PORT], counts)?;
                 match ports.first_in_use() {
                     None => Ok(ports),
                     Some(port) => {
@@ -54,21 +59,20 @@ impl Ports {
     }
 
     fn consecutive(
-        first_scheduler: u16,
-        first_store: u16,
+        [first_scheduler, first_store, first_gateway]: [u16; 3],
         counts: Counts,
     ) -> Result<Ports, Failure> {
-        let last = usize::from(first_store) + counts.stores;
-        if last > usize::from(u16::MAX) {
+        let count = counts.stores + counts.gateways;
+        if usize::from(first_store) + count > usize::from(u16::MAX) {
             return Err(Failure::Usage(format!(
-                "there are no {} ports from {first_store} on",
-                counts.stores
+                "there are no {count} ports from {first_store} on"
             )));
         }
         let take = |first: u16, count| (first..).take(count).collect();
         Ok(Ports {
             schedulers: take(first_scheduler, counts.schedulers),
             stores: take(first_store, counts.stores),
+            gateways: take(first_gateway, counts.gateways),
             _reserved: Vec::new(),
         })
     }
@@ -82,11 +86,12 @@ impl Ports {
             Ok((socket.local_addr()?.port(), socket))
         };
         let all: Result<(Vec<_>, Vec<_>), _> =
-            (0..counts.schedulers + counts.stores).map(reserve).collect();
+            (0..counts.schedulers + counts.stores + counts.gateways).map(reserve).collect();
         let (mut schedulers, sockets) = all.map_err(Failure::io("no free port"))?;
-        let stores = schedulers.split_off(counts.schedulers);
+        let mut stores = schedulers.split_off(counts.schedulers);
+        let gateways = stores.split_off(counts.stores);
         let _reserved = if cfg!(target_os = "linux") { sockets } else { Vec::new() };
-        Ok(Ports { schedulers, stores, _reserved })
+        Ok(Ports { schedulers, stores, gateways, _reserved })
     }
 
     fn first_in_use(&self) -> Option<u16> {
@@ -94,7 +99,7 @@ impl Ports {
     }
 
     fn all(&self) -> impl Iterator<Item = u16> {
-        self.schedulers.iter().chain(&self.stores).copied()
+        self.schedulers.iter().chain(&self.stores).chain(&self.gateways).copied()
     }
 }
 
@@ -105,7 +110,7 @@ mod tests {
     #[test]
     #[cfg(target_os = "linux")]
     fn playgrounds_that_start_together_get_different_ports() {
-        let counts = Counts { schedulers: 5, stores: 15 };
+        let counts = Counts { schedulers: 5, stores: 13, gateways: 2 };
         let chosen: Vec<_> = (0..25).map(|_| Ports::choose(Some(0), counts).unwrap()).collect();
         let all: std::collections::BTreeSet<u16> = chosen.iter().flat_map(Ports::all).collect();
         assert_eq!(all.len(), 500);
@@ -114,7 +119,7 @@ mod tests {
 
     #[test]
     fn free_ports_differ_and_a_port_in_use_is_an_error() {
-        let counts = Counts { schedulers: 3, stores: 5 };
+        let counts = Counts { schedulers: 3, stores: 4, gateways: 1 };
         let ports = Ports::choose(Some(0), counts).unwrap();
         let mut all: Vec<u16> = ports.all().collect();
         all.sort_unstable();

@@ -1,4 +1,4 @@
-//! The child processes of a playground: schedulers and stores, started from this binary.
+//! The child processes of a playground, which are servers started from this binary.
 //!
 //! Each child has its own process group, so that Ctrl-C in the terminal reaches only the
 //! playground, which then stops the children in order. The playground holds the write end of their
@@ -22,7 +22,7 @@ const LOG_LINES_SHOWN: usize = 5;
 /// How long a process may take to stop before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// A scheduler or store of the playground.
+/// A server of the playground.
 #[derive(Debug)]
 pub(crate) struct ChildProcess {
     pub(crate) info: ProcessInfo,
@@ -120,12 +120,12 @@ fn spawn(binary: &Path, name: &str, log: &Path, args: &[String]) -> Result<(Chil
     Ok((child, pid))
 }
 
-/// Stops the stores first, in parallel, so that they can transfer leaderships and report to the
-/// schedulers; then the schedulers.
+/// Stops the gateways first. Then the stores, in parallel, so that they can transfer leaderships
+/// and report to the schedulers; then the schedulers.
 pub(crate) async fn stop_all(processes: &mut [ChildProcess]) {
-    let (schedulers, stores): (Vec<&mut ChildProcess>, Vec<&mut ChildProcess>) =
-        processes.iter_mut().partition(|process| process.info.name.starts_with("scheduler"));
-    for group in [stores, schedulers] {
+    for kind in ["etcd", "store", "scheduler"] {
+        let group: Vec<&mut ChildProcess> =
+            processes.iter_mut().filter(|process| process.info.name.starts_with(kind)).collect();
         group.iter().for_each(|process| process.terminate());
         for process in group {
             process.wait_or_kill().await;

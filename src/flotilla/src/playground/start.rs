@@ -24,6 +24,11 @@ pub(super) fn endpoints(ports: &Ports) -> Vec<String> {
     ports.schedulers.iter().map(|port| format!("127.0.0.1:{port}")).collect()
 }
 
+/// The addresses of the gateways.
+pub(super) fn gateways(ports: &Ports) -> Vec<String> {
+    ports.gateways.iter().map(|port| format!("127.0.0.1:{port}")).collect()
+}
+
 /// How many schedulers and stores to start. If the directory has the data of an earlier run, its
 /// cluster is continued: with the same schedulers, because the playground does not change their
 /// group, and with at least the same stores, because each may be needed for a majority.
@@ -32,7 +37,8 @@ pub(super) fn process_counts(requested: Counts, data_dir: &Path) -> Counts {
     let existing = |name: &str| {
         (1_u16..).take_while(|n| data_dir.join(format!("{name}-{n}")).is_dir()).count()
     };
-    let existing = Counts { schedulers: existing("scheduler"), stores: existing("store") };
+    let existing =
+        Counts { schedulers: existing("scheduler"), stores: existing("store"), gateways: 0 };
     let counts = Counts {
         schedulers: if existing.schedulers > 0 {
             existing.schedulers
@@ -40,6 +46,7 @@ pub(super) fn process_counts(requested: Counts, data_dir: &Path) -> Counts {
             requested.schedulers
         },
         stores: existing.stores.max(requested.stores),
+        gateways: requested.gateways,
     };
     let explain = |what: &str, existing: usize, requested: usize| {
         note(&format!(
@@ -63,7 +70,9 @@ pub(super) fn entries(options: &Options, counts: Counts) -> Vec<String> {
     let names = |kind: &'static str, count| (1..=count).map(move |n| format!("{kind}-{n}"));
     let processes = names("scheduler", counts.schedulers).chain(names("store", counts.stores));
     let certificates = options.tls.then(|| CERTIFICATES.to_owned());
-    processes.flat_map(|name| [format!("{name}.log"), name]).chain(certificates).collect()
+    let gateways = names("etcd", counts.gateways).map(|name| format!("{name}.log"));
+    let entries = processes.flat_map(|name| [format!("{name}.log"), name]);
+    entries.chain(gateways).chain(certificates).collect()
 }
 
 /// Starts all processes.
@@ -74,7 +83,8 @@ pub(super) fn start_all(
 ) -> Result<Vec<ChildProcess>, Failure> {
     let certificates = options.certificates(data_dir);
     if let Some(dir) = &certificates {
-        certificates::create(dir, &HOLDERS, &[], DEFAULT_DAYS)?;
+        let gateways = if ports.gateways.is_empty() { &[][..] } else { &["etcd"] };
+        certificates::create(dir, &[&HOLDERS, gateways].concat(), gateways, &[], DEFAULT_DAYS)?;
     }
     let args = |verb, name: &str, address: &str, given: Settings| {
         let tls = certificates.iter().flat_map(|dir| tls_settings(dir, verb));
@@ -96,6 +106,13 @@ pub(super) fn start_all(
         let args = args("store", &name, &address, settings);
         processes.push(ChildProcess::start(name, address, data_dir, args)?);
     }
+    for (number, address) in (1..).zip(gateways(ports)) {
+        let name = format!("etcd-{number}");
+        let mut settings = Settings::from([("schedulers".to_owned(), endpoints(ports).join(","))]);
+        add_user_settings(&mut settings, "--etcd-setting", &options.etcd_setting)?;
+        let args = args("etcd", &name, &address, settings);
+        processes.push(ChildProcess::start(name, address, data_dir, args)?);
+    }
     Ok(processes)
 }
 
@@ -104,9 +121,12 @@ type Settings = BTreeMap<String, String>;
 
 fn args(verb: &str, name: &str, address: &str, data_dir: &Path, settings: Settings) -> Vec<String> {
     let dir = data_dir.join(name).display().to_string();
-    let fixed = [verb, "--with-parent", "--addr", address, "--data-dir", &dir];
+    let fixed = match verb {
+        "etcd" => vec![verb, "--with-parent", "--listen", address],
+        _ => vec![verb, "--with-parent", "--addr", address, "--data-dir", &dir],
+    };
     let settings = settings.into_iter().map(|(name, value)| format!("--{name}={value}"));
-    fixed.map(str::to_owned).into_iter().chain(settings).collect()
+    fixed.into_iter().map(str::to_owned).chain(settings).collect()
 }
 
 fn tls_settings(dir: &Path, holder: &str) -> Settings {
@@ -178,12 +198,13 @@ mod tests {
     #[test]
     fn an_existing_cluster_keeps_its_schedulers_and_stores() {
         let dir = tempfile::tempdir().unwrap();
-        let counts = |schedulers, stores| process_counts(Counts { schedulers, stores }, dir.path());
-        assert_eq!(counts(3, 5), Counts { schedulers: 3, stores: 5 }, "a new cluster");
+        let of = |schedulers, stores| Counts { schedulers, stores, gateways: 0 };
+        let counts = |schedulers, stores| process_counts(of(schedulers, stores), dir.path());
+        assert_eq!(counts(3, 5), of(3, 5), "a new cluster");
         for name in ["scheduler-1", "store-1", "store-2", "store-3"] {
             std::fs::create_dir(dir.path().join(name)).unwrap();
         }
-        assert_eq!(counts(3, 5), Counts { schedulers: 1, stores: 5 }, "two stores join");
-        assert_eq!(counts(1, 1), Counts { schedulers: 1, stores: 3 }, "no store is left out");
+        assert_eq!(counts(3, 5), of(1, 5), "two stores join");
+        assert_eq!(counts(1, 1), of(1, 3), "no store is left out");
     }
 }

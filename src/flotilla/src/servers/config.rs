@@ -1,4 +1,4 @@
-//! `config default`, `config check`: configuration files of stores and schedulers.
+//! `config default`, `config check`: configuration files of the server processes.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use toml::Table;
 use crate::failure::Failure;
 use crate::output::note;
 use crate::servers::settings::{Given, SettingsTable, commented_file, unknown_keys};
-use crate::servers::{scheduler, store};
+use crate::servers::{gateway, scheduler, store};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Verb {
@@ -36,6 +36,8 @@ pub(crate) enum ServerKind {
     Store,
     /// `flotilla scheduler`
     Scheduler,
+    /// `flotilla etcd`
+    Etcd,
 }
 
 impl ServerKind {
@@ -43,6 +45,7 @@ impl ServerKind {
         match self {
             ServerKind::Store => store::Store::VERB,
             ServerKind::Scheduler => scheduler::Scheduler::VERB,
+            ServerKind::Etcd => "gateway",
         }
     }
 
@@ -53,6 +56,8 @@ impl ServerKind {
                 .parse(|table| Ok(store::split(table, false)?.config.security)),
             ServerKind::Scheduler => Given::in_file::<scheduler::Scheduler>(path, text)?
                 .parse(|table| Ok(scheduler::split(table)?.config.security)),
+            ServerKind::Etcd => Given::in_file::<gateway::Gateway>(path, text)?
+                .parse(|table| Ok(gateway::split(table)?.0.security)),
         }
         .map_err(Failure::from)
     }
@@ -64,6 +69,7 @@ pub(crate) fn run(verb: Verb) -> Result<(), Failure> {
             let text = match process {
                 ServerKind::Store => commented_file::<store::Store>(),
                 ServerKind::Scheduler => commented_file::<scheduler::Scheduler>(),
+                ServerKind::Etcd => commented_file::<gateway::Gateway>(),
             };
             std::io::stdout().write_all(text.as_bytes()).map_err(Failure::io("stdout"))
         }
@@ -91,12 +97,15 @@ fn check_file(process: Option<ServerKind>, file: &Path) -> Result<(), Failure> {
 }
 
 /// The processes that know the most settings of the file. Both, if it has only settings that both
-/// know.
+/// know. It is that of a gateway only if it has a setting that neither knows.
 fn detect(text: &str) -> Vec<ServerKind> {
     let table: Table = text.trim_start_matches('\u{feff}').parse().unwrap_or_default();
     let store = unknown_keys::<store::Store>(&table);
     let scheduler = unknown_keys::<scheduler::Scheduler>(&table);
     match store.cmp(&scheduler) {
+        _ if unknown_keys::<gateway::Gateway>(&table) < store.min(scheduler) => {
+            vec![ServerKind::Etcd]
+        }
         std::cmp::Ordering::Less => vec![ServerKind::Store],
         std::cmp::Ordering::Equal => vec![ServerKind::Store, ServerKind::Scheduler],
         std::cmp::Ordering::Greater => vec![ServerKind::Scheduler],
@@ -120,6 +129,7 @@ mod tests {
         assert_eq!(detect("tick_ms = 20\naddr = \"a:1\""), [ServerKind::Store]);
         assert_eq!(detect("initial_stores = 1"), [ServerKind::Scheduler]);
         assert_eq!(detect("addr = \"a:1\""), [ServerKind::Store, ServerKind::Scheduler]);
+        assert_eq!(detect("listen = \"a:1\"\nschedulers = []"), [ServerKind::Etcd]);
         assert_eq!(check(None, "tick_ms = 20"), Ok(()));
         assert_eq!(check(None, "initial_stores = 1"), Ok(()));
         assert!(check(Some(ServerKind::Scheduler), "tick_ms = 20").is_err());
@@ -138,6 +148,8 @@ mod tests {
             ("schedulers = [\"here\"]", "schedulers"),
             ("tick_ms = \"often\"", "tick_ms"),
             ("tick_ms = 0", "tick_ms"),
+            ("listen = \"here\"", "listen"),
+            ("prefix = \"\"", "prefix"),
             ("addr = \"127.0.0.1:99999\"", "addr"),
         ] {
             let error = check(None, text).unwrap_err();
@@ -151,6 +163,7 @@ mod tests {
         for (kind, text) in [
             (ServerKind::Store, uncommented_file::<store::Store>()),
             (ServerKind::Scheduler, uncommented_file::<scheduler::Scheduler>()),
+            (ServerKind::Etcd, uncommented_file::<gateway::Gateway>()),
         ] {
             assert_eq!(check(Some(kind), &text), Ok(()), "{kind:?}");
         }

@@ -1,7 +1,8 @@
-//! The server processes, store and scheduler: settings from file, environment and flags; logging.
+//! The server processes, store, scheduler and gateway: their settings, and logging.
 
 pub(crate) mod config;
 pub(crate) mod environment;
+pub(crate) mod gateway;
 pub(crate) mod logging;
 pub(crate) mod scheduler;
 pub(crate) mod store;

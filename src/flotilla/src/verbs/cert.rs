@@ -28,6 +28,10 @@ pub(crate) enum Verb {
         /// Only create or renew the certificates of clients with these names
         #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = name, conflicts_with = "host")]
         client: Vec<String>,
+        /// Only create or renew the certificate of `flotilla etcd` with this name: it is valid for
+        /// --host, and has the rights of a client
+        #[arg(long, value_name = "NAME", value_parser = name, conflicts_with = "client")]
+        gateway: Option<String>,
         /// Days until the certificates expire
         #[arg(long, default_value_t = DEFAULT_DAYS,
             value_parser = clap::value_parser!(u32).range(1..=i64::from(AUTHORITY_DAYS)))]
@@ -65,16 +69,17 @@ fn is_name_char(c: char) -> bool {
 }
 
 pub(crate) fn run(context: &mut Context, verb: Verb) -> Result<(), Failure> {
-    let (dir, hosts, clients, days) = match verb {
+    let (dir, hosts, mut clients, gateway, days) = match verb {
         Verb::Show { paths } => return show(context, &paths),
-        Verb::Create { dir, host, client, days } => (dir, host, client, days),
+        Verb::Create { dir, host, client, gateway, days } => (dir, host, client, gateway, days),
     };
+    clients.extend(gateway.clone());
     if !clients.is_empty() && !dir.join("ca.pem").exists() {
         return Err(Failure::NotFound(format!("{}: no authority (ca.pem)", dir.display())));
     }
     let clients: Vec<&str> = clients.iter().map(String::as_str).collect();
     let holders = if clients.is_empty() { &HOLDERS[..] } else { &clients };
-    certificates::create(&dir, holders, &hosts, days)?;
+    certificates::create(&dir, holders, gateway.as_deref().as_slice(), &hosts, days)?;
     let created = holders.iter().map(|name| certificates::config(&dir, name).cert_path);
     show(context, &created.collect::<Vec<_>>())?;
     note(&format!(

@@ -7,6 +7,7 @@ pub(crate) mod cluster_config;
 mod compact;
 mod del_range;
 pub(crate) mod doctor;
+pub(crate) mod etcd;
 mod format;
 mod gc;
 mod get;

@@ -195,7 +195,7 @@ impl HttpServer {
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .serve_with_incoming_shutdown(
-                Limit(Authorize(routes)),
+                Limit(Authorize(routes), &admission::CLUSTER_SCHEMA),
                 connections,
                 until_stopped(stopped.clone()),
             );

@@ -39,8 +39,8 @@ impl Connection {
         let response = match self {
             Connection::InProcess(routes, caller) => {
                 request.extensions_mut().insert(caller);
-                let mut grpc =
-                    Grpc::new(admission::Limit(routes)).max_decoding_message_size(usize::MAX);
+                let mut grpc = Grpc::new(admission::Limit(routes, &admission::CLUSTER_SCHEMA))
+                    .max_decoding_message_size(usize::MAX);
                 grpc.streaming(request, path, Encoded).await
             }
             Connection::Wire(channel) => {

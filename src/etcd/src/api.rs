@@ -1,0 +1,28 @@
+//! The messages and services that are generated from `src/etcd/proto/etcd.proto`.
+#![allow(unused_qualifications, unreachable_pub, clippy::all, clippy::too_many_lines)]
+#![allow(rustdoc::all)]
+
+include!(concat!(env!("OUT_DIR"), "/etcdserverpb.rs"));
+
+pub use self::request_op::Op;
+pub use self::response_op::Answer;
+
+/// The encoded `FileDescriptorSet`.
+pub(crate) const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+
+impl Header {
+    /// The header of a response before the server has added its identity.
+    pub fn at(revision: i64) -> Option<Header> {
+        Some(Header { revision, ..Header::default() })
+    }
+}
+
+impl Event {
+    pub fn key(&self) -> &[u8] {
+        self.kv.as_ref().map_or(&[], |kv| &kv.key)
+    }
+
+    pub fn revision(&self) -> i64 {
+        self.kv.as_ref().map_or(0, |kv| kv.mod_revision)
+    }
+}

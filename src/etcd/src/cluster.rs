@@ -1,0 +1,136 @@
+//! The core's [`Store`] on a cluster: optimistic transactions on the keys under a prefix.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::{Client, Pair, ScanOptions, TxnOptions};
+use futures::future::BoxFuture;
+use tokio::sync::RwLock;
+use tokio::time::Instant;
+
+use crate::core::{Gateway, Limits, Page, Result, Row, Store, Transaction};
+
+pub const DEFAULT_PREFIX: &str = "etcd/";
+const PREFIX_BYTES_MAX: usize = 128;
+/// A page ends once it has this size.
+const PAGE_BYTES: usize = 4 << 20;
+
+/// Returns why a prefix cannot be used.
+pub fn check_prefix(prefix: &str) -> std::result::Result<(), String> {
+    if (1..=PREFIX_BYTES_MAX).contains(&prefix.len()) {
+        return Ok(());
+    }
+    Err(format!("must have 1 to {PREFIX_BYTES_MAX} bytes"))
+}
+
+pub(crate) fn random() -> u64 {
+    getrandom::u64().expect("the operating system has random numbers")
+}
+
+/// Opens a gateway; see [`Gateway::open`].
+pub(crate) async fn open(
+    client: &Client,
+    prefix: &str,
+) -> Result<(Gateway, BoxFuture<'static, ()>)> {
+    let (client, prefix) = (client.clone(), Bytes::from(prefix.to_owned()));
+    let store = Arc::new(Cluster { client, prefix, started: Instant::now() });
+    Gateway::open(store, Limits::default(), random()).await
+}
+
+struct Cluster {
+    client: Client,
+    prefix: Bytes,
+    started: Instant,
+}
+
+impl Store for Cluster {
+    fn begin(&self) -> BoxFuture<'_, Result<Arc<dyn Transaction>>> {
+        Box::pin(async {
+            // A reader can pass the locks of two phases, but has to wait for an async commit.
+            let options = TxnOptions { async_commit: false, ..TxnOptions::optimistic() };
+            let txn = self.client.begin(options).await?;
+            let (timestamp, prefix) = (txn.start_ts(), self.prefix.clone());
+            Ok(Arc::new(Running { txn: RwLock::new(Some(txn)), timestamp, prefix }) as _)
+        })
+    }
+
+    fn now(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    fn sleep(&self, time: Duration) -> BoxFuture<'static, ()> {
+        Box::pin(tokio::time::sleep(time))
+    }
+}
+
+struct Running {
+    /// The commit takes it.
+    txn: RwLock<Option<client::Transaction>>,
+    timestamp: u64,
+    prefix: Bytes,
+}
+
+impl Running {
+    fn absolute(&self, key: &[u8]) -> Bytes {
+        [&self.prefix, key].concat().into()
+    }
+
+    fn relative(&self, (key, value): Pair) -> Pair {
+        (key.slice(self.prefix.len()..), value)
+    }
+}
+
+const NOT_COMMITTED: &str = "a transaction is not used after its commit";
+
+impl Transaction for Running {
+    fn timestamp(&self) -> u64 {
+        self.timestamp
+    }
+
+    fn get(&self, keys: Vec<Bytes>) -> BoxFuture<'_, Result<Vec<Pair>>> {
+        Box::pin(async move {
+            let txn = self.txn.read().await;
+            let txn = txn.as_ref().expect(NOT_COMMITTED);
+            if let [key] = &keys[..] {
+                let value = txn.get(self.absolute(key)).await?;
+                return Ok(value.map(|value| (key.clone(), value)).into_iter().collect());
+            }
+            let keys = keys.iter().map(|key| self.absolute(key)).collect();
+            let found = Box::pin(txn.batch_get(keys)).await?;
+            Ok(found.into_iter().map(|pair| self.relative(pair)).collect())
+        })
+    }
+
+    fn scan(&self, options: ScanOptions) -> BoxFuture<'_, Result<Page>> {
+        Box::pin(async move {
+            let txn = self.txn.read().await;
+            let (start, end) = (self.absolute(&options.start), self.absolute(&options.end));
+            let limit = options.limit.unwrap_or(u64::MAX);
+            let mut scanner =
+                txn.as_ref().expect(NOT_COMMITTED).scan(ScanOptions { start, end, ..options });
+            let (mut pairs, mut bytes) = (Vec::new(), 0);
+            while bytes < PAGE_BYTES && (pairs.len() as u64) < limit {
+                let Some(page) = scanner.next_page().await? else {
+                    return Ok(Page { pairs, is_last: true });
+                };
+                bytes += page.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
+                pairs.extend(page.into_iter().map(|pair| self.relative(pair)));
+            }
+            Ok(Page { pairs, is_last: false })
+        })
+    }
+
+    fn commit(&self, rows: Vec<Row>) -> BoxFuture<'_, Result> {
+        Box::pin(async move {
+            let mut txn = self.txn.write().await.take().expect(NOT_COMMITTED);
+            for (key, value) in rows {
+                match value {
+                    Some(value) => txn.put(self.absolute(&key), value).await?,
+                    None => txn.delete(self.absolute(&key)).await?,
+                }
+            }
+            Ok(Box::pin(txn.commit()).await.map(drop)?)
+        })
+    }
+}

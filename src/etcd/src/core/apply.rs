@@ -1,0 +1,108 @@
+//! Applies the log to the rows, many records in one transaction, and moves the view to newer bases.
+//!
+//! No request waits for this transaction. If its gateway dies, its locks lie on rows that every
+//! view has in memory, and only scans meet them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use prost::Message;
+
+use super::error::Result;
+use super::keys::APPLIED;
+use super::record::Head;
+use super::tail::Tail;
+use super::view::{Base, View};
+
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+/// The pause while less than `Limits::apply_weight` is waiting.
+const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// An idle gateway renews its base, so that garbage collection need not wait for it.
+const IDLE_PAUSE: Duration = Duration::from_secs(2);
+/// The gateway that wrote the oldest waiting record applies it. After this time any other does.
+const TAKEOVER_TIME: Duration = Duration::from_millis(1_500);
+
+pub(super) struct Applier {
+    tail: Arc<Tail>,
+    /// A base is used one step after it was read. By then the locks of the transaction that has
+    /// written it are gone, which every reader would have to resolve.
+    next_base: Option<Arc<Base>>,
+    /// The newest record that is known to be applied.
+    applied: Head,
+    /// When that last changed, or no record was waiting.
+    advanced_at: Duration,
+}
+
+impl Applier {
+    pub(super) fn new(tail: Arc<Tail>) -> Applier {
+        let (applied, advanced_at) = (tail.view().base.applied, tail.store.now());
+        Applier { tail, next_base: None, applied, advanced_at }
+    }
+
+    /// Waits until there is work, and does it.
+    pub(super) async fn step(&mut self) -> Result {
+        self.pause().await;
+        let base = self.tail.read_base().await?;
+        if let Some(older) = self.next_base.replace(Arc::clone(&base)) {
+            self.tail.rebase(older);
+        }
+        let (view, now) = (self.tail.view(), self.tail.store.now());
+        if std::mem::replace(&mut self.applied, base.applied) != base.applied {
+            self.advanced_at = now;
+        }
+        let oldest = view.records_after(&base.applied).next().map(|record| record.head.writer);
+        match oldest.filter(|_| view.knows(&base.applied)) {
+            None => self.advanced_at = now,
+            Some(writer)
+                if writer != self.tail.writer && now - self.advanced_at < TAKEOVER_TIME => {}
+            Some(_) => self.apply(view).await?,
+        }
+        Ok(())
+    }
+
+    async fn pause(&self) {
+        let Tail { store, limits, view, .. } = &*self.tail;
+        store.sleep(PAUSE_MIN).await;
+        let mut views = view.subscribe();
+        tokio::select! {
+            biased;
+            _ = views.wait_for(|view| view.head != view.base.applied) => {}
+            () = store.sleep(IDLE_PAUSE) => return,
+        }
+        let is_urgent = |view: &View| {
+            view.head.log_weight >= self.applied.log_weight + limits.apply_weight
+                || view.head.log_weight - view.base.applied.log_weight > limits.backlog_weight_max
+        };
+        tokio::select! {
+            biased;
+            _ = views.wait_for(is_urgent) => {}
+            () = store.sleep(PAUSE_MAX) => {}
+        }
+    }
+
+    async fn apply(&mut self, view: View) -> Result {
+        // A transaction that begins after the base has no locks that concern its readers.
+        let base = Base::read(self.tail.store.begin().await?).await?;
+        if base.applied != self.applied {
+            return Ok(());
+        }
+        let weight_max = base.applied.log_weight + 4 * self.tail.limits.apply_weight;
+        let (mut rows, mut last) = (BTreeMap::new(), base.applied);
+        for record in view.records_after(&base.applied) {
+            if record.head.log_weight > weight_max && last != base.applied {
+                break;
+            }
+            rows.extend(record.rows());
+            last = record.head;
+        }
+        drop(view);
+        let marker = (APPLIED, Some(last.encode_to_vec().into()));
+        match base.txn.commit(std::iter::once(marker).chain(rows).collect()).await {
+            Ok(()) => (self.applied, self.advanced_at) = (last, self.tail.store.now()),
+            Err(error) if error.is_conflict() => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,138 @@
+//! Checks a request before it is executed: its form as etcd does, and the rights of its caller.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use security::Rights;
+
+use super::error::{Error, Result};
+use super::keys::KeyRange;
+use super::limits::{KEY_BYTES_MAX, REQUEST_BYTES_MAX, TXN_OPS_MAX};
+use crate::api::{Op, RequestOp, SortOrder, SortTarget, TxnRequest};
+
+pub(super) fn require(holds: bool, otherwise: Error) -> Result {
+    if holds { Ok(()) } else { Err(otherwise) }
+}
+
+pub(super) fn check_key_length(key: &[u8]) -> Result {
+    if key.len() <= KEY_BYTES_MAX {
+        return Ok(());
+    }
+    let (start, bytes) = (key[..40].escape_ascii(), key.len());
+    Err(Error::Limit(format!("the key {start}… has {bytes} bytes; the limit is {KEY_BYTES_MAX}")))
+}
+
+pub(super) fn may_read(rights: &Rights, range: &KeyRange) -> bool {
+    rights.covers_key(&range.start)
+        && (range.is_one_key() || rights.covers_range(&range.start, range.end()))
+}
+
+impl TxnRequest {
+    fn ops(&self) -> impl Iterator<Item = &Op> {
+        self.success.iter().chain(&self.failure).flat_map(|own| &own.op)
+    }
+}
+
+impl Op {
+    pub(super) fn check(&self, rights: &Rights) -> Result {
+        self.check_form(TXN_OPS_MAX)?;
+        if let Op::Txn(txn) = self {
+            Writes::of(&txn.success).and(Writes::of(&txn.failure))?;
+        }
+        let fits = !self.may_write() || self.encoded_len() <= REQUEST_BYTES_MAX;
+        require(fits, Error::RequestTooLarge)?;
+        let mut is_allowed = !(rights.read_only && self.may_write());
+        if !rights.prefix.is_empty() {
+            self.visit(&mut |range, _| is_allowed &= may_read(rights, &range));
+        }
+        require(is_allowed, Error::PermissionDenied)
+    }
+
+    fn check_form(&self, ops_max: usize) -> Result {
+        match self {
+            Op::Range(range) => {
+                require(!range.key.is_empty(), Error::EmptyKey)?;
+                let is_known = SortOrder::try_from(range.sort_order).is_ok()
+                    && SortTarget::try_from(range.sort_target).is_ok();
+                require(is_known, Error::InvalidSort)
+            }
+            Op::Put(put) => {
+                require(!put.key.is_empty(), Error::EmptyKey)?;
+                require(!put.ignore_value || put.value.is_empty(), Error::ValueProvided)?;
+                require(!put.ignore_lease || put.lease == 0, Error::LeaseProvided)?;
+                check_key_length(&put.key)
+            }
+            Op::Delete(delete) => require(!delete.key.is_empty(), Error::EmptyKey),
+            Op::Txn(txn) => {
+                let longest = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
+                let left = ops_max.checked_sub(longest).ok_or(Error::TooManyOps)?;
+                require(txn.compare.iter().all(|own| !own.key.is_empty()), Error::EmptyKey)?;
+                let mut ops = txn.success.iter().chain(&txn.failure);
+                ops.try_for_each(|own| own.op.as_ref().ok_or(Error::KeyNotFound)?.check_form(left))
+            }
+        }
+    }
+
+    pub fn may_write(&self) -> bool {
+        match self {
+            Op::Range(_) => false,
+            Op::Put(_) | Op::Delete(_) => true,
+            Op::Txn(txn) => txn.ops().any(Op::may_write),
+        }
+    }
+
+    /// Calls `found` for every range that may be read or written, with the lease of a put or 0.
+    pub(super) fn visit(&self, found: &mut impl FnMut(KeyRange, i64)) {
+        match self {
+            Op::Range(range) => found(range.keys(), 0),
+            Op::Put(put) => found(KeyRange::new(&put.key, &Bytes::new()), put.lease),
+            Op::Delete(delete) => found(KeyRange::new(&delete.key, &delete.range_end), 0),
+            Op::Txn(txn) => {
+                txn.compare
+                    .iter()
+                    .for_each(|own| found(KeyRange::new(&own.key, &own.range_end), 0));
+                txn.ops().for_each(|op| op.visit(found));
+            }
+        }
+    }
+}
+
+/// What a branch of a transaction may write.
+#[derive(Default)]
+struct Writes<'a> {
+    puts: BTreeSet<&'a Bytes>,
+    deletes: Vec<KeyRange>,
+}
+
+impl<'a> Writes<'a> {
+    /// Fails if a key may be put twice, or put and deleted. As in etcd, a deletion without an end
+    /// does not count, nor does one of a nested transaction for the puts of earlier ones.
+    fn of(ops: &'a [RequestOp]) -> Result<Writes<'a>> {
+        let (mut writes, ops) = (Writes::default(), ops.iter().flat_map(|own| &own.op));
+        for op in ops.clone() {
+            if let Op::Delete(delete) = op
+                && delete.range_end != b"\0"[..]
+            {
+                writes.deletes.push(KeyRange::new(&delete.key, &delete.range_end));
+            }
+        }
+        for op in ops.clone() {
+            if let Op::Txn(txn) = op {
+                let (success, failure) = (Writes::of(&txn.success)?, Writes::of(&txn.failure)?);
+                success.puts.union(&failure.puts).try_for_each(|key| writes.put(key))?;
+                writes.deletes.extend(success.deletes.into_iter().chain(failure.deletes));
+            }
+        }
+        for op in ops {
+            if let Op::Put(put) = op {
+                writes.put(&put.key)?;
+            }
+        }
+        Ok(writes)
+    }
+
+    fn put(&mut self, key: &'a Bytes) -> Result {
+        let is_deleted = self.deletes.iter().any(|range| range.contains(key));
+        require(self.puts.insert(key) && !is_deleted, Error::DuplicateKey)
+    }
+}

@@ -1,0 +1,100 @@
+//! The next record while its requests are executed. Its view has their changes already.
+
+use bytes::Bytes;
+
+use super::error::{Error, Result};
+use super::record::{event_weight, row_weight, rows_of};
+use super::store::Row;
+use super::view::View;
+use crate::api::{Event, KeyValue};
+
+pub(super) struct Draft {
+    pub(super) view: View,
+    pub(super) events: Vec<Event>,
+    /// Changes of rows that do not follow from the events.
+    pub(super) rows: Vec<Row>,
+    change_weight_max: u64,
+    /// The revision before the running request.
+    revision_before: i64,
+    /// The weight of the log before the running request.
+    weight_before: u64,
+}
+
+/// The state of a draft between two requests.
+pub(super) struct Savepoint(View, usize, usize);
+
+impl Draft {
+    pub(super) fn new(mut view: View, change_weight_max: u64) -> Draft {
+        view.add_layer();
+        let (revision_before, weight_before) = (view.head.revision, view.head.log_weight);
+        let (events, rows) = Default::default();
+        Draft { view, events, rows, change_weight_max, revision_before, weight_before }
+    }
+
+    /// Begins a request. All its events have one new revision.
+    pub(super) fn begin(&mut self) -> Savepoint {
+        self.revision_before = self.view.head.revision;
+        self.weight_before = self.view.head.log_weight;
+        Savepoint(self.view.clone(), self.events.len(), self.rows.len())
+    }
+
+    pub(super) fn roll_back(&mut self, Savepoint(view, events, rows): Savepoint) {
+        self.view = view;
+        self.events.truncate(events);
+        self.rows.truncate(rows);
+    }
+
+    /// Whether the running request has used half of the weight that it may have.
+    pub(super) fn is_half_full(&self) -> bool {
+        self.view.head.log_weight - self.weight_before >= self.change_weight_max / 2
+    }
+
+    pub(super) fn put(
+        &mut self,
+        (key, value, lease): (Bytes, Bytes, i64),
+        previous: Option<KeyValue>,
+    ) -> Result {
+        let mod_revision = self.revision_before + 1;
+        let (create_revision, version) = previous
+            .as_ref()
+            .map_or((mod_revision, 1), |old| (old.create_revision, old.version + 1));
+        let kv = KeyValue { key, create_revision, mod_revision, version, value, lease };
+        self.count(&kv, 1);
+        self.add_event(Event { is_delete: false, kv: Some(kv), prev_kv: previous })
+    }
+
+    pub(super) fn delete(&mut self, previous: KeyValue) -> Result {
+        let (key, mod_revision) = (previous.key.clone(), self.revision_before + 1);
+        let kv = KeyValue { key, mod_revision, ..KeyValue::default() };
+        self.add_event(Event { is_delete: true, kv: Some(kv), prev_kv: Some(previous) })
+    }
+
+    /// Adds a key to the totals of the head, or with the `sign` -1 takes it from them.
+    pub(super) fn count(&mut self, kv: &KeyValue, sign: i64) {
+        let (head, bytes) = (&mut self.view.head, (kv.key.len() + kv.value.len()) as i64);
+        head.keys = head.keys.saturating_add_signed(sign);
+        head.bytes = head.bytes.saturating_add_signed(sign * bytes);
+    }
+
+    fn add_event(&mut self, event: Event) -> Result {
+        event.prev_kv.iter().for_each(|previous| self.count(previous, -1));
+        self.view.head.revision = event.revision();
+        self.view.head.log_weight += event_weight(&event);
+        rows_of(&event).for_each(|row| self.view.set(row));
+        self.events.push(event);
+        if self.view.head.log_weight - self.weight_before <= self.change_weight_max {
+            return Ok(());
+        }
+        Err(Error::Limit(format!(
+            "the request changes more than {} MiB of keys and values, counting about 300 bytes \
+             more for each key: delete the range in parts",
+            self.change_weight_max >> 20
+        )))
+    }
+
+    pub(super) fn set(&mut self, row: Row) {
+        self.view.head.log_weight += row_weight(&row);
+        self.view.set(row.clone());
+        self.rows.push(row);
+    }
+}

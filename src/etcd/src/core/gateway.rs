@@ -1,0 +1,161 @@
+//! [`Gateway`]: the calls of etcd's API. None of them has a time limit of its own.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::{BoxFuture, join, try_join};
+use security::{Rights, Role};
+use tokio::sync::{mpsc, oneshot};
+
+use super::check::require;
+use super::draft::Draft;
+use super::error::{Error, Result};
+use super::limits::Limits;
+use super::range::RangeReader;
+use super::record::Head;
+use super::request::{Reply, Request, rows_of_op};
+use super::store::Store;
+use super::tail::Tail;
+use super::view::View;
+use super::writer::{Pending, Writer};
+use super::{lease, txn};
+use crate::api::{Answer, LeasesResponse, Op, RangeRequest, TimeToLiveRequest, TimeToLiveResponse};
+
+/// Clones share their state.
+#[derive(Clone)]
+pub struct Gateway {
+    pub(super) tail: Arc<Tail>,
+    writes: mpsc::UnboundedSender<Pending>,
+}
+
+impl Gateway {
+    /// Reads the end of the log. `writer` is a random number. The calls of the gateway wait for the
+    /// returned future, which never ends.
+    pub async fn open(
+        store: Arc<dyn Store>,
+        limits: Limits,
+        writer: u64,
+    ) -> Result<(Gateway, BoxFuture<'static, ()>)> {
+        let view = View::load(&store.begin().await?).await?;
+        let (syncs, sync_requests) = mpsc::unbounded_channel();
+        let (writes, write_requests) = mpsc::unbounded_channel();
+        let tail = Arc::new(Tail {
+            read_at: store.now().into(),
+            store,
+            limits,
+            writer,
+            view: tokio::sync::watch::Sender::new(view),
+            committing: Default::default(),
+            syncs,
+        });
+        let gateway = Gateway { tail: Arc::clone(&tail), writes };
+        let work = async move {
+            let writing = Box::pin(Writer::new(Arc::clone(&tail)).run(write_requests));
+            join(writing, tail.serve_syncs(sync_requests)).await;
+        };
+        Ok((gateway, Box::pin(work)))
+    }
+
+    /// The newest head that this gateway knows, and that of the last record that it knows to be
+    /// applied.
+    pub fn heads(&self) -> (Head, Head) {
+        let view = self.tail.view.borrow();
+        (view.head, view.base.applied)
+    }
+
+    /// The time since the gateway has last read the end of the log.
+    pub fn silence(&self) -> Duration {
+        let read_at = *self.tail.read_at.lock();
+        self.tail.store.now().saturating_sub(read_at)
+    }
+
+    /// Reads the end of the log, which also passes its events on to the watches.
+    pub async fn sync(&self) -> Result<Head> {
+        let head = self.tail.sync().await?.view.head;
+        require(!head.is_importing(), Error::Importing).map(|()| head)
+    }
+
+    /// Executes a request without checking rights. If the future is dropped, the request may or may
+    /// not take effect.
+    pub async fn write(&self, request: Request) -> Result<Reply> {
+        let (reply, replied) = oneshot::channel();
+        self.writes.send(Pending { request, reply }).map_err(|_| Error::Stopped)?;
+        replied.await.map_err(|_| Error::Stopped)?
+    }
+
+    /// Runs `read` on a view that has all acknowledged writes, with the timestamp of that view.
+    /// `rows` are read while the log is.
+    async fn read<T, F>(&self, rows: &[Bytes], read: impl Fn(View, u64) -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        loop {
+            let attempt = async {
+                let mut earlier = self.tail.view();
+                let (synced, ()) = try_join(self.tail.sync(), earlier.prefetch(rows)).await?;
+                require(!synced.view.head.is_importing(), Error::Importing)?;
+                let mut view = synced.view.clone();
+                view.prefetched = earlier.prefetched;
+                view.prefetch(rows).await?;
+                read(view, synced.timestamp).await
+            };
+            match attempt.await {
+                Err(error) => Box::pin(self.tail.recover(error)).await?,
+                done => return done,
+            }
+        }
+    }
+
+    /// Executes a request of the service `KV`.
+    pub async fn execute(&self, op: Op, rights: &Rights) -> Result<Answer> {
+        op.check(rights)?;
+        if op.may_write() {
+            return Ok(self.write(Request::Kv(op)).await?.answer.expect("it has an answer"));
+        }
+        let (mut rows, op) = (Vec::new(), &op);
+        rows_of_op(op, &mut rows);
+        let read = |view, _| async move {
+            match op {
+                Op::Range(range) => {
+                    Ok(Answer::Range(RangeReader::open(&view, &[], range).await?.collect().await?))
+                }
+                _ => Box::pin(txn::execute(&mut Draft::new(view, 0), op)).await,
+            }
+        };
+        Box::pin(self.read(&rows, read)).await
+    }
+
+    /// Begins a range request whose result is read in chunks.
+    pub async fn stream(&self, range: &RangeRequest, rights: &Rights) -> Result<RangeReader> {
+        Op::Range(range.clone()).check(rights)?;
+        let refusal = "RangeStream serves neither sort orders nor revision filters".to_owned();
+        require(range.reads_in_order(), Error::Unsupported(refusal))?;
+        self.read(&[], |view, _| async move { RangeReader::open(&view, &[], range).await }).await
+    }
+
+    /// Returns the newest revision.
+    pub async fn compact(&self, revision: i64, rights: &Rights) -> Result<i64> {
+        require(rights.role >= Role::Client, Error::PermissionDenied)?;
+        Ok(self.write(Request::Compact { revision }).await?.revision)
+    }
+
+    /// Grants, renews or revokes a lease.
+    pub async fn change_lease(&self, request: Request, rights: &Rights) -> Result<Reply> {
+        require(!rights.read_only, Error::PermissionDenied)?;
+        self.write(request).await
+    }
+
+    pub async fn time_to_live(
+        &self,
+        request: TimeToLiveRequest,
+        rights: &Rights,
+    ) -> Result<TimeToLiveResponse> {
+        self.read(&[], |view, timestamp| lease::time_to_live(view, timestamp, request, rights))
+            .await
+    }
+
+    pub async fn leases(&self) -> Result<LeasesResponse> {
+        self.read(&[], |view, _| lease::list(view)).await
+    }
+}

@@ -1,0 +1,52 @@
+//! The limits of requests, and the sizes and intervals of a gateway's own work.
+
+use std::time::Duration;
+
+/// With the prefix and a lease's id, a key still fits the limit of the stores.
+pub const KEY_BYTES_MAX: usize = 8_000;
+/// etcd's default for a request that writes.
+pub const REQUEST_BYTES_MAX: usize = 3 << 19;
+/// etcd's default for the operations of a transaction.
+pub(super) const TXN_OPS_MAX: usize = 128;
+/// A result is held in memory, unless it is streamed.
+pub(super) const RESULT_BYTES_MAX: usize = 512 << 20;
+
+/// The simulator makes these small. A *weight* is the size of an encoding in bytes, plus a fixed
+/// amount for the memory of each event, row and record.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// The weight of the changes of one request. With that of a batch, it keeps a record and its
+    /// rows below the limits of a transaction.
+    pub change_weight_max: u64,
+    /// A batch takes no further request once it has this weight.
+    pub batch_weight: u64,
+    /// A record, or a response of a watch, is cut into parts of about this size.
+    pub part_bytes: usize,
+    /// The log is applied as soon as this weight of it is waiting.
+    pub apply_weight: u64,
+    /// Writes wait while more than this weight is not applied.
+    pub backlog_weight_max: u64,
+    /// This weight of the log stays in memory, for watches and reads of old revisions.
+    pub history_weight: u64,
+    /// A watch reads about this weight of the log before it attends to its other requests.
+    pub watch_step_weight: u64,
+    /// One transaction of the trim looks at this many keys.
+    pub trim_keys: usize,
+    pub trim_interval: Duration,
+}
+
+impl Default for Limits {
+    fn default() -> Limits {
+        Limits {
+            change_weight_max: 56 << 20,
+            batch_weight: 1 << 20,
+            part_bytes: 1 << 20,
+            apply_weight: 4 << 20,
+            backlog_weight_max: 128 << 20,
+            history_weight: 32 << 20,
+            watch_step_weight: 8 << 20,
+            trim_keys: 4096,
+            trim_interval: Duration::from_secs(10),
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! etcd's semantics, and the protocol by which gateways share one history. Nothing here does IO,
+//! reads a clock or starts a task: all effects pass [`Store`].
+//!
+//! # The log
+//! A gateway executes the waiting writes one after another (`draft`), and commits their effects as
+//! the next `record` of a log (`writer`). Of two gateways that commit the same record, one gets a
+//! conflict, and executes its writes again. A record lies in one region, so its commit has one
+//! phase, and a gateway that dies leaves no lock.
+//!
+//! The state is kept in rows (`keys`), to which the log is applied later and in bulk (`apply`). A
+//! `view` is a snapshot of those rows together with the records after it, which every gateway holds
+//! in memory (`tail`). Old revisions (`range`) and watches (`watch`) are read from the log, until a
+//! compaction lets `trim` delete it.
+//!
+//! # Invariants
+//! 1. A record is written once, by a transaction in whose snapshot its predecessor is the last.
+//! 2. In every snapshot, the rows are the result of exactly the records up to the applied one.
+//! 3. Every answer comes from a view that was the newest at some time during its request.
+//! 4. A write whose commit may have succeeded is never executed again.
+
+mod apply;
+mod check;
+mod draft;
+mod error;
+mod gateway;
+mod keys;
+mod lease;
+mod limits;
+mod members;
+mod range;
+mod record;
+mod request;
+mod store;
+mod tail;
+mod trim;
+mod txn;
+mod upkeep;
+mod view;
+mod watch;
+mod writer;
+
+pub use self::error::{Error, Result};
+pub use self::gateway::Gateway;
+pub use self::limits::{KEY_BYTES_MAX, Limits, REQUEST_BYTES_MAX};
+pub use self::members::{announce, members};
+pub use self::range::RangeReader;
+pub use self::record::Head;
+pub use self::request::{Import, ImportedLease, Reply, Request};
+pub use self::store::{Page, Row, Store, Transaction};
+pub use self::upkeep::upkeep;
+pub use self::watch::watch;

@@ -1,0 +1,227 @@
+//! Reads a range of keys, at the newest revision or at an older one.
+
+use std::cmp::Ordering;
+use std::collections::BTreeSet;
+
+use prost::Message;
+
+use super::error::{Error, Result};
+use super::keys::{self, KeyRange};
+use super::limits::RESULT_BYTES_MAX;
+use super::record::value_row;
+use super::store::PAGE_PAIRS_FIRST;
+use super::view::{Cursor, View, key_value};
+use crate::api::{Event, Header, KeyValue, RangeRequest, RangeResponse, SortOrder, SortTarget};
+
+/// A sorted result with a limit is cut to that limit whenever it has this many more keys.
+const SURPLUS_KEYS_MAX: usize = 1024;
+
+/// Reads the keys of a range in their order.
+pub(super) enum KeyCursor {
+    One(Option<KeyValue>),
+    Many(Box<Cursor>),
+}
+
+impl KeyCursor {
+    pub(super) async fn all(view: &View, range: &KeyRange) -> Result<KeyCursor> {
+        KeyCursor::new(view, range, PAGE_PAIRS_FIRST).await
+    }
+
+    async fn new(view: &View, range: &KeyRange, expected: u64) -> Result<KeyCursor> {
+        Ok(match range.is_one_key() {
+            true => KeyCursor::One(view.key_value(&range.start).await?),
+            false => KeyCursor::Many(Box::new(view.scan(range.rows(), expected))),
+        })
+    }
+
+    pub(super) async fn next(&mut self) -> Result<Option<KeyValue>> {
+        match self {
+            KeyCursor::One(found) => Ok(found.take()),
+            KeyCursor::Many(rows) => {
+                let found = rows.next().await?;
+                found.map(|(row, value)| key_value(keys::key_of_value(&row), value)).transpose()
+            }
+        }
+    }
+
+    async fn count_rest(&mut self) -> Result<i64> {
+        let rows = match self {
+            KeyCursor::One(found) => return Ok(found.take().is_some().into()),
+            KeyCursor::Many(rows) => rows,
+        };
+        rows.omit_values();
+        let mut count = 0;
+        while rows.next().await?.is_some() {
+            count += 1;
+        }
+        Ok(count)
+    }
+}
+
+/// The view of a range at an older revision: each key has what the first later event replaced.
+/// `unlogged` are the events of the view that are in no record yet.
+async fn undo(view: &View, unlogged: &[Event], range: &KeyRange, revision: i64) -> Result<View> {
+    let (mut old, mut undone) = (view.clone(), BTreeSet::new());
+    old.add_layer();
+    let mut take = |event: &Event| {
+        if event.revision() > revision && undone.insert(event.key().to_vec()) {
+            old.set(value_row(event.key(), event.prev_kv.as_ref()));
+        }
+    };
+    let mut history = view.history(revision + 1).await?;
+    while let Some(record) = history.next().await? {
+        record.events_in(range).for_each(&mut take);
+    }
+    unlogged.iter().filter(|event| range.contains(event.key())).for_each(take);
+    Ok(old)
+}
+
+impl RangeRequest {
+    pub(super) fn keys(&self) -> KeyRange {
+        KeyRange::new(&self.key, &self.range_end)
+    }
+
+    /// Whether the limit applies in the order of the keys. etcd counts a target without an order
+    /// among these requests, and sorts only what it has read.
+    pub(super) fn reads_in_order(&self) -> bool {
+        let filters = [
+            self.min_mod_revision,
+            self.max_mod_revision,
+            self.min_create_revision,
+            self.max_create_revision,
+        ];
+        let sort = (self.sort_order(), self.sort_target());
+        filters == [0; 4]
+            && matches!(sort, (SortOrder::Unsorted, _) | (SortOrder::Ascending, SortTarget::ByKey))
+    }
+
+    fn limit(&self) -> usize {
+        usize::try_from(self.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX)
+    }
+
+    fn admits(&self, kv: &KeyValue) -> bool {
+        let is_within = |found, min, max| found >= min && (max == 0 || found <= max);
+        is_within(kv.mod_revision, self.min_mod_revision, self.max_mod_revision)
+            && is_within(kv.create_revision, self.min_create_revision, self.max_create_revision)
+    }
+
+    fn order(&self, a: &KeyValue, b: &KeyValue) -> Ordering {
+        let ascending = match self.sort_target() {
+            SortTarget::ByKey => a.key.cmp(&b.key),
+            SortTarget::ByVersion => a.version.cmp(&b.version),
+            SortTarget::ByCreateRevision => a.create_revision.cmp(&b.create_revision),
+            SortTarget::ByModRevision => a.mod_revision.cmp(&b.mod_revision),
+            SortTarget::ByValue => a.value.cmp(&b.value),
+        };
+        if self.sort_order() == SortOrder::Descending { ascending.reverse() } else { ascending }
+    }
+}
+
+/// A running range request.
+pub struct RangeReader {
+    request: RangeRequest,
+    revision: i64,
+    cursor: KeyCursor,
+    /// The keys that were read so far.
+    count: usize,
+}
+
+impl RangeReader {
+    pub(super) async fn open(
+        view: &View,
+        unlogged: &[Event],
+        request: &RangeRequest,
+    ) -> Result<RangeReader> {
+        let (head, range) = (&view.head, request.keys());
+        let expected = match request.limit() {
+            _ if request.count_only || !request.reads_in_order() => PAGE_PAIRS_FIRST,
+            usize::MAX => PAGE_PAIRS_FIRST,
+            limit => limit as u64 + 1,
+        };
+        let cursor = match request.revision {
+            revision if revision > head.revision => return Err(Error::FutureRevision),
+            revision if revision <= 0 || revision == head.revision => {
+                KeyCursor::new(view, &range, expected).await?
+            }
+            revision if revision < head.compacted => return Err(Error::Compacted),
+            revision => {
+                let old = Box::pin(undo(view, unlogged, &range, revision)).await?;
+                KeyCursor::new(&old, &range, expected).await?
+            }
+        };
+        Ok(RangeReader { request: request.clone(), revision: head.revision, cursor, count: 0 })
+    }
+
+    /// Returns the next key, unless `keys_max` were read.
+    async fn next(&mut self, keys_max: usize) -> Result<Option<KeyValue>> {
+        if self.request.count_only || self.count >= keys_max {
+            return Ok(None);
+        }
+        let Some(mut kv) = self.cursor.next().await? else { return Ok(None) };
+        self.count += 1;
+        // etcd takes these from its index, which has neither values nor leases.
+        if self.request.keys_only && self.request.sort_target() != SortTarget::ByValue {
+            let key = kv.key.to_vec().into();
+            kv = KeyValue { key, value: Default::default(), lease: 0, ..kv };
+        }
+        Ok(Some(kv))
+    }
+
+    async fn response(&mut self, mut kvs: Vec<KeyValue>, more: bool) -> Result<RangeResponse> {
+        if self.request.keys_only {
+            kvs.iter_mut().for_each(|kv| kv.value.clear());
+        }
+        let count = self.count as i64 + self.cursor.count_rest().await?;
+        Ok(RangeResponse { header: Header::at(self.revision), kvs, more, count })
+    }
+
+    /// Returns the whole result.
+    pub(super) async fn collect(mut self) -> Result<RangeResponse> {
+        let limit = self.request.limit();
+        let keys_max = if self.request.reads_in_order() { limit } else { usize::MAX };
+        let (mut kvs, mut admitted, mut bytes) = (Vec::new(), 0, 0);
+        while let Some(kv) = self.next(keys_max.saturating_add(1)).await? {
+            if !self.request.admits(&kv) {
+                continue;
+            }
+            admitted += 1;
+            bytes += kv.encoded_len();
+            kvs.push(kv);
+            if kvs.len() > limit.saturating_mul(2).saturating_add(SURPLUS_KEYS_MAX) {
+                kvs.sort_by(|a, b| self.request.order(a, b));
+                kvs.truncate(limit);
+                bytes = kvs.iter().map(Message::encoded_len).sum();
+            }
+            check_result(bytes)?;
+        }
+        kvs.sort_by(|a, b| self.request.order(a, b));
+        kvs.truncate(limit);
+        self.response(kvs, admitted > limit).await
+    }
+
+    /// Returns about `bytes` of a result in the order of the keys. The last chunk has a header.
+    pub async fn next_chunk(&mut self, bytes: usize) -> Result<RangeResponse> {
+        let (mut kvs, mut size) = (Vec::new(), 0);
+        while size < bytes {
+            let Some(kv) = self.next(self.request.limit()).await? else {
+                let last = self.response(kvs, false).await?;
+                let more = !self.request.count_only && last.count > self.count as i64;
+                return Ok(RangeResponse { more, ..last });
+            };
+            size += kv.encoded_len();
+            kvs.push(kv);
+        }
+        if self.request.keys_only {
+            kvs.iter_mut().for_each(|kv| kv.value.clear());
+        }
+        Ok(RangeResponse { kvs, ..RangeResponse::default() })
+    }
+}
+
+pub(super) fn check_result(bytes: usize) -> Result {
+    if bytes <= RESULT_BYTES_MAX {
+        return Ok(());
+    }
+    let mib = RESULT_BYTES_MAX >> 20;
+    Err(Error::Limit(format!("the result exceeds {mib} MiB: read it with a limit, or as a stream")))
+}

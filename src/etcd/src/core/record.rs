@@ -1,0 +1,269 @@
+//! A record of the log: the effects of one batch of writes. It is stored in parts, because events
+//! outlive the rest, and because the stores limit the size of a value.
+
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use client::ScanOptions;
+use client::core::txn::physical_ms;
+use prost::Message;
+
+use super::error::{Error, Result};
+use super::keys::{self, EVENTS, KeyRange, LOG_START, PRESENT, Position, ROWS, SUMMARY};
+use super::store::{PAGE_PAIRS_FIRST, Row, Scanner, Transaction, decode};
+use crate::api::{Event, KeyValue};
+
+/// The format of all data under a prefix. A gateway refuses a higher one.
+const FORMAT: u32 = 1;
+/// What a row weighs beyond its bytes. An event counts once for each row that it may change.
+const ITEM_WEIGHT: u64 = 256;
+const RECORD_WEIGHT: u64 = 1024;
+/// The lease clock advances by at most this much from one record to the next. So an outage, or a
+/// jump of the scheduler's clock, takes no more than this from a lease.
+const CLOCK_STEP_MS_MAX: u64 = 1_000;
+
+/// The state after a record, apart from the rows.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Head {
+    #[prost(uint32, tag = 1)]
+    format: u32,
+    #[prost(uint64, tag = 2)]
+    pub sequence: u64,
+    #[prost(int64, tag = 3)]
+    first_revision: i64,
+    #[prost(int64, tag = 4)]
+    pub revision: i64,
+    /// The oldest revision that may be read or watched.
+    #[prost(int64, tag = 5)]
+    pub compacted: i64,
+    /// The start timestamp of the transaction that wrote the record.
+    #[prost(uint64, tag = 6)]
+    pub(super) timestamp: u64,
+    /// The gateway that wrote the record.
+    #[prost(uint64, tag = 7)]
+    pub(super) writer: u64,
+    /// The timestamp of the last turn that was taken or has lapsed.
+    #[prost(uint64, tag = 8)]
+    pub(super) turn: u64,
+    /// The weight of all records so far.
+    #[prost(uint64, tag = 9)]
+    pub(super) log_weight: u64,
+    /// The lease clock, by which deadlines count.
+    #[prost(uint64, tag = 10)]
+    pub(super) clock_ms: u64,
+    #[prost(uint64, tag = 11)]
+    pub leases: u64,
+    #[prost(uint64, tag = 12)]
+    pub keys: u64,
+    /// The size of the newest keys and values.
+    #[prost(uint64, tag = 13)]
+    pub bytes: u64,
+    /// The revision up to which the next compaction by age goes.
+    #[prost(int64, tag = 14)]
+    pub(super) mark_revision: i64,
+    /// The Unix time at which that was the newest revision.
+    #[prost(uint64, tag = 15)]
+    pub(super) mark_ms: u64,
+    /// The random number of an import that has not finished, or 0.
+    #[prost(uint64, tag = 16)]
+    pub(super) import: u64,
+}
+
+impl Head {
+    /// The state before the first record, with the numbers of a new etcd.
+    pub(super) fn initial() -> Head {
+        Head { format: FORMAT, revision: 1, compacted: -1, mark_revision: -1, ..Head::default() }
+    }
+
+    pub(super) fn read(key: &[u8], value: Bytes) -> Result<Head> {
+        let head: Head = decode(key, value)?;
+        let reason = match head.format {
+            FORMAT => return Ok(head),
+            0 => format!("{} was not written by a gateway", key.escape_ascii()),
+            format => format!("they have the format {format}, and this release knows {FORMAT}"),
+        };
+        Err(Error::Damaged(reason))
+    }
+
+    pub fn is_importing(&self) -> bool {
+        self.import != 0
+    }
+
+    pub(super) fn position(&self) -> Position {
+        Position { first_revision: self.first_revision, sequence: self.sequence }
+    }
+
+    pub(super) fn next_position(&self) -> Position {
+        Position { first_revision: self.revision + 1, sequence: self.sequence + 1 }
+    }
+
+    /// The lease clock that a record at this timestamp would have.
+    pub(super) fn clock_at(&self, timestamp: u64) -> u64 {
+        let passed = physical_ms(timestamp).saturating_sub(physical_ms(self.timestamp));
+        self.clock_ms + if self.is_importing() { 0 } else { passed.min(CLOCK_STEP_MS_MAX) }
+    }
+
+    /// The head of the next record, before its first request.
+    pub(super) fn next(&self, timestamp: u64, writer: u64, turn: u64) -> Head {
+        let Position { first_revision, sequence } = self.next_position();
+        let (clock_ms, log_weight) = (self.clock_at(timestamp), self.log_weight + RECORD_WEIGHT);
+        Head { first_revision, sequence, timestamp, writer, turn, clock_ms, log_weight, ..*self }
+    }
+}
+
+/// The value of a part other than the summary.
+#[derive(Message)]
+struct Part {
+    #[prost(message, repeated, tag = 1)]
+    events: Vec<Event>,
+    #[prost(message, repeated, tag = 2)]
+    rows: Vec<StoredRow>,
+}
+
+#[derive(Message)]
+struct StoredRow {
+    #[prost(bytes = "bytes", tag = 1)]
+    key: Bytes,
+    #[prost(bytes = "bytes", optional, tag = 2)]
+    value: Option<Bytes>,
+}
+
+pub(super) fn event_weight(event: &Event) -> u64 {
+    let leases = [&event.kv, &event.prev_kv].into_iter().flatten().filter(|kv| kv.lease != 0);
+    event.encoded_len() as u64 + ITEM_WEIGHT * (1 + leases.count() as u64)
+}
+
+pub(super) fn row_weight((key, value): &Row) -> u64 {
+    (key.len() + value.as_ref().map_or(0, Bytes::len)) as u64 + ITEM_WEIGHT
+}
+
+/// The row of a key. The key is not repeated in the value.
+pub(super) fn value_row(key: &[u8], kv: Option<&KeyValue>) -> Row {
+    let encode =
+        |kv: &KeyValue| KeyValue { key: Bytes::new(), ..kv.clone() }.encode_to_vec().into();
+    (keys::value(key), kv.map(encode))
+}
+
+/// The rows that an event changes.
+pub(super) fn rows_of(event: &Event) -> impl Iterator<Item = Row> {
+    let (key, kv) = (event.key(), event.kv.as_ref().filter(|_| !event.is_delete));
+    let [old, new] = [event.prev_kv.as_ref(), kv].map(|kv| kv.map_or(0, |kv| kv.lease));
+    let attachments = [(old, None), (new, Some(PRESENT))].into_iter();
+    let changed = attachments.filter(move |(lease, _)| *lease != 0 && old != new);
+    changed.map(|(lease, value)| (keys::attachment(lease, key), value)).chain([value_row(key, kv)])
+}
+
+/// Returns the keys and values that store a record.
+pub(super) fn encode(
+    head: &Head,
+    events: &[Event],
+    rows: &[Row],
+    part_bytes: usize,
+) -> Vec<(Bytes, Bytes)> {
+    let rows = rows.iter().cloned().map(|(key, value)| StoredRow { key, value });
+    let mut pairs = Vec::new();
+    let mut add = |kind, parts: Vec<Vec<u8>>| {
+        let key = |number| head.position().part(kind, number);
+        pairs
+            .extend(parts.into_iter().enumerate().map(|(number, part)| (key(number), part.into())));
+    };
+    add(EVENTS, encode_list(1, events, part_bytes));
+    add(ROWS, encode_list(2, &rows.collect::<Vec<_>>(), part_bytes));
+    pairs.push((head.position().summary(), head.encode_to_vec().into()));
+    pairs
+}
+
+/// Encodes the field of [`Part`] that has this tag.
+fn encode_list(tag: u32, items: &[impl Message], part_bytes: usize) -> Vec<Vec<u8>> {
+    let mut parts: Vec<Vec<u8>> = Vec::new();
+    for item in items {
+        if parts.last().is_none_or(|part| part.len() + item.encoded_len() > part_bytes) {
+            parts.push(Vec::new());
+        }
+        prost::encoding::message::encode(tag, item, parts.last_mut().expect("there is a part"));
+    }
+    parts
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Record {
+    /// A record that is read long after it was applied has the default.
+    pub(super) head: Head,
+    pub(super) events: Vec<Event>,
+    rows: Vec<Row>,
+    /// The weight of the events.
+    pub(super) events_weight: u64,
+    /// The indexes of the events, sorted by key.
+    by_key: OnceLock<Vec<usize>>,
+}
+
+impl Record {
+    pub(super) fn add_part(&mut self, key: &[u8], value: &[u8]) -> Result {
+        // A record stays in memory, and must not keep a much larger buffer alive.
+        let value = Bytes::copy_from_slice(value);
+        if Position::of(key)?.1 == SUMMARY {
+            self.head = Head::read(key, value)?;
+            return Ok(());
+        }
+        let bytes = value.len() as u64;
+        let Part { events, rows } = decode(key, value)?;
+        if !events.is_empty() {
+            self.events_weight += bytes + ITEM_WEIGHT * events.len() as u64;
+        }
+        self.events.extend(events);
+        self.rows.extend(rows.into_iter().map(|row| (row.key, row.value)));
+        Ok(())
+    }
+
+    /// All rows that the record changes. Of two with one key, the later one counts.
+    pub(super) fn rows(&self) -> impl Iterator<Item = Row> {
+        self.events.iter().flat_map(rows_of).chain(self.rows.iter().cloned())
+    }
+
+    /// The events of some keys, in their order in the record.
+    pub(super) fn events_in(&self, range: &KeyRange) -> impl Iterator<Item = &Event> {
+        let by_key = self.by_key.get_or_init(|| {
+            let mut indexes: Vec<usize> = (0..self.events.len()).collect();
+            indexes.sort_unstable_by_key(|index| self.events[*index].key());
+            indexes
+        });
+        let first = by_key.partition_point(|index| range.start > self.events[*index].key());
+        let is_inside = |index: &usize| range.contains(self.events[*index].key());
+        let mut found: Vec<usize> = by_key[first..].iter().copied().take_while(is_inside).collect();
+        found.sort_unstable();
+        found.into_iter().map(|index| &self.events[index])
+    }
+}
+
+/// Reads the stored records of a range of the log.
+pub(super) struct LogReader(Scanner);
+
+impl LogReader {
+    pub(super) fn new(txn: &Arc<dyn Transaction>, from: Position, end: Bytes) -> LogReader {
+        LogReader(Scanner::new(txn, (from.start(), end), PAGE_PAIRS_FIRST))
+    }
+
+    pub(super) async fn next(&mut self) -> Result<Option<Arc<Record>>> {
+        let (mut record, mut own) = (Record::default(), None);
+        while let Some((key, value)) = self.0.peek().await? {
+            let (position, kind) = Position::of(key)?;
+            if *own.get_or_insert(position) != position {
+                break;
+            }
+            record.add_part(key, value)?;
+            self.0.next().await?;
+            if kind == SUMMARY {
+                break;
+            }
+        }
+        Ok(own.map(|_| Arc::new(record)))
+    }
+}
+
+/// The position from which on the stored log has the events of `revision` and all later ones.
+pub(super) async fn position_of(txn: &dyn Transaction, revision: i64) -> Result<Position> {
+    let below = ScanOptions::range(LOG_START, Position::before(revision + 1).start());
+    let last = ScanOptions { reverse: true, keys_only: true, limit: Some(1), ..below };
+    let found = txn.scan(last).await?.pairs.pop();
+    Ok(Position::before(found.map_or(Ok(revision), |(key, _)| keys::number(&key, 0))?))
+}

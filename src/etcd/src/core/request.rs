@@ -1,0 +1,244 @@
+//! The requests that pass the log, and what each does to a draft.
+
+use bytes::Bytes;
+use client::core::txn::physical_ms;
+use security::Rights;
+
+use super::check::{check_key_length, require};
+use super::draft::Draft;
+use super::error::{Error, Result};
+use super::keys::{self, KeyRange, PRESENT};
+use super::lease::{self, Lease};
+use super::record::{Head, value_row};
+use super::store::PAGE_PAIRS_FIRST;
+use super::txn;
+use crate::api::{Answer, KeyValue, Op};
+
+/// Revisions stay so far below the largest number that they cannot reach it by counting.
+const RAISED_REVISION_MAX: i64 = 1 << 62;
+/// An event has a value beside the one that replaces it, and is one value of a store.
+const IMPORTED_VALUE_BYTES_MAX: usize = 4 << 20;
+
+#[derive(Debug)]
+pub enum Request {
+    Kv(Op),
+    Compact {
+        revision: i64,
+    },
+    /// Compacts up to the marked revision and marks the newest, if the mark has this age.
+    CompactByAge {
+        age_ms: u64,
+    },
+    /// Skips revisions, and compacts all before the new one.
+    Raise {
+        by: i64,
+    },
+    Grant {
+        id: i64,
+        ttl: i64,
+    },
+    Renew {
+        id: i64,
+    },
+    Revoke {
+        id: i64,
+        rights: Rights,
+    },
+    Expire {
+        id: i64,
+    },
+    /// Advances the lease clock, unless a record has done so since the one of this sequence.
+    Tick {
+        sequence: u64,
+    },
+    Import(Import),
+}
+
+/// The steps of an import, in their order. Between the first and the last, all other requests are
+/// refused. `run` is a random number other than 0; an import that begins later ends an earlier one.
+#[derive(Debug)]
+pub enum Import {
+    /// Also deletes what an earlier import has left.
+    Begin {
+        run: u64,
+    },
+    Keys {
+        run: u64,
+        kvs: Vec<KeyValue>,
+    },
+    Leases {
+        run: u64,
+        leases: Vec<ImportedLease>,
+    },
+    /// No history is imported, so the new revision is also the compacted one.
+    Finish {
+        run: u64,
+        revision: i64,
+    },
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct ImportedLease {
+    pub id: i64,
+    pub granted_seconds: i64,
+    pub left_seconds: i64,
+}
+
+#[derive(Debug, Default)]
+pub struct Reply {
+    /// The newest revision after the request.
+    pub revision: i64,
+    pub answer: Option<Answer>,
+    /// The seconds of a granted or renewed lease.
+    pub ttl: i64,
+}
+
+pub(super) enum Outcome {
+    Done(Reply),
+    /// The request was too large for one record, and this one does the rest.
+    Continued(Request),
+}
+
+/// Adds the rows that the single keys and the leases of an operation have.
+pub(super) fn rows_of_op(op: &Op, rows: &mut Vec<Bytes>) {
+    op.visit(&mut |range: KeyRange, lease| {
+        rows.extend(range.is_one_key().then(|| keys::value(&range.start)));
+        rows.extend((lease != 0).then(|| keys::lease(lease)));
+    });
+}
+
+impl Request {
+    /// Adds the rows that the request is known to read.
+    pub(super) fn add_rows(&self, rows: &mut Vec<Bytes>) {
+        match self {
+            Request::Kv(op) => rows_of_op(op, rows),
+            Request::Grant { id, .. }
+            | Request::Renew { id }
+            | Request::Revoke { id, .. }
+            | Request::Expire { id } => rows.push(keys::lease(*id)),
+            _ => {}
+        }
+    }
+
+    /// After an error the draft has to be rolled back.
+    pub(super) async fn execute(&self, draft: &mut Draft) -> Result<Outcome> {
+        let mut reply = Reply::default();
+        let head = &mut draft.view.head;
+        require(!head.is_importing() || matches!(self, Request::Import(_)), Error::Importing)?;
+        match *self {
+            Request::Kv(ref op) => reply.answer = Some(txn::execute(draft, op).await?),
+            Request::Compact { revision } => {
+                require(revision > head.compacted, Error::Compacted)?;
+                require(revision <= head.revision, Error::FutureRevision)?;
+                compact(head, revision);
+            }
+            Request::CompactByAge { age_ms } => {
+                if is_compaction_due(head, head.timestamp, age_ms) {
+                    compact(head, head.mark_revision);
+                }
+            }
+            Request::Raise { by } => raise(head, head.revision.saturating_add(by))?,
+            Request::Grant { id, ttl } => reply.ttl = lease::grant(draft, id, ttl).await?,
+            Request::Renew { id } => reply.ttl = lease::renew(draft, id).await?,
+            Request::Revoke { id, ref rights } => {
+                if !Box::pin(lease::revoke(draft, id, rights)).await? {
+                    return Ok(Outcome::Continued(Request::Expire { id }));
+                }
+            }
+            Request::Expire { id } => {
+                if !Box::pin(lease::expire(draft, id)).await? {
+                    return Ok(Outcome::Continued(Request::Expire { id }));
+                }
+            }
+            // Any change makes the writer commit the record.
+            Request::Tick { sequence } => {
+                head.log_weight += u64::from(head.sequence == sequence + 1)
+            }
+            Request::Import(ref step) => {
+                if !Box::pin(import(draft, step)).await? {
+                    let begin = Import::Begin { run: draft.view.head.import };
+                    return Ok(Outcome::Continued(Request::Import(begin)));
+                }
+            }
+        }
+        Ok(Outcome::Done(Reply { revision: draft.view.head.revision, ..reply }))
+    }
+}
+
+/// Every compaction sets a new mark, so none happens by age while a client compacts more often.
+fn compact(head: &mut Head, revision: i64) {
+    head.compacted = head.compacted.max(revision);
+    (head.mark_revision, head.mark_ms) = (head.revision, physical_ms(head.timestamp));
+}
+
+pub(super) fn is_compaction_due(head: &Head, timestamp: u64, age_ms: u64) -> bool {
+    head.revision > head.compacted.max(1) && physical_ms(timestamp).abs_diff(head.mark_ms) >= age_ms
+}
+
+fn raise(head: &mut Head, revision: i64) -> Result {
+    let too_high = || Error::Limit(format!("a revision is at most {RAISED_REVISION_MAX}"));
+    require(revision <= RAISED_REVISION_MAX, too_high())?;
+    head.revision = head.revision.max(revision);
+    compact(head, head.revision);
+    Ok(())
+}
+
+/// Returns whether the step is complete.
+async fn import(draft: &mut Draft, step: &Import) -> Result<bool> {
+    let head = &mut draft.view.head;
+    if let Import::Keys { run, .. } | Import::Leases { run, .. } | Import::Finish { run, .. } = step
+    {
+        require(head.import == *run, Error::Unsupported("another import has begun".to_owned()))?;
+    }
+    match step {
+        Import::Begin { run } => {
+            let is_unused = head.revision == 1 && head.leases == 0;
+            require(is_unused || head.is_importing(), Error::NotEmpty)?;
+            (head.import, head.leases, head.keys, head.bytes) = (*run, 0, 0, 0);
+            return clear(draft).await;
+        }
+        Import::Keys { kvs, .. } => {
+            for kv in kvs {
+                check_key_length(&kv.key)?;
+                if kv.value.len() > IMPORTED_VALUE_BYTES_MAX {
+                    let (key, bytes) = (kv.key.escape_ascii(), kv.value.len());
+                    return Err(Error::Limit(format!(
+                        "the value of {key} has {bytes} bytes; the limit is \
+                         {IMPORTED_VALUE_BYTES_MAX}"
+                    )));
+                }
+                draft.count(kv, 1);
+                draft.set(value_row(&kv.key, Some(kv)));
+                if kv.lease != 0 {
+                    draft.set((keys::attachment(kv.lease, &kv.key), Some(PRESENT)));
+                }
+            }
+        }
+        Import::Leases { leases, .. } => {
+            for own in leases {
+                let lease = Lease::new(draft, own.granted_seconds, own.left_seconds);
+                lease::replace(draft, own.id, None, Some(lease));
+            }
+        }
+        Import::Finish { revision, .. } => {
+            raise(head, *revision)?;
+            head.import = 0;
+        }
+    }
+    Ok(true)
+}
+
+/// Deletes rows. Returns whether none is left.
+async fn clear(draft: &mut Draft) -> Result<bool> {
+    for kind in ['d', 'k', 's', 't'] {
+        let mut cursor = draft.view.scan(keys::all(kind), PAGE_PAIRS_FIRST);
+        cursor.omit_values();
+        while let Some((key, _)) = cursor.next().await? {
+            if draft.is_half_full() {
+                return Ok(false);
+            }
+            draft.set((key, None));
+        }
+    }
+    Ok(true)
+}

@@ -1,0 +1,110 @@
+//! All that the core needs from outside: transactions with snapshot isolation, and time.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::{Pair, ScanOptions};
+use futures::future::BoxFuture;
+
+use super::error::{Error, Result};
+use super::keys::successor;
+
+/// A key with its new value; `None` deletes it.
+pub type Row = (Bytes, Option<Bytes>);
+
+/// A scan asks for twice as many pairs with each page, up to this number.
+const PAGE_PAIRS_MAX: u64 = 8192;
+/// The first page of a scan whose length is unknown.
+pub(super) const PAGE_PAIRS_FIRST: u64 = 256;
+
+pub trait Store: Send + Sync {
+    /// The transaction sees every commit that was acknowledged or seen before this call.
+    fn begin(&self) -> BoxFuture<'_, Result<Arc<dyn Transaction>>>;
+
+    /// The time by a monotonic clock of this process.
+    fn now(&self) -> Duration;
+
+    fn sleep(&self, time: Duration) -> BoxFuture<'static, ()>;
+}
+
+/// Keys are relative to the gateway's prefix.
+pub trait Transaction: Send + Sync {
+    fn timestamp(&self) -> u64;
+
+    /// Returns the keys that exist, with their values.
+    fn get(&self, keys: Vec<Bytes>) -> BoxFuture<'_, Result<Vec<Pair>>>;
+
+    /// Returns the first pairs of a range, perhaps fewer than the limit.
+    fn scan(&self, options: ScanOptions) -> BoxFuture<'_, Result<Page>>;
+
+    /// Fails with a conflict if one of the keys was written after the snapshot. A transaction
+    /// commits at most once.
+    fn commit(&self, rows: Vec<Row>) -> BoxFuture<'_, Result>;
+}
+
+#[derive(Debug)]
+pub struct Page {
+    /// Only the last page may be empty.
+    pub pairs: Vec<Pair>,
+    pub is_last: bool,
+}
+
+pub(super) fn decode<M: prost::Message + Default>(key: &[u8], value: Bytes) -> Result<M> {
+    M::decode(value).map_err(|error| Error::Damaged(format!("{}: {error}", key.escape_ascii())))
+}
+
+/// Reads a message. A key that does not exist has the default.
+pub(super) async fn read<M: prost::Message + Default>(
+    txn: &dyn Transaction,
+    key: Bytes,
+) -> Result<M> {
+    let found = txn.get(vec![key]).await?.pop();
+    found.map_or_else(|| Ok(M::default()), |(key, value)| decode(&key, value))
+}
+
+/// Reads a range pair by pair.
+pub(super) struct Scanner {
+    txn: Arc<dyn Transaction>,
+    /// The part of the range that was not requested yet.
+    rest: Option<ScanOptions>,
+    page: VecDeque<Pair>,
+}
+
+impl Scanner {
+    pub(super) fn new(
+        txn: &Arc<dyn Transaction>,
+        (start, end): (Bytes, Bytes),
+        first_page_pairs: u64,
+    ) -> Scanner {
+        let limit = Some(first_page_pairs.min(PAGE_PAIRS_MAX));
+        let rest = (start < end).then(|| ScanOptions { limit, ..ScanOptions::range(start, end) });
+        Scanner { txn: Arc::clone(txn), rest, page: VecDeque::new() }
+    }
+
+    /// From now on the values may be empty.
+    pub(super) fn omit_values(&mut self) {
+        if let Some(rest) = &mut self.rest {
+            (rest.keys_only, rest.limit) = (true, Some(PAGE_PAIRS_MAX));
+        }
+    }
+
+    pub(super) async fn peek(&mut self) -> Result<Option<&Pair>> {
+        if self.page.is_empty()
+            && let Some(rest) = &self.rest
+        {
+            let Page { pairs, is_last } = self.txn.scan(rest.clone()).await?;
+            let limit = rest.limit.map(|limit| PAGE_PAIRS_MAX.min(2 * limit));
+            let start = pairs.last().filter(|_| !is_last).map(|(key, _)| successor(key));
+            self.rest = start.map(|start| ScanOptions { start, limit, ..rest.clone() });
+            self.page = pairs.into();
+        }
+        Ok(self.page.front())
+    }
+
+    pub(super) async fn next(&mut self) -> Result<Option<Pair>> {
+        self.peek().await?;
+        Ok(self.page.pop_front())
+    }
+}

@@ -1,0 +1,169 @@
+//! Executes the requests of the service `KV` on a draft.
+//!
+//! As in etcd, all conditions of a transaction, also the nested ones, see the state before it. So
+//! do the checks that can refuse one of its operations.
+
+use std::cmp::Ordering;
+
+use futures::future::BoxFuture;
+use prost::Message;
+
+use super::check::require;
+use super::draft::Draft;
+use super::error::{Error, Result};
+use super::keys::KeyRange;
+use super::lease::Lease;
+use super::range::{KeyCursor, RangeReader, check_result};
+use super::view::View;
+use crate::api::compare::{Relation, Target};
+use crate::api::{
+    Answer, Compare, DeleteRequest, DeleteResponse, Header, KeyValue, Op, PutRequest, PutResponse,
+    RangeRequest, ResponseOp, TxnRequest, TxnResponse,
+};
+
+/// An operation whose branches are chosen, and which has passed its checks.
+enum Step<'a> {
+    Range(&'a RangeRequest),
+    Put(&'a PutRequest),
+    Delete(&'a DeleteRequest),
+    Branch { succeeded: bool, steps: Vec<Step<'a>> },
+}
+
+pub(super) async fn execute(draft: &mut Draft, op: &Op) -> Result<Answer> {
+    let step = plan(&draft.view, op).await?;
+    let mut answer = run(draft, step, &mut 0).await?;
+    if let Answer::Txn(txn) = &mut answer {
+        txn.header = Header::at(draft.view.head.revision);
+    }
+    Ok(answer)
+}
+
+async fn plan<'a>(view: &View, op: &'a Op) -> Result<Step<'a>> {
+    match op {
+        Op::Range(range) => {
+            require(range.revision <= view.head.revision, Error::FutureRevision)?;
+            require(
+                range.revision == 0 || range.revision >= view.head.compacted,
+                Error::Compacted,
+            )?;
+            Ok(Step::Range(range))
+        }
+        Op::Put(put) => {
+            if put.lease != 0 {
+                require(Lease::live(view, put.lease).await?.is_some(), Error::LeaseNotFound)?;
+            }
+            if put.ignore_value || put.ignore_lease {
+                require(view.key_value(&put.key).await?.is_some(), Error::KeyNotFound)?;
+            }
+            Ok(Step::Put(put))
+        }
+        Op::Delete(delete) => Ok(Step::Delete(delete)),
+        Op::Txn(txn) => choose_branch(view, txn).await,
+    }
+}
+
+fn choose_branch<'a: 'v, 'v>(
+    view: &'v View,
+    txn: &'a TxnRequest,
+) -> BoxFuture<'v, Result<Step<'a>>> {
+    Box::pin(async move {
+        let (mut succeeded, mut steps) = (true, Vec::new());
+        for compare in &txn.compare {
+            succeeded = succeeded && holds(view, compare).await?;
+        }
+        for own in if succeeded { &txn.success } else { &txn.failure } {
+            steps.push(plan(view, own.op.as_ref().expect("the request was checked")).await?);
+        }
+        Ok(Step::Branch { succeeded, steps })
+    })
+}
+
+/// A range without keys counts as one key whose numbers are all 0, and which has no value.
+async fn holds(view: &View, compare: &Compare) -> Result<bool> {
+    let mut cursor = KeyCursor::all(view, &KeyRange::new(&compare.key, &compare.range_end)).await?;
+    let mut next = cursor.next().await?;
+    if next.is_none() {
+        return Ok(compare.target() != Target::Value && compare.holds_for(&KeyValue::default()));
+    }
+    while next.as_ref().is_some_and(|kv| compare.holds_for(kv)) {
+        next = cursor.next().await?;
+    }
+    Ok(next.is_none())
+}
+
+impl Compare {
+    /// As in etcd, an unknown target is equal to everything, and an unknown relation holds.
+    fn holds_for(&self, kv: &KeyValue) -> bool {
+        let order = match Target::try_from(self.target) {
+            Ok(Target::Version) => kv.version.cmp(&self.version),
+            Ok(Target::CreateRevision) => kv.create_revision.cmp(&self.create_revision),
+            Ok(Target::ModRevision) => kv.mod_revision.cmp(&self.mod_revision),
+            Ok(Target::Value) => kv.value.cmp(&self.value),
+            Ok(Target::Lease) => kv.lease.cmp(&self.lease),
+            Err(_) => Ordering::Equal,
+        };
+        match Relation::try_from(self.relation) {
+            Ok(Relation::Equal) => order.is_eq(),
+            Ok(Relation::Greater) => order.is_gt(),
+            Ok(Relation::Less) => order.is_lt(),
+            Ok(Relation::NotEqual) => order.is_ne(),
+            Err(_) => true,
+        }
+    }
+}
+
+/// `read_bytes` sums the results of all ranges of a request.
+async fn run(draft: &mut Draft, step: Step<'_>, read_bytes: &mut usize) -> Result<Answer> {
+    Ok(match step {
+        Step::Range(range) => {
+            let reader = RangeReader::open(&draft.view, &draft.events, range).await?;
+            let response = reader.collect().await?;
+            *read_bytes += response.encoded_len();
+            check_result(*read_bytes)?;
+            Answer::Range(response)
+        }
+        Step::Put(request) => Answer::Put(put(draft, request).await?),
+        Step::Delete(request) => Answer::Delete(delete(draft, request).await?),
+        Step::Branch { succeeded, steps } => {
+            let responses = run_all(draft, steps, read_bytes).await?;
+            // The header of a nested transaction is empty.
+            Answer::Txn(TxnResponse { header: Header::at(0), succeeded, responses })
+        }
+    })
+}
+
+fn run_all<'a>(
+    draft: &'a mut Draft,
+    steps: Vec<Step<'a>>,
+    read_bytes: &'a mut usize,
+) -> BoxFuture<'a, Result<Vec<ResponseOp>>> {
+    Box::pin(async move {
+        let mut responses = Vec::new();
+        for step in steps {
+            responses.push(ResponseOp { answer: Some(run(draft, step, read_bytes).await?) });
+        }
+        Ok(responses)
+    })
+}
+
+async fn put(draft: &mut Draft, request: &PutRequest) -> Result<PutResponse> {
+    let previous = draft.view.key_value(&request.key).await?;
+    let kept = |is_kept: bool| previous.as_ref().filter(|_| is_kept);
+    let value = kept(request.ignore_value).map_or(&request.value, |old| &old.value).clone();
+    let lease = kept(request.ignore_lease).map_or(request.lease, |old| old.lease);
+    let prev_kv = kept(request.prev_kv).cloned();
+    draft.put((request.key.clone(), value, lease), previous)?;
+    Ok(PutResponse { header: Header::at(draft.view.head.revision), prev_kv })
+}
+
+async fn delete(draft: &mut Draft, request: &DeleteRequest) -> Result<DeleteResponse> {
+    let range = KeyRange::new(&request.key, &request.range_end);
+    let mut cursor = KeyCursor::all(&draft.view, &range).await?;
+    let (mut deleted, mut prev_kvs) = (0, Vec::new());
+    while let Some(kv) = cursor.next().await? {
+        deleted += 1;
+        prev_kvs.extend(request.prev_kv.then(|| kv.clone()));
+        draft.delete(kv)?;
+    }
+    Ok(DeleteResponse { header: Header::at(draft.view.head.revision), deleted, prev_kvs })
+}

@@ -1,0 +1,128 @@
+//! The work that no request asks for. Every gateway does all of it, and none is elected: a step
+//! that another has taken already changes nothing.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{join4, try_join_all};
+use slog::{Logger, info, warn};
+
+use super::apply::Applier;
+use super::error::{Error, Result};
+use super::gateway::Gateway;
+use super::keys;
+use super::request::{Request, is_compaction_due};
+use super::store::PAGE_PAIRS_FIRST;
+use super::trim::Trimmer;
+
+/// The interval at which the end of the log is read, and the lease clock advanced.
+const TICK: Duration = Duration::from_millis(400);
+/// Expired leases that wait in the queue of writes at one time.
+const EXPIRIES_MAX: usize = 64;
+
+/// Never ends. History is compacted when it has the age `history`, unless that is zero.
+pub async fn upkeep(gateway: Gateway, history: Duration, log: Logger) {
+    let tail = &gateway.tail;
+    let following = async {
+        let mut status = Status::new("reading the log", &log);
+        loop {
+            tail.store.sleep(TICK).await;
+            status.report(tail.sync().await.map(drop));
+        }
+    };
+    let applying = async {
+        let mut status = Status::new("applying the log", &log);
+        let mut applier = Applier::new(Arc::clone(tail));
+        loop {
+            if !status.report(applier.step().await) {
+                tail.store.sleep(TICK).await;
+            }
+        }
+    };
+    let trimming = async {
+        let mut status = Status::new("trimming the log", &log);
+        let mut trimmer = Trimmer::new(Arc::clone(tail));
+        loop {
+            status.report(trimmer.step().await);
+            status.report(compact_by_age(&gateway, history).await);
+        }
+    };
+    let expiring = async {
+        let (mut status, mut checked_ms) = (Status::new("expiring leases", &log), 0);
+        loop {
+            let sequence = tail.head().sequence;
+            tail.store.sleep(TICK).await;
+            if let Err(error) = expire(&gateway, sequence, &mut checked_ms).await {
+                status.report(tail.recover(error).await);
+            } else {
+                status.report(Ok(()));
+            }
+        }
+    };
+    let _: ((), (), (), ()) =
+        join4(following, Box::pin(applying), Box::pin(trimming), Box::pin(expiring)).await;
+}
+
+async fn compact_by_age(gateway: &Gateway, age: Duration) -> Result {
+    let (synced, age_ms) = (gateway.tail.sync().await?, age.as_millis() as u64);
+    if age_ms > 0 && is_compaction_due(&synced.view.head, synced.timestamp, age_ms) {
+        gateway.write(Request::CompactByAge { age_ms }).await?;
+    }
+    Ok(())
+}
+
+/// Advances the lease clock if the log has stood still at `sequence`, and revokes expired leases.
+/// No lease has a deadline before `checked_ms`; beginning there saves a scan of many deleted rows.
+async fn expire(gateway: &Gateway, sequence: u64, checked_ms: &mut u64) -> Result {
+    let head = gateway.tail.head();
+    if head.leases == 0 || head.is_importing() {
+        return Ok(());
+    }
+    if head.sequence == sequence {
+        gateway.write(Request::Tick { sequence }).await?;
+    }
+    let view = gateway.tail.view();
+    let clock_ms = view.head.clock_ms;
+    // The clock goes back only if the data were replaced.
+    let from_ms = if *checked_ms <= clock_ms { *checked_ms } else { 0 };
+    let due = (keys::deadline(from_ms, 0), keys::deadline(clock_ms + 1, 0));
+    let mut cursor = view.scan(due, PAGE_PAIRS_FIRST);
+    drop(view);
+    loop {
+        let mut expiries = Vec::new();
+        while expiries.len() < EXPIRIES_MAX
+            && let Some((key, _)) = cursor.next().await?
+        {
+            expiries.push(gateway.write(Request::Expire { id: keys::number(&key, 1)? }));
+        }
+        if try_join_all(expiries).await?.is_empty() {
+            *checked_ms = clock_ms;
+            return Ok(());
+        }
+    }
+}
+
+/// Logs when some work begins to fail, and when it succeeds again.
+pub(super) struct Status<'a> {
+    work: &'static str,
+    log: &'a Logger,
+    is_failing: bool,
+}
+
+impl Status<'_> {
+    pub(super) fn new<'a>(work: &'static str, log: &'a Logger) -> Status<'a> {
+        Status { work, log, is_failing: false }
+    }
+
+    /// Returns whether the work has succeeded.
+    pub(super) fn report(&mut self, outcome: Result) -> bool {
+        let error = outcome.err().filter(|error| *error != Error::Importing);
+        match (&error, self.is_failing) {
+            (Some(error), false) => warn!(self.log, "{} fails", self.work; "reason" => %error),
+            (None, true) => info!(self.log, "{} works again", self.work),
+            _ => {}
+        }
+        self.is_failing = error.is_some();
+        !self.is_failing
+    }
+}

@@ -1,0 +1,259 @@
+//! The state after one record: a snapshot of the rows, and the later records in memory.
+//!
+//! A view never changes for those who hold it, and a clone shares its maps.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use client::Pair;
+use rpds::RedBlackTreeMapSync as Map;
+
+use super::error::{Error, Result};
+use super::keys::{self, APPLIED, LOG_END, Position};
+use super::record::{Head, LogReader, Record, position_of};
+use super::store::{Row, Scanner, Transaction, decode};
+use crate::api::KeyValue;
+
+/// A snapshot of the rows.
+pub(super) struct Base {
+    pub(super) txn: Arc<dyn Transaction>,
+    /// The last record that the rows contain.
+    pub(super) applied: Head,
+}
+
+impl Base {
+    pub(super) async fn read(txn: Arc<dyn Transaction>) -> Result<Arc<Base>> {
+        let applied = match txn.get(vec![APPLIED]).await?.pop() {
+            Some((key, value)) => Head::read(&key, value)?,
+            None => Head::initial(),
+        };
+        Ok(Arc::new(Base { txn, applied }))
+    }
+}
+
+/// The rows that some consecutive records change. A layer is dropped whole when all are applied.
+#[derive(Clone, Default)]
+struct Layer {
+    last_sequence: u64,
+    rows: Map<Bytes, Option<Bytes>>,
+}
+
+/// Rows that were read from a base in advance.
+pub(super) struct Prefetched {
+    base: Arc<Base>,
+    rows: BTreeMap<Bytes, Option<Bytes>>,
+}
+
+#[derive(Clone)]
+pub(super) struct View {
+    pub(super) head: Head,
+    /// The head is at least as new as the snapshot of the base.
+    pub(super) base: Arc<Base>,
+    /// The rows of all records that the base lacks. The last layer is the newest.
+    layers: Vec<Layer>,
+    /// Consecutive records up to the head: all that the base lacks, and some older ones.
+    records: Map<Position, Arc<Record>>,
+    pub(super) prefetched: Option<Arc<Prefetched>>,
+}
+
+impl View {
+    /// The state in the snapshot of a transaction.
+    pub(super) async fn load(txn: &Arc<dyn Transaction>) -> Result<View> {
+        let base = Base::read(Arc::clone(txn)).await?;
+        let (head, layers) = (base.applied, vec![Layer::default()]);
+        let mut view = View { head, base, layers, records: Map::default(), prefetched: None };
+        let mut log = LogReader::new(txn, head.next_position(), LOG_END);
+        while let Some(record) = log.next().await? {
+            if record.head.position() != view.head.next_position() {
+                let sequence = view.head.sequence + 1;
+                return Err(Error::Damaged(format!("the log lacks its record {sequence}")));
+            }
+            view.append(record);
+        }
+        Ok(view)
+    }
+
+    pub(super) fn append(&mut self, record: Arc<Record>) {
+        assert_eq!(record.head.position(), self.head.next_position(), "the log has no gaps");
+        self.head = record.head;
+        record.rows().for_each(|row| self.set(row));
+        self.records.insert_mut(record.head.position(), record);
+    }
+
+    /// Changes a row of this view alone.
+    pub(super) fn set(&mut self, (key, value): Row) {
+        let layer = self.layers.last_mut().expect("there is a layer");
+        layer.last_sequence = self.head.sequence;
+        layer.rows.insert_mut(key, value);
+    }
+
+    /// Later changes go to a new layer, so that they copy no part of a large one.
+    pub(super) fn add_layer(&mut self) {
+        self.layers.push(Layer::default());
+    }
+
+    /// Whether a head is that of the base or of a record in memory.
+    pub(super) fn knows(&self, head: &Head) -> bool {
+        let record = self.records.get(&head.position());
+        *head == self.base.applied || record.is_some_and(|record| record.head == *head)
+    }
+
+    /// Moves to a newer base, and forgets what it contains but for `history_weight` of the log.
+    pub(super) fn rebase(&mut self, base: Arc<Base>, history_weight: u64) {
+        if base.txn.timestamp() < self.base.txn.timestamp() || !self.knows(&base.applied) {
+            return;
+        }
+        let applied = base.applied.sequence;
+        if applied > self.base.applied.sequence {
+            self.layers.retain(|layer| layer.last_sequence > applied);
+            self.add_layer();
+        }
+        while let Some((&position, oldest)) = self.records.first()
+            && position.sequence <= applied
+            && self.head.log_weight - oldest.head.log_weight >= history_weight
+        {
+            self.records.remove_mut(&position);
+        }
+        self.base = base;
+    }
+
+    /// The records after one that the view [knows](View::knows).
+    pub(super) fn records_after(&self, head: &Head) -> impl Iterator<Item = &Arc<Record>> {
+        self.records.range(head.next_position()..).map(|(_, record)| record)
+    }
+
+    fn changed(&self, key: &Bytes) -> Option<&Option<Bytes>> {
+        self.layers.iter().rev().find_map(|layer| layer.rows.get(key))
+    }
+
+    fn fetched(&self, key: &Bytes) -> Option<&Option<Bytes>> {
+        self.prefetched.as_ref().filter(|own| Arc::ptr_eq(&own.base, &self.base))?.rows.get(key)
+    }
+
+    /// Reads rows with one request, in place of those that were prefetched before.
+    pub(super) async fn prefetch(&mut self, keys: &[Bytes]) -> Result {
+        let unchanged = || keys.iter().filter(|key| self.changed(key).is_none());
+        let missing: Vec<Bytes> =
+            unchanged().filter(|key| self.fetched(key).is_none()).cloned().collect();
+        if !missing.is_empty() {
+            let known = |key: &Bytes| (key.clone(), self.fetched(key).cloned().flatten());
+            let mut rows: BTreeMap<_, _> = unchanged().map(known).collect();
+            let found = self.base.txn.get(missing).await?;
+            rows.extend(found.into_iter().map(|(key, value)| (key, Some(value))));
+            self.prefetched = Some(Arc::new(Prefetched { base: Arc::clone(&self.base), rows }));
+        }
+        Ok(())
+    }
+
+    pub(super) async fn get(&self, key: Bytes) -> Result<Option<Bytes>> {
+        match self.changed(&key).or_else(|| self.fetched(&key)) {
+            Some(value) => Ok(value.clone()),
+            None => Ok(self.base.txn.get(vec![key]).await?.pop().map(|(_, value)| value)),
+        }
+    }
+
+    pub(super) async fn key_value(&self, key: &Bytes) -> Result<Option<KeyValue>> {
+        let value = self.get(keys::value(key)).await?;
+        value.map(|value| key_value(key.clone(), value)).transpose()
+    }
+
+    pub(super) fn scan(&self, (start, end): (Bytes, Bytes), first_page_pairs: u64) -> Cursor {
+        let stored = Scanner::new(&self.base.txn, (start.clone(), end.clone()), first_page_pairs);
+        let mut cursor = Cursor { stored, layers: self.layers.clone(), end, changed: None };
+        cursor.seek(Bound::Included(&start));
+        cursor
+    }
+
+    /// Whether the events of this revision and of all later ones are in memory.
+    pub(super) fn remembers(&self, revision: i64) -> bool {
+        revision >= self.oldest_remembered().first_revision
+    }
+
+    fn oldest_remembered(&self) -> Position {
+        self.records.first().map_or(self.head.next_position(), |(position, _)| *position)
+    }
+
+    /// The records from one at or before `revision` on. The revision is remembered or not
+    /// compacted.
+    pub(super) async fn history(&self, revision: i64) -> Result<History> {
+        let mut history =
+            History { stored: None, records: self.records.clone(), next: self.oldest_remembered() };
+        if self.remembers(revision) {
+            let last = self.records.range(..Position::before(revision + 1)).next_back();
+            history.next = last.map_or(history.next, |(position, _)| *position);
+        } else {
+            let from = position_of(&*self.base.txn, revision).await?;
+            history.stored = Some(LogReader::new(&self.base.txn, from, history.next.start()));
+        }
+        Ok(history)
+    }
+}
+
+/// Decodes the row of a key.
+pub(super) fn key_value(key: Bytes, row: Bytes) -> Result<KeyValue> {
+    let kv = decode(&key, row)?;
+    Ok(KeyValue { key, ..kv })
+}
+
+/// Reads a range of the rows of a view.
+pub(super) struct Cursor {
+    stored: Scanner,
+    layers: Vec<Layer>,
+    end: Bytes,
+    /// The next row of the layers.
+    changed: Option<Row>,
+}
+
+impl Cursor {
+    /// From now on the values may be empty.
+    pub(super) fn omit_values(&mut self) {
+        self.stored.omit_values();
+    }
+
+    fn seek(&mut self, from: Bound<&Bytes>) {
+        let newest_first = self.layers.iter().rev();
+        let firsts = newest_first
+            .filter_map(|layer| layer.rows.range::<Bytes, _>((from, Bound::Unbounded)).next());
+        let first = firsts.min_by_key(|(key, _)| *key).filter(|(key, _)| **key < self.end);
+        self.changed = first.map(|(key, value)| (key.clone(), value.clone()));
+    }
+
+    pub(super) async fn next(&mut self) -> Result<Option<Pair>> {
+        loop {
+            let stored = self.stored.peek().await?.map(|(key, _)| key);
+            let is_first = |(key, _): &mut Row| stored.is_none_or(|stored| *key <= *stored);
+            let Some((key, value)) = self.changed.take_if(is_first) else {
+                return self.stored.next().await;
+            };
+            if stored == Some(&key) {
+                self.stored.next().await?;
+            }
+            self.seek(Bound::Excluded(&key));
+            if let Some(value) = value {
+                return Ok(Some((key, value)));
+            }
+        }
+    }
+}
+
+/// Reads the log up to the head of a view.
+pub(super) struct History {
+    stored: Option<LogReader>,
+    records: Map<Position, Arc<Record>>,
+    next: Position,
+}
+
+impl History {
+    pub(super) async fn next(&mut self) -> Result<Option<Arc<Record>>> {
+        if let Some(stored) = &mut self.stored
+            && let Some(record) = stored.next().await?
+        {
+            return Ok(Some(record));
+        }
+        let record = self.records.get(&self.next).cloned();
+        self.next = record.as_ref().map_or(self.next, |record| record.head.next_position());
+        Ok(record)
+    }
+}

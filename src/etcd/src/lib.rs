@@ -1,0 +1,20 @@
+//! The gateway: serves etcd's v3 API from the transactional data of a cluster, through the client
+//! library. It has no durable state, and any number of gateways may share one key prefix.
+//!
+//! - [`core`] has etcd's semantics and the protocol between gateways. It reaches the cluster and
+//!   the clock only through two traits, so the simulator runs all of it.
+//! - `cluster` implements those traits with the client library.
+//! - [`server`] is the gRPC and HTTP server, and [`admin`] has the import and the raise of the
+//!   revision.
+//!
+//! `docs/internals/etcd-gateway.md` explains the design.
+//!
+//! Tests: `tests/src/sim/etcd`; with etcd itself and with Kubernetes in `tests/etcd`.
+
+pub mod admin;
+pub mod api;
+mod cluster;
+pub mod core;
+pub mod server;
+
+pub use self::cluster::{DEFAULT_PREFIX, check_prefix};

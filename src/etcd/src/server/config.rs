@@ -1,0 +1,47 @@
+//! The settings of a gateway.
+
+use std::net::SocketAddr;
+
+use security::Security;
+use settings::{ConfigError, Declared};
+
+use crate::cluster::{DEFAULT_PREFIX, check_prefix};
+
+settings::declare! {
+    #[derive(Clone, Debug)]
+    pub struct Config {
+        /// Address to listen on, host:port; port 0 chooses a free port.
+        listen: String = "127.0.0.1:23790".into();
+        /// Address under which the member list names this gateway; empty: that of `listen`.
+        advertise_addr: String = String::new();
+        /// Addresses of the schedulers, host:port; empty: those of --endpoints.
+        schedulers: Vec<String> = Vec::new();
+        /// Prefix of the transactional keys that hold the data; gateways with the same prefix are
+        /// one etcd.
+        prefix: String = DEFAULT_PREFIX.into();
+        /// Old revisions are kept for one to two times this long, unless a client compacts them
+        /// sooner; 0: until a client does.
+        history_ms: u64 = 3_600_000;
+        /// Interval of the progress responses to quiet watchers that ask for them.
+        watch_progress_ms: u64 = 5_000, min = 100, max = 86_400_000;
+    }
+    internal {
+        security: Security = Security::default();
+    }
+}
+
+impl Config {
+    pub fn validate(&self) -> Result<(), ConfigError> {
+        self.check_limits()?;
+        check_prefix(&self.prefix).map_err(|reason| ConfigError { field: "prefix", reason })
+    }
+
+    /// The address for clients of a gateway that listens on `address`.
+    pub(super) fn advertised(&self, address: SocketAddr) -> String {
+        if !self.advertise_addr.is_empty() {
+            return self.advertise_addr.clone();
+        }
+        let host = self.listen.rsplit_once(':').map_or("", |(host, _)| host);
+        format!("{host}:{}", address.port())
+    }
+}

@@ -1,0 +1,104 @@
+//! The service `KV`.
+
+use futures::stream::BoxStream;
+use tonic::{Request, Response, Status};
+
+use super::service::{Service, in_time};
+use crate::api::kv_server::Kv;
+use crate::api::{
+    Acknowledgement, Answer, CompactRequest, DeleteRequest, DeleteResponse, Op, PutRequest,
+    PutResponse, RangeChunk, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
+};
+use crate::core::Error;
+
+/// The size of a chunk of a streamed range.
+const CHUNK_BYTES: usize = 1 << 20;
+
+impl Service {
+    async fn execute(&self, method: &'static str, request: Request<Op>) -> Result<Answer, Status> {
+        let (call, op) = self.admit(method, request)?;
+        let may_write = op.may_write();
+        let executing = self.gateway.execute(op, call.caller.rights());
+        let outcome = if may_write { in_time(executing).await } else { executing.await };
+        let mut answer = self.finish(&call, outcome)?;
+        self.sign(match &mut answer {
+            Answer::Range(response) => &mut response.header,
+            Answer::Put(response) => &mut response.header,
+            Answer::Delete(response) => &mut response.header,
+            Answer::Txn(response) => &mut response.header,
+        });
+        Ok(answer)
+    }
+}
+
+const OTHER_ANSWER: &str = "an operation has an answer of its own kind";
+
+#[tonic::async_trait]
+impl Kv for Service {
+    type RangeStreamStream = BoxStream<'static, Result<RangeChunk, Status>>;
+
+    async fn range(
+        &self,
+        request: Request<RangeRequest>,
+    ) -> Result<Response<RangeResponse>, Status> {
+        match self.execute("Range", request.map(Op::Range)).await? {
+            Answer::Range(response) => Ok(Response::new(response)),
+            _ => unreachable!("{OTHER_ANSWER}"),
+        }
+    }
+
+    async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
+        match self.execute("Put", request.map(Op::Put)).await? {
+            Answer::Put(response) => Ok(Response::new(response)),
+            _ => unreachable!("{OTHER_ANSWER}"),
+        }
+    }
+
+    async fn delete_range(
+        &self,
+        request: Request<DeleteRequest>,
+    ) -> Result<Response<DeleteResponse>, Status> {
+        match self.execute("DeleteRange", request.map(Op::Delete)).await? {
+            Answer::Delete(response) => Ok(Response::new(response)),
+            _ => unreachable!("{OTHER_ANSWER}"),
+        }
+    }
+
+    async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
+        match self.execute("Txn", request.map(Op::Txn)).await? {
+            Answer::Txn(response) => Ok(Response::new(response)),
+            _ => unreachable!("{OTHER_ANSWER}"),
+        }
+    }
+
+    async fn range_stream(
+        &self,
+        request: Request<RangeRequest>,
+    ) -> Result<Response<Self::RangeStreamStream>, Status> {
+        let (call, range) = self.admit("RangeStream", request)?;
+        let opened = self.gateway.stream(&range, call.caller.rights()).await;
+        let mut reader = self.finish(&call, opened)?;
+        Ok(Response::new(self.stream(call, |service, _, chunks| async move {
+            loop {
+                let mut part = reader.next_chunk(CHUNK_BYTES).await?;
+                let is_last = part.header.is_some();
+                if is_last {
+                    service.sign(&mut part.header);
+                }
+                chunks.send(RangeChunk { part: Some(part) }).await.map_err(|_| Error::Stopped)?;
+                if is_last {
+                    return Ok(());
+                }
+            }
+        })))
+    }
+
+    async fn compact(
+        &self,
+        request: Request<CompactRequest>,
+    ) -> Result<Response<Acknowledgement>, Status> {
+        let (call, CompactRequest { revision }) = self.admit("Compact", request)?;
+        let compacted = in_time(self.gateway.compact(revision, call.caller.rights())).await;
+        Ok(Response::new(Acknowledgement { header: self.header(self.finish(&call, compacted)?) }))
+    }
+}

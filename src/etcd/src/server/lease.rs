@@ -1,0 +1,97 @@
+//! The service `Lease`.
+
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use security::Rights;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::service::{Service, in_time};
+use crate::api::lease_server::Lease;
+use crate::api::{
+    Acknowledgement, Empty, GrantRequest, LeaseId, LeaseResponse, LeasesResponse,
+    TimeToLiveRequest, TimeToLiveResponse,
+};
+use crate::cluster::random;
+use crate::core::{self, Error};
+
+/// The renewals of one stream that may be under way, so that they share records of the log.
+const RENEWALS_MAX: usize = 256;
+
+impl Service {
+    async fn change_lease(
+        &self,
+        id: i64,
+        request: core::Request,
+        rights: &Rights,
+    ) -> core::Result<LeaseResponse> {
+        let reply = in_time(self.gateway.change_lease(request, rights)).await?;
+        Ok(LeaseResponse { header: self.header(reply.revision), id, ttl: reply.ttl })
+    }
+}
+
+#[tonic::async_trait]
+impl Lease for Service {
+    type LeaseKeepAliveStream = BoxStream<'static, Result<LeaseResponse, Status>>;
+
+    async fn lease_grant(
+        &self,
+        request: Request<GrantRequest>,
+    ) -> Result<Response<LeaseResponse>, Status> {
+        let (call, GrantRequest { ttl, id }) = self.admit("LeaseGrant", request)?;
+        let id = if id == 0 { (random() >> 1).max(1).cast_signed() } else { id };
+        let grant = core::Request::Grant { id, ttl };
+        self.finish(&call, self.change_lease(id, grant, call.caller.rights()).await)
+            .map(Response::new)
+    }
+
+    async fn lease_revoke(
+        &self,
+        request: Request<LeaseId>,
+    ) -> Result<Response<Acknowledgement>, Status> {
+        let (call, LeaseId { id }) = self.admit("LeaseRevoke", request)?;
+        let rights = call.caller.rights();
+        let revoke = core::Request::Revoke { id, rights: rights.clone() };
+        let header = self.finish(&call, self.change_lease(id, revoke, rights).await)?.header;
+        Ok(Response::new(Acknowledgement { header }))
+    }
+
+    async fn lease_keep_alive(
+        &self,
+        request: Request<Streaming<LeaseId>>,
+    ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
+        let (call, requests) = self.admit("LeaseKeepAlive", request)?;
+        Ok(Response::new(self.stream(call, |service, caller, responses| async move {
+            let (service, rights) = (&service, caller.rights());
+            let renew = |request: Result<LeaseId, Status>| async move {
+                let id = request.map_err(|status| Error::Limit(status.message().to_owned()))?.id;
+                service.change_lease(id, core::Request::Renew { id }, rights).await
+            };
+            let mut renewals = requests.map(renew).buffered(RENEWALS_MAX);
+            while let Some(renewal) = renewals.next().await {
+                responses.send(renewal?).await.map_err(|_| Error::Stopped)?;
+            }
+            Ok(())
+        })))
+    }
+
+    async fn lease_time_to_live(
+        &self,
+        request: Request<TimeToLiveRequest>,
+    ) -> Result<Response<TimeToLiveResponse>, Status> {
+        let (call, request) = self.admit("LeaseTimeToLive", request)?;
+        let found = self.gateway.time_to_live(request, call.caller.rights()).await;
+        let mut response = self.finish(&call, found)?;
+        self.sign(&mut response.header);
+        Ok(Response::new(response))
+    }
+
+    async fn lease_leases(
+        &self,
+        request: Request<Empty>,
+    ) -> Result<Response<LeasesResponse>, Status> {
+        let (call, _) = self.admit("LeaseLeases", request)?;
+        let mut response = self.finish(&call, self.gateway.leases().await)?;
+        self.sign(&mut response.header);
+        Ok(Response::new(response))
+    }
+}

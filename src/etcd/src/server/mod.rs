@@ -1,0 +1,151 @@
+//! The server of a gateway: etcd's gRPC services and its pages, on one port.
+//!
+//! `service` has what all calls share; `kv`, `lease`, `watch`, `status` and `pages` translate them
+//! for the core.
+
+mod config;
+mod kv;
+mod lease;
+mod pages;
+mod service;
+mod status;
+mod watch;
+
+use std::future::ready;
+use std::sync::Arc;
+use std::time::Duration;
+
+use admission::{Acceptor, Authorize, Limit, MemoryLimits, OpenFiles, Schema, http_server};
+use client::{Client, Settings, WatchRange};
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use slog::{Logger, info, warn};
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+use tonic::service::Routes;
+
+pub use self::config::Config;
+use self::service::{Service, Shared};
+use crate::api::cluster_server::ClusterServer;
+use crate::api::kv_server::KvServer;
+use crate::api::lease_server::LeaseServer;
+use crate::api::maintenance_server::MaintenanceServer;
+use crate::api::watch_server::WatchServer;
+use crate::core::{Error, Gateway, announce, upkeep};
+use crate::{api, cluster};
+
+/// etcd has no such limit, and Kubernetes opens a stream for each watch that bypasses its cache.
+const STREAMS_PER_CONNECTION_MAX: u32 = 8192;
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
+const STREAM_WINDOW_BYTES: u32 = 4 << 20;
+const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
+/// The memory for the requests and responses of all callers.
+const POOL_BYTES: usize = 1 << 30;
+/// It is above the limit of a write, so that an oversized one gets etcd's error.
+const MESSAGE_BYTES_MAX: usize = 4 << 20;
+const CONNECT_PAUSE: Duration = Duration::from_millis(200);
+/// How long the calls that are under way may take after a signal.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The shortest time between two reads of the log for the sake of watches.
+const FOLLOW_PAUSE: Duration = Duration::from_millis(2);
+
+/// Serves until `shutdown` resolves. The boxes keep the server's code in this crate, because that
+/// of the caller is optimized less.
+pub fn serve(
+    config: Config,
+    listener: TcpListener,
+    log: Logger,
+    mut shutdown: BoxFuture<'static, ()>,
+) -> BoxFuture<'static, Result<(), String>> {
+    Box::pin(async move {
+        let address = listener.local_addr().map_err(|error| error.to_string())?;
+        OpenFiles::raise_limit(&log);
+        let memory = MemoryLimits::new(POOL_BYTES, MESSAGE_BYTES_MAX);
+        let acceptor = Acceptor::start_with(address, &config.security, memory, &log);
+        let mut listener = acceptor.clone().listen(listener);
+        let (client, gateway, work) = tokio::select! {
+            opened = listener.while_starting(Box::pin(open(&config, &log))) => opened?,
+            () = &mut shutdown => return Ok(()),
+        };
+        let shared = Shared::new(gateway.clone(), client.cluster_id(), &config, address);
+        let service = Service(Arc::new(shared));
+        let mut tasks = JoinSet::new();
+        tasks.spawn(work);
+        tasks.spawn(upkeep(gateway.clone(), Duration::from_millis(config.history_ms), log.clone()));
+        tasks.spawn(announce(gateway, service.member.clone(), log.clone()));
+        tasks.spawn(follow_for_watches(service.clone(), client.clone(), config.prefix.clone()));
+        info!(log, "gateway listens"; "address" => %address, "prefix" => &config.prefix,
+            "revision" => service.gateway.heads().0.revision);
+        let probed = service.clone();
+        let incoming = listener.start(Arc::new(move || Box::pin(ready(probed.readiness()))));
+        let schema = Box::leak(Box::new(Schema::decode(api::DESCRIPTORS)));
+        let serving = http_server(STREAMS_PER_CONNECTION_MAX)
+            .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
+            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .serve_with_incoming_shutdown(
+                Limit(Authorize(routes(&service, acceptor)), schema),
+                incoming.map(std::io::Result::Ok).boxed(),
+                service.stopped(),
+            );
+        let stopping = async {
+            shutdown.await;
+            service.stop();
+            tokio::time::sleep(CLOSE_TIMEOUT).await;
+        };
+        tokio::select! {
+            ended = Box::pin(serving) => ended.map_err(|error| error.to_string())?,
+            () = stopping => {}
+        }
+        tasks.shutdown().await;
+        // An interrupted commit is completed, and leaves no lock.
+        client.wait_for_background_tasks(CLOSE_TIMEOUT).await;
+        Ok(())
+    })
+}
+
+/// Waits for the cluster. Fails if the gateway can never use it.
+async fn open(
+    config: &Config,
+    log: &Logger,
+) -> Result<(Client, Gateway, BoxFuture<'static, ()>), String> {
+    let mut last_reason = String::new();
+    loop {
+        let opened = async {
+            let Config { schedulers, security, prefix, .. } = config;
+            let client = Client::connect_with(schedulers, Settings::default(), security).await?;
+            let (gateway, work) = cluster::open(&client, prefix).await?;
+            Ok((client, gateway, work))
+        };
+        match opened.await {
+            Err(Error::Cluster(error)) if error.is_retryable() => {
+                if std::mem::replace(&mut last_reason, error.to_string()) != last_reason {
+                    warn!(log, "waiting for the cluster"; "reason" => &last_reason);
+                }
+                tokio::time::sleep(CONNECT_PAUSE).await;
+            }
+            opened => return opened.map_err(|error| error.to_string()),
+        }
+    }
+}
+
+/// While somebody watches, reads the log as soon as another gateway has written it.
+async fn follow_for_watches(service: Service, client: Client, prefix: String) {
+    let mut signal = client.write_signal(WatchRange::prefix(format!("{prefix}l/")));
+    let mut streams = service.watch_streams.subscribe();
+    while streams.wait_for(|count| *count > 0).await.is_ok() {
+        signal.next(FOLLOW_PAUSE).await;
+        // The regular reads of the log report a failure, and make up for it.
+        let _ = service.gateway.sync().await;
+    }
+}
+
+fn routes(service: &Service, acceptor: Arc<Acceptor>) -> Routes {
+    let grpc = Routes::new(tonic_health::server::health_reporter().1)
+        .add_service(KvServer::new(service.clone()))
+        .add_service(WatchServer::new(service.clone()))
+        .add_service(LeaseServer::new(service.clone()))
+        .add_service(ClusterServer::new(service.clone()))
+        .add_service(MaintenanceServer::new(service.clone()));
+    Routes::from(pages::add(grpc.into_axum_router(), service, acceptor)).prepare()
+}

@@ -1,0 +1,230 @@
+//! What all calls share: the caller, the time limit, headers, errors and counters.
+
+use std::net::SocketAddr;
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use admission::Caller;
+use client::Class;
+use futures::stream::{self, BoxStream, StreamExt};
+use tokio::sync::{mpsc, watch};
+use tonic::{Code, Request, Status};
+
+use super::config::Config;
+use crate::api::{Header, Member};
+use crate::core::{Error, Gateway, Result};
+
+/// etcd's limit for a write, with its default election timeout.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(7);
+/// After this time without contact to the cluster, the gateway is not healthy. It is longer than a
+/// failover, and as long as etcd waits before it tells the same.
+const SILENCE_MAX: Duration = Duration::from_secs(3);
+const SILENCE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// etcd's clients do not decide anything by the term.
+pub(super) const TERM: u64 = 1;
+
+metrics::counters! {
+    pub(super) struct Counters {
+        /// Calls of etcd's API, apart from watches.
+        requests,
+        /// Calls that have failed because the cluster did not answer in time.
+        requests_unavailable,
+        /// Events that were sent to watchers.
+        watch_events,
+    }
+}
+
+pub(super) struct Shared {
+    pub(super) gateway: Gateway,
+    pub(super) member: Member,
+    pub(super) counters: Counters,
+    pub(super) progress_interval: Duration,
+    /// The number of open streams of watches.
+    pub(super) watch_streams: watch::Sender<u64>,
+    cluster_id: u64,
+    is_stopping: watch::Sender<bool>,
+}
+
+impl Shared {
+    pub(super) fn new(
+        gateway: Gateway,
+        cluster_id: u64,
+        config: &Config,
+        at: SocketAddr,
+    ) -> Shared {
+        const CRC: crc::Crc<u64> = crc::Crc::<u64>::new(&crc::CRC_64_XZ);
+        let name = config.advertised(at);
+        let scheme = if config.security.is_enabled() { "https" } else { "http" };
+        // An address that stands for all interfaces is of no use to a client, and is not unique.
+        let is_known = !(config.advertise_addr.is_empty() && at.ip().is_unspecified());
+        let id = if is_known { CRC.checksum(name.as_bytes()) } else { crate::cluster::random() };
+        let client_urls = is_known.then(|| format!("{scheme}://{name}")).into_iter().collect();
+        Shared {
+            gateway,
+            member: Member { id, name, client_urls },
+            counters: Counters::default(),
+            progress_interval: Duration::from_millis(config.watch_progress_ms),
+            watch_streams: watch::Sender::new(0),
+            cluster_id,
+            is_stopping: watch::Sender::new(false),
+        }
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct Service(pub(super) Arc<Shared>);
+
+impl Deref for Service {
+    type Target = Shared;
+
+    fn deref(&self) -> &Shared {
+        &self.0
+    }
+}
+
+/// A call whose request has been taken.
+pub(super) struct Call {
+    pub(super) caller: Caller,
+    method: &'static str,
+    /// The client wants an error, instead of silence, from a gateway that is cut off.
+    requires_leader: bool,
+}
+
+impl Call {
+    pub(super) fn status(&self, error: &Error) -> Status {
+        if *error == Error::PermissionDenied {
+            self.caller.refuse(self.method, "the access file does not allow the request");
+        }
+        Status::new(code(error), error.to_string())
+    }
+}
+
+fn code(error: &Error) -> Code {
+    match error {
+        Error::EmptyKey
+        | Error::KeyNotFound
+        | Error::ValueProvided
+        | Error::LeaseProvided
+        | Error::TooManyOps
+        | Error::DuplicateKey
+        | Error::InvalidSort
+        | Error::RequestTooLarge
+        | Error::Limit(_) => Code::InvalidArgument,
+        Error::Compacted | Error::FutureRevision | Error::LeaseTooLong => Code::OutOfRange,
+        Error::LeaseNotFound => Code::NotFound,
+        Error::LeaseExists | Error::Importing | Error::NotEmpty => Code::FailedPrecondition,
+        Error::PermissionDenied => Code::PermissionDenied,
+        Error::NoLeader | Error::Timeout | Error::Stopped => Code::Unavailable,
+        Error::Unsupported(_) => Code::Unimplemented,
+        Error::Damaged(_) => Code::DataLoss,
+        Error::Cluster(cause) if cause.class() == Class::Refused && !error.is_too_old() => {
+            Code::FailedPrecondition
+        }
+        Error::Cluster(_) => Code::Unavailable,
+    }
+}
+
+impl Service {
+    pub(super) fn stop(&self) {
+        self.is_stopping.send_replace(true);
+    }
+
+    pub(super) async fn stopped(&self) {
+        // The sender lives as long as `self`.
+        let _ = self.is_stopping.subscribe().wait_for(|is_stopping| *is_stopping).await;
+    }
+
+    fn is_cut_off(&self) -> bool {
+        self.gateway.silence() > SILENCE_MAX
+    }
+
+    pub(super) fn readiness(&self) -> std::result::Result<(), String> {
+        match self.is_cut_off() {
+            true => Err(format!("the cluster has not answered for {SILENCE_MAX:?}")),
+            false if self.gateway.heads().0.is_importing() => Err(Error::Importing.to_string()),
+            false => Ok(()),
+        }
+    }
+
+    /// Adds the identity of this gateway.
+    pub(super) fn sign(&self, header: &mut Option<Header>) {
+        let Header { revision, .. } = header.unwrap_or_default();
+        let (cluster_id, member_id) = (self.cluster_id, self.member.id);
+        *header = Some(Header { cluster_id, member_id, revision, raft_term: TERM });
+    }
+
+    pub(super) fn header(&self, revision: i64) -> Option<Header> {
+        let mut header = Header::at(revision);
+        self.sign(&mut header);
+        header
+    }
+
+    pub(super) fn admit<R>(
+        &self,
+        method: &'static str,
+        request: Request<R>,
+    ) -> std::result::Result<(Call, R), Status> {
+        let (metadata, mut extensions, message) = request.into_parts();
+        let caller = extensions.remove::<Caller>();
+        let caller = caller.ok_or_else(|| Status::unauthenticated("the caller is unknown"))?;
+        let requires_leader = metadata.get("hasleader").is_some_and(|value| value == "true");
+        let call = Call { caller, method, requires_leader };
+        match requires_leader && self.is_cut_off() {
+            true => Err(call.status(&Error::NoLeader)),
+            false => Ok((call, message)),
+        }
+    }
+
+    /// Counts a call, and translates its error.
+    pub(super) fn finish<T>(
+        &self,
+        call: &Call,
+        outcome: Result<T>,
+    ) -> std::result::Result<T, Status> {
+        self.counters.requests.increment();
+        let outcome = outcome.map_err(|error| call.status(&error));
+        if outcome.as_ref().is_err_and(|status| status.code() == Code::Unavailable) {
+            self.counters.requests_unavailable.increment();
+        }
+        outcome
+    }
+
+    /// Returns the responses that `produce` sends, and then its error. It runs in a task, so that
+    /// it releases what it holds also while the client reads nothing.
+    pub(super) fn stream<T, F>(
+        &self,
+        call: Call,
+        produce: impl FnOnce(Service, Caller, mpsc::Sender<T>) -> F,
+    ) -> BoxStream<'static, std::result::Result<T, Status>>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result> + Send + 'static,
+    {
+        let (sender, mut responses) = mpsc::channel(4);
+        let producing = produce(self.clone(), call.caller.clone(), sender.clone());
+        let service = self.clone();
+        let task = tokio::spawn(async move {
+            let cut_off = async {
+                while !service.is_cut_off() {
+                    tokio::time::sleep(SILENCE_CHECK_INTERVAL).await;
+                }
+            };
+            let outcome = tokio::select! {
+                biased;
+                outcome = producing => outcome,
+                () = sender.closed() => Ok(()),
+                () = service.stopped() => Err(Error::Stopped),
+                () = cut_off, if call.requires_leader => Err(Error::NoLeader),
+            };
+            outcome.err().map(|error| Err(call.status(&error)))
+        });
+        let end = stream::once(task).filter_map(|ended| std::future::ready(ended.ok().flatten()));
+        stream::poll_fn(move |context| responses.poll_recv(context)).map(Ok).chain(end).boxed()
+    }
+}
+
+/// Limits the time of a write. A read has the limits of its requests to the cluster.
+pub(super) async fn in_time<T>(write: impl Future<Output = Result<T>>) -> Result<T> {
+    tokio::time::timeout(WRITE_TIMEOUT, write).await.unwrap_or(Err(Error::Timeout))
+}

@@ -1,0 +1,62 @@
+//! The services `Cluster` and `Maintenance`, as far as they only tell something.
+
+use tonic::{Request, Response, Status};
+
+use super::service::{Service, TERM};
+use crate::api::cluster_server::Cluster;
+use crate::api::maintenance_server::Maintenance;
+use crate::api::{Acknowledgement, AlarmRequest, Empty, Member, MembersResponse, StatusResponse};
+use crate::core::{self, Head};
+
+/// The release whose API is served. Kubernetes decides by it whether to use progress requests.
+pub(super) const ETCD_VERSION: &str = "3.7.0";
+
+impl Service {
+    async fn state(&self) -> core::Result<(Head, Vec<Member>)> {
+        tokio::try_join!(self.gateway.sync(), core::members(&self.gateway, &self.member))
+    }
+}
+
+#[tonic::async_trait]
+impl Cluster for Service {
+    async fn member_list(
+        &self,
+        request: Request<Empty>,
+    ) -> Result<Response<MembersResponse>, Status> {
+        let (call, _) = self.admit("MemberList", request)?;
+        let (head, members) = self.finish(&call, self.state().await)?;
+        Ok(Response::new(MembersResponse { header: self.header(head.revision), members }))
+    }
+}
+
+#[tonic::async_trait]
+impl Maintenance for Service {
+    async fn alarm(
+        &self,
+        request: Request<AlarmRequest>,
+    ) -> Result<Response<Acknowledgement>, Status> {
+        let (call, AlarmRequest { action }) = self.admit("Alarm", request)?;
+        if action != 0 {
+            return Err(Status::unimplemented("a gateway has no alarms to raise or to clear"));
+        }
+        let head = self.finish(&call, self.gateway.sync().await)?;
+        Ok(Response::new(Acknowledgement { header: self.header(head.revision) }))
+    }
+
+    async fn status(&self, request: Request<Empty>) -> Result<Response<StatusResponse>, Status> {
+        let (call, _) = self.admit("Status", request)?;
+        let (head, members) = self.finish(&call, self.state().await)?;
+        Ok(Response::new(StatusResponse {
+            header: self.header(head.revision),
+            version: ETCD_VERSION.to_owned(),
+            // `etcdctl` divides by the size.
+            db_size: head.bytes.max(1).cast_signed(),
+            db_size_in_use: head.bytes.max(1).cast_signed(),
+            // No gateway leads, but tools expect all to name the same one.
+            leader: members[0].id,
+            raft_index: head.sequence,
+            raft_applied_index: head.sequence,
+            raft_term: TERM,
+        }))
+    }
+}

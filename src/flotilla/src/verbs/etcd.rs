@@ -1,0 +1,120 @@
+//! `etcd import`, `etcd raise-revision`: the data that gateways serve through etcd's API.
+
+use etcd::admin::{self, ImportReport, Source};
+use security::{Security, SecurityConfig};
+use serde_json::json;
+
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::output::note;
+use crate::progress;
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Verb {
+    /// Copy the keys and leases of a running etcd, at one revision; later revisions are higher than
+    /// all of that etcd
+    Import(Import),
+    /// Skip revisions and compact all earlier ones; after a restore, this makes Kubernetes and
+    /// other watchers read everything again
+    RaiseRevision {
+        /// Number of revisions to skip; more than were written after the moment of the backup
+        #[arg(long, default_value_t = 1_000_000_000, value_name = "N")]
+        #[arg(value_parser = clap::value_parser!(i64).range(1..))]
+        by: i64,
+        #[command(flatten)]
+        data: Data,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Data {
+    /// The setting `prefix` of the gateways
+    #[arg(long, default_value = etcd::DEFAULT_PREFIX, value_parser = prefix)]
+    #[arg(env = crate::parse::set_variable("FLOTILLA_PREFIX"))]
+    prefix: String,
+}
+
+fn prefix(typed: &str) -> Result<String, String> {
+    etcd::check_prefix(typed).map(|()| typed.to_owned()).map_err(|reason| format!("it {reason}"))
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Import {
+    /// Address of a member of etcd, host:port
+    #[arg(long, value_name = "ENDPOINT")]
+    from: String,
+    /// For TLS to etcd: certificates of the trusted authorities, PEM
+    #[arg(long, value_name = "FILE", requires_all = ["from_cert_path", "from_key_path"])]
+    from_ca_path: Option<String>,
+    /// For TLS to etcd: a client certificate, PEM
+    #[arg(long, value_name = "FILE", requires = "from_ca_path")]
+    from_cert_path: Option<String>,
+    /// For TLS to etcd: its private key, PEM
+    #[arg(long, value_name = "FILE", requires = "from_ca_path")]
+    from_key_path: Option<String>,
+    #[command(flatten)]
+    data: Data,
+}
+
+impl From<admin::Error> for Failure {
+    fn from(error: admin::Error) -> Failure {
+        match error {
+            admin::Error::Gateway(etcd::core::Error::Cluster(error)) => Failure::Client(error),
+            admin::Error::Gateway(etcd::core::Error::Timeout) => {
+                Failure::Client(client::Error::Undetermined("a commit got no answer".to_owned()))
+            }
+            other => Failure::Input(other.to_string()),
+        }
+    }
+}
+
+pub(crate) async fn run(context: &mut Context, verb: Verb) -> Result<(), Failure> {
+    match verb {
+        Verb::Import(args) => import(context, args).await,
+        Verb::RaiseRevision { by, data } => {
+            let revision =
+                admin::raise_revision(&context.client().await?, &data.prefix, by).await?;
+            let revision = revision.to_string();
+            context
+                .output
+                .fields(&[("revision", revision.clone())], &json!({ "revision": revision }))
+        }
+    }
+}
+
+async fn import(context: &mut Context, args: Import) -> Result<(), Failure> {
+    let Import { from, from_ca_path, from_cert_path, from_key_path, data } = args;
+    if from.starts_with("https://") && from_ca_path.is_none() {
+        let flags = "--from-ca-path, --from-cert-path and --from-key-path";
+        return Err(Failure::Usage(format!("{from} needs TLS: give {flags}")));
+    }
+    let [ca, cert, key] =
+        [from_ca_path, from_cert_path, from_key_path].map(Option::unwrap_or_default);
+    let source =
+        Source::connect(&from, &Security::load(SecurityConfig::new(ca, cert, key))?).await?;
+    let client = context.client().await?;
+    let budget = context.options.long_timeout();
+    let client = client.with_settings(client::Settings { budget, ..client.settings() });
+    let bar = progress::steps(0);
+    let progress = |copied, all| {
+        bar.set_length(all);
+        bar.set_position(copied);
+    };
+    let report = admin::import(&client, &data.prefix, &source, progress).await;
+    bar.finish_and_clear();
+    let ImportReport { keys, leases, copied_revision, last_revision, revision } = report?;
+    if last_revision > copied_revision {
+        note(&format!(
+            "warning: etcd was written during the import; its revisions after {copied_revision}, \
+             up to {last_revision}, are not in the copy"
+        ));
+    }
+    let fields = [
+        ("keys", keys.to_string()),
+        ("leases", leases.to_string()),
+        ("copied_revision", copied_revision.to_string()),
+        ("revision", revision.to_string()),
+    ];
+    let json = fields.iter().map(|(name, value)| ((*name).to_owned(), json!(value))).collect();
+    context.output.fields(&fields, &serde_json::Value::Object(json))
+}
