@@ -71,11 +71,11 @@ playground: build ## a real cluster of child processes: STORES=3 SCHEDULERS=1 RE
 # The parts of `test` start in the given order only if none waits for a prerequisite. The first part builds the binary.
 TWO_JOBS := --no-print-directory -j2 --assume-old=deps --assume-old=build
 .PHONY: test
-test: planted-apply deps ## every test: units, stages, real processes, simulator seeds, raft-rs, TiKV's clients, JuiceFS, packages
+test: planted-apply deps ## every test: units, stages, real processes, simulator seeds, raft-rs, TiKV's clients, JuiceFS, Kubernetes, packages
 	@# Downloads run beside the compiler. JuiceFS mostly waits, and the peers compile at low priority.
 	$(MAKE) $(TWO_JOBS) workspace-tests-build test-tools
 	$(MAKE) $(TWO_JOBS) workspace-tests juicefs peers-build
-	$(MAKE) $(TWO_JOBS) containers watching examples clients $(PEERS) some-seeds bench-programs-test
+	$(MAKE) $(TWO_JOBS) containers watching examples clients etcd $(PEERS) some-seeds bench-programs-test
 
 .PHONY: workspace-tests-build test-tools workspace-tests peers-build published-client-build some-seeds
 # Without MAKEFLAGS, cargo uses all cores and not only the two jobs of make.
@@ -86,6 +86,7 @@ test-tools:
 	@CACHE=$(CACHE) tests/containers/run --prepare
 	@CACHE=$(CACHE) tests/connect/run --prepare
 	@CACHE=$(CACHE) tests/clients/run --prepare
+	@CACHE=$(CACHE) tests/etcd/run --prepare
 workspace-tests: deps
 	$(CARGO_TEST)
 peers-build:
@@ -179,6 +180,12 @@ examples: build ## the programs of docs/use/connect.md in Python, Go, Java and R
 	cd tests/published-client && $(PEER_CARGO) build --example with_tikv_client
 	RUST_EXAMPLES="$(CARGO_TARGET_DIR)/release/examples/with_flotilla_client $(CACHE)/peers/debug/examples/with_tikv_client" \
 		FLOTILLA_BIN=$(FLOTILLA) CACHE=$(CACHE) tests/connect/run
+
+.PHONY: etcd etcd-long
+etcd: build ## etcd's API: etcdctl, etcd's Go client, Kubernetes' storage tests, and its API server under kills
+	FLOTILLA_BIN=$(FLOTILLA) CACHE=$(CACHE) tests/etcd/run
+etcd-long: build ## the same with longer histories, and 10 000 objects in Kubernetes; not part of `test`
+	FLOTILLA_BIN=$(FLOTILLA) CACHE=$(CACHE) tests/etcd/run --long
 
 # Longer runs that are not part of `test`.
 .PHONY: real-input juicefs-aged

@@ -5,14 +5,12 @@ kube-apiserver, kube-controller-manager and kubectl; without it, micromamba inst
 """
 
 import json
-import os
-from pathlib import Path
 from unittest import TestCase
 
-from harness import CHECKOUT, documented, eventually, packages, require
+from harness import CHECKOUT, documented, eventually, packages
 from host import Host, debian
+from toolchains import kubernetes_programs
 
-PACKAGES = ["kubernetes-server", "kubernetes-client", "etcd"]
 CONTROL_PLANE = """
 flotilla cert create /api && echo secret,admin,admin,system:masters >/api/tokens
 etcd --data-dir /api/etcd &>/api/etcd.log &
@@ -25,16 +23,6 @@ kubectl config set-credentials admin --token secret
 kubectl config set-context test --cluster test --user admin && kubectl config use-context test
 """
 CONTROLLERS = "kube-controller-manager --kubeconfig ~/.kube/config --leader-elect=false --secure-port 0 &>/api/log &"
-
-
-def programs():
-    if given := os.environ.get("KUBERNETES_BIN"):
-        return Path(given).resolve()
-    prefix = Path(os.environ.get("CACHE", Path.home() / ".cache/flotilla"), "-".join(PACKAGES)).resolve()
-    if not (prefix / "bin/kube-apiserver").exists():
-        create = ["micromamba", "create", "--yes", "--prefix", prefix, "--channel", "conda-forge", *PACKAGES]
-        require("micromamba, or KUBERNETES_BIN", *create)
-    return prefix / "bin"
 
 
 class ApiServer(TestCase):
@@ -58,7 +46,7 @@ class ApiServer(TestCase):
         self.assertEqual(counts, dict.fromkeys(roles, (3, 2)))
 
     def test_the_manifests_are_accepted_and_yield_pods(self):
-        host = self.host = Host(self, debian(), mounts=[f"{programs()}:/usr/local/sbin:ro"])
+        host = self.host = Host(self, debian(), mounts=[f"{kubernetes_programs()}:/usr/local/sbin:ro"])
         host.copy(packages(), "/usr/local/bin", ["flotilla"])
         host.copy(CHECKOUT, ".", ["packaging"])
         host.sh(CONTROL_PLANE)

@@ -1,4 +1,4 @@
-"""Downloads and compiles what the programs in Python, Go and Java need. CACHE keeps the results.
+"""Downloads and compiles what the programs in Python, Go and Java need, and Kubernetes. CACHE keeps the results.
 
 A function that lacks a tool raises `unittest.SkipTest`.
 """
@@ -53,3 +53,21 @@ def java_libraries():
     pom = EXAMPLES / "java/pom.xml"
     copy = ["mvn", "--quiet", "--batch-mode", "--file", pom, "dependency:copy-dependencies"]
     return cached(pom, lambda path: run(*copy, f"-DoutputDirectory={path}")) / "*"
+
+
+def kubernetes_programs():
+    """The directory with kube-apiserver, kube-controller-manager, kubectl, etcd and etcdctl.
+
+    KUBERNETES_BIN names it; without that, micromamba installs the programs from conda-forge.
+    """
+    if given := os.environ.get("KUBERNETES_BIN"):
+        return Path(given).resolve()
+    packages = ["kubernetes-server", "kubernetes-client", "etcd"]
+    prefix = CACHE.parent / "-".join(packages)
+    if not (prefix / "bin/kube-apiserver").exists():
+        require("micromamba, or KUBERNETES_BIN", shutil.which("micromamba"))
+        try:
+            run("micromamba", "create", "--yes", "--prefix", prefix, "--channel", "conda-forge", *packages)
+        except (AssertionError, subprocess.TimeoutExpired) as error:
+            require(f"conda-forge, or KUBERNETES_BIN: {str(error)[-400:]}", False)
+    return prefix / "bin"

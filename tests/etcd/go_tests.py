@@ -1,0 +1,92 @@
+"""Compiles and runs the tests that are written in Go: Kubernetes' storage tests, and those on etcd's client."""
+
+import functools
+import re
+import shutil
+import subprocess
+import unittest
+from pathlib import Path
+
+import binaries
+import toolchains
+from flotilla_cluster import Cluster
+from harness import IS_LONG, environment
+from processes import Failure
+from toolchains import CACHE, require, run
+
+HERE = Path(__file__).resolve().parent
+STORAGE_PACKAGE = "k8s.io/apiserver/pkg/storage/etcd3"
+# The tests of that package call this many `Run…` functions of k8s.io/apiserver/pkg/storage/testing.
+STORAGE_FUNCTIONS_MIN = 59
+# Only tests that hang run this long. Go then prints all stacks.
+SECONDS_MAX = 3600 if IS_LONG else 900
+
+
+def require_go():
+    # From 1.21 on, Go downloads the toolchain that a module asks for.
+    require("Go 1.21", shutil.which("go") and int(re.findall(r"go1\.(\d+)", run("go", "version"))[0]) >= 21)
+
+
+def compile_tests(module, package):
+    require_go()
+    binary = CACHE / f"etcd-{module}"
+    toolchains.go("test", "-c", "-vet=off", "-o", binary, package, cwd=HERE / module)
+    return binary
+
+
+@functools.cache
+def storage_tests():
+    return compile_tests("kubernetes", STORAGE_PACKAGE)
+
+
+@functools.cache
+def client_tests():
+    return compile_tests("go", ".")
+
+
+def real_etcd():
+    require_go()
+    try:
+        return binaries.etcd()
+    except Failure as failure:
+        raise AssertionError(failure) from failure
+
+
+def run_tests(binary, *flags, **variables):
+    """Returns the names of the tests and subtests that have passed, and of the skipped ones. None may fail."""
+    command = [binary, "-test.v", f"-test.timeout={SECONDS_MAX}s", *flags]
+    output = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True, "errors": "replace"}
+    done = subprocess.run(command, env=environment(**variables), timeout=SECONDS_MAX + 60, check=False, **output)
+    passed, skipped, failed = (
+        set(re.findall(rf"^ *--- {verdict}: (\S+)", done.stdout, re.MULTILINE)) for verdict in ["PASS", "SKIP", "FAIL"]
+    )
+    assert done.returncode == 0, f"{done.stdout}\nexit code {done.returncode}; failed: {sorted(failed)}"
+    return passed, skipped
+
+
+def storage_functions():
+    """Maps each test of the storage package to the shared test functions that it calls."""
+    directory = run("go", "list", "-f", "{{.Dir}}", STORAGE_PACKAGE, cwd=HERE / "kubernetes").strip()
+    source = "".join(file.read_text() for file in Path(directory).glob("*_test.go"))
+    tests = re.findall(r"^func (Test\w+)\(t \*testing\.T\)(.*?)^}", source, re.MULTILINE | re.DOTALL)
+    return {name: set(re.findall(r"storagetesting\.(Run\w+)", body)) for name, body in tests}
+
+
+class Storage(unittest.TestCase):
+    def test_the_storage_tests_of_kubernetes_pass(self):
+        binary, functions = storage_tests(), storage_functions()
+        with Cluster() as cluster:
+            passed, skipped = run_tests(binary, FLOTILLA_ENDPOINTS=",".join(cluster.endpoints))
+        self.assertEqual(skipped, set())
+        self.assertEqual(set(functions) - passed, set())
+        called = set().union(*functions.values())
+        self.assertGreaterEqual(len(called), STORAGE_FUNCTIONS_MIN)
+        print(f"{len(functions)} tests, {len(passed)} with their subtests, have called {len(called)} shared functions")
+
+
+class GoClient(unittest.TestCase):
+    def test_the_go_client_beside_a_real_etcd(self):
+        passed, skipped = run_tests(client_tests(), f"-test.short={not IS_LONG}", ETCD_BIN=str(real_etcd()))
+        self.assertTrue(passed)
+        if IS_LONG:
+            self.assertEqual(skipped, set())
