@@ -171,9 +171,9 @@ impl Credentials {
         })
     }
 
-    /// Checks that servers with the same settings would take this process for a server.
-    pub(crate) fn check_server(&self, config: &SecurityConfig) -> Result<(), SecurityError> {
-        let Credentials { own, files, rules, .. } = self;
+    /// Checks that the own certificate can both accept and make connections.
+    pub(crate) fn check_usage(&self) -> Result<(), SecurityError> {
+        let Credentials { own, files, .. } = self;
         if !(own.for_server && own.for_client) {
             let holder = if own.for_client { "is for a client or admin" } else { "does not fit" };
             return Err(files.cert.error(format!(
@@ -182,6 +182,12 @@ impl Credentials {
                 own.name
             )));
         }
+        Ok(())
+    }
+
+    /// Checks that servers with the same settings would take this process for a server.
+    pub(crate) fn check_server(&self, config: &SecurityConfig) -> Result<(), SecurityError> {
+        let Credentials { own, files, rules, .. } = self;
         let (name, path) = (&own.name, files.cert.path.display());
         let reason = format!(
             "the own common name {name:?} is not among the servers (`cert_path` is {path})"

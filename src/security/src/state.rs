@@ -16,9 +16,18 @@ use crate::credentials::{Credentials, Files};
 #[derive(Clone, Default)]
 pub struct Security(Option<Arc<Tls>>);
 
+/// Whose credentials they are.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Holder {
+    Client,
+    /// It accepts connections, and is a client of the cluster.
+    Gateway,
+    Server,
+}
+
 struct Tls {
     config: SecurityConfig,
-    is_server: bool,
+    holder: Holder,
     current: RwLock<Credentials>,
     /// The files as [`Security::reload_if_stable`] has last read them.
     last_read: Mutex<Files>,
@@ -41,8 +50,8 @@ impl Tls {
     }
 
     fn replace(&self, files: Files) -> Result<(), SecurityError> {
-        let new = credentials(files, &self.config, self.is_server)?;
-        if self.is_server && self.current.read().verify().is_ok() {
+        let new = credentials(files, &self.config, self.holder)?;
+        if self.holder != Holder::Client && self.current.read().verify().is_ok() {
             new.verify()?;
         }
         *self.current.write() = new;
@@ -53,21 +62,26 @@ impl Tls {
 impl Security {
     /// Reads the files of a client. They are read again for each new connection.
     pub fn load(config: SecurityConfig) -> Result<Security, SecurityError> {
-        Security::new(config, false)
+        Security::new(config, Holder::Client)
     }
 
     /// Reads the files of a store or scheduler, which reloads them regularly.
     pub fn load_for_server(config: SecurityConfig) -> Result<Security, SecurityError> {
-        Security::new(config, true)
+        Security::new(config, Holder::Server)
     }
 
-    fn new(config: SecurityConfig, is_server: bool) -> Result<Security, SecurityError> {
+    /// Like [`Security::load_for_server`], for a process that needs only the rights of a client.
+    pub fn load_for_gateway(config: SecurityConfig) -> Result<Security, SecurityError> {
+        Security::new(config, Holder::Gateway)
+    }
+
+    fn new(config: SecurityConfig, holder: Holder) -> Result<Security, SecurityError> {
         if !config.is_enabled()? {
             return Ok(Security(None));
         }
         let files = Files::read(&config);
-        let current = RwLock::new(credentials(files.clone(), &config, is_server)?);
-        Ok(Security(Some(Arc::new(Tls { config, is_server, current, last_read: files.into() }))))
+        let current = RwLock::new(credentials(files.clone(), &config, holder)?);
+        Ok(Security(Some(Arc::new(Tls { config, holder, current, last_read: files.into() }))))
     }
 
     /// Reads the files again, and returns whether they have changed. After an error, as when only
@@ -160,7 +174,7 @@ impl Security {
 
     pub(crate) fn connector(&self) -> Option<TlsConnector> {
         let tls = self.0.as_ref().filter(|_| self.connects_with_tls())?;
-        if !tls.is_server {
+        if tls.holder == Holder::Client {
             // The earlier credentials stay in use.
             let _ = self.reload();
         }
@@ -175,10 +189,13 @@ impl Security {
 fn credentials(
     files: Files,
     config: &SecurityConfig,
-    is_server: bool,
+    holder: Holder,
 ) -> Result<Credentials, SecurityError> {
     let credentials = Credentials::new(files)?;
-    if is_server {
+    if holder != Holder::Client {
+        credentials.check_usage()?;
+    }
+    if holder == Holder::Server {
         credentials.check_server(config)?;
     }
     Ok(credentials)

@@ -7,6 +7,7 @@
 //! sim --scenario NAME|all …       runs a scenario instead of ordinary seeds
 //! sim --search …                  stops at the first seed that fails, and prints one line
 //! sim --search --profile NAME …   tries only the seeds of a profile; `all` is the default
+//! sim --search --gateways …       runs only the gateways for etcd's API, which is much faster
 //! ```
 //!
 //! The exit status is 0 if everything passed, 1 if something failed, and 2 for invalid arguments.
@@ -19,7 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 use tests::sim::config::{Profile, SimConfig};
 use tests::sim::coverage::{Coverage, empty_cells, table};
-use tests::sim::run::{explain_with, record_panic};
+use tests::sim::run::{explain_with, record_panic, run_gateways};
 use tests::sim::scenarios::{self, NOT_REACHED, Scenario};
 use tests::sim::trace::Timeline;
 use tests::sim::{Report, explain, run, run_with};
@@ -37,6 +38,7 @@ struct Args {
     twice: bool,
     trace: bool,
     search: bool,
+    gateways: bool,
     profile: Option<Profile>,
     scenarios: Vec<&'static Scenario>,
     threads: Option<usize>,
@@ -57,6 +59,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Args, String> {
             "--twice" => args.twice = true,
             "--trace" => args.trace = true,
             "--search" => args.search = true,
+            "--gateways" => args.gateways = true,
             "--profile" => args.profile = parse_profile(&arguments.next().unwrap_or_default())?,
             "--scenario" => {
                 args.scenarios = parse_scenarios(&arguments.next().unwrap_or_default())?
@@ -66,6 +69,9 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Args, String> {
     }
     if args.profile.is_some() && !(args.search && args.scenarios.is_empty()) {
         return Err("--profile needs --search, and no scenario".to_owned());
+    }
+    if args.gateways && !(args.search && args.scenarios.is_empty()) {
+        return Err("--gateways needs --search, and no scenario".to_owned());
     }
     Ok(args)
 }
@@ -125,7 +131,8 @@ fn search(scenario: Option<&Scenario>, args: &Args) -> bool {
     let count = args.seeds.unwrap_or(100);
     let option = scenario.map_or(String::new(), |one| format!(" --scenario {}", one.name));
     for (number, seed) in (1..=count).zip(seeds) {
-        let report = scenario.map_or_else(|| run(seed), |one| one.run(seed, Timeline::none()));
+        let ordinary = || if args.gateways { run_gateways(seed) } else { run(seed) };
+        let report = scenario.map_or_else(ordinary, |one| one.run(seed, Timeline::none()));
         if let Some(failure) = report.failure.filter(|text| !text.starts_with(NOT_REACHED)) {
             let failure = failure.lines().next().unwrap_or_default();
             println!("run {number} (--seed {seed}{option}) failed: {failure}");

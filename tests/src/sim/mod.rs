@@ -32,6 +32,7 @@
 //! - `run`, `report`: a run from its seed to its result
 //! - `availability`, `progress`: service during a partial failure, and under overload
 //! - `scenarios/`: short runs that construct rare situations
+//! - `etcd/`: gateways for etcd's API on a model of the cluster, which every seed runs too
 //! - `tinykv`: harness of the stage tests
 
 pub mod availability;
@@ -41,6 +42,7 @@ pub mod cluster;
 pub mod config;
 pub mod counting_engine;
 pub mod coverage;
+pub mod etcd;
 pub mod event;
 pub mod failure;
 pub mod faults;

@@ -23,6 +23,7 @@ pub struct Report {
     pub coverage: Coverage,
     pub calls: CallCounts,
     pub transactions: TxnCounts,
+    pub gateways: super::etcd::Counts,
     /// The configuration in one line.
     pub config: String,
     pub failure: Option<String>,

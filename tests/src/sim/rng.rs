@@ -27,6 +27,7 @@ pub enum Stream {
     Overload = 11,
     LostSchedulers = 35,
     Availability = 36,
+    Gateways = 37,
 }
 
 impl Rng {

@@ -87,7 +87,25 @@ fn first_moment(failure: &str) -> Option<String> {
 }
 
 pub fn run_with(seed: u64, timeline: Timeline) -> Report {
-    run_configured(seed, SimConfig::draw(seed), timeline, &Run::random_faults)
+    let report = run_configured(seed, SimConfig::draw(seed), timeline, &Run::random_faults);
+    let gateways = run_gateways(seed);
+    let (hash, failure) =
+        (report.hash ^ gateways.hash, report.failure.clone().or(gateways.failure));
+    Report { hash, failure, gateways: gateways.gateways, ..report }
+}
+
+/// Runs only the part of a seed that has gateways for etcd's API.
+pub fn run_gateways(seed: u64) -> Report {
+    let outcome = catch_unwind(|| super::etcd::run(seed).map_err(|failure| failure.to_string()));
+    match outcome.unwrap_or_else(|panic| Err(describe_panic(&*panic))) {
+        Ok(gateways) => Report { seed, hash: gateways.hash, gateways, ..Report::default() },
+        Err(failure) => Report { seed, failure: Some(failure), ..Report::default() },
+    }
+}
+
+fn describe_panic(panic: &(dyn std::any::Any + Send)) -> String {
+    let noted = LAST_PANIC.with(|last| last.borrow_mut().take());
+    format!("panic: {}", noted.unwrap_or_else(|| panic_text(panic)))
 }
 
 /// The part of a run between the start of the clients and the recovery.
@@ -110,10 +128,7 @@ pub(super) fn run_configured(
     report.failure = match caught {
         Ok(Ok(())) => None,
         Ok(Err(broken)) => Some(broken.to_string()),
-        Err(panic) => {
-            let noted = LAST_PANIC.with(|last| last.borrow_mut().take());
-            Some(format!("panic: {}", noted.unwrap_or_else(|| panic_text(&*panic))))
-        }
+        Err(panic) => Some(describe_panic(&*panic)),
     };
     report
 }

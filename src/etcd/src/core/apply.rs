@@ -62,7 +62,7 @@ impl Applier {
     }
 
     async fn pause(&self) {
-        let Tail { store, limits, view, .. } = &*self.tail;
+        let Tail { store, limits, view, writer, .. } = &*self.tail;
         store.sleep(PAUSE_MIN).await;
         let mut views = view.subscribe();
         tokio::select! {
@@ -71,7 +71,9 @@ impl Applier {
             () = store.sleep(IDLE_PAUSE) => return,
         }
         let is_urgent = |view: &View| {
-            view.head.log_weight >= self.applied.log_weight + limits.apply_weight
+            let oldest = view.records_after(&self.applied).next();
+            let is_own = oldest.is_some_and(|record| record.head.writer == *writer);
+            is_own && view.head.log_weight >= self.applied.log_weight + limits.apply_weight
                 || view.head.log_weight - view.base.applied.log_weight > limits.backlog_weight_max
         };
         tokio::select! {

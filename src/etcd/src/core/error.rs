@@ -62,6 +62,10 @@ impl Error {
         matches!(self, Error::Cluster(client::Error::TooOld(_)))
     }
 
+    pub(super) fn is_undetermined(&self) -> bool {
+        matches!(self, Error::Cluster(client::Error::Undetermined(_)))
+    }
+
     pub(super) fn is_conflict(&self) -> bool {
         matches!(self, Error::Cluster(error) if error.is_conflict())
     }

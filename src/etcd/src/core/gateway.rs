@@ -16,7 +16,7 @@ use super::range::RangeReader;
 use super::record::Head;
 use super::request::{Reply, Request, rows_of_op};
 use super::store::Store;
-use super::tail::Tail;
+use super::tail::{Counters, Tail};
 use super::view::View;
 use super::writer::{Pending, Writer};
 use super::{lease, txn};
@@ -37,7 +37,7 @@ impl Gateway {
         limits: Limits,
         writer: u64,
     ) -> Result<(Gateway, BoxFuture<'static, ()>)> {
-        let view = View::load(&store.begin().await?).await?;
+        let view = View::load(&store.begin().await?, &limits).await?;
         let (syncs, sync_requests) = mpsc::unbounded_channel();
         let (writes, write_requests) = mpsc::unbounded_channel();
         let tail = Arc::new(Tail {
@@ -48,6 +48,7 @@ impl Gateway {
             view: tokio::sync::watch::Sender::new(view),
             committing: Default::default(),
             syncs,
+            counters: Counters::default(),
         });
         let gateway = Gateway { tail: Arc::clone(&tail), writes };
         let work = async move {
@@ -62,6 +63,10 @@ impl Gateway {
     pub fn heads(&self) -> (Head, Head) {
         let view = self.tail.view.borrow();
         (view.head, view.base.applied)
+    }
+
+    pub fn counters(&self) -> Vec<metrics::Metric> {
+        self.tail.counters.list()
     }
 
     /// The time since the gateway has last read the end of the log.
@@ -129,8 +134,9 @@ impl Gateway {
     /// Begins a range request whose result is read in chunks.
     pub async fn stream(&self, range: &RangeRequest, rights: &Rights) -> Result<RangeReader> {
         Op::Range(range.clone()).check(rights)?;
-        let refusal = "RangeStream serves neither sort orders nor revision filters".to_owned();
-        require(range.reads_in_order(), Error::Unsupported(refusal))?;
+        let refusal = |what| Error::Unsupported(format!("RangeStream does not support {what}"));
+        require(range.is_unsorted(), refusal("custom sort orders"))?;
+        require(range.reads_in_order(), refusal("revision filters"))?;
         self.read(&[], |view, _| async move { RangeReader::open(&view, &[], range).await }).await
     }
 

@@ -8,7 +8,7 @@
 //! | `l/REVISION/SEQUENCE/eN` | a part of the events of a record |
 //! | `l/REVISION/SEQUENCE/rN` | a part of the other rows that it changes |
 //! | `l/REVISION/SEQUENCE/s` | its summary, which is its head |
-//! | `l/turn` | the gateway that has asked to write next |
+//! | `l/turn/SLOT` | a request of a gateway for its turn to write |
 //! | `m/MEMBER` | the address of a running gateway |
 //! | `s/LEASE` | a row with the time to live and the deadline of a lease |
 //! | `t/LEASE/KEY` | a row that attaches a key to a lease |
@@ -21,8 +21,6 @@ use super::limits::KEY_BYTES_MAX;
 
 pub(super) const APPLIED: Bytes = Bytes::from_static(b"applied");
 pub(super) const TRIMMED: Bytes = Bytes::from_static(b"trimmed");
-/// It follows the newest record, so that one request to one region reads both.
-pub(super) const TURN: Bytes = Bytes::from_static(b"l/turn");
 pub(super) const LOG_START: Bytes = Bytes::from_static(b"l/");
 pub(super) const LOG_END: Bytes = Bytes::from_static(b"l/g");
 
@@ -68,6 +66,11 @@ pub(super) fn key_of_attachment(row: &Bytes) -> Bytes {
 
 pub(super) fn deadline(deadline_ms: u64, id: i64) -> Bytes {
     format!("d/{deadline_ms:016x}/{id:016x}").into()
+}
+
+/// It follows the newest record, so that one request to one region reads both.
+pub(super) fn turn(slot: usize) -> Bytes {
+    format!("l/turn/{slot}").into()
 }
 
 pub(super) fn member(id: u64) -> Bytes {

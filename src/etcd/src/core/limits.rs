@@ -28,6 +28,8 @@ pub struct Limits {
     pub backlog_weight_max: u64,
     /// This weight of the log stays in memory, for watches and reads of old revisions.
     pub history_weight: u64,
+    /// The weight of the rows that are cached.
+    pub cache_weight: u64,
     /// A watch reads about this weight of the log before it attends to its other requests.
     pub watch_step_weight: u64,
     /// One transaction of the trim looks at this many keys.
@@ -44,6 +46,7 @@ impl Default for Limits {
             apply_weight: 4 << 20,
             backlog_weight_max: 128 << 20,
             history_weight: 32 << 20,
+            cache_weight: 64 << 20,
             watch_step_weight: 8 << 20,
             trim_keys: 4096,
             trim_interval: Duration::from_secs(10),

@@ -4,7 +4,7 @@
 //! # The log
 //! A gateway executes the waiting writes one after another (`draft`), and commits their effects as
 //! the next `record` of a log (`writer`). Of two gateways that commit the same record, one gets a
-//! conflict, and executes its writes again. A record lies in one region, so its commit has one
+//! conflict, and executes its writes again (`turns`). A record lies in one region, so its commit has one
 //! phase, and a gateway that dies leaves no lock.
 //!
 //! The state is kept in rows (`keys`), to which the log is applied later and in bulk (`apply`). A
@@ -19,6 +19,7 @@
 //! 4. A write whose commit may have succeeded is never executed again.
 
 mod apply;
+mod cache;
 mod check;
 mod draft;
 mod error;
@@ -33,6 +34,7 @@ mod request;
 mod store;
 mod tail;
 mod trim;
+mod turns;
 mod txn;
 mod upkeep;
 mod view;

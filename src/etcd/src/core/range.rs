@@ -81,18 +81,17 @@ impl RangeRequest {
         KeyRange::new(&self.key, &self.range_end)
     }
 
-    /// Whether the limit applies in the order of the keys. etcd counts a target without an order
-    /// among these requests, and sorts only what it has read.
-    pub(super) fn reads_in_order(&self) -> bool {
-        let filters = [
-            self.min_mod_revision,
-            self.max_mod_revision,
-            self.min_create_revision,
-            self.max_create_revision,
-        ];
+    /// etcd counts a target without an order among these requests, and sorts only what it has read.
+    pub(super) fn is_unsorted(&self) -> bool {
         let sort = (self.sort_order(), self.sort_target());
-        filters == [0; 4]
-            && matches!(sort, (SortOrder::Unsorted, _) | (SortOrder::Ascending, SortTarget::ByKey))
+        matches!(sort, (SortOrder::Unsorted, _) | (SortOrder::Ascending, SortTarget::ByKey))
+    }
+
+    /// Whether the limit applies in the order of the keys.
+    pub(super) fn reads_in_order(&self) -> bool {
+        let by_mod = [self.min_mod_revision, self.max_mod_revision];
+        let by_create = [self.min_create_revision, self.max_create_revision];
+        self.is_unsorted() && [by_mod, by_create] == [[0; 2]; 2]
     }
 
     fn limit(&self) -> usize {

@@ -42,9 +42,9 @@ pub struct Head {
     /// The gateway that wrote the record.
     #[prost(uint64, tag = 7)]
     pub(super) writer: u64,
-    /// The timestamp of the last turn that was taken or has lapsed.
+    /// A bit for each slot of the turns, which changes when its turn ends.
     #[prost(uint64, tag = 8)]
-    pub(super) turn: u64,
+    pub(super) turns: u64,
     /// The weight of all records so far.
     #[prost(uint64, tag = 9)]
     pub(super) log_weight: u64,
@@ -104,10 +104,10 @@ impl Head {
     }
 
     /// The head of the next record, before its first request.
-    pub(super) fn next(&self, timestamp: u64, writer: u64, turn: u64) -> Head {
+    pub(super) fn next(&self, timestamp: u64, writer: u64, turns: u64) -> Head {
         let Position { first_revision, sequence } = self.next_position();
         let (clock_ms, log_weight) = (self.clock_at(timestamp), self.log_weight + RECORD_WEIGHT);
-        Head { first_revision, sequence, timestamp, writer, turn, clock_ms, log_weight, ..*self }
+        Head { first_revision, sequence, timestamp, writer, turns, clock_ms, log_weight, ..*self }
     }
 }
 
@@ -211,7 +211,9 @@ impl Record {
             self.events_weight += bytes + ITEM_WEIGHT * events.len() as u64;
         }
         self.events.extend(events);
-        self.rows.extend(rows.into_iter().map(|row| (row.key, row.value)));
+        // A row may outlive its record in the cache.
+        let copy = |bytes: Bytes| Bytes::copy_from_slice(&bytes);
+        self.rows.extend(rows.into_iter().map(|row| (copy(row.key), row.value.map(copy))));
         Ok(())
     }
 

@@ -39,8 +39,8 @@ pub trait Transaction: Send + Sync {
     /// Returns the first pairs of a range, perhaps fewer than the limit.
     fn scan(&self, options: ScanOptions) -> BoxFuture<'_, Result<Page>>;
 
-    /// Fails with a conflict if one of the keys was written after the snapshot. A transaction
-    /// commits at most once.
+    /// Fails with a conflict if one of the keys was written after the snapshot. This is the last
+    /// call of a transaction.
     fn commit(&self, rows: Vec<Row>) -> BoxFuture<'_, Result>;
 }
 

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::error::{Error, Result};
-use super::keys::{LOG_END, TURN};
+use super::keys::LOG_END;
 use super::limits::Limits;
 use super::record::{Head, LogReader, Record};
 use super::store::{Store, Transaction};
@@ -24,11 +24,24 @@ pub(super) struct Synced {
 /// What a transaction has found at the end of the log.
 pub(super) struct End {
     pub(super) txn: Arc<dyn Transaction>,
+    /// If the view has this head afterwards, it is the last one in the transaction's snapshot.
     pub(super) head: Head,
-    pub(super) turn: Option<Bytes>,
+    /// The values of the other keys that were asked for.
+    pub(super) others: Vec<Option<Bytes>>,
 }
 
 pub(super) type SyncRequest = oneshot::Sender<Result<Arc<Synced>>>;
+
+metrics::counters! {
+    pub(super) struct Counters {
+        /// Records of the log that this gateway has written.
+        log_records,
+        /// Batches that were executed again, because another gateway wrote their record.
+        log_conflicts,
+        /// Times that this gateway has asked the others for its turn to write.
+        log_turns,
+    }
+}
 
 pub(super) struct Tail {
     pub(super) store: Arc<dyn Store>,
@@ -42,6 +55,7 @@ pub(super) struct Tail {
     pub(super) syncs: mpsc::UnboundedSender<SyncRequest>,
     /// The time at which the end of the log was last read.
     pub(super) read_at: Mutex<Duration>,
+    pub(super) counters: Counters,
 }
 
 impl Tail {
@@ -67,7 +81,7 @@ impl Tail {
             drop(self.committing.lock().await);
             waiting.extend(std::iter::from_fn(|| requests.try_recv().ok()));
             let synced = self
-                .read_end()
+                .read_end(&[])
                 .await
                 .map(|end| Arc::new(Synced { view: self.view(), timestamp: end.txn.timestamp() }));
             for request in waiting.drain(..) {
@@ -78,21 +92,21 @@ impl Tail {
     }
 
     /// Begins a transaction, and adds to the view the records of its snapshot.
-    pub(super) async fn read_end(&self) -> Result<End> {
+    pub(super) async fn read_end(&self, others: &[Bytes]) -> Result<End> {
         let known = self.head();
         let txn = self.store.begin().await?;
         let (own, next) = (known.position().summary(), known.next_position().summary());
-        let found = txn.get(vec![own.clone(), next.clone(), TURN]).await?;
+        let found = txn.get([&[own.clone(), next.clone()], others].concat()).await?;
         let value = |key: Bytes| found.iter().find(|pair| pair.0 == key).map(|pair| pair.1.clone());
         let stored = value(own.clone()).map(|value| Head::read(&own, value)).transpose()?;
         // Summaries are deleted in their order, so one that exists has all its successors.
         let head = match (stored == Some(known), value(next)) {
             (true, None) => known,
             (true, Some(_)) => self.follow(&txn, known).await?,
-            (false, _) => self.reload(&txn, known).await?,
+            (false, _) => self.reload().await.map(|()| known)?,
         };
         *self.read_at.lock() = self.store.now();
-        Ok(End { head, turn: value(TURN), txn })
+        Ok(End { head, others: others.iter().cloned().map(value).collect(), txn })
     }
 
     async fn follow(&self, txn: &Arc<dyn Transaction>, known: Head) -> Result<Head> {
@@ -100,7 +114,7 @@ impl Tail {
         while let Some(record) = log.next().await? {
             let is_far_behind = head.log_weight - known.log_weight > self.limits.backlog_weight_max;
             if is_far_behind || record.head.position() != head.next_position() {
-                return self.reload(txn, self.head()).await;
+                return self.reload().await.map(|()| head);
             }
             let previous = std::mem::replace(&mut head, record.head);
             self.append(&previous, record);
@@ -108,22 +122,20 @@ impl Tail {
         Ok(head)
     }
 
-    /// Starts anew, because the records after `known` are too many or deleted, or because all data
-    /// were replaced.
-    async fn reload(&self, txn: &Arc<dyn Transaction>, known: Head) -> Result<Head> {
-        let loaded = View::load(txn).await?;
-        let head = loaded.head;
+    /// Starts anew, because the records after the head are too many or deleted, or because all data
+    /// were replaced. The new base has a transaction of its own, which nobody commits.
+    async fn reload(&self) -> Result {
+        let known = self.head();
+        let loaded = View::load(&self.store.begin().await?, &self.limits).await?;
         self.view.send_if_modified(|view| {
-            let is_replaced = view.head == known && !view.knows(&head) && {
-                head.sequence <= known.sequence && view.base.txn.timestamp() < txn.timestamp()
-            };
-            let is_newer = head.sequence > view.head.sequence || is_replaced;
+            let is_replaced = view.head == known && loaded.head != known;
+            let is_newer = loaded.head.sequence > view.head.sequence || is_replaced;
             if is_newer {
                 *view = loaded;
             }
             is_newer
         });
-        Ok(head)
+        Ok(())
     }
 
     /// Adds the record that follows `previous`, unless another task has done so.

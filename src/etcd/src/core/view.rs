@@ -8,10 +8,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use client::Pair;
+use parking_lot::Mutex;
 use rpds::RedBlackTreeMapSync as Map;
 
+use super::cache::Cache;
 use super::error::{Error, Result};
 use super::keys::{self, APPLIED, LOG_END, Position};
+use super::limits::Limits;
 use super::record::{Head, LogReader, Record, position_of};
 use super::store::{Row, Scanner, Transaction, decode};
 use crate::api::KeyValue;
@@ -56,14 +59,17 @@ pub(super) struct View {
     /// Consecutive records up to the head: all that the base lacks, and some older ones.
     records: Map<Position, Arc<Record>>,
     pub(super) prefetched: Option<Arc<Prefetched>>,
+    cache: Arc<Mutex<Cache>>,
 }
 
 impl View {
     /// The state in the snapshot of a transaction.
-    pub(super) async fn load(txn: &Arc<dyn Transaction>) -> Result<View> {
+    pub(super) async fn load(txn: &Arc<dyn Transaction>, limits: &Limits) -> Result<View> {
         let base = Base::read(Arc::clone(txn)).await?;
         let (head, layers) = (base.applied, vec![Layer::default()]);
-        let mut view = View { head, base, layers, records: Map::default(), prefetched: None };
+        let cache = Arc::new(Mutex::new(Cache::new(head.sequence, limits.cache_weight)));
+        let mut view =
+            View { head, base, layers, records: Map::default(), prefetched: None, cache };
         let mut log = LogReader::new(txn, head.next_position(), LOG_END);
         while let Some(record) = log.next().await? {
             if record.head.position() != view.head.next_position() {
@@ -101,12 +107,17 @@ impl View {
     }
 
     /// Moves to a newer base, and forgets what it contains but for `history_weight` of the log.
+    /// Of all clones of a view, only one may do this, because they share the cache.
     pub(super) fn rebase(&mut self, base: Arc<Base>, history_weight: u64) {
-        if base.txn.timestamp() < self.base.txn.timestamp() || !self.knows(&base.applied) {
+        let applied = base.applied.sequence;
+        let is_older = base.txn.timestamp() < self.base.txn.timestamp();
+        if is_older || applied < self.base.applied.sequence || !self.knows(&base.applied) {
             return;
         }
-        let applied = base.applied.sequence;
         if applied > self.base.applied.sequence {
+            let records = self.records_after(&self.base.applied);
+            let newly_applied = records.take_while(|record| record.head.sequence <= applied);
+            self.cache.lock().advance(applied, newly_applied.flat_map(|record| record.rows()));
             self.layers.retain(|layer| layer.last_sequence > applied);
             self.add_layer();
         }
@@ -132,24 +143,33 @@ impl View {
         self.prefetched.as_ref().filter(|own| Arc::ptr_eq(&own.base, &self.base))?.rows.get(key)
     }
 
+    /// Returns a row, unless that needs a request.
+    fn known(&self, key: &Bytes) -> Option<Option<Bytes>> {
+        let cached = || self.cache.lock().get(self.base.applied.sequence, key);
+        self.changed(key).or_else(|| self.fetched(key)).cloned().or_else(cached)
+    }
+
     /// Reads rows with one request, in place of those that were prefetched before.
     pub(super) async fn prefetch(&mut self, keys: &[Bytes]) -> Result {
-        let unchanged = || keys.iter().filter(|key| self.changed(key).is_none());
         let missing: Vec<Bytes> =
-            unchanged().filter(|key| self.fetched(key).is_none()).cloned().collect();
-        if !missing.is_empty() {
-            let known = |key: &Bytes| (key.clone(), self.fetched(key).cloned().flatten());
-            let mut rows: BTreeMap<_, _> = unchanged().map(known).collect();
-            let found = self.base.txn.get(missing).await?;
-            rows.extend(found.into_iter().map(|(key, value)| (key, Some(value))));
-            self.prefetched = Some(Arc::new(Prefetched { base: Arc::clone(&self.base), rows }));
+            keys.iter().filter(|key| self.known(key).is_none()).cloned().collect();
+        if missing.is_empty() {
+            return Ok(());
         }
+        let mut rows: BTreeMap<_, _> = missing.iter().map(|key| (key.clone(), None)).collect();
+        let found = self.base.txn.get(missing).await?;
+        rows.extend(found.into_iter().map(|(key, value)| (key, Some(value))));
+        for (key, value) in &rows {
+            self.cache.lock().add(self.base.applied.sequence, key, value.as_ref());
+        }
+        rows.extend(keys.iter().filter_map(|key| Some((key.clone(), self.fetched(key)?.clone()))));
+        self.prefetched = Some(Arc::new(Prefetched { base: Arc::clone(&self.base), rows }));
         Ok(())
     }
 
     pub(super) async fn get(&self, key: Bytes) -> Result<Option<Bytes>> {
-        match self.changed(&key).or_else(|| self.fetched(&key)) {
-            Some(value) => Ok(value.clone()),
+        match self.known(&key) {
+            Some(value) => Ok(value),
             None => Ok(self.base.txn.get(vec![key]).await?.pop().map(|(_, value)| value)),
         }
     }

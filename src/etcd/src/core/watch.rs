@@ -18,7 +18,7 @@ use super::check::may_read;
 use super::error::{Error, Result};
 use super::gateway::Gateway;
 use super::keys::KeyRange;
-use super::record::Record;
+use super::record::{Head, Record};
 use crate::api::watch_create::Filter;
 use crate::api::watch_request::Kind;
 use crate::api::{Event, Header, WatchCreate, WatchRequest, WatchResponse};
@@ -32,6 +32,8 @@ struct Watcher {
     range: KeyRange,
     request: WatchCreate,
     next_revision: i64,
+    /// The compacted revision at its creation. As in etcd, no value before it is sent.
+    compacted: i64,
     /// Whether nothing was sent since the last regular progress response.
     is_quiet: bool,
 }
@@ -55,7 +57,8 @@ impl Watcher {
                 responses.push(WatchResponse { watch_id: id, ..WatchResponse::default() });
                 bytes = 0;
             }
-            let prev_kv = event.prev_kv.as_ref().filter(|_| self.request.prev_kv).cloned();
+            let has_previous = self.request.prev_kv && event.revision() > self.compacted;
+            let prev_kv = event.prev_kv.as_ref().filter(|_| has_previous).cloned();
             let event = Event { is_delete: event.is_delete, kv: event.kv.clone(), prev_kv };
             bytes += event.encoded_len();
             let last = responses.last_mut().expect("there is a response");
@@ -79,6 +82,8 @@ struct WatchStream<'a> {
     rights: &'a Rights,
     responses: &'a mpsc::Sender<WatchResponse>,
     watchers: BTreeMap<i64, Watcher>,
+    /// The ids of watchers that a compaction has ended. They are in use until the client cancels.
+    compacted: BTreeSet<i64>,
     next_id: i64,
     /// The revision that the answer to a progress request must reach.
     requested_progress: Option<i64>,
@@ -93,9 +98,16 @@ pub async fn watch(
     requests: impl Stream<Item = Result<WatchRequest>> + Unpin,
     responses: &mpsc::Sender<WatchResponse>,
 ) -> Result {
-    let (watchers, store) = (BTreeMap::new(), &gateway.tail.store);
-    let mut stream =
-        WatchStream { gateway, rights, responses, watchers, next_id: 0, requested_progress: None };
+    let (watchers, compacted, store) = (BTreeMap::new(), BTreeSet::new(), &gateway.tail.store);
+    let mut stream = WatchStream {
+        gateway,
+        rights,
+        responses,
+        watchers,
+        compacted,
+        next_id: 0,
+        requested_progress: None,
+    };
     let (mut requests, mut views) = (requests.fuse(), gateway.tail.view.subscribe());
     let mut timer = store.sleep(progress_interval);
     loop {
@@ -122,10 +134,16 @@ impl WatchStream<'_> {
         self.responses.send(response).await.map_err(|_| Error::Stopped)
     }
 
+    fn is_in_use(&self, id: i64) -> bool {
+        self.watchers.contains_key(&id) || self.compacted.contains(&id)
+    }
+
     async fn on_request(&mut self, request: WatchRequest) -> Result {
         match request.kind {
             Some(Kind::Create(create)) => self.create(create).await?,
-            Some(Kind::Cancel(cancel)) if self.watchers.remove(&cancel.watch_id).is_some() => {
+            Some(Kind::Cancel(cancel)) if self.is_in_use(cancel.watch_id) => {
+                self.watchers.remove(&cancel.watch_id);
+                self.compacted.remove(&cancel.watch_id);
                 let response = about(cancel.watch_id, self.gateway.tail.head().revision);
                 self.send(WatchResponse { canceled: true, ..response }).await?;
             }
@@ -151,7 +169,7 @@ impl WatchStream<'_> {
         }
         let mut id = request.watch_id;
         if id == 0 {
-            id = (self.next_id..).find(|id| !self.watchers.contains_key(id)).expect("one is free");
+            id = (self.next_id..).find(|id| !self.is_in_use(*id)).expect("one is free");
             self.next_id = id + 1;
         }
         self.send(WatchResponse { created: true, ..about(id, head.revision) }).await?;
@@ -160,7 +178,9 @@ impl WatchStream<'_> {
             revision if revision < head.compacted => return self.cancel(id, head.compacted).await,
             revision => revision,
         };
-        self.watchers.insert(id, Watcher { range, request, next_revision, is_quiet: true });
+        let Head { compacted, .. } = head;
+        self.watchers
+            .insert(id, Watcher { range, request, next_revision, compacted, is_quiet: true });
         Ok(())
     }
 
@@ -172,9 +192,9 @@ impl WatchStream<'_> {
             format!("rpc error: code = PermissionDenied desc = {}", Error::PermissionDenied)
         } else if !range.contains(&range.start) {
             "mvcc: watcher range is empty".to_owned()
-        } else if request.watch_id != 0 && self.watchers.contains_key(&request.watch_id) {
+        } else if request.watch_id != 0 && self.is_in_use(request.watch_id) {
             "mvcc: duplicate watch ID provided on the WatchStream".to_owned()
-        } else if self.watchers.len() >= WATCHERS_MAX {
+        } else if self.watchers.len() + self.compacted.len() >= WATCHERS_MAX {
             format!("a stream has at most {WATCHERS_MAX} watchers")
         } else {
             return None;
@@ -184,6 +204,7 @@ impl WatchStream<'_> {
     /// Ends a watcher whose next events are compacted.
     async fn cancel(&mut self, id: i64, compact_revision: i64) -> Result {
         self.watchers.remove(&id);
+        self.compacted.insert(id);
         self.send(WatchResponse { canceled: true, compact_revision, ..about(id, 0) }).await
     }
 

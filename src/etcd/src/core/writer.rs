@@ -1,38 +1,28 @@
 //! Executes the waiting writes in batches, and commits each batch as the next record.
-//!
-//! Gateways race for each record. One that is far from the cluster, or has long requests, would
-//! always lose against a busy one. So after some losses it asks for the next *turn*, and the others
-//! wait until it has written, or until the time that it has asked for is over. No invariant depends
-//! on turns.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::Class;
 use futures::future::try_join;
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
 
 use super::draft::Draft;
 use super::error::{Error, Result};
-use super::keys::TURN;
+use super::keys;
 use super::record::{self, Record};
 use super::request::{Outcome, Reply, Request};
 use super::store::decode;
 use super::tail::{End, Tail};
+use super::turns::{Decision, SLOTS, Turn, Turns};
 use super::view::Prefetched;
 
 /// A batch takes no further request once it reads this many rows.
 const BATCH_ROWS: usize = 512;
 /// A batch takes no further request after this time, which only reads of ranges need.
 const BATCH_TIME: Duration = Duration::from_millis(20);
-/// A gateway asks for a turn when it has lost this often in a row.
-const LOSSES_MAX: u32 = 2;
-/// A turn lasts for this time and for three attempts like the last one.
-const TURN_TIME_MIN: Duration = Duration::from_millis(50);
-const TURN_TIME_MAX: Duration = Duration::from_secs(5);
 const TURN_POLL_INTERVAL: Duration = Duration::from_millis(1);
 const BACKLOG_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -41,39 +31,27 @@ pub(super) struct Pending {
     pub(super) reply: oneshot::Sender<Result<Reply>>,
 }
 
-#[derive(Message)]
-struct Turn {
-    #[prost(uint64, tag = 1)]
-    timestamp: u64,
-    #[prost(uint64, tag = 2)]
-    writer: u64,
-    #[prost(uint64, tag = 3)]
-    time_ms: u64,
-}
-
 pub(super) struct Writer {
     tail: Arc<Tail>,
     waiting: VecDeque<Pending>,
     /// What the last attempt has read for requests that still wait.
     prefetched: Option<Arc<Prefetched>>,
-    losses: u32,
-    /// How long the last attempt has taken that was lost at its commit.
-    attempt_time: Duration,
-    /// The timestamp of the last turn of another gateway, and when it was first seen.
-    awaited_turn: (u64, Duration),
+    turns: Turns,
+    /// The keys of the slots.
+    slots: [Bytes; SLOTS],
 }
 
 impl Writer {
     pub(super) fn new(tail: Arc<Tail>) -> Writer {
-        let (waiting, attempt_time, awaited_turn) = Default::default();
-        Writer { tail, waiting, prefetched: None, losses: 0, attempt_time, awaited_turn }
+        let slots = std::array::from_fn(keys::turn);
+        Writer { tail, waiting: VecDeque::new(), prefetched: None, turns: Turns::default(), slots }
     }
 
     pub(super) async fn run(mut self, mut queue: mpsc::UnboundedReceiver<Pending>) {
         loop {
             self.waiting.retain(|pending| !pending.reply.is_closed());
             if self.waiting.is_empty() {
-                (self.prefetched, self.losses) = (None, 0);
+                (self.prefetched, self.turns.losses) = (None, 0);
                 let Some(first) = queue.recv().await else { return };
                 self.waiting.push_back(first);
             }
@@ -117,68 +95,64 @@ impl Writer {
         let (tail, began) = (Arc::clone(&self.tail), self.tail.store.now());
         let mut earlier = tail.view();
         earlier.prefetched = self.prefetched.take();
-        let (end, ()) = try_join(tail.read_end(), earlier.prefetch(rows)).await?;
+        let (end, ()) = try_join(tail.read_end(&self.slots), earlier.prefetch(rows)).await?;
         self.prefetched = earlier.prefetched;
-        let turn: Turn = decode(&TURN, end.turn.clone().unwrap_or_default())?;
-        let has_turn = turn.timestamp != end.head.turn && turn.writer == tail.writer;
-        if !has_turn && self.gives_way(&end, &turn).await? {
-            return Ok(());
-        }
+        let Some((bits, has_turn)) = self.await_turn(&end).await? else { return Ok(()) };
         let mut view = tail.view();
         if view.head != end.head {
-            self.losses += 1;
+            self.turns.losses += 1;
             return Ok(());
         }
         view.prefetched = self.prefetched.take();
         view.prefetch(rows).await?;
         self.prefetched.clone_from(&view.prefetched);
-        let unchanged = end.head.next(end.txn.timestamp(), tail.writer, turn.timestamp);
+        let unchanged = end.head.next(end.txn.timestamp(), tail.writer, bits);
         view.head = unchanged;
         let mut draft = Draft::new(view, tail.limits.change_weight_max);
         let outcomes = self.execute(&mut draft, *count).await?;
         *count = outcomes.len();
         // A turn ends only with a record.
         if draft.view.head != unchanged || has_turn {
-            match self.commit(&end, draft).await {
+            let committed = self.commit(&end, draft).await;
+            self.turns.attempt_time = tail.store.now() - began;
+            match committed {
                 Err(error) if error.is_conflict() => {
-                    (self.losses, self.attempt_time) = (self.losses + 1, tail.store.now() - began);
+                    tail.counters.log_conflicts.increment();
+                    self.turns.losses += 1;
                     return Ok(());
                 }
-                Err(Error::Cluster(error)) if error.class() == Class::Undetermined => {
-                    return Err(Error::Timeout);
-                }
+                Err(error) if error.is_undetermined() => return Err(Error::Timeout),
                 committed => committed?,
             }
+            tail.counters.log_records.increment();
         }
-        self.losses = 0;
+        self.turns.losses = 0;
         self.answer(outcomes);
         Ok(())
     }
 
-    /// Waits a little for the turn of another gateway, or asks for one. Returns false if there is
-    /// no reason for either.
-    async fn gives_way(&mut self, end: &End, turn: &Turn) -> Result<bool> {
-        let store = &self.tail.store;
-        if turn.timestamp != end.head.turn {
-            if self.awaited_turn.0 != turn.timestamp {
-                self.awaited_turn = (turn.timestamp, store.now());
+    /// Returns the fields of [`Decision::Write`], or takes a step towards it.
+    async fn await_turn(&mut self, end: &End) -> Result<Option<(u64, bool)>> {
+        let Tail { store, writer, counters, .. } = &*self.tail;
+        let mut slots = [Turn::default(); SLOTS];
+        for (slot, (key, value)) in slots.iter_mut().zip(self.slots.iter().zip(&end.others)) {
+            *slot = decode(key, value.clone().unwrap_or_default())?;
+        }
+        match self.turns.decide(&slots, end.head.turns, (*writer, end.txn.timestamp()), store.now())
+        {
+            Decision::Write { bits, has_turn } => return Ok(Some((bits, has_turn))),
+            Decision::Wait => store.sleep(TURN_POLL_INTERVAL).await,
+            Decision::Ask { slot, turn } => {
+                counters.log_turns.increment();
+                let row = (self.slots[slot].clone(), Some(turn.encode_to_vec().into()));
+                match end.txn.commit(vec![row]).await {
+                    // The next attempt finds out whether it was written.
+                    Err(error) if error.is_conflict() || error.is_undetermined() => {}
+                    committed => committed?,
+                }
             }
-            let time = Duration::from_millis(turn.time_ms).min(TURN_TIME_MAX);
-            if store.now() - self.awaited_turn.1 < time {
-                store.sleep(TURN_POLL_INTERVAL).await;
-                return Ok(true);
-            }
         }
-        if self.losses < LOSSES_MAX {
-            return Ok(false);
-        }
-        let time_ms = (TURN_TIME_MIN + 3 * self.attempt_time).as_millis() as u64;
-        let own = Turn { timestamp: end.txn.timestamp(), writer: self.tail.writer, time_ms };
-        // Without a turn, the next attempt takes its chance.
-        if end.txn.commit(vec![(TURN, Some(own.encode_to_vec().into()))]).await.is_err() {
-            self.losses -= 1;
-        }
-        Ok(true)
+        Ok(None)
     }
 
     /// Executes at least one of the first `count` requests.

@@ -72,6 +72,7 @@ fn metrics(service: &Service, acceptor: &Acceptor) -> Response {
     ];
     page.extend(gauges.map(|(name, help, value)| Metric::gauge(name, help, value)));
     page.extend(service.counters.list());
+    page.extend(service.gateway.counters());
     page.extend(acceptor.metrics());
     ([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], page.finish()).into_response()
 }

@@ -225,7 +225,7 @@ async fn supervise(
     let endpoints = running.endpoints.join(",");
     let exec = async {
         match &options.exec {
-            Some(command) => exec(command, &endpoints, &gateways, &admin).await,
+            Some(command) => exec(command, &endpoints, &start::gateways(ports), &admin).await,
             None => std::future::pending().await,
         }
     };

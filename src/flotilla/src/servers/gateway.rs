@@ -7,6 +7,7 @@ use security::{Security, SecurityConfig};
 use server::config::is_host_port;
 use slog::info;
 use tokio::net::TcpListener;
+use tokio::runtime::Builder;
 use toml::Table;
 
 use crate::failure::Failure;
@@ -43,7 +44,7 @@ pub(crate) struct Options {
 
 /// Separates and validates the settings.
 pub(crate) fn split(table: Table) -> Result<(Config, logging::Settings), String> {
-    let security = Security::load_for_server(SecurityConfig::from_table(&table)?);
+    let security = Security::load_for_gateway(SecurityConfig::from_table(&table)?);
     let security = security.map_err(|error| error.to_string())?;
     let config = Config { security, ..Declared::from_table(&table)? };
     let advertised = Some(&config.advertise_addr).filter(|address| !address.is_empty());
@@ -69,7 +70,10 @@ pub(crate) fn run(options: &Options, global: &GlobalOptions) -> Result<(), Failu
     let (logger, _guard) = logging::start(&logging);
     // A gateway often shares its machine with a store, and tasks that change threads are dear.
     let threads = (std::thread::available_parallelism().map_or(1, NonZero::get) / 2).max(1);
-    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    let mut runtime = match threads {
+        1 => Builder::new_current_thread(),
+        _ => Builder::new_multi_thread(),
+    };
     let runtime = runtime.worker_threads(threads).enable_all().build();
     let with_parent = options.with_parent;
     runtime.map_err(Failure::io("cannot start threads"))?.block_on(async {

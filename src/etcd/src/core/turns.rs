@@ -1,0 +1,101 @@
+//! Shares the log fairly among gateways. No invariant depends on this.
+//!
+//! Gateways race for each record. One that is far from the cluster, or has long requests, would
+//! always lose against a busy one. So after some losses it asks for a *turn*. While any gateway
+//! waits for one, all others ask too, and the oldest request goes first. A turn ends with a record
+//! of its gateway, or lapses after the time that it has asked for.
+//!
+//! Requests are written to several keys, the *slots*, because a race for one key would be as unfair.
+//! The head has a bit for each slot. A request waits while its own bit differs from that one.
+
+use std::time::Duration;
+
+use prost::Message;
+
+pub(super) const SLOTS: usize = 8;
+/// A gateway asks for a turn when it has lost this often in a row.
+const LOSSES_MAX: u32 = 2;
+/// A turn lasts for this time and for three attempts like the last one.
+const TIME_MIN: Duration = Duration::from_millis(50);
+const TIME_MAX: Duration = Duration::from_secs(5);
+
+/// The value of a slot.
+#[derive(Clone, Copy, Message)]
+pub(super) struct Turn {
+    /// The timestamp of the request.
+    #[prost(uint64, tag = 1)]
+    id: u64,
+    #[prost(uint64, tag = 2)]
+    writer: u64,
+    #[prost(uint64, tag = 3)]
+    time_ms: u64,
+    #[prost(bool, tag = 4)]
+    bit: bool,
+}
+
+pub(super) enum Decision {
+    /// The head of the record gets these bits. With `has_turn` others wait for that record.
+    Write {
+        bits: u64,
+        has_turn: bool,
+    },
+    /// Write a slot, and decide again.
+    Ask {
+        slot: usize,
+        turn: Turn,
+    },
+    Wait,
+}
+
+/// The state of one gateway.
+#[derive(Default)]
+pub(super) struct Turns {
+    /// The attempts in a row that another gateway's record has spoilt.
+    pub(super) losses: u32,
+    /// The time of the last attempt that came as far as its commit.
+    pub(super) attempt_time: Duration,
+    /// For each slot the last request that was first in line, and since when.
+    first_since: [(u64, Duration); SLOTS],
+}
+
+impl Turns {
+    /// `bits` are those of the head, `writer` is this gateway, and `id` is a new timestamp.
+    pub(super) fn decide(
+        &mut self,
+        slots: &[Turn; SLOTS],
+        mut bits: u64,
+        (writer, id): (u64, u64),
+        now: Duration,
+    ) -> Decision {
+        let is_taken = |slot: &usize| slots[*slot].bit != (bits >> slot & 1 == 1);
+        let (mut waiting, free): (Vec<usize>, Vec<usize>) = (0..SLOTS).partition(is_taken);
+        waiting.sort_by_key(|slot| slots[*slot].id);
+        let mut must_wait = false;
+        for &slot in &waiting {
+            let turn = &slots[slot];
+            if turn.writer == writer {
+                return Decision::Write { bits: bits ^ 1 << slot, has_turn: true };
+            }
+            if self.first_since[slot].0 != turn.id {
+                self.first_since[slot] = (turn.id, now);
+            }
+            let time = Duration::from_millis(turn.time_ms).min(TIME_MAX);
+            must_wait = now - self.first_since[slot].1 < time;
+            if must_wait {
+                break;
+            }
+            bits ^= 1 << slot;
+        }
+        let has_asked = waiting.iter().any(|slot| slots[*slot].writer == writer);
+        if !must_wait && (self.losses < LOSSES_MAX || free.is_empty()) {
+            return Decision::Write { bits, has_turn: false };
+        } else if has_asked || free.is_empty() {
+            return Decision::Wait;
+        }
+        // Gateways that ask at the same time should choose different slots.
+        let random = (id ^ writer).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+        let slot = free[random as usize % free.len()];
+        let time_ms = (TIME_MIN + 3 * self.attempt_time).as_millis() as u64;
+        Decision::Ask { slot, turn: Turn { id, writer, time_ms, bit: !slots[slot].bit } }
+    }
+}

@@ -1,0 +1,134 @@
+//! Runs futures in virtual time. Ready tasks run in the order of their numbers, so the order in
+//! which they were woken changes nothing.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
+
+use futures::future::{BoxFuture, LocalBoxFuture};
+
+/// The process of everything but the gateways.
+pub(super) const WORLD: usize = usize::MAX;
+
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("a panic ends the run")
+}
+
+#[derive(Default)]
+struct Schedule {
+    now: Duration,
+    ready: BTreeSet<u64>,
+    timers: BTreeMap<Duration, Vec<Waker>>,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Clock(Arc<Mutex<Schedule>>);
+
+impl Clock {
+    pub(super) fn now(&self) -> Duration {
+        lock(&self.0).now
+    }
+
+    pub(super) fn sleep(&self, time: Duration) -> BoxFuture<'static, ()> {
+        let (clock, end, mut is_set) = (self.clone(), self.now() + time, false);
+        Box::pin(std::future::poll_fn(move |context| {
+            let mut schedule = lock(&clock.0);
+            if schedule.now >= end {
+                return Poll::Ready(());
+            }
+            if !std::mem::replace(&mut is_set, true) {
+                schedule.timers.entry(end).or_default().push(context.waker().clone());
+            }
+            Poll::Pending
+        }))
+    }
+}
+
+/// It does not keep the schedule alive, whose timers hold wakers.
+struct TaskWaker(std::sync::Weak<Mutex<Schedule>>, u64);
+
+impl Wake for TaskWaker {
+    fn wake(self: Arc<Self>) {
+        self.0.upgrade().inspect(|schedule| _ = lock(schedule).ready.insert(self.1));
+    }
+}
+
+struct Task {
+    process: usize,
+    future: LocalBoxFuture<'static, ()>,
+    waker: Waker,
+}
+
+#[derive(Default)]
+struct Tasks {
+    all: BTreeMap<u64, Task>,
+    spawned: u64,
+    paused_until: BTreeMap<usize, Duration>,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Executor {
+    pub(super) clock: Clock,
+    tasks: Rc<RefCell<Tasks>>,
+}
+
+impl Executor {
+    pub(super) fn spawn(&self, process: usize, future: impl Future<Output = ()> + 'static) {
+        let mut tasks = self.tasks.borrow_mut();
+        tasks.spawned += 1;
+        let id = tasks.spawned;
+        let waker = Waker::from(Arc::new(TaskWaker(Arc::downgrade(&self.clock.0), id)));
+        waker.wake_by_ref();
+        tasks.all.insert(id, Task { process, future: Box::pin(future), waker });
+    }
+
+    /// Drops the tasks of another process than the caller's.
+    pub(super) fn kill(&self, process: usize) {
+        let mut tasks = self.tasks.borrow_mut();
+        tasks.paused_until.remove(&process);
+        let killed: Vec<_> = tasks.all.extract_if(.., |_, task| task.process == process).collect();
+        drop(tasks);
+        drop(killed);
+    }
+
+    pub(super) fn pause(&self, process: usize, time: Duration) {
+        self.tasks.borrow_mut().paused_until.insert(process, self.clock.now() + time);
+    }
+
+    /// Runs until `is_over` holds or no task can go on, and drops all tasks. Returns a hash of
+    /// their steps.
+    pub(super) fn run_until(&self, is_over: impl Fn() -> bool) -> u64 {
+        let mut hash = 0_u64;
+        while !is_over() {
+            let mut schedule = lock(&self.clock.0);
+            if let Some(id) = schedule.ready.pop_first() {
+                let now = schedule.now;
+                drop(schedule);
+                hash = (hash ^ id ^ now.as_nanos() as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+                self.poll(id, now);
+            } else if let Some((time, wakers)) = schedule.timers.pop_first() {
+                schedule.now = time;
+                drop(schedule);
+                wakers.into_iter().for_each(Waker::wake);
+            } else {
+                break;
+            }
+        }
+        drop(self.tasks.take());
+        hash
+    }
+
+    fn poll(&self, id: u64, now: Duration) {
+        let Some(mut task) = self.tasks.borrow_mut().all.remove(&id) else { return };
+        let paused_until = self.tasks.borrow().paused_until.get(&task.process).copied();
+        if let Some(end) = paused_until.filter(|end| *end > now) {
+            lock(&self.clock.0).timers.entry(end).or_default().push(task.waker.clone());
+        } else if task.future.as_mut().poll(&mut Context::from_waker(&task.waker)).is_ready() {
+            return;
+        }
+        self.tasks.borrow_mut().all.insert(id, task);
+    }
+}

@@ -1,0 +1,144 @@
+//! Gateways for etcd's API, with their whole core, on a model of a cluster.
+//!
+//! The rest of the simulator shows that transactions have snapshot isolation, so `store` only has
+//! to behave like that: with delays, errors, outages, commits that get no answer, and garbage
+//! collection. Gateways are killed and paused. Their limits are tiny, so that records have many
+//! parts, history leaves the memory, and leases are revoked in several revisions.
+//!
+//! `history` has the events that were committed. The `clients` compare every answer with it, and
+//! with what their request should have done. `executor` runs all futures in virtual time.
+
+mod clients;
+mod executor;
+mod history;
+mod store;
+mod world;
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use etcd::api::KeyValue;
+use etcd::core::{Import, Request};
+
+use self::clients::{KEYS, key};
+use self::executor::{Executor, WORLD};
+use self::world::World;
+use super::failure::Failure;
+
+const FAULT_PHASE: Duration = Duration::from_secs(12);
+/// Covers the longest turn and the longest pause of a gateway's own work.
+const RECOVERY: Duration = Duration::from_secs(6);
+const FAIRNESS_PHASE: Duration = Duration::from_millis(1_500);
+/// No write takes longer while nothing fails, however busy the other gateways are.
+const WRITE_TIME_MAX: Duration = Duration::from_millis(1_000);
+/// All leases expire within this time, and the log is applied and trimmed.
+const SETTLING: Duration = Duration::from_secs(12);
+/// What remains of a compacted log: the parts of the last revision and of the last record.
+const LOG_RECORDS_MAX: usize = 3;
+
+/// What a run has done.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// Equal for equal runs.
+    pub hash: u64,
+    pub revisions: u64,
+    pub answers: u64,
+    pub old_reads: u64,
+    pub watched_events: u64,
+    pub expired_keys: u64,
+    pub unknown_writes: u64,
+}
+
+pub fn run(seed: u64) -> Result<Counts, Failure> {
+    let executor = Executor::default();
+    let world = Rc::new(World::new(seed, &executor));
+    executor.spawn(WORLD, phases(Rc::clone(&world)));
+    let hash = executor.run_until(|| world.outcome.borrow().is_some());
+    let outcome = world.outcome.take().unwrap_or_else(|| Err("all tasks wait for ever".to_owned()));
+    let counts = Counts { hash, ..*world.counts.borrow() };
+    outcome.map(|()| counts).map_err(|what| Failure::new("etcd's API", what))
+}
+
+async fn phases(world: Rc<World>) {
+    (0..world.gateways.len()).for_each(|number| world.start(number));
+    if world.chance(250) {
+        import(&world).await;
+    }
+    for _ in 0..world.between(2, 6) {
+        world.spawn(clients::use_keys(Rc::clone(&world)));
+    }
+    for _ in 0..2 {
+        world.spawn(clients::use_leases(Rc::clone(&world)));
+        world.spawn(clients::watch(Rc::clone(&world)));
+    }
+    let end = world.now() + FAULT_PHASE;
+    while world.now() < end {
+        world.sleep_ms(50, 1_200).await;
+        world.inject_fault();
+    }
+    world.heal();
+    world.sleep(RECOVERY).await;
+    // Each gateway has a client that never pauses.
+    let end = world.now() + FAIRNESS_PHASE;
+    let busy = (0..world.gateways.len()).map(|number| clients::write_until(&world, number, end));
+    let slowest = futures::future::join_all(busy).await.into_iter().max().unwrap_or_default();
+    world.require(slowest <= WRITE_TIME_MAX, || format!("a write took {slowest:?} without faults"));
+    world.is_ending.set(true);
+    world.sleep(SETTLING).await;
+    finish(&world).await;
+}
+
+/// Imports some keys, again and again while gateways are killed.
+async fn import(world: &Rc<World>) {
+    let revision = world.between(100, 10_000).cast_signed();
+    for run in 1.. {
+        let kv = |number: u64| {
+            let (create_revision, mod_revision) = (2 + number.cast_signed(), revision - 1);
+            let (key, value) = (key(number), format!("imported {run}").into());
+            KeyValue { key, create_revision, mod_revision, version: 7, value, lease: 0 }
+        };
+        let kvs: Vec<KeyValue> = (0..KEYS).filter(|_| world.chance(600)).map(kv).collect();
+        let pages = kvs.chunks(3).map(|kvs| Import::Keys { run, kvs: kvs.to_vec() });
+        let mut is_complete = true;
+        for step in std::iter::once(Import::Begin { run }).chain(pages) {
+            if run < 4 && world.chance(150) {
+                world.kill(0);
+            }
+            let write =
+                async |gateway: etcd::core::Gateway| gateway.write(Request::Import(step)).await;
+            is_complete = is_complete && world.call(0, write).await.is_ok();
+        }
+        if is_complete {
+            world.history().import(kvs, revision);
+            let finish = Request::Import(Import::Finish { run, revision });
+            let finished = world.call(0, async |gateway| gateway.write(finish).await).await;
+            return world
+                .require(finished.is_ok(), || format!("the import ends with {finished:?}"));
+        }
+        world.sleep_ms(100, 500).await;
+    }
+}
+
+/// Checks the end: every gateway has the last state, and nothing is left that should be gone.
+async fn finish(world: &Rc<World>) {
+    let revision = world.history().newest();
+    let compact = async move |gateway: etcd::core::Gateway| {
+        gateway.write(Request::Compact { revision }).await
+    };
+    // The revision may be compacted already.
+    let _ = world.call(0, compact).await;
+    world.history().compacted_at_most = revision;
+    world.sleep(SETTLING).await;
+    for number in 0..world.gateways.len() {
+        let has_read = clients::read_all(world, number).await;
+        world.require(has_read, || format!("the gateway {number} does not serve at the end"));
+    }
+    let verdict = world.history().check_end();
+    world.check(verdict);
+    let (records, lease_rows) = world.cluster.leftovers();
+    world.require(records <= LOG_RECORDS_MAX, || format!("{records} compacted records are left"));
+    world.require(lease_rows == 0, || format!("{lease_rows} rows of leases are left"));
+    let mut counts = world.counts.borrow_mut();
+    (counts.revisions, counts.expired_keys) = world.history().totals();
+    world.outcome.borrow_mut().get_or_insert(Ok(()));
+}
