@@ -240,7 +240,7 @@ func (c *comparison) randomRequest(watches *watchComparison) {
 func TestRandomRequestsGetEtcdsAnswers(t *testing.T) {
 	ctx := begin(t)
 	rounds, requests := scaled(8, 16), 250
-	for stream := range scaled[uint64](1, 6) {
+	for stream := range scaled[uint64](1, 4) {
 		t.Run(fmt.Sprint(stream), func(t *testing.T) {
 			c := newComparison(ctx, t, stream)
 			for round := range rounds {

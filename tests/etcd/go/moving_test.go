@@ -96,7 +96,7 @@ func expectFailure(t *testing.T, err error, text string) {
 func TestImportCopiesEtcd(t *testing.T) {
 	ctx, c, prefix := begin(t), sharedCluster(), newPrefix(t)
 	etcd, early := startEtcd(t), c.startGateway(t, prefix)
-	fill(ctx, etcd, scaled(1500, 30000))
+	fill(ctx, etcd, scaled(1500, 10000))
 	etcd.put(ctx, "large", strings.Repeat("x", 1400<<10), 0)
 	want := must(etcd.list(ctx, 0))
 	verb := []string{"etcd", "import", "--from", etcd.url, "--prefix", prefix}

@@ -192,6 +192,19 @@ func TestDeletionAtTheCompactedRevisionIsWatched(t *testing.T) {
 	expect(t, "delete events", c.outcomes["delete event"], 1)
 }
 
+// etcd does not count a deletion without an end when it looks for duplicate keys.
+func TestKeyWrittenTwiceInARevisionIsWatched(t *testing.T) {
+	c := newComparison(begin(t), t, 0)
+	c.put(&pb.PutRequest{Key: []byte("a"), Value: []byte("old")})
+	watches := c.openWatches()
+	watches.create(&pb.WatchCreateRequest{Key: []byte("a"), RangeEnd: []byte("c"), PrevKv: true})
+	deletion := &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: []byte("a"), RangeEnd: everything}}}
+	puts := []*pb.RequestOp{putOp(&pb.PutRequest{Key: []byte("a"), Value: []byte("new")}), putOp(&pb.PutRequest{Key: []byte("b")})}
+	c.txn(&pb.TxnRequest{Success: append(puts, deletion)})
+	watches.close()
+	expect(t, "delete events of both watchers", c.outcomes["delete event"], 4)
+}
+
 // etcd's clients cancel a watcher after the server has reported it as compacted.
 func TestCancelOfACompactedWatcherGetsEtcdsAnswer(t *testing.T) {
 	c := newComparison(begin(t), t, 0)
