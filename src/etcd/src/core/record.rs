@@ -222,6 +222,17 @@ impl Record {
         self.events.iter().flat_map(rows_of).chain(self.rows.iter().cloned())
     }
 
+    /// What the key of an event had at the previous revision. A transaction may put a key and then
+    /// delete it.
+    pub(super) fn value_before(&self, event: &Event) -> Option<KeyValue> {
+        let (previous, revision) = (event.prev_kv.as_ref()?, event.revision());
+        if previous.mod_revision < revision {
+            return Some(previous.clone());
+        }
+        let key = KeyRange::new(&previous.key, &Bytes::new());
+        self.events_in(&key).find(|own| own.revision() == revision)?.prev_kv.clone()
+    }
+
     /// The events of some keys, in their order in the record.
     pub(super) fn events_in(&self, range: &KeyRange) -> impl Iterator<Item = &Event> {
         let by_key = self.by_key.get_or_init(|| {

@@ -5,6 +5,7 @@
 //! the order in which they are made, so a progress response never overtakes an event.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::repeat;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,7 +44,11 @@ impl Watcher {
     /// also within one if the client joins fragments.
     fn take(&mut self, id: i64, step: &Step, part_bytes: usize) -> Vec<WatchResponse> {
         let (mut responses, mut bytes) = (Vec::<WatchResponse>::new(), part_bytes);
-        for event in step.records.iter().flat_map(|record| record.events_in(&self.range)) {
+        let events = step
+            .records
+            .iter()
+            .flat_map(|record| record.events_in(&self.range).zip(repeat(record)));
+        for (event, record) in events {
             let filter = if event.is_delete { Filter::NoDelete } else { Filter::NoPut };
             if event.revision() < self.next_revision
                 || self.request.filters.contains(&filter.into())
@@ -58,7 +63,7 @@ impl Watcher {
                 bytes = 0;
             }
             let has_previous = self.request.prev_kv && event.revision() > self.compacted;
-            let prev_kv = event.prev_kv.as_ref().filter(|_| has_previous).cloned();
+            let prev_kv = has_previous.then(|| record.value_before(event)).flatten();
             let event = Event { is_delete: event.is_delete, kv: event.kv.clone(), prev_kv };
             bytes += event.encoded_len();
             let last = responses.last_mut().expect("there is a response");
