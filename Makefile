@@ -75,7 +75,9 @@ test: planted-apply deps ## every test: units, stages, real processes, simulator
 	@# Downloads run beside the compiler. JuiceFS mostly waits, and the peers compile at low priority.
 	$(MAKE) $(TWO_JOBS) workspace-tests-build test-tools
 	$(MAKE) $(TWO_JOBS) workspace-tests juicefs peers-build
-	$(MAKE) $(TWO_JOBS) containers watching examples clients etcd $(PEERS) some-seeds bench-programs-test
+	$(MAKE) $(TWO_JOBS) containers watching examples clients $(PEERS) some-seeds bench-programs-test
+	@# These tests run many clusters side by side, and leave no processor for others.
+	$(MAKE) $(TWO_JOBS) etcd
 
 .PHONY: workspace-tests-build test-tools workspace-tests peers-build published-client-build some-seeds
 # Without MAKEFLAGS, cargo uses all cores and not only the two jobs of make.

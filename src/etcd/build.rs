@@ -1,4 +1,4 @@
-//! Generates the messages and services of `proto/etcd.proto`, and their descriptors.
+//! Generates the messages and services of the folder `proto`, and their descriptors.
 
 use std::path::PathBuf;
 use std::{env, fs};
@@ -7,7 +7,7 @@ use protox::prost::Message as _;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto");
-    let descriptors = protox::compile(["etcd.proto"], ["proto"])?;
+    let descriptors = protox::compile(["etcd.proto", "election.proto", "lock.proto"], ["proto"])?;
     let out_dir = PathBuf::from(env::var("OUT_DIR")?);
     fs::write(out_dir.join("descriptors.bin"), descriptors.encode_to_vec())?;
     tonic_prost_build::configure()

@@ -102,6 +102,12 @@ impl Source {
             text if text == crate::core::Error::Compacted.to_string() => {
                 "it was compacted during the import: stop what compacts it, and import again"
             }
+            "etcdserver: user name is empty" => {
+                "it requires authentication: disable that, or use a certificate of the user root"
+            }
+            text if text == "transport error" || text.starts_with("h2 protocol error") => {
+                &format!("{text}; is this its address for clients, and does it need TLS?")
+            }
             text => text,
         };
         Error::Source { address: self.address.clone(), reason: reason.to_owned() }
@@ -110,6 +116,13 @@ impl Source {
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
         let mut kv = KvClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX);
         Ok(kv.range(request).await.map_err(|status| self.failed(&status))?.into_inner())
+    }
+
+    async fn lease_ids(&self) -> Result<Vec<i64>, Error> {
+        let mut client =
+            LeaseClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX);
+        let listed = client.lease_leases(Empty {}).await.map_err(|status| self.failed(&status))?;
+        Ok(listed.into_inner().leases.iter().map(|lease| lease.id).collect())
     }
 
     async fn revision(&self) -> Result<i64, Error> {
@@ -121,10 +134,8 @@ impl Source {
     /// The leases that exist now, and those of `used`. One that has ended meanwhile has no time
     /// left, so its keys are deleted soon after the import.
     async fn leases(&self, mut used: BTreeSet<i64>) -> Result<Vec<ImportedLease>, Error> {
-        let client = LeaseClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX);
-        let listed = client.clone().lease_leases(Empty {}).await;
-        let listed = listed.map_err(|status| self.failed(&status))?.into_inner().leases;
-        used.extend(listed.iter().map(|lease| lease.id));
+        let client = LeaseClient::new(self.channel.clone());
+        used.extend(self.lease_ids().await?);
         let read = async |id| {
             let found =
                 client.clone().lease_time_to_live(TimeToLiveRequest { id, keys: false }).await;
@@ -146,8 +157,9 @@ pub async fn import(
 ) -> Result<ImportReport, Error> {
     let copy = async |gateway: &Gateway| {
         let write = |step| gateway.write(Request::Import(step));
-        // The source must answer before the prefix is marked.
+        // A wrong source must fail before the prefix is marked. A scheduler answers only the first.
         source.revision().await?;
+        source.lease_ids().await?;
         let run = cluster::random().max(1);
         write(Import::Begin { run }).await?;
         let mut report =

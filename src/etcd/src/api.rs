@@ -1,8 +1,19 @@
-//! The messages and services that are generated from `src/etcd/proto/etcd.proto`.
+//! The messages and services that are generated from `src/etcd/proto`.
 #![allow(unused_qualifications, unreachable_pub, clippy::all, clippy::too_many_lines)]
 #![allow(rustdoc::all)]
 
 include!(concat!(env!("OUT_DIR"), "/etcdserverpb.rs"));
+
+// The other packages call this one by its protobuf name.
+use crate::api as etcdserverpb;
+
+pub mod election {
+    include!(concat!(env!("OUT_DIR"), "/v3electionpb.rs"));
+}
+
+pub mod lock {
+    include!(concat!(env!("OUT_DIR"), "/v3lockpb.rs"));
+}
 
 pub use self::request_op::Op;
 pub use self::response_op::Answer;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{Client, Pair, ScanOptions, TxnOptions};
+use client::{Client, Pair, ScanOptions, Settings, TxnOptions};
 use futures::future::BoxFuture;
 use tokio::sync::RwLock;
 use tokio::time::Instant;
@@ -124,6 +124,11 @@ impl Transaction for Running {
     fn commit(&self, rows: Vec<Row>) -> BoxFuture<'_, Result> {
         Box::pin(async move {
             let mut txn = self.txn.write().await.take().expect(NOT_COMMITTED);
+            // A large transaction that timed out would be repeated for ever.
+            let bytes =
+                rows.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len));
+            let mib = (bytes.sum::<usize>() + 256 * rows.len()) >> 20;
+            txn.set_budget(Settings::default().budget + Duration::from_secs(mib as u64));
             for (key, value) in rows {
                 match value {
                     Some(value) => txn.put(self.absolute(&key), value).await?,

@@ -58,7 +58,10 @@ pub(crate) fn create(
     let issuer = authority(dir)?;
     for name in holders {
         let SecurityConfig { cert_path, key_path, .. } = config(dir, name);
-        let is_server = HOLDERS[..2].contains(name) || gateways.contains(name);
+        // The certificate of a gateway stays one, however it is renewed.
+        let earlier = CertificateInfo::from_pem(read(&cert_path)?.unwrap_or_default().as_bytes());
+        let was_gateway = !HOLDERS.contains(name) && earlier.is_ok_and(|chain| chain[0].for_server);
+        let is_server = HOLDERS[..2].contains(name) || gateways.contains(name) || was_gateway;
         let hosts = if is_server { all_hosts(&cert_path, hosts)? } else { Vec::new() };
         let mut params = params(name, hosts, days)?;
         params.is_ca = IsCa::ExplicitNoCa;

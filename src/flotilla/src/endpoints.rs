@@ -62,6 +62,13 @@ pub(crate) fn pin_playground(options: &mut GlobalOptions) {
 /// cause is that only a store is running, such as one started with `--standalone`.
 pub(crate) async fn advice(given: &[String], security: &Security) -> String {
     for address in discover(given) {
+        let metrics = security.get(&address, "/metrics").await.unwrap_or_default();
+        if metrics.contains("\nflotilla_etcd_") {
+            return format!(
+                "{address} is a gateway for etcd's clients, but commands connect to a scheduler \
+                 (--endpoints)"
+            );
+        }
         if is_store(&address, security).await {
             return format!(
                 "{address} is a store, but commands connect to a scheduler (--endpoints). A store \
@@ -69,7 +76,6 @@ pub(crate) async fn advice(given: &[String], security: &Security) -> String {
                  `flotilla playground --stores 1` runs a single store that can"
             );
         }
-        let metrics = security.get(&address, "/metrics").await.unwrap_or_default();
         if metrics.lines().any(|line| line == "flotilla_scheduler_has_leader 0") {
             return format!(
                 "the scheduler at {address} runs, but has no leader: start a majority of the \

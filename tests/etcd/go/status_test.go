@@ -18,7 +18,7 @@ func TestUnservedCallsAreRefusedByName(t *testing.T) {
 	ctx := begin(t)
 	gateway := sharedCluster().startGateway(t, newPrefix(t))
 	for _, method := range []string{
-		"Auth/AuthEnable", "Auth/Authenticate", "Auth/UserAdd", "Cluster/MemberAdd", "Cluster/MemberRemove",
+		"Auth/AuthEnable", "Auth/UserAdd", "Cluster/MemberAdd", "Cluster/MemberRemove",
 		"Maintenance/Defragment", "Maintenance/HashKV", "Maintenance/MoveLeader",
 	} {
 		err := gateway.conn.Invoke(ctx, "/etcdserverpb."+method, &emptypb.Empty{}, &emptypb.Empty{})

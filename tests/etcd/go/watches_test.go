@@ -5,11 +5,14 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
 )
 
 // allWatchers is the id in the answer to a progress request.
@@ -231,5 +234,29 @@ func TestQuietWatcherIsToldTheProgress(t *testing.T) {
 				t.Fatalf("at revision %d came %s", revision, shown{r})
 			}
 		}
+	}
+}
+
+// Other clients than this one stop the flow of a stream that their program does not read.
+func TestWatcherMayPauseForLongerThanOtherCallers(t *testing.T) {
+	ctx := begin(t)
+	gateway := sharedCluster().startGateway(t, newPrefix(t))
+	window := grpc.WithStaticStreamWindowSize(64 << 10)
+	conn := must(grpc.NewClient("passthrough:///"+strings.TrimPrefix(gateway.url, "http://"), window,
+		grpc.WithTransportCredentials(insecure.NewCredentials())))
+	defer conn.Close()
+	stream, _ := (&server{WatchClient: pb.NewWatchClient(conn)}).watch(ctx, &pb.WatchCreateRequest{Key: []byte("key")})
+	const puts = 60
+	for range puts {
+		gateway.put(ctx, "key", strings.Repeat("v", 100_000), 0)
+	}
+	// A connection whose other responses stay unread is closed after 10 to 20 seconds.
+	time.Sleep(22 * time.Second)
+	for events := 0; events < puts; {
+		response, err := stream.Recv()
+		if err != nil {
+			t.Fatalf("after %d events: %v", events, err)
+		}
+		events += len(response.Events)
 	}
 }

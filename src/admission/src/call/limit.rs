@@ -101,7 +101,7 @@ where
                 response = not_found();
             }
             let Some(exceeded) = call.refusal() else {
-                return Ok(ResponseBody::wrap(response, call, method.framing));
+                return Ok(ResponseBody::wrap(response, call, method));
             };
             if exceeded == Exceeded::Memory {
                 Box::pin(call.prepare_retry()).await;

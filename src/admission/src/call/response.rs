@@ -16,7 +16,7 @@ use tonic::body::Body;
 use tonic::codegen::http::{self, HeaderMap};
 
 use super::Call;
-use super::schema::Framing;
+use super::schema::{Framing, Method};
 use crate::account::memory::{LARGE_BYTES, Reservation};
 
 /// A frame takes this much in the queue of a connection, besides its data.
@@ -41,6 +41,7 @@ pub(crate) struct ResponseBody {
     body: Body,
     call: Arc<Call>,
     framing: Framing,
+    may_pause: bool,
     /// The memory of the result until it is encoded. On a stream it counts tonic's buffer, which
     /// keeps the size of the largest message.
     memory: Option<Reservation>,
@@ -50,14 +51,14 @@ impl ResponseBody {
     pub(crate) fn wrap(
         mut response: http::Response<Body>,
         call: Arc<Call>,
-        framing: Framing,
+        Method { framing, may_pause, .. }: Method,
     ) -> http::Response<Body> {
         if let Some(body) = response.extensions_mut().remove::<Arc<Mutex<Body>>>() {
             *response.body_mut() = std::mem::take(&mut *body.lock());
         }
         let memory =
             response.extensions_mut().remove::<Arc<Reservation>>().and_then(Arc::into_inner);
-        response.map(|body| Body::new(ResponseBody { body, call, framing, memory }))
+        response.map(|body| Body::new(ResponseBody { body, call, framing, may_pause, memory }))
     }
 
     fn count(&mut self, data: Bytes) -> Bytes {
@@ -73,8 +74,9 @@ impl ResponseBody {
             Framing::Batches | Framing::Unary | Framing::Opaque => {}
         }
         memory.resize(bytes + FRAME_BYTES);
-        self.call.traffic.add_unsent(data.len());
-        Bytes::from_owner(Unsent { data, call: Some(self.call.clone()), _memory: memory })
+        let call = (!self.may_pause).then(|| self.call.clone());
+        call.iter().for_each(|call| call.traffic.add_unsent(data.len()));
+        Bytes::from_owner(Unsent { data, call, _memory: memory })
     }
 }
 

@@ -52,6 +52,8 @@ pub(crate) struct Method {
     pub(crate) is_raft: bool,
     /// Whether each message has many requests.
     pub(crate) has_batches: bool,
+    /// Whether its caller may leave the responses unread, as etcd allows for its watches.
+    pub(crate) may_pause: bool,
     /// Index of the request's type.
     input: Option<usize>,
     /// The types of the method's schema.
@@ -64,7 +66,14 @@ impl Method {
             // The requests for health and reflection have no lists.
             let framing =
                 if path.starts_with("/grpc.") { Framing::Stream } else { Framing::Opaque };
-            Method { framing, is_raft: false, has_batches: false, input: None, types: &[] }
+            Method {
+                framing,
+                is_raft: false,
+                has_batches: false,
+                may_pause: false,
+                input: None,
+                types: &[],
+            }
         });
         Method { types: &schema.types, ..method }
     }
@@ -184,8 +193,11 @@ impl Schema {
                     let input = descriptors.index(method.input_type());
                     let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
                     let has_batches = framing == Framing::Batches;
-                    methods
-                        .insert(path, Method { framing, is_raft, has_batches, input, types: &[] });
+                    let may_pause = matches!(method.name(), "Watch" | "Observe");
+                    methods.insert(
+                        path,
+                        Method { framing, is_raft, has_batches, may_pause, input, types: &[] },
+                    );
                 }
             }
         }

@@ -18,6 +18,10 @@ use super::view::{Base, View};
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 /// The pause while less than `Limits::apply_weight` is waiting.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// One transaction applies this many times `Limits::apply_weight`, or one record.
+const STEP_FACTOR: u64 = 4;
+/// The pause while more than that is waiting for another gateway.
+const BACKLOG_PAUSE: Duration = Duration::from_millis(30);
 /// An idle gateway renews its base, so that garbage collection need not wait for it.
 const IDLE_PAUSE: Duration = Duration::from_secs(2);
 /// The gateway that wrote the oldest waiting record applies it. After this time any other does.
@@ -70,6 +74,12 @@ impl Applier {
             _ = views.wait_for(|view| view.head != view.base.applied) => {}
             () = store.sleep(IDLE_PAUSE) => return,
         }
+        // After one transaction of another gateway, the oldest record may be of this one.
+        let is_piling_up = async {
+            let weight = self.applied.log_weight + STEP_FACTOR * limits.apply_weight;
+            drop(view.subscribe().wait_for(|view| view.head.log_weight > weight).await);
+            store.sleep(BACKLOG_PAUSE).await;
+        };
         let is_urgent = |view: &View| {
             let oldest = view.records_after(&self.applied).next();
             let is_own = oldest.is_some_and(|record| record.head.writer == *writer);
@@ -79,6 +89,7 @@ impl Applier {
         tokio::select! {
             biased;
             _ = views.wait_for(is_urgent) => {}
+            () = is_piling_up => {}
             () = store.sleep(PAUSE_MAX) => {}
         }
     }
@@ -89,7 +100,7 @@ impl Applier {
         if base.applied != self.applied {
             return Ok(());
         }
-        let weight_max = base.applied.log_weight + 4 * self.tail.limits.apply_weight;
+        let weight_max = base.applied.log_weight + STEP_FACTOR * self.tail.limits.apply_weight;
         let (mut rows, mut last) = (BTreeMap::new(), base.applied);
         for record in view.records_after(&base.applied) {
             if record.head.log_weight > weight_max && last != base.applied {

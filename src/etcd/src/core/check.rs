@@ -1,14 +1,14 @@
 //! Checks a request before it is executed: its form as etcd does, and the rights of its caller.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use security::Rights;
 
 use super::error::{Error, Result};
-use super::keys::KeyRange;
+use super::keys::{KeyRange, successor};
 use super::limits::{KEY_BYTES_MAX, REQUEST_BYTES_MAX, TXN_OPS_MAX};
-use crate::api::{Op, RequestOp, SortOrder, SortTarget, TxnRequest};
+use crate::api::{DeleteRequest, Op, RequestOp, SortOrder, SortTarget, TxnRequest};
 
 pub(super) fn require(holds: bool, otherwise: Error) -> Result {
     if holds { Ok(()) } else { Err(otherwise) }
@@ -36,16 +36,17 @@ impl TxnRequest {
 impl Op {
     pub(super) fn check(&self, rights: &Rights) -> Result {
         self.check_form(TXN_OPS_MAX)?;
-        if let Op::Txn(txn) = self {
-            Writes::of(&txn.success).and(Writes::of(&txn.failure))?;
-        }
         let fits = !self.may_write() || self.encoded_len() <= REQUEST_BYTES_MAX;
         require(fits, Error::RequestTooLarge)?;
         let mut is_allowed = !(rights.read_only && self.may_write());
         if !rights.prefix.is_empty() {
             self.visit(&mut |range, _| is_allowed &= may_read(rights, &range));
         }
-        require(is_allowed, Error::PermissionDenied)
+        require(is_allowed, Error::PermissionDenied)?;
+        match self {
+            Op::Txn(txn) => Writes::of(&txn.success).and(Writes::of(&txn.failure)).map(drop),
+            _ => Ok(()),
+        }
     }
 
     fn check_form(&self, ops_max: usize) -> Result {
@@ -101,7 +102,8 @@ impl Op {
 #[derive(Default)]
 struct Writes<'a> {
     puts: BTreeSet<&'a Bytes>,
-    deletes: Vec<KeyRange>,
+    /// The starts and ends of ranges that do not overlap.
+    deletes: BTreeMap<Bytes, Bytes>,
 }
 
 impl<'a> Writes<'a> {
@@ -113,14 +115,20 @@ impl<'a> Writes<'a> {
             if let Op::Delete(delete) = op
                 && delete.range_end != b"\0"[..]
             {
-                writes.deletes.push(KeyRange::new(&delete.key, &delete.range_end));
+                let DeleteRequest { key, range_end, .. } = delete;
+                let end = if range_end.is_empty() { successor(key) } else { range_end.clone() };
+                writes.delete((key.clone(), end));
             }
         }
         for op in ops.clone() {
             if let Op::Txn(txn) = op {
                 let (success, failure) = (Writes::of(&txn.success)?, Writes::of(&txn.failure)?);
                 success.puts.union(&failure.puts).try_for_each(|key| writes.put(key))?;
-                writes.deletes.extend(success.deletes.into_iter().chain(failure.deletes));
+                success
+                    .deletes
+                    .into_iter()
+                    .chain(failure.deletes)
+                    .for_each(|own| writes.delete(own));
             }
         }
         for op in ops {
@@ -131,8 +139,23 @@ impl<'a> Writes<'a> {
         Ok(writes)
     }
 
+    fn delete(&mut self, (mut start, mut end): (Bytes, Bytes)) {
+        if start >= end {
+            return;
+        }
+        while let Some((other, _)) =
+            self.deletes.range::<Bytes, _>(..&end).next_back().filter(|own| *own.1 > start)
+        {
+            let other = other.clone();
+            end = end.max(self.deletes.remove(&other).expect("it was just found"));
+            start = start.min(other);
+        }
+        self.deletes.insert(start, end);
+    }
+
     fn put(&mut self, key: &'a Bytes) -> Result {
-        let is_deleted = self.deletes.iter().any(|range| range.contains(key));
+        let is_deleted =
+            self.deletes.range::<Bytes, _>(..=key).next_back().is_some_and(|(_, end)| key < end);
         require(self.puts.insert(key) && !is_deleted, Error::DuplicateKey)
     }
 }

@@ -86,8 +86,8 @@ impl Draft {
             return Ok(());
         }
         Err(Error::Limit(format!(
-            "the request changes more than {} MiB of keys and values, counting about 300 bytes \
-             more for each key: delete the range in parts",
+            "the request changes more than {} MiB of keys and values, counting each key twice \
+             and about 300 bytes more: delete the range in parts",
             self.change_weight_max >> 20
         )))
     }

@@ -41,6 +41,12 @@ pub enum Error {
     Timeout,
     #[error("etcdserver: server stopped")]
     Stopped,
+    /// The writer has stopped waiting for a read. No caller of the gateway sees this.
+    #[error("a region does not answer")]
+    Stalled,
+    /// A lock or an election has failed, in etcd's words.
+    #[error("{0}")]
+    Election(&'static str),
     /// The request exceeds a limit that etcd does not have.
     #[error("{0}")]
     Limit(String),
@@ -48,7 +54,7 @@ pub enum Error {
     Unsupported(String),
     #[error("an import has not finished; if it has failed, run `flotilla etcd import` again")]
     Importing,
-    #[error("the prefix has data of etcd's API already; an import needs an unused one")]
+    #[error("the prefix has data already; an import needs an unused one")]
     NotEmpty,
     #[error("the data under the gateway's prefix cannot be read: {0}")]
     Damaged(String),

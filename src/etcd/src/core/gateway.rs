@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join, try_join};
 use security::{Rights, Role};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::check::require;
 use super::draft::Draft;
@@ -18,9 +18,11 @@ use super::request::{Reply, Request, rows_of_op};
 use super::store::Store;
 use super::tail::{Counters, Tail};
 use super::view::View;
-use super::writer::{Pending, Writer};
+use super::writer::{Ended, Pending, Writer};
 use super::{lease, txn};
 use crate::api::{Answer, LeasesResponse, Op, RangeRequest, TimeToLiveRequest, TimeToLiveResponse};
+
+const LOG_READS_MAX: usize = 8;
 
 /// Clones share their state.
 #[derive(Clone)]
@@ -48,6 +50,7 @@ impl Gateway {
             view: tokio::sync::watch::Sender::new(view),
             committing: Default::default(),
             syncs,
+            log_reads: Semaphore::new(LOG_READS_MAX),
             counters: Counters::default(),
         });
         let gateway = Gateway { tail: Arc::clone(&tail), writes };
@@ -83,10 +86,34 @@ impl Gateway {
 
     /// Executes a request without checking rights. If the future is dropped, the request may or may
     /// not take effect.
-    pub async fn write(&self, request: Request) -> Result<Reply> {
-        let (reply, replied) = oneshot::channel();
-        self.writes.send(Pending { request, reply }).map_err(|_| Error::Stopped)?;
-        replied.await.map_err(|_| Error::Stopped)?
+    pub async fn write(&self, mut request: Request) -> Result<Reply> {
+        let mut is_rehearsed = false;
+        loop {
+            let (reply, replied) = oneshot::channel();
+            self.writes
+                .send(Pending { request, is_rehearsed, reply })
+                .map_err(|_| Error::Stopped)?;
+            request = match replied.await.map_err(|_| Error::Stopped)? {
+                Ended::Executed(outcome) => return outcome,
+                Ended::Deferred(request) => request,
+            };
+            Box::pin(self.rehearse(&request)).await?;
+            is_rehearsed = true;
+        }
+    }
+
+    /// Executes a request on a draft that is dropped. Fails if the cluster does not answer its reads.
+    async fn rehearse(&self, request: &Request) -> Result {
+        let (mut view, mut rows) = (self.tail.view(), Vec::new());
+        request.add_rows(&mut rows);
+        let rehearsal = async {
+            view.prefetch(&rows).await?;
+            request.execute(&mut Draft::new(view, self.tail.limits.change_weight_max)).await
+        };
+        match rehearsal.await {
+            Err(error @ Error::Cluster(_)) if !error.is_too_old() => Err(error),
+            _ => Ok(()),
+        }
     }
 
     /// Runs `read` on a view that has all acknowledged writes, with the timestamp of that view.

@@ -126,6 +126,16 @@ impl Position {
     }
 }
 
+/// If a key of the cluster is the summary of a record, returns the gateways' prefix and the range of
+/// their log.
+pub fn log_around(key: &[u8]) -> Option<(&[u8], (Bytes, Bytes))> {
+    let summary_bytes = FIRST_NUMBER_END + 17 + 1;
+    let (prefix, own) = key.split_at_checked(key.len().checked_sub(summary_bytes)?)?;
+    let is_summary = own.ends_with(&[b'/', SUMMARY]) && Position::of(own).ok()?.0.summary() == own;
+    let bound = |own: Bytes| Bytes::from([prefix, &own].concat());
+    is_summary.then(|| (prefix, (bound(LOG_START), bound(LOG_END))))
+}
+
 /// The keys that a request names.
 #[derive(Clone, Debug)]
 pub(super) struct KeyRange {

@@ -16,8 +16,10 @@ use crate::api::{Header, LeaseId, LeasesResponse, TimeToLiveRequest, TimeToLiveR
 /// etcd raises a shorter time to this, with its default election timeout.
 const TTL_SECONDS_MIN: i64 = 2;
 const TTL_SECONDS_MAX: i64 = 9_000_000_000;
-/// The keys of a revoked lease that are read with one request.
-const REVOKE_KEYS: usize = 64;
+/// The keys of a revoked lease are read in groups that grow to about this size.
+const REVOKE_BYTES: usize = 2 << 20;
+const REVOKE_KEYS_FIRST: usize = 16;
+const REVOKE_KEYS_MAX: usize = 4096;
 
 #[derive(Clone, Copy, Message)]
 pub(super) struct Lease {
@@ -94,10 +96,10 @@ pub(super) async fn revoke(draft: &mut Draft, id: i64, rights: &Rights) -> Resul
 /// Deletes a lease with its keys, or as many of them as one request may change.
 async fn end(draft: &mut Draft, id: i64, lease: Lease) -> Result<bool> {
     let mut attachments = draft.view.scan(keys::attachments(id), PAGE_PAIRS_FIRST);
-    let mut reader = draft.view.clone();
+    let (mut reader, mut group) = (draft.view.clone(), REVOKE_KEYS_FIRST);
     loop {
         let mut attached = Vec::new();
-        while attached.len() < REVOKE_KEYS
+        while attached.len() < group
             && let Some((row, _)) = attachments.next().await?
         {
             attached.push(keys::key_of_attachment(&row));
@@ -107,14 +109,18 @@ async fn end(draft: &mut Draft, id: i64, lease: Lease) -> Result<bool> {
             return Ok(true);
         }
         reader.prefetch(&attached.iter().map(|key| keys::value(key)).collect::<Vec<_>>()).await?;
+        let mut bytes = 1;
         for key in attached {
             if draft.is_half_full() {
                 replace(draft, id, Some(lease), Some(Lease::new(draft, 0, 0)));
                 return Ok(false);
             }
             let missing = || Error::Damaged(format!("the lease {id:x} has a key that is missing"));
-            draft.delete(reader.key_value(&key).await?.ok_or_else(missing)?)?;
+            let kv = reader.key_value(&key).await?.ok_or_else(missing)?;
+            bytes += kv.encoded_len();
+            draft.delete(kv)?;
         }
+        group = (REVOKE_BYTES * group / bytes).clamp(1, REVOKE_KEYS_MAX.min(4 * group));
     }
 }
 

@@ -30,7 +30,7 @@ pub struct Limits {
     pub history_weight: u64,
     /// The weight of the rows that are cached.
     pub cache_weight: u64,
-    /// A watch reads about this weight of the log before it attends to its other requests.
+    /// One step of a watch reads about this weight of the log, and keeps an eighth at most.
     pub watch_step_weight: u64,
     /// One transaction of the trim looks at this many keys.
     pub trim_keys: usize,

@@ -25,44 +25,64 @@ struct Announcement {
     member: Member,
     #[prost(uint64, tag = 2)]
     unix_ms: u64,
+    /// A restore brings the rows of another cluster's gateways.
+    #[prost(uint64, tag = 3)]
+    cluster_id: u64,
 }
 
-/// Returns each member, and whether it is running.
-async fn read(txn: &Arc<dyn Transaction>) -> Result<Vec<(Member, bool)>> {
-    let (mut scanner, mut found) =
-        (Scanner::new(txn, keys::all('m'), PAGE_PAIRS_FIRST), Vec::new());
-    while let Some((key, value)) = scanner.next().await? {
-        let Announcement { member, unix_ms } = decode(&key, value)?;
-        found.push((member, physical_ms(txn.timestamp()).abs_diff(unix_ms) < SILENCE_MS_MAX));
+/// One gateway's place among the members.
+pub struct Membership {
+    pub gateway: Gateway,
+    pub own: Member,
+    pub cluster_id: u64,
+}
+
+impl Membership {
+    /// Returns the other gateways that run, and those that do not.
+    async fn others(&self, txn: &Arc<dyn Transaction>) -> Result<[Vec<Member>; 2]> {
+        let mut scanner = Scanner::new(txn, keys::all('m'), PAGE_PAIRS_FIRST);
+        let mut found = [Vec::new(), Vec::new()];
+        while let Some((key, value)) = scanner.next().await? {
+            let Announcement { member, unix_ms, cluster_id } = decode(&key, value)?;
+            let is_silent = physical_ms(txn.timestamp()).abs_diff(unix_ms) >= SILENCE_MS_MAX;
+            if member.id != self.own.id {
+                found[usize::from(is_silent || cluster_id != self.cluster_id)].push(member);
+            }
+        }
+        Ok(found)
     }
-    Ok(found)
-}
 
-/// The running gateways by their ids. `own` is among them.
-pub async fn members(gateway: &Gateway, own: &Member) -> Result<Vec<Member>> {
-    let all = read(&gateway.tail.store.begin().await?).await?.into_iter();
-    let others = all.filter(|(member, runs)| *runs && member.id != own.id);
-    let mut members: Vec<Member> = others.map(|(member, _)| member).chain([own.clone()]).collect();
-    members.sort_by_key(|member| member.id);
-    Ok(members)
-}
+    /// The running gateways by their ids, with this one.
+    pub async fn list(&self) -> Result<Vec<Member>> {
+        let [mut members, _] = self.others(&self.gateway.tail.store.begin().await?).await?;
+        members.push(self.own.clone());
+        members.sort_by_key(|member| member.id);
+        Ok(members)
+    }
 
-/// Keeps a gateway among the members. Never ends.
-pub async fn announce(gateway: Gateway, own: Member, log: Logger) {
-    let (store, mut status) = (&gateway.tail.store, Status::new("listing this gateway", &log));
-    let renew = async || {
-        let txn = store.begin().await?;
-        let silent = read(&txn).await?.into_iter().filter(|(_, runs)| !runs);
-        let mut rows: Vec<_> = silent.map(|(member, _)| (keys::member(member.id), None)).collect();
-        let new = Announcement { member: own.clone(), unix_ms: physical_ms(txn.timestamp()) };
-        rows.push((keys::member(own.id), Some(new.encode_to_vec().into())));
+    /// Keeps the gateway among the members. Never ends.
+    pub async fn announce(&self, log: &Logger) {
+        let mut status = Status::new("listing this gateway", log);
+        loop {
+            match self.write(true).await {
+                Err(error) if error.is_conflict() => continue,
+                outcome => status.report(outcome),
+            };
+            self.gateway.tail.store.sleep(RENEW_INTERVAL).await;
+        }
+    }
+
+    pub async fn leave(&self) -> Result {
+        self.write(false).await
+    }
+
+    async fn write(&self, is_running: bool) -> Result {
+        let txn = self.gateway.tail.store.begin().await?;
+        let [_, gone] = self.others(&txn).await?;
+        let mut rows: Vec<_> = gone.iter().map(|member| (keys::member(member.id), None)).collect();
+        let (member, unix_ms) = (self.own.clone(), physical_ms(txn.timestamp()));
+        let own = Announcement { member, unix_ms, cluster_id: self.cluster_id };
+        rows.push((keys::member(self.own.id), is_running.then(|| own.encode_to_vec().into())));
         txn.commit(rows).await
-    };
-    loop {
-        match renew().await {
-            Err(error) if error.is_conflict() => continue,
-            outcome => status.report(outcome),
-        };
-        store.sleep(RENEW_INTERVAL).await;
     }
 }

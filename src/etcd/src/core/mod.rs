@@ -4,8 +4,8 @@
 //! # The log
 //! A gateway executes the waiting writes one after another (`draft`), and commits their effects as
 //! the next `record` of a log (`writer`). Of two gateways that commit the same record, one gets a
-//! conflict, and executes its writes again (`turns`). A record lies in one region, so its commit has one
-//! phase, and a gateway that dies leaves no lock.
+//! conflict, and executes its writes again (`turns`). A record lies in one region, so up to 6 MiB
+//! its commit has one phase, and a gateway that dies leaves no lock.
 //!
 //! The state is kept in rows (`keys`), to which the log is applied later and in bulk (`apply`). A
 //! `view` is a snapshot of those rows together with the records after it, which every gateway holds
@@ -43,8 +43,9 @@ mod writer;
 
 pub use self::error::{Error, Result};
 pub use self::gateway::Gateway;
+pub use self::keys::log_around;
 pub use self::limits::{KEY_BYTES_MAX, Limits, REQUEST_BYTES_MAX};
-pub use self::members::{announce, members};
+pub use self::members::Membership;
 pub use self::range::RangeReader;
 pub use self::record::Head;
 pub use self::request::{Import, ImportedLease, Reply, Request};

@@ -1,8 +1,9 @@
 //! Reads a range of keys, at the newest revision or at an older one.
 
 use std::cmp::Ordering;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use prost::Message;
 
 use super::error::{Error, Result};
@@ -13,8 +14,8 @@ use super::store::PAGE_PAIRS_FIRST;
 use super::view::{Cursor, View, key_value};
 use crate::api::{Event, Header, KeyValue, RangeRequest, RangeResponse, SortOrder, SortTarget};
 
-/// A sorted result with a limit is cut to that limit whenever it has this many more keys.
-const SURPLUS_KEYS_MAX: usize = 1024;
+/// A sorted result with a limit is cut to that limit whenever it has doubled, and grown by this.
+const SURPLUS_BYTES: usize = 256 << 10;
 
 /// Reads the keys of a range in their order.
 pub(super) enum KeyCursor {
@@ -60,19 +61,33 @@ impl KeyCursor {
 
 /// The view of a range at an older revision: each key has what the first later event replaced.
 /// `unlogged` are the events of the view that are in no record yet.
-async fn undo(view: &View, unlogged: &[Event], range: &KeyRange, revision: i64) -> Result<View> {
-    let (mut old, mut undone) = (view.clone(), BTreeSet::new());
+async fn undo(view: &View, unlogged: &[Event], request: &RangeRequest) -> Result<View> {
+    let (mut old, range, mut undone) = (view.clone(), request.keys(), BTreeSet::new());
     old.add_layer();
+    // Only the first keys keep their values in memory: as many as the request can read.
+    let (mut whole, mut bytes) = (BTreeMap::new(), 0);
     let mut take = |event: &Event| {
-        if event.revision() > revision && undone.insert(event.key().to_vec()) {
-            old.set(value_row(event.key(), event.prev_kv.as_ref()));
+        if event.revision() <= request.revision || !undone.insert(event.key().to_vec()) {
+            return Ok(());
         }
+        old.set(value_row(event.key(), event.prev_kv.as_ref()));
+        if let Some(kv) = &event.prev_kv {
+            let bare = KeyValue { key: Bytes::new(), value: Bytes::new(), ..*kv };
+            whole.insert(kv.key.to_vec(), (bare, kv.value.len()));
+            bytes += kv.value.len();
+        }
+        if whole.len() > request.values_max() {
+            let (key, (bare, value_bytes)) = whole.pop_last().expect("it is not empty");
+            old.set(value_row(&key, Some(&bare)));
+            bytes -= value_bytes;
+        }
+        check_result(bytes)
     };
-    let mut history = view.history(revision + 1).await?;
+    let mut history = view.history(request.revision + 1).await?;
     while let Some(record) = history.next().await? {
-        record.events_in(range).for_each(&mut take);
+        record.events_in(&range).try_for_each(&mut take)?;
     }
-    unlogged.iter().filter(|event| range.contains(event.key())).for_each(take);
+    unlogged.iter().filter(|event| range.contains(event.key())).try_for_each(take)?;
     Ok(old)
 }
 
@@ -96,6 +111,16 @@ impl RangeRequest {
 
     fn limit(&self) -> usize {
         usize::try_from(self.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX)
+    }
+
+    /// The number of keys, from the first one on, whose values may matter.
+    fn values_max(&self) -> usize {
+        match self.sort_target() {
+            _ if self.count_only => 0,
+            target if self.keys_only && target != SortTarget::ByValue => 0,
+            _ if self.reads_in_order() => self.limit().saturating_add(1),
+            _ => usize::MAX,
+        }
     }
 
     fn admits(&self, kv: &KeyValue) -> bool {
@@ -143,8 +168,8 @@ impl RangeReader {
                 KeyCursor::new(view, &range, expected).await?
             }
             revision if revision < head.compacted => return Err(Error::Compacted),
-            revision => {
-                let old = Box::pin(undo(view, unlogged, &range, revision)).await?;
+            _ => {
+                let old = Box::pin(undo(view, unlogged, request)).await?;
                 KeyCursor::new(&old, &range, expected).await?
             }
         };
@@ -161,7 +186,7 @@ impl RangeReader {
         // etcd takes these from its index, which has neither values nor leases.
         if self.request.keys_only && self.request.sort_target() != SortTarget::ByValue {
             let key = kv.key.to_vec().into();
-            kv = KeyValue { key, value: Default::default(), lease: 0, ..kv };
+            kv = KeyValue { key, value: Bytes::new(), lease: 0, ..kv };
         }
         Ok(Some(kv))
     }
@@ -178,7 +203,7 @@ impl RangeReader {
     pub(super) async fn collect(mut self) -> Result<RangeResponse> {
         let limit = self.request.limit();
         let keys_max = if self.request.reads_in_order() { limit } else { usize::MAX };
-        let (mut kvs, mut admitted, mut bytes) = (Vec::new(), 0, 0);
+        let (mut kvs, mut admitted, mut bytes, mut kept_bytes) = (Vec::new(), 0, 0, 0);
         while let Some(kv) = self.next(keys_max.saturating_add(1)).await? {
             if !self.request.admits(&kv) {
                 continue;
@@ -186,10 +211,11 @@ impl RangeReader {
             admitted += 1;
             bytes += kv.encoded_len();
             kvs.push(kv);
-            if kvs.len() > limit.saturating_mul(2).saturating_add(SURPLUS_KEYS_MAX) {
+            if kvs.len() > limit && bytes > RESULT_BYTES_MAX.min(2 * kept_bytes + SURPLUS_BYTES) {
                 kvs.sort_by(|a, b| self.request.order(a, b));
                 kvs.truncate(limit);
                 bytes = kvs.iter().map(Message::encoded_len).sum();
+                kept_bytes = bytes;
             }
             check_result(bytes)?;
         }

@@ -10,7 +10,7 @@ use prost::Message;
 
 use super::error::{Error, Result};
 use super::keys::{self, EVENTS, KeyRange, LOG_START, PRESENT, Position, ROWS, SUMMARY};
-use super::store::{PAGE_PAIRS_FIRST, Row, Scanner, Transaction, decode};
+use super::store::{Row, Scanner, Transaction, decode};
 use crate::api::{Event, KeyValue};
 
 /// The format of all data under a prefix. A gateway refuses a higher one.
@@ -18,6 +18,8 @@ const FORMAT: u32 = 1;
 /// What a row weighs beyond its bytes. An event counts once for each row that it may change.
 const ITEM_WEIGHT: u64 = 256;
 const RECORD_WEIGHT: u64 = 1024;
+/// The first page of a scan of the log, whose values may be large.
+const LOG_PAIRS_FIRST: u64 = 8;
 /// The lease clock advances by at most this much from one record to the next. So an outage, or a
 /// jump of the scheduler's clock, takes no more than this from a lease.
 const CLOCK_STEP_MS_MAX: u64 = 1_000;
@@ -253,7 +255,7 @@ pub(super) struct LogReader(Scanner);
 
 impl LogReader {
     pub(super) fn new(txn: &Arc<dyn Transaction>, from: Position, end: Bytes) -> LogReader {
-        LogReader(Scanner::new(txn, (from.start(), end), PAGE_PAIRS_FIRST))
+        LogReader(Scanner::new(txn, (from.start(), end), LOG_PAIRS_FIRST))
     }
 
     pub(super) async fn next(&mut self) -> Result<Option<Arc<Record>>> {

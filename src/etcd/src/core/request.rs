@@ -9,6 +9,7 @@ use super::draft::Draft;
 use super::error::{Error, Result};
 use super::keys::{self, KeyRange, PRESENT};
 use super::lease::{self, Lease};
+use super::limits::KEY_BYTES_MAX;
 use super::record::{Head, value_row};
 use super::store::PAGE_PAIRS_FIRST;
 use super::txn;
@@ -16,8 +17,8 @@ use crate::api::{Answer, KeyValue, Op};
 
 /// Revisions stay so far below the largest number that they cannot reach it by counting.
 const RAISED_REVISION_MAX: i64 = 1 << 62;
-/// An event has a value beside the one that replaces it, and is one value of a store.
-const IMPORTED_VALUE_BYTES_MAX: usize = 4 << 20;
+/// An event may have a key and its value twice, and is one value of a store.
+const IMPORTED_VALUE_BYTES_MAX: usize = proto::limits::VALUE_BYTES_MAX / 2 - 2 * KEY_BYTES_MAX;
 
 #[derive(Debug)]
 pub enum Request {
@@ -192,10 +193,14 @@ async fn import(draft: &mut Draft, step: &Import) -> Result<bool> {
     }
     match step {
         Import::Begin { run } => {
-            let is_unused = head.revision == 1 && head.leases == 0;
-            require(is_unused || head.is_importing(), Error::NotEmpty)?;
+            let is_repeated = head.is_importing();
+            require(is_repeated || head.revision == 1, Error::NotEmpty)?;
             (head.import, head.leases, head.keys, head.bytes) = (*run, 0, 0, 0);
-            return clear(draft).await;
+            let rows_before = draft.rows.len();
+            let is_clear = clear(draft).await?;
+            // Only an earlier import's rows may be deleted; others may belong to another program.
+            require(is_repeated || draft.rows.len() == rows_before, Error::NotEmpty)?;
+            return Ok(is_clear);
         }
         Import::Keys { kvs, .. } => {
             for kv in kvs {

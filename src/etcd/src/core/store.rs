@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::{Pair, ScanOptions};
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, Either, select};
 
 use super::error::{Error, Result};
 use super::keys::successor;
@@ -49,6 +49,43 @@ pub struct Page {
     /// Only the last page may be empty.
     pub pairs: Vec<Pair>,
     pub is_last: bool,
+}
+
+/// A transaction whose reads end with [`Error::Stalled`] after some time.
+pub(super) struct Impatient {
+    pub(super) txn: Arc<dyn Transaction>,
+    pub(super) store: Arc<dyn Store>,
+    pub(super) time: Duration,
+}
+
+impl Impatient {
+    fn limit<'a, T: 'a>(&self, read: BoxFuture<'a, Result<T>>) -> BoxFuture<'a, Result<T>> {
+        let end = self.store.sleep(self.time);
+        Box::pin(async move {
+            match select(read, end).await {
+                Either::Left((outcome, _)) => outcome,
+                Either::Right(_) => Err(Error::Stalled),
+            }
+        })
+    }
+}
+
+impl Transaction for Impatient {
+    fn timestamp(&self) -> u64 {
+        self.txn.timestamp()
+    }
+
+    fn get(&self, keys: Vec<Bytes>) -> BoxFuture<'_, Result<Vec<Pair>>> {
+        self.limit(self.txn.get(keys))
+    }
+
+    fn scan(&self, options: ScanOptions) -> BoxFuture<'_, Result<Page>> {
+        self.limit(self.txn.scan(options))
+    }
+
+    fn commit(&self, rows: Vec<Row>) -> BoxFuture<'_, Result> {
+        self.txn.commit(rows)
+    }
 }
 
 pub(super) fn decode<M: prost::Message + Default>(key: &[u8], value: Bytes) -> Result<M> {

@@ -1,11 +1,13 @@
 //! Follows the end of the log, and holds the newest view that a gateway knows.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::select;
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use super::error::{Error, Result};
 use super::keys::LOG_END;
@@ -13,6 +15,9 @@ use super::limits::Limits;
 use super::record::{Head, LogReader, Record};
 use super::store::{Store, Transaction};
 use super::view::{Base, View};
+
+/// Reads go on beside a commit that takes longer, as on a full disk.
+const COMMIT_WAIT_MAX: Duration = Duration::from_millis(20);
 
 /// A view that was the newest at a timestamp, or later.
 #[derive(Clone)]
@@ -55,6 +60,8 @@ pub(super) struct Tail {
     pub(super) syncs: mpsc::UnboundedSender<SyncRequest>,
     /// The time at which the end of the log was last read.
     pub(super) read_at: Mutex<Duration>,
+    /// Limits the watches that read the stored log at one time, and so their memory.
+    pub(super) log_reads: Semaphore,
     pub(super) counters: Counters,
 }
 
@@ -78,7 +85,9 @@ impl Tail {
     pub(super) async fn serve_syncs(&self, mut requests: mpsc::UnboundedReceiver<SyncRequest>) {
         let mut waiting = Vec::new();
         while requests.recv_many(&mut waiting, usize::MAX).await > 0 {
-            drop(self.committing.lock().await);
+            if self.committing.try_lock().is_err() {
+                select(pin!(self.committing.lock()), self.store.sleep(COMMIT_WAIT_MAX)).await;
+            }
             waiting.extend(std::iter::from_fn(|| requests.try_recv().ok()));
             let synced = self
                 .read_end(&[])

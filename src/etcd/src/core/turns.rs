@@ -13,11 +13,12 @@ use std::time::Duration;
 use prost::Message;
 
 pub(super) const SLOTS: usize = 8;
-/// A gateway asks for a turn when it has lost this often in a row.
+/// A gateway asks for a turn when it has lost this often in a row, or once with a long attempt.
 const LOSSES_MAX: u32 = 2;
+const LONG_ATTEMPT: Duration = Duration::from_millis(50);
 /// A turn lasts for this time and for three attempts like the last one.
 const TIME_MIN: Duration = Duration::from_millis(50);
-const TIME_MAX: Duration = Duration::from_secs(5);
+const TIME_MAX: Duration = Duration::from_secs(10);
 
 /// The value of a slot.
 #[derive(Clone, Copy, Message)]
@@ -52,13 +53,24 @@ pub(super) enum Decision {
 pub(super) struct Turns {
     /// The attempts in a row that another gateway's record has spoilt.
     pub(super) losses: u32,
-    /// The time of the last attempt that came as far as its commit.
-    pub(super) attempt_time: Duration,
+    /// Whether it may have a turn that it has not taken.
+    pub(super) has_asked: bool,
+    /// The time that the next attempt is expected to take.
+    attempt_time: Duration,
+    /// The part of the last attempt that was not the execution of its requests.
+    overhead: Duration,
     /// For each slot the last request that was first in line, and since when.
     first_since: [(u64, Duration); SLOTS],
 }
 
 impl Turns {
+    /// Takes the times of an attempt that came as far as its commit. One stall of the cluster must
+    /// not make the next turn long.
+    pub(super) fn note_attempt(&mut self, whole: Duration, execution: Duration) {
+        let earlier = std::mem::replace(&mut self.overhead, whole - execution);
+        self.attempt_time = execution + earlier.min(self.overhead);
+    }
+
     /// `bits` are those of the head, `writer` is this gateway, and `id` is a new timestamp.
     pub(super) fn decide(
         &mut self,
@@ -87,11 +99,13 @@ impl Turns {
             bits ^= 1 << slot;
         }
         let has_asked = waiting.iter().any(|slot| slots[*slot].writer == writer);
-        if !must_wait && (self.losses < LOSSES_MAX || free.is_empty()) {
+        let losses_max = if self.attempt_time < LONG_ATTEMPT { LOSSES_MAX } else { 1 };
+        if !must_wait && (self.losses < losses_max || free.is_empty()) {
             return Decision::Write { bits, has_turn: false };
         } else if has_asked || free.is_empty() {
             return Decision::Wait;
         }
+        self.has_asked = true;
         // Gateways that ask at the same time should choose different slots.
         let random = (id ^ writer).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
         let slot = free[random as usize % free.len()];

@@ -45,7 +45,8 @@ struct Layer {
 
 /// Rows that were read from a base in advance.
 pub(super) struct Prefetched {
-    base: Arc<Base>,
+    /// The timestamp of the base.
+    timestamp: u64,
     rows: BTreeMap<Bytes, Option<Bytes>>,
 }
 
@@ -74,7 +75,9 @@ impl View {
         while let Some(record) = log.next().await? {
             if record.head.position() != view.head.next_position() {
                 let sequence = view.head.sequence + 1;
-                return Err(Error::Damaged(format!("the log lacks its record {sequence}")));
+                return Err(Error::Damaged(format!(
+                    "the log lacks its record {sequence}; delete the prefix, and restore a backup"
+                )));
             }
             view.append(record);
         }
@@ -140,7 +143,11 @@ impl View {
     }
 
     fn fetched(&self, key: &Bytes) -> Option<&Option<Bytes>> {
-        self.prefetched.as_ref().filter(|own| Arc::ptr_eq(&own.base, &self.base))?.rows.get(key)
+        self.prefetched
+            .as_ref()
+            .filter(|own| own.timestamp == self.base.txn.timestamp())?
+            .rows
+            .get(key)
     }
 
     /// Returns a row, unless that needs a request.
@@ -163,7 +170,7 @@ impl View {
             self.cache.lock().add(self.base.applied.sequence, key, value.as_ref());
         }
         rows.extend(keys.iter().filter_map(|key| Some((key.clone(), self.fetched(key)?.clone()))));
-        self.prefetched = Some(Arc::new(Prefetched { base: Arc::clone(&self.base), rows }));
+        self.prefetched = Some(Arc::new(Prefetched { timestamp: self.base.txn.timestamp(), rows }));
         Ok(())
     }
 

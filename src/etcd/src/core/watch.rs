@@ -1,7 +1,7 @@
 //! One stream of the service `Watch`, with any number of watchers.
 //!
 //! A watcher is only a range and the next revision to send. Each step reads the log from there, in
-//! memory or in the cluster, so a slow client costs no buffer. All responses are sent by one task in
+//! memory or in the cluster, so a slow client holds only one step. All responses are sent by one task in
 //! the order in which they are made, so a progress response never overtakes an event.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +20,8 @@ use super::error::{Error, Result};
 use super::gateway::Gateway;
 use super::keys::KeyRange;
 use super::record::{Head, Record};
+use super::tail::Tail;
+use super::view::View;
 use crate::api::watch_create::Filter;
 use crate::api::watch_request::Kind;
 use crate::api::{Event, Header, WatchCreate, WatchRequest, WatchResponse};
@@ -28,6 +30,7 @@ use crate::api::{Event, Header, WatchCreate, WatchRequest, WatchResponse};
 const NO_WATCHER: i64 = -1;
 /// Bounds the memory and the time that one stream can take.
 const WATCHERS_MAX: usize = 100_000;
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 struct Watcher {
     range: KeyRange,
@@ -76,10 +79,67 @@ impl Watcher {
     }
 }
 
-/// Records that have all events from some revision up to `last_revision`.
+/// Records that have all wanted events from some revision up to `last_revision`.
 struct Step {
     records: Vec<Arc<Record>>,
     last_revision: i64,
+}
+
+impl Gateway {
+    /// Reads the log from `revision` on, at most up to `newest`, and keeps the records that have
+    /// events of the ranges.
+    async fn read_step(&self, revision: i64, newest: i64, ranges: &[&KeyRange]) -> Result<Step> {
+        let Tail { log_reads, limits, .. } = &*self.tail;
+        let is_stored = !self.tail.view.borrow().remembers(revision);
+        let _permit = if is_stored { log_reads.acquire().await.ok() } else { None };
+        let view = self.tail.view();
+        // A watcher that is only a moment behind survives a compaction, as it does in etcd.
+        if revision < view.head.compacted && !view.remembers(revision) {
+            return Err(Error::Compacted);
+        }
+        let (mut history, mut records) = (view.history(revision).await?, Vec::new());
+        let (mut read_weight, mut kept_weight) = (0, 0);
+        while let Some(record) = history.next().await? {
+            let last = record.events.last().map(Event::revision).filter(|last| *last >= revision);
+            let Some(last_revision) = last else { continue };
+            if last_revision > newest {
+                break;
+            }
+            read_weight += record.events_weight;
+            if ranges.iter().any(|range| record.events_in(range).next().is_some()) {
+                kept_weight += record.events_weight;
+                records.push(record);
+            }
+            // A client that reads slowly keeps the step alive.
+            if read_weight.max(8 * kept_weight) >= limits.watch_step_weight {
+                return Ok(Step { records, last_revision });
+            }
+        }
+        Ok(Step { records, last_revision: view.head.revision.clamp(revision - 1, newest) })
+    }
+
+    /// Waits for an event of some keys above the revision `after`. Returns its revision, or the
+    /// newest one if events were compacted before they were read.
+    pub async fn next_change(&self, key: &Bytes, range_end: &Bytes, mut after: i64) -> Result<i64> {
+        let (range, mut views) = (KeyRange::new(key, range_end), self.tail.view.subscribe());
+        loop {
+            let is_newer = |view: &View| view.head.revision > after;
+            let newest = views.wait_for(is_newer).await.map_err(|_| Error::Stopped)?.head.revision;
+            let step = match Box::pin(self.read_step(after + 1, newest, &[&range])).await {
+                Ok(step) => step,
+                Err(Error::Compacted) => return Ok(newest),
+                Err(error) => {
+                    Box::pin(self.tail.recover(error)).await?;
+                    continue;
+                }
+            };
+            let events = step.records.iter().flat_map(|record| record.events_in(&range));
+            match events.map(Event::revision).find(|revision| *revision > after) {
+                Some(revision) => return Ok(revision),
+                None => after = step.last_revision,
+            }
+        }
+    }
 }
 
 struct WatchStream<'a> {
@@ -139,6 +199,27 @@ impl WatchStream<'_> {
         self.responses.send(response).await.map_err(|_| Error::Stopped)
     }
 
+    async fn sync(&self) -> Result<Head> {
+        loop {
+            match self.gateway.sync().await {
+                Err(error) => self.outlast(error).await?,
+                synced => return synced,
+            }
+        }
+    }
+
+    /// Returns an error unless it may pass. Some clients do not create their watchers again after
+    /// the end of a stream.
+    async fn outlast(&self, error: Error) -> Result {
+        match Box::pin(self.gateway.tail.recover(error)).await {
+            Err(Error::Cluster(error)) if error.is_retryable() => {
+                self.gateway.tail.store.sleep(RETRY_PAUSE).await;
+                Ok(())
+            }
+            outcome => outcome,
+        }
+    }
+
     fn is_in_use(&self, id: i64) -> bool {
         self.watchers.contains_key(&id) || self.compacted.contains(&id)
     }
@@ -153,7 +234,7 @@ impl WatchStream<'_> {
                 self.send(WatchResponse { canceled: true, ..response }).await?;
             }
             Some(Kind::Progress(_)) => {
-                self.requested_progress = Some(self.gateway.sync().await?.revision);
+                self.requested_progress = Some(self.sync().await?.revision);
             }
             // etcd answers neither an unknown request nor an unknown id.
             Some(Kind::Cancel(_)) | None => {}
@@ -162,7 +243,7 @@ impl WatchStream<'_> {
     }
 
     async fn create(&mut self, mut request: WatchCreate) -> Result {
-        let head = self.gateway.sync().await?;
+        let head = self.sync().await?;
         // The copies do not keep the buffer of the stream alive.
         let key = if request.key.is_empty() { &b"\0"[..] } else { &request.key };
         (request.key, request.range_end) =
@@ -216,14 +297,24 @@ impl WatchStream<'_> {
     /// Takes one step for all watchers. Returns whether one of them needs another at once.
     async fn send_events(&mut self) -> Result<bool> {
         let tail = &self.gateway.tail;
+        // All steps end at the same revision, so that their watchers become one group.
         let newest = tail.head().revision;
+        // The revision goes back only if the data are replaced, and then events would be missed.
+        let is_ahead =
+            |own: &Watcher| own.next_revision > own.request.start_revision.max(newest + 1);
+        let ahead: Vec<i64> =
+            self.watchers.iter().filter(|own| is_ahead(own.1)).map(|own| *own.0).collect();
+        for id in ahead {
+            self.cancel(id, newest).await?;
+        }
         let mut groups = BTreeMap::<i64, BTreeSet<i64>>::new();
         for (id, watcher) in self.watchers.iter().filter(|(_, own)| own.next_revision <= newest) {
             groups.entry(watcher.next_revision).or_default().insert(*id);
         }
         let mut is_behind = false;
         for (revision, ids) in groups.into_iter().rev() {
-            let step = match Box::pin(self.read_step(revision, newest)).await {
+            let ranges: Vec<&KeyRange> = ids.iter().map(|id| &self.watchers[id].range).collect();
+            let step = match Box::pin(self.gateway.read_step(revision, newest, &ranges)).await {
                 Ok(step) => step,
                 Err(Error::Compacted) => {
                     for id in ids {
@@ -231,7 +322,7 @@ impl WatchStream<'_> {
                     }
                     continue;
                 }
-                Err(error) => return Box::pin(tail.recover(error)).await.map(|()| true),
+                Err(error) => return self.outlast(error).await.map(|()| true),
             };
             is_behind |= step.last_revision < newest;
             for id in ids {
@@ -242,29 +333,6 @@ impl WatchStream<'_> {
             }
         }
         Ok(is_behind)
-    }
-
-    /// All steps of a round end at the same revision, so that their watchers become one group.
-    async fn read_step(&self, revision: i64, newest: i64) -> Result<Step> {
-        let view = self.gateway.tail.view();
-        // A watcher that is only a moment behind survives a compaction, as it does in etcd.
-        if revision < view.head.compacted && !view.remembers(revision) {
-            return Err(Error::Compacted);
-        }
-        let (mut history, mut records, mut weight) = (view.history(revision).await?, Vec::new(), 0);
-        while let Some(record) = history.next().await? {
-            let last = record.events.last().map(Event::revision).filter(|last| *last >= revision);
-            let Some(last_revision) = last else { continue };
-            if last_revision > newest {
-                break;
-            }
-            weight += record.events_weight;
-            records.push(record);
-            if weight >= self.gateway.tail.limits.watch_step_weight {
-                return Ok(Step { records, last_revision });
-            }
-        }
-        Ok(Step { records, last_revision: view.head.revision.clamp(revision - 1, newest) })
     }
 
     /// Answers once all watchers have reached one revision. As in etcd, there is no answer without

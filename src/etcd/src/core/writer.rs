@@ -1,4 +1,8 @@
 //! Executes the waiting writes in batches, and commits each batch as the next record.
+//!
+//! The writer does not wait long for a read: behind a write to a region without a majority, all
+//! others would time out, and leases would expire. It defers such a request. The caller then tries
+//! the reads by itself, and sends the request again when they have succeeded.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,21 +18,43 @@ use super::error::{Error, Result};
 use super::keys;
 use super::record::{self, Record};
 use super::request::{Outcome, Reply, Request};
-use super::store::decode;
+use super::store::{Impatient, decode};
 use super::tail::{End, Tail};
 use super::turns::{Decision, SLOTS, Turn, Turns};
-use super::view::Prefetched;
+use super::view::{Base, Prefetched, View};
 
 /// A batch takes no further request once it reads this many rows.
 const BATCH_ROWS: usize = 512;
+/// The first batch after a pause takes this many requests, and each later one about as many as fit.
+/// So the large values that many waiting requests replace are not read all at once.
+const BATCH_REQUESTS_FIRST: usize = 16;
+const PAUSE: Duration = Duration::from_millis(100);
 /// A batch takes no further request after this time, which only reads of ranges need.
 const BATCH_TIME: Duration = Duration::from_millis(20);
+const READ_TIME_MAX: Duration = Duration::from_millis(300);
 const TURN_POLL_INTERVAL: Duration = Duration::from_millis(1);
 const BACKLOG_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(super) struct Pending {
     pub(super) request: Request,
-    pub(super) reply: oneshot::Sender<Result<Reply>>,
+    /// Whether it was deferred before. Then its reads have no time limit.
+    pub(super) is_rehearsed: bool,
+    pub(super) reply: oneshot::Sender<Ended>,
+}
+
+pub(super) enum Ended {
+    Executed(Result<Reply>),
+    Deferred(Request),
+}
+
+impl Pending {
+    /// The caller may have stopped waiting.
+    fn end(self, outcome: Result<Reply>) {
+        drop(self.reply.send(match outcome {
+            Err(Error::Stalled) => Ended::Deferred(self.request),
+            outcome => Ended::Executed(outcome),
+        }));
+    }
 }
 
 pub(super) struct Writer {
@@ -36,6 +62,7 @@ pub(super) struct Writer {
     waiting: VecDeque<Pending>,
     /// What the last attempt has read for requests that still wait.
     prefetched: Option<Arc<Prefetched>>,
+    requests_max: usize,
     turns: Turns,
     /// The keys of the slots.
     slots: [Bytes; SLOTS],
@@ -44,15 +71,27 @@ pub(super) struct Writer {
 impl Writer {
     pub(super) fn new(tail: Arc<Tail>) -> Writer {
         let slots = std::array::from_fn(keys::turn);
-        Writer { tail, waiting: VecDeque::new(), prefetched: None, turns: Turns::default(), slots }
+        Writer {
+            tail,
+            waiting: VecDeque::new(),
+            prefetched: None,
+            requests_max: BATCH_REQUESTS_FIRST,
+            turns: Turns::default(),
+            slots,
+        }
     }
 
     pub(super) async fn run(mut self, mut queue: mpsc::UnboundedReceiver<Pending>) {
         loop {
             self.waiting.retain(|pending| !pending.reply.is_closed());
-            if self.waiting.is_empty() {
+            // Other gateways would wait for a turn that is not taken.
+            if self.waiting.is_empty() && !self.turns.has_asked {
                 (self.prefetched, self.turns.losses) = (None, 0);
+                let idle_since = self.tail.store.now();
                 let Some(first) = queue.recv().await else { return };
+                if self.tail.store.now() - idle_since >= PAUSE {
+                    self.requests_max = BATCH_REQUESTS_FIRST;
+                }
                 self.waiting.push_back(first);
             }
             self.waiting.extend(std::iter::from_fn(|| queue.try_recv().ok()));
@@ -64,12 +103,21 @@ impl Writer {
             if let Err(error) = self.attempt(&mut count, &rows).await
                 && let Err(error) = self.tail.recover(error).await
             {
-                for pending in self.waiting.drain(..count) {
-                    // The caller may have stopped waiting.
-                    let _ = pending.reply.send(Err(error.clone()));
-                }
+                self.turns.has_asked = false;
+                self.waiting.drain(..count).for_each(|pending| pending.end(Err(error.clone())));
             }
         }
+    }
+
+    /// The view for the first waiting requests.
+    fn view(&self) -> View {
+        let mut view = self.tail.view();
+        if self.waiting.front().is_some_and(|first| !first.is_rehearsed) {
+            let (txn, store) = (Arc::clone(&view.base.txn), Arc::clone(&self.tail.store));
+            let txn = Arc::new(Impatient { txn, store, time: READ_TIME_MAX });
+            view.base = Arc::new(Base { txn, applied: view.base.applied });
+        }
+        view
     }
 
     fn is_backlog_full(&self) -> bool {
@@ -81,7 +129,9 @@ impl Writer {
     fn select(&self) -> (usize, Vec<Bytes>) {
         let (mut count, mut rows) = (0, Vec::new());
         while rows.len() < BATCH_ROWS
+            && count < self.requests_max
             && let Some(pending) = self.waiting.get(count)
+            && pending.is_rehearsed == self.waiting[0].is_rehearsed
         {
             pending.request.add_rows(&mut rows);
             count += 1;
@@ -93,12 +143,12 @@ impl Writer {
     /// error, `count` is the number of requests that it concerns.
     async fn attempt(&mut self, count: &mut usize, rows: &[Bytes]) -> Result {
         let (tail, began) = (Arc::clone(&self.tail), self.tail.store.now());
-        let mut earlier = tail.view();
+        let mut earlier = self.view();
         earlier.prefetched = self.prefetched.take();
         let (end, ()) = try_join(tail.read_end(&self.slots), earlier.prefetch(rows)).await?;
         self.prefetched = earlier.prefetched;
         let Some((bits, has_turn)) = self.await_turn(&end).await? else { return Ok(()) };
-        let mut view = tail.view();
+        let mut view = self.view();
         if view.head != end.head {
             self.turns.losses += 1;
             return Ok(());
@@ -109,12 +159,18 @@ impl Writer {
         let unchanged = end.head.next(end.txn.timestamp(), tail.writer, bits);
         view.head = unchanged;
         let mut draft = Draft::new(view, tail.limits.change_weight_max);
+        let executing_since = tail.store.now();
         let outcomes = self.execute(&mut draft, *count).await?;
+        let execution_time = tail.store.now() - executing_since;
+        self.requests_max = match outcomes.len() {
+            executed if executed < *count => 2 * executed,
+            executed => self.requests_max.max(4 * executed),
+        };
         *count = outcomes.len();
         // A turn ends only with a record.
         if draft.view.head != unchanged || has_turn {
             let committed = self.commit(&end, draft).await;
-            self.turns.attempt_time = tail.store.now() - began;
+            self.turns.note_attempt(tail.store.now() - began, execution_time);
             match committed {
                 Err(error) if error.is_conflict() => {
                     tail.counters.log_conflicts.increment();
@@ -126,7 +182,7 @@ impl Writer {
             }
             tail.counters.log_records.increment();
         }
-        self.turns.losses = 0;
+        (self.turns.losses, self.turns.has_asked) = (0, false);
         self.answer(outcomes);
         Ok(())
     }
@@ -155,7 +211,7 @@ impl Writer {
         Ok(None)
     }
 
-    /// Executes at least one of the first `count` requests.
+    /// Executes the first of `count` requests, and as many more as fit.
     async fn execute(&self, draft: &mut Draft, count: usize) -> Result<Vec<Result<Outcome>>> {
         let Tail { store, limits, .. } = &*self.tail;
         let (began, weight_before) = (store.now(), draft.view.head.log_weight);
@@ -194,14 +250,13 @@ impl Writer {
 
     fn answer(&mut self, outcomes: Vec<Result<Outcome>>) {
         for outcome in outcomes {
-            let Pending { reply, .. } = self.waiting.pop_front().expect("it was executed");
-            // The caller may have stopped waiting.
+            let pending = self.waiting.pop_front().expect("it was executed");
             match outcome {
                 Ok(Outcome::Continued(request)) => {
-                    self.waiting.push_back(Pending { request, reply })
+                    self.waiting.push_back(Pending { request, ..pending })
                 }
-                Ok(Outcome::Done(done)) => drop(reply.send(Ok(done))),
-                Err(error) => drop(reply.send(Err(error))),
+                Ok(Outcome::Done(reply)) => pending.end(Ok(reply)),
+                Err(error) => pending.end(Err(error)),
             }
         }
     }

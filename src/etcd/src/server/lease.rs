@@ -18,6 +18,16 @@ use crate::core::{self, Error};
 const RENEWALS_MAX: usize = 256;
 
 impl Service {
+    pub(super) async fn grant(
+        &self,
+        id: i64,
+        ttl: i64,
+        rights: &Rights,
+    ) -> core::Result<LeaseResponse> {
+        let id = if id == 0 { (random() >> 1).max(1).cast_signed() } else { id };
+        self.change_lease(id, core::Request::Grant { id, ttl }, rights).await
+    }
+
     async fn change_lease(
         &self,
         id: i64,
@@ -38,10 +48,7 @@ impl Lease for Service {
         request: Request<GrantRequest>,
     ) -> Result<Response<LeaseResponse>, Status> {
         let (call, GrantRequest { ttl, id }) = self.admit("LeaseGrant", request)?;
-        let id = if id == 0 { (random() >> 1).max(1).cast_signed() } else { id };
-        let grant = core::Request::Grant { id, ttl };
-        self.finish(&call, self.change_lease(id, grant, call.caller.rights()).await)
-            .map(Response::new)
+        self.finish(&call, self.grant(id, ttl, call.caller.rights()).await).map(Response::new)
     }
 
     async fn lease_revoke(

@@ -1,9 +1,9 @@
 //! The server of a gateway: etcd's gRPC services and its pages, on one port.
 //!
-//! `service` has what all calls share; `kv`, `lease`, `watch`, `status` and `pages` translate them
-//! for the core.
+//! `service` has what all calls share; the other modules translate them for the core.
 
 mod config;
+mod elections;
 mod kv;
 mod lease;
 mod pages;
@@ -22,21 +22,26 @@ use futures::future::BoxFuture;
 use slog::{Logger, info, warn};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
+use tonic::codec::CompressionEncoding::Gzip;
 use tonic::service::Routes;
+use tower::ServiceExt;
 
 pub use self::config::Config;
 use self::service::{Service, Shared};
 use crate::api::cluster_server::ClusterServer;
+use crate::api::election::election_server::ElectionServer;
 use crate::api::kv_server::KvServer;
 use crate::api::lease_server::LeaseServer;
+use crate::api::lock::lock_server::LockServer;
 use crate::api::maintenance_server::MaintenanceServer;
 use crate::api::watch_server::WatchServer;
-use crate::core::{Error, Gateway, announce, upkeep};
+use crate::core::{Error, Gateway, upkeep};
 use crate::{api, cluster};
 
 /// etcd has no such limit, and Kubernetes opens a stream for each watch that bypasses its cache.
 const STREAMS_PER_CONNECTION_MAX: u32 = 8192;
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
+/// A client that is paused for less than this keeps its watches.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(600);
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 /// The memory for the requests and responses of all callers.
@@ -71,8 +76,7 @@ pub fn serve(
         let service = Service(Arc::new(shared));
         let mut tasks = JoinSet::new();
         tasks.spawn(work);
-        tasks.spawn(upkeep(gateway.clone(), Duration::from_millis(config.history_ms), log.clone()));
-        tasks.spawn(announce(gateway, service.member.clone(), log.clone()));
+        tasks.spawn(upkeep(gateway, Duration::from_millis(config.history_ms), log.clone()));
         tasks.spawn(follow_for_watches(service.clone(), client.clone(), config.prefix.clone()));
         info!(log, "gateway listens"; "address" => %address, "prefix" => &config.prefix,
             "revision" => service.gateway.heads().0.revision);
@@ -84,12 +88,20 @@ pub fn serve(
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .serve_with_incoming_shutdown(
-                Limit(Authorize(routes(&service, acceptor)), schema),
+                Limit(
+                    Authorize(routes(&service, acceptor).map_request(pages::note_deadline)),
+                    schema,
+                ),
                 incoming.map(std::io::Result::Ok).boxed(),
                 service.stopped(),
             );
         let stopping = async {
-            shutdown.await;
+            tokio::select! {
+                () = shutdown => {}
+                () = Box::pin(service.membership.announce(&log)) => {}
+            }
+            // If this fails, the other gateways drop this one when it has been silent.
+            let _ = tokio::time::timeout(CLOSE_TIMEOUT, Box::pin(service.membership.leave())).await;
             service.stop();
             tokio::time::sleep(CLOSE_TIMEOUT).await;
         };
@@ -142,10 +154,12 @@ async fn follow_for_watches(service: Service, client: Client, prefix: String) {
 
 fn routes(service: &Service, acceptor: Arc<Acceptor>) -> Routes {
     let grpc = Routes::new(tonic_health::server::health_reporter().1)
-        .add_service(KvServer::new(service.clone()))
-        .add_service(WatchServer::new(service.clone()))
-        .add_service(LeaseServer::new(service.clone()))
-        .add_service(ClusterServer::new(service.clone()))
-        .add_service(MaintenanceServer::new(service.clone()));
+        .add_service(KvServer::new(service.clone()).accept_compressed(Gzip))
+        .add_service(WatchServer::new(service.clone()).accept_compressed(Gzip))
+        .add_service(LeaseServer::new(service.clone()).accept_compressed(Gzip))
+        .add_service(LockServer::new(service.clone()).accept_compressed(Gzip))
+        .add_service(ElectionServer::new(service.clone()).accept_compressed(Gzip))
+        .add_service(ClusterServer::new(service.clone()).accept_compressed(Gzip))
+        .add_service(MaintenanceServer::new(service.clone()).accept_compressed(Gzip));
     Routes::from(pages::add(grpc.into_axum_router(), service, acceptor)).prepare()
 }

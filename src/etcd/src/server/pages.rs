@@ -1,16 +1,18 @@
 //! The pages of a gateway, and the refusal of everything that it does not serve.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use admission::{Acceptor, is_grpc};
 use axum::Router;
 use axum::extract::Request;
-use axum::http::{StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use metrics::{Exposition, Metric};
 use serde_json::json;
+use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::service::Service;
@@ -27,7 +29,7 @@ pub(super) fn add(grpc: Router, service: &Service, acceptor: Arc<Acceptor>) -> R
         .route("/livez", get(async || "ok\n"))
         .route("/readyz", get(async move || readiness(&for_readiness)))
         .route("/metrics", get(async move || metrics(&for_metrics, &acceptor)))
-        .layer(from_fn(refuse_by_name))
+        .layer(from_fn(answer_as_etcd))
 }
 
 fn as_json(status: StatusCode, value: &serde_json::Value) -> Response {
@@ -77,8 +79,35 @@ fn metrics(service: &Service, acceptor: &Acceptor) -> Response {
     ([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], page.finish()).into_response()
 }
 
-/// tonic refuses an unknown method without a word.
-async fn refuse_by_name(request: Request, next: Next) -> Response {
+/// The end of the time that a client has given its call.
+#[derive(Clone, Copy)]
+struct Deadline(Instant);
+
+/// tonic sets a timer of its own just after this call, and would report the call as cancelled.
+pub(super) fn note_deadline<B>(mut request: Request<B>) -> Request<B> {
+    if let Some(time) = time_left(request.headers()) {
+        request.extensions_mut().insert(Deadline(Instant::now() + time));
+    }
+    request
+}
+
+fn time_left(headers: &HeaderMap) -> Option<Duration> {
+    let text = headers.get("grpc-timeout")?.to_str().ok()?;
+    let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    let unit = match unit {
+        "H" => Duration::from_secs(3_600),
+        "M" => Duration::from_secs(60),
+        "S" => Duration::from_secs(1),
+        "m" => Duration::from_millis(1),
+        "u" => Duration::from_micros(1),
+        "n" => Duration::from_nanos(1),
+        _ => return None,
+    };
+    Some(unit * number.parse::<u32>().ok()?)
+}
+
+/// Gives etcd's answers where tonic has its own: it refuses an unknown method without a word.
+async fn answer_as_etcd(request: Request, next: Next) -> Response {
     let (uri, is_grpc) = (request.uri().clone(), is_grpc(request.headers()));
     if !is_grpc && uri.path().starts_with("/v3") {
         let reason = "flotilla etcd does not serve etcd's JSON gateway: use gRPC";
@@ -86,7 +115,17 @@ async fn refuse_by_name(request: Request, next: Next) -> Response {
         let refusal = json!({ "error": reason, "message": reason, "code": code });
         return as_json(StatusCode::NOT_IMPLEMENTED, &refusal);
     }
-    let response = next.run(request).await;
+    // A client that has a password goes on without it after exactly this answer.
+    if is_grpc && uri.path() == "/etcdserverpb.Auth/Authenticate" {
+        return Status::failed_precondition("etcdserver: authentication is not enabled")
+            .into_http();
+    }
+    let response = match request.extensions().get().copied() {
+        None => next.run(request).await,
+        Some(Deadline(end)) => tokio::time::timeout_at(end, next.run(request))
+            .await
+            .unwrap_or_else(|_| Status::deadline_exceeded("context deadline exceeded").into_http()),
+    };
     let headers = response.headers();
     let code = headers.get("grpc-status").map(|code| Code::from_bytes(code.as_bytes()));
     if code != Some(Code::Unimplemented) || headers.contains_key("grpc-message") {

@@ -13,7 +13,7 @@ use tonic::{Code, Request, Status};
 
 use super::config::Config;
 use crate::api::{Header, Member};
-use crate::core::{Error, Gateway, Result};
+use crate::core::{Error, Gateway, Membership, Result};
 
 /// etcd's limit for a write, with its default election timeout.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(7);
@@ -37,12 +37,11 @@ metrics::counters! {
 
 pub(super) struct Shared {
     pub(super) gateway: Gateway,
-    pub(super) member: Member,
+    pub(super) membership: Membership,
     pub(super) counters: Counters,
     pub(super) progress_interval: Duration,
     /// The number of open streams of watches.
     pub(super) watch_streams: watch::Sender<u64>,
-    cluster_id: u64,
     is_stopping: watch::Sender<bool>,
 }
 
@@ -61,12 +60,15 @@ impl Shared {
         let id = if is_known { CRC.checksum(name.as_bytes()) } else { crate::cluster::random() };
         let client_urls = is_known.then(|| format!("{scheme}://{name}")).into_iter().collect();
         Shared {
+            membership: Membership {
+                gateway: gateway.clone(),
+                own: Member { id, name, client_urls },
+                cluster_id,
+            },
             gateway,
-            member: Member { id, name, client_urls },
             counters: Counters::default(),
             progress_interval: Duration::from_millis(config.watch_progress_ms),
             watch_streams: watch::Sender::new(0),
-            cluster_id,
             is_stopping: watch::Sender::new(false),
         }
     }
@@ -80,6 +82,15 @@ impl Deref for Service {
 
     fn deref(&self) -> &Shared {
         &self.0
+    }
+}
+
+/// Counts a stream of watches, or a call that waits for a change, while it lives.
+pub(super) struct OpenWatch(pub(super) Service);
+
+impl Drop for OpenWatch {
+    fn drop(&mut self) {
+        self.0.watch_streams.send_modify(|count| *count -= 1);
     }
 }
 
@@ -115,8 +126,9 @@ fn code(error: &Error) -> Code {
         Error::LeaseNotFound => Code::NotFound,
         Error::LeaseExists | Error::Importing | Error::NotEmpty => Code::FailedPrecondition,
         Error::PermissionDenied => Code::PermissionDenied,
-        Error::NoLeader | Error::Timeout | Error::Stopped => Code::Unavailable,
+        Error::NoLeader | Error::Timeout | Error::Stalled | Error::Stopped => Code::Unavailable,
         Error::Unsupported(_) => Code::Unimplemented,
+        Error::Election(_) => Code::Unknown,
         Error::Damaged(_) => Code::DataLoss,
         Error::Cluster(cause) if cause.class() == Class::Refused && !error.is_too_old() => {
             Code::FailedPrecondition
@@ -150,7 +162,7 @@ impl Service {
     /// Adds the identity of this gateway.
     pub(super) fn sign(&self, header: &mut Option<Header>) {
         let Header { revision, .. } = header.unwrap_or_default();
-        let (cluster_id, member_id) = (self.cluster_id, self.member.id);
+        let (cluster_id, member_id) = (self.membership.cluster_id, self.membership.own.id);
         *header = Some(Header { cluster_id, member_id, revision, raft_term: TERM });
     }
 
@@ -190,6 +202,30 @@ impl Service {
         outcome
     }
 
+    pub(super) fn count_watch(&self) -> OpenWatch {
+        self.watch_streams.send_modify(|count| *count += 1);
+        OpenWatch(self.clone())
+    }
+
+    /// Runs a call that has no time limit, unless its client should go to another gateway.
+    pub(super) async fn until_ended<T>(
+        &self,
+        call: &Call,
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        let cut_off = async {
+            while !self.is_cut_off() {
+                tokio::time::sleep(SILENCE_CHECK_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            outcome = Box::pin(work) => outcome,
+            () = self.stopped() => Err(Error::Stopped),
+            () = cut_off, if call.requires_leader => Err(Error::NoLeader),
+        }
+    }
+
     /// Returns the responses that `produce` sends, and then its error. It runs in a task, so that
     /// it releases what it holds also while the client reads nothing.
     pub(super) fn stream<T, F>(
@@ -201,21 +237,14 @@ impl Service {
         T: Send + 'static,
         F: Future<Output = Result> + Send + 'static,
     {
-        let (sender, mut responses) = mpsc::channel(4);
+        let (sender, mut responses) = mpsc::channel(1);
         let producing = produce(self.clone(), call.caller.clone(), sender.clone());
         let service = self.clone();
         let task = tokio::spawn(async move {
-            let cut_off = async {
-                while !service.is_cut_off() {
-                    tokio::time::sleep(SILENCE_CHECK_INTERVAL).await;
-                }
-            };
             let outcome = tokio::select! {
                 biased;
-                outcome = producing => outcome,
+                outcome = service.until_ended(&call, producing) => outcome,
                 () = sender.closed() => Ok(()),
-                () = service.stopped() => Err(Error::Stopped),
-                () = cut_off, if call.requires_leader => Err(Error::NoLeader),
             };
             outcome.err().map(|error| Err(call.status(&error)))
         });

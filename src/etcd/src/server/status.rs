@@ -13,7 +13,7 @@ pub(super) const ETCD_VERSION: &str = "3.7.0";
 
 impl Service {
     async fn state(&self) -> core::Result<(Head, Vec<Member>)> {
-        tokio::try_join!(self.gateway.sync(), core::members(&self.gateway, &self.member))
+        tokio::try_join!(self.gateway.sync(), self.membership.list())
     }
 }
 

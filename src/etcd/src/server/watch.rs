@@ -4,19 +4,10 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::service::Service;
+use super::service::{OpenWatch, Service};
 use crate::api::watch_server::Watch;
 use crate::api::{WatchRequest, WatchResponse};
 use crate::core::{self, Error};
-
-/// Counts a stream while it is open.
-struct OpenStream(Service);
-
-impl Drop for OpenStream {
-    fn drop(&mut self) {
-        self.0.watch_streams.send_modify(|count| *count -= 1);
-    }
-}
 
 #[tonic::async_trait]
 impl Watch for Service {
@@ -32,10 +23,9 @@ impl Watch for Service {
             let (gateway, interval) = (&service.gateway, service.progress_interval);
             core::watch(gateway, caller.rights(), interval, requests, &responses).await
         });
-        self.watch_streams.send_modify(|count| *count += 1);
-        let open = OpenStream(self.clone());
+        let open = self.count_watch();
         let sign = move |mut response: WatchResponse| {
-            let OpenStream(service) = &open;
+            let OpenWatch(service) = &open;
             service.sign(&mut response.header);
             service.counters.watch_events.add(response.events.len() as u64);
             response

@@ -21,7 +21,7 @@ pub(crate) enum Verb {
     Create {
         /// Directory for the files
         dir: PathBuf,
-        /// DNS names and IP addresses of all stores and schedulers, separated by commas; loopback
+        /// DNS names and IP addresses of all servers, separated by commas; loopback
         /// and the hosts of earlier runs are included
         #[arg(long, value_delimiter = ',', value_parser = host)]
         host: Vec<String>,
@@ -30,7 +30,7 @@ pub(crate) enum Verb {
         client: Vec<String>,
         /// Only create or renew the certificate of `flotilla etcd` with this name: it is valid for
         /// --host, and has the rights of a client
-        #[arg(long, value_name = "NAME", value_parser = name, conflicts_with = "client")]
+        #[arg(long, value_name = "NAME", value_parser = gateway_name, conflicts_with = "client")]
         gateway: Option<String>,
         /// Days until the certificates expire
         #[arg(long, default_value_t = DEFAULT_DAYS,
@@ -62,6 +62,10 @@ fn name(typed: &str) -> Result<String, &'static str> {
         name if (1..=64).contains(&name.len()) && name.chars().all(is_name_char) => Ok(name.into()),
         _ => Err("a name has 1 to 64 letters, digits, - and _"),
     }
+}
+
+fn gateway_name(typed: &str) -> Result<String, &'static str> {
+    if HOLDERS.contains(&typed.trim()) { Err("this name is not for gateways") } else { name(typed) }
 }
 
 fn is_name_char(c: char) -> bool {

@@ -28,10 +28,28 @@ pub(crate) enum Verb {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Data {
-    /// The setting `prefix` of the gateways
-    #[arg(long, default_value = etcd::DEFAULT_PREFIX, value_parser = prefix)]
-    #[arg(env = crate::parse::set_variable("FLOTILLA_PREFIX"))]
-    prefix: String,
+    /// The setting `prefix` of the gateways [default: etcd/]
+    #[arg(long, value_parser = prefix, env = crate::parse::set_variable("FLOTILLA_PREFIX"))]
+    prefix: Option<String>,
+}
+
+impl Data {
+    /// These verbs do not read the settings of a gateway. If the environment has some, defaults
+    /// could name other data than the user means.
+    fn prefix(&self, context: &Context) -> Result<String, Failure> {
+        let has_endpoints = context.options.endpoints.iter().any(|address| !address.is_empty());
+        for (variable, is_given, flags) in [
+            ("FLOTILLA_CONFIG", has_endpoints && self.prefix.is_some(), "--endpoints and --prefix"),
+            ("FLOTILLA_SCHEDULERS", has_endpoints, "--endpoints"),
+        ] {
+            if !is_given && std::env::var_os(variable).is_some_and(|value| !value.is_empty()) {
+                return Err(Failure::Usage(format!(
+                    "{variable} does not apply here: give {flags}"
+                )));
+            }
+        }
+        Ok(self.prefix.clone().unwrap_or_else(|| etcd::DEFAULT_PREFIX.to_owned()))
+    }
 }
 
 fn prefix(typed: &str) -> Result<String, String> {
@@ -72,8 +90,8 @@ pub(crate) async fn run(context: &mut Context, verb: Verb) -> Result<(), Failure
     match verb {
         Verb::Import(args) => import(context, args).await,
         Verb::RaiseRevision { by, data } => {
-            let revision =
-                admin::raise_revision(&context.client().await?, &data.prefix, by).await?;
+            let prefix = data.prefix(context)?;
+            let revision = admin::raise_revision(&context.client().await?, &prefix, by).await?;
             let revision = revision.to_string();
             context
                 .output
@@ -90,9 +108,11 @@ async fn import(context: &mut Context, args: Import) -> Result<(), Failure> {
     }
     let [ca, cert, key] =
         [from_ca_path, from_cert_path, from_key_path].map(Option::unwrap_or_default);
-    let source =
-        Source::connect(&from, &Security::load(SecurityConfig::new(ca, cert, key))?).await?;
-    let client = context.client().await?;
+    let security = Security::load(SecurityConfig::new(ca, cert, key)).map_err(|error| {
+        Failure::Usage(format!("--from-{}: {}", error.setting.replace('_', "-"), error.reason))
+    })?;
+    let source = Source::connect(&from, &security).await?;
+    let (prefix, client) = (data.prefix(context)?, context.client().await?);
     let budget = context.options.long_timeout();
     let client = client.with_settings(client::Settings { budget, ..client.settings() });
     let bar = progress::steps(0);
@@ -100,7 +120,7 @@ async fn import(context: &mut Context, args: Import) -> Result<(), Failure> {
         bar.set_length(all);
         bar.set_position(copied);
     };
-    let report = admin::import(&client, &data.prefix, &source, progress).await;
+    let report = admin::import(&client, &prefix, &source, progress).await;
     bar.finish_and_clear();
     let ImportReport { keys, leases, copied_revision, last_revision, revision } = report?;
     if last_revision > copied_revision {

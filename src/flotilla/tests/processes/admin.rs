@@ -60,6 +60,8 @@ fn regions_are_split_merged_and_led_manually() {
         let found = region_of(&playground, "user0031");
         (found["start"] == "user0030\\xff\\0\\0\\0\\0\\0\\0\\0\\0\\xf7").then_some(())
     });
+    let of_txn_key = playground.json(&["region", "of-key", "--txn", "user0030"]);
+    assert_eq!(id(&of_txn_key), id(&region_of(&playground, "user0031")));
     let listed = |space: &[&str]| {
         let words = [&["region", "ls", "--prefix", "user0030:"], space].concat();
         id(&playground.json(&words)[0])

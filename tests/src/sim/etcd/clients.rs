@@ -247,6 +247,10 @@ pub(super) async fn write_until(world: &World, number: usize, end: Duration) -> 
     slowest
 }
 
+pub(super) async fn put_once(world: Rc<World>, key: Bytes) {
+    execute(&world, world.any_gateway(), put(&world, key, 0)).await;
+}
+
 pub(super) async fn read_all(world: &World, number: usize) -> bool {
     let newest = world.history().newest();
     world.history().seen = newest;

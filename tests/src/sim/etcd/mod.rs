@@ -21,7 +21,8 @@ use etcd::api::KeyValue;
 use etcd::core::{Import, Request};
 
 use self::clients::{KEYS, key};
-use self::executor::{Executor, WORLD};
+use self::executor::{Executor, WORLD, lock};
+use self::store::UNREADABLE;
 use self::world::World;
 use super::failure::Failure;
 
@@ -78,8 +79,12 @@ async fn phases(world: Rc<World>) {
     }
     world.heal();
     world.sleep(RECOVERY).await;
-    // Each gateway has a client that never pauses.
+    // Each gateway has a client that never pauses, and one write waits for a region meanwhile.
     let end = world.now() + FAIRNESS_PHASE;
+    if world.chance(500) {
+        lock(&world.cluster.state).unreadable_until = end;
+        world.spawn(clients::put_once(Rc::clone(&world), UNREADABLE[2..].into()));
+    }
     let busy = (0..world.gateways.len()).map(|number| clients::write_until(&world, number, end));
     let slowest = futures::future::join_all(busy).await.into_iter().max().unwrap_or_default();
     world.require(slowest <= WRITE_TIME_MAX, || format!("a write took {slowest:?} without faults"));

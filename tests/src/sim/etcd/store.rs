@@ -18,6 +18,8 @@ use super::executor::{Clock, lock};
 use super::history::History;
 use crate::sim::rng::Rng;
 
+/// The row of a key whose region loses its majority.
+pub(super) const UNREADABLE: &str = "k/unreadable";
 const START_UNIX_MS: u64 = 1_800_000_000_000;
 
 /// A part of a record that has events.
@@ -40,6 +42,8 @@ pub(super) struct State {
     /// The share of requests that fail, per mille.
     pub(super) failure_rate: u64,
     pub(super) outage_until: Duration,
+    /// Until this time, reads of the row [`UNREADABLE`] get no answer.
+    pub(super) unreadable_until: Duration,
     /// The versions of each key, the newest last.
     versions: BTreeMap<Bytes, Vec<(u64, Option<Bytes>)>>,
     last_ts: u64,
@@ -55,9 +59,16 @@ pub(super) struct Cluster {
 
 impl Cluster {
     pub(super) fn new(rng: Rng, clock: Clock, commits: mpsc::UnboundedSender<Commit>) -> Cluster {
-        let (versions, outage_until) = Default::default();
-        let state =
-            State { rng, failure_rate: 0, outage_until, versions, last_ts: 0, safe_point: 0 };
+        let (versions, outage_until, unreadable_until) = Default::default();
+        let state = State {
+            rng,
+            failure_rate: 0,
+            outage_until,
+            unreadable_until,
+            versions,
+            last_ts: 0,
+            safe_point: 0,
+        };
         Cluster { state: state.into(), history: Mutex::default(), clock, commits }
     }
 
@@ -187,12 +198,18 @@ impl Transaction for Snapshot {
     }
 
     fn get(&self, keys: Vec<Bytes>) -> BoxFuture<'_, Result<Vec<Pair>>> {
-        Box::pin(self.read(|state| {
-            let pair = |key| {
-                Some((Bytes::clone(&key), visible(state.versions.get(&key)?, self.timestamp)?))
+        Box::pin(async move {
+            let Cluster { state, clock, .. } = &*self.connection.cluster;
+            if keys.iter().any(|key| key == UNREADABLE) {
+                let time = lock(state).unreadable_until.saturating_sub(clock.now());
+                clock.sleep(time).await;
+            }
+            let read = |state: &mut State| {
+                let value = |key: &Bytes| visible(state.versions.get(key)?, self.timestamp);
+                keys.iter().filter_map(|key| Some((key.clone(), value(key)?))).collect()
             };
-            keys.into_iter().filter_map(pair).collect()
-        }))
+            self.read(read).await
+        })
     }
 
     fn scan(&self, options: ScanOptions) -> BoxFuture<'_, Result<Page>> {

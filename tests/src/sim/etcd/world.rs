@@ -38,13 +38,15 @@ pub(super) struct World {
 impl World {
     pub(super) fn new(seed: u64, executor: &Executor) -> World {
         let mut rng = Rng::new(seed, Stream::Gateways);
+        let apply_weight = *rng.pick(&[5_000, 20_000, 1_000_000]);
         let limits = Limits {
             // The clients' requests fit, but not all keys of a lease.
             change_weight_max: 6_000,
             batch_weight: *rng.pick(&[1, 2_000, 100_000]),
             part_bytes: *rng.pick(&[1, 100, 100_000]),
-            apply_weight: *rng.pick(&[5_000, 20_000, 1_000_000]),
-            backlog_weight_max: *rng.pick(&[60_000, 10_000_000]),
+            apply_weight,
+            // As in a real gateway, the log is applied at once long before writes have to wait.
+            backlog_weight_max: apply_weight * rng.pick(&[8, 1_000]),
             history_weight: *rng.pick(&[0, 20_000, 10_000_000]),
             cache_weight: *rng.pick(&[0, 1_500, 100_000]),
             watch_step_weight: *rng.pick(&[3_000, 100_000]),

@@ -202,10 +202,12 @@ pub fn undetermined_as_timeout(error: Error, budget: std::time::Duration) -> Err
 }
 
 /// Size of one prewrite part, beyond which the next part begins. Other commands wait for the
-/// latches of a part, so it must not be too large; but a small transaction should fit into one
-/// part, so that it can commit in one phase.
+/// latches of a part, so it must not be too large.
 const PART_BYTES_AIM: usize = 32 << 10;
-const _: () = assert!(PART_BYTES_AIM < WRITE_BYTES_MAX, "servers accept parts of this size");
+/// A transaction in one region stays whole up to this size, so that it commits in one phase. That
+/// is less work than two, and a client that dies leaves no lock.
+const ONE_PC_BYTES_MAX: usize = 6 << 20;
+const _: () = assert!(ONE_PC_BYTES_MAX < WRITE_BYTES_MAX, "servers accept parts of this size");
 
 /// Most keys of one part. The limit is low because all values of a batched read come back in one
 /// message.
@@ -320,7 +322,15 @@ fn split_prewrite(
     let actions = actions.chain(std::iter::repeat(None));
     let items: Vec<(Mutation, Option<i32>)> =
         whole.mutations.iter().cloned().zip(actions).collect();
-    let parts = group(items, |(m, _)| (&m.key, mutation_bytes(m)), regions)?;
+    let bytes: usize = whole.mutations.iter().map(mutation_bytes).sum();
+    let mut owners =
+        whole.mutations.iter().map(|m| regions.locate(&encode(&m.key)).map(|route| route.id()));
+    let is_large = (PART_BYTES_AIM..=ONE_PC_BYTES_MAX).contains(&bytes) && items.len() <= KEYS_MAX;
+    let first = if whole.try_one_pc && is_large { owners.next().flatten() } else { None };
+    let parts = match first.filter(|_| owners.all(|owner| owner == first)) {
+        Some(region) => vec![(region, items)],
+        None => group(items, |(m, _)| (&m.key, mutation_bytes(m)), regions)?,
+    };
     let mut keys_in: BTreeMap<RegionId, u64> = BTreeMap::new();
     for (region, items) in &parts {
         *keys_in.entry(*region).or_default() += items.len() as u64;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::{Class, Client, Entry, ScanOptions, TxnOptions};
+use etcd::core::log_around;
 use futures::stream::{self, StreamExt};
 use tokio::time::Instant;
 
@@ -66,6 +67,8 @@ impl Target {
         if needs_empty {
             let note_others = |_: &_| unfinished_restores(&gc).iter().for_each(|line| note(line));
             self.check_empty(header, now).await.inspect_err(note_others)?;
+        } else if written.is_none() {
+            self.check_gateway_logs(&backup, now).await?;
         }
         if now < header.timestamp {
             note(&format!(
@@ -106,6 +109,33 @@ impl Target {
                     show(&entry.key)
                 )));
             }
+        }
+        Ok(())
+    }
+
+    /// Refuses to mix a log of etcd's API with one in the cluster: the result would be neither.
+    async fn check_gateway_logs(&self, backup: &Verified, now: u64) -> Result<(), Failure> {
+        let (mut reader, snapshot, mut checked) =
+            (backup.reader()?, self.client.snapshot(now), None);
+        while let Some(block) = reader.next_block().map_err(unreadable(&backup.path))?
+            && block.section == Section::Transactional
+        {
+            for (prefix, log) in block.entries.iter().filter_map(|own| log_around(&own.key)) {
+                let range = ScanOptions::range(log.0.clone(), log.1.clone());
+                let first = ScanOptions { limit: Some(1), keys_only: true, ..range };
+                if checked.replace(log.clone()) != Some(log)
+                    && snapshot.scan(first).next_page().await?.is_some()
+                {
+                    let prefix = show(prefix);
+                    return Err(Failure::Usage(format!(
+                        "the backup and the cluster both have data of etcd's API under \
+                         \"{prefix}\", which cannot be merged. Nothing was written; stop the \
+                         gateways, and run `flotilla --txn del-range --prefix {prefix}` first"
+                    )));
+                }
+            }
+            // Yielding lets Ctrl-C end the command.
+            tokio::task::yield_now().await;
         }
         Ok(())
     }

@@ -22,6 +22,7 @@ pub(super) async fn by_id(context: &mut Context, id: u64) -> Result<(), Failure>
 /// Prints the region that contains a key.
 pub(super) async fn by_key(context: &mut Context, typed: &str) -> Result<(), Failure> {
     let key = context.key(typed)?;
+    let key = if context.options.txn { proto::codec::encode(&key) } else { key };
     let admin = context.admin().await?;
     let view = admin.region_by_key(key).await?;
     print(context, &admin, view).await

@@ -324,6 +324,24 @@ fn a_primary_that_another_client_rolled_back_is_a_definite_failure() {
 }
 
 #[test]
+fn megabytes_in_one_region_commit_in_one_phase() {
+    for (keys, mib_each, prewrites) in [(["a", "b"], 2, 1), (["a", "x"], 2, 2), (["a", "b"], 4, 2)]
+    {
+        let (mut driver, mut plan) =
+            (TestDriver::new(&["m"]), Plan { one_pc: true, ..plan(&keys) });
+        plan.mutations.iter_mut().for_each(|own| own.value = vec![0; mib_each << 20].into());
+        let mut tries_one_pc = Vec::new();
+        let outcome = commit(&mut driver, plan, |command, _| {
+            let Command::Prewrite(r) = command else { return answered(committed()) };
+            tries_one_pc.push(r.try_one_pc);
+            answered(prewritten(0, if r.try_one_pc { r.min_commit_ts } else { 0 }))
+        });
+        assert!(outcome.result.is_ok());
+        assert_eq!(tries_one_pc, vec![prewrites == 1; prewrites], "{keys:?} of {mib_each} MiB");
+    }
+}
+
+#[test]
 fn a_transaction_with_only_existence_checks_commits_nothing() {
     let mut driver = TestDriver::new(&[]);
     let mut plan = Plan { async_commit: true, one_pc: true, ..plan(&["k"]) };

@@ -1,0 +1,111 @@
+package etcd
+
+import (
+	"context"
+	"fmt"
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/client/v3/concurrency"
+	elections "go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
+	locks "go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+)
+
+func awaitKeys(ctx context.Context, t *testing.T, s *server, count int64) {
+	t.Helper()
+	eventually(t, fmt.Sprint("there are ", count, " keys"), func() bool { return must(s.list(ctx, 0)).Count == count })
+}
+
+// later runs a call that waits, and returns a function that waits for its result.
+func later[R any](call func() (R, error)) func() (R, error) {
+	var result R
+	var err error
+	done := make(chan struct{})
+	go func() {
+		result, err = call()
+		close(done)
+	}()
+	return func() (R, error) {
+		<-done
+		return result, err
+	}
+}
+
+// contend uses the services Lock and Election through two servers of one etcd, and returns all answers.
+func contend(ctx context.Context, t *testing.T, a, b *server) (answers []proto.Message) {
+	note := func(response proto.Message, err error) {
+		if err != nil {
+			response = status.Convert(err).Proto()
+		}
+		answers = append(answers, response)
+	}
+	for _, id := range []int64{10, -11, 12, 13} {
+		must(a.LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: id, TTL: 1000}))
+	}
+	name, lockA, lockB := []byte("name"), locks.NewLockClient(a.conn), locks.NewLockClient(b.conn)
+	wait := func(ctx context.Context, lease int64) func() (*locks.LockResponse, error) {
+		return later(func() (*locks.LockResponse, error) {
+			return lockB.Lock(ctx, &locks.LockRequest{Name: name, Lease: lease})
+		})
+	}
+	first := must(lockA.Lock(ctx, &locks.LockRequest{Name: name, Lease: 10}))
+	note(first, nil)
+	note(lockB.Lock(ctx, &locks.LockRequest{Name: name, Lease: 10}))
+	impatient, giveUp := context.WithCancel(ctx)
+	wait(impatient, 12)
+	awaitKeys(ctx, t, a, 2)
+	giveUp()
+	awaitKeys(ctx, t, a, 1)
+	expired := wait(ctx, 13)
+	awaitKeys(ctx, t, a, 2)
+	second := wait(ctx, -11)
+	awaitKeys(ctx, t, a, 3)
+	must(a.LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: 13}))
+	note(lockA.Unlock(ctx, &locks.UnlockRequest{Key: first.Key}))
+	note(expired())
+	note(second())
+	must(a.LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: -11}))
+
+	electA, electB := elections.NewElectionClient(a.conn), elections.NewElectionClient(b.conn)
+	note(electA.Leader(ctx, &elections.LeaderRequest{Name: name}))
+	note(electA.Resign(ctx, &elections.ResignRequest{}))
+	won := must(electA.Campaign(ctx, &elections.CampaignRequest{Name: name, Lease: 10, Value: []byte("one")}))
+	note(won, nil)
+	observer := must(electB.Observe(ctx, &elections.LeaderRequest{Name: name}))
+	note(observer.Recv())
+	next := later(func() (*elections.CampaignResponse, error) {
+		return electB.Campaign(ctx, &elections.CampaignRequest{Name: name, Lease: 12, Value: []byte("three")})
+	})
+	awaitKeys(ctx, t, a, 2)
+	note(electA.Proclaim(ctx, &elections.ProclaimRequest{Leader: won.Leader, Value: []byte("two")}))
+	note(observer.Recv())
+	note(electB.Leader(ctx, &elections.LeaderRequest{Name: name}))
+	note(electA.Resign(ctx, &elections.ResignRequest{Leader: won.Leader}))
+	// etcd's header has the revision of the candidate's key, and the gateway's that of its victory.
+	note(must(next()).Leader, nil)
+	note(observer.Recv())
+	note(electA.Proclaim(ctx, &elections.ProclaimRequest{Leader: won.Leader, Value: []byte("four")}))
+	return answers
+}
+
+func TestLockAndElectionServicesGiveEtcdsAnswers(t *testing.T) {
+	ctx := begin(t)
+	c := newComparison(ctx, t, 0)
+	want := contend(ctx, t, c.etcd, c.etcd)
+	for step, got := range contend(ctx, t, c.gateways[0], c.gateways[1]) {
+		c.requireEqual(step, got, want[step])
+	}
+}
+
+func TestLockServiceExcludesTheGoMutex(t *testing.T) {
+	ctx := begin(t)
+	gateway := sharedCluster().startGateway(t, newPrefix(t))
+	service := locks.NewLockClient(gateway.conn)
+	held := must(service.Lock(ctx, &locks.LockRequest{Name: []byte("name")}))
+	mutex := concurrency.NewMutex(must(concurrency.NewSession(newClient(t, gateway.url))), "name")
+	expect(t, "a second owner", mutex.TryLock(ctx), concurrency.ErrLocked)
+	must(service.Unlock(ctx, &locks.UnlockRequest{Key: held.Key}))
+	check(mutex.TryLock(ctx))
+}
