@@ -36,12 +36,14 @@ pub(super) struct Applier {
     applied: Head,
     /// When that last changed, or no record was waiting.
     advanced_at: Duration,
+    /// The gateways whose records this one has taken over, since another has last applied any.
+    absent: Vec<u64>,
 }
 
 impl Applier {
     pub(super) fn new(tail: Arc<Tail>) -> Applier {
         let (applied, advanced_at) = (tail.view().base.applied, tail.store.now());
-        Applier { tail, next_base: None, applied, advanced_at }
+        Applier { tail, next_base: None, applied, advanced_at, absent: Vec::new() }
     }
 
     /// Waits until there is work, and does it.
@@ -54,19 +56,27 @@ impl Applier {
         let (view, now) = (self.tail.view(), self.tail.store.now());
         if std::mem::replace(&mut self.applied, base.applied) != base.applied {
             self.advanced_at = now;
+            self.absent.clear();
         }
         let oldest = view.records_after(&base.applied).next().map(|record| record.head.writer);
         match oldest.filter(|_| view.knows(&base.applied)) {
             None => self.advanced_at = now,
-            Some(writer)
-                if writer != self.tail.writer && now - self.advanced_at < TAKEOVER_TIME => {}
-            Some(_) => self.apply(view).await?,
+            Some(writer) if self.is_in_charge_of(writer) => self.apply(view).await?,
+            Some(writer) if now - self.advanced_at >= TAKEOVER_TIME => {
+                self.absent.push(writer);
+                self.apply(view).await?;
+            }
+            Some(_) => {}
         }
         Ok(())
     }
 
+    fn is_in_charge_of(&self, writer: u64) -> bool {
+        writer == self.tail.writer || self.absent.contains(&writer)
+    }
+
     async fn pause(&self) {
-        let Tail { store, limits, view, writer, .. } = &*self.tail;
+        let Tail { store, limits, view, .. } = &*self.tail;
         store.sleep(PAUSE_MIN).await;
         let mut views = view.subscribe();
         tokio::select! {
@@ -82,7 +92,7 @@ impl Applier {
         };
         let is_urgent = |view: &View| {
             let oldest = view.records_after(&self.applied).next();
-            let is_own = oldest.is_some_and(|record| record.head.writer == *writer);
+            let is_own = oldest.is_some_and(|record| self.is_in_charge_of(record.head.writer));
             is_own && view.head.log_weight >= self.applied.log_weight + limits.apply_weight
                 || view.head.log_weight - view.base.applied.log_weight > limits.backlog_weight_max
         };

@@ -105,11 +105,14 @@ impl Turns {
         } else if has_asked || free.is_empty() {
             return Decision::Wait;
         }
-        self.has_asked = true;
-        // Gateways that ask at the same time should choose different slots.
-        let random = (id ^ writer).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
-        let slot = free[random as usize % free.len()];
-        let time_ms = (TIME_MIN + 3 * self.attempt_time).as_millis() as u64;
+        // Each gateway keeps to its slot, so that a slow one does not lose the race for it.
+        let preference = |slot: &usize| (slots[*slot].writer != writer, slots[*slot].id);
+        let slot = free.into_iter().min_by_key(preference).expect("one is free");
+        let mut time_ms = (TIME_MIN + 3 * self.attempt_time).as_millis() as u64;
+        if std::mem::replace(&mut self.has_asked, true) && slots[slot].writer == writer {
+            // Its last turn has lapsed.
+            time_ms = time_ms.max(slots[slot].time_ms.saturating_mul(2));
+        }
         Decision::Ask { slot, turn: Turn { id, writer, time_ms, bit: !slots[slot].bit } }
     }
 }
