@@ -305,12 +305,12 @@ fn excluding_flag(goal: &Goal, args: &Args) -> Option<&'static str> {
     let scenario = goal.flotilla;
     let needs_own_cluster = !matches!(scenario.system, Stream | Unary) || goal.metric == Cpu;
     let is_basic = matches!(scenario.system, Stream | Unary | SlowDisk | Tls);
+    // The references of the gateways are those of the basic cases.
+    let has_own_reference = !matches!(scenario.system, Gateways(_))
+        && matches!(scenario.procedure, LeaderKill | LongRun | Aging(_));
     if args.cluster.is_some() && needs_own_cluster {
         Some("--cluster")
-    } else if args.reference_only
-        && !is_basic
-        && !matches!(scenario.procedure, LeaderKill | LongRun | Aging(_))
-    {
+    } else if args.reference_only && !is_basic && !has_own_reference {
         Some("--reference-only")
     } else {
         (scenario.system.regions() > Some(args.max_regions)).then_some("--max-regions")
