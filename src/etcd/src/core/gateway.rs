@@ -102,7 +102,7 @@ impl Gateway {
         }
     }
 
-    /// Executes a request on a draft that is dropped. Fails if the cluster does not answer its reads.
+    /// Executes a request on a draft that is dropped. Fails if its reads get no answer.
     async fn rehearse(&self, request: &Request) -> Result {
         let (mut view, mut rows) = (self.tail.view(), Vec::new());
         request.add_rows(&mut rows);

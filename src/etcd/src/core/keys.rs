@@ -126,8 +126,8 @@ impl Position {
     }
 }
 
-/// If a key of the cluster is the summary of a record, returns the gateways' prefix and the range of
-/// their log.
+/// If a key of the cluster is the summary of a record, returns the gateways' prefix and the range
+/// of their log.
 pub fn log_around(key: &[u8]) -> Option<(&[u8], (Bytes, Bytes))> {
     let summary_bytes = FIRST_NUMBER_END + 17 + 1;
     let (prefix, own) = key.split_at_checked(key.len().checked_sub(summary_bytes)?)?;

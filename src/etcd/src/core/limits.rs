@@ -24,7 +24,7 @@ pub struct Limits {
     pub part_bytes: usize,
     /// The log is applied as soon as this weight of it is waiting.
     pub apply_weight: u64,
-    /// Writes wait while more than this weight is not applied.
+    /// While more than this weight is not applied, a gateway with a record in it writes no other.
     pub backlog_weight_max: u64,
     /// This weight of the log stays in memory, for watches and reads of old revisions.
     pub history_weight: u64,

@@ -5,8 +5,8 @@
 //! waits for one, all others ask too, and the oldest request goes first. A turn ends with a record
 //! of its gateway, or lapses after the time that it has asked for.
 //!
-//! Requests are written to several keys, the *slots*, because a race for one key would be as unfair.
-//! The head has a bit for each slot. A request waits while its own bit differs from that one.
+//! Requests are written to several keys, the *slots*, because a race for one key would be as
+//! unfair. The head has a bit for each slot. A request waits while its own bit differs from that.
 
 use std::time::Duration;
 

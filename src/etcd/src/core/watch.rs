@@ -1,8 +1,8 @@
 //! One stream of the service `Watch`, with any number of watchers.
 //!
 //! A watcher is only a range and the next revision to send. Each step reads the log from there, in
-//! memory or in the cluster, so a slow client holds only one step. All responses are sent by one task in
-//! the order in which they are made, so a progress response never overtakes an event.
+//! memory or in the cluster, so a slow client holds only one step. All responses are sent by one
+//! task in the order in which they are made, so a progress response never overtakes an event.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::repeat;

@@ -63,6 +63,8 @@ pub(super) struct Writer {
     /// What the last attempt has read for requests that still wait.
     prefetched: Option<Arc<Prefetched>>,
     requests_max: usize,
+    /// The weight of the log with the last record of this gateway, until it may write another.
+    written: Option<u64>,
     turns: Turns,
     /// The keys of the slots.
     slots: [Bytes; SLOTS],
@@ -76,6 +78,7 @@ impl Writer {
             waiting: VecDeque::new(),
             prefetched: None,
             requests_max: BATCH_REQUESTS_FIRST,
+            written: None,
             turns: Turns::default(),
             slots,
         }
@@ -95,7 +98,8 @@ impl Writer {
                 self.waiting.push_back(first);
             }
             self.waiting.extend(std::iter::from_fn(|| queue.try_recv().ok()));
-            if self.is_backlog_full() {
+            self.written = self.written.filter(|written| self.is_in_full_backlog(*written));
+            if self.written.is_some() {
                 self.tail.store.sleep(BACKLOG_POLL_INTERVAL).await;
                 continue;
             }
@@ -120,9 +124,12 @@ impl Writer {
         view
     }
 
-    fn is_backlog_full(&self) -> bool {
+    /// A gateway waits only for its own record. A slow one learns late what is applied, so beside
+    /// busy ones it would always find the backlog full.
+    fn is_in_full_backlog(&self, written: u64) -> bool {
         let view = self.tail.view.borrow();
-        view.head.log_weight - view.base.applied.log_weight > self.tail.limits.backlog_weight_max
+        let applied = view.base.applied.log_weight;
+        written > applied && view.head.log_weight - applied > self.tail.limits.backlog_weight_max
     }
 
     /// Returns the number of requests for the next batch, and the rows that they read.
@@ -169,6 +176,7 @@ impl Writer {
         *count = outcomes.len();
         // A turn ends only with a record.
         if draft.view.head != unchanged || has_turn {
+            let log_weight = draft.view.head.log_weight;
             let committed = self.commit(&end, draft).await;
             self.turns.note_attempt(tail.store.now() - began, execution_time);
             match committed {
@@ -181,6 +189,7 @@ impl Writer {
                 committed => committed?,
             }
             tail.counters.log_records.increment();
+            self.written = Some(log_weight);
         }
         (self.turns.losses, self.turns.has_asked) = (0, false);
         self.answer(outcomes);

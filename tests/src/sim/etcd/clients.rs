@@ -353,6 +353,9 @@ pub(super) async fn watch(world: Rc<World>) {
         watched.fragments.clear();
         if world.chance(200) {
             watched.next = (world.history().seen - world.between(0, 200).cast_signed()).max(0);
+        } else if world.chance(200) {
+            // This is the oldest revision whose events are kept.
+            watched.next = world.history().compacted_at_least;
         }
         let ((key, range_end), start_revision) = (watched.bounds.clone(), watched.next);
         let (prev_kv, progress_notify, fragment) = (true, true, world.chance(500));

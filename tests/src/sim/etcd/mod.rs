@@ -32,6 +32,8 @@ const RECOVERY: Duration = Duration::from_secs(6);
 const FAIRNESS_PHASE: Duration = Duration::from_millis(1_500);
 /// No write takes longer while nothing fails, however busy the other gateways are.
 const WRITE_TIME_MAX: Duration = Duration::from_millis(1_000);
+/// If a batch holds one request, a write also waits one turn for each client ahead of it.
+const QUEUE_TIME_MAX: Duration = Duration::from_millis(400);
 /// All leases expire within this time, and the log is applied and trimmed.
 const SETTLING: Duration = Duration::from_secs(12);
 /// What remains of a compacted log: the parts of the last revision and of the last record.
@@ -87,7 +89,8 @@ async fn phases(world: Rc<World>) {
     }
     let busy = (0..world.gateways.len()).map(|number| clients::write_until(&world, number, end));
     let slowest = futures::future::join_all(busy).await.into_iter().max().unwrap_or_default();
-    world.require(slowest <= WRITE_TIME_MAX, || format!("a write took {slowest:?} without faults"));
+    let time_max = WRITE_TIME_MAX + QUEUE_TIME_MAX * u32::from(world.limits.batch_weight == 1);
+    world.require(slowest <= time_max, || format!("a write took {slowest:?} without faults"));
     world.is_ending.set(true);
     world.sleep(SETTLING).await;
     finish(&world).await;

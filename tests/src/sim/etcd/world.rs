@@ -24,7 +24,7 @@ pub(super) struct World {
     pub(super) cluster: Arc<Cluster>,
     /// A gateway is `None` while it is down.
     pub(super) gateways: Vec<RefCell<Option<Gateway>>>,
-    limits: Limits,
+    pub(super) limits: Limits,
     /// The age at which history is compacted; zero if only clients compact.
     history_age: Duration,
     /// The clients of keys and leases stop.
