@@ -80,10 +80,11 @@ impl RocksEngine {
         // A compaction takes a snapshot at sequence number 0 for no snapshot, and drops its data.
         // While a snapshot exists, the file gets a number, so no data are ever visible at 0.
         let _snapshot = (self.db.latest_sequence_number() == 0).then(|| self.db.snapshot());
+        self.begun_ingests.fetch_add(1, Ordering::SeqCst);
         self.db
             .ingest_external_file_cf_opts(cf_handle(&self.db, cf), &options, vec![file])
             .map_err(|error| IngestError::Disk(classify("ingest a file", error)))?;
-        self.ingests.fetch_add(1, Ordering::Relaxed);
+        self.ingests.fetch_add(1, Ordering::SeqCst);
         self.db.reports.written(file_bytes);
         Ok(())
     }

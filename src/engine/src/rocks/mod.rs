@@ -69,6 +69,8 @@ use snapshot::RocksSnapshot;
 /// Minimum memory budget. With less, memtables become so small that most of the work is flushing.
 pub const MEMORY_BUDGET_BYTES_MIN: usize = 16 << 20;
 
+const SYNC: &str = "sync the write-ahead log";
+
 /// Settings of a [`RocksEngine`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RocksConfig {
@@ -102,6 +104,10 @@ pub struct RocksEngine {
     read_options: DefaultReadOptions,
     poison: OnceLock<String>,
     ingest_number: AtomicU64,
+    /// The bulk loads that may have taken a sequence number. `ingests` counts those that have.
+    begun_ingests: AtomicU64,
+    /// The bulk loads after which the WAL has a record.
+    logged_ingests: AtomicU64,
     writes: AtomicU64,
     written_bytes: AtomicU64,
     syncs: AtomicU64,
@@ -144,12 +150,15 @@ impl RocksEngine {
             read_options: DefaultReadOptions(ReadOptions::default()),
             poison: OnceLock::new(),
             ingest_number: AtomicU64::new(0),
+            begun_ingests: AtomicU64::new(0),
+            logged_ingests: AtomicU64::new(0),
             writes: AtomicU64::new(0),
             written_bytes: AtomicU64::new(0),
             syncs: AtomicU64::new(0),
             ingests: AtomicU64::new(0),
         };
         // If the first write is lost later, the record before it shows whether it was synced.
+        engine.write_empty_record()?;
         engine.sync_wal()?;
         Ok(engine)
     }
@@ -175,17 +184,24 @@ impl RocksEngine {
     }
 
     fn sync_wal(&self) -> Result<()> {
-        let failed = |error| self.fail("sync the write-ahead log", error);
-        // The last sequence number may belong to a bulk load, which is not in the log. With this
-        // record, the log reaches beyond it.
+        let ingests = self.ingests.load(Ordering::SeqCst);
         let sequence = self.db.latest_sequence_number();
-        let mut mark = rocksdb::WriteBatch::default();
-        mark.put_log_data(b"sync");
-        self.db.write_opt(mark, &WriteOptions::default()).map_err(failed)?;
-        self.db.flush_wal(true).map_err(failed)?;
+        // The last sequence number may belong to a bulk load, which is not in the log. With another
+        // record, the log reaches beyond it.
+        if self.logged_ingests.load(Ordering::SeqCst) < self.begun_ingests.load(Ordering::SeqCst) {
+            self.write_empty_record()?;
+            self.logged_ingests.store(ingests, Ordering::SeqCst);
+        }
+        self.db.flush_wal(true).map_err(|error| self.fail(SYNC, error))?;
         let written = self.last_sync.write(sequence);
         written.map_err(|e| self.poison(io_error("write the file LAST_SYNC", &e)))?;
         Ok(())
+    }
+
+    fn write_empty_record(&self) -> Result<()> {
+        let mut record = rocksdb::WriteBatch::default();
+        record.put_log_data(b"sync");
+        self.db.write_opt(record, &WriteOptions::default()).map_err(|error| self.fail(SYNC, error))
     }
 
     fn check_poisoned(&self) -> Result<()> {

@@ -216,6 +216,29 @@ fn the_last_record_of_a_closed_log_file_may_be_synced_in_part() {
     assert_eq!(count(&engine), writes - 2, "the last write was in the next log file");
 }
 
+/// A bulk load takes a sequence number, which must not count as that of a lost write.
+#[test]
+fn a_write_that_follows_a_synced_bulk_load_may_be_torn() {
+    let (directory, copy) = (directory(), directory());
+    let engine = open(directory.path()).expect("opens");
+    write(&engine, 0);
+    // Without a snapshot, the file would not need a sequence number.
+    let _snapshot = engine.snapshot();
+    let pair = Ok(("key".into(), "loaded".into()));
+    engine.ingest(Cf::Default, &mut std::iter::once(pair)).expect("ingest");
+    engine.sync().expect("sync");
+    write(&engine, 1);
+    for (name, mut content) in read_files(directory.path()) {
+        if name.ends_with(".log") {
+            *content.last_mut().expect("records") ^= 1;
+        }
+        fs::write(copy.path().join(name), content).expect("written");
+    }
+    let engine = open(copy.path()).expect("only what was not synced is torn");
+    assert_eq!(count(&engine), 1);
+    assert_eq!(engine.get(Cf::Default, b"key").expect("readable").expect("loaded"), "loaded");
+}
+
 #[test]
 fn damage_to_what_was_synced_is_refused() {
     let recording = record();
@@ -229,8 +252,7 @@ fn damage_to_what_was_synced_is_refused() {
         let (name, bytes) = logs[rng.below(logs.len())];
         let path = directory.path().join(name);
         let mut content = fs::read(&path).expect("readable");
-        // The last record of each sync contains no data.
-        content[rng.below(bytes - 64)] ^= 0x10;
+        content[rng.below(*bytes)] ^= 0x10;
         fs::write(&path, &content).expect("written");
         for _ in 0..2 {
             let error = open(directory.path()).expect_err("refused");
