@@ -1,5 +1,8 @@
 //! Column families: the separate key spaces of one store.
 
+/// Keys of [`Cf::Write`] that differ only in this many last bytes are *versions* of one key.
+pub const VERSION_BYTES: usize = 8;
+
 /// A column family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Cf {

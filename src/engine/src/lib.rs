@@ -46,7 +46,7 @@ pub mod rocks;
 mod traits;
 
 pub use batch::{Op, WriteBatch};
-pub use cf::Cf;
+pub use cf::{Cf, VERSION_BYTES};
 pub use error::{Error, Result};
 pub use range::KeyRange;
 pub use traits::{Counters, Engine, Iter, Snapshot};

@@ -91,6 +91,15 @@ pub trait Snapshot: Send + Sync {
     fn iter_interruptible(&self, cf: Cf, range: KeyRange, _deleted_max: u64) -> Box<dyn Iter + '_> {
         self.iter(cf, range)
     }
+
+    /// Like [`Snapshot::iter_interruptible`] on [`Cf::Write`], for [`Iter::seek`] and
+    /// [`Iter::next`] alone. It may end after the last [version](crate::VERSION_BYTES) of the key
+    /// that was sought, so it need not read the files that lack that key.
+    ///
+    /// Between two versions of a key there must be no other key, and no end of a deleted range.
+    fn iter_versions(&self, range: KeyRange, deleted_max: u64) -> Box<dyn Iter + '_> {
+        self.iter_interruptible(Cf::Write, range, deleted_max)
+    }
 }
 
 /// An iterator over the keys of a range, in byte order, in both directions. Every movement returns

@@ -19,7 +19,7 @@ use crate::error::Error;
 use crate::time_stamp::TimeStamp;
 
 /// Size of the timestamp suffix.
-const TS_BYTES: usize = 8;
+const TS_BYTES: usize = engine::VERSION_BYTES;
 
 /// A user key in its memcomparable encoding.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -16,7 +16,7 @@ use rocksdb::ReadOptions;
 
 use super::open_databases::{Database, cf_handle};
 use super::range_set::RangeSet;
-use super::snapshot::RocksIter;
+use super::snapshot::{RocksIter, Scope};
 use crate::{Cf, Iter, KeyRange, Op, Result, WriteBatch};
 
 /// A range with more keys, or more bytes of keys and values, gets a range tombstone.
@@ -89,7 +89,7 @@ fn delete_range(
 fn list_keys(db: &Database, cf: Cf, range: KeyRange, keys: &mut Vec<Bytes>) -> Result<bool> {
     let mut options = ReadOptions::default();
     options.set_max_skippable_internal_keys(SKIPPED_MAX);
-    let mut iter = RocksIter::new(db, cf, range, options);
+    let mut iter = RocksIter::new(db, cf, range, Scope::AllKeys, options);
     let (mut valid, mut bytes) = (iter.seek_to_first()?, 0);
     while valid {
         keys.push(Bytes::copy_from_slice(iter.key()));

@@ -21,11 +21,11 @@
 
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, LogLevel,
-    LruCacheOptions, Options, WriteBufferManager,
+    LruCacheOptions, Options, SliceTransform, WriteBufferManager,
 };
 
 use super::RocksConfig;
-use crate::{Cf, Error, Result};
+use crate::{Cf, Error, Result, VERSION_BYTES};
 
 /// Bits per key of the bloom filters, for about 1 % false positives.
 const BLOOM_BITS: f64 = 10.0;
@@ -75,6 +75,17 @@ const MANIFEST_BYTES_MAX: usize = 4 << 20;
 /// Size at which RocksDB's info log is rotated, and the number of files kept.
 const INFO_LOG_BYTES_MAX: usize = 4 << 20;
 const INFO_LOG_FILES_MAX: usize = 4;
+
+/// The filters of `write` hold keys without their versions, because a reader does not know which
+/// versions exist. Each file records the name of this function, and a seek ignores the filter of a
+/// file that has another one, or none.
+fn without_version() -> SliceTransform {
+    SliceTransform::create(
+        "FlotillaWithoutVersion",
+        |key| &key[..key.len().saturating_sub(VERSION_BYTES)],
+        None,
+    )
+}
 
 /// Creates the options of the database and its column families, which share a cache and a write
 /// buffer manager.
@@ -184,7 +195,7 @@ impl OptionsFactory {
         };
         let options = Options::default().get_options_from_string(by_name);
         let mut options = options.expect("RocksDB knows its own options");
-        options.set_block_based_table_factory(&self.table_options());
+        options.set_block_based_table_factory(&self.table_options(cf));
         options.set_compression_type(DBCompressionType::Lz4);
         options.set_level_compaction_dynamic_level_bytes(true);
         options.set_write_buffer_size(memtable_bytes);
@@ -196,19 +207,24 @@ impl OptionsFactory {
         if cf == Cf::Lock {
             options.set_level_zero_file_num_compaction_trigger(1);
         }
-        options.set_optimize_filters_for_hits(cf == Cf::Raft);
-        // Point reads skip the memtables that lack their key. `write` is read with iterators only.
-        if matches!(cf, Cf::Raw | Cf::Default | Cf::Lock) {
+        // A value in `default` is read only if a record in `write` names it.
+        options.set_optimize_filters_for_hits(matches!(cf, Cf::Raft | Cf::Default));
+        // Point reads skip the memtables that lack their key.
+        if cf != Cf::Raft {
             options.set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_RATIO);
-            options.set_memtable_whole_key_filtering(true);
+            options.set_memtable_whole_key_filtering(cf != Cf::Write);
+        }
+        if cf == Cf::Write {
+            options.set_prefix_extractor(without_version());
         }
         options
     }
 
-    fn table_options(&self) -> BlockBasedOptions {
+    fn table_options(&self, cf: Cf) -> BlockBasedOptions {
         let mut table = BlockBasedOptions::default();
         table.set_block_cache(&self.cache);
         table.set_bloom_filter(BLOOM_BITS, false);
+        table.set_whole_key_filtering(cf != Cf::Write);
         table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
         table.set_partition_filters(true);
         table.set_cache_index_and_filter_blocks(true);

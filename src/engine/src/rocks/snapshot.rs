@@ -43,6 +43,22 @@ impl RocksSnapshot {
             SnapshotAndOptions { snapshot, options }
         })
     }
+
+    fn open(&self, cf: Cf, range: KeyRange, deleted_max: u64, scope: Scope) -> Box<dyn Iter + '_> {
+        if range.is_empty() {
+            return Box::new(EmptyIter);
+        }
+        let mut options = ReadOptions::default();
+        options.set_snapshot(&self.borrow_dependent().snapshot);
+        // To RocksDB, 0 means no limit.
+        options.set_max_skippable_internal_keys(deleted_max);
+        let mut iter = RocksIter::new(self.borrow_owner(), cf, range, scope, options);
+        if deleted_max > 0 {
+            let passing = deleted_max.saturating_mul(COMPARISONS_PER_DELETED_KEY);
+            iter.comparisons_max = passing.saturating_add(SLOW_MOVEMENT_COMPARISONS);
+        }
+        Box::new(iter)
+    }
 }
 
 impl Snapshot for RocksSnapshot {
@@ -59,20 +75,20 @@ impl Snapshot for RocksSnapshot {
     }
 
     fn iter_interruptible(&self, cf: Cf, range: KeyRange, deleted_max: u64) -> Box<dyn Iter + '_> {
-        if range.is_empty() {
-            return Box::new(EmptyIter);
-        }
-        let mut options = ReadOptions::default();
-        options.set_snapshot(&self.borrow_dependent().snapshot);
-        // To RocksDB, 0 means no limit.
-        options.set_max_skippable_internal_keys(deleted_max);
-        let mut iter = RocksIter::new(self.borrow_owner(), cf, range, options);
-        if deleted_max > 0 {
-            let passing = deleted_max.saturating_mul(COMPARISONS_PER_DELETED_KEY);
-            iter.comparisons_max = passing.saturating_add(SLOW_MOVEMENT_COMPARISONS);
-        }
-        Box::new(iter)
+        self.open(cf, range, deleted_max, Scope::AllKeys)
     }
+
+    fn iter_versions(&self, range: KeyRange, deleted_max: u64) -> Box<dyn Iter + '_> {
+        self.open(Cf::Write, range, deleted_max, Scope::Versions)
+    }
+}
+
+/// The keys that an iterator finds after a seek.
+#[derive(Clone, Copy)]
+pub(super) enum Scope {
+    AllKeys,
+    /// The iterator asks the bloom filters, and ends after the versions of the key.
+    Versions,
 }
 
 /// The most comparisons that an iterator needs to pass a deleted key. The worst case is a backward
@@ -101,7 +117,17 @@ enum Direction {
 
 impl<'a> RocksIter<'a> {
     /// Creates an iterator over `range`, which must not be empty.
-    pub(super) fn new(db: &'a Database, cf: Cf, range: KeyRange, mut options: ReadOptions) -> Self {
+    pub(super) fn new(
+        db: &'a Database,
+        cf: Cf,
+        range: KeyRange,
+        scope: Scope,
+        mut options: ReadOptions,
+    ) -> Self {
+        match scope {
+            Scope::AllKeys => options.set_total_order_seek(true),
+            Scope::Versions => options.set_prefix_same_as_start(true),
+        }
         if !range.lower.is_empty() {
             options.set_iterate_lower_bound(&range.lower[..]);
         }

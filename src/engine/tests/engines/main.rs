@@ -8,3 +8,5 @@ mod power_cuts;
 #[cfg(feature = "rocksdb")]
 mod rocks;
 mod test_engine;
+#[cfg(feature = "rocksdb")]
+mod versions;

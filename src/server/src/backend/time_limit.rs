@@ -48,11 +48,13 @@ impl TimeLimit {
         TimeLimit::LateSlice { length, checks: AtomicU32::new(0), began: OnceLock::new() }
     }
 
-    /// Deleted keys that one movement of an iterator may step over; `None` is unlimited.
-    fn deleted_max(&self) -> Option<u64> {
+    /// Lowers the number of deleted keys that one movement of an iterator may step over. As for the
+    /// engine, 0 is unlimited.
+    fn deleted_max(&self, asked: u64) -> u64 {
         match self {
-            TimeLimit::Slice { ends: Some(_) } | TimeLimit::LateSlice { .. } => Some(DELETED_MAX),
-            TimeLimit::Slice { ends: None } | TimeLimit::RoundRobin(_) => None,
+            TimeLimit::Slice { ends: None } | TimeLimit::RoundRobin(_) => asked,
+            _ if asked == 0 => DELETED_MAX,
+            _ => asked.min(DELETED_MAX),
         }
     }
 
@@ -82,19 +84,10 @@ impl InterruptibleSnapshot {
     }
 
     pub(super) fn interruptible_iter(&self, cf: Cf, range: KeyRange) -> InterruptibleIter<'_> {
-        self.limited_iter(cf, range, self.time_limit.deleted_max())
+        self.timed(self.snapshot.iter_interruptible(cf, range, self.time_limit.deleted_max(0)))
     }
 
-    fn limited_iter(
-        &self,
-        cf: Cf,
-        range: KeyRange,
-        deleted_max: Option<u64>,
-    ) -> InterruptibleIter<'_> {
-        let inner = match deleted_max {
-            Some(deleted_max) => self.snapshot.iter_interruptible(cf, range, deleted_max),
-            None => self.snapshot.iter(cf, range),
-        };
+    fn timed<'a>(&'a self, inner: Box<dyn Iter + 'a>) -> InterruptibleIter<'a> {
         InterruptibleIter { inner, time_limit: &self.time_limit, work: Cell::new(0) }
     }
 }
@@ -110,9 +103,13 @@ impl Snapshot for InterruptibleSnapshot {
     }
 
     fn iter_interruptible(&self, cf: Cf, range: KeyRange, deleted_max: u64) -> Box<dyn Iter + '_> {
-        // For the engine, 0 is no limit.
-        let limits = [(deleted_max > 0).then_some(deleted_max), self.time_limit.deleted_max()];
-        Box::new(self.limited_iter(cf, range, limits.into_iter().flatten().min()))
+        let deleted_max = self.time_limit.deleted_max(deleted_max);
+        Box::new(self.timed(self.snapshot.iter_interruptible(cf, range, deleted_max)))
+    }
+
+    fn iter_versions(&self, range: KeyRange, deleted_max: u64) -> Box<dyn Iter + '_> {
+        let deleted_max = self.time_limit.deleted_max(deleted_max);
+        Box::new(self.timed(self.snapshot.iter_versions(range, deleted_max)))
     }
 }
 

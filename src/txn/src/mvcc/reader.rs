@@ -5,7 +5,7 @@
 //! with several keys shares one among them, until it meets more than [`TOMBSTONES_MAX`] at once.
 
 use bytes::Bytes;
-use engine::{Cf, Iter, KeyRange};
+use engine::{Cf, Iter};
 
 use crate::error::Error;
 use crate::key::Key;
@@ -128,10 +128,9 @@ impl<'a> MvccReader<'a> {
         }
         &mut **self.writes.get_or_insert_with(|| {
             if self.is_shared {
-                snapshot.iter_interruptible(Cf::Write, TOMBSTONES_MAX)
+                snapshot.iter_versions(TOMBSTONES_MAX)
             } else {
-                let records = KeyRange::new(key.encoded().clone(), key.successor());
-                snapshot.iter_within(Cf::Write, &records)
+                snapshot.iter_versions_of(key)
             }
         })
     }
