@@ -6,6 +6,7 @@
 //! any time.
 
 use std::collections::BTreeMap;
+use std::mem::take;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -14,9 +15,8 @@ use proto::codec::encode;
 use proto::flotillapb::ChangesRequest;
 use proto::ids::RegionId;
 use proto::kvrpcpb::{
-    BatchGetRequest, BatchRollbackRequest, CheckSecondaryLocksRequest, CommitRequest,
-    DeleteRangeRequest, GetRequest, Mutation, PessimisticLockRequest, PessimisticRollbackRequest,
-    PrewriteRequest, ResolveLockRequest, ScanLockRequest, ScanRequest,
+    BatchGetRequest, DeleteRangeRequest, GetRequest, Mutation, PessimisticLockRequest,
+    PrewriteRequest, ScanLockRequest, ScanRequest,
 };
 use proto::limits::{BATCH_GET_KEYS_MAX, BATCH_OPS_MAX, WRITE_BYTES_MAX};
 
@@ -226,10 +226,6 @@ impl From<LookupRange> for MissingRegions {
 
 /// Splits a command by region, and further by the size limits.
 fn split(command: &Command, regions: &mut RegionCache) -> Result<Vec<Command>, MissingRegions> {
-    let mut by_keys = |keys: &[Bytes], part: &dyn Fn(Vec<Bytes>) -> Command| {
-        let parts = group(keys.to_vec(), |key| (key, key.len()), regions);
-        parts.map(|parts| parts.into_iter().map(|(_, keys)| part(keys)).collect())
-    };
     let parts = match command {
         Command::Scan(r) => vec![clip(r, regions)?],
         Command::Get(_)
@@ -249,33 +245,48 @@ fn split(command: &Command, regions: &mut RegionCache) -> Result<Vec<Command>, M
             vec![Command::Changes(ChangesRequest { end_key, ..r.clone() })]
         }
         Command::ResolveLock { request, .. } if request.keys.is_empty() => vec![command.clone()],
-        Command::Prewrite(_) => split_prewrite(command, regions)?,
+        Command::Prewrite(r) => split_prewrite(r, regions)?,
         Command::PessimisticLock(r) => {
-            let parts = group(r.mutations.clone(), |m| (&m.key, mutation_bytes(m)), regions)?;
-            let part = |(_, mutations)| PessimisticLockRequest { mutations, ..r.clone() };
+            let mut rest = r.clone();
+            let parts = group(take(&mut rest.mutations), |m| (&m.key, mutation_bytes(m)), regions)?;
+            let part = |(_, mutations)| PessimisticLockRequest { mutations, ..rest.clone() };
             parts.into_iter().map(part).map(Command::PessimisticLock).collect()
         }
-        Command::BatchGet(r) => {
-            by_keys(&r.keys, &|keys| Command::BatchGet(BatchGetRequest { keys, ..r.clone() }))?
+        Command::BatchGet(r) => split_keys(r, |r| &mut r.keys, Command::BatchGet, regions)?,
+        Command::Commit(r) => split_keys(r, |r| &mut r.keys, Command::Commit, regions)?,
+        Command::BatchRollback(r) => {
+            split_keys(r, |r| &mut r.keys, Command::BatchRollback, regions)?
         }
-        Command::Commit(r) => {
-            by_keys(&r.keys, &|keys| Command::Commit(CommitRequest { keys, ..r.clone() }))?
+        Command::PessimisticRollback(r) => {
+            split_keys(r, |r| &mut r.keys, Command::PessimisticRollback, regions)?
         }
-        Command::BatchRollback(r) => by_keys(&r.keys, &|keys| {
-            Command::BatchRollback(BatchRollbackRequest { keys, ..r.clone() })
-        })?,
-        Command::PessimisticRollback(r) => by_keys(&r.keys, &|keys| {
-            Command::PessimisticRollback(PessimisticRollbackRequest { keys, ..r.clone() })
-        })?,
-        Command::CheckSecondaryLocks(r) => by_keys(&r.keys, &|keys| {
-            Command::CheckSecondaryLocks(CheckSecondaryLocksRequest { keys, ..r.clone() })
-        })?,
-        Command::ResolveLock { at, request } => by_keys(&request.keys, &|keys| {
-            let request = ResolveLockRequest { keys, ..request.clone() };
-            Command::ResolveLock { at: at.clone(), request }
-        })?,
+        Command::CheckSecondaryLocks(r) => {
+            split_keys(r, |r| &mut r.keys, Command::CheckSecondaryLocks, regions)?
+        }
+        Command::ResolveLock { at, request } => {
+            let command = |request| Command::ResolveLock { at: at.clone(), request };
+            split_keys(request, |r| &mut r.keys, command, regions)?
+        }
     };
     Ok(parts)
+}
+
+/// Splits the list of keys of a request. The parts are cloned from a request without that list,
+/// because the work would otherwise grow with the square of its length.
+fn split_keys<R: Clone>(
+    whole: &R,
+    keys_of: fn(&mut R) -> &mut Vec<Bytes>,
+    command: impl Fn(R) -> Command,
+    regions: &mut RegionCache,
+) -> Result<Vec<Command>, LookupRange> {
+    let mut rest = whole.clone();
+    let parts = group(take(keys_of(&mut rest)), |key| (key, key.len()), regions)?;
+    let part = |(_, keys)| {
+        let mut request = rest.clone();
+        *keys_of(&mut request) = keys;
+        command(request)
+    };
+    Ok(parts.into_iter().map(part).collect())
 }
 
 /// Clips a scan page to the region in which it starts.
@@ -314,14 +325,14 @@ pub(super) fn end_within(
 /// Splits a prewrite. Only the part with the primary lists the secondaries, for async commit.
 /// One-phase commit is possible only if there is a single part.
 fn split_prewrite(
-    command: &Command,
+    whole: &PrewriteRequest,
     regions: &mut RegionCache,
 ) -> Result<Vec<Command>, LookupRange> {
-    let Command::Prewrite(whole) = command else { panic!("{command:?} is no prewrite") };
-    let actions = whole.pessimistic_actions.iter().map(|action| Some(*action));
+    let mut rest = whole.clone();
+    let actions = take(&mut rest.pessimistic_actions).into_iter().map(Some);
     let actions = actions.chain(std::iter::repeat(None));
     let items: Vec<(Mutation, Option<i32>)> =
-        whole.mutations.iter().cloned().zip(actions).collect();
+        take(&mut rest.mutations).into_iter().zip(actions).collect();
     let bytes: usize = whole.mutations.iter().map(mutation_bytes).sum();
     let mut owners =
         whole.mutations.iter().map(|m| regions.locate(&encode(&m.key)).map(|route| route.id()));
@@ -348,7 +359,7 @@ fn split_prewrite(
             // `txn_size` only tells few keys from many, so a part that is split again keeps the
             // earlier count.
             txn_size: keys_in[&region].max(whole.txn_size),
-            ..whole.clone()
+            ..rest.clone()
         })
     };
     Ok(parts.into_iter().map(part).collect())
