@@ -78,10 +78,11 @@ impl Call {
         if self.is_health_check() { Ok(()) } else { self.account.pace(1, DELAY_MAX).await }
     }
 
-    /// client-go and client-java take a store for dead if this call is refused or slow, and
-    /// client-go makes it after every refusal. The answer costs no more than a refusal.
+    /// client-go and client-java take a store for dead if the check is refused or slow, and
+    /// client-go makes it after every refusal. A supervisor restarts a process that refuses
+    /// `/livez`. The answers cost no more than a refusal.
     fn is_health_check(&self) -> bool {
-        self.uri.path() == "/grpc.health.v1.Health/Check"
+        matches!(self.uri.path(), "/grpc.health.v1.Health/Check" | "/livez")
     }
 
     /// Logs and counts the refusal, and remembers it for the response.
@@ -145,6 +146,7 @@ mod tests {
             (call.admit(&HeaderMap::new()), call.pace().now_or_never())
         };
         assert_eq!(outcome("/grpc.health.v1.Health/Check"), (Ok(()), Some(Ok(()))));
+        assert_eq!(outcome("/livez"), (Ok(()), Some(Ok(()))));
         let refused = (Err(Exceeded::Calls { max: 1 }), Some(Err(Exceeded::Rate { max: 1 })));
         assert_eq!(outcome("/grpc.health.v1.Health/Watch"), refused);
         assert_eq!(outcome("/tikvpb.Tikv/RawGet"), refused);
