@@ -24,6 +24,11 @@ use crate::workload::{BATCH_PAIRS, Keys, Op, count, value};
 
 /// Longest wait for regions to move or to hibernate.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Servers are quiet if they use fewer cores for this time. It covers the delays after which
+/// history is compacted, trimmed and collected.
+const QUIET_CORES: f64 = 0.3;
+const QUIET_TIME: Duration = Duration::from_secs(40);
+const QUIET_TIMEOUT: Duration = Duration::from_secs(1_200);
 /// For how long requests are watched after a kill.
 const FAILOVER_WATCH: Duration = Duration::from_secs(15);
 
@@ -41,6 +46,9 @@ pub(crate) struct Run<'a> {
 
 impl Run<'_> {
     pub(crate) async fn measure(self) -> Result<Measurement> {
+        if matches!(self.scenario.system, System::GatewaySmall | System::GatewayLarge) {
+            self.await_quiet().await;
+        }
         match self.scenario.procedure {
             Procedure::Steady => self.steady().await,
             Procedure::VersionLife(seconds) => {
@@ -72,6 +80,19 @@ impl Run<'_> {
         retry(READY_TIMEOUT, async || load.check_served()).await?;
         load.end_window_after(time).await;
         Ok(load)
+    }
+
+    /// The compactions of one cluster would otherwise take the processors of the other.
+    async fn await_quiet(&self) {
+        let began = Instant::now();
+        while began.elapsed() < QUIET_TIMEOUT {
+            let before = cpu_seconds(&self.all_pids);
+            sleep(QUIET_TIME).await;
+            if cpu_seconds(&self.all_pids) - before < QUIET_CORES * QUIET_TIME.as_secs_f64() {
+                return;
+            }
+        }
+        note("warning: the servers are still busy, which lowers the next figure");
     }
 
     /// Waits. Returns the cores used meanwhile by the servers, the clients, and other programs.
