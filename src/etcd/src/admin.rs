@@ -6,15 +6,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::Client;
+use client::core::txn::physical_ms;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use prost::Message;
 use security::Security;
+use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::api::kv_client::KvClient;
 use crate::api::lease_client::LeaseClient;
-use crate::api::{Empty, KeyValue, RangeRequest, RangeResponse, TimeToLiveRequest};
+use crate::api::{Empty, Header, KeyValue, RangeRequest, RangeResponse, TimeToLiveRequest};
 use crate::cluster;
 use crate::core::{Gateway, Import, ImportedLease, Request, upkeep};
 
@@ -28,6 +30,8 @@ const WRITE_BYTES: usize = 2 << 20;
 const WRITE_ITEMS: usize = 4096;
 /// Leases that are read at one time.
 const LEASE_READS: usize = 32;
+/// The default raise of a revision that is above the time already.
+const RAISE_AHEAD_OF_CLOCK: i64 = 1_000_000_000;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -53,12 +57,19 @@ async fn with_gateway<T>(
 }
 
 /// Skips `by` revisions and compacts all earlier ones. Returns the new revision.
-pub async fn raise_revision(client: &Client, prefix: &str, by: i64) -> Result<i64, Error> {
+///
+/// By default that is the Unix time in microseconds. Writes never catch up with it, so it is also
+/// above the revisions that followed an earlier restore.
+pub async fn raise_revision(client: &Client, prefix: &str, by: Option<i64>) -> Result<i64, Error> {
     let raise = async |gateway: &Gateway| {
-        if gateway.sync().await?.revision == 1 {
+        let revision = gateway.sync().await?.revision;
+        if revision == 1 {
             let reason = format!("the prefix {prefix:?} has no data of etcd's API");
             return Err(crate::core::Error::Unsupported(reason).into());
         }
+        let now = client.timestamp().await.map_err(crate::core::Error::Cluster)?;
+        let to_now = 1_000 * physical_ms(now).cast_signed() - revision;
+        let by = by.unwrap_or(if to_now > 0 { to_now } else { RAISE_AHEAD_OF_CLOCK });
         Ok(gateway.write(Request::Raise { by }).await?.revision)
     };
     with_gateway(client, prefix, raise).await
@@ -113,9 +124,17 @@ impl Source {
         Error::Source { address: self.address.clone(), reason: reason.to_owned() }
     }
 
-    async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
+    /// Asks for fewer keys while the response is too large, as when large values follow small ones.
+    async fn range(&self, mut request: RangeRequest) -> Result<RangeResponse, Error> {
         let mut kv = KvClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX);
-        Ok(kv.range(request).await.map_err(|status| self.failed(&status))?.into_inner())
+        loop {
+            match kv.range(request.clone()).await {
+                Err(status) if status.code() == Code::ResourceExhausted && request.limit > 1 => {
+                    request.limit = (request.limit / 8).max(1);
+                }
+                found => return Ok(found.map_err(|status| self.failed(&status))?.into_inner()),
+            }
+        }
     }
 
     async fn lease_ids(&self) -> Result<Vec<i64>, Error> {
@@ -125,10 +144,10 @@ impl Source {
         Ok(listed.into_inner().leases.iter().map(|lease| lease.id).collect())
     }
 
-    async fn revision(&self) -> Result<i64, Error> {
+    async fn header(&self) -> Result<Header, Error> {
         let key = Bytes::from_static(b"\0");
         let response = self.range(RangeRequest { key, count_only: true, ..Default::default() });
-        Ok(response.await?.header.unwrap_or_default().revision)
+        Ok(response.await?.header.unwrap_or_default())
     }
 
     /// The leases that exist now, and those of `used`. One that has ended meanwhile has no time
@@ -158,12 +177,16 @@ pub async fn import(
     let copy = async |gateway: &Gateway| {
         let write = |step| gateway.write(Request::Import(step));
         // A wrong source must fail before the prefix is marked. A scheduler answers only the first.
-        source.revision().await?;
+        let Header { cluster_id, revision, .. } = source.header().await?;
         source.lease_ids().await?;
+        if (cluster_id, revision) == (client.cluster_id(), 1) {
+            let reason = "it is an empty gateway of this cluster".to_owned();
+            return Err(Error::Source { address: source.address.clone(), reason });
+        }
         let run = cluster::random().max(1);
         write(Import::Begin { run }).await?;
         let mut report =
-            ImportReport { copied_revision: source.revision().await?, ..Default::default() };
+            ImportReport { copied_revision: source.header().await?.revision, ..Default::default() };
         let (mut key, mut limit, mut used) = (Bytes::from_static(b"\0"), 16, BTreeSet::new());
         loop {
             let (range_end, revision) = (Bytes::from_static(b"\0"), report.copied_revision);
@@ -185,7 +208,7 @@ pub async fn import(
             write(Import::Leases { run, leases: leases.to_vec() }).await?;
             report.leases += leases.len() as u64;
         }
-        report.last_revision = source.revision().await?;
+        report.last_revision = source.header().await?.revision;
         let revision = report.last_revision.saturating_add(1);
         report.revision = write(Import::Finish { run, revision }).await?.revision;
         Ok(report)

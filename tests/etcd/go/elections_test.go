@@ -4,11 +4,14 @@ import (
 	"context"
 	"fmt"
 	"testing"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
 	elections "go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
 	locks "go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 )
@@ -52,7 +55,6 @@ func contend(ctx context.Context, t *testing.T, a, b *server) (answers []proto.M
 	}
 	first := must(lockA.Lock(ctx, &locks.LockRequest{Name: name, Lease: 10}))
 	note(first, nil)
-	note(lockB.Lock(ctx, &locks.LockRequest{Name: name, Lease: 10}))
 	impatient, giveUp := context.WithCancel(ctx)
 	wait(impatient, 12)
 	awaitKeys(ctx, t, a, 2)
@@ -87,6 +89,9 @@ func contend(ctx context.Context, t *testing.T, a, b *server) (answers []proto.M
 	note(must(next()).Leader, nil)
 	note(observer.Recv())
 	note(electA.Proclaim(ctx, &elections.ProclaimRequest{Leader: won.Leader, Value: []byte("four")}))
+	// A repeated call succeeds at once and keeps the value. Only on the gateway does it take a revision.
+	note(&locks.LockResponse{Key: must(lockA.Lock(ctx, &locks.LockRequest{Name: name, Lease: 12})).Key}, nil)
+	expect(t, "the value", string(must(a.list(ctx, 0)).Kvs[0].Value), "three")
 	return answers
 }
 
@@ -108,4 +113,82 @@ func TestLockServiceExcludesTheGoMutex(t *testing.T) {
 	expect(t, "a second owner", mutex.TryLock(ctx), concurrency.ErrLocked)
 	must(service.Unlock(ctx, &locks.UnlockRequest{Key: held.Key}))
 	check(mutex.TryLock(ctx))
+}
+
+func lockWith(ctx context.Context, s *server, lease int64) func() (*locks.LockResponse, error) {
+	return later(func() (*locks.LockResponse, error) {
+		return locks.NewLockClient(s.conn).Lock(ctx, &locks.LockRequest{Name: []byte("name"), Lease: lease})
+	})
+}
+
+// heldLock starts a cluster with two gateways and the leases 1 to 3, of which the first has the lock.
+func heldLock(ctx context.Context, t *testing.T) (c *cluster, a, b *server) {
+	c = startCluster(t, "--stores=1", "--etcd=2")
+	a, b = dial(t, c.Gateways[0], nil), dial(t, c.Gateways[1], nil)
+	for id := range int64(3) {
+		must(a.LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: id + 1, TTL: 1000}))
+	}
+	must(lockWith(ctx, a, 1)())
+	return c, a, b
+}
+
+func TestLateWithdrawalTakesNoLockAway(t *testing.T) {
+	ctx := begin(t)
+	c, a, b := heldLock(ctx, t)
+	impatient, giveUp := context.WithCancel(ctx)
+	defer giveUp()
+	for lease := int64(2); lease <= 3; lease++ {
+		lockWith(impatient, b, lease)
+		awaitKeys(ctx, t, b, lease)
+	}
+	c.run(t, "playground", "pause", "etcd-2")
+	giveUp()
+	must(a.LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: 1}))
+	must(lockWith(ctx, a, 2)())
+	c.run(t, "playground", "resume", "etcd-2")
+	eventually(t, "a key is withdrawn", func() bool { return must(a.list(ctx, 0)).Count < 2 })
+	b.put(ctx, "the withdrawals came before this write", "", 0)
+	expect(t, "the owner", must(a.list(ctx, 0)).Kvs[0].Lease, 2)
+}
+
+func TestWaitersForALockOutlastAnOutage(t *testing.T) {
+	ctx := begin(t)
+	c, a, _ := heldLock(ctx, t)
+	impatient, giveUp := context.WithCancel(ctx)
+	defer giveUp()
+	lockWith(impatient, a, 2)
+	awaitKeys(ctx, t, a, 2)
+	patient := lockWith(clientv3.WithRequireLeader(ctx), a, 3)
+	awaitKeys(ctx, t, a, 3)
+	c.run(t, "playground", "kill", "store-1")
+	giveUp()
+	// The outage outlasts the time limits of a write and of a request to the cluster.
+	time.Sleep(11 * time.Second)
+	c.run(t, "playground", "start", "store-1")
+	eventually(t, "the owner's lease is revoked", func() bool {
+		_, err := a.LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: 1})
+		return status.Code(err) != codes.Unavailable
+	})
+	expect(t, "the error", errorOf(patient()), nil)
+}
+
+func TestLocksThatAreGivenUpEarlyLeaveNoKey(t *testing.T) {
+	ctx := begin(t)
+	_, a, _ := heldLock(ctx, t)
+	for id := int64(10); id < 60; id++ {
+		must(a.LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: id, TTL: 1000}))
+		brief, cancel := context.WithTimeout(ctx, time.Duration(id)*100*time.Microsecond)
+		lockWith(brief, a, id)()
+		cancel()
+	}
+	awaitKeys(ctx, t, a, 1)
+}
+
+func TestProclaimKeepsTheLease(t *testing.T) {
+	ctx := begin(t)
+	gateway := sharedCluster().startGateway(t, newPrefix(t))
+	service := elections.NewElectionClient(gateway.conn)
+	won := must(service.Campaign(ctx, &elections.CampaignRequest{Name: []byte("name")})).Leader
+	must(service.Proclaim(ctx, &elections.ProclaimRequest{Leader: &elections.LeaderKey{Key: won.Key, Rev: won.Rev}}))
+	expect(t, "the lease", must(gateway.list(ctx, 0)).Kvs[0].Lease, won.Lease)
 }

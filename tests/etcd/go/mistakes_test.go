@@ -81,7 +81,7 @@ func TestClientWithAPasswordConnects(t *testing.T) {
 }
 
 func TestRestoreDoesNotMergeTwoLogs(t *testing.T) {
-	ctx, c, prefix, file := begin(t), sharedCluster(), newPrefix(t), filepath.Join(t.TempDir(), "backup")
+	ctx, c, prefix, file := begin(t), startCluster(t, "--stores=1"), newPrefix(t), filepath.Join(t.TempDir(), "backup")
 	gateway := c.startGateway(t, prefix)
 	gateway.put(ctx, "key", "old", 0)
 	c.run(t, "backup", "save", file, "--prefix", prefix)
@@ -91,4 +91,39 @@ func TestRestoreDoesNotMergeTwoLogs(t *testing.T) {
 	c.run(t, "--txn", "del-range", "--prefix", prefix, "--yes")
 	c.run(t, "backup", "restore", file)
 	expect(t, "the value", string(must(c.startGateway(t, prefix).list(ctx, 0)).Kvs[0].Value), "old")
+}
+
+func TestImportFromItsOwnGatewayBlocksNothing(t *testing.T) {
+	ctx, c, prefix := begin(t), sharedCluster(), newPrefix(t)
+	gateway := c.startGateway(t, prefix)
+	expectFailure(t, errorOf(c.try("etcd", "import", "--from", gateway.url, "--prefix", prefix)), "gateway of this cluster")
+	gateway.put(ctx, "key", "value", 0)
+}
+
+// A restore writes keys in their order, so one that is interrupted has rows and no log.
+func TestRowsWithoutTheirLogAreRefused(t *testing.T) {
+	ctx, c, prefix := begin(t), startCluster(t, "--stores=1"), newPrefix(t)
+	gateway := c.startGateway(t, prefix)
+	gateway.put(ctx, "key", "value", 0)
+	gateway.awaitApplied(ctx, t)
+	gateway.kill()
+	c.run(t, "--txn", "del-range", "--prefix", prefix+"l/", "--yes")
+	expectFailure(t, errorOf(c.try("etcd", "raise-revision", "--prefix", prefix)), "finish the restore")
+}
+
+func TestSecondRestoreReusesNoRevision(t *testing.T) {
+	ctx, c, prefix, file := begin(t), startCluster(t, "--stores=1"), newPrefix(t), filepath.Join(t.TempDir(), "backup")
+	gateway := c.startGateway(t, prefix)
+	last := gateway.put(ctx, "key", "saved", 0)
+	c.run(t, "backup", "save", file, "--prefix", prefix)
+	for range 2 {
+		gateway.kill()
+		c.run(t, "--txn", "del-range", "--prefix", prefix, "--yes")
+		c.run(t, "backup", "restore", file)
+		c.run(t, "etcd", "raise-revision", "--prefix", prefix)
+		gateway = c.startGateway(t, prefix)
+		next := gateway.put(ctx, "key", "lost", 0)
+		expect(t, fmt.Sprint(next, " is above ", last, " and has 53 bits at most"), last < next && next < 1<<53, true)
+		last = next
+	}
 }

@@ -68,12 +68,18 @@ fn regions_serve_during_partial_failures() {
 #[test]
 fn gateways_serve_etcds_api_under_faults() {
     let runs: Vec<_> = (0..40).map(|seed| (seed, tests::sim::etcd::run(seed))).collect();
-    let mut sums = [0; 5];
+    let mut sums = [0; 6];
     for (seed, outcome) in runs {
         let counts = outcome.unwrap_or_else(|failure| panic!("seed {seed}: {failure}"));
-        let tests::sim::etcd::Counts { revisions, old_reads, watched_events, .. } = counts;
-        let seen =
-            [revisions, old_reads, watched_events, counts.expired_keys, counts.unknown_writes];
+        let tests::sim::etcd::Counts { revisions, old_reads, watched_events, locks, .. } = counts;
+        let seen = [
+            revisions,
+            old_reads,
+            watched_events,
+            locks,
+            counts.expired_keys,
+            counts.unknown_writes,
+        ];
         sums.iter_mut().zip(seen).for_each(|(sum, one)| *sum += one);
     }
     assert!(sums.iter().all(|sum| *sum >= 100), "{sums:?}");

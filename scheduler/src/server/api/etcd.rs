@@ -48,7 +48,10 @@ fn read(range: &RangeRequest, safe_point: u64, header: ResponseHeader) -> RangeR
 }
 
 fn read_only() -> Status {
-    Status::unimplemented("the scheduler is not an etcd server: it only answers reads")
+    Status::unimplemented(
+        "the scheduler is not an etcd server: it only answers reads of the safe point; \
+         `flotilla etcd` serves etcd's API, by default on port 23790",
+    )
 }
 
 impl Service {

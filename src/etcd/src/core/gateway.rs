@@ -1,4 +1,4 @@
-//! [`Gateway`]: the calls of etcd's API. None of them has a time limit of its own.
+//! [`Gateway`]: the calls for keys and leases. None of them has a time limit of its own.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +16,7 @@ use super::range::RangeReader;
 use super::record::Head;
 use super::request::{Reply, Request, rows_of_op};
 use super::store::Store;
+use super::subscriptions::Subscriptions;
 use super::tail::{Counters, Tail};
 use super::view::View;
 use super::writer::{Ended, Pending, Writer};
@@ -47,6 +48,7 @@ impl Gateway {
             store,
             limits,
             writer,
+            subscriptions: Subscriptions::new(view.head.revision).into(),
             view: tokio::sync::watch::Sender::new(view),
             committing: Default::default(),
             syncs,

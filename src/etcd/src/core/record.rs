@@ -237,6 +237,16 @@ impl Record {
 
     /// The events of some keys, in their order in the record.
     pub(super) fn events_in(&self, range: &KeyRange) -> impl Iterator<Item = &Event> {
+        let mut found: Vec<usize> = self.indexes_in(range).collect();
+        found.sort_unstable();
+        found.into_iter().map(|index| &self.events[index])
+    }
+
+    pub(super) fn has_events_in(&self, range: &KeyRange) -> bool {
+        self.indexes_in(range).next().is_some()
+    }
+
+    fn indexes_in(&self, range: &KeyRange) -> impl Iterator<Item = usize> {
         let by_key = self.by_key.get_or_init(|| {
             let mut indexes: Vec<usize> = (0..self.events.len()).collect();
             indexes.sort_unstable_by_key(|index| self.events[*index].key());
@@ -244,9 +254,7 @@ impl Record {
         });
         let first = by_key.partition_point(|index| range.start > self.events[*index].key());
         let is_inside = |index: &usize| range.contains(self.events[*index].key());
-        let mut found: Vec<usize> = by_key[first..].iter().copied().take_while(is_inside).collect();
-        found.sort_unstable();
-        found.into_iter().map(|index| &self.events[index])
+        by_key[first..].iter().copied().take_while(is_inside)
     }
 }
 

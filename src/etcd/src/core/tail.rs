@@ -14,10 +14,12 @@ use super::keys::LOG_END;
 use super::limits::Limits;
 use super::record::{Head, LogReader, Record};
 use super::store::{Store, Transaction};
+use super::subscriptions::Subscriptions;
 use super::view::{Base, View};
 
 /// Reads go on beside a commit that takes longer, as on a full disk.
 const COMMIT_WAIT_MAX: Duration = Duration::from_millis(20);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// A view that was the newest at a timestamp, or later.
 #[derive(Clone)]
@@ -54,6 +56,8 @@ pub(super) struct Tail {
     /// Tells this process from all other gateways.
     pub(super) writer: u64,
     pub(super) view: watch::Sender<View>,
+    /// They advance while the view is locked, so they are never seen ahead of it.
+    pub(super) subscriptions: Mutex<Subscriptions>,
     /// The writer holds this while it commits. A read of the end of the log would meet its lock,
     /// and need several more requests.
     pub(super) committing: tokio::sync::Mutex<()>,
@@ -140,6 +144,7 @@ impl Tail {
             let is_replaced = view.head == known && loaded.head != known;
             let is_newer = loaded.head.sequence > view.head.sequence || is_replaced;
             if is_newer {
+                self.subscriptions.lock().advance(loaded.head.revision, None);
                 *view = loaded;
             }
             is_newer
@@ -152,6 +157,7 @@ impl Tail {
         self.view.send_if_modified(|view| {
             let is_next = view.head == *previous;
             if is_next {
+                self.subscriptions.lock().advance(record.head.revision, Some(&record));
                 view.append(record);
             }
             is_next
@@ -178,5 +184,17 @@ impl Tail {
             return Err(error);
         }
         self.read_base().await.map(|base| self.rebase(base))
+    }
+
+    /// Returns an error, unless it may pass. Calls that wait use this, because some clients do not
+    /// repeat them.
+    pub(super) async fn outlast(&self, error: Error) -> Result {
+        match Box::pin(self.recover(error)).await {
+            Err(Error::Timeout) => {}
+            Err(Error::Cluster(error)) if error.is_retryable() => {}
+            outcome => return outcome,
+        }
+        self.store.sleep(RETRY_PAUSE).await;
+        Ok(())
     }
 }

@@ -4,8 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{join4, try_join_all};
+use futures::future::{join_all, join5};
 use slog::{Logger, info, warn};
+use tokio::sync::Notify;
 
 use super::apply::Applier;
 use super::error::{Error, Result};
@@ -22,7 +23,7 @@ const EXPIRIES_MAX: usize = 64;
 
 /// Never ends. History is compacted when it has the age `history`, unless that is zero.
 pub async fn upkeep(gateway: Gateway, history: Duration, log: Logger) {
-    let tail = &gateway.tail;
+    let (tail, ticked) = (&gateway.tail, Notify::new());
     let following = async {
         let mut status = Status::new("reading the log", &log);
         loop {
@@ -47,20 +48,31 @@ pub async fn upkeep(gateway: Gateway, history: Duration, log: Logger) {
             status.report(compact_by_age(&gateway, history).await);
         }
     };
-    let expiring = async {
-        let (mut status, mut checked_ms) = (Status::new("expiring leases", &log), 0);
+    let ticking = async {
+        let mut status = Status::new("advancing the lease clock", &log);
         loop {
             let sequence = tail.head().sequence;
             tail.store.sleep(TICK).await;
-            if let Err(error) = expire(&gateway, sequence, &mut checked_ms).await {
+            let head = tail.head();
+            if head.leases > 0 && head.sequence == sequence && !head.is_importing() {
+                status.report(gateway.write(Request::Tick { sequence }).await.map(drop));
+            }
+            ticked.notify_one();
+        }
+    };
+    let expiring = async {
+        let (mut status, mut checked_ms) = (Status::new("expiring leases", &log), 0);
+        loop {
+            ticked.notified().await;
+            if let Err(error) = expire(&gateway, &mut checked_ms).await {
                 status.report(tail.recover(error).await);
             } else {
                 status.report(Ok(()));
             }
         }
     };
-    let _: ((), (), (), ()) =
-        join4(following, Box::pin(applying), Box::pin(trimming), Box::pin(expiring)).await;
+    let _: ((), (), (), (), ()) =
+        join5(following, ticking, Box::pin(applying), Box::pin(trimming), Box::pin(expiring)).await;
 }
 
 async fn compact_by_age(gateway: &Gateway, age: Duration) -> Result {
@@ -71,15 +83,12 @@ async fn compact_by_age(gateway: &Gateway, age: Duration) -> Result {
     Ok(())
 }
 
-/// Advances the lease clock if the log has stood still at `sequence`, and revokes expired leases.
+/// Revokes expired leases. One whose keys cannot be read does not keep the others.
 /// No lease has a deadline before `checked_ms`; beginning there saves a scan of many deleted rows.
-async fn expire(gateway: &Gateway, sequence: u64, checked_ms: &mut u64) -> Result {
+async fn expire(gateway: &Gateway, checked_ms: &mut u64) -> Result {
     let head = gateway.tail.head();
     if head.leases == 0 || head.is_importing() {
         return Ok(());
-    }
-    if head.sequence == sequence {
-        gateway.write(Request::Tick { sequence }).await?;
     }
     let view = gateway.tail.view();
     let clock_ms = view.head.clock_ms;
@@ -88,6 +97,7 @@ async fn expire(gateway: &Gateway, sequence: u64, checked_ms: &mut u64) -> Resul
     let due = (keys::deadline(from_ms, 0), keys::deadline(clock_ms + 1, 0));
     let mut cursor = view.scan(due, PAGE_PAIRS_FIRST);
     drop(view);
+    let mut failure = None;
     loop {
         let mut expiries = Vec::new();
         while expiries.len() < EXPIRIES_MAX
@@ -95,10 +105,10 @@ async fn expire(gateway: &Gateway, sequence: u64, checked_ms: &mut u64) -> Resul
         {
             expiries.push(gateway.write(Request::Expire { id: keys::number(&key, 1)? }));
         }
-        if try_join_all(expiries).await?.is_empty() {
-            *checked_ms = clock_ms;
-            return Ok(());
+        if expiries.is_empty() {
+            return failure.map_or(Ok(()), Err).map(|()| *checked_ms = clock_ms);
         }
+        failure = join_all(expiries).await.into_iter().find_map(Result::err).or(failure);
     }
 }
 

@@ -68,16 +68,17 @@ impl View {
     pub(super) async fn load(txn: &Arc<dyn Transaction>, limits: &Limits) -> Result<View> {
         let base = Base::read(Arc::clone(txn)).await?;
         let (head, layers) = (base.applied, vec![Layer::default()]);
+        // The trim keeps this summary, and a restore writes it after the rows of all keys.
+        if head.sequence > 0 && txn.get(vec![head.position().summary()]).await?.is_empty() {
+            return Err(missing_record(head.sequence));
+        }
         let cache = Arc::new(Mutex::new(Cache::new(head.sequence, limits.cache_weight)));
         let mut view =
             View { head, base, layers, records: Map::default(), prefetched: None, cache };
         let mut log = LogReader::new(txn, head.next_position(), LOG_END);
         while let Some(record) = log.next().await? {
             if record.head.position() != view.head.next_position() {
-                let sequence = view.head.sequence + 1;
-                return Err(Error::Damaged(format!(
-                    "the log lacks its record {sequence}; delete the prefix, and restore a backup"
-                )));
+                return Err(missing_record(view.head.sequence + 1));
             }
             view.append(record);
         }
@@ -216,6 +217,13 @@ impl View {
         }
         Ok(history)
     }
+}
+
+fn missing_record(sequence: u64) -> Error {
+    Error::Damaged(format!(
+        "the log lacks its record {sequence}; finish the restore if one was interrupted, or delete \
+         the prefix and restore a backup"
+    ))
 }
 
 /// Decodes the row of a key.

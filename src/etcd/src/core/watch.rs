@@ -20,8 +20,8 @@ use super::error::{Error, Result};
 use super::gateway::Gateway;
 use super::keys::KeyRange;
 use super::record::{Head, Record};
+use super::subscriptions::Subscription;
 use super::tail::Tail;
-use super::view::View;
 use crate::api::watch_create::Filter;
 use crate::api::watch_request::Kind;
 use crate::api::{Event, Header, WatchCreate, WatchRequest, WatchResponse};
@@ -30,7 +30,6 @@ use crate::api::{Event, Header, WatchCreate, WatchRequest, WatchResponse};
 const NO_WATCHER: i64 = -1;
 /// Bounds the memory and the time that one stream can take.
 const WATCHERS_MAX: usize = 100_000;
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 struct Watcher {
     range: KeyRange,
@@ -106,7 +105,7 @@ impl Gateway {
                 break;
             }
             read_weight += record.events_weight;
-            if ranges.iter().any(|range| record.events_in(range).next().is_some()) {
+            if ranges.iter().any(|range| record.has_events_in(range)) {
                 kept_weight += record.events_weight;
                 records.push(record);
             }
@@ -119,17 +118,22 @@ impl Gateway {
     }
 
     /// Waits for an event of some keys above the revision `after`. Returns its revision, or the
-    /// newest one if events were compacted before they were read.
-    pub async fn next_change(&self, key: &Bytes, range_end: &Bytes, mut after: i64) -> Result<i64> {
-        let (range, mut views) = (KeyRange::new(key, range_end), self.tail.view.subscribe());
+    /// newest one if events were compacted or replaced before they were read.
+    pub(super) async fn next_change(&self, range: KeyRange, mut after: i64) -> Result<i64> {
         loop {
-            let is_newer = |view: &View| view.head.revision > after;
-            let newest = views.wait_for(is_newer).await.map_err(|_| Error::Stopped)?.head.revision;
+            let mut subscription =
+                Subscription::new(&self.tail.subscriptions, after, vec![range.clone()]);
+            subscription.changed().await;
+            after = subscription.end();
+            let newest = self.tail.head().revision;
+            if newest <= after {
+                return Ok(newest);
+            }
             let step = match Box::pin(self.read_step(after + 1, newest, &[&range])).await {
                 Ok(step) => step,
                 Err(Error::Compacted) => return Ok(newest),
                 Err(error) => {
-                    Box::pin(self.tail.recover(error)).await?;
+                    self.tail.outlast(error).await?;
                     continue;
                 }
             };
@@ -173,23 +177,26 @@ pub async fn watch(
         next_id: 0,
         requested_progress: None,
     };
-    let (mut requests, mut views) = (requests.fuse(), gateway.tail.view.subscribe());
-    let mut timer = store.sleep(progress_interval);
+    let (mut requests, mut timer) = (requests.fuse(), store.sleep(progress_interval));
     loop {
-        views.mark_unchanged();
-        let is_behind = stream.send_events().await?;
+        let sent = stream.send_events().await?;
         stream.send_requested_progress().await?;
+        let ranges = stream.watchers.values().map(|own| own.range.clone()).collect();
+        let mut subscription = Subscription::new(&gateway.tail.subscriptions, sent, ranges);
         tokio::select! {
             biased;
             () = responses.closed() => return Ok(()),
             // A client that has sent its last request goes on watching.
-            Some(request) = requests.next() => stream.on_request(request?).await?,
+            Some(request) = requests.next() => {
+                stream.skip_to(subscription.end());
+                stream.on_request(request?).await?;
+            }
             () = &mut timer => {
                 timer = store.sleep(progress_interval);
+                stream.skip_to(subscription.end());
                 stream.send_regular_progress().await?;
             }
-            () = std::future::ready(()), if is_behind => {}
-            _ = views.changed() => {}
+            () = subscription.changed() => stream.skip_to(subscription.end()),
         }
     }
 }
@@ -202,21 +209,16 @@ impl WatchStream<'_> {
     async fn sync(&self) -> Result<Head> {
         loop {
             match self.gateway.sync().await {
-                Err(error) => self.outlast(error).await?,
+                Err(error) => self.gateway.tail.outlast(error).await?,
                 synced => return synced,
             }
         }
     }
 
-    /// Returns an error unless it may pass. Some clients do not create their watchers again after
-    /// the end of a stream.
-    async fn outlast(&self, error: Error) -> Result {
-        match Box::pin(self.gateway.tail.recover(error)).await {
-            Err(Error::Cluster(error)) if error.is_retryable() => {
-                self.gateway.tail.store.sleep(RETRY_PAUSE).await;
-                Ok(())
-            }
-            outcome => outcome,
+    /// No watcher has an unsent event up to this revision.
+    fn skip_to(&mut self, revision: i64) {
+        for watcher in self.watchers.values_mut() {
+            watcher.next_revision = watcher.next_revision.max(revision + 1);
         }
     }
 
@@ -294,8 +296,8 @@ impl WatchStream<'_> {
         self.send(WatchResponse { canceled: true, compact_revision, ..about(id, 0) }).await
     }
 
-    /// Takes one step for all watchers. Returns whether one of them needs another at once.
-    async fn send_events(&mut self) -> Result<bool> {
+    /// Takes one step for all watchers. Returns a revision that all of them have reached.
+    async fn send_events(&mut self) -> Result<i64> {
         let tail = &self.gateway.tail;
         // All steps end at the same revision, so that their watchers become one group.
         let newest = tail.head().revision;
@@ -311,7 +313,7 @@ impl WatchStream<'_> {
         for (id, watcher) in self.watchers.iter().filter(|(_, own)| own.next_revision <= newest) {
             groups.entry(watcher.next_revision).or_default().insert(*id);
         }
-        let mut is_behind = false;
+        let mut reached = newest;
         for (revision, ids) in groups.into_iter().rev() {
             let ranges: Vec<&KeyRange> = ids.iter().map(|id| &self.watchers[id].range).collect();
             let step = match Box::pin(self.gateway.read_step(revision, newest, &ranges)).await {
@@ -322,9 +324,9 @@ impl WatchStream<'_> {
                     }
                     continue;
                 }
-                Err(error) => return self.outlast(error).await.map(|()| true),
+                Err(error) => return tail.outlast(error).await.map(|()| 0),
             };
-            is_behind |= step.last_revision < newest;
+            reached = reached.min(step.last_revision);
             for id in ids {
                 let watcher = self.watchers.get_mut(&id).expect("it is in a group");
                 for response in watcher.take(id, &step, tail.limits.part_bytes) {
@@ -332,7 +334,7 @@ impl WatchStream<'_> {
                 }
             }
         }
-        Ok(is_behind)
+        Ok(reached)
     }
 
     /// Answers once all watchers have reached one revision. As in etcd, there is no answer without

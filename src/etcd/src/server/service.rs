@@ -13,12 +13,10 @@ use tonic::{Code, Request, Status};
 
 use super::config::Config;
 use crate::api::{Header, Member};
-use crate::core::{Error, Gateway, Membership, Result};
+use crate::core::{Error, Gateway, Membership, Result, WRITE_TIME_MAX};
 
-/// etcd's limit for a write, with its default election timeout.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(7);
-/// After this time without contact to the cluster, the gateway is not healthy. It is longer than a
-/// failover, and as long as etcd waits before it tells the same.
+/// After this time without contact to the cluster, the gateway is not healthy. etcd waits as long
+/// before it tells the same.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 const SILENCE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// etcd's clients do not decide anything by the term.
@@ -208,7 +206,7 @@ impl Service {
     }
 
     /// Runs a call that has no time limit, unless its client should go to another gateway.
-    pub(super) async fn until_ended<T>(
+    async fn until_ended<T>(
         &self,
         call: &Call,
         work: impl Future<Output = Result<T>>,
@@ -255,5 +253,5 @@ impl Service {
 
 /// Limits the time of a write. A read has the limits of its requests to the cluster.
 pub(super) async fn in_time<T>(write: impl Future<Output = Result<T>>) -> Result<T> {
-    tokio::time::timeout(WRITE_TIMEOUT, write).await.unwrap_or(Err(Error::Timeout))
+    tokio::time::timeout(WRITE_TIME_MAX, write).await.unwrap_or(Err(Error::Timeout))
 }

@@ -4,6 +4,7 @@ use etcd::admin::{self, ImportReport, Source};
 use security::{Security, SecurityConfig};
 use serde_json::json;
 
+use super::backup::check_no_restore;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::note;
@@ -18,9 +19,10 @@ pub(crate) enum Verb {
     /// other watchers read everything again
     RaiseRevision {
         /// Number of revisions to skip; more than were written after the moment of the backup
-        #[arg(long, default_value_t = 1_000_000_000, value_name = "N")]
+        /// [default: up to the Unix time in microseconds]
+        #[arg(long, value_name = "N")]
         #[arg(value_parser = clap::value_parser!(i64).range(1..))]
-        by: i64,
+        by: Option<i64>,
         #[command(flatten)]
         data: Data,
     },
@@ -91,6 +93,7 @@ pub(crate) async fn run(context: &mut Context, verb: Verb) -> Result<(), Failure
         Verb::Import(args) => import(context, args).await,
         Verb::RaiseRevision { by, data } => {
             let prefix = data.prefix(context)?;
+            check_no_restore(&context.admin().await?, "the revision was not raised").await?;
             let revision = admin::raise_revision(&context.client().await?, &prefix, by).await?;
             let revision = revision.to_string();
             context
@@ -102,6 +105,9 @@ pub(crate) async fn run(context: &mut Context, verb: Verb) -> Result<(), Failure
 
 async fn import(context: &mut Context, args: Import) -> Result<(), Failure> {
     let Import { from, from_ca_path, from_cert_path, from_key_path, data } = args;
+    if from.contains(',') {
+        return Err(Failure::Usage("--from takes the address of one member of etcd".to_owned()));
+    }
     if from.starts_with("https://") && from_ca_path.is_none() {
         let flags = "--from-ca-path, --from-cert-path and --from-key-path";
         return Err(Failure::Usage(format!("{from} needs TLS: give {flags}")));

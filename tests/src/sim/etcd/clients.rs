@@ -1,5 +1,6 @@
 //! The clients of the gateways. Each computes from the history what its answer has to be.
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use etcd::api::{
     WatchCreate, WatchRequest, WatchResponse,
 };
 use etcd::core::{Error, Gateway, Request, Result};
+use futures::StreamExt;
 use futures::future::{Either, select};
 use security::{Rights, Role};
 
@@ -27,7 +29,7 @@ pub(super) fn key(number: u64) -> Bytes {
     format!("key-{number:02}").into()
 }
 
-fn rights() -> Rights {
+pub(super) fn rights() -> Rights {
     Rights::of(Role::Client)
 }
 
@@ -392,4 +394,20 @@ pub(super) async fn watch(world: Rc<World>) {
             }
         }
     }
+}
+
+/// Watches a key that nobody writes, and counts how often the gateway wakes the stream.
+pub(super) fn watch_in_vain(world: &World, wakeups: Rc<Cell<i64>>) {
+    let Some(gateway) = world.gateways[0].borrow().clone() else { return };
+    let kind = Some(Kind::Create(WatchCreate { key: "unused".into(), ..Default::default() }));
+    let requests = futures::stream::once(std::future::ready(Ok(WatchRequest { kind })));
+    let counting = futures::stream::poll_fn(move |_| {
+        wakeups.update(|count| count + 1);
+        std::task::Poll::Pending
+    });
+    world.executor.spawn(0, async move {
+        let ((sender, _responses), rights) = (tokio::sync::mpsc::channel(1), rights());
+        let (never, requests) = (Duration::from_secs(3_600), requests.chain(counting));
+        drop(etcd::core::watch(&gateway, &rights, never, requests, &sender).await);
+    });
 }

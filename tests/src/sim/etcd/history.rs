@@ -96,7 +96,7 @@ impl History {
                     "follows a gap"
                 } else if event.prev_kv != self.get(&kv.key, revision - 1) {
                     "has another previous value than its key had"
-                } else if !event.is_delete && !values.insert(kv.value.clone()) {
+                } else if !kv.value.is_empty() && !values.insert(kv.value.clone()) {
                     "has a value that was written before, or refused"
                 } else if guarantee.is_some_and(|until| time < until) {
                     "ends a lease too early"
@@ -114,7 +114,9 @@ impl History {
 
     /// The number of revisions, and of the keys that were deleted with their lease.
     pub(super) fn totals(&self) -> (u64, u64) {
-        let had_lease = |event: &&Event| event.prev_kv.as_ref().is_some_and(|old| old.lease != 0);
+        // The keys of locks have no value.
+        let is_leased = |old: &KeyValue| old.lease != 0 && !old.value.is_empty();
+        let had_lease = |event: &&Event| event.prev_kv.as_ref().is_some_and(is_leased);
         let expired =
             self.events(0, self.newest()).filter(|event| event.is_delete).filter(had_lease);
         (self.events.len() as u64, expired.count() as u64)

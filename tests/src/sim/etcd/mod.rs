@@ -6,14 +6,17 @@
 //! parts, history leaves the memory, and leases are revoked in several revisions.
 //!
 //! `history` has the events that were committed. The `clients` compare every answer with it, and
-//! with what their request should have done. `executor` runs all futures in virtual time.
+//! with what their request should have done; `locks` has the clients of a lock. `executor` runs all
+//! futures in virtual time.
 
 mod clients;
 mod executor;
 mod history;
+mod locks;
 mod store;
 mod world;
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -49,6 +52,7 @@ pub struct Counts {
     pub old_reads: u64,
     pub watched_events: u64,
     pub expired_keys: u64,
+    pub locks: u64,
     pub unknown_writes: u64,
 }
 
@@ -70,11 +74,12 @@ async fn phases(world: Rc<World>) {
     for _ in 0..world.between(2, 6) {
         world.spawn(clients::use_keys(Rc::clone(&world)));
     }
+    let end = world.now() + FAULT_PHASE;
     for _ in 0..2 {
+        world.spawn(locks::compete_until(Rc::clone(&world), end));
         world.spawn(clients::use_leases(Rc::clone(&world)));
         world.spawn(clients::watch(Rc::clone(&world)));
     }
-    let end = world.now() + FAULT_PHASE;
     while world.now() < end {
         world.sleep_ms(50, 1_200).await;
         world.inject_fault();
@@ -87,10 +92,15 @@ async fn phases(world: Rc<World>) {
         lock(&world.cluster.state).unreadable_until = end;
         world.spawn(clients::put_once(Rc::clone(&world), UNREADABLE[2..].into()));
     }
+    let (wakeups, before) = (Rc::new(Cell::new(0)), world.history().newest());
+    clients::watch_in_vain(&world, Rc::clone(&wakeups));
     let busy = (0..world.gateways.len()).map(|number| clients::write_until(&world, number, end));
     let slowest = futures::future::join_all(busy).await.into_iter().max().unwrap_or_default();
     let time_max = WRITE_TIME_MAX + QUEUE_TIME_MAX * u32::from(world.limits.batch_weight == 1);
     world.require(slowest <= time_max, || format!("a write took {slowest:?} without faults"));
+    // A gateway wakes all streams only when it has fallen too far behind the log.
+    let (wakeups, writes) = (wakeups.get(), world.history().newest() - before);
+    world.require(4 * wakeups <= writes, || format!("an idle watch was woken {wakeups} times"));
     world.is_ending.set(true);
     world.sleep(SETTLING).await;
     finish(&world).await;

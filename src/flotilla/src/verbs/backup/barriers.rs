@@ -192,3 +192,11 @@ impl<'a> OwnMark<'a> {
 pub(crate) fn unfinished_restores(gc: &GcResponse) -> Vec<String> {
     RestoreMark::all(gc).iter().map(RestoreMark::describe).collect()
 }
+
+/// Fails while the cluster has only a part of some backup. `outcome` begins the message.
+pub(crate) async fn check_no_restore(admin: &Admin, outcome: &str) -> Result<(), Failure> {
+    match unfinished_restores(&admin.gc(None).await?).pop() {
+        Some(problem) => Err(Failure::Unhealthy(format!("{outcome}: {problem}"))),
+        None => Ok(()),
+    }
+}

@@ -25,7 +25,7 @@ mod verify;
 
 use std::time::Duration;
 
-pub(super) use barriers::unfinished_restores;
+pub(super) use barriers::{check_no_restore, unfinished_restores};
 use client::{Client, Settings};
 pub(super) use continuous::{Lag, lags};
 

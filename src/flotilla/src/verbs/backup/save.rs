@@ -9,7 +9,7 @@ use client::{Client, ScanOptions, Snapshot};
 use proto::flotillapb::ListRegionsRequest;
 
 use super::archive::{Header, Reader, Section, Summary, Writer};
-use super::barriers::{hold, unfinished_restores};
+use super::barriers::{check_no_restore, hold};
 use super::files::{PartialFile, is_pipe, unwritable};
 use super::pages::Pages;
 use super::report::{self, Progress, shown};
@@ -18,6 +18,8 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::note;
 use crate::timestamp_arg::{self, TimestampArg};
+
+const NOT_SAVED: &str = "nothing was saved";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -46,7 +48,7 @@ pub(super) async fn run(
     args: Args,
 ) -> Result<(), Failure> {
     let prefix = context.key(args.prefix.as_deref().unwrap_or_default())?;
-    check_no_restore(admin).await?;
+    check_no_restore(admin, NOT_SAVED).await?;
     let created = client.timestamp().await?;
     let timestamp = args.at.map_or(Ok(created), |at| at.timestamp(created));
     let timestamp = timestamp.map_err(|why| Failure::Usage(format!("--at: {why}")))?;
@@ -106,7 +108,7 @@ pub(super) async fn save_new(
     header: Header,
     path: &Path,
 ) -> Result<Summary, Failure> {
-    check_no_restore(admin).await?;
+    check_no_restore(admin, NOT_SAVED).await?;
     let partial = PartialFile::open(path)?;
     let args = Args { path: path.into(), prefix: None, at: None, resume: false, overwrite: false };
     let saved = Save { client, admin, partial: &partial }.run(header, &args).await;
@@ -123,13 +125,6 @@ fn check_continuation(saved: &Header, now: &Header) -> Result<(), Failure> {
         return Ok(());
     };
     Err(Failure::Usage(format!("--resume: the interrupted save {reason}")))
-}
-
-async fn check_no_restore(admin: &Admin) -> Result<(), Failure> {
-    match unfinished_restores(&admin.gc(None).await?).pop() {
-        Some(problem) => Err(Failure::Unhealthy(format!("nothing was saved: {problem}"))),
-        None => Ok(()),
-    }
 }
 
 struct Save<'a> {
@@ -212,7 +207,7 @@ impl Copy<'_> {
             copied?;
         }
         // A restore that has begun meanwhile may be in the raw data in part.
-        check_no_restore(self.admin).await?;
+        check_no_restore(self.admin, NOT_SAVED).await?;
         writer.finish().map_err(self.write_failure)
     }
 

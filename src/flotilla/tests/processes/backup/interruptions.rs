@@ -286,6 +286,7 @@ async fn a_restore_that_has_written_nothing_yet_refuses_another_backup() {
     let (target, client, _) = with_two_backups().await;
     mark_restore(&target, "7-7/0").await;
     start(&target, target.dir.path(), "backup restore b").ends(2, "gc barriers rm restore/7-7/0");
+    start(&target, target.dir.path(), "etcd raise-revision").ends(7, "was not raised");
     assert_eq!((client.get(key(0)).await.unwrap(), barriers(&target).len()), (None, 1));
 }
 

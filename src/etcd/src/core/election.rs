@@ -1,0 +1,233 @@
+//! Elections, and locks, which are elections without values.
+//!
+//! Each candidate has the key `NAME/LEASE`, and the oldest key leads. etcd's Go library and
+//! `etcdctl` use the same keys through the other services, so all of them exclude each other.
+//!
+//! A client may repeat its call at another gateway, so several calls may share one key. A call that
+//! is given up must therefore not delete a key with which another may have won. It *withdraws* a
+//! key that does not lead, or one that it has created and no other call has written since.
+
+use std::pin::pin;
+
+use bytes::Bytes;
+use client::WatchRange;
+use security::Rights;
+use tokio::sync::mpsc;
+
+use super::error::{Error, Result};
+use super::gateway::Gateway;
+use super::keys::KeyRange;
+use super::limits::WRITE_TIME_MAX;
+use crate::api::compare::{Relation, Target};
+use crate::api::election::{CampaignResponse, Candidate, LeaderResponse};
+use crate::api::{
+    Answer, Compare, DeleteRequest, Header, KeyValue, Op, PutRequest, RangeRequest, RequestOp,
+    SortOrder, SortTarget, TxnRequest, TxnResponse,
+};
+
+/// Finds the oldest candidate.
+fn candidates(name: &[u8]) -> RangeRequest {
+    let WatchRange { start: key, end: range_end } = WatchRange::prefix([name, b"/"].concat());
+    let (sort_order, sort_target) =
+        (SortOrder::Ascending.into(), SortTarget::ByCreateRevision.into());
+    RangeRequest { key, range_end, sort_order, sort_target, limit: 1, ..Default::default() }
+}
+
+fn txn(condition: Compare, then: Option<Op>, otherwise: Option<Op>) -> Op {
+    let [success, failure] =
+        [then, otherwise].map(|op| Vec::from_iter(op.map(|op| RequestOp { op: Some(op) })));
+    Op::Txn(TxnRequest { compare: vec![condition], success, failure })
+}
+
+impl Candidate {
+    /// A candidate that has not entered yet.
+    pub fn new(name: Bytes, lease: i64) -> Candidate {
+        let (sign, number) = (if lease < 0 { "-" } else { "" }, lease.unsigned_abs());
+        let key = [&name, format!("/{sign}{number:x}").as_bytes()].concat().into();
+        Candidate { name, key, create_revision: 0, lease }
+    }
+
+    /// Without a value, or without a lease, the key keeps the one that it has.
+    fn put(&self, value: Option<Bytes>) -> Op {
+        Op::Put(PutRequest {
+            key: self.key.clone(),
+            ignore_value: value.is_none(),
+            value: value.unwrap_or_default(),
+            ignore_lease: self.lease == 0,
+            lease: self.lease,
+            prev_kv: true,
+        })
+    }
+
+    fn delete(&self) -> Op {
+        Op::Delete(DeleteRequest { key: self.key.clone(), ..Default::default() })
+    }
+
+    /// Holds if the key was created at the candidate's revision, or with 0 does not exist.
+    fn is_current(&self) -> Compare {
+        let (key, create_revision) = (self.key.clone(), self.create_revision);
+        Compare {
+            target: Target::CreateRevision.into(),
+            key,
+            create_revision,
+            ..Default::default()
+        }
+    }
+
+    fn withdrawal(&self, is_creator: bool) -> Op {
+        let RangeRequest { key, range_end, .. } = candidates(&self.name);
+        let (relation, create_revision) = (Relation::Greater.into(), self.create_revision - 1);
+        let leads = Compare { relation, key, range_end, create_revision, ..self.is_current() };
+        let (target, mod_revision) = (Target::ModRevision.into(), self.create_revision);
+        let is_unshared = Compare { target, mod_revision, create_revision: 0, ..self.is_current() };
+        let delete_if = |condition| txn(condition, Some(self.delete()), None);
+        txn(leads, is_creator.then(|| delete_if(is_unshared)), Some(delete_if(self.is_current())))
+    }
+}
+
+impl Gateway {
+    /// Returns the first key of a range, and the newest revision.
+    async fn first(&self, range: RangeRequest, rights: &Rights) -> Result<(Option<KeyValue>, i64)> {
+        let Answer::Range(found) = self.execute(Op::Range(range), rights).await? else {
+            unreachable!("a range has its own answer")
+        };
+        Ok((found.kvs.into_iter().next(), found.header.unwrap_or_default().revision))
+    }
+
+    /// Like [`Gateway::first`], but waits for the end of an outage.
+    async fn await_first(
+        &self,
+        range: &RangeRequest,
+        rights: &Rights,
+    ) -> Result<(Option<KeyValue>, i64)> {
+        loop {
+            match self.first(range.clone(), rights).await {
+                Err(error) => self.tail.outlast(error).await?,
+                found => return found,
+            }
+        }
+    }
+
+    async fn transact(&self, txn: Op, rights: &Rights) -> Result<TxnResponse> {
+        let answer = tokio::select! {
+            biased;
+            answer = Box::pin(self.execute(txn, rights)) => answer?,
+            () = self.tail.store.sleep(WRITE_TIME_MAX) => return Err(Error::Timeout),
+        };
+        let Answer::Txn(done) = answer else { unreachable!("a transaction has its own answer") };
+        Ok(done)
+    }
+
+    /// Writes the key of a candidate, and sets its revision. Returns whether the key is new.
+    async fn enter(
+        &self,
+        own: &mut Candidate,
+        value: Option<Bytes>,
+        rights: &Rights,
+    ) -> Result<bool> {
+        own.create_revision = 0;
+        let (create, share) = (own.put(Some(value.clone().unwrap_or_default())), own.put(value));
+        let done = self.transact(txn(own.is_current(), Some(create), Some(share)), rights).await?;
+        let Some(Answer::Put(put)) = &done.responses[0].answer else {
+            unreachable!("a put has its own answer")
+        };
+        let revision = done.header.unwrap_or_default().revision;
+        own.create_revision = put.prev_kv.as_ref().map_or(revision, |kv| kv.create_revision);
+        Ok(done.succeeded)
+    }
+
+    /// Waits until no older candidate is left. Returns the revision at which this one leads, or
+    /// `None` if its key is gone.
+    async fn await_lead(&self, own: &Candidate, rights: &Rights) -> Result<Option<i64>> {
+        let (sort_order, max_create_revision) =
+            (SortOrder::Descending.into(), own.create_revision - 1);
+        let older = RangeRequest { sort_order, max_create_revision, ..candidates(&own.name) };
+        while let (Some(last), revision) = self.await_first(&older, rights).await? {
+            self.next_change(KeyRange::new(&last.key, &Bytes::new()), revision).await?;
+        }
+        let key = RangeRequest { key: own.key.clone(), ..Default::default() };
+        let (found, revision) = self.await_first(&key, rights).await?;
+        Ok(found.is_some_and(|kv| kv.create_revision == own.create_revision).then_some(revision))
+    }
+
+    /// Waits until a candidate leads; a lock has no value. If `given_up` ends first, the candidate
+    /// is withdrawn. So this future must not be dropped with its call.
+    pub async fn campaign(
+        &self,
+        mut own: Candidate,
+        value: Option<Bytes>,
+        rights: &Rights,
+        given_up: impl Future<Output = ()>,
+    ) -> Result<CampaignResponse> {
+        let mut given_up = pin!(given_up);
+        let mut is_creator = self.enter(&mut own, value.clone(), rights).await?;
+        loop {
+            let led = tokio::select! {
+                biased;
+                () = &mut given_up => break,
+                led = Box::pin(self.await_lead(&own, rights)) => led?,
+            };
+            if let Some(revision) = led {
+                return Ok(CampaignResponse { header: Header::at(revision), leader: Some(own) });
+            }
+            // The lease has ended, or another call has withdrawn the key.
+            is_creator = match self.enter(&mut own, value.clone(), rights).await {
+                Err(Error::LeaseNotFound) => {
+                    return Err(Error::Election("mutex: session is expired"));
+                }
+                entered => entered?,
+            };
+        }
+        while let Err(error) = self.transact(own.withdrawal(is_creator), rights).await {
+            self.tail.outlast(error).await?;
+        }
+        Err(Error::Stopped)
+    }
+
+    /// Gives the leader another value. Returns the newest revision.
+    pub async fn proclaim(&self, own: &Candidate, value: Bytes, rights: &Rights) -> Result<i64> {
+        let put = txn(own.is_current(), Some(own.put(Some(value))), None);
+        let done = self.transact(put, rights).await?;
+        let revision = done.succeeded.then(|| done.header.unwrap_or_default().revision);
+        revision.ok_or(Error::Election("election: not leader"))
+    }
+
+    /// Returns the newest revision.
+    pub async fn resign(&self, own: &Candidate, rights: &Rights) -> Result<i64> {
+        let done = self.transact(txn(own.is_current(), Some(own.delete()), None), rights).await?;
+        Ok(done.header.unwrap_or_default().revision)
+    }
+
+    pub async fn leader(&self, name: &[u8], rights: &Rights) -> Result<LeaderResponse> {
+        match self.first(candidates(name), rights).await? {
+            (None, _) => Err(Error::Election("election: no leader")),
+            (kv, revision) => Ok(LeaderResponse { header: Header::at(revision), kv }),
+        }
+    }
+
+    /// Sends the present leader, and each later leader or value.
+    pub async fn observe(
+        &self,
+        name: &[u8],
+        rights: &Rights,
+        responses: &mpsc::Sender<LeaderResponse>,
+    ) -> Result {
+        let (mut range, mut last) = (candidates(name), None);
+        loop {
+            let (kv, newest) = match self.await_first(&range, rights).await {
+                Err(Error::Compacted) => {
+                    range.revision = 0;
+                    continue;
+                }
+                found => found?,
+            };
+            let revision = if range.revision == 0 { newest } else { range.revision };
+            if kv.is_some() && kv != last {
+                last.clone_from(&kv);
+                let response = LeaderResponse { header: Header::at(revision), kv };
+                responses.send(response).await.map_err(|_| Error::Stopped)?;
+            }
+            range.revision = self.next_change(range.keys(), revision).await?;
+        }
+    }
+}

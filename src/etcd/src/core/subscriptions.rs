@@ -1,0 +1,84 @@
+//! Wakes those who wait for events of some keys. A record is matched against all ranges in one
+//! pass, which costs far less than waking a task for each of them.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::keys::KeyRange;
+use super::record::Record;
+
+pub(super) struct Subscriptions {
+    /// The revision of the newest view.
+    revision: i64,
+    last_id: u64,
+    /// Each gets the last revision before its event.
+    waiting: BTreeMap<u64, (Vec<KeyRange>, watch::Sender<i64>)>,
+}
+
+impl Subscriptions {
+    pub(super) fn new(revision: i64) -> Subscriptions {
+        Subscriptions { revision, last_id: 0, waiting: BTreeMap::new() }
+    }
+
+    /// Moves to the revision of a new view. Without a record, any key may have changed.
+    pub(super) fn advance(&mut self, revision: i64, record: Option<&Record>) {
+        let before = std::mem::replace(&mut self.revision, revision);
+        let has_changed = |range| record.is_none_or(|record| record.has_events_in(range));
+        let woken = self.waiting.iter().filter(|(_, (ranges, _))| ranges.iter().any(has_changed));
+        for id in Vec::from_iter(woken.map(|(id, _)| *id)) {
+            self.end(id, before);
+        }
+    }
+
+    fn end(&mut self, id: u64, revision: i64) {
+        if let Some((_, sender)) = self.waiting.remove(&id) {
+            sender.send_replace(revision);
+        }
+    }
+}
+
+pub(super) struct Subscription<'a> {
+    all: &'a Mutex<Subscriptions>,
+    id: u64,
+    unchanged_up_to: watch::Receiver<i64>,
+}
+
+impl Subscription<'_> {
+    /// Waits for events above the revision `after`. If that is not the newest, there may be some.
+    pub(super) fn new(
+        all: &Mutex<Subscriptions>,
+        after: i64,
+        ranges: Vec<KeyRange>,
+    ) -> Subscription<'_> {
+        let ((sender, unchanged_up_to), mut locked) = (watch::channel(after), all.lock());
+        locked.last_id += 1;
+        let id = locked.last_id;
+        if locked.revision == after {
+            locked.waiting.insert(id, (ranges, sender));
+        }
+        Subscription { all, id, unchanged_up_to }
+    }
+
+    /// Ends when the ranges may have an event.
+    pub(super) async fn changed(&mut self) {
+        // A sender that is gone means the same as one that has sent.
+        let _ = self.unchanged_up_to.changed().await;
+    }
+
+    /// Returns the revision up to which the ranges have had no event.
+    pub(super) fn end(self) -> i64 {
+        let unchanged_up_to = self.unchanged_up_to.clone();
+        drop(self);
+        *unchanged_up_to.borrow()
+    }
+}
+
+impl Drop for Subscription<'_> {
+    fn drop(&mut self) {
+        let mut all = self.all.lock();
+        let revision = all.revision;
+        all.end(self.id, revision);
+    }
+}
