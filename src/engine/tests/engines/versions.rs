@@ -101,7 +101,7 @@ fn a_file_that_lacks_the_key_is_not_read() {
     let directory = TempDir::new().unwrap();
     let engine = open(&directory);
     // Each value fills a block.
-    let pair = |half| Ok((version(2 * half, 1), vec![0; VALUE_BYTES].into()));
+    let pair = |half: u32| Ok((version(2 * half, 1), vec![0; VALUE_BYTES].into()));
     engine.ingest(Cf::Write, &mut (0..500).map(pair)).unwrap();
     let (snapshot, mut counters) = (engine.snapshot(), PerfContext::default());
     let mut iter = snapshot.iter_versions(KeyRange::all(), 0);
