@@ -1,7 +1,11 @@
-//! Compiles `src/rocks/partitioner.cc` against the headers of the RocksDB that is linked.
+//! Compiles the extensions of RocksDB against the headers of the one that is linked.
+
+const EXTENSIONS: [&str; 2] = ["src/rocks/partitioner.cc", "src/rocks/wal_zeros.cc"];
 
 fn main() {
-    println!("cargo:rerun-if-changed=src/rocks/partitioner.cc");
+    for file in EXTENSIONS {
+        println!("cargo:rerun-if-changed={file}");
+    }
     #[cfg(feature = "rocksdb")]
     {
         let sources = std::env::var("DEP_ROCKSDB_CARGO_MANIFEST_DIR");
@@ -11,9 +15,9 @@ fn main() {
             .std("c++20")
             .define("NDEBUG", "1")
             .include(format!("{sources}/rocksdb/include"))
-            .file("src/rocks/partitioner.cc")
-            // The file registers itself, so no symbol makes the linker take it.
+            .files(EXTENSIONS)
+            // The files register themselves, so no symbol makes the linker take them.
             .link_lib_modifier("+whole-archive")
-            .compile("flotilla_partitioner");
+            .compile("flotilla_extensions");
     }
 }

@@ -5,7 +5,7 @@
 //! damage. The default mode, point-in-time recovery, would silently drop everything after it. Each
 //! WAL file names its predecessor, and the sizes of those that were closed and synced are also in
 //! the manifest. WAL files are never recycled, because a recycled file contains old records after
-//! its end.
+//! its end. Zeros ahead of the log make a sync as cheap as recycling would (`wal_zeros.cc`).
 //!
 //! **Memory.** One cache holds data blocks, indexes and filters. A write buffer manager charges all
 //! memtables to the same cache; they may use half of the budget. When it is used up, memtables are
@@ -137,8 +137,10 @@ impl OptionsFactory {
     pub(super) fn database_options(&self, chain_logs: bool) -> Result<Options> {
         // The C API allows setting these options only by name. The call returns new options, so it
         // comes first.
-        let by_name =
-            format!("track_and_verify_wals_in_manifest=true;track_and_verify_wals={chain_logs}");
+        let by_name = format!(
+            "track_and_verify_wals_in_manifest=true;track_and_verify_wals={chain_logs};\
+             env=FlotillaWalZeros"
+        );
         let mut options = Options::default()
             .get_options_from_string(by_name)
             .map_err(|error| Error::Io { action: "set an option", detail: error.to_string() })?;

@@ -1,9 +1,10 @@
 //! Losses of power, simulated on the files of a running RocksDB: of what was not synced, pages,
 //! ends of files and whole log files are missing, in any combination that a file system may leave.
 //!
-//! The log files only grow, so the final files contain the state of every earlier moment.
+//! Log files that are seldom synced only grow, so the final files contain the state of every
+//! earlier moment. Those that are often synced have zeros ahead, which later writes replace.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
@@ -303,4 +304,66 @@ fn the_last_record_of_the_manifest_may_be_torn() {
     manifest.extend([0; 2048]);
     fs::write(path, manifest).expect("written");
     assert_eq!(count(&open(directory.path()).expect("opens")), 3);
+}
+
+fn read_logs(directory: &Path) -> BTreeMap<String, Vec<u8>> {
+    let read = |name: String| (name.clone(), fs::read(directory.join(name)).expect("readable"));
+    log_sizes(directory).into_keys().map(read).collect()
+}
+
+#[test]
+fn only_a_log_that_is_often_synced_is_written_over_zeros() {
+    let growths = |writes_per_sync: u32| {
+        let directory = directory();
+        let engine = open(directory.path()).expect("opens");
+        let mut sizes = Vec::new();
+        for number in 0..100 {
+            write(&engine, number);
+            if number % writes_per_sync == 0 {
+                engine.sync().expect("sync");
+            }
+            sizes.push(log_sizes(directory.path()));
+        }
+        sizes[49..].windows(2).filter(|two| two[0] != two[1]).count()
+    };
+    assert!(growths(1) <= 2);
+    assert_eq!(growths(10), 50);
+}
+
+/// After a loss of power each page is as the last sync has left it, or as the last write has.
+#[test]
+fn zeros_ahead_of_the_log_hide_no_write() {
+    let running = directory();
+    let engine = open(running.path()).expect("opens");
+    let (base, mut synced) = (read_files(running.path()), read_logs(running.path()));
+    let (mut rng, mut with_zeros) = (Rng(1), BTreeSet::new());
+    for number in 0..WRITES {
+        write(&engine, number);
+        let logs = read_logs(running.path());
+        let padded = logs.iter().filter(|(_, log)| log.ends_with(&[0; 2 * PAGE]));
+        with_zeros.extend(padded.map(|(name, _)| name.clone()));
+        let is_tried = number % 8 == 0 || logs.len() > synced.len();
+        for loses_power in [false, true].into_iter().filter(|_| is_tried) {
+            let mut files = base.clone();
+            files.extend(logs.clone());
+            for (name, old) in synced.iter().filter(|_| loses_power) {
+                let pages = files.get_mut(name).expect("no log is deleted").chunks_mut(PAGE);
+                for (page, old) in pages.zip(old.chunks(PAGE)).filter(|_| rng.below(2) == 0) {
+                    page.fill(0);
+                    page.iter_mut().zip(old).for_each(|(byte, old)| *byte = *old);
+                }
+            }
+            let copy = directory();
+            for (name, content) in files {
+                fs::write(copy.path().join(name), content).expect("written");
+            }
+            fs::copy(running.path().join("LAST_SYNC"), copy.path().join("LAST_SYNC"))
+                .expect("copied");
+            let found = count(&open(copy.path()).expect("opens"));
+            assert!(found + u32::from(loses_power) > number, "{found} after write {number}");
+        }
+        engine.sync().expect("sync");
+        synced = logs;
+    }
+    assert!(with_zeros.len() > 1, "a log file with zeros had a successor");
 }

@@ -13,7 +13,7 @@
 //! [`drop_torn_end`] therefore decides before RocksDB opens the database. It finds the first place
 //! where something is missing. If that was synced ([`last_sync`]), it is damage, and opening fails.
 //! Otherwise, everything from there on is removed, and RocksDB finds an intact log that holds
-//! everything that was synced.
+//! everything that was synced. The zeros ahead of the log (`wal_zeros.cc`) count as a torn end.
 //!
 //! **The chain of log files.** Each file begins with the name and size of the previous one (option
 //! `track_and_verify_wals`), except for the first one after a restart: what was missing then has
