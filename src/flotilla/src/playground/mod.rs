@@ -248,7 +248,7 @@ async fn wait_until_ready(
 ) -> Result<(), Failure> {
     let settings = Settings { budget: Duration::from_secs(2), ..Settings::default() };
     let endpoints = &start::endpoints(ports);
-    let ready = async {
+    let serving = async {
         loop {
             let written = async {
                 let client = Client::connect_with(endpoints, settings, security).await?;
@@ -265,6 +265,13 @@ async fn wait_until_ready(
                 tokio::time::sleep(PROBE_INTERVAL).await;
             }
         }
+        Ok::<(), Failure>(())
+    };
+    // Preparing the regions has a time limit of its own.
+    let ready = async {
+        tokio::time::timeout(READY_TIMEOUT, serving).await.map_err(|_| {
+            Failure::Server(format!("the playground is not ready after {READY_TIMEOUT:?}"))
+        })??;
         if let Some(max_bytes) = options.region_max_bytes() {
             regions::lower_merge_size(endpoints, security, max_bytes).await?;
         }
@@ -281,9 +288,6 @@ async fn wait_until_ready(
     tokio::select! {
         ready = ready => ready,
         () = process_ended => Err(Failure::Server("the playground did not start".to_owned())),
-        () = tokio::time::sleep(READY_TIMEOUT) => {
-            Err(Failure::Server(format!("the playground is not ready after {READY_TIMEOUT:?}")))
-        }
     }
 }
 
