@@ -367,5 +367,8 @@ fn a_get_among_tiny_rows_reads_a_small_part_of_the_filter() {
     let before = read_bytes();
     assert_eq!(engine.get(Cf::Raw, &tiny(123_456)), Ok(Some(Bytes::new())));
     let bytes = read_bytes() - before;
-    assert!(bytes < 64 << 10 && engine.memory_bytes() < 2 << 20, "{bytes} bytes were read");
+    assert!(bytes < 64 << 10, "{bytes} bytes were read");
+    // Empty memtables take memory too, for their own filters.
+    let (used, empty) = (engine.memory_bytes(), Fixture::new().engine.memory_bytes());
+    assert!(used < empty + (128 << 10), "{used} bytes of memory, and {empty} without rows");
 }
