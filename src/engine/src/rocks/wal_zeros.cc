@@ -3,8 +3,9 @@
 // A sync after an append to a growing file also writes the file's size and extents, which on most
 // file systems is a commit of their journal. After an overwrite it writes only the data.
 //
-// Invariant: only the newest WAL file of a database has zeros at its end. To recovery they look
-// like a torn end, which no other file may have: its successor names its size.
+// Invariant: a WAL file has no zeros at its end once a successor names its size. To recovery they
+// look like a torn end, and it would drop the successor. So creating a WAL file ends the zeros of
+// the previous one, and with RocksDB's option `async_wal_precreate` no file would get any.
 //
 // This is C++ because RocksDB's C API cannot wrap a file system. The environment registers itself,
 // and `options.rs` selects it by name.
