@@ -5,16 +5,20 @@
 //! everybody sooner. Writes then wait until the round under way is committed and most of its
 //! clients have sent their next write.
 //!
-//! Nothing waits if processors are free, or after a round of a few writes. Nothing waits longer
+//! Nothing waits if processors are free, or after a round of a few clients. Nothing waits longer
 //! than [`WAIT_MAX`]: with slow disks or distant stores the rounds overlap, and a region that
 //! commits nothing does not hold up the others.
 
 use std::time::Duration;
 
+use proto::ids::RegionId;
+
 use crate::time::Instant;
 
-/// No write waits after a smaller round.
-const WRITES_MIN: usize = 4;
+/// No write waits after a round of fewer clients.
+const CLIENTS_MIN: usize = 4;
+/// A write of this size may be a part of a larger request. TiKV's clients cut those at 16 KiB.
+const PART_BYTES_MIN: usize = 8 << 10;
 /// This many writes do not wait for more: they cost more than their round.
 const WRITES_FULL: usize = 64;
 /// The time from the start of a round after which no write waits.
@@ -40,16 +44,17 @@ impl GroupCommit {
         self.goal.filter(|goal| waiting < goal.writes && now < goal.deadline)
     }
 
-    /// A round begins with `writes`.
+    /// A round begins with `writes`, of which each has a region and a size.
     pub(super) fn on_proposed(
         &mut self,
-        writes: usize,
+        writes: impl ExactSizeIterator<Item = (RegionId, usize)>,
         now: Instant,
         is_cpu_scarce: impl FnOnce() -> bool,
     ) {
         let goal = Goal { writes: WRITES_FULL, deadline: now + WAIT_MAX };
-        self.goal = (writes >= WRITES_MIN && is_cpu_scarce()).then_some(goal);
-        self.uncommitted = Some(writes);
+        self.uncommitted = Some(writes.len());
+        let waits = writes.len() >= CLIENTS_MIN && is_cpu_scarce() && has_many_clients(writes);
+        self.goal = waits.then_some(goal);
     }
 
     /// Writes of this store are committed, while others are `waiting`.
@@ -61,12 +66,26 @@ impl GroupCommit {
     }
 }
 
+/// One request may become many writes: one for each region, or several large ones. Its client sends
+/// nothing more until all are answered. So only small writes to one region count as many clients.
+fn has_many_clients(writes: impl Iterator<Item = (RegionId, usize)>) -> bool {
+    let small = writes.filter(|(_, bytes)| *bytes < PART_BYTES_MIN);
+    let mut regions: Vec<_> = small.map(|(region, _)| region).collect();
+    regions.sort_unstable();
+    regions.chunk_by(RegionId::eq).any(|same| same.len() >= CLIENTS_MIN)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn after_round(writes: usize, is_cpu_scarce: bool) -> GroupCommit {
+        after_writes(&vec![1; writes], 100, is_cpu_scarce)
+    }
+
+    fn after_writes(regions: &[u64], bytes: usize, is_cpu_scarce: bool) -> GroupCommit {
         let mut group = GroupCommit::default();
+        let writes = regions.iter().map(|region| (RegionId::new(*region), bytes));
         group.on_proposed(writes, Instant::from_ms(100), || is_cpu_scarce);
         group
     }
@@ -80,6 +99,13 @@ mod tests {
         assert!(!waits(&GroupCommit::default(), 1, 100));
         assert!(!waits(&after_round(3, true), 1, 100));
         assert!(!waits(&after_round(50, false), 1, 100));
+    }
+
+    #[test]
+    fn nothing_waits_after_the_writes_of_one_transaction() {
+        assert!(!waits(&after_writes(&[1, 2, 3, 4, 1, 2, 3, 4], 100, true), 1, 100));
+        assert!(!waits(&after_writes(&[1; 8], 16 << 10, true), 1, 100));
+        assert!(waits(&after_writes(&[1, 2, 1, 2, 1, 2, 1, 2], 100, true), 1, 100));
     }
 
     #[test]

@@ -21,6 +21,7 @@ use super::router::Router;
 use crate::apply::ApplyTask;
 use crate::log_read::LogRead;
 use crate::msg::{LogWrite, StoreMsg, StoreReady, WriteRequest};
+use crate::peer::entry_bytes;
 use crate::store::Store;
 use crate::time::Instant;
 
@@ -235,7 +236,8 @@ impl StoreLoop {
             return;
         }
         self.router.inbox.take_writes(INPUTS_PER_TURN_MAX, writes);
-        group_commit.on_proposed(writes.len(), now, || cpu.is_scarce(now));
+        let sizes = writes.iter().map(|write| (write.header.region, entry_bytes(&write.request)));
+        group_commit.on_proposed(sizes, now, || cpu.is_scarce(now));
         self.counters.inputs.add(writes.len() as u64);
         for write in writes.drain(..) {
             self.store.handle(StoreMsg::Write(write), now);
