@@ -87,16 +87,15 @@ fn stored(cluster: &Cluster, cf: Cf) -> BTreeMap<u64, BTreeMap<Bytes, Bytes>> {
     cluster.ids().into_iter().map(|store| (store, records(store))).collect()
 }
 
-/// Waits until every store has `expected` records, and checks that all are identical.
+/// Waits until all stores have the same `expected` records. The number alone does not tell that a
+/// follower has applied everything: it may have had as many earlier.
 async fn wait_for_records(cluster: &Cluster, cf: Cf, expected: usize) {
-    let replicas = eventually("every replica has removed its old versions", async || {
-        let replicas = stored(cluster, cf);
-        replicas.values().all(|records| records.len() == expected).then_some(replicas)
+    eventually("all replicas have the same versions left", async || {
+        let mut replicas = stored(cluster, cf).into_values();
+        let first = replicas.next().unwrap();
+        (first.len() == expected && replicas.all(|other| other == first)).then_some(())
     })
     .await;
-    let mut replicas = replicas.into_values();
-    let first = replicas.next().unwrap();
-    assert!(replicas.all(|other| other == first), "{cf}: replicas differ");
 }
 
 /// Waits until every region is collected up to `safe_point`; returns how many batches were searched
