@@ -5,7 +5,7 @@
 //! damage. The default mode, point-in-time recovery, would silently drop everything after it. Each
 //! WAL file names its predecessor, and the sizes of those that were closed and synced are also in
 //! the manifest. WAL files are never recycled, because a recycled file contains old records after
-//! its end. Zeros ahead of the log make a sync as cheap as recycling would (`wal_zeros.cc`).
+//! its end. A sync overwrites zeros instead, which are written ahead of the log (`wal_zeros.cc`).
 //!
 //! **Memory.** One cache holds data blocks, indexes and filters. A write buffer manager charges all
 //! memtables to the same cache; they may use half of the budget. When it is used up, memtables are

@@ -34,8 +34,7 @@ using rocksdb::IOStatus;
 
 constexpr const char* kName = "FlotillaWalZeros";
 
-// Zeros are written page by page, because Linux makes one folio of a large write, and each later
-// sync would walk all its blocks.
+// Zeros are written page by page, and end at the boundary of a page.
 constexpr uint64_t kPageBytes = 4096;
 constexpr uint64_t kAheadBytes = 128 << 10;
 // Zeros double what the disk writes, so they are written only if the last `kAheadBytes` of the log

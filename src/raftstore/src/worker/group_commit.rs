@@ -17,7 +17,7 @@ use crate::time::Instant;
 
 /// No write waits after a round of fewer clients.
 const CLIENTS_MIN: usize = 4;
-/// A write of this size may be a part of a larger request. TiKV's clients cut those at 16 KiB.
+/// A write of this size may be a part of a larger request. TiKV's Go client cuts those at 16 KiB.
 const PART_BYTES_MIN: usize = 8 << 10;
 /// This many writes do not wait for more: they cost more than their round.
 const WRITES_FULL: usize = 64;
