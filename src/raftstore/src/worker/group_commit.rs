@@ -5,9 +5,9 @@
 //! everybody sooner. Writes then wait until the round under way is committed and most of its
 //! clients have sent their next write.
 //!
-//! Nothing waits if processors are free, or after a round of a few clients. Nothing waits longer
-//! than [`WAIT_MAX`]: with slow disks or distant stores the rounds overlap, and a region that
-//! commits nothing does not hold up the others.
+//! Nothing waits if processors are free, after a round of a few clients, or once all earlier writes
+//! are committed. Nothing waits longer than [`WAIT_MAX`]: with slow disks or distant stores the
+//! rounds overlap, and a region that commits nothing does not hold up the others.
 
 use std::time::Duration;
 
@@ -59,20 +59,24 @@ impl GroupCommit {
 
     /// Writes of this store are committed, while others are `waiting`.
     pub(super) fn on_committed(&mut self, waiting: usize) {
-        if let (Some(goal), Some(answered)) = (&mut self.goal, self.uncommitted.take()) {
-            // A quarter of the clients may stay away without a delay for the others.
-            goal.writes = goal.writes.min((answered + waiting) * 3 / 4);
-        }
+        let (Some(goal), Some(answered)) = (self.goal, self.uncommitted.take()) else { return };
+        // A quarter of the clients may stay away without a delay for the others.
+        let writes = goal.writes.min((answered + waiting) * 3 / 4);
+        // If no write has come during the round, all of its writes may be those of one caller.
+        self.goal = (waiting > 0).then_some(Goal { writes, ..goal });
     }
 }
 
-/// One request may become many writes: one for each region, or several large ones. Its client sends
-/// nothing more until all are answered. So only small writes to one region count as many clients.
+/// One request may become many writes, and its client sends nothing more until all are answered.
+/// Of two consecutive parts for one region, at least one is large. So a region has at least as many
+/// clients as its small writes outnumber its large ones.
 fn has_many_clients(writes: impl Iterator<Item = (RegionId, usize)>) -> bool {
-    let small = writes.filter(|(_, bytes)| *bytes < PART_BYTES_MIN);
-    let mut regions: Vec<_> = small.map(|(region, _)| region).collect();
-    regions.sort_unstable();
-    regions.chunk_by(RegionId::eq).any(|same| same.len() >= CLIENTS_MIN)
+    let mut writes: Vec<_> = writes.collect();
+    writes.sort_unstable();
+    writes.chunk_by(|one, next| one.0 == next.0).any(|of_region| {
+        let small = of_region.partition_point(|(_, bytes)| *bytes < PART_BYTES_MIN);
+        small >= CLIENTS_MIN + (of_region.len() - small)
+    })
 }
 
 #[cfg(test)]
@@ -106,6 +110,25 @@ mod tests {
         assert!(!waits(&after_writes(&[1, 2, 3, 4, 1, 2, 3, 4], 100, true), 1, 100));
         assert!(!waits(&after_writes(&[1; 8], 16 << 10, true), 1, 100));
         assert!(waits(&after_writes(&[1, 2, 1, 2, 1, 2, 1, 2], 100, true), 1, 100));
+    }
+
+    #[test]
+    fn nothing_waits_after_a_request_that_was_cut_around_its_large_values() {
+        let waits_after = |sizes: &[usize]| {
+            let mut group = GroupCommit::default();
+            let writes = sizes.iter().map(|bytes| (RegionId::new(1), *bytes));
+            group.on_proposed(writes, Instant::from_ms(100), || true);
+            waits(&group, 1, 100)
+        };
+        assert!(!waits_after(&[100, 17_000].repeat(8)));
+        assert!(waits_after(&[100, 100, 17_000].repeat(8)));
+    }
+
+    #[test]
+    fn a_write_does_not_wait_if_all_earlier_ones_are_committed() {
+        let mut group = after_round(8, true);
+        group.on_committed(0);
+        assert!(!waits(&group, 1, 102));
     }
 
     #[test]
