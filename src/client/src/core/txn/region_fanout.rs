@@ -379,3 +379,46 @@ fn group<T>(
     }
     parts.finish()
 }
+
+#[cfg(test)]
+mod tests {
+    use proto::kvrpcpb::CommitRequest;
+
+    use super::*;
+    use crate::core::test_driver::regions;
+
+    fn keys(count: usize) -> Vec<Bytes> {
+        (0..count).map(|number| format!("{number:05}").into()).collect()
+    }
+
+    fn parts(command: &Command, boundary: &[u8]) -> Vec<Command> {
+        split(command, &mut regions([encode(boundary)])).expect("all regions are known")
+    }
+
+    #[test]
+    fn each_part_has_its_own_keys_and_all_other_fields() {
+        let commit = |keys: &[Bytes]| {
+            let (keys, rest) = (keys.to_vec(), CommitRequest::default());
+            Command::Commit(CommitRequest { keys, start_version: 7, commit_version: 9, ..rest })
+        };
+        let keys = keys(KEYS_MAX + 5);
+        let (first, second) = keys.split_at(KEYS_MAX + 2);
+        let expected = [&first[..KEYS_MAX], &first[KEYS_MAX..], second].map(commit);
+        assert_eq!(parts(&commit(&keys), &second[0]), expected);
+    }
+
+    #[test]
+    fn a_large_prewrite_stays_whole_only_for_one_phase_in_one_region() {
+        let value = Bytes::from(vec![0; PART_BYTES_AIM]);
+        let put = |key| Mutation { key, value: value.clone(), ..Mutation::default() };
+        let one_phase_flags = |try_one_pc, boundary: &[u8]| {
+            let mutations = keys(3).into_iter().map(put).collect();
+            let whole = PrewriteRequest { mutations, try_one_pc, ..PrewriteRequest::default() };
+            let flag = |part| matches!(part, Command::Prewrite(part) if part.try_one_pc);
+            parts(&Command::Prewrite(whole), boundary).into_iter().map(flag).collect::<Vec<_>>()
+        };
+        assert_eq!(one_phase_flags(true, b"z"), [true]);
+        assert_eq!(one_phase_flags(true, b"00002"), [false; 3]);
+        assert_eq!(one_phase_flags(false, b"z"), [false; 3]);
+    }
+}
