@@ -24,6 +24,10 @@ const TARGET_LAG_MAX: u64 = 128;
 /// Election timeouts between two attempts to end a term that has lost its lease.
 const NEW_TERM_TIMEOUTS: u64 = 16;
 
+/// A target needs up to four syncs: for its entries, for its vote, and for a write ahead of each.
+/// One that takes more than an election timeout for a sync is stalled, and cannot lead.
+const SLOW_DISK_EXTENSIONS: u8 = 3;
+
 /// The steps of a leader transfer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Transfer {
@@ -32,7 +36,7 @@ pub(super) enum Transfer {
     /// The leader serves, and waits this many more ticks for a response of the target.
     Asking { ticks_left: u32 },
     /// Raft transfers the leadership, and requests are refused.
-    Running,
+    Running { extensions_left: u8 },
 }
 
 impl Leadership {
@@ -64,7 +68,14 @@ impl Leadership {
         if let Some(lease) = &mut self.lease {
             lease.void_for_transfer();
         }
-        self.transfer = Transfer::Running;
+        self.transfer = Transfer::Running { extensions_left: SLOW_DISK_EXTENSIONS };
+    }
+
+    /// Returns whether a running transfer may take another election timeout, and counts it.
+    fn extend_transfer(&mut self) -> bool {
+        let Transfer::Running { extensions_left: left @ 1.. } = self.transfer else { return false };
+        self.transfer = Transfer::Running { extensions_left: left - 1 };
+        true
     }
 
     pub(super) fn last_transferee(&self) -> Option<PeerId> {
@@ -73,7 +84,7 @@ impl Leadership {
 
     /// Whether a transfer has stopped this leader from serving.
     pub(super) fn is_transferring(&self) -> bool {
-        self.transfer == Transfer::Running
+        matches!(self.transfer, Transfer::Running { .. })
     }
 
     /// Whether a transfer is at any of its steps.
@@ -91,14 +102,19 @@ impl Leadership {
 }
 
 impl Peer {
-    /// Each step of a leader transfer is given up after an election timeout. If that has cost the
-    /// term its lease, a later transfer begins a new term.
+    /// Each step of a leader transfer is given up after an election timeout, the last one later if
+    /// the target's disk is slow. If that has cost the term its lease, a later transfer begins a
+    /// new term.
     pub(super) fn tick_transfer(&mut self, context: &Context<'_>) {
         self.leadership.tick_asking();
         if self.leadership.is_transferring() {
             let status = self.raft.status();
             if status.transferee.is_none() {
-                self.leadership.give_up_transfer(status.lease_void);
+                // With new entries here, a target that is syncing its vote would lose the election.
+                match self.slow_transferee(context).filter(|_| self.leadership.extend_transfer()) {
+                    Some(to) => self.raft.transfer_leader(NodeId(to.get())),
+                    None => self.leadership.give_up_transfer(status.lease_void),
+                }
             }
         } else if self.leadership.is_lease_void() && context.config.reads == ReadMode::Lease {
             let period = NEW_TERM_TIMEOUTS * u64::from(context.config.election_timeout_ticks);
@@ -106,6 +122,13 @@ impl Peer {
                 self.transfer_to_best(|_| true, context);
             }
         }
+    }
+
+    /// The target of the transfer, if it waits for its disk and is still able to lead.
+    fn slow_transferee(&self, context: &Context<'_>) -> Option<PeerId> {
+        let to = self.leadership.last_transferee()?;
+        let is_slow = context.waits_for_disk(self.find_peer(to)?.store_id);
+        (is_slow && self.can_store_lead(to, context)).then_some(to)
     }
 
     /// An administrator's request to transfer leadership to the peer `to`.

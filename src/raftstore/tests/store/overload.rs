@@ -52,6 +52,34 @@ fn a_transfer_that_fails_is_followed_by_one_to_another_store() {
 }
 
 #[test]
+fn a_transfer_to_a_slow_disk_takes_one_election_under_writes() {
+    let mut cluster = Cluster::led_by(1);
+    let (term, sync_ticks) = (cluster.status(1).raft.term, election_timeout(&cluster) * 3 / 4);
+    for sync in 0..8 {
+        cluster.node(3).stall_log = false;
+        cluster.turn_only(3);
+        cluster.node(3).stall_log = true;
+        if sync == 1 {
+            cluster.ask_transfer(1, 30);
+        }
+        for _ in 0..sync_ticks {
+            cluster.write(1, put("k", "v"));
+            cluster.tick(1);
+        }
+    }
+    assert_eq!((cluster.leader(), cluster.status(3).raft.term.0), (3, term.0 + 1));
+}
+
+#[test]
+fn a_transfer_to_a_disk_that_begins_to_hang_is_given_up() {
+    let mut cluster = Cluster::led_by(1);
+    cluster.begin_transfer(3);
+    cluster.node(3).stall_log = true;
+    cluster.tick(2 * election_timeout(&cluster));
+    cluster.put(1, "k", "v");
+}
+
+#[test]
 fn a_leader_stays_when_the_disks_of_all_stores_hang() {
     let mut cluster = Cluster::led_by(1);
     let term = cluster.status(1).raft.term;

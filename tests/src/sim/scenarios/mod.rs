@@ -1,7 +1,7 @@
 //! Scenarios: short runs that construct a situation which random faults rarely produce.
 //!
 //! A scenario replaces the configuration and the fault phase of a run. The invariants, the recovery
-//! and the final checks are those of every run: a script asserts nothing about the product. It
+//! and the final checks are those of every run: a script asserts nothing about safety. It
 //! waits for states instead of times where it can, and fails with [`NOT_REACHED`] if one does not
 //! occur. The seed determines delays, election timeouts and the clients' calls.
 //!
@@ -15,11 +15,20 @@ mod membership;
 mod script;
 mod scripted_txn;
 mod transactions;
+mod transfers;
 
 pub use script::{NOT_REACHED, Scenario};
 
 pub fn all() -> impl Iterator<Item = &'static Scenario> {
-    [log::ALL, leases::ALL, hibernation::ALL, membership::ALL, boundaries::ALL, transactions::ALL]
-        .into_iter()
-        .flatten()
+    [
+        log::ALL,
+        leases::ALL,
+        hibernation::ALL,
+        membership::ALL,
+        boundaries::ALL,
+        transactions::ALL,
+        transfers::ALL,
+    ]
+    .into_iter()
+    .flatten()
 }
