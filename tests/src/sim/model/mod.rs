@@ -167,7 +167,9 @@ impl ClusterModel {
         let epoch = metapb::RegionEpoch { conf_ver: command.conf_ver, version: command.version };
         match command.admin.and_then(|admin| admin.cmd) {
             None => {
-                let records = versions::records(&command.requests);
+                let mut records = versions::records(&command.requests);
+                let stored = &self.regions[&id].data;
+                records.retain(|record| !self.versions.is_rollback_after_gc(record, stored));
                 let deleted = versions::deleted_ranges(&command.requests);
                 if self.model(id).write(epoch, command.requests)? {
                     let region = self.model(id);

@@ -73,6 +73,23 @@ impl Versions {
         });
     }
 
+    /// Whether a record is a rollback in the place of one that is no longer `stored`. A transaction
+    /// may start at the commit timestamp of another, and be rolled back after that version was
+    /// collected. Such a record changes no version.
+    pub(super) fn is_rollback_after_gc(
+        &self,
+        (cf, place, value): &(Cf, Bytes, Bytes),
+        stored: &BTreeMap<DataKey, Bytes>,
+    ) -> bool {
+        let was_written = |(key, timestamp): (Key, txn::TimeStamp)| {
+            self.writes.get(&key.to_user()).is_some_and(|all| all.contains_key(&timestamp.get()))
+        };
+        *cf == Cf::Write
+            && Write::decode(value).is_ok_and(|write| write.kind == WriteKind::Rollback)
+            && Key::split(place).is_ok_and(was_written)
+            && !stored.contains_key(&(Cf::Write, place.clone()))
+    }
+
     /// Adds a record that a store applies.
     pub(super) fn add(&mut self, cf: Cf, key: &Bytes, value: Bytes) -> Result<(), Failure> {
         let fail = |what: String| Failure::new("I12 versions are immutable", what);
@@ -123,6 +140,20 @@ impl Versions {
 mod tests {
     use super::*;
     use txn::TimeStamp;
+
+    #[test]
+    fn only_a_rollback_may_take_the_place_of_a_collected_version() {
+        let (mut versions, empty) = (Versions::default(), BTreeMap::new());
+        let key = Key::from_user(b"x").at(TimeStamp::new(9));
+        let put = Write::new(WriteKind::Put, 5.into(), None).encode();
+        let rollback = (Cf::Write, key.clone(), Write::rollback(9.into(), true).encode());
+        assert!(!versions.is_rollback_after_gc(&rollback, &empty));
+        versions.add(Cf::Write, &key, put.clone()).unwrap();
+        let stored = BTreeMap::from([((Cf::Write, key.clone()), put.clone())]);
+        assert!(!versions.is_rollback_after_gc(&rollback, &stored));
+        assert!(versions.is_rollback_after_gc(&rollback, &empty));
+        assert!(!versions.is_rollback_after_gc(&(Cf::Write, key, put), &empty));
+    }
 
     #[test]
     fn a_changed_version_is_detected() {
