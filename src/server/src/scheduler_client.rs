@@ -283,8 +283,8 @@ impl SchedulerClient {
 
     /// A timestamp greater than all allocated before this call.
     pub(crate) async fn timestamp(&self) -> Result<TimeStamp, SchedulerError> {
-        let request = TsoRequest { header: self.header(), count: 1, ..TsoRequest::default() };
         let rpc = |channel| async move {
+            let request = TsoRequest { header: self.header(), count: 1, ..TsoRequest::default() };
             // Both directions must end: dropping the responses does not close the requests.
             let responses = PdClient::new(channel).tso(stream::iter([request])).await?.into_inner();
             let mut responses: Vec<_> = responses.try_collect().await?;
@@ -293,7 +293,9 @@ impl SchedulerClient {
                 .map(Response::new)
                 .ok_or_else(|| Status::unavailable("the stream ended without a timestamp"))
         };
-        let timestamp = self.call(rpc).await?.timestamp.unwrap_or_default();
+        // The first timestamps of a new leader are checked with this call, while clients wait.
+        let outcome = self.members.call_hedged(CALL_TIMEOUT, rpc).await;
+        let timestamp = self.count_failure(outcome)?.timestamp.unwrap_or_default();
         compose_timestamp(&timestamp).ok_or_else(|| {
             SchedulerError::Refused(format!("it returned an invalid timestamp: {timestamp:?}"))
         })
@@ -319,7 +321,11 @@ impl SchedulerClient {
         &self,
         rpc: impl FnOnce(Channel) -> F,
     ) -> Result<R, SchedulerError> {
-        let outcome = self.members.call_leader(CALL_TIMEOUT, rpc).await.map_err(scheduler_error);
+        self.count_failure(self.members.call_leader(CALL_TIMEOUT, rpc).await)
+    }
+
+    fn count_failure<R>(&self, outcome: Result<R, CallError>) -> Result<R, SchedulerError> {
+        let outcome = outcome.map_err(scheduler_error);
         if outcome.as_ref().is_err_and(SchedulerError::is_transient) {
             self.failed_calls.fetch_add(1, Ordering::Relaxed);
         } else {

@@ -6,6 +6,7 @@
 //! | call | attempts | used by |
 //! |---|---|---|
 //! | [`Scheduler::call_leader`] | one, at the last known leader | stores |
+//! | [`Scheduler::call_hedged`] | that one, and one at its successor | stores, for timestamps |
 //! | [`Scheduler::call_any`] | each member; again if a leader is then found | this library |
 //! | [`Scheduler::call_within`] | the current leader, until a budget is used | the command line |
 //!
@@ -32,6 +33,7 @@ use self::endpoints::Endpoints;
 /// Timeout of this library's requests, and of the search for the leader.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(150);
+const HEDGE_INTERVAL: Duration = Duration::from_millis(250);
 /// This text appears in the refusal of a member that neither leads nor forwards the request.
 const NOT_LEADER: &str = "not the leader";
 
@@ -117,6 +119,30 @@ impl Scheduler {
     ) -> Result<R, CallError> {
         let leader = self.leader().await;
         self.attempt(&leader, timeout, rpc).await
+    }
+
+    /// Like [`Scheduler::call_leader`], but once that is slow, also calls a member that has become
+    /// the leader. So a leader that hangs does not cost the whole timeout.
+    pub async fn call_hedged<R: HasHeader, F: Rpc<R>>(
+        &self,
+        timeout: Duration,
+        rpc: impl Fn(Channel) -> F,
+    ) -> Result<R, CallError> {
+        let asked = self.leader().await;
+        let hedge = async {
+            loop {
+                tokio::time::sleep(HEDGE_INTERVAL).await;
+                let is_found = self.find_leader().await;
+                let leader = self.endpoints.lock().in_use();
+                if is_found && leader.address != asked.address {
+                    return self.attempt(&leader, timeout, &rpc).await;
+                }
+            }
+        };
+        tokio::select! {
+            outcome = self.attempt(&asked, timeout, &rpc) => outcome,
+            Ok(response) = Box::pin(hedge) => Ok(response),
+        }
     }
 
     /// Tries all members, beginning with the one that responded last, and once more if a leader is

@@ -207,6 +207,14 @@ async fn after_a_failure_one_search_finds_a_leader_that_was_not_configured() {
 }
 
 #[tokio::test]
+async fn a_hedged_call_does_not_wait_for_a_leader_that_hangs() {
+    let (members, (_never_accepting, hanging)) = (Members::start(2).await, listen().await);
+    let scheduler = lazy(&[hanging.clone(), members.address(1)], CLUSTER);
+    scheduler.endpoints.lock().switch_to(&hanging);
+    assert_eq!(scheduler.call_hedged(TIMEOUT, alloc_id).await.unwrap().id, 1);
+}
+
+#[tokio::test]
 async fn endpoints_are_used_in_turn_while_none_responds() {
     let scheduler = lazy(&["not valid", "nor this", "http://not valid"].map(String::from), CLUSTER);
     for expected in ["nor this", "not valid", "nor this"] {
