@@ -33,7 +33,7 @@ type cluster struct {
 	Endpoints    []string
 	Gateways     []string `json:"etcd_endpoints"`
 	Certificates string
-	Processes    []struct{ Name, Log string }
+	Processes    []struct{ Name, Address, Log string }
 	stop         func()
 }
 
@@ -155,13 +155,13 @@ func spawn(t *testing.T, line ...string) *process {
 // address waits for the log line that has the marker, and returns the address in it.
 func (p *process) address(t *testing.T, marker string) string {
 	t.Helper()
-	pattern := regexp.MustCompile(marker + `.*?(127\.0\.0\.1:[1-9]\d*)`)
+	pattern := regexp.MustCompile(marker + `.*?(?:127\.0\.0\.1|0\.0\.0\.0):([1-9]\d*)`)
 	var found [][]byte
 	eventually(t, p.log+" has "+marker, func() bool {
 		found = pattern.FindSubmatch(must(os.ReadFile(p.log)))
 		return found != nil
 	})
-	return string(found[1])
+	return "127.0.0.1:" + string(found[1])
 }
 
 func showLogOnFailure(t *testing.T, name, path string) {
@@ -249,8 +249,14 @@ func (s *server) health() int {
 
 func (s *server) metric(t *testing.T, name string) int64 {
 	t.Helper()
+	return s.sample(t, "flotilla_etcd_"+name)
+}
+
+// sample returns the value of a series, which is named with its labels.
+func (s *server) sample(t *testing.T, name string) int64 {
+	t.Helper()
 	_, page := s.page("GET", "/metrics")
-	found := regexp.MustCompile(`(?m)^flotilla_etcd_` + name + ` (\d+)$`).FindStringSubmatch(page)
+	found := regexp.MustCompile(`(?m)^` + regexp.QuoteMeta(name) + ` (\d+)$`).FindStringSubmatch(page)
 	if found == nil {
 		t.Fatalf("the metric %s is missing:\n%s", name, page)
 	}

@@ -85,6 +85,15 @@ func TestStatusMembersAndPages(t *testing.T) {
 	eventually(t, "the closed stream is not counted", func() bool { return gateways[0].metric(t, "watch_streams") == 0 })
 }
 
+func TestClientKeepsAGatewayThatListensOnAllInterfaces(t *testing.T) {
+	ctx := begin(t)
+	p := spawn(t, sharedCluster().command("etcd", "--listen=0.0.0.0:0", "--prefix", newPrefix(t))...)
+	url := "http://" + p.address(t, "gateway listens")
+	client := newClient(t, url)
+	check(client.Sync(ctx))
+	expect(t, "endpoints", strings.Join(client.Endpoints(), ","), url)
+}
+
 func TestGatewayWithoutItsClusterSaysSo(t *testing.T) {
 	ctx := begin(t)
 	c := startCluster(t, "--stores=1", "--etcd=1")
@@ -99,6 +108,14 @@ func TestGatewayWithoutItsClusterSaysSo(t *testing.T) {
 	eventually(t, "the gateway is unhealthy", func() bool { return gateway.health() == http.StatusServiceUnavailable })
 	expect(t, "health", jsonPage(t, gateway, "/health", http.StatusServiceUnavailable)["health"], "false")
 	jsonPage(t, gateway, "/version", http.StatusOK)
+	for path, want := range map[string]int{
+		"/health?exclude=NOSPACE&serializable=true": http.StatusOK,
+		"/livez/serializable_read":                  http.StatusOK,
+		"/readyz/linearizable_read":                 http.StatusServiceUnavailable,
+	} {
+		code, _ := gateway.page("GET", path)
+		expect(t, "status of "+path, code, want)
+	}
 	expectRefusal(t, "a read that requires a leader", errorOf(gateway.list(requiring, 0)), codes.Unavailable, "etcdserver: no leader")
 	expectRefusal(t, "a watch that requires a leader", errorOf(impatient.Recv()), codes.Unavailable, "etcdserver: no leader")
 	eventually(t, "the outage has outlasted the lease", func() bool { return gateway.metric(t, "silence_seconds") > ttl })

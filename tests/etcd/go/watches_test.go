@@ -238,18 +238,19 @@ func TestQuietWatcherIsToldTheProgress(t *testing.T) {
 }
 
 // Other clients than this one stop the flow of a stream that their program does not read.
-func TestWatcherMayPauseForLongerThanOtherCallers(t *testing.T) {
+func TestStreamsMayPauseForLongerThanOtherCallers(t *testing.T) {
 	ctx := begin(t)
 	gateway := sharedCluster().startGateway(t, newPrefix(t))
 	window := grpc.WithStaticStreamWindowSize(64 << 10)
 	conn := must(grpc.NewClient("passthrough:///"+strings.TrimPrefix(gateway.url, "http://"), window,
 		grpc.WithTransportCredentials(insecure.NewCredentials())))
 	defer conn.Close()
-	stream, _ := (&server{WatchClient: pb.NewWatchClient(conn)}).watch(ctx, &pb.WatchCreateRequest{Key: []byte("key")})
+	stream, _ := (&server{WatchClient: pb.NewWatchClient(conn)}).watch(ctx, &pb.WatchCreateRequest{Key: everything, RangeEnd: everything})
 	const puts = 60
-	for range puts {
-		gateway.put(ctx, "key", strings.Repeat("v", 100_000), 0)
+	for number := range puts {
+		gateway.put(ctx, fmt.Sprint("key", number), strings.Repeat("v", 100_000), 0)
 	}
+	chunks := must(pb.NewKVClient(conn).RangeStream(ctx, &pb.RangeRequest{Key: everything, RangeEnd: everything}))
 	// A connection whose other responses stay unread is closed after 10 to 20 seconds.
 	time.Sleep(22 * time.Second)
 	for events := 0; events < puts; {
@@ -258,5 +259,8 @@ func TestWatcherMayPauseForLongerThanOtherCallers(t *testing.T) {
 			t.Fatalf("after %d events: %v", events, err)
 		}
 		events += len(response.Events)
+	}
+	for keys := 0; keys < puts; {
+		keys += len(must(chunks.Recv()).RangeResponse.Kvs)
 	}
 }

@@ -52,7 +52,7 @@ pub(crate) struct Method {
     pub(crate) is_raft: bool,
     /// Whether each message has many requests.
     pub(crate) has_batches: bool,
-    /// Whether its caller may leave the responses unread, as etcd allows for its watches.
+    /// Whether its caller may leave the responses unread, as etcd allows for its streams.
     pub(crate) may_pause: bool,
     /// Index of the request's type.
     input: Option<usize>,
@@ -193,7 +193,7 @@ impl Schema {
                     let input = descriptors.index(method.input_type());
                     let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
                     let has_batches = framing == Framing::Batches;
-                    let may_pause = matches!(method.name(), "Watch" | "Observe");
+                    let may_pause = matches!(method.name(), "Watch" | "Observe" | "RangeStream");
                     methods.insert(
                         path,
                         Method { framing, is_raft, has_batches, may_pause, input, types: &[] },

@@ -1,5 +1,7 @@
 //! The service `KV`.
 
+use std::time::Duration;
+
 use futures::stream::BoxStream;
 use tonic::{Request, Response, Status};
 
@@ -13,6 +15,8 @@ use crate::core::Error;
 
 /// The size of a chunk of a streamed range.
 const CHUNK_BYTES: usize = 1 << 20;
+/// A stream holds garbage collection back, so it ends if its client takes no chunk for this long.
+const CHUNK_TIME_MAX: Duration = Duration::from_secs(300);
 
 impl Service {
     async fn execute(&self, method: &'static str, request: Request<Op>) -> Result<Answer, Status> {
@@ -85,7 +89,8 @@ impl Kv for Service {
                 if is_last {
                     service.sign(&mut part.header);
                 }
-                chunks.send(RangeChunk { part: Some(part) }).await.map_err(|_| Error::Stopped)?;
+                let sent = chunks.send_timeout(RangeChunk { part: Some(part) }, CHUNK_TIME_MAX);
+                sent.await.map_err(|_| Error::Timeout)?;
                 if is_last {
                     return Ok(());
                 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use admission::{Acceptor, is_grpc};
 use axum::Router;
 use axum::extract::Request;
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -23,11 +23,15 @@ const PATH_CHARS_MAX: usize = 100;
 
 pub(super) fn add(grpc: Router, service: &Service, acceptor: Arc<Acceptor>) -> Router {
     let [for_health, for_readiness, for_metrics] = [(); 3].map(|()| service.clone());
-    let version = json!({ "etcdserver": ETCD_VERSION, "etcdcluster": ETCD_VERSION });
-    grpc.route("/health", get(async move || health(&for_health)))
+    let version =
+        json!({ "etcdserver": ETCD_VERSION, "etcdcluster": ETCD_VERSION, "storage": ETCD_VERSION });
+    let (live, ready) = (get(async || "ok\n"), get(async move || readiness(&for_readiness)));
+    grpc.route("/health", get(async move |uri: Uri| health(&for_health, &uri)))
         .route("/version", get(async move || as_json(StatusCode::OK, &version)))
-        .route("/livez", get(async || "ok\n"))
-        .route("/readyz", get(async move || readiness(&for_readiness)))
+        .route("/livez", live.clone())
+        .route("/livez/{check}", live)
+        .route("/readyz", ready.clone())
+        .route("/readyz/{check}", ready)
         .route("/metrics", get(async move || metrics(&for_metrics, &acceptor)))
         .layer(from_fn(answer_as_etcd))
 }
@@ -36,10 +40,12 @@ fn as_json(status: StatusCode, value: &serde_json::Value) -> Response {
     (status, [(header::CONTENT_TYPE, "application/json")], value.to_string()).into_response()
 }
 
-fn health(service: &Service) -> Response {
+/// Liveness probes for etcd ask with `serializable=true`, which succeeds without a cluster.
+fn health(service: &Service, uri: &Uri) -> Response {
+    let is_local = uri.query().unwrap_or_default().split('&').any(|own| own == "serializable=true");
     let (status, reason) = match service.readiness() {
-        Ok(()) => (StatusCode::OK, String::new()),
-        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason),
+        Err(reason) if !is_local => (StatusCode::SERVICE_UNAVAILABLE, reason),
+        _ => (StatusCode::OK, String::new()),
     };
     as_json(status, &json!({ "health": status.is_success().to_string(), "reason": reason }))
 }
@@ -107,7 +113,7 @@ fn time_left(headers: &HeaderMap) -> Option<Duration> {
 }
 
 /// Gives etcd's answers where tonic has its own: it refuses an unknown method without a word.
-async fn answer_as_etcd(request: Request, next: Next) -> Response {
+async fn answer_as_etcd(mut request: Request, next: Next) -> Response {
     let (uri, is_grpc) = (request.uri().clone(), is_grpc(request.headers()));
     if !is_grpc && uri.path().starts_with("/v3") {
         let reason = "flotilla etcd does not serve etcd's JSON gateway: use gRPC";
@@ -119,6 +125,10 @@ async fn answer_as_etcd(request: Request, next: Next) -> Response {
     if is_grpc && uri.path() == "/etcdserverpb.Auth/Authenticate" {
         return Status::failed_precondition("etcdserver: authentication is not enabled")
             .into_http();
+    }
+    // tonic does not pass the URI to a service.
+    if uri.path() == "/etcdserverpb.Cluster/MemberList" {
+        request.extensions_mut().insert(uri.clone());
     }
     let response = match request.extensions().get().copied() {
         None => next.run(request).await,

@@ -1,5 +1,6 @@
 //! The services `Cluster` and `Maintenance`, as far as they only tell something.
 
+use axum::http::Uri;
 use tonic::{Request, Response, Status};
 
 use super::service::{Service, TERM};
@@ -17,14 +18,25 @@ impl Service {
     }
 }
 
+/// The URL at which the client of a request has reached this gateway.
+fn dialed_url(uri: &Uri) -> Option<String> {
+    Some(format!("{}://{}:{}", uri.scheme()?, uri.host()?, uri.port()?))
+}
+
 #[tonic::async_trait]
 impl Cluster for Service {
     async fn member_list(
         &self,
         request: Request<Empty>,
     ) -> Result<Response<MembersResponse>, Status> {
+        let dialed = request.extensions().get().and_then(dialed_url);
         let (call, _) = self.admit("MemberList", request)?;
-        let (head, members) = self.finish(&call, self.state().await)?;
+        let (head, mut members) = self.finish(&call, self.state().await)?;
+        // Clients that sync their endpoints take this list even if it has no address.
+        let own = members.iter_mut().find(|member| member.id == self.membership.own.id);
+        if let Some(own) = own.filter(|own| own.client_urls.is_empty()) {
+            own.client_urls.extend(dialed);
+        }
         Ok(Response::new(MembersResponse { header: self.header(head.revision), members }))
     }
 }
