@@ -106,7 +106,9 @@ impl<'a> Fixture<'a> {
             };
             self.servers.insert(host, server);
         }
-        if is_new && matches!(host, System::GatewaySmall | System::GatewayLarge) {
+        // The log of a gateway is collected early while it is loaded, to save disk space.
+        let collects_early = matches!(host, System::GatewaySmall | System::GatewayLarge);
+        if collects_early {
             self.servers[&host].cluster()?.configure("gc_life_ms", 10_000).await?;
         }
         let versions = versions_to_load(scenario);
@@ -116,6 +118,9 @@ impl<'a> Fixture<'a> {
             for _ in 0..versions {
                 keys.fill(&*drivers[0], 0..keys.count, LOADERS).await?;
             }
+        }
+        if collects_early {
+            self.servers[&host].cluster()?.configure("gc_life_ms", 600_000).await?;
         }
         if let Some(regions) = host.regions().filter(|_| is_new) {
             note(&format!("{host:?}: splitting into {regions} regions"));
