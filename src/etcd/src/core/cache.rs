@@ -1,11 +1,47 @@
-//! Rows that were recently read or written, as one base has them. The log tells of every change, so
-//! the cache moves on to the next base without a request.
+//! Rows and small ranges that were recently used, as one base has them. The log tells of every
+//! change, so the cache moves on to the next base without a request.
+//!
+//! A range saves more than a request: a store would pass all keys that were deleted in it since the
+//! last garbage collection, and every use of a lock leaves one.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
 
 use bytes::Bytes;
 use lru::LruCache;
+use rpds::RedBlackTreeMapSync as Map;
 
 use super::record::row_weight;
 use super::store::Row;
+
+/// Each move to a new base visits all ranges.
+const RANGES_MAX: usize = 1024;
+/// The ranges weigh at most a quarter of what the rows may, and each at most a sixteenth of that.
+const RANGES_PARTS: u64 = 4;
+const RANGE_PARTS: u64 = 16 * RANGES_PARTS;
+const COUNTS_MAX: NonZeroUsize = NonZeroUsize::new(256).unwrap();
+
+pub(super) type Rows = Map<Bytes, Option<Bytes>>;
+
+/// All rows that exist between two keys.
+#[derive(Default)]
+struct Range {
+    rows: Rows,
+    weight: u64,
+}
+
+impl Range {
+    fn set(&mut self, row: Row) {
+        let old = self.rows.get(&row.0).map(|value| (row.0.clone(), value.clone()));
+        self.weight -= old.as_ref().map_or(0, row_weight);
+        if row.1.is_some() {
+            self.weight += row_weight(&row);
+            self.rows.insert_mut(row.0, row.1);
+        } else {
+            self.rows.remove_mut(&row.0);
+        }
+    }
+}
 
 pub(super) struct Cache {
     /// The last record that the rows contain. Views with another base do not use them.
@@ -13,11 +49,20 @@ pub(super) struct Cache {
     rows: LruCache<Bytes, Option<Bytes>>,
     weight: u64,
     weight_max: u64,
+    ranges: LruCache<(Bytes, Bytes), Range>,
+    /// The number of rows between two keys at a revision, which holds for all bases.
+    pub(super) counts: LruCache<(i64, (Bytes, Bytes)), i64>,
+}
+
+/// The copy does not keep the buffer of a response alive.
+fn copy(key: &[u8], value: Option<&Bytes>) -> Row {
+    (Bytes::copy_from_slice(key), value.map(|value| Bytes::copy_from_slice(value)))
 }
 
 impl Cache {
     pub(super) fn new(applied: u64, weight_max: u64) -> Cache {
-        Cache { applied, rows: LruCache::unbounded(), weight: 0, weight_max }
+        let (rows, ranges) = (LruCache::unbounded(), LruCache::unbounded());
+        Cache { applied, rows, weight: 0, weight_max, ranges, counts: LruCache::new(COUNTS_MAX) }
     }
 
     pub(super) fn get(&mut self, applied: u64, key: &Bytes) -> Option<Option<Bytes>> {
@@ -27,16 +72,46 @@ impl Cache {
     /// Adds a row that was read from a base.
     pub(super) fn add(&mut self, applied: u64, key: &[u8], value: Option<&Bytes>) {
         if applied == self.applied {
-            // The copies do not keep the buffer of a response alive.
-            let copy = |bytes: &[u8]| Bytes::copy_from_slice(bytes);
-            self.set((copy(key), value.map(|value| copy(value))));
+            self.set(copy(key, value));
+        }
+    }
+
+    pub(super) fn range(&mut self, applied: u64, bounds: &(Bytes, Bytes)) -> Option<Rows> {
+        self.ranges.get(bounds).filter(|_| applied == self.applied).map(|range| range.rows.clone())
+    }
+
+    pub(super) fn range_weight_max(&self) -> u64 {
+        self.weight_max / RANGE_PARTS
+    }
+
+    /// Adds a range that was read whole from a base.
+    pub(super) fn add_range(&mut self, applied: u64, bounds: (Bytes, Bytes), rows: &[Row]) {
+        if applied == self.applied && bounds.0 < bounds.1 {
+            let mut range = Range::default();
+            rows.iter().for_each(|(key, value)| range.set(copy(key, value.as_ref())));
+            self.ranges.put(bounds, range);
+            self.evict_ranges();
         }
     }
 
     /// Moves to a newer base. `rows` are all changes since the present one.
     pub(super) fn advance(&mut self, applied: u64, rows: impl Iterator<Item = Row>) {
         self.applied = applied;
-        rows.for_each(|row| self.set(row));
+        let mut changed = BTreeMap::new();
+        for row in rows {
+            changed.extend((!self.ranges.is_empty()).then(|| row.clone()));
+            self.set(row);
+        }
+        let (weight_max, mut grown) = (self.range_weight_max(), Vec::new());
+        for (bounds, range) in &mut self.ranges {
+            let outgrows = changed.range::<Bytes, _>(&bounds.0..&bounds.1).any(|(key, value)| {
+                range.set((key.clone(), value.clone()));
+                range.weight > weight_max
+            });
+            grown.extend(outgrows.then(|| bounds.clone()));
+        }
+        grown.iter().for_each(|bounds| drop(self.ranges.pop(bounds)));
+        self.evict_ranges();
     }
 
     fn set(&mut self, row: Row) {
@@ -44,6 +119,13 @@ impl Cache {
         self.weight -= self.rows.push(row.0, row.1).as_ref().map_or(0, row_weight);
         while self.weight > self.weight_max {
             self.weight -= row_weight(&self.rows.pop_lru().expect("something has weight"));
+        }
+    }
+
+    fn evict_ranges(&mut self) {
+        let mut weight: u64 = self.ranges.iter().map(|(_, range)| range.weight).sum();
+        while weight > self.weight_max / RANGES_PARTS || self.ranges.len() > RANGES_MAX {
+            weight -= self.ranges.pop_lru().expect("there is a range").1.weight;
         }
     }
 }

@@ -87,7 +87,7 @@ impl Draft {
         }
         Err(Error::Limit(format!(
             "the request changes more than {} MiB of keys and values, counting each key twice \
-             and about 300 bytes more: delete the range in parts",
+             and about 300 bytes more: delete or overwrite them in parts",
             self.change_weight_max >> 20
         )))
     }

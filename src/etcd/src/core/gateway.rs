@@ -40,7 +40,7 @@ impl Gateway {
         limits: Limits,
         writer: u64,
     ) -> Result<(Gateway, BoxFuture<'static, ()>)> {
-        let view = View::load(&store.begin().await?, &limits).await?;
+        let view = View::load(&*store, &limits).await?;
         let (syncs, sync_requests) = mpsc::unbounded_channel();
         let (writes, write_requests) = mpsc::unbounded_channel();
         let tail = Arc::new(Tail {

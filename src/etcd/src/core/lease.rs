@@ -1,5 +1,7 @@
 //! Leases. Their deadlines are stored, and count by the lease clock of the log. So a restart of a
-//! gateway prolongs no lease, and an outage of the cluster ends none.
+//! gateway prolongs no lease, and an outage of the cluster counts as a second or two.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
@@ -146,7 +148,8 @@ pub(super) async fn time_to_live(
         return Ok(TimeToLiveResponse { header, id, ttl: -1, ..Default::default() });
     };
     // The clock has begun to run, however soon after the grant it is read.
-    let left_ms = lease.deadline_ms.saturating_sub(view.head.clock_at(timestamp) + 1);
+    let clock_ms = view.head.clock_at(timestamp, Duration::ZERO) + 1;
+    let left_ms = lease.deadline_ms.saturating_sub(clock_ms);
     let keys = if keys { attached_keys(&view, id, rights).await? } else { Vec::new() };
     let (ttl, granted_ttl) = ((left_ms / 1_000).cast_signed(), lease.ttl);
     Ok(TimeToLiveResponse { header, id, ttl, granted_ttl, keys })

@@ -21,6 +21,7 @@
 mod apply;
 mod cache;
 mod check;
+mod cursor;
 mod draft;
 mod election;
 mod error;
@@ -30,6 +31,7 @@ mod lease;
 mod limits;
 mod members;
 mod range;
+mod ranges;
 mod record;
 mod request;
 mod store;

@@ -2,16 +2,20 @@
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use prost::Message;
 
+use super::cache::Cache;
+use super::cursor::Cursor;
 use super::error::{Error, Result};
 use super::keys::{self, KeyRange};
 use super::limits::RESULT_BYTES_MAX;
 use super::record::value_row;
 use super::store::PAGE_PAIRS_FIRST;
-use super::view::{Cursor, View, key_value};
+use super::view::{View, key_value};
 use crate::api::{Event, Header, KeyValue, RangeRequest, RangeResponse, SortOrder, SortTarget};
 
 /// A sorted result with a limit is cut to that limit whenever it has doubled, and grown by this.
@@ -31,7 +35,7 @@ impl KeyCursor {
     async fn new(view: &View, range: &KeyRange, expected: u64) -> Result<KeyCursor> {
         Ok(match range.is_one_key() {
             true => KeyCursor::One(view.key_value(&range.start).await?),
-            false => KeyCursor::Many(Box::new(view.scan(range.rows(), expected))),
+            false => KeyCursor::Many(Box::new(view.scan_cached(range.rows(), expected))),
         })
     }
 
@@ -141,6 +145,15 @@ impl RangeRequest {
     }
 }
 
+/// Each page of a list tells how many keys follow it. A page leaves that number in the cache for
+/// the next one, so that only the first has to count them.
+struct Paging {
+    cache: Arc<Mutex<Cache>>,
+    revision: i64,
+    /// The first and the last key that were read.
+    keys: Option<(Bytes, Bytes)>,
+}
+
 /// A running range request.
 pub struct RangeReader {
     request: RangeRequest,
@@ -148,6 +161,7 @@ pub struct RangeReader {
     cursor: KeyCursor,
     /// The keys that were read so far.
     count: usize,
+    paging: Option<Paging>,
 }
 
 impl RangeReader {
@@ -173,7 +187,13 @@ impl RangeReader {
                 KeyCursor::new(&old, &range, expected).await?
             }
         };
-        Ok(RangeReader { request: request.clone(), revision: head.revision, cursor, count: 0 })
+        // The revisions of a draft may never be committed.
+        let paging = (request.limit > 0 && !range.is_one_key() && unlogged.is_empty()).then(|| {
+            let revision = if request.revision > 0 { request.revision } else { head.revision };
+            Paging { cache: Arc::clone(&view.cache), revision, keys: None }
+        });
+        let (request, revision) = (request.clone(), head.revision);
+        Ok(RangeReader { request, revision, cursor, count: 0, paging })
     }
 
     /// Returns the next key, unless `keys_max` were read.
@@ -183,6 +203,9 @@ impl RangeReader {
         }
         let Some(mut kv) = self.cursor.next().await? else { return Ok(None) };
         self.count += 1;
+        if let Some(Paging { keys, .. }) = &mut self.paging {
+            keys.get_or_insert_with(|| (kv.key.clone(), Bytes::new())).1 = kv.key.clone();
+        }
         // etcd takes these from its index, which has neither values nor leases.
         if self.request.keys_only && self.request.sort_target() != SortTarget::ByValue {
             let key = kv.key.to_vec().into();
@@ -191,11 +214,29 @@ impl RangeReader {
         Ok(Some(kv))
     }
 
+    async fn count_all(&mut self) -> Result<i64> {
+        let read = self.count as i64;
+        let Some(Paging { cache, revision, keys: Some((first, last)) }) = &self.paging else {
+            return Ok(read + self.cursor.count_rest().await?);
+        };
+        let from = |key| (*revision, KeyRange::new(key, &self.request.range_end).rows());
+        let known = cache.lock().counts.get(&from(first)).copied();
+        let rest = match known {
+            Some(count) => count - read,
+            None => self.cursor.count_rest().await?,
+        };
+        // A page reads one key beyond its limit, with which the next page begins.
+        if rest > 0 {
+            cache.lock().counts.put(from(last), 1 + rest);
+        }
+        Ok(read + rest)
+    }
+
     async fn response(&mut self, mut kvs: Vec<KeyValue>, more: bool) -> Result<RangeResponse> {
         if self.request.keys_only {
             kvs.iter_mut().for_each(|kv| kv.value.clear());
         }
-        let count = self.count as i64 + self.cursor.count_rest().await?;
+        let count = self.count_all().await?;
         Ok(RangeResponse { header: Header::at(self.revision), kvs, more, count })
     }
 

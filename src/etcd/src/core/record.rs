@@ -2,6 +2,7 @@
 //! outlive the rest, and because the stores limit the size of a value.
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use client::ScanOptions;
@@ -20,8 +21,9 @@ const ITEM_WEIGHT: u64 = 256;
 const RECORD_WEIGHT: u64 = 1024;
 /// The first page of a scan of the log, whose values may be large.
 const LOG_PAIRS_FIRST: u64 = 8;
-/// The lease clock advances by at most this much from one record to the next. So an outage, or a
-/// jump of the scheduler's clock, takes no more than this from a lease.
+/// The lease clock advances by at most this much from one record to the next, so an outage takes no
+/// more from a lease. A larger step of the timestamps may be a jump, and does not count: each new
+/// leader of the schedulers skips at least 1.5 s.
 const CLOCK_STEP_MS_MAX: u64 = 1_000;
 
 /// The state after a record, apart from the rows.
@@ -99,16 +101,20 @@ impl Head {
         Position { first_revision: self.revision + 1, sequence: self.sequence + 1 }
     }
 
-    /// The lease clock that a record at this timestamp would have.
-    pub(super) fn clock_at(&self, timestamp: u64) -> u64 {
-        let passed = physical_ms(timestamp).saturating_sub(physical_ms(self.timestamp));
+    /// The lease clock that a record at this timestamp would have. By the gateway's own clock, at
+    /// least `waited` has passed between the two timestamps.
+    pub(super) fn clock_at(&self, timestamp: u64, waited: Duration) -> u64 {
+        let step = physical_ms(timestamp).saturating_sub(physical_ms(self.timestamp));
+        let step = if step <= CLOCK_STEP_MS_MAX { step } else { 0 };
+        let passed = step.max(waited.as_millis() as u64);
         self.clock_ms + if self.is_importing() { 0 } else { passed.min(CLOCK_STEP_MS_MAX) }
     }
 
     /// The head of the next record, before its first request.
-    pub(super) fn next(&self, timestamp: u64, writer: u64, turns: u64) -> Head {
+    pub(super) fn next(&self, timestamp: u64, waited: Duration, writer: u64, turns: u64) -> Head {
         let Position { first_revision, sequence } = self.next_position();
-        let (clock_ms, log_weight) = (self.clock_at(timestamp), self.log_weight + RECORD_WEIGHT);
+        let clock_ms = self.clock_at(timestamp, waited);
+        let log_weight = self.log_weight + RECORD_WEIGHT;
         Head { first_revision, sequence, timestamp, writer, turns, clock_ms, log_weight, ..*self }
     }
 }

@@ -127,6 +127,11 @@ impl Scanner {
         }
     }
 
+    /// Sends no further request.
+    pub(super) fn skip_rest(&mut self) {
+        self.rest = None;
+    }
+
     pub(super) async fn peek(&mut self) -> Result<Option<&Pair>> {
         if self.page.is_empty()
             && let Some(rest) = &self.rest

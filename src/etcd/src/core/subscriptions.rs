@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::keys::KeyRange;
+use super::ranges::Ranges;
 use super::record::Record;
 
 pub(super) struct Subscriptions {
@@ -14,7 +14,7 @@ pub(super) struct Subscriptions {
     revision: i64,
     last_id: u64,
     /// Each gets the last revision before its event.
-    waiting: BTreeMap<u64, (Vec<KeyRange>, watch::Sender<i64>)>,
+    waiting: BTreeMap<u64, (Vec<Ranges>, watch::Sender<i64>)>,
 }
 
 impl Subscriptions {
@@ -25,7 +25,7 @@ impl Subscriptions {
     /// Moves to the revision of a new view. Without a record, any key may have changed.
     pub(super) fn advance(&mut self, revision: i64, record: Option<&Record>) {
         let before = std::mem::replace(&mut self.revision, revision);
-        let has_changed = |range| record.is_none_or(|record| record.has_events_in(range));
+        let has_changed = |ranges: &Ranges| record.is_none_or(|own| ranges.is_changed_by(own));
         let woken = self.waiting.iter().filter(|(_, (ranges, _))| ranges.iter().any(has_changed));
         for id in Vec::from_iter(woken.map(|(id, _)| *id)) {
             self.end(id, before);
@@ -50,7 +50,7 @@ impl Subscription<'_> {
     pub(super) fn new(
         all: &Mutex<Subscriptions>,
         after: i64,
-        ranges: Vec<KeyRange>,
+        ranges: Vec<Ranges>,
     ) -> Subscription<'_> {
         let ((sender, unchanged_up_to), mut locked) = (watch::channel(after), all.lock());
         locked.last_id += 1;

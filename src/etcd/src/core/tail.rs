@@ -130,16 +130,16 @@ impl Tail {
                 return self.reload().await.map(|()| head);
             }
             let previous = std::mem::replace(&mut head, record.head);
-            self.append(&previous, record);
+            self.append(&previous, record, self.store.now());
         }
         Ok(head)
     }
 
     /// Starts anew, because the records after the head are too many or deleted, or because all data
-    /// were replaced. The new base has a transaction of its own, which nobody commits.
+    /// were replaced.
     async fn reload(&self) -> Result {
         let known = self.head();
-        let loaded = View::load(&self.store.begin().await?, &self.limits).await?;
+        let loaded = View::load(&*self.store, &self.limits).await?;
         self.view.send_if_modified(|view| {
             let is_replaced = view.head == known && loaded.head != known;
             let is_newer = loaded.head.sequence > view.head.sequence || is_replaced;
@@ -153,12 +153,13 @@ impl Tail {
     }
 
     /// Adds the record that follows `previous`, unless another task has done so.
-    pub(super) fn append(&self, previous: &Head, record: Arc<Record>) {
+    pub(super) fn append(&self, previous: &Head, record: Arc<Record>, stamped_by: Duration) {
         self.view.send_if_modified(|view| {
             let is_next = view.head == *previous;
             if is_next {
                 self.subscriptions.lock().advance(record.head.revision, Some(&record));
                 view.append(record);
+                view.stamped_by = stamped_by;
             }
             is_next
         });

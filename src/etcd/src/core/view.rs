@@ -3,20 +3,19 @@
 //! A view never changes for those who hold it, and a clone shares its maps.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use client::Pair;
 use parking_lot::Mutex;
 use rpds::RedBlackTreeMapSync as Map;
 
-use super::cache::Cache;
+use super::cache::{Cache, Rows};
 use super::error::{Error, Result};
 use super::keys::{self, APPLIED, LOG_END, Position};
 use super::limits::Limits;
 use super::record::{Head, LogReader, Record, position_of};
-use super::store::{Row, Scanner, Transaction, decode};
+use super::store::{Row, Store, Transaction, decode};
 use crate::api::KeyValue;
 
 /// A snapshot of the rows.
@@ -40,7 +39,7 @@ impl Base {
 #[derive(Clone, Default)]
 struct Layer {
     last_sequence: u64,
-    rows: Map<Bytes, Option<Bytes>>,
+    rows: Rows,
 }
 
 /// Rows that were read from a base in advance.
@@ -53,6 +52,8 @@ pub(super) struct Prefetched {
 #[derive(Clone)]
 pub(super) struct View {
     pub(super) head: Head,
+    /// The timestamp of the head was allocated before this time of the gateway.
+    pub(super) stamped_by: Duration,
     /// The head is at least as new as the snapshot of the base.
     pub(super) base: Arc<Base>,
     /// The rows of all records that the base lacks. The last layer is the newest.
@@ -60,12 +61,13 @@ pub(super) struct View {
     /// Consecutive records up to the head: all that the base lacks, and some older ones.
     records: Map<Position, Arc<Record>>,
     pub(super) prefetched: Option<Arc<Prefetched>>,
-    cache: Arc<Mutex<Cache>>,
+    pub(super) cache: Arc<Mutex<Cache>>,
 }
 
 impl View {
-    /// The state in the snapshot of a transaction.
-    pub(super) async fn load(txn: &Arc<dyn Transaction>, limits: &Limits) -> Result<View> {
+    /// The present state. Its base has a transaction of its own, which nobody commits.
+    pub(super) async fn load(store: &dyn Store, limits: &Limits) -> Result<View> {
+        let (txn, stamped_by) = (&store.begin().await?, store.now());
         let base = Base::read(Arc::clone(txn)).await?;
         let (head, layers) = (base.applied, vec![Layer::default()]);
         // The trim keeps this summary, and a restore writes it after the rows of all keys.
@@ -73,8 +75,8 @@ impl View {
             return Err(missing_record(head.sequence));
         }
         let cache = Arc::new(Mutex::new(Cache::new(head.sequence, limits.cache_weight)));
-        let mut view =
-            View { head, base, layers, records: Map::default(), prefetched: None, cache };
+        let (records, prefetched) = Default::default();
+        let mut view = View { head, stamped_by, base, layers, records, prefetched, cache };
         let mut log = LogReader::new(txn, head.next_position(), LOG_END);
         while let Some(record) = log.next().await? {
             if record.head.position() != view.head.next_position() {
@@ -139,8 +141,12 @@ impl View {
         self.records.range(head.next_position()..).map(|(_, record)| record)
     }
 
+    pub(super) fn layers_from_newest(&self) -> impl Iterator<Item = &Rows> {
+        self.layers.iter().rev().map(|layer| &layer.rows)
+    }
+
     fn changed(&self, key: &Bytes) -> Option<&Option<Bytes>> {
-        self.layers.iter().rev().find_map(|layer| layer.rows.get(key))
+        self.layers_from_newest().find_map(|rows| rows.get(key))
     }
 
     fn fetched(&self, key: &Bytes) -> Option<&Option<Bytes>> {
@@ -187,13 +193,6 @@ impl View {
         value.map(|value| key_value(key.clone(), value)).transpose()
     }
 
-    pub(super) fn scan(&self, (start, end): (Bytes, Bytes), first_page_pairs: u64) -> Cursor {
-        let stored = Scanner::new(&self.base.txn, (start.clone(), end.clone()), first_page_pairs);
-        let mut cursor = Cursor { stored, layers: self.layers.clone(), end, changed: None };
-        cursor.seek(Bound::Included(&start));
-        cursor
-    }
-
     /// Whether the events of this revision and of all later ones are in memory.
     pub(super) fn remembers(&self, revision: i64) -> bool {
         revision >= self.oldest_remembered().first_revision
@@ -230,47 +229,6 @@ fn missing_record(sequence: u64) -> Error {
 pub(super) fn key_value(key: Bytes, row: Bytes) -> Result<KeyValue> {
     let kv = decode(&key, row)?;
     Ok(KeyValue { key, ..kv })
-}
-
-/// Reads a range of the rows of a view.
-pub(super) struct Cursor {
-    stored: Scanner,
-    layers: Vec<Layer>,
-    end: Bytes,
-    /// The next row of the layers.
-    changed: Option<Row>,
-}
-
-impl Cursor {
-    /// From now on the values may be empty.
-    pub(super) fn omit_values(&mut self) {
-        self.stored.omit_values();
-    }
-
-    fn seek(&mut self, from: Bound<&Bytes>) {
-        let newest_first = self.layers.iter().rev();
-        let firsts = newest_first
-            .filter_map(|layer| layer.rows.range::<Bytes, _>((from, Bound::Unbounded)).next());
-        let first = firsts.min_by_key(|(key, _)| *key).filter(|(key, _)| **key < self.end);
-        self.changed = first.map(|(key, value)| (key.clone(), value.clone()));
-    }
-
-    pub(super) async fn next(&mut self) -> Result<Option<Pair>> {
-        loop {
-            let stored = self.stored.peek().await?.map(|(key, _)| key);
-            let is_first = |(key, _): &mut Row| stored.is_none_or(|stored| *key <= *stored);
-            let Some((key, value)) = self.changed.take_if(is_first) else {
-                return self.stored.next().await;
-            };
-            if stored == Some(&key) {
-                self.stored.next().await?;
-            }
-            self.seek(Bound::Excluded(&key));
-            if let Some(value) = value {
-                return Ok(Some((key, value)));
-            }
-        }
-    }
 }
 
 /// Reads the log up to the head of a view.

@@ -1,8 +1,9 @@
 //! One stream of the service `Watch`, with any number of watchers.
 //!
-//! A watcher is only a range and the next revision to send. Each step reads the log from there, in
-//! memory or in the cluster, so a slow client holds only one step. All responses are sent by one
-//! task in the order in which they are made, so a progress response never overtakes an event.
+//! A watcher is only a range, and watchers with the same next revision to send are a *group*. Each
+//! step reads the log from there, in memory or in the cluster, so a slow client holds only one
+//! step. All responses are sent by one task in the order in which they are made, so a progress
+//! response never overtakes an event.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::repeat;
@@ -19,6 +20,7 @@ use super::check::may_read;
 use super::error::{Error, Result};
 use super::gateway::Gateway;
 use super::keys::KeyRange;
+use super::ranges::Ranges;
 use super::record::{Head, Record};
 use super::subscriptions::Subscription;
 use super::tail::Tail;
@@ -30,11 +32,13 @@ use crate::api::{Event, Header, WatchCreate, WatchRequest, WatchResponse};
 const NO_WATCHER: i64 = -1;
 /// Bounds the memory and the time that one stream can take.
 const WATCHERS_MAX: usize = 100_000;
+/// A client that has reconnected resumes its watchers one by one. A stream takes requests for this
+/// long before it reads the stored log, so that they share the reads.
+const GATHER_TIME: Duration = Duration::from_millis(50);
 
 struct Watcher {
     range: KeyRange,
     request: WatchCreate,
-    next_revision: i64,
     /// The compacted revision at its creation. As in etcd, no value before it is sent.
     compacted: i64,
     /// Whether nothing was sent since the last regular progress response.
@@ -42,9 +46,9 @@ struct Watcher {
 }
 
 impl Watcher {
-    /// Takes the events up to `last_revision`. They are cut into responses between revisions, and
-    /// also within one if the client joins fragments.
-    fn take(&mut self, id: i64, step: &Step, part_bytes: usize) -> Vec<WatchResponse> {
+    /// Takes the events from the revision `next` on. They are cut into responses between revisions,
+    /// and also within one if the client joins fragments.
+    fn take(&mut self, id: i64, next: i64, step: &Step, part_bytes: usize) -> Vec<WatchResponse> {
         let (mut responses, mut bytes) = (Vec::<WatchResponse>::new(), part_bytes);
         let events = step
             .records
@@ -52,9 +56,7 @@ impl Watcher {
             .flat_map(|record| record.events_in(&self.range).zip(repeat(record)));
         for (event, record) in events {
             let filter = if event.is_delete { Filter::NoDelete } else { Filter::NoPut };
-            if event.revision() < self.next_revision
-                || self.request.filters.contains(&filter.into())
-            {
+            if event.revision() < next || self.request.filters.contains(&filter.into()) {
                 continue;
             }
             let header = Header::at(event.revision());
@@ -72,7 +74,6 @@ impl Watcher {
             last.header = header;
             last.events.push(event);
         }
-        self.next_revision = step.last_revision + 1;
         self.is_quiet &= responses.is_empty();
         responses
     }
@@ -85,11 +86,15 @@ struct Step {
 }
 
 impl Gateway {
+    fn is_only_stored(&self, revision: i64) -> bool {
+        !self.tail.view.borrow().remembers(revision)
+    }
+
     /// Reads the log from `revision` on, at most up to `newest`, and keeps the records that have
-    /// events of the ranges.
-    async fn read_step(&self, revision: i64, newest: i64, ranges: &[&KeyRange]) -> Result<Step> {
+    /// events for the groups.
+    async fn read_step(&self, revision: i64, newest: i64, groups: &[&Ranges]) -> Result<Step> {
         let Tail { log_reads, limits, .. } = &*self.tail;
-        let is_stored = !self.tail.view.borrow().remembers(revision);
+        let is_stored = self.is_only_stored(revision);
         let _permit = if is_stored { log_reads.acquire().await.ok() } else { None };
         let view = self.tail.view();
         // A watcher that is only a moment behind survives a compaction, as it does in etcd.
@@ -105,7 +110,7 @@ impl Gateway {
                 break;
             }
             read_weight += record.events_weight;
-            if ranges.iter().any(|range| record.has_events_in(range)) {
+            if groups.iter().any(|group| group.is_changed_by(&record)) {
                 kept_weight += record.events_weight;
                 records.push(record);
             }
@@ -114,22 +119,24 @@ impl Gateway {
                 return Ok(Step { records, last_revision });
             }
         }
-        Ok(Step { records, last_revision: view.head.revision.clamp(revision - 1, newest) })
+        let last_revision = view.head.revision.clamp(revision - 1, newest);
+        Ok(Step { records, last_revision })
     }
 
     /// Waits for an event of some keys above the revision `after`. Returns its revision, or the
     /// newest one if events were compacted or replaced before they were read.
     pub(super) async fn next_change(&self, range: KeyRange, mut after: i64) -> Result<i64> {
+        let ranges = Ranges::of(0, &range);
         loop {
             let mut subscription =
-                Subscription::new(&self.tail.subscriptions, after, vec![range.clone()]);
+                Subscription::new(&self.tail.subscriptions, after, vec![ranges.clone()]);
             subscription.changed().await;
             after = subscription.end();
             let newest = self.tail.head().revision;
             if newest <= after {
                 return Ok(newest);
             }
-            let step = match Box::pin(self.read_step(after + 1, newest, &[&range])).await {
+            let step = match Box::pin(self.read_step(after + 1, newest, &[&ranges])).await {
                 Ok(step) => step,
                 Err(Error::Compacted) => return Ok(newest),
                 Err(error) => {
@@ -151,6 +158,8 @@ struct WatchStream<'a> {
     rights: &'a Rights,
     responses: &'a mpsc::Sender<WatchResponse>,
     watchers: BTreeMap<i64, Watcher>,
+    /// The watchers by their next revision. No group is empty, and usually there is only one.
+    groups: BTreeMap<i64, Ranges>,
     /// The ids of watchers that a compaction has ended. They are in use until the client cancels.
     compacted: BTreeSet<i64>,
     next_id: i64,
@@ -173,6 +182,7 @@ pub async fn watch(
         rights,
         responses,
         watchers,
+        groups: BTreeMap::new(),
         compacted,
         next_id: 0,
         requested_progress: None,
@@ -181,7 +191,7 @@ pub async fn watch(
     loop {
         let sent = stream.send_events().await?;
         stream.send_requested_progress().await?;
-        let ranges = stream.watchers.values().map(|own| own.range.clone()).collect();
+        let ranges = stream.groups.values().cloned().collect();
         let mut subscription = Subscription::new(&gateway.tail.subscriptions, sent, ranges);
         tokio::select! {
             biased;
@@ -190,6 +200,12 @@ pub async fn watch(
             Some(request) = requests.next() => {
                 stream.skip_to(subscription.end());
                 stream.on_request(request?).await?;
+                if stream.groups.keys().next().is_some_and(|next| gateway.is_only_stored(*next)) {
+                    let mut more = requests.by_ref().take_until(store.sleep(GATHER_TIME));
+                    while let Some(request) = more.next().await {
+                        stream.on_request(request?).await?;
+                    }
+                }
             }
             () = &mut timer => {
                 timer = store.sleep(progress_interval);
@@ -217,9 +233,21 @@ impl WatchStream<'_> {
 
     /// No watcher has an unsent event up to this revision.
     fn skip_to(&mut self, revision: i64) {
-        for watcher in self.watchers.values_mut() {
-            watcher.next_revision = watcher.next_revision.max(revision + 1);
+        while let Some((&next, _)) = self.groups.range(..=revision).next() {
+            self.advance(next, revision);
         }
+    }
+
+    /// The group with the revision `next` has been sent all events up to `reached`.
+    fn advance(&mut self, next: i64, reached: i64) {
+        let group = self.groups.remove(&next).expect("the group exists");
+        self.groups.entry(reached + 1).or_default().merge(group);
+    }
+
+    fn remove(&mut self, id: i64) {
+        let Some(Watcher { range, .. }) = self.watchers.remove(&id) else { return };
+        self.groups.values_mut().for_each(|group| group.remove(id, &range));
+        self.groups.retain(|_, group| !group.is_empty());
     }
 
     fn is_in_use(&self, id: i64) -> bool {
@@ -230,7 +258,7 @@ impl WatchStream<'_> {
         match request.kind {
             Some(Kind::Create(create)) => self.create(create).await?,
             Some(Kind::Cancel(cancel)) if self.is_in_use(cancel.watch_id) => {
-                self.watchers.remove(&cancel.watch_id);
+                self.remove(cancel.watch_id);
                 self.compacted.remove(&cancel.watch_id);
                 let response = about(cancel.watch_id, self.gateway.tail.head().revision);
                 self.send(WatchResponse { canceled: true, ..response }).await?;
@@ -267,8 +295,8 @@ impl WatchStream<'_> {
             revision => revision,
         };
         let Head { compacted, .. } = head;
-        self.watchers
-            .insert(id, Watcher { range, request, next_revision, compacted, is_quiet: true });
+        self.groups.entry(next_revision).or_default().merge(Ranges::of(id, &range));
+        self.watchers.insert(id, Watcher { range, request, compacted, is_quiet: true });
         Ok(())
     }
 
@@ -291,7 +319,7 @@ impl WatchStream<'_> {
 
     /// Ends a watcher whose next events are compacted.
     async fn cancel(&mut self, id: i64, compact_revision: i64) -> Result {
-        self.watchers.remove(&id);
+        self.remove(id);
         self.compacted.insert(id);
         self.send(WatchResponse { canceled: true, compact_revision, ..about(id, 0) }).await
     }
@@ -302,51 +330,61 @@ impl WatchStream<'_> {
         // All steps end at the same revision, so that their watchers become one group.
         let newest = tail.head().revision;
         // The revision goes back only if the data are replaced, and then events would be missed.
-        let is_ahead =
-            |own: &Watcher| own.next_revision > own.request.start_revision.max(newest + 1);
-        let ahead: Vec<i64> =
-            self.watchers.iter().filter(|own| is_ahead(own.1)).map(|own| *own.0).collect();
-        for id in ahead {
+        let later = self.groups.range(newest + 2..);
+        let ahead = later.flat_map(|(next, group)| {
+            group.ids().filter(|id| self.watchers[id].request.start_revision < *next)
+        });
+        for id in Vec::from_iter(ahead) {
             self.cancel(id, newest).await?;
         }
-        let mut groups = BTreeMap::<i64, BTreeSet<i64>>::new();
-        for (id, watcher) in self.watchers.iter().filter(|(_, own)| own.next_revision <= newest) {
-            groups.entry(watcher.next_revision).or_default().insert(*id);
+        let behind = self.groups.range(..=newest).map(|(next, _)| *next);
+        let (stored, remembered): (Vec<i64>, Vec<i64>) =
+            behind.partition(|next| self.gateway.is_only_stored(*next));
+        // The stored log is read once for all groups, so they wait for the oldest.
+        for revisions in remembered.rchunks(1).chain([&stored[..]]) {
+            if let Err(error) = self.step(revisions, newest).await {
+                return tail.outlast(error).await.map(|()| 0);
+            }
         }
-        let mut reached = newest;
-        for (revision, ids) in groups.into_iter().rev() {
-            let ranges: Vec<&KeyRange> = ids.iter().map(|id| &self.watchers[id].range).collect();
-            let step = match Box::pin(self.gateway.read_step(revision, newest, &ranges)).await {
-                Ok(step) => step,
-                Err(Error::Compacted) => {
-                    for id in ids {
-                        self.cancel(id, tail.head().compacted).await?;
-                    }
-                    continue;
+        Ok(self.groups.keys().next().map_or(newest, |next| newest.min(next - 1)))
+    }
+
+    /// Takes a step for the first of these groups, and for the others that it reaches.
+    async fn step(&mut self, revisions: &[i64], newest: i64) -> Result {
+        let (Some(&first), tail) = (revisions.first(), &self.gateway.tail) else { return Ok(()) };
+        let groups: Vec<&Ranges> = revisions.iter().map(|next| &self.groups[next]).collect();
+        let step = match Box::pin(self.gateway.read_step(first, newest, &groups)).await {
+            Err(Error::Compacted) => {
+                for id in Vec::from_iter(groups[0].ids()) {
+                    self.cancel(id, tail.head().compacted).await?;
                 }
-                Err(error) => return tail.outlast(error).await.map(|()| 0),
-            };
-            reached = reached.min(step.last_revision);
-            for id in ids {
+                return Ok(());
+            }
+            step => step?,
+        };
+        for &next in revisions.iter().take_while(|next| **next <= step.last_revision) {
+            let (group, mut changed) = (&self.groups[&next], BTreeSet::new());
+            changed.extend(step.records.iter().flat_map(|record| group.changed_by(record)));
+            self.advance(next, step.last_revision);
+            for id in changed {
                 let watcher = self.watchers.get_mut(&id).expect("it is in a group");
-                for response in watcher.take(id, &step, tail.limits.part_bytes) {
+                for response in watcher.take(id, next, &step, tail.limits.part_bytes) {
                     self.send(response).await?;
                 }
             }
         }
-        Ok(reached)
+        Ok(())
     }
 
     /// Answers once all watchers have reached one revision. As in etcd, there is no answer without
     /// a watcher, or while one waits for a later revision.
     async fn send_requested_progress(&mut self) -> Result {
         let Some(requested) = self.requested_progress else { return Ok(()) };
-        let watchers = || self.watchers.values();
-        let reached = watchers().map(|own| own.next_revision - 1).min().unwrap_or(requested);
-        if self.watchers.is_empty() || watchers().any(|own| own.request.start_revision > requested)
-        {
+        let reached = self.groups.keys().next().map_or(requested, |next| next - 1);
+        let begins_later = |own: &Watcher| own.request.start_revision > requested;
+        if self.watchers.is_empty() || self.watchers.values().any(begins_later) {
             self.requested_progress = None;
-        } else if reached >= requested && watchers().all(|own| own.next_revision == reached + 1) {
+        } else if reached >= requested && self.groups.len() == 1 {
             self.requested_progress = None;
             self.send(about(NO_WATCHER, reached)).await?;
         }
@@ -356,14 +394,15 @@ impl WatchStream<'_> {
     async fn send_regular_progress(&mut self) -> Result {
         let newest = self.gateway.tail.head().revision;
         let mut due = Vec::new();
-        for (id, watcher) in &mut self.watchers {
-            let reached = watcher.next_revision - 1;
+        let all = self.groups.iter().flat_map(|(next, group)| group.ids().zip(repeat(next - 1)));
+        for (id, reached) in all {
+            let watcher = self.watchers.get_mut(&id).expect("it is in a group");
             let has_begun = (watcher.request.start_revision..=newest).contains(&reached);
             if std::mem::replace(&mut watcher.is_quiet, true)
                 && watcher.request.progress_notify
                 && has_begun
             {
-                due.push(about(*id, reached));
+                due.push(about(id, reached));
             }
         }
         for response in due {

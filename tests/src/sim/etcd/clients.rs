@@ -1,20 +1,15 @@
 //! The clients of the gateways. Each computes from the history what its answer has to be.
 
-use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use etcd::api::compare::Target;
-use etcd::api::watch_request::Kind;
 use etcd::api::{
-    Answer, Compare, DeleteRequest, DeleteResponse, Empty, Event, Header, KeyValue, Op, PutRequest,
+    Answer, Compare, DeleteRequest, DeleteResponse, Event, Header, KeyValue, Op, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseOp, TxnRequest, TxnResponse,
-    WatchCreate, WatchRequest, WatchResponse,
 };
 use etcd::core::{Error, Gateway, Request, Result};
-use futures::StreamExt;
-use futures::future::{Either, select};
 use security::{Rights, Role};
 
 use super::history::{History, Verdict};
@@ -22,7 +17,7 @@ use super::world::World;
 
 /// The keys that have no lease. They sort before those of leases.
 pub(super) const KEYS: u64 = 10;
-const ALL_KEYS: (Bytes, Bytes) = (Bytes::from_static(b"a"), Bytes::from_static(b"z"));
+pub(super) const ALL_KEYS: (Bytes, Bytes) = (Bytes::from_static(b"a"), Bytes::from_static(b"z"));
 const LEASE_SECONDS: i64 = 2;
 
 pub(super) fn key(number: u64) -> Bytes {
@@ -217,10 +212,23 @@ async fn execute(world: &World, number: usize, op: Op) -> bool {
     outcome.is_ok()
 }
 
+async fn list_in_pages(world: &World) {
+    let (number, limit) = (world.any_gateway(), world.between(1, 4));
+    let (revision, end) = (world.history().seen, key(world.between(KEYS - 2, KEYS)));
+    let all = world.history().range(&key(0), &end, revision);
+    for page in all.chunks(limit as usize) {
+        let revision = if world.chance(300) { 0 } else { revision };
+        execute(world, number, range((page[0].key.clone(), end.clone()), limit, revision)).await;
+    }
+}
+
 pub(super) async fn use_keys(world: Rc<World>) {
     let pause_ms = world.between(20, 150);
     while !world.is_ending.get() {
         world.sleep_ms(0, pause_ms).await;
+        if world.chance(50) {
+            list_in_pages(&world).await;
+        }
         if !world.chance(15) {
             execute(&world, world.any_gateway(), random_op(&world)).await;
             continue;
@@ -294,120 +302,4 @@ pub(super) async fn use_leases(world: Rc<World>) {
             let _ = change(id, Request::Revoke { id, rights: rights() }).await;
         }
     }
-}
-
-/// What a watcher has been sent, over all its streams.
-struct Watched {
-    bounds: (Bytes, Bytes),
-    /// The first revision of which not all events have come; 0 before the watcher is created.
-    next: i64,
-    fragments: Vec<Event>,
-}
-
-impl Watched {
-    fn on_response(&mut self, world: &World, response: WatchResponse) -> Verdict {
-        let (history, revision) = (world.history(), response.header.unwrap_or_default().revision);
-        if response.created {
-            self.next = if self.next == 0 { revision + 1 } else { self.next };
-            return Ok(());
-        } else if response.canceled {
-            let next = std::mem::take(&mut self.next);
-            let is_compacted = next < response.compact_revision;
-            return if is_compacted {
-                Ok(())
-            } else {
-                Err(format!("{response:?} ends a watch at {next}"))
-            };
-        }
-        self.fragments.extend(response.events);
-        if response.fragment {
-            return Ok(());
-        }
-        let (found, (start, end)) = (std::mem::take(&mut self.fragments), &self.bounds);
-        let inside = |event: &&Event| (&start[..]..&end[..]).contains(&event.key());
-        let mut expected: Vec<Event> =
-            history.events(self.next, revision).filter(inside).cloned().collect();
-        // A watch from the compacted revision has no values from before it.
-        for (expected, found) in expected.iter_mut().zip(&found) {
-            let may_lack = found.revision() == self.next && history.may_be_compacted(self.next - 1);
-            expected.prev_kv.take_if(|_| may_lack && found.prev_kv.is_none());
-        }
-        if revision + 1 < self.next || revision > history.newest() || found != expected {
-            let next = self.next;
-            return Err(format!(
-                "a watch from {next} to {revision} has {found:?}, not {expected:?}"
-            ));
-        }
-        world.counts.borrow_mut().watched_events += found.len() as u64;
-        self.next = revision + 1;
-        Ok(())
-    }
-}
-
-/// Watches through one gateway after another, and resumes where it has stopped.
-pub(super) async fn watch(world: Rc<World>) {
-    let bounds = if world.chance(500) { ALL_KEYS } else { (key(2), key(world.between(3, KEYS))) };
-    let mut watched = Watched { bounds, next: 0, fragments: Vec::new() };
-    while !world.is_ending.get() {
-        world.sleep_ms(1, 1_500).await;
-        let number = world.any_gateway();
-        let Some(gateway) = world.gateways[number].borrow().clone() else { continue };
-        watched.fragments.clear();
-        if world.chance(200) {
-            watched.next = (world.history().seen - world.between(0, 200).cast_signed()).max(0);
-        } else if world.chance(200) {
-            // This is the oldest revision whose events are kept.
-            watched.next = world.history().compacted_at_least;
-        }
-        let ((key, range_end), start_revision) = (watched.bounds.clone(), watched.next);
-        let (prev_kv, progress_notify, fragment) = (true, true, world.chance(500));
-        let create = WatchCreate {
-            key,
-            range_end,
-            start_revision,
-            prev_kv,
-            progress_notify,
-            fragment,
-            ..Default::default()
-        };
-        let (requests, received) = futures::channel::mpsc::unbounded();
-        let request = |kind| drop(requests.unbounded_send(Ok(WatchRequest { kind: Some(kind) })));
-        request(Kind::Create(create));
-        let (sender, mut responses) = tokio::sync::mpsc::channel(1);
-        world.executor.spawn(number, async move {
-            // The client notices the end of the stream.
-            let interval = Duration::from_millis(300);
-            let _ = etcd::core::watch(&gateway, &rights(), interval, received, &sender).await;
-        });
-        let mut end = world.executor.clock.sleep(Duration::from_millis(world.between(100, 4_000)));
-        while let Either::Left((Some(response), _)) =
-            select(Box::pin(responses.recv()), &mut end).await
-        {
-            let is_canceled = response.canceled;
-            world.check(watched.on_response(&world, response));
-            if is_canceled {
-                break;
-            } else if world.chance(100) {
-                request(Kind::Progress(Empty {}));
-            } else if world.chance(10) {
-                world.sleep_ms(10, 2_000).await;
-            }
-        }
-    }
-}
-
-/// Watches a key that nobody writes, and counts how often the gateway wakes the stream.
-pub(super) fn watch_in_vain(world: &World, wakeups: Rc<Cell<i64>>) {
-    let Some(gateway) = world.gateways[0].borrow().clone() else { return };
-    let kind = Some(Kind::Create(WatchCreate { key: "unused".into(), ..Default::default() }));
-    let requests = futures::stream::once(std::future::ready(Ok(WatchRequest { kind })));
-    let counting = futures::stream::poll_fn(move |_| {
-        wakeups.update(|count| count + 1);
-        std::task::Poll::Pending
-    });
-    world.executor.spawn(0, async move {
-        let ((sender, _responses), rights) = (tokio::sync::mpsc::channel(1), rights());
-        let (never, requests) = (Duration::from_secs(3_600), requests.chain(counting));
-        drop(etcd::core::watch(&gateway, &rights, never, requests, &sender).await);
-    });
 }

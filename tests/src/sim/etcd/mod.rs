@@ -1,19 +1,20 @@
 //! Gateways for etcd's API, with their whole core, on a model of a cluster.
 //!
 //! The rest of the simulator shows that transactions have snapshot isolation, so `store` only has
-//! to behave like that: with delays, errors, outages, commits that get no answer, and garbage
-//! collection. Gateways are killed and paused. Their limits are tiny, so that records have many
-//! parts, history leaves the memory, and leases are revoked in several revisions.
+//! to behave like that: with delays, errors, outages, commits that get no answer, timestamps that
+//! jump, and garbage collection. Gateways are killed and paused. Their limits are tiny, so that
+//! records have many parts, history leaves the memory, and leases are revoked in several revisions.
 //!
 //! `history` has the events that were committed. The `clients` compare every answer with it, and
-//! with what their request should have done; `locks` has the clients of a lock. `executor` runs all
-//! futures in virtual time.
+//! with what their request should have done; so do `watchers`, and the clients of `locks`.
+//! `executor` runs all futures in virtual time.
 
 mod clients;
 mod executor;
 mod history;
 mod locks;
 mod store;
+mod watchers;
 mod world;
 
 use std::cell::Cell;
@@ -78,7 +79,7 @@ async fn phases(world: Rc<World>) {
     for _ in 0..2 {
         world.spawn(locks::compete_until(Rc::clone(&world), end));
         world.spawn(clients::use_leases(Rc::clone(&world)));
-        world.spawn(clients::watch(Rc::clone(&world)));
+        world.spawn(watchers::watch(Rc::clone(&world)));
     }
     while world.now() < end {
         world.sleep_ms(50, 1_200).await;
@@ -93,7 +94,7 @@ async fn phases(world: Rc<World>) {
         world.spawn(clients::put_once(Rc::clone(&world), UNREADABLE[2..].into()));
     }
     let (wakeups, before) = (Rc::new(Cell::new(0)), world.history().newest());
-    clients::watch_in_vain(&world, Rc::clone(&wakeups));
+    watchers::watch_in_vain(&world, Rc::clone(&wakeups));
     let busy = (0..world.gateways.len()).map(|number| clients::write_until(&world, number, end));
     let slowest = futures::future::join_all(busy).await.into_iter().max().unwrap_or_default();
     let time_max = WRITE_TIME_MAX + QUEUE_TIME_MAX * u32::from(world.limits.batch_weight == 1);

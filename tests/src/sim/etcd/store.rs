@@ -47,6 +47,8 @@ pub(super) struct State {
     /// The versions of each key, the newest last.
     versions: BTreeMap<Bytes, Vec<(u64, Option<Bytes>)>>,
     last_ts: u64,
+    /// Timestamps are ahead of the clock, and advance at half of its speed until this time.
+    ahead_until: Duration,
     safe_point: u64,
 }
 
@@ -67,15 +69,24 @@ impl Cluster {
             unreadable_until,
             versions,
             last_ts: 0,
+            ahead_until: Duration::ZERO,
             safe_point: 0,
         };
         Cluster { state: state.into(), history: Mutex::default(), clock, commits }
     }
 
     fn timestamp(&self, state: &mut State) -> u64 {
-        let unix_ms = START_UNIX_MS + self.clock.now().as_millis() as u64;
+        let time = self.clock.now() + state.ahead_until.saturating_sub(self.clock.now()) / 2;
+        let unix_ms = START_UNIX_MS + time.as_millis() as u64;
         state.last_ts = (state.last_ts + 1).max(unix_ms << LOGICAL_BITS);
         state.last_ts
+    }
+
+    /// Makes the timestamps jump as a new leader of the schedulers does.
+    pub(super) fn change_scheduler(&self) {
+        let state = &mut *lock(&self.state);
+        let jump = Duration::from_millis(state.rng.between(1_500, 3_000));
+        state.ahead_until = state.ahead_until.max(self.clock.now()) + 2 * jump;
     }
 
     /// Moves the safe point to the present, as an administrator can.

@@ -48,7 +48,7 @@ impl World {
             // As in a real gateway, the log is applied at once long before writes have to wait.
             backlog_weight_max: apply_weight * rng.pick(&[8, 1_000]),
             history_weight: *rng.pick(&[0, 20_000, 10_000_000]),
-            cache_weight: *rng.pick(&[0, 1_500, 100_000]),
+            cache_weight: *rng.pick(&[0, 1_500, 100_000, 1_000_000]),
             watch_step_weight: *rng.pick(&[3_000, 100_000]),
             trim_keys: *rng.pick(&[50, 4096]),
             trim_interval: Duration::from_millis(*rng.pick(&[200, 2_000])),
@@ -163,11 +163,12 @@ impl World {
     pub(super) fn inject_fault(self: &Rc<World>) {
         let (number, time) = (self.any_gateway(), Duration::from_millis(self.between(10, 3_000)));
         let rate = [0, 0, 10, 100][self.between(0, 3) as usize];
-        match self.between(0, 9) {
+        match self.between(0, 10) {
             0..=2 => self.kill(number),
             3..=4 => self.executor.pause(number, time),
             5..=7 => lock(&self.cluster.state).failure_rate = rate,
             8 => lock(&self.cluster.state).outage_until = self.now() + time / 2,
+            9 => self.cluster.change_scheduler(),
             _ => self.cluster.collect_garbage(),
         }
     }

@@ -1,0 +1,106 @@
+//! Reads a range of the rows of a view: those of its base, under those that are in memory.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use client::Pair;
+use parking_lot::Mutex;
+
+use super::cache::{Cache, Rows};
+use super::error::Result;
+use super::record::row_weight;
+use super::store::{Row, Scanner};
+use super::view::View;
+
+/// The stored rows that a cursor has read, as long as the cache may take them.
+struct Collected {
+    cache: Arc<Mutex<Cache>>,
+    applied: u64,
+    bounds: (Bytes, Bytes),
+    rows: Vec<Row>,
+    weight_left: u64,
+}
+
+pub(super) struct Cursor {
+    stored: Scanner,
+    collected: Option<Collected>,
+    /// The first one is the newest.
+    layers: Vec<Rows>,
+    end: Bytes,
+    /// The next row of the layers.
+    changed: Option<Row>,
+}
+
+impl View {
+    pub(super) fn scan(&self, (start, end): (Bytes, Bytes), first_page_pairs: u64) -> Cursor {
+        let stored = Scanner::new(&self.base.txn, (start.clone(), end.clone()), first_page_pairs);
+        let layers = self.layers_from_newest().cloned().collect();
+        let mut cursor = Cursor { stored, collected: None, layers, end, changed: None };
+        cursor.seek(Bound::Included(&start));
+        cursor
+    }
+
+    /// Scans a range that is likely to be read again.
+    pub(super) fn scan_cached(&self, bounds: (Bytes, Bytes), first_page_pairs: u64) -> Cursor {
+        let mut cursor = self.scan(bounds.clone(), first_page_pairs);
+        let (mut cache, applied) = (self.cache.lock(), self.base.applied.sequence);
+        if let Some(rows) = cache.range(applied, &bounds) {
+            cursor.stored.skip_rest();
+            cursor.layers.push(rows);
+            cursor.seek(Bound::Included(&bounds.0));
+        } else {
+            let (weight_left, cache) = (cache.range_weight_max(), Arc::clone(&self.cache));
+            let rows = Vec::new();
+            cursor.collected = Some(Collected { cache, applied, bounds, rows, weight_left });
+        }
+        cursor
+    }
+}
+
+impl Cursor {
+    /// From now on the values may be empty.
+    pub(super) fn omit_values(&mut self) {
+        self.collected = None;
+        self.stored.omit_values();
+    }
+
+    fn seek(&mut self, from: Bound<&Bytes>) {
+        let layers = self.layers.iter();
+        let firsts =
+            layers.filter_map(|own| own.range::<Bytes, _>((from, Bound::Unbounded)).next());
+        let first = firsts.min_by_key(|(key, _)| *key).filter(|(key, _)| **key < self.end);
+        self.changed = first.map(|(key, value)| (key.clone(), value.clone()));
+    }
+
+    async fn next_stored(&mut self) -> Result<Option<Pair>> {
+        let pair = self.stored.next().await?;
+        self.collected = self.collected.take().and_then(|mut own| {
+            let Some(row) = pair.clone().map(|(key, value)| (key, Some(value))) else {
+                own.cache.lock().add_range(own.applied, own.bounds, &own.rows);
+                return None;
+            };
+            own.weight_left = own.weight_left.checked_sub(row_weight(&row))?;
+            own.rows.push(row);
+            Some(own)
+        });
+        Ok(pair)
+    }
+
+    pub(super) async fn next(&mut self) -> Result<Option<Pair>> {
+        loop {
+            let stored = self.stored.peek().await?.map(|(key, _)| key);
+            let is_first = |(key, _): &mut Row| stored.is_none_or(|stored| *key <= *stored);
+            let Some((key, value)) = self.changed.take_if(is_first) else {
+                return self.next_stored().await;
+            };
+            if stored == Some(&key) {
+                self.next_stored().await?;
+            }
+            self.seek(Bound::Excluded(&key));
+            if let Some(value) = value {
+                return Ok(Some((key, value)));
+            }
+        }
+    }
+}

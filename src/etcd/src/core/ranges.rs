@@ -1,0 +1,125 @@
+//! The ranges of many watchers, indexed so that an event costs time only for those near its key.
+
+use bytes::Bytes;
+use rpds::RedBlackTreeMapSync as Map;
+
+use super::keys::KeyRange;
+use super::record::Record;
+
+/// Ranges by the [`stem`] and the id of each. Clones share their map.
+#[derive(Clone, Default)]
+pub(super) struct Ranges(Map<(Bytes, i64), KeyRange>);
+
+fn shared_bytes(a: &[u8], b: &[u8]) -> usize {
+    a.iter().zip(b).take_while(|(a, b)| a == b).count()
+}
+
+/// A prefix of all keys of a range.
+fn stem(range: &KeyRange) -> Bytes {
+    let (start, end) = (&range.start, range.end());
+    let shared = shared_bytes(start, end);
+    match (&start[shared..], &end[shared..]) {
+        _ if range.is_one_key() => start.clone(),
+        ([own, ..], [next]) if own.checked_add(1) == Some(*next) => start.slice(..=shared),
+        _ => start.slice(..shared),
+    }
+}
+
+impl Ranges {
+    pub(super) fn of(id: i64, range: &KeyRange) -> Ranges {
+        Ranges(Map::default().insert((stem(range), id), range.clone()))
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn ids(&self) -> impl Iterator<Item = i64> {
+        self.0.keys().map(|(_, id)| *id)
+    }
+
+    pub(super) fn remove(&mut self, id: i64, range: &KeyRange) {
+        self.0.remove_mut(&(stem(range), id));
+    }
+
+    /// Takes time for the smaller of the two.
+    pub(super) fn merge(&mut self, mut other: Ranges) {
+        if self.0.size() < other.0.size() {
+            std::mem::swap(self, &mut other);
+        }
+        other.0.iter().for_each(|(place, range)| self.0.insert_mut(place.clone(), range.clone()));
+    }
+
+    /// The ranges whose stems begin the key.
+    fn near(&self, key: &Bytes) -> impl Iterator<Item = (i64, &KeyRange)> {
+        let up_to = |bytes| self.0.range(..=(key.slice(..bytes), i64::MAX));
+        let mut below = up_to(key.len());
+        std::iter::from_fn(move || {
+            loop {
+                let ((stem, id), range) = below.next_back()?;
+                if key.starts_with(stem) {
+                    return Some((*id, range));
+                }
+                below = up_to(shared_bytes(stem, key));
+            }
+        })
+    }
+
+    /// The ids of the ranges that have events in a record, some of them repeatedly.
+    pub(super) fn changed_by<'a>(
+        &'a self,
+        record: &'a Record,
+    ) -> Box<dyn Iterator<Item = i64> + 'a> {
+        if self.0.size() <= record.events.len() {
+            let changed = self.0.iter().filter(|(_, range)| record.has_events_in(range));
+            return Box::new(changed.map(|((_, id), _)| *id));
+        }
+        let kvs = record.events.iter().flat_map(|event| &event.kv);
+        let changed =
+            kvs.flat_map(|kv| self.near(&kv.key).filter(|(_, range)| range.contains(&kv.key)));
+        Box::new(changed.map(|(id, _)| id))
+    }
+
+    pub(super) fn is_changed_by(&self, record: &Record) -> bool {
+        self.changed_by(record).next().is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn indexed(all: &[KeyRange]) -> Ranges {
+        let mut ranges = Ranges::default();
+        (0..).zip(all).for_each(|(id, range)| ranges.merge(Ranges::of(id, range)));
+        ranges
+    }
+
+    #[test]
+    fn every_range_that_contains_a_key_is_found() {
+        let mut keys = vec![Bytes::new()];
+        for at in 0..21 {
+            keys.extend([0, 1, 2, 255].map(|last| Bytes::from([&keys[at][..], &[last]].concat())));
+        }
+        let from = |start| keys.iter().map(move |end| KeyRange::new(start, end));
+        let all: Vec<KeyRange> = keys[1..].iter().flat_map(from).collect();
+        let ranges = indexed(&all);
+        for key in &keys[1..] {
+            let found = ranges.near(key).filter(|(_, range)| range.contains(key)).count();
+            assert_eq!(found, all.iter().filter(|range| range.contains(key)).count(), "{key:?}");
+        }
+    }
+
+    #[test]
+    fn other_keys_and_prefixes_are_not_looked_at() {
+        let both = |n| {
+            let (key, end) = (format!("/{n:04}").into(), format!("/{n:04}0").into());
+            [KeyRange::new(&key, &Bytes::new()), KeyRange::new(&format!("/{n:04}/").into(), &end)]
+        };
+        let ranges = indexed(&(0..1_000).flat_map(both).collect::<Vec<_>>());
+        let near = |key: &'static str| Vec::from_iter(ranges.near(&key.into()).map(|(id, _)| id));
+        assert_eq!(near("/0500"), [1_000]);
+        assert_eq!(near("/0500/a"), [1_001, 1_000]);
+        assert_eq!(near("/other"), [0; 0]);
+    }
+}
