@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/types/known/emptypb"
@@ -92,6 +93,9 @@ func TestClientKeepsAGatewayThatListensOnAllInterfaces(t *testing.T) {
 	client := newClient(t, url)
 	check(client.Sync(ctx))
 	expect(t, "endpoints", strings.Join(client.Endpoints(), ","), url)
+	// Go's client before 3.5.10 names the server without its port.
+	listed := must(dial(t, url, nil).MemberList(ctx, &pb.MemberListRequest{}, grpc.CallAuthority("127.0.0.1")))
+	expect(t, "URLs", strings.Join(listed.Members[0].ClientURLs, ","), url)
 }
 
 func TestGatewayWithoutItsClusterSaysSo(t *testing.T) {
@@ -110,8 +114,9 @@ func TestGatewayWithoutItsClusterSaysSo(t *testing.T) {
 	jsonPage(t, gateway, "/version", http.StatusOK)
 	for path, want := range map[string]int{
 		"/health?exclude=NOSPACE&serializable=true": http.StatusOK,
-		"/livez/serializable_read":                  http.StatusOK,
-		"/readyz/linearizable_read":                 http.StatusServiceUnavailable,
+		"/readyz/unknown":           http.StatusNotFound,
+		"/livez/serializable_read":  http.StatusOK,
+		"/readyz/linearizable_read": http.StatusServiceUnavailable,
 	} {
 		code, _ := gateway.page("GET", path)
 		expect(t, "status of "+path, code, want)

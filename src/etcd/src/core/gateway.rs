@@ -186,8 +186,10 @@ impl Gateway {
         request: TimeToLiveRequest,
         rights: &Rights,
     ) -> Result<TimeToLiveResponse> {
-        self.read(&[], |view, timestamp| lease::time_to_live(view, timestamp, request, rights))
-            .await
+        self.read(&[], |view, timestamp| {
+            lease::time_to_live(view, (timestamp, self.tail.store.now()), request, rights)
+        })
+        .await
     }
 
     pub async fn leases(&self) -> Result<LeasesResponse> {

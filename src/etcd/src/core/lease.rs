@@ -1,5 +1,5 @@
 //! Leases. Their deadlines are stored, and count by the lease clock of the log. So a restart of a
-//! gateway prolongs no lease, and an outage of the cluster counts as a second or two.
+//! gateway prolongs no lease, and an outage of the cluster counts as two seconds at most.
 
 use std::time::Duration;
 
@@ -139,7 +139,7 @@ async fn attached_keys(view: &View, id: i64, rights: &Rights) -> Result<Vec<Byte
 
 pub(super) async fn time_to_live(
     view: View,
-    timestamp: u64,
+    (timestamp, now): (u64, Duration),
     TimeToLiveRequest { id, keys }: TimeToLiveRequest,
     rights: &Rights,
 ) -> Result<TimeToLiveResponse> {
@@ -148,7 +148,7 @@ pub(super) async fn time_to_live(
         return Ok(TimeToLiveResponse { header, id, ttl: -1, ..Default::default() });
     };
     // The clock has begun to run, however soon after the grant it is read.
-    let clock_ms = view.head.clock_at(timestamp, Duration::ZERO) + 1;
+    let clock_ms = view.head.clock_at(timestamp, now - view.stamped_by) + 1;
     let left_ms = lease.deadline_ms.saturating_sub(clock_ms);
     let keys = if keys { attached_keys(&view, id, rights).await? } else { Vec::new() };
     let (ttl, granted_ttl) = ((left_ms / 1_000).cast_signed(), lease.ttl);

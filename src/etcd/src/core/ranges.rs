@@ -66,22 +66,28 @@ impl Ranges {
     }
 
     /// The ids of the ranges that have events in a record, some of them repeatedly.
-    pub(super) fn changed_by<'a>(
-        &'a self,
-        record: &'a Record,
-    ) -> Box<dyn Iterator<Item = i64> + 'a> {
-        if self.0.size() <= record.events.len() {
+    pub(super) fn changed_by(&self, record: &Record) -> Vec<i64> {
+        self.look_up(record).unwrap_or_else(|| {
             let changed = self.0.iter().filter(|(_, range)| record.has_events_in(range));
-            return Box::new(changed.map(|((_, id), _)| *id));
+            changed.map(|((_, id), _)| *id).collect()
+        })
+    }
+
+    /// Uses the index, unless that takes more steps than there are ranges.
+    fn look_up(&self, record: &Record) -> Option<Vec<i64>> {
+        let (mut steps_left, mut ids) =
+            (self.0.size().checked_sub(record.events.len())?, Vec::new());
+        for kv in record.events.iter().flat_map(|event| &event.kv) {
+            for (id, range) in self.near(&kv.key) {
+                steps_left = steps_left.checked_sub(1)?;
+                ids.extend(range.contains(&kv.key).then_some(id));
+            }
         }
-        let kvs = record.events.iter().flat_map(|event| &event.kv);
-        let changed =
-            kvs.flat_map(|kv| self.near(&kv.key).filter(|(_, range)| range.contains(&kv.key)));
-        Box::new(changed.map(|(id, _)| id))
+        Some(ids)
     }
 
     pub(super) fn is_changed_by(&self, record: &Record) -> bool {
-        self.changed_by(record).next().is_some()
+        !self.changed_by(record).is_empty()
     }
 }
 

@@ -31,6 +31,8 @@ pub(super) struct Synced {
 /// What a transaction has found at the end of the log.
 pub(super) struct End {
     pub(super) txn: Arc<dyn Transaction>,
+    /// The time at which the transaction had its timestamp.
+    pub(super) stamped_by: Duration,
     /// If the view has this head afterwards, it is the last one in the transaction's snapshot.
     pub(super) head: Head,
     /// The values of the other keys that were asked for.
@@ -107,7 +109,7 @@ impl Tail {
     /// Begins a transaction, and adds to the view the records of its snapshot.
     pub(super) async fn read_end(&self, others: &[Bytes]) -> Result<End> {
         let known = self.head();
-        let txn = self.store.begin().await?;
+        let (txn, stamped_by) = (self.store.begin().await?, self.store.now());
         let (own, next) = (known.position().summary(), known.next_position().summary());
         let found = txn.get([&[own.clone(), next.clone()], others].concat()).await?;
         let value = |key: Bytes| found.iter().find(|pair| pair.0 == key).map(|pair| pair.1.clone());
@@ -115,14 +117,19 @@ impl Tail {
         // Summaries are deleted in their order, so one that exists has all its successors.
         let head = match (stored == Some(known), value(next)) {
             (true, None) => known,
-            (true, Some(_)) => self.follow(&txn, known).await?,
+            (true, Some(_)) => self.follow(&txn, stamped_by, known).await?,
             (false, _) => self.reload().await.map(|()| known)?,
         };
         *self.read_at.lock() = self.store.now();
-        Ok(End { head, others: others.iter().cloned().map(value).collect(), txn })
+        Ok(End { head, others: others.iter().cloned().map(value).collect(), txn, stamped_by })
     }
 
-    async fn follow(&self, txn: &Arc<dyn Transaction>, known: Head) -> Result<Head> {
+    async fn follow(
+        &self,
+        txn: &Arc<dyn Transaction>,
+        stamped_by: Duration,
+        known: Head,
+    ) -> Result<Head> {
         let (mut log, mut head) = (LogReader::new(txn, known.next_position(), LOG_END), known);
         while let Some(record) = log.next().await? {
             let is_far_behind = head.log_weight - known.log_weight > self.limits.backlog_weight_max;
@@ -130,7 +137,7 @@ impl Tail {
                 return self.reload().await.map(|()| head);
             }
             let previous = std::mem::replace(&mut head, record.head);
-            self.append(&previous, record, self.store.now());
+            self.append(&previous, record, stamped_by);
         }
         Ok(head)
     }

@@ -163,6 +163,8 @@ struct WatchStream<'a> {
     /// The ids of watchers that a compaction has ended. They are in use until the client cancels.
     compacted: BTreeSet<i64>,
     next_id: i64,
+    /// The last revision of the last step in the stored log.
+    swept: i64,
     /// The revision that the answer to a progress request must reach.
     requested_progress: Option<i64>,
 }
@@ -185,6 +187,7 @@ pub async fn watch(
         groups: BTreeMap::new(),
         compacted,
         next_id: 0,
+        swept: 0,
         requested_progress: None,
     };
     let (mut requests, mut timer) = (requests.fuse(), store.sleep(progress_interval));
@@ -199,8 +202,11 @@ pub async fn watch(
             // A client that has sent its last request goes on watching.
             Some(request) = requests.next() => {
                 stream.skip_to(subscription.end());
-                stream.on_request(request?).await?;
-                if stream.groups.keys().next().is_some_and(|next| gateway.is_only_stored(*next)) {
+                let request = request?;
+                let reads_stored_log = matches!(&request.kind, Some(Kind::Create(own))
+                    if own.start_revision > 0 && gateway.is_only_stored(own.start_revision));
+                stream.on_request(request).await?;
+                if reads_stored_log {
                     let mut more = requests.by_ref().take_until(store.sleep(GATHER_TIME));
                     while let Some(request) = more.next().await {
                         stream.on_request(request?).await?;
@@ -340,25 +346,32 @@ impl WatchStream<'_> {
         let behind = self.groups.range(..=newest).map(|(next, _)| *next);
         let (stored, remembered): (Vec<i64>, Vec<i64>) =
             behind.partition(|next| self.gateway.is_only_stored(*next));
-        // The stored log is read once for all groups, so they wait for the oldest.
-        for revisions in remembered.rchunks(1).chain([&stored[..]]) {
-            if let Err(error) = self.step(revisions, newest).await {
-                return tail.outlast(error).await.map(|()| 0);
+        // One sweep of the stored log serves all groups on its way. Older ones wait for the next.
+        let stored = &stored[stored.iter().position(|next| *next > self.swept).unwrap_or(0)..];
+        let steps = async {
+            for revision in remembered.rchunks(1) {
+                self.step(revision, newest).await?;
             }
+            self.step(stored, newest).await
+        };
+        match steps.await {
+            Ok(reached) => self.swept = reached,
+            Err(error) => return tail.outlast(error).await.map(|()| 0),
         }
         Ok(self.groups.keys().next().map_or(newest, |next| newest.min(next - 1)))
     }
 
-    /// Takes a step for the first of these groups, and for the others that it reaches.
-    async fn step(&mut self, revisions: &[i64], newest: i64) -> Result {
-        let (Some(&first), tail) = (revisions.first(), &self.gateway.tail) else { return Ok(()) };
+    /// Takes a step for the first of these groups, and for the others that it reaches. Returns its
+    /// last revision, or 0 without a step.
+    async fn step(&mut self, revisions: &[i64], newest: i64) -> Result<i64> {
+        let (Some(&first), tail) = (revisions.first(), &self.gateway.tail) else { return Ok(0) };
         let groups: Vec<&Ranges> = revisions.iter().map(|next| &self.groups[next]).collect();
         let step = match Box::pin(self.gateway.read_step(first, newest, &groups)).await {
             Err(Error::Compacted) => {
                 for id in Vec::from_iter(groups[0].ids()) {
                     self.cancel(id, tail.head().compacted).await?;
                 }
-                return Ok(());
+                return Ok(0);
             }
             step => step?,
         };
@@ -373,7 +386,7 @@ impl WatchStream<'_> {
                 }
             }
         }
-        Ok(())
+        Ok(step.last_revision)
     }
 
     /// Answers once all watchers have reached one revision. As in etcd, there is no answer without

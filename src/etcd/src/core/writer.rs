@@ -165,7 +165,7 @@ impl Writer {
         self.prefetched.clone_from(&view.prefetched);
         let waited = began.saturating_sub(view.stamped_by);
         let unchanged = end.head.next(end.txn.timestamp(), waited, tail.writer, bits);
-        (view.head, view.stamped_by) = (unchanged, tail.store.now());
+        view.head = unchanged;
         let mut draft = Draft::new(view, tail.limits.change_weight_max);
         let executing_since = tail.store.now();
         let outcomes = self.execute(&mut draft, *count).await?;
@@ -244,7 +244,7 @@ impl Writer {
     }
 
     async fn commit(&self, end: &End, draft: Draft) -> Result {
-        let (part_bytes, stamped_by) = (self.tail.limits.part_bytes, draft.view.stamped_by);
+        let part_bytes = self.tail.limits.part_bytes;
         let pairs = record::encode(&draft.view.head, &draft.events, &draft.rows, part_bytes);
         drop(draft);
         let _committing = self.tail.committing.lock().await;
@@ -254,7 +254,7 @@ impl Writer {
         for (key, value) in pairs {
             record.add_part(&key, &value).expect("it was just encoded");
         }
-        self.tail.append(&end.head, Arc::new(record), stamped_by);
+        self.tail.append(&end.head, Arc::new(record), end.stamped_by);
         Ok(())
     }
 

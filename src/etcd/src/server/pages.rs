@@ -21,17 +21,19 @@ use super::status::ETCD_VERSION;
 /// Characters of a path that a refusal repeats.
 const PATH_CHARS_MAX: usize = 100;
 
-pub(super) fn add(grpc: Router, service: &Service, acceptor: Arc<Acceptor>) -> Router {
+pub(super) fn add(mut grpc: Router, service: &Service, acceptor: Arc<Acceptor>) -> Router {
     let [for_health, for_readiness, for_metrics] = [(); 3].map(|()| service.clone());
     let version =
         json!({ "etcdserver": ETCD_VERSION, "etcdcluster": ETCD_VERSION, "storage": ETCD_VERSION });
-    let (live, ready) = (get(async || "ok\n"), get(async move || readiness(&for_readiness)));
+    for check in ["", "/serializable_read"] {
+        grpc = grpc.route(&format!("/livez{check}"), get(async || "ok\n"));
+    }
+    let ready = get(async move || readiness(&for_readiness));
+    for check in ["", "/serializable_read", "/linearizable_read", "/data_corruption"] {
+        grpc = grpc.route(&format!("/readyz{check}"), ready.clone());
+    }
     grpc.route("/health", get(async move |uri: Uri| health(&for_health, &uri)))
         .route("/version", get(async move || as_json(StatusCode::OK, &version)))
-        .route("/livez", live.clone())
-        .route("/livez/{check}", live)
-        .route("/readyz", ready.clone())
-        .route("/readyz/{check}", ready)
         .route("/metrics", get(async move || metrics(&for_metrics, &acceptor)))
         .layer(from_fn(answer_as_etcd))
 }

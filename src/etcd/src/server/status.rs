@@ -18,9 +18,10 @@ impl Service {
     }
 }
 
-/// The URL at which the client of a request has reached this gateway.
-fn dialed_url(uri: &Uri) -> Option<String> {
-    Some(format!("{}://{}:{}", uri.scheme()?, uri.host()?, uri.port()?))
+/// The URL at which a client has reached this gateway. Some clients do not name the port.
+fn dialed_url(uri: &Uri, own: &Member) -> Option<String> {
+    let port = uri.port_u16().or_else(|| own.name.rsplit(':').next()?.parse().ok())?;
+    Some(format!("{}://{}:{port}", uri.scheme()?, uri.host()?))
 }
 
 #[tonic::async_trait]
@@ -29,7 +30,8 @@ impl Cluster for Service {
         &self,
         request: Request<Empty>,
     ) -> Result<Response<MembersResponse>, Status> {
-        let dialed = request.extensions().get().and_then(dialed_url);
+        let dialed =
+            request.extensions().get().and_then(|uri| dialed_url(uri, &self.membership.own));
         let (call, _) = self.admit("MemberList", request)?;
         let (head, mut members) = self.finish(&call, self.state().await)?;
         // Clients that sync their endpoints take this list even if it has no address.
