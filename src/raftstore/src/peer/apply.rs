@@ -114,8 +114,8 @@ impl Peer {
         let Some(last) = entries.last().map(|entry| entry.index) else { return };
         self.apply.hand_over(&entries);
         self.tick_rate.on_handed_over();
-        let proposals = self.requests.proposals.take_up_to(last);
         if let Some(entries) = self.snapshot.hold(entries) {
+            let proposals = self.requests.proposals.take_up_to(last);
             let region = self.region.id();
             out.ready.apply.push(ApplyTask::Committed { region, entries, proposals });
         }

@@ -63,6 +63,8 @@ pub(crate) struct Node {
     pub(crate) stall_apply: bool,
     /// While set, reads of old entries do not return.
     pub(crate) stall_reads: bool,
+    /// While set, snapshots are not installed.
+    pub(crate) stall_installs: bool,
     /// The process is not running.
     pub(crate) down: bool,
     /// Another node may pose as the leader and commit invalid entries. Then the process ends, as it
@@ -88,6 +90,7 @@ impl Node {
             stall_log: false,
             stall_apply: false,
             stall_reads: false,
+            stall_installs: false,
             down: false,
             gets_invalid_entries: false,
             writes: VecDeque::new(),
@@ -457,8 +460,9 @@ impl Cluster {
         for send in ready.snapshots {
             self.stream(store, send);
         }
-        for task in ready.installs {
-            let node = self.node(store);
+        let node = self.node(store);
+        node.seen.installs.extend(ready.installs);
+        for task in node.seen.installs.extract_if(.., |_| !node.stall_installs) {
             install(node.engine.as_ref(), &node.files, &task).unwrap();
             node.store.handle(StoreMsg::SnapshotInstalled { region: task.region }, now);
         }

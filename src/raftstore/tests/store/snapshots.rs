@@ -1,9 +1,10 @@
 //! The log is compacted, and a peer that needs compacted entries gets a snapshot.
 
 use raftstore::Config;
+use raftstore::command::WriteResult;
 use raftstore::snapshot::SnapshotFiles;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, put};
 
 pub(crate) fn small_log(config: &mut Config) {
     config.log_gc_count_limit = 10;
@@ -159,4 +160,20 @@ fn a_second_installation_waits_until_the_first_is_registered() {
     cluster.tick(20);
     assert_eq!(installed(&mut cluster), 2);
     assert_eq!(cluster.status(3).state_hash, cluster.status(1).state_hash);
+}
+
+#[test]
+fn a_leader_that_still_installs_its_snapshot_acknowledges_writes_afterwards() {
+    let mut cluster = Cluster::led_by_with(1, small_log);
+    cluster.node(3).stall_installs = true;
+    leave_behind(&mut cluster);
+    cluster.blocked_links.clear();
+    cluster.tick(20);
+    cluster.move_lead(3);
+    assert!(cluster.status(3).installing);
+    let write = cluster.write(3, put("late", "v"));
+    cluster.settle();
+    cluster.node(3).stall_installs = false;
+    cluster.tick(5);
+    assert_eq!(write.take(), Some(Ok(WriteResult::Applied)));
 }
