@@ -1,6 +1,7 @@
 //! Calls from a store to the scheduler: ids, first regions, store addresses, split ids, timestamps.
 //!
-//! Each call is one attempt at the scheduler's leader; callers decide how long to try.
+//! Each call is one attempt at the scheduler's leader; callers decide how long to try. A slow call
+//! for a timestamp also asks a member that has become the leader meanwhile.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -21,8 +21,8 @@ const ITEM_WEIGHT: u64 = 256;
 const RECORD_WEIGHT: u64 = 1024;
 /// The first page of a scan of the log, whose values may be large.
 const LOG_PAIRS_FIRST: u64 = 8;
-/// The lease clock advances by at most this much from one record to the next, so an outage takes no
-/// more from a lease. A larger step of the timestamps may be a jump, and does not count: each new
+/// The lease clock advances by at most this much from one record to the next, so an outage takes
+/// little from a lease. A larger step of the timestamps may be a jump, and does not count: each new
 /// leader of the schedulers skips at least 1.5 s.
 const CLOCK_STEP_MS_MAX: u64 = 1_000;
 
