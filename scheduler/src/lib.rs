@@ -23,7 +23,7 @@
 //!
 //! **Tests.** Unit tests are beside the modules of `core`; `core/model` is a simulated cluster that
 //! executes the scheduler's instructions; `tests/` runs the service over gRPC, with restarts and
-//! failovers. The scenarios of project 3c are in `tests/tests/stages/project3c` of the workspace.
+//! failovers. The scenarios of project 3c are in `tests/stages/project3c` of the workspace.
 
 pub mod core;
 pub mod journal;

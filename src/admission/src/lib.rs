@@ -17,7 +17,7 @@
 //!    up the flow control window of their connection, and stop the calls that have memory.
 //!
 //! Tests: in the modules; `caller_limits`, `caller_costs`, `tls`, `access` and `limits` in
-//! `src/flotilla/tests/processes`.
+//! `tests/processes`.
 
 mod account;
 mod call;

@@ -5,7 +5,7 @@
 //! - [`credentials`]: the files as rustls needs them. [`Security`] keeps them up to date.
 //! - [`connect`]: outgoing connections. Incoming ones are in `admission`.
 //!
-//! Tests: `access.rs`, and `src/flotilla/tests/processes/tls.rs` with certificates from `openssl`.
+//! Tests: `access.rs`, and `tests/processes/tls.rs` with certificates from `openssl`.
 
 mod access;
 mod certificate;

@@ -1,7 +1,7 @@
 //! Watches: [`Watch`] for the history of transactional data, [`RawWatch`] for the state of raw
 //! data. Both read when a store tells of a write ([`wakeups`]), and now and then without one.
 //!
-//! Tests: `src/flotilla/tests/processes/watch.rs`.
+//! Tests: `tests/processes/watch.rs`.
 
 mod raw;
 mod signal;

@@ -1,6 +1,6 @@
 //! Whole stores, mostly three, over the in-memory engine; one module for each subject. The network
 //! delivers at once and in order unless a test blocks it, and time passes only when a test says so.
-//! Each fault is staged here; the simulator (`tests/src/sim`) creates faults at random.
+//! Each fault is staged here; the simulator (`tests/sim`) creates faults at random.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod cluster;

@@ -1,6 +1,6 @@
 //! Checks the requests of restricted clients: those that are read-only, or bound to a key prefix.
 //!
-//! Tests: `src/flotilla/tests/processes/access.rs`.
+//! Tests: `tests/processes/access.rs`.
 
 use admission::Caller;
 use bytes::Bytes;

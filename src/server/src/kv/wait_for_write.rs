@@ -1,7 +1,7 @@
 //! `WaitForWrite`: waits until the mark of a range ([`super::watched_ranges`]) differs from the one
 //! that the request names. The wait involves no region, so it wakes none.
 //!
-//! Tests: `src/flotilla/tests/processes/watch.rs`.
+//! Tests: `tests/processes/watch.rs`.
 
 use bytes::Bytes;
 use engine::KeyRange;

@@ -1,5 +1,5 @@
 //! A Raft group on a simulated network. The golden scripts, the randomized safety tests and the
-//! stage tests in `tests/tests/stages` all run on it.
+//! stage tests in `tests/stages` all run on it.
 #![allow(dead_code, reason = "each of the two test binaries uses a part")]
 
 mod inputs;

@@ -14,7 +14,7 @@
 //! Random ids stay as they are, because stores of earlier versions must find the same session for a
 //! retry.
 //!
-//! Tests: `src/flotilla/tests/processes/caller_costs.rs`.
+//! Tests: `tests/processes/caller_costs.rs`.
 
 use admission::Caller;
 use proto::flotillapb::{

@@ -5,7 +5,7 @@
 //! of values start as they arrive, under provisional ids, so that their memory is released; their
 //! responses wait for the real ids. All other requests start at the end of the message.
 //!
-//! Tests: here; `src/flotilla/tests/processes/caller_limits.rs`.
+//! Tests: here; `tests/processes/caller_limits.rs`.
 
 use std::collections::BTreeMap;
 use std::mem::take;

@@ -1,0 +1,146 @@
+//! The stores' checkpoints, and the steps that lose and recover the scheduler's records.
+//!
+//! Records are replaced by a write to their region while no scheduler runs. Its log is not rolled
+//! back with them, so the invariants of Raft go on being checked for it.
+
+use std::ops::Range;
+
+use super::Cluster;
+use crate::config::Profile;
+use crate::faults::Keep;
+use crate::invariants::Failure;
+use crate::layout::store_id;
+use crate::operations::OperationKind;
+use crate::scheduler::{SCHEDULER_REGION, SchedulerCall, SchedulerNode};
+use bytes::Bytes;
+use engine::{Cf, Engine, KeyRange};
+use proto::flotillapb::{InventoryResponse, SchedulerCheckpoint};
+use raftstore::Reply;
+use raftstore::command::{Mutation, Request};
+use raftstore::keys::{Family, Key};
+use raftstore::msg::{StoreMsg, WriteRequest};
+use raftstore::store::{read_inventory, save_checkpoint};
+use scheduler::core::{ID_WINDOW, plan_recovery};
+use scheduler::journal;
+
+/// The data of the scheduler's region: family, key and value.
+pub type SchedulerRecords = Vec<(Family, Bytes, Bytes)>;
+
+impl Cluster {
+    fn inventory(&self, store: usize) -> Option<InventoryResponse> {
+        read_inventory(self.processes[store].engine.as_ref()).ok()
+    }
+
+    /// Reports a store's checkpoint. In other profiles the stores keep none, like earlier versions.
+    pub(super) fn report_checkpoint(&mut self, store: usize) {
+        if self.config.profile == Profile::LostSchedulers
+            && let Some(report) = self.inventory(store).and_then(|inventory| inventory.report)
+        {
+            self.send_scheduler_call(store, SchedulerCall::Checkpoint(Box::new(report)));
+        }
+    }
+
+    pub(super) fn on_checkpoint(&mut self, store: usize, checkpoint: &SchedulerCheckpoint) {
+        let process = &mut self.processes[store];
+        process.registered &= checkpoint.stores.iter().any(|own| own.id == store_id(store).get());
+        if let Err(error) = save_checkpoint(process.engine.as_ref(), checkpoint) {
+            self.stop_poisoned(store, &error.to_string());
+        }
+    }
+
+    /// Runs operations again after the faults have ended; stores join, too.
+    pub fn resume_operations(&mut self) {
+        let kinds = [&self.config.operations[..], &[OperationKind::Join]].concat();
+        self.operation_driver.resume(kinds);
+        self.schedule_next_operation();
+    }
+
+    /// Uses up several id windows.
+    pub fn request_ids(&mut self) {
+        if let Some(node) = self.leader_of(SCHEDULER_REGION) {
+            for _ in 0..3 {
+                let attempt = self.calls.next_number();
+                self.call_scheduler(attempt, node, SchedulerCall::Ids(ID_WINDOW));
+            }
+        }
+    }
+
+    pub fn move_scheduler_clocks(&mut self, minutes: i64) {
+        for node in self.scheduler_nodes() {
+            self.processes[node].jump_ms += minutes * 60_000;
+            self.processes[node].jumps += 1;
+        }
+    }
+
+    /// The records of the leader, or else of the first node.
+    pub fn copy_scheduler_records(&self) -> SchedulerRecords {
+        let node = self.leader_of(SCHEDULER_REGION).unwrap_or(self.store_count);
+        let snapshot = self.processes[node].engine.snapshot();
+        let mut iter = snapshot.iter(Cf::Raw, KeyRange::all());
+        let mut records = Vec::new();
+        let mut more = iter.seek_to_first().unwrap_or(false);
+        while more {
+            if let Ok(Key::Data(family, key)) = Key::decode(Cf::Raw, iter.key()) {
+                records.push((family, key, Bytes::copy_from_slice(iter.value())));
+            }
+            more = iter.next().unwrap_or(false);
+        }
+        records
+    }
+
+    /// Stops the schedulers and proposes these records; returns whether they are applied.
+    pub fn replace_scheduler_records(&mut self, records: &SchedulerRecords) -> bool {
+        for node in self.scheduler_nodes() {
+            self.processes[node].scheduler_node = SchedulerNode::default();
+        }
+        let Some(node) = self.leader_of(SCHEDULER_REGION) else { return false };
+        let status = self.status(node, SCHEDULER_REGION);
+        let Some(status) = status.filter(|at| at.applied_index == at.raft.last_index) else {
+            return false;
+        };
+        let current = self.copy_scheduler_records();
+        if current == *records {
+            return true;
+        }
+        let deletes = current.into_iter().map(|(cf, key, _)| Mutation::Delete { cf, key });
+        let puts = records.iter().cloned().map(|(cf, key, value)| Mutation::Put { cf, key, value });
+        let request = Request::Mutate { mutations: deletes.chain(puts).collect(), session: None };
+        let (header, reply) = (journal::header(status.raft.term), Reply::ignored());
+        self.handle_msg(node, StoreMsg::Write(WriteRequest { header, request, reply }));
+        false
+    }
+
+    /// Stops all nodes, and sometimes all stores. Returns the processes that it has stopped.
+    pub fn stop_after_loss(&mut self) -> Range<usize> {
+        self.trace.line(self.queue.now(), |line| line.push_str("SCHEDULER RECORDS REPLACED"));
+        self.invariants.unique.on_records_lost();
+        let first = if self.process_rng.chance(500) { 0 } else { self.store_count };
+        let stopped = first..self.processes.len();
+        stopped.clone().for_each(|process| self.crash(process, Keep::Prefix));
+        stopped
+    }
+
+    pub fn start_after_loss(&mut self, mut stopped: Range<usize>) -> Result<(), Failure> {
+        stopped.try_for_each(|process| self.start(process))
+    }
+
+    /// Whether a node serves another cluster than that of the stores.
+    pub(super) fn is_foreign(&self, node: usize) -> bool {
+        let core = self.processes[node].scheduler_node.core();
+        core.is_some_and(|(_, core)| core.cluster_id() != self.store_config.cluster_id)
+    }
+
+    /// Returns whether the leader serves the stores' cluster; requests a recovery if it is empty.
+    pub fn recover_scheduler(&mut self) -> bool {
+        let Some(node) = self.leader_of(SCHEDULER_REGION) else { return false };
+        if !self.is_foreign(node) {
+            return self.processes[node].scheduler_node.serving().is_some();
+        }
+        let inventories: Vec<_> =
+            (0..self.store_count).filter_map(|at| self.inventory(at)).collect();
+        let plan = plan_recovery(&inventories).expect("the stores are of one cluster");
+        let attempt = self.calls.next_number();
+        self.call_scheduler(attempt, node, SchedulerCall::Recover(Box::new(plan.request)));
+        false
+    }
+}

@@ -1,0 +1,243 @@
+//! Runs the scheduler nodes. The leader decides; its changes are committed in the scheduler's
+//! region before the replies are sent.
+
+use super::Cluster;
+use crate::coverage::Change;
+use crate::event::{Event, StoreEvent};
+use crate::invariants::Failure;
+use crate::layout::store_index;
+use crate::process::StoreReply;
+use crate::request::ClientReply;
+use crate::scheduler::{
+    OutgoingReply, Requester, SCHEDULER_REGION, SchedulerCall, SchedulerReply, SchedulerRequest,
+    Step,
+};
+use crate::time::Nanos;
+use raft::Term;
+use raftstore::command::WriteResult;
+use raftstore::error::RegionError;
+use raftstore::msg::{ReadRequest, StoreMsg, WriteRequest};
+use raftstore::{ReadPermit, Reply};
+use scheduler::core::Config;
+use scheduler::journal;
+use scheduler::leadership::Task;
+
+impl Cluster {
+    /// Process numbers of the scheduler nodes.
+    pub(super) fn scheduler_nodes(&self) -> std::ops::Range<usize> {
+        self.store_count..self.processes.len()
+    }
+
+    pub(super) fn is_scheduler_node(&self, place: usize) -> bool {
+        place >= self.store_count
+    }
+
+    /// A node's wall clock in Unix milliseconds, including injected jumps.
+    pub(super) fn wall_ms(&self, node: usize) -> u64 {
+        let process = &self.processes[node];
+        let shown = process.clock.read(self.now()).ns() / 1_000_000;
+        (1_700_000_000_000 + shown).saturating_add_signed(process.jump_ms)
+    }
+
+    fn scheduler_config(&self) -> Config {
+        let election_ms = self.config.election_timeout().0 / 1_000_000;
+        Config {
+            initial_stores: self.config.stores as u32,
+            replicas: self.config.replicas as u32,
+            store_down_ms: election_ms * 8,
+            max_store_down_ms: election_ms * 40,
+            region_ids_above: 0,
+        }
+    }
+
+    pub(super) fn start_scheduler_node(&mut self, node: usize) {
+        let config = self.scheduler_config();
+        // Without records, a node creates another cluster.
+        let cluster_id = self.store_config.cluster_id + 100;
+        self.processes[node].scheduler_node.start(config, cluster_id);
+        self.schedule(node, self.config.tick, StoreEvent::SchedulerTick);
+    }
+
+    /// Queues a request at the leader; other nodes redirect the sender.
+    pub(super) fn on_scheduler_request(
+        &mut self,
+        node: usize,
+        request: SchedulerRequest,
+    ) -> Result<(), Failure> {
+        if self.is_foreign(node) && !matches!(request.call, SchedulerCall::Recover(_)) {
+            self.deliver_replies(node, redirect(request.from, None));
+            return Ok(());
+        }
+        if self.processes[node].scheduler_node.serving().is_some() {
+            self.processes[node].scheduler_node.enqueue(request);
+            return self.run_scheduler(node);
+        }
+        let leader = self.status(node, SCHEDULER_REGION).and_then(|status| {
+            let leader = status.raft.leader?;
+            let peer = status.region.peers.iter().find(|peer| peer.id == leader.0)?;
+            Some(store_index(peer.store_id))
+        });
+        self.deliver_replies(node, redirect(request.from, leader.filter(|leader| *leader != node)));
+        Ok(())
+    }
+
+    /// Periodic work of a node: notices changes of leadership and runs timers.
+    pub(super) fn scheduler_tick(&mut self, node: usize) -> Result<(), Failure> {
+        let election = self.config.election_timeout();
+        let pause = self.process_rng.span(Nanos(election.0 / 8), Nanos(election.0 / 2));
+        self.schedule(node, pause, StoreEvent::SchedulerTick);
+        let status = self.status(node, SCHEDULER_REGION);
+        if let Some(led) = status.as_ref().filter(|status| status.raft.leader.is_some()) {
+            self.processes[node].scheduler_node.observe_leader(led.raft.term);
+        }
+        let leader_status = status.filter(|status| status.raft.role == raft::Role::Leader);
+        let task = self.processes[node]
+            .scheduler_node
+            .observe(leader_status.map(|status| status.raft.term));
+        if let Some(task) = task {
+            self.counts.scheduler_terms += 1;
+            self.record_change(Change::SchedulerFailover);
+            self.run_scheduler_task(node, task);
+        }
+        for call in [SchedulerCall::Maintain, SchedulerCall::Tick] {
+            let scheduler_node = &mut self.processes[node].scheduler_node;
+            if scheduler_node.serving().is_some() {
+                scheduler_node.enqueue(SchedulerRequest { from: Requester::Internal, call });
+            }
+        }
+        self.run_scheduler(node)
+    }
+
+    fn run_scheduler_task(&mut self, node: usize, task: Task) {
+        let reply_sender = self.processes[node].reply_sender();
+        match task {
+            Task::Load { term } => {
+                let reply = Reply::new(move |result| {
+                    let _ = reply_sender.send(StoreReply::SchedulerReadPermit(term, result));
+                });
+                self.handle_msg(
+                    node,
+                    StoreMsg::Read(ReadRequest { header: journal::header(term), reply }),
+                );
+            }
+            Task::Commit { term, request } => {
+                let reply = Reply::new(move |result| {
+                    let _ = reply_sender.send(StoreReply::SchedulerCommit(term, result));
+                });
+                let header = journal::header(term);
+                self.handle_msg(node, StoreMsg::Write(WriteRequest { header, request, reply }));
+            }
+        }
+    }
+
+    /// Loads the records once the read is permitted.
+    pub(super) fn on_read_permit(
+        &mut self,
+        node: usize,
+        term: Term,
+        permit: Result<ReadPermit, RegionError>,
+    ) {
+        let engine = self.processes[node].engine.clone();
+        let records = permit.and_then(|permit| permit.read(|_| journal::load(engine.as_ref())));
+        let now_ms = self.wall_ms(node);
+        let scheduler_node = &mut self.processes[node].scheduler_node;
+        let Ok(records) = records else { return scheduler_node.not_loaded(term) };
+        let records = records.expect("the scheduler's region holds its records");
+        if let Some(task) = scheduler_node.loaded(term, records, now_ms) {
+            self.run_scheduler_task(node, task);
+        }
+    }
+
+    /// Handles the outcome of a committed change.
+    pub(super) fn on_commit_result(
+        &mut self,
+        node: usize,
+        term: Term,
+        result: &Result<WriteResult, RegionError>,
+    ) {
+        let now_ms = self.wall_ms(node);
+        let replies = self.processes[node].scheduler_node.committed(term, result, now_ms);
+        self.deliver_replies(node, replies);
+        // Further requests are processed in an event of their own.
+        self.schedule(node, Nanos::micros(1), StoreEvent::RunScheduler);
+    }
+
+    /// Processes queued requests until one of them needs a commit.
+    pub(super) fn run_scheduler(&mut self, node: usize) -> Result<(), Failure> {
+        let now_ms = self.wall_ms(node);
+        loop {
+            match self.processes[node].scheduler_node.next_step(now_ms) {
+                Step::Idle => return Ok(()),
+                Step::Reply(term, replies) => {
+                    // Timestamps require a lease or a majority. Other replies may be outdated, or
+                    // depend on a committed change.
+                    let replies = replies.into_iter().filter_map(|reply| match reply {
+                        OutgoingReply::ToClient(attempt, ClientReply::Timestamps(last, count))
+                            if !self.holds_lease(node, term) =>
+                        {
+                            self.confirm(node, term, attempt, ClientReply::Timestamps(last, count));
+                            None
+                        }
+                        reply => Some(reply),
+                    });
+                    let replies = replies.collect();
+                    self.deliver_replies(node, replies);
+                }
+                Step::Run(task) => {
+                    self.run_scheduler_task(node, task);
+                    return Ok(());
+                }
+            }
+        }
+    }
+
+    /// Sends `answer` once a majority has confirmed the leadership.
+    fn confirm(&mut self, node: usize, term: Term, attempt: u64, answer: ClientReply) {
+        let reply_sender = self.processes[node].reply_sender();
+        let reply = Reply::new(move |permit: Result<ReadPermit, RegionError>| {
+            let answer = if permit.is_ok() { answer } else { ClientReply::NotLeading(None) };
+            let _ = reply_sender.send(StoreReply::SchedulerConfirmed(attempt, answer));
+        });
+        self.handle_msg(node, StoreMsg::Read(ReadRequest { header: journal::header(term), reply }));
+    }
+
+    fn deliver_replies(&mut self, node: usize, replies: Vec<OutgoingReply>) {
+        for reply in replies {
+            self.check_reply(node, &reply);
+            match reply {
+                OutgoingReply::ToStore(store, reply) => {
+                    if let SchedulerReply::SplitIds(_, Ok(ids)) = &reply {
+                        self.invariants.unique.ids(ids);
+                    }
+                    if store >= self.store_count {
+                        continue;
+                    }
+                    for at in self.network.deliveries(self.now(), node, store) {
+                        let event = StoreEvent::SchedulerReply(Box::new(reply.clone()));
+                        self.queue.at(at, Event::Store { store, incarnation: None, event });
+                    }
+                }
+                OutgoingReply::ToClient(attempt, answer) => self.reply_to(attempt, answer),
+            }
+        }
+    }
+
+    /// Whether the node leads in this term and holds a lease.
+    fn holds_lease(&self, node: usize, term: Term) -> bool {
+        let leader_status = self.status(node, SCHEDULER_REGION);
+        leader_status
+            .is_some_and(|status| status.raft.term == term && self.has_lease(node, &status))
+    }
+}
+
+fn redirect(from: Requester, hint: Option<usize>) -> Vec<OutgoingReply> {
+    match from {
+        Requester::Store(place) => {
+            vec![OutgoingReply::ToStore(place, SchedulerReply::NotLeader(hint))]
+        }
+        Requester::Client(attempt) => {
+            vec![OutgoingReply::ToClient(attempt, ClientReply::NotLeading(hint))]
+        }
+        Requester::Internal => Vec::new(),
+    }
+}

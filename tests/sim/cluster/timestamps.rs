@@ -1,0 +1,44 @@
+//! Timestamp requests, which check that timestamps grow (I13).
+
+use super::Cluster;
+use crate::event::Event;
+use crate::invariants::Failure;
+use crate::request::ClientReply;
+use crate::scheduler::SchedulerCall;
+
+impl Cluster {
+    /// Requests `count` timestamps, without a retry.
+    pub fn request_timestamps(&mut self, count: u32) {
+        if self.scheduler_nodes().is_empty() {
+            return;
+        }
+        let attempt = self.calls.next_number();
+        self.calls.timestamps.insert(attempt, self.invariants.unique.known());
+        let node = self.scheduler_leader();
+        self.call_scheduler(attempt, node, SchedulerCall::Timestamps(count));
+        let timeout = self.config.election_timeout();
+        self.queue.after(timeout, Event::AttemptTimeout { attempt });
+    }
+
+    /// Checks the allocated timestamps.
+    pub(super) fn on_timestamps(
+        &mut self,
+        attempt: u64,
+        answer: &ClientReply,
+    ) -> Result<(), Failure> {
+        let Some(known) = self.calls.timestamps.remove(&attempt) else { return Ok(()) };
+        match answer {
+            ClientReply::Timestamps(last, count) => {
+                self.counts.timestamps += 1;
+                self.invariants.unique.timestamps(known, *last, *count)
+            }
+            ClientReply::NotLeading(hint) => {
+                let nodes = self.scheduler_nodes();
+                let next = (self.calls.scheduler_leader + 1) % nodes.len().max(1);
+                self.calls.scheduler_leader = hint.map_or(next, |hint| hint - nodes.start);
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+}

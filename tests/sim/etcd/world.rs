@@ -1,0 +1,203 @@
+//! The gateways of a run, their faults, and how clients call them.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::{Arc, MutexGuard};
+use std::time::Duration;
+
+use etcd::core::{Error, Gateway, Limits, Result, upkeep};
+use futures::StreamExt;
+use futures::channel::{mpsc, oneshot};
+use futures::future::{Either, join, select};
+
+use super::Counts;
+use super::executor::{Executor, WORLD, lock};
+use super::history::{History, Verdict};
+use super::store::{Cluster, Connection};
+use crate::rng::{Rng, Stream};
+
+/// A client stops waiting after this time.
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(super) struct World {
+    pub(super) executor: Executor,
+    pub(super) cluster: Arc<Cluster>,
+    /// A gateway is `None` while it is down.
+    pub(super) gateways: Vec<RefCell<Option<Gateway>>>,
+    pub(super) limits: Limits,
+    /// The age at which history is compacted; zero if only clients compact.
+    history_age: Duration,
+    /// The clients of keys and leases stop.
+    pub(super) is_ending: Cell<bool>,
+    pub(super) counts: RefCell<Counts>,
+    /// The run ends when this is set.
+    pub(super) outcome: RefCell<Option<Verdict>>,
+    numbers: Cell<u64>,
+}
+
+impl World {
+    pub(super) fn new(seed: u64, executor: &Executor) -> World {
+        let mut rng = Rng::new(seed, Stream::Gateways);
+        let apply_weight = *rng.pick(&[5_000, 20_000, 1_000_000]);
+        let limits = Limits {
+            // The clients' requests fit, but not all keys of a lease.
+            change_weight_max: 6_000,
+            batch_weight: *rng.pick(&[1, 2_000, 100_000]),
+            part_bytes: *rng.pick(&[1, 100, 100_000]),
+            apply_weight,
+            // As in a real gateway, the log is applied at once long before writes have to wait.
+            backlog_weight_max: apply_weight * rng.pick(&[8, 1_000]),
+            history_weight: *rng.pick(&[0, 20_000, 10_000_000]),
+            cache_weight: *rng.pick(&[0, 1_500, 100_000, 1_000_000]),
+            watch_step_weight: *rng.pick(&[3_000, 100_000]),
+            trim_keys: *rng.pick(&[50, 4096]),
+            trim_interval: Duration::from_millis(*rng.pick(&[200, 2_000])),
+        };
+        let gateways = (0..rng.between(1, 3)).map(|_| RefCell::default()).collect();
+        let history_age = Duration::from_secs(*rng.pick(&[0, 0, 2]));
+        let (commits, mut arriving) = mpsc::unbounded();
+        let cluster = Arc::new(Cluster::new(rng, executor.clock.clone(), commits));
+        lock(&cluster.history).compacts_by_age = !history_age.is_zero();
+        let (spawner, own) = (executor.clone(), Arc::clone(&cluster));
+        executor.spawn(WORLD, async move {
+            while let Some(commit) = arriving.next().await {
+                let (cluster, arrival) = (Arc::clone(&own), spawner.clock.sleep(commit.delay));
+                spawner.spawn(WORLD, async move {
+                    arrival.await;
+                    cluster.apply(commit);
+                });
+            }
+        });
+        let (is_ending, counts, outcome, numbers) = Default::default();
+        let executor = executor.clone();
+        World {
+            executor,
+            cluster,
+            gateways,
+            limits,
+            history_age,
+            is_ending,
+            counts,
+            outcome,
+            numbers,
+        }
+    }
+
+    pub(super) fn history(&self) -> MutexGuard<'_, History> {
+        lock(&self.cluster.history)
+    }
+
+    pub(super) fn between(&self, low: u64, high: u64) -> u64 {
+        lock(&self.cluster.state).rng.between(low, high)
+    }
+
+    pub(super) fn chance(&self, per_mille: u64) -> bool {
+        self.between(0, 999) < per_mille
+    }
+
+    /// A number that was not returned before.
+    pub(super) fn unique(&self) -> u64 {
+        self.numbers.update(|last| last + 1);
+        self.numbers.get()
+    }
+
+    pub(super) fn any_gateway(&self) -> usize {
+        self.between(1, self.gateways.len() as u64) as usize - 1
+    }
+
+    pub(super) fn now(&self) -> Duration {
+        self.executor.clock.now()
+    }
+
+    pub(super) async fn sleep(&self, time: Duration) {
+        self.executor.clock.sleep(time).await;
+    }
+
+    pub(super) async fn sleep_ms(&self, low: u64, high: u64) {
+        self.sleep(Duration::from_micros(self.between(1_000 * low, 1_000 * high))).await;
+    }
+
+    pub(super) fn spawn(&self, client: impl Future<Output = ()> + 'static) {
+        self.executor.spawn(WORLD, client);
+    }
+
+    pub(super) fn check(&self, verdict: Verdict) {
+        if let Err(what) = verdict {
+            self.outcome.borrow_mut().get_or_insert(Err(format!("at {:?}: {what}", self.now())));
+        }
+    }
+
+    pub(super) fn require(&self, holds: bool, otherwise: impl FnOnce() -> String) {
+        self.check(if holds { Ok(()) } else { Err(otherwise()) });
+    }
+
+    /// Starts a gateway after a pause. Those with a higher number are further from the cluster.
+    pub(super) fn start(self: &Rc<World>, number: usize) {
+        let world = Rc::clone(self);
+        let latency = Duration::from_micros(self.between(100, 600) * [1, 2, 6][number]);
+        let store = Arc::new(Connection { cluster: Arc::clone(&self.cluster), latency });
+        self.executor.spawn(number, async move {
+            loop {
+                world.sleep_ms(1, 400).await;
+                let opened = Gateway::open(Arc::clone(&store) as _, world.limits, world.unique());
+                match opened.await {
+                    Ok((gateway, work)) => {
+                        world.gateways[number].replace(Some(gateway.clone()));
+                        let log = slog::Logger::root(slog::Discard, slog::o!());
+                        join(work, upkeep(gateway, world.history_age, log)).await;
+                    }
+                    Err(Error::Cluster(_)) => {}
+                    Err(error) => world.check(Err(format!("a gateway cannot start: {error}"))),
+                }
+            }
+        });
+    }
+
+    /// Kills a gateway, and starts another in its place.
+    pub(super) fn kill(self: &Rc<World>, number: usize) {
+        self.gateways[number].take();
+        self.executor.kill(number);
+        self.start(number);
+    }
+
+    pub(super) fn inject_fault(self: &Rc<World>) {
+        let (number, time) = (self.any_gateway(), Duration::from_millis(self.between(10, 3_000)));
+        let rate = [0, 0, 10, 100][self.between(0, 3) as usize];
+        match self.between(0, 10) {
+            0..=2 => self.kill(number),
+            3..=4 => self.executor.pause(number, time),
+            5..=7 => lock(&self.cluster.state).failure_rate = rate,
+            8 => lock(&self.cluster.state).outage_until = self.now() + time / 2,
+            9 => self.cluster.change_scheduler(),
+            _ => self.cluster.collect_garbage(),
+        }
+    }
+
+    /// Pauses and outages end by themselves.
+    pub(super) fn heal(&self) {
+        lock(&self.cluster.state).failure_rate = 0;
+    }
+
+    /// Runs a call in the process of a gateway. `Timeout` stands for any end without an answer.
+    pub(super) async fn call<T: 'static>(
+        &self,
+        number: usize,
+        call: impl AsyncFnOnce(Gateway) -> Result<T> + 'static,
+    ) -> Result<T> {
+        let Some(gateway) = self.gateways[number].borrow().clone() else {
+            return Err(client::Error::Unreachable("the gateway is down".to_owned()).into());
+        };
+        let (mut answer, answered) = oneshot::channel();
+        self.executor.spawn(number, async move {
+            if let Either::Left((outcome, _)) =
+                select(Box::pin(call(gateway)), answer.cancellation()).await
+            {
+                drop(answer.send(outcome));
+            }
+        });
+        match select(answered, self.executor.clock.sleep(CALL_TIMEOUT)).await {
+            Either::Left((Ok(outcome), _)) => outcome,
+            _ => Err(Error::Timeout),
+        }
+    }
+}

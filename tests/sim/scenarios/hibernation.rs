@@ -1,0 +1,75 @@
+//! Scenarios of regions that send few heartbeats or none.
+
+use super::script::{ELECTION, LEFT, REGION, Result, Scenario, TICK};
+use crate::config::SimConfig;
+use crate::faults::Keep;
+use crate::run::Run;
+use proto::eraftpb::MessageType::MsgAppend;
+
+pub(super) const ALL: &[Scenario] = &[
+    Scenario {
+        name: "hibernated-leader-isolated",
+        configure: hibernating,
+        script: hibernated_leader_isolated,
+    },
+    Scenario {
+        name: "hibernated-leader-crashes",
+        configure: hibernating,
+        script: hibernated_leader_crashes,
+    },
+    Scenario {
+        name: "idle-with-lost-appends",
+        configure: hibernating,
+        script: idle_with_lost_appends,
+    },
+    Scenario {
+        name: "leader-restarts-at-once",
+        configure: |_| {},
+        script: leader_restarts_at_once,
+    },
+];
+
+fn hibernating(config: &mut SimConfig) {
+    config.hibernate_ticks = 5;
+    config.heartbeat_interval_ticks = 2;
+    // A probe counts as a read, which keeps the region awake.
+    config.probe_leases = false;
+    // With its reports a hibernated leader also finds peers that lag.
+    config.report_ticks = 40;
+}
+
+fn await_hibernation(run: &mut Run) -> Result {
+    run.until("the region hibernates", |cluster| {
+        (0..3).all(|store| cluster.status(store, REGION).is_some_and(|status| status.hibernating))
+    })
+}
+
+/// A new leader is elected while the old one hibernates.
+fn hibernated_leader_isolated(run: &mut Run) -> Result {
+    await_hibernation(run)?;
+    run.cluster.partition(&[0], &[1, 2]);
+    run.await_new_leader()?;
+    run.run_for(TICK)
+}
+
+/// The leader's store stays down, and no client wakes the followers.
+fn hibernated_leader_crashes(run: &mut Run) -> Result {
+    await_hibernation(run)?;
+    run.cluster.stop_store(0);
+    run.run_for(ELECTION.times(10))
+}
+
+/// A region becomes idle while a follower receives everything but appends.
+fn idle_with_lost_appends(run: &mut Run) -> Result {
+    run.cluster.hold(|message| message.to == 2 && message.is(MsgAppend));
+    run.put(0, LEFT);
+    run.run_for(ELECTION.times(3))?;
+    run.cluster.drop_held();
+    run.run_for(ELECTION.times(10))
+}
+
+/// The leader's store restarts before the followers notice its silence.
+fn leader_restarts_at_once(run: &mut Run) -> Result {
+    run.run_for(ELECTION.times(2))?;
+    run.restart(0, Keep::All)
+}

@@ -1,0 +1,36 @@
+//! Scenarios of leader transfers.
+
+use super::script::{LEFT, REGION, Result, Scenario, TICK};
+use crate::cluster::Cluster;
+use crate::failure::Failure;
+use crate::faults::Fault;
+use crate::run::Run;
+
+pub(super) const ALL: &[Scenario] =
+    &[Scenario { name: "transfer-to-slow-disk", configure: |_| {}, script: transfer_to_slow_disk }];
+
+/// The term of the region's leader; 0 if there is none.
+fn led_term(cluster: &Cluster) -> u64 {
+    let status = cluster.leader_of(REGION).and_then(|store| cluster.status(store, REGION));
+    status.map_or(0, |status| status.raft.term.0)
+}
+
+/// Writes keep coming while the target needs more than an election timeout to catch up and vote.
+fn transfer_to_slow_disk(run: &mut Run) -> Result {
+    let first = led_term(&run.cluster);
+    run.cluster.processes[1].sync_delay = TICK.times(8);
+    run.repeat_until(
+        "a later term has a leader",
+        |cluster| led_term(cluster) > first,
+        |run| {
+            run.put(0, LEFT);
+            run.cluster.inject(Fault::Transfer(REGION, 1))
+        },
+    )?;
+    let elections = led_term(&run.cluster) - first;
+    if elections > 1 {
+        let what = format!("a transfer to a slow disk took {elections} elections");
+        return Err(Failure::new("I14 liveness during a fault", what));
+    }
+    Ok(())
+}

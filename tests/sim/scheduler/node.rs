@@ -1,0 +1,308 @@
+//! A simulated scheduler node: the real [`Leadership`] with a queue of requests. At most one change
+//! is being committed; all other requests wait.
+
+use super::{Requester, SchedulerCall, SchedulerReply, SchedulerRequest};
+use crate::request::ClientReply;
+use proto::flotillapb::CheckpointReport;
+use proto::metapb;
+use proto::pdpb;
+use raft::Term;
+use raftstore::RegionError;
+use raftstore::command::WriteResult;
+use raftstore::msg::{NewRegion, SplitRequest};
+use scheduler::core::{Change, Config, Record, RegionInfo, Scheduler, TimestampError};
+use scheduler::leadership::{Decision, Leadership, Refusal, Task};
+use std::collections::VecDeque;
+
+/// Longest queue of requests; further ones are dropped, and their senders retry.
+const QUEUE_MAX: usize = 1024;
+
+/// A reply that is sent when the change it depends on is committed.
+#[derive(Clone, Debug)]
+pub enum OutgoingReply {
+    ToStore(usize, SchedulerReply),
+    /// A reply to a client's attempt.
+    ToClient(u64, ClientReply),
+}
+
+/// The scheduler part of one process.
+#[derive(Debug, Default)]
+pub struct SchedulerNode {
+    /// The leadership is `None` in processes that are not scheduler nodes.
+    leadership: Option<Leadership>,
+    queue: VecDeque<SchedulerRequest>,
+    /// Replies to send when the current change is committed.
+    waiting: Vec<OutgoingReply>,
+}
+
+/// The result of processing the next request.
+pub enum Step {
+    /// No request is waiting, or a change is being committed.
+    Idle,
+    /// Send these replies, provided the node still leads in this term.
+    Reply(Term, Vec<OutgoingReply>),
+    /// Execute this task first.
+    Run(Task),
+}
+
+impl SchedulerNode {
+    /// Starts the process.
+    pub fn start(&mut self, config: Config, fresh_cluster_id: u64) {
+        *self = SchedulerNode {
+            leadership: Some(Leadership::new(config, fresh_cluster_id)),
+            ..SchedulerNode::default()
+        };
+    }
+
+    /// Drops all requests and replies, when the node loses the leadership.
+    fn clear(&mut self) {
+        self.queue.clear();
+        self.waiting.clear();
+    }
+
+    /// Reports the term in which the node leads its region, if it does.
+    pub fn observe(&mut self, leading: Option<Term>) -> Option<Task> {
+        let serving = self.serving();
+        let task = self.leadership.as_mut()?.observe(leading);
+        if serving.is_some() && self.serving() != serving {
+            self.clear();
+        }
+        task
+    }
+
+    pub fn observe_leader(&mut self, term: Term) {
+        if let Some(leadership) = &mut self.leadership {
+            leadership.observe_leader(term);
+        }
+    }
+
+    /// The term in which the node serves as leader.
+    pub fn serving(&self) -> Option<Term> {
+        self.leadership.as_ref()?.serving()
+    }
+
+    /// The node's scheduler and its term, if it serves.
+    pub fn core(&self) -> Option<(Term, &Scheduler)> {
+        Some((self.serving()?, self.leadership.as_ref()?.core()?))
+    }
+
+    /// Applies a region heartbeat without persisting it, to test the checks that read the
+    /// scheduler's state.
+    #[cfg(test)]
+    pub fn apply_heartbeat(&mut self, report: RegionInfo, now_ms: u64) {
+        let leadership = self.leadership.as_mut().expect("it lives");
+        let told = leadership.with_core(|core| core.region_heartbeat(report, now_ms).map(drop));
+        told.expect("it serves").1.expect("a report that can be believed");
+    }
+
+    /// Takes the records, read with a read permit of `term`.
+    pub fn loaded(&mut self, term: Term, records: Vec<Record>, now_ms: u64) -> Option<Task> {
+        let loaded = self.leadership.as_mut()?.loaded(term, records, now_ms);
+        loaded.expect("the records are a scheduler's own")
+    }
+
+    /// The read permit was refused.
+    pub fn not_loaded(&mut self, term: Term) {
+        if let Some(leadership) = &mut self.leadership {
+            leadership.not_loaded(term);
+        }
+    }
+
+    /// Adds a request to the queue.
+    pub fn enqueue(&mut self, request: SchedulerRequest) {
+        if self.queue.len() < QUEUE_MAX {
+            self.queue.push_back(request);
+        }
+    }
+
+    /// Takes the outcome of a commit; returns the replies that may be sent now.
+    pub fn committed(
+        &mut self,
+        term: Term,
+        outcome: &Result<WriteResult, RegionError>,
+        now_ms: u64,
+    ) -> Vec<OutgoingReply> {
+        let Some(leadership) = &mut self.leadership else { return Vec::new() };
+        if leadership.committed(term, outcome, now_ms) {
+            return std::mem::take(&mut self.waiting);
+        }
+        if leadership.serving().is_none() {
+            self.clear();
+        }
+        Vec::new()
+    }
+
+    /// Processes the next request.
+    pub fn next_step(&mut self, now_ms: u64) -> Step {
+        let Some(leadership) = &mut self.leadership else { return Step::Idle };
+        let Some(request) = self.queue.front().cloned() else { return Step::Idle };
+        let is_repeated =
+            matches!(request.call, SchedulerCall::Timestamps(_) | SchedulerCall::Checkpoint(_));
+        let decision = match request.call.is_early() {
+            true => leadership.decide_early(|core| Ok(decide(core, request, now_ms))),
+            false => leadership.decide(|core| Ok(decide(core, request, now_ms))),
+        };
+        match decision {
+            // The request times out.
+            Err(Refusal::AwaitsStores) => {
+                self.queue.pop_front();
+                leadership.serving().map_or(Step::Idle, |term| Step::Reply(term, Vec::new()))
+            }
+            Err(Refusal::NotServing(_) | Refusal::Busy | Refusal::Core(_)) => Step::Idle,
+            Ok(Decision { term, task, answer }) => {
+                // A request for timestamps that finds the window used up stays in the queue until
+                // there is a new one; a checkpoint, until it is merged.
+                if !(is_repeated && task.is_some()) {
+                    self.queue.pop_front();
+                }
+                match task {
+                    None => Step::Reply(term, answer),
+                    Some(task) => {
+                        self.waiting = answer;
+                        Step::Run(task)
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn instruction(response: pdpb::RegionHeartbeatResponse) -> OutgoingReply {
+    let store = response.target_peer.map_or(0, |peer| peer.store_id);
+    OutgoingReply::ToStore(
+        crate::layout::store_index(store),
+        SchedulerReply::Instruction(Box::new(response)),
+    )
+}
+
+fn decide(
+    core: &mut Scheduler,
+    request: SchedulerRequest,
+    now_ms: u64,
+) -> (Change, Vec<OutgoingReply>) {
+    let nothing = || (Change::default(), Vec::new());
+    let SchedulerRequest { from, call } = request;
+    match call {
+        SchedulerCall::RegionHeartbeat(request) => {
+            match core.region_heartbeat(RegionInfo::from(*request), now_ms) {
+                Ok((change, told)) => (change, told.into_iter().map(instruction).collect()),
+                Err(_) => nothing(),
+            }
+        }
+        SchedulerCall::StoreHeartbeat(stats) => {
+            let _ = core.store_heartbeat(stats, now_ms);
+            nothing()
+        }
+        SchedulerCall::PutStore(store) => match (core.put_store(store, now_ms), from) {
+            (Ok(change), Requester::Store(place)) => {
+                (change, vec![OutgoingReply::ToStore(place, SchedulerReply::Registered)])
+            }
+            (Ok(change), _) => (change, Vec::new()),
+            (Err(_), _) => nothing(),
+        },
+        SchedulerCall::Checkpoint(report) => exchange_checkpoint(core, *report, now_ms),
+        SchedulerCall::Recover(request) => without_reply(core.recover(*request, now_ms)),
+        SchedulerCall::AskSplit(request) => ask_split(core, from, request),
+        SchedulerCall::ReportSplit(regions) => {
+            (core.report_split(regions).unwrap_or_default(), Vec::new())
+        }
+        SchedulerCall::RegionOwner(asked, key) => {
+            let holder = core.region_by_key(&key).map(|info| info.meta.clone());
+            let (Some(holder), Requester::Store(place)) = (holder, from) else { return nothing() };
+            (
+                Change::default(),
+                vec![OutgoingReply::ToStore(place, SchedulerReply::RegionOwner(asked, holder))],
+            )
+        }
+        SchedulerCall::FindRegion(key, view) => {
+            let found = core.lookup(view).by_key(&key);
+            let found = found.map(|info| (info.meta, info.leader));
+            (Change::default(), to_client(from, ClientReply::Located(found.map(Box::new))))
+        }
+        SchedulerCall::FindPreviousRegion(end, view) => {
+            let found = core.lookup(view).scan(b"", &end, usize::MAX).pop();
+            let found = found.map(|info| (info.meta, info.leader));
+            (Change::default(), to_client(from, ClientReply::Located(found.map(Box::new))))
+        }
+        SchedulerCall::Ids(count) => {
+            let (change, ids) = core.alloc_ids(count);
+            (change, to_client(from, ClientReply::Ids(ids.start)))
+        }
+        SchedulerCall::Timestamps(count) => timestamps(core, from, count, now_ms),
+        SchedulerCall::AddOperator(request) => without_reply(core.add_operator(*request, now_ms)),
+        SchedulerCall::ChangeStore(request) => without_reply(core.change_store(request, now_ms)),
+        SchedulerCall::Tick => {
+            let (change, told) = core.tick(now_ms);
+            (change, told.into_iter().map(instruction).collect())
+        }
+        SchedulerCall::Maintain => (core.maintain(now_ms).unwrap_or_default(), Vec::new()),
+    }
+}
+
+fn without_reply<R, E>(decided: Result<(Change, R), E>) -> (Change, Vec<OutgoingReply>) {
+    (decided.map_or_else(|_| Change::default(), |(change, _)| change), Vec::new())
+}
+
+fn exchange_checkpoint(
+    core: &mut Scheduler,
+    report: CheckpointReport,
+    now_ms: u64,
+) -> (Change, Vec<OutgoingReply>) {
+    let store = crate::layout::store_index(report.store_id);
+    let (change, _) = core.merge_checkpoint(report, now_ms).expect("a valid report");
+    let reply = change.is_empty().then(|| SchedulerReply::Checkpoint(Box::new(core.checkpoint())));
+    (change, reply.map(|reply| OutgoingReply::ToStore(store, reply)).into_iter().collect())
+}
+
+fn to_client(from: Requester, answer: ClientReply) -> Vec<OutgoingReply> {
+    match from {
+        Requester::Client(attempt) => vec![OutgoingReply::ToClient(attempt, answer)],
+        Requester::Store(_) | Requester::Internal => Vec::new(),
+    }
+}
+
+fn timestamps(
+    core: &mut Scheduler,
+    from: Requester,
+    count: u32,
+    now_ms: u64,
+) -> (Change, Vec<OutgoingReply>) {
+    match core.timestamp(count, now_ms) {
+        Ok(last) => {
+            (Change::default(), to_client(from, ClientReply::Timestamps(last.get(), count)))
+        }
+        Err(TimestampError::WindowUsedUp) => {
+            (core.extend_timestamps(now_ms).unwrap_or_default(), Vec::new())
+        }
+        Err(
+            TimestampError::Invalid(_) | TimestampError::AwaitsStores | TimestampError::AwaitsClock,
+        ) => (Change::default(), Vec::new()),
+    }
+}
+
+fn ask_split(
+    core: &mut Scheduler,
+    from: Requester,
+    request: SplitRequest,
+) -> (Change, Vec<OutgoingReply>) {
+    let region: &metapb::Region = &request.region;
+    let Requester::Store(place) = from else { return (Change::default(), Vec::new()) };
+    if !request.keys.iter().all(|key| proto::codec::is_boundary(key)) {
+        // The request is lost if the format has to change first; it is repeated.
+        match core.allow_any_boundary(&[]) {
+            Ok(change) if change.is_empty() => {}
+            refused_or_changed => return (refused_or_changed.unwrap_or_default(), Vec::new()),
+        }
+    }
+    let (change, ids) = match core.ask_split(region, request.keys.len() as u32) {
+        Ok((change, splits)) => {
+            let new = |split: pdpb::SplitId| NewRegion {
+                region: split.new_region_id.into(),
+                peers: split.new_peer_ids.into_iter().map(Into::into).collect(),
+            };
+            (change, Ok(splits.into_iter().map(new).collect()))
+        }
+        Err(error) => (Change::default(), Err(error.to_string())),
+    };
+    (change, vec![OutgoingReply::ToStore(place, SchedulerReply::SplitIds(request, ids))])
+}

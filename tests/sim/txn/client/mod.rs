@@ -1,0 +1,336 @@
+//! A client that runs one transaction after another, and may crash and start again.
+
+mod finish;
+mod probes;
+mod steps;
+
+use super::driver::{AnyMachine, FetchTimestamp, IoEvent, IoRequest, MachineDriver, MachineOutput};
+use super::history::TxnHistory;
+use super::keys::Keys;
+use super::operation::{Change, Seen, TxnOp};
+use super::probe::{Probe, ProbedChange};
+use crate::checkers::Moment;
+use crate::checkers::replay::{End, Transaction};
+use crate::config::TxnConfig;
+use crate::record::Recorder;
+use crate::rng::Rng;
+use bytes::Bytes;
+use client::core::txn::cursor::Cursor;
+use client::core::txn::{Command, Execution, TaskId};
+use client::core::{Core, Instant, Payload, Request, Settings};
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+/// What a client uses but does not own.
+pub struct ClientContext<'a> {
+    pub now: Instant,
+    pub rng: &'a mut Rng,
+    pub history: &'a mut TxnHistory,
+    pub recorder: &'a mut Recorder,
+    pub keys: &'a Keys,
+    pub config: &'a TxnConfig,
+}
+
+/// Where an event goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Address {
+    /// Number of restarts of the client; events for an earlier one are dropped.
+    pub life: u64,
+    /// The state machine; `None` for the idle client itself.
+    pub driver: Option<u64>,
+    /// The task, or `None` for the machine itself.
+    pub task: Option<TaskId>,
+}
+
+/// What the client's main state machine does.
+#[derive(Debug)]
+enum Stage {
+    Rest,
+    Begin,
+    Read,
+    /// Reads all keys, page by page.
+    Survey(Cursor),
+    /// Locks these keys; whether their values are returned.
+    Lock(Vec<Bytes>, bool),
+    /// Sends a request that another client library could have sent.
+    Probe(Probe, ProbedChange),
+    /// Destroys a range, or leaves locks.
+    Maintain,
+    Sleep,
+    Commit,
+}
+
+#[derive(Debug)]
+struct Current {
+    op: TxnOp,
+    pessimistic: bool,
+    record: Transaction,
+    seen: Seen,
+    began: Instant,
+    primary: Option<Bytes>,
+    for_update_ts: u64,
+    /// Keys still to lock, in batches, and whether their values are returned.
+    to_lock: VecDeque<(Vec<Bytes>, bool)>,
+    changes: Option<Vec<(Bytes, Change)>>,
+    /// Requests to send before the commit; `None` until they are drawn.
+    probes: Option<VecDeque<Probe>>,
+}
+
+#[derive(Debug)]
+pub struct Client {
+    id: u64,
+    life: u64,
+    /// Identifies the client to the checkers. Changes after an unknown outcome, because a checker
+    /// expects no more operations of that process.
+    process: u64,
+    core: Core,
+    settings: Settings,
+    drivers: BTreeMap<u64, MachineDriver>,
+    last_driver: u64,
+    main: Option<u64>,
+    stage: Stage,
+    current: Option<Current>,
+    /// A change of the last transaction that committed.
+    committed: Option<ProbedChange>,
+    /// The client crashes after this many events.
+    crash_after: Option<u64>,
+    /// Kind of the last request, for the crash statistics.
+    sent: &'static str,
+    /// Committed transactions since the last reset.
+    pub served: u64,
+}
+
+type IoRequests = Vec<(Address, IoRequest)>;
+
+impl Client {
+    pub fn new(id: u64, settings: Settings) -> Client {
+        Client {
+            id,
+            life: 0,
+            process: id,
+            core: Core::new(settings, id),
+            settings,
+            drivers: BTreeMap::new(),
+            last_driver: 0,
+            main: None,
+            stage: Stage::Rest,
+            current: None,
+            committed: None,
+            crash_after: None,
+            sent: "nothing",
+            served: 0,
+        }
+    }
+
+    /// Whether no state machine runs, not even in the background.
+    pub fn is_idle(&self) -> bool {
+        self.drivers.is_empty()
+    }
+
+    /// The start timestamp of the current transaction.
+    pub fn start_ts(&self) -> Option<u64> {
+        self.current.as_ref().map(|current| current.record.start_ts).filter(|ts| *ts > 0)
+    }
+
+    /// The address of the idle client.
+    pub fn rested(&self) -> Address {
+        Address { life: self.life, driver: None, task: None }
+    }
+
+    pub fn on_event(
+        &mut self,
+        at: Address,
+        io_event: IoEvent,
+        context: &mut ClientContext<'_>,
+    ) -> Result<IoRequests, String> {
+        let mut io_requests = Vec::new();
+        if at.life != self.life {
+            return Ok(io_requests);
+        }
+        let mut todo = VecDeque::new();
+        match at.driver {
+            Some(driver) => todo.push_back((driver, at.task, io_event)),
+            None if matches!(self.stage, Stage::Rest) => {
+                let op = TxnOp::draw(context.rng, context.keys, context.config, context.history);
+                let work = self.begin(op, context);
+                todo.push_back((self.open(work, true, context.now), None, IoEvent::Time));
+            }
+            None => {}
+        }
+        while let Some((id, task, io_event)) = todo.pop_front() {
+            let Some(driver) = self.drivers.get_mut(&id) else { continue };
+            for (task, io_request) in driver.on_event(&mut self.core, context.now, task, io_event) {
+                self.note_sent(&io_request);
+                io_requests.push((Address { life: self.life, driver: Some(id), task }, io_request));
+            }
+            if !self.drivers.get(&id).is_some_and(MachineDriver::is_over) {
+                continue;
+            }
+            let driver = self.drivers.remove(&id).expect("it is over");
+            if self.main != Some(id) {
+                continue;
+            }
+            let ended = driver.end();
+            self.main = None;
+            let mut background = Vec::new();
+            match self.ended(ended, context, &mut background)? {
+                Some(work) => {
+                    todo.push_back((self.open(work, true, context.now), None, IoEvent::Time));
+                }
+                None => {
+                    let pause = context.rng.around(context.config.think_time);
+                    let until = context.now + Duration::from_nanos(pause.0);
+                    io_requests.push((self.rested(), IoRequest::Sleep(until)));
+                }
+            }
+            for work in background {
+                todo.push_back((self.open(work, false, context.now), None, IoEvent::Time));
+            }
+        }
+        self.maybe_crash(context, &mut io_requests);
+        Ok(io_requests)
+    }
+
+    /// Starts a transaction.
+    pub fn begin(&mut self, op: TxnOp, context: &mut ClientContext<'_>) -> AnyMachine {
+        let config = context.config;
+        let pessimistic = op != TxnOp::Survey && context.rng.chance(config.pessimistic_per_mille);
+        self.crash_after =
+            context.rng.chance(config.crash_per_mille).then(|| context.rng.between(1, 14));
+        let record = Transaction {
+            start_ts: 0,
+            began: context.recorder.moment(),
+            reads: Vec::new(),
+            locked: BTreeMap::new(),
+            writes: BTreeMap::new(),
+            committing: Moment::NEVER,
+            ended: Moment::NEVER,
+            end: End::Failed,
+        };
+        self.current = Some(Current {
+            op,
+            pessimistic,
+            record,
+            seen: Seen::new(),
+            began: context.now,
+            primary: None,
+            for_update_ts: 0,
+            to_lock: VecDeque::new(),
+            changes: None,
+            probes: None,
+        });
+        self.stage = Stage::Begin;
+        AnyMachine::FetchTimestamp(FetchTimestamp::default())
+    }
+
+    fn open(&mut self, work: AnyMachine, is_main: bool, now: Instant) -> u64 {
+        self.last_driver += 1;
+        let driver = MachineDriver::new(work, &self.settings, self.deadline(now));
+        self.drivers.insert(self.last_driver, driver);
+        if is_main {
+            self.main = Some(self.last_driver);
+        }
+        self.last_driver
+    }
+
+    fn deadline(&self, now: Instant) -> Instant {
+        now + self.settings.budget
+    }
+
+    fn note_sent(&mut self, io_request: &IoRequest) {
+        let IoRequest::Send(send) = io_request else { return };
+        let Payload::Request { request, .. } = &send.body else { return };
+        let Request::Txn(command) = &**request else { return };
+        self.sent = match &**command {
+            Command::Prewrite(r) if r.try_one_pc => "one-phase prewrite",
+            Command::Prewrite(r) if r.use_async_commit => "async prewrite",
+            Command::Prewrite(_) => "prewrite",
+            Command::Commit(_) if matches!(self.stage, Stage::Commit) => "commit of the primary",
+            Command::Commit(_) => "commit of secondaries",
+            Command::PessimisticLock(_) => "lock",
+            Command::Get(_)
+            | Command::BatchGet(_)
+            | Command::Scan(_)
+            | Command::Mvcc(_)
+            | Command::Changes(_) => "read",
+            Command::BatchRollback(_) | Command::PessimisticRollback(_) => "rollback",
+            Command::TxnHeartBeat(_) => "heartbeat",
+            Command::ScanLock(_) | Command::DeleteRange(_) => "maintenance",
+            Command::CheckTxnStatus(_)
+            | Command::CheckSecondaryLocks(_)
+            | Command::ResolveLock { .. } => "resolution",
+        };
+    }
+
+    /// Crashes the client, which loses all state, if it has handled its last event.
+    fn maybe_crash(&mut self, context: &mut ClientContext<'_>, io_requests: &mut IoRequests) {
+        let Some(crash_after) = &mut self.crash_after else { return };
+        *crash_after -= 1;
+        if *crash_after > 0 {
+            return;
+        }
+        self.crash_after = None;
+        self.life += 1;
+        self.drivers.clear();
+        self.main = None;
+        self.stage = Stage::Rest;
+        self.core = Core::new(self.settings, self.id + 1000 * self.life);
+        *context.history.counts.crashes.entry(self.sent).or_default() += 1;
+        if let Some(current) = self.current.take().filter(|current| current.record.start_ts > 0) {
+            self.close(current, End::Unknown, context);
+        }
+        let pause = context.rng.around(context.config.think_time);
+        // Requests already sent still arrive; their responses are dropped.
+        let until = context.now + Duration::from_nanos(pause.0);
+        io_requests.push((self.rested(), IoRequest::Sleep(until)));
+    }
+
+    fn execution(&self, commands: Vec<Command>, caller: u64, now: Instant) -> AnyMachine {
+        let execution = Execution::new(commands, caller, &self.settings, self.deadline(now));
+        AnyMachine::Execution(Box::new(execution))
+    }
+
+    /// The main state machine has finished. Returns the next one, or `None` at the end of the
+    /// transaction.
+    fn ended(
+        &mut self,
+        ended: MachineOutput,
+        context: &mut ClientContext<'_>,
+        background: &mut Vec<AnyMachine>,
+    ) -> Result<Option<AnyMachine>, String> {
+        let stage = std::mem::replace(&mut self.stage, Stage::Rest);
+        match (stage, ended) {
+            (Stage::Begin, MachineOutput::Asked(Ok(start_ts))) => Ok(self.begun(start_ts, context)),
+            (Stage::Begin, MachineOutput::Asked(Err(_))) => {
+                self.current = None;
+                Ok(None)
+            }
+            (Stage::Read, MachineOutput::Executed(outcome)) => {
+                self.read(outcome, context, background)
+            }
+            (Stage::Survey(cursor), MachineOutput::Executed(outcome)) => {
+                self.on_page_read(cursor, outcome, context, background)
+            }
+            (Stage::Lock(keys, values), MachineOutput::Acquired(ended)) => {
+                self.locked((keys, values), ended, context, background)
+            }
+            (Stage::Probe(probe, change), MachineOutput::Executed(outcome)) => {
+                self.probed((probe, change), &outcome.result, context)
+            }
+            (Stage::Maintain, MachineOutput::Executed(outcome)) => {
+                self.maintained(outcome, context, background)
+            }
+            (Stage::Sleep, MachineOutput::Rested) => Ok(Some(self.commit(context))),
+            (Stage::Commit, MachineOutput::Committed(ended)) => {
+                self.committed(ended, context, background)?;
+                Ok(None)
+            }
+            (stage, ended) => panic!("{ended:?} does not end {stage:?}"),
+        }
+    }
+}
+
+/// The TTL, which counts from the start of the transaction, for locks taken at this age.
+fn ttl_ms(age: Duration, config: &TxnConfig) -> u64 {
+    u64::try_from((age + Duration::from_nanos(config.lock_ttl.0)).as_millis()).unwrap_or(u64::MAX)
+}

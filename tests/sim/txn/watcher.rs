@@ -1,0 +1,212 @@
+//! A watcher: runs the rounds of the client library's watch, and records what they deliver.
+//!
+//! It stops at random, also within a round, and resumes from nothing but its cursor. Now and then,
+//! and when its cursor is too old, it starts anew with other keys.
+
+use super::driver::{AnyMachine, IoEvent, IoRequest, MachineDriver, MachineOutput};
+use crate::checkers::replay::{self, Versions};
+use crate::rng::Rng;
+use crate::time::Nanos;
+use bytes::Bytes;
+use client::core::txn::TaskId;
+use client::core::txn::watch::{Change, Feed, Round};
+use client::core::{Core, Instant, Settings};
+use client::{Error, Result};
+use std::time::Duration;
+
+/// What a watcher uses but does not own.
+pub struct WatchContext<'a> {
+    pub now: Instant,
+    pub rng: &'a mut Rng,
+    /// The keys among which ranges begin and end.
+    pub keys: &'a [Bytes],
+    /// The latest timestamp that the scheduler has handed out.
+    pub latest_ts: u64,
+    /// The highest safe point of garbage collection so far.
+    pub safe_point: u64,
+    /// Mean pause between two rounds.
+    pub pause: Nanos,
+}
+
+/// What was delivered for a range from one start on, over all stops.
+#[derive(Debug)]
+struct Delivery {
+    range: (Bytes, Bytes),
+    after: u64,
+    cursor: u64,
+    changes: Vec<Change>,
+}
+
+impl Delivery {
+    fn contains(&self, key: &Bytes) -> bool {
+        let (start, end) = &self.range;
+        key >= start && (end.is_empty() || key < end)
+    }
+}
+
+#[derive(Debug)]
+pub struct Watcher {
+    core: Core,
+    settings: Settings,
+    /// The number of the current round or pause; events for earlier ones are dropped.
+    pub step: u64,
+    feed: Option<Feed>,
+    round: Option<MachineDriver>,
+    /// The last one is the current.
+    deliveries: Vec<Delivery>,
+}
+
+impl Watcher {
+    pub fn new(settings: Settings) -> Watcher {
+        let core = Core::new(settings, 0);
+        Watcher { core, settings, step: 0, feed: None, round: None, deliveries: Vec::new() }
+    }
+
+    /// The cursor, unless one of these keys lies in the range.
+    pub fn cursor_without(&self, keys: &[Bytes]) -> Option<u64> {
+        let Some(current) = self.deliveries.last() else { return Some(0) };
+        (!keys.iter().any(|key| current.contains(key))).then_some(current.cursor)
+    }
+
+    pub fn delivered(&self) -> u64 {
+        self.deliveries.iter().map(|delivery| delivery.changes.len() as u64).sum()
+    }
+
+    /// Ends the current round or pause.
+    pub fn interrupt(&mut self) {
+        (self.step, self.round) = (self.step + 1, None);
+    }
+
+    /// Handles an event of the current step. Without a round, any event begins one.
+    pub fn on_event(
+        &mut self,
+        (task, io_event): (Option<TaskId>, IoEvent),
+        may_stop: bool,
+        context: &mut WatchContext<'_>,
+    ) -> std::result::Result<Vec<(Option<TaskId>, IoRequest)>, String> {
+        if may_stop && context.rng.chance(10) {
+            (self.feed, self.core) = (None, Core::new(self.settings, self.step));
+            if context.rng.chance(200) {
+                self.start_anew(context);
+            }
+            return Ok(self.pause(context.rng.between(1, 20), context));
+        }
+        if self.round.is_none() {
+            let round = Round::new(self.feed(context), self.settings.budget);
+            let (work, deadline) =
+                (AnyMachine::Round(Box::new(round)), context.now + self.settings.budget);
+            self.round = Some(MachineDriver::new(work, &self.settings, deadline));
+        }
+        let driver = self.round.as_mut().expect("a round has begun");
+        let io_requests = driver.on_event(&mut self.core, context.now, task, io_event);
+        let Some(ended) = self.round.take_if(|driver| driver.is_over()) else {
+            return Ok(io_requests);
+        };
+        let MachineOutput::Watched(feed, changes) = ended.end() else {
+            unreachable!("it is a round")
+        };
+        let pauses = u64::from(!feed.is_behind() || changes.is_err());
+        self.on_round(feed, changes, context)?;
+        Ok(self.pause(pauses, context))
+    }
+
+    fn on_round(
+        &mut self,
+        feed: Feed,
+        changes: Result<Vec<Change>>,
+        context: &mut WatchContext<'_>,
+    ) -> std::result::Result<(), String> {
+        let (current, cursor) =
+            (self.deliveries.last_mut().expect("it has started"), feed.cursor());
+        self.feed = Some(feed);
+        match changes {
+            Ok(changes) if cursor >= current.cursor => {
+                current.changes.extend(changes);
+                current.cursor = cursor;
+            }
+            Err(Error::TooOld(_)) if cursor < context.safe_point => self.start_anew(context),
+            Err(error) if error.is_retryable() && cursor == current.cursor => {}
+            other => {
+                return Err(format!(
+                    "a round from {} to {cursor} ends with {other:?}",
+                    current.cursor
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn feed(&mut self, context: &mut WatchContext<'_>) -> Feed {
+        if self.deliveries.is_empty() {
+            self.start_anew(context);
+        }
+        let Delivery { range, cursor, .. } = self.deliveries.last().expect("it has started");
+        self.feed.take().unwrap_or_else(|| {
+            let mut feed = Feed::new(range.clone(), *cursor, context.now);
+            feed.bytes_max = *context.rng.pick(&[300, 3000, feed.bytes_max]);
+            feed
+        })
+    }
+
+    /// Starts at the present, at the safe point, or in between.
+    fn start_anew(&mut self, context: &mut WatchContext<'_>) {
+        let WatchContext { rng, keys, latest_ts, safe_point, .. } = context;
+        let mut bounds = [rng.pick(keys).clone(), rng.pick(keys).clone()];
+        bounds.sort();
+        let [start, end] = bounds.map(|key| if rng.chance(600) { Bytes::new() } else { key });
+        let between = rng.between(*safe_point.min(latest_ts), *latest_ts);
+        let after = *rng.pick(&[*latest_ts, *safe_point, between]);
+        self.deliveries.push(Delivery {
+            range: (start, end),
+            after,
+            cursor: after,
+            changes: Vec::new(),
+        });
+        self.feed = None;
+    }
+
+    fn pause(
+        &mut self,
+        times: u64,
+        context: &mut WatchContext<'_>,
+    ) -> Vec<(Option<TaskId>, IoRequest)> {
+        self.interrupt();
+        let pause = Duration::from_nanos(context.rng.around(context.pause).times(times).0);
+        vec![(None, IoRequest::Sleep(context.now + pause))]
+    }
+
+    /// Checks that exactly the versions of each range and period were delivered, in their order.
+    pub fn check(
+        &self,
+        versions: &Versions,
+        is_destroyed: impl Fn(&Bytes) -> bool,
+    ) -> std::result::Result<(), String> {
+        for delivery in &self.deliveries {
+            let Delivery { range, after, cursor, changes } = delivery;
+            let mut expected = Vec::new();
+            for (key, history) in versions.iter().filter(|(key, _)| delivery.contains(key)) {
+                for (&commit_ts, version) in history.range(after + 1..cursor + 1) {
+                    let value = match &version.change {
+                        replay::Change::Put(value) => Some(value.clone()),
+                        replay::Change::Delete => None,
+                        replay::Change::Lock => continue,
+                    };
+                    let (start_ts, key) = (version.start_ts, key.clone());
+                    expected.push(Change { commit_ts, start_ts, key, value });
+                }
+            }
+            expected.sort();
+            let found: Vec<_> =
+                changes.iter().filter(|change| !is_destroyed(&change.key)).collect();
+            let differs = |at: &usize| expected.get(*at) != found.get(*at).copied();
+            if let Some(at) = (0..expected.len().max(found.len())).find(differs) {
+                let (expected, found) = (expected.get(at), found.get(at));
+                return Err(format!(
+                    "the watch of {range:?} from {after} to {cursor} has {found:?} in place of \
+                     {expected:?}"
+                ));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,86 @@
+//! Tests of the simulator itself, and seeds that once failed.
+
+use simulator::config::{Profile, SimConfig};
+use simulator::trace::Timeline;
+use simulator::{run, run_with};
+
+/// The same seed produces the same events.
+#[test]
+fn a_seed_runs_the_same_way_twice() {
+    for seed in [1, 2, 3] {
+        let (first, second) = (run(seed), run_with(seed, Timeline::last(50)));
+        assert_eq!(first.hash, second.hash, "seed {seed}");
+        assert_eq!(first.events, second.events, "seed {seed}");
+    }
+}
+
+/// The scheduler's leader gets no lease for the rest of its term.
+#[test]
+fn timestamps_are_served_after_the_lease_has_ended() {
+    let report = run(477);
+    assert_eq!(report.failure, None, "{report}");
+}
+
+#[test]
+fn schedulers_are_restored_and_recovered() {
+    let seeds = (0..).filter(|seed| SimConfig::draw(*seed).profile == Profile::LostSchedulers);
+    for report in seeds.take(2).map(run) {
+        assert_eq!(report.failure, None, "{report}");
+    }
+}
+
+/// Every scenario reaches its situation and passes all checks. Even seeds use the code paths for
+/// many regions.
+#[test]
+fn the_scenarios_pass() {
+    for scenario in simulator::scenarios::all() {
+        for seed in [0, 1] {
+            let report = scenario.run(seed, Timeline::none());
+            assert_eq!(report.failure, None, "{report}");
+        }
+    }
+}
+
+/// Different seeds produce different events.
+#[test]
+fn seeds_differ() {
+    assert_ne!(run(4).hash, run(5).hash);
+}
+
+/// Every test run checks a few seeds; `make sim SEEDS=n` checks more.
+#[test]
+fn some_seeds_pass() {
+    for seed in 100..106 {
+        let report = run(seed);
+        assert_eq!(report.failure, None, "{report}");
+    }
+}
+
+#[test]
+fn regions_serve_during_partial_failures() {
+    let seeds = (0..).filter(|seed| SimConfig::draw(*seed).profile == Profile::Availability);
+    for report in seeds.take(12).map(run) {
+        assert_eq!(report.failure, None, "{report}");
+    }
+}
+
+/// The seeds must also reach what their checks are about.
+#[test]
+fn gateways_serve_etcds_api_under_faults() {
+    let runs: Vec<_> = (0..40).map(|seed| (seed, simulator::etcd::run(seed))).collect();
+    let mut sums = [0; 6];
+    for (seed, outcome) in runs {
+        let counts = outcome.unwrap_or_else(|failure| panic!("seed {seed}: {failure}"));
+        let simulator::etcd::Counts { revisions, old_reads, watched_events, locks, .. } = counts;
+        let seen = [
+            revisions,
+            old_reads,
+            watched_events,
+            locks,
+            counts.expired_keys,
+            counts.unknown_writes,
+        ];
+        sums.iter_mut().zip(seen).for_each(|(sum, one)| *sum += one);
+    }
+    assert!(sums.iter().all(|sum| *sum >= 100), "{sums:?}");
+}
