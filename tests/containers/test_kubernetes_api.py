@@ -37,7 +37,7 @@ class ApiServer(TestCase):
         self.assertEqual(list(self.get("pvc")), [f"data-{name}" for name in pods])
         secrets = self.get("secrets")
         for pod in pods.values():
-            self.assertEqual(pod["spec"]["containers"][0]["image"], "registry.example/flotilla:0.1.0")
+            self.assertEqual(pod["spec"]["containers"][0]["image"], "registry.example/flotilla:0.1.1")
             [secret] = [volume["secret"] for volume in pod["spec"]["volumes"] if "secret" in volume]
             self.assertEqual(secret["defaultMode"], 0o440)
             self.assertLessEqual({item["key"] for item in secret["items"]}, set(secrets[secret["secretName"]]["data"]))
