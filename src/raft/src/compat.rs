@@ -217,6 +217,72 @@ impl CompactMessage {
     }
 }
 
+/// The switches of bugs that this crate no longer contains. They have no effect.
+#[doc(hidden)]
+#[deprecated = "the crate contains no planted bugs; remove the use"]
+pub mod planted {
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum Bug {
+        CommitPriorTerm,
+        AppendWithoutPrevCheck,
+        AckBeforePersist,
+        HardStateNotSynced,
+        CommitRegress,
+        CampaignWithPendingConfChange,
+        ManyPendingConfChanges,
+        JointQuorumWithoutOutgoing,
+        RestartVotesAtOnce,
+        VoteInsideLease,
+        ReadIndexBeforeOwnTermCommit,
+        ReadIndexStaleContext,
+        TransferDoesNotBlockProposals,
+        SnapshotRollback,
+        AsyncAppendAba,
+        NextBelowMatch,
+        ApplyBeforePersist,
+        RemovedLeaderStays,
+        LogCompareWrong,
+        VoteTwice,
+        HeartbeatCommitUnmatched,
+        LeaderIgnoresLostQuorum,
+    }
+
+    impl Bug {
+        pub const ALL: [Bug; 22] = [
+            Bug::CommitPriorTerm,
+            Bug::AppendWithoutPrevCheck,
+            Bug::AckBeforePersist,
+            Bug::HardStateNotSynced,
+            Bug::CommitRegress,
+            Bug::CampaignWithPendingConfChange,
+            Bug::ManyPendingConfChanges,
+            Bug::JointQuorumWithoutOutgoing,
+            Bug::RestartVotesAtOnce,
+            Bug::VoteInsideLease,
+            Bug::ReadIndexBeforeOwnTermCommit,
+            Bug::ReadIndexStaleContext,
+            Bug::TransferDoesNotBlockProposals,
+            Bug::SnapshotRollback,
+            Bug::AsyncAppendAba,
+            Bug::NextBelowMatch,
+            Bug::ApplyBeforePersist,
+            Bug::RemovedLeaderStays,
+            Bug::LogCompareWrong,
+            Bug::VoteTwice,
+            Bug::HeartbeatCommitUnmatched,
+            Bug::LeaderIgnoresLostQuorum,
+        ];
+    }
+
+    /// Does nothing.
+    pub fn activate(_bug: Option<Bug>) {}
+
+    /// Always returns `false`.
+    pub const fn planted(_bug: Bug) -> bool {
+        false
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
