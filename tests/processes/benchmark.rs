@@ -26,6 +26,28 @@ fn assert_measured(output: &str, scenarios: &[&str]) {
     }
 }
 
+#[test]
+fn without_etcd_it_measures_alone_and_installs_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    // The PATH has only installers that leave a mark.
+    let mark = dir.path().join("an-installer-ran");
+    for installer in ["python3", "pip", "curl", "go"] {
+        let script = dir.path().join(installer);
+        fs::write(&script, format!("#!/bin/sh\n: >'{}'\nexit 1\n", mark.display())).unwrap();
+        fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
+    }
+
+    let mut bench = command(dir.path());
+    bench.args(BENCH.split(' ').filter(|word| *word != "--no-etcd")).arg("--cases=put-latency");
+    let output = bench.env("PATH", dir.path()).env("XDG_CACHE_HOME", dir.path()).output().unwrap();
+
+    assert!(output.status.success(), "{output:?}");
+    assert!(!mark.exists(), "the benchmark has run an installer");
+    let notes = String::from_utf8_lossy(&output.stderr);
+    assert!(notes.contains("etcd is not available") && notes.contains("--etcd"), "{notes}");
+    assert_measured(&String::from_utf8_lossy(&output.stdout), &["Stream|Put"]);
+}
+
 #[tokio::test]
 async fn data_in_several_regions_stay_as_they_are_over_tls() {
     let dir = tempfile::tempdir().unwrap();

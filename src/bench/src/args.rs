@@ -74,7 +74,7 @@ pub struct Args {
     #[arg(long, default_value_t = 20, value_parser = value_parser!(u32).range(2..))]
     #[arg(requires = "against", conflicts_with_all = UNPAIRED_FLAGS)]
     pub(crate) pairs: u32,
-    /// Path of the etcd binary [default: searched, or downloaded from PyPI]
+    /// Path of the etcd binary [default: the one on the PATH; with none, as --no-etcd]
     #[arg(long, value_name = "FILE")]
     pub(crate) etcd: Option<PathBuf>,
     /// Do not compare with etcd

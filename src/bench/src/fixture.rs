@@ -69,7 +69,7 @@ impl<'a> Fixture<'a> {
     /// Starts and loads the shared servers. Returns the scenarios that can be measured.
     pub(crate) async fn prepare_all(&mut self, mut all: Vec<Scenario>) -> Result<Vec<Scenario>> {
         if self.has_etcd.is_none() && all.iter().any(|scenario| scenario.system.is_etcd()) {
-            let found = match find_etcd(self.args).await {
+            let found = match find_etcd(self.args) {
                 Err(error) if self.args.etcd.is_some() => return Err(error),
                 found => found,
             };
