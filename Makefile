@@ -28,9 +28,10 @@ BUILT := $(wildcard $(FLOTILLA))
 DEPS_IF_BUILT := $(if $(BUILT),deps)
 STAGE_PACKAGES := $(if $(BUILT),--workspace,-p flotilla-tests)
 STAGE_TEST := cargo test --release $(STAGE_PACKAGES)
-# The workspaces of the peers share a target directory; see tests/peer-features.
+# The workspaces of the peers share a target directory; see tests/support/peer-features.
 PEER_CARGO := CARGO_TARGET_DIR=$(CACHE)/peers cargo
-PEERS := published-client mixed second-types
+# The scripts under tests/ find the binary and their cache through these variables.
+TEST_ENV := FLOTILLA_BIN=$(FLOTILLA) CACHE=$(CACHE)
 
 STORES ?= 3
 SCHEDULERS ?= 1
@@ -38,9 +39,11 @@ SCHEDULERS ?= 1
 PORT ?=
 DATA ?= $(CURDIR)/target/playground
 
+##@ Build and run
+
 .PHONY: help
 help: ## this list
-	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  %-14s %s\n", $$1, $$2}'
+	@awk -F ':.*## ' '/^##@ / {printf "%s%s\n", gap, substr($$0, 5); gap = "\n"} /^[a-z0-9-]+:.*## / {printf "  %-22s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 .PHONY: deps
 deps: ## install or name what the build needs (compiler, libclang), and compile RocksDB
@@ -66,168 +69,62 @@ playground: build ## a real cluster of child processes: STORES=3 SCHEDULERS=1 RE
 	$(FLOTILLA) playground --stores $(STORES) --schedulers $(SCHEDULERS) $(addprefix --port ,$(PORT)) --data-dir $(DATA) \
 		$(addprefix --regions ,$(REGIONS)) $(addprefix --region-max-size ,$(REGION_MAX_SIZE))
 
-# --- tests --------------------------------------------------------------------------------------------------------------
+##@ Before a change lands
 
-# The parts of `test` start in the given order only if none waits for a prerequisite. The first part builds the binary.
+# The parts start in the given order only if none waits for a prerequisite. The first part of `test` builds the binary.
 TWO_JOBS := --no-print-directory -j2 --assume-old=deps --assume-old=build
-.PHONY: test
-test: planted-apply deps ## every test: units, stages, real processes, simulator seeds, raft-rs, TiKV's clients, JuiceFS, Kubernetes, packages
-	@# Downloads run beside the compiler. JuiceFS mostly waits, and the peers compile at low priority.
-	$(MAKE) $(TWO_JOBS) workspace-tests-build test-tools
-	$(MAKE) $(TWO_JOBS) workspace-tests juicefs peers-build
-	$(MAKE) $(TWO_JOBS) containers watching examples clients $(PEERS) some-seeds bench-programs-test
-	@# These tests run many clusters side by side, and leave no processor for others.
-	$(MAKE) $(TWO_JOBS) etcd
 
-.PHONY: workspace-tests-build test-tools workspace-tests peers-build published-client-build some-seeds
+.PHONY: test
+test: planted-apply deps ## units, stages, real processes, simulator seeds, raft-rs and TiKV's clients
+	@TIMEFORMAT='make test took %0lR'; time $(MAKE) --no-print-directory main-tests
+
+.PHONY: verify
+verify: ## what must pass before a change lands: `lint`, `test`, and the other tests by folder
+	$(MAKE) --no-print-directory lint
+	$(MAKE) --no-print-directory planted-compile
+	$(MAKE) --no-print-directory test
+	$(MAKE) --no-print-directory remaining-tests
+
+.PHONY: main-tests remaining-tests
+# Downloads run beside the compiler, and the peers compile at low priority.
+main-tests:
+	$(MAKE) $(TWO_JOBS) workspace-tests-build client-tools
+	$(MAKE) $(TWO_JOBS) workspace-tests peers-build
+	$(MAKE) $(TWO_JOBS) go-and-java test-clients-examples test-clients-rust test-interop-raft-rs some-seeds test-bench
+# JuiceFS mostly waits. The tests of etcd's API run many clusters side by side, and leave no processor for others.
+remaining-tests: build
+	$(MAKE) $(TWO_JOBS) test-clients-juicefs test-tools test-interop-protobuf
+	$(MAKE) $(TWO_JOBS) test-packaging test-monitoring
+	$(MAKE) $(TWO_JOBS) test-clients-etcd
+
+.PHONY: workspace-tests-build workspace-tests client-tools test-tools peers-build published-client-build go-and-java some-seeds
 # Without MAKEFLAGS, cargo uses all cores and not only the two jobs of make.
 workspace-tests-build: deps
 	MAKEFLAGS= $(CARGO_TEST) --no-run
-test-tools:
-	@scripts/test-deps
-	@CACHE=$(CACHE) tests/containers/run --prepare
-	@CACHE=$(CACHE) tests/connect/run --prepare
-	@CACHE=$(CACHE) tests/clients/run --prepare
-	@CACHE=$(CACHE) tests/etcd/run --prepare
 workspace-tests: deps
 	$(CARGO_TEST)
-peers-build:
-	for peer in $(PEERS); do (cd tests/$$peer && CARGO_TARGET_DIR=$(CACHE)/peers nice cargo test --no-run) || exit; done
+client-tools:
+	@scripts/test-deps
+	@CACHE=$(CACHE) tests/clients/examples/run --prepare
+	@CACHE=$(CACHE) tests/clients/run --prepare
+test-tools: client-tools
+	@CACHE=$(CACHE) tests/packaging/run --prepare
+	@CACHE=$(CACHE) tests/clients/etcd/run --prepare
+peers-build: published-client-build
+	cd tests/interop/raft-rs && nice env $(PEER_CARGO) test --no-run
 published-client-build:
-	cd tests/published-client && $(PEER_CARGO) test --no-run
+	cd tests/clients/rust && nice env $(PEER_CARGO) test --no-run
+# Both languages share one cluster and its faults.
+go-and-java: build
+	$(TEST_ENV) tests/clients/run
 some-seeds:
 	$(SIM) --seeds 60
 
-project1 project2a project2b project2c project3a project3b project3c project4a project4b project4c sim check: $(DEPS_IF_BUILT)
-.PHONY: project1 project2a project2b project2c
-project1: ## stage 1: a standalone key-value service
-	$(STAGE_TEST) --test stages project1
-project2a: ## stage 2a: the consensus core and RawNode
-	$(STAGE_TEST) --test stages project2a
-project2b: ## stage 2b: the replicated store
-	$(STAGE_TEST) --test stages project2b
-project2c: ## stage 2c: log compaction and snapshots
-	$(STAGE_TEST) --test stages project2c
-.PHONY: project3a project3b project3c
-project3a: ## stage 3a: membership changes and leader transfer in the consensus core
-	$(STAGE_TEST) --test stages project3a
-project3b: ## stage 3b: membership changes, transfers and splits in the store
-	$(STAGE_TEST) --test stages project3b
-project3c: ## stage 3c: the scheduler
-	$(STAGE_TEST) --test stages project3c
-.PHONY: project4a project4b project4c
-project4a: ## stage 4a: the records of a transaction
-	$(STAGE_TEST) --test stages project4a
-project4b: ## stage 4b: get, prewrite, commit
-	$(STAGE_TEST) --test stages project4b
-project4c: ## stage 4c: rollback, status checks, resolving, scans
-	$(STAGE_TEST) --test stages project4c
-
-SEEDS ?= 50
-.PHONY: sim
-sim: ## the deterministic simulator: SEED=n replays one seed (TRACE=1 shows it), SEEDS=n runs that many; SCENARIO=name|all
-	cargo build --release $(STAGE_PACKAGES) --bin sim
-ifdef SEED
-	$(SIM) --seed $(SEED) $(if $(TRACE),--trace) $(if $(SCENARIO),--scenario $(SCENARIO))
-else
-	$(SIM) --seeds $(SEEDS) $(if $(SCENARIO),--scenario $(SCENARIO))
-endif
-
-.PHONY: planted planted-apply
-planted: ## the simulator and the tests must find every bug in tests/planted; BUG=Name tries one
-	tests/planted/run --build-in $(CACHE)/planted $(BUG)
+.PHONY: planted-apply planted-compile
 planted-apply:
 	@tests/planted/run --check
-
-FUZZ_SECONDS ?= 3600
-.PHONY: fuzz
-fuzz: ## the parsers under libFuzzer, side by side: FUZZ_SECONDS=n TARGETS="keys load"
-	@# Cargo does not see the coverage counters that the wrapper adds, so other builds must not share this directory.
-	cd tests/libfuzzer && CARGO_TARGET_DIR=$(CACHE)/libfuzzer cargo build
-	tests/libfuzzer/run $(CACHE)/libfuzzer/debug/flotilla-libfuzzer $(CACHE)/fuzz $(FUZZ_SECONDS) $(TARGETS)
-
-.PHONY: fuzz-services
-fuzz-services: deps ## generated messages: 10 million to a store in process, 100 000 each to a store and a scheduler over TCP
-	FLOTILLA_FUZZ_MESSAGES=10000000 $(CARGO_TEST) --test generated -- --nocapture in_process
-	FLOTILLA_FUZZ_MESSAGES=100000 $(CARGO_TEST) --test generated -- --nocapture on_the_wire
-
-CYCLES ?= 50
-.PHONY: crash
-crash: deps ## kill -9 among real processes and their clients, CYCLES=n times, while regions split, merge and move
-	FLOTILLA_CRASH_CYCLES=$(CYCLES) FLOTILLA_STORM_CYCLES=$(CYCLES) FLOTILLA_BANK_CYCLES=$(CYCLES) \
-		$(CARGO_TEST) --test processes -- crash:: storm:: bank::
-
-CUTS ?= 200
-.PHONY: power-cuts
-power-cuts: deps ## as root: the file systems of a cluster under load lose power, CUTS=n times
-	FLOTILLA_POWER_CUTS=$(CUTS) $(CARGO_TEST) --test processes -- --nocapture power_cuts
-
-# Peers with dependency trees of their own, each a workspace apart.
-.PHONY: mixed published-client second-types juicefs
-mixed: ## one Raft group of our nodes and raft-rs 0.7 nodes
-	cd tests/mixed && $(PEER_CARGO) test
-published-client: build ## the published tikv-client crate against a playground
-	cd tests/published-client && FLOTILLA_BIN=$(FLOTILLA) $(PEER_CARGO) test
-second-types: ## every message beside the types of another generator
-	cd tests/second-types && $(PEER_CARGO) test
-juicefs: build ## JuiceFS, which embeds client-go, mounted on a playground for three minutes
-	FLOTILLA_BIN=$(FLOTILLA) CACHE=$(CACHE) tests/juicefs/run
-
-.PHONY: examples clients client-go-peer
-client-go-peer: clients ## another name of `clients`
-clients: build ## programs on client-go and client-java: their calls, and a bank under splits and kills, with TLS
-	FLOTILLA_BIN=$(FLOTILLA) CACHE=$(CACHE) tests/clients/run
-examples: build ## the programs of docs/use/connect.md in Python, Go, Java and Rust, against a playground
-	$(CARGO_BUILD) --example with_flotilla_client
-	cd tests/published-client && $(PEER_CARGO) build --example with_tikv_client
-	RUST_EXAMPLES="$(CARGO_TARGET_DIR)/release/examples/with_flotilla_client $(CACHE)/peers/debug/examples/with_tikv_client" \
-		FLOTILLA_BIN=$(FLOTILLA) CACHE=$(CACHE) tests/connect/run
-
-.PHONY: etcd etcd-long
-etcd: build ## etcd's API: etcdctl, etcd's Go client, Kubernetes' storage tests, and its API server under kills
-	FLOTILLA_BIN=$(FLOTILLA) CACHE=$(CACHE) tests/etcd/run
-etcd-long: build ## the same with longer histories, and 10 000 objects in Kubernetes; not part of `test`
-	FLOTILLA_BIN=$(FLOTILLA) CACHE=$(CACHE) tests/etcd/run --long
-
-# Longer runs that are not part of `test`.
-.PHONY: real-input juicefs-aged
-real-input: build ## Debian's package index splits and spreads over five stores, beside published clients and a kill
-	cd tests/published-client && FLOTILLA_BIN=$(FLOTILLA) $(PEER_CARGO) test --test real_input -- --nocapture
-juicefs-aged: build ## JuiceFS creates files as fast after they were removed and collected: FILES=50000
-	FLOTILLA_BIN=$(FLOTILLA) CACHE=$(CACHE) tests/juicefs/run --aged $(FILES)
-
-.PHONY: containers cargo-install kubernetes-api
-containers: build ## as root, on clean hosts in namespaces: the packages, their units, the README's commands, compose.yaml and the pods under faults
-	FLOTILLA_BIN=$(FLOTILLA) CACHE=$(CACHE) tests/containers/run test_packages test_readme test_image test_compose test_pods test_version
-kubernetes-api: build ## as root: Kubernetes' API server and controllers accept the manifests; not part of `test`
-	FLOTILLA_BIN=$(FLOTILLA) CACHE=$(CACHE) tests/containers/run test_kubernetes_api
-cargo-install: ## as root, on a clean host: `cargo install --git` of the last commit, without RocksDB; not part of `test`
-	CACHE=$(CACHE) tests/containers/run test_cargo_install
-
-.PHONY: bench
-bench: build ## beside etcd and this machine's limits, interleaved in one run; prints ratios
-	$(FLOTILLA) bench
-
-.PHONY: bench-programs bench-programs-test
-bench-programs: build ## go-ycsb and JuiceFS beside etcd, about ten minutes: OPTIONS="--rows a,c --rounds 1"
-	@FLOTILLA_BIN=$(FLOTILLA) CACHE=$(CACHE) tests/programs/run $(OPTIONS)
-bench-programs-test:
-	python3 -B -m unittest discover -s tests/programs
-
-.PHONY: watching idle
-watching: build ## the status page in Chromium; metrics and dashboard in Prometheus
-	FLOTILLA_BIN=$(FLOTILLA) python3 -B -m unittest discover -v -s tests/watching
-idle: build ## processor time and memory of an idle cluster with the status page open: REGIONS=n
-	FLOTILLA_BIN=$(FLOTILLA) python3 -B tests/watching/idle.py $(addprefix --regions ,$(REGIONS))
-
-.PHONY: bench-raft
-bench-raft: ## CPU per entry of the raft core, beside raft-rs in the same run
-	cd tests/mixed && $(PEER_CARGO) bench --features criterion
-
-# --- before a change lands ------------------------------------------------------------------------------------------------
-
-.PHONY: verify
-verify: lint test ## what must pass before a change lands: format, lints, docs, all tests
+planted-compile: deps
+	tests/planted/run --compile-in $(CACHE)/planted
 
 .PHONY: lint
 lint: deps ## format, clippy for code and tests, rendered headers; Python, shell, Go, Java, JavaScript and C++
@@ -240,7 +137,7 @@ lint: deps ## format, clippy for code and tests, rendered headers; Python, shell
 	@if command -v cargo-deny >/dev/null; then cargo deny check bans licenses sources; else echo "cargo-deny is not installed: skipped (cargo install cargo-deny)"; fi
 
 .PHONY: check
-check: ## lints and tests of one crate, without compiling RocksDB: CRATE=raft
+check: $(DEPS_IF_BUILT) ## lints and tests of one crate, without compiling RocksDB: CRATE=raft
 	@test -n "$(CRATE_DIR)" || { echo "which crate? make check CRATE=raft"; exit 2; }
 	cargo clippy -p $(PACKAGE) --no-default-features --all-targets -- -D warnings
 ifeq ($(BUILT),)
@@ -267,3 +164,149 @@ fix: deps ## format and apply the lints' suggestions
 .PHONY: golden
 golden: deps ## rewrite the golden scripts' expected output; review the diff
 	UPDATE_GOLDENFILES=1 $(CARGO_TEST) --test core --test engines
+
+##@ Tests by folder: test-NAME runs tests/NAME
+
+.PHONY: test-stages test-sim test-processes test-fuzz
+test-stages: $(DEPS_IF_BUILT) ## all stages of the course, kept seeds, and the rules of style
+	$(STAGE_TEST) --test stages
+SEEDS ?= 50
+test-sim: $(DEPS_IF_BUILT) ## the deterministic simulator: SEED=n replays one seed (TRACE=1 shows it), SEEDS=n runs that many; SCENARIO=name|all
+	cargo build --release $(STAGE_PACKAGES) --bin sim
+ifdef SEED
+	$(SIM) --seed $(SEED) $(if $(TRACE),--trace) $(if $(SCENARIO),--scenario $(SCENARIO))
+else
+	$(SIM) --seeds $(SEEDS) $(if $(SCENARIO),--scenario $(SCENARIO))
+endif
+test-processes: deps ## the binary as real processes, killed, paused and restarted under load
+	$(CARGO_TEST) --test processes
+test-fuzz: deps ## parsers and services, with the kept inputs and some generated ones
+	$(CARGO_TEST) --test generated
+
+.PHONY: test-clients test-clients-rust test-clients-go test-clients-java test-clients-examples test-clients-juicefs test-clients-etcd
+test-clients: test-clients-rust go-and-java test-clients-examples test-clients-juicefs test-clients-etcd ## the next six
+test-clients-rust: build ## the published tikv-client crate against a playground
+	cd tests/clients/rust && $(TEST_ENV) $(PEER_CARGO) test
+test-clients-go: build ## programs on client-go: their calls, and a bank under splits and kills, with TLS
+	$(TEST_ENV) tests/clients/run go
+test-clients-java: build ## the same on client-java
+	$(TEST_ENV) tests/clients/run java
+test-clients-examples: build ## the programs of docs/use/connect.md in Python, Go, Java and Rust, against a playground
+	$(CARGO_BUILD) --example with_flotilla_client
+	cd tests/clients/rust && $(PEER_CARGO) build --example with_tikv_client
+	RUST_EXAMPLES="$(CARGO_TARGET_DIR)/release/examples/with_flotilla_client $(CACHE)/peers/debug/examples/with_tikv_client" \
+		$(TEST_ENV) tests/clients/examples/run
+test-clients-juicefs: build ## JuiceFS, which embeds client-go, mounted on a playground for three minutes
+	$(TEST_ENV) tests/clients/juicefs/run
+test-clients-etcd: build ## etcd's API: etcdctl, etcd's Go client, Kubernetes' storage tests, and its API server under kills
+	$(TEST_ENV) tests/clients/etcd/run
+
+.PHONY: test-interop test-interop-raft-rs test-interop-protobuf
+test-interop: test-interop-raft-rs test-interop-protobuf ## the next two
+test-interop-raft-rs: ## one Raft group of our nodes and raft-rs 0.7 nodes
+	cd tests/interop/raft-rs && $(PEER_CARGO) test
+test-interop-protobuf: ## every message beside the types of another generator
+	cd tests/interop/protobuf && $(PEER_CARGO) test
+
+.PHONY: test-packaging test-monitoring test-bench
+test-packaging: build ## as root, on clean hosts in namespaces: the packages, their units, the README's commands, compose.yaml and the pods under faults
+	$(TEST_ENV) tests/packaging/run test_packages test_readme test_image test_compose test_pods test_version
+test-monitoring: build ## the status page in Chromium; metrics and dashboard in Prometheus
+	$(TEST_ENV) python3 -B -m unittest discover -v -s tests/monitoring
+test-bench: ## how `bench-programs` reads and reports its figures
+	python3 -B -m unittest discover -s tests/bench
+
+##@ Stages of the TinyKV course
+
+project1 project2a project2b project2c project3a project3b project3c project4a project4b project4c: $(DEPS_IF_BUILT)
+.PHONY: project1 project2a project2b project2c
+project1: ## stage 1: a standalone key-value service
+	$(STAGE_TEST) --test stages project1
+project2a: ## stage 2a: the consensus core and RawNode
+	$(STAGE_TEST) --test stages project2a
+project2b: ## stage 2b: the replicated store
+	$(STAGE_TEST) --test stages project2b
+project2c: ## stage 2c: log compaction and snapshots
+	$(STAGE_TEST) --test stages project2c
+.PHONY: project3a project3b project3c
+project3a: ## stage 3a: membership changes and leader transfer in the consensus core
+	$(STAGE_TEST) --test stages project3a
+project3b: ## stage 3b: membership changes, transfers and splits in the store
+	$(STAGE_TEST) --test stages project3b
+project3c: ## stage 3c: the scheduler
+	$(STAGE_TEST) --test stages project3c
+.PHONY: project4a project4b project4c
+project4a: ## stage 4a: the records of a transaction
+	$(STAGE_TEST) --test stages project4a
+project4b: ## stage 4b: get, prewrite, commit
+	$(STAGE_TEST) --test stages project4b
+project4c: ## stage 4c: rollback, status checks, resolving, scans
+	$(STAGE_TEST) --test stages project4c
+
+##@ Longer runs, which are not part of `verify`
+
+.PHONY: test-planted
+test-planted: deps ## the simulator and the tests must find every bug in tests/planted; BUG=Name tries one
+	tests/planted/run --build-in $(CACHE)/planted $(BUG)
+
+FUZZ_SECONDS ?= 3600
+.PHONY: fuzz
+fuzz: ## the parsers under libFuzzer, side by side: FUZZ_SECONDS=n TARGETS="keys load"
+	@# Cargo does not see the coverage counters that the wrapper adds, so other builds must not share this directory.
+	cd tests/fuzz/libfuzzer && CARGO_TARGET_DIR=$(CACHE)/libfuzzer cargo build
+	tests/fuzz/libfuzzer/run $(CACHE)/libfuzzer/debug/flotilla-libfuzzer $(CACHE)/fuzz $(FUZZ_SECONDS) $(TARGETS)
+
+.PHONY: fuzz-services
+fuzz-services: deps ## generated messages: 10 million to a store in process, 100 000 each to a store and a scheduler over TCP
+	FLOTILLA_FUZZ_MESSAGES=10000000 $(CARGO_TEST) --test generated -- --nocapture in_process
+	FLOTILLA_FUZZ_MESSAGES=100000 $(CARGO_TEST) --test generated -- --nocapture on_the_wire
+
+CYCLES ?= 50
+.PHONY: crash
+crash: deps ## kill -9 among real processes and their clients, CYCLES=n times, while regions split, merge and move
+	FLOTILLA_CRASH_CYCLES=$(CYCLES) FLOTILLA_STORM_CYCLES=$(CYCLES) FLOTILLA_BANK_CYCLES=$(CYCLES) \
+		$(CARGO_TEST) --test processes -- crash:: storm:: bank::
+
+CUTS ?= 200
+.PHONY: power-cuts
+power-cuts: deps ## as root: the file systems of a cluster under load lose power, CUTS=n times
+	FLOTILLA_POWER_CUTS=$(CUTS) $(CARGO_TEST) --test processes -- --nocapture power_cuts
+
+.PHONY: etcd-long real-input juicefs-aged kubernetes-api cargo-install
+etcd-long: build ## the tests of etcd's API with longer histories, and 10 000 objects in Kubernetes
+	$(TEST_ENV) tests/clients/etcd/run --long
+real-input: build ## Debian's package index splits and spreads over five stores, beside published clients and a kill
+	cd tests/clients/rust && FLOTILLA_BIN=$(FLOTILLA) $(PEER_CARGO) test --test real_input -- --nocapture
+juicefs-aged: build ## JuiceFS creates files as fast after they were removed and collected: FILES=50000
+	$(TEST_ENV) tests/clients/juicefs/run --aged $(FILES)
+kubernetes-api: build ## as root: Kubernetes' API server and controllers accept the manifests
+	$(TEST_ENV) tests/packaging/run test_kubernetes_api
+cargo-install: ## as root, on a clean host: `cargo install --git` of the last commit, without RocksDB
+	CACHE=$(CACHE) tests/packaging/run test_cargo_install
+
+##@ Benchmarks
+
+.PHONY: bench bench-programs bench-raft idle
+bench: build ## beside etcd 3.7 and this machine's limits, interleaved in one run; prints ratios: OPTIONS="--cases put-stream"
+	CACHE=$(CACHE) tests/bench/with-etcd $(FLOTILLA) bench $(OPTIONS)
+bench-programs: build ## go-ycsb and JuiceFS beside etcd, about ten minutes: OPTIONS="--rows a,c --rounds 1"
+	@$(TEST_ENV) tests/bench/run $(OPTIONS)
+bench-raft: ## CPU per entry of the raft core, beside raft-rs in the same run
+	cd tests/interop/raft-rs && $(PEER_CARGO) bench --features criterion
+idle: build ## processor time and memory of an idle cluster with the status page open: REGIONS=n
+	FLOTILLA_BIN=$(FLOTILLA) python3 -B tests/monitoring/idle.py $(addprefix --regions ,$(REGIONS))
+
+# Other names of the targets above.
+.PHONY: bench-programs-test client-go-peer clients containers etcd examples juicefs mixed planted published-client second-types sim watching
+bench-programs-test: test-bench
+client-go-peer clients: go-and-java
+containers: test-packaging
+etcd: test-clients-etcd
+examples: test-clients-examples
+juicefs: test-clients-juicefs
+mixed: test-interop-raft-rs
+planted: test-planted
+published-client: test-clients-rust
+second-types: test-interop-protobuf
+sim: test-sim
+watching: test-monitoring

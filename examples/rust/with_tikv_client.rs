@@ -1,4 +1,4 @@
-//! In `tests/published-client`:
+//! In `tests/clients/rust`:
 //! `flotilla playground --ephemeral --exec 'cargo run --example with_tikv_client'`
 
 use tikv_client::{RawClient, TransactionClient};

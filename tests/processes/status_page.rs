@@ -1,4 +1,4 @@
-//! The findings that a scheduler serves for its status page. `tests/watching` has the page itself.
+//! The findings that a scheduler serves for its status page. `tests/monitoring` tests the page.
 
 #![cfg(feature = "rocksdb")]
 

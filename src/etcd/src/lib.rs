@@ -9,7 +9,7 @@
 //!
 //! `docs/internals/etcd-gateway.md` explains the design.
 //!
-//! Tests: `tests/sim/etcd`; with etcd itself and with Kubernetes in `tests/etcd`.
+//! Tests: `tests/sim/etcd`; with etcd itself and with Kubernetes in `tests/clients/etcd`.
 
 pub mod admin;
 pub mod api;

@@ -4,7 +4,7 @@
 //! handler of `/metrics` writes them into an [`Exposition`]. The name, kind and help text of a
 //! metric stand together, where it is declared or computed.
 //!
-//! Tests: in the modules; with Prometheus in `tests/watching`.
+//! Tests: in the modules; with Prometheus in `tests/monitoring`.
 
 mod exposition;
 mod histogram;

@@ -1,7 +1,7 @@
 //! The status page, whose files are compiled in, and its JSON routes. Every member serves the files
 //! and the findings; the status comes from the leader.
 //!
-//! Tests: `tests/server/pages.rs`; in a browser, `tests/watching` of the workspace.
+//! Tests: `tests/server/pages.rs`; in a browser, `tests/monitoring` of the workspace.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;

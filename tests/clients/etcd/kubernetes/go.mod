@@ -1,4 +1,4 @@
-module flotilla/tests/etcd/kubernetes
+module flotilla/tests/clients/etcd/kubernetes
 
 go 1.26.0
 

@@ -2,7 +2,7 @@
 
 pub mod txn;
 
-#[path = "../../support/playground.rs"]
+#[path = "../../../support/playground.rs"]
 mod playground;
 
 pub use playground::{Playground, Region, boundary, signal};

@@ -7,7 +7,7 @@ import subprocess
 
 from harness import CHECKOUT, Dialogue, clean_up, documented, eventually, require, run, temporary_directory
 
-BOOT = CHECKOUT / "tests/containers/boot"
+BOOT = CHECKOUT / "tests/packaging/boot"
 TOOLS = ["systemd", "man-db", "bash-completion", "zsh", "fish"]
 NAMESPACES = {"mnt": "--mount", "pid": "--pid", "net": "--net", "uts": "--uts", "ipc": "--ipc"}
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"

@@ -1,5 +1,5 @@
 // Package kubernetes pins the modules that the storage tests of Kubernetes' API server need.
-// tests/etcd/run compiles those tests in this module, and runs them against gateways.
+// tests/clients/etcd/run compiles those tests in this module, and runs them against gateways.
 package kubernetes
 
 import (

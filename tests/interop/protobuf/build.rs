@@ -6,7 +6,7 @@ use std::{env, fs};
 use heck::{ToSnakeCase, ToUpperCamelCase};
 use prost_types::DescriptorProto;
 
-const PROTO_DIR: &str = "../../proto/proto";
+const PROTO_DIR: &str = "../../../proto/proto";
 
 fn main() {
     println!("cargo:rerun-if-changed={PROTO_DIR}");

@@ -1,4 +1,4 @@
-// etcd's server has no source here: tests/programs/binaries.py builds the tool below.
+// etcd's server has no source here: tests/bench/binaries.py builds the tool below.
 module flotilla/etcd
 
 go 1.26.0
