@@ -5,6 +5,7 @@ mod golden;
 mod model;
 #[cfg(feature = "rocksdb")]
 mod power_cuts;
+mod published_names;
 #[cfg(feature = "rocksdb")]
 mod rocks;
 mod test_engine;

@@ -3,5 +3,6 @@
 mod group;
 mod invalid_messages;
 mod persistence;
+mod published_names;
 mod safety;
 mod scripts;
