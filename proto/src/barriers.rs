@@ -32,7 +32,7 @@ pub struct FollowerBarrier {
 impl FollowerBarrier {
     /// The barrier of a backup of the keys with this prefix.
     pub fn new(id: u64, timestamp: u64, key_prefix: &[u8]) -> FollowerBarrier {
-        FollowerBarrier { id, timestamp, hex_prefix: Some(hex(key_prefix)) }
+        FollowerBarrier { id, timestamp, hex_prefix: Some(hex_prefix(key_prefix)) }
     }
 
     /// The barrier of a backup whose last chain has ended at `timestamp`; zero if it has none yet.
@@ -62,7 +62,8 @@ impl FollowerBarrier {
     pub fn after_break(self, start: &[u8], end: &[u8]) -> FollowerBarrier {
         // Hex digits sort like their bytes. An end that was cut may still lie behind the prefix.
         let is_cut = end.len() > KEY_PREFIX_BYTES_MAX;
-        let (start, end) = (hex(start), hex(end));
+        let start = hex_prefix(start);
+        let end = hex_prefix(end);
         let overlaps = |prefix: &String| {
             let begins_before_end = end.is_empty() || *prefix < end || (is_cut && *prefix == end);
             begins_before_end && (start < *prefix || start.starts_with(prefix))
@@ -71,8 +72,8 @@ impl FollowerBarrier {
     }
 }
 
-fn hex(key: &[u8]) -> String {
-    key.iter().take(KEY_PREFIX_BYTES_MAX).map(|byte| format!("{byte:02x}")).collect()
+fn hex_prefix(key: &[u8]) -> String {
+    hex::encode(&key[..key.len().min(KEY_PREFIX_BYTES_MAX)])
 }
 
 #[cfg(test)]

@@ -167,7 +167,7 @@ impl Record {
 }
 
 fn error(key: &[u8], reason: impl ToString) -> RecordError {
-    let key = key.iter().map(|byte| format!("{byte:02x}")).collect();
+    let key = hex::encode(key);
     RecordError { key, reason: reason.to_string() }
 }
 

@@ -121,7 +121,7 @@ fn authority(dir: &Path) -> Result<Issuer<'static, KeyPair>, Failure> {
     }
     let key = key(&files.key_path)?;
     // Authorities of different clusters have different names.
-    let id: String = key.public_key_raw()[1..5].iter().map(|byte| format!("{byte:02x}")).collect();
+    let id = hex::encode(&key.public_key_raw()[1..5]);
     let mut params = params(&format!("Flotilla authority {id}"), Vec::new(), AUTHORITY_DAYS)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];

@@ -1,16 +1,6 @@
-//! Formats numbers, times and keys as PD's HTTP API does.
-
-use std::fmt::Write as _;
+//! Formats numbers and times as PD's HTTP API does.
 
 use chrono::{DateTime, SecondsFormat};
-
-pub(super) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::with_capacity(2 * bytes.len()), |mut text, byte| {
-        // Writing to a string does not fail.
-        let _ = write!(text, "{byte:02X}");
-        text
-    })
-}
 
 /// Size in MiB, rounded up.
 pub(super) fn mebibytes(bytes: u64) -> u64 {
@@ -77,10 +67,5 @@ mod tests {
         assert_eq!(time(1_795_183_445_006), "2026-11-20T14:04:05.006Z");
         assert_eq!(time(4_107_542_400_000), "2100-03-01T00:00:00.000Z");
         assert_eq!([7_500, 90_000, 93_787_500].map(duration), ["7.5s", "1m30s", "26h3m7.5s"]);
-    }
-
-    #[test]
-    fn keys_are_upper_case() {
-        assert_eq!(hex(b"\x00z\xff"), "007AFF");
     }
 }

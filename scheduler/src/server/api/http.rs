@@ -239,8 +239,8 @@ fn region(info: &RegionInfo) -> Value {
     };
     json!({
         "id": meta.id,
-        "start_key": format::hex(&meta.start_key),
-        "end_key": format::hex(&meta.end_key),
+        "start_key": hex::encode_upper(&meta.start_key),
+        "end_key": hex::encode_upper(&meta.end_key),
         "epoch": { "conf_ver": epoch.conf_ver, "version": epoch.version },
         "peers": meta.peers.iter().map(peer).collect::<Vec<_>>(),
         "leader": info.leader.as_ref().map_or_else(|| json!({}), peer),

@@ -3,11 +3,12 @@
 //! The estimates use only the size, the bounds and the numbers of entries of each file. They assume
 //! that an entry replaces or deletes an older one of average size.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use rocksdb::DB;
 
 use super::errors::classify;
-use super::range_set::successor;
 use crate::{Cf, KeyRange, Result};
 
 /// Data are compacted if one part in this many is garbage. This bounds both the space that garbage
@@ -80,7 +81,7 @@ impl Files {
     }
 
     /// The bounds of the files whose tombstones delete much of the data within these bounds.
-    pub(super) fn dense_in_tombstones(&self) -> Vec<(Bytes, Bytes)> {
+    pub(super) fn dense_in_tombstones(&self) -> Vec<Range<Bytes>> {
         let levels: Vec<&[File]> = self.0.chunk_by(|a, b| a.level == b.level).collect();
         let is_dense = |file: &&File| {
             let around: Vec<&File> =
@@ -102,7 +103,7 @@ impl Files {
     /// of the column family garbage. RocksDB keeps the upper levels at a ninth of the last one, but
     /// leaves level 0 and the next alone up to a fixed size. So this matters only for small
     /// databases.
-    pub(super) fn oversized_upper_levels(&self, deleted_bytes: u64) -> Option<Vec<(Bytes, Bytes)>> {
+    pub(super) fn oversized_upper_levels(&self, deleted_bytes: u64) -> Option<Vec<Range<Bytes>>> {
         let last_level = self.0.last()?.level.max(1);
         let (upper, last) = self.0.split_at(self.0.partition_point(|file| file.level < last_level));
         let replaced = size_of_entries(upper.iter().map(|file| file.entries).sum(), last);
@@ -112,8 +113,13 @@ impl Files {
     }
 }
 
-fn bounds(file: &File) -> (Bytes, Bytes) {
-    (file.start.clone(), file.end.clone())
+/// The first key after `key`.
+pub(super) fn successor(key: &[u8]) -> Bytes {
+    [key, &[0]].concat().into()
+}
+
+fn bounds(file: &File) -> Range<Bytes> {
+    file.start.clone()..file.end.clone()
 }
 
 fn bytes<'a>(files: impl IntoIterator<Item = &'a File>) -> u64 {

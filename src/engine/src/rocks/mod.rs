@@ -41,7 +41,6 @@ mod ingest;
 mod native_batch;
 mod open_databases;
 mod options;
-mod range_set;
 mod recovery;
 mod reports;
 mod snapshot;

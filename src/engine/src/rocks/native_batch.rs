@@ -11,11 +11,13 @@
 //! The ranges of [`Cf::Raft`] are not read: those of the log do not overlap, and the log writer
 //! must not wait for a read.
 
+use std::ops::Range;
+
 use bytes::Bytes;
+use rangemap::RangeSet;
 use rocksdb::ReadOptions;
 
 use super::open_databases::{Database, cf_handle};
-use super::range_set::RangeSet;
 use super::snapshot::{RocksIter, Scope};
 use crate::{Cf, Iter, KeyRange, Op, Result, WriteBatch};
 
@@ -32,23 +34,27 @@ type Tombstone = (Cf, Bytes, Bytes);
 
 /// Returns the batch, and the range tombstones in it.
 pub(super) fn convert(db: &Database, batch: &WriteBatch) -> (rocksdb::WriteBatch, Vec<Tombstone>) {
-    let mut ranges: [RangeSet; Cf::COUNT] = Default::default();
+    let mut ranges: [RangeSet<Bytes>; Cf::COUNT] = Default::default();
     // Positions of the operations that are left out, in descending order.
     let mut undone = Vec::new();
     for (position, op) in batch.ops().iter().enumerate().rev() {
         match op {
             Op::DeleteRange { cf, start, end } => {
-                ranges[cf.index()].insert(start.clone(), end.clone());
+                ranges[cf.index()].insert(start.clone()..end.clone());
             }
             Op::Put { cf, key, .. } | Op::Delete { cf, key } => {
-                undone.extend(ranges[cf.index()].contains(key).then_some(position));
+                let deleted = &ranges[cf.index()];
+                // A lookup clones the key, and most batches delete no range.
+                if !deleted.is_empty() && deleted.contains(key) {
+                    undone.push(position);
+                }
             }
         }
     }
     let mut native = rocksdb::WriteBatch::with_capacity_bytes(batch.size_bytes());
     let mut tombstones = Vec::new();
     for (cf, ranges) in Cf::ALL.into_iter().zip(ranges) {
-        let ranges = ranges.into_ranges();
+        let ranges = ranges.into_iter();
         tombstones.extend(ranges.filter_map(|range| delete_range(db, cf, range, &mut native)));
     }
     let families = Cf::ALL.map(|cf| cf_handle(db, cf));
@@ -68,7 +74,7 @@ pub(super) fn convert(db: &Database, batch: &WriteBatch) -> (rocksdb::WriteBatch
 fn delete_range(
     db: &Database,
     cf: Cf,
-    (start, end): (Bytes, Bytes),
+    Range { start, end }: Range<Bytes>,
     native: &mut rocksdb::WriteBatch,
 ) -> Option<Tombstone> {
     let family = cf_handle(db, cf);

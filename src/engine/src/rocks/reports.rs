@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
+use rangemap::RangeSet;
 use rocksdb::perf::{PerfContext, PerfMetric};
 
-use super::range_set::RangeSet;
 use crate::{Cf, KeyRange};
 
 /// A movement with more comparisons than this has passed deleted entries. A seek needs about 50 for
@@ -45,7 +45,7 @@ pub(super) struct Reports {
 struct State {
     slow_reads: [SlowReads; Cf::COUNT],
     /// The ranges that got a range tombstone.
-    deleted: [RangeSet; Cf::COUNT],
+    deleted: [RangeSet<Bytes>; Cf::COUNT],
     is_closed: bool,
 }
 
@@ -70,7 +70,7 @@ impl Reports {
     }
 
     pub(super) fn range_deleted(&self, cf: Cf, start: Bytes, end: Bytes) {
-        self.state.lock().deleted[cf.index()].insert(start, end);
+        self.state.lock().deleted[cf.index()].insert(start..end);
     }
 
     /// Records a movement over `passed` that has needed [`SLOW_MOVEMENT_COMPARISONS`] or more.
@@ -84,7 +84,7 @@ impl Reports {
         }
     }
 
-    pub(super) fn take_deleted(&self) -> [RangeSet; Cf::COUNT] {
+    pub(super) fn take_deleted(&self) -> [RangeSet<Bytes>; Cf::COUNT] {
         std::mem::take(&mut self.state.lock().deleted)
     }
 

@@ -13,8 +13,8 @@ use rocksdb::{DBRawIterator, ReadOptions};
 use self_cell::self_cell;
 
 use super::errors::classify;
+use super::files::successor;
 use super::open_databases::{Database, cf_handle};
-use super::range_set::successor;
 use super::reports::{SLOW_MOVEMENT_COMPARISONS, comparisons};
 use crate::{Cf, Iter, KeyRange, Result, Snapshot};
 

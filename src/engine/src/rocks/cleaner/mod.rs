@@ -35,19 +35,20 @@
 mod tests;
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use rocksdb::{Range, properties};
+use rangemap::RangeSet;
+use rocksdb::properties;
 
 use super::compact::{compact_part, int_property, wal_bytes};
 use super::errors::{classify, io_error};
 use super::files::{Files, GARBAGE_BYTES_MIN, TOMBSTONES_MIN};
 use super::open_databases::{Database, cf_handle};
 use super::options::{BOTTOMMOST_DELAY, DATA_FAMILIES};
-use super::range_set::RangeSet;
 use crate::{Cf, KeyRange, Result};
 
 /// How often the rate of writes is measured.
@@ -103,7 +104,7 @@ struct Cleaner {
     /// The range tombstones that the last round has seen, if the engine was busy then. Earlier ones
     /// need no record: RocksDB has flushed them, and compacts a file sooner the more data it
     /// deletes.
-    deleted_while_busy: [RangeSet; Cf::COUNT],
+    deleted_while_busy: [RangeSet<Bytes>; Cf::COUNT],
     /// Size of the deleted ranges that were too small for a compaction of their own.
     small_ranges_bytes: [u64; Cf::COUNT],
     /// What the last round has left to compact.
@@ -189,17 +190,17 @@ impl Cleaner {
         (self.last_round, self.is_changed) = (now, !is_quiet);
         let found = Files::list(&self.db)?.into_iter().zip(self.db.reports.take_deleted());
         for (cf, (files, mut deleted)) in Cf::ALL.into_iter().zip(found) {
-            let mut ranges = RangeSet::default();
-            ranges.extend(files.dense_in_tombstones());
+            let mut ranges = RangeSet::from_iter(files.dense_in_tombstones());
             let earlier = &mut self.deleted_while_busy[cf.index()];
             if is_quiet {
-                deleted.extend(std::mem::take(earlier).into_ranges());
+                deleted.extend(std::mem::take(earlier));
                 ranges.extend(self.replaced_data(cf, &files, deleted));
             } else {
                 *earlier = deleted;
             }
-            self.planned
-                .extend(ranges.into_ranges().map(|(start, end)| (cf, KeyRange::new(start, end))));
+            self.planned.extend(
+                ranges.into_iter().map(|Range { start, end }| (cf, KeyRange::new(start, end))),
+            );
         }
         Ok(())
     }
@@ -235,17 +236,23 @@ impl Cleaner {
     }
 
     /// The ranges in which range tombstones or newer values have made garbage.
-    fn replaced_data(&mut self, cf: Cf, files: &Files, deleted: RangeSet) -> Vec<(Bytes, Bytes)> {
+    fn replaced_data(
+        &mut self,
+        cf: Cf,
+        files: &Files,
+        deleted: RangeSet<Bytes>,
+    ) -> Vec<Range<Bytes>> {
         let small_bytes = &mut self.small_ranges_bytes[cf.index()];
-        let (mut due, mut small) = (Vec::new(), Vec::new());
-        for (start, end) in deleted.into_ranges() {
-            let range = [Range::new(&start, &end)];
+        let mut due = Vec::new();
+        let mut small = Vec::new();
+        for Range { start, end } in deleted {
+            let range = [rocksdb::Range::new(&start, &end)];
             let bytes = self.db.get_approximate_sizes_cf(cf_handle(&self.db, cf), &range)[0];
             if bytes >= GARBAGE_BYTES_MIN {
-                due.push((start, end));
+                due.push(start..end);
             } else {
                 *small_bytes += bytes;
-                small.push((start, end));
+                small.push(start..end);
             }
         }
         if let Some(upper) = files.oversized_upper_levels(*small_bytes) {
