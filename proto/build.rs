@@ -91,6 +91,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     generator
         .bytes(".")
         .btree_map(".")
+        .enum_attribute(".errorpb.Cause", "#[non_exhaustive]")
         // These fields are boxed because they are large and often absent, or moved through many
         // queues. Boxing the `region_error` of responses would save only 80 ns per get.
         .boxed(".raft_serverpb.RaftMessage.message")

@@ -68,6 +68,14 @@ pub enum Error {
     /// A range of keys is only partly known. The field is the first missing key.
     #[error("no region is known that holds the keys from {0} on")]
     RangeNotCovered(String),
+    /// The safe point has passed the timestamp of a barrier.
+    #[error(
+        "the barrier {barrier:?} comes too late: the safe point is at {safe_point} already; \
+         `flotilla gc set-life` keeps versions longer"
+    )]
+    BelowSafePoint { barrier: String, safe_point: u64 },
+    #[error("the request is for cluster {asked}, this is cluster {ours}")]
+    OtherCluster { asked: u64, ours: u64 },
     /// The request is valid but cannot be executed in the current state.
     #[error("{0}")]
     Refused(String),

@@ -52,7 +52,6 @@ pub use self::cluster::region_lookup::{AskedKeys, Library, RegionLookup};
 pub use self::cluster::store::StoreInfo;
 pub use self::error::Error;
 pub use self::ids::ID_WINDOW;
-pub use self::placement::WAITING_FOR_LIMITS;
 pub use self::record::{Change, FORMAT, Key, Record, RecordError};
 pub use self::recovery::{RecoveryPlan, plan_recovery};
 pub use self::settings::config::Config;

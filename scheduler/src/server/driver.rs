@@ -245,6 +245,10 @@ impl Driver {
         format!("no member leads the scheduler: this one hears {active} of {all} members")
     }
 
+    pub(super) fn is_stopped(&self) -> bool {
+        matches!(&*self.role.borrow(), Role::Stopped(_))
+    }
+
     /// Ends all streams and refuses all further requests. The first reason is kept.
     pub(super) fn stop(&self, reason: &str) {
         self.role.send_if_modified(|role| {
@@ -354,7 +358,7 @@ impl Driver {
         &self,
         step: impl FnOnce(&mut Scheduler, u64) -> R,
     ) -> Result<R, Refusal> {
-        if matches!(&*self.role.borrow(), Role::Stopped(_)) {
+        if self.is_stopped() {
             return Err(self.refusal());
         }
         let now_ms = self.now_ms();
@@ -393,7 +397,7 @@ impl Driver {
         loop {
             let changed = self.regions_changed.notified();
             let awaits = self.leadership.lock().core().is_some_and(Scheduler::awaits_stores);
-            if !awaits || matches!(&*self.role.borrow(), Role::Stopped(_)) {
+            if !awaits || self.is_stopped() {
                 return;
             }
             let _ = tokio::time::timeout(ROLE_INTERVAL, changed).await;
@@ -420,7 +424,7 @@ impl Driver {
         decide: impl FnOnce(&mut Scheduler, u64) -> Result<(Change, R), core::Error>,
     ) -> Result<R, Refusal> {
         let _order = self.change_order.lock().await;
-        if matches!(&*self.role.borrow(), Role::Stopped(_)) {
+        if self.is_stopped() {
             return Err(self.refusal());
         }
         let now_ms = self.now_ms();

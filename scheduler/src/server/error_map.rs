@@ -1,5 +1,6 @@
 //! Maps refusals to errors of the wire protocol; nothing else does.
 
+use proto::errorpb::Cause;
 use proto::pdpb;
 use tonic::Status;
 
@@ -11,27 +12,39 @@ pub(super) const NOT_LEADER: &str = "flotilla-not-leading";
 
 /// Maps a refusal to an error for the response header, or to a gRPC status (`Err`).
 pub(super) fn header_error(refusal: Refusal) -> Result<pdpb::Error, Status> {
-    let error = match refusal {
-        Refusal::Stopped(reason) => return Err(Status::unavailable(reason)),
-        Refusal::NotLeader => return Err(not_leader()),
-        Refusal::Core(error) => error,
-    };
-    let kind = match &error {
-        Error::Invalid { .. } => pdpb::ErrorType::InvalidValue,
-        Error::RegionUnknown(_) | Error::KeyUnknown(_) => pdpb::ErrorType::RegionNotFound,
-        Error::RangeNotCovered(_) => pdpb::ErrorType::RegionsNotContainAllKeyRange,
-        Error::StoreUnknown(_) => pdpb::ErrorType::EntryNotFound,
-        Error::StoreTombstone(_) => pdpb::ErrorType::StoreTombstone,
-        // The store registers again, which decides whether it may go on.
-        Error::AddressTaken { .. }
-        | Error::AddressLost(_)
-        | Error::StartUnknown(_)
-        | Error::StartedAgain { .. } => pdpb::ErrorType::DuplicatedEntry,
-        Error::DirectoryCopied(_) | Error::RegionStale { .. } | Error::Refused(_) => {
-            pdpb::ErrorType::Unknown
-        }
-    };
-    Ok(pd_error(kind, error))
+    match refusal {
+        Refusal::Stopped(reason) => Err(Status::unavailable(reason)),
+        Refusal::NotLeader => Err(not_leader()),
+        Refusal::Core(error) => Ok(error.into()),
+    }
+}
+
+impl From<Error> for pdpb::Error {
+    fn from(error: Error) -> pdpb::Error {
+        let kind = match &error {
+            Error::Invalid { .. } => pdpb::ErrorType::InvalidValue,
+            Error::RegionUnknown(_) | Error::KeyUnknown(_) => pdpb::ErrorType::RegionNotFound,
+            Error::RangeNotCovered(_) => pdpb::ErrorType::RegionsNotContainAllKeyRange,
+            Error::StoreUnknown(_) => pdpb::ErrorType::EntryNotFound,
+            Error::StoreTombstone(_) => pdpb::ErrorType::StoreTombstone,
+            // The store registers again, which decides whether it may go on.
+            Error::AddressTaken { .. }
+            | Error::AddressLost(_)
+            | Error::StartUnknown(_)
+            | Error::StartedAgain { .. } => pdpb::ErrorType::DuplicatedEntry,
+            Error::DirectoryCopied(_)
+            | Error::RegionStale { .. }
+            | Error::BelowSafePoint { .. }
+            | Error::OtherCluster { .. }
+            | Error::Refused(_) => pdpb::ErrorType::Unknown,
+        };
+        let cause = match &error {
+            Error::BelowSafePoint { .. } => Cause::BelowSafePoint,
+            Error::OtherCluster { .. } => Cause::OtherCluster,
+            _ => Cause::Other,
+        };
+        pdpb::Error { cause: cause.into(), ..pd_error(kind, error) }
+    }
 }
 
 /// Maps a refusal to a status, for streams whose clients ignore response headers.
@@ -54,5 +67,24 @@ pub(super) fn not_leader() -> Status {
 }
 
 pub(super) fn pd_error(kind: pdpb::ErrorType, message: impl ToString) -> pdpb::Error {
-    pdpb::Error { r#type: kind as i32, message: message.to_string() }
+    pdpb::Error { r#type: kind as i32, message: message.to_string(), cause: Cause::Other.into() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_has_a_code_and_the_words_that_earlier_clients_look_for() {
+        let cases = [
+            (Error::BelowSafePoint { barrier: "b".into(), safe_point: 9 }, Cause::BelowSafePoint),
+            (Error::OtherCluster { asked: 1, ours: 2 }, Cause::OtherCluster),
+            (Error::Refused("no".into()), Cause::Other),
+        ];
+        for (error, cause) in cases {
+            let sent = pdpb::Error::from(error);
+            assert_eq!(sent.cause(), cause);
+            assert_eq!(Cause::of(&pdpb::Error { cause: 0, ..sent }), cause);
+        }
+    }
 }

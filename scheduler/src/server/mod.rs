@@ -80,8 +80,6 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Concurrent streams on one connection: a member forwards all calls of a caller over one.
 const STREAMS_PER_CONNECTION_MAX: u32 = 8192;
-/// Reason given to open streams on a regular shutdown.
-const SHUTDOWN: &str = "the scheduler is shutting down";
 /// Interval of the pings that detect dead clients.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -207,10 +205,15 @@ async fn supervise(
 ) -> Result<(), Error> {
     tokio::pin!(serving);
     // The first reason for stopping is reported; the end of the server may be only its consequence.
-    let (mut ended, mut error) = (None, None);
+    let mut ended = None;
+    let mut error = None;
+    let mut is_requested = false;
     tokio::select! {
         end = &mut serving => ended = Some(end),
-        () = transfer_on_shutdown(driver, shutdown) => driver.stop(SHUTDOWN),
+        () = transfer_on_shutdown(driver, shutdown) => {
+            is_requested = !driver.is_stopped();
+            driver.stop("the scheduler is shutting down");
+        }
         reason = failed => driver.stop(&reason),
         followed = driver.track_role() => if let Err(why) = followed {
             driver.stop(&why.to_string());
@@ -227,9 +230,9 @@ async fn supervise(
     health.set_service_status("", tonic_health::ServingStatus::NotServing).await;
     health.set_not_serving::<PdServer<Service>>().await;
     let reason = driver.stopped().await;
-    match reason.as_str() {
-        SHUTDOWN => info!(logger, "scheduler stops"),
-        reason => warn!(logger, "scheduler stops by itself"; "reason" => reason),
+    match is_requested {
+        true => info!(logger, "scheduler stops"),
+        false => warn!(logger, "scheduler stops by itself"; "reason" => &reason),
     }
     let ended = match ended {
         Some(ended) => ended,
@@ -238,10 +241,10 @@ async fn supervise(
             Ok(())
         }),
     };
-    match (reason.as_str(), error) {
-        (SHUTDOWN, _) => Ok(ended?),
-        (_, Some(error)) => Err(error),
-        (_, None) => ended.map_err(Error::from).and(Err(Error::Stopped(reason))),
+    match error {
+        _ if is_requested => Ok(ended?),
+        Some(error) => Err(error),
+        None => ended.map_err(Error::from).and(Err(Error::Stopped(reason))),
     }
 }
 

@@ -6,10 +6,10 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
+use admin::Admin;
 use bytes::Bytes;
 use client::{Client, Error, Security, Settings, Transaction, WriteMode};
 
-use crate::admin::Admin;
 use crate::failure::Failure;
 use crate::interrupt::Stdin;
 use crate::options::GlobalOptions;
@@ -102,7 +102,7 @@ impl Context {
         let security = endpoints::security(&self.options)?;
         let admin = match Admin::connect(&endpoints, self.options.timeout, &security).await {
             Ok(admin) => admin,
-            Err(failure) => return Err(self.with_advice(failure, &security).await),
+            Err(error) => return Err(self.with_advice(error.into(), &security).await),
         };
         self.admin = Some(admin.clone());
         Ok(admin)

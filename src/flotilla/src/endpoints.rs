@@ -1,8 +1,8 @@
 //! Finds the scheduler addresses to connect to, and explains why none can be reached.
 
+use admin::is_store;
 use security::{Security, SecurityConfig};
 
-use crate::admin::is_store;
 use crate::failure::Failure;
 use crate::options::GlobalOptions;
 use crate::{certificates, playground_registry};

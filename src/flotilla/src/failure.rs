@@ -17,6 +17,7 @@
 use std::io;
 use std::path::Path;
 
+pub(crate) use admin::text::key_argument;
 use bytes::Bytes;
 use client::{Class, Conflict, Error};
 use input::settings::SettingsError;
@@ -137,6 +138,19 @@ impl Failure {
     }
 }
 
+impl From<admin::Error> for Failure {
+    fn from(error: admin::Error) -> Failure {
+        match error {
+            admin::Error::Client(error) => Failure::Client(error),
+            admin::Error::NotFound(what) => Failure::NotFound(what),
+            admin::Error::Unhealthy(problem) => Failure::Unhealthy(problem),
+            admin::Error::BelowSafePoint(reason)
+            | admin::Error::OtherCluster(reason)
+            | admin::Error::PermissionDenied(reason) => Failure::refused(reason),
+        }
+    }
+}
+
 impl From<SettingsError> for Failure {
     fn from(error: SettingsError) -> Failure {
         match error {
@@ -183,19 +197,6 @@ pub(crate) fn explain(error: &Error) -> String {
         }
         other => other.to_string(),
     }
-}
-
-/// A key as one word that means the same in the system's shell and in that of `flotilla`.
-pub(crate) fn key_argument(key: &[u8]) -> String {
-    let escape = |(at, byte): (usize, &u8)| {
-        let is_plain = byte.is_ascii_alphanumeric() || b"_.,:/".contains(byte);
-        match is_plain || (*byte == b'-' && at > 0) {
-            true => char::from(*byte).to_string(),
-            false => format!("\\x{byte:02x}"),
-        }
-    };
-    let word: String = key.iter().enumerate().map(escape).collect();
-    if word.contains('\\') { format!("\"{word}\"") } else { word }
 }
 
 fn write_conflict(conflict: &Conflict) -> String {
@@ -248,6 +249,23 @@ mod tests {
         assert_eq!(Failure::Unhealthy(String::new()).code(), 7);
         let closed = io::Error::from(io::ErrorKind::BrokenPipe);
         assert_eq!(Failure::io("stdout")(closed).code(), 0);
+    }
+
+    #[test]
+    fn errors_of_administration_keep_their_messages_and_have_exit_codes() {
+        let cases = [
+            (admin::Error::refused("no"), 1),
+            (admin::Error::BelowSafePoint("no".into()), 1),
+            (admin::Error::OtherCluster("no".into()), 1),
+            (admin::Error::PermissionDenied("no".into()), 1),
+            (admin::Error::NotFound("no".into()), 3),
+            (admin::Error::Unhealthy("no".into()), 7),
+        ];
+        for (error, code) in cases {
+            let failure = Failure::from(error.clone());
+            assert_eq!(failure.to_string(), error.to_string());
+            assert_eq!(failure.code(), code);
+        }
     }
 
     const STARTED: u64 = 1_797_537_798_123 << 18;

@@ -4,10 +4,9 @@
 //! goes to stdout, everything else to stderr.
 //!
 //! Layers, from the bottom: [`parse`], [`escape`], [`dirs`] and [`options`]; [`failure`],
-//! [`interrupt`] and [`output`]; [`admin`] and [`endpoints`]; [`context`] with what verbs share;
+//! [`interrupt`] and [`output`]; [`endpoints`]; [`context`] with what verbs share;
 //! [`load`]; [`verbs`], [`servers`], [`playground`]; [`shell`]; [`cli`].
 
-mod admin;
 #[cfg(feature = "rocksdb")]
 mod benchmark;
 mod certificates;

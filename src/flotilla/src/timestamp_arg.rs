@@ -11,7 +11,9 @@
 
 use std::time::Duration;
 
-use chrono::{DateTime, SecondsFormat, Utc};
+pub(crate) use admin::text::{age_ms, time as show};
+use admin::{Clock, SystemClock};
+use chrono::DateTime;
 use client::core::txn::{LOGICAL_BITS, physical_ms};
 
 /// 2000-01-01. A timestamp below it is taken for an error, such as a Unix time in seconds: no
@@ -80,23 +82,9 @@ impl TimestampArg {
     }
 }
 
-/// Milliseconds from a timestamp to a later one.
-pub(crate) fn age_ms(timestamp: u64, now: u64) -> u64 {
-    physical_ms(now).saturating_sub(physical_ms(timestamp))
-}
-
 /// Unix time by the clock of this machine.
 pub(crate) fn clock_ms() -> u64 {
-    std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
-}
-
-/// The time of a timestamp in UTC, with milliseconds.
-pub(crate) fn show(timestamp: u64) -> String {
-    let ms = i64::try_from(physical_ms(timestamp)).unwrap_or(i64::MAX);
-    match DateTime::<Utc>::from_timestamp_millis(ms) {
-        Some(time) => time.to_rfc3339_opts(SecondsFormat::Millis, true),
-        None => format!("{ms} ms after 1970"),
-    }
+    SystemClock.wall_ms()
 }
 
 /// The time `ms` milliseconds after a timestamp.

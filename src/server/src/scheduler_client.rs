@@ -417,6 +417,7 @@ mod tests {
         let error = proto::pdpb::Error {
             r#type: ErrorType::EntryNotFound.into(),
             message: "store 5 is not registered".to_owned(),
+            ..Default::default()
         };
         let error = scheduler_error(CallError::Refused(error));
         assert!(matches!(error, SchedulerError::NotRegistered(_)));

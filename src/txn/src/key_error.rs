@@ -44,6 +44,9 @@ pub enum KeyError {
     Retryable(String),
     /// The transaction cannot continue.
     Abort(String),
+    /// Garbage collection may have removed versions that the request needs. Clients get it as
+    /// `abort`.
+    BelowSafePoint(String),
     /// The stored data of the key are corrupt. Clients get it as `abort`; the store raises an
     /// alarm.
     Corrupt(String),

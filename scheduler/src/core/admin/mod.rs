@@ -6,6 +6,7 @@
 mod operators;
 mod stores;
 
+use proto::errorpb::Cause;
 use proto::flotillapb::balance_request::Action;
 use proto::flotillapb::pauses::Pause;
 use proto::flotillapb::{
@@ -239,12 +240,20 @@ impl Scheduler {
             if self.schedule.operators.of_region(region).is_some() {
                 return None;
             }
-            let reason = match view.needed_repair(info) {
-                Err(blocked) => blocked.to_string(),
-                Ok(Some(_)) if full => Blocked::Limits.to_string(),
+            let blocked = match view.needed_repair(info) {
+                Err(blocked) => blocked,
+                Ok(Some(_)) if full => Blocked::Limits,
                 Ok(_) => return None,
             };
-            Some(DrainBlocker { region_id: region.get(), reason })
+            let cause = match blocked {
+                Blocked::Limits => Cause::WaitingForLimits,
+                Blocked::Reason(_) => Cause::Other,
+            };
+            Some(DrainBlocker {
+                region_id: region.get(),
+                reason: blocked.to_string(),
+                cause: cause.into(),
+            })
         };
         regions.filter_map(blocked).take(BLOCKERS).collect()
     }

@@ -286,11 +286,7 @@ impl Scheduler {
     }
 
     fn too_late(&self, barrier: &str) -> Error {
-        let safe_point = self.safe_point;
-        Error::Refused(format!(
-            "the barrier {barrier:?} comes too late: the safe point is at {safe_point} already; \
-             `flotilla gc set-life` keeps versions longer"
-        ))
+        Error::BelowSafePoint { barrier: barrier.to_owned(), safe_point: self.safe_point }
     }
 
     /// The state after `change` is applied.

@@ -22,8 +22,6 @@ const ANSWER_TIMEOUT_MS: u64 = 15_000;
 /// minute.
 const REPORT_TIMEOUT_MS: u64 = 150_000;
 
-const MERGE_ROLLED_BACK: &str = "the stores gave the merge up";
-
 /// Determines an operator's limit and its priority: a later kind replaces an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum OperatorKind {
@@ -87,6 +85,8 @@ pub(super) struct Operator {
     /// frozen.
     merge_sent_version: Option<u64>,
     frozen_version: Option<u64>,
+    /// Whether the operator has ended because the stores rolled its merge back.
+    is_rolled_back: bool,
 }
 
 /// The result of advancing an operator.
@@ -124,6 +124,7 @@ impl Operator {
             unanswered_ms: None,
             merge_sent_version: None,
             frozen_version: None,
+            is_rolled_back: false,
         }
     }
 
@@ -139,7 +140,7 @@ impl Operator {
     /// Whether the stores did not carry the operator out. Other operators end because the cluster
     /// changed.
     pub(super) fn has_failed(&self) -> bool {
-        self.state == OperatorState::TimedOut || self.reason == MERGE_ROLLED_BACK
+        self.state == OperatorState::TimedOut || self.is_rolled_back
     }
 
     fn step(&self) -> Option<&Step> {
@@ -172,7 +173,9 @@ impl Operator {
         }
         let merging = matches!(self.step(), Some(Step::MergeRegion { .. }));
         if merging && self.was_merge_rolled_back(info.epoch().version) {
-            return Progress::Ended(OperatorState::Cancelled, MERGE_ROLLED_BACK.to_owned());
+            self.is_rolled_back = true;
+            let reason = "the stores gave the merge up".to_owned();
+            return Progress::Ended(OperatorState::Cancelled, reason);
         }
         let Some(step) = self.step() else {
             return Progress::Ended(OperatorState::Finished, String::new());

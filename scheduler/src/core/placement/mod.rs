@@ -38,9 +38,6 @@ use super::settings::Settings;
 /// Replicas of each region unless `max_replicas` is set.
 const REPLICAS: usize = 3;
 
-/// The reason of a repair that is possible, and waits until other operators have ended.
-pub const WAITING_FOR_LIMITS: &str = "waiting for limits";
-
 /// Orders candidates by better isolation, then being below the operator limit, then lower share of
 /// the capacity, then lower id.
 type Rank = (u128, bool, Reverse<i128>, Reverse<StoreId>);
@@ -59,7 +56,8 @@ pub(super) enum Need {
 /// Why a repair is not possible now.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Blocked {
-    #[error("{WAITING_FOR_LIMITS}")]
+    /// The repair waits until other operators have ended.
+    #[error("waiting for limits")]
     Limits,
     #[error("{0}")]
     Reason(String),

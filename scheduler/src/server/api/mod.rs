@@ -16,13 +16,13 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Instant;
 
-use proto::pdpb::{self, ErrorType};
+use proto::pdpb;
 use slog::{Logger, debug};
 use tonic::{Response, Status};
 
 use self::member_changes::MemberChanges;
 use super::driver::{Driver, Refusal};
-use super::error_map::{header_error, pd_error};
+use super::error_map::header_error;
 use crate::core::{self, Change, Scheduler};
 
 /// Implements the gRPC services.
@@ -106,8 +106,7 @@ fn check_cluster_id(ours: u64, header: Option<&pdpb::RequestHeader>) -> Result<u
     if asked == ours {
         return Ok(ours);
     }
-    let message = format!("the request is for cluster {asked}, this is cluster {ours}");
-    Err(pd_error(ErrorType::Unknown, message))
+    Err(core::Error::OtherCluster { asked, ours }.into())
 }
 
 /// An error for the response header, or one for the gRPC status.

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use proto::errorpb;
+use proto::errorpb::{self, Cause};
 use proto::metapb::{Peer, Region};
 
 #[doc(hidden)]
@@ -56,6 +56,7 @@ pub struct Classification {
 /// the proposal, or during apply with the same result on every peer, so the write was not applied.
 #[expect(clippy::too_many_lines, reason = "one exhaustive table")]
 pub fn classify(error: errorpb::Error) -> Classification {
+    let cause = Cause::of(&error);
     // No `..` here, so that a new field breaks the build.
     let errorpb::Error {
         message,
@@ -140,16 +141,12 @@ pub fn classify(error: errorpb::Error) -> Classification {
     {
         return classified(Action::Refresh, "the region has moved");
     }
-    if message.contains(REPLY_TOO_LARGE) {
+    if cause == Cause::ReplyTooLarge {
         return classified(Action::Fail, "the response is too large");
     }
     let unknown = classified(Action::Refresh, "unknown region error");
     Classification { effect: Effect::Ambiguous, ..unknown }
 }
-
-/// The protocol has no variant for a response that would exceed the size limit. A store puts this
-/// text into the message of a region error (raw reads) or into `abort` (transactions).
-pub(super) const REPLY_TOO_LARGE: &str = "REPLY_BYTES_MAX";
 
 /// Longest backoff that a busy store can request.
 const BUSY_WAIT_MS_MAX: u64 = 1_000;

@@ -1,7 +1,8 @@
 //! The client of the scheduler, for this library, for stores and for the command line. It learns
 //! the members, finds their leader, reconnects and checks the cluster id.
 //!
-//! A member that is not the leader forwards a request or refuses it. Callers choose how to retry:
+//! A member that is not the leader forwards a request or answers `UNAVAILABLE`. An error in the
+//! header of a response is final. Callers choose how to retry:
 //!
 //! | call | attempts | used by |
 //! |---|---|---|
@@ -34,8 +35,6 @@ use self::endpoints::Endpoints;
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(150);
 const HEDGE_INTERVAL: Duration = Duration::from_millis(250);
-/// This text appears in the refusal of a member that neither leads nor forwards the request.
-const NOT_LEADER: &str = "not the leader";
 
 /// The members of one scheduler.
 #[derive(Debug)]
@@ -153,7 +152,7 @@ impl Scheduler {
         rpc: impl Fn(Channel) -> F,
     ) -> Result<R, CallError> {
         let is_final = |error: &CallError| match error {
-            CallError::Refused(error) => !error.message.contains(NOT_LEADER),
+            CallError::Refused(_) => true,
             error => {
                 has_code(error, &[Code::InvalidArgument, Code::NotFound, Code::PermissionDenied])
             }

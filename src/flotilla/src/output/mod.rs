@@ -7,6 +7,7 @@ use std::cell::RefCell;
 use std::io::{self, BufWriter, IsTerminal, Write};
 use std::rc::Rc;
 
+pub(crate) use admin::text::counted;
 use bytes::Bytes;
 pub(crate) use input::records::json::insert_bytes;
 use serde_json::{Map, Value};
@@ -22,11 +23,6 @@ const BLOCK_ROWS: usize = 500;
 pub(crate) fn note(text: &str) {
     // If stderr is closed, nobody can read the message.
     let _ = writeln!(io::stderr().lock(), "{text}");
-}
-
-/// A number with its noun: `1 region`, `2 regions`.
-pub(crate) fn counted(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// Which columns of key-value pairs are printed.

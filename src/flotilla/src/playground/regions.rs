@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use admin::{Admin, setting};
 use bytes::Bytes;
 use proto::codec::boundary_at_or_below;
 use proto::flotillapb::ListRegionsRequest;
@@ -12,7 +13,6 @@ use proto::flotillapb::add_operator_request::{Split, Wish as OperatorRequest};
 use proto::metapb::Region;
 use security::Security;
 
-use crate::admin::{Admin, setting};
 use crate::failure::Failure;
 use crate::load::generated_key;
 use crate::output::note;
@@ -32,7 +32,8 @@ pub(super) async fn lower_merge_size(
     max_bytes: u64,
 ) -> Result<(), Failure> {
     let admin = Admin::connect(endpoints, TIMEOUT, security).await?;
-    admin.config(vec![setting("merge_max_bytes", max_bytes / MERGE_SIZE_DIVISOR)]).await.map(drop)
+    admin.config(vec![setting("merge_max_bytes", max_bytes / MERGE_SIZE_DIVISOR)]).await?;
+    Ok(())
 }
 
 /// Splits the range of generated keys evenly into `count` regions. Existing boundaries are kept.
@@ -82,7 +83,10 @@ async fn split_step(admin: &Admin, boundaries: &[Bytes]) -> Result<bool, Failure
     match admin.add_operator(split).await {
         // A refusal is temporary: the region has an operator already, or has just been split. The
         // caller tries again.
-        Ok(_) | Err(Failure::Client(client::Error::Refused(_)) | Failure::NotFound(_)) => Ok(false),
-        Err(failure) => Err(failure),
+        Ok(_)
+        | Err(admin::Error::Client(client::Error::Refused(_)) | admin::Error::NotFound(_)) => {
+            Ok(false)
+        }
+        Err(error) => Err(error.into()),
     }
 }

@@ -6,9 +6,9 @@
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
+use admin::Admin;
 use client::Client;
 
-use crate::admin::Admin;
 use crate::context::settings;
 use crate::endpoints;
 use crate::failure::Failure;

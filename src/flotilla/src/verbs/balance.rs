@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
+use admin::Operations;
 use clap::builder::NonEmptyStringValueParser;
 use proto::flotillapb::balance_request::Action;
 use proto::flotillapb::{BalanceRequest, Balancer};
 use serde_json::json;
 
 use super::format;
-use crate::admin::Operations;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::Record;

@@ -1,10 +1,10 @@
 //! `config get`, `config set`: settings of the running cluster, which the scheduler stores. (The
 //! settings of a single process are in its configuration file, environment and flags.)
 
+use admin::setting;
 use proto::flotillapb::ConfigItem;
 use serde_json::json;
 
-use crate::admin::setting;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::Record;

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use admin::{connect_lazily, describe};
 use futures::future::join_all;
 use indicatif::ProgressBar;
 use proto::flotillapb::compaction_client::CompactionClient;
@@ -14,7 +15,6 @@ use tonic::{Code, Status};
 
 use super::format;
 use super::scan::Range;
-use crate::admin::{connect_lazily, describe};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::Record;

@@ -6,9 +6,8 @@
 //! Scripts compare names and states, such as `asleep` for a hibernated region, so these stay as
 //! they are. Sentences that explain something may be improved.
 
-use chrono::{DateTime, SecondsFormat};
-use indicatif::{BinaryBytes, HumanCount};
-use proto::flotillapb::{Damage, Operator, OperatorState, StoreLife};
+pub(super) use admin::text::{count, damage, duration, line, size, time_ago, unix_time as time};
+use proto::flotillapb::{Operator, OperatorState, StoreLife};
 use proto::metapb::{Peer, PeerRole, Region, StoreLabel};
 use scheduler::overview::Event;
 use serde_json::{Value, json};
@@ -19,51 +18,6 @@ use crate::output::Record;
 /// A bound of a region; "-" if the region has none on that side.
 pub(super) fn bound(key: &[u8]) -> String {
     if key.is_empty() { "-".to_owned() } else { show(key) }
-}
-
-pub(super) fn size(bytes: u64) -> String {
-    BinaryBytes(bytes).to_string()
-}
-
-/// A count with thousands separators.
-pub(super) fn count(count: u64) -> String {
-    HumanCount(count).to_string()
-}
-
-/// A duration in the largest fitting unit.
-pub(super) fn duration(ms: u64) -> String {
-    match ms {
-        0..1_000 => format!("{ms} ms"),
-        1_000..120_000 => format!("{}.{} s", ms / 1_000, ms % 1_000 / 100),
-        120_000..7_200_000 => format!("{} min", ms / 60_000),
-        _ => format!("{} h", ms / 3_600_000),
-    }
-}
-
-/// A moment, given as Unix time in milliseconds, in UTC.
-pub(super) fn time(unix_ms: u64) -> String {
-    let time = i64::try_from(unix_ms).ok().and_then(DateTime::from_timestamp_millis);
-    time.map_or("-".to_owned(), |time| time.to_rfc3339_opts(SecondsFormat::Secs, true))
-}
-
-/// A moment, and how long before `now_ms` it was.
-pub(super) fn time_ago(unix_ms: u64, now_ms: u64) -> String {
-    format!("{} ({} ago)", time(unix_ms), duration(now_ms.saturating_sub(unix_ms)))
-}
-
-/// Text from a server, safe for one line of a terminal.
-pub(super) fn line(text: &str) -> String {
-    text.replace(char::is_control, " ")
-}
-
-/// Since when and why a peer serves no requests.
-pub(super) fn damage(damage: &Damage) -> String {
-    let Damage { index, hash, majority_hash, since_ms } = damage;
-    let since = time(*since_ms);
-    format!(
-        "wrong data since {since}: hash {hash:016x} at log index {index}, where the majority has \
-         {majority_hash:016x}; it serves nothing and is being replaced"
-    )
 }
 
 /// The store id of a peer, with a suffix unless it is a voter: `4l` a learner, `4+` and `4-` a
@@ -167,12 +121,6 @@ mod tests {
         assert_eq!(peer(&shown), "4");
         shown.set_role(PeerRole::Learner);
         assert_eq!(peer(&shown), "4l");
-    }
-
-    #[test]
-    fn durations_use_the_largest_fitting_unit() {
-        let shown = [20, 1_500, 60_000, 600_000, 36_000_000].map(duration);
-        assert_eq!(shown, ["20 ms", "1.5 s", "60.0 s", "10 min", "10 h"]);
     }
 
     #[test]

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use admin::setting;
 use client::ClusterStatus;
 use client::core::txn::{LOGICAL_BITS, physical_ms};
 use proto::barriers::COLLECTOR;
@@ -16,7 +17,6 @@ use proto::flotillapb::{GcResponse, RaftRole};
 use serde_json::json;
 
 use super::{format, wait};
-use crate::admin::setting;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Record, note};
@@ -86,7 +86,7 @@ pub(crate) async fn run(context: &mut Context, verb: Verb) -> Result<(), Failure
 
 /// Asks the scheduler for the state of garbage collection, and for a change if there is one.
 async fn request(context: &mut Context, change: Option<Change>) -> Result<GcResponse, Failure> {
-    context.admin().await?.gc(change).await
+    Ok(context.admin().await?.gc(change).await?)
 }
 
 async fn status(context: &mut Context) -> Result<(), Failure> {

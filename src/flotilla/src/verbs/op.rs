@@ -1,10 +1,10 @@
 //! `op ls`, `op cancel`, `op history`: the scheduler's operators, each a plan that changes one
 //! region in steps.
 
+use admin::Operations;
 use proto::flotillapb::CancelOperatorRequest;
 
 use super::format;
-use crate::admin::Operations;
 use crate::context::Context;
 use crate::failure::Failure;
 

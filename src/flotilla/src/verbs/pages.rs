@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use admin::{Admin, RESPONSE_BYTES_MAX, connect_lazily, describe};
 use proto::flotillapb::diagnostics_client::DiagnosticsClient;
 use proto::flotillapb::{StoreStatusRequest, StoreStatusResponse};
 use scheduler::overview::{self, Overview};
 use security::Security;
 
-use crate::admin::{Admin, RESPONSE_BYTES_MAX, connect_lazily, describe};
 use crate::failure::Failure;
 
 /// A store that takes longer is shown as not responding.

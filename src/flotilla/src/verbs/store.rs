@@ -1,12 +1,12 @@
 //! `store ls|status|safe-to-stop|drain|remove|replace|label`: lists and changes stores.
 
+use admin::{Admin, Operations};
 use proto::flotillapb::change_store_request::Change;
 use proto::flotillapb::{ChangeStoreRequest, StoreLife, StoreView, change_store_request as change};
 use proto::metapb::StoreLabel;
 use serde_json::{Value, json};
 
 use super::{format, safe_to_stop, wait};
-use crate::admin::{Admin, Operations};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Record, note};
@@ -378,7 +378,7 @@ mod tests {
             life: StoreLife::Draining as i32,
             drain_peers_total: 9,
             drain_peers_left: 2,
-            blockers: vec![DrainBlocker { region_id: 7, reason }],
+            blockers: vec![DrainBlocker { region_id: 7, reason, ..Default::default() }],
             ..StoreView::default()
         };
         let shown = record(&view);

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use admin::{Admin, Operations};
 use client::{Client, ClusterStatus, StoreRow};
 use proto::flotillapb::{ListStoresRequest, Operator, RegionStatus, RegionView, StoreView};
 
 use super::format;
 use super::region::silent_peers::{describe, lost_entries, silent_peers};
-use crate::admin::{Admin, Operations};
 use crate::failure::Failure;
 
 /// The cluster as the scheduler knows it.

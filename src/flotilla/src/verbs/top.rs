@@ -6,13 +6,14 @@ use std::cmp::Reverse;
 use std::io::{IsTerminal, Write};
 use std::time::Duration;
 
+use admin::Admin;
+use futures::TryFutureExt;
 use proto::flotillapb::RegionView;
 use scheduler::overview::{Overview, Rate, Store};
 use serde_json::{Value, json};
 
 use super::region::{bounds, list};
 use super::{format, pages};
-use crate::admin::Admin;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::options::OutputFormat;
@@ -79,8 +80,10 @@ struct Frame {
 
 impl Frame {
     async fn request(admin: &Admin, limit: usize) -> Result<Frame, Failure> {
-        let (mut overview, mut regions) =
-            tokio::try_join!(pages::overview(admin, None), admin.regions(Default::default()))?;
+        let (mut overview, mut regions) = tokio::try_join!(
+            pages::overview(admin, None),
+            admin.regions(Default::default()).err_into()
+        )?;
         overview.events.truncate(EVENTS_SHOWN);
         regions.sort_by_key(|view| {
             Reverse((

@@ -7,11 +7,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use admin::Admin;
 use client::Error;
 use proto::flotillapb::{Operator, OperatorState};
 
 use super::format;
-use crate::admin::Admin;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::note;

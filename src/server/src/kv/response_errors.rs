@@ -7,7 +7,7 @@
 //! A request that the store cannot process now must be retried after a pause. Which region error
 //! has this effect depends on the client ([`retry_later`]).
 
-use proto::errorpb;
+use proto::errorpb::{self, Cause};
 use proto::flotillapb::{WriteResult, write_result};
 use proto::kvrpcpb::{KeyError, KvPair};
 use raftstore::RegionError;
@@ -62,7 +62,12 @@ impl InvalidRequest {
 
     /// Clients take `abort` as final.
     pub(super) fn abort_error(&self) -> KeyError {
-        KeyError { abort: self.to_string(), ..KeyError::default() }
+        let cause = match self {
+            InvalidRequest::ReplyTooLarge { .. } => Cause::ReplyTooLarge,
+            InvalidRequest::PermissionDenied { .. } => Cause::PermissionDenied,
+            _ => Cause::Other,
+        };
+        KeyError { abort: self.to_string(), abort_cause: cause.into(), ..KeyError::default() }
     }
 
     pub(super) fn error_pair(&self) -> KvPair {
@@ -110,6 +115,19 @@ mod tests {
         let response =
             RawChecksumResponse::from_invalid_request(InvalidRequest::Missing { field: "f" });
         assert_eq!(response.region_error.map(|error| error.message), Some(response.error));
+    }
+
+    #[test]
+    fn an_abort_has_the_code_of_its_cause() {
+        let cases = [
+            (InvalidRequest::reply_too_large("KvScan"), Cause::ReplyTooLarge),
+            (InvalidRequest::batch_too_large("KvBatchGet", 1), Cause::ReplyTooLarge),
+            (InvalidRequest::PermissionDenied { reason: "no".into() }, Cause::PermissionDenied),
+            (InvalidRequest::UnknownCf { name: "safe point".into() }, Cause::Other),
+        ];
+        for (invalid, cause) in cases {
+            assert_eq!(invalid.abort_error().abort_cause(), cause);
+        }
     }
 
     #[test]

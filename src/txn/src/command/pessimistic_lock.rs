@@ -286,7 +286,7 @@ pub(super) fn already_committed(start_ts: TimeStamp, commit_ts: TimeStamp, key: 
 
 /// The records that would forbid the transaction may have been garbage-collected.
 pub(super) fn below_safe_point(start_ts: TimeStamp, safe_point: TimeStamp) -> KeyError {
-    KeyError::Abort(format!(
+    KeyError::BelowSafePoint(format!(
         "transaction {start_ts} began at or below the safe point {safe_point} of garbage \
          collection; `flotilla gc set-life` keeps versions longer"
     ))

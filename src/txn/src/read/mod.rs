@@ -137,7 +137,7 @@ impl Read {
 fn check_safe_point(ts: TimeStamp, snapshot: &RegionSnapshot) -> Result<(), KeyError> {
     let safe_point = snapshot.safe_point();
     if ts < safe_point {
-        return Err(KeyError::Abort(format!(
+        return Err(KeyError::BelowSafePoint(format!(
             "version: {ts} is below the safe point {safe_point} of garbage collection; \
              `flotilla gc set-life` keeps versions longer"
         )));

@@ -79,7 +79,7 @@ fn a_cursor_may_lie_at_the_safe_point_and_not_below() {
     store.run(Command::Gc(Gc::new(4.into(), vec![k("k")])));
     assert_eq!(round(&store, 4, 9), (vec![change("k", Some("new"), 4, 5)], 9));
     assert!(
-        matches!(page(&store, b"", (3, 9)), Err(KeyError::Abort(why)) if why.contains("safe point"))
+        matches!(page(&store, b"", (3, 9)), Err(KeyError::BelowSafePoint(why)) if why.contains("safe point"))
     );
 }
 

@@ -119,14 +119,14 @@ fn below_the_safe_point_reads_and_locks_are_refused() {
         .unwrap();
     gc(&store, 30);
     assert_eq!(store.safe_point.get(), 30.into());
-    assert!(matches!(store.try_get("k", 29), Err(KeyError::Abort(_))));
+    assert!(matches!(store.try_get("k", 29), Err(KeyError::BelowSafePoint(_))));
     assert_eq!(store.get("k", 30).unwrap(), "2");
     // The rollback record is gone, and late requests of its transaction still fail.
     assert_eq!(store.write_at("p", 22), None);
     let late = store.prewrite(prewrite(&[("p", put("late"))], 22));
-    assert!(is_abort(&late));
+    assert!(matches!(late.unwrap_err()[..], [KeyError::BelowSafePoint(_)]));
     let late = store.lock_pessimistically(pessimistic_lock("p", 22, 60));
-    assert!(is_abort(&late));
+    assert!(matches!(late.unwrap_err()[..], [KeyError::BelowSafePoint(_)]));
     store.prewrite(prewrite(&[("p", put("v"))], 31)).unwrap();
 }
 
@@ -138,8 +138,7 @@ fn a_garbage_collected_commit_is_not_reported_as_failed() {
     store.rollback(&["k"], 27).unwrap();
     gc(&store, 26);
     assert_eq!(store.write_at("k", 15), None);
-    let too_old =
-        |error: &KeyError| matches!(error, KeyError::Abort(why) if why.contains("safe point"));
+    let too_old = |error: &KeyError| matches!(error, KeyError::BelowSafePoint(why) if why.contains("safe point"));
     let repeat = || {
         // Repeats requests of a transaction that had committed.
         assert!(too_old(&store.commit(&["k"], 10, 15).unwrap_err()));

@@ -1,6 +1,7 @@
 //! Conversion of key errors and locks to protobuf.
 
 use bytes::Bytes;
+use proto::errorpb::Cause;
 use proto::kvrpcpb::{self, LockInfo};
 
 use crate::deadlock::{WaitForEdge, key_hash};
@@ -33,7 +34,11 @@ pub fn lock_info(user_key: Bytes, lock: Lock) -> LockInfo {
     }
 }
 
-/// Converts an error. Exactly one field of the result is set.
+fn abort(cause: Cause, message: String) -> kvrpcpb::KeyError {
+    kvrpcpb::KeyError { abort: message, abort_cause: cause.into(), ..Default::default() }
+}
+
+/// Converts an error. Exactly one of kvproto's fields is set in the result.
 #[deny(clippy::wildcard_enum_match_arm)]
 pub fn key_error(error: KeyError) -> kvrpcpb::KeyError {
     let mut result = kvrpcpb::KeyError::default();
@@ -45,7 +50,8 @@ pub fn key_error(error: KeyError) -> kvrpcpb::KeyError {
         // TiKV's name of the error: programs such as JuiceFS look for it in the text, and give up
         // without it.
         KeyError::Retryable(why) => result.retryable = format!("TxnLockNotFound: {why}"),
-        KeyError::Abort(why) | KeyError::Corrupt(why) => result.abort = why,
+        KeyError::Abort(why) | KeyError::Corrupt(why) => result = abort(Cause::Other, why),
+        KeyError::BelowSafePoint(why) => result = abort(Cause::BelowSafePoint, why),
         KeyError::Conflict {
             start_ts,
             conflict_start_ts,

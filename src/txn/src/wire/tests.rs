@@ -1,6 +1,7 @@
 //! Error texts of invalid requests, and the response shapes that clients rely on.
 
 use bytes::Bytes;
+use proto::errorpb::Cause;
 use proto::kvrpcpb::prewrite_request::{self, ForUpdateTsConstraint};
 use proto::kvrpcpb::*;
 use proto::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
@@ -290,6 +291,14 @@ fn a_request_may_have_many_short_keys() {
     let commit =
         CommitRequest { start_version: 10, commit_version: 11, keys, ..CommitRequest::default() };
     assert!(commit.parse().is_ok());
+}
+
+#[test]
+fn the_code_of_an_abort_does_not_depend_on_its_message() {
+    let cause = |error| Cause::of(&key_error(error));
+    assert_eq!(cause(Error::BelowSafePoint("no".to_owned())), Cause::BelowSafePoint);
+    assert_eq!(cause(Error::Abort("cannot change key safe point".to_owned())), Cause::Other);
+    assert_eq!(cause(Error::Corrupt("key REPLY_BYTES_MAX".to_owned())), Cause::Other);
 }
 
 #[test]

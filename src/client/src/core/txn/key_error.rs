@@ -1,9 +1,9 @@
 //! Classifies key errors: what an error means for the transaction that got it. This is the only
 //! place that distinguishes the variants of `KeyError`.
 
+use proto::errorpb::Cause;
 use proto::kvrpcpb::{self, Assertion, KeyError, LockInfo, WriteConflict, write_conflict};
 
-use crate::core::classify::REPLY_TOO_LARGE;
 use crate::error::{Conflict, Error};
 
 #[doc(hidden)]
@@ -33,6 +33,7 @@ pub enum KeyErrorKind {
 
 /// Classifies a key error. `Locked` always contains a lock that can be resolved.
 pub fn classify_key_error(error: KeyError) -> KeyErrorKind {
+    let cause = Cause::of(&error);
     // No `..` here, so that a new variant breaks the build.
     let KeyError {
         locked,
@@ -46,6 +47,7 @@ pub fn classify_key_error(error: KeyError) -> KeyErrorKind {
         commit_ts_too_large,
         assertion_failed,
         primary_mismatch,
+        abort_cause: _,
     } = error;
     if let Some(lock) = locked {
         return match lock.lock_version {
@@ -64,7 +66,7 @@ pub fn classify_key_error(error: KeyError) -> KeyErrorKind {
     if let Some(mismatch) = primary_mismatch {
         return KeyErrorKind::PrimaryMismatch(mismatch.lock_info.map(Box::new));
     }
-    if abort.contains(REPLY_TOO_LARGE) {
+    if cause == Cause::ReplyTooLarge {
         return KeyErrorKind::AnswerTooLarge(abort);
     }
     KeyErrorKind::Fatal(if let Some(conflict) = conflict {
@@ -81,9 +83,9 @@ pub fn classify_key_error(error: KeyError) -> KeyErrorKind {
         }
         let key = failed.key.escape_ascii();
         Error::Refused(format!("an assertion about the key \"{key}\" does not hold"))
-    } else if abort.starts_with(PERMISSION_DENIED) {
+    } else if cause == Cause::PermissionDenied {
         Error::Refused(abort)
-    } else if abort.contains(SAFE_POINT) {
+    } else if cause == Cause::BelowSafePoint {
         Error::TooOld(abort)
     } else if !abort.is_empty() {
         Error::RolledBack(abort)
@@ -93,13 +95,6 @@ pub fn classify_key_error(error: KeyError) -> KeyErrorKind {
         Error::Malformed("a key error without a variant".to_owned())
     })
 }
-
-/// This text appears in `abort` if garbage collection may have removed the requested versions:
-/// there is no variant for it.
-const SAFE_POINT: &str = "safe point";
-
-/// The `abort` text begins with this if the client may not access a key.
-const PERMISSION_DENIED: &str = "permission denied";
 
 fn write_conflict(conflict: WriteConflict) -> Error {
     if conflict.reason() == write_conflict::Reason::SelfRolledBack {
@@ -177,6 +172,24 @@ mod tests {
         let error = KeyError { abort, ..KeyError::default() };
         let KeyErrorKind::Fatal(error) = classify_key_error(error) else { panic!("a final error") };
         assert!(error.is_conflict(), "{error}");
+    }
+
+    #[test]
+    fn rewording_an_abort_changes_no_decision() {
+        for message in ["no", "safe point", "permission denied", "REPLY_BYTES_MAX"] {
+            let text = || message.to_owned();
+            let cases = [
+                (Cause::ReplyTooLarge, KeyErrorKind::AnswerTooLarge(text())),
+                (Cause::PermissionDenied, KeyErrorKind::Fatal(Error::Refused(text()))),
+                (Cause::BelowSafePoint, KeyErrorKind::Fatal(Error::TooOld(text()))),
+                (Cause::Other, KeyErrorKind::Fatal(Error::RolledBack(text()))),
+            ];
+            for (cause, expected) in cases {
+                let error =
+                    KeyError { abort: text(), abort_cause: cause.into(), ..KeyError::default() };
+                assert_eq!(classify_key_error(error), expected);
+            }
+        }
     }
 
     #[test]

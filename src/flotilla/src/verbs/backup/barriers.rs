@@ -8,21 +8,18 @@
 //! A restore removes the earlier marks of its backup, and stops when its own is gone. So of two
 //! commands that restore the same backup only one goes on.
 
+use admin::Admin;
+pub(super) use admin::barriers::LASTING_SECONDS;
+use admin::barriers::{MARK_TIMESTAMP, RestoreMark, unfinished_restores};
 use client::{Barrier, Error, Snapshot};
 use proto::barriers::READER_PREFIX;
 use proto::flotillapb::GcResponse;
 use proto::flotillapb::gc_request::{Change, SetBarrier};
 
 use super::archive::Header;
-use crate::admin::Admin;
 use crate::failure::Failure;
 use crate::output::note;
 use crate::timestamp_arg;
-use crate::verbs::format;
-
-const MARK_TIMESTAMP: u64 = i64::MAX as u64;
-/// The time to live of a barrier that must not expire.
-pub(super) const LASTING_SECONDS: u64 = 100 * 365 * 24 * 3600;
 
 pub(super) async fn set(
     admin: &Admin,
@@ -31,7 +28,7 @@ pub(super) async fn set(
     ttl_seconds: u64,
 ) -> Result<GcResponse, Failure> {
     let barrier = SetBarrier { name: name.to_owned(), timestamp, ttl_seconds };
-    admin.gc(Some(Change::Barrier(barrier))).await
+    Ok(admin.gc(Some(Change::Barrier(barrier))).await?)
 }
 
 pub(super) async fn remove(admin: &Admin, name: &str) -> Result<(), Failure> {
@@ -59,57 +56,16 @@ pub(super) async fn hold(snapshot: &Snapshot, header: &Header) -> Result<Option<
     Ok(None)
 }
 
-/// A restore that has begun and not finished.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct RestoreMark {
-    /// The id of the backup ([`super::verify::Verified::id`]).
+/// Returns the new mark, and all others at that moment.
+async fn set_mark(
+    admin: &Admin,
     backup: (u64, u64),
-    /// The number of keys, from the start of the file, that are written.
     keys: u64,
-    /// The expiry, which tells apart marks of one name that were set at different times.
-    until_ms: u64,
-}
-
-impl RestoreMark {
-    fn name(&self) -> String {
-        format!("restore/{}-{}/{}", self.backup.0, self.backup.1, self.keys)
-    }
-
-    fn parse(name: &str, until_ms: u64) -> Option<RestoreMark> {
-        let (cluster_id, rest) = name.strip_prefix("restore/")?.split_once('-')?;
-        let (created, keys) = rest.split_once('/')?;
-        let backup = (cluster_id.parse().ok()?, created.parse().ok()?);
-        Some(RestoreMark { backup, keys: keys.parse().ok()?, until_ms })
-    }
-
-    fn all(gc: &GcResponse) -> Vec<RestoreMark> {
-        let barriers = gc.barriers.iter().flat_map(|list| &list.barriers);
-        let marks = barriers.filter(|barrier| barrier.timestamp == MARK_TIMESTAMP);
-        marks.filter_map(|barrier| RestoreMark::parse(&barrier.name, barrier.until_ms)).collect()
-    }
-
-    /// Returns the new mark, and all others at that moment.
-    async fn set(
-        admin: &Admin,
-        backup: (u64, u64),
-        keys: u64,
-    ) -> Result<(RestoreMark, Vec<RestoreMark>), Failure> {
-        let name = RestoreMark { backup, keys, until_ms: 0 }.name();
-        let mut all = RestoreMark::all(&set(admin, &name, MARK_TIMESTAMP, LASTING_SECONDS).await?);
-        let at = all.iter().position(|mark| mark.name() == name).ok_or_else(superseded)?;
-        Ok((all.remove(at), all))
-    }
-
-    fn describe(&self) -> String {
-        format!(
-            "the restore of the backup of {} is unfinished (at least {} keys written). If it is not \
-             running, continue it with `backup restore PATH --resume`, or accept the partial data \
-             with `gc barriers rm {}`",
-            timestamp_arg::show(self.backup.1),
-            format::count(self.keys),
-            self.name()
-        )
-    }
+) -> Result<(RestoreMark, Vec<RestoreMark>), Failure> {
+    let name = RestoreMark { backup, keys, until_ms: 0 }.name();
+    let mut all = RestoreMark::all(&set(admin, &name, MARK_TIMESTAMP, LASTING_SECONDS).await?);
+    let at = all.iter().position(|mark| mark.name() == name).ok_or_else(superseded)?;
+    Ok((all.remove(at), all))
 }
 
 pub(super) fn superseded() -> Failure {
@@ -143,7 +99,7 @@ impl<'a> OwnMark<'a> {
         keys: u64,
         is_exclusive: bool,
     ) -> Result<OwnMark<'a>, Failure> {
-        let (mark, others) = RestoreMark::set(admin, backup, keys).await?;
+        let (mark, others) = set_mark(admin, backup, keys).await?;
         if is_exclusive && let Some(other) = others.first() {
             remove(admin, &mark.name()).await?;
             return Err(Failure::Usage(format!("nothing was written: {}", other.describe())));
@@ -157,7 +113,7 @@ impl<'a> OwnMark<'a> {
     pub(super) async fn advance(&mut self, keys: u64) -> Result<(), Failure> {
         self.check().await?;
         if keys > self.mark.keys {
-            let (mark, others) = RestoreMark::set(self.admin, self.mark.backup, keys).await?;
+            let (mark, others) = set_mark(self.admin, self.mark.backup, keys).await?;
             // If the old mark was removed since the check, the new one stays, because it may be the
             // only one.
             if !others.contains(&self.mark) {
@@ -186,11 +142,6 @@ impl<'a> OwnMark<'a> {
         }
         Ok(())
     }
-}
-
-/// A line for the user about each restore that is running or was interrupted.
-pub(crate) fn unfinished_restores(gc: &GcResponse) -> Vec<String> {
-    RestoreMark::all(gc).iter().map(RestoreMark::describe).collect()
 }
 
 /// Fails while the cluster has only a part of some backup. `outcome` begins the message.

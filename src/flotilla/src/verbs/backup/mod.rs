@@ -25,11 +25,10 @@ mod verify;
 
 use std::time::Duration;
 
-pub(super) use barriers::{check_no_restore, unfinished_restores};
+use admin::Admin;
+pub(super) use barriers::check_no_restore;
 use client::{Client, Settings};
-pub(super) use continuous::{Lag, lags};
 
-use crate::admin::Admin;
 use crate::context::Context;
 use crate::failure::Failure;
 

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+pub(super) use admin::text::path as shown;
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
 
@@ -33,11 +34,6 @@ impl Drop for Progress {
     fn drop(&mut self) {
         self.0.finish_and_clear();
     }
-}
-
-/// A path that is safe to print on a terminal.
-pub(super) fn shown(path: &Path) -> String {
-    show(path.as_os_str().as_encoded_bytes())
 }
 
 pub(super) fn print(output: &Output, path: &Path, summary: &Summary) -> Result<(), Failure> {

@@ -5,6 +5,8 @@
 
 use std::time::Duration;
 
+use admin::Admin;
+use admin::barriers::unfinished_restores;
 use bytes::Bytes;
 use client::{Class, Client, Entry, ScanOptions, TxnOptions};
 use etcd::core::log_around;
@@ -12,14 +14,11 @@ use futures::stream::{self, StreamExt};
 use tokio::time::Instant;
 
 use super::archive::{Block, Header, Section};
-use super::barriers::{
-    OwnMark, restored_keys, superseded, unfinished_backups, unfinished_restores,
-};
+use super::barriers::{OwnMark, restored_keys, superseded, unfinished_backups};
 use super::files::unreadable;
 use super::pages::Pages;
 use super::report::{self, Progress};
 use super::verify::{self, Selection, Verified};
-use crate::admin::Admin;
 use crate::context::Context;
 use crate::escape::show;
 use crate::failure::Failure;

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, BufWriter, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
+use admin::Admin;
 use clap::builder::NonEmptyStringValueParser;
 use client::{Client, ScanOptions, Snapshot};
 use proto::flotillapb::ListRegionsRequest;
@@ -13,7 +14,6 @@ use super::barriers::{check_no_restore, hold};
 use super::files::{PartialFile, is_pipe, unwritable};
 use super::pages::Pages;
 use super::report::{self, Progress, shown};
-use crate::admin::Admin;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::note;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::Duration;
 
+use admin::{Admin, connect_lazily, describe};
 use client::{Client, ClusterStatus, Settings, StoreRow};
 use futures::future::join_all;
 use proto::flotillapb::locks_client::LocksClient;
@@ -14,7 +15,6 @@ use scheduler::overview::STORE_ADDRESSES_PATH;
 use security::{Security, host_port};
 
 use super::facts::{Cluster, Facts, Interval, Server};
-use crate::admin::{Admin, connect_lazily, describe};
 use crate::failure::Failure;
 use crate::timestamp_arg::clock_ms;
 use crate::verbs::pages;

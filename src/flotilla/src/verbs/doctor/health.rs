@@ -2,6 +2,7 @@
 //! on the facts that faults need. It waits for no confirmation, only for the heartbeats that tell
 //! whether the stores of a region without a leader are down.
 
+use admin::Admin;
 use client::{Client, MemberStatus};
 use futures::future::join_all;
 use security::{Security, host_port};
@@ -10,7 +11,6 @@ use super::collect::store_server;
 use super::facts::{Cluster, Facts, Interval, Server};
 use super::finding::Finding;
 use super::rules::{self, STUCK_AFTER_SECONDS};
-use crate::admin::Admin;
 use crate::failure::Failure;
 use crate::timestamp_arg::clock_ms;
 use crate::verbs::pages;

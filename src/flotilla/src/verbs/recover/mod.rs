@@ -8,6 +8,7 @@ mod stores;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use admin::Admin;
 use proto::flotillapb::change_store_request::{Change, Exclude};
 use proto::flotillapb::gc_request::Change::HistoryBreak;
 use proto::flotillapb::{RecoveryFence, RecoveryPlan, RegionPeer, SurvivorReport};
@@ -17,7 +18,6 @@ use raftstore::recovery::{self, fence_of};
 use self::stores::{STEP_TIMEOUT, Stores};
 use super::store;
 use super::wait::Deadline;
-use crate::admin::Admin;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::note;

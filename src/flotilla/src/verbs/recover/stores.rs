@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use admin::{Admin, RESPONSE_BYTES_MAX, connect_lazily, describe};
 use futures::future::try_join_all;
 use proto::flotillapb::diagnostics_client::DiagnosticsClient;
 use proto::flotillapb::majority_recovery_client::MajorityRecoveryClient;
@@ -13,7 +14,6 @@ use security::Security;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
-use crate::admin::{Admin, RESPONSE_BYTES_MAX, connect_lazily, describe};
 use crate::failure::Failure;
 use crate::verbs::wait::Deadline;
 

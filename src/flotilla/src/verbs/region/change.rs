@@ -1,9 +1,9 @@
 //! `region split|merge|move|transfer-leader|scatter`: requests operators from the scheduler.
 
+use admin::Admin;
 use proto::flotillapb::add_operator_request as request;
 use proto::flotillapb::add_operator_request::Wish as OperatorRequest;
 
-use crate::admin::Admin;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::note;

@@ -1,12 +1,12 @@
 //! `region show`, `region of-key`: one region as the scheduler knows it, and its state on each of
 //! its stores.
 
+use admin::Admin;
 use futures::future::join_all;
 use proto::flotillapb::{PeerState, RaftRole, RegionStatus, RegionView};
 use serde_json::{Value, json};
 
 use super::{bounds, list};
-use crate::admin::Admin;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::options::OutputFormat;

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use admin::Admin;
 use bytes::Bytes;
 use client::{Client, Error, Settings};
 use proto::flotillapb::{RaftRole, RegionView};
@@ -14,7 +15,6 @@ use serde_json::{Map, Value, json};
 
 use super::list;
 use super::show::{self, PEER_COLUMNS, PeerStatus};
-use crate::admin::Admin;
 use crate::context::{Context, settings};
 use crate::escape;
 use crate::failure::Failure;

@@ -2,13 +2,13 @@
 
 mod recover;
 
+use admin::Operations;
 use clap::builder::NonEmptyStringValueParser;
 use client::MemberStatus;
 use proto::flotillapb::RemoveMemberRequest;
 use proto::pdpb::{Member, MemberState};
 use serde_json::{Value, json};
 
-use crate::admin::Operations;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Record, note};

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use admin::{Admin, Operations, RESPONSE_BYTES_MAX, connect_lazily, describe};
 use clap::builder::NonEmptyStringValueParser;
 use client::Error;
 use futures::future::join_all;
@@ -15,7 +16,6 @@ use scheduler::core::{RecoveryPlan, plan_recovery};
 use serde_json::json;
 use tonic::Code;
 
-use crate::admin::{Admin, Operations, RESPONSE_BYTES_MAX, connect_lazily, describe};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::note;

@@ -8,6 +8,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use admin::Admin;
 use bytes::Bytes;
 use clap::builder::NonEmptyStringValueParser;
 use client::{Change, Client, Error, Watch, WatchRange};
@@ -21,7 +22,6 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::changes::{self, Period, Version};
 use super::directory::{Directory, Head, Part};
 use super::retention;
-use crate::admin::Admin;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::note;

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use client::StoreRow;
+use proto::errorpb::Cause;
 use proto::flotillapb::{DrainBlocker, RegionView, StoreLife, StoreView};
 use proto::metapb::{Impairment, Region};
 use raftstore::recovery::has_majority;
-use scheduler::core::WAITING_FOR_LIMITS;
 
 use crate::output::counted;
 use crate::verbs::doctor::facts::{Cluster, Facts, Server, longest_uptime_ms};
@@ -294,7 +294,7 @@ pub(super) fn replicas(facts: &Facts, cluster: &Cluster) -> Option<Finding> {
     }
     // A region that waits for the operators of others is under way.
     let is_blocked = |blocker: &&DrainBlocker| {
-        blocker.reason != WAITING_FOR_LIMITS || summary.scheduler.operators.is_empty()
+        Cause::of(*blocker) != Cause::WaitingForLimits || summary.scheduler.operators.is_empty()
     };
     problems.extend(summary.scheduler.stores.iter().filter_map(|(id, view)| {
         let blocker = view.blockers.iter().find(is_blocked)?;

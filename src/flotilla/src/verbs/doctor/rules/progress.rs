@@ -3,6 +3,7 @@
 
 use std::cmp::Reverse;
 
+use admin::barriers::{Lag, lags, unfinished_restores};
 use proto::codec;
 use proto::flotillapb::stuck_work::Kind;
 use proto::flotillapb::{StuckWork, TransactionLocks};
@@ -10,7 +11,6 @@ use proto::flotillapb::{StuckWork, TransactionLocks};
 use crate::failure::key_argument;
 use crate::output::counted;
 use crate::timestamp_arg;
-use crate::verbs::backup::{Lag, lags, unfinished_restores};
 use crate::verbs::doctor::facts::Cluster;
 use crate::verbs::doctor::finding::{Finding, Rule, listed, quoted};
 use crate::verbs::format;

@@ -229,7 +229,8 @@ fn a_drain_is_blocked_unless_it_waits_for_running_operators() {
     let with = |(reason, operators): (&str, usize)| {
         let draining = facts(|cluster| {
             let scheduler = &mut cluster.summary.scheduler;
-            let blocker = DrainBlocker { region_id: 7, reason: reason.to_owned() };
+            let blocker =
+                DrainBlocker { region_id: 7, reason: reason.to_owned(), ..Default::default() };
             scheduler.stores.entry(3).or_default().blockers.push(blocker);
             scheduler.operators = vec![Operator::default(); operators];
         });

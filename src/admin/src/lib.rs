@@ -1,0 +1,23 @@
+//! Administration of a cluster, for the command line and the libraries behind its verbs. The crate
+//! is internal: its interface may change with any release.
+//!
+//! - [`Admin`] calls the schedulers. Its [`Error`] tells refusals apart by their codes.
+//! - [`Clock`] gives the time, so that the simulator can replace it.
+//! - [`barriers`] reads what backups and restores have recorded at the scheduler.
+//! - [`text`] formats numbers, times and keys for messages.
+//!
+//! Nothing here prints, or parses a command line.
+
+#![warn(missing_docs)]
+
+pub mod barriers;
+mod clock;
+mod connection;
+mod error;
+mod schedulers;
+pub mod text;
+
+pub use self::clock::{Clock, SystemClock};
+pub use self::connection::{RESPONSE_BYTES_MAX, connect_lazily, describe, is_store};
+pub use self::error::Error;
+pub use self::schedulers::{Admin, Operations, setting};

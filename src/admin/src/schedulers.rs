@@ -1,0 +1,163 @@
+//! Client of the scheduler's admin service, `flotilla.Operations`.
+//!
+//! Calls go to the leader of the schedulers. A call that fails without an answer is retried at the
+//! current leader until the timeout. An error returned by the scheduler is final.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::scheduler::{HasHeader, Scheduler};
+use proto::flotillapb::add_operator_request::Wish as OperatorRequest;
+use proto::flotillapb::gc_request::Change;
+use proto::flotillapb::operations_client::OperationsClient;
+use proto::flotillapb::{
+    AddOperatorRequest, ConfigItem, ConfigRequest, GcRequest, GcResponse, ListOperatorsRequest,
+    ListOperatorsResponse, ListRegionsRequest, ListStoresRequest, Operator, RegionView, StoreView,
+};
+use proto::metapb::{Peer, Region};
+use proto::pdpb::pd_client::PdClient;
+use proto::pdpb::{AskBatchSplitRequest, GetMembersResponse, RequestHeader, SplitId};
+use security::Security;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Response, Status};
+
+use crate::connection::{CALL_TIMEOUT, RESPONSE_BYTES_MAX};
+use crate::error::Error;
+
+/// The schedulers of a cluster.
+#[derive(Clone, Debug)]
+pub struct Admin {
+    /// This connection accepts responses of any cluster, because `scheduler recover` changes the
+    /// id. The scheduler checks the id in each request.
+    scheduler: Arc<Scheduler>,
+    /// The id that the schedulers had when the connection was made.
+    pub cluster_id: u64,
+    timeout: Duration,
+    /// The certificates for connections to schedulers and stores.
+    pub security: Security,
+}
+
+/// A connection to the leader.
+pub type Operations = OperationsClient<Channel>;
+
+impl Admin {
+    /// Gets the cluster id and all scheduler addresses from the first endpoint that answers.
+    pub async fn connect(
+        endpoints: &[String],
+        timeout: Duration,
+        security: &Security,
+    ) -> Result<Admin, Error> {
+        // Pings keep the connection of an idle shell alive.
+        let configure = |endpoint: Endpoint| endpoint.keep_alive_while_idle(true);
+        let scheduler = Scheduler::new(endpoints, security, configure)?;
+        let members = scheduler.members(CALL_TIMEOUT).await?;
+        let cluster_id = members.header.map_or(0, |header| header.cluster_id);
+        Ok(Admin { scheduler: scheduler.into(), cluster_id, timeout, security: security.clone() })
+    }
+
+    /// The header of every request.
+    pub fn header(&self) -> Option<RequestHeader> {
+        Some(RequestHeader { cluster_id: self.cluster_id, sender_id: 0 })
+    }
+
+    /// The schedulers and their leader, as known by the first one that answers.
+    pub async fn members(&self) -> Result<GetMembersResponse, Error> {
+        self.scheduler.members(CALL_TIMEOUT).await.map_err(Error::from)
+    }
+
+    /// Allocates the ids of `count` new regions with one peer each, 1024 at most, above `used`.
+    pub async fn allocate_regions(&self, count: u32, used: u64) -> Result<Vec<SplitId>, Error> {
+        let region =
+            Some(Region { id: used.max(1), peers: vec![Peer::default()], ..Region::default() });
+        let request = &AskBatchSplitRequest {
+            header: self.header(),
+            region,
+            split_count: count,
+            any_boundary: false,
+        };
+        let rpc =
+            |channel| async move { PdClient::new(channel).ask_batch_split(request.clone()).await };
+        Ok(self.scheduler.call_within(self.timeout, CALL_TIMEOUT, rpc).await?.ids)
+    }
+
+    /// Asks for the state of garbage collection, and for a change if there is one.
+    pub async fn gc(&self, change: Option<Change>) -> Result<GcResponse, Error> {
+        self.call(Operations::gc, GcRequest { header: self.header(), change, idle: false }).await
+    }
+
+    /// The same schedulers, with another time limit for the attempts of a call.
+    pub fn with_time_limit(self, timeout: Duration) -> Admin {
+        Admin { timeout, ..self }
+    }
+
+    /// Calls a method of the leader, such as `Operations::balance`. Retries while there is no
+    /// leader or it does not answer.
+    pub async fn call<Q: Clone, R: HasHeader>(
+        &self,
+        method: impl AsyncFn(&mut Operations, Q) -> Result<Response<R>, Status>,
+        request: Q,
+    ) -> Result<R, Error> {
+        let method = &method;
+        let request = &request;
+        let rpc = |channel| async move {
+            let mut client = Operations::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
+            method(&mut client, request.clone()).await
+        };
+        self.scheduler.call_within(self.timeout, CALL_TIMEOUT, rpc).await.map_err(Error::from)
+    }
+
+    /// Changes the settings in `set`, and returns all settings.
+    pub async fn config(&self, set: Vec<ConfigItem>) -> Result<Vec<ConfigItem>, Error> {
+        Ok(self.call(Operations::config, ConfigRequest { header: self.header(), set }).await?.items)
+    }
+
+    /// Lists the store with this id, or all stores if the id is 0.
+    pub async fn stores(&self, store_id: u64) -> Result<Vec<StoreView>, Error> {
+        let request = ListStoresRequest { header: self.header(), store_id };
+        Ok(self.call(Operations::list_stores, request).await?.stores)
+    }
+
+    /// Lists the regions that match a filter, in key order.
+    pub async fn regions(&self, filter: ListRegionsRequest) -> Result<Vec<RegionView>, Error> {
+        let request = ListRegionsRequest { header: self.header(), ..filter };
+        Ok(self.call(Operations::list_regions, request).await?.regions)
+    }
+
+    /// The region with this id.
+    pub async fn region_by_id(&self, region_id: u64) -> Result<RegionView, Error> {
+        let found = self.regions(ListRegionsRequest { region_id, ..Default::default() }).await?;
+        found
+            .into_iter()
+            .next()
+            .ok_or_else(|| Error::NotFound(format!("there is no region {region_id}")))
+    }
+
+    /// The region that contains this key.
+    pub async fn region_by_key(&self, key: Bytes) -> Result<RegionView, Error> {
+        let filter = ListRegionsRequest { by_key: true, key, ..Default::default() };
+        let missing = || "the scheduler knows no region that contains this key".to_owned();
+        self.regions(filter).await?.into_iter().next().ok_or_else(|| Error::NotFound(missing()))
+    }
+
+    /// Lists the running operators, or with `history` the finished ones. A `limit` of 0 lists all.
+    pub async fn operators(
+        &self,
+        history: bool,
+        limit: u32,
+    ) -> Result<ListOperatorsResponse, Error> {
+        let request = ListOperatorsRequest { header: self.header(), history, limit };
+        self.call(Operations::list_operators, request).await
+    }
+
+    /// Requests a change of regions, and returns the operators that carry it out.
+    pub async fn add_operator(&self, wish: OperatorRequest) -> Result<Vec<Operator>, Error> {
+        let request = AddOperatorRequest { header: self.header(), wish: Some(wish) };
+        Ok(self.call(Operations::add_operator, request).await?.operators)
+    }
+}
+
+/// A setting for [`Admin::config`].
+pub fn setting(name: &str, value: impl ToString) -> ConfigItem {
+    ConfigItem { name: name.to_owned(), value: value.to_string(), ..ConfigItem::default() }
+}
