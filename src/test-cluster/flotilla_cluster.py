@@ -12,6 +12,7 @@ import json
 import os
 import subprocess
 import tempfile
+import time
 import weakref
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
@@ -21,6 +22,10 @@ if TYPE_CHECKING:
 
 # Another process may take a free port before the cluster listens on it.
 ATTEMPTS_MAX = 3
+# The exit code of a playground whose servers did not start. Invalid options have another one.
+SERVER_FAILED = 1
+# A playground gives up after this time. No attempt follows one that took so long.
+READY_SECONDS = 30
 
 
 class Cluster:
@@ -48,6 +53,7 @@ class Cluster:
             f"--stores={stores}",
             *args,
         ]
+        began = time.monotonic()
         for _ in range(ATTEMPTS_MAX):
             with tempfile.TemporaryFile("w+") as log:
                 process = subprocess.Popen(
@@ -61,10 +67,11 @@ class Cluster:
                     self.endpoint = self.endpoints[0]
                     self.etcd_endpoints = report.get("etcd_endpoints", [])
                     return
+                process.wait()
                 self.stop()
                 log.seek(0)
                 printed = log.read().strip()
-            if "in use" not in printed:
+            if process.returncode != SERVER_FAILED or time.monotonic() - began >= READY_SECONDS:
                 break
         raise RuntimeError(f"the cluster did not start: {printed}")
 

@@ -60,6 +60,23 @@ fn a_failed_start_names_the_cause() {
     }
 }
 
+#[test]
+fn the_exit_code_and_not_the_message_decides_whether_a_start_is_repeated() {
+    for (code, message, attempts) in [(1, "no", 3), (2, "port 1 is in use", 1)] {
+        let dir = tempfile::tempdir().unwrap();
+        let program = dir.path().join("flotilla");
+        let script = format!("#!/bin/sh\necho >>\"$0.runs\"\necho {message} >&2\nexit {code}");
+        // If this process wrote the file, the child of another test could inherit it while it is
+        // open, and then it could not be run.
+        let write = ["-c", r#"echo "$0" >"$1" && chmod +x "$1""#, &script];
+        assert!(Command::new("sh").args(write).arg(&program).status().unwrap().success());
+        let error = builder(1).binary(&program).start().unwrap_err().to_string();
+        assert!(error.ends_with(message), "{error}");
+        let runs = std::fs::read_to_string(program.with_extension("runs")).unwrap();
+        assert_eq!(runs.lines().count(), attempts);
+    }
+}
+
 /// Starts a program that prints the directory of its cluster and then waits for stdin.
 fn start_owner(program: &mut Command) -> (Child, PathBuf) {
     program.env("FLOTILLA_BIN", binary()).stdin(Stdio::piped()).stdout(Stdio::piped());

@@ -17,10 +17,15 @@ use std::ffi::OsString;
 use std::io::{self, BufRead, BufReader};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, Output, Stdio};
+use std::time::{Duration, Instant};
 
 /// Another process may take a free port before the cluster listens on it.
 const ATTEMPTS_MAX: u32 = 3;
+/// The exit code of a playground whose servers did not start. Invalid options have another one.
+const SERVER_FAILED: i32 = 1;
+/// A playground gives up after this time. No attempt follows one that took so long.
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How a [`Cluster`] is started.
 #[derive(Clone, Debug)]
@@ -49,16 +54,27 @@ impl Builder {
     /// If the program cannot be run, refuses an option, or is not ready within 30 seconds. The
     /// error contains what the program has printed.
     pub fn start(&self) -> io::Result<Cluster> {
-        for _ in 1..ATTEMPTS_MAX {
-            match self.start_once() {
-                Err(error) if error.to_string().contains("in use") => {}
-                outcome => return outcome,
+        #[expect(clippy::disallowed_methods, reason = "real processes start in real time")]
+        let began = Instant::now();
+        let mut attempts = 0;
+        loop {
+            let Output { status, stderr, .. } = match self.start_once()? {
+                Attempt::Ready(cluster) => return Ok(cluster),
+                Attempt::Ended(output) => output,
+            };
+            attempts += 1;
+            let may_be_port =
+                status.code() == Some(SERVER_FAILED) && began.elapsed() < READY_TIMEOUT;
+            if !may_be_port || attempts == ATTEMPTS_MAX {
+                let printed = String::from_utf8_lossy(&stderr);
+                let reason =
+                    format!("the cluster did not start ({status}): {}", printed.trim_end());
+                return Err(io::Error::other(reason));
             }
         }
-        self.start_once()
     }
 
-    fn start_once(&self) -> io::Result<Cluster> {
+    fn start_once(&self) -> io::Result<Attempt> {
         let mut process = self.spawn().map_err(|error| {
             let advice = "install Flotilla, or set FLOTILLA_BIN to its path";
             let binary = self.binary.display();
@@ -66,14 +82,11 @@ impl Builder {
         })?;
         let line = process.stdout.take().and_then(|out| BufReader::new(out).lines().next()?.ok());
         let Some((endpoints, data_dir)) = line.as_deref().and_then(parse_report) else {
-            let ended = process.wait_with_output()?;
-            let (status, printed) = (ended.status, String::from_utf8_lossy(&ended.stderr));
-            let reason = format!("the cluster did not start ({status}): {}", printed.trim_end());
-            return Err(io::Error::other(reason));
+            return process.wait_with_output().map(Attempt::Ended);
         };
         // A pipe that nobody reads would block the playground once it is full.
         process.stderr = None;
-        Ok(Cluster { binary: self.binary.clone(), process, endpoints, data_dir })
+        Ok(Attempt::Ready(Cluster { binary: self.binary.clone(), process, endpoints, data_dir }))
     }
 
     fn spawn(&self) -> io::Result<Child> {
@@ -89,6 +102,12 @@ impl Builder {
             .process_group(0)
             .spawn()
     }
+}
+
+/// The outcome of one start of the playground.
+enum Attempt {
+    Ready(Cluster),
+    Ended(Output),
 }
 
 /// A command without the user's variables, which are meant for another cluster.

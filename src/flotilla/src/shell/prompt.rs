@@ -18,17 +18,23 @@ use crate::verbs::doctor;
 /// The longest wait for a result after an unhealthy state, and after a healthy one.
 const WAIT_MAX: Duration = Duration::from_millis(250);
 const HEALTHY_WAIT_MAX: Duration = Duration::from_secs(3);
-const HEALTHY: &str = "ok";
 /// The shortest time between two queries, so that pasted lines do not cause one each.
 const INTERVAL_MIN: Duration = Duration::from_millis(500);
-const NOT_CONNECTED: &str = "not connected";
+
+#[derive(Clone, Copy)]
+enum State {
+    NotConnected,
+    NoAnswer,
+    Healthy { stores_up: usize },
+    Unhealthy { stores_up: usize },
+}
 
 pub(super) struct ClusterPrompt {
     requests: Sender<GlobalOptions>,
-    results: Receiver<String>,
+    results: Receiver<State>,
     is_asking: bool,
     /// The last result, and when it came.
-    last: Option<(String, Instant)>,
+    last: Option<(State, Instant)>,
 }
 
 #[expect(clippy::disallowed_methods, reason = "the shell waits for its user in real time")]
@@ -38,10 +44,10 @@ impl ClusterPrompt {
         let ((requests, requested), (answer, results)) = (channel(), channel());
         std::thread::spawn(move || {
             for options in requested {
-                let _ = answer.send(describe(&options).unwrap_or(NOT_CONNECTED.to_owned()));
+                let _ = answer.send(describe(&options).unwrap_or(State::NotConnected));
             }
         });
-        let last = (!is_connected).then(|| (NOT_CONNECTED.to_owned(), Instant::now()));
+        let last = (!is_connected).then(|| (State::NotConnected, Instant::now()));
         ClusterPrompt { requests, results, is_asking: false, last }
     }
 
@@ -54,7 +60,7 @@ impl ClusterPrompt {
         if !self.is_asking && self.last.as_ref().is_none_or(|(_, at)| at.elapsed() >= INTERVAL_MIN)
         {
             self.is_asking = self.requests.send(options.clone()).is_ok();
-            let was_healthy = self.last.as_ref().is_some_and(|(state, _)| state.ends_with(HEALTHY));
+            let was_healthy = matches!(self.last, Some((State::Healthy { .. }, _)));
             let wait = match self.last {
                 None => Duration::MAX,
                 Some(_) if was_healthy => HEALTHY_WAIT_MAX,
@@ -62,16 +68,21 @@ impl ClusterPrompt {
             };
             match self.results.recv_timeout(wait) {
                 Ok(state) => (self.is_asking, self.last) = (false, Some((state, Instant::now()))),
-                Err(_) if was_healthy => self.last = Some(("no answer".to_owned(), Instant::now())),
+                Err(_) if was_healthy => self.last = Some((State::NoAnswer, Instant::now())),
                 Err(_) => {}
             }
         }
-        format!("({})> ", self.last.as_ref().map_or(NOT_CONNECTED, |(state, _)| state))
+        match self.last.map_or(State::NotConnected, |(state, _)| state) {
+            State::NotConnected => "(not connected)> ".to_owned(),
+            State::NoAnswer => "(no answer)> ".to_owned(),
+            State::Healthy { stores_up } => format!("({stores_up} stores ok)> "),
+            State::Unhealthy { stores_up } => format!("({stores_up} stores unhealthy)> "),
+        }
     }
 }
 
 /// Queries the cluster. The query has a runtime of its own, so that it leaves no connection open.
-fn describe(options: &GlobalOptions) -> Result<String, Failure> {
+fn describe(options: &GlobalOptions) -> Result<State, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(Failure::io("cannot start a runtime"))?.block_on(async {
         let (at, security) =
@@ -79,7 +90,10 @@ fn describe(options: &GlobalOptions) -> Result<String, Failure> {
         let client = Client::connect_with(&at, settings(options), &security).await?;
         let admin = Admin::connect(&at, options.timeout, &security).await?;
         let doctor::Health { summary, problems, .. } = doctor::health(&client, &admin).await?;
-        let up = summary.status.stores.iter().filter(|store| store.is_up()).count();
-        Ok(format!("{up} stores {}", if problems.is_empty() { HEALTHY } else { "unhealthy" }))
+        let stores_up = summary.status.stores.iter().filter(|store| store.is_up()).count();
+        Ok(match problems.is_empty() {
+            true => State::Healthy { stores_up },
+            false => State::Unhealthy { stores_up },
+        })
     })
 }
