@@ -18,10 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::core::txn::LOGICAL_BITS;
 use crate::error::{Error, Result};
-use crate::scheduler::{REQUEST_TIMEOUT, Scheduler};
-
-/// Pause between two attempts to find a leading member.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+use crate::scheduler::{REQUEST_TIMEOUT, Scheduler, TIMESTAMP_RETRY_PAUSE};
 
 type Waiting = oneshot::Sender<Result<u64>>;
 
@@ -68,7 +65,7 @@ impl Task {
                 stream = self.scheduler.timestamps().await.ok();
             }
             let Some((requests, responses)) = &mut stream else {
-                tokio::time::sleep(RETRY_PAUSE).await;
+                tokio::time::sleep(TIMESTAMP_RETRY_PAUSE).await;
                 continue;
             };
             let header = self.scheduler.header();

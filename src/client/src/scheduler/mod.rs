@@ -32,7 +32,9 @@ pub use self::connection::{CallError, Connection, HasHeader, Rpc};
 use self::endpoints::Endpoints;
 
 /// Timeout of this library's requests, and of the search for the leader.
-pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// Pause between two attempts to find a member that returns timestamps.
+pub const TIMESTAMP_RETRY_PAUSE: Duration = Duration::from_millis(50);
 const RETRY_PAUSE: Duration = Duration::from_millis(150);
 const HEDGE_INTERVAL: Duration = Duration::from_millis(250);
 
