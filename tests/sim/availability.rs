@@ -19,9 +19,6 @@ use super::time::Nanos;
 
 /// Election timeouts that a sync takes, or a message with entries, in the outages that slow them.
 const SLOW_ELECTIONS: u64 = 3;
-/// Election timeouts that an election without a winner costs while syncs are slow: the candidates'
-/// own votes queue behind another sync, and the next campaign begins up to two syncs later.
-const SPLIT_VOTE_ELECTIONS: u64 = 4 * SLOW_ELECTIONS;
 /// Election timeouts without requests after which regions have hibernated.
 const IDLE_ELECTIONS: u64 = 5;
 /// Writes to each region after the bound.
@@ -122,7 +119,6 @@ impl Run {
     fn suffer(&mut self, outage: Outage, store: usize) -> Result<(), String> {
         let election = self.cluster.config().election_timeout();
         let text = |failure: Failure| failure.to_string();
-        let earlier = self.regions_led();
         self.begin_outage(outage, store).map_err(text)?;
         if let Some(bound) = outage.bound() {
             self.await_other_leaders(store, election.times(bound))?;
@@ -131,10 +127,7 @@ impl Run {
         let limit = election.times(outage.write_elections());
         // A transfer that was instructed before may still be under way.
         let instructed = self.cluster.instructed_transfers.len();
-        match outage {
-            Outage::SlowStart => self.write_after_elections(limit, &earlier)?,
-            _ => self.write_to_all_regions(limit)?,
-        }
+        self.write_to_all_regions(limit)?;
         let before = self.regions_led();
         for _ in 0..ROUNDS {
             self.run_for(election.times(2)).map_err(text)?;
@@ -235,25 +228,6 @@ impl Run {
             Call::Put { key, value, session: None },
             CallOptions::default(),
         );
-    }
-
-    /// Writes to regions that elect their leaders first. Candidates draw their timeouts at random,
-    /// so they may split the vote; only then may the writes take longer than `limit`.
-    fn write_after_elections(
-        &mut self,
-        limit: Nanos,
-        earlier: &[(u64, (usize, u64))],
-    ) -> Result<(), String> {
-        let end = self.cluster.now() + limit;
-        let split_vote = self.cluster.config().election_timeout().times(SPLIT_VOTE_ELECTIONS);
-        self.write_to_all_regions(limit + split_vote)?;
-        let was_split = self.regions_led().iter().any(|(region, (_, term))| {
-            earlier.iter().any(|(id, (_, first))| id == region && first + 1 < *term)
-        });
-        if self.cluster.now() > end && !was_split {
-            return Err(format!("the first writes took longer than {limit} without a split vote"));
-        }
-        Ok(())
     }
 
     /// Puts a key in each region, and repeats those with an unknown outcome.

@@ -8,6 +8,7 @@
 //! Files: `script` and `scripted_txn` have the steps; the others have the scenarios of a topic.
 
 mod boundaries;
+mod elections;
 mod hibernation;
 mod leases;
 mod log;
@@ -22,6 +23,7 @@ pub use script::{NOT_REACHED, Scenario};
 pub fn all() -> impl Iterator<Item = &'static Scenario> {
     [
         log::ALL,
+        elections::ALL,
         leases::ALL,
         hibernation::ALL,
         membership::ALL,

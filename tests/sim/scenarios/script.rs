@@ -83,6 +83,12 @@ pub(super) fn last_index(cluster: &Cluster, store: usize) -> u64 {
     cluster.status(store, REGION).map_or(0, |status| status.raft.last_index.0)
 }
 
+/// The term of the leader of [`REGION`]; 0 if there is none.
+pub(super) fn led_term(cluster: &Cluster) -> u64 {
+    let status = cluster.leader_of(REGION).and_then(|store| cluster.status(store, REGION));
+    status.map_or(0, |status| status.raft.term.0)
+}
+
 impl Run {
     /// Runs up to the first event after which `holds` is true.
     pub(super) fn until(&mut self, what: &str, holds: impl Fn(&Cluster) -> bool) -> Result {

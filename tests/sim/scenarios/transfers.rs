@@ -1,19 +1,12 @@
 //! Scenarios of leader transfers.
 
-use super::script::{LEFT, REGION, Result, Scenario, TICK};
-use crate::cluster::Cluster;
+use super::script::{LEFT, REGION, Result, Scenario, TICK, led_term};
 use crate::failure::Failure;
 use crate::faults::Fault;
 use crate::run::Run;
 
 pub(super) const ALL: &[Scenario] =
     &[Scenario { name: "transfer-to-slow-disk", configure: |_| {}, script: transfer_to_slow_disk }];
-
-/// The term of the region's leader; 0 if there is none.
-fn led_term(cluster: &Cluster) -> u64 {
-    let status = cluster.leader_of(REGION).and_then(|store| cluster.status(store, REGION));
-    status.map_or(0, |status| status.raft.term.0)
-}
 
 /// Writes keep coming while the target needs more than an election timeout to catch up and vote.
 fn transfer_to_slow_disk(run: &mut Run) -> Result {

@@ -209,8 +209,8 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// Responds whether this node would vote for `from` in `term`. Does not change any state
-    /// except, possibly, the commit index.
+    /// Responds whether this node would vote for `from` in `term`. Changes neither its term nor
+    /// its vote.
     pub(crate) fn handle_request_pre_vote(
         &mut self,
         from: NodeId,
@@ -228,8 +228,21 @@ impl<S: Storage> Raft<S> {
         let response = self.vote_response(granted);
         let response_term = if granted { term } else { self.term };
         self.send_in_term(from, response_term, MessageBody::RequestPreVoteResponse(response));
-        if !granted {
+        if granted {
+            self.break_pre_vote_tie(from);
+        } else {
             self.commit_if_matches(request.commit, request.commit_term);
+        }
+    }
+
+    /// Two pre-candidates whose requests cross grant each other's. If both went on, they could
+    /// split the vote, and the next election would wait for all its syncs again. So the one with
+    /// the higher id withdraws, unless late votes may still decide its last election. Its timer
+    /// keeps running, because `rival` may be unable to win.
+    fn break_pre_vote_tie(&mut self, rival: NodeId) {
+        if self.role == Role::PreCandidate && !self.awaits_votes && rival < self.id {
+            self.role = Role::Follower;
+            self.tracker.clear_votes();
         }
     }
 

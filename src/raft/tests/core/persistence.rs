@@ -197,11 +197,11 @@ fn a_vote_that_takes_longer_than_the_election_timeout_still_elects() {
     assert_eq!((raw.status().role, raw.status().term), (Role::Leader, Term(1)));
 }
 
-/// Every write takes three election timeouts, and a node's messages wait for it.
+/// Every write takes three election timeouts, and a node's messages wait for it. With some seeds,
+/// two or all three timeouts end within one round trip.
 #[test]
 fn nodes_with_slow_disks_elect_a_leader_in_their_first_election() {
-    let mut splits = 0;
-    for seed in 0..50 {
+    for seed in 0..500 {
         let new = |id| {
             let config = Config { id: NodeId(id), seed: seed * 8 + id, ..Config::default() };
             RawNode::new(&config, MemStorage::with_voters(1..=3)).expect("an empty log")
@@ -226,18 +226,13 @@ fn nodes_with_slow_disks_elect_a_leader_in_their_first_election() {
                     network.extend(messages);
                 }
             }
-            let is_split = nodes.iter().all(|raw| raw.role() == Role::Candidate);
-            if is_split || nodes.iter().any(|raw| raw.role() == Role::Leader) {
+            if nodes.iter().any(|raw| raw.role() == Role::Leader) {
                 break;
             }
         }
-        match nodes.map(|raw| (raw.role(), raw.term())) {
-            // All three timeouts have ended within one round trip.
-            states if states == [(Role::Candidate, Term(1)); 3] => splits += 1,
-            states => assert!(states.contains(&(Role::Leader, Term(1))), "seed {seed}: {states:?}"),
-        }
+        let states = nodes.map(|raw| (raw.role(), raw.term()));
+        assert!(states.contains(&(Role::Leader, Term(1))), "seed {seed}: {states:?}");
     }
-    assert!(splits < 10, "{splits} split votes");
 }
 
 /// The requests of a candidate are lost when its disk recovers from a hang. The only other voter
