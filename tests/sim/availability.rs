@@ -9,11 +9,11 @@
 
 use bytes::Bytes;
 
-use super::call::{Call, Outcome};
+use super::call::Outcome;
 use super::cluster::{CallOptions, Notice};
 use super::faults::{Fault, Keep};
 use super::invariants::Failure;
-use super::record::{KeyKind, put_value};
+use super::record::KeyKind;
 use super::run::Run;
 use super::time::Nanos;
 
@@ -91,6 +91,13 @@ impl Outage {
             _ => 4,
         }
     }
+
+    /// In the slow outages a write can take longer than the library waits for an attempt with a
+    /// session. An attempt without one may use the whole budget.
+    fn put_options(self) -> CallOptions {
+        let plain = matches!(self, Outage::Congestion | Outage::SlowSyncs | Outage::SlowStart);
+        CallOptions { plain, ..CallOptions::default() }
+    }
 }
 
 impl Run {
@@ -108,7 +115,6 @@ impl Run {
                 Failure::new("I14 liveness during a fault", what)
             })?;
             self.cluster.heal()?;
-            self.cluster.set_attempt_timeout(election.times(3));
             self.clients_paused = false;
             // Stores that have recovered only just now take no leaderships over.
             self.run_for(election.times(10))?;
@@ -124,14 +130,13 @@ impl Run {
             self.await_other_leaders(store, election.times(bound))?;
         }
         self.clients_paused = false;
-        let limit = election.times(outage.write_elections());
         // A transfer that was instructed before may still be under way.
         let instructed = self.cluster.instructed_transfers.len();
-        self.write_to_all_regions(limit)?;
+        self.write_to_all_regions(outage)?;
         let before = self.regions_led();
         for _ in 0..ROUNDS {
             self.run_for(election.times(2)).map_err(text)?;
-            self.write_to_all_regions(limit)?;
+            self.write_to_all_regions(outage)?;
             let leaders = self.regions_led();
             if outage.bound().is_some() && leaders.iter().any(|(_, (at, _))| *at == store) {
                 return Err(format!("it leads again: {leaders:?}"));
@@ -174,17 +179,12 @@ impl Run {
             Outage::BlockedThreads => cluster.set_blocked(store, true),
             Outage::DiskHangs => cluster.set_disk_hangs(store, true),
             Outage::EntriesLost => cluster.network.loses_bulk_of = Some(store),
-            Outage::Congestion => {
-                cluster.network.bulk_delay = slow;
-                cluster.set_attempt_timeout(slow.times(6));
-            }
+            Outage::Congestion => cluster.network.bulk_delay = slow,
             Outage::SlowSyncs => {
                 stores.for_each(|store| cluster.processes[store].sync_delay = slow);
-                cluster.set_attempt_timeout(slow.times(6));
                 cluster.inject(Fault::Crash(store, Keep::All))?;
             }
             Outage::SlowStart => {
-                cluster.set_attempt_timeout(slow.times(6));
                 for store in stores {
                     cluster.processes[store].sync_delay = slow;
                     cluster.inject(Fault::Crash(store, Keep::All))?;
@@ -194,7 +194,7 @@ impl Run {
         }
         // These outages have no effect until a client writes.
         if matches!(outage, Outage::DiskHangs | Outage::EntriesLost) {
-            self.put_in_each_region(self.workload.clients() + 1);
+            self.put_in_each_region(self.workload.clients() + 1, outage);
         }
         Ok(())
     }
@@ -214,33 +214,31 @@ impl Run {
         }
     }
 
-    fn put_in_each_region(&mut self, client: u64) {
+    fn put_in_each_region(&mut self, client: u64, outage: Outage) {
         for group in 0..self.cluster.config().groups {
             let key = self.cluster.layout().keys_of(group, KeyKind::Plain).remove(0);
-            self.submit_put(client, key);
+            self.submit_put(client, key, outage);
         }
     }
 
-    fn submit_put(&mut self, client: u64, key: Bytes) {
-        let value = put_value(self.workload.next_token(), 0);
-        self.cluster.submit(
-            client,
-            Call::Put { key, value, session: None },
-            CallOptions::default(),
-        );
+    fn submit_put(&mut self, client: u64, key: Bytes, outage: Outage) {
+        let put = self.workload.write_to(key);
+        self.cluster.submit(client, put, outage.put_options());
     }
 
     /// Puts a key in each region, and repeats those with an unknown outcome.
-    fn write_to_all_regions(&mut self, limit: Nanos) -> Result<(), String> {
-        let (client, end) = (self.workload.clients(), self.cluster.now() + limit);
+    fn write_to_all_regions(&mut self, outage: Outage) -> Result<(), String> {
+        let client = self.workload.clients();
+        let limit = self.cluster.config().election_timeout().times(outage.write_elections());
+        let end = self.cluster.now() + limit;
         let text = |failure: Failure| failure.to_string();
         let mut missing = self.cluster.config().groups;
-        self.put_in_each_region(client);
+        self.put_in_each_region(client, outage);
         while missing > 0 {
             match self.cluster.run_until(end).map_err(text)? {
                 Some(Notice::Done { client: by, call, outcome }) if by == client => match outcome {
                     Outcome::Unknown | Outcome::Failed => {
-                        self.submit_put(client, call.key().clone())
+                        self.submit_put(client, call.key().clone(), outage)
                     }
                     _ => missing -= 1,
                 },

@@ -1,19 +1,16 @@
 //! Operations of the raw clients, and their outcomes.
 
 use bytes::Bytes;
-use proto::metapb;
-use raftstore::command::{Session, WriteResult};
+use raftstore::command::WriteResult;
 
-/// An operation. Scans and range deletions may span several regions.
+/// An operation. It may span several regions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Call {
-    /// Sets a key; exactly once with a session.
     Put {
         key: Bytes,
         value: Bytes,
-        session: Option<Session>,
     },
-    /// Sets several keys of one region atomically.
+    /// Sets several keys, atomically in each region.
     PutMany {
         /// There is at least one pair.
         pairs: Vec<(Bytes, Bytes)>,
@@ -21,7 +18,7 @@ pub enum Call {
     Delete {
         key: Bytes,
     },
-    /// Deletes several keys of one region atomically.
+    /// Deletes several keys, atomically in each region.
     DeleteMany {
         /// There is at least one key.
         keys: Vec<Bytes>,
@@ -35,7 +32,6 @@ pub enum Call {
     Append {
         key: Bytes,
         value: Bytes,
-        session: Session,
     },
     Get {
         key: Bytes,
@@ -65,42 +61,10 @@ impl Call {
         }
     }
 
-    /// Whether the call can be retried after an attempt without a reply.
-    pub fn is_repeatable(&self) -> bool {
-        match self {
-            Call::Put { session, .. } => session.is_some(),
-            Call::PutMany { .. }
-            | Call::Delete { .. }
-            | Call::DeleteMany { .. }
-            | Call::DeleteRange { .. } => false,
-            Call::Append { .. } | Call::Get { .. } | Call::Scan { .. } => true,
-        }
-    }
-
-    pub fn session(&self) -> Option<Session> {
-        match self {
-            Call::Put { session, .. } => *session,
-            Call::Append { session, .. } => Some(*session),
-            _ => None,
-        }
-    }
-
-    /// Whether all keys lie in this region, which contains the first one.
-    pub fn fits(&self, region: &metapb::Region) -> bool {
-        let end = &region.end_key;
-        let is_inside = |key: &Bytes| *key >= region.start_key && (end.is_empty() || key < end);
-        match self {
-            Call::PutMany { pairs } => pairs.iter().all(|(key, _)| is_inside(key)),
-            Call::DeleteMany { keys } => keys.iter().all(is_inside),
-            _ => true,
-        }
-    }
-
     /// The name of the call in the timeline.
     pub fn name(&self) -> &'static str {
         match self {
-            Call::Put { session: None, .. } => "put",
-            Call::Put { .. } => "session-put",
+            Call::Put { .. } => "put",
             Call::PutMany { .. } => "put-many",
             Call::Delete { .. } => "delete",
             Call::DeleteMany { .. } => "delete-many",

@@ -27,12 +27,9 @@ pub enum Event {
         attempt: u64,
         answer: ClientReply,
     },
+    /// A client's wait for a reply, or its pause, has ended.
     AttemptTimeout {
         attempt: u64,
-    },
-    /// The next attempt of a call.
-    Retry {
-        call: u64,
     },
     /// A timer of the run's driver; see [`super::cluster::Cluster::wake_after`].
     Wake {

@@ -26,7 +26,8 @@
 //! - `network`, `clock`, `process`, `counting_engine`: the simulated environment
 //! - `cluster/`: the simulated cluster, which connects everything
 //! - `config/`, `faults`, `operations`, `coverage`: what varies between runs
-//! - `call`, `request`, `workload`, `record`: the raw clients
+//! - `call`, `call_driver`, `request`, `workload`, `record`: the raw clients
+//! - `client_task`: the requests and look-ups of all clients, with the library's retries
 //! - `txn/`: the transactional clients; `scheduler/`: the scheduler nodes
 //! - `model/`: the expected state of every region
 //! - `run`, `report`: a run from its seed to its result
@@ -37,7 +38,9 @@
 
 pub mod availability;
 pub mod call;
+pub mod call_driver;
 pub mod checkers;
+pub mod client_task;
 pub mod clock;
 pub mod cluster;
 pub mod config;

@@ -12,6 +12,8 @@ use std::collections::BTreeMap;
 
 /// Limit of the linearizability search per key.
 const SEARCH_STEPS_MAX: u64 = 300_000;
+/// Distance between the ids of one client in the history; it exceeds the number of any client.
+const CLIENT_ID_STEP: u64 = 1_000_000_000;
 
 /// The operations that clients use on a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -84,6 +86,9 @@ pub struct Recorder {
     moment: u64,
     registers: BTreeMap<Bytes, Vec<Operation<Register>>>,
     appends: BTreeMap<Bytes, Vec<Operation<Append>>>,
+    /// The number of each client's unknown writes. Such a write may take effect after later ones,
+    /// so the checkers know the client by a new id after each.
+    unknown_writes: BTreeMap<u64, u64>,
     pub counts: CallCounts,
     invalid_result: Option<String>,
 }
@@ -112,7 +117,10 @@ impl Recorder {
             Outcome::Unknown => self.counts.unknown += 1,
             Outcome::Refused(_) | Outcome::Failed => self.counts.failed += 1,
         }
-        let entry = Entry { client: ClientId(client), invoked, responded };
+        let unknown_writes = self.unknown_writes.entry(client).or_default();
+        let client = ClientId(client + *unknown_writes * CLIENT_ID_STEP);
+        *unknown_writes += u64::from(*outcome == Outcome::Unknown);
+        let entry = Entry { client, invoked, responded };
         match (call, outcome) {
             (_, Outcome::Failed | Outcome::Refused(_)) => {}
             (Call::Get { key }, Outcome::Value(value)) => {

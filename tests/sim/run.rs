@@ -294,7 +294,7 @@ impl Run {
         self.wait_until("every replica catches up", repair, Cluster::has_converged)?;
         self.end_transactions(timeout)?;
         for call in self.workload.final_reads() {
-            self.cluster.submit(self.workload.clients(), call, CallOptions::default());
+            self.cluster.submit(self.workload.clients(), call, CallOptions::UNTIL_ANSWERED);
         }
         self.wait_until("every read ends", limit, |cluster| cluster.open_calls() == 0)?;
         let converged =
@@ -400,8 +400,14 @@ impl Run {
                     return Err(Failure::new("exactly-once session", what));
                 }
                 if let Some(successful_calls) = self.successful_calls.get_mut(client as usize) {
-                    *successful_calls +=
-                        u64::from(!matches!(outcome, Outcome::Unknown | Outcome::Failed));
+                    let is_served = !matches!(outcome, Outcome::Unknown | Outcome::Failed);
+                    *successful_calls += u64::from(is_served);
+                    if !is_served && !self.working && !call.is_read() {
+                        // A client's last write must succeed. Otherwise its time limit would hide
+                        // a region that accepts no writes any more.
+                        let write = self.workload.write_to(call.key().clone());
+                        self.cluster.submit(client, write, CallOptions::UNTIL_ANSWERED);
+                    }
                     let pause = self.workload.pause();
                     self.cluster.wake_after(pause, client);
                 }
@@ -411,10 +417,9 @@ impl Run {
     }
 
     fn begin_call(&mut self, client: u64) {
-        let call = self.workload.next(client);
-        let timeout = self.cluster.config().election_timeout().times(6);
-        let deadline = call.session().is_none().then(|| self.cluster.now() + timeout);
-        self.cluster.submit(client, call, CallOptions { deadline, ..CallOptions::default() });
+        let call = self.workload.next();
+        let options = self.workload.options(&call, self.cluster.now());
+        self.cluster.submit(client, call, options);
     }
 
     /// Waits until each client has had a successful call and each region has a leader.

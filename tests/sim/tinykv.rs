@@ -10,6 +10,7 @@
 //! Differences from TinyKV:
 //! - A crash loses unsynced writes.
 //! - New peers are added as learners and promoted when they have caught up.
+//! - Clients use the client library, so a write that is retried is applied once.
 //! - Peer ids are never reused.
 //! - A call must finish within five seconds once the network is reliable, so that a stalled region
 //!   is noticed. TinyKV allows ten rounds of up to five seconds for each region.
@@ -81,14 +82,13 @@ pub fn cluster_with_regions(
     let setup =
         Setup { seed, config, layout, store_config, timeline: Timeline::none(), record: false };
     let mut cluster = Cluster::new(setup);
-    cluster.set_attempt_timeout(Nanos::secs(1));
     cluster.use_reliable_scheduler();
     cluster
 }
 
-/// Retries until five seconds after `healed`, and at least ten times.
+/// Retries until five seconds after `healed`.
 pub fn retry_options(healed: Nanos) -> CallOptions {
-    CallOptions { deadline: Some(healed + Nanos::secs(5)), attempts_min: 10, repeat_writes: true }
+    CallOptions { deadline: Some(healed + Nanos::secs(5)), ..CallOptions::default() }
 }
 
 fn timed_out(call: &Call, outcome: &Outcome) -> Failure {
@@ -110,7 +110,7 @@ pub trait BlockingClient {
 impl BlockingClient for Cluster {
     fn must_put(&mut self, key: &str, value: &str) -> Result<(), Failure> {
         let (key, value) = (bytes(key), bytes(value));
-        must_write(self, Call::Put { key, value, session: None })
+        must_write(self, Call::Put { key, value })
     }
 
     fn must_get(&mut self, key: &str, value: Option<&str>) -> Result<(), Failure> {
@@ -292,11 +292,7 @@ impl Generic {
         client.busy = true;
         let call = if self.rng.chance(500) {
             let value = format!("x {number} {} y", client.written);
-            Call::Put {
-                key: bytes(&key(number, client.written)),
-                value: bytes(&value),
-                session: None,
-            }
+            Call::Put { key: bytes(&key(number, client.written)), value: bytes(&value) }
         } else {
             Call::Scan { start: bytes(&key(number, 0)), end: bytes(&key(number, client.written)) }
         };

@@ -1,9 +1,10 @@
 //! The workload of the raw clients.
 //!
-//! Plain puts and deletes are attempted until one attempt may have been applied. Appends and some
-//! puts have a session and are retried until they are answered, which tests exactly-once writes.
+//! Most calls have the library's default settings, so writes have a session and are applied exactly
+//! once. Some seeds mix in writes without a session, and puts with a short deadline.
 
 use super::call::Call;
+use super::cluster::CallOptions;
 use super::config::SimConfig;
 use super::layout::Layout;
 use super::record::{KeyKind, append_value, put_value};
@@ -11,10 +12,6 @@ use super::rng::{Rng, Stream};
 use super::tables::{rows_after, some_rows};
 use super::time::Nanos;
 use bytes::Bytes;
-use raftstore::command::{ClientId, Session};
-
-/// First session id; differs from all other ids.
-const SESSION_IDS: u64 = 7000;
 
 /// Extends the deletable keys of the first group to a table.
 pub fn add_table(layout: &mut Layout) {
@@ -23,33 +20,40 @@ pub fn add_table(layout: &mut Layout) {
     layout.keys.sort();
 }
 
-#[derive(Debug, Default)]
-struct Client {
-    sequence: u64,
-}
-
 #[derive(Debug)]
 pub struct Workload {
-    clients: Vec<Client>,
+    clients: u64,
     layout: Layout,
     think_time: Nanos,
     reads_per_mille: u64,
     table_per_mille: u64,
+    plain_per_mille: u64,
+    /// The time that impatient callers give a put, if the run has any.
+    short_timeout: Option<Nanos>,
     token: u64,
     rng: Rng,
 }
 
 impl Workload {
     pub fn new(seed: u64, config: &SimConfig, layout: Layout) -> Workload {
-        let SimConfig { think_time, reads_per_mille, table_per_mille, .. } = *config;
-        let clients = (0..config.clients).map(|_| Client::default()).collect();
-        // This stream is separate from the one that delays the clients' messages.
-        let rng = Rng::new(seed.rotate_left(32), Stream::Clients);
-        Workload { clients, layout, think_time, reads_per_mille, table_per_mille, token: 0, rng }
+        Workload {
+            clients: config.clients as u64,
+            layout,
+            think_time: config.think_time,
+            reads_per_mille: config.reads_per_mille,
+            table_per_mille: config.table_per_mille,
+            plain_per_mille: config.plain_per_mille,
+            short_timeout: config
+                .short_put_timeouts
+                .then(|| Nanos(config.election_timeout().0 / 8)),
+            token: 0,
+            // This stream is separate from the one that delays the clients' messages.
+            rng: Rng::new(seed.rotate_left(32), Stream::Clients),
+        }
     }
 
     pub fn clients(&self) -> u64 {
-        self.clients.len() as u64
+        self.clients
     }
 
     /// Draws the pause before a client's next call.
@@ -58,7 +62,7 @@ impl Workload {
     }
 
     /// Draws the next call of a client.
-    pub fn next(&mut self, client: u64) -> Call {
+    pub fn next(&mut self) -> Call {
         let group = self.rng.below(self.layout.groups as u64) as usize;
         if self.rng.chance(self.reads_per_mille) {
             return Call::Get { key: self.rng.pick(&self.layout.keys).clone() };
@@ -72,13 +76,9 @@ impl Workload {
                 Call::Get { key }
             }
             22..32 => self.scan(),
-            32..50 => self.put(group, KeyKind::Plain, None),
-            50..55 => self.put_many(group),
-            55..65 => {
-                let session = self.next_session(client);
-                self.put(group, KeyKind::Plain, Some(session))
-            }
-            65..78 => self.put(group, KeyKind::Deletable, None),
+            32..60 => self.put(group, KeyKind::Plain),
+            60..65 => self.put_many(group),
+            65..78 => self.put(group, KeyKind::Deletable),
             78..84 => Call::Delete { key: self.key(group, KeyKind::Deletable) },
             84..86 => {
                 // No other keys lie between the deletable keys of a group. They may still belong to
@@ -90,10 +90,28 @@ impl Workload {
                 Call::DeleteRange { start, end }
             }
             _ => {
-                let session = self.next_session(client);
                 let key = self.key(group, KeyKind::Appended);
-                Call::Append { key, value: append_value(self.next_token()), session }
+                Call::Append { key, value: append_value(self.next_token()) }
             }
+        }
+    }
+
+    /// Draws the options of a call that begins at `now`.
+    pub fn options(&mut self, call: &Call, now: Nanos) -> CallOptions {
+        match (call, self.short_timeout) {
+            (Call::Put { .. }, Some(timeout)) if self.rng.chance(500) => {
+                CallOptions { deadline: Some(now + timeout), plain: true }
+            }
+            _ => CallOptions { deadline: None, plain: self.rng.chance(self.plain_per_mille) },
+        }
+    }
+
+    /// A write of a new value, of the kind that `key` is for.
+    pub fn write_to(&mut self, key: Bytes) -> Call {
+        let token = self.next_token();
+        match KeyKind::of(&key) {
+            KeyKind::Appended => Call::Append { key, value: append_value(token) },
+            KeyKind::Plain | KeyKind::Deletable => Call::Put { key, value: put_value(token, 0) },
         }
     }
 
@@ -126,10 +144,10 @@ impl Workload {
         Call::Scan { start, end }
     }
 
-    fn put(&mut self, group: usize, kind: KeyKind, session: Option<Session>) -> Call {
+    fn put(&mut self, group: usize, kind: KeyKind) -> Call {
         let key = self.key(group, kind);
         let padding = if self.rng.chance(50) { 2000 } else { self.rng.below(20) };
-        Call::Put { key, value: put_value(self.next_token(), padding as usize), session }
+        Call::Put { key, value: put_value(self.next_token(), padding as usize) }
     }
 
     fn put_many(&mut self, group: usize) -> Call {
@@ -147,11 +165,5 @@ impl Workload {
     pub(super) fn next_token(&mut self) -> u64 {
         self.token += 1;
         self.token
-    }
-
-    fn next_session(&mut self, client: u64) -> Session {
-        let state = &mut self.clients[client as usize];
-        state.sequence += 1;
-        Session { client: ClientId(SESSION_IDS + client), sequence: state.sequence }
     }
 }

@@ -1,14 +1,16 @@
-//! State of the clients' calls.
+//! State of the raw clients and their calls.
 
 use crate::call::{Call, Outcome};
+use crate::call_driver::CallDriver;
 use crate::checkers::Moment;
 use crate::config::{ReadMode, SimConfig};
 use crate::rng::Rng;
 use crate::time::Nanos;
 use bytes::Bytes;
-use client::core::cache::RegionCache;
-use proto::metapb;
+use client::core::txn::TaskId;
+use client::core::{Core, Instant, Settings};
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// What the cluster reports to the driver of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,65 +21,94 @@ pub enum Notice {
     Wake(u64),
 }
 
-/// Retry limits of a call.
+/// How a call differs from one with the library's default [`Settings`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CallOptions {
-    /// Time after which no further attempt is made; `None` retries forever.
+    /// The caller's own deadline, in place of the default budget.
     pub deadline: Option<Nanos>,
-    /// Attempts that are made even after the deadline.
-    pub attempts_min: u32,
-    /// Whether writes that may have been applied are repeated. The caller must tolerate that.
-    pub repeat_writes: bool,
+    /// Whether a write uses [`client::core::WriteMode::Plain`], which has no session.
+    pub plain: bool,
 }
 
-/// Where the current attempt was sent.
-#[derive(Clone, Debug, Default)]
-pub(super) enum Target {
-    #[default]
-    None,
-    /// The scheduler is asked to locate the next key.
-    Scheduler,
-    /// The attempt went to this store, for this region.
-    Store(usize, metapb::Region),
+impl CallOptions {
+    /// The deadline is later than the end of any run. The caller has to bound its wait.
+    pub const UNTIL_ANSWERED: CallOptions =
+        CallOptions { deadline: Some(Nanos::secs(1_000_000)), plain: false };
+}
+
+/// The clock of the raw clients. A run draws its election timeout, and scales faults and bounds
+/// with it. This clock shows the stores' default election timeout for that span, so each time limit
+/// of the library lasts as many election timeouts as in a cluster with default settings.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ClientClock {
+    default_election_ns: u128,
+    election_ns: u128,
+}
+
+impl ClientClock {
+    fn new(election: Nanos) -> ClientClock {
+        let defaults = raftstore::Config::new(1, 1.into());
+        let default = Nanos::millis(defaults.tick_ms).times(defaults.election_timeout_ticks.into());
+        ClientClock { default_election_ns: default.0.into(), election_ns: election.0.into() }
+    }
+
+    /// What this clock shows at a virtual time.
+    pub(super) fn read(self, time: Nanos) -> Instant {
+        Instant((u128::from(time.0) * self.default_election_ns / self.election_ns) as u64)
+    }
+
+    /// The virtual time in which at least `span` passes on this clock.
+    pub(super) fn virtual_span(self, span: Duration) -> Nanos {
+        Nanos((span.as_nanos() * self.election_ns).div_ceil(self.default_election_ns) as u64)
+    }
 }
 
 pub(super) struct OpenCall {
     pub(super) client: u64,
     pub(super) call: Call,
-    pub(super) options: CallOptions,
     pub(super) invoked: Moment,
-    pub(super) attempts: u32,
-    /// The current attempt; replies to earlier ones are ignored.
-    pub(super) attempt: Option<u64>,
-    pub(super) asked: Target,
-    /// An attempt of a write may have been applied.
-    pub(super) may_have_applied: bool,
-    /// The session must be opened before the write.
-    pub(super) open_session: bool,
-    /// Next key of a call that spans several regions.
-    pub(super) cursor: Bytes,
-    pub(super) pairs: Vec<(Bytes, Bytes)>,
+    pub(super) driver: CallDriver,
+    /// Whether the caller gives the call up if its first attempt does not end it.
+    pub(super) single_attempt: bool,
+}
+
+/// What a task of a call waits for.
+#[derive(Debug)]
+pub(super) enum Awaited {
+    Attempt,
+    /// The region of this key.
+    Region(Bytes),
+    ClientIds,
+    Time,
+}
+
+#[derive(Debug)]
+pub(super) struct Waiter {
+    pub(super) client: u64,
+    /// The number of the call.
+    pub(super) call: u64,
+    pub(super) task: TaskId,
+    pub(super) awaited: Awaited,
 }
 
 /// State of all clients.
 pub(crate) struct Calls {
     pub(super) rng: Rng,
     pub(super) open: BTreeMap<u64, OpenCall>,
-    pub(super) attempts: BTreeMap<u64, u64>,
+    /// The waiting tasks by attempt. Late replies and timeouts find none.
+    pub(super) waiting: BTreeMap<u64, Waiter>,
     pub(super) counter: u64,
-    /// Region cache of each client.
-    pub(super) caches: BTreeMap<u64, RegionCache>,
+    /// The library's state of each client.
+    cores: BTreeMap<u64, Core>,
+    pub(super) clock: ClientClock,
     /// Timestamp requests by attempt, with the largest timestamp known when each was sent.
     pub(super) timestamps: BTreeMap<u64, u64>,
     /// Scheduler node believed to lead, counted from the first one.
     pub(super) scheduler_leader: usize,
     pub(super) record: bool,
     pub(super) read_mode: ReadMode,
-    pub(super) attempt_timeout: Nanos,
-    /// Attempts sent to a random member of the region, per mille.
+    /// Calls that begin with a random member as the presumed leader, per mille.
     pub(super) misrouted_per_mille: u64,
-    /// Whether some plain puts time out early.
-    pub(super) short_put_timeouts: bool,
 }
 
 impl Calls {
@@ -85,17 +116,22 @@ impl Calls {
         Calls {
             rng,
             open: BTreeMap::new(),
-            attempts: BTreeMap::new(),
+            waiting: BTreeMap::new(),
             counter: 0,
-            caches: BTreeMap::new(),
+            cores: BTreeMap::new(),
             timestamps: BTreeMap::new(),
             scheduler_leader: 0,
             record,
             read_mode: config.read_mode,
-            attempt_timeout: config.election_timeout().times(3).max(Nanos::millis(200)),
+            clock: ClientClock::new(config.election_timeout()),
             misrouted_per_mille: if record { config.misrouted_per_mille } else { 0 },
-            short_put_timeouts: record && config.short_put_timeouts,
         }
+    }
+
+    /// The state of a client, which is created at its first use.
+    pub(super) fn core(&mut self, client: u64) -> &mut Core {
+        let new = || Core::new(Settings::default(), self.rng.below(u64::MAX));
+        self.cores.entry(client).or_insert_with(new)
     }
 
     pub(super) fn next_number(&mut self) -> u64 {

@@ -1,57 +1,59 @@
-//! Calls of the raw clients: routing, timeouts and retries. [`super::outcome`] decides what follows
-//! from a reply.
-//!
-//! Each client routes by the region cache of the real client library. Errors from stores and
-//! queries to the scheduler update it.
+//! Connects the raw clients with the event queue: the requests of a [`CallDriver`] become messages
+//! and timers, and their results go back to it. The client library decides on routes, sessions,
+//! retries and time limits.
 
 use super::Cluster;
-use super::call_state::{CallOptions, Notice, OpenCall, Target};
-use super::outcome::{Next, after_no_reply, handle_reply};
+use super::call_state::{Awaited, CallOptions, Notice, OpenCall, Waiter};
+use super::call_wire::{attempt_result, request_kind};
 use crate::call::{Call, Outcome};
+use crate::call_driver::CallDriver;
+use crate::checkers::Moment;
+use crate::client_task::{Found, IoEvent, IoRequest, NO_SCHEDULER};
 use crate::config::ReadMode;
 use crate::event::{Event, StoreEvent};
 use crate::failure::Failure;
-use crate::layout::{store_id, store_index};
+use crate::layout::store_index;
 use crate::request::{ClientReply, ClientRequest, RequestKind};
 use crate::scheduler::{Requester, SchedulerCall, SchedulerRequest};
 use crate::time::Nanos;
-use bytes::Bytes;
+use client::core::cache::RegionCache;
+use client::core::txn::TaskId;
+use client::core::{Core, RouteKey, Settings, StoreRequest, WriteMode};
+use client::scheduler::REQUEST_TIMEOUT;
 use proto::boundary::View;
-use proto::ids::RegionId;
-use proto::metapb;
-use raftstore::command::{Mutation, Request};
-use raftstore::keys::RawCf;
+use raftstore::command::WriteResult;
 use raftstore::msg::RequestHeader;
+
+/// Ids for sessions that a client asks for at once.
+const CLIENT_IDS: u64 = 4;
 
 impl Cluster {
     /// Starts a call, which ends with a [`Notice::Done`].
     pub fn submit(&mut self, client: u64, call: Call, options: CallOptions) {
+        if self.calls.rng.chance(self.calls.misrouted_per_mille) {
+            self.presume_random_leader(client, call.key());
+        }
+        self.begin_call(client, call, options);
+    }
+
+    /// Starts a call, and returns its number.
+    pub(super) fn begin_call(&mut self, client: u64, call: Call, options: CallOptions) -> u64 {
         let invoked = self.recorder.moment();
         let number = self.calls.next_number();
-        let cursor = call.key().clone();
         let now = self.queue.now();
         self.trace.event(now, 0x200, number);
         self.trace.line(now, |line| line.push_str(&format!("c{client} {invoked} calls {call:?}")));
-        let open = OpenCall {
-            client,
-            call,
-            options,
-            invoked,
-            attempts: 0,
-            attempt: None,
-            asked: Target::None,
-            may_have_applied: false,
-            open_session: false,
-            cursor,
-            pairs: Vec::new(),
+        let mut settings = Settings::default();
+        if options.plain {
+            settings.write_mode = WriteMode::Plain;
+        }
+        let deadline = match options.deadline {
+            Some(deadline) => self.calls.clock.read(deadline),
+            None => self.calls.clock.read(now) + settings.budget,
         };
-        self.calls.open.insert(number, open);
-        self.attempt(number);
-    }
-
-    /// Sets the time after which an unanswered attempt is abandoned.
-    pub fn set_attempt_timeout(&mut self, timeout: Nanos) {
-        self.calls.attempt_timeout = timeout;
+        let driver = CallDriver::new(call.clone(), settings, deadline);
+        self.poll_call(number, OpenCall { client, call, invoked, driver, single_attempt: false });
+        number
     }
 
     /// Number of unfinished calls.
@@ -59,50 +61,64 @@ impl Cluster {
         self.calls.open.len()
     }
 
-    /// Makes the next attempt of a call: at the cached leader of the key's region, or at the
-    /// scheduler if the region is unknown.
-    pub(super) fn attempt(&mut self, number: u64) {
-        let now = client::core::Instant(self.queue.now().0);
-        let calls = &mut self.calls;
-        let Some(open) = calls.open.get_mut(&number) else { return };
-        open.attempts += 1;
-        let cache = calls.caches.entry(open.client).or_default();
-        let route = cache.locate(&open.cursor);
-        let route = route.and_then(|route| (!route.wants_refresh(now)).then(|| route.clone()));
-        match route {
-            Some(route) if open.call.fits(&route.region) => {
-                self.send_to_store(number, route.region, route.leader);
-            }
-            Some(_) => {
-                // A split has separated the keys of this call.
-                let outcome =
-                    if open.may_have_applied { Outcome::Unknown } else { Outcome::Failed };
-                self.finish(number, outcome);
-            }
-            None => self.locate(number),
+    fn presume_random_leader(&mut self, client: u64, key: &[u8]) {
+        let draw = self.calls.rng.below(u32::MAX.into()) as usize;
+        if let Some(route) = self.calls.core(client).regions.locate(key) {
+            route.leader = Some(route.region.peers[draw % route.region.peers.len()]);
         }
     }
 
-    fn begin_attempt(&mut self, number: u64, asked: Target) -> u64 {
+    /// Finishes the call, or carries out its new requests and keeps it open.
+    fn poll_call(&mut self, number: u64, mut open: OpenCall) {
+        let now = self.calls.clock.read(self.now());
+        let requests = open.driver.poll(self.calls.core(open.client), now);
+        if open.driver.is_over() {
+            return self.finish(open.client, open.invoked, open.call, open.driver.finish());
+        }
+        if open.single_attempt {
+            return self.finish(open.client, open.invoked, open.call, Outcome::Failed);
+        }
+        for (task, request) in requests {
+            self.send_raw_request(open.client, number, task, request);
+        }
+        self.calls.open.insert(number, open);
+    }
+
+    fn send_raw_request(&mut self, client: u64, call: u64, task: TaskId, request: IoRequest) {
         let attempt = self.calls.next_number();
-        if let Some(open) = self.calls.open.get_mut(&number) {
-            open.attempt = Some(attempt);
-            open.asked = asked;
-            self.calls.attempts.insert(attempt, number);
-        }
-        attempt
+        let node = self.scheduler_leader();
+        let (awaited, timeout) = match request {
+            IoRequest::Send(send) => {
+                let timeout = send.timeout;
+                self.send_to_store(attempt, *send);
+                (Awaited::Attempt, timeout)
+            }
+            IoRequest::Locate(RouteKey::At(key)) => {
+                let is_rounded = gets_both_views(client) && self.calls.rng.chance(500);
+                let view = if is_rounded { View::Rounded } else { View::Exact };
+                self.call_scheduler(attempt, node, SchedulerCall::FindRegion(key.clone(), view));
+                (Awaited::Region(key), REQUEST_TIMEOUT)
+            }
+            IoRequest::ClientIds => {
+                self.call_scheduler(attempt, node, SchedulerCall::Ids(CLIENT_IDS));
+                (Awaited::ClientIds, REQUEST_TIMEOUT)
+            }
+            IoRequest::Sleep(until) => {
+                (Awaited::Time, until.since(self.calls.clock.read(self.now())))
+            }
+            IoRequest::Locate(RouteKey::Before(_)) | IoRequest::Timestamp => {
+                panic!("no raw call needs {request:?}")
+            }
+        };
+        self.calls.waiting.insert(attempt, Waiter { client, call, task, awaited });
+        self.queue.after(self.calls.clock.virtual_span(timeout), Event::AttemptTimeout { attempt });
     }
 
-    fn locate(&mut self, number: u64) {
-        let Some(key) = self.calls.open.get(&number).map(|open| open.cursor.clone()) else {
-            return;
-        };
-        let node = self.scheduler_leader();
-        let attempt = self.begin_attempt(number, Target::Scheduler);
-        // The scheduler often mistakes a raw client for one that decodes boundaries.
-        let view = if attempt.count_ones().is_multiple_of(2) { View::Rounded } else { View::Exact };
-        self.call_scheduler(attempt, node, SchedulerCall::FindRegion(key, view));
-        self.queue.after(self.calls.attempt_timeout, Event::AttemptTimeout { attempt });
+    /// Clients turn to the node that was named as the leader, or else to the next one.
+    pub(super) fn try_next_scheduler(&mut self, hint: Option<usize>) {
+        let nodes = self.scheduler_nodes();
+        let next = (self.calls.scheduler_leader + 1) % nodes.len().max(1);
+        self.calls.scheduler_leader = hint.map_or(next, |hint| hint - nodes.start);
     }
 
     /// The scheduler node that clients send to.
@@ -119,40 +135,29 @@ impl Cluster {
         self.queue.after(delay, Event::Store { store: node, incarnation: None, event });
     }
 
-    fn send_to_store(&mut self, number: u64, region: metapb::Region, leader: Option<metapb::Peer>) {
-        let calls = &mut self.calls;
-        let Some(open) = calls.open.get_mut(&number) else { return };
-        // Some attempts go to a member that may not lead.
-        let leader = leader.filter(|_| !calls.rng.chance(calls.misrouted_per_mille));
-        let peer = leader.unwrap_or_else(|| *calls.rng.pick(&region.peers));
-        let store = store_index(peer.store_id);
-        let lease = match calls.read_mode {
+    fn send_to_store(&mut self, attempt: u64, send: StoreRequest) {
+        let lease = match self.calls.read_mode {
             ReadMode::Lease => true,
             ReadMode::ReadIndex => false,
-            ReadMode::Mixed => calls.rng.chance(500),
+            ReadMode::Mixed => self.calls.rng.chance(500),
         };
-        let what = request_kind(open, self.cf, &region);
-        let is_plain_put = matches!(open.call, Call::Put { session: None, .. });
-        let mut header =
-            RequestHeader::new(RegionId::from(region.id), region.region_epoch.unwrap_or_default());
-        header.store = Some(store_id(store));
-        if let Call::Scan { end, .. } = &open.call {
-            header = header.with_raw_ranges([(&open.cursor, end)]);
+        let what = request_kind(send.body, self.cf);
+        let mut header = RequestHeader::new(send.region, send.epoch);
+        header.store = Some(send.peer.store_id.into());
+        if let RequestKind::Scan(start, end) = &what {
+            header = header.with_raw_ranges([(start, end)]);
         }
-        if calls.rng.chance(500) {
-            header.peer = Some(peer.id.into());
+        if self.calls.rng.chance(500) {
+            header.peer = Some(send.peer.id.into());
         }
-        let attempt = self.begin_attempt(number, Target::Store(store, region));
+        let store = store_index(send.peer.store_id);
+        self.trace.line(self.queue.now(), |line| {
+            line.push_str(&format!("attempt {attempt} → s{}  r{}", store + 1, send.region.get()));
+        });
         let delay = self.client_delay();
         let event =
             StoreEvent::ClientRequest(ClientRequest { attempt, header, lease, position: 0, what });
         self.queue.after(delay, Event::Store { store, incarnation: None, event });
-        let timeout =
-            match is_plain_put && self.calls.short_put_timeouts && self.calls.rng.chance(700) {
-                true => Nanos(self.config.election_timeout().0 / 8),
-                false => self.calls.attempt_timeout,
-            };
-        self.queue.after(timeout, Event::AttemptTimeout { attempt });
     }
 
     /// Delay of a message between a client and a server: short, with a rare long tail.
@@ -191,23 +196,7 @@ impl Cluster {
         if self.on_txn_reply(attempt, &answer)? {
             return Ok(());
         }
-        let Some(number) = self.calls.attempts.remove(&attempt) else { return Ok(()) };
-        let Some(open) = self.calls.open.get_mut(&number) else { return Ok(()) };
-        open.attempt = None;
-        let (now, client) = (self.queue.now(), open.client);
-        self.trace.event(now, 0x201, attempt);
-        if matches!(
-            answer,
-            ClientReply::Error(_) | ClientReply::Located(_) | ClientReply::Unreachable
-        ) {
-            let asked = &open.asked;
-            self.trace.line(now, |line| {
-                line.push_str(&format!("c{client} attempt of {number}: {answer:?} from {asked:?}"));
-            });
-        }
-        let cache = self.calls.caches.entry(open.client).or_default();
-        let next = handle_reply(open, cache, answer);
-        self.continue_call(number, next);
+        self.resume_call(attempt, Some(answer));
         Ok(())
     }
 
@@ -217,54 +206,74 @@ impl Cluster {
         }
         self.calls.timestamps.remove(&attempt);
         self.pending_peers.remove(&attempt);
-        let Some(number) = self.calls.attempts.remove(&attempt) else { return Ok(()) };
-        let Some(open) = self.calls.open.get_mut(&number) else { return Ok(()) };
-        open.attempt = None;
-        self.trace.event(self.queue.now(), 0x202, attempt);
-        let cache = self.calls.caches.entry(open.client).or_default();
-        let next = after_no_reply(open, cache);
-        self.continue_call(number, next);
+        self.resume_call(attempt, None);
         Ok(())
     }
 
-    fn continue_call(&mut self, number: u64, next: Next) {
-        let now = self.queue.now();
-        let Some(open) = self.calls.open.get(&number) else { return };
-        let soon = match next {
-            Next::Finish(outcome) => return self.finish(number, outcome),
-            Next::RetryNow => true,
-            Next::RetryLater => false,
-            Next::OtherScheduler(hint) => {
-                let nodes = self.scheduler_nodes();
-                let next = (self.calls.scheduler_leader + 1) % nodes.len().max(1);
-                self.calls.scheduler_leader = hint.map_or(next, |hint| hint - nodes.start);
-                false
+    /// Gives the task that waits for `attempt` its reply, or `None` at the end of its time.
+    fn resume_call(&mut self, attempt: u64, reply: Option<ClientReply>) {
+        let Some(waiter) = self.calls.waiting.remove(&attempt) else { return };
+        let Some(mut open) = self.calls.open.remove(&waiter.call) else { return };
+        let now = self.now();
+        self.trace.event(now, 0x201, attempt);
+        self.trace.line(now, |line| {
+            let Waiter { client, awaited, .. } = &waiter;
+            line.push_str(&format!("c{client} {awaited:?} {attempt} ends with {reply:?}"));
+        });
+        match self.raw_event(&waiter, reply) {
+            Ok(event) => {
+                let now = self.calls.clock.read(now);
+                open.driver.on_event(self.calls.core(open.client), now, waiter.task, event);
+                self.poll_call(waiter.call, open);
             }
-        };
-        let late = open.options.deadline.is_some_and(|deadline| deadline <= now);
-        if late && open.attempts >= open.options.attempts_min {
-            let unknown = open.may_have_applied && !open.call.is_read();
-            return self.finish(number, if unknown { Outcome::Unknown } else { Outcome::Failed });
+            Err(refusal) => {
+                self.finish(open.client, open.invoked, open.call, Outcome::Refused(refusal));
+            }
         }
-        let tick = self.config.tick;
-        let delay = match soon {
-            true => Nanos::micros(1),
-            false => self.calls.rng.span(Nanos(tick.0 / 4), tick.times(2)),
-        };
-        self.queue.after(delay, Event::Retry { call: number });
     }
 
-    pub(super) fn finish(&mut self, number: u64, outcome: Outcome) {
-        let Some(open) = self.calls.open.remove(&number) else { return };
-        if let Some(attempt) = open.attempt {
-            self.calls.attempts.remove(&attempt);
+    fn raw_event(
+        &mut self,
+        waiter: &Waiter,
+        reply: Option<ClientReply>,
+    ) -> Result<IoEvent, WriteResult> {
+        Ok(match (&waiter.awaited, reply) {
+            (Awaited::Time, _) => IoEvent::Time,
+            (Awaited::Attempt, reply) => IoEvent::Attempt(attempt_result(reply)?),
+            (Awaited::Region(key), Some(ClientReply::Located(found))) => {
+                let found = found.map(|found| *found);
+                if gets_both_views(waiter.client) {
+                    forget_other_view(self.calls.core(waiter.client), key, &found);
+                }
+                IoEvent::Region(Ok(found))
+            }
+            (Awaited::Region(_), reply) => IoEvent::Region(Err(self.on_scheduler_failure(reply))),
+            (Awaited::ClientIds, Some(ClientReply::Ids(first))) => {
+                // The library adds 63 random bits, too.
+                let ids = (first..first + CLIENT_IDS).map(|id| id + self.calls.rng.below(1 << 63));
+                IoEvent::ClientIds(Ok(ids.collect()))
+            }
+            (Awaited::ClientIds, reply) => {
+                IoEvent::ClientIds(Err(self.on_scheduler_failure(reply)))
+            }
+        })
+    }
+
+    /// Chooses the node for the next request. Returns the reason that the library is given.
+    fn on_scheduler_failure(&mut self, reply: Option<ClientReply>) -> String {
+        match reply {
+            Some(ClientReply::NotLeading(hint)) => self.try_next_scheduler(hint),
+            _ => self.try_next_scheduler(None),
         }
-        let OpenCall { client, call, invoked, .. } = open;
+        NO_SCHEDULER.to_owned()
+    }
+
+    fn finish(&mut self, client: u64, invoked: Moment, call: Call, outcome: Outcome) {
         if self.calls.record {
             self.recorder.finish(client, invoked, &call, &outcome, &self.layout.keys);
         }
         let now = self.queue.now();
-        self.trace.event(now, 0x203, number);
+        self.trace.event(now, 0x203, invoked.0);
         self.trace.line(now, |line| {
             line.push_str(&format!(
                 "c{client} {invoked} {} → {outcome:?}  ({call:?})",
@@ -275,35 +284,18 @@ impl Cluster {
     }
 }
 
-fn request_kind(open: &OpenCall, raw_cf: RawCf, region: &metapb::Region) -> RequestKind {
-    let write_all = |mutations, session| RequestKind::Write(Request::Mutate { mutations, session });
-    let write = |mutation, session| write_all(vec![mutation], session);
-    if let (true, Some(session)) = (open.open_session, open.call.session()) {
-        return RequestKind::Write(Request::OpenSession { client: session.client });
-    }
-    let stop = |end: Bytes| {
-        let cut = !region.end_key.is_empty() && (end.is_empty() || region.end_key < end);
-        if cut { region.end_key.clone() } else { end }
-    };
-    let cf = raw_cf.into();
-    match open.call.clone() {
-        Call::Put { key, value, session } => write(Mutation::Put { cf, key, value }, session),
-        Call::PutMany { pairs } => {
-            let puts = pairs.into_iter().map(|(key, value)| Mutation::Put { cf, key, value });
-            write_all(puts.collect(), None)
-        }
-        Call::Delete { key } => write(Mutation::Delete { cf, key }, None),
-        Call::DeleteMany { keys } => {
-            write_all(keys.into_iter().map(|key| Mutation::Delete { cf, key }).collect(), None)
-        }
-        Call::DeleteRange { end, .. } => {
-            write(Mutation::DeleteRange { cf, start: open.cursor.clone(), end: stop(end) }, None)
-        }
-        Call::Append { key, value, session } => write(
-            Mutation::Append { cf: raw_cf, key, value, now: Default::default() },
-            Some(session),
-        ),
-        Call::Get { key } => RequestKind::Get(key),
-        Call::Scan { end, .. } => RequestKind::Scan(open.cursor.clone(), stop(end)),
+/// Half of the clients stand for TiKV's raw clients, which the scheduler often mistakes for ones
+/// that decode boundaries.
+fn gets_both_views(client: u64) -> bool {
+    client % 2 == 1
+}
+
+/// A cached region of the other view may overlap the one that was found, and have the higher
+/// version. Like client-go, the client then uses the scheduler's answer all the same.
+fn forget_other_view(core: &mut Core, key: &[u8], found: &Found) {
+    let Some((region, _)) = found else { return };
+    core.update_regions(found.clone());
+    if core.regions.locate(key).is_none_or(|route| route.region.id != region.id) {
+        core.regions = RegionCache::default();
     }
 }

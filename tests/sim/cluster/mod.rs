@@ -13,13 +13,14 @@
 //! inside a store. The work of a store's threads takes virtual time, but steps never interleave.
 //!
 //! Files: `store_loop`, `log_writer`, `apply_worker` and `snapshots` run a store; `calls`,
-//! `call_state` and `outcome` are the clients; `transactions/` the transactional clients;
+//! `call_state` and `call_wire` are the raw clients; `transactions/` the transactional clients;
 //! `scheduler_nodes` and `scheduler_client` the scheduler and its callers; `lifecycle` applies
 //! faults; `view`, `audit` and `*_checks` inspect the cluster.
 
 mod apply_worker;
 mod audit;
 mod call_state;
+mod call_wire;
 mod calls;
 mod held_messages;
 mod hibernation_checks;
@@ -27,7 +28,6 @@ mod lifecycle;
 mod log_reader;
 mod log_writer;
 mod operations;
-mod outcome;
 mod quorum_checks;
 mod scheduler_checks;
 mod scheduler_client;
@@ -310,7 +310,6 @@ impl Cluster {
             }
             Event::ClientReply { attempt, answer } => self.on_client_reply(attempt, answer)?,
             Event::AttemptTimeout { attempt } => self.on_attempt_timeout(attempt)?,
-            Event::Retry { call } => self.attempt(call),
             Event::Wake { name } => self.notices.push_back(Notice::Wake(name)),
             Event::Fault(fault) => self.apply_fault(fault)?,
             Event::NextFault => self.inject_fault(),

@@ -91,11 +91,12 @@ impl Cluster {
     /// attempt, and waits for the reply for up to `timeout`.
     pub fn submit_to(&mut self, store: usize, region: &metapb::Region, call: Call, timeout: Nanos) {
         let client = SCRIPT_CLIENT + self.calls.next_number();
-        let cache = self.calls.caches.entry(client).or_default();
-        cache.insert(region.clone(), Self::peer_on(region, store));
-        let usual = std::mem::replace(&mut self.calls.attempt_timeout, timeout);
-        self.submit(client, call, CallOptions { deadline: Some(self.now()), ..Default::default() });
-        self.calls.attempt_timeout = usual;
+        self.calls.core(client).update_regions([(region.clone(), Self::peer_on(region, store))]);
+        let options = CallOptions { deadline: Some(self.now() + timeout), plain: true };
+        let number = self.begin_call(client, call, options);
+        if let Some(open) = self.calls.open.get_mut(&number) {
+            open.single_attempt = true;
+        }
     }
 
     /// Sends a transactional request. Its reply goes to `scripted_request`.

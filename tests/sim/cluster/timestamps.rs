@@ -33,9 +33,7 @@ impl Cluster {
                 self.invariants.unique.timestamps(known, *last, *count)
             }
             ClientReply::NotLeading(hint) => {
-                let nodes = self.scheduler_nodes();
-                let next = (self.calls.scheduler_leader + 1) % nodes.len().max(1);
-                self.calls.scheduler_leader = hint.map_or(next, |hint| hint - nodes.start);
+                self.try_next_scheduler(*hint);
                 Ok(())
             }
             _ => Ok(()),

@@ -112,9 +112,11 @@ pub struct SimConfig {
     pub reads_per_mille: u64,
     /// Raw calls that fill or empty a table, per mille.
     pub table_per_mille: u64,
-    /// Attempts sent to a random member instead of the presumed leader, per mille.
+    /// Calls that begin with a random member as the presumed leader, per mille.
     pub misrouted_per_mille: u64,
-    /// Some plain puts time out early, so that a partitioned leader collects many proposals.
+    /// Writes without a session, per mille.
+    pub plain_per_mille: u64,
+    /// Callers give some puts little time, so that a partitioned leader collects many proposals.
     pub short_put_timeouts: bool,
     /// Whether the run checks after each `Ready` that a lease read would be current.
     pub probe_leases: bool,
@@ -208,6 +210,7 @@ impl SimConfig {
             reads_per_mille: 0,
             table_per_mille: 0,
             misrouted_per_mille: 0,
+            plain_per_mille: 0,
             short_put_timeouts: false,
             probe_leases: false,
             keys: 0,
@@ -290,6 +293,7 @@ impl SimConfig {
             balance: rng.chance(500),
             merge_small: rng.chance(250),
             mixed_leases: rng.chance(400),
+            plain_per_mille: *rng.pick(&[0, 100, 500]),
             fault_phase: election.times(150).max(Nanos::secs(10)).min(Nanos::secs(60)),
             txn: TxnConfig::none(),
         }

@@ -19,6 +19,8 @@ impl SimConfig {
         self.clients = 4;
         self.think_time = Nanos(election.0 / 20);
         self.reads_per_mille = 0;
+        // A write without a session waits at a store that hangs for its whole budget.
+        self.plain_per_mille = 0;
         self.log_gc_entries = 100_000;
         self.message_entries_bytes_max = *rng.pick(&[256, 4096, 1 << 20]);
         self.inflight_messages_max = *rng.pick(&[8, 64]);

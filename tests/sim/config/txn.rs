@@ -14,13 +14,10 @@ pub struct TxnConfig {
     pub keys: u64,
     /// Time to live of locks without a heartbeat.
     pub lock_ttl: Nanos,
-    pub attempt_timeout: Nanos,
     /// Lost requests and replies while faults occur, per mille.
     pub loss_per_mille: u64,
     /// Requests delivered a second time, possibly late, whose second reply is dropped, per mille.
     pub duplicate_per_mille: u64,
-    /// Total time for the attempts of one call.
-    pub budget: Nanos,
     /// Pessimistic transactions, per mille.
     pub pessimistic_per_mille: u64,
     /// Transactions with async commit, per mille.
@@ -58,10 +55,8 @@ impl TxnConfig {
             think_time: Nanos::millis(20),
             keys: 1,
             lock_ttl: Nanos::secs(1),
-            attempt_timeout: Nanos::millis(500),
             loss_per_mille: 0,
             duplicate_per_mille: 0,
-            budget: Nanos::secs(4),
             pessimistic_per_mille: 0,
             async_per_mille: 0,
             one_phase_per_mille: 0,
@@ -95,11 +90,6 @@ impl TxnConfig {
         };
         let some = [0, 300, 700, 1000];
         let pessimistic_per_mille = *rng.pick(&some);
-        // A request for a pessimistic lock may wait in a store for more than a second.
-        let attempt_timeout = match pessimistic_per_mille {
-            0 => election.times(*rng.pick(&[1, 3])).max(Nanos::millis(150)),
-            _ => Nanos::secs(2),
-        };
         TxnConfig {
             clients,
             think_time: match is_profile {
@@ -108,13 +98,8 @@ impl TxnConfig {
             },
             keys: if is_profile { 1 } else { rng.between(1, 2) },
             lock_ttl: election.times(*rng.pick(&[1, 3, 8])).max(Nanos::millis(150)),
-            attempt_timeout,
             loss_per_mille: *rng.pick(&[0, 10, 50, 100]),
             duplicate_per_mille: *rng.pick(&[0, 20, 100]),
-            budget: election
-                .times(*rng.pick(&[5, 20]))
-                .max(attempt_timeout.times(2))
-                .min(Nanos::secs(10)),
             pessimistic_per_mille,
             async_per_mille: *rng.pick(&some),
             one_phase_per_mille: *rng.pick(&some),

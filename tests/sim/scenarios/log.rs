@@ -135,9 +135,7 @@ fn late_snapshot(run: &mut Run) -> Result {
 fn writes_time_out(run: &mut Run) -> Result {
     run.clients_paused = false;
     run.run_for(ELECTION.times(3))?;
-    run.cluster.set_attempt_timeout(TICK);
     run.cluster.hold(|message| message.is(MsgAppendResponse));
-    run.run_for(ELECTION.times(3))?;
-    run.cluster.set_attempt_timeout(ELECTION.times(3));
-    Ok(())
+    // An attempt times out after a little more than three election timeouts.
+    run.run_for(ELECTION.times(9))
 }

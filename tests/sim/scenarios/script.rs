@@ -9,7 +9,7 @@ use crate::cluster::{CallOptions, Cluster};
 use crate::config::SimConfig;
 use crate::failure::Failure;
 use crate::faults::{Fault, Keep};
-use crate::record::{KeyKind, put_value};
+use crate::record::KeyKind;
 use crate::report::Report;
 use crate::run::{Run, run_configured};
 use crate::time::Nanos;
@@ -187,8 +187,8 @@ impl Run {
 
     /// Sends a put to a store, without waiting for the reply.
     pub(super) fn put(&mut self, store: usize, group: usize) {
-        let (key, value) = (self.key(group), put_value(self.workload.next_token(), 0));
-        let (region, call) = (self.region_of(group), Call::Put { key, value, session: None });
+        let call = self.workload.write_to(self.key(group));
+        let region = self.region_of(group);
         self.cluster.submit_to(store, &region, call, ELECTION.times(20));
     }
 
@@ -202,7 +202,7 @@ impl Run {
     pub(super) fn read_all(&mut self) -> Result {
         self.finish_calls()?;
         for call in self.workload.final_reads() {
-            self.cluster.submit(self.workload.clients(), call, CallOptions::default());
+            self.cluster.submit(self.workload.clients(), call, CallOptions::UNTIL_ANSWERED);
         }
         self.finish_calls()
     }

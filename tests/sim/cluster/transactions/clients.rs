@@ -1,6 +1,7 @@
 //! Executes the requests of clients and delivers the resulting events.
 
 use super::{Awaited, Requester};
+use crate::client_task::NO_SCHEDULER;
 use crate::cluster::Cluster;
 use crate::event::{Event, StoreEvent};
 use crate::invariants::Failure;
@@ -13,6 +14,7 @@ use crate::txn::driver::{IoEvent, IoRequest};
 use crate::txn::node::TxnEvent;
 use crate::txn::wire::{RequestBody, TxnAnswer, TxnRequest};
 use client::core::{Attempt, Instant, Payload, Reply, Request, RouteKey, StoreRequest};
+use client::scheduler::REQUEST_TIMEOUT;
 use proto::boundary::View;
 use proto::errorpb;
 use raftstore::msg::RequestHeader;
@@ -138,12 +140,6 @@ impl Cluster {
         Ok(true)
     }
 
-    fn try_next_scheduler(&mut self, hint: Option<usize>) {
-        let nodes = self.scheduler_nodes();
-        let next = (self.calls.scheduler_leader + 1) % nodes.len().max(1);
-        self.calls.scheduler_leader = hint.map_or(next, |hint| hint - nodes.start);
-    }
-
     fn deliver(&mut self, requester: Requester, io_event: IoEvent) -> Result<(), Failure> {
         match requester {
             Requester::Client(client, at) => self.serve_client(client, at, io_event),
@@ -206,7 +202,7 @@ impl Cluster {
     }
 
     pub(super) fn send_io_request(&mut self, requester: Requester, io_request: IoRequest) {
-        let timeout = self.txns.config.attempt_timeout;
+        let timeout = REQUEST_TIMEOUT.into();
         match io_request {
             IoRequest::Sleep(until) => {
                 let pause = Nanos(until.0).saturating_sub(self.now());
@@ -231,6 +227,7 @@ impl Cluster {
                 self.call_scheduler(attempt, node, question);
             }
             IoRequest::Send(send) => self.send_command(requester, *send),
+            IoRequest::ClientIds => panic!("transactions use no sessions"),
         }
     }
 
@@ -238,8 +235,7 @@ impl Cluster {
         let StoreRequest { region, epoch, peer, body, timeout } = send;
         let Payload::Request { request, .. } = body else { panic!("transactions use no sessions") };
         let Request::Txn(command) = &*request else { panic!("transactions use no raw keys") };
-        let timeout = Nanos(u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX));
-        let attempt = self.await_event(requester, Awaited::Attempt, timeout);
+        let attempt = self.await_event(requester, Awaited::Attempt, timeout.into());
         let mut header = RequestHeader::new(region, epoch);
         header.peer = Some(peer.id.into());
         header.store = Some(peer.store_id.into());
@@ -280,7 +276,7 @@ fn timeout_event(what: Awaited) -> IoEvent {
         Awaited::Attempt => {
             IoEvent::Attempt(Attempt::Lost { sent: true, reason: "no answer in time".to_owned() })
         }
-        Awaited::Region => IoEvent::Region(Err("the scheduler does not answer".to_owned())),
+        Awaited::Region => IoEvent::Region(Err(NO_SCHEDULER.to_owned())),
         Awaited::Timestamp(_) => IoEvent::Timestamp(None),
         Awaited::Time => IoEvent::Time,
     }

@@ -9,6 +9,7 @@ use crate::txn::collector::{Collector, Region, Step};
 use crate::txn::driver::IoEvent;
 use crate::txn::wire::{RequestBody, TxnAnswer, TxnRequest};
 use bytes::Bytes;
+use client::core::Settings;
 use client::core::txn::TaskId;
 use engine::Cf;
 use txn::gc::safe_point::GcStatus;
@@ -177,7 +178,7 @@ impl Cluster {
     }
 
     fn ask_region(&mut self, region: &Region, body: RequestBody) {
-        let timeout = self.txns.config.attempt_timeout;
+        let timeout = Settings::default().attempt_timeout.into();
         let requester = Requester::Collector(self.txns.round);
         let attempt = self.await_event(requester, Awaited::Attempt, timeout);
         if let Some(leader) = self.leader_of(region.id) {

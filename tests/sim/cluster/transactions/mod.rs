@@ -22,7 +22,6 @@ use crate::config::TxnConfig;
 use crate::invariants::Failure;
 use crate::layout::Layout;
 use crate::rng::{Rng, Stream};
-use crate::time::Nanos;
 use crate::txn::TxnHistory;
 use crate::txn::client::{Address, Client};
 use crate::txn::collector::Collector;
@@ -32,7 +31,6 @@ use crate::txn::wire::TxnRequest;
 use ::client::core::Settings;
 use ::client::core::txn::TaskId;
 use std::collections::BTreeMap;
-use std::time::Duration;
 use txn::TimeStamp;
 use txn::concurrency::Leadership;
 
@@ -113,12 +111,9 @@ pub(crate) struct Transactions {
 impl Transactions {
     pub(super) fn new(seed: u64, config: &SimConfig, layout: &Layout) -> Transactions {
         let txn = config.txn.clone();
-        let span = |span: Nanos| Duration::from_nanos(span.0);
-        let settings = Settings {
-            budget: span(txn.budget),
-            attempt_timeout: span(txn.attempt_timeout),
-            ..Settings::default()
-        };
+        // Unlike those of raw clients, these limits are not scaled: locks expire by timestamps, and
+        // stores wait for them for fixed times.
+        let settings = Settings::default();
         let keys = if txn.clients == 0 { Keys::default() } else { Keys::new(layout, txn.keys) };
         Transactions {
             clients: (0..txn.clients as u64).map(|id| Client::new(id, settings)).collect(),

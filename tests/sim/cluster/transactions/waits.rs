@@ -110,7 +110,7 @@ impl Cluster {
         fetch.sent_ms = self.local_ms(fetch.store);
         let store = fetch.store;
         let known = self.invariants.unique.known();
-        let timeout = self.txns.config.attempt_timeout;
+        let timeout = client::scheduler::REQUEST_TIMEOUT.into();
         let attempt = self.await_event(Requester::Store(fetch), Awaited::Timestamp(known), timeout);
         let node = self.scheduler_leader();
         let from = scheduler::Requester::Client(attempt);

@@ -1,0 +1,61 @@
+//! Translates between the client library's raw requests and the simulated stores, in place of the
+//! wire format and the stores' gRPC service.
+
+use crate::request::{ClientReply, RequestKind};
+use client::core::{self, Attempt, Payload, Reply};
+use raftstore::command::{ClientId, Mutation, Request, Session, WriteResult};
+use raftstore::keys::RawCf;
+
+/// What a store is asked to do. A scan returns all pairs of its page, whatever the limit.
+pub(super) fn request_kind(payload: Payload, cf: RawCf) -> RequestKind {
+    match payload {
+        Payload::OpenSession { client_id } => {
+            RequestKind::Write(Request::OpenSession { client: ClientId(client_id) })
+        }
+        Payload::Request { request, session } => match &*request {
+            core::Request::Get { key } => RequestKind::Get(key.clone()),
+            core::Request::Scan(page) => RequestKind::Scan(page.start.clone(), page.end.clone()),
+            core::Request::Write(mutations) => RequestKind::Write(Request::Mutate {
+                mutations: mutations.iter().map(|one| mutation(one.clone(), cf)).collect(),
+                session: session.map(|(id, sequence)| Session { client: ClientId(id), sequence }),
+            }),
+            other => panic!("no call makes the request {other:?}"),
+        },
+    }
+}
+
+fn mutation(mutation: core::Mutation, raw_cf: RawCf) -> Mutation {
+    let cf = raw_cf.into();
+    match mutation {
+        core::Mutation::Put { key, value } => Mutation::Put { cf, key, value },
+        core::Mutation::Delete { key } => Mutation::Delete { cf, key },
+        core::Mutation::DeleteRange { start, end } => Mutation::DeleteRange { cf, start, end },
+        core::Mutation::Append { key, suffix } => {
+            Mutation::Append { cf: raw_cf, key, value: suffix, now: Default::default() }
+        }
+        other => panic!("no call makes the mutation {other:?}"),
+    }
+}
+
+/// The result of an attempt, from the store's reply if one came in time. An error is a refusal for
+/// which no simulated client gives a reason, such as an old sequence number.
+pub(super) fn attempt_result(reply: Option<ClientReply>) -> Result<Attempt, WriteResult> {
+    let Some(reply) = reply else {
+        return Ok(Attempt::Lost { sent: true, reason: "no answer in time".to_owned() });
+    };
+    Ok(match reply {
+        ClientReply::Value(value) => Attempt::Ok(Reply::Value(value)),
+        ClientReply::Pairs(pairs) => Attempt::Ok(Reply::Pairs(pairs)),
+        ClientReply::Wrote(WriteResult::Applied) => Attempt::Ok(Reply::Written),
+        ClientReply::Wrote(WriteResult::Appended { value_bytes }) => {
+            Attempt::Ok(Reply::Appended { length_bytes: value_bytes })
+        }
+        ClientReply::Wrote(WriteResult::SessionExpired { .. }) => Attempt::SessionExpired,
+        ClientReply::Wrote(refusal) => return Err(refusal),
+        ClientReply::Error(error) => Attempt::RegionError(Box::new(error.into())),
+        ClientReply::Unreachable => {
+            Attempt::Lost { sent: false, reason: "connection refused".to_owned() }
+        }
+        other => panic!("{other:?} is no reply to a raw request"),
+    })
+}
