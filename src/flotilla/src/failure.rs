@@ -160,6 +160,23 @@ impl From<SettingsError> for Failure {
     }
 }
 
+impl From<backup::Error> for Failure {
+    fn from(error: backup::Error) -> Failure {
+        use backup::Error;
+        match error {
+            Error::Cluster(error) => error.into(),
+            Error::Usage(reason) => Failure::Usage(reason),
+            Error::NotFound(what) => Failure::NotFound(what),
+            Error::Unreadable(_) | Error::DirectoryInUse(_) => Failure::Input(error.to_string()),
+            Error::UnfinishedRestore(problem) => Failure::Unhealthy(problem),
+            Error::Superseded => Failure::refused(error.to_string()),
+            // A reader that has gone is a failure here, unlike after a scan.
+            Error::Stream(error) => Failure::Input(format!("cannot write to stdout: {error}")),
+            Error::Io { context, error } => Failure::io(context)(error),
+        }
+    }
+}
+
 impl From<EscapeError> for Failure {
     fn from(error: EscapeError) -> Failure {
         Failure::Usage(error.to_string())

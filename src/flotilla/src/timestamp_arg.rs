@@ -9,26 +9,11 @@
 //!
 //! In an argument, "now" is a timestamp from the scheduler, not the clock of this machine.
 
-use std::time::Duration;
-
+pub(crate) use admin::TimestampArg;
 pub(crate) use admin::text::{age_ms, time as show};
 use admin::{Clock, SystemClock};
 use chrono::DateTime;
 use client::core::txn::{LOGICAL_BITS, physical_ms};
-
-/// 2000-01-01. A timestamp below it is taken for an error, such as a Unix time in seconds: no
-/// cluster is that old.
-const EARLIEST_MS: u64 = 946_684_800_000;
-
-/// A timestamp argument. Relative ones are resolved by [`TimestampArg::timestamp`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum TimestampArg {
-    Now,
-    Ago(Duration),
-    /// The end of this millisecond since 1970.
-    Millisecond(u64),
-    Timestamp(u64),
-}
 
 /// Parses a timestamp argument.
 pub(crate) fn parse(typed: &str) -> Result<TimestampArg, String> {
@@ -42,7 +27,7 @@ pub(crate) fn parse(typed: &str) -> Result<TimestampArg, String> {
     let too_early = |what: &str| format!("{what} is before the year 2000");
     if let Ok(timestamp) = typed.parse::<u64>() {
         return match physical_ms(timestamp) {
-            ms if ms < EARLIEST_MS => Err(too_early("this timestamp")),
+            ms if ms < TimestampArg::EARLIEST_MS => Err(too_early("this timestamp")),
             _ => Ok(TimestampArg::Timestamp(timestamp)),
         };
     }
@@ -51,34 +36,8 @@ pub(crate) fn parse(typed: &str) -> Result<TimestampArg, String> {
         return Err(format!("not a time (use {known})"));
     };
     match u64::try_from(time.timestamp_millis()) {
-        Ok(ms) if ms >= EARLIEST_MS => Ok(TimestampArg::Millisecond(ms)),
+        Ok(ms) if ms >= TimestampArg::EARLIEST_MS => Ok(TimestampArg::Millisecond(ms)),
         _ => Err(too_early("this time")),
-    }
-}
-
-impl TimestampArg {
-    /// The timestamp to read at. `now` is a fresh timestamp from the scheduler.
-    pub(crate) fn timestamp(self, now: u64) -> Result<u64, String> {
-        let last_of = |ms: u64| ((ms + 1) << LOGICAL_BITS) - 1;
-        let timestamp = match self {
-            TimestampArg::Now => now,
-            TimestampArg::Ago(age) => {
-                let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-                let ms = physical_ms(now).saturating_sub(age_ms).max(EARLIEST_MS);
-                last_of(ms).min(now)
-            }
-            // The current millisecond has not ended.
-            TimestampArg::Millisecond(ms) if ms == physical_ms(now) => now,
-            TimestampArg::Millisecond(ms) if ms > physical_ms(now) => u64::MAX,
-            TimestampArg::Millisecond(ms) => last_of(ms),
-            TimestampArg::Timestamp(timestamp) => timestamp,
-        };
-        match timestamp > now {
-            true => {
-                Err(format!("this time is in the future: the time of the cluster is {}", show(now)))
-            }
-            false => Ok(timestamp),
-        }
     }
 }
 

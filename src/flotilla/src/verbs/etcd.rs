@@ -4,7 +4,6 @@ use etcd::admin::{self, ImportReport, Source};
 use security::{Security, SecurityConfig};
 use serde_json::json;
 
-use super::backup::check_no_restore;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::note;
@@ -93,7 +92,8 @@ pub(crate) async fn run(context: &mut Context, verb: Verb) -> Result<(), Failure
         Verb::Import(args) => import(context, args).await,
         Verb::RaiseRevision { by, data } => {
             let prefix = data.prefix(context)?;
-            check_no_restore(&context.admin().await?, "the revision was not raised").await?;
+            let gc = context.admin().await?.gc(None).await?;
+            backup::check_no_restore(&gc, "the revision was not raised")?;
             let revision = admin::raise_revision(&context.client().await?, &prefix, by).await?;
             let revision = revision.to_string();
             context

@@ -1,75 +1,129 @@
-//! `backup save|verify|restore`: all data of a cluster in one file. `backup follow`: a directory
-//! that is kept current ([`continuous`]).
-//!
-//! A backup holds keys and values, and nothing about regions or stores. It is read and written with
-//! the calls of a client, which follow splits and leaders and resolve locks.
-//!
-//! Invariants:
-//! 1. A file gets its name only when it is complete and synced ([`files`]).
-//! 2. A restore checks the whole file before its first write ([`verify`]).
-//! 3. From before that write until after the last one, the cluster is marked ([`barriers`]).
-//! 4. A restore skips only keys that it has found in the cluster ([`restore`]).
-//!
-//! Tests: `tests/processes/backup/`.
+//! `backup save|follow|verify|restore`: the verbs of the crate [`backup`].
 
-mod archive;
-mod barriers;
-mod continuous;
-mod files;
-mod frames;
-mod pages;
+mod args;
 mod report;
-mod restore;
-mod save;
-mod verify;
 
-use std::time::Duration;
+use std::io::{self, BufWriter, IsTerminal};
+use std::sync::Arc;
 
-use admin::Admin;
-pub(super) use barriers::check_no_restore;
-use client::{Client, Settings};
+use admin::{SystemClock, text};
+use backup::continuous::follow::{self, Follower, Stopped};
+use backup::restore::{self, Restore, Restored};
+use backup::save::{self, Save, Scope};
+use backup::system::{Connection, LocalFiles};
+use backup::verify::{self, Selection, Source};
+use backup::{Cluster, Host};
 
+use self::args::{FollowArgs, RestoreArgs, SaveArgs, SelectionArgs, is_pipe};
 use crate::context::Context;
 use crate::failure::Failure;
+use crate::interrupt::Stdin;
+use crate::output::note;
+use crate::shutdown;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Verb {
     /// Save raw and transactional data while clients write
-    Save(save::Args),
+    Save(SaveArgs),
     /// Keep a backup of transactional data current, from which any moment can be restored
-    Follow(continuous::follow::Args),
+    Follow(FollowArgs),
     /// Check that a backup is complete and undamaged; needs no cluster
-    Verify(verify::Selection),
+    Verify(SelectionArgs),
     /// Check a backup, then write it into an empty cluster of any shape
-    Restore(restore::Args),
+    Restore(RestoreArgs),
 }
 
 pub(super) async fn run(context: &mut Context, verb: Verb) -> Result<(), Failure> {
+    let host = &Host {
+        files: Arc::new(LocalFiles),
+        clock: Arc::new(SystemClock),
+        observer: Arc::new(report::Stderr),
+    };
     match verb {
-        Verb::Save(args) => {
-            let (client, admin, _) = connect(context).await?;
-            Box::pin(save::run(context, &client, &admin, args)).await
-        }
-        Verb::Follow(args) => {
-            let (client, admin, _) = connect(context).await?;
-            Box::pin(continuous::follow::run(context, &client, &admin, args)).await
-        }
-        Verb::Verify(selection) => {
-            let backup = verify::open(context, &selection, Vec::new()).await?;
+        Verb::Save(args) => save(context, host, args).await,
+        Verb::Follow(args) => follow(context, host, args).await,
+        Verb::Verify(args) => {
+            let backup = verify::open(host, selection(context, args)?).await?;
             report::print(&context.output, &backup.path, &backup.summary)
         }
-        Verb::Restore(args) => {
-            // This call asks nothing, but refuses an empty list of endpoints.
-            context.confirm(true, "")?;
-            let (client, admin, timeout) = connect(context).await?;
-            Box::pin(restore::Target { client, admin, timeout }.run(context, args)).await
-        }
+        Verb::Restore(args) => restore(context, host, args).await,
     }
 }
 
-/// Connections, and the time limit of each of their operations.
-async fn connect(context: &mut Context) -> Result<(Client, Admin, Duration), Failure> {
-    let budget = context.options.long_timeout();
-    let client = context.client().await?.with_settings(Settings { budget, ..Settings::default() });
-    Ok((client, context.admin().await?.with_time_limit(budget), budget))
+async fn save(context: &mut Context, host: &Host, args: SaveArgs) -> Result<(), Failure> {
+    let cluster = &connect(context).await?;
+    let save = Save { cluster, host };
+    let scope = Scope { prefix: context.key(&args.prefix.unwrap_or_default())?, at: args.at };
+    if !is_pipe(&args.path) {
+        let options = save::Options { resume: args.resume, overwrite: args.overwrite };
+        let saved = save.to_path(&args.path, scope, options).await?;
+        return report::print(&context.output, &saved.path, &saved.summary);
+    }
+    if args.resume {
+        return Err(Failure::Usage("--resume: a save to a pipe cannot be continued".to_owned()));
+    }
+    if io::stdout().is_terminal() {
+        return Err(Failure::Usage("a backup is binary: send stdout to a pipe or a file".into()));
+    }
+    let summary = save.to_stream(&mut BufWriter::new(io::stdout()), scope).await?;
+    report::note_fields(&args.path, &summary);
+    Ok(())
+}
+
+async fn follow(context: &mut Context, host: &Host, args: FollowArgs) -> Result<(), Failure> {
+    let cluster = &connect(context).await?;
+    let prefix = context.key(&args.prefix.unwrap_or_default())?;
+    if is_pipe(&args.directory) {
+        return Err(Failure::Usage("- is no directory".to_owned()));
+    }
+    let options = follow::Options { prefix, keep: args.keep };
+    let mut follower = Follower::open(cluster, host, &args.directory, options).await?;
+    tokio::select! {
+        biased;
+        signal = shutdown::requested(false) => signal?,
+        error = follower.run() => return Err(error.into()),
+    };
+    match follower.stop().await? {
+        Stopped::At(last) => {
+            note(&format!("stopped; the backup reaches until {} ({last})", text::time(last)));
+        }
+        Stopped::WithoutChain => {
+            note("stopped without a last file; the next start saves a new base")
+        }
+        Stopped::WithoutLastFile => {
+            note("stopped without a last file; its barrier stays, for the next start");
+        }
+    }
+    Ok(())
+}
+
+async fn restore(context: &mut Context, host: &Host, args: RestoreArgs) -> Result<(), Failure> {
+    // This call asks nothing, but refuses an empty list of endpoints.
+    context.confirm(true, "")?;
+    let cluster = &connect(context).await?;
+    let selection = selection(context, args.backup)?;
+    let options = restore::Options { resume: args.resume, overwrite: args.overwrite };
+    let Restored { backup, expired } = Restore { cluster, host }.run(selection, options).await?;
+    if expired > 0 {
+        note(&format!("values that have expired since the save were left out: {expired}"));
+    }
+    note(&format!("restored into cluster {}", cluster.id()));
+    report::print(&context.output, &backup.path, &backup.summary)
+}
+
+async fn connect(context: &mut Context) -> Result<Connection, Failure> {
+    let client = context.client().await?;
+    Ok(Connection::new(&client, context.admin().await?, context.options.long_timeout()))
+}
+
+fn selection(context: &Context, args: SelectionArgs) -> Result<Selection, Failure> {
+    let prefix = context.key(&args.prefix.unwrap_or_default())?;
+    let source = if !is_pipe(&args.path) {
+        Source::Path(args.path)
+    } else if io::stdin().is_terminal() {
+        return Err(Failure::Usage("- reads a backup from stdin, which is a terminal".to_owned()));
+    } else {
+        Source::Stdin(Box::new(Stdin::open().map_err(Failure::io("stdin"))?))
+    };
+    Ok(Selection { source, at: args.at, prefix })
 }

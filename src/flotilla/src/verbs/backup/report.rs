@@ -1,36 +1,47 @@
-//! The progress bar of the backup verbs, and the description of a backup that they print.
+//! What the backup verbs print: notices, progress bars, and the description of a backup.
 
 use std::path::Path;
 
-pub(super) use admin::text::path as shown;
+use admin::text;
+use backup::format::{Section, Summary};
+use backup::{Notice, Observer, Progress};
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
 
-use super::archive::{Section, Summary};
 use crate::escape::show;
 use crate::failure::Failure;
 use crate::output::{Output, note};
-use crate::verbs::format;
-use crate::{progress, timestamp_arg};
+use crate::progress;
 
-/// A bar on a terminal, which is removed when it is dropped.
-pub(super) struct Progress(ProgressBar);
+/// Shows on stderr what a command does.
+pub(super) struct Stderr;
 
-impl Progress {
-    /// `length` may be an estimate.
-    pub(super) fn new(action: &'static str, length: u64) -> Progress {
-        let template = "{prefix} {bar:32} {percent:>3}%  {msg}  {elapsed}";
-        Progress(progress::bar(Some(length.max(1)), template).with_prefix(action))
+impl Observer for Stderr {
+    fn notice(&self, notice: Notice<'_>) {
+        match notice {
+            Notice::BaseSaved(path, summary) => note_fields(path, summary),
+            _ => note(&notice.to_string()),
+        }
     }
 
-    /// Never shows 100 %: only the result says that the work is complete.
-    pub(super) fn set(&self, position: u64, keys: u64) {
-        self.0.set_position(position.min(self.0.length().unwrap_or(0).saturating_mul(99) / 100));
-        self.0.set_message(format!("{} keys", format::count(keys)));
+    fn progress(&self, action: &'static str, length: u64) -> Box<dyn Progress> {
+        let template = "{prefix} {bar:32} {percent:>3}%  {msg}  {elapsed}";
+        Box::new(Bar(progress::bar(Some(length.max(1)), template).with_prefix(action)))
     }
 }
 
-impl Drop for Progress {
+/// A bar on a terminal, which is removed when it is dropped.
+struct Bar(ProgressBar);
+
+impl Progress for Bar {
+    /// Never shows 100 %: only the result says that the work is complete.
+    fn set(&self, position: u64, keys: u64) {
+        self.0.set_position(position.min(self.0.length().unwrap_or(0).saturating_mul(99) / 100));
+        self.0.set_message(format!("{} keys", text::count(keys)));
+    }
+}
+
+impl Drop for Bar {
     fn drop(&mut self) {
         self.0.finish_and_clear();
     }
@@ -48,17 +59,17 @@ pub(super) fn note_fields(path: &Path, summary: &Summary) {
 
 fn describe(path: &Path, summary: &Summary) -> (Vec<(&'static str, String)>, Value) {
     let header = &summary.header;
-    let time = timestamp_arg::show(header.timestamp);
+    let time = text::time(header.timestamp);
     let mut fields = vec![
-        ("file", shown(path)),
-        ("size", format::size(summary.file.bytes)),
+        ("file", text::path(path)),
+        ("size", text::size(summary.file_bytes())),
         ("cluster", header.cluster_id.to_string()),
         ("as of", format!("{time} ({})", header.timestamp)),
     ];
     fields.extend((!header.prefix.is_empty()).then(|| ("prefix", show(&header.prefix))));
     let mut json = json!({
         "file": path.to_string_lossy(),
-        "file_bytes": summary.file.bytes,
+        "file_bytes": summary.file_bytes(),
         "cluster_id": header.cluster_id.to_string(),
         "timestamp": header.timestamp.to_string(),
         "time": time,
@@ -67,7 +78,8 @@ fn describe(path: &Path, summary: &Summary) -> (Vec<(&'static str, String)>, Val
     for (section, totals) in Section::ALL.into_iter().zip(summary.totals) {
         let checksum = format!("{:08x}", totals.checksum);
         if section <= Section::Raw || totals.keys > 0 {
-            let (keys, size) = (format::count(totals.keys), format::size(totals.bytes));
+            let keys = text::count(totals.keys);
+            let size = text::size(totals.bytes);
             let unit = if totals.keys == 1 { "key" } else { "keys" };
             fields.push((section.name(), format!("{keys} {unit}, {size}, checksum {checksum}")));
         }

@@ -1,5 +1,5 @@
-//! The format of a backup file, as `docs/operate/backup.md` specifies it: a header, compressed
-//! blocks of entries, and an end with the totals.
+//! The format of a backup file: a header, compressed blocks of entries, and an end with the
+//! totals.
 //!
 //! Reader and writer hold one block in memory.
 
@@ -10,87 +10,122 @@ use client::{Entry, RawCf};
 use proto::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
 use super::frames::{
-    BLOCK_BYTES, END_FRAME, Frames, ReadError, compress, crc, decompress, length, put_field,
-    take_field,
+    BLOCK_BYTES, END_FRAME, FileType, Frames, ReadError, compress, crc, decompress, length,
+    put_field, take_field,
 };
 
-const MAGIC: &[u8; 16] = b"FLOTILLA BACKUP\n";
+/// The format of the backups that this release writes and reads.
+pub const ARCHIVE_FORMAT: u32 = 1;
+
+const FILE_TYPE: FileType = FileType { magic: b"FLOTILLA BACKUP\n", format: ARCHIVE_FORMAT };
 
 /// A block also ends with this many entries. It is restored as one write.
-pub(super) const BLOCK_ENTRIES: usize = 1024;
+pub(crate) const BLOCK_ENTRIES: usize = 1024;
 
 /// The separate sets of keys of a cluster, in the order of the file. Transactional data are first,
 /// so that garbage collection is held back only while they are read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Section {
+pub enum Section {
+    /// The data of transactions.
     Transactional,
+    /// The raw column family `default`.
     Raw,
+    /// The raw column family `lock`.
     RawLock,
+    /// The raw column family `write`.
     RawWrite,
 }
 
 impl Section {
-    pub(super) const ALL: [Section; 4] =
+    /// All sections, in their order.
+    pub const ALL: [Section; 4] =
         [Section::Transactional, Section::Raw, Section::RawLock, Section::RawWrite];
 
-    pub(super) fn name(self) -> &'static str {
+    /// The section's name in output.
+    pub fn name(self) -> &'static str {
         ["transactional", "raw", "raw_lock", "raw_write"][self as usize]
     }
 
-    pub(super) fn raw_cf(self) -> Option<RawCf> {
+    pub(crate) fn raw_cf(self) -> Option<RawCf> {
         [None, Some(RawCf::Default), Some(RawCf::Lock), Some(RawCf::Write)][self as usize]
     }
 }
 
+/// Tells which data a backup has.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Header {
-    pub(super) cluster_id: u64,
+pub struct Header {
+    /// The cluster from which the data were read.
+    pub cluster_id: u64,
     /// The timestamp at which the save began. With the cluster id it identifies the backup.
-    pub(super) created: u64,
+    pub created: u64,
     /// The timestamp of the transactional data.
-    pub(super) timestamp: u64,
+    pub timestamp: u64,
     /// The prefix of all keys; empty for a whole cluster.
-    pub(super) prefix: Bytes,
+    pub prefix: Bytes,
 }
 
 impl Header {
     /// The header of a moment and a prefix that are taken out of this backup.
-    pub(super) fn part(&self, timestamp: u64, prefix: &Bytes) -> Header {
+    pub(crate) fn part(&self, timestamp: u64, prefix: &Bytes) -> Header {
         let prefix = if self.prefix.starts_with(prefix) { &self.prefix } else { prefix }.clone();
         Header { timestamp, prefix, ..*self }
     }
 
     /// Whether both are backups of the same keys of one cluster.
-    pub(super) fn has_same_source(&self, other: &Header) -> bool {
+    pub(crate) fn has_same_source(&self, other: &Header) -> bool {
         self.cluster_id == other.cluster_id && self.prefix == other.prefix
     }
 }
 
 /// The contents of one section, independent of regions, blocks and expiry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Totals {
-    pub(super) keys: u64,
+pub struct Totals {
+    /// The number of entries.
+    pub keys: u64,
     /// The size of all keys and values.
-    pub(super) bytes: u64,
-    pub(super) checksum: u32,
+    pub bytes: u64,
+    /// The CRC-32 of all keys and values, each behind its length.
+    pub checksum: u32,
 }
 
 /// The part of a file that has been read or written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Summary {
-    pub(super) header: Header,
+pub struct Summary {
+    /// Which data the file has.
+    pub header: Header,
     /// The totals of each [`Section`].
-    pub(super) totals: [Totals; 4],
-    pub(super) last_key: Option<(Section, Bytes)>,
-    pub(super) file: Frames,
+    pub totals: [Totals; 4],
+    last_key: Option<(Section, Bytes)>,
+    file: Frames,
 }
 
 impl Summary {
-    pub(super) fn keys(&self) -> u64 {
+    /// The number of entries in all sections.
+    pub fn keys(&self) -> u64 {
         self.totals.iter().map(|totals| totals.keys).sum()
     }
 
-    pub(super) fn data_bytes(&self) -> u64 {
+    /// The size of the file.
+    pub fn file_bytes(&self) -> u64 {
+        self.file.bytes
+    }
+
+    pub(crate) fn has_raw_data(&self) -> bool {
+        self.last_section() > Some(Section::Transactional)
+    }
+
+    /// The section of the last entry.
+    pub(crate) fn last_section(&self) -> Option<Section> {
+        self.last_key.as_ref().map(|(section, _)| *section)
+    }
+
+    /// The key of the last entry, if that is in this section.
+    pub(crate) fn last_key_in(&self, section: Section) -> Option<&Bytes> {
+        let (last_section, key) = self.last_key.as_ref()?;
+        (*last_section == section).then_some(key)
+    }
+
+    pub(crate) fn data_bytes(&self) -> u64 {
         self.totals.iter().map(|totals| totals.bytes).sum()
     }
 
@@ -119,25 +154,25 @@ impl Summary {
     }
 }
 
-pub(super) struct Writer<W> {
+pub(crate) struct Writer<W> {
     output: W,
-    pub(super) summary: Summary,
+    pub(crate) summary: Summary,
 }
 
 impl<W: Write> Writer<W> {
-    pub(super) fn start(mut output: W, header: Header) -> io::Result<Writer<W>> {
+    pub(crate) fn start(mut output: W, header: Header) -> io::Result<Writer<W>> {
         let numbers = [header.cluster_id, header.created, header.timestamp].map(u64::to_be_bytes);
         let fields = [numbers.as_flattened(), &header.prefix].concat();
-        let file = Frames::write_start(&mut output, MAGIC, &fields)?;
+        let file = Frames::write_start(&mut output, FILE_TYPE, &fields)?;
         Ok(Writer { output, summary: Summary { header, file, ..Summary::default() } })
     }
 
     /// Continues a file; `output` is positioned after the part that `summary` describes.
-    pub(super) fn resume(output: W, summary: Summary) -> Writer<W> {
+    pub(crate) fn resume(output: W, summary: Summary) -> Writer<W> {
         Writer { output, summary }
     }
 
-    pub(super) fn append(&mut self, section: Section, entries: &[Entry]) -> io::Result<()> {
+    pub(crate) fn append(&mut self, section: Section, entries: &[Entry]) -> io::Result<()> {
         let mut block = Vec::new();
         for (count, entry) in (1..).zip(entries) {
             let invalid = || io::Error::other("a store sent a key out of order or beyond a limit");
@@ -153,7 +188,7 @@ impl<W: Write> Writer<W> {
         Ok(())
     }
 
-    pub(super) fn finish(&mut self) -> io::Result<()> {
+    pub(crate) fn finish(&mut self) -> io::Result<()> {
         self.frame(END_FRAME, &self.summary.end_payload())
     }
 
@@ -162,27 +197,30 @@ impl<W: Write> Writer<W> {
     }
 }
 
-pub(super) struct Block {
-    pub(super) section: Section,
-    pub(super) entries: Vec<Entry>,
+/// Consecutive entries of one section.
+pub struct Block {
+    /// The section of all entries.
+    pub section: Section,
+    /// The entries, sorted by key.
+    pub entries: Vec<Entry>,
 }
 
-pub(super) struct Reader<R> {
+pub(crate) struct Reader<R> {
     input: R,
-    pub(super) summary: Summary,
+    pub(crate) summary: Summary,
 }
 
 impl<R: Read> Reader<R> {
     /// Reads the header.
-    pub(super) fn start(mut input: R) -> Result<Reader<R>, ReadError> {
+    pub(crate) fn start(mut input: R) -> Result<Reader<R>, ReadError> {
         let (file, [cluster_id, created, timestamp], prefix) =
-            Frames::read_start(&mut input, MAGIC)?;
+            Frames::read_start(&mut input, FILE_TYPE)?;
         let header = Header { cluster_id, created, timestamp, prefix };
         Ok(Reader { input, summary: Summary { header, file, ..Summary::default() } })
     }
 
     /// Returns `None` at the end of a complete file.
-    pub(super) fn next_block(&mut self) -> Result<Option<Block>, ReadError> {
+    pub(crate) fn next_block(&mut self) -> Result<Option<Block>, ReadError> {
         let at = self.summary.file.bytes;
         let (kind, payload) = self.summary.file.read(&mut self.input)?;
         if kind != END_FRAME {
@@ -197,9 +235,11 @@ impl<R: Read> Reader<R> {
 
     fn block(&mut self, kind: u8, payload: &[u8]) -> Option<Block> {
         let section = *Section::ALL.get(usize::from(kind))?;
-        let (mut rest, mut entries) = (decompress(payload)?, Vec::new());
+        let mut rest = decompress(payload)?;
+        let mut entries = Vec::new();
         while !rest.is_empty() && entries.len() < BLOCK_ENTRIES {
-            let (key, value) = (take_field(&mut rest)?, take_field(&mut rest)?);
+            let key = take_field(&mut rest)?;
+            let value = take_field(&mut rest)?;
             let entry = Entry { key, value, expires_at_ms: rest.try_get_u64().ok()? };
             self.summary.add_entry(section, &entry)?;
             entries.push(entry);
@@ -245,7 +285,8 @@ mod tests {
     }
 
     fn read(file: &[u8]) -> Result<(Summary, Vec<Entry>), ReadError> {
-        let (mut reader, mut entries) = (Reader::start(file)?, Vec::new());
+        let mut reader = Reader::start(file)?;
+        let mut entries = Vec::new();
         while let Some(block) = reader.next_block()? {
             entries.extend(block.entries);
         }
@@ -304,9 +345,9 @@ mod tests {
             writer.frame(kind, &payload).unwrap();
             assert!(matches!(read(&writer.output), Err(ReadError::Damaged(..))), "{what}");
         }
-        let mut newer = Writer::resume(MAGIC.to_vec(), Summary::default());
+        let mut newer = Writer::resume(FILE_TYPE.magic.to_vec(), Summary::default());
         newer.frame(HEADER_FRAME, &2_u32.to_be_bytes()).unwrap();
-        assert!(matches!(read(&newer.output), Err(ReadError::Version(2))));
+        assert!(matches!(read(&newer.output), Err(ReadError::Format { found: 2, .. })));
     }
 
     /// Damage below the checksums reaches the parsers of the header, of zlib and of the entries.
@@ -315,7 +356,8 @@ mod tests {
         let (file, _) = small_file();
         let pairs = |entries: Vec<Entry>| entries.into_iter().map(|entry| (entry.key, entry.value));
         let (_, saved) = read(&file).unwrap();
-        let (mut read_so_far, mut rest) = (Frames::default(), &file[MAGIC.len()..]);
+        let mut read_so_far = Frames::default();
+        let mut rest = &file[FILE_TYPE.magic.len()..];
         let frames: Vec<_> = std::iter::from_fn(|| read_so_far.read(&mut rest).ok()).collect();
         let edits = vec((any::<Index>(), 0..3_usize, vec(any::<u8>(), 0..3)), 1..3);
         let config = Config { cases: 3000, failure_persistence: None, ..Config::default() };
@@ -333,7 +375,7 @@ mod tests {
                     bytes.splice(at..bytes.len().min(at + removed), inserted);
                 }
                 *payload = if is_unpacked { block(&bytes) } else { bytes }.into();
-                let mut writer = Writer::resume(MAGIC.to_vec(), Summary::default());
+                let mut writer = Writer::resume(FILE_TYPE.magic.to_vec(), Summary::default());
                 frames.iter().for_each(|(kind, payload)| writer.frame(*kind, payload).unwrap());
                 if let Ok((_, found)) = read(&writer.output) {
                     assert!(pairs(found).eq(pairs(saved.clone())));

@@ -2,7 +2,7 @@
 //!
 //! Terms:
 //! - A *base* is an ordinary backup. A *file of changes* has the versions of a period
-//!   ([`changes`]).
+//!   (`format/changes.rs`).
 //! - A *chain* is a base that was saved from the cluster, and the periods that follow it without a
 //!   gap. It is named by the timestamp of that base. A directory may hold several ([`directory`]).
 //! - The *follower* is the process that writes them ([`follow`]).
@@ -15,12 +15,16 @@
 //!    barrier ([`proto::barriers::FollowerBarrier`]), and so ends the chain.
 //! 3. A moment is restored from a whole chain, or not at all.
 //!
-//! Tests: `tests.rs`, and `tests/processes/backup/continuous.rs`.
+//! `moment` puts a base and its changes together, `merge` reads many files of changes as one, and
+//! `retention` keeps the files few.
 
-mod changes;
-pub(super) mod directory;
-pub(super) mod follow;
-pub(super) mod merge;
+mod directory;
+pub mod follow;
+mod merge;
+mod moment;
 mod retention;
 #[cfg(test)]
 mod tests;
+
+pub(crate) use directory::Directory;
+pub(crate) use moment::Moment;

@@ -1,4 +1,4 @@
-//! The frames of which all files of a backup consist, as `docs/operate/backup.md` specifies them.
+//! The frames of which all files of a backup consist.
 //!
 //! Each frame ends with a checksum of the file so far, so a missing, repeated or moved frame is
 //! found like a changed byte.
@@ -11,21 +11,27 @@ use flate2::Compression;
 use flate2::read::ZlibDecoder;
 use flate2::write::ZlibEncoder;
 
-pub(super) const VERSION: u32 = 1;
 pub(super) const HEADER_FRAME: u8 = b'H';
 pub(super) const END_FRAME: u8 = b'E';
 
 /// Most bytes of a frame's payload, before and after compression.
 const PAYLOAD_BYTES_MAX: usize = 8 << 20;
 /// A block ends when it has reached this size before compression.
-pub(super) const BLOCK_BYTES: usize = 512 << 10;
+pub(crate) const BLOCK_BYTES: usize = 512 << 10;
+
+/// How a kind of file begins: with its magic, and a header whose first field is the format.
+#[derive(Clone, Copy)]
+pub(super) struct FileType {
+    pub(super) magic: &'static [u8],
+    pub(super) format: u32,
+}
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ReadError {
+pub(crate) enum ReadError {
     #[error("not a backup of Flotilla")]
     NoBackup,
-    #[error("the backup has format {0}; this release reads format {VERSION}")]
-    Version(u32),
+    #[error("the backup has format {found}; this release reads format {known}")]
+    Format { found: u32, known: u32 },
     #[error("the backup is incomplete: it was cut off, or its save did not finish")]
     Incomplete,
     #[error("the backup is damaged in the frame at byte {0}: {1}")]
@@ -51,22 +57,22 @@ pub(super) struct Frames {
 }
 
 impl Frames {
-    /// Begins a file with its magic and a header, whose `fields` follow the version.
+    /// Begins a file with its magic and a header, whose `fields` follow the format.
     pub(super) fn write_start(
         output: &mut impl Write,
-        magic: &[u8],
+        FileType { magic, format }: FileType,
         fields: &[u8],
     ) -> io::Result<Frames> {
         output.write_all(magic)?;
         let mut frames = Frames { bytes: magic.len() as u64, checksum: 0 };
-        frames.write(output, HEADER_FRAME, &[&VERSION.to_be_bytes(), fields].concat())?;
+        frames.write(output, HEADER_FRAME, &[&format.to_be_bytes(), fields].concat())?;
         Ok(frames)
     }
 
     /// Returns the first `N` numbers of the header, and the rest of it.
     pub(super) fn read_start<const N: usize>(
         input: &mut impl Read,
-        magic: &[u8],
+        FileType { magic, format }: FileType,
     ) -> Result<(Frames, [u64; N], Bytes), ReadError> {
         let mut found = Vec::new();
         let bytes = input.take(magic.len() as u64).read_to_end(&mut found)? as u64;
@@ -76,7 +82,9 @@ impl Frames {
         let mut frames = Frames { bytes, checksum: 0 };
         let (kind, mut payload) = frames.read(input)?;
         match (kind, payload.try_get_u32()) {
-            (HEADER_FRAME, Ok(version)) if version != VERSION => Err(ReadError::Version(version)),
+            (HEADER_FRAME, Ok(found)) if found != format => {
+                Err(ReadError::Format { found, known: format })
+            }
             (HEADER_FRAME, Ok(_)) if payload.len() >= N * size_of::<u64>() => {
                 Ok((frames, std::array::from_fn(|_| payload.get_u64()), payload))
             }
@@ -97,7 +105,8 @@ impl Frames {
 
     /// Returns the kind and the payload. An end frame must be the last.
     pub(super) fn read(&mut self, input: &mut impl Read) -> Result<(u8, Bytes), ReadError> {
-        let (at, mut head, mut checksum) = (self.bytes, [0; 5], [0; 4]);
+        let at = self.bytes;
+        let mut head = [0; 5];
         input.read_exact(&mut head)?;
         let [kind, length @ ..] = head;
         let length = u32::from_be_bytes(length) as usize;
@@ -106,6 +115,7 @@ impl Frames {
         }
         let mut payload = vec![0; length];
         input.read_exact(&mut payload)?;
+        let mut checksum = [0; 4];
         input.read_exact(&mut checksum)?;
         if self.add(&head, &payload) != checksum {
             return Err(ReadError::Damaged(at, "its checksum is wrong"));
@@ -124,7 +134,7 @@ impl Frames {
     }
 }
 
-pub(super) fn crc(so_far: u32, parts: &[&[u8]]) -> u32 {
+pub(crate) fn crc(so_far: u32, parts: &[&[u8]]) -> u32 {
     let mut hasher = Hasher::new_with_initial(so_far);
     parts.iter().for_each(|part| hasher.update(part));
     hasher.finalize()

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::Seek;
+use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,12 +11,12 @@ use client::Entry;
 use client::core::backoff::Jitter;
 use proto::limits::LOGICAL_BITS;
 
-use super::changes::{self, Period, Version};
 use super::directory::{Directory, Head, Part};
-use super::retention::{check, tidy};
-use crate::failure::Failure;
-use crate::verbs::backup::archive::{Header, Reader, Section, Writer};
-use crate::verbs::backup::files::unwritable_temporary;
+use super::retention::{Problem, check, tidy};
+use crate::error::Result;
+use crate::files::{Files, Output};
+use crate::format::{Header, Period, Reader, Section, Version, Writer};
+use crate::system::LocalFiles;
 
 const MINUTE: u64 = 60_000 << LOGICAL_BITS;
 const START: u64 = 30_000_000 * MINUTE;
@@ -24,6 +25,11 @@ const FILES: u64 = 20;
 const END: u64 = START + FILES * 10 * MINUTE;
 
 type State = BTreeMap<Bytes, Bytes>;
+
+fn list(path: &Path) -> Directory {
+    let files: Arc<dyn Files> = Arc::new(LocalFiles);
+    Directory::read(&files, path).unwrap()
+}
 
 struct Backup {
     dir: tempfile::TempDir,
@@ -35,13 +41,13 @@ struct Backup {
 impl Backup {
     fn new() -> Backup {
         let (dir, mut rng) = (tempfile::tempdir().unwrap(), Jitter::new(1));
-        let directory = Directory::read(dir.path()).unwrap();
+        let directory = list(dir.path());
         let key = |number: u64| Bytes::from(format!("k{:02}", number % 40));
         let base: State = (5..15).map(|number| (key(2 * number), "base".into())).collect();
         let entry = |(key, value)| Entry { key, value, expires_at_ms: 0 };
-        let save = directory.write(Part::base(START, START), |(file, _)| {
+        let save = directory.write(Part::base(START, START), |output| {
             let header = Header { created: START, timestamp: START, ..Header::default() };
-            let mut writer = Writer::start(file, header).unwrap();
+            let mut writer = Writer::start(output.cursor(), header).unwrap();
             writer
                 .append(
                     Section::Transactional,
@@ -49,7 +55,7 @@ impl Backup {
                 )
                 .unwrap();
             writer.append(Section::Raw, &[entry((key(1), "raw".into()))]).unwrap();
-            writer.finish().map_err(unwritable_temporary)
+            writer.finish().map_err(output.error())
         });
         save.unwrap();
         let version = |minute: u64| {
@@ -63,23 +69,21 @@ impl Backup {
                 (Period { chain: START, after, up_to: after + 10 * MINUTE }, versions.to_vec());
             sorted.sort();
             let versions = sorted.into_iter().map(Ok);
-            directory
-                .write(Part(period), |output| changes::write(output, period, versions))
-                .unwrap();
+            directory.write_changes(period, versions).unwrap();
         }
         directory.write_head(Head { id: 1, last: END }).unwrap();
         Backup { dir, base, versions }
     }
 
     fn directory(&self) -> Directory {
-        Directory::read(self.dir.path()).unwrap()
+        list(self.dir.path())
     }
 
-    fn restore(&self, at: u64, prefix: &'static str) -> Result<State, Failure> {
-        let mut file = tempfile::tempfile().unwrap();
-        self.directory().plan(at)?.write_backup(&prefix.into(), (&file, &unwritable_temporary))?;
-        file.rewind().unwrap();
-        let (mut reader, mut state) = (Reader::start(file).unwrap(), State::new());
+    fn restore(&self, at: u64, prefix: &'static str) -> Result<State> {
+        let output = Output::temporary(&LocalFiles)?;
+        self.directory().open(at)?.write(&prefix.into(), &output)?;
+        let mut reader = Reader::start(output.cursor()).unwrap();
+        let mut state = State::new();
         while let Some(block) = reader.next_block().unwrap() {
             if block.section == Section::Transactional {
                 state.extend(block.entries.into_iter().map(|entry| (entry.key, entry.value)));
@@ -120,14 +124,14 @@ fn every_moment_is_restored_before_and_after_files_are_merged_and_folded() {
     let read = |part: &Part| (before.path_of(*part), fs::read(before.path_of(*part)).unwrap());
     let files: Vec<_> = before.parts.iter().map(read).collect();
 
-    assert!(tidy(backup.dir.path(), None).unwrap().is_empty());
+    assert!(tidy(&backup.directory(), None).is_empty());
     assert_eq!(backup.directory().parts.len(), 1 + 3 + 3, "a base, three hours, the last hour");
     backup.check_from(START);
 
     // A crash, or a copy that deletes nothing, leaves the files that were merged.
     files.iter().step_by(2).for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
     backup.check_from(START);
-    assert!(tidy(backup.dir.path(), Some(Duration::from_secs(95 * 60))).unwrap().is_empty());
+    assert!(tidy(&backup.directory(), Some(Duration::from_secs(95 * 60))).is_empty());
     assert_eq!(backup.directory().parts.len(), 1 + 2 + 3);
     backup.check_from(END - 95 * MINUTE);
     assert!(backup.error_at(END - 95 * MINUTE - 1).contains("not covered"));
@@ -140,7 +144,7 @@ fn a_missing_or_damaged_file_is_an_error_and_never_a_shorter_history() {
     for &part in &directory.parts {
         let path = directory.path_of(part);
         let bytes = fs::read(&path).unwrap();
-        let last = || backup.directory().last().and_then(|last| backup.restore(last, ""));
+        let last = || backup.directory().last_written().and_then(|last| backup.restore(last, ""));
         let mut flipped = bytes.clone();
         flipped[bytes.len() - 20] ^= 1;
         let other = fs::read(
@@ -150,16 +154,16 @@ fn a_missing_or_damaged_file_is_an_error_and_never_a_shorter_history() {
             fs::write(&path, damaged).unwrap();
             assert!(last().unwrap_err().to_string().contains(path.to_str().unwrap()));
         }
-        assert!(matches!(check(backup.dir.path()), Ok(Some((START, Failure::Input(_))))));
+        assert!(matches!(check(&backup.directory()), Some(Problem::DamagedChain(START, _))));
         fs::remove_file(&path).unwrap();
         assert!(last().unwrap_err().to_string().contains("missing"), "{part:?}");
         fs::write(&path, bytes).unwrap();
     }
-    assert!(check(backup.dir.path()).unwrap().is_none());
+    assert!(check(&backup.directory()).is_none());
     directory.remove(directory.parts[3]).unwrap();
-    let failures = tidy(backup.dir.path(), None).unwrap();
-    assert!(matches!(failures[..], [(START, Failure::Input(_))]), "{failures:?}");
+    let failures = tidy(&backup.directory(), None);
+    assert!(matches!(failures[..], [Problem::DamagedChain(START, _)]), "{failures:?}");
     assert!(backup.error_at(END).contains("missing"));
     fs::remove_file(backup.dir.path().join("follow.head")).unwrap();
-    assert!(backup.directory().last().is_err());
+    assert!(backup.directory().last_written().is_err());
 }

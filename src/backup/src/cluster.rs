@@ -1,0 +1,94 @@
+//! What backups need from a cluster. Each call retries by itself, within the time limit.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use client::{Change, Entry, RawCf, ScanOptions};
+use proto::flotillapb::{GcResponse, gc_request};
+
+use crate::format::Section;
+
+/// The source of a save or a follower, or the target of a restore.
+#[async_trait(?Send)]
+pub trait Cluster {
+    /// The cluster's id.
+    fn id(&self) -> u64;
+
+    /// The time for all attempts of one call.
+    fn time_limit(&self) -> Duration;
+
+    /// A timestamp whose snapshot has everything that was committed before this call.
+    async fn timestamp(&self) -> client::Result<u64>;
+
+    /// Returns the state of garbage collection, after the change if there is one.
+    async fn gc(&self, change: Option<gc_request::Change>) -> Result<GcResponse, admin::Error>;
+
+    /// The size of the regions with keys of this prefix, old versions included.
+    async fn approximate_bytes(&self, prefix: &Bytes) -> Result<u64, admin::Error>;
+
+    /// The transactional data at a timestamp.
+    fn snapshot(&self, timestamp: u64) -> Box<dyn Snapshot>;
+
+    /// Scans the current raw data of a column family.
+    fn scan_raw(&self, cf: RawCf, options: ScanOptions) -> Box<dyn Pages>;
+
+    /// Watches the commits above the timestamp `after`. Without commits, the cursor moves once in
+    /// each `idle_interval`.
+    fn watch(&self, prefix: &Bytes, after: u64, idle_interval: Duration) -> Box<dyn Watch>;
+
+    /// Writes the raw entries that have not expired, and returns their number.
+    async fn put_raw(&self, cf: RawCf, entries: &[Entry]) -> client::Result<usize>;
+
+    /// Writes the entries in one transaction.
+    async fn commit(&self, entries: &[Entry]) -> client::Result<()>;
+
+    /// Waits until committed transactions have released their locks, which readers would have to
+    /// resolve otherwise.
+    async fn finish_commits(&self);
+}
+
+/// The transactional data at one timestamp.
+#[async_trait(?Send)]
+pub trait Snapshot {
+    /// Keeps renewing a barrier of this name at the snapshot, also while the caller blocks. The
+    /// barrier expires soon after the snapshot is dropped.
+    async fn hold(&mut self, name: String) -> client::Result<()>;
+
+    /// Removes that barrier, if there is one and the scheduler answers soon.
+    async fn release(&mut self);
+
+    /// Scans a range.
+    fn scan(&self, options: ScanOptions) -> Box<dyn Pages + '_>;
+}
+
+/// A running scan.
+#[async_trait(?Send)]
+pub trait Pages {
+    /// Returns the next page, which is never empty, or `None` at the end.
+    async fn next(&mut self) -> client::Result<Option<Vec<Entry>>>;
+}
+
+/// A running watch, which behaves like [`client::Watch`].
+#[async_trait(?Send)]
+pub trait Watch {
+    /// The timestamp up to which all changes were delivered.
+    fn cursor(&self) -> u64;
+
+    /// Waits until the cursor has moved, and returns the changes up to it. Dropping the future
+    /// loses nothing.
+    async fn next(&mut self) -> client::Result<Vec<Change>>;
+}
+
+/// Scans one section: transactional data in the snapshot, raw data as they are now.
+pub(crate) fn scan_section<'a>(
+    cluster: &dyn Cluster,
+    snapshot: &'a dyn Snapshot,
+    section: Section,
+    options: ScanOptions,
+) -> Box<dyn Pages + 'a> {
+    match section.raw_cf() {
+        Some(cf) => cluster.scan_raw(cf, options),
+        None => snapshot.scan(options),
+    }
+}

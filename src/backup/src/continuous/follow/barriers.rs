@@ -1,0 +1,73 @@
+//! The barriers of one follower. Each has the timestamp up to which a file reaches, or will reach
+//! once it is written.
+
+use admin::barriers::LASTING_SECONDS;
+use bytes::Bytes;
+use proto::barriers::FollowerBarrier;
+use proto::flotillapb::GcResponse;
+
+use crate::barriers;
+use crate::cluster::Cluster;
+use crate::error::Result;
+
+pub(super) struct OwnBarriers<'a> {
+    pub(super) cluster: &'a dyn Cluster,
+    /// The id of the directory.
+    pub(super) id: u64,
+    pub(super) prefix: Bytes,
+}
+
+impl OwnBarriers<'_> {
+    /// The barrier of a chain that reaches until `timestamp` and can be continued.
+    pub(super) fn at(&self, timestamp: u64) -> FollowerBarrier {
+        FollowerBarrier::new(self.id, timestamp, &self.prefix)
+    }
+
+    /// The barriers that exist now, the oldest first.
+    pub(super) async fn list(&self) -> Result<Vec<FollowerBarrier>> {
+        Ok(self.select(&self.cluster.gc(None).await?))
+    }
+
+    /// Sets the barrier [at](Self::at) a timestamp. Returns those that exist right after that.
+    pub(super) async fn set(
+        &self,
+        timestamp: u64,
+        ttl_seconds: u64,
+    ) -> Result<Vec<FollowerBarrier>> {
+        // The safe point may have passed the timestamp, which matters only if versions are gone.
+        let held = timestamp.max(self.cluster.gc(None).await?.safe_point);
+        let gc = barriers::set(self.cluster, self.at(timestamp).name(), held, ttl_seconds).await?;
+        Ok(self.select(&gc))
+    }
+
+    /// Records that the last chain has ended at `last`, and holds the versions from `held` on.
+    pub(super) async fn set_ended(&self, last: u64, held: u64) -> Result<FollowerBarrier> {
+        let ended = FollowerBarrier::ended(self.id, last);
+        barriers::set(self.cluster, ended.name(), held, LASTING_SECONDS).await?;
+        Ok(ended)
+    }
+
+    pub(super) async fn remove(&self, barrier: &FollowerBarrier) -> Result {
+        barriers::remove(self.cluster, barrier.name()).await
+    }
+
+    /// Removes those of the `existing` barriers that are not `kept`.
+    pub(super) async fn keep_only(
+        &self,
+        kept: &[FollowerBarrier],
+        existing: &[FollowerBarrier],
+    ) -> Result {
+        for barrier in existing.iter().filter(|barrier| !kept.contains(barrier)) {
+            self.remove(barrier).await?;
+        }
+        Ok(())
+    }
+
+    fn select(&self, gc: &GcResponse) -> Vec<FollowerBarrier> {
+        let all = gc.barriers.iter().flat_map(|list| &list.barriers);
+        let of_followers = all.filter_map(|barrier| FollowerBarrier::parse(&barrier.name));
+        let mut own: Vec<_> = of_followers.filter(|barrier| barrier.id == self.id).collect();
+        own.sort_by_key(|barrier| barrier.timestamp);
+        own
+    }
+}

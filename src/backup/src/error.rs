@@ -1,0 +1,80 @@
+//! The errors of this crate. Code decides by their variants; their texts are for the user.
+
+use std::io;
+use std::path::Path;
+
+use admin::text;
+
+use crate::format::ReadError;
+
+/// Result type of this crate.
+pub type Result<T = ()> = std::result::Result<T, Error>;
+
+/// Why a command has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// A call to the cluster has failed.
+    #[error(transparent)]
+    Cluster(#[from] admin::Error),
+    /// The options do not fit the files or the cluster.
+    #[error("{0}")]
+    Usage(String),
+    /// There is no such backup or moment.
+    #[error("{0}")]
+    NotFound(String),
+    /// A file of the backup is missing, damaged or cannot be read.
+    #[error("{0}")]
+    Unreadable(String),
+    /// Another follower has locked the directory.
+    #[error("{0}: another follower is writing there")]
+    DirectoryInUse(String),
+    /// The cluster has only a part of some backup.
+    #[error("{0}")]
+    UnfinishedRestore(String),
+    /// The mark of this restore was removed while it ran.
+    #[error(
+        "this restore has stopped, because its mark is gone: another command has taken it over, or \
+         the barrier was removed or lost"
+    )]
+    Superseded,
+    /// The stream that gets a backup cannot be written.
+    #[error(transparent)]
+    Stream(io::Error),
+    /// An operation of the file system has failed.
+    #[error("{context}: {error}")]
+    Io {
+        /// The file, or the action.
+        context: String,
+        /// What the operating system has reported.
+        error: io::Error,
+    },
+}
+
+impl From<client::Error> for Error {
+    fn from(error: client::Error) -> Error {
+        Error::Cluster(error.into())
+    }
+}
+
+impl Error {
+    /// Whether the cluster was unavailable, so that the same command may succeed later.
+    pub fn is_retryable(&self) -> bool {
+        matches!(self, Error::Cluster(admin::Error::Client(error)) if error.is_retryable())
+    }
+
+    /// Whether garbage collection has passed a timestamp that the command needs.
+    pub fn is_too_old(&self) -> bool {
+        use admin::Error::{BelowSafePoint, Client};
+        matches!(self, Error::Cluster(BelowSafePoint(_) | Client(client::Error::TooOld(_))))
+    }
+
+    /// Wraps an error of a file or directory.
+    pub(crate) fn io(path: &Path) -> impl Fn(io::Error) -> Error {
+        move |error| Error::Io { context: text::path(path), error }
+    }
+
+    /// Wraps an error in reading a file of a backup.
+    pub(crate) fn unreadable(path: &Path) -> impl Fn(ReadError) -> Error {
+        move |error| Error::Unreadable(format!("{}: {error}", text::path(path)))
+    }
+}

@@ -1,0 +1,162 @@
+//! What backups need from a file system.
+//!
+//! The traits promise no more than POSIX does. The contents of a file survive a loss of power only
+//! after [`File::sync`], and its name only after [`Files::sync_directory`].
+
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use admin::text;
+
+use crate::error::{Error, Result};
+
+/// What a path leads to, through any symbolic links.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// Nothing has this name.
+    Missing,
+    /// A regular file of this many bytes.
+    File(u64),
+    /// A directory.
+    Directory,
+    /// A pipe, a device or a socket.
+    Other,
+}
+
+/// A file system. Its calls block.
+pub trait Files: Send + Sync {
+    /// What the path leads to.
+    fn kind(&self, path: &Path) -> io::Result<Kind>;
+
+    /// The target of a symbolic link, or else the path itself.
+    fn follow_link(&self, path: &Path) -> io::Result<PathBuf>;
+
+    /// The names in a directory that are valid UTF-8, in any order.
+    fn list(&self, directory: &Path) -> io::Result<Vec<String>>;
+
+    /// Opens a file for reading.
+    fn open(&self, path: &Path) -> io::Result<Arc<dyn File>>;
+
+    /// Opens or creates a file for its owner alone, keeps its contents, and locks it until it is
+    /// dropped. Fails with [`io::ErrorKind::WouldBlock`] if it is locked already.
+    fn open_locked(&self, path: &Path) -> io::Result<Arc<dyn File>>;
+
+    /// Locks a directory in the same way, until the result is dropped.
+    fn lock_directory(&self, path: &Path) -> io::Result<Box<dyn Send>>;
+
+    /// Creates a file without a name in [`Files::temporary_directory`].
+    fn temporary(&self) -> io::Result<Arc<dyn File>>;
+
+    /// The directory whose disk holds temporary files.
+    fn temporary_directory(&self) -> PathBuf;
+
+    /// Creates a directory and its parents, so that they survive a loss of power.
+    fn create_directory(&self, path: &Path) -> io::Result<()>;
+
+    /// Renames a file atomically, and replaces any file of the new name.
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+
+    /// Removes a name. Whoever has the file open can still read it.
+    fn remove(&self, path: &Path) -> io::Result<()>;
+
+    /// Makes the names in a directory durable. The empty path is the working directory.
+    fn sync_directory(&self, path: &Path) -> io::Result<()>;
+
+    /// Runs long work on files beside the caller.
+    fn spawn(&self, work: Box<dyn FnOnce() + Send>);
+
+    /// Whether the path is known to lead to a directory.
+    fn is_directory(&self, path: &Path) -> bool {
+        matches!(self.kind(path), Ok(Kind::Directory))
+    }
+}
+
+/// An open file. It has no position, so that several [`Cursor`]s can share it.
+pub trait File: Send + Sync {
+    /// Reads some bytes from `offset` on, and returns their number; zero at the end.
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
+
+    /// Writes some of the bytes at `offset`, and returns their number.
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize>;
+
+    /// The size in bytes.
+    fn size(&self) -> io::Result<u64>;
+
+    /// Keeps only the first `size` bytes.
+    fn truncate(&self, size: u64) -> io::Result<()>;
+
+    /// Makes the contents durable.
+    fn sync(&self) -> io::Result<()>;
+}
+
+/// Reads or writes a file sequentially.
+pub struct Cursor {
+    file: Arc<dyn File>,
+    offset: u64,
+}
+
+impl Cursor {
+    /// A cursor at the start of the file.
+    pub fn new(file: &Arc<dyn File>) -> Cursor {
+        Cursor::at(file, 0)
+    }
+
+    pub(crate) fn at(file: &Arc<dyn File>, offset: u64) -> Cursor {
+        Cursor { file: Arc::clone(file), offset }
+    }
+}
+
+impl Read for Cursor {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.file.read_at(buffer, self.offset)?;
+        self.offset += count as u64;
+        Ok(count)
+    }
+}
+
+impl Write for Cursor {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let count = self.file.write_at(bytes, self.offset)?;
+        self.offset += count as u64;
+        Ok(count)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// A file that is being written, with the name under which its errors are reported.
+pub(crate) struct Output {
+    pub(crate) file: Arc<dyn File>,
+    name: String,
+}
+
+impl Output {
+    pub(crate) fn new(file: Arc<dyn File>, path: &Path) -> Output {
+        Output { file, name: text::path(path) }
+    }
+
+    /// Creates a temporary file.
+    pub(crate) fn temporary(files: &dyn Files) -> Result<Output> {
+        let directory = text::path(&files.temporary_directory());
+        let name = format!("a temporary file in {directory}, which TMPDIR names");
+        let file = files.temporary().map_err(unwritable(&name))?;
+        Ok(Output { file, name })
+    }
+
+    /// A cursor at the start of the file.
+    pub(crate) fn cursor(&self) -> Cursor {
+        Cursor::new(&self.file)
+    }
+
+    /// Wraps an error in writing this file.
+    pub(crate) fn error(&self) -> impl Fn(io::Error) -> Error {
+        unwritable(&self.name)
+    }
+}
+
+fn unwritable(name: &str) -> impl Fn(io::Error) -> Error {
+    move |error| Error::Io { context: format!("cannot write {name}"), error }
+}

@@ -1,0 +1,12 @@
+//! The formats of the files, as `docs/operate/backup.md` specifies them. An `archive` is a whole
+//! backup, and a file of `changes` one period of a continuous backup. Both consist of `frames`.
+
+mod archive;
+mod changes;
+mod frames;
+
+pub use archive::{ARCHIVE_FORMAT, Block, Header, Section, Summary, Totals};
+pub(crate) use archive::{BLOCK_ENTRIES, Reader, Writer};
+pub use changes::CHANGES_FORMAT;
+pub(crate) use changes::{ChangesReader, ChangesWriter, Period, Version};
+pub(crate) use frames::{BLOCK_BYTES, ReadError, crc};

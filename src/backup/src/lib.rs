@@ -1,0 +1,39 @@
+//! Backups: all data of a cluster in one file ([`save`], [`verify`], [`restore`]), or in a
+//! directory that is kept current ([`continuous`]). This crate is internal; its API may change.
+//!
+//! A backup holds keys and values, and nothing about regions or stores. It is read and written with
+//! the calls of a client, which follow splits and leaders and resolve locks.
+//!
+//! The commands reach the outside only through a [`Cluster`] and a [`Host`], which has the files,
+//! the clock and the user. [`system`] has the real cluster and files; the simulator has its own.
+//!
+//! # Invariants
+//! 1. A file gets its name only when it is complete and synced (`partial_file.rs`).
+//! 2. A restore checks the whole file before its first write ([`verify`]).
+//! 3. From before that write until after the last one, the cluster is marked (`restore/mark.rs`).
+//! 4. A restore skips only keys that it has found in the cluster (`restore/checks.rs`).
+//!
+//! Tests: `tests/processes/backup` with real processes.
+
+#![warn(missing_docs)]
+
+mod barriers;
+pub mod cluster;
+pub mod continuous;
+mod error;
+pub mod files;
+pub mod format;
+mod host;
+mod location;
+mod notice;
+mod partial_file;
+pub mod restore;
+pub mod save;
+pub mod system;
+pub mod verify;
+
+pub use barriers::check_no_restore;
+pub use cluster::Cluster;
+pub use error::{Error, Result};
+pub use host::{Host, Observer, Progress};
+pub use notice::{ChainEnd, Notice};

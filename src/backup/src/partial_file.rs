@@ -1,0 +1,75 @@
+//! A file that gets its name only when it is complete.
+//!
+//! It is written under another name, and locked against other writers. Then it is synced and
+//! renamed, and its directory is synced.
+
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use crate::error::{Error, Result};
+use crate::files::{Cursor, Files, Output};
+use crate::location;
+
+pub(crate) struct PartialFile<'a> {
+    files: &'a dyn Files,
+    pub(crate) output: Output,
+    pub(crate) path: PathBuf,
+    /// The file or directory for which it is written.
+    pub(crate) destination: PathBuf,
+}
+
+impl<'a> PartialFile<'a> {
+    /// Opens or creates the partial file for `destination`, and keeps its contents.
+    pub(crate) fn open(files: &'a dyn Files, destination: &Path) -> Result<PartialFile<'a>> {
+        location::check_kind(files, destination)?;
+        PartialFile::lock(files, destination).map_err(Error::io(destination))
+    }
+
+    fn lock(files: &'a dyn Files, destination: &Path) -> io::Result<PartialFile<'a>> {
+        if destination.as_os_str().as_encoded_bytes().ends_with(b"/") {
+            files.create_directory(destination)?;
+        }
+        let destination = files.follow_link(destination)?;
+        let path = location::partial_path(files, &destination);
+        let file = files.open_locked(&path).map_err(|error| match error.kind() {
+            ErrorKind::WouldBlock => io::Error::other("another save is writing there"),
+            _ => error,
+        })?;
+        Ok(PartialFile { files, output: Output::new(file, &path), path, destination })
+    }
+
+    /// Keeps the first `bytes`, and returns a cursor behind them.
+    pub(crate) fn truncate(&self, bytes: u64) -> Result<Cursor> {
+        self.output.file.truncate(bytes).map_err(self.output.error())?;
+        Ok(Cursor::at(&self.output.file, bytes))
+    }
+
+    /// Gives the file its final name, under which it survives a loss of power.
+    pub(crate) fn publish(&self, path: &Path) -> Result {
+        self.output.file.sync().map_err(self.output.error())?;
+        self.files.rename(&self.path, path).map_err(self.output.error())?;
+        let directory = path.parent().unwrap_or(path);
+        self.files.sync_directory(directory).map_err(self.output.error())
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        matches!(self.output.file.size(), Ok(0))
+    }
+
+    pub(crate) fn remove(self) {
+        // If the file cannot be removed, the next writer replaces it.
+        let _ = self.files.remove(&self.path);
+    }
+}
+
+/// Writes a whole file, and leaves nothing after a failure.
+pub(crate) fn write_file(
+    files: &dyn Files,
+    path: &Path,
+    write: impl FnOnce(&Output) -> Result,
+) -> Result {
+    let partial = PartialFile::open(files, path)?;
+    let written = partial.truncate(0).and_then(|_| write(&partial.output));
+    let published = written.and_then(|()| partial.publish(&partial.destination));
+    published.inspect_err(|_| partial.remove())
+}

@@ -1,0 +1,266 @@
+//! A save: reads one section after the other into a partial file, and then publishes that.
+
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use admin::{TimestampArg, text};
+use bytes::Bytes;
+use client::ScanOptions;
+use proto::barriers::{READER_PREFIX, RENEWED_TTL_SECONDS};
+
+use crate::barriers::{self, check_no_restore};
+use crate::cluster::{Cluster, Snapshot, scan_section};
+use crate::error::{Error, Result};
+use crate::files::{Cursor, Kind};
+use crate::format::{Header, Reader, Section, Summary, Writer};
+use crate::host::{Host, Progress};
+use crate::location;
+use crate::notice::Notice;
+use crate::partial_file::PartialFile;
+
+/// The data that a save reads.
+#[derive(Clone, Debug, Default)]
+pub struct Scope {
+    /// The prefix of the keys; empty for all.
+    pub prefix: Bytes,
+    /// The moment of the transactional data; `None` for the start of the save.
+    pub at: Option<TimestampArg>,
+}
+
+/// How a save treats the files that exist.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Options {
+    /// Continue an interrupted save, if there is one, as of its time.
+    pub resume: bool,
+    /// Replace the file even if it is not an earlier backup of the same data.
+    pub overwrite: bool,
+}
+
+/// A backup that is complete and durable.
+#[derive(Debug)]
+pub struct Saved {
+    /// Its file.
+    pub path: PathBuf,
+    /// What it holds.
+    pub summary: Summary,
+}
+
+/// Saves the data of a cluster on a host.
+#[derive(Clone, Copy)]
+pub struct Save<'a> {
+    /// The source of the data.
+    pub cluster: &'a dyn Cluster,
+    /// The machine that gets them.
+    pub host: &'a Host,
+}
+
+/// Wraps an error in writing the backup.
+type WriteError<'a> = &'a dyn Fn(io::Error) -> Error;
+
+impl Save<'_> {
+    /// Saves into a file, or into a new file of a directory. After a failure, the partial file
+    /// stays if it may be worth continuing.
+    pub async fn to_path(
+        self,
+        destination: &Path,
+        scope: Scope,
+        options: Options,
+    ) -> Result<Saved> {
+        let header = self.begin(scope).await?;
+        let partial = PartialFile::open(&*self.host.files, destination)?;
+        let outcome = self.write_and_publish(&partial, header, options).await;
+        match &outcome {
+            Ok(_) => {}
+            // A full disk gets its space back, and data whose sync has failed are not continued.
+            Err(Error::Io { .. }) => partial.remove(),
+            Err(_) if partial.is_empty() => partial.remove(),
+            Err(error) => self.host.notice(Notice::SaveUnfinished(&partial.path, error)),
+        }
+        outcome
+    }
+
+    /// Saves into a stream. After a failure, that has a backup without its end.
+    pub async fn to_stream(self, stream: &mut dyn Write, scope: Scope) -> Result<Summary> {
+        let header = self.begin(scope).await?;
+        let mut writer = Writer::start(&mut *stream, header).map_err(Error::Stream)?;
+        self.copy(&mut writer, &Error::Stream).await?;
+        let summary = writer.summary;
+        stream.flush().map_err(Error::Stream)?;
+        Ok(summary)
+    }
+
+    /// Saves the base of a continuous backup, and leaves nothing after a failure.
+    pub(crate) async fn to_base(self, path: &Path, header: Header) -> Result<Saved> {
+        self.check_no_restore().await?;
+        let partial = PartialFile::open(&*self.host.files, path)?;
+        let outcome = self.write_and_publish(&partial, header, Options::default()).await;
+        outcome.inspect_err(|_| partial.remove())
+    }
+
+    /// Chooses the timestamps of a save that begins now.
+    async fn begin(self, scope: Scope) -> Result<Header> {
+        self.check_no_restore().await?;
+        let created = self.cluster.timestamp().await?;
+        let timestamp = scope.at.unwrap_or(TimestampArg::Now).timestamp(created);
+        let timestamp = timestamp.map_err(|reason| Error::Usage(format!("--at: {reason}")))?;
+        Ok(Header { cluster_id: self.cluster.id(), created, timestamp, prefix: scope.prefix })
+    }
+
+    async fn check_no_restore(self) -> Result {
+        check_no_restore(&self.cluster.gc(None).await?, "nothing was saved")
+    }
+
+    async fn write_and_publish(
+        self,
+        partial: &PartialFile<'_>,
+        header: Header,
+        options: Options,
+    ) -> Result<Saved> {
+        let mut writer = self.start_or_resume(partial, header, options).await?;
+        if let Err(error) = self.copy(&mut writer, &partial.output.error()).await {
+            let may_hold_half_a_restore = matches!(error, Error::UnfinishedRestore(_));
+            if may_hold_half_a_restore || writer.summary.keys() == 0 {
+                partial.truncate(0)?;
+            }
+            return Err(error);
+        }
+        let summary = writer.summary;
+        let created = summary.header.created;
+        let path = location::final_path(&*self.host.files, &partial.destination, created);
+        partial.publish(&path)?;
+        Ok(Saved { path, summary })
+    }
+
+    async fn start_or_resume(
+        self,
+        partial: &PartialFile<'_>,
+        header: Header,
+        options: Options,
+    ) -> Result<Writer<Cursor>> {
+        let saved = if options.resume { intact_part(partial).await } else { None };
+        if !options.overwrite {
+            let new_header = saved.as_ref().map_or(&header, |saved| &saved.header);
+            self.check_replacement(&partial.destination, new_header)?;
+        }
+        let Some(saved) = saved else {
+            return Writer::start(partial.truncate(0)?, header).map_err(partial.output.error());
+        };
+        check_continuation(&saved.header, &header)?;
+        self.host.notice(Notice::SaveResumed(&saved));
+        Ok(Writer::resume(partial.truncate(saved.file_bytes())?, saved))
+    }
+
+    /// Only an earlier backup of the same data may be replaced: `save` in place of `restore` on a
+    /// new cluster must not destroy the backup.
+    fn check_replacement(self, destination: &Path, new: &Header) -> Result {
+        let files = &*self.host.files;
+        if !matches!(files.kind(destination), Ok(Kind::File(1..))) {
+            return Ok(());
+        }
+        let reason = match location::read_header(files, destination) {
+            Ok(old) if !old.has_same_source(new) => {
+                "a backup of another cluster or prefix".to_owned()
+            }
+            Ok(old) if old.created > new.created => {
+                format!("a later backup, of {}", text::time(old.created))
+            }
+            Ok(_) => return Ok(()),
+            Err(error) => error.to_string(),
+        };
+        let name = text::path(destination);
+        Err(Error::Usage(format!("{name} exists ({reason}); --overwrite replaces it")))
+    }
+
+    /// Copies what the backup still lacks, and ends it.
+    async fn copy(self, writer: &mut Writer<impl Write>, write_error: WriteError<'_>) -> Result {
+        let header = writer.summary.header.clone();
+        let estimated_bytes = self.cluster.approximate_bytes(&header.prefix).await?;
+        let first_section = writer.summary.last_section().unwrap_or(Section::Transactional);
+        let mut snapshot = self.cluster.snapshot(header.timestamp);
+        if first_section == Section::Transactional {
+            self.hold(&mut *snapshot, &header).await?;
+        }
+        let progress = self.host.observer.progress("saving", estimated_bytes);
+        for section in Section::ALL.into_iter().filter(|section| *section >= first_section) {
+            let copied =
+                self.copy_section(section, &*snapshot, writer, write_error, &*progress).await;
+            if section == Section::Transactional {
+                snapshot.release().await;
+            }
+            copied?;
+        }
+        // A restore that has begun meanwhile may be in the raw data in part.
+        self.check_no_restore().await?;
+        writer.finish().map_err(write_error)
+    }
+
+    /// Keeps the snapshot readable. A restricted client may set only a reader's barrier, and
+    /// schedulers of an earlier version refuse that as well.
+    async fn hold(self, snapshot: &mut dyn Snapshot, header: &Header) -> Result {
+        for prefix in ["", READER_PREFIX] {
+            let name = format!("{prefix}backup/{}", header.created);
+            // Unlike the snapshot's own call, this one tells why a barrier is refused.
+            match barriers::set(self.cluster, name.clone(), header.timestamp, RENEWED_TTL_SECONDS)
+                .await
+            {
+                Ok(_) => return Ok(snapshot.hold(name).await?),
+                Err(Error::Cluster(admin::Error::PermissionDenied(_))) => {}
+                Err(Error::Cluster(admin::Error::BelowSafePoint(reason))) => {
+                    let time = text::time(header.timestamp);
+                    let reason = format!("cannot keep the data as of {time}: {reason}");
+                    return Err(admin::Error::BelowSafePoint(reason).into());
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        self.host.notice(Notice::SnapshotNotHeld);
+        Ok(())
+    }
+
+    async fn copy_section(
+        self,
+        section: Section,
+        snapshot: &dyn Snapshot,
+        writer: &mut Writer<impl Write>,
+        write_error: WriteError<'_>,
+        progress: &dyn Progress,
+    ) -> Result {
+        let last_saved = writer.summary.last_key_in(section).cloned();
+        let mut range = ScanOptions::prefix(writer.summary.header.prefix.clone());
+        if let Some(key) = &last_saved {
+            // The scan starts at the saved key itself, whose successor may be too long for a bound.
+            range.start = key.clone();
+        }
+        let mut pages = scan_section(self.cluster, snapshot, section, range);
+        while let Some(mut entries) = pages.next().await? {
+            entries.retain(|entry| Some(&entry.key) != last_saved.as_ref());
+            writer.append(section, &entries).map_err(write_error)?;
+            progress.set(writer.summary.data_bytes(), writer.summary.keys());
+        }
+        Ok(())
+    }
+}
+
+/// The partial file up to its last intact block; `None` if it has none.
+async fn intact_part(partial: &PartialFile<'_>) -> Option<Summary> {
+    let mut reader = Reader::start(partial.output.cursor()).ok()?;
+    let mut intact = None;
+    while let Ok(Some(_)) = reader.next_block() {
+        intact = Some(reader.summary.clone());
+        // Yielding lets the caller cancel the command.
+        tokio::task::yield_now().await;
+    }
+    intact
+}
+
+fn check_continuation(saved: &Header, now: &Header) -> Result {
+    let reason = if !saved.has_same_source(now) {
+        "is of another cluster or prefix"
+    } else if saved.created > now.created {
+        // The cluster was put back from a copy; transactions may still commit below the snapshot.
+        "is ahead of the cluster's timestamps"
+    } else {
+        return Ok(());
+    };
+    Err(Error::Usage(format!("--resume: the interrupted save {reason}")))
+}

@@ -1,0 +1,136 @@
+//! A real cluster, reached through the client library and the scheduler's admin service.
+
+use std::time::Duration;
+
+use admin::Admin;
+use async_trait::async_trait;
+use bytes::Bytes;
+use client::{
+    Barrier, Change, Client, Entry, EntryScanner, RawCf, ScanOptions, Settings, TransactionScanner,
+    TxnOptions, WatchRange,
+};
+use proto::flotillapb::{GcResponse, ListRegionsRequest, gc_request};
+
+use crate::cluster::{Cluster, Pages, Snapshot, Watch};
+
+/// The connections to a cluster.
+pub struct Connection {
+    client: Client,
+    admin: Admin,
+    time_limit: Duration,
+}
+
+impl Connection {
+    /// `time_limit` is the time for all attempts of one call.
+    pub fn new(client: &Client, admin: Admin, time_limit: Duration) -> Connection {
+        let client = client.with_settings(Settings { budget: time_limit, ..Settings::default() });
+        Connection { client, admin: admin.with_time_limit(time_limit), time_limit }
+    }
+}
+
+#[async_trait(?Send)]
+impl Cluster for Connection {
+    fn id(&self) -> u64 {
+        self.client.cluster_id()
+    }
+
+    fn time_limit(&self) -> Duration {
+        self.time_limit
+    }
+
+    async fn timestamp(&self) -> client::Result<u64> {
+        self.client.timestamp().await
+    }
+
+    async fn gc(&self, change: Option<gc_request::Change>) -> Result<GcResponse, admin::Error> {
+        self.admin.gc(change).await
+    }
+
+    async fn approximate_bytes(&self, prefix: &Bytes) -> Result<u64, admin::Error> {
+        let range = ScanOptions::prefix(prefix.clone());
+        let filter =
+            ListRegionsRequest { start_key: range.start, end_key: range.end, ..Default::default() };
+        Ok(self.admin.regions(filter).await?.iter().map(|view| view.approximate_bytes).sum())
+    }
+
+    fn snapshot(&self, timestamp: u64) -> Box<dyn Snapshot> {
+        Box::new(ClientSnapshot { snapshot: self.client.snapshot(timestamp), barrier: None })
+    }
+
+    fn scan_raw(&self, cf: RawCf, options: ScanOptions) -> Box<dyn Pages> {
+        Box::new(self.client.scan_entries(cf, options))
+    }
+
+    fn watch(&self, prefix: &Bytes, after: u64, idle_interval: Duration) -> Box<dyn Watch> {
+        // The long time limit of a save would delay the warning that the backup falls behind.
+        let client = self.client.with_settings(Settings::default());
+        let mut watch = client.watch(WatchRange::prefix(prefix.clone()), after);
+        watch.set_idle_interval(idle_interval);
+        Box::new(watch)
+    }
+
+    async fn put_raw(&self, cf: RawCf, entries: &[Entry]) -> client::Result<usize> {
+        self.client.put_entries(cf, entries).await
+    }
+
+    async fn commit(&self, entries: &[Entry]) -> client::Result<()> {
+        let mut txn = self.client.begin(TxnOptions::optimistic()).await?;
+        for entry in entries {
+            txn.put(entry.key.clone(), entry.value.clone()).await?;
+        }
+        txn.commit().await.map(drop)
+    }
+
+    async fn finish_commits(&self) {
+        self.client.wait_for_background_tasks(self.time_limit).await;
+    }
+}
+
+struct ClientSnapshot {
+    snapshot: client::Snapshot,
+    barrier: Option<Barrier>,
+}
+
+#[async_trait(?Send)]
+impl Snapshot for ClientSnapshot {
+    async fn hold(&mut self, name: String) -> client::Result<()> {
+        self.barrier = Some(self.snapshot.hold(name).await?);
+        Ok(())
+    }
+
+    async fn release(&mut self) {
+        if let Some(barrier) = self.barrier.take() {
+            barrier.release().await;
+        }
+    }
+
+    fn scan(&self, options: ScanOptions) -> Box<dyn Pages + '_> {
+        Box::new(self.snapshot.scan(options))
+    }
+}
+
+#[async_trait(?Send)]
+impl Pages for EntryScanner {
+    async fn next(&mut self) -> client::Result<Option<Vec<Entry>>> {
+        self.next_page().await
+    }
+}
+
+#[async_trait(?Send)]
+impl Pages for TransactionScanner<'_> {
+    async fn next(&mut self) -> client::Result<Option<Vec<Entry>>> {
+        let entry = |(key, value)| Entry { key, value, expires_at_ms: 0 };
+        Ok(self.next_page().await?.map(|pairs| pairs.into_iter().map(entry).collect()))
+    }
+}
+
+#[async_trait(?Send)]
+impl Watch for client::Watch {
+    fn cursor(&self) -> u64 {
+        client::Watch::cursor(self)
+    }
+
+    async fn next(&mut self) -> client::Result<Vec<Change>> {
+        client::Watch::next(self).await
+    }
+}

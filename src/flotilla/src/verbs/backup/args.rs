@@ -1,0 +1,99 @@
+//! The arguments of the backup verbs.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::builder::{NonEmptyStringValueParser, PathBufValueParser, TypedValueParser};
+
+use crate::timestamp_arg::{self, TimestampArg};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct SaveArgs {
+    /// A file; a directory (one that exists, or with a final /), which gets a new file each time;
+    /// or - for stdout
+    #[arg(value_parser = path_parser())]
+    pub(super) path: PathBuf,
+    /// Only keys with this prefix
+    #[arg(long, short, value_parser = NonEmptyStringValueParser::new())]
+    pub(super) prefix: Option<String>,
+    /// Transactional data as of this time: '5m ago', a time, or a timestamp [default: now]
+    #[arg(long, value_name = "TIME", value_parser = timestamp_arg::parse)]
+    pub(super) at: Option<TimestampArg>,
+    /// Continue an interrupted save, if there is one, as of its time
+    #[arg(long, conflicts_with = "at")]
+    pub(super) resume: bool,
+    /// Replace the file even if it is not an earlier backup of the same cluster and prefix
+    #[arg(long)]
+    pub(super) overwrite: bool,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct FollowArgs {
+    /// The directory of the backup; it is created if it does not exist
+    #[arg(value_parser = path_parser())]
+    pub(super) directory: PathBuf,
+    /// Only keys with this prefix
+    #[arg(long, short, value_parser = NonEmptyStringValueParser::new())]
+    pub(super) prefix: Option<String>,
+    /// Keep the moments of this time, such as 7d, and remove older ones [default: keep all]
+    #[arg(long, value_name = "DURATION", value_parser = parse_keep)]
+    pub(super) keep: Option<Duration>,
+}
+
+/// A backup, or a part of it.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct SelectionArgs {
+    /// A backup; a directory, whose newest backup is used; or - for stdin
+    #[arg(value_parser = path_parser())]
+    pub(super) path: PathBuf,
+    /// The moment of a continuous backup: '5m ago', a time, or a timestamp [default: its last]
+    #[arg(long, value_name = "TIME", value_parser = timestamp_arg::parse)]
+    pub(super) at: Option<TimestampArg>,
+    /// Only keys with this prefix
+    #[arg(long, short, value_parser = NonEmptyStringValueParser::new())]
+    pub(super) prefix: Option<String>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct RestoreArgs {
+    #[command(flatten)]
+    pub(super) backup: SelectionArgs,
+    /// Continue an interrupted restore, if there is one, instead of writing everything again. A
+    /// continuous backup is continued at the same moment
+    #[arg(long)]
+    pub(super) resume: bool,
+    /// Restore into a cluster that has data: the keys of the backup are replaced, others stay
+    #[arg(long)]
+    pub(super) overwrite: bool,
+}
+
+/// Whether the path stands for stdin or stdout.
+pub(super) fn is_pipe(path: &Path) -> bool {
+    path == Path::new("-")
+}
+
+/// Refuses a URL, with which TiKV's backup tool names a place. As a path it would mean a directory
+/// that has the name of the scheme.
+fn path_parser() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().try_map(|path| {
+        let text = path.to_string_lossy().into_owned();
+        let url = text.split_once("://").filter(|(scheme, _)| !scheme.contains('/'));
+        let advice = match url {
+            None => return Ok(path),
+            Some(("local" | "file", path)) if path.starts_with('/') => format!("use {path}"),
+            Some(_) => {
+                "use - and a pipe to or from the tool of that storage, or let it copy the files"
+                    .into()
+            }
+        };
+        Err(format!("a backup is named by a path on this machine, not by a URL: {advice}"))
+    })
+}
+
+/// A forgotten unit must not remove all but some seconds of a backup.
+fn parse_keep(typed: &str) -> Result<Duration, String> {
+    match typed.ends_with(|last: char| last.is_ascii_digit()) {
+        true => Err(format!("the unit is missing, as in {typed}d")),
+        false => crate::parse::duration(typed),
+    }
+}
