@@ -34,9 +34,12 @@
 //! - `availability`, `progress`: service during a partial failure, and under overload
 //! - `scenarios/`: short runs that construct rare situations
 //! - `etcd/`: gateways for etcd's API on a model of the cluster, which every seed runs too
+//! - `backups/`: save, follow and restore, which some seeds run too
+//! - `executor`: runs the futures of gateways and backups in virtual time
 //! - `tinykv`: harness of the stage tests
 
 pub mod availability;
+pub mod backups;
 pub mod call;
 pub mod call_driver;
 pub mod checkers;
@@ -48,6 +51,7 @@ pub mod counting_engine;
 pub mod coverage;
 pub mod etcd;
 pub mod event;
+mod executor;
 pub mod failure;
 pub mod faults;
 pub mod invariants;

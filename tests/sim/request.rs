@@ -2,6 +2,7 @@
 
 use super::txn::wire::TxnAnswer;
 use bytes::Bytes;
+use proto::flotillapb::GcResponse;
 use proto::metapb;
 use raftstore::command::{Request, WriteResult};
 use raftstore::error::RegionError;
@@ -38,6 +39,8 @@ pub enum ClientReply {
     Ids(u64),
     /// The last of the allocated timestamps, and their number.
     Timestamps(u64, u32),
+    /// The state of garbage collection, or why its change was refused.
+    Gc(Box<Result<GcResponse, admin::Error>>),
     /// The scheduler node does not lead; the leader, if it knows one.
     NotLeading(Option<usize>),
     /// The reply to a transactional request.

@@ -28,6 +28,7 @@ pub enum Stream {
     LostSchedulers = 35,
     Availability = 36,
     Gateways = 37,
+    Backups = 38,
 }
 
 impl Rng {

@@ -1,8 +1,9 @@
 //! Runs one seed, from its configuration to its report.
 
+use super::backups;
 use super::call::Outcome;
 use super::cluster::{CallOptions, Cluster, Notice, Setup};
-use super::config::{Profile, ReadMode, SimConfig};
+use super::config::{Profile, SimConfig, store_config};
 use super::invariants::Failure;
 use super::layout::Layout;
 use super::report::Report;
@@ -10,8 +11,6 @@ use super::time::Nanos;
 use super::trace::{TIMELINE_LINES_MAX, Timeline};
 use super::txn::keys::Keys;
 use super::workload::{Workload, add_table};
-use proto::ids::StoreId;
-use raftstore::Config;
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -89,18 +88,32 @@ fn first_moment(failure: &str) -> Option<String> {
 pub fn run_with(seed: u64, timeline: Timeline) -> Report {
     let report = run_configured(seed, SimConfig::draw(seed), timeline, &Run::random_faults);
     let gateways = run_gateways(seed);
-    let (hash, failure) =
-        (report.hash ^ gateways.hash, report.failure.clone().or(gateways.failure));
+    let drill = if backups::is_part_of(seed) { run_backups(seed) } else { Report::default() };
+    let hash = report.hash ^ gateways.hash ^ drill.hash;
+    let failure = report.failure.clone().or(gateways.failure).or(drill.failure);
     Report { hash, failure, gateways: gateways.gateways, ..report }
+}
+
+/// Runs only the backup drill of a seed.
+pub fn run_backups(seed: u64) -> Report {
+    match run_part(seed, backups::run) {
+        Ok(counts) => Report { seed, hash: counts.hash, ..Report::default() },
+        Err(failure) => Report { seed, failure: Some(failure), ..Report::default() },
+    }
 }
 
 /// Runs only the part of a seed that has gateways for etcd's API.
 pub fn run_gateways(seed: u64) -> Report {
-    let outcome = catch_unwind(|| super::etcd::run(seed).map_err(|failure| failure.to_string()));
-    match outcome.unwrap_or_else(|panic| Err(describe_panic(&*panic))) {
+    match run_part(seed, super::etcd::run) {
         Ok(gateways) => Report { seed, hash: gateways.hash, gateways, ..Report::default() },
         Err(failure) => Report { seed, failure: Some(failure), ..Report::default() },
     }
+}
+
+/// Runs a part of a seed that has a world of its own. A panic is its failure.
+fn run_part<T>(seed: u64, part: fn(u64) -> Result<T, Failure>) -> Result<T, String> {
+    let outcome = catch_unwind(|| part(seed).map_err(|failure| failure.to_string()));
+    outcome.unwrap_or_else(|panic| Err(describe_panic(&*panic)))
 }
 
 fn describe_panic(panic: &(dyn std::any::Any + Send)) -> String {
@@ -149,47 +162,6 @@ fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
     text.unwrap_or_else(|| "panic without a message".to_owned())
-}
-
-/// Converts the simulator's configuration to that of a store.
-pub fn store_config(seed: u64, sim: &SimConfig) -> Config {
-    let mut config = Config::new(1, StoreId::from(1));
-    config.seed = seed;
-    config.tick_ms = sim.tick.0 / 1_000_000;
-    config.heartbeat_ticks = sim.heartbeat_interval_ticks;
-    config.election_timeout_ticks = sim.election_timeout_ticks;
-    config.reads = match sim.read_mode {
-        ReadMode::ReadIndex => raftstore::config::ReadMode::ReadIndex,
-        ReadMode::Lease | ReadMode::Mixed => raftstore::config::ReadMode::Lease,
-    };
-    config.clock_drift_percent_max = (sim.drift_ppm_max / 10_000).max(1);
-    config.lease_ms = config.lease_ms_max().max(1);
-    config.append_bytes_max = sim.message_entries_bytes_max.max(1);
-    config.append_inflight_max = sim.inflight_messages_max;
-    config.apply_bytes_max = sim.ready_committed_bytes_max;
-    config.region_heartbeat_ticks = sim.report_ticks.max(1);
-    config.region_max_bytes = sim.region_max_bytes;
-    config.region_part_bytes = (sim.region_max_bytes / 2).max(1);
-    config.split_check_ticks = 4;
-    config.hibernate_ticks = sim.hibernate_ticks;
-    // Half of the seeds use the code paths for many regions.
-    config.many_regions_min = if seed.is_multiple_of(2) { 1 } else { 64 };
-    config.sleeping_heartbeat_ticks = sim.report_ticks * 8;
-    config.stale_check_ticks = sim.election_timeout_ticks * 2;
-    config.merge_timeout_ticks = sim.merge_timeout_ticks;
-    config.snapshot_keep_ticks = sim.election_timeout_ticks * 4;
-    config.log_gc_ticks = 2;
-    config.log_gc_count_limit = sim.log_gc_entries;
-    config.log_gc_settled_limit = (sim.log_gc_entries / 2).max(1);
-    config.entry_cache_bytes_max = if seed.is_multiple_of(3) { 256 } else { 4 << 20 };
-    if sim.profile == Profile::Overload {
-        config.entry_cache_bytes_max = 256;
-        config.old_entries_max = 6;
-        config.unapplied_bytes_max = 1000;
-        // Clients retry for longer than this, which is safe only without merges.
-        config.session_life_ms = 2 * config.tick_ms * u64::from(sim.election_timeout_ticks);
-    }
-    config
 }
 
 pub(super) struct Run {

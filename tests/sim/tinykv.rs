@@ -22,10 +22,10 @@
 use super::call::{Call, Outcome};
 use super::cluster::{CallOptions, Cluster, Notice, Setup};
 use super::config::SimConfig;
+use super::config::store_config;
 use super::invariants::Failure;
 use super::layout::Layout;
 use super::rng::{Rng, Stream};
-use super::run::store_config;
 use super::time::Nanos;
 use super::trace::Timeline;
 use bytes::Bytes;

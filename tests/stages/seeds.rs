@@ -2,7 +2,7 @@
 
 use simulator::config::{Profile, SimConfig};
 use simulator::trace::Timeline;
-use simulator::{run, run_with};
+use simulator::{backups, run, run_with};
 
 /// The same seed produces the same events.
 #[test]
@@ -83,4 +83,19 @@ fn gateways_serve_etcds_api_under_faults() {
         sums.iter_mut().zip(seen).for_each(|(sum, one)| *sum += one);
     }
     assert!(sums.iter().all(|sum| *sum >= 100), "{sums:?}");
+}
+
+/// The drills must also reach what their checks are about.
+#[test]
+fn backups_are_saved_followed_and_restored_under_faults() {
+    let run = |seed| backups::run(seed).unwrap_or_else(|failure| panic!("seed {seed}: {failure}"));
+    let seeds: Vec<u64> = (0..).filter(|seed| backups::is_part_of(*seed)).take(30).collect();
+    let drills: Vec<_> = seeds.iter().copied().map(run).collect();
+    assert_eq!(run(seeds[0]), drills[0]);
+    let sum = |count: fn(&backups::Counts) -> u64| drills.iter().map(count).sum::<u64>();
+    assert!(sum(|drill| drill.saves) >= 30 && sum(|drill| drill.moments) >= 100, "{drills:?}");
+    assert!(sum(|drill| drill.kills) >= 30 && sum(|drill| drill.power_cuts) >= 30, "{drills:?}");
+    assert!(sum(|drill| drill.resumed_saves) >= 5, "{drills:?}");
+    assert!(sum(|drill| drill.later_chains) >= 5, "{drills:?}");
+    assert!(sum(|drill| drill.resumed_restores) >= 2, "{drills:?}");
 }

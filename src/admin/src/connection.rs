@@ -8,7 +8,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
 /// Time limit of one call to one scheduler.
-pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Limit of a response. Those that list all regions of a cluster or of a store are large.
 pub const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// A long call pings its server at this interval and waits as long for the answer, so it ends soon

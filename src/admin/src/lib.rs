@@ -19,7 +19,7 @@ pub mod text;
 mod timestamp_arg;
 
 pub use self::clock::{Clock, SystemClock};
-pub use self::connection::{RESPONSE_BYTES_MAX, connect_lazily, describe, is_store};
+pub use self::connection::{CALL_TIMEOUT, RESPONSE_BYTES_MAX, connect_lazily, describe, is_store};
 pub use self::error::Error;
 pub use self::schedulers::{Admin, Operations, setting};
 pub use self::timestamp_arg::TimestampArg;

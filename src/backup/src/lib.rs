@@ -13,7 +13,7 @@
 //! 3. From before that write until after the last one, the cluster is marked (`restore/mark.rs`).
 //! 4. A restore skips only keys that it has found in the cluster (`restore/checks.rs`).
 //!
-//! Tests: `tests/processes/backup` with real processes.
+//! Tests: `tests/sim/backups` under faults, and `tests/processes/backup` with real processes.
 
 #![warn(missing_docs)]
 

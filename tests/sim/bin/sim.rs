@@ -8,6 +8,7 @@
 //! sim --search …                  stops at the first seed that fails, and prints one line
 //! sim --search --profile NAME …   tries only the seeds of a profile; `all` is the default
 //! sim --search --gateways …       runs only the gateways for etcd's API, which is much faster
+//! sim --search --backups …        runs only the backup drills, of the seeds that have one
 //! ```
 //!
 //! The exit status is 0 if everything passed, 1 if something failed, and 2 for invalid arguments.
@@ -16,10 +17,10 @@
 
 use simulator::config::{Profile, SimConfig};
 use simulator::coverage::{Coverage, empty_cells, table};
-use simulator::run::{explain_with, record_panic, run_gateways};
+use simulator::run::{explain_with, record_panic, run_backups, run_gateways};
 use simulator::scenarios::{self, NOT_REACHED, Scenario};
 use simulator::trace::Timeline;
-use simulator::{Report, explain, run, run_with};
+use simulator::{Report, backups, explain, run, run_with};
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -39,6 +40,7 @@ struct Args {
     trace: bool,
     search: bool,
     gateways: bool,
+    backups: bool,
     profile: Option<Profile>,
     scenarios: Vec<&'static Scenario>,
     threads: Option<usize>,
@@ -60,6 +62,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Args, String> {
             "--trace" => args.trace = true,
             "--search" => args.search = true,
             "--gateways" => args.gateways = true,
+            "--backups" => args.backups = true,
             "--profile" => args.profile = parse_profile(&arguments.next().unwrap_or_default())?,
             "--scenario" => {
                 args.scenarios = parse_scenarios(&arguments.next().unwrap_or_default())?
@@ -70,8 +73,8 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Args, String> {
     if args.profile.is_some() && !(args.search && args.scenarios.is_empty()) {
         return Err("--profile needs --search, and no scenario".to_owned());
     }
-    if args.gateways && !(args.search && args.scenarios.is_empty()) {
-        return Err("--gateways needs --search, and no scenario".to_owned());
+    if (args.gateways || args.backups) && !(args.search && args.scenarios.is_empty()) {
+        return Err("--gateways and --backups need --search, and no scenario".to_owned());
     }
     Ok(args)
 }
@@ -128,10 +131,15 @@ fn selected(args: &Args) -> Vec<Option<&'static Scenario>> {
 fn search(scenario: Option<&Scenario>, args: &Args) -> bool {
     let fits = |seed: &u64| args.profile.is_none_or(|one| SimConfig::draw(*seed).profile == one);
     let seeds = (args.from.unwrap_or(0)..).filter(fits);
+    let seeds = seeds.filter(|seed| !args.backups || backups::is_part_of(*seed));
     let count = args.seeds.unwrap_or(100);
     let option = scenario.map_or(String::new(), |one| format!(" --scenario {}", one.name));
     for (number, seed) in (1..=count).zip(seeds) {
-        let ordinary = || if args.gateways { run_gateways(seed) } else { run(seed) };
+        let ordinary = || match args {
+            Args { gateways: true, .. } => run_gateways(seed),
+            Args { backups: true, .. } => run_backups(seed),
+            _ => run(seed),
+        };
         let report = scenario.map_or_else(ordinary, |one| one.run(seed, Timeline::none()));
         if let Some(failure) = report.failure.filter(|text| !text.starts_with(NOT_REACHED)) {
             let failure = failure.lines().next().unwrap_or_default();

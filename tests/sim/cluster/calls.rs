@@ -115,7 +115,7 @@ impl Cluster {
     }
 
     /// Clients turn to the node that was named as the leader, or else to the next one.
-    pub(super) fn try_next_scheduler(&mut self, hint: Option<usize>) {
+    pub(crate) fn try_next_scheduler(&mut self, hint: Option<usize>) {
         let nodes = self.scheduler_nodes();
         let next = (self.calls.scheduler_leader + 1) % nodes.len().max(1);
         self.calls.scheduler_leader = hint.map_or(next, |hint| hint - nodes.start);

@@ -72,6 +72,7 @@ use transactions::Transactions;
 pub use call_state::{CallOptions, Notice};
 pub use held_messages::Envelope;
 pub use scheduler_loss::SchedulerRecords;
+pub use transactions::ProgramEvent;
 pub use view::StoreView;
 
 /// First peer id that scripted tests use, above all ids allocated by the scheduler.

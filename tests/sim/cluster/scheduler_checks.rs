@@ -146,7 +146,7 @@ mod tests {
     use crate::config::SimConfig;
     use crate::layout::Layout;
     use crate::time::Nanos;
-    use crate::{cluster::Setup, run::store_config, trace::Timeline};
+    use crate::{cluster::Setup, config::store_config, trace::Timeline};
     use proto::pdpb::RegionHeartbeatRequest;
     use scheduler::core::RegionInfo;
 

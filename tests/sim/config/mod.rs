@@ -10,9 +10,12 @@ use crate::rng::{Rng, Stream};
 use crate::time::Nanos;
 
 mod availability;
+mod backups;
 mod overload;
+mod store;
 mod txn;
 
+pub use store::store_config;
 pub use txn::TxnConfig;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

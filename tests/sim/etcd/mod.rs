@@ -7,10 +7,8 @@
 //!
 //! `history` has the events that were committed. The `clients` compare every answer with it, and
 //! with what their request should have done; so do `watchers`, and the clients of `locks`.
-//! `executor` runs all futures in virtual time.
 
 mod clients;
-mod executor;
 mod history;
 mod locks;
 mod store;
@@ -25,10 +23,10 @@ use etcd::api::KeyValue;
 use etcd::core::{Import, Request};
 
 use self::clients::{KEYS, key};
-use self::executor::{Executor, WORLD, lock};
 use self::store::UNREADABLE;
 use self::world::World;
 use super::failure::Failure;
+use crate::executor::{Executor, WORLD, lock};
 
 const FAULT_PHASE: Duration = Duration::from_secs(12);
 /// Covers the longest turn and the longest pause of a gateway's own work.

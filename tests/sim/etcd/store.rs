@@ -14,8 +14,8 @@ use futures::channel::{mpsc, oneshot};
 use futures::future::BoxFuture;
 use prost::Message;
 
-use super::executor::{Clock, lock};
 use super::history::History;
+use crate::executor::{Clock, lock};
 use crate::rng::Rng;
 
 /// The row of a key whose region loses its majority.

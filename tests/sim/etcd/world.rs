@@ -11,9 +11,9 @@ use futures::channel::{mpsc, oneshot};
 use futures::future::{Either, join, select};
 
 use super::Counts;
-use super::executor::{Executor, WORLD, lock};
 use super::history::{History, Verdict};
 use super::store::{Cluster, Connection};
+use crate::executor::{Executor, WORLD, lock};
 use crate::rng::{Rng, Stream};
 
 /// A client stops waiting after this time.

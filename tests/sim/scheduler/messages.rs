@@ -47,6 +47,8 @@ pub enum SchedulerCall {
     Timestamps(u32),
     /// Allocates this many ids.
     Ids(u64),
+    /// Reads or changes the safe point and the barriers.
+    Gc(Box<flotillapb::GcRequest>),
     AddOperator(Box<flotillapb::AddOperatorRequest>),
     ChangeStore(flotillapb::ChangeStoreRequest),
     /// Runs the periodic work of the leader.

@@ -3,7 +3,7 @@
 
 use super::{Requester, SchedulerCall, SchedulerReply, SchedulerRequest};
 use crate::request::ClientReply;
-use proto::flotillapb::CheckpointReport;
+use proto::flotillapb::{CheckpointReport, GcRequest};
 use proto::metapb;
 use proto::pdpb;
 use raft::Term;
@@ -229,6 +229,7 @@ fn decide(
             (change, to_client(from, ClientReply::Ids(ids.start)))
         }
         SchedulerCall::Timestamps(count) => timestamps(core, from, count, now_ms),
+        SchedulerCall::Gc(request) => gc(core, from, &request, now_ms),
         SchedulerCall::AddOperator(request) => without_reply(core.add_operator(*request, now_ms)),
         SchedulerCall::ChangeStore(request) => without_reply(core.change_store(request, now_ms)),
         SchedulerCall::Tick => {
@@ -278,6 +279,19 @@ fn timestamps(
             TimestampError::Invalid(_) | TimestampError::AwaitsStores | TimestampError::AwaitsClock,
         ) => (Change::default(), Vec::new()),
     }
+}
+
+fn gc(
+    core: &mut Scheduler,
+    from: Requester,
+    request: &GcRequest,
+    now_ms: u64,
+) -> (Change, Vec<OutgoingReply>) {
+    let (change, answer) = match core.gc(request, now_ms) {
+        Ok((change, state)) => (change, Ok(state)),
+        Err(refusal) => (Change::default(), Err(admin::Error::from_refusal(refusal))),
+    };
+    (change, to_client(from, ClientReply::Gc(Box::new(answer))))
 }
 
 fn ask_split(

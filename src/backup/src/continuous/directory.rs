@@ -113,6 +113,9 @@ impl Directory {
                 files.remove(&partial).map_err(Error::io(&partial))?;
             }
         }
+        // An earlier follower may have died before the name of its last file was durable. This one
+        // relies on that file when it releases the older barrier.
+        files.sync_directory(path).map_err(Error::io(path))?;
         Ok(lock)
     }
 

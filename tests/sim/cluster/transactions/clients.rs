@@ -1,6 +1,6 @@
 //! Executes the requests of clients and delivers the resulting events.
 
-use super::{Awaited, Requester};
+use super::{Awaited, ProgramEvent, Requester};
 use crate::client_task::NO_SCHEDULER;
 use crate::cluster::Cluster;
 use crate::event::{Event, StoreEvent};
@@ -88,6 +88,10 @@ impl Cluster {
         attempt: u64,
         answer: &ClientReply,
     ) -> Result<bool, Failure> {
+        if let Some(address) = self.txns.program_calls.remove(&attempt) {
+            self.txns.program_events.push((address, ProgramEvent::Scheduler(answer.clone())));
+            return Ok(true);
+        }
         let waits = self.txns.waiting.get(&attempt).map(|(_, what)| *what);
         let Some(what) = waits else { return Ok(false) };
         if what == Awaited::Attempt && self.loses_message() {
@@ -151,6 +155,10 @@ impl Cluster {
                 self.on_collector_event(&requester, None)
             }
             Requester::Collector(round) => self.repeat_round(round),
+            Requester::Program(address, task) => {
+                self.txns.program_events.push((address, ProgramEvent::Io(task, io_event)));
+                Ok(())
+            }
             Requester::Store(fetch) => {
                 match io_event {
                     IoEvent::Timestamp(timestamp) => self.on_timestamp(fetch, timestamp),
@@ -264,7 +272,7 @@ impl Cluster {
         }
     }
 
-    fn loses_message(&mut self) -> bool {
+    pub(super) fn loses_message(&mut self) -> bool {
         let loss_per_mille = self.txns.config.loss_per_mille;
         self.nemesis.is_active() && self.txns.rng.chance(loss_per_mille)
     }

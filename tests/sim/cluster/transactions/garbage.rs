@@ -31,6 +31,11 @@ impl Cluster {
         self.await_time(Requester::Collector(self.txns.round), Nanos::ZERO);
     }
 
+    /// Makes the next rounds collect up to this safe point, which the scheduler has granted.
+    pub fn grant_safe_point(&mut self, safe_point: u64) {
+        self.txns.granted_safe_point = Some(safe_point);
+    }
+
     /// Whether a round has left nothing to resolve or collect.
     pub fn has_collected_all(&self) -> bool {
         self.txns.collected_all
@@ -74,7 +79,8 @@ impl Cluster {
     /// The task of the next round. Either a client has set the safe point, and then all older
     /// transactions are rolled back, or the safe point advances as far as live transactions allow.
     fn next_gc_status(&mut self) -> GcStatus {
-        let limit = TimeStamp::new(self.choose_safe_point());
+        let granted = self.txns.granted_safe_point.filter(|_| !self.txns.collects_all);
+        let limit = TimeStamp::new(granted.unwrap_or_else(|| self.choose_safe_point()));
         let is_set = self.txns.collects_all || self.txns.rng.chance(500);
         let safe_point = if is_set { limit } else { TimeStamp::ZERO };
         GcStatus { safe_point, limit, has_garbage: true, ..GcStatus::default() }

@@ -7,11 +7,12 @@
 //! # Files
 //! `clients`: requests and events. `commands`, `reads`: the store's side. `waits`: lock waits,
 //! deadlocks, timestamps. `garbage`: the garbage collector. `watches`: the watchers. `verdict`: the
-//! checks at the end.
+//! checks at the end. `programs`: callers outside the event queue.
 
 mod clients;
 mod commands;
 mod garbage;
+mod programs;
 mod reads;
 mod verdict;
 mod waits;
@@ -34,6 +35,8 @@ use std::collections::BTreeMap;
 use txn::TimeStamp;
 use txn::concurrency::Leadership;
 
+pub use programs::ProgramEvent;
+
 /// Who waits for an event.
 #[derive(Clone, Debug)]
 pub(super) enum Requester {
@@ -45,6 +48,8 @@ pub(super) enum Requester {
     Watcher(usize, u64, Option<TaskId>),
     /// A store's executor that needs a timestamp.
     Store(TimestampFetch),
+    /// A program, at this address.
+    Program(u64, Option<TaskId>),
 }
 
 /// Why a store fetches a timestamp.
@@ -88,6 +93,8 @@ pub(crate) struct Transactions {
     collector: Collector,
     /// The highest safe point up to which regions were collected.
     safe_point: u64,
+    /// The safe point of the scheduler, if the collector follows it and does not choose its own.
+    granted_safe_point: Option<u64>,
     /// Number of the collector's round; responses for earlier rounds are dropped.
     round: u64,
     /// Whether the collector makes its last rounds, until there is nothing left to collect.
@@ -96,6 +103,9 @@ pub(crate) struct Transactions {
     /// The oldest transaction with unresolvable locks when the round began.
     stuck: Option<TimeStamp>,
     waiting: BTreeMap<u64, (Requester, Awaited)>,
+    /// The address of the program that waits for each of these calls to the scheduler.
+    program_calls: BTreeMap<u64, u64>,
+    program_events: Vec<(u64, ProgramEvent)>,
     /// The scheduler node that handed out the last timestamp, and its term.
     clock: Option<(usize, Option<raft::Term>)>,
     keys: Keys,
@@ -121,11 +131,14 @@ impl Transactions {
             watching: false,
             collector: Collector::new(settings),
             safe_point: 0,
+            granted_safe_point: None,
             round: 0,
             collects_all: false,
             collected_all: false,
             stuck: None,
             waiting: BTreeMap::new(),
+            program_calls: BTreeMap::new(),
+            program_events: Vec::new(),
             clock: None,
             keys,
             config: txn,

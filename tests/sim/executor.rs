@@ -11,9 +11,9 @@ use std::time::Duration;
 use futures::future::{BoxFuture, LocalBoxFuture};
 
 /// The process of everything but the gateways.
-pub(super) const WORLD: usize = usize::MAX;
+pub(crate) const WORLD: usize = usize::MAX;
 
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("a panic ends the run")
 }
 
@@ -25,14 +25,14 @@ struct Schedule {
 }
 
 #[derive(Clone, Default)]
-pub(super) struct Clock(Arc<Mutex<Schedule>>);
+pub(crate) struct Clock(Arc<Mutex<Schedule>>);
 
 impl Clock {
-    pub(super) fn now(&self) -> Duration {
+    pub(crate) fn now(&self) -> Duration {
         lock(&self.0).now
     }
 
-    pub(super) fn sleep(&self, time: Duration) -> BoxFuture<'static, ()> {
+    pub(crate) fn sleep(&self, time: Duration) -> BoxFuture<'static, ()> {
         let (clock, end, mut is_set) = (self.clone(), self.now() + time, false);
         Box::pin(std::future::poll_fn(move |context| {
             let mut schedule = lock(&clock.0);
@@ -70,13 +70,13 @@ struct Tasks {
 }
 
 #[derive(Clone, Default)]
-pub(super) struct Executor {
-    pub(super) clock: Clock,
+pub(crate) struct Executor {
+    pub(crate) clock: Clock,
     tasks: Rc<RefCell<Tasks>>,
 }
 
 impl Executor {
-    pub(super) fn spawn(&self, process: usize, future: impl Future<Output = ()> + 'static) {
+    pub(crate) fn spawn(&self, process: usize, future: impl Future<Output = ()> + 'static) {
         let mut tasks = self.tasks.borrow_mut();
         tasks.spawned += 1;
         let id = tasks.spawned;
@@ -86,7 +86,7 @@ impl Executor {
     }
 
     /// Drops the tasks of another process than the caller's.
-    pub(super) fn kill(&self, process: usize) {
+    pub(crate) fn kill(&self, process: usize) {
         let mut tasks = self.tasks.borrow_mut();
         tasks.paused_until.remove(&process);
         let killed: Vec<_> = tasks.all.extract_if(.., |_, task| task.process == process).collect();
@@ -94,13 +94,13 @@ impl Executor {
         drop(killed);
     }
 
-    pub(super) fn pause(&self, process: usize, time: Duration) {
+    pub(crate) fn pause(&self, process: usize, time: Duration) {
         self.tasks.borrow_mut().paused_until.insert(process, self.clock.now() + time);
     }
 
     /// Runs until `is_over` holds or no task can go on, and drops all tasks. Returns a hash of
     /// their steps.
-    pub(super) fn run_until(&self, is_over: impl Fn() -> bool) -> u64 {
+    pub(crate) fn run_until(&self, is_over: impl Fn() -> bool) -> u64 {
         let mut hash = 0_u64;
         while !is_over() {
             let mut schedule = lock(&self.clock.0);
@@ -119,6 +119,24 @@ impl Executor {
         }
         drop(self.tasks.take());
         hash
+    }
+
+    /// When the next timer expires.
+    pub(crate) fn next_timer(&self) -> Option<Duration> {
+        lock(&self.clock.0).timers.keys().next().copied()
+    }
+
+    /// Follows the clock of another event queue: sets the time, and runs tasks until all wait.
+    pub(crate) fn advance_to(&self, now: Duration) {
+        let mut schedule = lock(&self.clock.0);
+        schedule.now = now;
+        let expired: Vec<_> = schedule.timers.extract_if(..=now, |_, _| true).collect();
+        drop(schedule);
+        expired.into_iter().flat_map(|(_, wakers)| wakers).for_each(Waker::wake);
+        let next_ready = || lock(&self.clock.0).ready.pop_first();
+        while let Some(id) = next_ready() {
+            self.poll(id, now);
+        }
     }
 
     fn poll(&self, id: u64, now: Duration) {

@@ -1,0 +1,314 @@
+//! The calls of a backup command, made with the state machines of the client library.
+//!
+//! The data are tiny. So pages are short, and reads and writes are slowed down, until a command
+//! takes long enough to meet faults. Only the raw column family `default` has data, and no value
+//! expires.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use backup::cluster::{Cluster, Pages, Snapshot, Watch};
+use bytes::Bytes;
+use client::core::txn::buffer::Buffer;
+use client::core::txn::commit::{Commit, Plan};
+use client::core::txn::cursor::Cursor;
+use client::core::txn::watch::{Feed, Round};
+use client::core::txn::{Answer, Command, Execution};
+use client::core::{Core, Instant, Settings};
+use client::{Change, Entry, Error, Pair, RawCf, Result, ScanOptions, TxnOptions};
+use proto::flotillapb::gc_request::{self, SetBarrier};
+use proto::flotillapb::{GcRequest, GcResponse};
+
+use super::world::World;
+use crate::call::{Call, Outcome};
+use crate::cluster::{CallOptions, ProgramEvent};
+use crate::request::ClientReply;
+use crate::scheduler::SchedulerCall;
+use crate::txn::driver::{AnyMachine, FetchTimestamp, IoEvent, MachineDriver, MachineOutput};
+
+const PAGE_PAIRS_MAX: u64 = 4;
+const PAGE_MS_MAX: u64 = 300;
+const BLOCK_MS_MAX: u64 = 1500;
+const LOCK_TTL_MS: u64 = 3000;
+
+/// The client of one process.
+#[derive(Clone)]
+pub(super) struct Connection {
+    world: Rc<World>,
+    core: Rc<RefCell<Core>>,
+    /// The commands that finish earlier transactions.
+    background: Rc<RefCell<Vec<Command>>>,
+}
+
+pub(super) fn entry((key, value): Pair) -> Entry {
+    Entry { key, value, expires_at_ms: 0 }
+}
+
+pub(super) fn successor(key: &[u8]) -> Bytes {
+    [key, b"\0"].concat().into()
+}
+
+impl Connection {
+    pub(super) fn new(world: &Rc<World>) -> Connection {
+        let core = Core::new(Settings::default(), world.between(0, 1 << 32));
+        Connection {
+            world: Rc::clone(world),
+            core: Rc::new(core.into()),
+            background: Rc::default(),
+        }
+    }
+
+    fn now(&self) -> Instant {
+        Instant(self.world.cluster.borrow().now().0)
+    }
+
+    fn deadline(&self) -> Instant {
+        self.now() + self.time_limit()
+    }
+
+    /// Runs a state machine to its end.
+    async fn drive(&self, machine: AnyMachine) -> MachineOutput {
+        let mut driver = MachineDriver::new(machine, &Settings::default(), self.deadline());
+        let mut mailbox = self.world.mailbox();
+        let mut next = ProgramEvent::Io(None, IoEvent::Time);
+        loop {
+            let ProgramEvent::Io(task, event) = next else { panic!("{next:?} is for no machine") };
+            let requests = driver.on_event(&mut self.core.borrow_mut(), self.now(), task, event);
+            for (task, request) in requests {
+                self.world.cluster.borrow_mut().send_for_program(mailbox.address, task, request);
+            }
+            if driver.is_over() {
+                return driver.end();
+            }
+            next = mailbox.receive().await;
+        }
+    }
+
+    /// Executes a command of a transaction that reads at `timestamp`.
+    pub(super) async fn execute(
+        &self,
+        command: Command,
+        timestamp: u64,
+    ) -> Result<Vec<(Command, Answer)>> {
+        let execution = Execution::new([command], timestamp, &Settings::default(), self.deadline());
+        match self.drive(AnyMachine::Execution(Box::new(execution))).await {
+            MachineOutput::Executed(outcome) => outcome.result,
+            other => panic!("{other:?} is not the end of an execution"),
+        }
+    }
+
+    /// Makes a raw call, and returns the pairs that it has read.
+    async fn call_raw(&self, call: Call) -> Result<Vec<Pair>> {
+        let mut mailbox = self.world.mailbox();
+        self.world.cluster.borrow_mut().submit(mailbox.address, call, CallOptions::default());
+        match mailbox.receive().await {
+            ProgramEvent::RawCall(Outcome::Written) => Ok(Vec::new()),
+            ProgramEvent::RawCall(Outcome::Pairs(pairs)) => Ok(pairs),
+            ProgramEvent::RawCall(Outcome::Unknown) => Err(Error::Undetermined("no answer".into())),
+            ProgramEvent::RawCall(Outcome::Failed) => Err(Error::Unreachable("no store".into())),
+            other => panic!("{other:?} is not the end of a scan or a write"),
+        }
+    }
+}
+
+#[async_trait(?Send)]
+impl Cluster for Connection {
+    fn id(&self) -> u64 {
+        self.world.cluster.borrow().store_config.cluster_id
+    }
+
+    fn time_limit(&self) -> Duration {
+        Settings::default().budget
+    }
+
+    async fn timestamp(&self) -> Result<u64> {
+        match self.drive(AnyMachine::FetchTimestamp(FetchTimestamp::default())).await {
+            MachineOutput::Asked(timestamp) => timestamp,
+            other => panic!("{other:?} is no timestamp"),
+        }
+    }
+
+    async fn gc(
+        &self,
+        change: Option<gc_request::Change>,
+    ) -> std::result::Result<GcResponse, admin::Error> {
+        let world = &self.world;
+        let call = SchedulerCall::Gc(Box::new(GcRequest { change, ..GcRequest::default() }));
+        let deadline = self.deadline();
+        while self.now() < deadline {
+            let mut mailbox = world.mailbox();
+            world.cluster.borrow_mut().call_scheduler_for_program(mailbox.address, call.clone());
+            match world.within(admin::CALL_TIMEOUT, mailbox.receive()).await {
+                Some(ProgramEvent::Scheduler(ClientReply::Gc(answer))) => return *answer,
+                _ => world.cluster.borrow_mut().try_next_scheduler(None),
+            }
+            world.sleep_ms(50, 150).await;
+        }
+        Err(Error::Unreachable("no scheduler answers".into()).into())
+    }
+
+    /// The size serves only the progress bar, which the drill does not have.
+    async fn approximate_bytes(&self, _: &Bytes) -> std::result::Result<u64, admin::Error> {
+        Ok(0)
+    }
+
+    fn snapshot(&self, timestamp: u64) -> Box<dyn Snapshot> {
+        Box::new(SimSnapshot { connection: self.clone(), timestamp, barrier: None })
+    }
+
+    fn scan_raw(&self, cf: RawCf, options: ScanOptions) -> Box<dyn Pages> {
+        let rest = (cf == RawCf::Default).then_some(options);
+        Box::new(RawPages { connection: self.clone(), rest })
+    }
+
+    fn watch(&self, prefix: &Bytes, after: u64, _idle_interval: Duration) -> Box<dyn Watch> {
+        let range = ScanOptions::prefix(prefix.clone());
+        let feed = Feed::new((range.start, range.end), after, self.now());
+        Box::new(PollingWatch { connection: self.clone(), feed })
+    }
+
+    async fn put_raw(&self, cf: RawCf, entries: &[Entry]) -> Result<usize> {
+        assert_eq!(cf, RawCf::Default, "no other column family was saved");
+        self.world.sleep_ms(0, BLOCK_MS_MAX).await;
+        let pairs = entries.iter().map(|entry| (entry.key.clone(), entry.value.clone())).collect();
+        self.call_raw(Call::PutMany { pairs }).await.map(|_| entries.len())
+    }
+
+    async fn commit(&self, entries: &[Entry]) -> Result<()> {
+        self.world.sleep_ms(0, BLOCK_MS_MAX).await;
+        let mut buffer = Buffer::default();
+        for entry in entries {
+            buffer.put(entry.key.clone(), entry.value.clone())?;
+        }
+        let TxnOptions { async_commit, one_pc, .. } = TxnOptions::optimistic();
+        let plan = Plan {
+            start_ts: self.timestamp().await?,
+            primary: buffer.primary().expect("a block has entries"),
+            mutations: buffer.mutations(),
+            locked: BTreeSet::new(),
+            for_update_ts: 0,
+            lock_ttl_ms: LOCK_TTL_MS,
+            async_commit,
+            one_pc,
+        };
+        let commit = Commit::new(plan, &Settings::default(), self.deadline());
+        let outcome = match self.drive(AnyMachine::Commit(Box::new(commit))).await {
+            MachineOutput::Committed(outcome) => outcome,
+            other => panic!("{other:?} is not the end of a commit"),
+        };
+        self.background.borrow_mut().extend(outcome.background);
+        outcome.result.map(drop)
+    }
+
+    async fn finish_commits(&self) {
+        let commands = self.background.take().into_iter();
+        // After a failure, the next reader resolves the locks.
+        futures::future::join_all(commands.map(|command| self.execute(command, 0))).await;
+    }
+}
+
+struct SimSnapshot {
+    connection: Connection,
+    timestamp: u64,
+    barrier: Option<String>,
+}
+
+#[async_trait(?Send)]
+impl Snapshot for SimSnapshot {
+    /// The barrier is not renewed. It outlives a save unless the scheduler's clock jumps.
+    async fn hold(&mut self, name: String) -> Result<()> {
+        self.barrier = Some(name);
+        Ok(())
+    }
+
+    async fn release(&mut self) {
+        if let Some(name) = self.barrier.take() {
+            let removal = SetBarrier { name, timestamp: 0, ttl_seconds: 0 };
+            // After a failure, the barrier expires.
+            let _ = self.connection.gc(Some(gc_request::Change::Barrier(removal))).await;
+        }
+    }
+
+    fn scan(&self, options: ScanOptions) -> Box<dyn Pages + '_> {
+        let cursor = Cursor::new(options.start, options.end, self.timestamp);
+        Box::new(SnapshotPages { snapshot: self, cursor: cursor.keys_only(options.keys_only) })
+    }
+}
+
+struct SnapshotPages<'a> {
+    snapshot: &'a SimSnapshot,
+    cursor: Cursor,
+}
+
+#[async_trait(?Send)]
+impl Pages for SnapshotPages<'_> {
+    async fn next(&mut self) -> Result<Option<Vec<Entry>>> {
+        let SimSnapshot { connection, timestamp, .. } = self.snapshot;
+        connection.world.sleep_ms(0, PAGE_MS_MAX).await;
+        while let Some(scan) = self.cursor.page(connection.world.between(1, PAGE_PAIRS_MAX)) {
+            let Some((Command::Scan(page), Answer::Scan(answer))) =
+                connection.execute(scan, *timestamp).await?.pop()
+            else {
+                panic!("a scan has got another answer");
+            };
+            let pairs: Vec<Pair> = answer.pairs.into_iter().map(|it| (it.key, it.value)).collect();
+            self.cursor.on_page(&page, &pairs);
+            if !pairs.is_empty() {
+                return Ok(Some(pairs.into_iter().map(entry).collect()));
+            }
+        }
+        Ok(None)
+    }
+}
+
+struct RawPages {
+    connection: Connection,
+    /// The range that is still to be read.
+    rest: Option<ScanOptions>,
+}
+
+#[async_trait(?Send)]
+impl Pages for RawPages {
+    async fn next(&mut self) -> Result<Option<Vec<Entry>>> {
+        let Some(rest) = &mut self.rest else { return Ok(None) };
+        let world = &self.connection.world;
+        world.sleep_ms(0, PAGE_MS_MAX).await;
+        let scan = Call::Scan { start: rest.start.clone(), end: rest.end.clone() };
+        let mut pairs = self.connection.call_raw(scan).await?;
+        pairs.truncate(world.between(1, PAGE_PAIRS_MAX) as usize);
+        let Some((last_key, _)) = pairs.last() else { return Ok(None) };
+        rest.start = successor(last_key);
+        Ok(Some(pairs.into_iter().map(entry).collect()))
+    }
+}
+
+struct PollingWatch {
+    connection: Connection,
+    feed: Feed,
+}
+
+#[async_trait(?Send)]
+impl Watch for PollingWatch {
+    fn cursor(&self) -> u64 {
+        self.feed.cursor()
+    }
+
+    async fn next(&mut self) -> Result<Vec<Change>> {
+        let before = self.feed.cursor();
+        loop {
+            self.connection.world.sleep_ms(50, 600).await;
+            let round = Round::new(self.feed.clone(), self.connection.time_limit());
+            let output = self.connection.drive(AnyMachine::Round(Box::new(round))).await;
+            let MachineOutput::Watched(feed, changes) = output else {
+                panic!("{output:?} is not the end of a round");
+            };
+            self.feed = feed;
+            if changes.is_err() || self.feed.cursor() > before {
+                return changes;
+            }
+        }
+    }
+}

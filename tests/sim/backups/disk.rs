@@ -1,0 +1,239 @@
+//! The disk of a machine that keeps backups: one directory, used by one command at a time.
+//!
+//! A loss of power keeps the names as they were at some moment since the last sync of the
+//! directory. Of a file that was not synced, it keeps the synced contents or a part of the new
+//! ones.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind, Read};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use backup::files::{File, Files, Kind};
+
+use crate::executor::lock;
+use crate::rng::Rng;
+
+pub(super) const DIRECTORY: &str = "backups";
+
+/// The number of each file that has a name.
+type Names = BTreeMap<PathBuf, usize>;
+
+#[derive(Default)]
+struct Contents {
+    current: Vec<u8>,
+    synced: Vec<u8>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DiskFault {
+    /// One change fails.
+    Error,
+    /// The command is killed before a change, so all further ones fail too.
+    Kill,
+}
+
+#[derive(Default)]
+struct State {
+    files: Vec<Contents>,
+    names: Names,
+    /// The names before each of their changes since the last sync of the directory.
+    earlier_names: Vec<Names>,
+    /// A fault, and the number of changes that succeed before it.
+    planned: Option<(DiskFault, u64)>,
+    /// Whether the command is killed right after its next rename.
+    kills_after_rename: bool,
+    occurred: Option<DiskFault>,
+}
+
+impl State {
+    fn create(&mut self) -> usize {
+        self.files.push(Contents::default());
+        self.files.len() - 1
+    }
+
+    fn change_names(&mut self) -> &mut Names {
+        self.earlier_names.push(self.names.clone());
+        &mut self.names
+    }
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Disk(Arc<Mutex<State>>);
+
+impl Disk {
+    pub(super) fn plan_fault(&self, fault: DiskFault, after_changes: u64) {
+        lock(&self.0).planned = Some((fault, after_changes));
+    }
+
+    /// Leaves a name that is not durable, which a kill at a random change does too rarely.
+    pub(super) fn kill_after_next_rename(&self) {
+        lock(&self.0).kills_after_rename = true;
+    }
+
+    /// The planned fault, once it has occurred.
+    pub(super) fn fault(&self) -> Option<DiskFault> {
+        lock(&self.0).occurred
+    }
+
+    pub(super) fn heal(&self) {
+        let mut state = lock(&self.0);
+        state.planned = None;
+        state.kills_after_rename = false;
+        state.occurred = None;
+    }
+
+    pub(super) fn lose_power(&self, rng: &mut Rng) {
+        let mut state = lock(&self.0);
+        let mut moments = std::mem::take(&mut state.earlier_names);
+        moments.push(state.names.clone());
+        state.names = rng.pick(&moments).clone();
+        for file in state.files.iter_mut().filter(|file| file.current != file.synced) {
+            if rng.chance(700) {
+                let kept = rng.between(0, file.current.len() as u64) as usize;
+                file.synced = file.current[..kept].to_vec();
+            }
+            file.current = file.synced.clone();
+        }
+    }
+
+    /// Begins a change or a sync, unless a fault prevents it.
+    fn change(&self) -> io::Result<MutexGuard<'_, State>> {
+        let mut state = lock(&self.0);
+        let fails = match state.planned.take() {
+            Some((fault, 0)) => {
+                state.occurred = Some(fault);
+                true
+            }
+            Some((fault, changes)) => {
+                state.planned = Some((fault, changes - 1));
+                false
+            }
+            None => state.occurred == Some(DiskFault::Kill),
+        };
+        if fails { Err(ErrorKind::StorageFull.into()) } else { Ok(state) }
+    }
+
+    fn handle(&self, number: usize) -> Arc<dyn File> {
+        Arc::new(OpenFile { disk: self.clone(), number })
+    }
+}
+
+impl Files for Disk {
+    fn kind(&self, path: &Path) -> io::Result<Kind> {
+        let state = lock(&self.0);
+        Ok(match state.names.get(path) {
+            Some(number) => Kind::File(state.files[*number].current.len() as u64),
+            None if path == Path::new(DIRECTORY) => Kind::Directory,
+            None => Kind::Missing,
+        })
+    }
+
+    fn follow_link(&self, path: &Path) -> io::Result<PathBuf> {
+        Ok(path.to_owned())
+    }
+
+    fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
+        if !self.is_directory(directory) {
+            return Err(ErrorKind::NotADirectory.into());
+        }
+        let state = lock(&self.0);
+        // No caller may rely on an ascending order.
+        let names = state.names.keys().rev().filter_map(|path| path.file_name()?.to_str());
+        Ok(names.map(str::to_owned).collect())
+    }
+
+    fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        let number = *lock(&self.0).names.get(path).ok_or(ErrorKind::NotFound)?;
+        Ok(self.handle(number))
+    }
+
+    fn open_locked(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        if self.kind(path)? == Kind::Missing {
+            let mut state = self.change()?;
+            let number = state.create();
+            state.change_names().insert(path.to_owned(), number);
+        }
+        self.open(path)
+    }
+
+    fn lock_directory(&self, _: &Path) -> io::Result<Box<dyn Send>> {
+        Ok(Box::new(()))
+    }
+
+    fn temporary(&self) -> io::Result<Arc<dyn File>> {
+        Ok(self.handle(self.change()?.create()))
+    }
+
+    fn temporary_directory(&self) -> PathBuf {
+        DIRECTORY.into()
+    }
+
+    fn create_directory(&self, path: &Path) -> io::Result<()> {
+        assert!(self.is_directory(path), "the disk has one directory");
+        Ok(())
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let mut state = self.change()?;
+        let names = state.change_names();
+        let number = names.remove(from).ok_or(ErrorKind::NotFound)?;
+        names.insert(to.to_owned(), number);
+        if state.kills_after_rename {
+            state.occurred = Some(DiskFault::Kill);
+        }
+        Ok(())
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        self.change()?.change_names().remove(path).ok_or(ErrorKind::NotFound)?;
+        Ok(())
+    }
+
+    fn sync_directory(&self, path: &Path) -> io::Result<()> {
+        assert!(self.is_directory(path), "the disk has one directory");
+        self.change()?.earlier_names.clear();
+        Ok(())
+    }
+
+    fn spawn(&self, work: Box<dyn FnOnce() + Send>) {
+        work();
+    }
+}
+
+struct OpenFile {
+    disk: Disk,
+    number: usize,
+}
+
+impl File for OpenFile {
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        let state = lock(&self.disk.0);
+        state.files[self.number].current.get(offset as usize..).unwrap_or_default().read(buffer)
+    }
+
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
+        let mut state = self.disk.change()?;
+        let contents = &mut state.files[self.number].current;
+        let range = offset as usize..offset as usize + bytes.len();
+        contents.resize(contents.len().max(range.end), 0);
+        contents[range].copy_from_slice(bytes);
+        Ok(bytes.len())
+    }
+
+    fn size(&self) -> io::Result<u64> {
+        Ok(lock(&self.disk.0).files[self.number].current.len() as u64)
+    }
+
+    fn truncate(&self, size: u64) -> io::Result<()> {
+        self.disk.change()?.files[self.number].current.resize(size as usize, 0);
+        Ok(())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        let mut state = self.disk.change()?;
+        let file = &mut state.files[self.number];
+        file.synced = file.current.clone();
+        Ok(())
+    }
+}

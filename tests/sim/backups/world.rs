@@ -1,0 +1,221 @@
+//! A simulated cluster, and the futures that run between its events.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::rc::Rc;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
+use futures::future::{Either, select};
+use futures::{FutureExt, StreamExt};
+
+use crate::cluster::{Cluster, Notice, ProgramEvent, Setup};
+use crate::config::{SimConfig, store_config};
+use crate::executor::{Clock, Executor, WORLD, lock};
+use crate::failure::Failure;
+use crate::layout::Layout;
+use crate::rng::{Rng, Stream};
+use crate::time::Nanos;
+use crate::trace::Timeline;
+use crate::txn::keys::Keys;
+
+/// The virtual time within which the work on one cluster must end.
+const TIME_MAX: Nanos = Nanos::secs(400);
+/// A failure shows this many of the last lines of the log.
+const SHOWN_LINES_MAX: usize = 60;
+
+/// What a drill has done.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// Equal for equal runs.
+    pub hash: u64,
+    pub saves: u64,
+    pub resumed_saves: u64,
+    /// Chains that began after an earlier one had ended.
+    pub later_chains: u64,
+    /// Moments of the continuous backup that were checked.
+    pub moments: u64,
+    pub resumed_restores: u64,
+    pub kills: u64,
+    pub power_cuts: u64,
+}
+
+/// What the commands have done and said, for the report of a failure.
+#[derive(Clone)]
+pub(super) struct Log {
+    clock: Clock,
+    lines: Arc<Mutex<Vec<String>>>,
+}
+
+impl Log {
+    pub(super) fn add(&self, line: impl Display) {
+        lock(&self.lines).push(format!("\n  | {:>9.3?} {line}", self.clock.now()));
+    }
+}
+
+pub(super) struct World {
+    pub(super) cluster: RefCell<Cluster>,
+    pub(super) rng: RefCell<Rng>,
+    pub(super) counts: RefCell<Counts>,
+    pub(super) clock: Clock,
+    pub(super) log: Log,
+    executor: Executor,
+    mailboxes: RefCell<BTreeMap<u64, UnboundedSender<ProgramEvent>>>,
+    last_address: Cell<u64>,
+}
+
+/// Receives what the cluster sends to one address.
+pub(super) struct Mailbox<'a> {
+    world: &'a World,
+    pub(super) address: u64,
+    events: UnboundedReceiver<ProgramEvent>,
+}
+
+impl Mailbox<'_> {
+    pub(super) async fn receive(&mut self) -> ProgramEvent {
+        self.events.next().await.expect("the world keeps the sender")
+    }
+}
+
+impl Drop for Mailbox<'_> {
+    fn drop(&mut self) {
+        self.world.mailboxes.borrow_mut().remove(&self.address);
+    }
+}
+
+impl World {
+    pub(super) fn new(seed: u64, counts: Counts) -> Rc<World> {
+        let mut rng = Rng::new(seed, Stream::Backups);
+        let config = SimConfig::draw_for_backups(seed, &mut rng);
+        let replication = (config.stores, config.replicas);
+        let mut layout = Layout::new(replication, (config.regions, config.groups), config.keys);
+        layout.transactional = Keys::new(&layout, config.txn.keys).all().into_iter().collect();
+        let store_config = store_config(seed, &config);
+        let timeline = Timeline::none();
+        let setup = Setup { seed, config, layout, store_config, timeline, record: false };
+        let executor = Executor::default();
+        Rc::new(World {
+            cluster: RefCell::new(Cluster::new(setup)),
+            rng: RefCell::new(rng),
+            counts: RefCell::new(counts),
+            clock: executor.clock.clone(),
+            log: Log { clock: executor.clock.clone(), lines: Arc::default() },
+            executor,
+            mailboxes: RefCell::default(),
+            last_address: Cell::new(0),
+        })
+    }
+
+    /// Runs the cluster until `script` has ended.
+    pub(super) fn run<T: 'static>(
+        &self,
+        script: impl Future<Output = Result<T, Failure>> + 'static,
+    ) -> Result<T, Failure> {
+        let ended = Rc::new(Cell::new(None));
+        let slot = Rc::clone(&ended);
+        self.executor.spawn(WORLD, script.map(move |outcome| slot.set(Some(outcome))));
+        let outcome = loop {
+            if let Err(failure) = self.step() {
+                break Err(failure);
+            }
+            if let Some(outcome) = ended.take() {
+                break outcome;
+            }
+        };
+        self.executor.kill(WORLD);
+        self.counts.borrow_mut().hash ^= self.cluster.borrow().trace.hash();
+        outcome.map_err(|failure| {
+            let lines = lock(&self.log.lines);
+            let last_lines = lines[lines.len().saturating_sub(SHOWN_LINES_MAX)..].concat();
+            Failure::new(failure.invariant, failure.what + &last_lines)
+        })
+    }
+
+    /// Handles the next event of the cluster or the next timer, and runs the futures that it wakes.
+    fn step(&self) -> Result<(), Failure> {
+        let mut cluster = self.cluster.borrow_mut();
+        cluster.step(self.executor.next_timer().map_or(TIME_MAX, Nanos::from))?;
+        let now = cluster.now();
+        if now >= TIME_MAX {
+            let what = format!("the backup drill has not ended; {}", cluster.describe());
+            return Err(Failure::new("I14 liveness", what));
+        }
+        let mut events = cluster.take_program_events();
+        for notice in cluster.notices.drain(..) {
+            if let Notice::Done { client, outcome, .. } = notice {
+                events.push((client, ProgramEvent::RawCall(outcome)));
+            }
+        }
+        drop(cluster);
+        for (address, event) in events {
+            if let Some(mailbox) = self.mailboxes.borrow().get(&address) {
+                mailbox.unbounded_send(event).expect("a dropped mailbox is not listed");
+            }
+        }
+        self.executor.advance_to(Duration::from_nanos(now.0));
+        Ok(())
+    }
+
+    pub(super) fn mailbox(&self) -> Mailbox<'_> {
+        let address = self.last_address.get() + 1;
+        self.last_address.set(address);
+        let (sender, events) = unbounded();
+        self.mailboxes.borrow_mut().insert(address, sender);
+        Mailbox { world: self, address, events }
+    }
+
+    /// Injects faults into the cluster for some time, and then heals it.
+    pub(super) async fn inject_faults(&self, time: Duration) -> Result<(), Failure> {
+        self.cluster.borrow_mut().begin_faults();
+        self.clock.sleep(time).await;
+        self.log.add("the faults end");
+        self.cluster.borrow_mut().heal()
+    }
+
+    /// Whether the cluster was not healed yet. Commands have faults for as long.
+    pub(super) fn has_faults(&self) -> bool {
+        self.cluster.borrow().nemesis.is_active()
+    }
+
+    pub(super) fn chance(&self, per_mille: u64) -> bool {
+        self.rng.borrow_mut().chance(per_mille)
+    }
+
+    pub(super) fn between(&self, low: u64, high: u64) -> u64 {
+        self.rng.borrow_mut().between(low, high)
+    }
+
+    /// A time between two numbers of milliseconds.
+    pub(super) fn millis(&self, low: u64, high: u64) -> Duration {
+        Duration::from_millis(self.between(low, high))
+    }
+
+    pub(super) async fn sleep_ms(&self, low: u64, high: u64) {
+        self.clock.sleep(self.millis(low, high)).await;
+    }
+
+    /// Returns `None` if `work` has not finished in time.
+    pub(super) async fn within<T>(
+        &self,
+        time: Duration,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
+        match select(Box::pin(work), self.clock.sleep(time)).await {
+            Either::Left((result, _)) => Some(result),
+            Either::Right(_) => None,
+        }
+    }
+
+    /// Repeats a call of the drill itself until it succeeds.
+    pub(super) async fn insist<T, E: Display>(&self, call: impl AsyncFn() -> Result<T, E>) -> T {
+        loop {
+            match call().await {
+                Ok(result) => return result,
+                Err(error) => self.log.add(format_args!("the drill repeats a call: {error}")),
+            }
+            self.sleep_ms(100, 300).await;
+        }
+    }
+}
