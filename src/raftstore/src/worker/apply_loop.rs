@@ -1,11 +1,13 @@
 //! The thread that applies committed entries and answers clients.
 
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender};
+
+use crossbeam_channel::Sender;
 
 use super::background::ScannerTask;
 use super::counters::Counters;
 use super::router::Router;
+use super::work_queue::WorkQueue;
 use crate::apply::{Applier, ApplyOutput, ApplyTask};
 use crate::msg::StoreMsg;
 
@@ -20,16 +22,14 @@ pub(super) struct ApplyLoop {
 }
 
 impl ApplyLoop {
-    pub(super) fn run(mut self, queue: &Receiver<Vec<ApplyTask>>) -> Result<(), String> {
-        while let Ok(mut tasks) = queue.recv() {
-            let mut merged = 1;
+    pub(super) fn run(mut self, queue: &WorkQueue<Vec<ApplyTask>>) -> Result<(), String> {
+        while let Some(mut tasks) = queue.recv() {
+            self.counters.histograms.apply_queue.record(1 + queue.depth() as u64);
             while tasks.len() < TASKS_MAX
-                && let Ok(more) = queue.try_recv()
+                && let Some(more) = queue.try_recv()
             {
                 tasks.extend(more);
-                merged += 1;
             }
-            self.counters.histograms.apply_queue.record(merged);
             self.counters.apply_batches.increment();
             self.counters.applied_entries.add(tasks.iter().map(entries).sum::<usize>() as u64);
             let output = self.applier.handle(tasks).map_err(|error| error.to_string())?;

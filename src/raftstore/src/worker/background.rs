@@ -1,13 +1,13 @@
 //! The threads for long reads and file operations: the log reader, the scanner and the installer.
 
 use std::sync::Arc;
-use std::sync::mpsc::Receiver;
 use std::time::SystemTime;
 
 use engine::Engine;
 
 use super::counters::Counters;
 use super::router::Router;
+use super::work_queue::WorkQueue;
 use crate::apply::HashTask;
 use crate::log_read::LogRead;
 use crate::msg::{SplitCheck, StoreMsg};
@@ -39,8 +39,8 @@ pub(super) struct Background {
 impl Background {
     /// Reads old log entries, so that a cold or slow disk delays no heartbeat.
     /// The store decides whether a failed read is fatal.
-    pub(super) fn read_log(self, queue: &Receiver<LogRead>) -> Result<(), String> {
-        for read in queue {
+    pub(super) fn read_log(self, queue: &WorkQueue<LogRead>) -> Result<(), String> {
+        while let Some(read) = queue.recv() {
             // Sending fails only if the store has stopped.
             let _ = self.router.send(StoreMsg::LogRead(read.run(self.engine.as_ref())));
         }
@@ -48,8 +48,8 @@ impl Background {
     }
 
     /// Reads whole regions to measure and hash them.
-    pub(super) fn scan(self, queue: &Receiver<ScannerTask>) -> Result<(), String> {
-        while let Ok(task) = queue.recv() {
+    pub(super) fn scan(self, queue: &WorkQueue<ScannerTask>) -> Result<(), String> {
+        while let Some(task) = queue.recv() {
             let msg = self.carry_out(task).map_err(|error| error.to_string())?;
             self.counters.scans.increment();
             // Sending fails only if the store has stopped.
@@ -69,8 +69,8 @@ impl Background {
     }
 
     /// Installs snapshots and deletes unused ones.
-    pub(super) fn install(self, queue: &Receiver<InstallerTask>) -> Result<(), String> {
-        while let Ok(task) = queue.recv() {
+    pub(super) fn install(self, queue: &WorkQueue<InstallerTask>) -> Result<(), String> {
+        while let Some(task) = queue.recv() {
             match task {
                 InstallerTask::Install(what) => {
                     install(self.engine.as_ref(), self.files.as_ref(), &what)

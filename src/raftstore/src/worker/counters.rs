@@ -2,7 +2,7 @@
 
 use metrics::{Exposition, Histogram};
 
-/// Durations and queue lengths. A thread records how much it takes from its queue at once.
+/// Durations and queue lengths. A thread records the length of its queue when it takes work.
 #[derive(Debug, Default)]
 pub struct Histograms {
     pub log_sync: Histogram,

@@ -5,13 +5,13 @@
 //! log writer starts as soon as a write arrives.
 
 use std::sync::Arc;
-use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 use engine::Engine;
 
 use super::counters::Counters;
 use super::router::Router;
+use super::work_queue::WorkQueue;
 use crate::msg::{LogWrite, StoreMsg};
 
 /// Approximate limit of a merged batch, so that its first writes do not wait for too many others.
@@ -25,14 +25,15 @@ pub(super) struct LogWriter {
 }
 
 impl LogWriter {
-    pub(super) fn run(self, writes: &Receiver<LogWrite>) -> Result<(), String> {
+    pub(super) fn run(self, writes: &WorkQueue<LogWrite>) -> Result<(), String> {
         let mut last_number = 0;
-        while let Ok(first) = writes.recv() {
+        while let Some(first) = writes.recv() {
+            self.counters.histograms.log_queue.record(1 + writes.depth() as u64);
             let LogWrite { mut number, mut batch, mut sync } = first;
             assert!(number > last_number, "log writes come in order");
             let mut merged = 1;
             while batch.size_bytes() < BATCH_BYTES_MAX
-                && let Ok(mut next) = writes.try_recv()
+                && let Some(mut next) = writes.try_recv()
             {
                 assert!(next.number > number, "log writes come in order");
                 number = next.number;
@@ -40,7 +41,6 @@ impl LogWriter {
                 batch.append(&mut next.batch);
                 merged += 1;
             }
-            self.counters.histograms.log_queue.record(merged);
             let bytes = batch.size_bytes();
             self.engine.write(&batch).map_err(|error| format!("log write: {error}"))?;
             if sync {

@@ -46,21 +46,21 @@ mod router;
 mod store_loop;
 #[cfg(test)]
 mod tests;
+mod work_queue;
 
 use std::io;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use engine::Engine;
-use parking_lot::Mutex;
 
 pub use clock::Clock;
 pub use counters::{Counters, Histograms};
 pub use interfaces::{SchedulerSender, SnapshotDone, StoreEnvironment, Transport};
 pub use router::{Router, SendError};
 pub use store_loop::StoreLoop;
+pub use work_queue::WorkQueue;
 
 use self::fatal::Fatal;
 use self::store_loop::{Progress, Queues};
@@ -100,7 +100,7 @@ impl Default for WorkerOptions {
 pub struct Worker {
     router: Router,
     reader: LocalReader,
-    drained: Mutex<Receiver<()>>,
+    drained: WorkQueue<()>,
     threads: Vec<JoinHandle<()>>,
 }
 
@@ -117,16 +117,16 @@ impl Worker {
         let StoreParts { store, engine, files, clock, tick } = parts;
         let StoreEnvironment { transport, placement, on_fatal, log } = environment;
         let counters = Arc::new(Counters::default());
-        let (drained_sender, drained) = channel();
+        let (drained_sender, drained) = WorkQueue::unbounded();
         let router = Router::new(options.raft_bytes_queued_max, counters.clone());
         let fatal = Fatal::new(router.clone(), on_fatal, log.clone());
         let reader = store.local_reader();
 
-        let (log_write, log_writes) = channel();
-        let (log_read, log_reads) = channel();
-        let (apply, tasks) = channel();
-        let (install, installs) = channel();
-        let (scan, scans) = channel();
+        let (log_write, log_writes) = WorkQueue::unbounded();
+        let (log_read, log_reads) = WorkQueue::unbounded();
+        let (apply, tasks) = WorkQueue::unbounded();
+        let (install, installs) = WorkQueue::unbounded();
+        let (scan, scans) = WorkQueue::unbounded();
         let queues = Queues { log: log_write, log_read, apply, install, scan: scan.clone() };
         let writer = log_writer::LogWriter {
             engine: engine.clone(),
@@ -147,7 +147,8 @@ impl Worker {
             counters: counters.clone(),
             log,
         };
-        let (log_reader, installer) = (scanner.clone(), scanner.clone());
+        let log_reader = scanner.clone();
+        let installer = scanner.clone();
         let store_loop = StoreLoop {
             store,
             clock,
@@ -168,7 +169,7 @@ impl Worker {
             spawn("installer", &fatal, move || installer.install(&installs))?,
             spawn("scanner", &fatal, move || scanner.scan(&scans))?,
         ];
-        Ok((Worker { router, reader, drained: Mutex::new(drained), threads }, store_loop))
+        Ok((Worker { router, reader, drained, threads }, store_loop))
     }
 
     pub fn router(&self) -> Router {
@@ -182,8 +183,7 @@ impl Worker {
     /// Transfers all leaderships and waits until none is left, at most for `timeout`. Returns
     /// whether none is left.
     pub fn drain(&self, timeout: Duration) -> bool {
-        self.router.send(StoreMsg::Drain).is_ok()
-            && self.drained.lock().recv_timeout(timeout).is_ok()
+        self.router.send(StoreMsg::Drain).is_ok() && self.drained.recv_timeout(timeout).is_ok()
     }
 
     /// Ends the store loop and all threads, and waits for them: it must not be called on the thread

@@ -2,11 +2,11 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::mpsc::Sender;
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
+use crossbeam_channel::Sender;
 use proto::metapb::Impairment;
 
 use super::background::{InstallerTask, ScannerTask};

@@ -14,16 +14,17 @@
 //! Tests: `kv/tests/mod.rs`.
 
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
+use crossbeam_channel::Sender;
 use engine::Engine;
 use parking_lot::Mutex;
 use proto::ids::RegionId;
 use proto::metapb;
 use raftstore::apply::mutate_unreplicated;
 use raftstore::command::{Request, WriteResult};
+use raftstore::worker::WorkQueue;
 use raftstore::{ReadMiss, ReadPermit, RegionError, Reply, RequestHeader};
 use txn::concurrency::Leadership;
 
@@ -48,7 +49,7 @@ struct Unsynced {
 
 impl StandaloneBackend {
     pub(crate) fn new(engine: Arc<dyn Engine>) -> std::io::Result<StandaloneBackend> {
-        let (sender, receiver) = channel();
+        let (sender, receiver) = WorkQueue::unbounded();
         let failure = Arc::new(Mutex::new(None));
         let syncer = {
             let (engine, failure) = (engine.clone(), failure.clone());
@@ -135,8 +136,8 @@ impl Drop for StandaloneBackend {
     }
 }
 
-fn sync_loop(engine: &dyn Engine, queue: &Receiver<Unsynced>, failure: &Mutex<Option<String>>) {
-    while let Ok(first) = queue.recv() {
+fn sync_loop(engine: &dyn Engine, queue: &WorkQueue<Unsynced>, failure: &Mutex<Option<String>>) {
+    while let Some(first) = queue.recv() {
         let mut due = vec![first];
         due.extend(queue.try_iter());
         let failed = failure.lock().clone().or_else(|| engine.sync().err().map(|e| e.to_string()));

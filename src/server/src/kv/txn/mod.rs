@@ -28,13 +28,14 @@ mod worker;
 
 use std::io;
 use std::sync::Arc;
-use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
+use crossbeam_channel::Sender;
 use engine::{Cf, Op};
 use parking_lot::Mutex;
 use raftstore::command::{Request, WriteResult};
 use raftstore::worker::Clock;
+use raftstore::worker::WorkQueue;
 use raftstore::{ReadMiss, RegionError, Reply, RequestHeader};
 use txn::command::{Command, Outcome};
 use txn::concurrency::{ConcurrencyManager, Leadership};
@@ -110,7 +111,7 @@ impl TxnRunner {
         wait_clock: WaitClock,
     ) -> io::Result<TxnRunner> {
         let concurrency = Arc::new(ConcurrencyManager::new());
-        let (jobs, queue) = channel();
+        let (jobs, queue) = WorkQueue::unbounded();
         let inner = Arc::new(Inner {
             executor: Mutex::new(Executor::new(concurrency.clone(), Limits::default())),
             concurrency,

@@ -8,11 +8,12 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
 
+use crossbeam_channel::RecvTimeoutError;
+use raftstore::worker::WorkQueue;
 use raftstore::{ReadPermit, RegionError};
 use txn::command::Command;
 use txn::deadlock::Deadlock;
@@ -60,12 +61,12 @@ pub(super) enum Job {
     CheckDeadlines,
 }
 
-pub(super) fn start(inner: &Arc<Inner>, jobs: Receiver<Job>) -> io::Result<()> {
+pub(super) fn start(inner: &Arc<Inner>, jobs: WorkQueue<Job>) -> io::Result<()> {
     let inner = Arc::downgrade(inner);
     thread::Builder::new().name("txn".to_owned()).spawn(move || run(&inner, &jobs)).map(drop)
 }
 
-fn run(inner: &Weak<Inner>, jobs: &Receiver<Job>) {
+fn run(inner: &Weak<Inner>, jobs: &WorkQueue<Job>) {
     let mut sleep = IDLE_PERIOD;
     let mut large = VecDeque::new();
     loop {
