@@ -99,3 +99,12 @@ fn backups_are_saved_followed_and_restored_under_faults() {
     assert!(sum(|drill| drill.later_chains) >= 5, "{drills:?}");
     assert!(sum(|drill| drill.resumed_restores) >= 2, "{drills:?}");
 }
+
+/// A follower is stopped while it begins a chain: in the first drill it gets to remove only one of
+/// its barriers, and in the second one its request for a barrier arrives late.
+#[test]
+fn a_stopped_follower_leaves_no_barrier_for_a_missing_file() {
+    for seed in [74, 507] {
+        assert_eq!(backups::run(seed).err(), None, "seed {seed}");
+    }
+}

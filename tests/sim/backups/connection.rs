@@ -136,6 +136,9 @@ impl Cluster for Connection {
         change: Option<gc_request::Change>,
     ) -> std::result::Result<GcResponse, admin::Error> {
         let world = &self.world;
+        if let Some(gc_request::Change::Barrier(SetBarrier { name, ttl_seconds, .. })) = &change {
+            world.log.add(format_args!("the barrier {name} is to live for {ttl_seconds} s"));
+        }
         let call = SchedulerCall::Gc(Box::new(GcRequest { change, ..GcRequest::default() }));
         let deadline = self.deadline();
         while self.now() < deadline {

@@ -24,7 +24,7 @@ use crate::txn::keys::Keys;
 /// The virtual time within which the work on one cluster must end.
 const TIME_MAX: Nanos = Nanos::secs(400);
 /// A failure shows this many of the last lines of the log.
-const SHOWN_LINES_MAX: usize = 60;
+const SHOWN_LINES_MAX: usize = 100;
 
 /// What a drill has done.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,6 +1,8 @@
 //! The barriers of one follower. Each has the timestamp up to which a file reaches, or will reach
 //! once it is written.
 
+use std::cell::Cell;
+
 use admin::barriers::LASTING_SECONDS;
 use bytes::Bytes;
 use proto::barriers::FollowerBarrier;
@@ -11,13 +13,24 @@ use crate::cluster::Cluster;
 use crate::error::Result;
 
 pub(super) struct OwnBarriers<'a> {
-    pub(super) cluster: &'a dyn Cluster,
+    cluster: &'a dyn Cluster,
     /// The id of the directory.
     pub(super) id: u64,
     pub(super) prefix: Bytes,
+    /// Whether the last request of [`Self::set`] was cancelled or has failed.
+    is_unconfirmed: Cell<bool>,
 }
 
-impl OwnBarriers<'_> {
+impl<'a> OwnBarriers<'a> {
+    pub(super) fn new(cluster: &'a dyn Cluster, id: u64, prefix: Bytes) -> OwnBarriers<'a> {
+        OwnBarriers { cluster, id, prefix, is_unconfirmed: Cell::new(false) }
+    }
+
+    /// Whether a request that sets a barrier may still be on its way to the scheduler.
+    pub(super) fn may_be_set_later(&self) -> bool {
+        self.is_unconfirmed.get()
+    }
+
     /// The barrier of a chain that reaches until `timestamp` and can be continued.
     pub(super) fn at(&self, timestamp: u64) -> FollowerBarrier {
         FollowerBarrier::new(self.id, timestamp, &self.prefix)
@@ -36,7 +49,9 @@ impl OwnBarriers<'_> {
     ) -> Result<Vec<FollowerBarrier>> {
         // The safe point may have passed the timestamp, which matters only if versions are gone.
         let held = timestamp.max(self.cluster.gc(None).await?.safe_point);
+        self.is_unconfirmed.set(true);
         let gc = barriers::set(self.cluster, self.at(timestamp).name(), held, ttl_seconds).await?;
+        self.is_unconfirmed.set(false);
         Ok(self.select(&gc))
     }
 
@@ -51,13 +66,14 @@ impl OwnBarriers<'_> {
         barriers::remove(self.cluster, barrier.name()).await
     }
 
-    /// Removes those of the `existing` barriers that are not `kept`.
+    /// Removes those of the `existing` barriers that are not `kept`. The oldest one tells how far
+    /// the files reach, so it goes last: a newer one that is left alone would promise too much.
     pub(super) async fn keep_only(
         &self,
         kept: &[FollowerBarrier],
         existing: &[FollowerBarrier],
     ) -> Result {
-        for barrier in existing.iter().filter(|barrier| !kept.contains(barrier)) {
+        for barrier in existing.iter().rev().filter(|barrier| !kept.contains(barrier)) {
             self.remove(barrier).await?;
         }
         Ok(())

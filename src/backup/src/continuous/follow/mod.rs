@@ -60,7 +60,7 @@ pub enum Stopped {
     At(u64),
     /// No chain can be continued, so the barriers were removed. The next start saves a new base.
     WithoutChain,
-    /// The last file could not be written in time. The barrier stays, for the next start.
+    /// The cluster or the disk has failed, or was too slow. The barrier stays, for the next start.
     WithoutLastFile,
 }
 
@@ -106,7 +106,7 @@ impl<'a> Follower<'a> {
         let follower = Follower {
             cluster,
             host,
-            barriers: OwnBarriers { cluster, id, prefix: options.prefix },
+            barriers: OwnBarriers::new(cluster, id, options.prefix),
             tidying: Tidying::new(&directory, options.keep),
             directory,
             ended_chain: None,
@@ -141,8 +141,9 @@ impl<'a> Follower<'a> {
         let host = self.host;
         match host.until(host.clock.now() + STOP_TIMEOUT, self.write_last_file()).await {
             Some(Ok(Some(end))) => return Ok(Stopped::At(end.timestamp)),
-            Some(Ok(None)) => {}
-            Some(Err(_)) | None => return Ok(Stopped::WithoutLastFile),
+            // A barrier that appears after the others are gone would stand for a missing file.
+            Some(Ok(None)) if !self.barriers.may_be_set_later() => {}
+            _ => return Ok(Stopped::WithoutLastFile),
         }
         let removal = async { self.barriers.keep_only(&[], &self.barriers.list().await?).await };
         match host.until(host.clock.now() + STOP_TIMEOUT, removal).await {
