@@ -126,7 +126,7 @@ fn a_store_directory_of_the_user_is_kept_after_a_second_start() {
 fn a_name_that_a_failed_start_has_not_created_is_left_to_the_user() {
     let home = tempfile::tempdir().unwrap();
     let (home, store) = (home.path(), home.path().join("data/store-1"));
-    run(home, "playground --port 0 --data-dir data --store-setting bogus", 2);
+    run(home, "playground --port 0 --data-dir data --store-setting bogus=1", 1);
     fs::create_dir(&store).unwrap();
     run(home, "playground clean data --yes", 0);
     assert!(store.exists());

@@ -2,17 +2,11 @@
 
 use admin::is_store;
 use security::{Security, SecurityConfig};
+use serve::certificates;
+use serve::playground::{SCHEDULER_PORT, registry};
 
 use crate::failure::Failure;
 use crate::options::GlobalOptions;
-use crate::{certificates, playground_registry};
-
-/// Default port of a scheduler.
-pub(crate) const SCHEDULER_PORT: u16 = 2379;
-/// Default port of a store.
-pub(crate) const STORE_PORT: u16 = 20160;
-/// Default port of a gateway.
-pub(crate) const GATEWAY_PORT: u16 = 23790;
 
 /// The addresses given by the user; else those of the playground started last, if one is running;
 /// else the default port on this machine.
@@ -21,7 +15,7 @@ pub(crate) fn discover(given: &[String]) -> Vec<String> {
     if !given.is_empty() {
         return given;
     }
-    match playground_registry::newest_running() {
+    match registry::newest_running() {
         Some(playground) => playground.endpoints,
         None => vec![format!("127.0.0.1:{SCHEDULER_PORT}")],
     }
@@ -35,7 +29,7 @@ pub(crate) fn security(options: &GlobalOptions) -> Result<Security, Failure> {
     let mut config = SecurityConfig::new(ca, cert, key);
     if config == SecurityConfig::default()
         && endpoints.iter().all(String::is_empty)
-        && let Some(dir) = playground_registry::newest_running().and_then(|p| p.certificates)
+        && let Some(dir) = registry::newest_running().and_then(|p| p.certificates)
     {
         config = certificates::config(&dir, "admin");
     }
@@ -45,7 +39,7 @@ pub(crate) fn security(options: &GlobalOptions) -> Result<Security, Failure> {
 /// Writes the playground that would be found now into the options, so that later connections do
 /// not go to one that is started meanwhile.
 pub(crate) fn pin_playground(options: &mut GlobalOptions) {
-    let found = options.endpoints.is_empty().then(playground_registry::newest_running);
+    let found = options.endpoints.is_empty().then(registry::newest_running);
     let Some(playground) = found.flatten() else { return };
     options.endpoints = playground.endpoints;
     if let Some(dir) = playground.certificates

@@ -151,6 +151,20 @@ impl From<admin::Error> for Failure {
     }
 }
 
+impl From<serve::Error> for Failure {
+    fn from(error: serve::Error) -> Failure {
+        match error {
+            serve::Error::Invalid(reason) => Failure::Usage(reason),
+            serve::Error::NotFound(what) => Failure::NotFound(what),
+            serve::Error::DirectoryInUse(reason) | serve::Error::Failed(reason) => {
+                Failure::Server(reason)
+            }
+            serve::Error::Request(error) => error.into(),
+            serve::Error::Io { context, error } => Failure::Io { context, error },
+        }
+    }
+}
+
 impl From<SettingsError> for Failure {
     fn from(error: SettingsError) -> Failure {
         match error {

@@ -9,10 +9,8 @@
 
 #[cfg(feature = "rocksdb")]
 mod benchmark;
-mod certificates;
 mod cli;
 mod context;
-mod dirs;
 mod endpoints;
 mod failure;
 mod interrupt;
@@ -20,11 +18,9 @@ mod load;
 mod options;
 mod output;
 mod playground;
-mod playground_registry;
 mod progress;
 mod servers;
 mod shell;
-mod shutdown;
 mod space;
 mod timestamp_arg;
 mod tokenizer;
@@ -38,6 +34,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser};
 use input::parse;
 use proto::escape;
+use serve::{dirs, shutdown};
 use tokio::runtime::{Builder, Runtime};
 
 use cli::{Cli, Verb};

@@ -18,8 +18,14 @@ pub(super) fn records(
     })
 }
 
+/// The keys that divide the range of generated keys evenly into this many regions.
+pub(crate) fn split_keys(regions: u32) -> Vec<Bytes> {
+    let step = (1_u64 << 32) / u64::from(regions.max(1));
+    (1..regions).map(|number| key((u64::from(number) * step) << 32)).collect()
+}
+
 /// 16 hex digits.
-pub(crate) fn key(number: u64) -> Bytes {
+fn key(number: u64) -> Bytes {
     Bytes::from(format!("{number:016x}"))
 }
 

@@ -23,7 +23,7 @@ use records::{Record, RecordError};
 use crate::context::{Context, settings};
 use crate::failure::{Failure, is_interrupted};
 use crate::output::note;
-pub(crate) use generate::key as generated_key;
+pub(crate) use generate::split_keys;
 use progress::Progress;
 use source::Source;
 

@@ -1,17 +1,14 @@
 //! `playground ls` and `playground clean`: the playgrounds of this user, running or stopped.
 
-use std::collections::BTreeSet;
-use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use indicatif::BinaryBytes;
 use serde_json::json;
+use serve::playground::{Inspected, inventory};
 
-use super::data_dir::{self, DataDir, Inspected};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Record, note};
-use crate::playground_registry as registry;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Clean {
@@ -41,16 +38,16 @@ pub(super) fn list(context: &Context) -> Result<(), Failure> {
         Record { cells: vec![state.to_owned(), endpoints, pid, size, dir], json }
     };
     let header = ["state", "endpoints", "pid", "size", "directory"];
-    context.output.records(&header, all().iter().map(record).collect())
+    context.output.records(&header, inventory::all(note).iter().map(record).collect())
 }
 
 pub(super) fn clean(context: &Context, args: &Clean) -> Result<(), Failure> {
     let mut stopped = Vec::new();
     for dir in &args.dirs {
-        stopped.push(inspect_stopped(dir)?);
+        stopped.push(inventory::inspect_stopped(dir)?);
     }
     if args.dirs.is_empty() {
-        for found in all() {
+        for found in inventory::all(note) {
             match found.pid {
                 Some(_) => note(&format!("kept {}: {}", found.path.display(), found.user())),
                 None => stopped.push(found),
@@ -69,39 +66,9 @@ pub(super) fn clean(context: &Context, args: &Clean) -> Result<(), Failure> {
     let action = format!("This deletes the playground data in {}.", listed.join(", "));
     context.confirm(args.yes, &action)?;
     for found in &stopped {
-        // A process may have started while the user was asked.
-        inspect_stopped(&found.path)?;
-        let deleted = DataDir::lock(&found.path)?.delete();
-        let has_others = deleted.map_err(Failure::file(&found.path))?;
+        let has_others = inventory::delete(&found.path)?;
         let others = if has_others { "; its other files are kept" } else { "" };
         note(&format!("deleted the playground data in {}{others}", describe(found)));
     }
     Ok(())
-}
-
-fn inspect_stopped(dir: &Path) -> Result<Inspected, Failure> {
-    let shown = dir.display();
-    match dir.canonicalize().and_then(|path| data_dir::inspect(&path)) {
-        Ok(found) if found.pid.is_none() => Ok(found),
-        Ok(found) => Err(Failure::Server(format!("{shown}: {}; stop it first", found.user()))),
-        Err(error) if error.kind() == ErrorKind::NotFound => {
-            Err(Failure::NotFound(format!("{shown} is not the data directory of a playground")))
-        }
-        Err(error) => Err(Failure::io(shown.to_string())(error)),
-    }
-}
-
-/// The directories that playgrounds have used and that still have their data, ordered by path.
-fn all() -> Vec<Inspected> {
-    let default = data_dir::default_path().and_then(|path| path.canonicalize().ok());
-    let paths: BTreeSet<PathBuf> = registry::data_dirs().into_iter().chain(default).collect();
-    let inspect = |path: PathBuf| match data_dir::inspect(&path) {
-        Ok(found) => Some(found),
-        Err(error) if error.kind() == ErrorKind::NotFound => None,
-        Err(error) => {
-            note(&format!("warning: {}: {error}", path.display()));
-            None
-        }
-    };
-    paths.into_iter().filter_map(inspect).collect()
 }

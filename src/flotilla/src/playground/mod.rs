@@ -1,48 +1,25 @@
-//! `playground`: runs a whole cluster on this machine, as child processes of this binary.
-//!
-//! The playground is ready when a client write has succeeded. A process that ends is reported but
-//! not restarted, so that users can watch how the others cope; `playground start` restarts it
-//! ([`control`]). The data are kept for the next run unless `--ephemeral` is given
-//! ([`data_dir`]); `playground ls` lists them, and `playground clean` deletes them ([`inventory`]).
+//! `playground`: the flags, signals and output of a [`serve::playground`], and the command of
+//! `--exec`.
 
 pub(crate) mod control;
-mod data_dir;
 mod inventory;
-mod ports;
-mod processes;
-mod regions;
-mod start;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
-use client::{Client, Security, SecurityConfig, Settings};
+use security::SecurityConfig;
 use serde_json::json;
+use serve::playground::registry::RunningPlayground;
+use serve::playground::{self, Counts, Location, Settings};
+use serve::shutdown::parent_ended;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::mpsc;
 
 use crate::failure::Failure;
+use crate::load::split_keys;
 use crate::output::note;
 use crate::parse::{size, size_text};
-use crate::playground_registry::{Registration, RunningPlayground};
-use crate::shutdown::parent_ended;
-use crate::{certificates, playground_registry as registry};
-use data_dir::DataDir;
-use ports::{Counts, Ports};
-use processes::{ChildProcess, kill_all, stop_all};
-
-/// The start has failed if the cluster is not ready after this time.
-const READY_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Interval between checks of the child processes.
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Interval between attempts to write to the starting cluster.
-const PROBE_INTERVAL: Duration = Duration::from_millis(20);
-
-/// A key that does not exist. Deleting it tests whether writes work, and changes nothing.
-const PROBE_KEY: &str = "flotilla/playground/probe";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
@@ -110,16 +87,51 @@ enum ReportFormat {
 }
 
 impl Options {
-    /// The directory of the certificates. It is absolute, because other commands use it.
-    fn certificates(&self, data_dir: &Path) -> Option<PathBuf> {
-        let dir = data_dir.join(data_dir::CERTIFICATES);
-        self.tls.then(|| std::path::absolute(&dir).unwrap_or(dir))
+    /// Checks the flags, and converts them to the options of the library.
+    fn resolve(&self) -> Result<playground::Options, Failure> {
+        if self.schedulers.is_multiple_of(2) {
+            let reason =
+                "use 1, 3 or 5: an even number tolerates no more failures than one scheduler less";
+            return Err(Failure::Usage(format!("--schedulers {}: {reason}", self.schedulers)));
+        }
+        let location = match &self.data_dir {
+            Some(path) => Location::Directory(path.clone()),
+            None if self.ephemeral => Location::Temporary,
+            None => Location::Default,
+        };
+        Ok(playground::Options {
+            // Once the file is replaced by an upgrade, the system no longer tells this path.
+            binary: std::env::current_exe().map_err(Failure::io("this binary"))?,
+            counts: Counts {
+                schedulers: self.schedulers.into(),
+                stores: self.stores.into(),
+                gateways: self.etcd.into(),
+            },
+            first_port: self.port,
+            location,
+            tls: self.tls,
+            with_parent: self.with_parent,
+            split_keys: self.regions.map(split_keys).unwrap_or_default(),
+            region_max_bytes: self.region_max_bytes(),
+            scheduler_settings: parse_settings("--scheduler-setting", &self.scheduler_setting)?,
+            store_settings: parse_settings("--store-setting", &self.store_setting)?,
+            gateway_settings: parse_settings("--etcd-setting", &self.etcd_setting)?,
+        })
     }
 
     /// The value of `--region-max-size`.
     fn region_max_bytes(&self) -> Option<u64> {
         self.region_max_size.as_deref().and_then(size).and_then(|bytes| u64::try_from(bytes).ok())
     }
+}
+
+/// Parses the values of `flag`, each of which is NAME=VALUE.
+fn parse_settings(flag: &str, typed: &[String]) -> Result<Settings, Failure> {
+    let parse = |setting: &String| match setting.split_once('=') {
+        Some((name, value)) => Ok((name.replace('_', "-"), value.to_owned())),
+        None => Err(Failure::Usage(format!("{flag}: '{setting}' is not NAME=VALUE"))),
+    };
+    typed.iter().map(parse).collect()
 }
 
 /// Without a verb, `playground` runs a cluster.
@@ -134,202 +146,55 @@ pub(crate) struct Playground {
 
 /// Runs until Ctrl-C or SIGTERM, until the command of `--exec` ends, or until no store is left.
 pub(crate) async fn run(options: Options) -> Result<(), Failure> {
-    if options.schedulers.is_multiple_of(2) {
-        let reason =
-            "use 1, 3 or 5: an even number tolerates no more failures than one scheduler less";
-        return Err(Failure::Usage(format!("--schedulers {}: {reason}", options.schedulers)));
-    }
-    let mut dir = match options.ephemeral {
-        true => DataDir::temporary()?,
-        false => DataDir::kept(options.data_dir.as_deref()).map_err(with_advice)?,
-    };
-    let data_dir = dir.path.clone();
-    let [schedulers, stores, gateways] =
-        [options.schedulers, options.stores, options.etcd].map(usize::from);
-    let requested = Counts { schedulers, stores, gateways };
-    let counts = start::process_counts(requested, &data_dir);
-    let ports = Ports::choose(options.port, counts)?;
-    dir.record_start(start::endpoints(&ports), start::entries(&options, counts))?;
-    if !options.with_parent
-        && let Some(other) = registry::newest_running()
-    {
-        let (endpoints, pid) = (other.endpoints.join(","), other.pid);
-        note(&format!(
-            "another playground is running at {endpoints} (pid {pid}); commands without \
-             --endpoints use the one that was started last"
-        ));
-    }
-    let mut processes = start::start_all(&options, &ports, &data_dir)?;
+    let mut cluster =
+        playground::Playground::start(options.resolve()?, note).map_err(with_advice)?;
     let outcome = tokio::select! {
-        outcome = supervise(&options, &ports, data_dir, &mut processes) => outcome,
+        outcome = supervise(&options, &mut cluster) => outcome,
         () = parent_ended(options.with_parent) => Ok(()),
     };
-    match options.ephemeral {
-        true => kill_all(&mut processes).await,
-        false => stop_all(&mut processes).await,
-    }
+    cluster.stop().await;
     outcome
 }
 
 /// Adds to the error for a directory in use how to run a second cluster.
-fn with_advice(failure: Failure) -> Failure {
-    match failure {
-        Failure::Server(in_use) => Failure::Server(format!(
+fn with_advice(error: serve::Error) -> Failure {
+    match error {
+        serve::Error::DirectoryInUse(in_use) => Failure::Server(format!(
             "{in_use}; --ephemeral or another --data-dir starts a second one"
         )),
-        other => other,
+        other => other.into(),
     }
 }
 
-async fn supervise(
-    options: &Options,
-    ports: &Ports,
-    data_dir: PathBuf,
-    processes: &mut [ChildProcess],
-) -> Result<(), Failure> {
+async fn supervise(options: &Options, cluster: &mut playground::Playground) -> Result<(), Failure> {
     #[expect(clippy::disallowed_methods, reason = "to report how long the start took")]
     let started = Instant::now();
-    let endpoints = start::endpoints(ports);
-    let certificates = options.certificates(&data_dir);
-    let admin =
-        certificates.as_ref().map(|dir| certificates::config(dir, "admin")).unwrap_or_default();
-    let security = Security::load(admin.clone())?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(Failure::io("SIGINT"))?;
     let mut terminate = signal(SignalKind::terminate()).map_err(Failure::io("SIGTERM"))?;
     tokio::select! {
-        ready = wait_until_ready(ports, &security, options, processes) => ready?,
+        ready = cluster.wait_until_ready() => ready?,
         _ = interrupt.recv() => return Err(Failure::Interrupted),
         _ = terminate.recv() => return Ok(()),
     }
-    let process_infos = processes.iter().map(|process| process.info.clone()).collect();
-    let pid = i32::try_from(std::process::id()).unwrap_or_default();
-    let mut running = RunningPlayground {
-        pid,
-        endpoints,
-        data_dir,
-        certificates,
-        processes: process_infos,
-        with_parent: options.with_parent,
-    };
-    let file = registry::write(&running).unwrap_or_else(|failure| {
-        let endpoints = running.endpoints.join(",");
-        note(&format!("{failure}\nOther commands need FLOTILLA_ENDPOINTS={endpoints}"));
-        None
-    });
-    let _registration = file.map(Registration);
-    let (_socket, start_requests) = control::listen();
-    let scheme = if options.tls { "https" } else { "http" };
-    let gateways: Vec<String> =
-        start::gateways(ports).iter().map(|address| format!("{scheme}://{address}")).collect();
-    report_ready(options, &running, &gateways, started.elapsed())?;
-    let endpoints = running.endpoints.join(",");
+    let gateways = cluster.gateways();
+    let certificates = cluster.admin_certificates();
+    let mut supervisor = cluster.register();
+    report_ready(options, supervisor.running(), &gateways, started.elapsed())?;
+    let endpoints = supervisor.running().endpoints.join(",");
     let exec = async {
         match &options.exec {
-            Some(command) => exec(command, &endpoints, &start::gateways(ports), &admin).await,
+            Some(command) => exec(command, &endpoints, &gateways, &certificates).await,
             None => std::future::pending().await,
         }
     };
     tokio::select! {
         status = exec => exit_code(status?),
-        () = watch(processes, start_requests, &mut running) => {
+        () = supervisor.run() => {
             Err(Failure::Server("all processes of the playground have ended".to_owned()))
         }
         _ = interrupt.recv() => { note("stopping"); Ok(()) }
         _ = terminate.recv() => Ok(()),
     }
-}
-
-/// Waits until a client write succeeds and the gateways serve, then prepares the regions.
-async fn wait_until_ready(
-    ports: &Ports,
-    security: &Security,
-    options: &Options,
-    processes: &mut [ChildProcess],
-) -> Result<(), Failure> {
-    let settings = Settings { budget: Duration::from_secs(2), ..Settings::default() };
-    let endpoints = &start::endpoints(ports);
-    let serving = async {
-        loop {
-            let written = async {
-                let client = Client::connect_with(endpoints, settings, security).await?;
-                client.delete(PROBE_KEY).await
-            };
-            if written.await.is_ok() {
-                break;
-            }
-            tokio::time::sleep(PROBE_INTERVAL).await;
-        }
-        for gateway in start::gateways(ports) {
-            // A gateway answers this page only once it has started.
-            while security.get(&gateway, "/version").await.is_err() {
-                tokio::time::sleep(PROBE_INTERVAL).await;
-            }
-        }
-        Ok::<(), Failure>(())
-    };
-    // Preparing the regions has a time limit of its own.
-    let ready = async {
-        tokio::time::timeout(READY_TIMEOUT, serving).await.map_err(|_| {
-            Failure::Server(format!("the playground is not ready after {READY_TIMEOUT:?}"))
-        })??;
-        if let Some(max_bytes) = options.region_max_bytes() {
-            regions::lower_merge_size(endpoints, security, max_bytes).await?;
-        }
-        match options.regions {
-            Some(count) => regions::split_into(endpoints, security, count).await,
-            None => Ok(()),
-        }
-    };
-    let process_ended = async {
-        while processes.iter_mut().all(ChildProcess::check) {
-            tokio::time::sleep(CHECK_INTERVAL).await;
-        }
-    };
-    tokio::select! {
-        ready = ready => ready,
-        () = process_ended => Err(Failure::Server("the playground did not start".to_owned())),
-    }
-}
-
-/// Reports processes that end, and restarts them on request. Returns when none is running.
-async fn watch(
-    processes: &mut [ChildProcess],
-    mut start_requests: mpsc::Receiver<control::StartRequest>,
-    running: &mut RunningPlayground,
-) {
-    loop {
-        if processes.iter_mut().map(ChildProcess::check).filter(|runs| *runs).count() == 0 {
-            return;
-        }
-        match tokio::time::timeout(CHECK_INTERVAL, start_requests.recv()).await {
-            Ok(Some(request)) => {
-                let outcome = restart(processes, &request.process_name, running);
-                let response =
-                    outcome.map_or_else(|failure| failure.to_string(), |()| "ok".to_owned());
-                // An error means that the client has disconnected.
-                let _ = request.response.send(response);
-            }
-            // The control socket could not be created.
-            Ok(None) => tokio::time::sleep(CHECK_INTERVAL).await,
-            Err(_) => {}
-        }
-    }
-}
-
-fn restart(
-    processes: &mut [ChildProcess],
-    name: &str,
-    running: &mut RunningPlayground,
-) -> Result<(), Failure> {
-    let process = processes.iter_mut().find(|process| process.info.name == name);
-    let process = process.ok_or_else(|| Failure::NotFound(name.to_owned()))?;
-    process.restart()?;
-    note(&format!("{name} was started again, pid {}", process.info.pid));
-    running.processes = processes.iter().map(|process| process.info.clone()).collect();
-    if let Err(failure) = registry::write(running) {
-        note(&failure.to_string());
-    }
-    Ok(())
 }
 
 /// Prints the processes and addresses, and writes the ready file.
@@ -348,6 +213,8 @@ fn report_ready(
         })
     });
     let scheme = if options.tls { "https" } else { "http" };
+    let gateways: Vec<String> =
+        gateways.iter().map(|address| format!("{scheme}://{address}")).collect();
     let page = format!("{scheme}://{}/", running.endpoints[0]);
     let report = json!({
         "pid": running.pid.to_string(),
@@ -418,5 +285,19 @@ fn exit_code(status: ExitStatus) -> Result<(), Failure> {
     match status.code().or_else(|| status.signal().map(|signal| 128 + signal)) {
         Some(0) => Ok(()),
         code => Err(Failure::Child(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_become_flags_and_the_last_value_counts() {
+        let typed = ["tick-ms=50", "tick_ms=20", "labels=zone=a"].map(str::to_owned);
+        let settings = parse_settings("--store-setting", &typed).unwrap();
+        assert_eq!(settings["tick-ms"], "20");
+        assert_eq!(settings["labels"], "zone=a");
+        assert_eq!(parse_settings("--store-setting", &["x".to_owned()]).unwrap_err().code(), 2);
     }
 }

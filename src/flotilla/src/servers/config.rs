@@ -53,11 +53,11 @@ impl ServerKind {
     fn check(self, path: &str, text: &str) -> Result<Security, Failure> {
         match self {
             ServerKind::Store => Given::in_file::<store::Store>(path, text)?
-                .parse(|table| Ok(store::split(table, false)?.config.security)),
+                .parse(|table| Ok(store::split(table, false)?.0.config.security)),
             ServerKind::Scheduler => Given::in_file::<scheduler::Scheduler>(path, text)?
-                .parse(|table| Ok(scheduler::split(table)?.config.security)),
+                .parse(|table| Ok(scheduler::split(table)?.0.config.security)),
             ServerKind::Etcd => Given::in_file::<gateway::Gateway>(path, text)?
-                .parse(|table| Ok(gateway::split(table)?.0.security)),
+                .parse(|table| Ok(gateway::split(table)?.0.config.security)),
         }
         .map_err(Failure::from)
     }

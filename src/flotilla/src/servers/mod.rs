@@ -1,4 +1,4 @@
-//! The server processes, store, scheduler and gateway: their settings, and logging.
+//! The flags, configuration files and logs of store, scheduler and gateway, which [`serve`] runs.
 
 pub(crate) mod config;
 pub(crate) mod environment;

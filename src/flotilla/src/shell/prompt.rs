@@ -13,7 +13,7 @@ use crate::context::settings;
 use crate::endpoints;
 use crate::failure::Failure;
 use crate::options::GlobalOptions;
-use crate::verbs::doctor;
+use crate::verbs::doctor::health;
 
 /// The longest wait for a result after an unhealthy state, and after a healthy one.
 const WAIT_MAX: Duration = Duration::from_millis(250);
@@ -89,7 +89,7 @@ fn describe(options: &GlobalOptions) -> Result<State, Failure> {
             (endpoints::discover(&options.endpoints), endpoints::security(options)?);
         let client = Client::connect_with(&at, settings(options), &security).await?;
         let admin = Admin::connect(&at, options.timeout, &security).await?;
-        let doctor::Health { summary, problems, .. } = doctor::health(&client, &admin).await?;
+        let doctor::Health { summary, problems, .. } = health(client, admin).await?;
         let stores_up = summary.status.stores.iter().filter(|store| store.is_up()).count();
         Ok(match problems.is_empty() {
             true => State::Healthy { stores_up },

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 
 use security::CertificateInfo;
 use serde_json::json;
+use serve::certificates::{self, ACCESS_FILE, AUTHORITY_DAYS, DEFAULT_DAYS, HOLDERS};
 
 use super::format;
-use crate::certificates::{self, ACCESS_FILE, AUTHORITY_DAYS, DEFAULT_DAYS, HOLDERS};
 use crate::context::Context;
 use crate::escape;
 use crate::failure::Failure;
@@ -83,7 +83,7 @@ pub(crate) fn run(context: &mut Context, verb: Verb) -> Result<(), Failure> {
     }
     let clients: Vec<&str> = clients.iter().map(String::as_str).collect();
     let holders = if clients.is_empty() { &HOLDERS[..] } else { &clients };
-    certificates::create(&dir, holders, gateway.as_deref().as_slice(), &hosts, days)?;
+    certificates::create(&dir, holders, gateway.as_deref().as_slice(), &hosts, days, note)?;
     let created = holders.iter().map(|name| certificates::config(&dir, name).cert_path);
     show(context, &created.collect::<Vec<_>>())?;
     note(&format!(
@@ -135,7 +135,7 @@ fn record(file: &str, certificate: &CertificateInfo) -> Record {
     let uses: Vec<&str> = uses.into_iter().filter_map(|(name, is)| is.then_some(name)).collect();
     let end = u64::try_from(certificate.not_after).unwrap_or(0);
     let until = format::time(end.saturating_mul(1000));
-    let warning = certificates::expiry(end, clock_ms() / 1000);
+    let warning = doctor::certificate_expiry(end, clock_ms() / 1000);
     let cells: [&str; 7] = [
         file,
         name,

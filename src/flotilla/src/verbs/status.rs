@@ -4,11 +4,12 @@
 //! those of `doctor`'s findings that are faults. `region ls` and `store status` show details.
 
 use client::StoreRow;
+use doctor::{Health, Summary};
 use proto::flotillapb::{RaftRole, RegionView, StoreLife, StoreView};
 use serde_json::{Value, json};
 
-use super::summary::Summary;
-use super::{doctor, format, scheduler, store};
+use super::doctor::health;
+use super::{format, scheduler, store};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{counted, note};
@@ -17,13 +18,13 @@ use crate::output::{counted, note};
 pub(crate) async fn run(context: &mut Context) -> Result<(), Failure> {
     let client = context.client().await?;
     let admin = context.admin().await?;
-    let doctor::Health { summary, problems, warnings } = doctor::health(&client, &admin).await?;
+    let Health { summary, problems, warnings } = health(client, admin).await?;
     if context.output.is_json() {
-        let mut json = summary.json(&problems);
+        let mut json = json(&summary, &problems);
         json["warnings"] = json!(warnings);
         context.output.value(&json, "")?;
     } else {
-        summary.print(context)?;
+        print(&summary, context)?;
     }
     warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
     match problems.len() {
@@ -43,98 +44,95 @@ struct Total {
     number: u64,
 }
 
-impl Summary {
-    /// Totals over the regions.
-    fn totals(&self) -> Vec<Total> {
-        let regions = &self.scheduler.regions;
-        let sum = |of: fn(&RegionView) -> u64| regions.iter().map(of).sum::<u64>();
-        let answers = self.status.stores.iter().filter_map(|row| row.answer.as_ref().ok());
-        let led = answers.flat_map(|a| &a.regions).filter(|r| r.role() == RaftRole::Leader);
-        let hibernated = led.filter(|region| region.hibernating).count() as u64;
-        let with = |test: fn(&&RegionView) -> bool| regions.iter().filter(test).count() as u64;
-        let count = |label, number| Total { label, shown: format::count(number), number };
-        let size =
-            |label, number, unit| Total { label, shown: format::size(number) + unit, number };
-        let bytes = sum(|view| view.approximate_bytes);
-        vec![
-            count("regions", self.status.regions.len() as u64),
-            count("without a leader", self.leaderless().len() as u64),
-            count("with a silent peer", with(|view| !view.down_peers.is_empty())),
-            count("with a peer that catches up", with(|view| !view.pending_peers.is_empty())),
-            count("asleep", hibernated),
-            size("data, one copy, about", bytes, ""),
-            count("keys, about", sum(|view| view.approximate_keys)),
-            size("written", sum(|view| view.write_bytes_rate), "/s"),
-            size("read", sum(|view| view.read_bytes_rate), "/s"),
-            count("operators", self.scheduler.operators.len() as u64),
-        ]
-    }
+/// Totals over the regions.
+fn totals(summary: &Summary) -> Vec<Total> {
+    let regions = &summary.scheduler.regions;
+    let sum = |of: fn(&RegionView) -> u64| regions.iter().map(of).sum::<u64>();
+    let answers = summary.status.stores.iter().filter_map(|row| row.answer.as_ref().ok());
+    let led = answers.flat_map(|a| &a.regions).filter(|r| r.role() == RaftRole::Leader);
+    let hibernated = led.filter(|region| region.hibernating).count() as u64;
+    let with = |test: fn(&&RegionView) -> bool| regions.iter().filter(test).count() as u64;
+    let count = |label, number| Total { label, shown: format::count(number), number };
+    let size = |label, number, unit| Total { label, shown: format::size(number) + unit, number };
+    let bytes = sum(|view| view.approximate_bytes);
+    vec![
+        count("regions", summary.status.regions.len() as u64),
+        count("without a leader", summary.leaderless().len() as u64),
+        count("with a silent peer", with(|view| !view.down_peers.is_empty())),
+        count("with a peer that catches up", with(|view| !view.pending_peers.is_empty())),
+        count("asleep", hibernated),
+        size("data, one copy, about", bytes, ""),
+        count("keys, about", sum(|view| view.approximate_keys)),
+        size("written", sum(|view| view.write_bytes_rate), "/s"),
+        size("read", sum(|view| view.read_bytes_rate), "/s"),
+        count("operators", summary.scheduler.operators.len() as u64),
+    ]
+}
 
-    fn print(&self, context: &Context) -> Result<(), Failure> {
-        let cells = |member| scheduler::member_cells(member, &self.scheduler.members);
-        let schedulers = self.status.members.iter().map(cells).collect();
-        context.output.section("scheduler", &scheduler::MEMBER_COLUMNS, schedulers)?;
-        let stores = self.status.stores.iter().map(|row| self.store_cells(row)).collect();
-        let header =
-            ["store", "address", "state", "leaders", "regions", "size", "free", "up", "notes"];
-        context.output.section("store", &header, stores)?;
-        let totals = self.totals().into_iter();
-        let totals = totals.map(|total| vec![total.label.to_owned(), total.shown]).collect();
-        context.output.section("total", &["total", ""], totals)
-    }
+fn print(summary: &Summary, context: &Context) -> Result<(), Failure> {
+    let cells = |member| scheduler::member_cells(member, &summary.scheduler.members);
+    let schedulers = summary.status.members.iter().map(cells).collect();
+    context.output.section("scheduler", &scheduler::MEMBER_COLUMNS, schedulers)?;
+    let stores = summary.status.stores.iter().map(|row| store_cells(summary, row)).collect();
+    let header = ["store", "address", "state", "leaders", "regions", "size", "free", "up", "notes"];
+    context.output.section("store", &header, stores)?;
+    let totals = totals(summary).into_iter();
+    let totals = totals.map(|total| vec![total.label.to_owned(), total.shown]).collect();
+    context.output.section("total", &["total", ""], totals)
+}
 
-    fn store_cells(&self, row: &StoreRow) -> Vec<String> {
-        let view = self.view(row);
-        let (regions, leaders) = match row.counts() {
-            Some((regions, leaders)) => (regions.to_string(), leaders.to_string()),
-            None => ("-".to_owned(), "-".to_owned()),
-        };
-        let uptime = row.answer.as_ref();
-        let uptime = uptime.map_or("-".to_owned(), |s| format::duration(s.uptime_seconds * 1000));
-        vec![
-            row.id().to_string(),
-            row.store.address.clone(),
-            state_of(row, &view),
-            leaders,
-            regions,
-            format::size(view.region_bytes),
-            format::size(view.stats.as_ref().map_or(0, |stats| stats.available)),
-            uptime,
-            store::notes(&view).join(", "),
-        ]
-    }
+fn store_cells(summary: &Summary, row: &StoreRow) -> Vec<String> {
+    let view = summary.view(row);
+    let (regions, leaders) = match row.counts() {
+        Some((regions, leaders)) => (regions.to_string(), leaders.to_string()),
+        None => ("-".to_owned(), "-".to_owned()),
+    };
+    let uptime = row.answer.as_ref();
+    let uptime = uptime.map_or("-".to_owned(), |s| format::duration(s.uptime_seconds * 1000));
+    vec![
+        row.id().to_string(),
+        row.store.address.clone(),
+        state_of(row, &view),
+        leaders,
+        regions,
+        format::size(view.region_bytes),
+        format::size(view.stats.as_ref().map_or(0, |stats| stats.available)),
+        uptime,
+        store::notes(&view).join(", "),
+    ]
+}
 
-    /// Ids and counters as strings: JSON numbers lose the low bits of a u64.
-    fn json(&self, problems: &[String]) -> Value {
-        let json_of = |member| scheduler::member_json(member, &self.scheduler.members);
-        let schedulers = self.status.members.iter().map(json_of);
-        let stores = self.status.stores.iter().map(|row| {
-            let (counts, view) = (row.counts(), self.view(row));
-            let uptime = row.answer.as_ref().ok().map(|s| s.uptime_seconds.to_string());
-            json!({
-                "id": row.id().to_string(),
-                "address": row.store.address,
-                "state": state_of(row, &view),
-                "regions": counts.map(|(regions, _)| regions),
-                "leaders": counts.map(|(_, leaders)| leaders),
-                "uptime_seconds": uptime,
-                "placement": store::json_of(&view),
-            })
-        });
-        let leaderless: Vec<String> = self.leaderless().iter().map(u64::to_string).collect();
-        let totals = self.totals().into_iter();
-        let key = |total: &Total| total.label.replace(',', "").replace(' ', "_");
-        let totals = totals.map(|total| (key(&total), Value::from(total.number.to_string())));
+/// Ids and counters as strings: JSON numbers lose the low bits of a u64.
+fn json(summary: &Summary, problems: &[String]) -> Value {
+    let json_of = |member| scheduler::member_json(member, &summary.scheduler.members);
+    let schedulers = summary.status.members.iter().map(json_of);
+    let stores = summary.status.stores.iter().map(|row| {
+        let counts = row.counts();
+        let view = summary.view(row);
+        let uptime = row.answer.as_ref().ok().map(|s| s.uptime_seconds.to_string());
         json!({
-            "cluster_id": self.status.cluster_id.to_string(),
-            "healthy": problems.is_empty(),
-            "problems": problems,
-            "schedulers": schedulers.collect::<Vec<_>>(),
-            "stores": stores.collect::<Vec<_>>(),
-            "regions_without_leader": leaderless,
-            "totals": totals.collect::<serde_json::Map<String, Value>>(),
+            "id": row.id().to_string(),
+            "address": row.store.address,
+            "state": state_of(row, &view),
+            "regions": counts.map(|(regions, _)| regions),
+            "leaders": counts.map(|(_, leaders)| leaders),
+            "uptime_seconds": uptime,
+            "placement": store::json_of(&view),
         })
-    }
+    });
+    let leaderless: Vec<String> = summary.leaderless().iter().map(u64::to_string).collect();
+    let totals = totals(summary).into_iter();
+    let key = |total: &Total| total.label.replace(',', "").replace(' ', "_");
+    let totals = totals.map(|total| (key(&total), Value::from(total.number.to_string())));
+    json!({
+        "cluster_id": summary.status.cluster_id.to_string(),
+        "healthy": problems.is_empty(),
+        "problems": problems,
+        "schedulers": schedulers.collect::<Vec<_>>(),
+        "stores": stores.collect::<Vec<_>>(),
+        "regions_without_leader": leaderless,
+        "totals": totals.collect::<serde_json::Map<String, Value>>(),
+    })
 }
 
 /// The state of a store: its own answer, or the scheduler's view if it does not answer.
@@ -150,11 +148,11 @@ fn state_of(row: &StoreRow, view: &StoreView) -> String {
 #[cfg(test)]
 mod tests {
     use client::{ClusterStatus, RegionRow};
+    use doctor::SchedulerView;
     use proto::flotillapb::StoreStatusResponse;
     use proto::metapb::{Region, Store};
 
     use super::*;
-    use crate::verbs::summary::SchedulerView;
 
     fn row(id: u64, answer: Result<StoreStatusResponse, String>) -> StoreRow {
         StoreRow { store: Store { id, ..Store::default() }, answer }
@@ -173,7 +171,7 @@ mod tests {
 
     #[test]
     fn labels_of_totals_are_stable() {
-        let totals = summary(Vec::new(), 0).totals();
+        let totals = totals(&summary(Vec::new(), 0));
         assert_eq!(
             totals.iter().map(|total| total.label).collect::<Vec<_>>(),
             [
@@ -206,7 +204,7 @@ mod tests {
     #[test]
     fn json_keys_are_stable() {
         let shown = summary(vec![row(1, Ok(StoreStatusResponse::default()))], 1);
-        let json = shown.json(&[]);
+        let json = json(&shown, &[]);
         assert_eq!(json["regions_without_leader"][0], "0");
         assert_eq!(json["stores"][0]["leaders"], 0);
         let names: Vec<&String> = json["totals"].as_object().expect("an object").keys().collect();

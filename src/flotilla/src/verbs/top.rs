@@ -7,13 +7,14 @@ use std::io::{IsTerminal, Write};
 use std::time::Duration;
 
 use admin::Admin;
+use doctor::network;
 use futures::TryFutureExt;
 use proto::flotillapb::RegionView;
 use scheduler::overview::{Overview, Rate, Store};
 use serde_json::{Value, json};
 
+use super::format;
 use super::region::{bounds, list};
-use super::{format, pages};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::options::OutputFormat;
@@ -81,7 +82,7 @@ struct Frame {
 impl Frame {
     async fn request(admin: &Admin, limit: usize) -> Result<Frame, Failure> {
         let (mut overview, mut regions) = tokio::try_join!(
-            pages::overview(admin, None),
+            network::overview(admin, None),
             admin.regions(Default::default()).err_into()
         )?;
         overview.events.truncate(EVENTS_SHOWN);

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use admin::{Admin, connect_lazily, describe};
+use doctor::silent_peers::silent_peers;
 use futures::stream::{self, StreamExt};
 use proto::flotillapb::diagnostics_client::DiagnosticsClient;
 use proto::flotillapb::{
@@ -13,7 +14,6 @@ use proto::kvrpcpb;
 use proto::metapb::{Peer, PeerRole};
 use serde_json::json;
 
-use super::silent_peers::silent_peers;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::Record;

@@ -9,7 +9,6 @@ mod change;
 mod check;
 pub(super) mod list;
 mod show;
-pub(super) mod silent_peers;
 pub(super) mod why;
 
 use crate::context::Context;

@@ -2,6 +2,7 @@
 //! its stores.
 
 use admin::Admin;
+use doctor::network::store_status;
 use futures::future::join_all;
 use proto::flotillapb::{PeerState, RaftRole, RegionStatus, RegionView};
 use serde_json::{Value, json};
@@ -11,7 +12,6 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::options::OutputFormat;
 use crate::verbs::format;
-use crate::verbs::pages::store_status;
 
 pub(super) async fn by_id(context: &mut Context, id: u64) -> Result<(), Failure> {
     let admin = context.admin().await?;
@@ -161,7 +161,7 @@ fn state(status: &RegionStatus) -> String {
         return format::damage(damage);
     }
     if status.lost_index > 0 {
-        return super::silent_peers::lost_entries(status);
+        return doctor::silent_peers::lost_entries(status);
     }
     let state = match status.state() {
         PeerState::Normal => "",

@@ -8,6 +8,7 @@ use std::time::Duration;
 use admin::Admin;
 use bytes::Bytes;
 use client::{Client, Error, Settings};
+use doctor::network;
 use proto::flotillapb::{RaftRole, RegionView};
 use proto::limits::KEY_BYTES_MAX;
 use scheduler::overview::{Event, Overview};
@@ -20,7 +21,7 @@ use crate::escape;
 use crate::failure::Failure;
 use crate::options::OutputFormat;
 use crate::output::{Output, Record, insert_bytes};
-use crate::verbs::{format, mvcc, pages};
+use crate::verbs::{format, mvcc};
 
 const VERSIONS_SHOWN: usize = 5;
 /// The time limit of the reads, which is longer than an election.
@@ -77,7 +78,7 @@ struct KeyRegion {
     holds: &'static [&'static str],
     view: RegionView,
     peers: Vec<PeerStatus>,
-    events: Result<Overview, Failure>,
+    events: Result<Overview, admin::Error>,
 }
 
 async fn locate(admin: &Admin, key: &Bytes) -> Result<Vec<KeyRegion>, Failure> {
@@ -92,7 +93,7 @@ async fn locate(admin: &Admin, key: &Bytes) -> Result<Vec<KeyRegion>, Failure> {
     let mut regions = Vec::new();
     for (holds, view) in found {
         let (peers, events) =
-            tokio::join!(show::peers(admin, &view), pages::overview(admin, id(&view)));
+            tokio::join!(show::peers(admin, &view), network::overview(admin, id(&view)));
         regions.push(KeyRegion { holds, view, peers: peers?, events });
     }
     Ok(regions)

@@ -1,0 +1,119 @@
+//! What is known of a cluster at one time.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use client::StoreRow;
+use proto::flotillapb::{GcResponse, TransactionLocks};
+use scheduler::overview::Overview;
+
+use crate::summary::Summary;
+
+/// The values of a server's metrics by name, without their common prefix.
+pub(crate) type Metrics = BTreeMap<String, u64>;
+
+/// The commands that bring back the processes of playgrounds on this machine, by address. The last
+/// word of each is the name of the process.
+pub type Restarts = BTreeMap<String, String>;
+
+pub(crate) struct Facts {
+    /// Unix time by this machine's clock.
+    pub(crate) now_ms: u64,
+    pub(crate) schedulers: Vec<Server>,
+    /// What the leading scheduler and the stores report, or why no scheduler reports it.
+    pub(crate) cluster: Result<Cluster, String>,
+    /// If `cluster` is missing, the stores in the records of the schedulers that answer.
+    pub(crate) recorded: Vec<(StoreRow, Server)>,
+    pub(crate) restarts: Restarts,
+    /// Unix time in seconds at which this client's certificate expires.
+    pub(crate) certificate_end: Option<u64>,
+}
+
+/// A store or a scheduler.
+pub(crate) struct Server {
+    /// A name such as `store 1` or `scheduler a`.
+    pub(crate) name: String,
+    pub(crate) address: String,
+    pub(crate) answer: Result<Metrics, String>,
+    pub(crate) asked: Interval,
+    /// Time since the leader of the schedulers has heard of it.
+    pub(crate) silent_ms: Option<u64>,
+}
+
+/// The time from a request to its answer, in Unix time by this machine's clock.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Interval {
+    pub(crate) from_ms: u64,
+    pub(crate) to_ms: u64,
+}
+
+pub(crate) struct Cluster {
+    pub(crate) summary: Summary,
+    pub(crate) stores: Vec<Server>,
+    /// Regions of which no store claims the leadership; `confirmation.rs` keeps those that last.
+    pub(crate) leaderless: BTreeSet<u64>,
+    /// A new timestamp, and when it was requested.
+    pub(crate) timestamp: Option<(u64, Interval)>,
+    pub(crate) gc: Option<GcResponse>,
+    /// The locks of each transaction, by start timestamp.
+    pub(crate) locks: BTreeMap<u64, TransactionLocks>,
+    pub(crate) overview: Option<Overview>,
+    /// What could not be collected, and why.
+    pub(crate) missing: Vec<String>,
+}
+
+impl Server {
+    pub(crate) fn metric(&self, name: &str) -> Option<u64> {
+        self.answer.as_ref().ok()?.get(name).copied()
+    }
+
+    /// A metric in seconds, as milliseconds.
+    pub(crate) fn metric_ms(&self, name: &str) -> Option<u64> {
+        Some(self.metric(name)?.saturating_mul(1000))
+    }
+}
+
+impl Facts {
+    pub(crate) fn servers(&self) -> impl Iterator<Item = &Server> {
+        let listed = self.cluster.iter().flat_map(|cluster| &cluster.stores);
+        self.schedulers.iter().chain(listed).chain(self.recorded.iter().map(|(_, store)| store))
+    }
+
+    /// Removes what the stores refuse to tell a restricted client.
+    pub(crate) fn restrict(&mut self) {
+        if let Ok(cluster) = &mut self.cluster {
+            cluster.locks.clear();
+            cluster.missing.push("locks: they need a client without restrictions".to_owned());
+        }
+    }
+
+    pub(crate) fn reaches_no_scheduler(&self) -> bool {
+        self.schedulers.iter().all(|scheduler| scheduler.answer.is_err())
+    }
+
+    /// What the rules cannot judge.
+    pub(crate) fn unchecked(&self) -> Vec<String> {
+        let is_old =
+            |server: &&Server| server.answer.is_ok() && server.metric("clock_seconds").is_none();
+        let old = self.servers().filter(is_old).map(|server| {
+            format!(
+                "clock and limits of the machine of {}: it runs an earlier version",
+                server.name
+            )
+        });
+        let missing = match &self.cluster {
+            Ok(cluster) => cluster.missing.clone(),
+            Err(_) if !self.recorded.is_empty() => {
+                vec![
+                    "regions, transactions, and disks unless full: no scheduler lists them"
+                        .to_owned(),
+                ]
+            }
+            Err(_) => vec!["stores, regions and transactions: no scheduler lists them".to_owned()],
+        };
+        missing.into_iter().chain(old).collect()
+    }
+}
+
+pub(crate) fn longest_uptime_ms<'a>(servers: impl IntoIterator<Item = &'a Server>) -> Option<u64> {
+    servers.into_iter().filter_map(|server| server.metric_ms("uptime_seconds")).max()
+}

@@ -1,0 +1,114 @@
+//! What is worth knowing of a cluster, but does not make it unhealthy.
+
+use admin::text;
+use proto::barriers::COLLECTOR;
+use scheduler::overview::Overview;
+use security::{Opening, PLAINTEXT_REMEDY};
+
+use super::progress::backup_lags;
+use crate::facts::{Cluster, Facts, Server};
+use crate::finding::joined;
+
+const DAY_SECONDS: u64 = 86_400;
+const RECENT_MS: u64 = 3_600_000;
+/// A store is back when it registers; its first heartbeat then shows the restart.
+const SAME_RETURN_MS: u64 = 10_000;
+
+pub(crate) fn notes(facts: &Facts) -> Vec<String> {
+    let mut notes = Vec::new();
+    if let Ok(cluster) = &facts.cluster {
+        let answering = cluster.summary.status.stores.iter().filter(|row| row.answer.is_ok());
+        notes
+            .extend(answering.filter_map(|row| returned(row.store.id, cluster.overview.as_ref()?)));
+        notes.extend(barrier(cluster));
+        notes.extend(backup_lags(cluster).iter().map(ToString::to_string));
+    }
+    notes.extend(certificates(facts));
+    notes.extend(Opening::ALL.into_iter().filter_map(|opening| {
+        let open = facts.servers().filter(|server| server.metric(opening.metric()) == Some(1));
+        let names: Vec<&str> = open.map(|server| &*server.name).collect();
+        (!names.is_empty()).then(|| format!("at {}, {}", names.join(", "), opening.describe()))
+    }));
+    notes
+}
+
+/// The warnings of `status`: plaintext beyond loopback, and the notes about certificates.
+pub(crate) fn security_warnings(facts: &Facts) -> Vec<String> {
+    let exposed = facts.servers().filter(|server| server.metric("plaintext_exposed") == Some(1));
+    let exposed = joined(exposed.map(|server| &server.name), ", ");
+    let plaintext = (!exposed.is_empty()).then(|| {
+        format!(
+            "plaintext beyond loopback at {exposed}: whoever reaches them can read and delete all \
+             data. To end it, {PLAINTEXT_REMEDY}"
+        )
+    });
+    plaintext.into_iter().chain(certificates(facts)).collect()
+}
+
+/// Names certificates that expire soon, and servers that cannot use their changed files.
+fn certificates(facts: &Facts) -> impl Iterator<Item = String> {
+    let ends =
+        facts.servers().map(|server| (&*server.name, server.metric("certificate_expiry_seconds")));
+    let expiring =
+        ends.chain([("this client", facts.certificate_end)]).filter_map(|(holder, end)| {
+            let expiry = certificate_expiry(end?, facts.now_ms / 1000)?;
+            Some(format!("the certificate of {holder}, or its authority, {expiry}: renew it"))
+        });
+    let failed = facts.servers().filter(|s| s.metric("security_reload_failed") == Some(1));
+    expiring.chain(failed.map(|Server { name, .. }| {
+        format!(
+            "{name} cannot use its changed certificates or access rules, and keeps the earlier \
+             ones until it stops: its log says why"
+        )
+    }))
+}
+
+/// Warns of a certificate that ends within 30 days. Both times are Unix times in seconds.
+pub fn certificate_expiry(end: u64, now: u64) -> Option<String> {
+    match end.saturating_sub(now).div_ceil(DAY_SECONDS) {
+        0 => Some("has expired".to_owned()),
+        1 => Some("expires within a day".to_owned()),
+        days @ ..=30 => Some(format!("expires within {days} days")),
+        _ => None,
+    }
+}
+
+/// The last absence of a store that answers now.
+fn returned(store: u64, overview: &Overview) -> Option<String> {
+    let kinds = ["store_lost", "store_back", "store_restarted"];
+    let events = overview.events.iter().filter(|event| event.store == Some(store));
+    let mut events = events.filter(|event| kinds.contains(&&*event.kind));
+    let last = events.next()?;
+    let when = text::time_ago(last.time_ms, overview.time_ms);
+    if last.kind == "store_lost" {
+        return Some(format!("store {store} was lost at {when} and answers again"));
+    }
+    if overview.time_ms.saturating_sub(last.time_ms) > RECENT_MS {
+        return None;
+    }
+    let before = events.find(|event| {
+        event.kind != "store_back" || last.time_ms.abs_diff(event.time_ms) > SAME_RETURN_MS
+    });
+    Some(match before.filter(|event| event.kind == "store_lost") {
+        Some(lost) => {
+            format!(
+                "store {store} was lost at {} and is back since {when}",
+                text::unix_time(lost.time_ms)
+            )
+        }
+        None if last.kind == "store_back" => format!("store {store} is back since {when}"),
+        None => format!("store {store} was restarted and is back since {when}"),
+    })
+}
+
+fn barrier(cluster: &Cluster) -> Option<String> {
+    let gc = cluster.gc.as_ref()?;
+    let (now, _) = cluster.timestamp?;
+    // A collector is always behind, by its own choice; `gc status` shows it.
+    let barriers = gc.barriers.as_ref()?.barriers.iter().filter(|one| one.name != COLLECTOR);
+    let lowest = barriers.min_by_key(|barrier| barrier.timestamp)?;
+    (text::age_ms(lowest.timestamp, now) > gc.life_ms).then(|| {
+        let name = &lowest.name;
+        format!("the barrier {name:?} holds back garbage collection: see `flotilla gc barriers`")
+    })
+}

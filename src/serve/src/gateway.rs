@@ -1,0 +1,73 @@
+//! Runs a gateway, which serves etcd's API.
+
+use std::num::NonZero;
+
+use etcd::server::Config;
+use futures::future::BoxFuture;
+use security::{Security, SecurityConfig};
+use server::config::is_host_port;
+use settings::{Declared, Setting, Table};
+use slog::Logger;
+use tokio::net::TcpListener;
+use tokio::runtime::{Builder, Runtime};
+
+use crate::error::Error;
+
+/// The options of a gateway.
+pub struct Options {
+    /// Its settings. If they name no schedulers, the caller must add some before [`run`].
+    pub config: Config,
+}
+
+impl Options {
+    /// All settings that [`Options::from_table`] reads, with their defaults.
+    pub fn settings() -> Vec<Setting> {
+        [Config::default().settings(), SecurityConfig::default().settings()].concat()
+    }
+
+    /// Reads and validates the settings. An error names its setting in backticks.
+    pub fn from_table(table: &Table) -> Result<Options, String> {
+        let security = Security::load_for_gateway(SecurityConfig::from_table(table)?);
+        let security = security.map_err(|error| error.to_string())?;
+        let config = Config { security, ..Declared::from_table(table)? };
+        let advertised = Some(&config.advertise_addr).filter(|address| !address.is_empty());
+        let mut addresses = vec![("listen", &config.listen)];
+        addresses.extend(advertised.map(|address| ("advertise_addr", address)));
+        addresses.extend(config.schedulers.iter().map(|address| ("schedulers", address)));
+        for (setting, address) in addresses {
+            let bare =
+                if setting == "schedulers" { &security::host_port(address) } else { address };
+            if !is_host_port(bare) {
+                return Err(format!(
+                    "setting `{setting}` must be host:port, which '{address}' is not"
+                ));
+            }
+        }
+        config.validate().map_err(|error| error.to_string())?;
+        Ok(Options { config })
+    }
+}
+
+/// Creates a runtime with the number of threads that suits a gateway.
+pub fn runtime() -> Result<Runtime, Error> {
+    // A gateway often shares its machine with a store, and tasks that change threads are dear.
+    let threads = (std::thread::available_parallelism().map_or(1, NonZero::get) / 2).max(1);
+    let mut runtime = match threads {
+        1 => Builder::new_current_thread(),
+        _ => Builder::new_multi_thread(),
+    };
+    let runtime = runtime.worker_threads(threads).enable_all().build();
+    runtime.map_err(Error::io("cannot start threads"))
+}
+
+/// Serves on the current runtime until `stop` resolves or the gateway fails.
+pub async fn run(
+    options: Options,
+    logger: Logger,
+    stop: BoxFuture<'static, ()>,
+) -> Result<(), Error> {
+    let Options { config } = options;
+    let listener = TcpListener::bind(&config.listen).await;
+    let listener = listener.map_err(Error::io(format!("cannot listen on {}", config.listen)))?;
+    etcd::server::serve(config, listener, logger, stop).await.map_err(Error::Failed)
+}

@@ -1,0 +1,28 @@
+//! Starts the servers of a cluster. The crate is internal: its interface may change with any
+//! release.
+//!
+//! [`store`], [`scheduler`] and [`gateway`] have the same parts: `Options`, which are read from a
+//! table of settings, and `run`, which serves until a future resolves. They handle no signals and
+//! create no logger, so one process can run several of them. [`shutdown`] has what a process needs
+//! once.
+//!
+//! A [`playground`] is a whole cluster of child processes, with [`certificates`] if it uses TLS.
+//!
+//! Nothing here prints, or parses a command line. This crate is optimized less than the servers, so
+//! it must not instantiate generic or `async` code through which their requests pass: a server's
+//! entry point hands over to a plain function or a boxed future of its own crate.
+//!
+//! The tests with real processes are in `tests/processes`.
+
+#![warn(missing_docs)]
+
+pub mod certificates;
+pub mod dirs;
+mod error;
+pub mod gateway;
+pub mod playground;
+pub mod scheduler;
+pub mod shutdown;
+pub mod store;
+
+pub use self::error::{Error, Notify};

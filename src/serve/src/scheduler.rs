@@ -1,0 +1,116 @@
+//! Runs a scheduler.
+
+use std::path::{Path, PathBuf};
+
+use futures::future::BoxFuture;
+use scheduler::server::{Config, Environment};
+use security::{Security, SecurityConfig};
+use server::config::is_host_port;
+use settings::{Declared, Setting, Table, declare};
+use slog::Logger;
+use tokio::net::TcpListener;
+
+use crate::error::Error;
+use crate::playground::registry;
+
+declare! {
+    /// The settings from which this file makes the scheduler's environment.
+    #[derive(Debug)]
+    pub struct ProcessSettings {
+        /// Address to listen on, host:port; port 0 chooses a free port.
+        addr: String = "127.0.0.1:2379".into();
+        /// Data directory.
+        data_dir: PathBuf = "data/scheduler".into();
+    }
+}
+
+/// The options of a scheduler.
+pub struct Options {
+    /// Where it listens and keeps its data.
+    pub process: ProcessSettings,
+    /// All other settings.
+    pub config: Config,
+}
+
+impl Options {
+    /// All settings that [`Options::from_table`] reads, with their defaults.
+    pub fn settings() -> Vec<Setting> {
+        [
+            ProcessSettings::default().settings(),
+            Config::default().settings(),
+            SecurityConfig::default().settings(),
+        ]
+        .concat()
+    }
+
+    /// Reads and validates the settings. An error names its setting in backticks.
+    pub fn from_table(table: &Table) -> Result<Options, String> {
+        let security = Security::load_for_server(SecurityConfig::from_table(table)?);
+        let security = security.map_err(|error| error.to_string())?;
+        let process = ProcessSettings::from_table(table)?;
+        let config = Config { security, ..Config::from_table(table)? };
+        if !is_host_port(&process.addr) {
+            return Err(format!(
+                "setting `addr` must be host:port, which '{}' is not",
+                process.addr
+            ));
+        }
+        config.validate().map_err(|error| error.to_string())?;
+        Ok(Options { process, config })
+    }
+}
+
+/// Serves on the current runtime until `stop` resolves or the scheduler fails.
+pub async fn run(
+    options: Options,
+    logger: Logger,
+    stop: BoxFuture<'static, ()>,
+) -> Result<(), Error> {
+    let Options { process, config } = options;
+    let listener = TcpListener::bind(&process.addr).await;
+    let listener = listener.map_err(Error::io(format!("cannot listen on {}", process.addr)))?;
+    let doctor = Some(doctor::for_status_page(config.security.clone(), registry::restarts));
+    let environment = Environment { doctor, ..environment(&process.data_dir, listener, logger)? };
+    let outcome = scheduler::server::serve(config, environment, stop).await;
+    outcome.map_err(|error| Error::Failed(error.to_string()))
+}
+
+#[cfg(feature = "rocksdb")]
+fn environment(dir: &Path, listener: TcpListener, logger: Logger) -> Result<Environment, Error> {
+    Environment::on_disk(dir, listener, logger)
+        .map_err(|error| Error::Failed(format!("{}: {error}", dir.display())))
+}
+
+/// Without RocksDB, data are kept in memory.
+#[cfg(not(feature = "rocksdb"))]
+fn environment(_: &Path, listener: TcpListener, logger: Logger) -> Result<Environment, Error> {
+    Ok(Environment::in_memory(listener, logger))
+}
+
+#[cfg(test)]
+mod tests {
+    use input::settings::table_of;
+
+    use super::*;
+
+    #[test]
+    fn the_listed_defaults_are_those_of_the_configuration() {
+        let options = Options::from_table(&table_of(Options::settings())).unwrap();
+        let expected = Config::default();
+        assert_eq!(format!("{:?}", options.config), format!("{expected:?}"));
+        let mut table = table_of(Options::settings());
+        table.insert("cluster_id_seed".to_owned(), 7.into());
+        assert_eq!(Options::from_table(&table).unwrap().config.cluster_id_seed, Some(7));
+    }
+
+    #[test]
+    fn peers_must_include_this_scheduler() {
+        let mut table = table_of(Options::settings());
+        let peers = ["a=h:1", "b=h:2", "c=h:3"];
+        table.insert("peers".to_owned(), peers.to_vec().into());
+        let refused = Options::from_table(&table).err().unwrap();
+        assert!(refused.contains("`scheduler` is not one of the members"), "{refused}");
+        table.insert("name".to_owned(), "b".into());
+        assert_eq!(Options::from_table(&table).unwrap().config.peers.len(), 3);
+    }
+}

@@ -1,0 +1,79 @@
+//! Runs a store.
+
+use futures::future::BoxFuture;
+use security::{Security, SecurityConfig};
+use settings::{Declared, Setting, Table};
+use slog::Logger;
+
+use crate::error::Error;
+
+/// The options of a store.
+pub struct Options {
+    /// The settings of the store and of its regions.
+    pub config: server::Config,
+    /// Whether it runs without schedulers and without replication.
+    pub standalone: bool,
+}
+
+impl Options {
+    /// All settings that [`Options::from_table`] reads, with their defaults.
+    pub fn settings() -> Vec<Setting> {
+        [
+            server::Config::default().settings(),
+            raftstore::Config::default().settings(),
+            SecurityConfig::default().settings(),
+        ]
+        .concat()
+    }
+
+    /// Reads and validates the settings. An error names its setting in backticks.
+    pub fn from_table(table: &Table, standalone: bool) -> Result<Options, String> {
+        let security = Security::load_for_server(SecurityConfig::from_table(table)?);
+        let config = server::Config {
+            security: security.map_err(|error| error.to_string())?,
+            raftstore: raftstore::Config::from_table(table)?,
+            ..server::Config::from_table(table)?
+        };
+        config.validate().map_err(|error| error.to_string())?;
+        if !standalone {
+            config.validate_schedulers().map_err(|error| error.to_string())?;
+        }
+        Ok(Options { config, standalone })
+    }
+}
+
+/// Serves until `stop` resolves or the store fails. The store starts threads of its own.
+pub async fn run(
+    options: Options,
+    logger: Logger,
+    stop: BoxFuture<'static, ()>,
+) -> Result<(), Error> {
+    let outcome = match options.standalone {
+        true => server::run_standalone(options.config, stop, logger).await,
+        false => server::run_store(options.config, stop, logger).await,
+    };
+    outcome.map_err(|error| Error::Failed(error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use input::settings::table_of;
+
+    use super::*;
+
+    #[test]
+    fn the_listed_defaults_are_those_of_the_configuration() {
+        let options = Options::from_table(&table_of(Options::settings()), false).unwrap();
+        assert_eq!(options.config, server::Config::default());
+    }
+
+    #[test]
+    fn only_a_standalone_store_needs_no_schedulers() {
+        let mut table = table_of(Options::settings());
+        table.insert("schedulers".to_owned(), Vec::<String>::new().into());
+        assert!(Options::from_table(&table, true).is_ok());
+        assert!(
+            Options::from_table(&table, false).is_err_and(|error| error.contains("`schedulers`"))
+        );
+    }
+}
