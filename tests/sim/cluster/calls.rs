@@ -79,12 +79,13 @@ impl Cluster {
             return self.finish(open.client, open.invoked, open.call, Outcome::Failed);
         }
         for (task, request) in requests {
-            self.send_raw_request(open.client, number, task, request);
+            self.send_raw_request(&open, number, task, request);
         }
         self.calls.open.insert(number, open);
     }
 
-    fn send_raw_request(&mut self, client: u64, call: u64, task: TaskId, request: IoRequest) {
+    fn send_raw_request(&mut self, open: &OpenCall, call: u64, task: TaskId, request: IoRequest) {
+        let client = open.client;
         let attempt = self.calls.next_number();
         let node = self.scheduler_leader();
         let (awaited, timeout) = match request {
@@ -94,7 +95,13 @@ impl Cluster {
                 (Awaited::Attempt, timeout)
             }
             IoRequest::Locate(RouteKey::At(key)) => {
-                let is_rounded = gets_both_views(client) && self.calls.rng.chance(500);
+                // A batch needs all its regions in the cache at once, where regions of different
+                // views would displace each other again and again.
+                let is_batch = matches!(
+                    open.call,
+                    Call::PutMany { .. } | Call::DeleteMany { .. } | Call::DeleteRange { .. }
+                );
+                let is_rounded = !is_batch && gets_both_views(client) && self.calls.rng.chance(500);
                 let view = if is_rounded { View::Rounded } else { View::Exact };
                 self.call_scheduler(attempt, node, SchedulerCall::FindRegion(key.clone(), view));
                 (Awaited::Region(key), REQUEST_TIMEOUT)
