@@ -15,6 +15,7 @@ use proto::kvrpcpb::LockInfo;
 use proto::metapb::{Peer, Region};
 
 use crate::core::cache::RegionCache;
+use crate::core::session::SessionPool;
 use crate::core::txn::{Command, RegionFanout, Resolver};
 use crate::core::{Core, Request, RouteKey};
 use crate::{Client, Error, Result};
@@ -182,5 +183,23 @@ impl Resolver {
     #[deprecated = "use `rollback_all`"]
     pub fn ending(locks: Vec<LockInfo>, budget: Duration) -> Resolver {
         Resolver::rollback_all(locks, budget)
+    }
+}
+
+#[doc(hidden)]
+impl SessionPool {
+    #[deprecated = "use `is_open_in`"]
+    pub fn is_known(&self, client_id: u64, region: RegionId) -> bool {
+        self.is_open_in(client_id, region)
+    }
+
+    #[deprecated = "use `mark_open`"]
+    pub fn opened(&mut self, client_id: u64, region: RegionId) {
+        self.mark_open(client_id, region);
+    }
+
+    #[deprecated = "use `retire_idle_in`"]
+    pub fn retire_all_at(&mut self, region: RegionId) {
+        self.retire_idle_in(region);
     }
 }

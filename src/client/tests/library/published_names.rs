@@ -387,6 +387,9 @@ mod core_paths {
         let _: fn(LocksWanted, &Settings, Instant) -> LockPage = LockPage::new;
         let _: fn(LockPage) -> Result<Swept> = LockPage::finish;
         let _: fn(&mut LanePool) -> Option<Lane> = LanePool::take_for_opening;
+        let _: fn(&LanePool, u64, RegionId) -> bool = LanePool::is_known;
+        let _: fn(&mut LanePool, u64, RegionId) = LanePool::opened;
+        let _: fn(&mut LanePool, RegionId) = LanePool::retire_all_at;
         assert!(Spread::default().is_waiting());
         assert_eq!(Spread::default().take_failure(), None);
 
