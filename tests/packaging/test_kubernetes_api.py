@@ -36,8 +36,9 @@ class ApiServer(TestCase):
         self.assertEqual(list(pods), [f"{role}-{ordinal}" for role in roles for ordinal in range(3)])
         self.assertEqual(list(self.get("pvc")), [f"data-{name}" for name in pods])
         secrets = self.get("secrets")
+        version = self.host.sh("flotilla --version").split()[1]
         for pod in pods.values():
-            self.assertEqual(pod["spec"]["containers"][0]["image"], "registry.example/flotilla:0.1.1")
+            self.assertEqual(pod["spec"]["containers"][0]["image"], f"registry.example/flotilla:{version}")
             [secret] = [volume["secret"] for volume in pod["spec"]["volumes"] if "secret" in volume]
             self.assertEqual(secret["defaultMode"], 0o440)
             self.assertLessEqual({item["key"] for item in secret["items"]}, set(secrets[secret["secretName"]]["data"]))
