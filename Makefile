@@ -81,7 +81,7 @@ test: planted-apply deps ## units, stages, real processes, simulator seeds, raft
 .PHONY: verify
 verify: ## what must pass before a change lands: `lint`, `test`, and the other tests by folder
 	$(MAKE) --no-print-directory lint
-	$(MAKE) --no-print-directory planted-compile
+	$(MAKE) --no-print-directory planted-compile test-releases
 	$(MAKE) --no-print-directory test
 	$(MAKE) --no-print-directory remaining-tests
 
@@ -208,11 +208,14 @@ test-interop-raft-rs: ## one Raft group of our nodes and raft-rs 0.7 nodes
 test-interop-protobuf: ## every message beside the types of another generator
 	cd tests/interop/protobuf && $(PEER_CARGO) test
 
-.PHONY: test-packaging test-monitoring test-bench
+.PHONY: test-packaging test-monitoring test-releases test-bench
 test-packaging: build ## as root, on clean hosts in namespaces: the packages, their units, the README's commands, compose.yaml and the pods under faults
 	$(TEST_ENV) tests/packaging/run test_packages test_readme test_image test_compose test_pods test_version
 test-monitoring: build ## the status page in Chromium; metrics and dashboard in Prometheus
 	$(TEST_ENV) python3 -B -m unittest discover -v -s tests/monitoring
+test-releases: ## the public API of the five offered crates beside that of each release
+	@scripts/deps
+	CACHE=$(CACHE) tests/releases/run
 test-bench: ## how `bench-programs` reads and reports its figures
 	python3 -B -m unittest discover -s tests/bench
 

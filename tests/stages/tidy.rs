@@ -56,7 +56,7 @@ const ROOT_FOLDERS: &[&str] =
 /// A word that ends with one of these extensions names a source file.
 const SOURCE_EXTENSIONS: &[&str] = &["cc", "js", "md", "proto", "py", "rs"];
 
-fn workspace() -> PathBuf {
+pub(crate) fn workspace() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_path_buf()
 }
 
@@ -81,7 +81,7 @@ fn has_extension(path: &Path, extensions: &[&str]) -> bool {
     path.extension().is_some_and(|own| extensions.iter().any(|extension| own == *extension))
 }
 
-fn sources() -> Vec<PathBuf> {
+pub(crate) fn sources() -> Vec<PathBuf> {
     let mut found = entries(&workspace());
     found.retain(|path| has_extension(path, &["rs"]));
     assert!(
@@ -284,7 +284,8 @@ fn the_manual_is_indexed_and_names_what_exists() {
     let unlisted = pages.iter().filter(|page| !index.iter().any(|(target, _)| target == *page));
     let mut faults: Vec<_> =
         unlisted.map(|page| format!("{}: not in the index", page.display())).collect();
-    for page in pages.iter().chain([&readme]) {
+    let guides = [readme, root.join("CONTRIBUTING.md"), root.join("SECURITY.md")];
+    for page in pages.iter().chain(&guides) {
         let text = fs::read_to_string(page).unwrap();
         let mut report = |fault: String| faults.push(format!("{}: {fault}", page.display()));
         for path in in_backquotes(&text).filter(|path| begins_at_the_root(path)) {
