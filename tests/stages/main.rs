@@ -20,3 +20,4 @@ mod project4c;
 mod raft_group;
 mod seeds;
 mod tidy;
+mod versions;
