@@ -39,6 +39,11 @@ pub fn store_index(id: u64) -> usize {
     id.saturating_sub(1) as usize
 }
 
+/// The address that a store registers.
+pub fn store_address(place: usize) -> String {
+    format!("store{}:20160", place + 1)
+}
+
 impl Layout {
     /// Creates `regions` regions with `replicas` peers on `stores` stores, and `groups` groups with
     /// `keys` keys of each kind. Peer ids differ from store ids, so that confusing them fails.

@@ -32,6 +32,7 @@
 //! - `model/`: the expected state of every region
 //! - `run`, `report`: a run from its seed to its result
 //! - `availability`, `progress`: service during a partial failure, and under overload
+//! - `recover/`: the loss of the schedulers or of a majority, and the commands that recover from it
 //! - `scenarios/`: short runs that construct rare situations
 //! - `etcd/`: gateways for etcd's API on a model of the cluster, which every seed runs too
 //! - `backups/`: save, follow and restore, which some seeds run too
@@ -56,7 +57,6 @@ pub mod failure;
 pub mod faults;
 pub mod invariants;
 pub mod layout;
-pub mod lost_schedulers;
 pub mod model;
 pub mod network;
 pub mod operations;
@@ -64,6 +64,7 @@ pub mod process;
 pub mod progress;
 pub mod queue;
 pub mod record;
+mod recover;
 pub mod report;
 pub mod request;
 pub mod rng;

@@ -29,6 +29,8 @@ pub enum Stream {
     Availability = 36,
     Gateways = 37,
     Backups = 38,
+    LostMajority = 50,
+    Commands = 51,
 }
 
 impl Rng {

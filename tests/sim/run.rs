@@ -20,7 +20,7 @@ const CONVERGENCE_ELECTIONS_MAX: u64 = 40;
 /// The time for convergence is multiplied by this if a store was lost.
 const REPLACEMENT_FACTOR: u64 = 10;
 /// Upper bound on the delay of a repair by two earlier operators that fail only by timeout.
-const FAILED_OPERATORS_MAX: Nanos = Nanos::secs(300);
+pub(super) const FAILED_OPERATORS_MAX: Nanos = Nanos::secs(300);
 /// An operator repeats a refused instruction after a fixed time, independent of the election
 /// timeout.
 const OPERATOR_RETRY_MAX: Nanos = Nanos::secs(30);
@@ -135,7 +135,12 @@ pub(super) fn run_configured(
         let mut run = Run::new(seed, config, timeline);
         // Dropping this fills the report, even if the run panics.
         let guard = FillReport { run: &mut run, report: &shared };
-        guard.run.execute(faults)
+        guard.run.execute(faults)?;
+        // This may lose acknowledged writes, so it follows the checks of the histories.
+        if guard.run.cluster.config().profile == Profile::LostMajority {
+            guard.run.lose_majority()?;
+        }
+        Ok::<(), Failure>(())
     }));
     let mut report = shared.into_inner();
     report.failure = match caught {
@@ -424,7 +429,7 @@ impl Run {
         self.leaders().iter().all(Option::is_some)
     }
 
-    fn wait_until(
+    pub(super) fn wait_until(
         &mut self,
         what: &str,
         limit: Nanos,

@@ -29,6 +29,14 @@ fn schedulers_are_restored_and_recovered() {
     }
 }
 
+#[test]
+fn a_lost_majority_is_recovered() {
+    let seeds = (0..).filter(|seed| SimConfig::draw(*seed).profile == Profile::LostMajority);
+    for report in seeds.take(10).map(run) {
+        assert_eq!(report.failure, None, "{report}");
+    }
+}
+
 /// Every scenario reaches its situation and passes all checks. Even seeds use the code paths for
 /// many regions.
 #[test]

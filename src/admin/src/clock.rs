@@ -5,6 +5,10 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use futures::future::BoxFuture;
 
+use crate::error::Error;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 /// A source of time.
 pub trait Clock: Send + Sync {
     /// The time since some fixed moment. It never decreases.
@@ -34,5 +38,29 @@ impl Clock for SystemClock {
 
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
         Box::pin(tokio::time::sleep(duration))
+    }
+}
+
+/// The time limit of a loop that polls the cluster.
+#[derive(Clone, Copy)]
+pub struct Deadline<'a> {
+    clock: &'a dyn Clock,
+    started: Duration,
+    timeout: Duration,
+}
+
+impl<'a> Deadline<'a> {
+    /// The deadline that is `timeout` from now.
+    pub fn after(clock: &'a dyn Clock, timeout: Duration) -> Deadline<'a> {
+        Deadline { clock, started: clock.now(), timeout }
+    }
+
+    /// Sleeps until the next poll. After the deadline, it fails with the `state` that was reached.
+    pub async fn next_poll(&self, state: impl FnOnce() -> String) -> Result<(), Error> {
+        if self.clock.now() - self.started >= self.timeout {
+            return Err(client::Error::Timeout { budget: self.timeout, last: state() }.into());
+        }
+        self.clock.sleep(POLL_INTERVAL).await;
+        Ok(())
     }
 }

@@ -3,6 +3,8 @@
 //!
 //! - [`Admin`] calls the schedulers. Its [`Error`] tells refusals apart by their codes.
 //! - [`Clock`] gives the time, so that the simulator can replace it.
+//! - [`recover`] brings a cluster back after the loss of a majority, or of its schedulers.
+//! - [`operators`] and [`safe_to_stop`] wait for a change of regions, and until a store may stop.
 //! - [`barriers`] reads what backups and restores have recorded at the scheduler.
 //! - [`text`] formats numbers, times and keys for messages.
 //!
@@ -14,11 +16,14 @@ pub mod barriers;
 mod clock;
 mod connection;
 mod error;
+pub mod operators;
+pub mod recover;
+pub mod safe_to_stop;
 mod schedulers;
 pub mod text;
 mod timestamp_arg;
 
-pub use self::clock::{Clock, SystemClock};
+pub use self::clock::{Clock, Deadline, SystemClock};
 pub use self::connection::{CALL_TIMEOUT, RESPONSE_BYTES_MAX, connect_lazily, describe, is_store};
 pub use self::error::Error;
 pub use self::schedulers::{Admin, Operations, setting};

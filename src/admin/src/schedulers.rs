@@ -9,13 +9,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use client::scheduler::{HasHeader, Scheduler};
 use proto::flotillapb::add_operator_request::Wish as OperatorRequest;
+use proto::flotillapb::change_store_request::Change as StoreChange;
 use proto::flotillapb::gc_request::Change;
 use proto::flotillapb::operations_client::OperationsClient;
 use proto::flotillapb::{
-    AddOperatorRequest, ConfigItem, ConfigRequest, GcRequest, GcResponse, ListOperatorsRequest,
-    ListOperatorsResponse, ListRegionsRequest, ListStoresRequest, Operator, RegionView, StoreView,
+    AddOperatorRequest, ChangeStoreRequest, ConfigItem, ConfigRequest, GcRequest, GcResponse,
+    ListOperatorsRequest, ListOperatorsResponse, ListRegionsRequest, ListStoresRequest, Operator,
+    RegionView, StoreView,
 };
-use proto::metapb::{Peer, Region};
+use proto::metapb::Region;
 use proto::pdpb::pd_client::PdClient;
 use proto::pdpb::{AskBatchSplitRequest, GetMembersResponse, RequestHeader, SplitId};
 use security::Security;
@@ -66,13 +68,15 @@ impl Admin {
         self.scheduler.members(CALL_TIMEOUT).await.map_err(Error::from)
     }
 
-    /// Allocates the ids of `count` new regions with one peer each, 1024 at most, above `used`.
-    pub async fn allocate_regions(&self, count: u32, used: u64) -> Result<Vec<SplitId>, Error> {
-        let region =
-            Some(Region { id: used.max(1), peers: vec![Peer::default()], ..Region::default() });
+    /// Allocates the ids of `count` new regions, 1024 at most, as for a split of `region`.
+    pub async fn allocate_regions(
+        &self,
+        region: Region,
+        count: u32,
+    ) -> Result<Vec<SplitId>, Error> {
         let request = &AskBatchSplitRequest {
             header: self.header(),
-            region,
+            region: Some(region),
             split_count: count,
             any_boundary: false,
         };
@@ -116,6 +120,16 @@ impl Admin {
     pub async fn stores(&self, store_id: u64) -> Result<Vec<StoreView>, Error> {
         let request = ListStoresRequest { header: self.header(), store_id };
         Ok(self.call(Operations::list_stores, request).await?.stores)
+    }
+
+    /// Changes a store, and returns its new state.
+    pub async fn change_store(
+        &self,
+        store_id: u64,
+        change: StoreChange,
+    ) -> Result<StoreView, Error> {
+        let request = ChangeStoreRequest { header: self.header(), store_id, change: Some(change) };
+        Ok(self.call(Operations::change_store, request).await?.store.unwrap_or_default())
     }
 
     /// Lists the regions that match a filter, in key order.

@@ -73,6 +73,11 @@ pub fn counted(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
+/// Ids with commas between them, as flags take them.
+pub fn ids(ids: &[u64]) -> String {
+    ids.iter().map(u64::to_string).collect::<Vec<_>>().join(",")
+}
+
 /// A path that is safe to print on a terminal.
 pub fn path(path: &Path) -> String {
     show(path.as_os_str().as_encoded_bytes())

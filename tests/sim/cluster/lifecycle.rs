@@ -125,7 +125,7 @@ impl Cluster {
     }
 
     /// Stops a store that cannot write any more, and restarts it later from its disk.
-    pub(super) fn stop_poisoned(&mut self, store: usize, reason: &str) {
+    pub(crate) fn stop_poisoned(&mut self, store: usize, reason: &str) {
         let now = self.queue.now();
         self.trace.line(now, |line| line.push_str(&format!("s{} STOPS: {reason}", store + 1)));
         // Pending requests still get their replies.

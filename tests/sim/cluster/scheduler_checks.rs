@@ -30,7 +30,9 @@ impl Cluster {
             OutgoingReply::ToStore(_, SchedulerReply::Instruction(instruction)) => {
                 self.check_instruction(instruction)
             }
-            OutgoingReply::ToStore(..) | OutgoingReply::ToClient(..) => {}
+            OutgoingReply::ToStore(..)
+            | OutgoingReply::ToClient(..)
+            | OutgoingReply::ToAdmin(_) => {}
         }
     }
 

@@ -2,7 +2,7 @@
 
 use super::Cluster;
 use crate::event::{Event, StoreEvent};
-use crate::layout::{store_id, store_index};
+use crate::layout::{store_address, store_id, store_index};
 use crate::scheduler::{
     Requester, SCHEDULER_REGION, SchedulerCall, SchedulerReply, SchedulerRequest,
 };
@@ -116,7 +116,7 @@ impl Cluster {
             process.asked_to_register = Some(now);
             let meta = metapb::Store {
                 id: store_id(store).get(),
-                address: format!("store{}:20160", store + 1),
+                address: store_address(store),
                 boundary_format: proto::boundary::FORMAT_ANY_BYTES,
                 ..Default::default()
             };

@@ -1,4 +1,4 @@
-//! The stores' checkpoints, and the steps that lose and recover the scheduler's records.
+//! The stores' checkpoints, and the steps that lose the scheduler's records.
 //!
 //! Records are replaced by a write to their region while no scheduler runs. Its log is not rolled
 //! back with them, so the invariants of Raft go on being checked for it.
@@ -20,14 +20,14 @@ use raftstore::command::{Mutation, Request};
 use raftstore::keys::{Family, Key};
 use raftstore::msg::{StoreMsg, WriteRequest};
 use raftstore::store::{read_inventory, save_checkpoint};
-use scheduler::core::{ID_WINDOW, plan_recovery};
+use scheduler::core::ID_WINDOW;
 use scheduler::journal;
 
 /// The data of the scheduler's region: family, key and value.
 pub type SchedulerRecords = Vec<(Family, Bytes, Bytes)>;
 
 impl Cluster {
-    fn inventory(&self, store: usize) -> Option<InventoryResponse> {
+    pub(crate) fn inventory(&self, store: usize) -> Option<InventoryResponse> {
         read_inventory(self.processes[store].engine.as_ref()).ok()
     }
 
@@ -130,17 +130,9 @@ impl Cluster {
         core.is_some_and(|(_, core)| core.cluster_id() != self.store_config.cluster_id)
     }
 
-    /// Returns whether the leader serves the stores' cluster; requests a recovery if it is empty.
-    pub fn recover_scheduler(&mut self) -> bool {
-        let Some(node) = self.leader_of(SCHEDULER_REGION) else { return false };
-        if !self.is_foreign(node) {
-            return self.processes[node].scheduler_node.serving().is_some();
-        }
-        let inventories: Vec<_> =
-            (0..self.store_count).filter_map(|at| self.inventory(at)).collect();
-        let plan = plan_recovery(&inventories).expect("the stores are of one cluster");
-        let attempt = self.calls.next_number();
-        self.call_scheduler(attempt, node, SchedulerCall::Recover(Box::new(plan.request)));
-        false
+    /// Whether the leader serves the stores' cluster; `None` if no node serves.
+    pub fn has_own_scheduler(&self) -> Option<bool> {
+        let node = self.leader_of(SCHEDULER_REGION)?;
+        self.processes[node].scheduler_node.serving().map(|_| !self.is_foreign(node))
     }
 }

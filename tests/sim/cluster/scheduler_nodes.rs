@@ -64,7 +64,7 @@ impl Cluster {
         node: usize,
         request: SchedulerRequest,
     ) -> Result<(), Failure> {
-        if self.is_foreign(node) && !matches!(request.call, SchedulerCall::Recover(_)) {
+        if self.is_foreign(node) && !matches!(request.call, SchedulerCall::Admin(_)) {
             self.deliver_replies(node, redirect(request.from, None));
             return Ok(());
         }
@@ -219,6 +219,7 @@ impl Cluster {
                     }
                 }
                 OutgoingReply::ToClient(attempt, answer) => self.reply_to(attempt, answer),
+                OutgoingReply::ToAdmin(reply) => reply.send(),
             }
         }
     }

@@ -116,7 +116,7 @@ impl Cluster {
     }
 
     /// Passes a message to the store and schedules its next [`StoreEvent::Ready`].
-    pub(super) fn handle_msg(&mut self, store: usize, message: StoreMsg) {
+    pub(crate) fn handle_msg(&mut self, store: usize, message: StoreMsg) {
         let now = self.queue.now();
         let process = &mut self.processes[store];
         let local = process.clock.read(now);

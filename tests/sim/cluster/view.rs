@@ -83,7 +83,7 @@ impl Cluster {
     }
 
     /// A request header with the region's id and epoch.
-    pub(super) fn header(&self, region: &metapb::Region) -> RequestHeader {
+    pub(crate) fn header(&self, region: &metapb::Region) -> RequestHeader {
         RequestHeader::new(RegionId::from(region.id), region.region_epoch.unwrap_or_default())
     }
 
@@ -174,7 +174,7 @@ impl Cluster {
     }
 
     /// Whether some log contains a membership change that no store has applied.
-    pub(super) fn has_pending_change(&self, region: &metapb::Region) -> bool {
+    pub(crate) fn has_pending_change(&self, region: &metapb::Region) -> bool {
         let applied = self.model.region(region.id).map_or(0, |model| model.applied);
         Self::stores_of(region).any(|store| {
             let range = keys::log_range(

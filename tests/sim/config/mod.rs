@@ -11,6 +11,7 @@ use crate::time::Nanos;
 
 mod availability;
 mod backups;
+mod lost_majority;
 mod overload;
 mod store;
 mod txn;
@@ -61,12 +62,14 @@ pub enum Profile {
     Overload,
     /// The scheduler's records are rolled back, then emptied and recovered, under transactions.
     LostSchedulers,
+    /// At the end, stores are lost for good, and `recover` runs under faults.
+    LostMajority,
     /// One partial failure at a time, during which all regions must serve.
     Availability,
 }
 
 impl Profile {
-    pub const ALL: [Profile; 8] = [
+    pub const ALL: [Profile; 9] = [
         Profile::Plain,
         Profile::SplitMerge,
         Profile::Hibernation,
@@ -74,6 +77,7 @@ impl Profile {
         Profile::Transactions,
         Profile::Overload,
         Profile::LostSchedulers,
+        Profile::LostMajority,
         Profile::Availability,
     ];
 }
@@ -183,6 +187,10 @@ impl SimConfig {
         let availability_rng = &mut Rng::new(seed, Stream::Availability);
         if config.profile == Profile::Plain && availability_rng.chance(150) {
             config.apply_availability(availability_rng);
+        }
+        let majority_rng = &mut Rng::new(seed, Stream::LostMajority);
+        if config.profile == Profile::Plain && majority_rng.chance(150) {
+            config.apply_lost_majority(majority_rng);
         }
         config.txn = TxnConfig::draw(rng, &config);
         config.table_per_mille = *rng.pick(&[0, 0, 0, 0, 60]);
@@ -332,6 +340,7 @@ impl SimConfig {
             | Profile::Transactions
             | Profile::Overload
             | Profile::LostSchedulers
+            | Profile::LostMajority
             | Profile::Availability => {}
             SplitMerge => self.apply_split_merge(rng, election),
             Hibernation => self.apply_hibernation(rng, election),

@@ -86,6 +86,7 @@ impl TxnConfig {
             | Profile::Hibernation
             | Profile::SchedulerFailover
             | Profile::Overload
+            | Profile::LostMajority
             | Profile::Availability => 0,
         };
         let some = [0, 300, 700, 1000];

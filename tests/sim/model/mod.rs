@@ -7,7 +7,7 @@
 //! apply their entries.
 //!
 //! The live regions always cover the key space without overlaps. An entry that would violate this
-//! is reported as a failure.
+//! is reported as a failure. Only an unfinished recovery leaves gaps.
 //!
 //! Files: `region` (a region and its data), `versions` (committed versions of transactions),
 //! `admin` (splits, merges and membership changes), `members` (peer lists).
@@ -29,7 +29,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 pub use members::{is_joint, joint_after};
-pub use region::{AppliedState, DataKey, RegionLife, RegionModel, digest_of};
+pub use region::{AppliedState, DataKey, RegionLife, RegionModel, contains, digest_of};
 pub use versions::Versions;
 
 /// Applied index of a new region.
@@ -94,6 +94,22 @@ impl ClusterModel {
         model.record_state();
     }
 
+    /// Adds a region that a recovery has created with these data, in place of those in `replaced`.
+    pub fn recover(
+        &mut self,
+        region: metapb::Region,
+        data: BTreeMap<DataKey, Bytes>,
+        replaced: &[u64],
+    ) {
+        for id in replaced {
+            self.model(*id).life = RegionLife::Replaced;
+        }
+        let mut model = RegionModel::new(region, FIRST_APPLIED);
+        model.fill(data);
+        model.record_state();
+        self.regions.insert(model.region.id, model);
+    }
+
     /// A region, live or merged.
     pub fn region(&self, id: u64) -> Option<&RegionModel> {
         self.regions.get(&id)
@@ -116,7 +132,7 @@ impl ClusterModel {
     /// The live region that contains `key`.
     pub fn region_of(&self, key: &[u8]) -> Option<Rc<metapb::Region>> {
         let mut live_regions = self.models().map(|model| &model.region);
-        live_regions.find(|region| region::contains(region, key)).cloned()
+        live_regions.find(|region| contains(region, key)).cloned()
     }
 
     /// All regions, live or merged.
@@ -133,6 +149,10 @@ impl ClusterModel {
         let index = entry.index.0;
         if index <= model.applied {
             return Ok(());
+        }
+        if model.life == RegionLife::Replaced {
+            let what = format!("region {id} commits index {index} after it was recovered");
+            return Err(Failure::new("I8 a key belongs to one region", what));
         }
         if index != model.applied + 1 {
             let what = format!("region {id} applies index {index} before {}", model.applied + 1);

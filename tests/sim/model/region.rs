@@ -13,7 +13,11 @@ use std::rc::Rc;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RegionLife {
     Active,
-    Merged { into: u64 },
+    Merged {
+        into: u64,
+    },
+    /// A recovery has given keys of the region to a new one.
+    Replaced,
 }
 
 /// The state of a region after an entry.
@@ -261,7 +265,7 @@ impl RegionModel {
     }
 }
 
-pub(super) fn contains(region: &metapb::Region, key: &[u8]) -> bool {
+pub fn contains(region: &metapb::Region, key: &[u8]) -> bool {
     key >= &region.start_key[..] && (region.end_key.is_empty() || key < &region.end_key[..])
 }
 

@@ -1,5 +1,6 @@
 //! Requests to the scheduler and its replies.
 
+use super::admin_call::AdminCall;
 use bytes::Bytes;
 use proto::boundary::View;
 use proto::ids::RegionId;
@@ -31,7 +32,7 @@ pub enum SchedulerCall {
     StoreHeartbeat(pdpb::StoreStats),
     PutStore(metapb::Store),
     Checkpoint(Box<flotillapb::CheckpointReport>),
-    Recover(Box<flotillapb::RecoverSchedulerRequest>),
+    Admin(AdminCall),
     /// Allocates ids for a split.
     AskSplit(SplitRequest),
     /// Reports the regions created by a split.

@@ -7,14 +7,16 @@
 //! node that loses the leadership drops its state.
 //!
 //! # Files
-//! `node` (queue and decisions of a node) · `messages` (requests and replies) · `records` (initial
-//! content of the region). Their effects are in `cluster/scheduler_nodes.rs` and, for the stores,
-//! in `cluster/scheduler_client.rs`.
+//! `node` (queue and decisions of a node) · `messages` (requests and replies) · `admin_call` (those
+//! of administrative commands) · `records` (initial content of the region). Their effects are in
+//! `cluster/scheduler_nodes.rs` and, for the stores, in `cluster/scheduler_client.rs`.
 
+mod admin_call;
 mod messages;
 mod node;
 mod records;
 
+pub use admin_call::{AdminCall, AdminReply};
 pub use messages::{Requester, SchedulerCall, SchedulerReply, SchedulerRequest};
 pub use node::{OutgoingReply, SchedulerNode, Step};
 pub use records::first_records;

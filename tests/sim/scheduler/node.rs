@@ -1,7 +1,7 @@
 //! A simulated scheduler node: the real [`Leadership`] with a queue of requests. At most one change
 //! is being committed; all other requests wait.
 
-use super::{Requester, SchedulerCall, SchedulerReply, SchedulerRequest};
+use super::{AdminReply, Requester, SchedulerCall, SchedulerReply, SchedulerRequest};
 use crate::request::ClientReply;
 use proto::flotillapb::{CheckpointReport, GcRequest};
 use proto::metapb;
@@ -23,6 +23,7 @@ pub enum OutgoingReply {
     ToStore(usize, SchedulerReply),
     /// A reply to a client's attempt.
     ToClient(u64, ClientReply),
+    ToAdmin(AdminReply),
 }
 
 /// The scheduler part of one process.
@@ -201,7 +202,10 @@ fn decide(
             (Err(_), _) => nothing(),
         },
         SchedulerCall::Checkpoint(report) => exchange_checkpoint(core, *report, now_ms),
-        SchedulerCall::Recover(request) => without_reply(core.recover(*request, now_ms)),
+        SchedulerCall::Admin(call) => {
+            let (change, reply) = call.decide(core, now_ms);
+            (change, vec![OutgoingReply::ToAdmin(reply)])
+        }
         SchedulerCall::AskSplit(request) => ask_split(core, from, request),
         SchedulerCall::ReportSplit(regions) => {
             (core.report_split(regions).unwrap_or_default(), Vec::new())

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use admin::setting;
+use admin::{Deadline, SystemClock, setting};
 use client::ClusterStatus;
 use client::core::txn::{LOGICAL_BITS, physical_ms};
 use proto::barriers::COLLECTOR;
@@ -211,7 +211,7 @@ async fn collect(
         note(&format!("the safe point is lower than requested: held back by {reason}"));
     }
     if let Some(timeout) = wait.timeout() {
-        let deadline = wait::Deadline::after(timeout);
+        let deadline = Deadline::after(&SystemClock, timeout);
         let bar = progress::steps(0);
         loop {
             let gc = request(context, None).await?;

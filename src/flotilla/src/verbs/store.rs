@@ -1,8 +1,8 @@
 //! `store ls|status|safe-to-stop|drain|remove|replace|label`: lists and changes stores.
 
-use admin::{Admin, Operations};
+use admin::{Admin, Deadline, SystemClock};
 use proto::flotillapb::change_store_request::Change;
-use proto::flotillapb::{ChangeStoreRequest, StoreLife, StoreView, change_store_request as change};
+use proto::flotillapb::{StoreLife, StoreView, change_store_request as change};
 use proto::metapb::StoreLabel;
 use serde_json::{Value, json};
 
@@ -271,8 +271,8 @@ async fn drain(
     wait: &wait::Args,
 ) -> Result<(), Failure> {
     context.confirm(yes, &format!("This moves all regions away from store {store}."))?;
-    request_change(context, store, Change::Drain(change::Drain { cancel: false })).await?;
     let admin = context.admin().await?;
+    admin.change_store(store, Change::Drain(change::Drain { cancel: false })).await?;
     let others_up = admin.stores(0).await?.into_iter().filter(|view| view.life() == StoreLife::Up);
     let others_up = others_up.count();
     if others_up < DEFAULT_REPLICAS {
@@ -282,7 +282,7 @@ async fn drain(
     }
     let mut view = store_by_id(&admin, store).await?;
     let Some(timeout) = wait.timeout() else { return print(context, &view) };
-    let deadline = wait::Deadline::after(timeout);
+    let deadline = Deadline::after(&SystemClock, timeout);
     let bar = progress::steps(view.drain_peers_total);
     let mut reported = Vec::new();
     while !is_empty(&view) {
@@ -351,18 +351,8 @@ async fn label(
 
 /// Changes a store, and prints its new state.
 async fn change(context: &mut Context, store: u64, change: Change) -> Result<(), Failure> {
-    let view = request_change(context, store, change).await?;
+    let view = context.admin().await?.change_store(store, change).await?;
     context.output.records(&COLUMNS, vec![record(&view)])
-}
-
-pub(super) async fn request_change(
-    context: &mut Context,
-    store_id: u64,
-    change: Change,
-) -> Result<StoreView, Failure> {
-    let admin = context.admin().await?;
-    let request = ChangeStoreRequest { header: admin.header(), store_id, change: Some(change) };
-    Ok(admin.call(Operations::change_store, request).await?.store.unwrap_or_default())
 }
 
 #[cfg(test)]

@@ -42,6 +42,7 @@ pub(crate) struct Fence {
     /// The peers that executed plans have discarded. A store that has not executed its part yet may
     /// still ask to create them.
     discarded: PeerSet,
+    executed_plan_ids: BTreeSet<u32>,
 }
 
 impl Fence {
@@ -51,11 +52,17 @@ impl Fence {
             lost_stores: fence.lost_store_ids.into_iter().collect(),
             suspended: PeerSet::of(&fence.suspended),
             discarded: PeerSet::of(executed.iter().flat_map(|plan| &plan.discarded)),
+            executed_plan_ids: executed.iter().map(|plan| plan.id).collect(),
         })
     }
 
     /// Enforces `fence` and adds its record to `batch`. Lost stores stay lost.
     pub(crate) fn replace(&mut self, mut fence: RecoveryFence, batch: &mut WriteBatch) {
+        // Only the execution of its plan removes a fence, so one that arrives after that would
+        // stay.
+        if self.executed_plan_ids.contains(&fence.plan_id) {
+            return;
+        }
         self.lost_stores.extend(&fence.lost_store_ids);
         self.suspended = PeerSet::of(&fence.suspended);
         fence.lost_store_ids = self.lost_stores.iter().copied().collect();

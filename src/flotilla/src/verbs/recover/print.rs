@@ -1,5 +1,6 @@
 //! Prints recovery plans and records, one row for each range.
 
+use admin::text::ids;
 use proto::flotillapb::recovered_range::Loss;
 use proto::flotillapb::{RecoveredRange, RecoveryPlan};
 use serde_json::{Value, json};
@@ -10,11 +11,6 @@ use crate::failure::Failure;
 use crate::verbs::format;
 
 const COLUMNS: [&str; 7] = ["regions", "start", "end", "store", "kept", "lost", "new region"];
-
-/// Ids as `--lost` takes them.
-pub(super) fn ids<'a>(ids: impl IntoIterator<Item = &'a u64>) -> String {
-    strings(ids).join(",")
-}
 
 fn strings<'a>(ids: impl IntoIterator<Item = &'a u64>) -> Vec<String> {
     ids.into_iter().map(u64::to_string).collect()
@@ -36,7 +32,7 @@ pub(super) fn plan(context: &Context, plan: &RecoveryPlan) -> Result<(), Failure
     print(context, &json_of(plan), &COLUMNS, plan.ranges.iter().map(cells).collect())
 }
 
-pub(super) fn records(context: &Context, plans: &[&RecoveryPlan]) -> Result<(), Failure> {
+pub(super) fn records(context: &Context, plans: &[RecoveryPlan]) -> Result<(), Failure> {
     let mut rows = Vec::new();
     for plan in plans {
         let head = vec![
@@ -47,7 +43,7 @@ pub(super) fn records(context: &Context, plans: &[&RecoveryPlan]) -> Result<(), 
         rows.extend(plan.ranges.iter().map(|range| [head.clone(), cells(range)].concat()));
     }
     let header = [&["plan", "applied", "lost stores"][..], &COLUMNS].concat();
-    print(context, &plans.iter().copied().map(json_of).collect(), &header, rows)
+    print(context, &plans.iter().map(json_of).collect(), &header, rows)
 }
 
 fn print(

@@ -2,7 +2,7 @@
 
 mod recover;
 
-use admin::Operations;
+use admin::{Deadline, Operations, SystemClock};
 use clap::builder::NonEmptyStringValueParser;
 use client::MemberStatus;
 use proto::flotillapb::RemoveMemberRequest;
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Record, note};
-use crate::verbs::wait::{self, Deadline};
+use crate::verbs::wait;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum SchedulerCommand {
@@ -56,7 +56,8 @@ async fn remove(context: &mut Context, args: Remove) -> Result<(), Failure> {
     let request = RemoveMemberRequest { header: admin.header(), member_id };
     admin.call(Operations::remove_member, request).await?;
     let mut state = "leaving";
-    if let Some(deadline) = wait.timeout().map(Deadline::after) {
+    if let Some(timeout) = wait.timeout() {
+        let deadline = Deadline::after(&SystemClock, timeout);
         loop {
             // No member answers while the leadership moves.
             if let Ok(now) = admin.members().await

@@ -1,0 +1,121 @@
+//! The calls of a recovery to real servers.
+
+use std::time::Duration;
+
+use futures::TryFutureExt;
+use futures::future::LocalBoxFuture;
+use proto::flotillapb::change_store_request::{Change, Exclude};
+use proto::flotillapb::diagnostics_client::DiagnosticsClient;
+use proto::flotillapb::gc_request::Change::HistoryBreak;
+use proto::flotillapb::majority_recovery_client::MajorityRecoveryClient;
+use proto::flotillapb::store_inventory_client::StoreInventoryClient;
+use proto::flotillapb::{
+    ExecuteRecoveryRequest, FenceRequest, InventoryRequest, InventoryResponse,
+    RecoverSchedulerRequest, RecoveryFence, RecoveryPlan, RegionView, StoreStatusRequest,
+    StoreView, SurvivorReport, SurvivorRequest,
+};
+use proto::metapb::{Region, Store};
+use proto::pdpb::SplitId;
+use tonic::transport::Channel;
+use tonic::{Response, Status};
+
+use super::cluster::{Cluster, SchedulerAnswer, StoreAnswer};
+use crate::connection::{RESPONSE_BYTES_MAX, connect_lazily};
+use crate::schedulers::{Admin, Operations};
+
+/// Time for a surviving store to answer. It reads the logs of all its regions for that.
+const SURVIVOR_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for a store that is named as lost to answer.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+const INVENTORY_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl Cluster for Admin {
+    fn all_stores(&self) -> SchedulerAnswer<'_, Vec<StoreView>> {
+        Box::pin(self.stores(0))
+    }
+
+    fn all_regions(&self) -> SchedulerAnswer<'_, Vec<RegionView>> {
+        Box::pin(self.regions(Default::default()))
+    }
+
+    fn exclude_store(&self, store_id: u64) -> SchedulerAnswer<'_, ()> {
+        Box::pin(self.change_store(store_id, Change::Exclude(Exclude {})).map_ok(drop))
+    }
+
+    fn allocate_ids(&self, like: Region, count: u32) -> SchedulerAnswer<'_, Vec<SplitId>> {
+        Box::pin(self.allocate_regions(like, count))
+    }
+
+    fn break_history(&self) -> SchedulerAnswer<'_, ()> {
+        Box::pin(self.gc(Some(HistoryBreak(Default::default()))).map_ok(drop))
+    }
+
+    fn recover_scheduler(&self, request: RecoverSchedulerRequest) -> SchedulerAnswer<'_, bool> {
+        let response = self.call(Operations::recover_scheduler, request);
+        Box::pin(response.map_ok(|response| response.was_recovered))
+    }
+
+    fn answers<'a>(&'a self, store: &'a Store) -> LocalBoxFuture<'a, bool> {
+        Box::pin(async move {
+            let Ok(channel) = self.channel(&store.address) else { return false };
+            let mut client =
+                DiagnosticsClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
+            let status = within(PROBE_TIMEOUT, client.store_status(StoreStatusRequest {})).await;
+            status.is_ok_and(|own| own.cluster_id == self.cluster_id && own.store_id == store.id)
+        })
+    }
+
+    fn report<'a>(&'a self, store: &'a Store) -> StoreAnswer<'a, SurvivorReport> {
+        Box::pin(async move {
+            within(SURVIVOR_TIMEOUT, self.survivor(store)?.report(self.addressee(store))).await
+        })
+    }
+
+    fn fence<'a>(&'a self, store: &'a Store, fence: RecoveryFence) -> StoreAnswer<'a, ()> {
+        Box::pin(async move {
+            let request = FenceRequest { to: Some(self.addressee(store)), fence: Some(fence) };
+            within(SURVIVOR_TIMEOUT, self.survivor(store)?.fence(request)).await.map(drop)
+        })
+    }
+
+    fn execute<'a>(&'a self, store: &'a Store, plan: RecoveryPlan) -> StoreAnswer<'a, bool> {
+        Box::pin(async move {
+            let request =
+                ExecuteRecoveryRequest { to: Some(self.addressee(store)), plan: Some(plan) };
+            Ok(within(SURVIVOR_TIMEOUT, self.survivor(store)?.execute(request)).await?.done)
+        })
+    }
+
+    fn inventory<'a>(&'a self, address: &'a str) -> StoreAnswer<'a, InventoryResponse> {
+        Box::pin(async move {
+            let client = StoreInventoryClient::new(self.channel(address)?);
+            let mut client = client.max_decoding_message_size(RESPONSE_BYTES_MAX);
+            within(INVENTORY_TIMEOUT, client.inventory(InventoryRequest {})).await
+        })
+    }
+}
+
+impl Admin {
+    fn channel(&self, address: &str) -> Result<Channel, Status> {
+        connect_lazily(address, &self.security).map_err(Status::unavailable)
+    }
+
+    fn survivor(&self, store: &Store) -> Result<MajorityRecoveryClient<Channel>, Status> {
+        let client = MajorityRecoveryClient::new(self.channel(&store.address)?);
+        Ok(client.max_decoding_message_size(RESPONSE_BYTES_MAX))
+    }
+
+    fn addressee(&self, store: &Store) -> SurvivorRequest {
+        SurvivorRequest { cluster_id: self.cluster_id, store_id: store.id }
+    }
+}
+
+async fn within<T>(
+    limit: Duration,
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<T, Status> {
+    match tokio::time::timeout(limit, call).await {
+        Ok(answer) => answer.map(Response::into_inner),
+        Err(_) => Err(Status::unavailable(format!("no answer within {limit:?}"))),
+    }
+}
