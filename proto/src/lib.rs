@@ -32,6 +32,10 @@ mod store;
 /// large results in pages; every other client gets the whole result in one response, as from TiKV.
 pub const CLIENT_METADATA_KEY: &str = "flotilla-client";
 
+/// gRPC metadata key in the status that ends a `BatchCommands` stream. With it a store promises
+/// that it has not executed the requests that it has not answered, and never will.
+pub const UNANSWERED_NOT_EXECUTED_KEY: &str = "flotilla-unanswered-not-executed";
+
 /// The start of the user agent with which this project's programs call a scheduler. They get the
 /// exact view of regions ([`boundary`]).
 pub const USER_AGENT: &str = "flotilla";

@@ -60,6 +60,23 @@ async fn unknown_paths_are_not_found_and_a_hangup_ends_no_server() {
     assert!(cluster.processes().all(ServerProcess::is_running));
 }
 
+/// The only store has no successor, so writes are under way when it closes its connections, and new
+/// connections arrive while it starts.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_store_that_restarts_leaves_no_write_in_doubt() {
+    let mut cluster = Cluster::start(1).await;
+    let client = cluster.client(patient()).await;
+    let load = WriteLoad::start(&client, 32, 100);
+    for _ in 0..2 {
+        load.wait_for_writes(200, &cluster, "writes before a restart").await;
+        assert_eq!(cluster.stores[0].stop(), Some(0));
+        cluster.stores[0].start();
+    }
+    let written = load.stop().await;
+    assert_eq!(written.errors(), [""; 0]);
+    written.verify(&client, &cluster).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_restart_under_load_fails_no_request() {
     let store_args = &["--log-gc-count=64"];

@@ -9,6 +9,10 @@
 //! 1. A request is either *waiting* (the stream has not taken it, so it was not sent) or *in
 //!    flight* (it may have been sent). When the link breaks, the caller is told which.
 //! 2. A broken link stays broken; the next request opens a new one.
+//! 3. Requests wait until the store has accepted the stream. The port of a store that starts or
+//!    stops takes connections that are never served, and a write on one would be in doubt.
+//! 4. A store that stops answers what it has read, and says so. The other requests in flight then
+//!    count as not sent.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -16,9 +20,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use futures::Stream;
+use futures::{FutureExt, Stream, StreamExt, stream};
 use parking_lot::Mutex;
-use proto::CLIENT_METADATA_KEY;
 use proto::flotillapb::kv_client::KvClient;
 use proto::limits::BATCH_COMMANDS_MAX;
 use proto::tikvpb::batch_commands_request::Request;
@@ -26,6 +29,7 @@ use proto::tikvpb::batch_commands_request::request::Cmd as RequestCmd;
 use proto::tikvpb::batch_commands_response::response::Cmd as ResponseCmd;
 use proto::tikvpb::tikv_client::TikvClient;
 use proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
+use proto::{CLIENT_METADATA_KEY, UNANSWERED_NOT_EXECUTED_KEY};
 use queue::Queue;
 use security::{Security, host_port};
 use tokio::sync::oneshot;
@@ -38,6 +42,9 @@ const MESSAGE_BYTES_MAX: usize = 1 << 20;
 
 /// Size of the largest response, which must exceed that of the largest value.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 64 << 20;
+
+/// The id of the first request of a stream ([`greeting`]).
+const GREETING_ID: u64 = 0;
 
 const UNKNOWN_COMMAND: &str = "an empty response: the store may be of an earlier version";
 
@@ -82,8 +89,6 @@ struct Outbox {
     next_id: u64,
     /// Why the link is broken.
     broken: Option<String>,
-    /// The store does not implement the stream: it must not take any more requests.
-    unary: bool,
 }
 
 #[derive(Debug)]
@@ -99,9 +104,8 @@ impl Link {
         let shared = Shared(Arc::new(Mutex::new(Outbox {
             waiting: Queue::unbounded(MESSAGE_BYTES_MAX),
             in_flight: BTreeMap::new(),
-            next_id: 0,
+            next_id: GREETING_ID + 1,
             broken: None,
-            unary: false,
         })));
         let task = shared.clone();
         let (address, security) = (address.to_owned(), security.clone());
@@ -173,10 +177,16 @@ impl Shared {
         };
         let mut client = TikvClient::with_interceptor(channel.clone(), identify)
             .max_decoding_message_size(RESPONSE_BYTES_MAX);
-        match client.batch_commands(Requests(self.clone())).await {
-            Ok(responses) => self.receive(responses.into_inner()).await,
+        let (accept, accepted) = oneshot::channel::<Requests>();
+        let requests = accepted.into_stream().flat_map(stream::iter).flatten();
+        match client.batch_commands(stream::iter([greeting()]).chain(requests)).await {
+            Ok(responses) => {
+                // Sending fails only if the stream has ended, which `receive` reports.
+                let _ = accept.send(Requests(self.clone()));
+                self.receive(responses.into_inner()).await
+            }
             Err(status) if status.code() == Code::Unimplemented => {
-                self.switch_to_unary();
+                drop(accept);
                 self.serve_unary(&channel).await
             }
             Err(status) => describe(&status),
@@ -188,7 +198,13 @@ impl Shared {
             match responses.message().await {
                 Ok(Some(batch)) => self.complete(batch),
                 Ok(None) => return "the store closed the connection".to_owned(),
-                Err(status) => return describe(&status),
+                Err(status) => {
+                    let reason = describe(&status);
+                    if status.metadata().contains_key(UNANSWERED_NOT_EXECUTED_KEY) {
+                        self.fail_as_unsent(&reason);
+                    }
+                    return reason;
+                }
             }
         }
     }
@@ -203,17 +219,10 @@ impl Shared {
         }
     }
 
-    /// Switches to unary calls. Requests that the refused stream has taken fail as not sent: the
-    /// store has not read them.
-    fn switch_to_unary(&self) {
-        let mut outbox = self.0.lock();
-        outbox.unary = true;
-        let in_flight = std::mem::take(&mut outbox.in_flight);
-        drop(outbox);
-        for reply in in_flight.into_values() {
-            let reason = "the store serves no batched stream".to_owned();
-            let _ = reply.send(Err(LinkError { sent: false, reason }));
-        }
+    /// Breaks a link whose store has promised that it has executed none of the requests in flight.
+    fn fail_as_unsent(&self, reason: &str) {
+        let in_flight = self.close(reason);
+        fail(in_flight, &LinkError { sent: false, reason: reason.to_owned() });
     }
 
     /// Serves requests with unary calls, for stores that do not implement the stream.
@@ -238,20 +247,37 @@ impl Shared {
     }
 
     fn fail_all(&self, reason: &str) {
+        let in_flight = self.close(reason);
+        fail(in_flight, &LinkError { sent: true, reason: reason.to_owned() });
+    }
+
+    /// Marks the link as broken, and fails the waiting requests. Returns those in flight.
+    fn close(&self, reason: &str) -> impl Iterator<Item = oneshot::Sender<LinkResult>> {
         let mut outbox = self.0.lock();
         outbox.broken.get_or_insert_with(|| reason.to_owned());
-        let (wakeup, waiting) = (outbox.waiting.close(), outbox.waiting.take_all());
+        let wakeup = outbox.waiting.close();
+        let waiting = outbox.waiting.take_all();
         let in_flight = std::mem::take(&mut outbox.in_flight);
         drop(outbox);
         wakeup.wake();
-        let broken = |sent| Err(LinkError { sent, reason: reason.to_owned() });
-        for request in waiting {
-            let _ = request.reply.send(broken(false));
-        }
-        for reply in in_flight.into_values() {
-            let _ = reply.send(broken(true));
-        }
+        let unsent = LinkError { sent: false, reason: reason.to_owned() };
+        fail(waiting.into_iter().map(|request| request.reply), &unsent);
+        in_flight.into_values()
     }
+}
+
+fn fail(replies: impl Iterator<Item = oneshot::Sender<LinkResult>>, error: &LinkError) {
+    for reply in replies {
+        // Sending fails if the caller has stopped waiting.
+        let _ = reply.send(Err(error.clone()));
+    }
+}
+
+/// A request without an effect. gRPC lets a server hold back the headers that accept a stream until
+/// it has a response to send.
+fn greeting() -> BatchCommandsRequest {
+    let empty = Request { cmd: Some(RequestCmd::Empty(Default::default())) };
+    BatchCommandsRequest { requests: vec![empty], request_ids: vec![GREETING_ID] }
 }
 
 /// The request half of the stream, polled by the connection whenever it can send.
@@ -262,9 +288,6 @@ impl Stream for Requests {
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<BatchCommandsRequest>> {
         let outbox = &mut *self.0.0.lock();
-        if outbox.unary {
-            return Poll::Ready(None);
-        }
         let Some(taken) = ready!(outbox.waiting.poll_batch(cx, BATCH_COMMANDS_MAX)) else {
             return Poll::Ready(None);
         };
@@ -393,7 +416,6 @@ fn wrap<R>(
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    use futures::StreamExt;
     use proto::kvrpcpb::{RawGetRequest, RawGetResponse};
     use proto::tikvpb::batch_commands_response::Response as BatchedResponse;
 
@@ -452,7 +474,8 @@ mod tests {
                     "the library names itself"
                 );
                 let respond = respond.clone();
-                streaming(call, move |batches| batches.filter_map(respond.clone()))
+                // The first message is the greeting.
+                streaming(call, move |batches| batches.skip(1).filter_map(respond.clone()))
             }
             "/tikvpb.Tikv/RawGet" => unary(call, |get| Ok(echo(get))),
             _ => not_served(&call),
@@ -488,10 +511,6 @@ mod tests {
     async fn stores_without_the_stream_get_unary_calls() {
         let (address, messages) = serve(Behavior::NoStream).await;
         let link = Link::open(&address, &Security::default());
-        // The refused stream may have taken the first request, which then fails as not sent.
-        if let Err(refused) = get(&link, "first".to_owned(), TIMEOUT).await {
-            assert!(!refused.sent, "{refused:?}");
-        }
         for n in 0..3 {
             assert_eq!(get(&link, format!("key{n}"), TIMEOUT).await, Ok(format!("key{n}")));
         }
@@ -517,6 +536,15 @@ mod tests {
             .await
             .unwrap_err();
         assert!(!broken.sent && broken.reason.contains("refused"), "{broken:?}");
+    }
+
+    #[tokio::test]
+    async fn nothing_is_sent_on_a_connection_that_is_never_served() {
+        let (listener, address) = listen().await;
+        let link = Link::open(&address, &Security::default());
+        let silent = get(&link, "key".to_owned(), Duration::from_millis(300)).await.unwrap_err();
+        assert!(!silent.sent, "{silent:?}");
+        drop(listener);
     }
 
     #[tokio::test]

@@ -212,6 +212,9 @@ impl Shared {
 
     /// The response of a store; `None` if it gets lost.
     async fn respond(&self, cmd: RequestCmd) -> Option<ResponseCmd> {
+        if matches!(cmd, RequestCmd::Empty(_)) {
+            return Some(ResponseCmd::Empty(Default::default()));
+        }
         while matches!(cmd, RequestCmd::Commit(_)) && self.holds_commits.load(Ordering::SeqCst) {
             sleep(LOCK_POLL).await;
         }

@@ -26,6 +26,7 @@ use super::context::KvRequest;
 use super::long_reads::{Limits, LongReads};
 use super::origin::{ClientKind, Origin};
 use super::response_errors::retry_later;
+use super::shutdown::Shutdown;
 use super::sink::{KvResponse, ResponseSink};
 use super::txn::deadlock_detection::DeadlockDetection;
 use super::txn::scheduler_timestamps::TimestampOracle;
@@ -125,6 +126,7 @@ pub(crate) struct KvHandlers {
     identity: Option<Identity>,
     pub(super) disk_space: Arc<DiskSpace>,
     pub(super) clock: UnixClock,
+    pub(super) shutdown: Shutdown,
 }
 
 /// The time by which values expire; tests replace it.
@@ -163,6 +165,7 @@ impl KvHandlers {
             identity: None,
             disk_space: Arc::default(),
             clock: unix_now,
+            shutdown: Shutdown::default(),
         })
     }
 
@@ -199,6 +202,11 @@ impl KvHandlers {
     /// Refuses writes that add data while `disk_space` is low.
     pub(crate) fn with_disk_space(self, disk_space: Arc<DiskSpace>) -> KvHandlers {
         KvHandlers { disk_space, ..self }
+    }
+
+    /// Lets the network server end the streams when it stops.
+    pub(crate) fn with_shutdown(self, shutdown: Shutdown) -> KvHandlers {
+        KvHandlers { shutdown, ..self }
     }
 
     /// Returns the runner for background workers, which run transactional commands too.

@@ -32,6 +32,7 @@ mod region_rollback;
 mod response_errors;
 mod restricted_resolve;
 pub(crate) mod service;
+mod shutdown;
 mod sink;
 mod split_region;
 #[cfg(test)]
@@ -43,3 +44,4 @@ mod wait_for_write;
 mod watched_ranges;
 
 pub(crate) use self::handlers::KvHandlers;
+pub(crate) use self::shutdown::Shutdown;

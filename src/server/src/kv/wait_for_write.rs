@@ -39,9 +39,13 @@ impl KvHandlers {
             let busy = self.unavailable(Unavailable::Overloaded, sink.client());
             return sink.send(busy);
         };
+        let shutdown = self.shutdown.begun();
         tokio::spawn(async move {
-            // The response is the same after a timeout.
-            let _ = tokio::time::timeout(WAIT, mark.wait_for(|mark| *mark != known)).await;
+            // The response is the same whatever ends the wait.
+            tokio::select! {
+                _ = tokio::time::timeout(WAIT, mark.wait_for(|mark| *mark != known)) => {}
+                () = shutdown => {}
+            }
             let mark = *mark.borrow();
             sink.send(WaitForWriteResponse { mark, ..WaitForWriteResponse::default() });
         });

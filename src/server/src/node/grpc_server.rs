@@ -29,6 +29,7 @@ use tonic::service::Routes;
 use super::RunError;
 use super::forward::{Forward, Forwarder};
 use crate::config::Config;
+use crate::kv::Shutdown;
 use crate::limits::REQUEST_BYTES_MAX;
 
 /// Interval of the pings that detect dead clients.
@@ -38,8 +39,11 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Flow control window of one stream: room for several full batches.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
-/// Time for open calls to finish when the process stops.
+/// Time in which a store that stops still serves its open calls, and so tells their clients the new
+/// leaders.
 const GRACE_PERIOD: Duration = Duration::from_millis(300);
+/// The longest wait after that until clients have the last answers of their streams.
+const LAST_ANSWERS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A thread that runs a single-threaded runtime until it is dropped.
 struct NetworkThread {
@@ -67,11 +71,13 @@ pub(crate) struct NetworkListener {
     pub(super) acceptor: Arc<Acceptor>,
     links: NetworkThread,
     forwarder: Option<Arc<Forwarder>>,
+    pub(super) shutdown: Shutdown,
 }
 
 /// The running server threads.
 pub(crate) struct NetworkServer {
     stop: watch::Sender<bool>,
+    shutdown: Shutdown,
     servers: Vec<tokio::task::JoinHandle<()>>,
     threads: Vec<NetworkThread>,
     /// The runtimes of the threads that serve clients.
@@ -89,7 +95,8 @@ impl NetworkListener {
             let acceptor = Acceptor::start_with(address, &config.security, memory, log);
             let listener = acceptor.clone().listen(tokio::net::TcpListener::from_std(listener)?);
             let links = NetworkThread::start("store".to_owned())?;
-            Ok(NetworkListener { listener, address, acceptor, links, forwarder: None })
+            let shutdown = Shutdown::default();
+            Ok(NetworkListener { listener, address, acceptor, links, forwarder: None, shutdown })
         };
         bind().map_err(|error| RunError::Listen { addr: config.addr.clone(), error })
     }
@@ -152,17 +159,22 @@ impl NetworkListener {
         let client_runtimes = others.chain([Handle::current()]).collect();
         let link_runtime = self.links.runtime.clone();
         threads.push(self.links);
-        Ok(NetworkServer { stop, servers, threads, client_runtimes, link_runtime })
+        let shutdown = self.shutdown;
+        Ok(NetworkServer { stop, shutdown, servers, threads, client_runtimes, link_runtime })
     }
 }
 
 impl NetworkServer {
-    /// Closes the port, gives open calls a short grace period, then aborts them.
+    /// Closes the port, and gives open calls a short grace period. Then it ends the streams of
+    /// requests in order ([`Shutdown`]), and aborts all other calls. Raft links work until then,
+    /// because the last answers may depend on them.
     pub(crate) async fn stop(self) {
-        let NetworkServer { stop, servers, threads, .. } = self;
+        let NetworkServer { stop, shutdown, servers, threads, .. } = self;
         // Fails only if all servers have ended.
         let _ = stop.send(true);
         futures::future::join_all(servers).await;
+        // After a timeout, the outcome of the remaining requests is unknown to their clients.
+        let _ = tokio::time::timeout(LAST_ANSWERS_TIMEOUT, shutdown.close_streams()).await;
         let joined = tokio::task::spawn_blocking(move || {
             for NetworkThread { stop, thread, .. } in threads {
                 drop(stop);

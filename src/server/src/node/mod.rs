@@ -18,8 +18,8 @@
 //! None of them blocks the store loop, and a store keeps serving while the scheduler is down.
 //!
 //! # Stop
-//! On request: report not ready, transfer leadership, close the port (open calls are aborted after
-//! a short grace period), join the threads. Acknowledged writes are durable at any time, so safety
+//! On request: report not ready, transfer leadership, close the port, answer the requests that
+//! streams have read, join the threads. Acknowledged writes are durable at any time, so safety
 //! does not depend on this. The process also stops, with an error, after a disk failure, a panic or
 //! a rejection by the scheduler.
 //!

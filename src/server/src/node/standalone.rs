@@ -74,7 +74,8 @@ async fn serve(config: &Config, engine: Arc<dyn Engine>, hooks: Hooks) -> Result
     let cluster = (Arc::new(WallClockOracle) as _, Arc::new(LocalDeadlockDetection::new()) as _);
     let handlers = KvHandlers::start(Arc::new(backend), cluster, counters)
         .map_err(no_thread)?
-        .with_memory(config.memory());
+        .with_memory(config.memory())
+        .with_shutdown(listener.shutdown.clone());
     let disk_space = Arc::new(DiskSpace::default());
     let disk_reserve = DiskReserve::new(config);
     disk_reserve.measure_now(&disk_space, &log);

@@ -265,6 +265,7 @@ impl Node {
         let (handlers, deadlocks) =
             handlers(backend, &scheduler, identity, kv.clone()).map_err(no_thread)?;
         let handlers = handlers.with_memory(config.memory()).with_disk_space(disk_space.clone());
+        let handlers = handlers.with_shutdown(listener.shutdown.clone());
         let gc = gc::GcWorker::new(config, identity, &scheduler, &diagnostics, &handlers, &log);
         let routes = routes(handlers.with_cluster(gc.cluster_client()), &diagnostics, &health)?
             .add_service(receiver.into_service())

@@ -8,22 +8,54 @@
 //! Tests: here; `tests/processes/caller_limits.rs`.
 
 use std::collections::BTreeMap;
-use std::mem::take;
+use std::mem::{replace, take};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use admission::{BatchMessages, Extent, Reservation};
-use futures::{Stream, StreamExt};
+use futures::future::{BoxFuture, Fuse, FusedFuture};
+use futures::{FutureExt, Stream, StreamExt};
 use prost::Message;
 use proto::tikvpb::batch_commands_response::Response;
 use proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
 use tonic::Status;
 
 use super::requests::starts_early;
+use crate::kv::shutdown::{OpenStream, Shutdown, closed_status};
 
+/// The requests end when the client closes its side, or when the store stops.
 pub(super) struct BatchRequests {
-    pub(super) body: BatchMessages,
+    body: BatchMessages,
     pub(super) split: SplitBatches,
+    shutdown: Fuse<BoxFuture<'static, ()>>,
+    open: OpenStream,
+}
+
+impl BatchRequests {
+    pub(super) fn new(body: BatchMessages, shutdown: &Shutdown) -> BatchRequests {
+        BatchRequests {
+            body,
+            split: SplitBatches::default(),
+            shutdown: shutdown.begun().boxed().fuse(),
+            open: shutdown.open_stream(),
+        }
+    }
+
+    /// Returns the status of the call, once the requests have ended and all are answered.
+    pub(super) fn finish(&mut self) -> Status {
+        if !self.shutdown.is_terminated() {
+            return Status::ok("");
+        }
+        // The stream stays open until the client has seen the status and closes its own side. A
+        // socket that is closed while requests arrive is reset, and the status may then be lost.
+        let mut unread = replace(&mut self.body.messages, futures::stream::empty().boxed());
+        let open = self.open.clone();
+        tokio::spawn(async move {
+            while let Some(Ok(_discarded)) = unread.next().await {}
+            drop(open);
+        });
+        closed_status()
+    }
 }
 
 /// Requests that start together, and their memory.
@@ -39,7 +71,11 @@ impl Stream for BatchRequests {
     type Item = Result<Received, Status>;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let BatchRequests { body, split } = self.get_mut();
+        let BatchRequests { body, split, shutdown, .. } = self.get_mut();
+        // The writes of a message that has partly arrived cannot be answered without its end.
+        if !split.is_within_message() && shutdown.poll_unpin(cx).is_ready() {
+            return Poll::Ready(None);
+        }
         Poll::Ready(ready!(body.messages.poll_next_unpin(cx)?).map(|message| {
             let (mut batch, is_last) = (message.decode()?, message.extent == Extent::LastField);
             if message.extent != Extent::Whole {
@@ -80,6 +116,10 @@ fn memory_bytes(response: &Response) -> usize {
 impl SplitBatches {
     pub(super) fn held_bytes(&self) -> usize {
         self.held_bytes
+    }
+
+    fn is_within_message(&self) -> bool {
+        !self.order.is_empty()
     }
 
     /// Takes a part of a message, and returns the requests that start now.

@@ -355,7 +355,7 @@ impl http_body::Body for BatchBody {
                 return Poll::Ready(Some(Ok(Frame::data(data))));
             }
             Some(Err(status)) => status,
-            None => Status::ok(""),
+            None => stream.requests.finish(),
         };
         self.0 = None;
         let mut trailers = HeaderMap::new();

@@ -330,7 +330,7 @@ requests! {
             let origin = Origin::of(&request, ClientKind::of_stream(request.metadata()));
             let body = BatchMessages::take_from(request.extensions());
             let body = body.ok_or_else(|| Status::internal("the call has not been admitted"))?;
-            let requests = BatchRequests { body, split: Default::default() };
+            let requests = BatchRequests::new(body, &self.handlers.shutdown);
             let stream = BatchStream::new(self.handlers.clone(), origin, requests);
             let mut response = Response::new(empty());
             replace_body(&mut response, Body::new(BatchBody(Some(stream))));
