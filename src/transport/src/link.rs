@@ -38,7 +38,7 @@ use crate::shared::Shared;
 const QUEUED_MESSAGES_MAX: usize = 8 * 1024;
 /// Maximum bytes of a batch; a single message may be larger. The receiver keeps a whole batch in
 /// memory as long as any of its entries.
-const BATCH_BYTES_MAX: usize = 1 << 20;
+pub(crate) const BATCH_BYTES_MAX: usize = 1 << 20;
 
 /// Timeout for making a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);

@@ -17,6 +17,7 @@ use raftstore::snapshot::{ReceiveLimits, ReceivedSnapshot, Slots, SnapshotFiles}
 use raftstore::worker::{Router, SendError};
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::link::BATCH_BYTES_MAX;
 use crate::shared::Counters;
 use crate::{Identity, IncarnationCheck, RateLimiter};
 
@@ -109,6 +110,23 @@ impl Receiver {
     }
 }
 
+/// Copies the entries and keys of a message out of the buffer in which its batch has arrived.
+///
+/// A decoded field shares that buffer, and keeps all of it in memory, while the store counts only
+/// the size of the field. The keys of a split would keep it as long as their regions exist. An
+/// entry that fills a batch by itself needs no copy.
+fn detach_from_buffer(message: &mut RaftMessage) {
+    let entries = message.message.iter_mut().flat_map(|inner| &mut inner.entries);
+    let of_entries = entries.flat_map(|entry| [&mut entry.data, &mut entry.context]);
+    let commands = message.briefs.iter_mut().flat_map(|brief| &mut brief.commands);
+    let keys = [&mut message.start_key, &mut message.end_key];
+    for field in of_entries.chain(commands).chain(keys) {
+        if (1..BATCH_BYTES_MAX).contains(&field.len()) {
+            *field = field.to_vec().into();
+        }
+    }
+}
+
 #[tonic::async_trait]
 impl Transport for Receiver {
     async fn raft(
@@ -126,6 +144,7 @@ impl Transport for Receiver {
             self.counters.messages_received.add(messages.len() as u64);
             // What they report about their sender, such as a full disk, would never be revoked.
             messages.retain(|m| m.from_peer.is_none_or(|from| from.store_id != to_store_id));
+            messages.iter_mut().for_each(detach_from_buffer);
             if !self.handler.on_messages(messages) {
                 return Err(Status::unavailable("the store is shutting down"));
             }

@@ -54,7 +54,7 @@ impl Resolve for TestResolver {
 /// Received messages and snapshots.
 #[derive(Default)]
 pub(crate) struct Inbox {
-    messages: Mutex<Vec<RaftMessage>>,
+    pub(crate) messages: Mutex<Vec<RaftMessage>>,
     pub(crate) snapshots: Mutex<Vec<(RaftMessage, ReceivedSnapshot)>>,
 }
 

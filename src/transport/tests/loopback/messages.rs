@@ -2,8 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
+use proto::eraftpb::{Entry, Message};
 use proto::ids::StoreId;
-use proto::raft_serverpb::RaftMessage;
+use proto::raft_serverpb::{Brief, RaftMessage};
 use raftstore::worker::Transport as _;
 
 use crate::harness::{RECEIVER, SENDER, Sender, Server, count, eventually, identity, message};
@@ -20,6 +21,27 @@ async fn messages_arrive_in_order_and_in_batches() {
     let batches = count(&sender.counters, "message_batches_sent");
     assert!(batches <= 2, "what is queued leaves together, not in {batches} batches");
     assert_eq!((sender.dropped(), count(&server.counters, "messages_received")), (0, 1003));
+}
+
+#[tokio::test]
+async fn entries_and_keys_do_not_keep_the_buffer_of_their_batch() {
+    let server = Server::start(identity(7, RECEIVER));
+    let sender = Sender::start(identity(7, SENDER));
+    sender.resolve_to(&server);
+    let entries = vec![Entry { data: "split".into(), ..Entry::default() }];
+    let sent = RaftMessage {
+        message: Some(Box::new(Message { entries, ..Message::default() })),
+        briefs: vec![Brief { commands: vec!["put".into()], ..Brief::default() }],
+        start_key: "key".into(),
+        ..message(1)
+    };
+    sender.transport.send(vec![sent.clone()]);
+    eventually("it arrives", || server.inbox.regions() == [1]).await;
+    let received = server.inbox.messages.lock().remove(0);
+    assert_eq!(received, sent);
+    assert!(received.message.unwrap().entries[0].data.is_unique());
+    assert!(received.briefs[0].commands[0].is_unique());
+    assert!(received.start_key.is_unique());
 }
 
 #[tokio::test]
