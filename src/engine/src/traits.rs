@@ -59,6 +59,10 @@ pub trait Engine: Send + Sync + Debug {
         Cf::ALL.into_iter().map(|cf| self.approximate_size_bytes(cf, &[], &[])).sum()
     }
 
+    /// Asks the engine to keep its caches `bytes` below their budget until the next call, because
+    /// the process needs that memory elsewhere. The engine may give less.
+    fn lend_memory(&self, _bytes: usize) {}
+
     /// Counters of the operations since the engine was opened.
     fn counters(&self) -> Counters;
 }

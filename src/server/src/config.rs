@@ -198,8 +198,9 @@ const BATCH_RESULT_BYTES_MIN: usize = 128 << 20;
 /// Divides `memory_budget_bytes` among the parts of a store that hold data. A single request, entry
 /// or response may exceed its share.
 ///
-/// The queues fill up under different faults, so their shares overlap. What is left is for the
-/// program, connections, regions, the copies of a write on its way, and the allocators.
+/// The queues fill up under different faults, so their shares overlap. So do those of the engine
+/// and of calls (`node/cache_loan.rs`). What is left is for the program, connections, regions, the
+/// buffers of flushes and compactions, and what the allocator rounds up or has not yet returned.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MemoryShares {
     /// The block cache and the memtables.
@@ -216,6 +217,8 @@ pub(crate) struct MemoryShares {
     pub(crate) raft_messages: usize,
     /// Calls of clients, from their first byte until their responses are sent, with their results.
     pub(crate) calls: usize,
+    /// The part of `calls` that fits beside a full cache of the engine. The cache shrinks for more.
+    pub(crate) usual_calls: usize,
     /// The result of one request for many keys or ranges.
     pub(crate) batch_result: usize,
 }
@@ -223,12 +226,14 @@ pub(crate) struct MemoryShares {
 impl MemoryShares {
     pub(crate) fn new(budget_bytes: usize) -> MemoryShares {
         let queue = |divisor: usize| (budget_bytes / divisor).max(QUEUE_BYTES_MIN);
+        let calls = (budget_bytes / 2).max(CALLS_BYTES_MIN);
         MemoryShares {
             engine: (budget_bytes.saturating_sub(BASE_BYTES) / 5 * 2).max(ENGINE_BYTES_MIN),
             entry_caches: budget_bytes / 64,
             unapplied: queue(32),
             raft_messages: queue(16),
-            calls: (budget_bytes / 2).max(CALLS_BYTES_MIN),
+            calls,
+            usual_calls: calls / 4,
             batch_result: (budget_bytes / 3).max(BATCH_RESULT_BYTES_MIN),
         }
     }

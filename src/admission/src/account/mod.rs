@@ -136,8 +136,12 @@ impl Accounts {
         });
     }
 
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let used = |pools: &Pools| pools.calls.used() + pools.unread.used();
+        used(&self.clients) + used(&self.servers)
+    }
+
     pub(crate) fn metrics(&self) -> [Metric; 3] {
-        let used = |pools: &Pools| (pools.calls.used() + pools.unread.used()) as u64;
         [
             Metric::counter(
                 "limit_refused",
@@ -152,7 +156,7 @@ impl Accounts {
             Metric::gauge(
                 "call_memory_bytes",
                 "Memory reserved for calls, their requests and their responses.",
-                used(&self.clients) + used(&self.servers),
+                self.memory_bytes() as u64,
             ),
         ]
     }

@@ -92,6 +92,11 @@ impl Acceptor {
         acceptor
     }
 
+    /// The memory that is reserved for calls, their requests and their responses.
+    pub fn call_memory_bytes(&self) -> usize {
+        self.accounts.memory_bytes()
+    }
+
     /// Returns the metrics that stores and schedulers have in common.
     pub fn metrics(&self) -> Vec<Metric> {
         let (clock, gauge) = (self.clock.read(), Metric::gauge);

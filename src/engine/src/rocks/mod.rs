@@ -297,6 +297,10 @@ impl Engine for RocksEngine {
         Ok(sizes.iter().sum())
     }
 
+    fn lend_memory(&self, bytes: usize) {
+        self.options.lend_memory(bytes);
+    }
+
     fn counters(&self) -> Counters {
         Counters {
             writes: self.writes.load(Ordering::Relaxed),

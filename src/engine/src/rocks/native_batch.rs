@@ -29,6 +29,10 @@ const BY_KEY_BYTES_MAX: usize = 256 << 10;
 /// than this.
 const SKIPPED_MAX: u64 = 4096;
 
+/// A batch of RocksDB begins with a sequence number and a count. Without room for them, its last
+/// operation would double the buffer.
+const HEADER_BYTES: usize = 12;
+
 /// The column family, start and end of a range tombstone.
 type Tombstone = (Cf, Bytes, Bytes);
 
@@ -51,7 +55,7 @@ pub(super) fn convert(db: &Database, batch: &WriteBatch) -> (rocksdb::WriteBatch
             }
         }
     }
-    let mut native = rocksdb::WriteBatch::with_capacity_bytes(batch.size_bytes());
+    let mut native = rocksdb::WriteBatch::with_capacity_bytes(HEADER_BYTES + batch.size_bytes());
     let mut tombstones = Vec::new();
     for (cf, ranges) in Cf::ALL.into_iter().zip(ranges) {
         let ranges = ranges.into_iter();

@@ -9,8 +9,11 @@
 //!
 //! **Memory.** One cache holds data blocks, indexes and filters. A write buffer manager charges all
 //! memtables to the same cache; they may use half of the budget. When it is used up, memtables are
-//! flushed early, but writers are never stalled. Indexes and filters are partitioned: whole, those
-//! of a file of tiny rows take megabytes, which a read would load for each miss of the cache.
+//! flushed early. If flushes fall behind, memtables displace the cached blocks until
+//! [`memtables_max`] stops the writers. The manager stops none: it also counts flushed memtables
+//! that an iterator holds, so writers would wait for readers. Indexes and filters are partitioned:
+//! whole, those of a file of tiny rows take megabytes, which a read would load for each miss of the
+//! cache.
 //!
 //! **Column families.** Every put writes to `raft`, and its entries are deleted soon: with a large
 //! memtable most of them are gone before it is flushed. Its point reads nearly always find a key,
@@ -87,6 +90,17 @@ fn without_version() -> SliceTransform {
     )
 }
 
+/// Writers wait while a column family has this many full memtables. All data pass through `raft`
+/// first, so its limit also bounds what waits in the others. The small memtables must not stop
+/// writers while a large one is flushed before them.
+fn memtables_max(cf: Cf) -> i32 {
+    match cf {
+        Cf::Raft => 2,
+        Cf::Raw | Cf::Default => 3,
+        Cf::Write | Cf::Lock => 4,
+    }
+}
+
 /// Creates the options of the database and its column families, which share a cache and a write
 /// buffer manager.
 pub(super) struct OptionsFactory {
@@ -124,6 +138,13 @@ impl OptionsFactory {
     /// Memory in use. Includes the memtables, because they are charged to the cache.
     pub(super) fn memory_bytes(&self) -> usize {
         self.cache.get_usage()
+    }
+
+    /// Sets the cache `bytes` below the budget. It keeps the half that memtables may use.
+    pub(super) fn lend_memory(&self, bytes: usize) {
+        let lent_bytes = bytes.min(self.memory_budget_bytes / 2);
+        // The clone is a handle of the same cache.
+        self.cache.clone().set_capacity(self.memory_budget_bytes - lent_bytes);
     }
 
     /// Size of the files that a compaction reads, and so of the free disk space that it needs.
@@ -201,7 +222,7 @@ impl OptionsFactory {
         options.set_compression_type(DBCompressionType::Lz4);
         options.set_level_compaction_dynamic_level_bytes(true);
         options.set_write_buffer_size(memtable_bytes);
-        options.set_max_write_buffer_number(4);
+        options.set_max_write_buffer_number(memtables_max(cf));
         options.set_target_file_size_base(file_bytes as u64);
         options.set_max_bytes_for_level_base(4 * memtable_bytes as u64);
         options.set_max_compaction_bytes(self.compaction_bytes());

@@ -369,6 +369,25 @@ fn memory_use_stays_near_the_budget() {
     assert!(engine.approximate_size_bytes(Cf::Raw, b"", b"").expect("a size") > 32 << 20);
 }
 
+#[test]
+fn the_cache_lends_half_of_its_memory_and_takes_it_back() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let engine = open(directory.path()).expect("opens");
+    let keys = || (0..256_u64).map(|number| number.to_be_bytes().to_vec());
+    let mut pairs = keys().map(|key| Ok((key.into(), vec![7; 64 << 10].into())));
+    engine.ingest(Cf::Raw, &mut pairs).expect("ingest");
+    let used_after_reads = || {
+        assert!(keys().all(|key| engine.get(Cf::Raw, &key).expect("readable").is_some()));
+        engine.memory_bytes()
+    };
+    let half = MEMORY_BUDGET_BYTES_MIN / 2;
+    assert!(used_after_reads() > half);
+    engine.lend_memory(usize::MAX);
+    assert!((half / 2..=half).contains(&used_after_reads()));
+    engine.lend_memory(0);
+    assert!(used_after_reads() > half);
+}
+
 /// A scan of deleted keys returns nothing and may take long, so its caller can limit it.
 #[test]
 fn an_iterator_is_interrupted_among_deleted_keys() {

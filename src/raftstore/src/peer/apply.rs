@@ -124,6 +124,8 @@ impl Peer {
     /// The applier has made progress. Returns the effects that concern the store.
     pub(crate) fn on_applied(&mut self, result: ApplyResult, context: &Context<'_>) -> Vec<Effect> {
         self.apply.on_applied(&result);
+        // The calls that wrote these entries have ended, and no longer account for their memory.
+        self.trim_entry_cache(context.entry_cache_bytes);
         self.raise_safe_point(result.gc_safe_point);
         self.size.grow(result.growth);
         self.expiring_writes += result.growth.expiring_keys;

@@ -101,10 +101,14 @@ impl Peer {
     }
 
     /// Limits the entries in memory. A region in which nothing happens keeps none.
-    pub(super) fn trim_entry_cache(&mut self, context: &Context<'_>) {
+    pub(super) fn tick_entry_cache(&mut self, context: &Context<'_>) {
         let check = context.tick.is_multiple_of(u64::from(context.config.log_gc_ticks));
         let idle = check && !std::mem::take(&mut self.log_gc.active);
-        let keep_bytes = if idle { 0 } else { context.entry_cache_bytes };
+        self.trim_entry_cache(if idle { 0 } else { context.entry_cache_bytes });
+    }
+
+    /// Drops entries that are written and applied, until no more than `keep_bytes` are cached.
+    pub(super) fn trim_entry_cache(&mut self, keep_bytes: u64) {
         let written = self.raft.persisted_index();
         let done = self.apply.applied_index().min(written);
         self.raft.storage_mut().trim_cache(done, keep_bytes);

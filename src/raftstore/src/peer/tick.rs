@@ -152,7 +152,7 @@ impl Peer {
             self.expire_proposals(context);
             self.tick_stale_check(context);
         }
-        self.trim_entry_cache(context);
+        self.tick_entry_cache(context);
     }
 
     fn tick_leader(&mut self, context: &Context<'_>) {

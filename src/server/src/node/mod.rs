@@ -26,6 +26,7 @@
 //! Tests: `tests/cluster` runs whole processes, on the in-memory engine but for `data_dir.rs`.
 
 mod advertised_address;
+mod cache_loan;
 mod checkpoints;
 mod connections;
 mod data_dir;

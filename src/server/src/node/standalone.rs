@@ -9,7 +9,9 @@ use engine::Engine;
 
 use super::disk_reserve::DiskReserve;
 use super::grpc_server::NetworkListener;
-use super::{Health, Hooks, Ready, RunError, block_on, no_thread, routes, with_http_routes};
+use super::{
+    Health, Hooks, Ready, RunError, block_on, cache_loan, no_thread, routes, with_http_routes,
+};
 use crate::backend::standalone::StandaloneBackend;
 use crate::config::Config;
 use crate::counters::Counters;
@@ -86,9 +88,11 @@ async fn serve(config: &Config, engine: Arc<dyn Engine>, hooks: Hooks) -> Result
     health.set(true).await;
     slog::info!(log, "ready, standalone"; "address" => %address);
     on_ready(&Ready { address, cluster_id: 0, store_id: 0 });
+    let info = &diagnostics.info;
     tokio::select! {
         () = shutdown => {}
-        () = disk_reserve.watch(&disk_space, &diagnostics.info.engine, &log) => {}
+        () = cache_loan::run(&*info.engine, &info.acceptor, config.memory()) => {}
+        () = disk_reserve.watch(&disk_space, &info.engine, &log) => {}
     }
     slog::info!(log, "stopping");
     health.set(false).await;

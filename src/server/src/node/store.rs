@@ -32,8 +32,8 @@ use super::store_addresses::StoreAddresses;
 use super::store_heartbeat::{StatsSource, heartbeats};
 use super::ttl_checker::TtlChecker;
 use super::{
-    Health, Hooks, OnReady, Ready, RunError, advertised_address, block_on, gc, join, no_thread,
-    routes, scheduler_addresses, watchdog, with_http_routes,
+    Health, Hooks, OnReady, Ready, RunError, advertised_address, block_on, cache_loan, gc, join,
+    no_thread, routes, scheduler_addresses, watchdog, with_http_routes,
 };
 use crate::backend::raft::RaftBackend;
 use crate::config::Config;
@@ -337,8 +337,12 @@ impl Node {
         };
         let disk_reserve = DiskReserve::new(config);
         let (data_dir, cluster_id) = (&config.data_dir, self.identity.cluster_id);
+        let info = &self.diagnostics.info;
         tokio::select! {
             error = joining => error,
+            () = cache_loan::run(&*info.engine, &info.acceptor, config.memory()) => {
+                RunError::Stopped("the watch on the memory has ended".to_owned())
+            }
             () = self.checkpoints.run(&self.scheduler, period, on_exchange) => {
                 RunError::Stopped("the exchange of checkpoints has ended".to_owned())
             }
@@ -352,7 +356,7 @@ impl Node {
             () = self.store_addresses.refresh(&self.scheduler) => {
                 RunError::Stopped("the worker for store addresses has ended".to_owned())
             }
-            () = disk_reserve.watch(&self.disk_space, &self.diagnostics.info.engine, &self.log) => {
+            () = disk_reserve.watch(&self.disk_space, &info.engine, &self.log) => {
                 RunError::Stopped("the watch on the disk has ended".to_owned())
             }
             () = self.gc.run(&self.scheduler) => {
