@@ -394,7 +394,7 @@ impl Run {
     }
 
     fn begin_call(&mut self, client: u64) {
-        let call = self.workload.next();
+        let call = self.workload.next_call();
         let options = self.workload.options(&call, self.cluster.now());
         self.cluster.submit(client, call, options);
     }

@@ -62,7 +62,7 @@ impl Workload {
     }
 
     /// Draws the next call of a client.
-    pub fn next(&mut self) -> Call {
+    pub fn next_call(&mut self) -> Call {
         let group = self.rng.below(self.layout.groups as u64) as usize;
         if self.rng.chance(self.reads_per_mille) {
             return Call::Get { key: self.rng.pick(&self.layout.keys).clone() };
