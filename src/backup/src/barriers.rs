@@ -13,13 +13,14 @@ pub(crate) async fn set(
     name: String,
     timestamp: u64,
     ttl_seconds: u64,
-) -> Result<GcResponse> {
+) -> std::result::Result<GcResponse, admin::Error> {
     let barrier = SetBarrier { name, timestamp, ttl_seconds };
-    Ok(cluster.gc(Some(Change::Barrier(barrier))).await?)
+    cluster.gc(Some(Change::Barrier(barrier))).await
 }
 
 pub(crate) async fn remove(cluster: &dyn Cluster, name: String) -> Result {
-    set(cluster, name, 0, 0).await.map(drop)
+    set(cluster, name, 0, 0).await?;
+    Ok(())
 }
 
 /// Fails while the cluster has only a part of some backup. `outcome` begins the message.

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::path::Path;
 
+use admin::Error::{BelowSafePoint, OtherCluster};
 use admin::text::{self, time};
 
 use crate::error::Error;
@@ -104,6 +105,9 @@ impl fmt::Display for Notice<'_> {
             Notice::ChainEnded(reason) => write!(f, "{reason}: a new base is needed"),
             Notice::Retrying(error) if error.is_retryable() => {
                 write!(f, "warning: the backup falls behind: {error}")
+            }
+            Notice::Retrying(Error::Cluster(OtherCluster(reason) | BelowSafePoint(reason))) => {
+                write!(f, "warning: {reason}")
             }
             Notice::Retrying(error) => write!(f, "warning: {error}"),
             Notice::TidyingFailed(error) => {

@@ -68,7 +68,9 @@ pub(crate) fn write_file(
     path: &Path,
     write: impl FnOnce(&Output) -> Result,
 ) -> Result {
-    let partial = PartialFile::open(files, path)?;
+    let mut partial = PartialFile::open(files, path)?;
+    // Errors name the final file, because the partial one is gone by then.
+    partial.output = Output::new(partial.output.file, path);
     let written = partial.truncate(0).and_then(|_| write(&partial.output));
     let published = written.and_then(|()| partial.publish(&partial.destination));
     published.inspect_err(|_| partial.remove())

@@ -197,6 +197,11 @@ impl Save<'_> {
     /// Keeps the snapshot readable. A restricted client may set only a reader's barrier, and
     /// schedulers of an earlier version refuse that as well.
     async fn hold(self, snapshot: &mut dyn Snapshot, header: &Header) -> Result {
+        use admin::Error::{BelowSafePoint, Client, PermissionDenied};
+        use client::Error::Refused;
+
+        let time = text::time(header.timestamp);
+        let explain = |reason: String| format!("cannot keep the data as of {time}: {reason}");
         for prefix in ["", READER_PREFIX] {
             let name = format!("{prefix}backup/{}", header.created);
             // Unlike the snapshot's own call, this one tells why a barrier is refused.
@@ -204,13 +209,10 @@ impl Save<'_> {
                 .await
             {
                 Ok(_) => return Ok(snapshot.hold(name).await?),
-                Err(Error::Cluster(admin::Error::PermissionDenied(_))) => {}
-                Err(Error::Cluster(admin::Error::BelowSafePoint(reason))) => {
-                    let time = text::time(header.timestamp);
-                    let reason = format!("cannot keep the data as of {time}: {reason}");
-                    return Err(admin::Error::BelowSafePoint(reason).into());
-                }
-                Err(error) => return Err(error),
+                Err(PermissionDenied(_)) => {}
+                Err(BelowSafePoint(reason)) => return Err(BelowSafePoint(explain(reason)).into()),
+                Err(Client(Refused(reason))) => return Err(Refused(explain(reason)).into()),
+                Err(error) => return Err(error.into()),
             }
         }
         self.host.notice(Notice::SnapshotNotHeld);

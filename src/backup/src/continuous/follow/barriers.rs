@@ -5,30 +5,39 @@ use std::cell::Cell;
 
 use admin::barriers::LASTING_SECONDS;
 use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::{LocalBoxFuture, Shared};
 use proto::barriers::FollowerBarrier;
 use proto::flotillapb::GcResponse;
 
 use crate::barriers;
 use crate::cluster::Cluster;
-use crate::error::Result;
+use crate::error::{Error, Result};
+
+type Request<'a> = Shared<LocalBoxFuture<'a, std::result::Result<GcResponse, admin::Error>>>;
 
 pub(super) struct OwnBarriers<'a> {
     cluster: &'a dyn Cluster,
     /// The id of the directory.
     pub(super) id: u64,
     pub(super) prefix: Bytes,
-    /// Whether the last request of [`Self::set`] was cancelled or has failed.
-    is_unconfirmed: Cell<bool>,
+    /// The last request that sets a barrier. It outlives a caller that is cancelled.
+    last_request: Cell<Option<Request<'a>>>,
 }
 
 impl<'a> OwnBarriers<'a> {
     pub(super) fn new(cluster: &'a dyn Cluster, id: u64, prefix: Bytes) -> OwnBarriers<'a> {
-        OwnBarriers { cluster, id, prefix, is_unconfirmed: Cell::new(false) }
+        OwnBarriers { cluster, id, prefix, last_request: Cell::new(None) }
     }
 
-    /// Whether a request that sets a barrier may still be on its way to the scheduler.
-    pub(super) fn may_be_set_later(&self) -> bool {
-        self.is_unconfirmed.get()
+    /// Waits for the end of the last request that sets a barrier. Fails if the scheduler has not
+    /// answered it, so that the barrier may still appear.
+    pub(super) async fn settle(&self) -> Result {
+        let Some(request) = self.last_request.take() else { return Ok(()) };
+        match request.await.map_err(Error::from) {
+            Err(error) if error.is_retryable() => Err(error),
+            _ => Ok(()),
+        }
     }
 
     /// The barrier of a chain that reaches until `timestamp` and can be continued.
@@ -49,16 +58,14 @@ impl<'a> OwnBarriers<'a> {
     ) -> Result<Vec<FollowerBarrier>> {
         // The safe point may have passed the timestamp, which matters only if versions are gone.
         let held = timestamp.max(self.cluster.gc(None).await?.safe_point);
-        self.is_unconfirmed.set(true);
-        let gc = barriers::set(self.cluster, self.at(timestamp).name(), held, ttl_seconds).await?;
-        self.is_unconfirmed.set(false);
+        let gc = self.request(&self.at(timestamp), held, ttl_seconds).await?;
         Ok(self.select(&gc))
     }
 
     /// Records that the last chain has ended at `last`, and holds the versions from `held` on.
     pub(super) async fn set_ended(&self, last: u64, held: u64) -> Result<FollowerBarrier> {
         let ended = FollowerBarrier::ended(self.id, last);
-        barriers::set(self.cluster, ended.name(), held, LASTING_SECONDS).await?;
+        self.request(&ended, held, LASTING_SECONDS).await?;
         Ok(ended)
     }
 
@@ -77,6 +84,13 @@ impl<'a> OwnBarriers<'a> {
             self.remove(barrier).await?;
         }
         Ok(())
+    }
+
+    fn request(&self, barrier: &FollowerBarrier, held: u64, ttl_seconds: u64) -> Request<'a> {
+        let request = barriers::set(self.cluster, barrier.name(), held, ttl_seconds);
+        let request = request.boxed_local().shared();
+        self.last_request.set(Some(request.clone()));
+        request
     }
 
     fn select(&self, gc: &GcResponse) -> Vec<FollowerBarrier> {

@@ -141,9 +141,8 @@ impl<'a> Follower<'a> {
         let host = self.host;
         match host.until(host.clock.now() + STOP_TIMEOUT, self.write_last_file()).await {
             Some(Ok(Some(end))) => return Ok(Stopped::At(end.timestamp)),
-            // A barrier that appears after the others are gone would stand for a missing file.
-            Some(Ok(None)) if !self.barriers.may_be_set_later() => {}
-            _ => return Ok(Stopped::WithoutLastFile),
+            Some(Ok(None)) => {}
+            Some(Err(_)) | None => return Ok(Stopped::WithoutLastFile),
         }
         let removal = async { self.barriers.keep_only(&[], &self.barriers.list().await?).await };
         match host.until(host.clock.now() + STOP_TIMEOUT, removal).await {
@@ -308,6 +307,8 @@ impl<'a> Follower<'a> {
 
     /// Extends the last chain to the present. Returns `None` if it cannot be continued.
     async fn write_last_file(&mut self) -> Result<Option<Position>> {
+        // A barrier that appears after the others are gone would stand for a missing file.
+        self.barriers.settle().await?;
         let life_seconds = self.cluster.gc(None).await?.life_ms.div_ceil(1000);
         let Some(position) = self.last_position().await? else { return Ok(None) };
         let mut watch = self.watch(position);
