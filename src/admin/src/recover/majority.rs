@@ -185,16 +185,19 @@ impl<'a> Recovery<'a> {
         }
         // Writes may be lost, so continuous backups begin anew.
         self.cluster.break_history().await?;
-        let mut records = Survey::default();
-        for store in &stores.surviving {
-            if plan.surviving_store_ids.contains(&store.id()) {
-                store.execute(&plan, Deadline::after(self.clock, STEP_TIMEOUT)).await?;
-                on_executed(store.id());
-                records.reports.push(store.report().await?);
-            }
+        let mut executing: Vec<_> = stores.surviving.iter().collect();
+        executing.retain(|store| plan.surviving_store_ids.contains(&store.id()));
+        for store in &executing {
+            store.execute(&plan, Deadline::after(self.clock, STEP_TIMEOUT)).await?;
+            on_executed(store.id());
         }
         // A backup that has begun anew meanwhile must do so again.
         self.cluster.break_history().await?;
+        // The recovery is complete. Only the stores' records tell the ids of the new regions.
+        let mut records = Survey::default();
+        for store in &executing {
+            records.reports.push(store.report().await?);
+        }
         Ok(records.executed_plan(plan.id).unwrap_or(plan))
     }
 
