@@ -22,7 +22,7 @@ pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const LOG_LINES_SHOWN: usize = 5;
 
 /// How long a process may take to stop before it is killed.
-const STOP_TIMEOUT: Duration = Duration::from_secs(6);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A server of the playground.
 #[derive(Debug)]
