@@ -1,5 +1,6 @@
 //! The verbs for data, run as a user does: one process per command, on a playground.
 
+use std::io::{BufRead, BufReader, Write};
 use std::os::unix::process::ExitStatusExt;
 use std::process::Stdio;
 
@@ -170,15 +171,28 @@ fn timeouts_have_exit_codes(playground: &Playground) {
         (output.code, output.stderr)
     };
     playground.ok(&["put", "k", "before"]);
+    // A write is sent only on a stream that the store has accepted, so this shell reads first.
+    let mut shell = playground.command();
+    shell.args(["shell", "--plain-writes"]);
+    shell.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut shell = shell.spawn().expect("the binary starts");
+    let mut input = shell.stdin.take().expect("piped");
+    let mut lines = BufReader::new(shell.stdout.take().expect("piped")).lines();
+    writeln!(input, "get k").expect("the shell reads");
+    assert_eq!(lines.next().and_then(Result::ok).as_deref(), Some("before"));
+
     playground.signal_stores(Signal::SIGSTOP);
+    writeln!(input, "put k during --timeout 700ms").expect("the shell reads");
+    drop(input);
+    let sent = Outcome::from(shell.wait_with_output().expect("it ends"));
     let get = run(&["get", "k"]);
-    let put = run(&["put", "k", "during"]);
-    let plain = run(&["put", "k", "during", "--plain-writes"]);
+    let put = run(&["put", "k", "unsent"]);
+    let plain = run(&["put", "k", "unsent", "--plain-writes"]);
     playground.signal_stores(Signal::SIGCONT);
     assert_eq!(get.0, 5, "{}", get.1);
     assert_eq!(put.0, 5, "the session was not opened, so nothing was written: {}", put.1);
-    assert_eq!(plain.0, 9, "{}", plain.1);
-    assert!(plain.1.contains("undetermined"), "{}", plain.1);
+    assert_eq!(plain.0, 5, "no stream was accepted, so nothing was sent: {}", plain.1);
+    sent.ends(9).says("undetermined");
     let value = playground.ok(&["get", "k"]);
     assert!(value == "before\n" || value == "during\n", "{value}");
 }
