@@ -106,7 +106,10 @@ impl Cluster {
             let after = metapb::Region { peers, ..(*status.region).clone() };
             let is_alive = |place: usize| {
                 let process = &self.processes[place];
-                process.is_up() || !before(process.state_since)
+                // A delayed message may arrive long after its sender has crashed.
+                let heard = self.last_received.get(&(region, store, place));
+                let is_heard = heard.is_some_and(|at| now <= *at + self.config.election_timeout());
+                process.is_up() || !before(process.state_since) || is_heard
             };
             if !changes.is_empty() && !has_majority(&after, is_alive) {
                 let what = format!(
