@@ -75,7 +75,7 @@ playground: build ## a real cluster of child processes: STORES=3 SCHEDULERS=1 RE
 TWO_JOBS := --no-print-directory -j2 --assume-old=deps --assume-old=build
 
 .PHONY: test
-test: planted-apply deps ## units, stages, real processes, simulator seeds, raft-rs and TiKV's clients
+test: planted-apply deps ## units, stages, real processes and simulator seeds
 	@TIMEFORMAT='make test took %0lR'; time $(MAKE) --no-print-directory main-tests
 
 .PHONY: verify
@@ -86,28 +86,29 @@ verify: ## what must pass before a change lands: `lint`, `test`, and the other t
 	$(MAKE) --no-print-directory remaining-tests
 
 .PHONY: main-tests remaining-tests
-# Downloads run beside the compiler, and the peers compile at low priority.
+# Downloads run beside the compiler.
 main-tests:
-	$(MAKE) $(TWO_JOBS) workspace-tests-build client-tools
-	$(MAKE) $(TWO_JOBS) workspace-tests peers-build
-	$(MAKE) $(TWO_JOBS) go-and-java test-clients-examples test-clients-rust test-interop-raft-rs some-seeds test-bench
+	$(MAKE) $(TWO_JOBS) workspace-tests-build system-tools
+	$(MAKE) $(TWO_JOBS) workspace-tests test-bench
+	$(MAKE) $(TWO_JOBS) some-seeds
 # JuiceFS mostly waits. The tests of etcd's API run many clusters side by side, and leave no processor for others.
 remaining-tests: build
-	$(MAKE) $(TWO_JOBS) test-clients-juicefs test-tools test-interop-protobuf
+	$(MAKE) $(TWO_JOBS) test-clients-juicefs test-tools peers-build test-interop-protobuf
+	$(MAKE) $(TWO_JOBS) go-and-java test-clients-examples test-clients-rust test-interop-raft-rs
 	$(MAKE) $(TWO_JOBS) test-packaging test-monitoring
 	$(MAKE) $(TWO_JOBS) test-clients-etcd
 
-.PHONY: workspace-tests-build workspace-tests client-tools test-tools peers-build published-client-build go-and-java some-seeds
+.PHONY: workspace-tests-build workspace-tests system-tools test-tools peers-build published-client-build go-and-java some-seeds
 # Without MAKEFLAGS, cargo uses all cores and not only the two jobs of make.
 workspace-tests-build: deps
 	MAKEFLAGS= $(CARGO_TEST) --no-run
 workspace-tests: deps
 	$(CARGO_TEST)
-client-tools:
+system-tools:
 	@scripts/test-deps
+test-tools: system-tools
 	@CACHE=$(CACHE) tests/clients/examples/run --prepare
 	@CACHE=$(CACHE) tests/clients/run --prepare
-test-tools: client-tools
 	@CACHE=$(CACHE) tests/packaging/run --prepare
 	@CACHE=$(CACHE) tests/clients/etcd/run --prepare
 peers-build: published-client-build
