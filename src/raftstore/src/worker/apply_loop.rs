@@ -2,12 +2,10 @@
 
 use std::sync::Arc;
 
-use crossbeam_channel::Sender;
-
 use super::background::ScannerTask;
 use super::counters::Counters;
 use super::router::Router;
-use super::work_queue::WorkQueue;
+use super::work_queue::{WorkQueue, WorkSender};
 use crate::apply::{Applier, ApplyOutput, ApplyTask};
 use crate::msg::StoreMsg;
 
@@ -16,7 +14,7 @@ const TASKS_MAX: usize = 1024;
 
 pub(super) struct ApplyLoop {
     pub(super) applier: Applier,
-    pub(super) scans: Sender<ScannerTask>,
+    pub(super) scans: WorkSender<ScannerTask>,
     pub(super) router: Router,
     pub(super) counters: Arc<Counters>,
 }

@@ -60,7 +60,7 @@ pub use counters::{Counters, Histograms};
 pub use interfaces::{SchedulerSender, SnapshotDone, StoreEnvironment, Transport};
 pub use router::{Router, SendError};
 pub use store_loop::StoreLoop;
-pub use work_queue::WorkQueue;
+pub use work_queue::{WorkQueue, WorkSender};
 
 use self::fatal::Fatal;
 use self::store_loop::{Progress, Queues};

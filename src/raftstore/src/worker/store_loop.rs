@@ -6,7 +6,6 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
-use crossbeam_channel::Sender;
 use proto::metapb::Impairment;
 
 use super::background::{InstallerTask, ScannerTask};
@@ -18,6 +17,7 @@ use super::group_commit::GroupCommit;
 use super::inbox::Input;
 use super::interfaces::{SchedulerSender, SnapshotDone, Transport};
 use super::router::Router;
+use super::work_queue::WorkSender;
 use crate::apply::ApplyTask;
 use crate::log_read::LogRead;
 use crate::msg::{LogWrite, StoreMsg, StoreReady, WriteRequest};
@@ -36,11 +36,11 @@ const INPUTS_PER_TURN_MAX: usize = 4096;
 
 /// The queues that the store loop feeds.
 pub(super) struct Queues {
-    pub(super) log: Sender<LogWrite>,
-    pub(super) log_read: Sender<LogRead>,
-    pub(super) apply: Sender<Vec<ApplyTask>>,
-    pub(super) install: Sender<InstallerTask>,
-    pub(super) scan: Sender<ScannerTask>,
+    pub(super) log: WorkSender<LogWrite>,
+    pub(super) log_read: WorkSender<LogRead>,
+    pub(super) apply: WorkSender<Vec<ApplyTask>>,
+    pub(super) install: WorkSender<InstallerTask>,
+    pub(super) scan: WorkSender<ScannerTask>,
 }
 
 /// Whoever runs the loop calls [`StoreLoop::turn`], waits for [`StoreLoop::poll_inputs`] or the
@@ -54,7 +54,7 @@ pub struct StoreLoop {
     pub(super) placement: Arc<dyn SchedulerSender>,
     pub(super) router: Router,
     pub(super) counters: Arc<Counters>,
-    pub(super) drained: Sender<()>,
+    pub(super) drained: WorkSender<()>,
     pub(super) fatal: Fatal,
     pub(super) progress: Progress,
 }

@@ -17,14 +17,13 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
-use crossbeam_channel::Sender;
 use engine::Engine;
 use parking_lot::Mutex;
 use proto::ids::RegionId;
 use proto::metapb;
 use raftstore::apply::mutate_unreplicated;
 use raftstore::command::{Request, WriteResult};
-use raftstore::worker::WorkQueue;
+use raftstore::worker::{WorkQueue, WorkSender};
 use raftstore::{ReadMiss, ReadPermit, RegionError, Reply, RequestHeader};
 use txn::concurrency::Leadership;
 
@@ -35,7 +34,7 @@ pub(crate) struct StandaloneBackend {
     /// The only region; it covers all keys.
     whole_region: metapb::Region,
     /// Its lock is held during a write. `None` once the backend is being dropped.
-    writer: Mutex<Option<Sender<Unsynced>>>,
+    writer: Mutex<Option<WorkSender<Unsynced>>>,
     syncer: Option<JoinHandle<()>>,
     /// The reason of the first failed write or sync. The sync thread shares it.
     failure: Arc<Mutex<Option<String>>>,

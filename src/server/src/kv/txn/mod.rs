@@ -30,12 +30,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crossbeam_channel::Sender;
 use engine::{Cf, Op};
 use parking_lot::Mutex;
 use raftstore::command::{Request, WriteResult};
 use raftstore::worker::Clock;
-use raftstore::worker::WorkQueue;
+use raftstore::worker::{WorkQueue, WorkSender};
 use raftstore::{ReadMiss, RegionError, Reply, RequestHeader};
 use txn::command::{Command, Outcome};
 use txn::concurrency::{ConcurrencyManager, Leadership};
@@ -78,7 +77,7 @@ struct Inner {
     detection: Arc<dyn DeadlockDetection>,
     wait_clock: WaitClock,
     counters: Arc<Counters>,
-    jobs: Sender<Job>,
+    jobs: WorkSender<Job>,
     watched_ranges: Arc<WatchedRanges>,
 }
 
