@@ -45,7 +45,7 @@ const HASHABLE_MESSAGES: &[&str] = &[
 const OPTIONAL_CALLS: &[(&str, &str, &[&str])] = &[
     ("flotilla", "Bootstrap", &["check_directory", "exchange_checkpoint"]),
     ("flotilla", "Kv", &["changes", "wait_for_write"]),
-    ("flotilla", "Operations", &["recover_scheduler", "remove_member"]),
+    ("flotilla", "Operations", &["history", "recover_scheduler", "remove_member"]),
     (
         "pdpb",
         "Pd",
@@ -92,11 +92,14 @@ fn main() -> Result<(), Box<dyn Error>> {
         .bytes(".")
         .btree_map(".")
         .enum_attribute(".errorpb.Cause", "#[non_exhaustive]")
+        .enum_attribute(".flotilla.HistoryBreak.Cause", "#[non_exhaustive]")
         // These fields are boxed because they are large and often absent, or moved through many
         // queues. Boxing the `region_error` of responses would save only 80 ns per get.
         .boxed(".raft_serverpb.RaftMessage.message")
         .boxed(".raft_serverpb.RaftMessage.merge_target")
         .boxed(".kvrpcpb.KvPair.error")
+        .boxed(".kvrpcpb.RawScanRequest.changes")
+        .boxed(".kvrpcpb.RawScanResponse.changes")
         .boxed(".eraftpb.Message.snapshot")
         .boxed(".pdpb.StoreStats.activity")
         .build_client(services)

@@ -11,14 +11,28 @@ pub const READER_PREFIX: &str = "reader/";
 /// Time to live of a barrier that its process renews. A reader's barrier may not have a longer one.
 pub const RENEWED_TTL_SECONDS: u64 = 60;
 
-/// The prefix of the names of continuous backups' barriers ([`FollowerBarrier`]).
+/// The prefix of the names of continuous backups' barriers.
 pub const FOLLOWER_PREFIX: &str = "follow/";
+
+/// The prefix of the names of the barriers with which restores mark their cluster.
+pub const RESTORE_PREFIX: &str = "restore/";
+
+/// The timestamp of such a mark. It is so late that it holds nothing back.
+pub const MARK_TIMESTAMP: u64 = i64::MAX as u64;
+
+/// The time to live of a barrier that must not expire.
+pub const LASTING_SECONDS: u64 = 100 * 365 * 24 * 3600;
+
+/// The name of the barrier of the continuous backup with this id.
+pub fn of_backup(id: u64) -> String {
+    format!("{FOLLOWER_PREFIX}{id}")
+}
 
 /// A longer key prefix is cut in the name of a barrier, which then stands for more keys.
 const KEY_PREFIX_BYTES_MAX: usize = 64;
 
-/// The barrier of a continuous backup, `follow/ID/TIMESTAMP/PREFIX`. While it exists under that
-/// name, the versions after its timestamp tell everything that has happened to the keys.
+/// The barrier of a follower before version 0.1.2, `follow/ID/TIMESTAMP/PREFIX`. While it exists
+/// under that name, the versions after its timestamp tell everything that has happened to the keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FollowerBarrier {
     /// Identifies the directory of the backup.

@@ -8,8 +8,8 @@
 //!   stubs exist only with the feature `grpc`.
 //! - **Written by hand**: [`ids`] (typed ids), [`codec`] (memcomparable keys), [`boundary`] (region
 //!   boundaries as callers see them), [`escape`] (keys as text), [`limits`] (limits of requests and
-//!   messages), [`cause`] (codes of refusals) and [`barriers`] (names of barriers of garbage
-//!   collection).
+//!   messages), [`cause`] (codes of refusals), [`barriers`] (names of barriers of garbage
+//!   collection) and [`history`] (which positions a break in history makes invalid).
 //!
 //! Invariant: a field number never changes and is never reused. `tests/wire.rs` checks this with
 //! encodings written by hand.
@@ -24,6 +24,7 @@ pub mod boundary;
 pub mod cause;
 pub mod codec;
 pub mod escape;
+pub mod history;
 pub mod ids;
 pub mod limits;
 mod store;

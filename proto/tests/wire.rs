@@ -283,7 +283,7 @@ fn placement_messages() {
     let timestamp = pdpb::Timestamp { physical: 6, logical: 7, suffix_bits: 0 };
     same(
         &[number(2, 5), field(3, [number(1, 6), number(2, 7)].concat())],
-        pdpb::TsoResponse { header: None, count: 5, timestamp: Some(timestamp) },
+        pdpb::TsoResponse { count: 5, timestamp: Some(timestamp), ..Default::default() },
     );
     let region = pdpb::Region { region: Some(Default::default()), ..Default::default() };
     same(

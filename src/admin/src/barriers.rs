@@ -8,15 +8,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use client::core::txn::physical_ms;
-use proto::barriers::FollowerBarrier;
+use proto::barriers::{FollowerBarrier, LASTING_SECONDS, MARK_TIMESTAMP};
 use proto::flotillapb::GcResponse;
 
 use crate::text;
-
-/// The timestamp of a [`RestoreMark`]. It is so late that it holds nothing back.
-pub const MARK_TIMESTAMP: u64 = i64::MAX as u64;
-/// The time to live of a barrier that must not expire.
-pub const LASTING_SECONDS: u64 = 100 * 365 * 24 * 3600;
 
 /// A restore that has begun and not finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -310,6 +310,7 @@ impl Scheduler {
             progress: Some(progress),
             barriers: Some(barriers.record()),
             store_in_charge: leader.map_or(0, |leader| leader.store_id),
+            followed_prefixes: Vec::new(),
             wanted: self.stores.iter().any(|store| self.may_have_garbage(store.id())),
         }
     }

@@ -118,6 +118,8 @@ impl Scheduler {
     pub fn checkpoint(&self) -> SchedulerCheckpoint {
         let (id_end, timestamp_end_ms) = self.window_ends();
         SchedulerCheckpoint {
+            breaks: None,
+            registrations: None,
             id_end,
             timestamp_end_ms,
             safe_point: self.safe_point,

@@ -144,6 +144,7 @@ async fn timestamp(
     let largest = driver.timestamp(request.count).await.map_err(status)?;
     driver.metrics.timestamp_times.record_duration(started.elapsed());
     Ok(pdpb::TsoResponse {
+        breaks_revision: 0,
         header: Some(pdpb::ResponseHeader { cluster_id, error: None }),
         count: request.count,
         timestamp: Some(largest.into()),

@@ -3,7 +3,8 @@
 //! A restore removes the earlier marks of its backup, and stops when its own is gone. So of two
 //! commands that restore the same backup only one goes on.
 
-use admin::barriers::{LASTING_SECONDS, MARK_TIMESTAMP, RestoreMark};
+use admin::barriers::RestoreMark;
+use proto::barriers::{LASTING_SECONDS, MARK_TIMESTAMP};
 use proto::flotillapb::GcResponse;
 
 use crate::barriers;

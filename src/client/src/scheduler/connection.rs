@@ -137,6 +137,7 @@ has_header! {
 has_header! {
     flotillapb: AddOperatorResponse, BalanceResponse, CancelOperatorResponse, ChangeStoreResponse,
     CheckDirectoryResponse, ConfigResponse, ExchangeCheckpointResponse, GcResponse,
+    HistoryResponse,
     InitialRegionsResponse, ListOperatorsResponse, ListRegionsResponse, ListStoresResponse,
     RecoverSchedulerResponse, RemoveMemberResponse
 }

@@ -89,7 +89,7 @@ impl Member {
         state.timestamp_messages += 1;
         let (physical, logical) = (state.clock as i64 >> 18, state.clock as i64 % (1 << 18));
         let timestamp = Some(Timestamp { physical, logical, ..Default::default() });
-        Ok(TsoResponse { header: header(), count, timestamp })
+        Ok(TsoResponse { header: header(), count, timestamp, breaks_revision: 0 })
     }
 }
 

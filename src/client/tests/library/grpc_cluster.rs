@@ -207,7 +207,7 @@ impl Shared {
         let last = last.expect("at least one was requested");
         let (physical, logical) = ((last >> 18) as i64, (last & ((1 << 18) - 1)) as i64);
         let timestamp = Some(Timestamp { physical, logical, ..Default::default() });
-        TsoResponse { header: header(), count, timestamp }
+        TsoResponse { header: header(), count, timestamp, breaks_revision: 0 }
     }
 
     /// The response of a store; `None` if it gets lost.

@@ -3,11 +3,11 @@
 
 use std::cell::Cell;
 
-use admin::barriers::LASTING_SECONDS;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{LocalBoxFuture, Shared};
 use proto::barriers::FollowerBarrier;
+use proto::barriers::LASTING_SECONDS;
 use proto::flotillapb::GcResponse;
 
 use crate::barriers;

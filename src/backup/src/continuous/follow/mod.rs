@@ -15,11 +15,11 @@ mod tidying;
 use std::path::Path;
 use std::time::Duration;
 
-use admin::barriers::LASTING_SECONDS;
 use admin::text;
 use bytes::Bytes;
 use client::Change;
 use proto::barriers::FollowerBarrier;
+use proto::barriers::LASTING_SECONDS;
 
 use self::barriers::OwnBarriers;
 use self::tidying::Tidying;

@@ -197,6 +197,7 @@ impl ReadHandler for Scan {
             reverse,
             end_key,
             with_expiry,
+            changes: _,
         } = request;
         let (header, encoding) = parse_context(context)?;
         let options = ScanOptions { cf: check_cf(&cf)?, encoding, limit, key_only, reverse };
