@@ -28,4 +28,6 @@ RUN cargo build --release --locked --package flotilla \
     && install --strip target/release/flotilla /usr/local/bin/ && rm -r target
 
 FROM runtime AS source
+# Backups in S3 need CA certificates.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --from=build /usr/local/bin/flotilla /usr/local/bin/

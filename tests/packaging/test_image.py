@@ -1,4 +1,4 @@
-"""The Dockerfile's default stage in a fresh checkout, with stand-ins for apt-get, Cargo and strip."""
+"""The Dockerfile's default stage in a fresh checkout, with stand-ins for apt-get, Cargo, strip and CA certificates."""
 
 import shutil
 from unittest import TestCase
@@ -7,6 +7,7 @@ from dockerfile import Container, Image, context_files
 from harness import CHECKOUT, attempt, base_image, clean_up, run, temporary_directory
 
 STAND_INS = r"""
+RUN mkdir -p /etc/ssl/certs && echo authorities >/etc/ssl/certs/ca-certificates.crt
 WORKDIR /usr/local/bin
 RUN ln -s /bin/true apt-get && ln -s /bin/true strip && printf '%s\n' '#!/bin/sh -e' \
     'scripts/rustc-wrapper ls .cargo/config.toml Cargo.lock proto scheduler src/flotilla tests/fuzz' \
@@ -37,6 +38,7 @@ class InNamespaces(TestCase):
     def test_the_default_stage_needs_no_package(self):
         container = Container(Image(self, fresh_checkout(), {"BASE_IMAGE": "", "RUST_IMAGE": STAND_INS}))
         self.assertEqual(run(*container.exec(*container.entrypoint, "built")), "built")
+        self.assertEqual(run(*container.exec("cat", "/etc/ssl/certs/ca-certificates.crt")), "authorities")
         self.assertEqual(run(*container.exec("sh", "-c", "touch data && id -u && pwd")), "10001\n/var/lib/flotilla")
 
     def test_the_context_holds_the_whole_workspace(self):

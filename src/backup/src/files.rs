@@ -1,7 +1,11 @@
-//! What backups need from a file system.
+//! What backups need from a file system or an object store.
 //!
 //! The traits promise no more than POSIX does. The contents of a file survive a loss of power only
 //! after [`File::sync`], and its name only after [`Files::sync_directory`].
+//!
+//! A missing file is [`io::ErrorKind::NotFound`]. Storage that is unavailable for now is
+//! [`io::ErrorKind::HostUnreachable`], and the call may have had its effect. Other errors are
+//! final.
 
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
@@ -29,20 +33,17 @@ pub trait Files: Send + Sync {
     /// What the path leads to.
     fn kind(&self, path: &Path) -> io::Result<Kind>;
 
-    /// The target of a symbolic link, or else the path itself.
-    fn follow_link(&self, path: &Path) -> io::Result<PathBuf>;
-
-    /// The names in a directory that are valid UTF-8, in any order.
-    fn list(&self, directory: &Path) -> io::Result<Vec<String>>;
+    /// The names in a directory that are valid UTF-8, with their sizes, in any order.
+    fn list(&self, directory: &Path) -> io::Result<Vec<(String, u64)>>;
 
     /// Opens a file for reading.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>>;
 
-    /// Opens or creates a file for its owner alone, keeps its contents, and locks it until it is
-    /// dropped. Fails with [`io::ErrorKind::WouldBlock`] if it is locked already.
-    fn open_locked(&self, path: &Path) -> io::Result<Arc<dyn File>>;
+    /// How new files are written.
+    fn publishing(&self) -> Publishing<'_>;
 
-    /// Locks a directory in the same way, until the result is dropped.
+    /// Locks a directory until the result is dropped. Fails with [`io::ErrorKind::WouldBlock`] if
+    /// it is locked already.
     fn lock_directory(&self, path: &Path) -> io::Result<Box<dyn Send>>;
 
     /// Creates a file without a name in [`Files::temporary_directory`].
@@ -54,10 +55,7 @@ pub trait Files: Send + Sync {
     /// Creates a directory and its parents, so that they survive a loss of power.
     fn create_directory(&self, path: &Path) -> io::Result<()>;
 
-    /// Renames a file atomically, and replaces any file of the new name.
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-
-    /// Removes a name. Whoever has the file open can still read it.
+    /// Removes a name. On a disk, whoever has the file open can still read it.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
     /// Makes the names in a directory durable. The empty path is the working directory.
@@ -66,10 +64,42 @@ pub trait Files: Send + Sync {
     /// Runs long work on files beside the caller.
     fn spawn(&self, work: Box<dyn FnOnce() + Send>);
 
+    /// From now on, all calls give up soon if the storage is unavailable, also those that run.
+    fn stop_waiting(&self) {}
+
     /// Whether the path is known to lead to a directory.
     fn is_directory(&self, path: &Path) -> bool {
         matches!(self.kind(path), Ok(Kind::Directory))
     }
+}
+
+/// How a file gets its name only when it is complete.
+#[derive(Clone, Copy)]
+pub enum Publishing<'a> {
+    /// It is written under another name first.
+    ByRename(&'a dyn Renames),
+    /// It has no name while it is written.
+    ByUpload(&'a dyn Uploads),
+}
+
+/// The calls with which a disk writes files.
+pub trait Renames: Sync {
+    /// The target of a symbolic link, or else the path itself.
+    fn follow_link(&self, path: &Path) -> io::Result<PathBuf>;
+
+    /// Opens or creates a file for its owner alone, keeps its contents, and locks it until it is
+    /// dropped. Fails with [`io::ErrorKind::WouldBlock`] if it is locked already.
+    fn open_locked(&self, path: &Path) -> io::Result<Arc<dyn File>>;
+
+    /// Renames a file atomically, and replaces any file of the new name.
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+}
+
+/// The call with which an object store writes files.
+pub trait Uploads: Sync {
+    /// Begins a file that can only be appended to or emptied. [`File::sync`] completes it, and
+    /// replaces any file at `path` atomically. If it is dropped before that, nothing remains.
+    fn upload(&self, path: &Path) -> io::Result<Arc<dyn File>>;
 }
 
 /// An open file. It has no position, so that several [`Cursor`]s can share it.

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use admin::text;
 
 use crate::error::{Error, Result};
-use crate::files::{Cursor, Files, Kind};
+use crate::files::{Cursor, Files, Kind, Publishing};
 use crate::format::{Header, ReadError, Reader};
 use crate::host::Host;
 use crate::notice::Notice;
@@ -28,13 +28,10 @@ pub(crate) fn partial_path(files: &dyn Files, destination: &Path) -> PathBuf {
     path
 }
 
-/// The file in which a save to `destination` ends, if it has begun at the timestamp `created`.
-pub(crate) fn final_path(files: &dyn Files, destination: &Path, created: u64) -> PathBuf {
-    if !files.is_directory(destination) {
-        return destination.to_owned();
-    }
+/// The file in `directory` for a save that has begun at the timestamp `created`.
+pub(crate) fn path_in(directory: &Path, created: u64) -> PathBuf {
     let time = text::time(created).replace(['-', ':', 'Z'], "");
-    destination.join(format!("{NAME_START}{time}{NAME_END}"))
+    directory.join(format!("{NAME_START}{time}{NAME_END}"))
 }
 
 /// Refuses a pipe or a device, which can be neither renamed nor read twice.
@@ -64,10 +61,12 @@ pub(crate) fn read_header(
 /// The backup that `path` names: the file itself, or the newest one of a directory.
 pub(crate) fn find(host: &Host, path: &Path) -> Result<PathBuf> {
     let files = &*host.files;
-    check_kind(files, path)?;
-    let partial = partial_path(files, path);
-    if files.kind(&partial).is_ok_and(|kind| kind != Kind::Missing) {
-        host.notice(Notice::PartialFileIgnored(&partial));
+    if let Publishing::ByRename(_) = files.publishing() {
+        check_kind(files, path)?;
+        let partial = partial_path(files, path);
+        if files.kind(&partial).is_ok_and(|kind| kind != Kind::Missing) {
+            host.notice(Notice::PartialFileIgnored(&partial));
+        }
     }
     let found = match files.kind(path).map_err(Error::io(path))? {
         Kind::Missing => None,
@@ -81,10 +80,17 @@ fn newest_in(files: &dyn Files, directory: &Path) -> Result<Option<PathBuf>> {
     let mut backups = list(files, directory).map_err(Error::io(directory))?;
     let Some(newest) = backups.pop() else { return Ok(None) };
     let header = read_header(files, &newest).map_err(Error::unreadable(&newest))?;
-    let mut older_headers = backups.iter().flat_map(|path| read_header(files, path));
-    if older_headers.any(|older| !older.has_same_source(&header)) {
-        let reason = "has backups of several clusters or prefixes: name one of its files";
-        return Err(Error::Usage(format!("{} {reason}", text::path(directory))));
+    for older in &backups {
+        match read_header(files, older) {
+            Err(ReadError::Io(error)) if error.kind() == io::ErrorKind::HostUnreachable => {
+                return Err(Error::io(older)(error));
+            }
+            Ok(other) if !other.has_same_source(&header) => {
+                let reason = "has backups of several clusters or prefixes: name one of its files";
+                return Err(Error::Usage(format!("{} {reason}", text::path(directory))));
+            }
+            _ => {}
+        }
     }
     Ok(Some(newest))
 }
@@ -92,8 +98,12 @@ fn newest_in(files: &dyn Files, directory: &Path) -> Result<Option<PathBuf>> {
 /// The single saves in a directory, the oldest first.
 pub(crate) fn list(files: &dyn Files, directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut names = files.list(directory)?;
-    names.retain(|name| name.starts_with(NAME_START) && name.ends_with(NAME_END));
+    names.retain(|(name, _)| name.starts_with(NAME_START) && name.ends_with(NAME_END));
     names.sort();
-    let paths = names.iter().map(|name| directory.join(name));
+    let paths = names.iter().map(|(name, _)| directory.join(name));
+    // An object store lists only files.
+    if let Publishing::ByUpload(_) = files.publishing() {
+        return Ok(paths.collect());
+    }
     Ok(paths.filter(|path| matches!(files.kind(path), Ok(Kind::File(_)))).collect())
 }

@@ -1,13 +1,14 @@
 //! A file that gets its name only when it is complete.
 //!
-//! It is written under another name, and locked against other writers. Then it is synced and
-//! renamed, and its directory is synced.
+//! On a disk it is written under another name, and locked against other writers. Then it is synced
+//! and renamed, and its directory is synced. In an object store it is an upload, which ends with
+//! its process.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use crate::error::{Error, Result};
-use crate::files::{Cursor, Files, Output};
+use crate::files::{Cursor, Files, Kind, Output, Publishing, Renames};
 use crate::location;
 
 pub(crate) struct PartialFile<'a> {
@@ -21,17 +22,46 @@ pub(crate) struct PartialFile<'a> {
 impl<'a> PartialFile<'a> {
     /// Opens or creates the partial file for `destination`, and keeps its contents.
     pub(crate) fn open(files: &'a dyn Files, destination: &Path) -> Result<PartialFile<'a>> {
-        location::check_kind(files, destination)?;
-        PartialFile::lock(files, destination).map_err(Error::io(destination))
+        match files.publishing() {
+            Publishing::ByRename(renames) => {
+                location::check_kind(files, destination)?;
+                PartialFile::lock(files, renames, destination).map_err(Error::io(destination))
+            }
+            Publishing::ByUpload(uploads) => {
+                let file = uploads.upload(destination).map_err(Error::io(destination))?;
+                let output = Output::new(file, destination);
+                let path = destination.to_owned();
+                Ok(PartialFile { files, output, path: path.clone(), destination: path })
+            }
+        }
     }
 
-    fn lock(files: &'a dyn Files, destination: &Path) -> io::Result<PartialFile<'a>> {
+    /// Works like [`PartialFile::open`] for a save that begins at `created`, whose destination may
+    /// be a directory. An upload needs its final name from the start.
+    pub(crate) fn for_save(
+        files: &'a dyn Files,
+        destination: &Path,
+        created: u64,
+    ) -> Result<PartialFile<'a>> {
+        let is_upload = matches!(files.publishing(), Publishing::ByUpload(_));
+        if is_upload && files.kind(destination).map_err(Error::io(destination))? == Kind::Directory
+        {
+            return PartialFile::open(files, &location::path_in(destination, created));
+        }
+        PartialFile::open(files, destination)
+    }
+
+    fn lock(
+        files: &'a dyn Files,
+        renames: &dyn Renames,
+        destination: &Path,
+    ) -> io::Result<PartialFile<'a>> {
         if destination.as_os_str().as_encoded_bytes().ends_with(b"/") {
             files.create_directory(destination)?;
         }
-        let destination = files.follow_link(destination)?;
+        let destination = renames.follow_link(destination)?;
         let path = location::partial_path(files, &destination);
-        let file = files.open_locked(&path).map_err(|error| match error.kind() {
+        let file = renames.open_locked(&path).map_err(|error| match error.kind() {
             ErrorKind::WouldBlock => io::Error::other("another save is writing there"),
             _ => error,
         })?;
@@ -44,21 +74,37 @@ impl<'a> PartialFile<'a> {
         Ok(Cursor::at(&self.output.file, bytes))
     }
 
+    /// The file in which a save ends that has begun at the timestamp `created`.
+    pub(crate) fn final_path(&self, created: u64) -> PathBuf {
+        if self.has_name() && self.files.is_directory(&self.destination) {
+            return location::path_in(&self.destination, created);
+        }
+        self.destination.clone()
+    }
+
     /// Gives the file its final name, under which it survives a loss of power.
     pub(crate) fn publish(&self, path: &Path) -> Result {
         self.output.file.sync().map_err(self.output.error())?;
-        self.files.rename(&self.path, path).map_err(self.output.error())?;
+        let Publishing::ByRename(renames) = self.files.publishing() else { return Ok(()) };
+        renames.rename(&self.path, path).map_err(self.output.error())?;
         let directory = path.parent().unwrap_or(path);
         self.files.sync_directory(directory).map_err(self.output.error())
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        matches!(self.output.file.size(), Ok(0))
+    /// Whether a later command would find anything to continue.
+    pub(crate) fn is_resumable(&self) -> bool {
+        self.has_name() && !matches!(self.output.file.size(), Ok(0))
+    }
+
+    fn has_name(&self) -> bool {
+        matches!(self.files.publishing(), Publishing::ByRename(_))
     }
 
     pub(crate) fn remove(self) {
-        // If the file cannot be removed, the next writer replaces it.
-        let _ = self.files.remove(&self.path);
+        if self.has_name() {
+            // If the file cannot be removed, the next writer replaces it.
+            let _ = self.files.remove(&self.path);
+        }
     }
 }
 

@@ -67,13 +67,13 @@ impl Save<'_> {
         options: Options,
     ) -> Result<Saved> {
         let header = self.begin(scope).await?;
-        let partial = PartialFile::open(&*self.host.files, destination)?;
+        let partial = PartialFile::for_save(&*self.host.files, destination, header.created)?;
         let outcome = self.write_and_publish(&partial, header, options).await;
         match &outcome {
             Ok(_) => {}
             // A full disk gets its space back, and data whose sync has failed are not continued.
             Err(Error::Io { .. }) => partial.remove(),
-            Err(_) if partial.is_empty() => partial.remove(),
+            Err(_) if !partial.is_resumable() => partial.remove(),
             Err(error) => self.host.notice(Notice::SaveUnfinished(&partial.path, error)),
         }
         outcome
@@ -126,7 +126,7 @@ impl Save<'_> {
         }
         let summary = writer.summary;
         let created = summary.header.created;
-        let path = location::final_path(&*self.host.files, &partial.destination, created);
+        let path = partial.final_path(created);
         partial.publish(&path)?;
         Ok(Saved { path, summary })
     }
@@ -154,7 +154,7 @@ impl Save<'_> {
     /// new cluster must not destroy the backup.
     fn check_replacement(self, destination: &Path, new: &Header) -> Result {
         let files = &*self.host.files;
-        if !matches!(files.kind(destination), Ok(Kind::File(1..))) {
+        if !matches!(files.kind(destination).map_err(Error::io(destination))?, Kind::File(1..)) {
             return Ok(());
         }
         let reason = match location::read_header(files, destination) {

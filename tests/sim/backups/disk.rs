@@ -9,7 +9,7 @@ use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use backup::files::{File, Files, Kind};
+use backup::files::{File, Files, Kind, Publishing, Renames};
 
 use crate::executor::lock;
 use crate::rng::Rng;
@@ -129,18 +129,17 @@ impl Files for Disk {
         })
     }
 
-    fn follow_link(&self, path: &Path) -> io::Result<PathBuf> {
-        Ok(path.to_owned())
-    }
-
-    fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
+    fn list(&self, directory: &Path) -> io::Result<Vec<(String, u64)>> {
         if !self.is_directory(directory) {
             return Err(ErrorKind::NotADirectory.into());
         }
         let state = lock(&self.0);
         // No caller may rely on an ascending order.
-        let names = state.names.keys().rev().filter_map(|path| path.file_name()?.to_str());
-        Ok(names.map(str::to_owned).collect())
+        let entries = state.names.iter().rev().filter_map(|(path, number)| {
+            let name = path.file_name()?.to_str()?.to_owned();
+            Some((name, state.files[*number].current.len() as u64))
+        });
+        Ok(entries.collect())
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
@@ -148,13 +147,8 @@ impl Files for Disk {
         Ok(self.handle(number))
     }
 
-    fn open_locked(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        if self.kind(path)? == Kind::Missing {
-            let mut state = self.change()?;
-            let number = state.create();
-            state.change_names().insert(path.to_owned(), number);
-        }
-        self.open(path)
+    fn publishing(&self) -> Publishing<'_> {
+        Publishing::ByRename(self)
     }
 
     fn lock_directory(&self, _: &Path) -> io::Result<Box<dyn Send>> {
@@ -174,17 +168,6 @@ impl Files for Disk {
         Ok(())
     }
 
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut state = self.change()?;
-        let names = state.change_names();
-        let number = names.remove(from).ok_or(ErrorKind::NotFound)?;
-        names.insert(to.to_owned(), number);
-        if state.kills_after_rename {
-            state.occurred = Some(DiskFault::Kill);
-        }
-        Ok(())
-    }
-
     fn remove(&self, path: &Path) -> io::Result<()> {
         self.change()?.change_names().remove(path).ok_or(ErrorKind::NotFound)?;
         Ok(())
@@ -198,6 +181,32 @@ impl Files for Disk {
 
     fn spawn(&self, work: Box<dyn FnOnce() + Send>) {
         work();
+    }
+}
+
+impl Renames for Disk {
+    fn follow_link(&self, path: &Path) -> io::Result<PathBuf> {
+        Ok(path.to_owned())
+    }
+
+    fn open_locked(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        if self.kind(path)? == Kind::Missing {
+            let mut state = self.change()?;
+            let number = state.create();
+            state.change_names().insert(path.to_owned(), number);
+        }
+        self.open(path)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let mut state = self.change()?;
+        let names = state.change_names();
+        let number = names.remove(from).ok_or(ErrorKind::NotFound)?;
+        names.insert(to.to_owned(), number);
+        if state.kills_after_rename {
+            state.occurred = Some(DiskFault::Kill);
+        }
+        Ok(())
     }
 }
 

@@ -91,7 +91,7 @@ impl Directory {
         // The head is written last, and so is read first.
         let head = Head::read(&**files, path);
         let names = files.list(path).map_err(Error::io(path))?;
-        let mut parts: Vec<Part> = names.iter().filter_map(|name| Part::parse(name)).collect();
+        let mut parts: Vec<Part> = names.iter().filter_map(|(name, _)| Part::parse(name)).collect();
         parts.sort_unstable();
         Ok(Directory { files: Arc::clone(files), path: path.to_owned(), head, parts })
     }
@@ -107,7 +107,7 @@ impl Directory {
             ErrorKind::WouldBlock => Error::DirectoryInUse(text::path(path)),
             _ => Error::io(path)(error),
         })?;
-        for name in files.list(path).map_err(Error::io(path))? {
+        for (name, _) in files.list(path).map_err(Error::io(path))? {
             if name.strip_suffix(PARTIAL_SUFFIX).and_then(Part::parse).is_some() {
                 let partial = path.join(name);
                 files.remove(&partial).map_err(Error::io(&partial))?;

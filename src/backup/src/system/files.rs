@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use nix::fcntl::OFlag;
 
-use crate::files::{File, Files, Kind};
+use crate::files::{File, Files, Kind, Publishing, Renames};
 
 /// The file system of this machine. [`Files::spawn`] needs a tokio runtime.
 pub struct LocalFiles;
@@ -24,15 +24,13 @@ impl Files for LocalFiles {
         }
     }
 
-    fn follow_link(&self, path: &Path) -> io::Result<PathBuf> {
-        if path.is_symlink() { path.canonicalize() } else { Ok(path.to_owned()) }
-    }
-
-    fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
+    fn list(&self, directory: &Path) -> io::Result<Vec<(String, u64)>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(directory)? {
-            if let Ok(name) = entry?.file_name().into_string() {
-                names.push(name);
+            let entry = entry?;
+            if let Ok(name) = entry.file_name().into_string() {
+                // Whoever opens the file learns why its size cannot be read.
+                names.push((name, entry.path().metadata().map_or(0, |found| found.len())));
             }
         }
         Ok(names)
@@ -42,17 +40,8 @@ impl Files for LocalFiles {
         Ok(Arc::new(fs::File::open(path)?))
     }
 
-    fn open_locked(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        let mut options = fs::File::options();
-        options.read(true).write(true).create(true).truncate(false).mode(0o600);
-        let file = options.custom_flags(OFlag::O_NOFOLLOW.bits()).open(path)?;
-        file.try_lock()?;
-        // Between opening and locking, the last holder may have renamed the file.
-        let inode = file.metadata()?.ino();
-        if !path.metadata().is_ok_and(|named| named.ino() == inode) {
-            return Err(ErrorKind::WouldBlock.into());
-        }
-        Ok(Arc::new(file))
+    fn publishing(&self) -> Publishing<'_> {
+        Publishing::ByRename(self)
     }
 
     fn lock_directory(&self, path: &Path) -> io::Result<Box<dyn Send>> {
@@ -75,10 +64,6 @@ impl Files for LocalFiles {
         new.into_iter().filter_map(Path::parent).try_for_each(|parent| self.sync_directory(parent))
     }
 
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        fs::rename(from, to)
-    }
-
     fn remove(&self, path: &Path) -> io::Result<()> {
         fs::remove_file(path)
     }
@@ -89,6 +74,29 @@ impl Files for LocalFiles {
 
     fn spawn(&self, work: Box<dyn FnOnce() + Send>) {
         tokio::task::spawn_blocking(work);
+    }
+}
+
+impl Renames for LocalFiles {
+    fn follow_link(&self, path: &Path) -> io::Result<PathBuf> {
+        if path.is_symlink() { path.canonicalize() } else { Ok(path.to_owned()) }
+    }
+
+    fn open_locked(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        let mut options = fs::File::options();
+        options.read(true).write(true).create(true).truncate(false).mode(0o600);
+        let file = options.custom_flags(OFlag::O_NOFOLLOW.bits()).open(path)?;
+        file.try_lock()?;
+        // Between opening and locking, the last holder may have renamed the file.
+        let inode = file.metadata()?.ino();
+        if !path.metadata().is_ok_and(|named| named.ino() == inode) {
+            return Err(ErrorKind::WouldBlock.into());
+        }
+        Ok(Arc::new(file))
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        fs::rename(from, to)
     }
 }
 

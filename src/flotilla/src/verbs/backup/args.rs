@@ -10,7 +10,7 @@ use crate::timestamp_arg::{self, TimestampArg};
 #[derive(Debug, clap::Args)]
 pub(crate) struct SaveArgs {
     /// A file; a directory (one that exists, or with a final /), which gets a new file each time;
-    /// or - for stdout
+    /// either of them as s3://bucket/path; or - for stdout
     #[arg(value_parser = path_parser())]
     pub(super) path: PathBuf,
     /// Only keys with this prefix
@@ -29,7 +29,7 @@ pub(crate) struct SaveArgs {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct FollowArgs {
-    /// The directory of the backup; it is created if it does not exist
+    /// The directory of the backup, or s3://bucket/path; it is created if it does not exist
     #[arg(value_parser = path_parser())]
     pub(super) directory: PathBuf,
     /// Only keys with this prefix
@@ -43,7 +43,8 @@ pub(crate) struct FollowArgs {
 /// A backup, or a part of it.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct SelectionArgs {
-    /// A backup; a directory, whose newest backup is used; or - for stdin
+    /// A backup; a directory, whose newest backup is used; either of them as s3://bucket/path;
+    /// or - for stdin
     #[arg(value_parser = path_parser())]
     pub(super) path: PathBuf,
     /// The moment of a continuous backup: '5m ago', a time, or a timestamp [default: its last]
@@ -72,21 +73,21 @@ pub(super) fn is_pipe(path: &Path) -> bool {
     path == Path::new("-")
 }
 
-/// Refuses a URL, with which TiKV's backup tool names a place. As a path it would mean a directory
-/// that has the name of the scheme.
+/// Refuses other URLs than those of S3, with which TiKV's backup tool names a place. As a path, one
+/// would mean a directory that has the name of the scheme.
 fn path_parser() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(|path| {
         let text = path.to_string_lossy().into_owned();
         let url = text.split_once("://").filter(|(scheme, _)| !scheme.contains('/'));
         let advice = match url {
-            None => return Ok(path),
+            None | Some(("s3", _)) => return Ok(path),
             Some(("local" | "file", path)) if path.starts_with('/') => format!("use {path}"),
             Some(_) => {
                 "use - and a pipe to or from the tool of that storage, or let it copy the files"
                     .into()
             }
         };
-        Err(format!("a backup is named by a path on this machine, not by a URL: {advice}"))
+        Err(format!("a backup is named by a path or by s3://bucket/path, not by a URL of this kind: {advice}"))
     })
 }
 

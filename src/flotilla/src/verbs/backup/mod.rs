@@ -8,11 +8,13 @@ use std::sync::Arc;
 
 use admin::{SystemClock, text};
 use backup::continuous::follow::{self, Follower, Stopped};
+use backup::files::Files;
 use backup::restore::{self, Restore, Restored};
 use backup::save::{self, Save, Scope};
-use backup::system::{Connection, LocalFiles};
+use backup::system::{Connection, LocalFiles, S3Files};
 use backup::verify::{self, Selection, Source};
 use backup::{Cluster, Host};
+use tokio::task::JoinSet;
 
 use self::args::{FollowArgs, RestoreArgs, SaveArgs, SelectionArgs, is_pipe};
 use crate::context::Context;
@@ -33,9 +35,25 @@ pub(crate) enum Verb {
     Restore(RestoreArgs),
 }
 
+impl Verb {
+    /// The storage of the backup that the verb names.
+    fn files(&self) -> Result<Arc<dyn Files>, Failure> {
+        let path = match self {
+            Verb::Save(args) => &args.path,
+            Verb::Follow(args) => &args.directory,
+            Verb::Verify(args) => &args.path,
+            Verb::Restore(args) => &args.backup.path,
+        };
+        match S3Files::is_url(path) {
+            true => Ok(Arc::new(S3Files::from_environment(path)?)),
+            false => Ok(Arc::new(LocalFiles)),
+        }
+    }
+}
+
 pub(super) async fn run(context: &mut Context, verb: Verb) -> Result<(), Failure> {
     let host = &Host {
-        files: Arc::new(LocalFiles),
+        files: verb.files()?,
         clock: Arc::new(SystemClock),
         observer: Arc::new(report::Stderr),
     };
@@ -78,6 +96,10 @@ async fn follow(context: &mut Context, host: &Host, args: FollowArgs) -> Result<
     }
     let options = follow::Options { prefix, keep: args.keep };
     let mut follower = Follower::open(cluster, host, &args.directory, options).await?;
+    // While the follower is blocked in a call to its storage, only another task sees the signal.
+    let mut listener = JoinSet::new();
+    let files = Arc::clone(&host.files);
+    listener.spawn(async move { shutdown::requested(false).await.map(|_| files.stop_waiting()) });
     tokio::select! {
         biased;
         signal = shutdown::requested(false) => signal?,

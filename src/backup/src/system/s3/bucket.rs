@@ -1,0 +1,154 @@
+//! Runs requests for blocking callers, and repeats them while the storage is unavailable.
+
+use std::io::{self, ErrorKind};
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use futures::TryFutureExt;
+use object_store::multipart::MultipartStore;
+use object_store::path::Path as Key;
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::errors::{explain, unavailable};
+
+const FIRST_PAUSE: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// The time limit of every call after [`Bucket::stop_waiting`].
+const STOPPING_TIMEOUT: Duration = Duration::from_secs(3);
+/// A transfer that is slower than this counts as a broken connection.
+const BYTES_PER_SECOND_MIN: u64 = 128 << 10;
+
+/// Requests have a runtime of their own. So they go on while the threads of the command's runtime
+/// are blocked, and work in the background does not fail when that runtime ends.
+static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
+    let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
+    runtime.expect("a thread can be started")
+});
+
+pub(super) fn block_on<T>(work: impl Future<Output = T>) -> T {
+    tokio::task::block_in_place(|| RUNTIME.block_on(work))
+}
+
+/// Requests that run beside the caller, until the task is dropped.
+pub(super) struct Task<T>(JoinHandle<io::Result<T>>);
+
+impl<T: Send + 'static> Task<T> {
+    pub(super) fn start(work: impl Future<Output = io::Result<T>> + Send + 'static) -> Task<T> {
+        Task(RUNTIME.spawn(work))
+    }
+
+    pub(super) fn wait(mut self) -> io::Result<T> {
+        block_on(&mut self.0)?
+    }
+}
+
+impl<T> Drop for Task<T> {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+/// The time limits of a call.
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    /// The time for one request.
+    pub(super) attempt: Duration,
+    /// A request that fails later than this after the start of the call is not repeated.
+    pub(super) retries: Duration,
+}
+
+impl Limits {
+    /// For a call whose failure loses little work.
+    pub(super) const SMALL: Limits =
+        Limits { attempt: Duration::from_secs(10), retries: Duration::from_secs(3) };
+    /// For a call within a long upload or download.
+    pub(super) const TRANSFER: Limits =
+        Limits { retries: Duration::from_secs(600), ..Limits::SMALL };
+
+    /// Adds the time for sending or receiving this many bytes.
+    pub(super) fn with_bytes(self, bytes: u64) -> Limits {
+        Limits { attempt: self.attempt + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN), ..self }
+    }
+}
+
+/// S3, or the memory of a test.
+pub(super) trait Store: ObjectStore + MultipartStore {}
+
+impl<T: ObjectStore + MultipartStore> Store for T {}
+
+#[derive(Clone)]
+pub(super) struct Bucket {
+    pub(super) store: Arc<dyn Store>,
+    is_stopping: watch::Sender<bool>,
+}
+
+impl Bucket {
+    pub(super) fn new(store: Arc<dyn Store>) -> Bucket {
+        Bucket { store, is_stopping: watch::Sender::new(false) }
+    }
+
+    /// Gives each call, also a running one, only [`STOPPING_TIMEOUT`] from now on.
+    pub(super) fn stop_waiting(&self) {
+        self.is_stopping.send_replace(true);
+    }
+
+    /// Repeats `attempt` while the storage is unavailable. A failed attempt may have had an effect.
+    pub(super) async fn call<T, F>(&self, limits: Limits, attempt: impl Fn() -> F) -> io::Result<T>
+    where
+        F: Future<Output = io::Result<T>>,
+    {
+        let stopped = async {
+            // This cannot fail, because `self` holds a sender.
+            let _ = self.is_stopping.subscribe().wait_for(|is_stopping| *is_stopping).await;
+            sleep(STOPPING_TIMEOUT).await;
+        };
+        tokio::select! {
+            outcome = Box::pin(repeat(limits, attempt)) => outcome,
+            () = stopped => Err(unavailable("it has not answered before the command was stopped")),
+        }
+    }
+
+    pub(super) async fn head(&self, key: &Key) -> io::Result<ObjectMeta> {
+        self.call(Limits::SMALL, || self.store.head(key).map_err(explain)).await
+    }
+
+    /// Discards the parts of an upload. Returns false if the storage is unavailable. Other errors
+    /// mean that the upload is gone, or that no later attempt would succeed.
+    pub(super) async fn abort(&self, key: &Key, id: &str) -> bool {
+        let id = id.to_owned();
+        let attempt = || self.store.abort_multipart(key, &id).map_err(explain);
+        !is_unavailable(&self.call(Limits::SMALL, attempt).await)
+    }
+}
+
+async fn repeat<T, F>(limits: Limits, attempt: impl Fn() -> F) -> io::Result<T>
+where
+    F: Future<Output = io::Result<T>>,
+{
+    let start = Instant::now();
+    let mut pause = FIRST_PAUSE;
+    loop {
+        let outcome = timeout(limits.attempt, attempt()).await.unwrap_or_else(|_| {
+            Err(unavailable(format!("it has not answered within {} s", limits.attempt.as_secs())))
+        });
+        if !is_unavailable(&outcome) || start.elapsed() >= limits.retries {
+            return outcome;
+        }
+        sleep(pause).await;
+        pause = PAUSE_MAX.min(pause * 2);
+    }
+}
+
+fn is_unavailable<T>(outcome: &io::Result<T>) -> bool {
+    outcome.as_ref().is_err_and(|error| error.kind() == ErrorKind::HostUnreachable)
+}
+
+/// A text by which a process recognises its own write, if the answer was lost.
+pub(super) fn unique_token() -> io::Result<String> {
+    let number = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
+    Ok(format!("{number:016x}"))
+}
