@@ -31,8 +31,9 @@ pub const REGION: RegionId = RegionId::new(1);
 const EPOCH: metapb::RegionEpoch = metapb::RegionEpoch { conf_ver: 1, version: 1 };
 /// The raw column family that holds the records.
 const DATA: RawCf = RawCf::Default;
-/// Holds [`Key::ReportsTerm`]: earlier versions refuse unknown records in [`DATA`].
+/// Holds [`EXTENSION_KEYS`]: earlier versions refuse unknown records in [`DATA`].
 const EXTENSION: RawCf = RawCf::Write;
+const EXTENSION_KEYS: [Key; 3] = [Key::ReportsTerm, Key::Breaks, Key::Registrations];
 
 /// Why the records cannot be read. A retry does not help.
 #[derive(Debug, thiserror::Error)]
@@ -69,9 +70,9 @@ pub fn header(term: Term) -> RequestHeader {
 pub fn request(change: &Change) -> Request {
     let batch = change.batch(Cf::Raw);
     let cf = DATA.into();
-    let extension = Key::ReportsTerm.encode();
+    let extensions = EXTENSION_KEYS.map(Key::encode);
     let mutation = |op: &Op| match op.clone() {
-        Op::Put { key, value, .. } if key == extension => {
+        Op::Put { key, value, .. } if extensions.contains(&key) => {
             Mutation::Put { cf: EXTENSION.into(), key, value }
         }
         Op::Put { key, value, .. } => Mutation::Put { cf, key, value },
@@ -86,10 +87,11 @@ pub fn load(engine: &dyn Engine) -> Result<Vec<Record>, JournalError> {
     let snapshot = engine.snapshot();
     let rows = KeyRange::new(row(Bytes::new()), Bytes::from(vec![DATA.tag() + 1]));
     let mut records = read(&*snapshot, rows)?;
-    let key = Key::ReportsTerm.encode();
-    if let Some(value) = snapshot.get(Cf::Raw, &keys::raw(EXTENSION, &key))? {
-        let stored = raw_value::decode_slice(&value).map_err(engine::Error::from)?;
-        records.push(Record::decode(&key, stored.value)?);
+    for key in EXTENSION_KEYS.map(Key::encode) {
+        if let Some(value) = snapshot.get(Cf::Raw, &keys::raw(EXTENSION, &key))? {
+            let stored = raw_value::decode_slice(&value).map_err(engine::Error::from)?;
+            records.push(Record::decode(&key, stored.value)?);
+        }
     }
     Ok(records)
 }

@@ -2,7 +2,7 @@
 
 use super::txn::wire::TxnAnswer;
 use bytes::Bytes;
-use proto::flotillapb::GcResponse;
+use proto::flotillapb::{GcResponse, HistoryResponse};
 use proto::metapb;
 use raftstore::command::{Request, WriteResult};
 use raftstore::error::RegionError;
@@ -41,6 +41,8 @@ pub enum ClientReply {
     Timestamps(u64, u32),
     /// The state of garbage collection, or why its change was refused.
     Gc(Box<Result<GcResponse, admin::Error>>),
+    /// The records of breaks, backups and gateways, or why their change was refused.
+    History(Box<Result<HistoryResponse, admin::Error>>),
     /// The scheduler node does not lead; the leader, if it knows one.
     NotLeading(Option<usize>),
     /// The reply to a transactional request.

@@ -90,3 +90,17 @@ impl Error {
 pub(super) fn refused<T>(reason: impl Into<String>) -> Result<T, Error> {
     Err(Error::Refused(reason.into()))
 }
+
+/// Refuses a field whose length is not within `allowed`.
+pub(super) fn check_length(
+    field: &'static str,
+    value: impl AsRef<[u8]>,
+    allowed: std::ops::RangeInclusive<usize>,
+) -> Result<(), Error> {
+    let length = value.as_ref().len();
+    if allowed.contains(&length) {
+        return Ok(());
+    }
+    let reason = format!("{length} bytes, not {} to {}", allowed.start(), allowed.end());
+    Err(Error::invalid(field, reason))
+}

@@ -10,6 +10,7 @@
 //! and timestamp windows, and returns the change that opens new ones.
 
 mod admin;
+mod breaks;
 mod cluster;
 mod error;
 mod gc;
@@ -34,6 +35,7 @@ use proto::flotillapb::{self, GcProgress, InitialPlan};
 use proto::ids::{RegionId, StoreId};
 use proto::metapb;
 
+use self::breaks::GatewayContacts;
 use self::cluster::regions::RegionTree;
 use self::cluster::stores::Stores;
 use self::gc::Barriers;
@@ -46,6 +48,7 @@ use self::recovery::checkpoints::StoreReports;
 use self::settings::Settings;
 use self::tso::TimestampOracle;
 
+pub use self::breaks::restrict_history;
 pub use self::cluster::bootstrap::sentinel;
 pub use self::cluster::region_info::{Flow, RegionInfo};
 pub use self::cluster::region_lookup::{AskedKeys, Library, RegionLookup};
@@ -87,6 +90,9 @@ pub struct Scheduler {
     plan: Option<InitialPlan>,
     safe_point: u64,
     barriers: Barriers,
+    breaks: flotillapb::HistoryBreaks,
+    registrations: flotillapb::Registrations,
+    gateway_contacts: GatewayContacts,
     gc_progress: GcProgress,
     /// Stores that reported that no data would be collected at a later safe point.
     gc_idle: BTreeSet<StoreId>,
@@ -136,6 +142,9 @@ impl Scheduler {
             plan: None,
             safe_point: 0,
             barriers: Barriers::default(),
+            breaks: flotillapb::HistoryBreaks::default(),
+            registrations: flotillapb::Registrations::default(),
+            gateway_contacts: GatewayContacts::default(),
             gc_progress: GcProgress::default(),
             gc_idle: BTreeSet::new(),
             settings,
@@ -182,6 +191,8 @@ impl Scheduler {
             Record::TimestampWindow(end_ms) => self.timestamps.apply(end_ms),
             Record::SafePoint(safe_point) => self.safe_point = self.safe_point.max(safe_point),
             Record::Barriers(barriers) => self.barriers = Barriers::restore(barriers),
+            Record::Breaks(breaks) => self.breaks = breaks,
+            Record::Registrations(registrations) => self.registrations = registrations,
             Record::GcProgress(progress) => self.gc_progress = progress,
             Record::Plan(plan) => self.plan = Some(plan),
             Record::Store(store) => {
@@ -209,13 +220,15 @@ impl Scheduler {
         }
     }
 
-    /// Extends id and timestamp windows before they run out: call it several times a second.
+    /// Extends id and timestamp windows before they run out, and ends what has expired: call it
+    /// several times a second.
     pub fn maintain(&mut self, now_ms: u64) -> Result<Change, Error> {
         let mut change = Change::default();
         self.ids.maintain(&mut change);
         self.timestamps.maintain(now_ms, &mut change)?;
         self.record_flags(&mut change);
         self.check_wait(now_ms, &mut change);
+        self.maintain_history(now_ms, &mut change)?;
         Ok(change)
     }
 

@@ -49,6 +49,10 @@ pub enum Key {
     Region(RegionId),
     /// `20` → u64: the last term whose leader had the stores' checkpoints.
     ReportsTerm,
+    /// `21` → `flotilla.HistoryBreaks`: the breaks in history.
+    Breaks,
+    /// `22` → `flotilla.Registrations`: continuous backups and gateways.
+    Registrations,
 }
 
 impl Key {
@@ -67,6 +71,8 @@ impl Key {
             Self::Store(id) => (0x10, Some(id.get())),
             Self::Region(id) => (0x11, Some(id.get())),
             Self::ReportsTerm => (0x20, None),
+            Self::Breaks => (0x21, None),
+            Self::Registrations => (0x22, None),
         };
         let mut key = BytesMut::with_capacity(9);
         key.put_u8(tag);
@@ -93,6 +99,8 @@ pub enum Record {
     Store(metapb::Store),
     Region(metapb::Region),
     ReportsTerm(u64),
+    Breaks(flotillapb::HistoryBreaks),
+    Registrations(flotillapb::Registrations),
 }
 
 /// Data that cannot be decoded as a record.
@@ -120,6 +128,8 @@ impl Record {
             Self::Store(store) => Key::Store(store.id.into()),
             Self::Region(region) => Key::Region(region.id.into()),
             Self::ReportsTerm(_) => Key::ReportsTerm,
+            Self::Breaks(_) => Key::Breaks,
+            Self::Registrations(_) => Key::Registrations,
         }
     }
 
@@ -138,6 +148,8 @@ impl Record {
             Self::GcProgress(progress) => progress.encode_to_vec().into(),
             Self::Store(store) => store.encode_to_vec().into(),
             Self::Region(region) => region.encode_to_vec().into(),
+            Self::Breaks(breaks) => breaks.encode_to_vec().into(),
+            Self::Registrations(registrations) => registrations.encode_to_vec().into(),
         }
     }
 
@@ -157,6 +169,8 @@ impl Record {
             Some(0x10) => Self::Store(message(key, value)?),
             Some(0x11) => Self::Region(message(key, value)?),
             Some(0x20) => Self::ReportsTerm(number(key, value)?),
+            Some(0x21) => Self::Breaks(message(key, value)?),
+            Some(0x22) => Self::Registrations(message(key, value)?),
             _ => return Err(error(key, "unknown kind of record")),
         };
         if record.key().encode() != key {
@@ -239,6 +253,8 @@ mod tests {
             Record::Store(metapb::Store { id: 7, address: "a:1".into(), ..Default::default() }),
             Record::Region(region),
             Record::ReportsTerm(9),
+            Record::Breaks(flotillapb::HistoryBreaks { revision: 10, breaks: Vec::new() }),
+            Record::Registrations(flotillapb::Registrations { revision: 11, ..Default::default() }),
         ];
         for record in &records {
             let key = record.key().encode();

@@ -161,6 +161,26 @@ impl TimestampOracle {
         Ok(next)
     }
 
+    /// A timestamp above all earlier ones, for a record. It is not allocated before
+    /// [`Self::use_up_to`].
+    pub(super) fn peek(&self, now_ms: u64) -> u64 {
+        (self.newest() + 1).max(self.time_ms(now_ms) << LOGICAL_BITS)
+    }
+
+    /// Allocates the timestamps up to this one for the records of `change`, which also extends the
+    /// window over them.
+    pub(super) fn use_up_to(
+        &mut self,
+        timestamp: u64,
+        now_ms: u64,
+        change: &mut Change,
+    ) -> Result<(), Error> {
+        self.observe(now_ms)?;
+        let physical_ms = timestamp >> LOGICAL_BITS;
+        self.last = self.last.max(Timestamp { physical_ms, logical: timestamp % LOGICAL_END });
+        self.maintain(now_ms, change)
+    }
+
     /// The largest timestamp that may have been handed out, also by earlier leaders.
     pub(super) fn newest(&self) -> u64 {
         self.last.get()

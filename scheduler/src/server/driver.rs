@@ -323,6 +323,8 @@ impl Driver {
         let Overview { regions, stores, operator_count, .. } =
             self.unconfirmed_overview(no_band).await?.1;
         let registered = self.leadership.lock().core()?.stores().count();
+        let backup_ages_ms = self.leadership.lock().core()?.backup_ages_ms(self.now_ms());
+        let breaks = self.leadership.lock().core()?.breaks().breaks.clone();
         let silent = stores.iter().filter(|store| store.is_silent).count();
         let gauge = |name, help, value: usize| Metric::gauge(name, help, value as u64);
         Some(vec![
@@ -344,6 +346,17 @@ impl Driver {
             gauge("stores", "Stores ever registered.", registered),
             gauge("stores_silent", "Stores whose heartbeat is overdue.", silent),
             gauge("operators", "Operators under way.", operator_count),
+            gauge("backups", "Continuous backups that nobody has ended.", backup_ages_ms.len()),
+            Metric::gauge(
+                "backup_age_seconds",
+                "Age of the last restorable moment of the continuous backup that lags most.",
+                backup_ages_ms.iter().max().map_or(0, |ms| ms / 1000),
+            ),
+            gauge(
+                "history_breaks_open",
+                "Unfinished restores, imports, recoveries and deletions of ranges.",
+                breaks.iter().filter(|one| one.is_open()).count(),
+            ),
             gauge(
                 "heartbeat_streams",
                 "Stores with an open stream of region heartbeats.",
@@ -461,15 +474,21 @@ impl Driver {
         self.change_early(|core, now_ms| Ok((core.maintain(now_ms)?, ()))).await
     }
 
-    /// Allocates `count` timestamps and returns the largest.
-    pub(super) async fn timestamp(self: &Arc<Self>, count: u32) -> Result<Timestamp, Refusal> {
+    /// Allocates `count` timestamps and returns the largest, with the revision of the breaks.
+    pub(super) async fn timestamp(
+        self: &Arc<Self>,
+        count: u32,
+    ) -> Result<(Timestamp, u64), Refusal> {
         let (mut tries, mut turn) = (0, None);
         while tries < TIMESTAMP_TRIES {
-            match self.with_core(|core, now_ms| core.timestamp(count, now_ms)).await? {
-                Ok(timestamp) => {
+            let allocate = |core: &mut Scheduler, now_ms| {
+                core.timestamp(count, now_ms).map(|largest| (largest, core.breaks().revision))
+            };
+            match self.with_core(allocate).await? {
+                Ok(allocated) => {
                     self.metrics.timestamp_requests.increment();
                     self.metrics.timestamps.add(count.into());
-                    return Ok(timestamp);
+                    return Ok(allocated);
                 }
                 Err(TimestampError::Invalid(error)) => return Err(error.into()),
                 // Of several concurrent callers, the first extends the window and the others find

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::scheduler::{CallError, HasHeader, Scheduler};
+use client::scheduler::{HasHeader, Scheduler};
 use proto::flotillapb::add_operator_request::Wish as OperatorRequest;
 use proto::flotillapb::change_store_request::Change as StoreChange;
 use proto::flotillapb::gc_request::Change;
@@ -22,7 +22,7 @@ use proto::pdpb::pd_client::PdClient;
 use proto::pdpb::{AskBatchSplitRequest, GetMembersResponse, RequestHeader, SplitId};
 use security::Security;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 
 use crate::connection::{CALL_TIMEOUT, RESPONSE_BYTES_MAX};
 use crate::error::Error;
@@ -91,15 +91,9 @@ impl Admin {
     }
 
     /// Returns the records of breaks, backups and gateways, after the change that the request asks
-    /// for. A scheduler before version 0.1.2 keeps none: its response is empty, and nothing changes.
+    /// for. A scheduler before version 0.1.2 keeps none: it returns and changes nothing.
     pub async fn history(&self, request: HistoryRequest) -> Result<HistoryResponse, Error> {
-        let request = HistoryRequest { header: self.header(), ..request };
-        match self.call_leader(Operations::history, request).await {
-            Err(CallError::Status(_, status)) if status.code() == Code::Unimplemented => {
-                Ok(HistoryResponse::default())
-            }
-            outcome => Ok(outcome?),
-        }
+        Ok(self.scheduler.history(request, self.timeout).await?)
     }
 
     /// The same schedulers, with another time limit for the attempts of a call.
@@ -114,21 +108,13 @@ impl Admin {
         method: impl AsyncFn(&mut Operations, Q) -> Result<Response<R>, Status>,
         request: Q,
     ) -> Result<R, Error> {
-        Ok(self.call_leader(method, request).await?)
-    }
-
-    async fn call_leader<Q: Clone, R: HasHeader>(
-        &self,
-        method: impl AsyncFn(&mut Operations, Q) -> Result<Response<R>, Status>,
-        request: Q,
-    ) -> Result<R, CallError> {
         let method = &method;
         let request = &request;
         let rpc = |channel| async move {
             let mut client = Operations::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
             method(&mut client, request.clone()).await
         };
-        self.scheduler.call_within(self.timeout, CALL_TIMEOUT, rpc).await
+        self.scheduler.call_within(self.timeout, CALL_TIMEOUT, rpc).await.map_err(Error::from)
     }
 
     /// Changes the settings in `set`, and returns all settings.

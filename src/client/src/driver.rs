@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
+use proto::flotillapb::HistoryBreaks;
 use proto::metapb::{Peer, Region};
 
 use crate::background::Background;
@@ -16,7 +17,8 @@ use crate::core::raw_extension::RawExtension;
 use crate::core::scan::Missing;
 use crate::core::txn::{self, Machine, Task};
 use crate::core::{
-    Call, Core, Instant, LookupRange, Reply, Request, RouteKey, SchedulerRequest, Settings, Step,
+    Attempt, Call, Core, Instant, LookupRange, Reply, Request, RouteKey, SchedulerRequest,
+    Settings, Step,
 };
 use crate::error::{Error, Result};
 use crate::machine_run::MachineRun;
@@ -45,6 +47,8 @@ pub(crate) struct Driver {
     pub(crate) tso: Tso,
     pub(crate) background: Background,
     pub(crate) readers: Arc<Readers>,
+    /// The latest record of breaks that was fetched.
+    pub(crate) breaks: Mutex<Arc<HistoryBreaks>>,
     core: Mutex<Core>,
     /// How many client ids to allocate next time.
     client_id_count: AtomicU32,
@@ -70,8 +74,8 @@ impl Driver {
         let waiting_links = Stores::new(Arc::clone(&scheduler));
         let core = Mutex::new(Core::new(settings, random()));
         let client_id_count = AtomicU32::new(1);
-        let tso = Tso::start(Arc::clone(&scheduler));
         let origin = tokio::time::Instant::now();
+        let tso = Tso::start(Arc::clone(&scheduler), origin);
         let background = Background::new();
         let readers = Readers::new(Arc::clone(&scheduler), random());
         Driver {
@@ -81,6 +85,7 @@ impl Driver {
             tso,
             background,
             readers,
+            breaks: Mutex::default(),
             core,
             client_id_count,
             origin,
@@ -163,6 +168,10 @@ impl Driver {
                 }
                 Step::Send(send) => {
                     let attempt = self.stores.attempt(&send, extension.as_deref_mut()).await;
+                    if !matches!(attempt, Attempt::Ok(_)) {
+                        // The next attempt may reach a region that was recovered meanwhile.
+                        self.tso.doubt_revision(self.now());
+                    }
                     call.on_attempt(&mut self.core.lock(), self.now(), attempt);
                 }
             }

@@ -7,6 +7,9 @@ use bytes::Bytes;
 /// Result type of this crate.
 pub type Result<T> = std::result::Result<T, Error>;
 
+/// The first words of an [`Error::TooOld`] that a break in history has caused.
+pub(crate) const HISTORY_BREAK: &str = "the history of these keys was broken by";
+
 /// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -73,7 +76,7 @@ pub enum Error {
     #[error("the transaction was rolled back: {0}")]
     RolledBack(String),
     /// The timestamp is below the safe point: the versions to read may have been garbage-collected.
-    /// Nothing was applied.
+    /// Or it lies before a [break in history](Error::is_history_break). Nothing was applied.
     #[error("too old: {0}")]
     TooOld(String),
     /// The transaction's writes exceed a limit. Nothing was sent.
@@ -150,6 +153,12 @@ impl Error {
     /// Whether a new transaction that repeats all reads and writes may succeed.
     pub fn is_conflict(&self) -> bool {
         matches!(self, Error::Conflict(_) | Error::Deadlock { .. } | Error::RolledBack(_))
+    }
+
+    /// Whether a watch or a snapshot has ended because its keys were changed in a way that their
+    /// versions do not tell: by a recovery, a restore or a destroyed range, for example.
+    pub fn is_history_break(&self) -> bool {
+        matches!(self, Error::TooOld(reason) if reason.starts_with(HISTORY_BREAK))
     }
 
     /// Whether the same call may succeed if it is repeated. False for an undetermined write, which

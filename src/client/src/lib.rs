@@ -38,6 +38,9 @@
 //! **Watches.** [`Client::watch`] delivers every committed change of a range, in commit order.
 //! [`Client::watch_raw`] follows the newest state of raw keys.
 //!
+//! **Breaks in history.** After a recovery or a destroyed range, watches and snapshots from before
+//! it fail with an error that names it ([`Error::is_history_break`]).
+//!
 //! **Structure.** [`core`] makes all decisions and does no IO; the other modules carry them out
 //! over gRPC.
 
@@ -50,6 +53,7 @@ pub mod core;
 mod driver;
 mod entries;
 mod error;
+mod history;
 mod link;
 mod machine_run;
 mod maintenance;

@@ -38,7 +38,8 @@ impl Client {
 
     /// Removes all transactional data in [start, end), including locks and old versions; an empty
     /// `end` is +inf. Running transactions are ignored, and it cannot be undone. Works region by
-    /// region: after an error a part may have been removed.
+    /// region: after an error a part may have been removed. Watches and earlier snapshots of the
+    /// range [fail](Error::is_history_break).
     pub async fn destroy_range(
         &self,
         start: impl Into<Bytes>,
@@ -56,7 +57,9 @@ impl Client {
             };
             let deadline = driver.deadline(settings);
             let part = Execution::new([Command::DeleteRange(part)], 0, settings, deadline);
-            let done = driver.drive(part, settings, deadline).await.result?;
+            let outcome = driver.drive(part, settings, deadline).await;
+            driver.tso.doubt_revision(driver.now());
+            let done = outcome.result?;
             let Some((Command::DeleteRange(done), Answer::DeleteRange(_))) = done.first() else {
                 return Err(Error::Malformed(format!("{done:?} is no answer to a range deletion")));
             };

@@ -31,7 +31,7 @@ const LONG: Duration = Duration::from_millis(400);
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const RENEW_INTERVAL: Duration = Duration::from_secs(5);
 /// Time limit of one attempt at one scheduler, which may have to sync a change.
-const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReaderKind {
@@ -245,7 +245,12 @@ impl Barrier {
 async fn gc(scheduler: &Scheduler, change: Option<Change>, budget: Duration) -> Result<GcResponse> {
     let request = &GcRequest { header: scheduler.header(), change, idle: false };
     let rpc = |channel| async move { OperationsClient::new(channel).gc(request.clone()).await };
-    scheduler.call_within(budget, CALL_TIMEOUT, rpc).await.map_err(|error| match error {
+    scheduler.call_within(budget, CALL_TIMEOUT, rpc).await.map_err(operation_error)
+}
+
+/// The error of a call to the scheduler's service `Operations`.
+pub(crate) fn operation_error(error: CallError) -> Error {
+    match error {
         CallError::Refused(error) => Error::Refused(error.message),
         CallError::Status(_, status)
             if matches!(status.code(), Code::PermissionDenied | Code::Unimplemented) =>
@@ -253,7 +258,7 @@ async fn gc(scheduler: &Scheduler, change: Option<Change>, budget: Duration) -> 
             Error::Refused(describe(&status))
         }
         error => Error::Unreachable(error.to_string()),
-    })
+    }
 }
 
 #[cfg(test)]

@@ -12,10 +12,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use proto::limits::TSO_COUNT_MAX;
 use proto::pdpb::{TsoRequest, TsoResponse};
 use tokio::sync::{mpsc, oneshot};
 
+use crate::core::Instant;
+use crate::core::breaks::KnownRevision;
 use crate::core::txn::LOGICAL_BITS;
 use crate::error::{Error, Result};
 use crate::scheduler::{REQUEST_TIMEOUT, Scheduler, TIMESTAMP_RETRY_PAUSE};
@@ -24,21 +27,38 @@ type Waiting = oneshot::Sender<Result<u64>>;
 
 /// A handle to the stream. Its task ends when the last clone is dropped.
 #[derive(Clone, Debug)]
-pub(crate) struct Tso(mpsc::UnboundedSender<Waiting>);
+pub(crate) struct Tso {
+    sender: mpsc::UnboundedSender<Waiting>,
+    known_revision: Arc<Mutex<KnownRevision>>,
+}
 
 impl Tso {
     /// Starts the task, which connects on the first request. Must be called within a tokio runtime.
-    pub(crate) fn start(scheduler: Arc<Scheduler>) -> Tso {
+    /// `origin` is the start of the driver's time.
+    pub(crate) fn start(scheduler: Arc<Scheduler>, origin: tokio::time::Instant) -> Tso {
         let (sender, queue) = mpsc::unbounded_channel();
-        tokio::spawn(Task { scheduler, queue, waiting: Vec::new(), last: 0 }.run());
-        Tso(sender)
+        let known_revision = Arc::default();
+        let tso = Tso { sender, known_revision: Arc::clone(&known_revision) };
+        let task = Task { scheduler, queue, waiting: Vec::new(), last: 0, known_revision, origin };
+        tokio::spawn(task.run());
+        tso
+    }
+
+    /// What the last timestamp has told of the breaks in history.
+    pub(crate) fn known_revision(&self) -> KnownRevision {
+        *self.known_revision.lock()
+    }
+
+    /// See [`KnownRevision::doubt`].
+    pub(crate) fn doubt_revision(&self, now: Instant) {
+        self.known_revision.lock().doubt(now);
     }
 
     /// Gets the next timestamp; see [`crate::Client::timestamp`].
     pub(crate) async fn next(&self, budget: Duration) -> Result<u64> {
         let (reply, response) = oneshot::channel();
         let ended = || Error::Unreachable("the timestamp stream has ended".to_owned());
-        self.0.send(reply).map_err(|_| ended())?;
+        self.sender.send(reply).map_err(|_| ended())?;
         match tokio::time::timeout(budget, response).await {
             Ok(response) => response.map_err(|_| ended())?,
             Err(_) => {
@@ -55,6 +75,8 @@ struct Task {
     waiting: Vec<Waiting>,
     /// The highest timestamp received so far.
     last: u64,
+    known_revision: Arc<Mutex<KnownRevision>>,
+    origin: tokio::time::Instant,
 }
 
 impl Task {
@@ -71,12 +93,16 @@ impl Task {
             let header = self.scheduler.header();
             let count = self.waiting.len() as u32;
             let request = TsoRequest { header, count, dc_location: String::new() };
+            let asked_at = Instant(0) + self.origin.elapsed();
             let answered = match requests.unbounded_send(request) {
                 Ok(()) => tokio::time::timeout(REQUEST_TIMEOUT, responses.message()).await.ok(),
                 Err(_) => None,
             };
             match answered {
-                Some(Ok(Some(response))) => self.distribute(&response),
+                Some(Ok(Some(response))) => {
+                    self.known_revision.lock().on_timestamp(response.breaks_revision, asked_at);
+                    self.distribute(&response);
+                }
                 _ => {
                     stream = None;
                     self.scheduler.find_leader().await;

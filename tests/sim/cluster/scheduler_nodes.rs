@@ -169,12 +169,14 @@ impl Cluster {
             match self.processes[node].scheduler_node.next_step(now_ms) {
                 Step::Idle => return Ok(()),
                 Step::Reply(term, replies) => {
-                    // Timestamps and barriers require a lease or a majority. Other replies may be
-                    // outdated, or depend on a committed change.
+                    // Timestamps, barriers and breaks require a lease or a majority. Other replies
+                    // may be outdated, or depend on a committed change.
                     let replies = replies.into_iter().filter_map(|reply| match reply {
                         OutgoingReply::ToClient(
                             attempt,
-                            answer @ (ClientReply::Timestamps(..) | ClientReply::Gc(_)),
+                            answer @ (ClientReply::Timestamps(..)
+                            | ClientReply::Gc(_)
+                            | ClientReply::History(_)),
                         ) if !self.holds_lease(node, term) => {
                             self.confirm(node, term, attempt, answer);
                             None

@@ -50,6 +50,8 @@ pub enum SchedulerCall {
     Ids(u64),
     /// Reads or changes the safe point and the barriers.
     Gc(Box<flotillapb::GcRequest>),
+    /// Reads or changes the records of breaks, backups and gateways.
+    History(Box<flotillapb::HistoryRequest>),
     AddOperator(Box<flotillapb::AddOperatorRequest>),
     ChangeStore(flotillapb::ChangeStoreRequest),
     /// Runs the periodic work of the leader.

@@ -3,7 +3,7 @@
 
 use super::{AdminReply, Requester, SchedulerCall, SchedulerReply, SchedulerRequest};
 use crate::request::ClientReply;
-use proto::flotillapb::{CheckpointReport, GcRequest};
+use proto::flotillapb::{CheckpointReport, GcRequest, HistoryRequest};
 use proto::metapb;
 use proto::pdpb;
 use raft::Term;
@@ -234,6 +234,7 @@ fn decide(
         }
         SchedulerCall::Timestamps(count) => timestamps(core, from, count, now_ms),
         SchedulerCall::Gc(request) => gc(core, from, &request, now_ms),
+        SchedulerCall::History(request) => history(core, from, &request, now_ms),
         SchedulerCall::AddOperator(request) => without_reply(core.add_operator(*request, now_ms)),
         SchedulerCall::ChangeStore(request) => without_reply(core.change_store(request, now_ms)),
         SchedulerCall::Tick => {
@@ -296,6 +297,19 @@ fn gc(
         Err(refusal) => (Change::default(), Err(admin::Error::from_refusal(refusal))),
     };
     (change, to_client(from, ClientReply::Gc(Box::new(answer))))
+}
+
+fn history(
+    core: &mut Scheduler,
+    from: Requester,
+    request: &HistoryRequest,
+    now_ms: u64,
+) -> (Change, Vec<OutgoingReply>) {
+    let (change, answer) = match core.history(request, now_ms) {
+        Ok((change, records)) => (change, Ok(records)),
+        Err(refusal) => (Change::default(), Err(admin::Error::from_refusal(refusal))),
+    };
+    (change, to_client(from, ClientReply::History(Box::new(answer))))
 }
 
 fn ask_split(

@@ -42,9 +42,9 @@ impl Scheduler {
             }
             // The incarnation is cleared; the store's next start registers a new one.
             Some(StoreChange::Restore(_)) => {
-                self.forget_epochs(id, &mut change, now_ms);
                 // The writes since the copy may be lost.
-                self.break_history(&Default::default(), &mut change);
+                self.open_break_of_copy(id, &mut change)?;
+                self.forget_epochs(id, &mut change, now_ms);
                 vec![metapb::Store { incarnation: 0, ..store.meta.clone() }]
             }
             None => return Err(Error::invalid("change", "must be set")),

@@ -46,6 +46,7 @@ impl Scheduler {
             change.put(Record::Store(record));
         }
         self.stores.touch(id, now_ms);
+        self.close_break_of_copy(id, &mut change)?;
         serving.sort();
         self.plan_first_regions(&serving, &mut change);
         Ok(change)

@@ -8,8 +8,8 @@
 //!   the current safe point is refused.
 //! - *Reader's barrier*: one that the client library sets by itself, for any client. So it has
 //!   bounds: a short time to live, half of all barriers, and one day beyond the life time.
-//! - *Follower's barrier*: that of a continuous backup ([`FollowerBarrier`]). It stays when its
-//!   process dies, to show how much would be lost. So it holds no longer than a reader's.
+//! - *Follower's barrier*: that of a continuous backup. It stays when its process dies, so that the
+//!   next one can go on. So it holds no longer than a reader's.
 //! - *Collector*: a client that advances the safe point through PD's calls. It expects the versions
 //!   since its last target, so the automatic safe point waits there for its next call. It is kept
 //!   as a barrier with a reserved name, which earlier versions store and ignore.
@@ -28,12 +28,11 @@ mod states;
 use std::collections::BTreeMap;
 
 use proto::barriers::{
-    COLLECTOR, FOLLOWER_PREFIX, FollowerBarrier, READER_PREFIX, RENEWED_TTL_SECONDS,
+    COLLECTOR, FOLLOWER_PREFIX, FollowerBarrier, MARK_TIMESTAMP, READER_PREFIX, RENEWED_TTL_SECONDS,
 };
 use proto::flotillapb::gc_request::Change as GcChange;
-use proto::flotillapb::{self, GcProgress, GcRequest, GcResponse};
+use proto::flotillapb::{self, GcProgress, GcRequest, GcResponse, HistoryBreak};
 use proto::ids::StoreId;
-use proto::kvrpcpb::KeyRange;
 use proto::limits::LOGICAL_BITS;
 
 use super::Scheduler;
@@ -41,7 +40,7 @@ use super::error::Error;
 use super::record::{Change, Record};
 
 /// Longest name of a barrier, in bytes.
-const BARRIER_NAME_BYTES_MAX: usize = 256;
+pub(super) const BARRIER_NAME_BYTES_MAX: usize = 256;
 const BARRIERS_MAX: usize = 1000;
 const READER_BARRIERS_MAX: usize = BARRIERS_MAX / 2;
 const HOUR_MS: u64 = 3_600_000;
@@ -73,7 +72,7 @@ impl Barriers {
         Barriers(barriers.collect())
     }
 
-    fn record(&self) -> flotillapb::Barriers {
+    pub(super) fn record(&self) -> flotillapb::Barriers {
         let barriers = self.0.iter().map(|(name, barrier)| flotillapb::barriers::Barrier {
             name: name.clone(),
             timestamp: barrier.timestamp,
@@ -115,22 +114,39 @@ impl Barriers {
         self.0.get(COLLECTOR).filter(awaited).map_or(u64::MAX, |barrier| barrier.timestamp)
     }
 
-    /// The barriers after a break in the history of a range of user keys.
-    fn after_break(&self, range: &KeyRange) -> Barriers {
+    pub(super) fn set(&mut self, name: &str, timestamp: u64, until_ms: u64) {
+        self.0.insert(name.to_owned(), Barrier { timestamp, until_ms });
+    }
+
+    pub(super) fn remove(&mut self, name: &str) {
+        self.0.remove(name);
+    }
+
+    /// The names of the barriers that hold nothing back, and only mark the cluster.
+    pub(super) fn marks(&self) -> impl Iterator<Item = &str> {
+        let marks = self.0.iter().filter(|(_, barrier)| barrier.timestamp == MARK_TIMESTAMP);
+        marks.map(|(name, _)| name.as_str())
+    }
+
+    /// Renames the barriers of the followers before version 0.1.2 whose versions a break rewrites.
+    pub(super) fn end_followers(&mut self, at: &HistoryBreak) {
         let renamed = |(name, barrier): (&String, &Barrier)| {
             let follower = FollowerBarrier::parse(name);
-            let follower = follower.map(|one| one.after_break(&range.start_key, &range.end_key));
+            let follower = follower.map(|one| one.after_break(&at.start_key, &at.end_key));
             (follower.map_or(name.clone(), |follower| follower.name()), *barrier)
         };
-        Barriers(self.0.iter().map(renamed).collect())
+        if at.cause().rewrites_past() {
+            self.0 = self.0.iter().map(renamed).collect();
+        }
     }
 
     /// Refuses a new barrier of this name if there are too many.
-    fn check_room(&self, name: &str) -> Result<(), Error> {
-        let readers = self.0.keys().filter(|name| name.starts_with(READER_PREFIX)).count();
-        let reason = if self.0.contains_key(name) {
+    pub(super) fn check_room(&self, name: &str, now_ms: u64) -> Result<(), Error> {
+        let Barriers(holding) = self.unexpired(now_ms);
+        let readers = holding.keys().filter(|name| name.starts_with(READER_PREFIX)).count();
+        let reason = if holding.contains_key(name) {
             return Ok(());
-        } else if self.0.len() >= BARRIERS_MAX {
+        } else if holding.len() >= BARRIERS_MAX {
             format!("there are {BARRIERS_MAX} barriers already")
         } else if name.starts_with(READER_PREFIX) && readers >= READER_BARRIERS_MAX {
             format!("there are {READER_BARRIERS_MAX} barriers of readers already")
@@ -219,22 +235,19 @@ impl Scheduler {
         let wanted = u64::try_from(ttl_seconds).ok().filter(|&seconds| seconds > 0);
         let granted = wanted.is_none() || timestamp >= self.safe_point;
         match wanted {
-            None => drop(barriers.0.remove(name)),
+            None => barriers.remove(name),
             Some(mut seconds) if granted => {
-                barriers.check_room(name)?;
+                barriers.check_room(name, now_ms)?;
                 if name.starts_with(READER_PREFIX) {
                     seconds = seconds.min(RENEWED_TTL_SECONDS);
                 }
                 let until_ms = now_ms.saturating_add(seconds.saturating_mul(1000));
-                barriers.0.insert(name.to_owned(), Barrier { timestamp, until_ms });
+                barriers.set(name, timestamp, until_ms);
             }
             Some(_) => {}
         }
-        let mut change = Change::default();
-        if barriers != self.barriers {
-            change.put(Record::Barriers(barriers.record()));
-        }
-        Ok((change, granted))
+        let removed = wanted.is_none().then_some(name);
+        Ok((self.change_barriers(barriers, removed, now_ms)?, granted))
     }
 
     /// The barriers that have not expired.
@@ -267,22 +280,10 @@ impl Scheduler {
                 }
                 change
             }
-            Some(GcChange::HistoryBreak(range)) => {
-                let mut change = Change::default();
-                self.break_history(range, &mut change);
-                change
-            }
+            Some(GcChange::HistoryBreak(range)) => self.record_reported_break(range, now_ms)?,
         };
         let response = self.response_after(&change, now_ms);
         Ok((change, response))
-    }
-
-    /// Ends the continuous backups that overlap a range of user keys.
-    pub(super) fn break_history(&self, range: &KeyRange, change: &mut Change) {
-        let barriers = self.barriers.after_break(range);
-        if barriers != self.barriers {
-            change.put(Record::Barriers(barriers.record()));
-        }
     }
 
     fn too_late(&self, barrier: &str) -> Error {
@@ -310,7 +311,7 @@ impl Scheduler {
             progress: Some(progress),
             barriers: Some(barriers.record()),
             store_in_charge: leader.map_or(0, |leader| leader.store_id),
-            followed_prefixes: Vec::new(),
+            followed_prefixes: self.followed_prefixes(now_ms),
             wanted: self.stores.iter().any(|store| self.may_have_garbage(store.id())),
         }
     }

@@ -2,6 +2,8 @@
 
 use proto::pdpb;
 
+use proto::kvrpcpb::KeyRange;
+
 use super::*;
 use crate::core::Config;
 
@@ -348,7 +350,8 @@ fn a_break_in_history_renames_the_followers_of_its_range_and_they_hold_for_a_day
     core.apply(change, NOW);
     let left = Vec::from_iter(core.barriers(NOW).barriers.into_iter().map(|barrier| barrier.name));
     assert_eq!(left, [format!("follow/109/{}/ended", at(NOW)), names[0].clone()]);
-    assert!(core.gc(&request, NOW).unwrap().0.puts.is_empty(), "nothing is left to write");
+    let repeated = core.gc(&request, NOW).unwrap().0;
+    assert!(matches!(repeated.puts[..], [Record::Breaks(_)]), "no barrier is left to rename");
     for (later_ms, held_at) in [(24 * HOUR_MS, NOW), (25 * HOUR_MS + LIFE_MS, NOW + HOUR_MS)] {
         let now = NOW + later_ms;
         assert_eq!(core.barriers.lowest(core.aged(now), now), at(held_at));

@@ -1,8 +1,9 @@
 //! Brings records that were restored from a backup up to date, from the stores' checkpoints.
 //!
 //! A *checkpoint* is the part of the records that must not go back: the ends of the id and
-//! timestamp windows, the safe point, the stores' records and the settings. Every second each store
-//! reports the checkpoint that it has on disk and gets the current one.
+//! timestamp windows, the safe point, the stores' records, the settings, and the breaks in history
+//! with the registrations. Every second each store reports the checkpoint that it has on disk and
+//! gets the current one.
 //!
 //! - **Windows.** A reported window beyond the own one proves that the records are old. Allocation
 //!   continues above it, with a margin for what was handed out after the checkpoint.
@@ -118,8 +119,8 @@ impl Scheduler {
     pub fn checkpoint(&self) -> SchedulerCheckpoint {
         let (id_end, timestamp_end_ms) = self.window_ends();
         SchedulerCheckpoint {
-            breaks: None,
-            registrations: None,
+            breaks: Some(self.breaks.clone()),
+            registrations: Some(self.registrations.clone()),
             id_end,
             timestamp_end_ms,
             safe_point: self.safe_point,
@@ -155,6 +156,9 @@ impl Scheduler {
         self.ids.maintain(&mut change);
         self.add_missing_revisions(&mut change);
         let adds_stores = theirs.stores.iter().any(|store| self.store(store.id.into()).is_none());
+        if is_ahead || self.lacks_history_of(&theirs) {
+            self.adopt_history(&theirs, now_ms, &mut change)?;
+        }
         self.merge_records(theirs, is_ahead, &mut change);
         if self.reports.recorded_term.is_none() {
             change.put(self.reports_record());
@@ -162,6 +166,12 @@ impl Scheduler {
             self.check_wait(now_ms, &mut change);
         }
         Ok((change, is_ahead))
+    }
+
+    /// Whether a checkpoint has a later revision of the breaks or the registrations.
+    fn lacks_history_of(&self, checkpoint: &SchedulerCheckpoint) -> bool {
+        let (of_breaks, of_registrations) = history_revisions(checkpoint);
+        of_breaks > self.breaks.revision || of_registrations > self.registrations.revision
     }
 
     fn merge_records(&self, theirs: SchedulerCheckpoint, is_ahead: bool, change: &mut Change) {
@@ -287,9 +297,27 @@ pub(crate) fn validate(checkpoint: &SchedulerCheckpoint) -> Result<(), Error> {
     } else if checkpoint.stores.iter().any(|store| store.id == 0) {
         "a store has the id 0"
     } else {
-        return Ok(());
+        return validate_history(checkpoint);
     };
     Err(Error::invalid("checkpoint", problem))
+}
+
+/// The revisions of a checkpoint's breaks and of its registrations.
+fn history_revisions(checkpoint: &SchedulerCheckpoint) -> (u64, u64) {
+    let of_breaks = checkpoint.breaks.as_ref().map_or(0, |record| record.revision);
+    (of_breaks, checkpoint.registrations.as_ref().map_or(0, |record| record.revision))
+}
+
+/// Refuses records with timestamps that their scheduler cannot have allocated.
+fn validate_history(checkpoint: &SchedulerCheckpoint) -> Result<(), Error> {
+    let (of_breaks, of_registrations) = history_revisions(checkpoint);
+    let mut breaks = checkpoint.breaks.iter().flat_map(|record| &record.breaks);
+    if of_breaks.max(of_registrations) > checkpoint.timestamp_end_ms << LOGICAL_BITS
+        || breaks.any(|one| one.begin.max(one.end) > of_breaks)
+    {
+        return Err(Error::invalid("checkpoint", "a break or a revision is above the timestamps"));
+    }
+    Ok(())
 }
 
 #[cfg(test)]

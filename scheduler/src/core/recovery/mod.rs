@@ -65,6 +65,10 @@ pub fn plan_recovery(inventories: &[InventoryResponse]) -> Result<RecoveryPlan, 
         checkpoint.safe_point = checkpoint.safe_point.max(theirs.safe_point);
         let settings = checkpoint.settings.into_iter().chain(theirs.settings);
         checkpoint.settings = settings.max_by_key(|settings| settings.revision);
+        let breaks = checkpoint.breaks.into_iter().chain(theirs.breaks);
+        checkpoint.breaks = breaks.max_by_key(|record| record.revision);
+        let registrations = checkpoint.registrations.into_iter().chain(theirs.registrations);
+        checkpoint.registrations = registrations.max_by_key(|record| record.revision);
     }
     checkpoint.stores = latest_stores(&reports, &found);
     let is_missing = |store: &&metapb::Store| {
@@ -214,6 +218,7 @@ impl Scheduler {
         self.timestamps.maintain(now_ms, &mut change)?;
         self.ids.skip_used(checkpoint.id_end);
         self.ids.maintain(&mut change);
+        self.adopt_history(&checkpoint, now_ms, &mut change)?;
         self.reports.note_recovery(&checkpoint);
         self.schedule.restart_preparation(self.time.observe(now_ms));
         change.put(Record::ClusterId(cluster_id));

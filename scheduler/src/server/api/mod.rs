@@ -85,6 +85,7 @@ with_header!(
     proto::flotillapb::ConfigResponse,
     proto::flotillapb::ExchangeCheckpointResponse,
     proto::flotillapb::GcResponse,
+    proto::flotillapb::HistoryResponse,
     proto::flotillapb::InitialRegionsResponse,
     proto::flotillapb::ListOperatorsResponse,
     proto::flotillapb::ListRegionsResponse,

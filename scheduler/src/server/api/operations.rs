@@ -5,16 +5,17 @@ use proto::flotillapb::operations_server::Operations;
 use proto::flotillapb::{
     AddOperatorRequest, AddOperatorResponse, BalanceRequest, BalanceResponse,
     CancelOperatorRequest, CancelOperatorResponse, ChangeStoreRequest, ChangeStoreResponse,
-    ConfigRequest, ConfigResponse, GcRequest, GcResponse, ListOperatorsRequest,
-    ListOperatorsResponse, ListRegionsRequest, ListRegionsResponse, ListStoresRequest,
-    ListStoresResponse, RecoverSchedulerRequest, RecoverSchedulerResponse, RemoveMemberRequest,
-    RemoveMemberResponse,
+    ConfigRequest, ConfigResponse, GcRequest, GcResponse, HistoryRequest, HistoryResponse,
+    ListOperatorsRequest, ListOperatorsResponse, ListRegionsRequest, ListRegionsResponse,
+    ListStoresRequest, ListStoresResponse, RecoverSchedulerRequest, RecoverSchedulerResponse,
+    RemoveMemberRequest, RemoveMemberResponse,
 };
 use tonic::{Request, Response, Status};
 
 use super::Service;
-use crate::core::Scheduler;
+use crate::core::{Scheduler, restrict_history};
 use crate::server::error_map::header_error;
+use crate::server::middleware::access::restricted_prefix;
 
 #[tonic::async_trait]
 impl Operations for Service {
@@ -124,7 +125,27 @@ impl Operations for Service {
     }
 
     async fn gc(&self, request: Request<GcRequest>) -> Result<Response<GcResponse>, Status> {
+        let is_restricted = restricted_prefix(request.metadata()).is_some();
         let request = request.into_inner();
-        self.change(request.header, move |core, now_ms| core.gc(&request, now_ms)).await
+        let mut response =
+            self.change(request.header, move |core, now_ms| core.gc(&request, now_ms)).await?;
+        if is_restricted {
+            response.get_mut().followed_prefixes.clear();
+        }
+        Ok(response)
+    }
+
+    async fn history(
+        &self,
+        request: Request<HistoryRequest>,
+    ) -> Result<Response<HistoryResponse>, Status> {
+        let prefix = restricted_prefix(request.metadata());
+        let request = request.into_inner();
+        let mut response =
+            self.change(request.header, move |core, now_ms| core.history(&request, now_ms)).await?;
+        if let Some(prefix) = prefix {
+            restrict_history(response.get_mut(), &prefix);
+        }
+        Ok(response)
     }
 }

@@ -141,10 +141,10 @@ async fn timestamp(
     let cluster_id = check_cluster(&driver, request.header.as_ref())
         .map_err(|error| Status::failed_precondition(error.message))?;
     let started = Instant::now();
-    let largest = driver.timestamp(request.count).await.map_err(status)?;
+    let (largest, breaks_revision) = driver.timestamp(request.count).await.map_err(status)?;
     driver.metrics.timestamp_times.record_duration(started.elapsed());
     Ok(pdpb::TsoResponse {
-        breaks_revision: 0,
+        breaks_revision,
         header: Some(pdpb::ResponseHeader { cluster_id, error: None }),
         count: request.count,
         timestamp: Some(largest.into()),

@@ -1,6 +1,7 @@
 //! Checks the calls that show something to everybody, and change it for some callers only.
 //!
-//! This happens before a request is forwarded: the leader sees a scheduler as its caller.
+//! This happens before a request is forwarded: the leader sees a scheduler as its caller. So the
+//! prefix of a restricted client travels in a header.
 
 use admission::Caller;
 use axum::extract::Request;
@@ -9,27 +10,33 @@ use axum::response::Response;
 use prost::Message;
 use proto::barriers::READER_PREFIX;
 use proto::flotillapb::gc_request::Change;
-use proto::flotillapb::{BalanceRequest, ConfigRequest, GcRequest, balance_request};
-use security::Role;
+use proto::flotillapb::history_break::Cause;
+use proto::flotillapb::{
+    BalanceRequest, ConfigRequest, GcRequest, HistoryRequest, balance_request,
+};
+use security::{Rights, Role};
 use tonic::Status;
+use tonic::metadata::MetadataMap;
 
 const REQUEST_BYTES_MAX: usize = 1 << 20;
+/// The header with the key prefix of a restricted client, in hex digits.
+const RESTRICTED_TO: &str = "flotilla-restricted-to";
 
-/// The role that an encoded request needs; `None` if it is invalid.
-type RequiredRole = fn(&[u8]) -> Option<Role>;
+/// The role that an encoded request needs from a caller with these rights; `None` if it is invalid.
+type RequiredRole = fn(&[u8], &Rights) -> Option<Role>;
 
 fn by_content(path: &str) -> Option<RequiredRole> {
     fn admin_if(changes: bool) -> Option<Role> {
         Some(if changes { Role::Admin } else { Role::Restricted })
     }
     Some(match path.strip_prefix("/flotilla.Operations/")? {
-        "Config" => |bytes| admin_if(!ConfigRequest::decode(bytes).ok()?.set.is_empty()),
-        "Balance" => |bytes| {
+        "Config" => |bytes, _| admin_if(!ConfigRequest::decode(bytes).ok()?.set.is_empty()),
+        "Balance" => |bytes, _| {
             admin_if(
                 BalanceRequest::decode(bytes).ok()?.action != balance_request::Action::Show as i32,
             )
         },
-        "Gc" => |bytes| match GcRequest::decode(bytes).ok()? {
+        "Gc" => |bytes, _| match GcRequest::decode(bytes).ok()? {
             GcRequest { change: Some(Change::Progress(_)), .. } | GcRequest { idle: true, .. } => {
                 Some(Role::Server)
             }
@@ -40,8 +47,31 @@ fn by_content(path: &str) -> Option<RequiredRole> {
             GcRequest { change: Some(Change::HistoryBreak(_)), .. } => Some(Role::Client),
             GcRequest { change, .. } => admin_if(change.is_some()),
         },
+        "History" => |bytes, rights| {
+            let is_permitted = is_within_rights(&HistoryRequest::decode(bytes).ok()?, rights);
+            Some(if is_permitted { Role::Restricted } else { Role::Client })
+        },
         _ => return None,
     })
+}
+
+/// Whether a restricted client may make the request. It may read the records, and run gateways and
+/// imports on the keys that it may write.
+fn is_within_rights(request: &HistoryRequest, rights: &Rights) -> bool {
+    let HistoryRequest { header: _, open, close, backup, gateway } = request;
+    let may_write = |prefix: &[u8]| !rights.read_only && rights.covers_key(prefix);
+    let has_only_own_imports = open.iter().chain(close).all(|asked| {
+        asked.cause() == Cause::Import
+            && may_write(&asked.start_key)
+            && rights.covers_range(&asked.start_key, &asked.end_key)
+            && asked.gateway_prefixes.iter().all(|prefix| may_write(prefix))
+    });
+    has_only_own_imports && backup.is_none() && gateway.iter().all(|own| may_write(&own.prefix))
+}
+
+/// The key prefix of the client that has made a request, if that client is restricted.
+pub(crate) fn restricted_prefix(metadata: &MetadataMap) -> Option<Vec<u8>> {
+    hex::decode(metadata.get(RESTRICTED_TO)?.as_bytes()).ok()
 }
 
 /// The message of a body that has exactly one, without compression.
@@ -52,11 +82,17 @@ fn only_message(body: &[u8]) -> Option<&[u8]> {
 
 async fn check(request: Request) -> Result<Request, Status> {
     let Some(required) = by_content(request.uri().path()) else { return Ok(request) };
-    let (parts, body) = request.into_parts();
+    let (mut parts, body) = request.into_parts();
     let invalid = || Status::invalid_argument("the request is invalid, or larger than 1 MiB");
     let body = axum::body::to_bytes(body, REQUEST_BYTES_MAX).await.map_err(|_| invalid())?;
-    let role = only_message(&body).and_then(required).ok_or_else(invalid)?;
-    parts.extensions.get::<Caller>().ok_or_else(invalid)?.require(role, parts.uri.path())?;
+    let caller = parts.extensions.get::<Caller>().ok_or_else(invalid)?;
+    let rights = caller.rights();
+    let role = only_message(&body).and_then(|message| required(message, rights));
+    caller.require(role.ok_or_else(invalid)?, parts.uri.path())?;
+    if rights.role == Role::Restricted {
+        let prefix = hex::encode(&rights.prefix).try_into().map_err(|_| invalid())?;
+        parts.headers.insert(RESTRICTED_TO, prefix);
+    }
     Ok(Request::from_parts(parts, body.into()))
 }
 

@@ -28,7 +28,7 @@ fn required_role(path: &str) -> Option<Role> {
         ("v3lockpb.Lock" | "v3electionpb.Election", _) => Role::Restricted,
         ("flotilla.Diagnostics", "StoreStatus")
         | ("flotilla.Operations", "ListRegions" | "ListStores" | "ListOperators")
-        | ("flotilla.Operations", "Balance" | "Config" | "Gc") => Role::Restricted,
+        | ("flotilla.Operations", "Balance" | "Config" | "Gc" | "History") => Role::Restricted,
         ("flotilla.Diagnostics" | "flotilla.Operations" | "flotilla.Compaction", _)
         | ("flotilla.MajorityRecovery" | "flotilla.StoreInventory", _) => Role::Admin,
         _ if service.starts_with("flotilla") => Role::Server,

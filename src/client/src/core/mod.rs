@@ -18,6 +18,8 @@
 
 pub mod backoff;
 pub mod batch;
+#[doc(hidden)]
+pub mod breaks;
 pub mod cache;
 pub mod call;
 pub mod classify;

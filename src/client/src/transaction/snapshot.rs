@@ -5,9 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use proto::flotillapb::HistoryBreaks;
 use proto::kvrpcpb::ScanRequest;
 
 use crate::client::{Client, check_bound, check_key};
+use crate::core::breaks::check_snapshot;
+use crate::core::route_key::successor;
 use crate::core::txn::buffer::Buffer;
 use crate::core::txn::cursor::Cursor;
 use crate::core::txn::{Answer, Command, Execution};
@@ -23,19 +26,20 @@ use crate::scanner::ScanOptions;
 pub struct Snapshot {
     client: Client,
     timestamp: u64,
+    kind: ReaderKind,
     pub(super) reader: Arc<Reader>,
 }
 
 impl Client {
     /// A snapshot at a timestamp. Reads fail with [`Error::TooOld`] if it is below the cluster's
-    /// safe point.
+    /// safe point, or if their keys were [recovered or destroyed](Error::is_history_break) since.
     pub fn snapshot(&self, timestamp: u64) -> Snapshot {
         self.snapshot_for(ReaderKind::Snapshot, timestamp)
     }
 
     pub(super) fn snapshot_for(&self, kind: ReaderKind, timestamp: u64) -> Snapshot {
         let reader = Arc::new(self.driver.readers.add(kind, timestamp));
-        Snapshot { client: self.clone(), timestamp, reader }
+        Snapshot { client: self.clone(), timestamp, kind, reader }
     }
 
     /// A timestamp whose snapshot contains everything that was committed before this call.
@@ -82,6 +86,9 @@ impl Snapshot {
             && let Answer::Get(answer) = *answer
             && answer.error.is_none()
         {
+            if let Some(breaks) = self.later_breaks().await? {
+                self.check_key_history(&breaks, &key)?;
+            }
             return Ok((!answer.not_found).then_some(answer.value));
         }
         let command = Command::get(key, self.timestamp);
@@ -134,7 +141,42 @@ impl Snapshot {
     ) -> Result<Vec<(Command, Answer)>> {
         let Client { driver, settings } = &self.client;
         let execution = Execution::new([command], self.timestamp, settings, deadline);
-        driver.drive(execution, settings, deadline).await.result
+        let answers = driver.drive(execution, settings, deadline).await.result?;
+        if let Some(breaks) = self.later_breaks().await? {
+            answers.iter().try_for_each(|(read, _)| self.check_history(&breaks, read))?;
+        }
+        Ok(answers)
+    }
+
+    /// The record of breaks after a read, if it has changed since the snapshot's timestamp. The
+    /// reads of a transaction are not checked, so that they need no scheduler.
+    async fn later_breaks(&self) -> Result<Option<Arc<HistoryBreaks>>> {
+        if self.kind == ReaderKind::Transaction
+            || self.client.revision_after_read().await? <= self.timestamp
+        {
+            return Ok(None);
+        }
+        Box::pin(self.client.breaks()).await.map(Some)
+    }
+
+    fn check_history(&self, breaks: &HistoryBreaks, read: &Command) -> Result<()> {
+        match read {
+            Command::Get(get) => self.check_key_history(breaks, &get.key),
+            Command::BatchGet(get) => {
+                get.keys.iter().try_for_each(|key| self.check_key_history(breaks, key))
+            }
+            Command::Scan(page) if page.reverse => {
+                check_snapshot(breaks, self.timestamp, &page.end_key, &page.start_key)
+            }
+            Command::Scan(page) => {
+                check_snapshot(breaks, self.timestamp, &page.start_key, &page.end_key)
+            }
+            other => unreachable!("{other:?} is no read of a snapshot"),
+        }
+    }
+
+    fn check_key_history(&self, breaks: &HistoryBreaks, key: &Bytes) -> Result<()> {
+        check_snapshot(breaks, self.timestamp, key, &successor(key))
     }
 }
 

@@ -18,6 +18,7 @@ pub use self::signal::WriteSignal;
 use self::wakeups::Wakeups;
 use crate::client::{Client, check_bound};
 use crate::core::Instant;
+use crate::core::breaks::check_watch;
 use crate::core::route_key::successor;
 use crate::core::scan::prefix_range;
 use crate::core::txn::watch::{Change, Feed, Round};
@@ -90,6 +91,8 @@ impl Client {
             undelivered: VecDeque::new(),
             cursor: after,
             is_checked: false,
+            checks_breaks: true,
+            is_break_check_due: true,
             reported_at: now,
             _reader: self.driver.readers.add(ReaderKind::Snapshot, after),
             client: self.clone(),
@@ -103,7 +106,8 @@ impl Client {
 /// [`crate::Transaction`]: from half their life time on. So a safe point that somebody moves to the
 /// present may end it.
 ///
-/// [`Client::destroy_range`] leaves no versions, so a watch does not see it.
+/// A recovery, a restore and [`Client::destroy_range`] change keys in a way that their versions do
+/// not tell. They end the watches of those keys with an [error](Error::is_history_break).
 pub struct Watch {
     client: Client,
     range: WatchRange,
@@ -114,6 +118,9 @@ pub struct Watch {
     cursor: u64,
     /// Whether the range and the first cursor were found valid.
     is_checked: bool,
+    checks_breaks: bool,
+    /// Whether the cursor has yet to be checked against the breaks: at first, and after each round.
+    is_break_check_due: bool,
     /// When a lock was last reported as an error.
     reported_at: Instant,
     _reader: Reader,
@@ -137,6 +144,23 @@ impl Watch {
         self.feed.interval_max = interval;
     }
 
+    /// Sets about how much memory the changes of one round of reads may take; by default 64 MiB.
+    /// The changes of one commit timestamp are always read together.
+    pub fn set_memory_limit(&mut self, bytes: usize) {
+        self.feed.bytes_max = bytes.clamp(1, usize::MAX / 4);
+    }
+
+    /// Lets the watch go on past breaks in history. The caller must check [`Client::breaks`].
+    pub fn ignore_breaks(&mut self) {
+        self.checks_breaks = false;
+    }
+
+    /// Lets the next round of reads begin without waiting for a write or the idle interval. A round
+    /// that a dropped [`Watch::next`] has begun is finished and delivered before it.
+    pub fn read_now(&mut self) {
+        self.wakeups.repeat();
+    }
+
     /// Waits until the cursor has moved, and returns the changes up to it, which may be none. They
     /// are sorted by commit timestamp, transaction and key, and each transaction is whole, as far
     /// as it lies in the range. Dropping the future loses nothing.
@@ -144,7 +168,8 @@ impl Watch {
     /// # Errors
     /// If a region or a lock holds the watch back for the client's time budget, the error names the
     /// region and [is retryable](Error::is_retryable): the next call goes on. [`Error::TooOld`]
-    /// means that changes after the cursor may have been garbage-collected.
+    /// means that changes after the cursor may have been garbage-collected, or names a
+    /// [break in history](Error::is_history_break).
     pub async fn next(&mut self) -> Result<Vec<Change>> {
         self.check().await?;
         // Only now is the caller done with the last batch. Like a transaction, the watch gets a
@@ -153,9 +178,11 @@ impl Watch {
         if let Some(age) = self.feed.age_of(self.cursor, driver.now()) {
             self._reader = driver.readers.add_aged(ReaderKind::Transaction, self.cursor, age);
         }
+        Box::pin(self.check_breaks()).await?;
         while self.cursor == self.feed.cursor() {
             self.report_hold()?;
             Box::pin(self.run_round()).await?;
+            Box::pin(self.check_breaks()).await?;
         }
         let last = self.undelivered.get(BATCH_CHANGES - 1);
         self.cursor = last.map_or(self.feed.cursor(), |last| last.commit_ts);
@@ -172,6 +199,16 @@ impl Watch {
                 return Err(Error::InvalidArgument { field: "after", reason });
             }
             self.is_checked = true;
+        }
+        Ok(())
+    }
+
+    async fn check_breaks(&mut self) -> Result<()> {
+        if self.checks_breaks && self.is_break_check_due {
+            self.client.revision_after_read().await?;
+            let breaks = self.client.breaks().await?;
+            check_watch(&breaks, self.cursor, &self.range.start, &self.range.end)?;
+            self.is_break_check_due = false;
         }
         Ok(())
     }
@@ -197,8 +234,13 @@ impl Watch {
             self.round = Some(MachineRun::new(driver, round, settings, None));
         }
         self.round.as_mut().expect("a round has begun").until_done().await;
-        let (feed, changes) = self.round.take().expect("a round has ended").into_parts().0.finish();
+        let (mut feed, changes) =
+            self.round.take().expect("a round has ended").into_parts().0.finish();
+        // The limits may have been set during the round.
+        feed.bytes_max = self.feed.bytes_max;
+        feed.interval_max = self.feed.interval_max;
         self.feed = feed;
+        self.is_break_check_due = true;
         // The write that has started a round which fails is still to be read.
         self.undelivered = changes.inspect_err(|_| self.wakeups.repeat())?.into();
         Ok(())

@@ -1,0 +1,127 @@
+//! The registrations of gateways: their key prefixes, and the addresses of those that run.
+//!
+//! The record changes when a gateway comes or goes. The time of its last report is only in memory,
+//! so a renewal writes nothing. A new leader counts the recorded gateways as running until they
+//! have had the time to report.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use proto::escape::show;
+use proto::flotillapb::history_request::GatewayReport;
+use proto::flotillapb::{GatewayRegistration, Registrations};
+use proto::limits::ADDRESS_BYTES_MAX;
+
+use super::Draft;
+use super::ranges::prefixes_overlap;
+use crate::core::Error;
+use crate::core::error::{check_length, refused};
+
+/// A gateway counts as running for this long after a report. It reports every two seconds.
+pub(super) const RUNNING_MS: u64 = 6000;
+const PREFIXES_MAX: usize = 256;
+const RUNNING_MAX: usize = 1024;
+const PREFIX_BYTES_MAX: usize = 1024;
+
+/// When each running gateway has last reported, in monotonic time, by prefix and address.
+#[derive(Debug, Default)]
+pub(in crate::core) struct GatewayContacts(BTreeMap<(Bytes, String), u64>);
+
+impl GatewayContacts {
+    pub(super) fn note(&mut self, report: &GatewayReport, now_ms: u64) {
+        if !report.is_leaving && !report.is_deleted {
+            self.0.insert((report.prefix.clone(), report.address.clone()), now_ms);
+        }
+    }
+
+    /// Removes the addresses of silent gateways. The silence of one that has not reported to this
+    /// leader begins with the first call.
+    pub(super) fn drop_silent(&mut self, registrations: &mut Registrations, now_ms: u64) {
+        let earlier = std::mem::take(&mut self.0);
+        for GatewayRegistration { prefix, running } in &mut registrations.gateways {
+            running.retain(|address| {
+                let gateway = (prefix.clone(), address.clone());
+                let last_ms = earlier.get(&gateway).copied().unwrap_or(now_ms);
+                self.0.insert(gateway, last_ms);
+                now_ms < last_ms + RUNNING_MS
+            });
+        }
+    }
+}
+
+impl Draft {
+    pub(super) fn report_gateway(&mut self, report: &GatewayReport) -> Result<(), Error> {
+        let GatewayReport { prefix, address, is_leaving, is_deleted } = report;
+        check_length("gateway.prefix", prefix, 1..=PREFIX_BYTES_MAX)?;
+        let gateways = &mut self.registrations.gateways;
+        if *is_deleted {
+            gateways.retain(|known| known.prefix != prefix);
+        } else if !is_leaving {
+            self.add_running_gateway(prefix, address)?;
+        } else if let Some(known) = gateways.iter_mut().find(|known| known.prefix == prefix) {
+            known.running.retain(|running| running != address);
+        }
+        Ok(())
+    }
+
+    /// Registers the prefixes into which a restore or an import writes, unless a gateway runs on
+    /// some of their keys.
+    pub(super) fn claim_gateway_prefixes(&mut self, prefixes: &[Bytes]) -> Result<(), Error> {
+        if prefixes.len() > PREFIXES_MAX {
+            return Err(Error::invalid("gateway_prefixes", format!("more than {PREFIXES_MAX}")));
+        }
+        for prefix in prefixes {
+            check_length("gateway_prefixes", prefix, 1..=PREFIX_BYTES_MAX)?;
+            let gateways = self.registrations.gateways.iter();
+            let mut served = gateways.filter(|known| !known.running.is_empty());
+            if let Some(known) = served.find(|known| prefixes_overlap(&known.prefix, prefix)) {
+                return refused(format!(
+                    "a gateway runs on the prefix \"{}\", at {}: stop it first. One that was \
+                     killed counts as running for {} s",
+                    show(&known.prefix),
+                    known.running.join(", "),
+                    RUNNING_MS / 1000
+                ));
+            }
+            self.register_prefix(prefix)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn add_running_gateway(
+        &mut self,
+        prefix: &[u8],
+        address: &str,
+    ) -> Result<(), Error> {
+        check_length("gateway.address", address, 1..=ADDRESS_BYTES_MAX)?;
+        if address.contains(char::is_control) {
+            return Err(Error::invalid("gateway.address", "has a control character"));
+        }
+        let all: usize = self.registrations.gateways.iter().map(|known| known.running.len()).sum();
+        let running = &mut self.register_prefix(prefix)?.running;
+        if let Err(at) = running.binary_search_by_key(&address, String::as_str) {
+            if all >= RUNNING_MAX {
+                return refused(format!("{RUNNING_MAX} gateways run already"));
+            }
+            running.insert(at, address.to_owned());
+        }
+        Ok(())
+    }
+
+    /// The registration of a prefix, which is added if there is none.
+    pub(super) fn register_prefix(
+        &mut self,
+        prefix: &[u8],
+    ) -> Result<&mut GatewayRegistration, Error> {
+        let gateways = &mut self.registrations.gateways;
+        let at = gateways.partition_point(|known| known.prefix < prefix);
+        if gateways.get(at).is_none_or(|known| known.prefix != prefix) {
+            if gateways.len() >= PREFIXES_MAX {
+                return refused(format!("gateways have {PREFIXES_MAX} prefixes already"));
+            }
+            let prefix = Bytes::copy_from_slice(prefix);
+            gateways.insert(at, GatewayRegistration { prefix, running: Vec::new() });
+        }
+        Ok(&mut gateways[at])
+    }
+}

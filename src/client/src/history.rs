@@ -1,0 +1,83 @@
+//! Gets the scheduler's records of breaks in history, backups and gateways, and caches the breaks.
+//! [`crate::core::breaks`] decides what they mean for a reader.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use proto::flotillapb::operations_client::OperationsClient;
+use proto::flotillapb::{HistoryBreaks, HistoryRequest, HistoryResponse};
+use tonic::{Code, Status};
+
+use crate::client::Client;
+use crate::error::Result;
+use crate::link::RESPONSE_BYTES_MAX;
+use crate::readers::{CALL_TIMEOUT, operation_error};
+use crate::scheduler::{CallError, Scheduler};
+
+impl Scheduler {
+    /// Makes the call of [`Client::history`], and repeats it for the time `budget`.
+    pub fn history(
+        &self,
+        request: HistoryRequest,
+        budget: Duration,
+    ) -> BoxFuture<'_, std::result::Result<HistoryResponse, CallError>> {
+        Box::pin(async move {
+            let request = &HistoryRequest { header: self.header(), ..request };
+            let rpc = |channel| async move {
+                let client = OperationsClient::new(channel);
+                client.max_decoding_message_size(RESPONSE_BYTES_MAX).history(request.clone()).await
+            };
+            match self.call_within(budget, CALL_TIMEOUT, rpc).await {
+                Err(CallError::Status(_, status)) if is_of_earlier_version(&status) => {
+                    Ok(HistoryResponse::default())
+                }
+                outcome => outcome,
+            }
+        })
+    }
+}
+
+/// Whether a scheduler does not know the call. It reserves unknown calls for admins, and tells that
+/// only in words. A scheduler that knows the call never asks for an admin.
+fn is_of_earlier_version(status: &Status) -> bool {
+    let wants_admin = status.message().ends_with("it needs the certificate of an admin");
+    status.code() == Code::Unimplemented || (status.code() == Code::PermissionDenied && wants_admin)
+}
+
+impl Client {
+    /// Returns the records of breaks, backups and gateways, after the change that the request asks
+    /// for. Its header is set here. A scheduler before version 0.1.2 keeps no such records: its
+    /// response is empty, and nothing changes.
+    pub async fn history(&self, request: HistoryRequest) -> Result<HistoryResponse> {
+        self.driver.scheduler.history(request, self.settings.budget).await.map_err(operation_error)
+    }
+
+    /// The breaks in history, at least as of the last timestamp that this client or one of its
+    /// clones has received. It costs no call while the record is unchanged.
+    pub async fn breaks(&self) -> Result<Arc<HistoryBreaks>> {
+        if self.driver.tso.known_revision().last().is_none() {
+            self.timestamp().await?;
+        }
+        let revision = self.driver.tso.known_revision().last().unwrap_or_default();
+        let cached = Arc::clone(&self.driver.breaks.lock());
+        if cached.revision >= revision {
+            return Ok(cached);
+        }
+        // No lock is held during the call: its caller may stop polling it for any time.
+        let fetched = self.history(HistoryRequest::default()).await?.breaks.unwrap_or_default();
+        let mut cached = self.driver.breaks.lock();
+        if fetched.revision > cached.revision {
+            *cached = Arc::new(fetched);
+        }
+        Ok(Arc::clone(&cached))
+    }
+
+    /// The revision of the breaks against which a read that has just ended must be checked.
+    pub(crate) async fn revision_after_read(&self) -> Result<u64> {
+        if !self.driver.tso.known_revision().is_current(self.driver.now()) {
+            self.timestamp().await?;
+        }
+        Ok(self.driver.tso.known_revision().last().unwrap_or_default())
+    }
+}
