@@ -17,6 +17,7 @@ use raftstore::apply::{Applier, ApplyTask};
 use raftstore::command::WriteResult;
 use raftstore::error::RegionError;
 use raftstore::msg::LogWrite;
+use raftstore::raw_changes::ChangeNotes;
 use raftstore::snapshot::{MemFiles, SnapshotFiles};
 use raftstore::{LocalReader, ReadPermit, Store};
 use std::sync::Arc;
@@ -60,6 +61,7 @@ pub struct Syncing {
 pub struct RunningProcess {
     pub store: Store,
     pub applier: Applier,
+    pub change_notes: ChangeNotes,
     pub reader: LocalReader,
     pub txn: Node,
     /// Log writes that are not written yet.

@@ -7,6 +7,7 @@ use proto::metapb;
 use raftstore::command::{Request, WriteResult};
 use raftstore::error::RegionError;
 use raftstore::msg::RequestHeader;
+use raftstore::raw_changes::PageRequest;
 
 #[derive(Clone, Debug)]
 pub struct ClientRequest {
@@ -26,6 +27,8 @@ pub enum RequestKind {
     Get(Bytes),
     /// Reads a range inside the region.
     Scan(Bytes, Bytes),
+    /// Reads a page of the changes of such a range.
+    RawChanges(Box<PageRequest>),
 }
 
 #[derive(Clone, Debug)]
@@ -33,6 +36,7 @@ pub enum ClientReply {
     Wrote(WriteResult),
     Value(Option<Bytes>),
     Pairs(Vec<(Bytes, Bytes)>),
+    RawChanges(Box<client::RawChanges>),
     /// The region of a key and its leader, as the scheduler knows them.
     Located(Option<Box<(metapb::Region, Option<metapb::Peer>)>>),
     /// The first of the allocated ids.

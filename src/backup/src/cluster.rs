@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use client::{Change, Entry, RawCf, ScanOptions};
+use client::{Change, Entry, RawCf, RawChanges, ScanOptions};
 use proto::flotillapb::{GcResponse, gc_request};
+use proto::kvrpcpb::RawChangesQuery;
 
 use crate::format::Section;
 
@@ -33,6 +34,10 @@ pub trait Cluster {
     /// Scans the current raw data of a column family.
     fn scan_raw(&self, cf: RawCf, options: ScanOptions) -> Box<dyn Pages>;
 
+    /// Reads one page of raw changes, like [`client::Client::raw_changes`]. The caller may leave
+    /// the future unpolled for seconds.
+    async fn raw_changes(&self, request: RawChangesRequest) -> client::Result<RawChanges>;
+
     /// Watches the commits above the timestamp `after`. Without commits, the cursor moves once in
     /// each `idle_interval`.
     fn watch(&self, prefix: &Bytes, after: u64, idle_interval: Duration) -> Box<dyn Watch>;
@@ -46,6 +51,21 @@ pub trait Cluster {
     /// Waits until committed transactions have released their locks, which readers would have to
     /// resolve otherwise.
     async fn finish_commits(&self);
+}
+
+/// A query for the changes of raw keys, which the first region of its range answers.
+#[derive(Clone, Debug)]
+pub struct RawChangesRequest {
+    /// The column family.
+    pub cf: RawCf,
+    /// The first key of the range.
+    pub start: Bytes,
+    /// The exclusive end of the range. An empty end is unbounded.
+    pub end: Bytes,
+    /// The most keys in the answer.
+    pub limit: u32,
+    /// The cursor after which changes are wanted.
+    pub query: RawChangesQuery,
 }
 
 /// The transactional data at one timestamp.

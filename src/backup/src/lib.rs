@@ -27,6 +27,7 @@ mod host;
 mod location;
 mod notice;
 mod partial_file;
+pub mod raw_feed;
 pub mod restore;
 pub mod save;
 pub mod system;

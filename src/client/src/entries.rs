@@ -170,39 +170,50 @@ impl EntryScanner {
                 }
                 Next::Finished => return Ok(None),
             };
-            let (pairs, expiries) = match self.read(Request::Scan(page.clone())).await? {
+            let request = Request::Scan(page.clone());
+            let (pairs, expiries) = match self.client.read_from(self.cf, request).await? {
                 (PartOutput::Reply(Reply::Pairs(pairs)), expiries) => (pairs, expiries),
                 (PartOutput::Reply(other), _) => return Err(other.unexpected()),
                 (PartOutput::Regroup, _) => continue,
             };
-            let entries = self.entries(pairs.clone(), expiries).await?;
+            let entries = self.client.with_expiries(self.cf, pairs.clone(), expiries).await?;
             self.scan.on_page(&page, &pairs);
             if !entries.is_empty() {
                 return Ok(Some(entries));
             }
         }
     }
+}
 
-    async fn read(&self, request: Request) -> Result<(PartOutput, Vec<u64>)> {
-        let Client { driver, settings } = &self.client;
-        let (mut extension, deadline) = (RawExtension::new(self.cf), driver.deadline(settings));
+impl Client {
+    async fn read_from(&self, cf: RawCf, request: Request) -> Result<(PartOutput, Vec<u64>)> {
+        let Client { driver, settings } = self;
+        let mut extension = RawExtension::new(cf);
+        let deadline = driver.deadline(settings);
         let output = driver.run_extended(Arc::new(request), settings, deadline, &mut extension);
         Ok((output.await?, extension.expiries))
     }
 
-    async fn entries(&self, pairs: Vec<Pair>, expiries: Vec<u64>) -> Result<Vec<Entry>> {
+    /// Joins the pairs of a scan with their expiries, which it reads if the store has sent none.
+    pub(crate) async fn with_expiries(
+        &self,
+        cf: RawCf,
+        pairs: Vec<Pair>,
+        expiries: Vec<u64>,
+    ) -> Result<Vec<Entry>> {
         if expiries.len() == pairs.len() {
             let entry = |((key, value), expires_at_ms)| Entry { key, value, expires_at_ms };
             return Ok(pairs.into_iter().zip(expiries).map(entry).collect());
         }
-        let reads = stream::iter(pairs).map(|pair| self.read_expiry(pair)).buffered(TTL_READS);
+        let reads = stream::iter(pairs).map(|pair| self.read_expiry(cf, pair)).buffered(TTL_READS);
         Ok(reads.try_collect::<Vec<_>>().await?.into_iter().flatten().collect())
     }
 
     /// Reads the expiry of a pair. Returns `None` if the key was deleted or has expired since its
     /// page was read.
-    async fn read_expiry(&self, (key, value): Pair) -> Result<Option<Entry>> {
-        let expires_at_ms = match self.read(Request::GetTtl { key: key.clone() }).await?.0 {
+    async fn read_expiry(&self, cf: RawCf, (key, value): Pair) -> Result<Option<Entry>> {
+        let expires_at_ms = match self.read_from(cf, Request::GetTtl { key: key.clone() }).await?.0
+        {
             PartOutput::Reply(Reply::Ttl(None)) => return Ok(None),
             PartOutput::Reply(Reply::Ttl(Some(0))) => 0,
             PartOutput::Reply(Reply::Ttl(Some(seconds))) => {

@@ -24,6 +24,7 @@
 //! | [`msg`] | all inputs and outputs of a store |
 //! | [`recovery`] | new regions in place of those that have lost their majority |
 //! | [`apply`], [`snapshot`], [`scan`] | the state machine, moving a whole region, reading one |
+//! | [`raw_changes`] | which raw keys have changed, for continuous backups |
 //! | [`local_reader`], [`log_read`] | reads of data and of old entries without the store loop |
 //! | [`command`], [`keys`], `records`, [`raw_value`] | what is in the log and on disk |
 //! | [`config`], [`error`], `status` | settings, errors for clients, reports for operators |
@@ -39,6 +40,7 @@ pub mod log_read;
 pub mod membership;
 pub mod msg;
 mod peer;
+pub mod raw_changes;
 pub mod raw_value;
 mod read_load;
 mod ready;

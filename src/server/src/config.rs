@@ -215,6 +215,8 @@ pub(crate) struct MemoryShares {
     pub(crate) unapplied: usize,
     /// Raft messages that wait for the store loop; as much again for those to each other store.
     pub(crate) raft_messages: usize,
+    /// The raw keys that have changed, while a continuous backup follows them.
+    pub(crate) change_notes: usize,
     /// Calls of clients, from their first byte until their responses are sent, with their results.
     pub(crate) calls: usize,
     /// The part of `calls` that fits beside a full cache of the engine. The cache shrinks for more.
@@ -232,6 +234,7 @@ impl MemoryShares {
             entry_caches: budget_bytes / 64,
             unapplied: queue(32),
             raft_messages: queue(16),
+            change_notes: budget_bytes / 16,
             calls,
             usual_calls: calls / 4,
             batch_result: (budget_bytes / 3).max(BATCH_RESULT_BYTES_MIN),

@@ -18,6 +18,12 @@ metrics::counters! {
         long_reads,
         /// Raw writes proposed.
         writes,
+        /// Changed raw keys returned to continuous backups.
+        raw_changed_keys,
+        /// Pages of raw keys scanned for continuous backups, because their changes were not known.
+        raw_rescan_pages,
+        /// Raw keys returned by such scans.
+        raw_rescan_keys,
         /// Transactional commands.
         txn_commands,
         /// Steps of commands that ran on the transaction worker.

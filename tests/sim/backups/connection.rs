@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use backup::cluster::{Cluster, Pages, Snapshot, Watch};
+use backup::cluster::{Cluster, Pages, RawChangesRequest, Snapshot, Watch};
 use bytes::Bytes;
 use client::core::txn::buffer::Buffer;
 use client::core::txn::commit::{Commit, Plan};
@@ -18,7 +18,7 @@ use client::core::txn::cursor::Cursor;
 use client::core::txn::watch::{Feed, Round};
 use client::core::txn::{Answer, Command, Execution};
 use client::core::{Core, Instant, Settings};
-use client::{Change, Entry, Error, Pair, RawCf, Result, ScanOptions, TxnOptions};
+use client::{Change, Entry, Error, Pair, RawCf, RawChanges, Result, ScanOptions, TxnOptions};
 use proto::flotillapb::gc_request::{self, SetBarrier};
 use proto::flotillapb::{GcRequest, GcResponse};
 
@@ -165,6 +165,10 @@ impl Cluster for Connection {
     fn scan_raw(&self, cf: RawCf, options: ScanOptions) -> Box<dyn Pages> {
         let rest = (cf == RawCf::Default).then_some(options);
         Box::new(RawPages { connection: self.clone(), rest })
+    }
+
+    async fn raw_changes(&self, request: RawChangesRequest) -> Result<RawChanges> {
+        super::raw_changes::ask(&self.world, &self.core, self.deadline(), request).await
     }
 
     fn watch(&self, prefix: &Bytes, after: u64, _idle_interval: Duration) -> Box<dyn Watch> {

@@ -15,6 +15,7 @@ mod connection;
 mod disk;
 mod history;
 mod machine;
+mod raw_changes;
 mod source;
 mod target;
 mod world;

@@ -39,7 +39,7 @@ fn mutation(mutation: core::Mutation, raw_cf: RawCf) -> Mutation {
 
 /// The result of an attempt, from the store's reply if one came in time. An error is a refusal for
 /// which no simulated client gives a reason, such as an old sequence number.
-pub(super) fn attempt_result(reply: Option<ClientReply>) -> Result<Attempt, WriteResult> {
+pub(crate) fn attempt_result(reply: Option<ClientReply>) -> Result<Attempt, WriteResult> {
     let Some(reply) = reply else {
         return Ok(Attempt::Lost { sent: true, reason: "no answer in time".to_owned() });
     };

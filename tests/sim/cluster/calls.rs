@@ -90,9 +90,8 @@ impl Cluster {
         let node = self.scheduler_leader();
         let (awaited, timeout) = match request {
             IoRequest::Send(send) => {
-                let timeout = send.timeout;
-                self.send_to_store(attempt, *send);
-                (Awaited::Attempt, timeout)
+                self.send_to_store(attempt, &send, request_kind(send.body.clone(), self.cf));
+                (Awaited::Attempt, send.timeout)
             }
             IoRequest::Locate(RouteKey::At(key)) => {
                 // A batch needs all its regions in the cache at once, where regions of different
@@ -142,17 +141,18 @@ impl Cluster {
         self.queue.after(delay, Event::Store { store: node, incarnation: None, event });
     }
 
-    fn send_to_store(&mut self, attempt: u64, send: StoreRequest) {
+    pub(super) fn send_to_store(&mut self, attempt: u64, send: &StoreRequest, what: RequestKind) {
         let lease = match self.calls.read_mode {
             ReadMode::Lease => true,
             ReadMode::ReadIndex => false,
             ReadMode::Mixed => self.calls.rng.chance(500),
         };
-        let what = request_kind(send.body, self.cf);
         let mut header = RequestHeader::new(send.region, send.epoch);
         header.store = Some(send.peer.store_id.into());
         if let RequestKind::Scan(start, end) = &what {
             header = header.with_raw_ranges([(start, end)]);
+        } else if let RequestKind::RawChanges(request) = &what {
+            header = header.with_raw_ranges([(&request.start, &request.end)]);
         }
         if self.calls.rng.chance(500) {
             header.peer = Some(send.peer.id.into());

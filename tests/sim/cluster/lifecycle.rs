@@ -14,6 +14,7 @@ use engine::Engine;
 use raftstore::apply::Applier;
 use raftstore::config::ReadMode;
 use raftstore::msg::StoreMsg;
+use raftstore::raw_changes::ChangeNotes;
 use raftstore::{Config, Reply, Store};
 
 impl Cluster {
@@ -195,9 +196,11 @@ impl Cluster {
         let opened = Store::open(config, process.store_engine(), process.files().as_ref())
             .map_err(|error| refused(error.to_string()))?;
         let reader = opened.local_reader();
+        let change_notes = ChangeNotes::new(self.config.change_notes_bytes.unwrap_or(0));
         process.running = Some(RunningProcess {
             store: opened,
-            applier: Applier::new(process.engine()),
+            applier: Applier::new(process.engine()).with_change_notes(change_notes.clone()),
+            change_notes,
             reader,
             txn: Node::default(),
             log_waiting: Vec::new(),

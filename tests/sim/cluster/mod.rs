@@ -29,6 +29,7 @@ mod log_reader;
 mod log_writer;
 mod operations;
 mod quorum_checks;
+mod raw_changes;
 mod scheduler_checks;
 mod scheduler_client;
 mod scheduler_loss;
@@ -70,6 +71,7 @@ use std::rc::Rc;
 use transactions::Transactions;
 
 pub use call_state::{CallOptions, Notice};
+pub(crate) use call_wire::attempt_result;
 pub use held_messages::Envelope;
 pub use scheduler_loss::SchedulerRecords;
 pub use transactions::ProgramEvent;

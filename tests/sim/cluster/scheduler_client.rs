@@ -65,6 +65,9 @@ impl Cluster {
                 self.processes[store].asked_to_register = None;
             }
             SchedulerReply::Checkpoint(checkpoint) => self.on_checkpoint(store, &checkpoint),
+            SchedulerReply::FollowedPrefixes(prefixes) => {
+                self.on_followed_prefixes(store, &prefixes)
+            }
             SchedulerReply::Registered => self.processes[store].registered = true,
             SchedulerReply::SplitIds(request, ids) => {
                 self.handle_msg(store, StoreMsg::SplitIds { request, ids })
@@ -140,5 +143,8 @@ impl Cluster {
             ..Default::default()
         };
         self.send_scheduler_call(store, SchedulerCall::StoreHeartbeat(stats));
+        if self.config.change_notes_bytes.is_some() {
+            self.send_scheduler_call(store, SchedulerCall::Gc(Box::default()));
+        }
     }
 }

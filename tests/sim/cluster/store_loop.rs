@@ -358,7 +358,7 @@ impl Cluster {
                 let request = WriteRequest { header: req.header, request, reply };
                 self.handle_msg(store, StoreMsg::Write(request));
             }
-            RequestKind::Get(_) | RequestKind::Scan(..) => {
+            RequestKind::Get(_) | RequestKind::Scan(..) | RequestKind::RawChanges(_) => {
                 if req.lease {
                     let answer = match self.read_by_lease(store, &req) {
                         Ok(answer) => Some(answer),
@@ -420,6 +420,7 @@ impl Cluster {
             RequestKind::Scan(start, end) => {
                 ClientReply::Pairs(scan(engine.as_ref(), self.cf, start, end))
             }
+            RequestKind::RawChanges(request) => self.read_raw_changes(store, region, request),
             RequestKind::Write(_) => unreachable!("only reads are passed here"),
         }
     }

@@ -32,6 +32,8 @@ impl SimConfig {
             table_per_mille: 0,
             ..TxnConfig::draw(rng, &config)
         };
+        // The smallest notes hold no change, and the largest ones hold all of a drill.
+        config.change_notes_bytes = Some(1 << rng.between(7, 17));
         config
     }
 }

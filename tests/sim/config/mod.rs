@@ -138,6 +138,9 @@ pub struct SimConfig {
     /// Stores have leases of different lengths, which change with each start. The first store
     /// neither announces its lease nor learns those of others, like an earlier version.
     pub mixed_leases: bool,
+    /// The memory for a store's notes of changed raw keys. If it is set, stores ask the scheduler
+    /// which keys are followed.
+    pub change_notes_bytes: Option<usize>,
     /// Largest clock drift, in parts per million.
     pub drift_ppm_max: u64,
     /// Mean duration of an apply batch.
@@ -229,6 +232,7 @@ impl SimConfig {
             disk: DiskConfig::HEALTHY,
             engine_read: Nanos::ZERO,
             mixed_leases: false,
+            change_notes_bytes: None,
             drift_ppm_max: 0,
             apply_mean: Nanos::micros(50),
             faults: Vec::new(),
@@ -304,6 +308,7 @@ impl SimConfig {
             balance: rng.chance(500),
             merge_small: rng.chance(250),
             mixed_leases: rng.chance(400),
+            change_notes_bytes: None,
             plain_per_mille: *rng.pick(&[0, 100, 500]),
             fault_phase: election.times(150).max(Nanos::secs(10)).min(Nanos::secs(60)),
             txn: TxnConfig::none(),

@@ -86,6 +86,8 @@ pub enum SchedulerReply {
     SplitIds(SplitRequest, Result<Vec<NewRegion>, String>),
     /// The region that contains the start key of the region asked about.
     RegionOwner(RegionId, metapb::Region),
+    /// The prefixes of the raw keys whose changes the store has to note.
+    FollowedPrefixes(Vec<Bytes>),
     /// The store is registered.
     Registered,
     Checkpoint(Box<flotillapb::SchedulerCheckpoint>),

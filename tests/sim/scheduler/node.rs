@@ -296,6 +296,10 @@ fn gc(
         Ok((change, state)) => (change, Ok(state)),
         Err(refusal) => (Change::default(), Err(admin::Error::from_refusal(refusal))),
     };
+    if let (Requester::Store(store), Ok(state)) = (from, &answer) {
+        let reply = SchedulerReply::FollowedPrefixes(state.followed_prefixes.clone());
+        return (change, vec![OutgoingReply::ToStore(store, reply)]);
+    }
     (change, to_client(from, ClientReply::Gc(Box::new(answer))))
 }
 

@@ -6,12 +6,13 @@ use admin::Admin;
 use async_trait::async_trait;
 use bytes::Bytes;
 use client::{
-    Barrier, Change, Client, Entry, EntryScanner, RawCf, ScanOptions, Settings, TransactionScanner,
-    TxnOptions, WatchRange,
+    Barrier, Change, Client, Entry, EntryScanner, RawCf, RawChanges, ScanOptions, Settings,
+    TransactionScanner, TxnOptions, WatchRange,
 };
+use futures::FutureExt;
 use proto::flotillapb::{GcResponse, ListRegionsRequest, gc_request};
 
-use crate::cluster::{Cluster, Pages, Snapshot, Watch};
+use crate::cluster::{Cluster, Pages, RawChangesRequest, Snapshot, Watch};
 
 /// The connections to a cluster.
 pub struct Connection {
@@ -59,6 +60,17 @@ impl Cluster for Connection {
 
     fn scan_raw(&self, cf: RawCf, options: ScanOptions) -> Box<dyn Pages> {
         Box::new(self.client.scan_entries(cf, options))
+    }
+
+    async fn raw_changes(&self, request: RawChangesRequest) -> client::Result<RawChanges> {
+        let RawChangesRequest { cf, start, end, limit, query } = request;
+        // The time limit is short, like that of a watch.
+        let client = self.client.with_settings(Settings::default());
+        let call = async move { client.raw_changes(cf, start, end, limit, query).await };
+        // In a task, the call goes on while the caller does not poll. Dropping `answer` ends it.
+        let (task, answer) = call.remote_handle();
+        tokio::spawn(task);
+        answer.await
     }
 
     fn watch(&self, prefix: &Bytes, after: u64, idle_interval: Duration) -> Box<dyn Watch> {

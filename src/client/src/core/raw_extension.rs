@@ -1,10 +1,12 @@
-//! Adds a column family to raw requests, and times of expiry to scans and to a compare-and-swap.
+//! Adds a column family to raw requests, times of expiry to scans and to a compare-and-swap, and a
+//! query for changes to a scan.
 //!
-//! Neither matters for routing or retries, so they are not part of a [`super::Request`]: they are
+//! None matters for routing or retries, so they are not part of a [`super::Request`]: they are
 //! set on the encoded command.
 
 use proto::flotillapb::mutation::{CompareAndSwap, Op};
 use proto::flotillapb::{CompareAndSwapRequest, Mutation, RawCf, WriteRequest};
+use proto::kvrpcpb::{RawChangesPage, RawChangesQuery};
 use proto::tikvpb::batch_commands_request::request::Cmd as RequestCmd;
 use proto::tikvpb::batch_commands_response::response::Cmd as ResponseCmd;
 
@@ -37,11 +39,18 @@ pub(crate) struct RawExtension {
     /// The times of expiry in the last response to a scan. Empty if the store is too old to send
     /// them.
     pub(crate) expiries: Vec<u64>,
+    query: Option<Box<RawChangesQuery>>,
+    /// The answer to the query in the last response. `None` if the store is too old for it.
+    pub(crate) changes: Option<Box<RawChangesPage>>,
 }
 
 impl RawExtension {
     pub(crate) fn new(cf: RawCf) -> RawExtension {
-        RawExtension { cf, swap_times: None, expiries: Vec::new() }
+        RawExtension { cf, swap_times: None, expiries: Vec::new(), query: None, changes: None }
+    }
+
+    pub(crate) fn for_changes(cf: RawCf, query: RawChangesQuery) -> RawExtension {
+        RawExtension { query: Some(Box::new(query)), ..RawExtension::new(cf) }
     }
 
     pub(crate) fn for_swap(times: SwapTimes) -> RawExtension {
@@ -55,7 +64,11 @@ impl RawExtension {
             RawCf::Write => "write",
         };
         match command {
-            RequestCmd::RawScan(scan) => (scan.cf, scan.with_expiry) = (name.to_owned(), true),
+            RequestCmd::RawScan(scan) => {
+                scan.cf = name.to_owned();
+                scan.with_expiry = true;
+                scan.changes.clone_from(&self.query);
+            }
             RequestCmd::RawGetKeyTtl(get) => get.cf = name.to_owned(),
             RequestCmd::Write(write) => {
                 for mutation in &mut write.mutations {
@@ -78,6 +91,7 @@ impl RawExtension {
     pub(crate) fn on_response(&mut self, response: &mut ResponseCmd) {
         if let ResponseCmd::RawScan(scan) = response {
             self.expiries = std::mem::take(&mut scan.expires_at_ms);
+            self.changes = scan.changes.take();
         }
     }
 }

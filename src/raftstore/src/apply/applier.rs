@@ -20,6 +20,7 @@ use super::task::{
 use crate::command::WriteResult;
 use crate::keys::Key;
 use crate::membership::conf_state;
+use crate::raw_changes::{ChangeNotes, Cursor};
 use crate::records::{Damage, RegionRecord};
 use crate::reply::Reply;
 
@@ -40,6 +41,7 @@ pub struct Applier {
     pub(super) blocked: BTreeSet<RegionId>,
     /// Merge sources that ended here. The store loop may still send entries for them.
     pub(super) merged_away: BTreeSet<RegionId>,
+    pub(super) notes: ChangeNotes,
 }
 
 impl Applier {
@@ -52,7 +54,13 @@ impl Applier {
             changed: BTreeSet::new(),
             blocked: BTreeSet::new(),
             merged_away: BTreeSet::new(),
+            notes: ChangeNotes::new(0),
         }
+    }
+
+    /// Notes the changes of followed raw keys in `notes`.
+    pub fn with_change_notes(self, notes: ChangeNotes) -> Applier {
+        Applier { notes, ..self }
     }
 
     /// Executes tasks in order. When this returns, everything it reports is written (not synced).
@@ -212,6 +220,9 @@ impl Applier {
             let replies = proposals.take(entry.index, entry.term);
             let apply = self.regions.get_mut(&region);
             let apply = apply.unwrap_or_else(|| panic!("region {region} is not registered"));
+            let before = Cursor { region, index: apply.state.applied_index };
+            let first_op = self.batch.accepted().len();
+            let merged = source.as_ref().map(RegionApply::id);
             let mut context = Context {
                 engine: self.engine.as_ref(),
                 batch: &mut self.batch,
@@ -220,6 +231,12 @@ impl Applier {
             };
             let was_damaged = apply.damage.is_some();
             let created = apply.apply(entry, content, replies, &mut context)?;
+            let ops = &self.batch.accepted()[first_op..];
+            self.notes.on_entry(apply.region(), apply.state.applied_index, ops);
+            if let Some(source) = merged {
+                self.notes.forget(source);
+                self.notes.forget(region);
+            }
             let is_newly_damaged = apply.damage.is_some() && !was_damaged;
             self.changed.insert(region);
             if std::mem::take(&mut apply.hash_due) {
@@ -231,6 +248,7 @@ impl Applier {
             }
             let has_split = !created.is_empty();
             for part in created {
+                self.notes.on_split(before, part.id());
                 self.changed.insert(part.id());
                 self.regions.insert(part.id(), Box::new(part));
             }

@@ -135,6 +135,10 @@ impl ApplyBatch {
         self.overlay = None;
     }
 
+    pub(super) fn accepted(&self) -> &[Op] {
+        self.accepted.ops()
+    }
+
     pub(super) fn into_accepted(self) -> WriteBatch {
         self.accepted
     }

@@ -27,6 +27,8 @@
 //! one engine write for all regions of the call, including their `state` → results to the store
 //! loop, replies to the clients.
 //!
+//! Each entry is also noted for continuous backups ([`crate::raw_changes`]), before it is written.
+//!
 //! The applier does not delete compacted log entries: only the store loop knows which records are
 //! durable.
 //!

@@ -67,6 +67,7 @@ use self::store_loop::{Progress, Queues};
 use crate::apply::Applier;
 use crate::local_reader::LocalReader;
 use crate::msg::StoreMsg;
+use crate::raw_changes::ChangeNotes;
 use crate::snapshot::SnapshotFiles;
 use crate::store::Store;
 
@@ -88,11 +89,17 @@ pub struct WorkerOptions {
     /// Bytes of entries in Raft messages that wait for the store loop; further messages are
     /// dropped.
     pub raft_bytes_queued_max: usize,
+    /// Memory for the notes of changed raw keys.
+    pub change_notes_bytes_max: usize,
 }
 
 impl Default for WorkerOptions {
     fn default() -> WorkerOptions {
-        WorkerOptions { log_sync_delay: None, raft_bytes_queued_max: 256 << 20 }
+        WorkerOptions {
+            log_sync_delay: None,
+            raft_bytes_queued_max: 256 << 20,
+            change_notes_bytes_max: 0,
+        }
     }
 }
 
@@ -100,6 +107,7 @@ impl Default for WorkerOptions {
 pub struct Worker {
     router: Router,
     reader: LocalReader,
+    change_notes: ChangeNotes,
     drained: WorkQueue<()>,
     threads: Vec<JoinHandle<()>>,
 }
@@ -121,6 +129,7 @@ impl Worker {
         let router = Router::new(options.raft_bytes_queued_max, counters.clone());
         let fatal = Fatal::new(router.clone(), on_fatal, log.clone());
         let reader = store.local_reader();
+        let change_notes = ChangeNotes::new(options.change_notes_bytes_max);
 
         let (log_write, log_writes) = WorkQueue::unbounded();
         let (log_read, log_reads) = WorkQueue::unbounded();
@@ -135,7 +144,7 @@ impl Worker {
             delay: options.log_sync_delay,
         };
         let applier = apply_loop::ApplyLoop {
-            applier: Applier::new(engine.clone()),
+            applier: Applier::new(engine.clone()).with_change_notes(change_notes.clone()),
             scans: scan,
             router: router.clone(),
             counters: counters.clone(),
@@ -169,7 +178,7 @@ impl Worker {
             spawn("installer", &fatal, move || installer.install(&installs))?,
             spawn("scanner", &fatal, move || scanner.scan(&scans))?,
         ];
-        Ok((Worker { router, reader, drained, threads }, store_loop))
+        Ok((Worker { router, reader, change_notes, drained, threads }, store_loop))
     }
 
     pub fn router(&self) -> Router {
@@ -178,6 +187,10 @@ impl Worker {
 
     pub fn reader(&self) -> LocalReader {
         self.reader.clone()
+    }
+
+    pub fn change_notes(&self) -> ChangeNotes {
+        self.change_notes.clone()
     }
 
     /// Transfers all leaderships and waits until none is left, at most for `timeout`. Returns

@@ -33,6 +33,7 @@ use proto::ids::RegionId;
 use proto::metapb;
 use raftstore::command::{Request, WriteResult};
 use raftstore::keys::{self, RawCf};
+use raftstore::raw_changes::ChangeNotes;
 use raftstore::raw_value::{self, RawValue, UnixMs};
 use raftstore::{Grant, ReadMeter, ReadMiss, ReadPermit, RegionError, Reply, RequestHeader};
 use txn::concurrency::Leadership;
@@ -66,6 +67,9 @@ pub(crate) trait Backend: Send + Sync + 'static {
 
     /// The region, if this store leads it.
     fn led_region(&self, region: RegionId) -> Option<Arc<metapb::Region>>;
+
+    /// The notes of changed raw keys.
+    fn change_notes(&self) -> ChangeNotes;
 
     /// Reports an engine error: the store must stop and give the reason.
     fn engine_failed(&self, error: &engine::Error);
@@ -257,6 +261,11 @@ pub(crate) struct RawSnapshot<'a> {
 }
 
 impl RawSnapshot<'_> {
+    /// The snapshot of the whole engine, and the region to which the caller must keep.
+    pub(crate) fn parts(&self) -> (&dyn Snapshot, &metapb::Region) {
+        (&self.snapshot, self.region)
+    }
+
     pub(crate) fn get(&self, cf: RawCf, key: &[u8]) -> engine::Result<Option<Bytes>> {
         debug_assert!(
             self.region.contains(key),

@@ -10,7 +10,8 @@ use engine::Engine;
 use proto::ids::RegionId;
 use proto::metapb;
 use raftstore::command::{Request, WriteResult};
-use raftstore::worker::{Clock, Router};
+use raftstore::raw_changes::ChangeNotes;
+use raftstore::worker::{Clock, Router, Worker};
 use raftstore::{
     AdminCommand, AdminRequest, LocalReader, ReadMiss, ReadPermit, ReadRequest, RegionError, Reply,
     RequestHeader, StoreMsg, WriteRequest,
@@ -25,18 +26,20 @@ pub(crate) struct RaftBackend {
     engine: Arc<dyn Engine>,
     reader: LocalReader,
     router: Router,
+    change_notes: ChangeNotes,
     clock: Clock,
 }
 
 impl RaftBackend {
     /// `clock` must be the one that the store loop uses, as leases depend on it.
-    pub(crate) fn new(
-        engine: Arc<dyn Engine>,
-        reader: LocalReader,
-        router: Router,
-        clock: Clock,
-    ) -> RaftBackend {
-        RaftBackend { engine, reader, router, clock }
+    pub(crate) fn new(engine: Arc<dyn Engine>, worker: &Worker, clock: Clock) -> RaftBackend {
+        RaftBackend {
+            engine,
+            reader: worker.reader(),
+            router: worker.router(),
+            change_notes: worker.change_notes(),
+            clock,
+        }
     }
 
     fn send(&self, msg: StoreMsg) {
@@ -75,6 +78,10 @@ impl Backend for RaftBackend {
 
     fn led_region(&self, region: RegionId) -> Option<Arc<metapb::Region>> {
         self.reader.led_region(region)
+    }
+
+    fn change_notes(&self) -> ChangeNotes {
+        self.change_notes.clone()
     }
 
     fn engine_failed(&self, error: &engine::Error) {

@@ -23,6 +23,7 @@ use proto::ids::RegionId;
 use proto::metapb;
 use raftstore::apply::mutate_unreplicated;
 use raftstore::command::{Request, WriteResult};
+use raftstore::raw_changes::ChangeNotes;
 use raftstore::worker::{WorkQueue, WorkSender};
 use raftstore::{ReadMiss, ReadPermit, RegionError, Reply, RequestHeader};
 use txn::concurrency::Leadership;
@@ -68,6 +69,11 @@ impl StandaloneBackend {
 }
 
 impl Backend for StandaloneBackend {
+    /// Without a log there are no cursors, so every query gets all keys.
+    fn change_notes(&self) -> ChangeNotes {
+        ChangeNotes::new(0)
+    }
+
     fn read_now(&self, _header: &RequestHeader, read: ReadFn<'_>) -> Result<(), ReadMiss> {
         if let Some(error) = self.stopped_error() {
             return Err(ReadMiss::Refused(error));

@@ -253,7 +253,7 @@ impl Node {
         let disk_space = connections.disk_space.clone();
         let checkpoints = Checkpoints::open(&engine, &advertised, disk_space.clone(), &log)?;
         let (recovery, plans) = recovery::service(identity, &engine, worker.router());
-        let backend = RaftBackend::new(engine, worker.reader(), worker.router(), clock);
+        let backend = RaftBackend::new(engine, &worker, clock);
         let slots = Slots::new(config.snapshot_receives_max);
         let stats = stats_source(config, identity, &diagnostics, &connections, &slots);
         DiskReserve::new(config).measure_now(&disk_space, &log);
@@ -493,5 +493,6 @@ fn worker_options(config: &Config) -> WorkerOptions {
     WorkerOptions {
         log_sync_delay: (!delay.is_zero()).then_some(delay),
         raft_bytes_queued_max: config.memory().raft_messages,
+        change_notes_bytes_max: config.memory().change_notes,
     }
 }

@@ -92,6 +92,10 @@ impl Cluster {
             self.txns.program_events.push((address, ProgramEvent::Scheduler(answer.clone())));
             return Ok(true);
         }
+        if let Some(address) = self.txns.program_queries.remove(&attempt) {
+            self.txns.program_events.push((address, ProgramEvent::Store(answer.clone())));
+            return Ok(true);
+        }
         let waits = self.txns.waiting.get(&attempt).map(|(_, what)| *what);
         let Some(what) = waits else { return Ok(false) };
         if what == Awaited::Attempt && self.loses_message() {

@@ -105,6 +105,8 @@ pub(crate) struct Transactions {
     waiting: BTreeMap<u64, (Requester, Awaited)>,
     /// The address of the program that waits for each of these calls to the scheduler.
     program_calls: BTreeMap<u64, u64>,
+    /// The address of the program that waits for each of these queries to a store.
+    program_queries: BTreeMap<u64, u64>,
     program_events: Vec<(u64, ProgramEvent)>,
     /// The scheduler node that handed out the last timestamp, and its term.
     clock: Option<(usize, Option<raft::Term>)>,
@@ -138,6 +140,7 @@ impl Transactions {
             stuck: None,
             waiting: BTreeMap::new(),
             program_calls: BTreeMap::new(),
+            program_queries: BTreeMap::new(),
             program_events: Vec::new(),
             clock: None,
             keys,

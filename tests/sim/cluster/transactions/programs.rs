@@ -6,10 +6,12 @@
 use super::Requester;
 use crate::call::Outcome;
 use crate::cluster::Cluster;
-use crate::request::ClientReply;
+use crate::request::{ClientReply, RequestKind};
 use crate::scheduler::SchedulerCall;
 use crate::txn::driver::{IoEvent, IoRequest};
+use client::core::StoreRequest;
 use client::core::txn::TaskId;
+use raftstore::raw_changes::PageRequest;
 
 /// What a program receives.
 #[derive(Debug)]
@@ -17,6 +19,7 @@ pub enum ProgramEvent {
     /// An event for a state machine, or for one of its tasks.
     Io(Option<TaskId>, IoEvent),
     Scheduler(ClientReply),
+    Store(ClientReply),
     RawCall(Outcome),
 }
 
@@ -35,6 +38,20 @@ impl Cluster {
             self.txns.program_calls.insert(attempt, address);
         }
         self.call_scheduler(attempt, self.scheduler_leader(), call);
+    }
+
+    /// Makes one attempt of a query for raw changes. The program needs a time limit here too.
+    pub fn query_store_for_program(
+        &mut self,
+        address: u64,
+        send: &StoreRequest,
+        request: PageRequest,
+    ) {
+        let attempt = self.calls.next_number();
+        if !self.loses_message() {
+            self.txns.program_queries.insert(attempt, address);
+        }
+        self.send_to_store(attempt, send, RequestKind::RawChanges(Box::new(request)));
     }
 
     /// The events since the last call, each with its address.

@@ -4,6 +4,7 @@
 //! or becomes a command of the region's log.
 
 pub(super) mod batch;
+mod changes;
 pub(super) mod checksum;
 pub(super) mod compare_and_swap;
 pub(super) mod point;

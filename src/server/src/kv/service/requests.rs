@@ -44,7 +44,7 @@ use crate::kv::raw::checksum::Checksum;
 use crate::kv::raw::compare_and_swap::{CompareAndSwap, RawSwap};
 use crate::kv::raw::coprocessor;
 use crate::kv::raw::point::{Delete, Get, GetKeyTtl, Put};
-use crate::kv::raw::scan::{BatchScan, Scan};
+use crate::kv::raw::scan::BatchScan;
 use crate::kv::raw::session::{Append, OpenSession, Write};
 use crate::kv::response_errors::invalid_response;
 use crate::kv::sink::{self, KvResponse, ResponseSink, UnaryReply};
@@ -201,7 +201,7 @@ requests! {
         }
         RawScan {
             unary: raw_scan(RawScanRequest) -> RawScanResponse,
-            handler: KvHandlers::read::<Scan>, class: Read, errors: region_error, stream: RawScan,
+            handler: KvHandlers::raw_scan, class: Read, errors: region_error, stream: RawScan,
         }
         RawBatchScan {
             unary: raw_batch_scan(RawBatchScanRequest) -> RawBatchScanResponse,

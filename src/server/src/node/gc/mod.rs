@@ -24,6 +24,7 @@ use std::time::Duration;
 
 use proto::flotillapb::GcResponse;
 use proto::ids::StoreId;
+use raftstore::raw_changes::ChangeNotes;
 use tokio::sync::watch;
 use transport::Identity;
 use txn::TimeStamp;
@@ -42,6 +43,8 @@ pub(super) struct GcWorker {
     store: StoreId,
     cluster_client: Arc<ClusterClient>,
     collector: Collector,
+    /// The scheduler's response also names the raw keys whose changes are noted.
+    change_notes: ChangeNotes,
     /// Interval of the queries to the scheduler.
     round: Duration,
     log: slog::Logger,
@@ -68,7 +71,8 @@ impl GcWorker {
             Collector { diagnostics: diagnostics.clone(), txn_runner: handlers.txn_runner() };
         let cluster_client = Arc::new(ClusterClient::new(Arc::clone(scheduler), cluster_id));
         let round = Duration::from_millis(config.gc_round_ms);
-        GcWorker { store, cluster_client, collector, round, log: log.clone() }
+        let change_notes = handlers.change_notes();
+        GcWorker { store, cluster_client, collector, change_notes, round, log: log.clone() }
     }
 
     /// The client that destroys ranges in the whole cluster.
@@ -88,12 +92,14 @@ impl GcWorker {
 
     async fn poll_state(&self, scheduler: &SchedulerClient, sender: &watch::Sender<GcState>) {
         let mut reported = 0;
+        let started = tokio::time::Instant::now();
         loop {
             tokio::time::sleep(self.round).await;
             self.log_corruption(&mut reported);
             let idle = self.collector.is_idle();
             // Keep the old state if the call fails.
             if let Ok(response) = scheduler.gc(None, idle).await {
+                self.change_notes.follow(&response.followed_prefixes, started.elapsed());
                 sender.send_replace(parse_state(&response));
             }
         }
