@@ -16,6 +16,7 @@ mod crash;
 mod disks;
 mod doctor;
 mod events;
+mod gateway_guard;
 mod gc;
 mod harness;
 mod identity;

@@ -76,7 +76,7 @@ fn regions_serve_during_partial_failures() {
 #[test]
 fn gateways_serve_etcds_api_under_faults() {
     let runs: Vec<_> = (0..40).map(|seed| (seed, simulator::etcd::run(seed))).collect();
-    let mut sums = [0; 6];
+    let mut sums = [0; 8];
     for (seed, outcome) in runs {
         let counts = outcome.unwrap_or_else(|failure| panic!("seed {seed}: {failure}"));
         let simulator::etcd::Counts { revisions, old_reads, watched_events, locks, .. } = counts;
@@ -87,6 +87,8 @@ fn gateways_serve_etcds_api_under_faults() {
             locks,
             counts.expired_keys,
             counts.unknown_writes,
+            counts.breaks,
+            counts.cancelled_watches,
         ];
         sums.iter_mut().zip(seen).for_each(|(sum, one)| *sum += one);
     }

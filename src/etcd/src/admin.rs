@@ -1,12 +1,11 @@
-//! What an administrator does to the data under a prefix. Each command runs a gateway of its own,
-//! which serves nobody.
+//! What an administrator does to the data under a prefix. An import runs a gateway of its own,
+//! which serves nobody. So it passes the log, and running gateways refuse until it has finished.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use client::Client;
-use client::core::txn::physical_ms;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use prost::Message;
@@ -18,7 +17,8 @@ use crate::api::kv_client::KvClient;
 use crate::api::lease_client::LeaseClient;
 use crate::api::{Empty, Header, KeyValue, RangeRequest, RangeResponse, TimeToLiveRequest};
 use crate::cluster;
-use crate::core::{Gateway, Import, ImportedLease, Request, upkeep};
+use crate::core::{Gateway, IMPORT_BREAK, Import, ImportedLease, Limits, Request, upkeep};
+use crate::registration::HeldBreak;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// The limit of a page is chosen so that it has about this size. etcd counts the rest of the range
@@ -30,8 +30,6 @@ const WRITE_BYTES: usize = 2 << 20;
 const WRITE_ITEMS: usize = 4096;
 /// Leases that are read at one time.
 const LEASE_READS: usize = 32;
-/// The default raise of a revision that is above the time already.
-const RAISE_AHEAD_OF_CLOCK: i64 = 1_000_000_000;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -56,23 +54,12 @@ async fn with_gateway<T>(
     }
 }
 
-/// Skips `by` revisions and compacts all earlier ones. Returns the new revision.
-///
-/// By default that is the Unix time in microseconds. Writes never catch up with it, so it is also
-/// above the revisions that followed an earlier restore.
+/// Repairs the data, skips `by` revisions and compacts all earlier ones. Returns the new revision.
+/// By default it is above all that gateways can have handed out, also before a restore.
 pub async fn raise_revision(client: &Client, prefix: &str, by: Option<i64>) -> Result<i64, Error> {
-    let raise = async |gateway: &Gateway| {
-        let revision = gateway.sync().await?.revision;
-        if revision == 1 {
-            let reason = format!("the prefix {prefix:?} has no data of etcd's API");
-            return Err(crate::core::Error::Unsupported(reason).into());
-        }
-        let now = client.timestamp().await.map_err(crate::core::Error::Cluster)?;
-        let to_now = 1_000 * physical_ms(now).cast_signed() - revision;
-        let by = by.unwrap_or(if to_now > 0 { to_now } else { RAISE_AHEAD_OF_CLOCK });
-        Ok(gateway.write(Request::Raise { by }).await?.revision)
-    };
-    with_gateway(client, prefix, raise).await
+    let store = cluster::store(client, prefix);
+    let raising = crate::core::raise_revision(store, Limits::default(), cluster::random(), by);
+    Ok(Box::pin(raising).await?)
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -172,48 +159,69 @@ pub async fn import(
     client: &Client,
     prefix: &str,
     source: &Source,
+    progress: impl FnMut(u64, u64),
+) -> Result<ImportReport, Error> {
+    // A wrong source must fail before the prefix is marked. A scheduler answers reads of keys,
+    // but not of leases.
+    let Header { cluster_id, revision, .. } = source.header().await?;
+    source.lease_ids().await?;
+    if (cluster_id, revision) == (client.cluster_id(), 1) {
+        let reason = "it is an empty gateway of this cluster".to_owned();
+        return Err(Error::Source { address: source.address.clone(), reason });
+    }
+    let importing = async |gateway: &Gateway| {
+        gateway.await_repair().await;
+        let run = cluster::random().max(1);
+        // This step refuses a prefix that is in use, so a mistake causes no break.
+        gateway.write(Request::Import(Import::Begin { run })).await?;
+        let request = HeldBreak::over(prefix.to_owned().into(), IMPORT_BREAK.to_owned());
+        let held = HeldBreak::open(client, request).await.map_err(crate::core::Error::Cluster)?;
+        let report = copy(gateway, source, run, progress).await;
+        held.close().await;
+        report
+    };
+    with_gateway(client, prefix, importing).await
+}
+
+/// Takes the steps of an import after the first.
+async fn copy(
+    gateway: &Gateway,
+    source: &Source,
+    run: u64,
     mut progress: impl FnMut(u64, u64),
 ) -> Result<ImportReport, Error> {
-    let copy = async |gateway: &Gateway| {
-        let write = |step| gateway.write(Request::Import(step));
-        // A wrong source must fail before the prefix is marked. A scheduler answers only the first.
-        let Header { cluster_id, revision, .. } = source.header().await?;
-        source.lease_ids().await?;
-        if (cluster_id, revision) == (client.cluster_id(), 1) {
-            let reason = "it is an empty gateway of this cluster".to_owned();
-            return Err(Error::Source { address: source.address.clone(), reason });
+    let write = |step| gateway.write(Request::Import(step));
+    let mut report =
+        ImportReport { copied_revision: source.header().await?.revision, ..Default::default() };
+    let mut key = Bytes::from_static(b"\0");
+    let mut limit = 16;
+    let mut used = BTreeSet::new();
+    loop {
+        let range_end = Bytes::from_static(b"\0");
+        let revision = report.copied_revision;
+        let request = RangeRequest { key, range_end, limit, revision, ..Default::default() };
+        let page = source.range(request).await?;
+        used.extend(page.kvs.iter().map(|kv| kv.lease).filter(|lease| *lease != 0));
+        for kvs in pieces(&page.kvs) {
+            write(Import::Keys { run, kvs: kvs.to_vec() }).await?;
         }
-        let run = cluster::random().max(1);
-        write(Import::Begin { run }).await?;
-        let mut report =
-            ImportReport { copied_revision: source.header().await?.revision, ..Default::default() };
-        let (mut key, mut limit, mut used) = (Bytes::from_static(b"\0"), 16, BTreeSet::new());
-        loop {
-            let (range_end, revision) = (Bytes::from_static(b"\0"), report.copied_revision);
-            let request = RangeRequest { key, range_end, limit, revision, ..Default::default() };
-            let page = source.range(request).await?;
-            used.extend(page.kvs.iter().map(|kv| kv.lease).filter(|lease| *lease != 0));
-            for kvs in pieces(&page.kvs) {
-                write(Import::Keys { run, kvs: kvs.to_vec() }).await?;
-            }
-            let (copied, all) = (page.kvs.len(), report.keys + page.count.unsigned_abs());
-            report.keys += copied as u64;
-            progress(report.keys, all);
-            let Some(last) = page.kvs.last().filter(|_| page.more) else { break };
-            key = [&last.key, &b"\0"[..]].concat().into();
-            let fitting = PAGE_BYTES * copied / page.encoded_len();
-            limit = fitting.clamp(1, PAGE_KEYS_MAX.min(4 * copied)) as i64;
-        }
-        for leases in source.leases(used).await?.chunks(WRITE_ITEMS) {
-            write(Import::Leases { run, leases: leases.to_vec() }).await?;
-            report.leases += leases.len() as u64;
-        }
-        report.last_revision = source.header().await?.revision;
-        let revision = report.last_revision.saturating_add(1);
-        report.revision = write(Import::Finish { run, revision }).await?.revision;
-        Ok(report)
-    };
-    with_gateway(client, prefix, copy).await
+        let copied = page.kvs.len();
+        let all = report.keys + page.count.unsigned_abs();
+        report.keys += copied as u64;
+        progress(report.keys, all);
+        let Some(last) = page.kvs.last().filter(|_| page.more) else { break };
+        key = [&last.key, &b"\0"[..]].concat().into();
+        let fitting = PAGE_BYTES * copied / page.encoded_len();
+        limit = fitting.clamp(1, PAGE_KEYS_MAX.min(4 * copied)) as i64;
+    }
+    for leases in source.leases(used).await?.chunks(WRITE_ITEMS) {
+        write(Import::Leases { run, leases: leases.to_vec() }).await?;
+        report.leases += leases.len() as u64;
+    }
+    report.last_revision = source.header().await?.revision;
+    let revision = report.last_revision.saturating_add(1);
+    report.revision = write(Import::Finish { run, revision }).await?.revision;
+    Ok(report)
 }
 
 fn pieces(mut kvs: &[KeyValue]) -> impl Iterator<Item = &[KeyValue]> {

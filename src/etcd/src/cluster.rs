@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use client::{Client, Pair, ScanOptions, Settings, TxnOptions};
 use futures::future::BoxFuture;
+use proto::flotillapb::HistoryBreaks;
 use tokio::sync::RwLock;
 use tokio::time::Instant;
 
@@ -33,9 +34,15 @@ pub(crate) async fn open(
     client: &Client,
     prefix: &str,
 ) -> Result<(Gateway, BoxFuture<'static, ()>)> {
-    let (client, prefix) = (client.clone(), Bytes::from(prefix.to_owned()));
-    let store = Arc::new(Cluster { client, prefix, started: Instant::now() });
-    Gateway::open(store, Limits::default(), random()).await
+    Gateway::open(store(client, prefix), Limits::default(), random()).await
+}
+
+pub(crate) fn store(client: &Client, prefix: &str) -> Arc<dyn Store> {
+    Arc::new(Cluster {
+        client: client.clone(),
+        prefix: prefix.to_owned().into(),
+        started: Instant::now(),
+    })
 }
 
 struct Cluster {
@@ -53,6 +60,18 @@ impl Store for Cluster {
             let (timestamp, prefix) = (txn.start_ts(), self.prefix.clone());
             Ok(Arc::new(Running { txn: RwLock::new(Some(txn)), timestamp, prefix }) as _)
         })
+    }
+
+    fn breaks(&self) -> BoxFuture<'_, Result<Arc<HistoryBreaks>>> {
+        Box::pin(async { Ok(self.client.breaks().await?) })
+    }
+
+    fn prefix(&self) -> Bytes {
+        self.prefix.clone()
+    }
+
+    fn cluster_id(&self) -> u64 {
+        self.client.cluster_id()
     }
 
     fn now(&self) -> Duration {

@@ -6,6 +6,8 @@
 //! - `cluster` implements those traits with the client library.
 //! - [`server`] is the gRPC and HTTP server, and [`admin`] has the import and the raise of the
 //!   revision.
+//! - `registration` tells the scheduler where gateways run, and the [`Guard`] keeps commands from
+//!   writing there.
 //!
 //! `docs/internals/etcd-gateway.md` explains the design.
 //!
@@ -15,6 +17,9 @@ pub mod admin;
 pub mod api;
 mod cluster;
 pub mod core;
+mod guard;
+mod registration;
 pub mod server;
 
 pub use self::cluster::{DEFAULT_PREFIX, check_prefix};
+pub use self::guard::Guard;

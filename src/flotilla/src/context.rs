@@ -9,6 +9,7 @@ use std::time::Duration;
 use admin::Admin;
 use bytes::Bytes;
 use client::{Client, Error, Security, Settings, Transaction, WriteMode};
+use etcd::Guard;
 
 use crate::failure::Failure;
 use crate::interrupt::Stdin;
@@ -39,6 +40,8 @@ pub(crate) struct Context {
     /// Words of the running command whose escapes are not the user's: see
     /// [`Words::unchanged`](crate::tokenizer::Words::unchanged).
     pub(crate) unchanged_words: Vec<String>,
+    /// All writes of transactional data pass it.
+    pub(crate) guard: Guard,
     other_space: Rc<OtherSpace>,
     client: Option<Client>,
     admin: Option<Admin>,
@@ -53,6 +56,7 @@ impl Context {
             txn: None,
             editor: None,
             unchanged_words: Vec::new(),
+            guard: Guard::default(),
             other_space: Rc::new(OtherSpace::new()),
             client: None,
             admin: None,
@@ -67,7 +71,8 @@ impl Context {
         txn.iter_mut().for_each(|txn| txn.set_timeout(options.timeout));
         let (editor, admin) = (self.editor.clone(), self.admin.clone());
         let other_space = self.other_space.clone();
-        Context { txn, editor, other_space, client, admin, ..Context::new(options) }
+        let guard = self.guard.clone();
+        Context { txn, editor, guard, other_space, client, admin, ..Context::new(options) }
     }
 
     /// Takes back the open transaction, and the connections made by the line.
@@ -124,6 +129,14 @@ impl Context {
     pub(crate) async fn settle(&self, timeout: Duration) {
         if let Some(client) = &self.client {
             client.wait_for_background_tasks(timeout).await;
+        }
+        self.end_edits().await;
+    }
+
+    /// Lets gateways start on data that were written here, unless a transaction may still do so.
+    pub(crate) async fn end_edits(&self) {
+        if self.txn.is_none() {
+            self.guard.end_edits().await;
         }
     }
 
@@ -187,12 +200,19 @@ impl Context {
     /// `--txn`, else raw data.
     pub(crate) async fn write_target(&mut self) -> Result<WriteTarget<'_>, Failure> {
         match self.txn {
-            Some(_) => Ok(WriteTarget::Transactional(TxnTarget::Open(self.writable_txn()?))),
-            None => Ok(WriteTarget::new(self.client().await?, self.space(None))),
+            Some(_) => Ok(WriteTarget::Transactional(self.open_txn_target()?)),
+            None => Ok(WriteTarget::new(self.client().await?, self.space(None), &self.guard)),
         }
     }
 
-    /// The open transaction, for a verb that needs one to write or lock.
+    /// The open transaction as the target of writes.
+    pub(crate) fn open_txn_target(&mut self) -> Result<TxnTarget<'_>, Failure> {
+        let transaction = self.txn.as_mut().ok_or_else(transaction::none_open)?.writable()?;
+        let client = self.client.clone().expect("the client has begun the transaction");
+        Ok(TxnTarget::new(client, &self.guard, Some(transaction)))
+    }
+
+    /// The open transaction, for a verb that locks keys.
     pub(crate) fn writable_txn(&mut self) -> Result<&mut Transaction, Failure> {
         self.txn.as_mut().ok_or_else(transaction::none_open)?.writable()
     }

@@ -7,7 +7,10 @@
 //!
 //! `history` has the events that were committed. The `clients` compare every answer with it, and
 //! with what their request should have done; so do `watchers`, and the clients of `locks`.
+//!
+//! A second world of each seed has `breaks` in history, and rows with damaged bytes.
 
+mod breaks;
 mod clients;
 mod history;
 mod locks;
@@ -53,9 +56,21 @@ pub struct Counts {
     pub expired_keys: u64,
     pub locks: u64,
     pub unknown_writes: u64,
+    /// Breaks in history, and the watches that were cancelled in their world.
+    pub breaks: u64,
+    pub cancelled_watches: u64,
 }
 
 pub fn run(seed: u64) -> Result<Counts, Failure> {
+    let counts = run_world(seed, phases)?;
+    let Counts { hash, breaks, cancelled_watches, .. } = run_world(seed, breaks::phases)?;
+    Ok(Counts { hash: hash ^ counts.hash, breaks, cancelled_watches, ..counts })
+}
+
+fn run_world<F: Future<Output = ()> + 'static>(
+    seed: u64,
+    phases: fn(Rc<World>) -> F,
+) -> Result<Counts, Failure> {
     let executor = Executor::default();
     let world = Rc::new(World::new(seed, &executor));
     executor.spawn(WORLD, phases(Rc::clone(&world)));

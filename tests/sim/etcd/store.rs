@@ -13,6 +13,7 @@ use etcd::core::{Error, Page, Result, Row, Store, Transaction};
 use futures::channel::{mpsc, oneshot};
 use futures::future::BoxFuture;
 use prost::Message;
+use proto::flotillapb::HistoryBreaks;
 
 use super::history::History;
 use crate::executor::{Clock, lock};
@@ -20,7 +21,11 @@ use crate::rng::Rng;
 
 /// The row of a key whose region loses its majority.
 pub(super) const UNREADABLE: &str = "k/unreadable";
+pub(super) const PREFIX: &str = "etcd/";
 const START_UNIX_MS: u64 = 1_800_000_000_000;
+
+/// The versions of each key with their commit timestamps, the newest last.
+pub(super) type Versions = BTreeMap<Bytes, Vec<(u64, Option<Bytes>)>>;
 
 /// A part of a record that has events.
 #[derive(Message)]
@@ -44,8 +49,11 @@ pub(super) struct State {
     pub(super) outage_until: Duration,
     /// Until this time, reads of the row [`UNREADABLE`] get no answer.
     pub(super) unreadable_until: Duration,
-    /// The versions of each key, the newest last.
-    versions: BTreeMap<Bytes, Vec<(u64, Option<Bytes>)>>,
+    pub(super) versions: Versions,
+    pub(super) breaks: Arc<HistoryBreaks>,
+    pub(super) cluster_id: u64,
+    /// How far the scheduler's clock has been set forward.
+    pub(super) clock_step: Duration,
     last_ts: u64,
     /// Timestamps are ahead of the clock, and advance at half of its speed until this time.
     ahead_until: Duration,
@@ -68,6 +76,9 @@ impl Cluster {
             outage_until,
             unreadable_until,
             versions,
+            breaks: Arc::default(),
+            cluster_id: 1,
+            clock_step: Duration::ZERO,
             last_ts: 0,
             ahead_until: Duration::ZERO,
             safe_point: 0,
@@ -75,9 +86,9 @@ impl Cluster {
         Cluster { state: state.into(), history: Mutex::default(), clock, commits }
     }
 
-    fn timestamp(&self, state: &mut State) -> u64 {
+    pub(super) fn timestamp(&self, state: &mut State) -> u64 {
         let time = self.clock.now() + state.ahead_until.saturating_sub(self.clock.now()) / 2;
-        let unix_ms = START_UNIX_MS + time.as_millis() as u64;
+        let unix_ms = START_UNIX_MS + (time + state.clock_step).as_millis() as u64;
         state.last_ts = (state.last_ts + 1).max(unix_ms << LOGICAL_BITS);
         state.last_ts
     }
@@ -141,11 +152,17 @@ fn visible(versions: &[(u64, Option<Bytes>)], timestamp: u64) -> Option<Bytes> {
 /// The way from one gateway to the cluster.
 #[derive(Clone)]
 pub(super) struct Connection {
-    pub(super) cluster: Arc<Cluster>,
-    pub(super) latency: Duration,
+    cluster: Arc<Cluster>,
+    latency: Duration,
+    /// The record of breaks that has come with the last timestamp.
+    breaks: Arc<Mutex<Arc<HistoryBreaks>>>,
 }
 
 impl Connection {
+    pub(super) fn new(cluster: &Arc<Cluster>, latency: Duration) -> Arc<Connection> {
+        Arc::new(Connection { cluster: Arc::clone(cluster), latency, breaks: Arc::default() })
+    }
+
     fn delay(&self) -> Duration {
         let mut state = lock(&self.cluster.state);
         let outage = state.outage_until.saturating_sub(self.cluster.clock.now());
@@ -171,10 +188,27 @@ impl Connection {
 impl Store for Connection {
     fn begin(&self) -> BoxFuture<'_, Result<Arc<dyn Transaction>>> {
         Box::pin(async {
-            let timestamp = self.request(|state| Ok(self.cluster.timestamp(state))).await?;
+            let allocate =
+                |state: &mut State| Ok((self.cluster.timestamp(state), Arc::clone(&state.breaks)));
+            let (timestamp, breaks) = self.request(allocate).await?;
+            if breaks.revision > lock(&self.breaks).revision {
+                *lock(&self.breaks) = breaks;
+            }
             Ok(Arc::new(Snapshot { connection: self.clone(), timestamp, is_over: false.into() })
                 as _)
         })
+    }
+
+    fn breaks(&self) -> BoxFuture<'_, Result<Arc<HistoryBreaks>>> {
+        Box::pin(async { Ok(Arc::clone(&lock(&self.breaks))) })
+    }
+
+    fn prefix(&self) -> Bytes {
+        PREFIX.into()
+    }
+
+    fn cluster_id(&self) -> u64 {
+        lock(&self.cluster.state).cluster_id
     }
 
     fn now(&self) -> Duration {

@@ -29,6 +29,8 @@ pub(super) struct World {
     history_age: Duration,
     /// The clients of keys and leases stop.
     pub(super) is_ending: Cell<bool>,
+    /// Rows were changed without a break, so a gateway may refuse to start.
+    pub(super) is_damaged: Cell<bool>,
     pub(super) counts: RefCell<Counts>,
     /// The run ends when this is set.
     pub(super) outcome: RefCell<Option<Verdict>>,
@@ -52,6 +54,8 @@ impl World {
             watch_step_weight: *rng.pick(&[3_000, 100_000]),
             trim_keys: *rng.pick(&[50, 4096]),
             trim_interval: Duration::from_millis(*rng.pick(&[200, 2_000])),
+            repair_keys: [8, 2048][(seed % 2) as usize],
+            lost_lease_seconds: 2,
         };
         let gateways = (0..rng.between(1, 3)).map(|_| RefCell::default()).collect();
         let history_age = Duration::from_secs(*rng.pick(&[0, 0, 2]));
@@ -77,6 +81,7 @@ impl World {
             limits,
             history_age,
             is_ending,
+            is_damaged: Cell::new(false),
             counts,
             outcome,
             numbers,
@@ -135,7 +140,7 @@ impl World {
     pub(super) fn start(self: &Rc<World>, number: usize) {
         let world = Rc::clone(self);
         let latency = Duration::from_micros(self.between(100, 600) * [1, 2, 6][number]);
-        let store = Arc::new(Connection { cluster: Arc::clone(&self.cluster), latency });
+        let store = Connection::new(&self.cluster, latency);
         self.executor.spawn(number, async move {
             loop {
                 world.sleep_ms(1, 400).await;
@@ -147,16 +152,21 @@ impl World {
                         join(work, upkeep(gateway, world.history_age, log)).await;
                     }
                     Err(Error::Cluster(_)) => {}
+                    Err(_) if world.is_damaged.get() => {}
                     Err(error) => world.check(Err(format!("a gateway cannot start: {error}"))),
                 }
             }
         });
     }
 
-    /// Kills a gateway, and starts another in its place.
-    pub(super) fn kill(self: &Rc<World>, number: usize) {
+    pub(super) fn stop(&self, number: usize) {
         self.gateways[number].take();
         self.executor.kill(number);
+    }
+
+    /// Kills a gateway, and starts another in its place.
+    pub(super) fn kill(self: &Rc<World>, number: usize) {
+        self.stop(number);
         self.start(number);
     }
 

@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use proto::escape::show;
+use proto::flotillapb::history_break::Cause;
 use proto::flotillapb::history_request::GatewayReport;
-use proto::flotillapb::{GatewayRegistration, Registrations};
+use proto::flotillapb::{GatewayRegistration, HistoryBreak, Registrations};
 use proto::limits::ADDRESS_BYTES_MAX;
 
 use super::Draft;
@@ -22,6 +23,12 @@ pub(super) const RUNNING_MS: u64 = 6000;
 const PREFIXES_MAX: usize = 256;
 const RUNNING_MAX: usize = 1024;
 const PREFIX_BYTES_MAX: usize = 1024;
+
+/// Whether a break is that of a command which writes the data of stopped gateways. It may overlap
+/// an unfinished restore or import, because users delete what those have left.
+pub(super) fn is_edit(one: &HistoryBreak) -> bool {
+    one.cause() == Cause::Import && one.name.starts_with("edit/")
+}
 
 /// When each running gateway has last reported, in monotonic time, by prefix and address.
 #[derive(Debug, Default)]
@@ -62,6 +69,21 @@ impl Draft {
             known.running.retain(|running| running != address);
         }
         Ok(())
+    }
+
+    /// Refuses to restore a part of the data of a running gateway. The backup of such a part may
+    /// have no key by which the restore could tell the prefix.
+    pub(super) fn check_restore_within_prefix(
+        &mut self,
+        asked: &HistoryBreak,
+    ) -> Result<(), Error> {
+        if asked.cause() != Cause::Restore {
+            return Ok(());
+        }
+        let prefixes = self.registrations.gateways.iter().map(|known| known.prefix.clone());
+        let around: Vec<Bytes> =
+            prefixes.filter(|prefix| asked.start_key.starts_with(prefix)).collect();
+        self.claim_gateway_prefixes(&around)
     }
 
     /// Registers the prefixes into which a restore or an import writes, unless a gateway runs on
@@ -108,12 +130,19 @@ impl Draft {
         Ok(())
     }
 
-    /// The registration of a prefix, which is added if there is none.
+    /// The registration of a prefix, which is added if there is none. At the limit it replaces one
+    /// without a running gateway, because test suites use a new prefix for each case.
     pub(super) fn register_prefix(
         &mut self,
         prefix: &[u8],
     ) -> Result<&mut GatewayRegistration, Error> {
         let gateways = &mut self.registrations.gateways;
+        if gateways.len() >= PREFIXES_MAX
+            && gateways.iter().all(|known| known.prefix != prefix)
+            && let Some(idle) = gateways.iter().rposition(|known| known.running.is_empty())
+        {
+            gateways.remove(idle);
+        }
         let at = gateways.partition_point(|known| known.prefix < prefix);
         if gateways.get(at).is_none_or(|known| known.prefix != prefix) {
             if gateways.len() >= PREFIXES_MAX {

@@ -19,6 +19,7 @@ use proto::ids::StoreId;
 use proto::kvrpcpb::KeyRange;
 use proto::limits::LOGICAL_BITS;
 
+use super::gateways::is_edit;
 use super::{Draft, ranges};
 use crate::core::error::{check_length, refused};
 use crate::core::gc::BARRIER_NAME_BYTES_MAX;
@@ -94,7 +95,8 @@ impl Draft {
         let known = self.open_breaks().find(|known| is_open_as(known, &asked));
         let is_new = known.is_none();
         let adds_keys = known.is_none_or(|known| !ranges::contains(known, &asked));
-        if adds_keys && !asked.cause().rewrites_past() {
+        if adds_keys && !asked.cause().rewrites_past() && !is_edit(&asked) {
+            self.check_restore_within_prefix(&asked)?;
             self.check_only_writer(&asked)?;
         }
         if is_new && self.open_breaks().filter(|one| one.cause == asked.cause).count() >= OPEN_MAX {

@@ -106,7 +106,7 @@ impl Applier {
 
     async fn apply(&mut self, view: View) -> Result {
         // A transaction that begins after the base has no locks that concern its readers.
-        let base = Base::read(self.tail.store.begin().await?).await?;
+        let base = Base::read(self.tail.begin().await?).await?;
         if base.applied != self.applied {
             return Ok(());
         }

@@ -56,8 +56,20 @@ pub enum Error {
     Importing,
     #[error("the prefix has data already; an import needs an unused one")]
     NotEmpty,
-    #[error("the data under the gateway's prefix cannot be read: {0}")]
+    #[error(
+        "the data under the gateway's prefix cannot be read: {0}; `flotilla etcd raise-revision` \
+         repairs them"
+    )]
     Damaged(String),
+    /// A later release has written the data.
+    #[error("the data under the gateway's prefix cannot be read: {0}")]
+    LaterFormat(String),
+    /// A break in history is open, or the repair after it fails.
+    #[error("{0}")]
+    Break(String),
+    /// A break has ended or a repair has begun, and the gateway has no view from after it yet.
+    #[error("the gateway's data are being repaired after a break in their history")]
+    Repairing,
     #[error(transparent)]
     Cluster(#[from] client::Error),
 }
@@ -66,6 +78,16 @@ impl Error {
     /// Whether garbage collection has passed the snapshot of the view.
     pub fn is_too_old(&self) -> bool {
         matches!(self, Error::Cluster(client::Error::TooOld(_)))
+    }
+
+    /// Whether a break in history is the cause. The request has had no effect.
+    pub fn is_break(&self) -> bool {
+        matches!(self, Error::Break(_) | Error::Repairing)
+    }
+
+    /// Whether a gateway that gets this error for its log or base must load a new view.
+    pub(super) fn stops_gateway(&self) -> bool {
+        self.is_break() || matches!(self, Error::Damaged(_) | Error::LaterFormat(_))
     }
 
     pub(super) fn is_undetermined(&self) -> bool {

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{BoxFuture, join, try_join};
+use futures::future::{BoxFuture, join3, try_join};
 use security::{Rights, Role};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
+use super::breaks::CheckedStore;
 use super::check::require;
 use super::draft::Draft;
 use super::error::{Error, Result};
@@ -18,9 +19,9 @@ use super::request::{Reply, Request, rows_of_op};
 use super::store::Store;
 use super::subscriptions::Subscriptions;
 use super::tail::{Counters, Tail};
-use super::view::View;
+use super::view::{Base, View};
 use super::writer::{Ended, Pending, Writer};
-use super::{lease, txn};
+use super::{lease, repair, txn};
 use crate::api::{Answer, LeasesResponse, Op, RangeRequest, TimeToLiveRequest, TimeToLiveResponse};
 
 const LOG_READS_MAX: usize = 8;
@@ -34,22 +35,30 @@ pub struct Gateway {
 
 impl Gateway {
     /// Reads the end of the log. `writer` is a random number. The calls of the gateway wait for the
-    /// returned future, which never ends.
+    /// returned future, which never ends. During a break in history, the gateway opens and refuses.
     pub async fn open(
         store: Arc<dyn Store>,
         limits: Limits,
         writer: u64,
     ) -> Result<(Gateway, BoxFuture<'static, ()>)> {
-        let view = View::load(&*store, &limits).await?;
+        let checked = CheckedStore::new(Arc::clone(&store));
+        let (view, refusal) = match Box::pin(repair::load(&checked, &limits)).await {
+            Err(error) if error.is_break() => {
+                let unused = Base { txn: store.begin().await?, applied: Head::initial() };
+                (View::new(Arc::new(unused), store.now(), &limits), Some(error))
+            }
+            loaded => (loaded?, None),
+        };
         let (syncs, sync_requests) = mpsc::unbounded_channel();
         let (writes, write_requests) = mpsc::unbounded_channel();
         let tail = Arc::new(Tail {
             read_at: store.now().into(),
-            store,
+            store: checked,
             limits,
             writer,
             subscriptions: Subscriptions::new(view.head.revision).into(),
             view: tokio::sync::watch::Sender::new(view),
+            refusal: tokio::sync::watch::Sender::new(refusal),
             committing: Default::default(),
             syncs,
             log_reads: Semaphore::new(LOG_READS_MAX),
@@ -58,7 +67,8 @@ impl Gateway {
         let gateway = Gateway { tail: Arc::clone(&tail), writes };
         let work = async move {
             let writing = Box::pin(Writer::new(Arc::clone(&tail)).run(write_requests));
-            join(writing, tail.serve_syncs(sync_requests)).await;
+            let resuming = Box::pin(repair::resume_after_breaks(&tail));
+            join3(writing, resuming, tail.serve_syncs(sync_requests)).await;
         };
         Ok((gateway, Box::pin(work)))
     }
@@ -68,6 +78,17 @@ impl Gateway {
     pub fn heads(&self) -> (Head, Head) {
         let view = self.tail.view.borrow();
         (view.head, view.base.applied)
+    }
+
+    /// The error that all requests get at present, if there is one.
+    pub fn refusal(&self) -> Option<Error> {
+        let refusal = self.tail.refusal.borrow().clone();
+        refusal.or_else(|| self.tail.head().is_importing().then_some(Error::Importing))
+    }
+
+    /// Waits while a repair is under way.
+    pub async fn await_repair(&self) {
+        self.tail.await_repair().await;
     }
 
     pub fn counters(&self) -> Vec<metrics::Metric> {

@@ -2,7 +2,8 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | `applied` | the head of the last record that the rows contain |
+//! | `applied` | the head of the last record that the rows contain, or the claim of a repair |
+//! | `checked` | the timestamp up to which no break in history needs a repair |
 //! | `d/DEADLINE/LEASE` | a row that finds expired leases |
 //! | `k/KEY` | a row with the value and the revisions of a key |
 //! | `l/REVISION/SEQUENCE/eN` | a part of the events of a record |
@@ -13,16 +14,24 @@
 //! | `s/LEASE` | a row with the time to live and the deadline of a lease |
 //! | `t/LEASE/KEY` | a row that attaches a key to a lease |
 //! | `trimmed` | how far the log is deleted |
+//! | `x/KEY` | the value of one of these keys that a repair could not read |
 
 use bytes::Bytes;
 
 use super::error::{Error, Result};
-use super::limits::KEY_BYTES_MAX;
+use super::limits::{KEY_BYTES_MAX, STORED_NUMBER_MAX};
 
 pub(super) const APPLIED: Bytes = Bytes::from_static(b"applied");
+pub(super) const CHECKED: Bytes = Bytes::from_static(b"checked");
 pub(super) const TRIMMED: Bytes = Bytes::from_static(b"trimmed");
 pub(super) const LOG_START: Bytes = Bytes::from_static(b"l/");
 pub(super) const LOG_END: Bytes = Bytes::from_static(b"l/g");
+
+/// The kinds of the rows that records change.
+pub(super) const ROW_KINDS: [char; 4] = ['d', 'k', 's', 't'];
+
+/// The claim of a repair begins with this, as no protobuf message does.
+pub(super) const CLAIM_TAG: &[u8] = b"\0repair";
 
 /// The value of a row whose key says everything.
 pub(super) const PRESENT: Bytes = Bytes::from_static(b"+");
@@ -77,13 +86,26 @@ pub(super) fn member(id: u64) -> Bytes {
     format!("m/{id:016x}").into()
 }
 
+pub(super) fn unreadable(key: &[u8]) -> Bytes {
+    [b"x/", &key[..key.len().min(KEY_BYTES_MAX)]].concat().into()
+}
+
+/// Whether a record may change this key.
+pub(super) fn is_row(key: &[u8]) -> bool {
+    let has_kind = matches!(key, [kind, b'/', ..] if ROW_KINDS.contains(&char::from(*kind)));
+    has_kind && key.len() <= FIRST_NUMBER_END + KEY_BYTES_MAX
+}
+
+fn foreign(key: &[u8]) -> Error {
+    Error::Damaged(format!("{} is no key of a gateway", key.escape_ascii()))
+}
+
 /// The first number of a key has the index 0.
 pub(super) fn number(key: &[u8], index: usize) -> Result<i64> {
     let digits = key.get(2 + 17 * index..).and_then(|rest| rest.get(..16));
     let number =
         digits.and_then(|digits| u64::from_str_radix(str::from_utf8(digits).ok()?, 16).ok());
-    let damaged = || Error::Damaged(format!("{} is no key of a gateway", key.escape_ascii()));
-    number.map(u64::cast_signed).ok_or_else(damaged)
+    number.map(u64::cast_signed).ok_or_else(|| foreign(key))
 }
 
 /// The place of a record in the log. The place of the next one follows from a head.
@@ -109,7 +131,10 @@ impl Position {
     pub(super) fn of(key: &[u8]) -> Result<(Position, u8)> {
         let (first_revision, sequence) = (number(key, 0)?, number(key, 1)?.cast_unsigned());
         let kind = key.get(FIRST_NUMBER_END + 17).copied().unwrap_or_default();
-        Ok((Position { first_revision, sequence }, kind))
+        let position = Position { first_revision, sequence };
+        let is_valid =
+            (1..=STORED_NUMBER_MAX).contains(&first_revision) && key.starts_with(&position.start());
+        if is_valid { Ok((position, kind)) } else { Err(foreign(key)) }
     }
 
     /// The key before all parts of the record.
@@ -132,8 +157,13 @@ pub fn log_around(key: &[u8]) -> Option<(&[u8], (Bytes, Bytes))> {
     let summary_bytes = FIRST_NUMBER_END + 17 + 1;
     let (prefix, own) = key.split_at_checked(key.len().checked_sub(summary_bytes)?)?;
     let is_summary = own.ends_with(&[b'/', SUMMARY]) && Position::of(own).ok()?.0.summary() == own;
+    is_summary.then(|| (prefix, log_of(prefix)))
+}
+
+/// The range of the cluster's keys that has the log of a prefix.
+pub(crate) fn log_of(prefix: &[u8]) -> (Bytes, Bytes) {
     let bound = |own: Bytes| Bytes::from([prefix, &own].concat());
-    is_summary.then(|| (prefix, (bound(LOG_START), bound(LOG_END))))
+    (bound(LOG_START), bound(LOG_END))
 }
 
 /// The keys that a request names.

@@ -45,8 +45,13 @@ impl Lease {
 
     /// A lease that ends `left` seconds after the time of a draft.
     pub(super) fn new(draft: &Draft, ttl: i64, left: i64) -> Lease {
+        Lease::at(draft.view.head.clock_ms, ttl, left)
+    }
+
+    /// A lease that ends `left` seconds after a time of the lease clock.
+    pub(super) fn at(clock_ms: u64, ttl: i64, left: i64) -> Lease {
         let left_ms = left.clamp(0, TTL_SECONDS_MAX).cast_unsigned() * 1_000;
-        Lease { ttl, deadline_ms: draft.view.head.clock_ms + left_ms }
+        Lease { ttl, deadline_ms: clock_ms + left_ms }
     }
 }
 
@@ -58,7 +63,7 @@ pub(super) fn replace(draft: &mut Draft, id: i64, old: Option<Lease>, new: Optio
     }
     draft.set((keys::lease(id), new.map(|lease| lease.encode_to_vec().into())));
     let head = &mut draft.view.head;
-    head.leases = head.leases + u64::from(new.is_some()) - u64::from(old.is_some());
+    head.leases = (head.leases + u64::from(new.is_some())).saturating_sub(old.is_some().into());
 }
 
 /// Returns the granted seconds.

@@ -12,6 +12,8 @@ pub const WRITE_TIME_MAX: Duration = Duration::from_secs(7);
 pub(super) const TXN_OPS_MAX: usize = 128;
 /// A result is held in memory, unless it is streamed.
 pub(super) const RESULT_BYTES_MAX: usize = 512 << 20;
+/// A stored revision or counter above this is damaged. Counting on from it cannot overflow.
+pub(super) const STORED_NUMBER_MAX: i64 = 3 << 61;
 
 /// The simulator makes these small. A *weight* is the size of an encoding in bytes, plus a fixed
 /// amount for the memory of each event, row and record.
@@ -37,6 +39,10 @@ pub struct Limits {
     /// One transaction of the trim looks at this many keys.
     pub trim_keys: usize,
     pub trim_interval: Duration,
+    /// One transaction of a repair looks at this many keys.
+    pub repair_keys: usize,
+    /// A repair grants this time to a lease of which only keys are left.
+    pub lost_lease_seconds: i64,
 }
 
 impl Default for Limits {
@@ -52,6 +58,8 @@ impl Default for Limits {
             watch_step_weight: 8 << 20,
             trim_keys: 4096,
             trim_interval: Duration::from_secs(10),
+            repair_keys: 2048,
+            lost_lease_seconds: 60,
         }
     }
 }

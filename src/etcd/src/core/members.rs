@@ -43,7 +43,10 @@ impl Membership {
         let mut scanner = Scanner::new(txn, keys::all('m'), PAGE_PAIRS_FIRST);
         let mut found = [Vec::new(), Vec::new()];
         while let Some((key, value)) = scanner.next().await? {
-            let Announcement { member, unix_ms, cluster_id } = decode(&key, value)?;
+            // A gateway that runs replaces its unreadable row.
+            let Ok(Announcement { member, unix_ms, cluster_id }) = decode(&key, value) else {
+                continue;
+            };
             let is_silent = physical_ms(txn.timestamp()).abs_diff(unix_ms) >= SILENCE_MS_MAX;
             if member.id != self.own.id {
                 found[usize::from(is_silent || cluster_id != self.cluster_id)].push(member);
@@ -54,7 +57,7 @@ impl Membership {
 
     /// The running gateways by their ids, with this one.
     pub async fn list(&self) -> Result<Vec<Member>> {
-        let [mut members, _] = self.others(&self.gateway.tail.store.begin().await?).await?;
+        let [mut members, _] = self.others(&self.gateway.tail.begin().await?).await?;
         members.push(self.own.clone());
         members.sort_by_key(|member| member.id);
         Ok(members)
@@ -77,7 +80,7 @@ impl Membership {
     }
 
     async fn write(&self, is_running: bool) -> Result {
-        let txn = self.gateway.tail.store.begin().await?;
+        let txn = self.gateway.tail.begin().await?;
         let [_, gone] = self.others(&txn).await?;
         let mut rows: Vec<_> = gone.iter().map(|member| (keys::member(member.id), None)).collect();
         let (member, unix_ms) = (self.own.clone(), physical_ms(txn.timestamp()));

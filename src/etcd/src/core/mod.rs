@@ -12,13 +12,19 @@
 //! in memory (`tail`). Old revisions (`range`) and watches (`watch`) are read from the log, until a
 //! compaction lets `trim` delete it.
 //!
+//! # Breaks in history
+//! A recovery, or a write that bypasses the log, may violate the first two invariants. Every
+//! transaction is checked for that (`breaks`), and the gateway refuses until a `repair` has ended.
+//!
 //! # Invariants
 //! 1. A record is written once, by a transaction in whose snapshot its predecessor is the last.
 //! 2. In every snapshot, the rows are the result of exactly the records up to the applied one.
 //! 3. Every answer comes from a view that was the newest at some time during its request.
 //! 4. A write whose commit may have succeeded is never executed again.
+//! 5. Stored numbers are checked when they are decoded, so no arithmetic on them overflows.
 
 mod apply;
+mod breaks;
 mod cache;
 mod check;
 mod cursor;
@@ -33,6 +39,7 @@ mod members;
 mod range;
 mod ranges;
 mod record;
+mod repair;
 mod request;
 mod store;
 mod subscriptions;
@@ -45,13 +52,16 @@ mod view;
 mod watch;
 mod writer;
 
+pub(crate) use self::breaks::{EDIT_BREAK, IMPORT_BREAK};
 pub use self::error::{Error, Result};
 pub use self::gateway::Gateway;
 pub use self::keys::log_around;
+pub(crate) use self::keys::log_of;
 pub use self::limits::{KEY_BYTES_MAX, Limits, REQUEST_BYTES_MAX, WRITE_TIME_MAX};
 pub use self::members::Membership;
 pub use self::range::RangeReader;
 pub use self::record::Head;
+pub use self::repair::raise_revision;
 pub use self::request::{Import, ImportedLease, Reply, Request};
 pub use self::store::{Page, Row, Store, Transaction};
 pub use self::upkeep::upkeep;

@@ -11,6 +11,7 @@ use prost::Message;
 
 use super::error::{Error, Result};
 use super::keys::{self, EVENTS, KeyRange, LOG_START, PRESENT, Position, ROWS, SUMMARY};
+use super::limits::{KEY_BYTES_MAX, STORED_NUMBER_MAX};
 use super::store::{Row, Scanner, Transaction, decode};
 use crate::api::{Event, KeyValue};
 
@@ -81,12 +82,40 @@ impl Head {
 
     pub(super) fn read(key: &[u8], value: Bytes) -> Result<Head> {
         let head: Head = decode(key, value)?;
-        let reason = match head.format {
-            FORMAT => return Ok(head),
-            0 => format!("{} was not written by a gateway", key.escape_ascii()),
-            format => format!("they have the format {format}, and this release knows {FORMAT}"),
-        };
-        Err(Error::Damaged(reason))
+        if head.format > FORMAT {
+            return Err(Error::LaterFormat(format!(
+                "{} has the format {}, and this release knows {FORMAT}",
+                key.escape_ascii(),
+                head.format
+            )));
+        }
+        if head.is_valid() { Ok(head) } else { Err(not_of_gateway(key)) }
+    }
+
+    pub(super) fn is_valid(&self) -> bool {
+        let counters = [self.sequence, self.log_weight, self.clock_ms, self.leases];
+        self.format == FORMAT
+            && (1..=STORED_NUMBER_MAX).contains(&self.revision)
+            && (0..=self.revision + 1).contains(&self.first_revision)
+            && self.compacted.max(self.mark_revision) <= self.revision
+            && counters.iter().all(|counter| *counter <= STORED_NUMBER_MAX.cast_unsigned())
+    }
+
+    /// The head with which a repair begins a new log after this one, without its totals.
+    pub(super) fn after_repair(&self, revision: i64, timestamp: u64) -> Head {
+        Head {
+            // The next sequence belongs to the summary that has ended the old log.
+            sequence: self.sequence + 2,
+            first_revision: revision,
+            revision,
+            compacted: revision,
+            timestamp,
+            mark_revision: revision,
+            mark_ms: physical_ms(timestamp),
+            // An import may have lost keys. With another number, it has to begin again.
+            import: if self.is_importing() { timestamp } else { 0 },
+            ..Head::initial()
+        }
     }
 
     pub fn is_importing(&self) -> bool {
@@ -116,6 +145,27 @@ impl Head {
         let clock_ms = self.clock_at(timestamp, waited);
         let log_weight = self.log_weight + RECORD_WEIGHT;
         Head { first_revision, sequence, timestamp, writer, turns, clock_ms, log_weight, ..*self }
+    }
+}
+
+pub(super) fn not_of_gateway(key: &[u8]) -> Error {
+    Error::Damaged(format!("{} was not written by a gateway", key.escape_ascii()))
+}
+
+impl KeyValue {
+    /// Whether a key that exists can have these numbers.
+    pub(super) fn is_valid(&self) -> bool {
+        let numbers = [self.create_revision, self.mod_revision, self.version];
+        numbers.iter().all(|number| (1..=STORED_NUMBER_MAX).contains(number))
+    }
+}
+
+impl Event {
+    /// Whether the record at this position can have the event.
+    fn is_valid(&self, position: Position) -> bool {
+        (1..=KEY_BYTES_MAX).contains(&self.key().len())
+            && (position.first_revision..=STORED_NUMBER_MAX).contains(&self.revision())
+            && (self.is_delete || self.kv.as_ref().is_some_and(KeyValue::is_valid))
     }
 }
 
@@ -209,12 +259,17 @@ impl Record {
     pub(super) fn add_part(&mut self, key: &[u8], value: &[u8]) -> Result {
         // A record stays in memory, and must not keep a much larger buffer alive.
         let value = Bytes::copy_from_slice(value);
-        if Position::of(key)?.1 == SUMMARY {
+        let (position, kind) = Position::of(key)?;
+        if kind == SUMMARY {
             self.head = Head::read(key, value)?;
             return Ok(());
         }
         let bytes = value.len() as u64;
         let Part { events, rows } = decode(key, value)?;
+        let has_valid_events = events.iter().all(|event| event.is_valid(position));
+        if !has_valid_events || !rows.iter().all(|row| keys::is_row(&row.key)) {
+            return Err(not_of_gateway(key));
+        }
         if !events.is_empty() {
             self.events_weight += bytes + ITEM_WEIGHT * events.len() as u64;
         }
@@ -223,6 +278,13 @@ impl Record {
         let copy = |bytes: Bytes| Bytes::copy_from_slice(&bytes);
         self.rows.extend(rows.into_iter().map(|row| (copy(row.key), row.value.map(copy))));
         Ok(())
+    }
+
+    /// Whether this is the record after a head.
+    pub(super) fn follows(&self, previous: &Head) -> bool {
+        self.head.position() == previous.next_position()
+            && self.head.log_weight >= previous.log_weight
+            && self.events.iter().all(|event| event.revision() <= self.head.revision)
     }
 
     /// All rows that the record changes. Of two with one key, the later one counts.

@@ -30,10 +30,6 @@ pub enum Request {
     CompactByAge {
         age_ms: u64,
     },
-    /// Skips revisions, and compacts all before the new one.
-    Raise {
-        by: i64,
-    },
     Grant {
         id: i64,
         ttl: i64,
@@ -138,7 +134,6 @@ impl Request {
                     compact(head, head.mark_revision);
                 }
             }
-            Request::Raise { by } => raise(head, head.revision.saturating_add(by))?,
             Request::Grant { id, ttl } => reply.ttl = lease::grant(draft, id, ttl).await?,
             Request::Renew { id } => reply.ttl = lease::renew(draft, id).await?,
             Request::Revoke { id, ref rights } => {
@@ -189,12 +184,16 @@ async fn import(draft: &mut Draft, step: &Import) -> Result<bool> {
     let head = &mut draft.view.head;
     if let Import::Keys { run, .. } | Import::Leases { run, .. } | Import::Finish { run, .. } = step
     {
-        require(head.import == *run, Error::Unsupported("another import has begun".to_owned()))?;
+        let reason = "another import has begun, or a break in history has interrupted this one";
+        require(head.import == *run, Error::Unsupported(reason.to_owned()))?;
     }
     match step {
         Import::Begin { run } => {
             let is_repeated = head.is_importing();
-            require(is_repeated || head.revision == 1, Error::NotEmpty)?;
+            // A repair raises the revision of an empty prefix too.
+            let has_history = head.revision > head.compacted.max(1);
+            let is_unused = !has_history && head.keys == 0;
+            require(is_repeated || is_unused, Error::NotEmpty)?;
             (head.import, head.leases, head.keys, head.bytes) = (*run, 0, 0, 0);
             let rows_before = draft.rows.len();
             let is_clear = clear(draft).await?;
@@ -205,6 +204,10 @@ async fn import(draft: &mut Draft, step: &Import) -> Result<bool> {
         Import::Keys { kvs, .. } => {
             for kv in kvs {
                 check_key_length(&kv.key)?;
+                if !kv.is_valid() {
+                    let key = kv.key.escape_ascii();
+                    return Err(Error::Limit(format!("{key} has no valid revisions or version")));
+                }
                 if kv.value.len() > IMPORTED_VALUE_BYTES_MAX {
                     let (key, bytes) = (kv.key.escape_ascii(), kv.value.len());
                     return Err(Error::Limit(format!(
@@ -226,7 +229,7 @@ async fn import(draft: &mut Draft, step: &Import) -> Result<bool> {
             }
         }
         Import::Finish { revision, .. } => {
-            raise(head, *revision)?;
+            raise(head, (*revision).max(head.revision + 1))?;
             head.import = 0;
         }
     }
@@ -235,7 +238,7 @@ async fn import(draft: &mut Draft, step: &Import) -> Result<bool> {
 
 /// Deletes rows. Returns whether none is left.
 async fn clear(draft: &mut Draft) -> Result<bool> {
-    for kind in ['d', 'k', 's', 't'] {
+    for kind in keys::ROW_KINDS {
         let mut cursor = draft.view.scan(keys::all(kind), PAGE_PAIRS_FIRST);
         cursor.omit_values();
         while let Some((key, _)) = cursor.next().await? {

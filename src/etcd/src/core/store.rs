@@ -1,4 +1,5 @@
-//! All that the core needs from outside: transactions with snapshot isolation, and time.
+//! All that the core needs from outside: transactions with snapshot isolation, the record of
+//! breaks in history, and time.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -7,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use client::{Pair, ScanOptions};
 use futures::future::{BoxFuture, Either, select};
+use proto::flotillapb::HistoryBreaks;
 
 use super::error::{Error, Result};
 use super::keys::successor;
@@ -22,6 +24,14 @@ pub(super) const PAGE_PAIRS_FIRST: u64 = 256;
 pub trait Store: Send + Sync {
     /// The transaction sees every commit that was acknowledged or seen before this call.
     fn begin(&self) -> BoxFuture<'_, Result<Arc<dyn Transaction>>>;
+
+    /// The record of breaks, with all that were opened before the last transaction began.
+    fn breaks(&self) -> BoxFuture<'_, Result<Arc<HistoryBreaks>>>;
+
+    /// The prefix of the gateway's keys in the cluster.
+    fn prefix(&self) -> Bytes;
+
+    fn cluster_id(&self) -> u64;
 
     /// The time by a monotonic clock of this process.
     fn now(&self) -> Duration;
@@ -54,13 +64,13 @@ pub struct Page {
 /// A transaction whose reads end with [`Error::Stalled`] after some time.
 pub(super) struct Impatient {
     pub(super) txn: Arc<dyn Transaction>,
-    pub(super) store: Arc<dyn Store>,
-    pub(super) time: Duration,
+    /// Starts the timer of one read.
+    pub(super) timer: Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>,
 }
 
 impl Impatient {
     fn limit<'a, T: 'a>(&self, read: BoxFuture<'a, Result<T>>) -> BoxFuture<'a, Result<T>> {
-        let end = self.store.sleep(self.time);
+        let end = (self.timer)();
         Box::pin(async move {
             match select(read, end).await {
                 Either::Left((outcome, _)) => outcome,

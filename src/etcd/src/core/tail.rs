@@ -9,17 +9,20 @@ use futures::future::select;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
+use super::breaks::{CheckedStore, HistoryPosition};
 use super::error::{Error, Result};
 use super::keys::LOG_END;
 use super::limits::Limits;
 use super::record::{Head, LogReader, Record};
-use super::store::{Store, Transaction};
+use super::store::Transaction;
 use super::subscriptions::Subscriptions;
 use super::view::{Base, View};
 
 /// Reads go on beside a commit that takes longer, as on a full disk.
 const COMMIT_WAIT_MAX: Duration = Duration::from_millis(20);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// A read of the log waits this long for a repair, so that clients do not notice a short one.
+const REPAIR_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// A view that was the newest at a timestamp, or later.
 #[derive(Clone)]
@@ -49,15 +52,19 @@ metrics::counters! {
         log_conflicts,
         /// Times that this gateway has asked the others for its turn to write.
         log_turns,
+        /// Repairs after breaks in history that this gateway has completed.
+        repairs,
     }
 }
 
 pub(super) struct Tail {
-    pub(super) store: Arc<dyn Store>,
+    pub(super) store: Arc<CheckedStore>,
     pub(super) limits: Limits,
     /// Tells this process from all other gateways.
     pub(super) writer: u64,
     pub(super) view: watch::Sender<View>,
+    /// Why the view must not be used. Only [`Tail::resume`] ends a refusal.
+    pub(super) refusal: watch::Sender<Option<Error>>,
     /// They advance while the view is locked, so they are never seen ahead of it.
     pub(super) subscriptions: Mutex<Subscriptions>,
     /// The writer holds this while it commits. A read of the end of the log would meet its lock,
@@ -78,6 +85,44 @@ impl Tail {
 
     pub(super) fn head(&self) -> Head {
         self.view.borrow().head
+    }
+
+    /// The head and the position of the view, unless the gateway refuses.
+    fn position(&self) -> Result<(Head, HistoryPosition)> {
+        if let Some(refusal) = self.refusal.borrow().clone() {
+            return Err(refusal);
+        }
+        let view = self.view.borrow();
+        Ok((view.head, view.history_position()))
+    }
+
+    /// Begins a transaction that continues the history of the view.
+    pub(super) async fn begin(&self) -> Result<Arc<dyn Transaction>> {
+        self.store.begin(self.position()?.1).await
+    }
+
+    /// Starts to refuse if an error demands it, unless the view was loaded after `position`.
+    fn note_failure(&self, position: HistoryPosition, error: &Error) {
+        let view = self.view.borrow();
+        if error.stops_gateway() && view.loaded <= position.timestamp {
+            self.refusal.send_modify(|refusal| _ = refusal.get_or_insert_with(|| error.clone()));
+        }
+    }
+
+    /// Serves again. The new view shares neither records nor its cache with the old one.
+    pub(super) fn resume(&self, loaded: View) {
+        self.view.send_modify(|view| {
+            self.subscriptions.lock().advance(loaded.head.revision, None);
+            *view = loaded;
+        });
+        *self.read_at.lock() = self.store.now();
+        self.refusal.send_replace(None);
+    }
+
+    /// Waits while a repair is under way.
+    pub(super) async fn await_repair(&self) {
+        let mut refusals = self.refusal.subscribe();
+        drop(refusals.wait_for(|refusal| *refusal != Some(Error::Repairing)).await);
     }
 
     /// Returns a view with every write that was acknowledged before this call.
@@ -108,8 +153,29 @@ impl Tail {
 
     /// Begins a transaction, and adds to the view the records of its snapshot.
     pub(super) async fn read_end(&self, others: &[Bytes]) -> Result<End> {
-        let known = self.head();
-        let (txn, stamped_by) = (self.store.begin().await?, self.store.now());
+        let mut has_waited = false;
+        loop {
+            let attempt = async {
+                let (known, position) = self.position()?;
+                let end = self.read_after(known, position, others).await;
+                end.inspect_err(|error| self.note_failure(position, error))
+            };
+            match attempt.await {
+                Err(Error::Repairing) if !has_waited => has_waited = true,
+                outcome => return outcome,
+            }
+            select(pin!(self.await_repair()), self.store.sleep(REPAIR_WAIT_MAX)).await;
+        }
+    }
+
+    async fn read_after(
+        &self,
+        known: Head,
+        position: HistoryPosition,
+        others: &[Bytes],
+    ) -> Result<End> {
+        let txn = self.store.begin(position).await?;
+        let stamped_by = self.store.now();
         let (own, next) = (known.position().summary(), known.next_position().summary());
         let found = txn.get([&[own.clone(), next.clone()], others].concat()).await?;
         let value = |key: Bytes| found.iter().find(|pair| pair.0 == key).map(|pair| pair.1.clone());
@@ -133,7 +199,7 @@ impl Tail {
         let (mut log, mut head) = (LogReader::new(txn, known.next_position(), LOG_END), known);
         while let Some(record) = log.next().await? {
             let is_far_behind = head.log_weight - known.log_weight > self.limits.backlog_weight_max;
-            if is_far_behind || record.head.position() != head.next_position() {
+            if is_far_behind || !record.follows(&head) {
                 return self.reload().await.map(|()| head);
             }
             let previous = std::mem::replace(&mut head, record.head);
@@ -145,11 +211,11 @@ impl Tail {
     /// Starts anew, because the records after the head are too many or deleted, or because all data
     /// were replaced.
     async fn reload(&self) -> Result {
-        let known = self.head();
-        let loaded = View::load(&*self.store, &self.limits).await?;
+        let (known, position) = self.position()?;
+        let loaded = Box::pin(View::load(&self.store, position, &self.limits)).await?;
         self.view.send_if_modified(|view| {
             let is_replaced = view.head == known && loaded.head != known;
-            let is_newer = loaded.head.sequence > view.head.sequence || is_replaced;
+            let is_newer = loaded.head.position() > view.head.position() || is_replaced;
             if is_newer {
                 self.subscriptions.lock().advance(loaded.head.revision, None);
                 *view = loaded;
@@ -174,8 +240,16 @@ impl Tail {
 
     /// Reads a base that [`Tail::rebase`] may be given.
     pub(super) async fn read_base(&self) -> Result<Arc<Base>> {
-        let base = Base::read(self.store.begin().await?).await?;
-        self.sync().await.map(|_| base)
+        let (_, position) = self.position()?;
+        let reading = async {
+            let base = Base::read(self.store.begin(position).await?).await?;
+            // The gateway may be at a gap in a log that a repair has ended elsewhere.
+            if self.sync().await?.view.head.position() < base.applied.position() {
+                self.reload().await?;
+            }
+            Ok(base)
+        };
+        reading.await.inspect_err(|error| self.note_failure(position, error))
     }
 
     /// The content of the view stays the same, so nobody is woken.
@@ -186,8 +260,11 @@ impl Tail {
         });
     }
 
-    /// Returns an error, unless a newer base mends it.
+    /// Returns an error, unless a newer base or view mends it.
     pub(super) async fn recover(&self, error: Error) -> Result {
+        if error == Error::Repairing {
+            return self.sync().await.map(drop);
+        }
         if !error.is_too_old() {
             return Err(error);
         }
@@ -198,7 +275,7 @@ impl Tail {
     /// repeat them.
     pub(super) async fn outlast(&self, error: Error) -> Result {
         match Box::pin(self.recover(error)).await {
-            Err(Error::Timeout) => {}
+            Err(Error::Timeout | Error::Break(_) | Error::Repairing) => {}
             Err(Error::Cluster(error)) if error.is_retryable() => {}
             outcome => return outcome,
         }

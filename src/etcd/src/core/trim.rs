@@ -53,7 +53,7 @@ impl Trimmer {
 
     /// Returns whether there was something to do.
     async fn trim_some(&self, (applied, compacted): (Position, i64)) -> Result<bool> {
-        let txn = self.tail.store.begin().await?;
+        let txn = self.tail.begin().await?;
         // The data may have been replaced since the bounds were noted.
         let stored = Base::read(Arc::clone(&txn)).await?.applied;
         let (applied, compacted) = (applied.min(stored.position()), compacted.min(stored.revision));

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{join_all, join5};
+use futures::future::{join_all, join3, join5};
 use slog::{Logger, info, warn};
 use tokio::sync::Notify;
 
@@ -14,6 +14,7 @@ use super::gateway::Gateway;
 use super::keys;
 use super::request::{Request, is_compaction_due};
 use super::store::PAGE_PAIRS_FIRST;
+use super::tail::Tail;
 use super::trim::Trimmer;
 
 /// The interval at which the end of the log is read, and the lease clock advanced.
@@ -61,18 +62,56 @@ pub async fn upkeep(gateway: Gateway, history: Duration, log: Logger) {
         }
     };
     let expiring = async {
-        let (mut status, mut checked_ms) = (Status::new("expiring leases", &log), 0);
+        let mut status = Status::new("expiring leases", &log);
+        let mut checked = Checked::default();
         loop {
             ticked.notified().await;
-            if let Err(error) = expire(&gateway, &mut checked_ms).await {
+            if let Err(error) = expire(&gateway, &mut checked).await {
                 status.report(tail.recover(error).await);
             } else {
                 status.report(Ok(()));
             }
         }
     };
-    let _: ((), (), (), (), ()) =
-        join5(following, ticking, Box::pin(applying), Box::pin(trimming), Box::pin(expiring)).await;
+    let of_log =
+        join5(following, ticking, Box::pin(applying), Box::pin(trimming), Box::pin(expiring));
+    let _: (((), (), (), (), ()), (), ()) =
+        join3(of_log, Box::pin(store_positions(tail, &log)), log_refusals(tail, &log)).await;
+}
+
+/// Stores the position whenever the record of breaks has changed. A gateway that starts then knows
+/// that those breaks were of other keys, also after the scheduler has merged them into wider ones.
+async fn store_positions(tail: &Tail, log: &Logger) {
+    let mut status = Status::new("storing the position in history", log);
+    let mut stored_revision = 0;
+    loop {
+        tail.store.sleep(TICK).await;
+        let storing = async {
+            let revision = tail.store.record_revision().await?;
+            if revision != stored_revision && tail.head().sequence > 0 {
+                let txn = tail.begin().await?;
+                txn.commit(vec![tail.store.position_row(txn.timestamp())]).await?;
+                stored_revision = revision;
+            }
+            Ok::<(), Error>(())
+        };
+        let outcome = storing.await;
+        if !outcome.as_ref().is_err_and(Error::is_conflict) {
+            status.report(outcome);
+        }
+    }
+}
+
+/// Logs when the gateway stops serving, and when it serves again.
+async fn log_refusals(tail: &Tail, log: &Logger) {
+    let mut refusals = tail.refusal.subscribe();
+    while let Ok(Some(reason)) = refusals.wait_for(Option::is_some).await.map(|own| own.clone()) {
+        warn!(log, "the gateway refuses requests"; "reason" => %reason);
+        drop(refusals.wait_for(Option::is_none).await);
+        let head = tail.head();
+        info!(log, "the gateway serves again";
+            "revision" => head.revision, "keys" => head.keys, "leases" => head.leases);
+    }
 }
 
 async fn compact_by_age(gateway: &Gateway, age: Duration) -> Result {
@@ -83,17 +122,24 @@ async fn compact_by_age(gateway: &Gateway, age: Duration) -> Result {
     Ok(())
 }
 
+/// No lease has a deadline before this time. Beginning there saves a scan of many deleted rows.
+#[derive(Default)]
+struct Checked {
+    /// Identifies the views for which that holds, because a repair restarts the lease clock.
+    loaded: u64,
+    clock_ms: u64,
+}
+
 /// Revokes expired leases. One whose keys cannot be read does not keep the others.
-/// No lease has a deadline before `checked_ms`; beginning there saves a scan of many deleted rows.
-async fn expire(gateway: &Gateway, checked_ms: &mut u64) -> Result {
+async fn expire(gateway: &Gateway, checked: &mut Checked) -> Result {
     let head = gateway.tail.head();
     if head.leases == 0 || head.is_importing() {
         return Ok(());
     }
     let view = gateway.tail.view();
     let clock_ms = view.head.clock_ms;
-    // The clock goes back only if the data were replaced.
-    let from_ms = if *checked_ms <= clock_ms { *checked_ms } else { 0 };
+    let loaded = view.loaded;
+    let from_ms = if checked.loaded == loaded { checked.clock_ms } else { 0 };
     let due = (keys::deadline(from_ms, 0), keys::deadline(clock_ms + 1, 0));
     let mut cursor = view.scan(due, PAGE_PAIRS_FIRST);
     drop(view);
@@ -106,7 +152,7 @@ async fn expire(gateway: &Gateway, checked_ms: &mut u64) -> Result {
             expiries.push(gateway.write(Request::Expire { id: keys::number(&key, 1)? }));
         }
         if expiries.is_empty() {
-            return failure.map_or(Ok(()), Err).map(|()| *checked_ms = clock_ms);
+            return failure.map_or(Ok(()), Err).map(|()| *checked = Checked { loaded, clock_ms });
         }
         failure = join_all(expiries).await.into_iter().find_map(Result::err).or(failure);
     }
@@ -126,6 +172,10 @@ impl Status<'_> {
 
     /// Returns whether the work has succeeded.
     pub(super) fn report(&mut self, outcome: Result) -> bool {
+        // A break stops all work, and is logged once.
+        if outcome.as_ref().is_err_and(Error::is_break) {
+            return false;
+        }
         let error = outcome.err().filter(|error| *error != Error::Importing);
         match (&error, self.is_failing) {
             (Some(error), false) => warn!(self.log, "{} fails", self.work; "reason" => %error),

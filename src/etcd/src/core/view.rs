@@ -10,12 +10,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rpds::RedBlackTreeMapSync as Map;
 
+use super::breaks::{CheckedStore, HistoryPosition};
 use super::cache::{Cache, Rows};
 use super::error::{Error, Result};
-use super::keys::{self, APPLIED, LOG_END, Position};
+use super::keys::{self, APPLIED, CLAIM_TAG, LOG_END, Position};
 use super::limits::Limits;
-use super::record::{Head, LogReader, Record, position_of};
-use super::store::{Row, Store, Transaction, decode};
+use super::record::{Head, LogReader, Record, not_of_gateway, position_of};
+use super::store::{Row, Transaction, decode};
 use crate::api::KeyValue;
 
 /// A snapshot of the rows.
@@ -28,6 +29,7 @@ pub(super) struct Base {
 impl Base {
     pub(super) async fn read(txn: Arc<dyn Transaction>) -> Result<Arc<Base>> {
         let applied = match txn.get(vec![APPLIED]).await?.pop() {
+            Some((_, value)) if value.starts_with(CLAIM_TAG) => return Err(Error::Repairing),
             Some((key, value)) => Head::read(&key, value)?,
             None => Head::initial(),
         };
@@ -54,6 +56,8 @@ pub(super) struct View {
     pub(super) head: Head,
     /// The timestamp of the head was allocated before this time of the gateway.
     pub(super) stamped_by: Duration,
+    /// The timestamp of the first base. Views that share it are of one history.
+    pub(super) loaded: u64,
     /// The head is at least as new as the snapshot of the base.
     pub(super) base: Arc<Base>,
     /// The rows of all records that the base lacks. The last layer is the newest.
@@ -65,21 +69,37 @@ pub(super) struct View {
 }
 
 impl View {
+    /// The state of a base, whose timestamp was allocated before `stamped_by`.
+    pub(super) fn new(base: Arc<Base>, stamped_by: Duration, limits: &Limits) -> View {
+        View {
+            head: base.applied,
+            stamped_by,
+            loaded: base.txn.timestamp(),
+            cache: Arc::new(Mutex::new(Cache::new(base.applied.sequence, limits.cache_weight))),
+            base,
+            layers: vec![Layer::default()],
+            records: Map::default(),
+            prefetched: None,
+        }
+    }
+
     /// The present state. Its base has a transaction of its own, which nobody commits.
-    pub(super) async fn load(store: &dyn Store, limits: &Limits) -> Result<View> {
-        let (txn, stamped_by) = (&store.begin().await?, store.now());
-        let base = Base::read(Arc::clone(txn)).await?;
-        let (head, layers) = (base.applied, vec![Layer::default()]);
+    pub(super) async fn load(
+        store: &Arc<CheckedStore>,
+        position: HistoryPosition,
+        limits: &Limits,
+    ) -> Result<View> {
+        let txn = &store.begin(position).await?;
+        let stamped_by = store.now();
+        let mut view = View::new(Base::read(Arc::clone(txn)).await?, stamped_by, limits);
+        let head = view.head;
         // The trim keeps this summary, and a restore writes it after the rows of all keys.
         if head.sequence > 0 && txn.get(vec![head.position().summary()]).await?.is_empty() {
             return Err(missing_record(head.sequence));
         }
-        let cache = Arc::new(Mutex::new(Cache::new(head.sequence, limits.cache_weight)));
-        let (records, prefetched) = Default::default();
-        let mut view = View { head, stamped_by, base, layers, records, prefetched, cache };
         let mut log = LogReader::new(txn, head.next_position(), LOG_END);
         while let Some(record) = log.next().await? {
-            if record.head.position() != view.head.next_position() {
+            if !record.follows(&view.head) {
                 return Err(missing_record(view.head.sequence + 1));
             }
             view.append(record);
@@ -87,6 +107,11 @@ impl View {
         Ok(view)
     }
 
+    pub(super) fn history_position(&self) -> HistoryPosition {
+        HistoryPosition { timestamp: self.base.txn.timestamp(), has_log: self.head.sequence > 0 }
+    }
+
+    /// The record [follows](Record::follows) the head.
     pub(super) fn append(&mut self, record: Arc<Record>) {
         assert_eq!(record.head.position(), self.head.next_position(), "the log has no gaps");
         self.head = record.head;
@@ -219,16 +244,13 @@ impl View {
 }
 
 fn missing_record(sequence: u64) -> Error {
-    Error::Damaged(format!(
-        "the log lacks its record {sequence}; finish the restore if one was interrupted, or delete \
-         the prefix and restore a backup"
-    ))
+    Error::Damaged(format!("the log lacks its record {sequence}"))
 }
 
 /// Decodes the row of a key.
 pub(super) fn key_value(key: Bytes, row: Bytes) -> Result<KeyValue> {
-    let kv = decode(&key, row)?;
-    Ok(KeyValue { key, ..kv })
+    let kv: KeyValue = decode(&key, row)?;
+    if kv.is_valid() { Ok(KeyValue { key, ..kv }) } else { Err(not_of_gateway(&key)) }
 }
 
 /// Reads the log up to the head of a view.

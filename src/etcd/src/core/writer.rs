@@ -117,8 +117,9 @@ impl Writer {
     fn view(&self) -> View {
         let mut view = self.tail.view();
         if self.waiting.front().is_some_and(|first| !first.is_rehearsed) {
-            let (txn, store) = (Arc::clone(&view.base.txn), Arc::clone(&self.tail.store));
-            let txn = Arc::new(Impatient { txn, store, time: READ_TIME_MAX });
+            let store = Arc::clone(&self.tail.store);
+            let timer = Box::new(move || store.sleep(READ_TIME_MAX));
+            let txn = Arc::new(Impatient { txn: Arc::clone(&view.base.txn), timer });
             view.base = Arc::new(Base { txn, applied: view.base.applied });
         }
         view
@@ -202,7 +203,8 @@ impl Writer {
         let Tail { store, writer, counters, .. } = &*self.tail;
         let mut slots = [Turn::default(); SLOTS];
         for (slot, (key, value)) in slots.iter_mut().zip(self.slots.iter().zip(&end.others)) {
-            *slot = decode(key, value.clone().unwrap_or_default())?;
+            // No invariant depends on a slot, so an unreadable one counts as unused.
+            *slot = decode(key, value.clone().unwrap_or_default()).unwrap_or_default();
         }
         match self.turns.decide(&slots, end.head.turns, (*writer, end.txn.timestamp()), store.now())
         {
@@ -230,7 +232,7 @@ impl Writer {
             let savepoint = draft.begin();
             let outcome = pending.request.execute(draft).await;
             match &outcome {
-                Err(error) if error.is_too_old() => return Err(error.clone()),
+                Err(error) if error.is_too_old() || error.is_break() => return Err(error.clone()),
                 Err(_) => draft.roll_back(savepoint),
                 Ok(_) => {}
             }
@@ -247,13 +249,14 @@ impl Writer {
         let part_bytes = self.tail.limits.part_bytes;
         let pairs = record::encode(&draft.view.head, &draft.events, &draft.rows, part_bytes);
         drop(draft);
+        // What no gateway could read is not committed.
+        let mut record = Record::default();
+        for (key, value) in &pairs {
+            record.add_part(key, value)?;
+        }
         let _committing = self.tail.committing.lock().await;
         let rows = pairs.iter().rev().map(|(key, value)| (key.clone(), Some(value.clone())));
         end.txn.commit(rows.collect()).await?;
-        let mut record = Record::default();
-        for (key, value) in pairs {
-            record.add_part(&key, &value).expect("it was just encoded");
-        }
         self.tail.append(&end.head, Arc::new(record), end.stamped_by);
         Ok(())
     }

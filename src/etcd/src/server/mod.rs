@@ -12,6 +12,7 @@ mod status;
 mod watch;
 
 use std::future::ready;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ use admission::{Acceptor, Authorize, Limit, MemoryLimits, OpenFiles, Schema, htt
 use client::{Client, Settings, WatchRange};
 use futures::StreamExt;
 use futures::future::BoxFuture;
+use proto::flotillapb::history_request::GatewayReport;
 use slog::{Logger, info, warn};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -36,6 +38,7 @@ use crate::api::lock::lock_server::LockServer;
 use crate::api::maintenance_server::MaintenanceServer;
 use crate::api::watch_server::WatchServer;
 use crate::core::{Error, Gateway, upkeep};
+use crate::registration::Registration;
 use crate::{api, cluster};
 
 /// etcd has no such limit, and Kubernetes opens a stream for each watch that bypasses its cache.
@@ -51,6 +54,8 @@ const MESSAGE_BYTES_MAX: usize = 4 << 20;
 const CONNECT_PAUSE: Duration = Duration::from_millis(200);
 /// How long the calls that are under way may take after a signal.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a gateway that ends tries to tell the scheduler.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The shortest time between two reads of the log for the sake of watches.
 const FOLLOW_PAUSE: Duration = Duration::from_millis(2);
 
@@ -68,8 +73,8 @@ pub fn serve(
         let memory = MemoryLimits::new(POOL_BYTES, MESSAGE_BYTES_MAX);
         let acceptor = Acceptor::start_with(address, &config.security, memory, &log);
         let mut listener = acceptor.clone().listen(listener);
-        let (client, gateway, work) = tokio::select! {
-            opened = listener.while_starting(Box::pin(open(&config, &log))) => opened?,
+        let Opened { client, registration, gateway, work } = tokio::select! {
+            opened = listener.while_starting(Box::pin(open(&config, address, &log))) => opened?,
             () = &mut shutdown => return Ok(()),
         };
         let shared = Shared::new(gateway.clone(), client.cluster_id(), &config, address);
@@ -112,22 +117,45 @@ pub fn serve(
         tasks.shutdown().await;
         // An interrupted commit is completed, and leaves no lock.
         client.wait_for_background_tasks(CLOSE_TIMEOUT).await;
+        registration.leave(LEAVE_TIMEOUT).await;
         Ok(())
     })
 }
 
+struct Opened {
+    client: Client,
+    registration: Registration,
+    gateway: Gateway,
+    work: BoxFuture<'static, ()>,
+}
+
+/// The report by which the scheduler knows this gateway.
+fn own_report(config: &Config, at: SocketAddr) -> GatewayReport {
+    let mut address = config.advertised(at);
+    // An address that stands for all interfaces is not unique.
+    if config.advertise_addr.is_empty() && at.ip().is_unspecified() {
+        address = format!("{address} ({:08x})", cluster::random() >> 32);
+    }
+    GatewayReport { prefix: config.prefix.clone().into(), address, ..Default::default() }
+}
+
 /// Waits for the cluster. Fails if the gateway can never use it.
-async fn open(
-    config: &Config,
-    log: &Logger,
-) -> Result<(Client, Gateway, BoxFuture<'static, ()>), String> {
+async fn open(config: &Config, at: SocketAddr, log: &Logger) -> Result<Opened, String> {
+    let own = own_report(config, at);
     let mut last_reason = String::new();
     loop {
         let opened = async {
             let Config { schedulers, security, prefix, .. } = config;
             let client = Client::connect_with(schedulers, Settings::default(), security).await?;
-            let (gateway, work) = cluster::open(&client, prefix).await?;
-            Ok((client, gateway, work))
+            // A command that begins later is refused, and the break of an earlier one is seen.
+            let registration = Registration::start(&client, own.clone(), log).await?;
+            match cluster::open(&client, prefix).await {
+                Ok((gateway, work)) => Ok(Opened { client, registration, gateway, work }),
+                Err(error) => {
+                    registration.leave(LEAVE_TIMEOUT).await;
+                    Err(error)
+                }
+            }
         };
         match opened.await {
             Err(Error::Cluster(error)) if error.is_retryable() => {

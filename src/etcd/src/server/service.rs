@@ -127,7 +127,8 @@ fn code(error: &Error) -> Code {
         Error::NoLeader | Error::Timeout | Error::Stalled | Error::Stopped => Code::Unavailable,
         Error::Unsupported(_) => Code::Unimplemented,
         Error::Election(_) => Code::Unknown,
-        Error::Damaged(_) => Code::DataLoss,
+        Error::Break(_) | Error::Repairing => Code::Unavailable,
+        Error::Damaged(_) | Error::LaterFormat(_) => Code::DataLoss,
         Error::Cluster(cause) if cause.class() == Class::Refused && !error.is_too_old() => {
             Code::FailedPrecondition
         }
@@ -150,10 +151,12 @@ impl Service {
     }
 
     pub(super) fn readiness(&self) -> std::result::Result<(), String> {
-        match self.is_cut_off() {
-            true => Err(format!("the cluster has not answered for {SILENCE_MAX:?}")),
-            false if self.gateway.heads().0.is_importing() => Err(Error::Importing.to_string()),
-            false => Ok(()),
+        match self.gateway.refusal() {
+            Some(refusal) => Err(refusal.to_string()),
+            None if self.is_cut_off() => {
+                Err(format!("the cluster has not answered for {SILENCE_MAX:?}"))
+            }
+            None => Ok(()),
         }
     }
 

@@ -69,7 +69,8 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
     };
     let (writers, batch_records) = (args.concurrency.into(), args.batch as usize);
     let limits = writer::Limits { budget, writers, batch_records };
-    let writers = writer::Writers::start(&client, context.space(None), &limits, &progress);
+    let writers =
+        writer::Writers::start(&client, context.space(None), &context.guard, &limits, &progress);
     let source = args.input.name();
     let loading = writers.feed(records, prefix, args.skip_bad, source.to_owned());
     let outcome = tokio::select! {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use client::{Class, Client, Mutation};
 use crc32fast::hash;
+use etcd::Guard;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -45,6 +46,7 @@ impl Writers {
     pub(super) fn start(
         client: &Client,
         space: Space,
+        guard: &Guard,
         limits: &Limits,
         progress: &Progress,
     ) -> Writers {
@@ -53,7 +55,8 @@ impl Writers {
         for _ in 0..limits.writers {
             let (queue, records) = mpsc::channel(QUEUE_RECORDS);
             queues.push(queue);
-            let writer = write_all(client.clone(), space, records, *limits, progress.clone());
+            let writer =
+                write_all(client.clone(), space, guard.clone(), records, *limits, progress.clone());
             tasks.spawn(writer);
         }
         Writers { queues, tasks, progress: progress.clone(), space }
@@ -133,6 +136,7 @@ fn prefixed(prefix: &[u8], key: Bytes) -> Bytes {
 async fn write_all(
     client: Client,
     space: Space,
+    guard: Guard,
     mut records: mpsc::Receiver<Mutation>,
     Limits { batch_records: records_max, budget, .. }: Limits,
     progress: Progress,
@@ -149,7 +153,7 @@ async fn write_all(
             fits
         });
         let count = batch_records.count();
-        write_batch(&client, space, waiting.drain(..count).collect(), budget).await?;
+        write_batch(&client, space, &guard, waiting.drain(..count).collect(), budget).await?;
         progress.written(count as u64, bytes as u64);
     }
 }
@@ -159,12 +163,13 @@ async fn write_all(
 async fn write_batch(
     client: &Client,
     space: Space,
+    guard: &Guard,
     batch: Vec<Mutation>,
     budget: Duration,
 ) -> Result<(), Failure> {
     let started = tokio::time::Instant::now();
     loop {
-        match WriteTarget::new(client.clone(), space).write(batch.clone()).await {
+        match WriteTarget::new(client.clone(), space, guard).write(batch.clone()).await {
             Err(Failure::Client(error))
                 if error.class() == Class::Undetermined && started.elapsed() < budget => {}
             result => return result,

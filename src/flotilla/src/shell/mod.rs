@@ -410,6 +410,7 @@ impl Shell<'_> {
                 context.txn = Some(open.after(failure).await);
             }
             self.context.restore(context);
+            self.context.end_edits().await;
             self.context.release_barrier().await;
             outcome
         });

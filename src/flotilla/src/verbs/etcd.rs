@@ -14,11 +14,11 @@ pub(crate) enum Verb {
     /// Copy the keys and leases of a running etcd, at one revision; later revisions are higher than
     /// all of that etcd
     Import(Import),
-    /// Skip revisions and compact all earlier ones; after a restore, this makes Kubernetes and
+    /// Repair the data, skip revisions and compact all earlier ones; this makes Kubernetes and
     /// other watchers read everything again
     RaiseRevision {
         /// Number of revisions to skip; more than were written after the moment of the backup
-        /// [default: up to the Unix time in microseconds]
+        /// [default: more than gateways can have handed out]
         #[arg(long, value_name = "N")]
         #[arg(value_parser = clap::value_parser!(i64).range(1..))]
         by: Option<i64>,
@@ -81,6 +81,9 @@ impl From<admin::Error> for Failure {
             admin::Error::Gateway(etcd::core::Error::Cluster(error)) => Failure::Client(error),
             admin::Error::Gateway(etcd::core::Error::Timeout) => {
                 Failure::Client(client::Error::Undetermined("a commit got no answer".to_owned()))
+            }
+            admin::Error::Gateway(error) if error.is_break() => {
+                Failure::Unhealthy(error.to_string())
             }
             other => Failure::Input(other.to_string()),
         }

@@ -1,12 +1,14 @@
 //! Where a verb writes: raw data, the open transaction, or a transaction for each call.
 //!
 //! Each write exists here in two forms, for raw data and for a transaction. The open transaction
-//! and those of `--txn` share the second form: see [`TxnTarget::run`].
+//! and those of `--txn` share the second form: see [`TxnTarget::run`], which also asks the
+//! [`Guard`] of the gateways' data.
 
 mod counter;
 
 use bytes::Bytes;
 use client::{Client, Mutation, ScanOptions, Transaction, TxnFuture, TxnOptions};
+use etcd::Guard;
 
 use crate::failure::Failure;
 use crate::output::{counted, note};
@@ -23,18 +25,19 @@ pub(crate) enum WriteTarget<'a> {
     Transactional(TxnTarget<'a>),
 }
 
-pub(crate) enum TxnTarget<'a> {
-    Open(&'a mut Transaction),
-    /// Each call is committed as a transaction of its own, and retried after a conflict.
-    Autocommit(Client),
+pub(crate) struct TxnTarget<'a> {
+    client: Client,
+    guard: Guard,
+    /// Without it, each call is a transaction of its own, which is retried after a conflict.
+    open: Option<&'a mut Transaction>,
 }
 
 impl WriteTarget<'_> {
     /// The target outside of a transaction.
-    pub(crate) fn new(client: Client, space: Space) -> WriteTarget<'static> {
+    pub(crate) fn new(client: Client, space: Space, guard: &Guard) -> WriteTarget<'static> {
         match space {
             Space::Raw => WriteTarget::Raw(client),
-            Space::Transactional => WriteTarget::Transactional(TxnTarget::Autocommit(client)),
+            Space::Transactional => WriteTarget::Transactional(TxnTarget::new(client, guard, None)),
         }
     }
 
@@ -136,25 +139,30 @@ impl WriteTarget<'_> {
 pub(crate) async fn delete_range(
     client: &Client,
     space: Space,
+    guard: &Guard,
     range: ScanOptions,
 ) -> Result<(), Failure> {
     if space == Space::Raw {
         return Ok(client.delete_range(range.start, range.end).await?);
     }
+    Box::pin(guard.admit_deletion(client, &range)).await?;
     let snapshot = client.snapshot(client.timestamp().await?);
-    let mut scanner = snapshot.scan(ScanOptions { keys_only: true, ..range });
+    let mut scanner = snapshot.scan(ScanOptions { keys_only: true, ..range.clone() });
     let (mut waiting, mut report) = (Vec::new(), DeletionReport::default());
     loop {
         while waiting.len() < DELETED_KEYS_MAX
             && let Some(page) = scanner.next_page().await?
         {
-            waiting.extend(page.into_iter().map(|(key, _)| Mutation::Delete { key }));
+            waiting.extend(page.into_iter().map(|(key, _)| (key, None)));
         }
         let count = waiting.len().min(DELETED_KEYS_MAX);
         if count == 0 {
+            guard.note_deleted(client, &range).await;
             return Ok(());
         }
-        TxnTarget::Autocommit(client.clone()).write(waiting.drain(..count).collect()).await?;
+        let deletions: Vec<_> = waiting.drain(..count).collect();
+        Box::pin(client.run(TxnOptions::optimistic(), move |txn| set_all(txn, deletions.clone())))
+            .await?;
         report.keys += count;
         report.transactions += 1;
     }
@@ -178,17 +186,37 @@ impl Drop for DeletionReport {
     }
 }
 
-impl TxnTarget<'_> {
-    /// Runs `body` in the open transaction, or else in a new one with these options.
+impl<'a> TxnTarget<'a> {
+    pub(crate) fn new(
+        client: Client,
+        guard: &Guard,
+        open: Option<&'a mut Transaction>,
+    ) -> TxnTarget<'a> {
+        TxnTarget { client, guard: guard.clone(), open }
+    }
+
+    /// Runs `body`, which writes `keys`, in the open transaction, or else in a new one with these
+    /// options.
     async fn run<T>(
         self,
+        keys: Vec<Bytes>,
         options: TxnOptions,
         mut body: impl for<'t> FnMut(&'t mut Transaction) -> TxnFuture<'t, T, Failure>,
     ) -> Result<T, Failure> {
-        match self {
-            TxnTarget::Open(transaction) => body(transaction).await,
-            TxnTarget::Autocommit(client) => Box::pin(client.run(options, body)).await,
+        Box::pin(self.guard.admit_keys(&self.client, &keys)).await?;
+        match self.open {
+            Some(transaction) => body(transaction).await,
+            None => Box::pin(self.client.run(options, body)).await,
         }
+    }
+
+    /// Sets the value of a key that must not exist.
+    pub(crate) async fn insert(self, key: Bytes, value: Bytes) -> Result<(), Failure> {
+        self.run(vec![key.clone()], TxnOptions::optimistic(), move |transaction| {
+            let inserting = transaction.insert(key.clone(), value.clone());
+            Box::pin(async move { Ok(inserting.await?) })
+        })
+        .await
     }
 
     async fn write(self, mutations: Vec<Mutation>) -> Result<(), Failure> {
@@ -198,16 +226,8 @@ impl TxnTarget<'_> {
             _ => Err(ttl_refused()),
         };
         let changes = mutations.into_iter().map(change).collect::<Result<Vec<_>, _>>()?;
-        self.run(TxnOptions::optimistic(), move |transaction| {
-            let changes = changes.clone();
-            Box::pin(async move {
-                for (key, value) in changes {
-                    set(transaction, key, value).await?;
-                }
-                Ok(())
-            })
-        })
-        .await
+        let keys = changes.iter().map(|(key, _)| key.clone()).collect();
+        self.run(keys, TxnOptions::optimistic(), move |txn| set_all(txn, changes.clone())).await
     }
 
     /// Locks a key, and replaces its value with the result of `change`, which is returned.
@@ -216,7 +236,7 @@ impl TxnTarget<'_> {
         key: Bytes,
         change: impl Fn(Option<Bytes>) -> Result<Option<Bytes>, Failure> + Clone + Send + 'static,
     ) -> Result<Option<Bytes>, Failure> {
-        self.run(TxnOptions::pessimistic(), move |transaction| {
+        self.run(vec![key.clone()], TxnOptions::pessimistic(), move |transaction| {
             let (key, change) = (key.clone(), change.clone());
             Box::pin(async move {
                 let old = transaction.get_for_update(key.clone()).await?;
@@ -227,6 +247,18 @@ impl TxnTarget<'_> {
         })
         .await
     }
+}
+
+fn set_all(
+    transaction: &mut Transaction,
+    changes: Vec<(Bytes, Option<Bytes>)>,
+) -> TxnFuture<'_, (), Failure> {
+    Box::pin(async move {
+        for (key, value) in changes {
+            set(transaction, key, value).await?;
+        }
+        Ok(())
+    })
 }
 
 async fn set(

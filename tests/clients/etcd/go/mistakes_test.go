@@ -90,7 +90,9 @@ func TestRestoreDoesNotMergeTwoLogs(t *testing.T) {
 	expectFailure(t, errorOf(c.try("backup", "restore", file, "--overwrite")), "del-range --prefix "+prefix)
 	c.run(t, "--txn", "del-range", "--prefix", prefix, "--yes")
 	c.run(t, "backup", "restore", file)
-	expect(t, "the value", string(must(c.startGateway(t, prefix).list(ctx, 0)).Kvs[0].Value), "old")
+	gateway = c.startGateway(t, prefix)
+	eventually(t, "the gateway serves", func() bool { return errorOf(gateway.list(ctx, 0)) == nil })
+	expect(t, "the value", string(must(gateway.list(ctx, 0)).Kvs[0].Value), "old")
 }
 
 func TestImportFromItsOwnGatewayBlocksNothing(t *testing.T) {
@@ -100,15 +102,17 @@ func TestImportFromItsOwnGatewayBlocksNothing(t *testing.T) {
 	gateway.put(ctx, "key", "value", 0)
 }
 
-// A restore writes keys in their order, so one that is interrupted has rows and no log.
-func TestRowsWithoutTheirLogAreRefused(t *testing.T) {
+func TestRowsWithoutTheirLogAreRepaired(t *testing.T) {
 	ctx, c, prefix := begin(t), startCluster(t, "--stores=1"), newPrefix(t)
 	gateway := c.startGateway(t, prefix)
-	gateway.put(ctx, "key", "value", 0)
+	last := gateway.put(ctx, "key", "value", 0)
 	gateway.awaitApplied(ctx, t)
 	gateway.kill()
 	c.run(t, "--txn", "del-range", "--prefix", prefix+"l/", "--yes")
-	expectFailure(t, errorOf(c.try("etcd", "raise-revision", "--prefix", prefix)), "finish the restore")
+	gateway = c.startGateway(t, prefix)
+	eventually(t, "the gateway serves", func() bool { return errorOf(gateway.list(ctx, 0)) == nil })
+	expect(t, "the value", string(must(gateway.list(ctx, 0)).Kvs[0].Value), "value")
+	expectCompacted(ctx, t, gateway, last+1)
 }
 
 func TestSecondRestoreReusesNoRevision(t *testing.T) {
@@ -116,14 +120,17 @@ func TestSecondRestoreReusesNoRevision(t *testing.T) {
 	gateway := c.startGateway(t, prefix)
 	last := gateway.put(ctx, "key", "saved", 0)
 	c.run(t, "backup", "save", file, "--prefix", prefix)
-	for range 2 {
+	for _, isRaisedByCommand := range []bool{true, false} {
 		gateway.kill()
 		c.run(t, "--txn", "del-range", "--prefix", prefix, "--yes")
 		c.run(t, "backup", "restore", file)
-		c.run(t, "etcd", "raise-revision", "--prefix", prefix)
+		if isRaisedByCommand {
+			c.run(t, "etcd", "raise-revision", "--prefix", prefix)
+		}
 		gateway = c.startGateway(t, prefix)
+		eventually(t, "the gateway serves", func() bool { return errorOf(gateway.list(ctx, 0)) == nil })
 		next := gateway.put(ctx, "key", "lost", 0)
-		expect(t, fmt.Sprint(next, " is above ", last, " and has 53 bits at most"), last < next && next < 1<<53, true)
+		expect(t, fmt.Sprint(next, " is above ", last, " and has 14 digits at most"), last < next && next < 1e14, true)
 		last = next
 	}
 }

@@ -135,7 +135,7 @@ pub(crate) struct Insert {
 /// optimistic one.
 pub(crate) async fn insert(context: &mut Context, args: Insert) -> Result<(), Failure> {
     let (key, value) = (context.key(&args.key)?, context.value(&args.value)?);
-    Ok(context.writable_txn()?.insert(key, value).await?)
+    context.open_txn_target()?.insert(key, value).await
 }
 
 /// Commits the open transaction. Afterwards none is open, even if the commit failed.

@@ -1,0 +1,237 @@
+//! Checks a gateway's position in history against the scheduler's record of breaks.
+//!
+//! Every transaction of a gateway begins here, and is checked again after each read and around its
+//! commit. The record comes with the timestamps, so a check usually needs no request.
+//!
+//! The position of a running gateway is the timestamp of its base. A gateway that starts takes it
+//! from the row `checked`. If that row is lost or goes back, more breaks count, which is safe.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::{Pair, ScanOptions};
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use prost::Message;
+use proto::flotillapb::history_break::Cause;
+use proto::flotillapb::{HistoryBreak, HistoryBreaks};
+
+use super::error::{Error, Result};
+use super::keys::CHECKED;
+use super::store::{Page, Row, Store, Transaction};
+
+/// The name of the break of `etcd import`.
+pub(crate) const IMPORT_BREAK: &str = "import/etcd";
+/// The name of the break of a command that writes a gateway's rows directly begins with this.
+pub(crate) const EDIT_BREAK: &str = "edit/";
+
+/// A slower request may have waited for a recovery, so its check fetches a new timestamp.
+const REQUEST_TIME_MAX: Duration = Duration::from_millis(250);
+/// A check also fetches a new timestamp if the last one is older than this.
+const RECORD_AGE_MAX: Duration = Duration::from_secs(1);
+
+/// A moment at which the data under the prefix were of one history.
+#[derive(Clone, Copy)]
+pub(super) struct HistoryPosition {
+    pub(super) timestamp: u64,
+    /// Whether the prefix is known to have had a log. No restore writes into such a prefix.
+    pub(super) has_log: bool,
+}
+
+/// The value of the row `checked`.
+#[derive(Message)]
+struct StoredPosition {
+    /// A restore may bring the row of another cluster, whose timestamps mean nothing here.
+    #[prost(uint64, tag = 1)]
+    cluster_id: u64,
+    #[prost(uint64, tag = 2)]
+    timestamp: u64,
+}
+
+/// What the stored position says about the data, at a moment without an open break.
+pub(super) struct Inspection {
+    /// That moment.
+    pub(super) position: HistoryPosition,
+    /// Whether a break may have changed the data since their last repair.
+    pub(super) needs_repair: bool,
+}
+
+/// A [`Store`] whose transactions fail with [`Error::Break`] during a break, and with
+/// [`Error::Repairing`] after it.
+pub(super) struct CheckedStore {
+    store: Arc<dyn Store>,
+    /// The keys of the prefix.
+    range: ScanOptions,
+    /// The record has all breaks that were opened before this time.
+    current_at: Mutex<Duration>,
+}
+
+impl CheckedStore {
+    pub(super) fn new(store: Arc<dyn Store>) -> Arc<CheckedStore> {
+        let range = ScanOptions::prefix(store.prefix());
+        Arc::new(CheckedStore { store, range, current_at: Mutex::default() })
+    }
+
+    pub(super) fn now(&self) -> Duration {
+        self.store.now()
+    }
+
+    pub(super) fn sleep(&self, time: Duration) -> BoxFuture<'static, ()> {
+        self.store.sleep(time)
+    }
+
+    /// Begins a transaction whose snapshot continues the history of `position`.
+    pub(super) async fn begin(
+        self: &Arc<Self>,
+        position: HistoryPosition,
+    ) -> Result<Arc<dyn Transaction>> {
+        let txn = self.begin_unchecked().await?;
+        self.check(position).await?;
+        let position = HistoryPosition { timestamp: txn.timestamp(), ..position };
+        Ok(Arc::new(CheckedTransaction { store: Arc::clone(self), txn, position }))
+    }
+
+    /// Compares the stored position with the record.
+    pub(super) async fn inspect(&self) -> Result<Inspection> {
+        let txn = self.begin_unchecked().await?;
+        let now = txn.timestamp();
+        let record = self.store.breaks().await?;
+        // The row may be unreadable until a recovery ends.
+        if let Some(open) =
+            self.after(&record, HistoryPosition { timestamp: now, has_log: true }).next()
+        {
+            return Err(refusal(open));
+        }
+        let row = txn.get(vec![CHECKED]).await?.pop();
+        let stored = row.and_then(|(_, value)| StoredPosition::decode(value).ok());
+        let timestamp = stored
+            .filter(|own| own.cluster_id == self.store.cluster_id() && own.timestamp < now)
+            .map_or(0, |own| own.timestamp);
+        let mut needs_repair = false;
+        for found in self.after(&record, HistoryPosition { timestamp, has_log: false }) {
+            if found.is_open() || now < found.end {
+                return Err(refusal(found));
+            }
+            needs_repair |= !self.is_whole_restore(found);
+        }
+        let position = HistoryPosition { timestamp: now, has_log: false };
+        Ok(Inspection { position, needs_repair })
+    }
+
+    /// The row that stores a position.
+    pub(super) fn position_row(&self, timestamp: u64) -> Row {
+        let stored = StoredPosition { cluster_id: self.store.cluster_id(), timestamp };
+        (CHECKED, Some(stored.encode_to_vec().into()))
+    }
+
+    /// The timestamp of the last change of the record; 0 before the first break.
+    pub(super) async fn record_revision(&self) -> Result<u64> {
+        Ok(self.store.breaks().await?.revision)
+    }
+
+    async fn begin_unchecked(&self) -> Result<Arc<dyn Transaction>> {
+        let requested_at = self.now();
+        let txn = self.store.begin().await?;
+        let mut current_at = self.current_at.lock();
+        *current_at = requested_at.max(*current_at);
+        Ok(txn)
+    }
+
+    async fn check(&self, position: HistoryPosition) -> Result {
+        let record = self.store.breaks().await?;
+        let found = self.after(&record, position).max_by_key(|found| found.is_open());
+        found.map_or(Ok(()), |found| Err(refusal(found)))
+    }
+
+    /// Checks a position after the answer to a request that was sent at `sent_at`.
+    async fn check_answer(&self, position: HistoryPosition, sent_at: Duration) -> Result {
+        let current_at = *self.current_at.lock();
+        let now = self.now();
+        if now - sent_at > REQUEST_TIME_MAX || now - current_at > RECORD_AGE_MAX {
+            self.begin_unchecked().await?;
+        }
+        self.check(position).await
+    }
+
+    /// The breaks that may have changed the data since a position.
+    fn after<'a>(
+        &'a self,
+        record: &'a HistoryBreaks,
+        position: HistoryPosition,
+    ) -> impl Iterator<Item = &'a HistoryBreak> {
+        let later = record.after(position.timestamp, &self.range.start, &self.range.end);
+        later.filter(move |found| {
+            // An import passes the log, and the head says whether it has finished.
+            let is_import = found.cause() == Cause::Import && found.name == IMPORT_BREAK;
+            // Only a gateway that had a log can have reached a position within a restore.
+            let had_log = position.has_log || position.timestamp > found.begin;
+            let restores_other_keys = had_log && self.is_whole_restore(found);
+            !is_import && !restores_other_keys
+        })
+    }
+
+    /// Such a restore writes nothing under the prefix, or one snapshot of all its data. If earlier
+    /// data had to make room for those, their deletion is a break of its own.
+    fn is_whole_restore(&self, found: &HistoryBreak) -> bool {
+        let covers_end = found.end_key.is_empty() || self.range.end <= found.end_key;
+        found.cause() == Cause::Restore && found.start_key <= self.range.start && covers_end
+    }
+}
+
+fn refusal(found: &HistoryBreak) -> Error {
+    if !found.is_open() {
+        Error::Repairing
+    } else if found.name.starts_with(EDIT_BREAK) {
+        Error::Break("the gateway waits for a command that writes into its prefix".to_owned())
+    } else {
+        Error::Break(format!("the gateway waits for the end of {found}"))
+    }
+}
+
+struct CheckedTransaction {
+    store: Arc<CheckedStore>,
+    txn: Arc<dyn Transaction>,
+    position: HistoryPosition,
+}
+
+impl CheckedTransaction {
+    fn read<'a, T: Send + 'a>(
+        &'a self,
+        read: BoxFuture<'a, Result<T>>,
+    ) -> BoxFuture<'a, Result<T>> {
+        Box::pin(async move {
+            let sent_at = self.store.now();
+            let found = read.await?;
+            // A restore that begins later adds nothing to the snapshot.
+            let position = HistoryPosition { has_log: true, ..self.position };
+            self.store.check_answer(position, sent_at).await?;
+            Ok(found)
+        })
+    }
+}
+
+impl Transaction for CheckedTransaction {
+    fn timestamp(&self) -> u64 {
+        self.txn.timestamp()
+    }
+
+    fn get(&self, keys: Vec<Bytes>) -> BoxFuture<'_, Result<Vec<Pair>>> {
+        self.read(self.txn.get(keys))
+    }
+
+    fn scan(&self, options: ScanOptions) -> BoxFuture<'_, Result<Page>> {
+        self.read(self.txn.scan(options))
+    }
+
+    fn commit(&self, rows: Vec<Row>) -> BoxFuture<'_, Result> {
+        Box::pin(async move {
+            self.store.check(self.position).await?;
+            let sent_at = self.store.now();
+            self.txn.commit(rows).await?;
+            // A repair may or may not find what was committed across a break.
+            let checked = self.store.check_answer(self.position, sent_at).await;
+            checked.map_err(|error| client::Error::Undetermined(error.to_string()).into())
+        })
+    }
+}
