@@ -8,6 +8,7 @@ import grpc
 
 (pd, pd_rpc), (kv, kv_rpc) = map(grpc.protos_and_services, ["pdpb.proto", "flotilla.proto"])
 scheduler = pd_rpc.PDStub(grpc.insecure_channel(sys.argv[1]))
+operations = kv_rpc.OperationsStub(grpc.insecure_channel(sys.argv[1]))
 start, end, cursor = sys.argv[2].encode(), sys.argv[3].encode(), int(sys.argv[4])
 header = {"cluster_id": scheduler.GetMembers(pd.GetMembersRequest()).header.cluster_id}
 while True:
@@ -28,6 +29,10 @@ while True:
         if not page.HasField("region_error"):
             up_to, key, is_done = page.resolved, page.next_key, not page.next_key
             changes.extend(page.changes)
+    for one in operations.History(kv.HistoryRequest(header=header)).breaks.breaks:
+        overlaps = (not end or one.start_key < end) and (not one.end_key or start < one.end_key)
+        if overlaps and (one.end == 0 or cursor < one.end):
+            sys.exit(f"a break in history:\n{one}")
     for change in sorted((c for c in changes if c.commit_ts <= up_to), key=lambda c: (c.commit_ts, c.start_ts, c.key)):
         print(change.key, change.value if change.HasField("value") else None, flush=True)
     cursor = up_to

@@ -2,6 +2,7 @@
 
 import json
 import pathlib
+import re
 import subprocess
 import unittest
 import urllib.parse
@@ -9,6 +10,7 @@ import urllib.parse
 from harness import Playground, Program, http, require, wait_for
 
 DASHBOARD = pathlib.Path(__file__).parents[2] / "docs/dashboard.json"
+ALERTS = DASHBOARD.with_name("alerts.yml")
 SYNC_DELAY_MS = 20
 
 
@@ -62,6 +64,13 @@ class Metrics(unittest.TestCase):
         self.assertGreater(len(queries), 10)
         for query in queries:
             self.expect(query.replace("$__rate_interval", "1m").replace("$job", "flotilla"))
+
+    def test_the_alerts_are_valid_and_their_metrics_have_data(self) -> None:
+        subprocess.run(["promtool", "check", "rules", ALERTS], capture_output=True, check=True)
+        queries = re.findall(r"expr: (.*) > \d+", ALERTS.read_text())
+        self.assertTrue(queries)
+        for query in queries:
+            self.expect(query)
 
     def test_histograms_show_slow_disks(self):
         delay = SYNC_DELAY_MS / 1000

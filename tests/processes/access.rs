@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 use client::{Client, TxnOptions};
+use proto::flotillapb::HistoryRequest;
+use proto::flotillapb::history_request::{GatewayReport, OpenBreak};
 use proto::flotillapb::operations_client::OperationsClient;
 use proto::flotillapb::transport_client::TransportClient;
 use proto::flotillapb::{ConfigItem, ConfigRequest};
@@ -97,6 +99,30 @@ fn commands_need_their_rights() {
     assert!(found.status.success(), "it finds the playground and its certificates: {found:?}");
 }
 
+/// A restricted client registers and sees only its own gateways, also through a forwarding member.
+async fn check_rights_to_history(certs: &Certificates, schedulers: &[String]) {
+    let client = certs.client("client", schedulers).await;
+    let header = Some(proto::pdpb::RequestHeader { cluster_id: client.cluster_id(), sender_id: 0 });
+    let gateway = |prefix: &'static str| {
+        let report =
+            GatewayReport { prefix: prefix.into(), address: "g:1".into(), ..Default::default() };
+        HistoryRequest { header, gateway: Some(report), ..Default::default() }
+    };
+    client.history(gateway("etcd/")).await.expect("it may use all keys");
+    let loss = HistoryRequest { open: Some(OpenBreak::default()), ..Default::default() };
+    for address in schedulers {
+        let mut shop = OperationsClient::new(certs.channel("shop", address));
+        let seen = shop.history(gateway("shop/etcd/")).await.expect("it is within the prefix");
+        assert_eq!(seen.into_inner().registrations.unwrap_or_default().gateways.len(), 1);
+        for refused in [gateway("etcd/"), loss.clone()] {
+            assert_eq!(
+                shop.history(refused).await.expect_err("a refusal").code(),
+                Code::PermissionDenied
+            );
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_need_their_role_at_every_server_and_changed_rules_apply_to_open_connections() {
     let dir = tempfile::tempdir().unwrap();
@@ -122,6 +148,8 @@ async fn calls_need_their_role_at_every_server_and_changed_rules_apply_to_open_c
 
     let page = certs.security("admin").get(&playground.endpoints[0], "/flotilla/roll/1").await;
     assert!(page.unwrap_err().to_string().contains("permission denied"));
+
+    check_rights_to_history(&certs, &playground.endpoints).await;
 
     client.put("k", "v").await.unwrap();
     let rules = format!("{RULES}clients.client.read_only = true");

@@ -4,6 +4,9 @@ use std::time::{Duration, Instant};
 
 use client::{Settings, WatchRange};
 use nix::sys::signal::Signal;
+use proto::flotillapb::HistoryRequest;
+use proto::flotillapb::history_break::Cause;
+use proto::flotillapb::history_request::OpenBreak;
 use serde_json::Value;
 
 use crate::harness::background::Background;
@@ -154,4 +157,40 @@ async fn the_cursor_of_a_terminated_watch_resumes_at_the_change_whose_command_wa
     let stopped = watch.stop(Signal::SIGTERM);
     let (_, cursor) = stopped.ends(143).stderr.split_once("resume with --from ").unwrap();
     cluster.run_args(&["watch", "--from", cursor, "-l", "2", "--", "cat"]).is(0, "23");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_break_in_history_ends_the_watches_and_snapshots_of_its_keys() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(patient()).await;
+    cluster.run("mput k/a 1 other 2 --txn").ends(0);
+    let before = client.timestamp().await.unwrap();
+    let mut running = client.watch(WatchRange::prefix("k/"), before);
+    running.next().await.unwrap();
+    client.destroy_range("k/", "k0").await.unwrap();
+
+    let mut snapshot = client.snapshot(before);
+    assert!(snapshot.get("k/a").await.unwrap_err().is_history_break());
+    assert_eq!(snapshot.get("other").await, Ok(Some("2".into())));
+    snapshot.ignore_breaks();
+    assert_eq!(snapshot.get("k/a").await, Ok(None));
+    running.read_now();
+    for _ in 0..2 {
+        assert!(running.next().await.unwrap_err().is_history_break());
+    }
+    running.ignore_breaks();
+    running.next().await.unwrap();
+    client.watch(WatchRange::key("other"), before).next().await.unwrap();
+    for verb in ["watch --from", "scan --at", "scan -p k/ --reverse --at", "mget other k/a --at"] {
+        cluster.run(&format!("{verb} {before}")).ends(1).says("broken by a destroyed range");
+    }
+
+    let import =
+        OpenBreak { name: "import/1".into(), cause: Cause::Import.into(), ..Default::default() };
+    client.history(HistoryRequest { open: Some(import), ..Default::default() }).await.unwrap();
+    cluster.run("get other --txn").ends(0);
+    cluster.run("watch --txn").ends(1).says("an unfinished import");
+    cluster.run("status").says("`flotilla gc barriers rm import/1`");
+    cluster.run("gc barriers rm import/1").ends(0);
+    client.watch(WatchRange::default(), client.timestamp().await.unwrap()).next().await.unwrap();
 }

@@ -5,7 +5,7 @@
 //! - [`Clock`] gives the time, so that the simulator can replace it.
 //! - [`recover`] brings a cluster back after the loss of a majority, or of its schedulers.
 //! - [`operators`] and [`safe_to_stop`] wait for a change of regions, and until a store may stop.
-//! - [`barriers`] reads what backups and restores have recorded at the scheduler.
+//! - [`barriers`] reads the marks of restores at the scheduler.
 //! - [`text`] formats numbers, times and keys for messages.
 //!
 //! Nothing here prints, or parses a command line.

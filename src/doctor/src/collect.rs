@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use admin::{Clock, Error};
 use client::{ClusterStatus, Settings, StoreRow};
-use futures::future::{Either, LocalBoxFuture, join, join_all, join4, select};
+use futures::future::{Either, LocalBoxFuture, join, join_all, join5, select};
 use proto::flotillapb::TransactionLocks;
 use proto::metapb::Store;
 use scheduler::overview::STORE_ADDRESSES_PATH;
@@ -139,9 +139,10 @@ impl Collector<'_> {
         };
         let summary = Summary { status: status?, scheduler };
         let mut missing = Vec::new();
-        let ((timestamp, taken), gc, overview, locks) = join4(
+        let ((timestamp, taken), gc, history, overview, locks) = join5(
             self.timed(self.within(DETAIL_TIMEOUT, session.timestamp())),
             self.within(DETAIL_TIMEOUT, session.gc()),
+            self.within(DETAIL_TIMEOUT, session.history()),
             self.within(DETAIL_TIMEOUT, session.overview()),
             self.locks(&summary.status, &mut missing),
         )
@@ -152,6 +153,7 @@ impl Collector<'_> {
             leaderless: summary.leaderless().into_iter().collect(),
             timestamp: known(timestamp, "timestamps and locks", &mut missing).zip(Some(taken)),
             gc: known(gc, "garbage collection", &mut missing),
+            history: known(history, "backups and breaks", &mut missing).unwrap_or_default(),
             overview: known(overview, "recent events", &mut missing),
             locks,
             missing,

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use client::StoreRow;
-use proto::flotillapb::{GcResponse, TransactionLocks};
+use proto::flotillapb::{GcResponse, HistoryResponse, TransactionLocks};
+use proto::limits::LOGICAL_BITS;
 use scheduler::overview::Overview;
 
 use crate::summary::Summary;
@@ -54,11 +55,23 @@ pub(crate) struct Cluster {
     /// A new timestamp, and when it was requested.
     pub(crate) timestamp: Option<(u64, Interval)>,
     pub(crate) gc: Option<GcResponse>,
+    /// The breaks in history and the registered backups; empty if they are unknown.
+    pub(crate) history: HistoryResponse,
     /// The locks of each transaction, by start timestamp.
     pub(crate) locks: BTreeMap<u64, TransactionLocks>,
     pub(crate) overview: Option<Overview>,
     /// What could not be collected, and why.
     pub(crate) missing: Vec<String>,
+}
+
+impl Cluster {
+    /// The timestamp from which the ages of backups and breaks are measured.
+    pub(crate) fn present(&self) -> Option<u64> {
+        match self.history.timestamp_ms {
+            0 => self.timestamp.map(|(now, _)| now),
+            now_ms => Some(now_ms << LOGICAL_BITS),
+        }
+    }
 }
 
 impl Server {

@@ -7,6 +7,7 @@ use client::MemberStatus;
 use futures::future::join_all;
 use security::host_port;
 
+use crate::backups::{BackupLag, backup_lags};
 use crate::collect::{metrics, status_of_schedulers, store_server};
 use crate::facts::{Cluster, Facts, Interval, Server};
 use crate::finding::Finding;
@@ -20,8 +21,10 @@ pub struct Health {
     pub summary: Summary,
     /// One line for each fault, the most urgent first; none if the cluster is healthy.
     pub problems: Vec<String>,
-    /// Risks to security, which leave the cluster healthy.
+    /// Risks to security and to backups, and open breaks. They leave the cluster healthy.
     pub warnings: Vec<String>,
+    /// The continuous backups that nobody has ended.
+    pub backups: Vec<BackupLag>,
 }
 
 /// Checks the cluster of an open session.
@@ -36,6 +39,7 @@ pub async fn health(
         summary = summarize(session).await?;
     }
     let gc = if summary.status.regions.is_empty() { None } else { Some(session.gc().await?) };
+    let history = if gc.is_some() { session.history().await? } else { Default::default() };
     let members = summary.status.members.iter();
     let schedulers = join_all(members.map(|member| ask(member, servers))).await;
     let store = |row| store_server(row, Interval::default(), None);
@@ -44,6 +48,7 @@ pub async fn health(
         leaderless: summary.leaderless().into_iter().collect(),
         timestamp: None,
         gc,
+        history,
         locks: [].into(),
         overview: None,
         missing: Vec::new(),
@@ -58,9 +63,11 @@ pub async fn health(
         certificate_end: servers.certificate_end(),
     };
     let problems = problems(&facts);
-    let warnings = rules::security_warnings(&facts);
-    let summary = facts.cluster.map_err(client::Error::Unreachable)?.summary;
-    Ok(Health { summary, problems, warnings })
+    let mut warnings = rules::security_warnings(&facts);
+    let cluster = facts.cluster.map_err(client::Error::Unreachable)?;
+    warnings.extend(rules::history_warnings(&cluster, STUCK_AFTER_SECONDS * 1000));
+    let backups = backup_lags(&cluster);
+    Ok(Health { summary: cluster.summary, problems, warnings, backups })
 }
 
 async fn summarize(session: &dyn Session) -> Result<Summary, Error> {

@@ -19,6 +19,7 @@
 
 #![warn(missing_docs)]
 
+mod backups;
 mod collect;
 mod confirmation;
 mod facts;
@@ -32,6 +33,7 @@ pub mod silent_peers;
 mod status_page;
 mod summary;
 
+pub use self::backups::BackupLag;
 pub use self::collect::Collector;
 pub use self::facts::Restarts;
 pub use self::finding::quoted;

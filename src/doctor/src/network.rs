@@ -7,8 +7,8 @@ use client::{Client, ClusterStatus, MemberStatus, Settings};
 use proto::flotillapb::diagnostics_client::DiagnosticsClient;
 use proto::flotillapb::locks_client::LocksClient;
 use proto::flotillapb::{
-    CountLocksRequest, CountLocksResponse, GcResponse, ListStoresRequest, StoreStatusRequest,
-    StoreStatusResponse, StoreView,
+    CountLocksRequest, CountLocksResponse, GcResponse, HistoryResponse, ListStoresRequest,
+    StoreStatusRequest, StoreStatusResponse, StoreView,
 };
 use proto::metapb::Store;
 use scheduler::overview::{self, Overview};
@@ -94,6 +94,10 @@ impl Session for Connections {
 
     fn timestamp(&self) -> Answer<'_, u64> {
         Box::pin(async { Ok(self.client.timestamp().await?) })
+    }
+
+    fn history(&self) -> Answer<'_, HistoryResponse> {
+        Box::pin(self.admin.history(Default::default()))
     }
 
     fn gc(&self) -> Answer<'_, GcResponse> {

@@ -3,7 +3,7 @@
 use admin::Error;
 use client::{ClusterStatus, MemberStatus, Settings};
 use futures::future::LocalBoxFuture;
-use proto::flotillapb::{CountLocksResponse, GcResponse, StoreStatusResponse};
+use proto::flotillapb::{CountLocksResponse, GcResponse, HistoryResponse, StoreStatusResponse};
 use proto::metapb::Store;
 use scheduler::overview::Overview;
 
@@ -53,6 +53,9 @@ pub trait Session {
 
     /// Reads the state and the barriers of garbage collection.
     fn gc(&self) -> Answer<'_, GcResponse>;
+
+    /// Reads the breaks in history, and the registered backups.
+    fn history(&self) -> Answer<'_, HistoryResponse>;
 
     /// Reads the leader's status page, which has the recent events.
     fn overview(&self) -> Answer<'_, Overview>;

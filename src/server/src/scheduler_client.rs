@@ -15,10 +15,11 @@ use proto::flotillapb::bootstrap_client::BootstrapClient;
 use proto::flotillapb::operations_client::OperationsClient;
 use proto::flotillapb::{
     CheckDirectoryRequest, CheckDirectoryResponse, CheckpointReport, ExchangeCheckpointRequest,
-    GcRequest, GcResponse, InitialRegionsRequest, InitialRegionsResponse, SchedulerCheckpoint,
-    gc_request,
+    GcRequest, GcResponse, HistoryRequest, InitialRegionsRequest, InitialRegionsResponse,
+    SchedulerCheckpoint, gc_request,
 };
 use proto::ids::StoreId;
+use proto::kvrpcpb::KeyRange;
 use proto::limits::LOGICAL_BITS;
 use proto::metapb;
 use proto::pdpb::pd_client::PdClient;
@@ -312,6 +313,26 @@ impl SchedulerClient {
         let request = GcRequest { header: self.header(), change, idle };
         let rpc = |channel| async move { OperationsClient::new(channel).gc(request).await };
         self.call(rpc).await
+    }
+
+    /// Opens or closes a break in history. A scheduler before version 0.1.2 gets only its range.
+    pub(crate) async fn report_break(&self, request: HistoryRequest) -> Result<(), SchedulerError> {
+        let reported = request.open.as_ref().or(request.close.as_ref());
+        let range = reported
+            .map(|one| KeyRange { start_key: one.start_key.clone(), end_key: one.end_key.clone() });
+        let request = HistoryRequest { header: self.header(), ..request };
+        let rpc = |channel| async move {
+            match OperationsClient::new(channel).history(request).await {
+                Err(status) if status.code() == Code::Unimplemented => {
+                    Ok(Response::new(Default::default()))
+                }
+                response => response,
+            }
+        };
+        if self.call(rpc).await?.breaks.is_none() {
+            self.gc(range.map(gc_request::Change::HistoryBreak), false).await?;
+        }
+        Ok(())
     }
 
     pub(crate) fn header(&self) -> Option<RequestHeader> {

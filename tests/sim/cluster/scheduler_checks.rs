@@ -25,6 +25,7 @@ impl Cluster {
                 let physical_ms = last >> LOGICAL_BITS;
                 self.invariants.scheduling.check_timestamp(node, physical_ms, window_end_ms);
                 self.timestamp_from(node);
+                self.announce_breaks(node, *last);
             }
             OutgoingReply::ToClient(_, ClientReply::Ids(id)) => self.invariants.unique.sent(*id),
             OutgoingReply::ToStore(_, SchedulerReply::Instruction(instruction)) => {

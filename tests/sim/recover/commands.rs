@@ -9,7 +9,10 @@ use crate::failure::Failure;
 use crate::faults::{Fault, Keep};
 use crate::run::Run;
 use crate::time::Nanos;
+use bytes::Bytes;
 use futures::FutureExt;
+use proto::boundary::first_key_from;
+use proto::codec::encode;
 use proto::flotillapb::RecoveryPlan;
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -37,6 +40,8 @@ pub(super) struct Commands<'a> {
     /// Whether the next command whose plan a store accepts is killed at that moment. The store then
     /// executes the plan at some point of the repeated command.
     pub(super) kill_when_accepted: bool,
+    /// A timestamp from before the first plan was applied.
+    pub(super) before_loss: u64,
     link: &'a Link,
     /// The accepted plans by store.
     accepted: BTreeMap<usize, Accepted>,
@@ -54,6 +59,7 @@ impl<'a> Commands<'a> {
             executions: BTreeMap::new(),
             new_regions: NewRegions::default(),
             kill_when_accepted: false,
+            before_loss: 0,
             link,
             accepted: BTreeMap::new(),
             crashes: Vec::new(),
@@ -166,9 +172,8 @@ impl<'a> Commands<'a> {
             if !process.is_up() || process.incarnation != incarnation {
                 continue;
             }
-            if self.link.history_broken_at.get().is_none() {
-                let what = "a store executes a plan before the scheduler knows of the break";
-                return Err(Failure::new("a recovery breaks the history", what));
+            for key in recovered_keys(&plan) {
+                cluster.note_loss(key, self.before_loss, &self.link.breaks.borrow())?;
             }
             self.new_regions.note_surviving_data(cluster);
             if servers::execute(cluster, store, &plan, self.link.draw_fault(5))? {
@@ -179,4 +184,17 @@ impl<'a> Commands<'a> {
         }
         Ok(())
     }
+}
+
+/// The first raw key and the first transactional key of each range that a plan recovers.
+fn recovered_keys(plan: &RecoveryPlan) -> Vec<Bytes> {
+    let mut keys = Vec::new();
+    for range in &plan.ranges {
+        keys.push(range.start_key.clone());
+        let key = first_key_from(&range.start_key);
+        if range.end_key.is_empty() || encode(&key) < range.end_key {
+            keys.push(key);
+        }
+    }
+    keys
 }

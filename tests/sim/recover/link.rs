@@ -11,8 +11,9 @@ use admin::recover::{SchedulerAnswer, StoreAnswer};
 use futures::future::{BoxFuture, LocalBoxFuture};
 use futures::{FutureExt, TryFutureExt};
 use proto::flotillapb::{
-    ChangeStoreRequest, GcRequest, InventoryResponse, RecoverSchedulerRequest, RecoveryFence,
-    RecoveryPlan, RegionView, StoreView, SurvivorReport, change_store_request, gc_request,
+    ChangeStoreRequest, HistoryBreaks, HistoryRequest, HistoryResponse, InventoryResponse,
+    RecoverSchedulerRequest, RecoveryFence, RecoveryPlan, RegionView, StoreView, SurvivorReport,
+    change_store_request,
 };
 use proto::metapb::{Region, Store};
 use proto::pdpb::SplitId;
@@ -63,8 +64,10 @@ impl Clock for VirtualClock {
 
 pub(super) struct Link {
     pub(super) clock: VirtualClock,
-    /// When the last acknowledged call of `break_history` began.
-    pub(super) history_broken_at: Cell<Option<Nanos>>,
+    /// When the last acknowledged call began that has closed a break in history.
+    pub(super) break_closed_at: Cell<Option<Nanos>>,
+    /// The record of breaks in the last answer of the scheduler.
+    pub(super) breaks: RefCell<HistoryBreaks>,
     election: Nanos,
     rng: RefCell<Rng>,
     /// The chance of each kind of fault for one request, while faults last.
@@ -79,7 +82,8 @@ impl Link {
     pub(super) fn new(cluster: &Cluster, rng: &mut Rng) -> Link {
         Link {
             clock: VirtualClock::default(),
-            history_broken_at: Cell::new(None),
+            break_closed_at: Cell::new(None),
+            breaks: RefCell::default(),
             election: cluster.config().election_timeout(),
             rng: RefCell::new(Rng::new(rng.below(u64::MAX), Stream::Commands)),
             fault_per_mille: *rng.pick(&[5, 15, 40]),
@@ -187,12 +191,16 @@ impl admin::recover::Cluster for Link {
         self.call_scheduler(move |core, _| core.ask_split(&like, count))
     }
 
-    fn break_history(&self) -> SchedulerAnswer<'_, ()> {
+    fn change_history(&self, request: HistoryRequest) -> SchedulerAnswer<'_, HistoryResponse> {
         let began = self.clock.get();
-        let change = Some(gc_request::Change::HistoryBreak(Default::default()));
-        let request = GcRequest { change, ..GcRequest::default() };
-        let answer = self.call_scheduler(move |core, now_ms| core.gc(&request, now_ms));
-        Box::pin(answer.map_ok(move |_| self.history_broken_at.set(Some(began))))
+        let closes = request.close.is_some();
+        let answer = self.call_scheduler(move |core, now_ms| core.history(&request, now_ms));
+        Box::pin(answer.inspect_ok(move |response| {
+            self.breaks.replace(response.breaks.clone().unwrap_or_default());
+            if closes {
+                self.break_closed_at.set(Some(began));
+            }
+        }))
     }
 
     fn recover_scheduler(&self, request: RecoverSchedulerRequest) -> SchedulerAnswer<'_, bool> {

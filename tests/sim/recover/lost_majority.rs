@@ -2,7 +2,8 @@
 //! plan` and `recover apply` until they succeed, and adds new stores.
 //!
 //! All invariants of a run go on being checked. What a command says must be true, and in the end
-//! every region commits writes, no fence is left, and the audit of every run passes.
+//! every region commits writes, no fence is left, and the audit of every run passes. No watcher
+//! or snapshot of a recovered range goes on silently.
 
 use super::commands::Commands;
 use super::link::Link;
@@ -43,6 +44,7 @@ impl Run {
         user.recover()?;
         user.wait_for_writes()?;
         user.check_records()?;
+        self.cluster.end_watches();
 
         for spare in self.cluster.config.stores..self.cluster.store_count {
             self.cluster.processes[spare].joined = true;
@@ -102,6 +104,8 @@ impl User<'_> {
         cluster.operation_driver.resume(config.operations);
         cluster.begin_faults();
         self.commands.new_regions.begin_writes(cluster);
+        let bounds = cluster.regions().iter().map(|region| region.start_key.clone()).collect();
+        cluster.begin_idle_watches(bounds);
         // The stores are lost one after the other, so that the survivors differ.
         for id in self.recovery.lost {
             self.commands.wait(self.rng.span(election, election.times(8)))?;
@@ -119,6 +123,7 @@ impl User<'_> {
     fn recover(&mut self) -> Result<(), Failure> {
         let faulty_commands = self.rng.between(1, FAULTY_COMMANDS_MAX);
         let mut plan_id = None;
+        self.commands.before_loss = self.commands.run.cluster.latest_timestamp();
         self.link.set_faulty(true);
         self.commands.kill_when_accepted = self.rng.chance(600);
         for number in 0..faulty_commands + FAULT_FREE_COMMANDS_MAX {
@@ -184,7 +189,7 @@ impl User<'_> {
             let Some(at) = self.commands.executions.get(&(plan.id, store_index(*id))) else {
                 return Err(Failure::new(TRUTH, format!("store {id} has not executed the plan")));
             };
-            if self.link.history_broken_at.get() < Some(*at) {
+            if !plan.ranges.is_empty() && self.link.break_closed_at.get() < Some(*at) {
                 let what = format!("store {id} has executed the plan after the last break");
                 return Err(Failure::new("a recovery breaks the history", what));
             }

@@ -2,7 +2,8 @@
 //! put back from an older copy, then emptied and recovered from the stores.
 //!
 //! Each time all nodes start anew with their clocks an hour behind, and in half of the cases the
-//! stores crash, too. Ids and timestamps must stay above all earlier ones.
+//! stores crash, too. Ids and timestamps must stay above all earlier ones. Watchers and snapshots
+//! from before the loss must fail, because the schedulers may have forgotten a break in history.
 
 use super::commands::Commands;
 use super::link::Link;
@@ -30,6 +31,7 @@ impl Run {
             self.cluster.move_scheduler_clocks(2 * 60);
             self.allocate(election)?;
             self.run_for(election.times(WORK_ELECTIONS))?;
+            let before_loss = self.cluster.latest_timestamp();
             self.repeat("the records are replaced", election, |cluster| {
                 cluster.replace_scheduler_records(&records)
             })?;
@@ -43,6 +45,7 @@ impl Run {
                 cluster.has_own_scheduler() == Some(true)
             })?;
             self.allocate(election)?;
+            self.cluster.note_lost_records(before_loss)?;
         }
         self.cluster.operation_driver.stop();
         Ok(())

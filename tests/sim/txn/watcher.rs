@@ -1,17 +1,19 @@
 //! A watcher: runs the rounds of the client library's watch, and records what they deliver.
 //!
 //! It stops at random, also within a round, and resumes from nothing but its cursor. Now and then,
-//! and when its cursor is too old, it starts anew with other keys.
+//! and when its cursor is too old or before a break in history, it starts anew with other keys.
 
 use super::driver::{AnyMachine, IoEvent, IoRequest, MachineDriver, MachineOutput};
 use crate::checkers::replay::{self, Versions};
 use crate::rng::Rng;
 use crate::time::Nanos;
 use bytes::Bytes;
+use client::core::breaks::check_watch;
 use client::core::txn::TaskId;
 use client::core::txn::watch::{Change, Feed, Round};
 use client::core::{Core, Instant, Settings};
 use client::{Error, Result};
+use proto::flotillapb::HistoryBreaks;
 use std::time::Duration;
 
 /// What a watcher uses but does not own.
@@ -22,6 +24,8 @@ pub struct WatchContext<'a> {
     pub keys: &'a [Bytes],
     /// The latest timestamp that the scheduler has handed out.
     pub latest_ts: u64,
+    /// The record of breaks as of that timestamp.
+    pub breaks: &'a HistoryBreaks,
     /// The highest safe point of garbage collection so far.
     pub safe_point: u64,
     /// Mean pause between two rounds.
@@ -66,6 +70,13 @@ impl Watcher {
     pub fn cursor_without(&self, keys: &[Bytes]) -> Option<u64> {
         let Some(current) = self.deliveries.last() else { return Some(0) };
         (!keys.iter().any(|key| current.contains(key))).then_some(current.cursor)
+    }
+
+    /// Whether the current watch has followed a key from `before` until beyond `after`.
+    pub fn spans(&self, key: &Bytes, before: u64, after: u64) -> bool {
+        self.deliveries.last().is_some_and(|current| {
+            current.contains(key) && current.after <= before && after < current.cursor
+        })
     }
 
     pub fn delivered(&self) -> u64 {
@@ -119,7 +130,10 @@ impl Watcher {
         let (current, cursor) =
             (self.deliveries.last_mut().expect("it has started"), feed.cursor());
         self.feed = Some(feed);
+        let (start, end) = &current.range;
+        let checked = check_watch(context.breaks, current.cursor, start, end);
         match changes {
+            Ok(_) if checked.is_err() => self.start_anew(context),
             Ok(changes) if cursor >= current.cursor => {
                 current.changes.extend(changes);
                 current.cursor = cursor;

@@ -1,1 +1,308 @@
 //! Tests of the records of breaks and registrations.
+
+use proto::barriers::MARK_TIMESTAMP;
+use proto::flotillapb::change_store_request::{Change as StoreChange, Restore};
+use proto::flotillapb::history_break::Cause;
+use proto::flotillapb::history_request::{BackupReport, GatewayReport, OpenBreak};
+use proto::flotillapb::{BackupRegistration, HistoryBreak, HistoryRequest, InventoryResponse};
+use proto::kvrpcpb::KeyRange;
+
+use super::gateways::RUNNING_MS;
+use super::merge::{CLOSED_MAX, EXACT};
+use super::operations::OPEN_MAX;
+use super::restrict_history;
+use crate::core::test_leader::{HOUR_MS, Leader, NOW, Records};
+use crate::core::{Error, Key, plan_recovery};
+
+fn operation(cause: Cause, name: &str, start: &str, end: &str) -> OpenBreak {
+    OpenBreak {
+        name: name.to_owned(),
+        cause: cause.into(),
+        start_key: start.to_owned().into(),
+        end_key: end.to_owned().into(),
+        ..OpenBreak::default()
+    }
+}
+
+fn running(prefix: &'static str) -> HistoryRequest {
+    let report =
+        GatewayReport { prefix: prefix.into(), address: "g:1".into(), ..Default::default() };
+    HistoryRequest { gateway: Some(report), ..Default::default() }
+}
+
+impl Leader {
+    fn ask(&mut self, request: &HistoryRequest) -> Result<(), Error> {
+        let decided = self.core.history(request, self.now_ms)?;
+        self.decide(|_, _| Ok(decided));
+        Ok(())
+    }
+
+    fn open(&mut self, asked: &OpenBreak) -> Result<(), Error> {
+        self.ask(&HistoryRequest { open: Some(asked.clone()), ..Default::default() })
+    }
+
+    fn close(&mut self, asked: &OpenBreak) {
+        self.ask(&HistoryRequest { close: Some(asked.clone()), ..Default::default() }).unwrap();
+    }
+
+    /// A registration as of now.
+    fn backup(&mut self, id: u64) -> BackupRegistration {
+        let now = self.timestamp().unwrap();
+        BackupRegistration {
+            id,
+            location: "/backups".into(),
+            restorable: now,
+            read: now,
+            reported: now,
+            ..Default::default()
+        }
+    }
+
+    fn report_backup(&mut self, backup: &BackupRegistration, continues: u64) {
+        let report = BackupReport { backup: Some(backup.clone()), continues, held: backup.read };
+        self.ask(&HistoryRequest { backup: Some(report), ..Default::default() }).unwrap();
+    }
+
+    /// Sets a mark. The time to live 0 removes any barrier.
+    fn barrier(&mut self, name: &str, ttl_seconds: i64) {
+        self.decide(|core, now_ms| {
+            core.set_barrier(name.as_bytes(), MARK_TIMESTAMP, ttl_seconds, now_ms)
+        });
+    }
+
+    fn barrier_names(&self) -> Vec<String> {
+        self.core.barriers(self.now_ms).barriers.into_iter().map(|one| one.name).collect()
+    }
+
+    fn causes_after(&self, position: u64, start: &str, end: &str) -> Vec<Cause> {
+        let breaks = self.core.breaks().after(position, start.as_bytes(), end.as_bytes());
+        breaks.map(HistoryBreak::cause).collect()
+    }
+
+    fn is_present_valid(&mut self) -> bool {
+        let now = self.timestamp().unwrap();
+        self.causes_after(now, "", "").is_empty()
+    }
+
+    /// The next leader, whose clock is an hour behind.
+    fn successor(&self) -> Leader {
+        let mut next = Leader::start(&self.records, 2, self.now_ms - HOUR_MS);
+        (1..=3).for_each(|id| assert!(!next.merge(&self.report(id))));
+        next
+    }
+}
+
+#[test]
+fn a_break_ends_between_earlier_and_later_timestamps_also_under_another_leader() {
+    let mut first = Leader::with_stores();
+    let recovery = operation(Cause::Recovery, "r", "a", "b");
+    let before = first.timestamp().unwrap();
+    first.open(&recovery).unwrap();
+    let within = first.timestamp().unwrap();
+    let mut second = first.successor();
+    second.open(&recovery).unwrap();
+    assert_eq!(second.core.breaks(), first.core.breaks());
+    second.close(&recovery);
+    let after = second.timestamp().unwrap();
+    let [only] = &second.core.breaks().breaks[..] else { panic!("there is one break") };
+    assert!([before, only.begin, within, only.end, after].is_sorted_by(|one, next| one < next));
+}
+
+#[test]
+fn a_break_expires_unless_it_is_renewed_and_a_late_close_records_it_anew() {
+    let mut leader = Leader::with_stores();
+    let destroy = OpenBreak { ttl_seconds: 2, ..operation(Cause::DestroyedRange, "d", "a", "b") };
+    for _ in 0..3 {
+        leader.open(&destroy).unwrap();
+        leader.pass(1500);
+        assert!(!leader.is_present_valid());
+    }
+    leader.pass(1000);
+    assert!(leader.is_present_valid());
+    let position = leader.timestamp().unwrap();
+    leader.close(&destroy);
+    assert_eq!(leader.causes_after(position, "", ""), [Cause::DestroyedRange]);
+}
+
+#[test]
+fn a_range_has_one_restore_until_its_last_mark_is_removed() {
+    let mut leader = Leader::with_stores();
+    let first = operation(Cause::Restore, "restore/1-1/0", "a", "m");
+    leader.open(&first).unwrap();
+    leader.barrier("restore/1-1/50", 60);
+    leader.barrier("restore/1-1/0", 0);
+    leader.open(&first).unwrap();
+    assert_eq!(leader.barrier_names(), ["restore/1-1/50"]);
+    let second = operation(Cause::Restore, "restore/1-2/0", "k", "");
+    let refusal = leader.open(&second).unwrap_err().to_string();
+    assert!(refusal.contains("`gc barriers rm restore/1-1/50`"), "{refusal}");
+    leader.open(&operation(Cause::Import, "import/1", "m", "n")).unwrap();
+    leader.barrier("restore/1-1/50", 0);
+    assert!(leader.open(&second).unwrap_err().to_string().contains("`gc barriers rm import/1`"));
+    leader.barrier("import/1", 0);
+    assert!(leader.is_present_valid());
+    leader.open(&second).unwrap();
+}
+
+#[test]
+fn the_marks_and_reports_of_earlier_versions_are_breaks() {
+    let mut leader = Leader::with_stores();
+    leader.barrier("restore/1-1/0", i64::MAX);
+    assert!(!leader.is_present_valid());
+    leader.records.retain(|key, _| ![Key::Breaks, Key::ReportsTerm].contains(key));
+    let mut upgraded = Leader::start(&leader.records, 2, NOW);
+    upgraded.pass(100);
+    for range in [KeyRange { start_key: "a".into(), end_key: "b".into() }, KeyRange::default()] {
+        upgraded.decide(|core, now_ms| Ok((core.record_reported_break(&range, now_ms)?, ())));
+    }
+    let causes = [Cause::Restore, Cause::DestroyedRange, Cause::Unknown];
+    assert_eq!(upgraded.causes_after(0, "", ""), causes);
+}
+
+#[test]
+fn the_break_of_a_copied_directory_lasts_until_its_store_has_started() {
+    let mut leader = Leader::with_stores();
+    leader.change_store(1, StoreChange::Restore(Restore {}));
+    leader.register(2, 100);
+    leader.pass(1000);
+    assert!(!leader.is_present_valid());
+    leader.register(1, 200);
+    assert!(leader.is_present_valid());
+}
+
+#[test]
+fn a_backup_stays_registered_until_its_barrier_is_removed() {
+    let mut leader = Leader::with_stores();
+    leader.set_gc_life(1000);
+    let earlier = leader.backup(7);
+    leader.report_backup(&earlier, 1);
+    assert_eq!(leader.core.registrations.backups, [], "there is nothing to continue");
+    leader.report_backup(&earlier, 0);
+    assert_eq!(leader.core.followed_prefixes(leader.now_ms), [""]);
+    let stopped = BackupRegistration { is_stopped: true, ..leader.backup(7) };
+    leader.report_backup(&stopped, earlier.read);
+    leader.report_backup(&earlier, 0);
+    let ahead = leader.backup(7);
+    leader.report_backup(&ahead, stopped.read + 1);
+    assert_eq!(leader.core.registrations.backups, [stopped]);
+    assert_eq!(leader.barrier_names(), ["follow/7"]);
+    assert!(leader.core.followed_prefixes(leader.now_ms).is_empty());
+    leader.pass(1000);
+    leader.barrier("other", 0);
+    assert!(leader.barrier_names().is_empty());
+    assert_eq!(leader.core.backup_ages_ms(leader.now_ms), [1000]);
+    leader.barrier("follow/7", 0);
+    assert_eq!(leader.core.registrations.backups, []);
+}
+
+#[test]
+fn a_new_leader_refuses_a_restore_until_the_gateway_could_have_reported() {
+    let mut first = Leader::with_stores();
+    first.ask(&running("etcd/")).unwrap();
+    assert!(first.core.history(&running("etcd/"), NOW).unwrap().0.is_empty(), "a renewal");
+    let mut restore = operation(Cause::Restore, "restore/1-1/0", "", "");
+    restore.gateway_prefixes.push("etcd/inner/".into());
+    let mut second = first.successor();
+    for _ in 0..=RUNNING_MS / 1000 {
+        assert!(second.open(&restore).unwrap_err().to_string().contains("g:1"));
+        second.pass(1000);
+    }
+    second.open(&restore).unwrap();
+    assert_eq!(second.core.registrations.gateways.len(), 2);
+}
+
+#[test]
+fn merges_forget_no_break_and_spare_recent_ones_losses_and_gateways() {
+    let mut leader = Leader::with_stores();
+    leader.close(&operation(Cause::Recovery, "r", "x", "y"));
+    let loss = leader.core.breaks().breaks[0].clone();
+    leader.ask(&running("k100z")).unwrap();
+    let mut destroyed = Vec::new();
+    for number in 100..100 + 2 * CLOSED_MAX {
+        let one =
+            operation(Cause::DestroyedRange, "d", &format!("k{number}"), &format!("k{number}a"));
+        destroyed.push((leader.timestamp().unwrap(), one.clone()));
+        leader.close(&one);
+    }
+    let record = leader.core.breaks();
+    assert_eq!(record.breaks.len(), 1 + CLOSED_MAX);
+    assert_eq!(record.breaks[0], loss);
+    assert_eq!(leader.causes_after(0, "k100z", "k101"), []);
+    for (age, (position, one)) in destroyed.iter().rev().enumerate() {
+        let found = record.after(*position, &one.start_key, &one.end_key).next().unwrap();
+        assert_eq!(found.cause(), Cause::DestroyedRange);
+        assert!(age >= EXACT || (found.start_key == one.start_key && found.end_key == one.end_key));
+    }
+}
+
+#[test]
+fn the_records_survive_a_copy_of_the_schedulers_and_their_loss() {
+    let mut old = Leader::with_stores();
+    old.open(&operation(Cause::Restore, "restore/1-1/0", "a", "b")).unwrap();
+    let copy = old.records.clone();
+    old.pass(2000);
+    let early = old.report(1);
+    old.barrier("restore/1-1/0", 0);
+    old.open(&operation(Cause::Restore, "restore/1-2/9", "a", "b")).unwrap();
+    let backup = old.backup(7);
+    old.report_backup(&backup, 0);
+    let late = old.report(2);
+    let position = old.timestamp().unwrap();
+    let regions: Vec<_> =
+        old.core.regions.entries_from(&[], usize::MAX).map(|info| info.meta.clone()).collect();
+    for reports in [[&early, &late], [&late, &early]] {
+        let mut copied = Leader::start(&copy, 2, NOW - HOUR_MS);
+        reports.iter().for_each(|report| assert!(copied.merge(report)));
+        let inventories = reports.map(|report| InventoryResponse {
+            report: Some(report.clone()),
+            regions: regions.clone(),
+        });
+        let request = plan_recovery(&inventories).unwrap().request;
+        let mut recovered = Leader::start(&Records::new(), 2, NOW - HOUR_MS);
+        recovered.decide(|core, now_ms| core.recover(request, now_ms));
+        for leader in [copied, recovered] {
+            assert_eq!(leader.core.breaks().breaks[..2], old.core.breaks().breaks);
+            assert_eq!(leader.causes_after(position, "x", ""), [Cause::SchedulersRecovered]);
+            assert_eq!(leader.barrier_names(), ["follow/7", "restore/1-2/0"]);
+            assert_eq!(leader.core.registrations.backups, old.core.registrations.backups);
+        }
+    }
+}
+
+#[test]
+fn a_restricted_client_sees_only_what_concerns_its_prefix() {
+    let mut leader = Leader::with_stores();
+    leader.close(&operation(Cause::Recovery, "r", "bank/7", "users/9"));
+    leader.close(&operation(Cause::DestroyedRange, "d", "bank/1", "bank/2"));
+    leader.ask(&running("etcd/")).unwrap();
+    let backup = leader.backup(7);
+    leader.report_backup(&backup, 0);
+    let (_, mut response) = leader.core.history(&HistoryRequest::default(), NOW).unwrap();
+    restrict_history(&mut response, b"shop/");
+    let shown = format!("{response:?}");
+    assert!(["bank", "users", "etcd", "/backups"].iter().all(|it| !shown.contains(it)), "{shown}");
+    assert_eq!(response.breaks.unwrap().after(0, b"shop/a", b"shop/b").count(), 1);
+}
+
+#[test]
+fn requests_are_checked_and_bounded() {
+    let mut leader = Leader::with_stores();
+    for invalid in [
+        operation(Cause::Import, "", "", ""),
+        operation(Cause::Import, "reader/1", "", ""),
+        operation(Cause::Import, "i", "b", "a"),
+        operation(Cause::Restore, "restore/1", "", ""),
+        OpenBreak { ttl_seconds: u64::MAX, ..operation(Cause::Import, "i", "", "") },
+    ] {
+        assert!(matches!(leader.open(&invalid), Err(Error::Invalid { .. })), "{invalid:?}");
+    }
+    let start = "k".repeat(8000);
+    let end = format!("{start}a");
+    for number in 0..=OPEN_MAX {
+        let destroy = operation(Cause::DestroyedRange, &number.to_string(), &start, &end);
+        assert_eq!(leader.open(&destroy).is_ok(), number < OPEN_MAX);
+    }
+    assert_eq!(leader.causes_after(0, &start, &end).len(), OPEN_MAX);
+    assert!(prost::Message::encoded_len(leader.core.breaks()) < OPEN_MAX * 600);
+    leader.open(&operation(Cause::Recovery, "r", "", "")).unwrap();
+}

@@ -2,8 +2,8 @@
 
 use futures::future::LocalBoxFuture;
 use proto::flotillapb::{
-    InventoryResponse, RecoverSchedulerRequest, RecoveryFence, RecoveryPlan, RegionView, StoreView,
-    SurvivorReport,
+    HistoryRequest, HistoryResponse, InventoryResponse, RecoverSchedulerRequest, RecoveryFence,
+    RecoveryPlan, RegionView, StoreView, SurvivorReport,
 };
 use proto::metapb::{Region, Store};
 use proto::pdpb::SplitId;
@@ -32,8 +32,8 @@ pub trait Cluster {
     /// Allocates ids for `count` regions with as many peers as `like`, above all ids of `like`.
     fn allocate_ids(&self, like: Region, count: u32) -> SchedulerAnswer<'_, Vec<SplitId>>;
 
-    /// Tells the scheduler that data have changed without leaving versions.
-    fn break_history(&self) -> SchedulerAnswer<'_, ()>;
+    /// Opens or closes a break in history, and returns the records after that.
+    fn change_history(&self, request: HistoryRequest) -> SchedulerAnswer<'_, HistoryResponse>;
 
     /// Fills empty schedulers. Returns whether they served the request's cluster before.
     fn recover_scheduler(&self, request: RecoverSchedulerRequest) -> SchedulerAnswer<'_, bool>;

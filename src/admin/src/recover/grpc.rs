@@ -10,9 +10,9 @@ use proto::flotillapb::gc_request::Change::HistoryBreak;
 use proto::flotillapb::majority_recovery_client::MajorityRecoveryClient;
 use proto::flotillapb::store_inventory_client::StoreInventoryClient;
 use proto::flotillapb::{
-    ExecuteRecoveryRequest, FenceRequest, InventoryRequest, InventoryResponse,
-    RecoverSchedulerRequest, RecoveryFence, RecoveryPlan, RegionView, StoreStatusRequest,
-    StoreView, SurvivorReport, SurvivorRequest,
+    ExecuteRecoveryRequest, FenceRequest, HistoryRequest, HistoryResponse, InventoryRequest,
+    InventoryResponse, RecoverSchedulerRequest, RecoveryFence, RecoveryPlan, RegionView,
+    StoreStatusRequest, StoreView, SurvivorReport, SurvivorRequest,
 };
 use proto::metapb::{Region, Store};
 use proto::pdpb::SplitId;
@@ -46,8 +46,15 @@ impl Cluster for Admin {
         Box::pin(self.allocate_regions(like, count))
     }
 
-    fn break_history(&self) -> SchedulerAnswer<'_, ()> {
-        Box::pin(self.gc(Some(HistoryBreak(Default::default()))).map_ok(drop))
+    fn change_history(&self, request: HistoryRequest) -> SchedulerAnswer<'_, HistoryResponse> {
+        Box::pin(async move {
+            let response = self.history(request).await?;
+            if response.breaks.is_none() {
+                // A scheduler before version 0.1.2 can only end the chains of continuous backups.
+                self.gc(Some(HistoryBreak(Default::default()))).await?;
+            }
+            Ok(response)
+        })
     }
 
     fn recover_scheduler(&self, request: RecoverSchedulerRequest) -> SchedulerAnswer<'_, bool> {

@@ -10,8 +10,8 @@
 //! 1. No store executes a plan before all are fenced for it and it was made again under the fences.
 //! 2. A plan that a store reports as executed is completed from that record, and never abandoned.
 //!    Before that, the same reports give the same plan.
-//! 3. The scheduler learns of a break in history before the first store executes the plan, and
-//!    after the last.
+//! 3. The breaks in the history of the recovered ranges are opened before the first store executes
+//!    the plan, and closed after the last.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,6 +20,7 @@ use proto::flotillapb::{RecoveryFence, RecoveryPlan, RegionPeer, RegionView, Sur
 use proto::metapb::{Peer, Region};
 use raftstore::recovery::{self, fence_of};
 
+use super::breaks;
 use super::cluster::Cluster;
 use super::stores::Stores;
 use crate::clock::{Clock, Deadline};
@@ -183,16 +184,14 @@ impl<'a> Recovery<'a> {
             self.exclude_lost_stores().await?;
             plan = self.fence(&stores, &plan).await?;
         }
-        // Writes may be lost, so continuous backups begin anew.
-        self.cluster.break_history().await?;
+        breaks::open(self.cluster, &plan).await?;
         let mut executing: Vec<_> = stores.surviving.iter().collect();
         executing.retain(|store| plan.surviving_store_ids.contains(&store.id()));
         for store in &executing {
             store.execute(&plan, Deadline::after(self.clock, STEP_TIMEOUT)).await?;
             on_executed(store.id());
         }
-        // A backup that has begun anew meanwhile must do so again.
-        self.cluster.break_history().await?;
+        breaks::close(self.cluster, &plan).await?;
         // The recovery is complete. Only the stores' records tell the ids of the new regions.
         let mut records = Survey::default();
         for store in &executing {

@@ -7,6 +7,7 @@
 //!
 //! Tests: the simulator runs them under faults, in `tests/sim/recover`.
 
+mod breaks;
 mod cluster;
 mod grpc;
 pub mod majority;

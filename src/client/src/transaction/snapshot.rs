@@ -26,7 +26,7 @@ use crate::scanner::ScanOptions;
 pub struct Snapshot {
     client: Client,
     timestamp: u64,
-    kind: ReaderKind,
+    checks_breaks: bool,
     pub(super) reader: Arc<Reader>,
 }
 
@@ -39,7 +39,9 @@ impl Client {
 
     pub(super) fn snapshot_for(&self, kind: ReaderKind, timestamp: u64) -> Snapshot {
         let reader = Arc::new(self.driver.readers.add(kind, timestamp));
-        Snapshot { client: self.clone(), timestamp, kind, reader }
+        // The reads of a transaction must not depend on the scheduler.
+        let checks_breaks = kind == ReaderKind::Snapshot;
+        Snapshot { client: self.clone(), timestamp, checks_breaks, reader }
     }
 
     /// A timestamp whose snapshot contains everything that was committed before this call.
@@ -63,6 +65,11 @@ impl Snapshot {
         let Client { driver, settings } = &self.client;
         let barrier = Barrier::set(&driver.scheduler, name.into(), self.timestamp, settings.budget);
         barrier.await.inspect(|_| self.reader.leave())
+    }
+
+    /// Lets reads go on past breaks in history. The caller must check [`Client::breaks`].
+    pub fn ignore_breaks(&mut self) {
+        self.checks_breaks = false;
     }
 
     /// Sets the time budget of the following reads.
@@ -148,12 +155,9 @@ impl Snapshot {
         Ok(answers)
     }
 
-    /// The record of breaks after a read, if it has changed since the snapshot's timestamp. The
-    /// reads of a transaction are not checked, so that they need no scheduler.
+    /// The record of breaks after a read, if it has changed since the snapshot's timestamp.
     async fn later_breaks(&self) -> Result<Option<Arc<HistoryBreaks>>> {
-        if self.kind == ReaderKind::Transaction
-            || self.client.revision_after_read().await? <= self.timestamp
-        {
+        if !self.checks_breaks || self.client.revision_after_read().await? <= self.timestamp {
             return Ok(None);
         }
         Box::pin(self.client.breaks()).await.map(Some)

@@ -2,11 +2,13 @@
 
 mod availability;
 mod clocks;
+mod history;
 mod machines;
 mod notes;
 mod progress;
 
 pub(crate) use self::availability::time_until_stores_are_down;
+pub(crate) use self::history::history_warnings;
 pub use self::notes::certificate_expiry;
 pub(crate) use self::notes::{notes, security_warnings};
 use crate::facts::Facts;
@@ -31,8 +33,9 @@ pub(crate) fn findings(facts: &Facts, stuck_ms: u64) -> Vec<Finding> {
         found.extend(clocks::timestamps_ahead(facts, cluster));
         found.extend(progress::stuck_operator(cluster, stuck_ms));
         found.extend(progress::stuck_work(cluster, stuck_ms));
-        found.extend(progress::unfinished_restore(cluster));
-        found.extend(progress::stale_backup(cluster, stuck_ms));
+        found.extend(history::unfinished_restore(cluster));
+        found.extend(history::stale_backup(cluster, stuck_ms));
+        found.extend(history::open_break(cluster, stuck_ms));
         found.extend(progress::long_transaction(cluster));
         found.extend(progress::lock_pile(cluster, stuck_ms));
         for row in &cluster.summary.status.stores {

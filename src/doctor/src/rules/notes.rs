@@ -5,7 +5,8 @@ use proto::barriers::COLLECTOR;
 use scheduler::overview::Overview;
 use security::{Opening, PLAINTEXT_REMEDY};
 
-use super::progress::backup_lags;
+use super::history::open_break_notes;
+use crate::backups::backup_lags;
 use crate::facts::{Cluster, Facts, Server};
 use crate::finding::joined;
 
@@ -22,6 +23,7 @@ pub(crate) fn notes(facts: &Facts) -> Vec<String> {
             .extend(answering.filter_map(|row| returned(row.store.id, cluster.overview.as_ref()?)));
         notes.extend(barrier(cluster));
         notes.extend(backup_lags(cluster).iter().map(ToString::to_string));
+        notes.extend(open_break_notes(cluster));
     }
     notes.extend(certificates(facts));
     notes.extend(Opening::ALL.into_iter().filter_map(|opening| {

@@ -1,16 +1,15 @@
-//! Rules for work that does not end: operators, restores, transactions, and the automatic splits,
+//! Rules for work that does not end: operators, transactions, and the automatic splits,
 //! merges, moves and garbage collection that the scheduler and the stores list as stuck.
 
 use std::cmp::Reverse;
 
-use admin::barriers::{Lag, lags, unfinished_restores};
 use admin::text;
 use proto::codec;
 use proto::flotillapb::stuck_work::Kind;
 use proto::flotillapb::{StuckWork, TransactionLocks};
 
 use crate::facts::Cluster;
-use crate::finding::{Finding, Rule, listed, quoted};
+use crate::finding::{Finding, Rule, listed};
 
 const PILE_LOCKS_MIN: u64 = 1000;
 
@@ -32,43 +31,6 @@ pub(super) fn stuck_operator(cluster: &Cluster, stuck_ms: u64) -> Option<Finding
         why: "other changes of its region wait for it",
         remedy: "bring back the store that the step needs, or cancel the operator".to_owned(),
         next: format!("op cancel {}", oldest.region_id),
-    })
-}
-
-pub(super) fn unfinished_restore(cluster: &Cluster) -> Option<Finding> {
-    let restores = unfinished_restores(cluster.gc.as_ref()?);
-    (!restores.is_empty()).then(|| Finding {
-        rule: Rule::UnfinishedRestore,
-        store: None,
-        what: listed(&restores, "; "),
-        age_ms: None,
-        why: "programs see only a part of the backup's data",
-        remedy: "wait for the restore, or continue it".to_owned(),
-        next: "gc barriers ls".to_owned(),
-    })
-}
-
-pub(super) fn backup_lags(cluster: &Cluster) -> Vec<Lag> {
-    let known = cluster.gc.as_ref().zip(cluster.timestamp);
-    known.map(|(gc, (now, _))| lags(gc, now)).unwrap_or_default()
-}
-
-pub(super) fn stale_backup(cluster: &Cluster, stuck_ms: u64) -> Option<Finding> {
-    let mut stale = backup_lags(cluster);
-    stale.retain(|lag| !lag.is_stopped && lag.ms >= stuck_ms);
-    let first = stale.first()?;
-    Some(Finding {
-        rule: Rule::StaleBackup,
-        store: None,
-        what: listed(&stale, "; "),
-        age_ms: stale.iter().map(|lag| lag.ms).max(),
-        why: "a loss of the cluster would cost the commits since then",
-        remedy: format!(
-            "see what `backup follow` prints, or start it again; if the backup is no longer \
-             wanted, `flotilla gc barriers rm {}`",
-            quoted(&first.barrier)
-        ),
-        next: "gc barriers ls".to_owned(),
     })
 }
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 use client::{ClusterStatus, RegionRow, StoreRow};
 use proto::flotillapb::stuck_work::Kind;
 use proto::flotillapb::{
-    Damage, DrainBlocker, GcProgress, GcResponse, Operator, RegionProblem, RegionStatus,
-    RegionView, StoreLife, StoreView, StuckWork, TransactionLocks,
+    BackupRegistration, Damage, DrainBlocker, GcProgress, GcResponse, HistoryBreak, Operator,
+    RegionProblem, RegionStatus, RegionView, StoreLife, StoreView, StuckWork, TransactionLocks,
 };
 use proto::metapb::{Peer, Region, Store};
 use scheduler::overview::Overview;
@@ -48,6 +48,7 @@ fn facts(change: impl FnOnce(&mut Cluster)) -> Facts {
         leaderless: [].into(),
         timestamp: Some((NOW_MS << 18, ASKED)),
         gc: Some(GcResponse { life_ms: 600_000, ..Default::default() }),
+        history: Default::default(),
         locks: [].into(),
         overview: None,
         missing: Vec::new(),
@@ -316,5 +317,43 @@ fn a_replaced_store_is_a_problem_only_while_it_has_peers() {
             cluster.summary.scheduler.stores.insert(3, view);
         });
         assert_eq!(lines.len() as u64, region_count, "{lines:?}");
+    }
+}
+
+#[test]
+fn a_stopped_backup_is_stale_only_after_the_life_time_of_versions() {
+    for (is_stopped, age_ms, is_stale) in [
+        (false, 29_000, false),
+        (false, 30_000, true),
+        (true, 599_000, false),
+        (true, 600_000, true),
+    ] {
+        let facts = facts(|cluster| {
+            let backup = BackupRegistration {
+                id: 1,
+                restorable: (NOW_MS - age_ms) << 18,
+                written: NOW_MS << 18,
+                is_stopped,
+                ..Default::default()
+            };
+            cluster.history.registrations.get_or_insert_default().backups.push(backup);
+        });
+        assert_eq!(
+            found(&facts),
+            Vec::from_iter(is_stale.then_some(("stale-backup", Some(age_ms))))
+        );
+        assert!(crate::health::problems(&facts).is_empty());
+    }
+}
+
+#[test]
+fn an_old_open_break_is_a_finding_unless_it_expires() {
+    for (end, expires, is_found) in [(0, 0, true), (NOW_MS << 18, 0, false), (0, u64::MAX, false)] {
+        let facts = facts(|cluster| {
+            let one =
+                HistoryBreak { begin: (NOW_MS - 30_000) << 18, end, expires, ..Default::default() };
+            cluster.history.breaks.get_or_insert_default().breaks.push(one);
+        });
+        assert_eq!(found(&facts), Vec::from_iter(is_found.then_some(("open-break", Some(30_000)))));
     }
 }

@@ -9,7 +9,8 @@ use client::core::txn::LOGICAL_BITS;
 use client::{ClusterStatus, MemberStatus, RegionRow, Settings, StoreRow};
 use futures::future::join_all;
 use proto::flotillapb::{
-    CountLocksResponse, Counter, GcResponse, RegionView, StoreStatusResponse, StoreView,
+    CountLocksResponse, Counter, GcResponse, HistoryResponse, RegionView, StoreStatusResponse,
+    StoreView,
 };
 use proto::metapb::{Peer, Region, Store};
 use scheduler::overview::{Overview, STORE_ADDRESSES_PATH};
@@ -30,6 +31,7 @@ pub(super) enum Request {
     Status,
     Timestamp,
     Gc,
+    History,
     Overview,
     Locks,
 }
@@ -170,6 +172,10 @@ impl Session for ScriptedCluster {
 
     fn timestamp(&self) -> Answer<'_, u64> {
         self.answer(Request::Timestamp, self.clock.wall_ms() << LOGICAL_BITS)
+    }
+
+    fn history(&self) -> Answer<'_, HistoryResponse> {
+        self.answer(Request::History, HistoryResponse::default())
     }
 
     fn gc(&self) -> Answer<'_, GcResponse> {

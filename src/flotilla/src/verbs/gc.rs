@@ -10,9 +10,10 @@ use std::time::Duration;
 use admin::{Deadline, SystemClock, setting};
 use client::ClusterStatus;
 use client::core::txn::{LOGICAL_BITS, physical_ms};
-use proto::barriers::COLLECTOR;
+use proto::barriers::{COLLECTOR, of_backup};
 use proto::flotillapb::barriers::Barrier;
 use proto::flotillapb::gc_request::{Change, SetBarrier};
+use proto::flotillapb::history_break::Cause;
 use proto::flotillapb::{GcResponse, RaftRole};
 use serde_json::json;
 
@@ -65,7 +66,7 @@ pub(crate) enum BarrierVerb {
         #[arg(long = "for", value_name = "DURATION", default_value = "1h", value_parser = duration)]
         time: Duration,
     },
-    /// Remove a barrier
+    /// Remove a barrier, or give up the unfinished operation of this name
     Rm {
         /// Name of the barrier
         name: String,
@@ -243,8 +244,7 @@ async fn barriers(context: &mut Context, verb: BarrierVerb) -> Result<(), Failur
             Some(SetBarrier { name, timestamp, ttl_seconds: time.as_secs().max(1) })
         }
         BarrierVerb::Rm { name } => {
-            let known = request(context, None).await?.barriers.unwrap_or_default().barriers;
-            if !known.iter().any(|barrier| barrier.name == name) {
+            if !is_removable(context, &name).await? {
                 return Err(Failure::NotFound(format!("there is no barrier {name:?}")));
             }
             // A TTL of 0 removes it.
@@ -268,6 +268,19 @@ async fn barriers(context: &mut Context, verb: BarrierVerb) -> Result<(), Failur
     };
     let records = gc.barriers.unwrap_or_default().barriers.iter().map(record).collect();
     context.output.records(&["barrier", "timestamp", "keeps readable", "until"], records)
+}
+
+/// Whether a barrier has this name, or something else that the scheduler ends with its removal: a
+/// backup whose barrier has expired, or an open break in history that has no marks.
+async fn is_removable(context: &mut Context, name: &str) -> Result<bool, Failure> {
+    let barriers = request(context, None).await?.barriers.unwrap_or_default().barriers;
+    let history = context.admin().await?.history(Default::default()).await?;
+    let backups = history.registrations.unwrap_or_default().backups;
+    let mut breaks = history.breaks.unwrap_or_default().breaks;
+    breaks.retain(|one| one.is_open() && one.cause() != Cause::Restore);
+    Ok(barriers.iter().any(|barrier| barrier.name == name)
+        || backups.iter().any(|backup| of_backup(backup.id) == name)
+        || breaks.iter().any(|one| one.name == name))
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 //! those of `doctor`'s findings that are faults. `region ls` and `store status` show details.
 
 use client::StoreRow;
-use doctor::{Health, Summary};
+use doctor::{BackupLag, Health, Summary};
 use proto::flotillapb::{RaftRole, RegionView, StoreLife, StoreView};
 use serde_json::{Value, json};
 
@@ -18,13 +18,15 @@ use crate::output::{counted, note};
 pub(crate) async fn run(context: &mut Context) -> Result<(), Failure> {
     let client = context.client().await?;
     let admin = context.admin().await?;
-    let Health { summary, problems, warnings } = health(client, admin).await?;
+    let Health { summary, problems, warnings, backups } = health(client, admin).await?;
     if context.output.is_json() {
         let mut json = json(&summary, &problems);
         json["warnings"] = json!(warnings);
+        json["backups"] = backups.iter().map(backup_json).collect();
         context.output.value(&json, "")?;
     } else {
         print(&summary, context)?;
+        backups.iter().for_each(|backup| note(&format!("note: {backup}")));
     }
     warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
     match problems.len() {
@@ -132,6 +134,16 @@ fn json(summary: &Summary, problems: &[String]) -> Value {
         "stores": stores.collect::<Vec<_>>(),
         "regions_without_leader": leaderless,
         "totals": totals.collect::<serde_json::Map<String, Value>>(),
+    })
+}
+
+fn backup_json(backup: &BackupLag) -> Value {
+    json!({
+        "id": backup.id.to_string(),
+        "location": backup.location,
+        "restorable": (backup.restorable != 0).then(|| backup.restorable.to_string()),
+        "age_ms": backup.age_ms,
+        "stopped": backup.is_stopped,
     })
 }
 

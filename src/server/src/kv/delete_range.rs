@@ -6,14 +6,16 @@
 //! do it for the whole cluster. Clients send the request to all stores: a region without data in
 //! the range gets no log entry.
 //!
-//! A deletion leaves no versions, so continuous backups learn of it from the scheduler. The report
-//! before it keeps them from relying on versions that may be gone. The report after it ends a
-//! backup that has begun in between.
+//! A deletion leaves no versions, so it is recorded at the scheduler as a break in history. The
+//! break is opened before the deletion, and closed after it.
 
 use bytes::Bytes;
 use engine::KeyRange;
 use proto::boundary::View;
 use proto::codec;
+use proto::flotillapb::HistoryRequest;
+use proto::flotillapb::history_break::Cause;
+use proto::flotillapb::history_request::OpenBreak;
 use proto::kvrpcpb::{
     DeleteRangeRequest, DeleteRangeResponse, UnsafeDestroyRangeRequest, UnsafeDestroyRangeResponse,
 };
@@ -24,10 +26,13 @@ use txn::command::{Command, DeleteRange};
 use txn::executor::{CommandResult, Unavailable};
 
 use super::context::parse_txn_context;
-use super::handlers::KvHandlers;
+use super::handlers::{ClusterOperations, KvHandlers};
 use super::origin::ClientKind;
 use super::sink::{KvResponse, ResponseSink, unary};
 use crate::limits::{InvalidRequest, check_bounds};
+
+/// The break of a deletion whose end is unknown closes by itself after this time.
+const BREAK_TTL_SECONDS: u64 = 20;
 
 impl KvHandlers {
     /// `KvDeleteRange`: deletes all versions and locks in the part of the range that the region
@@ -37,32 +42,47 @@ impl KvHandlers {
         request: DeleteRangeRequest,
         sink: impl ResponseSink<DeleteRangeResponse>,
     ) {
-        let (start, end) = (request.start_key.clone(), request.end_key.clone());
+        let destroyed = break_of(&request);
         let parsed = self.check_cluster(request.context.as_ref()).and_then(|()| parse(request));
         let (header, range) = match parsed {
             Ok(parsed) => parsed,
             Err(invalid) => return sink.send(self.reject(invalid)),
         };
-        let (handlers, client) = (self.clone(), sink.client());
-        let Some(cluster) = self.cluster.clone() else {
+        let handlers = self.clone();
+        let client = sink.client();
+        let Some((cluster, destroyed)) = self.cluster.clone().zip(destroyed) else {
             return self.submit_deletion(header, range, move |result| {
                 sink.send(handlers.deletion_response(result, client));
             });
         };
         // The task continues if the caller stops waiting.
         tokio::spawn(async move {
-            let report = async || cluster.report_history_break(start.clone(), end.clone()).await;
-            let deletion = async {
-                report().await.ok()?;
-                let (sender, result) = oneshot::channel();
-                handlers.submit_deletion(header, range, |result| drop(sender.send(result)));
-                let result = result.await.ok()?;
-                report().await.ok().map(|()| result)
-            };
+            let deletion = handlers.delete_within_break(&*cluster, destroyed, header, range);
             let no_scheduler = CommandResult::Unavailable(Unavailable::NoTimestamp);
             let result = deletion.await.unwrap_or(no_scheduler);
             sink.send(handlers.deletion_response(result, client));
         });
+    }
+
+    /// Returns `None` if the scheduler cannot be told, or the store stops.
+    async fn delete_within_break(
+        &self,
+        cluster: &dyn ClusterOperations,
+        destroyed: OpenBreak,
+        header: RequestHeader,
+        range: KeyRange,
+    ) -> Option<CommandResult<RegionError>> {
+        let open = HistoryRequest { open: Some(destroyed.clone()), ..Default::default() };
+        cluster.report_break(open).await.ok()?;
+        let (sender, result) = oneshot::channel();
+        self.submit_deletion(header, range, |result| drop(sender.send(result)));
+        let result = result.await.ok()?;
+        // The next leader may still apply a write that has failed here, so its break stays open.
+        if !matches!(result, CommandResult::WriteFailed(_)) {
+            let close = HistoryRequest { close: Some(destroyed), ..Default::default() };
+            cluster.report_break(close).await.ok()?;
+        }
+        Some(result)
     }
 
     fn submit_deletion(
@@ -119,6 +139,20 @@ impl KvHandlers {
             Err(reason) => Err(Status::unavailable(format!("a part may be left: {reason}"))),
         }
     }
+}
+
+/// The break that a deletion causes; `None` if its range is empty.
+fn break_of(request: &DeleteRangeRequest) -> Option<OpenBreak> {
+    let DeleteRangeRequest { start_key, end_key, .. } = request;
+    let id = getrandom::u64().expect("the operating system provides randomness");
+    (end_key.is_empty() || start_key < end_key).then(|| OpenBreak {
+        name: format!("destroy/{id:016x}"),
+        cause: Cause::DestroyedRange.into(),
+        start_key: start_key.clone(),
+        end_key: end_key.clone(),
+        ttl_seconds: BREAK_TTL_SECONDS,
+        gateway_prefixes: Vec::new(),
+    })
 }
 
 fn parse(request: DeleteRangeRequest) -> Result<(RequestHeader, KeyRange), InvalidRequest> {

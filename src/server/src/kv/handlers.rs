@@ -13,6 +13,7 @@ use admission::{Caller, Reservation};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use proto::errorpb;
+use proto::flotillapb::HistoryRequest;
 use proto::kvrpcpb::{Context, GetHealthFeedbackResponse, HealthFeedback};
 use raftstore::command::{Mutation, Request, WriteResult};
 use raftstore::keys::{Family, RawCf};
@@ -100,8 +101,8 @@ pub(crate) trait ClusterOperations: Send + Sync + 'static {
     /// with the reason why a part is left.
     fn destroy(&self, start: Bytes, end: Bytes) -> ClusterFuture;
 
-    /// Tells the scheduler that a range changes without leaving versions.
-    fn report_history_break(&self, start: Bytes, end: Bytes) -> ClusterFuture;
+    /// Opens or closes a break in history at the scheduler.
+    fn report_break(&self, request: HistoryRequest) -> ClusterFuture;
 
     /// A client for raw requests. It knows regions in the exact view.
     fn raw_client(&self) -> BoxFuture<'static, client::Result<client::Client>>;

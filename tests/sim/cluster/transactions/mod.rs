@@ -7,11 +7,12 @@
 //! # Files
 //! `clients`: requests and events. `commands`, `reads`: the store's side. `waits`: lock waits,
 //! deadlocks, timestamps. `garbage`: the garbage collector. `watches`: the watchers. `verdict`: the
-//! checks at the end. `programs`: callers outside the event queue.
+//! checks at the end. `programs`: callers outside the event queue. `losses`: readers after a loss.
 
 mod clients;
 mod commands;
 mod garbage;
+mod losses;
 mod programs;
 mod reads;
 mod verdict;
@@ -88,6 +89,7 @@ pub(super) enum Awaited {
 pub(crate) struct Transactions {
     pub(super) clients: Vec<Client>,
     watchers: Vec<Watcher>,
+    losses: losses::Losses,
     /// Whether the watchers begin further rounds.
     watching: bool,
     collector: Collector,
@@ -131,6 +133,7 @@ impl Transactions {
             clients: (0..txn.clients as u64).map(|id| Client::new(id, settings)).collect(),
             watchers: (0..txn.watchers).map(|_| Watcher::new(settings)).collect(),
             watching: false,
+            losses: losses::Losses::default(),
             collector: Collector::new(settings),
             safe_point: 0,
             granted_safe_point: None,

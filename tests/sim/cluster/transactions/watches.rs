@@ -71,10 +71,12 @@ impl Cluster {
             rng: &mut txns.rng,
             keys: &txns.keys.accounts,
             latest_ts,
+            breaks: &txns.losses.breaks,
             safe_point: txns.safe_point,
             pause: txns.config.watch_pause,
         };
         let io_requests = txns.watchers[watcher].on_event(event, txns.working, &mut context);
+        txns.losses.check(&txns.watchers[watcher])?;
         for (task, io_request) in io_requests.map_err(|what| Failure::new(PROPERTY, what))? {
             let step = self.txns.watchers[watcher].step;
             self.send_io_request(Requester::Watcher(watcher, step, task), io_request);

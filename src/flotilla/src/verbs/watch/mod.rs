@@ -1,7 +1,7 @@
 //! `watch`: prints the changes of a key or a range, or runs a command for each.
 //!
 //! A watch outlasts every failure of the cluster: it says on stderr what holds it back, and goes
-//! on.
+//! on. It ends with an error when its cursor is too old, or lies before a break in history.
 //!
 //! Tests: `tests/processes/watch.rs`.
 

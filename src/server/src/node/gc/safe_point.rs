@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use client::{Client, ResolveLocksOptions, ResolveLocksReport, Settings, StuckLock};
 use futures::future::BoxFuture;
-use proto::flotillapb::GcProgress;
 use proto::flotillapb::gc_request::Change;
+use proto::flotillapb::{GcProgress, HistoryRequest};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, OnceCell};
 use txn::TimeStamp;
@@ -143,12 +143,11 @@ impl ClusterOperations for Arc<ClusterClient> {
         })
     }
 
-    fn report_history_break(&self, start_key: Bytes, end_key: Bytes) -> ClusterFuture {
+    fn report_break(&self, request: HistoryRequest) -> ClusterFuture {
         let scheduler = self.scheduler.clone();
-        let change = Change::HistoryBreak(proto::kvrpcpb::KeyRange { start_key, end_key });
-        Box::pin(async move {
-            scheduler.gc(Some(change), false).await.map(drop).map_err(|error| error.to_string())
-        })
+        Box::pin(
+            async move { scheduler.report_break(request).await.map_err(|error| error.to_string()) },
+        )
     }
 
     fn raw_client(&self) -> BoxFuture<'static, client::Result<Client>> {

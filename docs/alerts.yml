@@ -1,0 +1,23 @@
+# Alerting rules for Prometheus. Name this file under `rule_files`.
+# Only the leading scheduler has these metrics, so the rules leave out its instance.
+groups:
+  - name: flotilla-backups
+    rules:
+      - alert: FlotillaBackupIsOld
+        expr: max by (job) (flotilla_scheduler_backup_age_seconds) > 300
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: The last restorable moment of a continuous backup is {{ $value | humanizeDuration }} old.
+          description: >-
+            `flotilla status` names the backup. Start `flotilla backup follow` again, or run
+            `flotilla backup end ID` if the backup is no longer wanted.
+      - alert: FlotillaBreakStaysOpen
+        expr: max by (job) (flotilla_scheduler_history_breaks_open) > 0
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: A restore, an import or a recovery has been unfinished for an hour.
+          description: Watches, backups and gateways of its keys cannot go on. `flotilla status` says what ends it.
