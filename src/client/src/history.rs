@@ -16,14 +16,14 @@ use crate::readers::{CALL_TIMEOUT, operation_error};
 use crate::scheduler::{CallError, Scheduler};
 
 impl Scheduler {
-    /// Makes the call of [`Client::history`], and repeats it for the time `budget`.
+    /// Makes the call of [`Client::history`] with the request's header, and repeats it for `budget`.
     pub fn history(
         &self,
         request: HistoryRequest,
         budget: Duration,
     ) -> BoxFuture<'_, std::result::Result<HistoryResponse, CallError>> {
         Box::pin(async move {
-            let request = &HistoryRequest { header: self.header(), ..request };
+            let request = &request;
             let rpc = |channel| async move {
                 let client = OperationsClient::new(channel);
                 client.max_decoding_message_size(RESPONSE_BYTES_MAX).history(request.clone()).await
@@ -50,6 +50,7 @@ impl Client {
     /// for. Its header is set here. A scheduler before version 0.1.2 keeps no such records: its
     /// response is empty, and nothing changes.
     pub async fn history(&self, request: HistoryRequest) -> Result<HistoryResponse> {
+        let request = HistoryRequest { header: self.driver.scheduler.header(), ..request };
         self.driver.scheduler.history(request, self.settings.budget).await.map_err(operation_error)
     }
 
