@@ -13,6 +13,7 @@ use crate::tidy::{sources, workspace};
 const FORMATS: &[(&str, &str, &str)] = &[
     ("backup", "src/backup", "ARCHIVE_FORMAT"),
     ("boundaries", "proto", "FORMAT"),
+    ("catalogue", "src/backup", "CATALOGUE_FORMAT"),
     ("changes", "src/backup", "CHANGES_FORMAT"),
     ("gateway", "src/etcd", "FORMAT"),
     ("log", "src/raftstore", "LOG_FORMAT"),

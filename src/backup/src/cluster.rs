@@ -5,7 +5,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use client::{Change, Entry, RawCf, RawChanges, ScanOptions};
-use proto::flotillapb::{GcResponse, gc_request};
+use proto::flotillapb::{GcResponse, HistoryRequest, HistoryResponse, gc_request};
 use proto::kvrpcpb::RawChangesQuery;
 
 use crate::format::Section;
@@ -25,6 +25,10 @@ pub trait Cluster {
     /// Returns the state of garbage collection, after the change if there is one.
     async fn gc(&self, change: Option<gc_request::Change>) -> Result<GcResponse, admin::Error>;
 
+    /// Returns the records of breaks and of backups, after the change that the request asks for.
+    /// Snapshots and watches do not look at breaks: their callers do.
+    async fn history(&self, request: HistoryRequest) -> Result<HistoryResponse, admin::Error>;
+
     /// The size of the regions with keys of this prefix, old versions included.
     async fn approximate_bytes(&self, prefix: &Bytes) -> Result<u64, admin::Error>;
 
@@ -38,9 +42,8 @@ pub trait Cluster {
     /// the future unpolled for seconds.
     async fn raw_changes(&self, request: RawChangesRequest) -> client::Result<RawChanges>;
 
-    /// Watches the commits above the timestamp `after`. Without commits, the cursor moves once in
-    /// each `idle_interval`.
-    fn watch(&self, prefix: &Bytes, after: u64, idle_interval: Duration) -> Box<dyn Watch>;
+    /// Watches the commits above the timestamp `after`.
+    fn watch(&self, prefix: &Bytes, after: u64) -> Box<dyn Watch>;
 
     /// Writes the raw entries that have not expired, and returns their number.
     async fn put_raw(&self, cf: RawCf, entries: &[Entry]) -> client::Result<usize>;
@@ -94,6 +97,9 @@ pub trait Pages {
 pub trait Watch {
     /// The timestamp up to which all changes were delivered.
     fn cursor(&self) -> u64;
+
+    /// Makes the next round begin without waiting for a commit.
+    fn read_now(&mut self);
 
     /// Waits until the cursor has moved, and returns the changes up to it. Dropping the future
     /// loses nothing.

@@ -1,9 +1,10 @@
 //! The errors of this crate. Code decides by their variants; their texts are for the user.
 
-use std::io;
+use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use admin::text;
+use nix::errno::Errno;
 
 use crate::format::ReadError;
 
@@ -22,7 +23,7 @@ pub enum Error {
     /// There is no such backup or moment.
     #[error("{0}")]
     NotFound(String),
-    /// A file of the backup is missing, damaged or cannot be read.
+    /// A file of the backup is missing or damaged, or the files do not have the moment.
     #[error("{0}")]
     Unreadable(String),
     /// Another follower has locked the directory.
@@ -31,6 +32,9 @@ pub enum Error {
     /// The cluster has only a part of some backup.
     #[error("{0}")]
     UnfinishedRestore(String),
+    /// A break in the cluster's history has made the command's position invalid.
+    #[error("{0}")]
+    BrokenHistory(String),
     /// The mark of this restore was removed while it ran.
     #[error(
         "this restore has stopped, because its mark is gone: another command has taken it over, or \
@@ -57,9 +61,13 @@ impl From<client::Error> for Error {
 }
 
 impl Error {
-    /// Whether the cluster was unavailable, so that the same command may succeed later.
+    /// Whether the cluster or the storage was unavailable, so that the command may succeed later.
     pub fn is_retryable(&self) -> bool {
-        matches!(self, Error::Cluster(admin::Error::Client(error)) if error.is_retryable())
+        match self {
+            Error::Cluster(admin::Error::Client(error)) => error.is_retryable(),
+            Error::Io { error, .. } => error.kind() == ErrorKind::HostUnreachable,
+            _ => false,
+        }
     }
 
     /// Whether garbage collection has passed a timestamp that the command needs.
@@ -73,8 +81,24 @@ impl Error {
         move |error| Error::Io { context: text::path(path), error }
     }
 
-    /// Wraps an error in reading a file of a backup.
+    /// Wraps an error in reading a file of a backup. Storage that is unavailable, or a lack of
+    /// rights or of file descriptors, says nothing about the file.
     pub(crate) fn unreadable(path: &Path) -> impl Fn(ReadError) -> Error {
-        move |error| Error::Unreadable(format!("{}: {error}", text::path(path)))
+        move |error| match error {
+            ReadError::Io(error) if !is_of_file(&error) => Error::io(path)(error),
+            error => Error::Unreadable(format!("{}: {error}", text::path(path))),
+        }
+    }
+}
+
+fn is_of_file(error: &io::Error) -> bool {
+    error.kind() == ErrorKind::NotFound || error.raw_os_error() == Some(Errno::EIO as i32)
+}
+
+/// Turns the error of a missing or damaged file into `None`.
+pub(crate) fn unless_damaged<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(Error::Unreadable(_)) => Ok(None),
+        other => other.map(Some),
     }
 }

@@ -9,27 +9,34 @@
 //!
 //! # Invariants
 //! 1. A file gets its name only when it is complete and synced (`partial_file.rs`).
-//! 2. A restore checks the whole file before its first write ([`verify`]).
+//! 2. A restore checks the whole backup before its first write ([`verify`]).
 //! 3. From before that write until after the last one, the cluster is marked (`restore/mark.rs`).
-//! 4. A restore skips only keys that it has found in the cluster (`restore/checks.rs`).
+//! 4. A restore skips only keys that it has found in the cluster, and replaces none unless it
+//!    was told to (`restore/checks.rs`).
+//! 5. A command reads the record of breaks behind its last read or write (`breaks.rs`).
 //!
 //! Tests: `tests/sim/backups` under faults, and `tests/processes/backup` with real processes.
 
 #![warn(missing_docs)]
 
 mod barriers;
+mod breaks;
 pub mod cluster;
 pub mod continuous;
 mod error;
 pub mod files;
 pub mod format;
 mod host;
+mod id;
+pub mod list;
 mod location;
+mod loss;
 mod notice;
 mod partial_file;
 pub mod raw_feed;
 pub mod restore;
 pub mod save;
+mod small_file;
 pub mod system;
 pub mod verify;
 
@@ -37,4 +44,4 @@ pub use barriers::check_no_restore;
 pub use cluster::Cluster;
 pub use error::{Error, Result};
 pub use host::{Host, Observer, Progress};
-pub use notice::{ChainEnd, Notice};
+pub use notice::{ChainEnd, Loss, Notice, Removal};

@@ -5,9 +5,11 @@ use std::path::Path;
 
 use admin::Error::{BelowSafePoint, OtherCluster};
 use admin::text::{self, time};
+use proto::flotillapb::HistoryBreak;
 
+use crate::breaks;
 use crate::error::Error;
-use crate::format::Summary;
+use crate::format::{Gap, Summary};
 
 /// An event or a warning. Its text is one line for the user.
 #[derive(Debug)]
@@ -25,9 +27,23 @@ pub enum Notice<'a> {
     SingleSavesIgnored,
     /// The raw data of the chosen moment are those of the base with this timestamp.
     RawDataAreOlder(u64),
+    /// The newest backup was made after this loss.
+    AfterLoss(&'a Loss),
+    /// The files reach until this moment, which lies in this gap.
+    LaterMomentsSkipped(&'a str, &'a Gap),
+    /// The chosen moment lies in this gap.
+    InexactMoment(&'a Gap),
+    /// The timestamps of the chosen wall time differ from it.
+    ClockWasWrong,
+    /// The catalogue of a continuous backup is missing or damaged.
+    CatalogueLost,
+    /// The chain that began at this moment has no files any more.
+    ChainRemoved(&'a str),
+    /// A file is not listed, because of this error.
+    FileLeftOut(&'a Error),
 
-    /// The cluster has another unfinished restore, with this description.
-    OtherRestore(&'a str),
+    /// A restore takes this moment, because an earlier restore of it is unfinished.
+    InterruptedMomentUsed(&'a str),
     /// The target's newest timestamp is this one, which is below that of the backup.
     TargetIsBehind(u64),
     /// A restore continues after this many keys.
@@ -41,8 +57,10 @@ pub enum Notice<'a> {
     NotCovered(u64),
     /// A follower has saved this base.
     BaseSaved(&'a Path, &'a Summary),
-    /// The base has raw data, whose changes are not followed.
-    RawDataNotFollowed,
+    /// A follower's files have no restorable moment, because of this gap.
+    InGap(&'a Gap),
+    /// A follower has removed this file.
+    Removed(&'a Path, Removal),
     /// A follower watches the commits above this timestamp.
     Following(u64),
     /// A follower cannot continue its chain, and will save a new base.
@@ -54,6 +72,7 @@ pub enum Notice<'a> {
 }
 
 impl fmt::Display for Notice<'_> {
+    #[expect(clippy::too_many_lines, reason = "this is a table with one text for each notice")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
             Notice::SnapshotNotHeld => f.write_str(
@@ -79,10 +98,31 @@ impl fmt::Display for Notice<'_> {
             ),
             Notice::RawDataAreOlder(base) => write!(
                 f,
-                "warning: raw data have no history; those of this backup are from {}",
+                "warning: raw data have no history in this part of the backup; they are from {}",
                 time(base)
             ),
-            Notice::OtherRestore(description) => f.write_str(description),
+            Notice::AfterLoss(loss) => write!(f, "warning: {loss}"),
+            Notice::LaterMomentsSkipped(last, gap) => write!(
+                f,
+                "warning: the last restorable moment is used. The files reach until {last}, but \
+                 then {gap}; --allow-inexact takes that moment"
+            ),
+            Notice::InexactMoment(gap) => write!(f, "warning: this moment is not exact: {gap}"),
+            Notice::ClockWasWrong => f.write_str(
+                "warning: a wrong clock had moved the cluster's timestamps at that time; the moment \
+                 is chosen by the wall times that the follower has recorded",
+            ),
+            Notice::CatalogueLost => f.write_str(
+                "warning: the catalogue is missing or damaged, so wall times are those of the \
+                 timestamps, and nothing tells of earlier losses",
+            ),
+            Notice::ChainRemoved(first) => {
+                write!(f, "warning: all files of the chain from {first} on are gone")
+            }
+            Notice::FileLeftOut(error) => write!(f, "warning: {error}"),
+            Notice::InterruptedMomentUsed(moment) => {
+                write!(f, "using the moment of the unfinished restore, {moment}")
+            }
             Notice::TargetIsBehind(now) => write!(
                 f,
                 "warning: this cluster's timestamps ({}) are behind the backup's; this matters only \
@@ -98,9 +138,8 @@ impl fmt::Display for Notice<'_> {
                 write!(f, "warning: the moments from {} until now are not covered", time(last))
             }
             Notice::BaseSaved(path, _) => write!(f, "saved the base {}", text::path(path)),
-            Notice::RawDataNotFollowed => f.write_str(
-                "warning: raw data have no history: the backup keeps them as they are now",
-            ),
+            Notice::InGap(gap) => write!(f, "warning: the newest moments are not restorable: {gap}"),
+            Notice::Removed(path, reason) => write!(f, "removed {}: {reason}", text::path(path)),
             Notice::Following(after) => write!(f, "following from {}", time(after)),
             Notice::ChainEnded(reason) => write!(f, "{reason}: a new base is needed"),
             Notice::Retrying(error) if error.is_retryable() => {
@@ -117,16 +156,81 @@ impl fmt::Display for Notice<'_> {
     }
 }
 
+/// A loss of data, from before and after which there are backups.
+#[derive(Clone, Debug)]
+pub struct Loss {
+    /// What has happened, as a clause.
+    pub(crate) reason: String,
+    /// The last backup before it, and how to select that.
+    pub(crate) before: String,
+    /// The time from the first backup after it to the chosen one.
+    pub(crate) age_ms: u64,
+}
+
+impl fmt::Display for Loss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Loss { reason, before, .. } = self;
+        write!(
+            f,
+            "the newest backup may lack data, because {}. The last one before that is {before}",
+            text::line(reason)
+        )
+    }
+}
+
 /// Why a follower cannot continue its chain.
 #[derive(Debug, thiserror::Error)]
 pub enum ChainEnd {
     /// Garbage collection has passed the end of the chain.
     #[error(transparent)]
     Collected(client::Error),
-    /// The barrier of the chain is gone, so data may have changed without leaving versions.
-    #[error("a range was deleted, the cluster was recovered, or the barrier was removed")]
-    BarrierLost,
+    /// Data have changed in a way that cannot be followed.
+    #[error("the cluster had {}", breaks::describe(.0))]
+    Break(Box<HistoryBreak>),
+    /// The cluster knows an earlier end of the chain than the files have.
+    #[error("the cluster was recovered from older copies of its directories")]
+    ClusterWentBack,
+    /// The cluster does not know the backup.
+    #[error("the backup was ended, or the cluster has lost its record of it")]
+    NotRegistered,
+    /// A range was to be destroyed, but has too many keys to scan them into one file.
+    #[error("a destroyed range still had much data")]
+    DestroyedRangeHasData,
     /// The last moment of the chain cannot be restored.
     #[error("files of the backup are missing or damaged")]
     Damaged,
+}
+
+impl ChainEnd {
+    /// Whether the cluster may now lack data that nobody has deleted.
+    pub(crate) fn is_loss(&self) -> bool {
+        match self {
+            ChainEnd::Break(found) => found.cause().is_loss(),
+            other => matches!(other, ChainEnd::ClusterWentBack),
+        }
+    }
+}
+
+/// Why a follower has removed a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Removal {
+    /// No kept moment needs it.
+    Expired,
+    /// Another file has its changes.
+    Merged,
+    /// It is a base whose moments are cheap to restore without it.
+    Redundant,
+    /// An earlier follower has not finished it.
+    Unfinished,
+}
+
+impl fmt::Display for Removal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Removal::Expired => "its moments are older than --keep",
+            Removal::Merged => "it was merged into a longer file",
+            Removal::Redundant => "other bases serve its moments",
+            Removal::Unfinished => "an earlier follower has not finished it",
+        })
+    }
 }

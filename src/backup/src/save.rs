@@ -7,6 +7,7 @@ use admin::{TimestampArg, text};
 use bytes::Bytes;
 use client::ScanOptions;
 use proto::barriers::{READER_PREFIX, RENEWED_TTL_SECONDS};
+use proto::flotillapb::{HistoryBreak, HistoryResponse};
 
 use crate::barriers::{self, check_no_restore};
 use crate::cluster::{Cluster, Snapshot, scan_section};
@@ -14,9 +15,9 @@ use crate::error::{Error, Result};
 use crate::files::{Cursor, Kind};
 use crate::format::{Header, Reader, Section, Summary, Writer};
 use crate::host::{Host, Progress};
-use crate::location;
 use crate::notice::Notice;
 use crate::partial_file::PartialFile;
+use crate::{breaks, location, loss};
 
 /// The data that a save reads.
 #[derive(Clone, Debug, Default)]
@@ -57,6 +58,9 @@ pub struct Save<'a> {
 /// Wraps an error in writing the backup.
 type WriteError<'a> = &'a dyn Fn(io::Error) -> Error;
 
+/// Tells whether a break that had not ended at the snapshot makes a backup with this header wrong.
+type Spoils = fn(&HistoryBreak, &Header) -> bool;
+
 impl Save<'_> {
     /// Saves into a file, or into a new file of a directory. After a failure, the partial file
     /// stays if it may be worth continuing.
@@ -68,7 +72,7 @@ impl Save<'_> {
     ) -> Result<Saved> {
         let header = self.begin(scope).await?;
         let partial = PartialFile::for_save(&*self.host.files, destination, header.created)?;
-        let outcome = self.write_and_publish(&partial, header, options).await;
+        let outcome = self.write_and_publish(&partial, destination, header, options).await;
         match &outcome {
             Ok(_) => {}
             // A full disk gets its space back, and data whose sync has failed are not continued.
@@ -83,51 +87,75 @@ impl Save<'_> {
     pub async fn to_stream(self, stream: &mut dyn Write, scope: Scope) -> Result<Summary> {
         let header = self.begin(scope).await?;
         let mut writer = Writer::start(&mut *stream, header).map_err(Error::Stream)?;
-        self.copy(&mut writer, &Error::Stream).await?;
+        self.copy(&mut writer, &Error::Stream, spoils_save).await?;
         let summary = writer.summary;
         stream.flush().map_err(Error::Stream)?;
         Ok(summary)
     }
 
-    /// Saves the base of a continuous backup, and leaves nothing after a failure.
+    /// Saves the base of a continuous backup, and leaves nothing after a failure. The breaks that
+    /// do not end its chain become gaps behind it.
     pub(crate) async fn to_base(self, path: &Path, header: Header) -> Result<Saved> {
-        self.check_no_restore().await?;
         let partial = PartialFile::open(&*self.host.files, path)?;
-        let outcome = self.write_and_publish(&partial, header, Options::default()).await;
+        let save = async {
+            let write_error = partial.output.error();
+            let mut writer = Writer::start(partial.truncate(0)?, header).map_err(&write_error)?;
+            self.copy(&mut writer, &write_error, |one, _| breaks::ends_chains(one)).await?;
+            partial.publish(path)?;
+            Ok(Saved { path: path.to_owned(), summary: writer.summary })
+        };
+        let outcome = save.await;
         outcome.inspect_err(|_| partial.remove())
     }
 
     /// Chooses the timestamps of a save that begins now.
     async fn begin(self, scope: Scope) -> Result<Header> {
-        self.check_no_restore().await?;
+        check_no_restore(&self.cluster.gc(None).await?, "nothing was saved")?;
         let created = self.cluster.timestamp().await?;
         let timestamp = scope.at.unwrap_or(TimestampArg::Now).timestamp(created);
         let timestamp = timestamp.map_err(|reason| Error::Usage(format!("--at: {reason}")))?;
         Ok(Header { cluster_id: self.cluster.id(), created, timestamp, prefix: scope.prefix })
     }
 
-    async fn check_no_restore(self) -> Result {
-        check_no_restore(&self.cluster.gc(None).await?, "nothing was saved")
+    /// Fails if the backup would mix two histories.
+    async fn check_history(self, header: &Header, spoils: Spoils) -> Result<HistoryResponse> {
+        let history = breaks::read(self.cluster).await?;
+        let later = breaks::after(&history, header.timestamp, &header.prefix);
+        match later.iter().find(|one| spoils(one, header)) {
+            Some(found) => Err(Error::BrokenHistory(format!(
+                "nothing was saved: the data as of {} cannot be read whole, because the cluster had {}",
+                text::time(header.timestamp),
+                breaks::describe(found)
+            ))),
+            None => Ok(history),
+        }
     }
 
     async fn write_and_publish(
         self,
         partial: &PartialFile<'_>,
+        destination: &Path,
         header: Header,
         options: Options,
     ) -> Result<Saved> {
         let mut writer = self.start_or_resume(partial, header, options).await?;
-        if let Err(error) = self.copy(&mut writer, &partial.output.error()).await {
-            let may_hold_half_a_restore = matches!(error, Error::UnfinishedRestore(_));
-            if may_hold_half_a_restore || writer.summary.keys() == 0 {
-                partial.truncate(0)?;
+        let history = match self.copy(&mut writer, &partial.output.error(), spoils_save).await {
+            Ok(history) => history,
+            Err(error) => {
+                if matches!(error, Error::BrokenHistory(_)) || writer.summary.keys() == 0 {
+                    partial.truncate(0)?;
+                }
+                return Err(error);
             }
-            return Err(error);
-        }
+        };
         let summary = writer.summary;
-        let created = summary.header.created;
-        let path = partial.final_path(created);
+        let loss =
+            loss::keep_previous_save(&*self.host.files, destination, &summary.header, &history)?;
+        let path = partial.final_path(summary.header.created);
         partial.publish(&path)?;
+        if let Some(loss) = &loss {
+            self.host.notice(Notice::AfterLoss(loss));
+        }
         Ok(Saved { path, summary })
     }
 
@@ -171,9 +199,15 @@ impl Save<'_> {
         Err(Error::Usage(format!("{name} exists ({reason}); --overwrite replaces it")))
     }
 
-    /// Copies what the backup still lacks, and ends it.
-    async fn copy(self, writer: &mut Writer<impl Write>, write_error: WriteError<'_>) -> Result {
+    /// Copies what the backup still lacks, and ends it. Returns the breaks as of its end.
+    async fn copy(
+        self,
+        writer: &mut Writer<impl Write>,
+        write_error: WriteError<'_>,
+        spoils: Spoils,
+    ) -> Result<HistoryResponse> {
         let header = writer.summary.header.clone();
+        self.check_history(&header, spoils).await?;
         let estimated_bytes = self.cluster.approximate_bytes(&header.prefix).await?;
         let first_section = writer.summary.last_section().unwrap_or(Section::Transactional);
         let mut snapshot = self.cluster.snapshot(header.timestamp);
@@ -189,9 +223,9 @@ impl Save<'_> {
             }
             copied?;
         }
-        // A restore that has begun meanwhile may be in the raw data in part.
-        self.check_no_restore().await?;
-        writer.finish().map_err(write_error)
+        let history = self.check_history(&header, spoils).await?;
+        writer.finish().map_err(write_error)?;
+        Ok(history)
     }
 
     /// Keeps the snapshot readable. A restricted client may set only a reader's barrier, and
@@ -241,6 +275,13 @@ impl Save<'_> {
         }
         Ok(())
     }
+}
+
+/// Only a whole restore between the snapshot and the start of the save is in neither kind of data
+/// in part.
+fn spoils_save(one: &HistoryBreak, header: &Header) -> bool {
+    let lies_between = header.timestamp < one.begin && !one.is_open() && one.end <= header.created;
+    one.cause().rewrites_past() || !lies_between
 }
 
 /// The partial file up to its last intact block; `None` if it has none.

@@ -182,7 +182,9 @@ impl From<backup::Error> for Failure {
             Error::Usage(reason) => Failure::Usage(reason),
             Error::NotFound(what) => Failure::NotFound(what),
             Error::Unreadable(_) | Error::DirectoryInUse(_) => Failure::Input(error.to_string()),
-            Error::UnfinishedRestore(problem) => Failure::Unhealthy(problem),
+            Error::UnfinishedRestore(problem) | Error::BrokenHistory(problem) => {
+                Failure::Unhealthy(problem)
+            }
             Error::Superseded => Failure::refused(error.to_string()),
             // A reader that has gone is a failure here, unlike after a scan.
             Error::Stream(error) => Failure::Input(format!("cannot write to stdout: {error}")),

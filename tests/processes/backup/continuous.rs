@@ -110,18 +110,16 @@ async fn every_moment_equals_a_save_while_processes_are_killed_and_regions_chang
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_range_deletion_begins_a_new_base_and_a_stop_does_not() {
+async fn neither_a_destroyed_range_nor_a_stop_needs_a_new_base() {
     let cluster = Cluster::start(1).await;
     let (client, dir) = (cluster.client(patient()).await, &directory(&cluster));
     let followed = Followed { cluster: &cluster, dir };
     cluster.run("mput k/a 1 k/b 2 other 3 --txn").ends(0);
-    let mut follower = followed.follow(&["--prefix", "k/"]);
+    let follower = followed.follow(&["--prefix", "k/"]);
     cluster.run(&format!("backup follow {dir}")).ends(1).says("another follower");
     client.destroy_range("other", "").await.unwrap();
     let before = followed.check_now(&client).await;
-    assert_eq!(followed.files("base").len(), 1, "the deletion was outside of the prefix");
     client.destroy_range("k/b", "k/c").await.unwrap();
-    follower.prints("following from", 2);
     followed.check_now(&client).await;
     assert_eq!(followed.totals(before)["keys"], 2);
 
@@ -135,10 +133,14 @@ async fn a_range_deletion_begins_a_new_base_and_a_stop_does_not() {
     let follower = followed.follow(&["--prefix", "k/"]);
     followed.check(stopped_at);
     drop(follower);
+    assert_eq!(followed.files("base").len(), 1);
     let doctor = cluster.run("doctor --stuck-after 1ms");
     assert!(
         doctor.ends(7).stdout.contains("stale-backup") && doctor.stdout.contains("would be lost")
     );
+    cluster.run(&format!("backup end {dir}")).ends(0);
+    assert!(!cluster.run("doctor --stuck-after 1ms").stdout.contains("backup"));
+    cluster.run(&format!("backup end {dir}")).ends(3).says("no continuous backup");
 
     let newest = followed.files("changes").split_off(followed.files("changes").len() - 2);
     newest.iter().for_each(|path| fs::remove_file(path).unwrap());
@@ -154,11 +156,11 @@ async fn old_files_are_folded_into_a_new_base() {
     let followed = Followed { cluster: &cluster, dir };
     cluster.run("put raw 0").ends(0);
     cluster.run("backup follow - --keep 7").ends(2).says("the unit is missing");
-    let _follower = followed.follow(&["--keep", "1s"]);
+    let mut follower = followed.follow(&["--keep", "1s"]);
     let first = followed.files("base").remove(0);
     cluster.run("put k 1 --txn").ends(0);
     let written = client.timestamp().await.unwrap();
-    wait_for("a new base", || (!first.exists()).then_some(()));
+    follower.prints(&format!("removed {}", first.display()), 1);
     wait_for("the end of the moment", || {
         cluster
             .run(&format!("backup verify {dir} --at {written}"))
@@ -167,7 +169,7 @@ async fn old_files_are_folded_into_a_new_base() {
             .then_some(())
     });
     let last = cluster.run(&format!("backup verify {dir} -o json"));
-    let found: Value = serde_json::from_str(&last.says("raw data have no history").stdout).unwrap();
+    let found: Value = serde_json::from_str(&last.ends(0).omits("warning").stdout).unwrap();
     assert_eq!([&found["transactional"]["keys"], &found["raw"]["keys"]], [1, 1]);
 }
 
@@ -201,16 +203,59 @@ async fn the_follower_of_a_copy_leaves_the_chain_of_the_original_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restored_store_ends_the_chain() {
+async fn after_a_loss_the_earlier_backups_stay_and_a_restore_asks_which_is_meant() {
     let mut cluster = Cluster::start(1).await;
     let (client, dir) = (cluster.client(patient()).await, &directory(&cluster));
     let store = cluster.store_ids(&client).await[0];
+    cluster.run("put k before").ends(0);
+    let [to_file, to_directory] =
+        [".save", ".saves/"].map(|name| format!("backup save {dir}{name}"));
+    cluster.run(&to_file).ends(0);
+    cluster.run(&to_directory).ends(0);
     let follower = Followed { cluster: &cluster, dir }.follow(&[]);
     cluster.stores[0].stop();
     cluster.run(&format!("store restore {store} --yes")).ends(0);
     cluster.stores[0].start();
     follower.stop(Signal::SIGTERM);
     let followed = Followed { cluster: &cluster, dir };
+    client.put("k", "after").await.unwrap();
     followed.follow(&[]).stop(Signal::SIGTERM).ends(0);
     assert_eq!(followed.files("base").len(), 2);
+
+    let nightly = fs::read(format!("{dir}.save")).unwrap();
+    let warning = cluster.run(&to_file).ends(0).says("a recovery").stderr.clone();
+    assert_eq!(fs::read(warning.split_whitespace().last().unwrap()).unwrap(), nightly);
+    cluster.run(&to_directory).ends(0).says("a recovery");
+    cluster.run(&format!("backup restore {dir}.saves --overwrite")).ends(2).says("a recovery");
+
+    let spans = cluster.json(&["backup", "list", dir]);
+    assert!(spans[0]["ended_because"].as_str().unwrap().contains("a recovery"), "{spans}");
+    let before = spans[0]["last_timestamp"].as_str().unwrap();
+    cluster.run(&format!("backup save {dir}.save --at {before}")).ends(7).says("a recovery");
+    let restore = format!("backup restore {dir} --overwrite");
+    cluster.run(&restore).ends(2).says(&format!("--at {before}"));
+    for (at, value) in [(before, "before"), ("now", "after")] {
+        cluster.run(&format!("{restore} --at {at}")).ends(0);
+        assert_eq!(client.get("k").await.unwrap().unwrap(), value);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn raw_data_are_followed_from_their_first_key_and_across_a_restart() {
+    let cluster = Cluster::start(1).await;
+    let dir = &directory(&cluster);
+    let followed = Followed { cluster: &cluster, dir };
+    let rounds = [["mput a 1 b 2 c 3 d 4", "put e 5 --ttl 1h"], ["del a", "del-range c e --yes"]];
+    for (keys, commands) in [6, 3].into_iter().zip(rounds) {
+        let follower = followed.follow(&[]);
+        for command in commands.into_iter().chain(["put z 0"]) {
+            cluster.run(command).ends(0);
+        }
+        follower.stop(Signal::SIGTERM).ends(0).says("the backup reaches until");
+        let saved = cluster.json(&["backup", "save", &format!("{dir}.save")]);
+        assert_eq!(saved["raw"]["keys"], keys);
+        assert_eq!(cluster.json(&["backup", "verify", dir])["raw"], saved["raw"]);
+        cluster.run("put b unfollowed").ends(0);
+    }
+    assert_eq!(followed.files("base").len(), 1);
 }

@@ -222,7 +222,7 @@ async fn a_killed_restore_is_reported_until_it_is_continued_or_repeated() {
         open.rollback().await.unwrap();
         run("status").ends(7, "is unfinished");
         run("backup save copy").ends(7, "is unfinished");
-        run("backup restore other").ends(2, "not empty");
+        run("backup restore other").ends(2, "is unfinished");
         let before = client.mvcc(key(0), None).await.unwrap().writes;
         run(again).ok();
         assert_eq!(client.mvcc(key(0), None).await.unwrap().writes == before, skips);
@@ -258,12 +258,27 @@ async fn a_restore_is_not_continued_over_data_that_were_deleted_or_replaced() {
     open.rollback().await.unwrap();
     client.destroy_range("", "").await.unwrap();
     run("backup restore b --resume").ends(2, "\"k0000000\" has changed");
-    run("backup restore other --overwrite").ok();
-    let other = checksums(&client, None).await;
-    run("backup restore b --resume").ends(2, "\"k0000000\" has changed");
-    assert_eq!(checksums(&client, None).await, other);
+    run("backup restore other --overwrite").ends(2, "is unfinished");
+    run("put k0000599 live").ok();
+    let live = checksums(&client, None).await;
+    run("backup restore b").ends(2, "raw key \"k0000599\" has changed");
+    assert_eq!(checksums(&client, None).await, live);
     run("backup restore b --resume --overwrite").ends(0, "everything again");
     assert_eq!((checksums(&client, None).await, barriers(&target).len()), (expected, 0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_that_was_to_overwrite_is_continued_as_such() {
+    let (target, client, expected) = with_two_backups().await;
+    let run = |line| start(&target, target.dir.path(), line);
+    run("backup restore other").ok();
+    let open = lock(&client, key(599)).await;
+    let restore = run("backup restore b --overwrite");
+    wait_for_restored_keys(&target);
+    drop(restore);
+    open.rollback().await.unwrap();
+    run("backup restore b --resume").ends(0, "continuing after");
+    assert_eq!(checksums(&client, None).await, expected);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

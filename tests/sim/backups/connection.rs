@@ -20,7 +20,7 @@ use client::core::txn::{Answer, Command, Execution};
 use client::core::{Core, Instant, Settings};
 use client::{Change, Entry, Error, Pair, RawCf, RawChanges, Result, ScanOptions, TxnOptions};
 use proto::flotillapb::gc_request::{self, SetBarrier};
-use proto::flotillapb::{GcRequest, GcResponse};
+use proto::flotillapb::{GcRequest, GcResponse, HistoryRequest, HistoryResponse};
 
 use super::world::World;
 use crate::call::{Call, Outcome};
@@ -100,6 +100,24 @@ impl Connection {
         }
     }
 
+    /// Repeats a call until the leading scheduler answers it.
+    async fn call_scheduler(&self, call: SchedulerCall) -> Result<ClientReply> {
+        let world = &self.world;
+        let deadline = self.deadline();
+        while self.now() < deadline {
+            let mut mailbox = world.mailbox();
+            world.cluster.borrow_mut().call_scheduler_for_program(mailbox.address, call.clone());
+            match world.within(admin::CALL_TIMEOUT, mailbox.receive()).await {
+                Some(ProgramEvent::Scheduler(
+                    reply @ (ClientReply::Gc(_) | ClientReply::History(_)),
+                )) => return Ok(reply),
+                _ => world.cluster.borrow_mut().try_next_scheduler(None),
+            }
+            world.sleep_ms(50, 150).await;
+        }
+        Err(Error::Unreachable("no scheduler answers".into()))
+    }
+
     /// Makes a raw call, and returns the pairs that it has read.
     async fn call_raw(&self, call: Call) -> Result<Vec<Pair>> {
         let mut mailbox = self.world.mailbox();
@@ -140,17 +158,20 @@ impl Cluster for Connection {
             world.log.add(format_args!("the barrier {name} is to live for {ttl_seconds} s"));
         }
         let call = SchedulerCall::Gc(Box::new(GcRequest { change, ..GcRequest::default() }));
-        let deadline = self.deadline();
-        while self.now() < deadline {
-            let mut mailbox = world.mailbox();
-            world.cluster.borrow_mut().call_scheduler_for_program(mailbox.address, call.clone());
-            match world.within(admin::CALL_TIMEOUT, mailbox.receive()).await {
-                Some(ProgramEvent::Scheduler(ClientReply::Gc(answer))) => return *answer,
-                _ => world.cluster.borrow_mut().try_next_scheduler(None),
-            }
-            world.sleep_ms(50, 150).await;
+        match self.call_scheduler(call).await? {
+            ClientReply::Gc(answer) => *answer,
+            other => panic!("{other:?} is not the state of garbage collection"),
         }
-        Err(Error::Unreachable("no scheduler answers".into()).into())
+    }
+
+    async fn history(
+        &self,
+        request: HistoryRequest,
+    ) -> std::result::Result<HistoryResponse, admin::Error> {
+        match self.call_scheduler(SchedulerCall::History(Box::new(request))).await? {
+            ClientReply::History(answer) => *answer,
+            other => panic!("{other:?} is not the record of breaks"),
+        }
     }
 
     /// The size serves only the progress bar, which the drill does not have.
@@ -171,10 +192,10 @@ impl Cluster for Connection {
         super::raw_changes::ask(&self.world, &self.core, self.deadline(), request).await
     }
 
-    fn watch(&self, prefix: &Bytes, after: u64, _idle_interval: Duration) -> Box<dyn Watch> {
+    fn watch(&self, prefix: &Bytes, after: u64) -> Box<dyn Watch> {
         let range = ScanOptions::prefix(prefix.clone());
         let feed = Feed::new((range.start, range.end), after, self.now());
-        Box::new(PollingWatch { connection: self.clone(), feed })
+        Box::new(PollingWatch { connection: self.clone(), feed, is_due: true })
     }
 
     async fn put_raw(&self, cf: RawCf, entries: &[Entry]) -> Result<usize> {
@@ -295,6 +316,7 @@ impl Pages for RawPages {
 struct PollingWatch {
     connection: Connection,
     feed: Feed,
+    is_due: bool,
 }
 
 #[async_trait(?Send)]
@@ -303,10 +325,16 @@ impl Watch for PollingWatch {
         self.feed.cursor()
     }
 
+    fn read_now(&mut self) {
+        self.is_due = true;
+    }
+
     async fn next(&mut self) -> Result<Vec<Change>> {
         let before = self.feed.cursor();
         loop {
-            self.connection.world.sleep_ms(50, 600).await;
+            if !std::mem::take(&mut self.is_due) {
+                self.connection.world.sleep_ms(50, 600).await;
+            }
             let round = Round::new(self.feed.clone(), self.connection.time_limit());
             let output = self.connection.drive(AnyMachine::Round(Box::new(round))).await;
             let MachineOutput::Watched(feed, changes) = output else {

@@ -24,7 +24,7 @@ pub(super) struct Contents {
 impl Contents {
     pub(super) fn read(backup: &Verified) -> backup::Result<Contents> {
         let mut data = Data::new();
-        let mut blocks = backup.blocks()?;
+        let mut blocks = backup.blocks();
         while let Some(block) = blocks.next_block()? {
             for entry in block.entries {
                 data.insert((block.section, entry.key), entry.value);

@@ -123,7 +123,12 @@ impl Machine {
 /// All keys of a backup, at this moment or its last one.
 pub(super) fn selection(path: &Path, at: Option<u64>) -> Selection {
     let at = at.map(TimestampArg::Timestamp);
-    Selection { source: Source::Path(path.to_owned()), at, prefix: Bytes::new() }
+    Selection {
+        source: Source::Path(path.to_owned()),
+        at,
+        prefix: Bytes::new(),
+        allow_inexact: false,
+    }
 }
 
 struct User {

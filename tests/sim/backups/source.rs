@@ -184,7 +184,8 @@ impl Source {
         let world = &self.world;
         let machine = Machine::new(world, "follow", Disk::default());
         let keep = world.chance(600).then(|| world.millis(4000, 20_000));
-        let options = follow::Options { prefix: self.draw_prefix(), keep };
+        let options =
+            follow::Options { prefix: self.draw_prefix(), keep, location: DIRECTORY.to_owned() };
         loop {
             let is_healed = !world.has_faults();
             let stopped_at = match machine.run(8000, self.follow_and_stop(&machine, &options)).await
@@ -231,7 +232,7 @@ impl Source {
         }
         // The barrier of a stopped follower expires if the scheduler's clock jumps.
         self.may_have_gap.set(true);
-        follower.stop().await
+        Ok(follower.stop().await)
     }
 
     async fn follower_barriers(&self) -> Vec<FollowerBarrier> {

@@ -4,20 +4,30 @@
 //! *head* holds the id of the directory and the last moment that was written. Without it, nothing
 //! would show that the newest files are missing.
 
-use std::io::{self, ErrorKind, Write};
+use std::borrow::Borrow;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use admin::text::{self, time};
+use admin::text;
+use client::core::txn::{LOGICAL_BITS, physical_ms};
 
-use super::merge::{self, Versions};
+use super::catalogue::Catalogue;
+use super::merge::{self, ChangesFile};
 use super::moment::Moment;
-use crate::error::{Error, Result};
-use crate::files::{Cursor, Files, Kind, Output};
-use crate::format::{Header, Period, Version};
-use crate::location::{self, PARTIAL_SUFFIX};
+use crate::error::{Error, Result, unless_damaged};
+use crate::files::{Files, Kind, Output};
+use crate::format::{Header, Outline, Period, Version};
+use crate::host::Host;
+use crate::location::PARTIAL_SUFFIX;
+use crate::notice::{Notice, Removal};
 use crate::partial_file::write_file;
+use crate::small_file;
 
+pub(super) const CATALOGUE: &str = "follow.catalogue";
 const HEAD: &str = "follow.head";
 /// An error lists at most this many spans that can be restored.
 const SHOWN_SPANS_MAX: usize = 5;
@@ -32,6 +42,10 @@ impl Part {
 
     pub(super) fn is_base(self) -> bool {
         self.after == self.up_to
+    }
+
+    pub(super) fn has_moment(self, at: u64) -> bool {
+        at == self.up_to || self.contains(at)
     }
 
     fn name(self) -> String {
@@ -62,43 +76,88 @@ pub(super) struct Head {
 }
 
 impl Head {
-    fn read(files: &dyn Files, directory: &Path) -> Option<Head> {
-        let file = files.open(&directory.join(HEAD)).ok()?;
-        let line = io::read_to_string(Cursor::new(&file)).ok()?;
+    fn decode(file: &[u8]) -> Option<Head> {
+        let line = str::from_utf8(file).ok()?;
         let (id, last) = line.strip_suffix('\n')?.split_once(' ')?;
         Some(Head { id: id.parse().ok()?, last: last.parse().ok()? })
     }
 }
 
-/// The listing of a directory. Writing and removing files does not update it.
+/// The listing of a directory.
+#[derive(Clone)]
 pub(crate) struct Directory {
     files: Arc<dyn Files>,
     pub(crate) path: PathBuf,
     /// `None` if the head is missing or damaged.
     pub(super) head: Option<Head>,
-    /// The parts by chain, and then by the start of their period.
-    pub(crate) parts: Vec<Part>,
+    /// It is empty if its file is missing or damaged.
+    pub(crate) catalogue: Catalogue,
+    pub(crate) has_catalogue: bool,
+    /// The size of each file.
+    sizes: BTreeMap<Part, u64>,
 }
 
 /// The files of one moment.
 pub(crate) struct Plan {
     pub(crate) base: Part,
-    changes: Vec<Part>,
+    pub(crate) changes: Vec<Part>,
 }
 
 impl Directory {
     pub(crate) fn read(files: &Arc<dyn Files>, path: &Path) -> Result<Directory> {
-        // The head is written last, and so is read first.
-        let head = Head::read(&**files, path);
+        // The follower writes the catalogue, a file and the head in this order.
+        let head = small_file::read(&**files, &path.join(HEAD))?;
         let names = files.list(path).map_err(Error::io(path))?;
-        let mut parts: Vec<Part> = names.iter().filter_map(|(name, _)| Part::parse(name)).collect();
-        parts.sort_unstable();
-        Ok(Directory { files: Arc::clone(files), path: path.to_owned(), head, parts })
+        let catalogue = small_file::read(&**files, &path.join(CATALOGUE))?;
+
+        let catalogue = catalogue.and_then(|file| Catalogue::decode(&file));
+        let sizes = names.iter().filter_map(|(name, size)| Some((Part::parse(name)?, *size)));
+        Ok(Directory {
+            files: Arc::clone(files),
+            path: path.to_owned(),
+            head: head.and_then(|file| Head::decode(&file)),
+            has_catalogue: catalogue.is_some(),
+            catalogue: catalogue.unwrap_or_default(),
+            sizes: sizes.collect(),
+        })
+    }
+
+    /// The continuous backup at this path, if there is one.
+    pub(crate) fn find(files: &Arc<dyn Files>, path: &Path) -> Result<Option<Directory>> {
+        if files.kind(path).map_err(Error::io(path))? != Kind::Directory {
+            return Ok(None);
+        }
+        let directory = Directory::read(files, path)?;
+        Ok((directory.head.is_some() || !directory.sizes.is_empty()).then_some(directory))
+    }
+
+    /// Repeats `work` with a new listing while it fails because a follower replaces files.
+    pub(crate) fn retrying<T>(&mut self, mut work: impl FnMut(&Self) -> Result<T>) -> Result<T> {
+        loop {
+            match work(self) {
+                Err(error) => self.list_again_after(error)?,
+                done => return done,
+            }
+        }
+    }
+
+    /// Takes a new listing if replaced files may explain the error. Otherwise returns the error.
+    pub(crate) fn list_again_after(&mut self, error: Error) -> Result {
+        if matches!(error, Error::Unreadable(_)) {
+            let current = Directory::read(&self.files, &self.path)?;
+            let last = self.last_file().max(self.head.map_or(0, |head| head.last));
+            if current.parts().filter(|part| part.up_to <= last).ne(self.parts()) {
+                *self = current;
+                return Ok(());
+            }
+        }
+        Err(error)
     }
 
     /// Creates a directory, and locks it against other followers until the result is dropped.
     /// Removes the unfinished files of earlier ones.
-    pub(super) fn lock(files: &dyn Files, path: &Path) -> Result<Box<dyn Send>> {
+    pub(super) fn lock(host: &Host, path: &Path) -> Result<Box<dyn Send>> {
+        let files = &*host.files;
         if matches!(files.kind(path), Ok(Kind::File(_) | Kind::Other)) {
             return Err(Error::Usage(format!("{} is no directory", text::path(path))));
         }
@@ -111,71 +170,152 @@ impl Directory {
             if name.strip_suffix(PARTIAL_SUFFIX).and_then(Part::parse).is_some() {
                 let partial = path.join(name);
                 files.remove(&partial).map_err(Error::io(&partial))?;
+                host.notice(Notice::Removed(&partial, Removal::Unfinished));
             }
         }
         // An earlier follower may have died before the name of its last file was durable. This one
-        // relies on that file when it releases the older barrier.
+        // relies on that file when it moves its barrier.
         files.sync_directory(path).map_err(Error::io(path))?;
         Ok(lock)
     }
 
-    /// Whether a follower has written here.
-    pub(crate) fn is_continuous(&self) -> bool {
-        self.head.is_some() || !self.parts.is_empty()
+    /// A listing that is taken while the follower writes may have a file, but not the one before.
+    pub(super) fn ignore_files_behind_head(&mut self) {
+        if let Some(head) = self.head {
+            self.sizes.retain(|part, _| part.up_to <= head.last);
+        }
+    }
+
+    /// The id under which the scheduler knows this backup.
+    pub(crate) fn id(&self) -> Option<u64> {
+        self.head.map(|head| head.id)
+    }
+
+    /// All files by chain, and then by the start of their period.
+    pub(super) fn parts(&self) -> impl DoubleEndedIterator<Item = Part> {
+        self.sizes.keys().copied()
     }
 
     /// Each chain, with a listing of only its parts.
     pub(super) fn chains(&self) -> impl Iterator<Item = (u64, Directory)> {
-        self.parts.chunk_by(|one, next| one.chain == next.chain).map(|parts| {
-            let files = Arc::clone(&self.files);
-            let path = self.path.clone();
-            (parts[0].chain, Directory { files, path, head: None, parts: parts.to_vec() })
+        let ids: BTreeSet<u64> = self.parts().map(|part| part.chain).collect();
+        ids.into_iter().map(|id| {
+            let mut chain = self.clone();
+            chain.sizes.retain(|part, _| part.chain == id);
+            (id, chain)
         })
     }
 
     /// All bases, the oldest first.
     pub(super) fn bases(&self) -> impl DoubleEndedIterator<Item = Part> {
-        self.parts.iter().copied().filter(|part| part.is_base())
+        self.parts().filter(|part| part.is_base())
+    }
+
+    /// The files of changes whose periods are not within that of another one.
+    pub(super) fn fewest_changes(&self) -> Vec<Part> {
+        let mut changes: Vec<Part> = self.parts().filter(|part| !part.is_base()).collect();
+        changes.sort_by_key(|part| (part.after, Reverse(part.up_to)));
+        changes.dedup_by(|next, kept| next.up_to <= kept.up_to);
+        changes
+    }
+
+    /// The moments that have all their files, the oldest first. They may have gaps.
+    pub(super) fn spans(&self) -> Vec<RangeInclusive<u64>> {
+        let mut spans: Vec<RangeInclusive<u64>> = Vec::new();
+        for base in self.bases() {
+            if !spans.last().is_some_and(|last| last.contains(&base.up_to)) {
+                spans.push(base.up_to..=self.reach_of(base));
+            }
+        }
+        spans
+    }
+
+    /// The last moment to which files of changes lead from a base.
+    pub(super) fn reach_of(&self, base: Part) -> u64 {
+        self.following(base).last().unwrap_or(base).up_to
     }
 
     pub(super) fn path_of(&self, part: Part) -> PathBuf {
         self.path.join(part.name())
     }
 
-    /// The header of a base, if it can be read.
-    pub(crate) fn header_of(&self, base: Part) -> Option<Header> {
-        location::read_header(&*self.files, &self.path_of(base)).ok()
+    pub(super) fn size_of(&self, part: Part) -> u64 {
+        self.sizes[&part]
     }
 
-    pub(super) fn write_head(&self, Head { id, last }: Head) -> Result {
-        let line = format!("{id} {last}\n");
-        write_file(&*self.files, &self.path.join(HEAD), |output| {
-            output.cursor().write_all(line.as_bytes()).map_err(output.error())
-        })
+    /// The wall time of a moment, in Unix milliseconds.
+    pub(crate) fn wall_ms(&self, moment: u64) -> u64 {
+        self.catalogue.wall_times.wall_ms(physical_ms(moment))
     }
 
+    /// A moment for the user: its wall time and its timestamp.
+    pub(crate) fn describe(&self, moment: u64) -> String {
+        format!("{} ({moment})", self.time(moment))
+    }
+
+    /// The wall time of a moment, for the user.
+    pub(crate) fn time(&self, moment: u64) -> String {
+        text::time(self.wall_ms(moment) << LOGICAL_BITS)
+    }
+
+    /// The header of a base; `None` if that is damaged.
+    pub(crate) fn header_of(&self, base: Part) -> Result<Option<Header>> {
+        unless_damaged(self.open_base(base).map(|moment| moment.header))
+    }
+
+    pub(super) fn write_head(&mut self, head: Head) -> Result {
+        let line = format!("{} {}\n", head.id, head.last);
+        small_file::write(&*self.files, &self.path.join(HEAD), line.as_bytes())?;
+        self.head = Some(head);
+        Ok(())
+    }
+
+    /// Changes the catalogue, and writes it if that makes a difference.
+    pub(super) fn change_catalogue(&mut self, change: impl FnOnce(&mut Catalogue)) -> Result {
+        let mut changed = self.catalogue.clone();
+        change(&mut changed);
+        if changed != self.catalogue || !self.has_catalogue {
+            small_file::write(&*self.files, &self.path.join(CATALOGUE), &changed.encode())?;
+            self.catalogue = changed;
+            self.has_catalogue = true;
+        }
+        Ok(())
+    }
+
+    /// Writes a file, but does not [add it to the listing](Self::add_to_listing).
     pub(super) fn write(&self, part: Part, write: impl FnOnce(&Output) -> Result) -> Result {
         write_file(&*self.files, &self.path_of(part), write)
     }
 
-    /// Writes a file of changes. `versions` are sorted.
+    /// Writes a file of changes in the same way. `versions` are sorted.
     pub(super) fn write_changes(
         &self,
         period: Period,
-        versions: impl Iterator<Item = Result<Version>>,
+        outline: &Outline,
+        versions: impl Iterator<Item = Result<impl Borrow<Version>>>,
     ) -> Result {
         assert!(period.after < period.up_to, "{period:?} would get the name of a base");
-        self.write(period, |output| merge::write_all(output, period, versions))
+        self.write(period, |output| merge::write_all(output, period, outline, versions))
     }
 
-    /// The versions in these files of changes.
-    pub(super) fn read_changes(&self, parts: &[Part]) -> Result<Versions> {
-        let inputs: Vec<_> = parts.iter().map(|part| (self.path_of(*part), *part)).collect();
-        merge::read_all(&*self.files, &inputs)
-    }
-
-    pub(super) fn remove(&self, part: Part) -> Result {
+    pub(super) fn add_to_listing(&mut self, part: Part) -> Result {
         let path = self.path_of(part);
+        let size = self.files.open(&path).and_then(|file| file.size()).map_err(Error::io(&path))?;
+        self.sizes.insert(part, size);
+        Ok(())
+    }
+
+    pub(super) fn remove_from_listing(&mut self, part: Part) {
+        self.sizes.remove(&part);
+    }
+
+    pub(super) fn sync(&self) -> Result {
+        self.files.sync_directory(&self.path).map_err(Error::io(&self.path))
+    }
+
+    pub(super) fn remove(&mut self, part: Part) -> Result {
+        let path = self.path_of(part);
+        self.remove_from_listing(part);
         match self.files.remove(&path) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::io(&path)(error)),
             _ => Ok(()),
@@ -184,14 +324,14 @@ impl Directory {
 
     /// The last moment for which there is a file; zero if there is none.
     pub(crate) fn last_file(&self) -> u64 {
-        self.parts.iter().map(|part| part.up_to).max().unwrap_or(0)
+        self.parts().map(|part| part.up_to).max().unwrap_or(0)
     }
 
     /// The last moment that was written. Fails if its file may be missing.
     pub(crate) fn last_written(&self) -> Result<u64> {
         let problem = match self.head {
             Some(head) if head.last <= self.last_file() => return Ok(self.last_file()),
-            Some(head) => format!("the newest files, up to {}, are missing", time(head.last)),
+            Some(head) => format!("the newest files, up to {}, are missing", self.time(head.last)),
             None => format!("{HEAD} is missing or damaged, and so may be the newest files"),
         };
         Err(self.error(&format!("{problem}. --at chooses an earlier moment")))
@@ -199,15 +339,29 @@ impl Directory {
 
     /// Opens the files of the moment `at`.
     pub(crate) fn open(&self, at: u64) -> Result<Moment> {
-        let plan = self.plan(at)?;
-        let path = self.path_of(plan.base);
-        let base = location::open(&*self.files, &path).map_err(Error::unreadable(&path))?;
-        let header = &base.summary.header;
-        if Part::base(header.created, header.timestamp) != plan.base {
+        let Plan { base, mut changes } = self.plan(at)?;
+        let mut moment = self.open_base(base)?;
+        moment.file_bytes += changes.iter().map(|part| self.size_of(*part)).sum::<u64>();
+        changes.sort_by_key(|part| Reverse(self.size_of(*part)));
+        let inputs = changes.into_iter().map(|part| self.open_changes(part));
+        let changes = merge::limit_files(&*self.files, inputs, Period { up_to: at, ..base })?;
+        Ok(moment.with_changes(changes, at))
+    }
+
+    pub(super) fn open_base(&self, base: Part) -> Result<Moment> {
+        let path = self.path_of(base);
+        let file =
+            self.files.open(&path).map_err(|error| Error::unreadable(&path)(error.into()))?;
+        let moment = Moment::of_base(path.clone(), file)?;
+        if Part::base(moment.header.created, moment.header.timestamp) != base {
             let name = text::path(&path);
             return Err(Error::Unreadable(format!("{name} is another backup than its name says")));
         }
-        Ok(Moment::of_base(path, base).with_changes(self.read_changes(&plan.changes)?, at))
+        Ok(moment)
+    }
+
+    pub(super) fn open_changes(&self, part: Part) -> Result<ChangesFile> {
+        ChangesFile::open(&*self.files, self.path_of(part), part)
     }
 
     /// Finds the newest base from which files of changes lead to the moment `at`.
@@ -230,23 +384,23 @@ impl Directory {
     }
 
     fn why_not_restorable(&self, at: u64) -> String {
-        if self.parts.is_empty() {
+        if self.sizes.is_empty() {
             return "its first base is unfinished".to_owned();
         }
-        let spanning = self.parts.iter().find(|part| part.chain <= at && at <= part.up_to);
+        let spanning = self.parts().find(|part| part.chain <= at && at <= part.up_to);
         // A chain whose beginning has been folded has its first base after that beginning.
         let lacks_a_file = spanning.is_some_and(|part| {
             let first_base = self.bases().find(|base| base.chain == part.chain);
             first_base.is_none_or(|base| base.up_to <= at)
         });
         let problem = if lacks_a_file { "needs a file that is missing" } else { "is not covered" };
-        format!("the moment {} ({at}) {problem}", time(at))
+        format!("the moment {} {problem}", self.describe(at))
     }
 
-    /// The fewest files that continue `base` without a gap, in their order.
+    /// The fewest files that continue `base` one after the other, in their order.
     fn following(&self, base: Part) -> impl Iterator<Item = Part> {
         let is_of_chain = move |part: &Part| part.chain == base.chain && !part.is_base();
-        let mut rest = self.parts.iter().copied().filter(is_of_chain).peekable();
+        let mut rest = self.parts().filter(is_of_chain).peekable();
         let mut reached = base.up_to;
         std::iter::from_fn(move || {
             let begun = std::iter::from_fn(|| rest.next_if(|part| part.after <= reached));
@@ -259,11 +413,10 @@ impl Directory {
     /// An error that names the moments which can be restored.
     fn error(&self, problem: &str) -> Error {
         let mut message = format!("{}: {problem}", text::path(&self.path));
-        for base in self.bases().rev().take(SHOWN_SPANS_MAX) {
-            let first = base.up_to;
-            let last = self.following(base).last().unwrap_or(base).up_to;
-            message +=
-                &format!("\n  covered: {} to {} ({first} to {last})", time(first), time(last));
+        for span in self.spans().into_iter().rev().take(SHOWN_SPANS_MAX) {
+            let (first, last) = span.into_inner();
+            let times = format!("{} to {}", self.time(first), self.time(last));
+            message += &format!("\n  covered: {times} ({first} to {last})");
         }
         Error::Unreadable(message)
     }

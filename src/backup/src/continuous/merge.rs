@@ -1,70 +1,155 @@
 //! Reads many files of changes as one. All are sorted by key, so a merge holds one block of each in
 //! memory.
 
+use std::borrow::Borrow;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
+use std::collections::binary_heap::PeekMut;
+use std::iter::Peekable;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use crate::error::{Error, Result};
-use crate::files::{Cursor, Files, Output};
-use crate::format::{ChangesReader, ChangesWriter, Period, Version};
+use crate::files::{Cursor, File, Files, Output};
+use crate::format::{ChangesReader, ChangesWriter, Outline, Period, Version};
 
-/// More files than this are merged in several steps, through temporary files.
-const FILES_MAX: usize = if cfg!(test) { 3 } else { 16 };
+/// The memory for the files of one merge.
+const MEMORY_BYTES: u64 = if cfg!(test) { 4 * READER_BYTES } else { 48 << 20 };
+/// The memory for a block and for the buffers of a download. It also limits the open files.
+const READER_BYTES: u64 = 512 << 10;
 
-/// The period of such a temporary file.
-const ALL_TIME: Period = Period { chain: 0, after: 0, up_to: u64::MAX };
-
-/// Versions in the order of their keys, and of their timestamps within a key.
+/// Versions in the order of their sections and keys, and of their timestamps within a key.
 pub(super) type Versions = Box<dyn Iterator<Item = Result<Version>>>;
+
+/// An open file of changes, which can be read several times.
+#[derive(Clone)]
+pub(super) struct ChangesFile {
+    file: Arc<dyn File>,
+    path: PathBuf,
+    pub(super) period: Period,
+    pub(super) outline: Outline,
+}
+
+impl ChangesFile {
+    pub(super) fn open(files: &dyn Files, path: PathBuf, period: Period) -> Result<ChangesFile> {
+        let file = files.open(&path).map_err(|error| Error::unreadable(&path)(error.into()))?;
+        let (_, outline) =
+            ChangesReader::start(Cursor::new(&file), period).map_err(Error::unreadable(&path))?;
+        Ok(ChangesFile { file, path, period, outline })
+    }
+
+    pub(super) fn versions(&self) -> Result<Versions> {
+        let path = self.path.clone();
+        let (mut reader, _) = ChangesReader::start(Cursor::new(&self.file), self.period)
+            .map_err(Error::unreadable(&path))?;
+        let next = move || reader.next_version().map_err(Error::unreadable(&path)).transpose();
+        Ok(Box::new(std::iter::from_fn(next).fuse()))
+    }
+
+    fn memory_bytes(&self) -> u64 {
+        READER_BYTES + self.outline.largest_entry.min(MEMORY_BYTES) + self.outline.size_bytes()
+    }
+}
 
 /// Writes a whole file of changes. `versions` are sorted.
 pub(super) fn write_all(
     output: &Output,
     period: Period,
-    versions: impl Iterator<Item = Result<Version>>,
+    outline: &Outline,
+    versions: impl Iterator<Item = Result<impl Borrow<Version>>>,
 ) -> Result {
-    let mut writer = ChangesWriter::start(output.cursor(), period).map_err(output.error())?;
+    let mut writer =
+        ChangesWriter::start(output.cursor(), period, outline).map_err(output.error())?;
     for version in versions {
-        writer.append(&version?).map_err(output.error())?;
+        writer.append(version?.borrow()).map_err(output.error())?;
     }
     writer.finish().map_err(output.error())
 }
 
-/// The versions of these files. Their periods may overlap.
-pub(super) fn read_all(files: &dyn Files, inputs: &[(PathBuf, Period)]) -> Result<Versions> {
-    if let [(path, period)] = inputs {
-        let file = files.open(path).map_err(|error| Error::unreadable(path)(error.into()))?;
-        return read(Cursor::new(&file), path.clone(), *period);
+/// Takes as many files as one merge may read, which is at least two.
+pub(super) fn take_group(
+    inputs: &mut impl Iterator<Item = Result<ChangesFile>>,
+) -> Result<Vec<ChangesFile>> {
+    let mut group = Vec::new();
+    let mut bytes = 0;
+    while (bytes < MEMORY_BYTES || group.len() < 2)
+        && let Some(input) = inputs.next().transpose()?
+    {
+        bytes += input.memory_bytes();
+        group.push(input);
     }
-    let mut files_per_group = 1;
-    while files_per_group * FILES_MAX < inputs.len() {
-        files_per_group *= FILES_MAX;
+    Ok(group)
+}
+
+/// Returns files that one merge can read, with the same last versions in `period` as the inputs.
+/// Inputs beyond the first group are replaced by a temporary file, so the largest should be first.
+pub(super) fn limit_files(
+    files: &dyn Files,
+    mut inputs: impl Iterator<Item = Result<ChangesFile>>,
+    period: Period,
+) -> Result<Vec<ChangesFile>> {
+    let mut direct = take_group(&mut inputs)?;
+    let mut rest = condense_groups(files, inputs, period)?;
+    while rest.len() > 1 {
+        rest = condense_groups(files, rest.into_iter().map(Ok), period)?;
     }
-    let mut merge = Merge::default();
-    for group in inputs.chunks(files_per_group) {
-        let mut versions = read_all(files, group)?;
-        if group.len() > 1 {
-            let temporary = Output::temporary(files)?;
-            write_all(&temporary, ALL_TIME, versions)?;
-            versions = read(temporary.cursor(), "a temporary file".into(), ALL_TIME)?;
+    direct.append(&mut rest);
+    Ok(direct)
+}
+
+/// Writes a temporary file for each group, with only the last version of each key.
+fn condense_groups(
+    files: &dyn Files,
+    mut inputs: impl Iterator<Item = Result<ChangesFile>>,
+    period: Period,
+) -> Result<Vec<ChangesFile>> {
+    let mut condensed = Vec::new();
+    loop {
+        let group = take_group(&mut inputs)?;
+        if group.is_empty() {
+            return Ok(condensed);
         }
-        merge.sources.push(versions);
+        let output = Output::temporary(files)?;
+        let outline = Outline::merged(group.iter().map(|input| &input.outline));
+        write_all(&output, period, &outline, last_versions(&group, period)?)?;
+        let path = "a temporary file".into();
+        condensed.push(ChangesFile { file: output.file, path, period, outline });
     }
-    // No source holds a block until all groups are merged.
-    for source in 0..merge.sources.len() {
-        merge.read_head(source)?;
-    }
-    Ok(Box::new(std::iter::from_fn(move || merge.next_version().transpose())))
 }
 
-fn read(file: Cursor, path: PathBuf, period: Period) -> Result<Versions> {
-    let mut reader = ChangesReader::start(file, period).map_err(Error::unreadable(&path))?;
-    let next = move || reader.next_version().map_err(Error::unreadable(&path)).transpose();
-    Ok(Box::new(std::iter::from_fn(next).fuse()))
+/// All versions of these files. Their periods may overlap.
+pub(super) fn all_versions(inputs: &[ChangesFile]) -> Result<Versions> {
+    let is_repeated =
+        |one: &Version, next: &Version| one.timestamp == next.timestamp && one.has_same_key(next);
+    Ok(keep_last(Merge::new(inputs)?.peekable(), is_repeated))
 }
 
-#[derive(Default)]
+/// For each key that has changed in `period`, its last version in it.
+pub(super) fn last_versions(inputs: &[ChangesFile], period: Period) -> Result<Versions> {
+    let in_period = Merge::new(inputs)?.filter(move |version| match version {
+        Ok(version) => period.contains(version.timestamp),
+        Err(_) => true,
+    });
+    Ok(keep_last(in_period.peekable(), Version::has_same_key))
+}
+
+/// Keeps the last of each run of versions that belong together.
+fn keep_last(
+    mut versions: Peekable<impl Iterator<Item = Result<Version>> + 'static>,
+    belong_together: fn(&Version, &Version) -> bool,
+) -> Versions {
+    Box::new(std::iter::from_fn(move || {
+        loop {
+            match (versions.next()?, versions.peek()) {
+                (Ok(version), Some(Ok(next))) if belong_together(&version, next) => {}
+                // The version that could not be read may be of the same run.
+                (Ok(_), Some(Err(_))) => {}
+                (last, _) => return Some(last),
+            }
+        }
+    }))
+}
+
 struct Merge {
     sources: Vec<Versions>,
     /// The next version of each source that has one, with the index of the source.
@@ -72,21 +157,29 @@ struct Merge {
 }
 
 impl Merge {
-    fn read_head(&mut self, source: usize) -> Result {
-        if let Some(version) = self.sources[source].next() {
-            self.heads.push(Reverse((version?, source)));
-        }
-        Ok(())
-    }
-
-    /// A version that several sources have is returned once.
-    fn next_version(&mut self) -> Result<Option<Version>> {
-        while let Some(Reverse((version, source))) = self.heads.pop() {
-            self.read_head(source)?;
-            if self.heads.peek().is_none_or(|Reverse((following, _))| *following != version) {
-                return Ok(Some(version));
+    fn new(inputs: &[ChangesFile]) -> Result<Merge> {
+        let mut merge = Merge { sources: Vec::new(), heads: BinaryHeap::new() };
+        for (index, input) in inputs.iter().enumerate() {
+            let mut source = input.versions()?;
+            if let Some(first) = source.next() {
+                merge.heads.push(Reverse((first?, index)));
             }
+            merge.sources.push(source);
         }
-        Ok(None)
+        Ok(merge)
+    }
+}
+
+impl Iterator for Merge {
+    type Item = Result<Version>;
+
+    fn next(&mut self) -> Option<Result<Version>> {
+        let mut head = self.heads.peek_mut()?;
+        let Reverse((version, source)) = &mut *head;
+        if let Some(following) = self.sources[*source].next() {
+            return Some(following.map(|following| std::mem::replace(version, following)));
+        }
+        let Reverse((version, _)) = PeekMut::pop(head);
+        Some(Ok(version))
     }
 }

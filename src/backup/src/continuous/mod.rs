@@ -1,30 +1,42 @@
-//! Continuous backups of transactional data.
+//! Continuous backups: a directory from which any moment can be restored.
 //!
 //! Terms:
 //! - A *base* is an ordinary backup. A *file of changes* has the versions of a period
 //!   (`format/changes.rs`).
-//! - A *chain* is a base that was saved from the cluster, and the periods that follow it without a
-//!   gap. It is named by the timestamp of that base. A directory may hold several ([`directory`]).
-//! - The *follower* is the process that writes them ([`follow`]).
+//! - A *chain* is a base that was saved from the cluster, the periods that follow it, and the bases
+//!   that were computed from these. It is named by the timestamp of its first base.
+//! - A *gap* is an interval of a chain in which some keys are not known exactly. The other moments
+//!   of a chain are *restorable*.
+//! - The *catalogue* says what the files do not: why chains have ended, and how their timestamps
+//!   relate to real time ([`catalogue`]).
+//! - The *follower* is the process that writes all of them ([`follow`]).
 //!
 //! Invariants:
-//! 1. A base or a file of changes never changes once it has its name, so any tool may copy the
-//!    directory at any time. Files are removed only after one that replaces them is synced.
-//! 2. A period is written only if the chain's barrier has existed, under its name, from before the
-//!    period until after it was read. Whatever changes data without leaving versions renames that
-//!    barrier ([`proto::barriers::FollowerBarrier`]), and so ends the chain.
-//! 3. A moment is restored from a whole chain, or not at all.
+//! 1. A base or a file of changes never changes once it has its name. A file that a kept moment
+//!    needs is removed only after one that replaces it is durable.
+//! 2. A period is written only after the record of breaks was read behind its data. Each break ends
+//!    the chain, or is a gap in the same file as the data that it concerns.
+//! 3. The catalogue is written before the files, and the removals, that it describes.
+//! 4. A moment is restored from all of its files, or not at all.
 //!
-//! `moment` puts a base and its changes together, `merge` reads many files of changes as one, and
-//! `retention` keeps the files few.
+//! `directory` finds the files of a moment, `merge` reads many of them as one, and `moment` applies
+//! that to a base. `coverage` tells which moments are restorable. `compaction` keeps restores
+//! cheap, and `retention` removes old moments.
 
+mod catalogue;
+mod compaction;
+pub(crate) mod coverage;
 mod directory;
+mod end;
 pub mod follow;
 mod merge;
 mod moment;
 mod retention;
 #[cfg(test)]
 mod tests;
+mod wall_times;
 
+pub use catalogue::CATALOGUE_FORMAT;
 pub(crate) use directory::Directory;
-pub(crate) use moment::Moment;
+pub use end::end;
+pub(crate) use moment::{Moment, MomentReader};

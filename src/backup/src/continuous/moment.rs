@@ -1,137 +1,243 @@
-//! The data at one moment: a base, after the changes up to that moment.
+//! The data at one moment: a base, after the changes up to that moment. They are computed as a
+//! stream, in the order of a backup.
 
-use std::io;
-use std::iter::Peekable;
+use std::cmp::Ordering;
+use std::collections::VecDeque;
 use std::path::PathBuf;
+use std::sync::Arc;
 
+use admin::text;
 use bytes::Bytes;
 use client::Entry;
+use rangemap::RangeMap;
 
-use super::merge::Versions;
+use super::merge::{self, ChangesFile, Versions};
 use crate::error::{Error, Result};
-use crate::files::{Cursor, Output};
-use crate::format::{BLOCK_BYTES, BLOCK_ENTRIES, Block, Reader, Section, Summary, Version, Writer};
+use crate::files::{Cursor, File, Output};
+use crate::format::{
+    BLOCK_BYTES, BLOCK_ENTRIES, Block, Header, Period, Place, Reader, Summary, Version, Writer,
+};
 
-/// The open files of a moment. They are read once, and to their ends, which checks them.
+/// The open files of a moment. A single save is a moment without changes.
+#[derive(Clone)]
 pub(crate) struct Moment {
+    /// Which data the moment has.
+    pub(crate) header: Header,
+    /// The size of all its files.
+    pub(crate) file_bytes: u64,
+    base: Arc<dyn File>,
     base_path: PathBuf,
-    base: Reader<Cursor>,
-    changes: Peekable<Versions>,
-    timestamp: u64,
+    base_header: Header,
+    changes: Vec<ChangesFile>,
 }
 
 impl Moment {
     /// The moment of the base itself.
-    pub(crate) fn of_base(base_path: PathBuf, base: Reader<Cursor>) -> Moment {
-        let changes: Versions = Box::new(std::iter::empty());
-        let timestamp = base.summary.header.timestamp;
-        Moment { base_path, base, changes: changes.peekable(), timestamp }
+    pub(crate) fn of_base(base_path: PathBuf, base: Arc<dyn File>) -> Result<Moment> {
+        let reader = Reader::start(Cursor::new(&base)).map_err(Error::unreadable(&base_path))?;
+        let base_header = reader.summary.header;
+        let file_bytes = base.size().map_err(Error::io(&base_path))?;
+        let header = base_header.clone();
+        Ok(Moment { header, file_bytes, base, base_path, base_header, changes: Vec::new() })
     }
 
-    /// The moment `timestamp`. `changes` has at least all commits from the base until then.
-    pub(super) fn with_changes(self, changes: Versions, timestamp: u64) -> Moment {
-        Moment { changes: changes.peekable(), timestamp, ..self }
+    /// The moment `timestamp`. The files have at least all changes from the base until then.
+    pub(super) fn with_changes(self, changes: Vec<ChangesFile>, timestamp: u64) -> Moment {
+        Moment { header: Header { timestamp, ..self.header }, changes, ..self }
+    }
+
+    /// Only the keys with this prefix.
+    pub(crate) fn with_prefix(self, prefix: &Bytes) -> Moment {
+        Moment { header: self.header.part(self.header.timestamp, prefix), ..self }
+    }
+
+    /// Whether the moment has exactly the contents of its base.
+    pub(crate) fn is_whole_base(&self) -> bool {
+        self.header == self.base_header
+    }
+
+    /// Reads the files from their start.
+    pub(crate) fn read(&self) -> Result<MomentReader> {
+        let path = &self.base_path;
+        let base = Reader::start(Cursor::new(&self.base)).map_err(Error::unreadable(path))?;
+        // A file that is overwritten later fails the checksums, which include the header.
+        if base.summary.header != self.base_header {
+            let name = text::path(path);
+            return Err(Error::Unreadable(format!("{name} was overwritten after it was verified")));
+        }
+        let base =
+            Base { reader: base, path: path.clone(), block: VecDeque::new(), has_ended: false };
+        let overlay = if self.is_whole_base() { None } else { Some(self.overlay()?) };
+        Ok(MomentReader { base, overlay })
+    }
+
+    fn overlay(&self) -> Result<Overlay> {
+        let Header { created: chain, timestamp: after, .. } = self.base_header;
+        let period = Period { chain, after, up_to: self.header.timestamp };
+        let mut ranges: Vec<_> =
+            self.changes.iter().flat_map(|file| &file.outline.cleared).collect();
+        ranges.retain(|range| period.contains(range.timestamp));
+        ranges.sort_unstable_by_key(|range| range.timestamp);
+        let cleared =
+            ranges.iter().map(|range| (range.keys.places(range.section), range.timestamp));
+        let mut changes = merge::last_versions(&self.changes, period)?;
+        Ok(Overlay {
+            prefix: self.header.prefix.clone(),
+            cleared: cleared.collect(),
+            next_change: changes.next().transpose()?,
+            changes,
+            first_of_next_block: None,
+        })
     }
 
     /// Fails if a file is damaged.
-    pub(super) fn check(mut self) -> Result {
-        while self.next_block()?.is_some() {}
-        self.changes.try_for_each(|version| version.map(drop))
-    }
-
-    /// Writes a backup of the keys with this prefix.
-    pub(crate) fn write(mut self, prefix: &Bytes, output: &Output) -> Result<Summary> {
-        let header = self.base.summary.header.part(self.timestamp, prefix);
-        let writer = Writer::start(output.cursor(), header).map_err(output.error())?;
-        let mut blocks = BlockWriter::new(writer);
-        let mut change = self.next_change()?;
-        while let Some(Block { section, entries }) = self.next_block()? {
-            for entry in entries {
-                // All changes are transactional, and so precede the raw sections.
-                let is_raw = section != Section::Transactional;
-                let mut is_replaced = false;
-                while let Some(earlier) = change.take_if(|it| is_raw || it.key <= entry.key) {
-                    is_replaced = !is_raw && earlier.key == entry.key;
-                    blocks.add_change(earlier).map_err(output.error())?;
-                    change = self.next_change()?;
-                }
-                if !is_replaced {
-                    blocks.add(section, entry).map_err(output.error())?;
-                }
-            }
-        }
-        while let Some(later) = change {
-            blocks.add_change(later).map_err(output.error())?;
-            change = self.next_change()?;
-        }
-        blocks.finish().map_err(output.error())
-    }
-
-    fn next_block(&mut self) -> Result<Option<Block>> {
-        self.base.next_block().map_err(Error::unreadable(&self.base_path))
-    }
-
-    /// Finds the next key that has changed until the moment, and returns its version at the moment.
-    fn next_change(&mut self) -> Result<Option<Version>> {
-        while let Some(version) = self.changes.next().transpose()? {
-            let is_overwritten = match self.changes.peek() {
-                Some(Ok(next)) => next.key == version.key && next.commit_ts <= self.timestamp,
-                // The next call reports an error.
-                Some(Err(_)) | None => false,
-            };
-            if version.commit_ts <= self.timestamp && !is_overwritten {
-                return Ok(Some(version));
-            }
-        }
-        Ok(None)
-    }
-}
-
-/// Collects the entries with the prefix of a backup into its blocks.
-struct BlockWriter {
-    writer: Writer<Cursor>,
-    section: Section,
-    entries: Vec<Entry>,
-    bytes: usize,
-}
-
-impl BlockWriter {
-    fn new(writer: Writer<Cursor>) -> BlockWriter {
-        BlockWriter { writer, section: Section::Transactional, entries: Vec::new(), bytes: 0 }
-    }
-
-    fn add_change(&mut self, Version { key, value, .. }: Version) -> io::Result<()> {
-        match value {
-            Some(value) => self.add(Section::Transactional, Entry { key, value, expires_at_ms: 0 }),
-            None => Ok(()),
-        }
-    }
-
-    fn add(&mut self, section: Section, mut entry: Entry) -> io::Result<()> {
-        if !entry.key.starts_with(&self.writer.summary.header.prefix) {
-            return Ok(());
-        }
-        let is_full = self.entries.len() == BLOCK_ENTRIES || self.bytes >= BLOCK_BYTES;
-        if is_full || section != self.section {
-            self.end_block()?;
-        }
-        // An entry that is not copied keeps its whole block in memory.
-        entry.key = Bytes::copy_from_slice(&entry.key);
-        entry.value = Bytes::copy_from_slice(&entry.value);
-        self.section = section;
-        self.bytes += entry.key.len() + entry.value.len();
-        self.entries.push(entry);
+    pub(super) fn check(&self) -> Result {
+        let mut reader = self.read()?;
+        while reader.next_block()?.is_some() {}
         Ok(())
     }
 
-    fn end_block(&mut self) -> io::Result<()> {
-        self.bytes = 0;
-        self.writer.append(self.section, &std::mem::take(&mut self.entries))
+    /// Writes the moment as one backup. `check_cancelled` is called for each block.
+    pub(super) fn write(&self, output: &Output, check_cancelled: impl Fn() -> Result) -> Result {
+        let mut reader = self.read()?;
+        let mut writer =
+            Writer::start(output.cursor(), self.header.clone()).map_err(output.error())?;
+        while let Some(Block { section, entries }) = reader.next_block()? {
+            check_cancelled()?;
+            writer.append(section, &entries).map_err(output.error())?;
+        }
+        writer.finish().map_err(output.error())
+    }
+}
+
+/// Reads all files of a moment to their ends, which checks them.
+pub(crate) struct MomentReader {
+    base: Base,
+    overlay: Option<Overlay>,
+}
+
+impl MomentReader {
+    /// Returns `None` at the end.
+    pub(crate) fn next_block(&mut self) -> Result<Option<Block>> {
+        match &mut self.overlay {
+            Some(overlay) => overlay.next_block(&mut self.base),
+            None => self.base.next_block(),
+        }
     }
 
-    fn finish(mut self) -> io::Result<Summary> {
-        self.end_block()?;
-        self.writer.finish()?;
-        Ok(self.writer.summary)
+    /// The part of the base that has been read.
+    pub(crate) fn base_so_far(&self) -> &Summary {
+        &self.base.reader.summary
+    }
+}
+
+struct Base {
+    reader: Reader<Cursor>,
+    path: PathBuf,
+    /// The rest of the current block, as versions that are older than all changes.
+    block: VecDeque<Version>,
+    has_ended: bool,
+}
+
+impl Base {
+    fn next_block(&mut self) -> Result<Option<Block>> {
+        if self.has_ended {
+            return Ok(None);
+        }
+        let block = self.reader.next_block().map_err(Error::unreadable(&self.path))?;
+        self.has_ended = block.is_none();
+        Ok(block)
+    }
+
+    fn peek(&mut self) -> Result<Option<&Version>> {
+        while self.block.is_empty()
+            && let Some(Block { section, entries }) = self.next_block()?
+        {
+            self.block.extend(entries.into_iter().map(|entry| Version::put(section, entry, 0)));
+        }
+        Ok(self.block.front())
+    }
+}
+
+/// What makes a moment differ from its base.
+struct Overlay {
+    prefix: Bytes,
+    /// For each cleared key, the timestamp at which it was cleared last.
+    cleared: RangeMap<Place, u64>,
+    next_change: Option<Version>,
+    changes: Versions,
+    first_of_next_block: Option<Version>,
+}
+
+impl Overlay {
+    fn next_block(&mut self, base: &mut Base) -> Result<Option<Block>> {
+        let mut block: Option<Block> = None;
+        let mut bytes = 0;
+        while let Some(version) = self.next_version(base)? {
+            let Some(value) = version.value.as_ref().filter(|_| self.includes(&version)) else {
+                continue;
+            };
+            let Block { section, entries } =
+                block.get_or_insert(Block { section: version.section, entries: Vec::new() });
+            if version.section != *section {
+                self.first_of_next_block = Some(version);
+                break;
+            }
+            bytes += version.key.len() + value.len();
+            // An entry that is not copied keeps the whole block of its file in memory.
+            let mut value = Bytes::from([&version.key[..], value].concat());
+            let key = value.split_to(version.key.len());
+            entries.push(Entry { key, value, expires_at_ms: version.expires_at_ms });
+            if entries.len() == BLOCK_ENTRIES || bytes >= BLOCK_BYTES {
+                break;
+            }
+        }
+        Ok(block)
+    }
+
+    fn includes(&self, version: &Version) -> bool {
+        let cleared_at = self.cleared.get(&(version.section as u8, version.key.clone()));
+        version.key.starts_with(&self.prefix)
+            && cleared_at.is_none_or(|at| *at <= version.timestamp)
+    }
+
+    /// The last version of the next key, from the changes or else from the base.
+    fn next_version(&mut self, base: &mut Base) -> Result<Option<Version>> {
+        if self.first_of_next_block.is_some() {
+            return Ok(self.first_of_next_block.take());
+        }
+        let order = match (base.peek()?, &self.next_change) {
+            (_, None) => Ordering::Less,
+            (None, Some(_)) => Ordering::Greater,
+            (Some(old), Some(new)) => (old.section, &old.key).cmp(&(new.section, &new.key)),
+        };
+        match order {
+            Ordering::Less => return Ok(base.block.pop_front()),
+            Ordering::Equal => drop(base.block.pop_front()),
+            Ordering::Greater => {}
+        }
+        let following = self.changes.next().transpose()?;
+        Ok(std::mem::replace(&mut self.next_change, following))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::files::Files;
+    use crate::system::LocalFiles;
+
+    #[test]
+    fn a_file_that_was_overwritten_in_place_is_not_taken_for_the_verified_one() {
+        let file = LocalFiles.temporary().unwrap();
+        let save = |created| {
+            let header = Header { created, ..Header::default() };
+            Writer::start(Cursor::new(&file), header).unwrap().finish().unwrap();
+        };
+        save(1);
+        let moment = Moment::of_base("a".into(), file.clone()).unwrap();
+        assert!(moment.check().is_ok());
+        save(2);
+        assert!(moment.check().is_err());
     }
 }

@@ -1,111 +1,75 @@
-//! Keeps the files of a continuous backup few: those of a past hour become one, and those that are
-//! older than the time to keep are folded into a new base. This needs no cluster.
+//! Decides which moments of a continuous backup are old enough to be removed.
+//!
+//! The age of a moment is the time that the follower has *covered* since. Time between chains and
+//! the outages in the catalogue do not count, and no clock is read. So neither a cluster that was
+//! down nor a wrong clock makes a backup old.
 
-use std::time::Duration;
+use std::ops::RangeInclusive;
 
-use bytes::Bytes;
 use client::core::txn::physical_ms;
 use proto::limits::LOGICAL_BITS;
 
-use super::directory::{Directory, Part};
-use super::moment::Moment;
-use crate::error::{Error, Result};
+use super::catalogue::Outage;
 
-const HOUR_MS: u64 = 3_600_000;
-/// A base is rewritten when it is older than necessary by this part of the time to keep.
-const FOLDS_PER_KEEP: u64 = 7;
-
-/// What has kept a part of the work from being done.
-#[derive(Debug)]
-pub(super) enum Problem {
-    /// A file of this chain is missing or damaged.
-    DamagedChain(u64, Error),
-    /// Files cannot be listed, written or removed. What the backup holds is unharmed.
-    Failed(Error),
+/// The first moment that must be kept. `spans` are the moments that have files, the oldest first.
+pub(super) fn first_kept(spans: &[RangeInclusive<u64>], outages: &[Outage], keep_ms: u64) -> u64 {
+    let aged = covered_before_end(spans, outages, keep_ms);
+    // A span may have ended with a loss. Everything that was kept then stays for a whole period.
+    let expired = spans.partition_point(|span| *span.end() < aged);
+    spans.get(..=expired).map_or(0, |earlier| covered_before_end(earlier, outages, keep_ms))
 }
 
-impl Problem {
-    fn of_chain(chain: u64, error: Error) -> Problem {
-        match error {
-            Error::Unreadable(_) => Problem::DamagedChain(chain, error),
-            _ => Problem::Failed(error),
+/// The last moment after which the spans cover `wanted_ms`; zero if they cover less.
+fn covered_before_end(spans: &[RangeInclusive<u64>], outages: &[Outage], wanted_ms: u64) -> u64 {
+    let end = spans.last().map_or(0, |last| *last.end());
+    let mut distance_ms = wanted_ms;
+    for outage in outages.iter().rev().filter(|outage| outage.until <= end) {
+        if outage.until >= before_end(spans, distance_ms) {
+            distance_ms = distance_ms.saturating_add(outage.ms);
         }
     }
+    before_end(spans, distance_ms)
 }
 
-/// Reads all files of the last moment.
-pub(super) fn check(directory: &Directory) -> Option<Problem> {
-    let last = directory.last_file();
-    let chain = directory.plan(last).ok()?.base.chain;
-    let error = directory.open(last).and_then(Moment::check).err()?;
-    Some(Problem::of_chain(chain, error))
-}
-
-/// Folds and merges the files of each chain. Without `keep`, all moments are kept.
-pub(super) fn tidy(directory: &Directory, keep: Option<Duration>) -> Vec<Problem> {
-    let last = directory.last_file();
-    let mut problems = Vec::new();
-    for (chain, listing) in directory.chains() {
-        if let Err(error) = tidy_chain(listing, last, keep) {
-            problems.push(Problem::of_chain(chain, error));
+/// Goes back from the end of the spans, and skips the time between them.
+fn before_end(spans: &[RangeInclusive<u64>], mut distance_ms: u64) -> u64 {
+    for span in spans.iter().rev() {
+        let length_ms = physical_ms(span.end() - span.start());
+        if distance_ms <= length_ms {
+            return span.end() - (distance_ms << LOGICAL_BITS);
         }
+        distance_ms -= length_ms;
     }
-    problems
+    0
 }
 
-/// `last` is the last moment of the whole directory.
-fn tidy_chain(mut chain: Directory, last: u64, keep: Option<Duration>) -> Result {
-    if let Some(keep) = keep {
-        fold(&mut chain, last, keep)?;
-    }
-    merge_past_hours(&chain, last)?;
-    if chain.last_file() == last {
-        // The follower must not go on with a chain that cannot be restored.
-        chain.plan(last)?;
-    }
-    Ok(())
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// Removes what no moment within `keep` before `last` needs.
-fn fold(chain: &mut Directory, last: u64, keep: Duration) -> Result {
-    let keep_ms = u64::try_from(keep.as_millis()).unwrap_or(u64::MAX);
-    let first_kept = physical_ms(last).saturating_sub(keep_ms) << LOGICAL_BITS;
-    if chain.last_file() < first_kept {
-        return remove_where(chain, |_| true);
+    /// Keeps 100 ms. Outages are given by their end and their length.
+    fn first_kept_ms(spans: &[(u64, u64)], outages: &[(u64, u64)]) -> u64 {
+        let span = |&(first, last): &(u64, u64)| first << LOGICAL_BITS..=last << LOGICAL_BITS;
+        let outage = |&(until, ms): &(u64, u64)| Outage { until: until << LOGICAL_BITS, ms };
+        let spans: Vec<_> = spans.iter().map(span).collect();
+        let outages: Vec<_> = outages.iter().map(outage).collect();
+        physical_ms(first_kept(&spans, &outages, 100))
     }
-    let Some(mut base) = chain.bases().rfind(|base| base.up_to <= first_kept) else {
-        return Ok(());
-    };
-    if physical_ms(first_kept - base.up_to) > keep_ms / FOLDS_PER_KEEP {
-        let moment = chain.open(first_kept)?;
-        base = Part::base(base.chain, first_kept);
-        chain.write(base, |output| moment.write(&Bytes::new(), output).map(drop))?;
-        chain.parts.insert(chain.parts.partition_point(|part| *part < base), base);
-    }
-    remove_where(chain, |part| part != base && part.up_to <= base.up_to)
-}
 
-fn remove_where(chain: &mut Directory, is_old: impl Fn(Part) -> bool) -> Result {
-    let old: Vec<Part> = chain.parts.extract_if(.., |part| is_old(*part)).collect();
-    old.into_iter().try_for_each(|part| chain.remove(part))
-}
-
-fn merge_past_hours(chain: &Directory, last: u64) -> Result {
-    let hour = |timestamp| physical_ms(timestamp) / HOUR_MS;
-    let mut past = chain.parts.clone();
-    past.retain(|part| !part.is_base() && hour(part.up_to) < hour(last));
-    let hours = past.chunk_by(|one, next| hour(one.up_to) == hour(next.up_to));
-    for parts in hours.filter(|parts| parts.len() > 1) {
-        let mut merged = parts[0];
-        for part in parts {
-            if part.after > merged.up_to {
-                // A file is missing, which is an error unless a later base has replaced it.
-                return chain.plan(part.up_to).map(drop);
-            }
-            merged.up_to = merged.up_to.max(part.up_to);
-        }
-        chain.write_changes(merged, chain.read_changes(parts)?)?;
-        parts.iter().filter(|part| **part != merged).try_for_each(|part| chain.remove(*part))?;
+    #[test]
+    fn only_covered_time_makes_a_moment_old() {
+        assert_eq!(first_kept_ms(&[], &[]), 0);
+        assert_eq!(first_kept_ms(&[(1000, 1099)], &[]), 0);
+        assert_eq!(first_kept_ms(&[(1000, 9000)], &[]), 8900);
+        assert_eq!(first_kept_ms(&[(1000, 9000)], &[(8990, 5000)]), 3900);
+        assert_eq!(first_kept_ms(&[(1000, 9000)], &[(3950, 1000), (8990, 5000)]), 2900);
+        assert_eq!(first_kept_ms(&[(1000, 9000)], &[(8800, 5000)]), 8900);
     }
-    Ok(())
+
+    #[test]
+    fn what_was_kept_at_the_end_of_a_chain_stays_for_a_whole_period() {
+        assert_eq!(first_kept_ms(&[(1000, 2000), (9000, 9000)], &[]), 1900);
+        assert_eq!(first_kept_ms(&[(1000, 2000), (9000, 9099)], &[]), 1900);
+        assert_eq!(first_kept_ms(&[(1000, 2000), (9000, 9101)], &[]), 9001);
+    }
 }

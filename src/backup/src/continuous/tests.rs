@@ -1,169 +1,323 @@
-//! Directories of continuous backups without a cluster, against a map of all versions.
+//! Directories of continuous backups without a cluster, against a map of each moment's data.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::AtomicBool;
 
+use admin::{SystemClock, TimestampArg};
 use bytes::Bytes;
 use client::Entry;
 use client::core::backoff::Jitter;
+use parking_lot::Mutex;
 use proto::limits::LOGICAL_BITS;
 
-use super::directory::{Directory, Head, Part};
-use super::retention::{Problem, check, tidy};
+use super::catalogue::ChainEntry;
+use super::compaction::Compaction;
+use super::directory::{CATALOGUE, Directory, Head, Part};
+use super::wall_times::Reading;
 use crate::error::Result;
-use crate::files::{Files, Output};
-use crate::format::{Header, Period, Reader, Section, Version, Writer};
+use crate::format::{
+    Block, ClearedRange, Gap, GapCause, Header, KeyRange, Outline, Period, RawState, Section,
+    Version, Writer,
+};
 use crate::system::LocalFiles;
+use crate::verify::{self, Selection, Source, Verified};
+use crate::{Host, Notice, Observer, Progress};
 
-const MINUTE: u64 = 60_000 << LOGICAL_BITS;
-const START: u64 = 30_000_000 * MINUTE;
-/// The chain has this many files, of ten minutes each.
-const FILES: u64 = 20;
-const END: u64 = START + FILES * 10 * MINUTE;
+const MINUTE_MS: u64 = 60_000;
+/// The start of a day, in minutes since 1970.
+const FIRST_MINUTE: u64 = 20_000 * 24 * 60;
+const FILE_MINUTES: u64 = 10;
+const START: u64 = minute(0);
 
-type State = BTreeMap<Bytes, Bytes>;
-
-fn list(path: &Path) -> Directory {
-    let files: Arc<dyn Files> = Arc::new(LocalFiles);
-    Directory::read(&files, path).unwrap()
+const fn minute(number: u64) -> u64 {
+    ((FIRST_MINUTE + number) * MINUTE_MS) << LOGICAL_BITS
 }
 
+type State = BTreeMap<(Section, Bytes), Entry>;
+
+#[derive(Default)]
+struct Notices(Mutex<Vec<String>>);
+
+impl Observer for Notices {
+    fn notice(&self, notice: Notice<'_>) {
+        self.0.lock().push(notice.to_string());
+    }
+
+    fn progress(&self, _: &'static str, _: u64) -> Box<dyn Progress> {
+        Box::new(())
+    }
+}
+
+impl Progress for () {
+    fn set(&self, _: u64, _: u64) {}
+}
+
+/// One chain, with a change in each minute.
 struct Backup {
     dir: tempfile::TempDir,
-    base: State,
-    /// All changes, the oldest first.
-    versions: Vec<Version>,
+    host: Host,
+    notices: Arc<Notices>,
+    rng: Jitter,
+    /// The data at each minute.
+    states: Vec<State>,
 }
 
 impl Backup {
-    fn new() -> Backup {
-        let (dir, mut rng) = (tempfile::tempdir().unwrap(), Jitter::new(1));
-        let directory = list(dir.path());
-        let key = |number: u64| Bytes::from(format!("k{:02}", number % 40));
-        let base: State = (5..15).map(|number| (key(2 * number), "base".into())).collect();
-        let entry = |(key, value)| Entry { key, value, expires_at_ms: 0 };
+    fn with_files(files: usize) -> Backup {
+        let notices = Arc::new(Notices::default());
+        let observer = notices.clone();
+        let host = Host { files: Arc::new(LocalFiles), clock: Arc::new(SystemClock), observer };
+        let dir = tempfile::tempdir().unwrap();
+        let mut backup = Backup { dir, host, notices, rng: Jitter::new(1), states: Vec::new() };
+        backup.add_base();
+        (0..files).for_each(|_| backup.add_file(None));
+        backup
+    }
+
+    fn draw(&mut self) -> ((Section, Bytes), Entry) {
+        let section = Section::ALL[self.rng.next_u64() as usize % 3];
+        let key = Bytes::from(format!("k{:02}", self.rng.next_u64() % 20));
+        let expires_at_ms = section.raw_cf().map_or(0, |_| self.rng.next_u64() % 2);
+        let value = (self.rng.next_u64() % 1000).to_string().into();
+        ((section, key.clone()), Entry { key, value, expires_at_ms })
+    }
+
+    fn add_base(&mut self) {
+        let base: State = (0..30).map(|_| self.draw()).collect();
+        let mut directory = self.directory();
+        let entry = ChainEntry { id: START, first: START, is_base_exact: true, end: None };
+        directory.change_catalogue(|catalogue| catalogue.chains.push(entry)).unwrap();
         let save = directory.write(Part::base(START, START), |output| {
             let header = Header { created: START, timestamp: START, ..Header::default() };
             let mut writer = Writer::start(output.cursor(), header).unwrap();
-            writer
-                .append(
-                    Section::Transactional,
-                    &Vec::from_iter(base.clone().into_iter().map(entry)),
-                )
-                .unwrap();
-            writer.append(Section::Raw, &[entry((key(1), "raw".into()))]).unwrap();
+            for ((section, _), entry) in base.clone() {
+                writer.append(section, &[entry]).unwrap();
+            }
             writer.finish().map_err(output.error())
         });
         save.unwrap();
-        let version = |minute: u64| {
-            let value = (!rng.next_u64().is_multiple_of(3)).then(|| minute.to_string().into());
-            Version { key: key(rng.next_u64()), commit_ts: START + minute * MINUTE, value }
-        };
-        let versions: Vec<_> = (1..=FILES * 10).map(version).collect();
-        for (file, versions) in (0..).zip(versions.chunks(10)) {
-            let after = START + file * 10 * MINUTE;
-            let (period, mut sorted) =
-                (Period { chain: START, after, up_to: after + 10 * MINUTE }, versions.to_vec());
-            sorted.sort();
-            let versions = sorted.into_iter().map(Ok);
-            directory.write_changes(period, versions).unwrap();
+        self.states.push(base);
+    }
+
+    fn add_file(&mut self, gap: Option<Gap>) {
+        let after = minute(self.last_minute());
+        let gaps = Vec::from_iter(gap);
+        let mut outline = Outline { raw: Some(RawState::default()), gaps, ..Outline::default() };
+        let mut versions: Vec<_> = (0..FILE_MINUTES).map(|_| self.change(&mut outline)).collect();
+        versions.sort();
+        let period = Period { chain: START, after, up_to: minute(self.last_minute()) };
+        let mut directory = self.directory();
+        directory.write_changes(period, &outline, versions.iter().map(Ok)).unwrap();
+        directory.write_head(Head { id: 1, last: period.up_to }).unwrap();
+    }
+
+    /// Puts or deletes a key. Sometimes a range from that key on is cleared first.
+    fn change(&mut self, outline: &mut Outline) -> Version {
+        let timestamp = minute(self.last_minute() + 1);
+        let ((section, key), entry) = self.draw();
+        let mut state = self.states.last().unwrap().clone();
+        if self.rng.next_u64().is_multiple_of(8) {
+            let end = Bytes::from(if key < "k12" { "k12" } else { "" });
+            let keys = KeyRange { start: key.clone(), end };
+            state.retain(|(other, key), _| *other != section || !keys.contains(key));
+            outline.cleared.push(ClearedRange { timestamp, section, keys });
         }
-        directory.write_head(Head { id: 1, last: END }).unwrap();
-        Backup { dir, base, versions }
+        let version = if self.rng.next_u64().is_multiple_of(4) {
+            state.remove(&(section, key.clone()));
+            Version::delete(section, key, timestamp)
+        } else {
+            state.insert((section, key), entry.clone());
+            Version::put(section, entry, timestamp)
+        };
+        self.states.push(state);
+        version
+    }
+
+    fn last_minute(&self) -> u64 {
+        self.states.len() as u64 - 1
     }
 
     fn directory(&self) -> Directory {
-        list(self.dir.path())
+        Directory::read(&self.host.files, self.dir.path()).unwrap()
     }
 
-    fn restore(&self, at: u64, prefix: &'static str) -> Result<State> {
-        let output = Output::temporary(&LocalFiles)?;
-        self.directory().open(at)?.write(&prefix.into(), &output)?;
-        let mut reader = Reader::start(output.cursor()).unwrap();
-        let mut state = State::new();
-        while let Some(block) = reader.next_block().unwrap() {
-            if block.section == Section::Transactional {
-                state.extend(block.entries.into_iter().map(|entry| (entry.key, entry.value)));
-            }
+    fn compact(&self, first_kept: u64) -> Result {
+        let mut directory = self.directory();
+        directory.change_catalogue(|catalogue| catalogue.kept_from = first_kept)?;
+        let compaction = Compaction {
+            host: &self.host,
+            last: directory.last_file(),
+            first_kept,
+            keep_ms: 7 * 60 * MINUTE_MS,
+            is_cancelled: &AtomicBool::new(false),
+        };
+        compaction.run(&mut directory)
+    }
+
+    fn selection(&self, at: Option<u64>, prefix: &'static str) -> Selection {
+        let source = Source::Path(self.dir.path().to_owned());
+        let at = at.map(TimestampArg::Timestamp);
+        Selection { source, at, prefix: prefix.into(), allow_inexact: false }
+    }
+
+    async fn open(&self, at: Option<u64>, prefix: &'static str) -> Result<Verified> {
+        verify::open(&self.host, self.selection(at, prefix)).await
+    }
+
+    async fn error_at(&self, at: Option<u64>) -> String {
+        self.open(at, "").await.err().unwrap().to_string()
+    }
+
+    async fn check_from(&self, first: u64) {
+        for at in
+            (first..self.last_minute()).step_by(self.states.len() / 29).chain([self.last_minute()])
+        {
+            let mut expected = self.states[at as usize].clone();
+            assert_eq!(read(&self.open(Some(minute(at)), "").await.unwrap()), expected);
+            expected.retain(|(_, key), _| key.starts_with(b"k1"));
+            assert_eq!(read(&self.open(Some(minute(at)), "k1").await.unwrap()), expected);
         }
-        assert_eq!(reader.summary.totals[1].keys, u64::from("k01".starts_with(prefix)));
-        Ok(state)
     }
 
-    fn check_from(&self, first: u64) {
-        for at in (first..=END).step_by(7 * MINUTE as usize / 2).chain([END]) {
-            let mut expected = self.base.clone();
-            for Version { key, value, .. } in self.versions.iter().filter(|one| one.commit_ts <= at)
-            {
-                match value {
-                    Some(value) => expected.insert(key.clone(), value.clone()),
-                    None => expected.remove(key),
-                };
-            }
-            assert_eq!(self.restore(at, "").unwrap(), expected);
-            expected.retain(|key, _| key.starts_with(b"k1"));
-            assert_eq!(self.restore(at, "k1").unwrap(), expected);
-        }
-    }
-
-    fn error_at(&self, at: u64) -> String {
-        self.restore(at, "").unwrap_err().to_string()
+    fn count_notices(&self, words: &str) -> usize {
+        self.notices.0.lock().iter().filter(|notice| notice.contains(words)).count()
     }
 }
 
-#[test]
-fn every_moment_is_restored_before_and_after_files_are_merged_and_folded() {
-    let backup = Backup::new();
-    backup.check_from(START);
-    assert!(backup.error_at(START - 1).contains("not covered"));
-    assert!(backup.error_at(END + 1).contains("not covered"));
-    let before = backup.directory();
-    let read = |part: &Part| (before.path_of(*part), fs::read(before.path_of(*part)).unwrap());
-    let files: Vec<_> = before.parts.iter().map(read).collect();
+fn read(backup: &Verified) -> State {
+    let mut blocks = backup.blocks();
+    let mut state = State::new();
+    while let Some(Block { section, entries }) = blocks.next_block().unwrap() {
+        state.extend(entries.into_iter().map(|entry| ((section, entry.key.clone()), entry)));
+    }
+    assert_eq!(blocks.keys_read(), state.len() as u64);
+    state
+}
 
-    assert!(tidy(&backup.directory(), None).is_empty());
-    assert_eq!(backup.directory().parts.len(), 1 + 3 + 3, "a base, three hours, the last hour");
-    backup.check_from(START);
+#[tokio::test]
+async fn every_moment_is_restored_before_and_after_files_are_merged_and_folded() {
+    let backup = Backup::with_files(20);
+    backup.check_from(0).await;
+    assert!(backup.error_at(Some(START - 1)).await.contains("not covered"));
+    assert!(backup.error_at(Some(minute(200) + 1)).await.contains("not covered"));
+    let before = backup.directory();
+    let paths = before.parts().map(|part| before.path_of(part));
+    let files: Vec<_> = paths.map(|path| (fs::read(&path).unwrap(), path)).collect();
+
+    // One merge takes only four files here.
+    backup.compact(0).and(backup.compact(0)).unwrap();
+    assert_eq!(backup.directory().parts().count(), 1 + 3 + 3, "a base, three hours, the last hour");
+    backup.check_from(0).await;
 
     // A crash, or a copy that deletes nothing, leaves the files that were merged.
-    files.iter().step_by(2).for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
-    backup.check_from(START);
-    assert!(tidy(&backup.directory(), Some(Duration::from_secs(95 * 60))).is_empty());
-    assert_eq!(backup.directory().parts.len(), 1 + 2 + 3);
-    backup.check_from(END - 95 * MINUTE);
-    assert!(backup.error_at(END - 95 * MINUTE - 1).contains("not covered"));
+    files.iter().step_by(2).for_each(|(bytes, path)| fs::write(path, bytes).unwrap());
+    backup.check_from(0).await;
+    backup.compact(minute(105)).unwrap();
+    assert_eq!(backup.directory().parts().count(), 1 + 2 + 3);
+    backup.check_from(105).await;
+    backup.open(None, "").await.unwrap();
+    assert!(backup.error_at(Some(minute(105) - 1)).await.contains("not covered"));
+    for (_, path) in files {
+        let is_logged = backup.count_notices(&format!("removed {}", path.display())) > 0;
+        assert_eq!(is_logged, !path.exists());
+    }
 }
 
-#[test]
-fn a_missing_or_damaged_file_is_an_error_and_never_a_shorter_history() {
-    let backup = Backup::new();
+#[tokio::test]
+async fn a_restore_reads_little_of_a_long_history() {
+    let mut backup = Backup::with_files(0);
+    for _ in 0..12 {
+        (0..25).for_each(|_| backup.add_file(None));
+        backup.compact(0).unwrap();
+    }
     let directory = backup.directory();
-    for &part in &directory.parts {
-        let path = directory.path_of(part);
-        let bytes = fs::read(&path).unwrap();
-        let last = || backup.directory().last_written().and_then(|last| backup.restore(last, ""));
+    let all_bytes: u64 = directory.parts().map(|part| directory.size_of(part)).sum();
+    let read_bytes = backup.open(None, "").await.unwrap().summary.file_bytes();
+    assert!(read_bytes < all_bytes / 5, "{read_bytes} of {all_bytes}");
+    assert_eq!(directory.bases().count(), 3, "the first, the newest, and one in between");
+    backup.check_from(0).await;
+}
+
+#[tokio::test]
+async fn a_moment_is_read_on_when_its_files_are_replaced() {
+    let backup = Backup::with_files(20);
+    let verified = backup.open(Some(minute(30)), "").await.unwrap();
+    let directory = backup.directory();
+    let first = directory.path_of(directory.fewest_changes()[0]);
+    let open_file = fs::File::options().write(true).open(first).unwrap();
+    backup.compact(0).unwrap();
+    // Like a removed object, the file now fails in the middle of its reading.
+    open_file.set_len(open_file.metadata().unwrap().len() - 1).unwrap();
+    assert_eq!(read(&verified), backup.states[30]);
+}
+
+#[tokio::test]
+async fn a_missing_or_damaged_file_is_an_error_and_never_a_shorter_history() {
+    let backup = Backup::with_files(40);
+    backup.compact(0).unwrap();
+    let directory = backup.directory();
+    let needed = directory.plan(minute(400)).unwrap();
+    assert_eq!(needed.changes, [], "the last moment needs none of the earlier files");
+    let paths: Vec<_> = directory.parts().map(|part| directory.path_of(part)).collect();
+    for (path, next) in paths.iter().zip(&paths[1..]) {
+        let bytes = fs::read(path).unwrap();
         let mut flipped = bytes.clone();
         flipped[bytes.len() - 20] ^= 1;
-        let other = fs::read(
-            directory.path_of(directory.parts[1 + usize::from(part == directory.parts[1])]),
-        );
-        for damaged in [&flipped, &bytes[..bytes.len() - 9], &other.unwrap()] {
-            fs::write(&path, damaged).unwrap();
-            assert!(last().unwrap_err().to_string().contains(path.to_str().unwrap()));
+        for damaged in [&flipped, &bytes[..bytes.len() - 9], &fs::read(next).unwrap()] {
+            fs::write(path, damaged).unwrap();
+            assert!(backup.error_at(None).await.contains(path.to_str().unwrap()));
         }
-        assert!(matches!(check(&backup.directory()), Some(Problem::DamagedChain(START, _))));
-        fs::remove_file(&path).unwrap();
-        assert!(last().unwrap_err().to_string().contains("missing"), "{part:?}");
-        fs::write(&path, bytes).unwrap();
+        fs::remove_file(path).unwrap();
+        assert!(backup.error_at(None).await.contains("missing"), "{path:?}");
+        fs::write(path, bytes).unwrap();
     }
-    assert!(check(&backup.directory()).is_none());
-    directory.remove(directory.parts[3]).unwrap();
-    let failures = tidy(&backup.directory(), None);
-    assert!(matches!(failures[..], [Problem::DamagedChain(START, _)]), "{failures:?}");
-    assert!(backup.error_at(END).contains("missing"));
-    fs::remove_file(backup.dir.path().join("follow.head")).unwrap();
-    assert!(backup.directory().last_written().is_err());
+    backup.directory().check_all(&backup.host, &mut BTreeSet::new()).unwrap();
+    for name in [CATALOGUE, "follow.head"] {
+        fs::write(backup.dir.path().join(name), "damaged").unwrap();
+        assert!(backup.error_at(None).await.contains(name));
+        backup.open(Some(minute(400)), "").await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_moment_in_a_gap_is_refused_and_not_listed_also_once_it_is_a_base() {
+    let mut backup = Backup::with_files(10);
+    let keys = KeyRange::prefix(&"k1".into());
+    for (after, up_to) in [(103, 107), (115, 120)] {
+        let cause = GapCause::UnfinishedRestore;
+        backup.add_file(Some(Gap {
+            cause,
+            keys: keys.clone(),
+            after: minute(after),
+            up_to: minute(up_to),
+        }));
+    }
+    let spans = backup.directory().restorable_spans(&backup.host, &KeyRange::default()).unwrap();
+    let moments: Vec<_> = spans.into_iter().map(|span| span.moments).collect();
+    assert_eq!(moments, [START..=minute(103), minute(107) + 1..=minute(115)]);
+    assert!(backup.error_at(Some(minute(105))).await.contains(&minute(103).to_string()));
+    assert_eq!(backup.open(None, "").await.unwrap().summary.header.timestamp, minute(115));
+    assert_eq!(backup.count_notices("the last restorable moment is used"), 1);
+    assert_eq!(backup.open(None, "k0").await.unwrap().summary.header.timestamp, minute(120));
+
+    backup.compact(minute(120)).unwrap();
+    assert!(backup.error_at(Some(minute(120))).await.contains("was unfinished"));
+    let inexact = Selection { allow_inexact: true, ..backup.selection(None, "") };
+    assert_eq!(read(&verify::open(&backup.host, inexact).await.unwrap()), backup.states[120]);
+}
+
+#[tokio::test]
+async fn a_time_means_the_wall_time_while_timestamps_are_ahead() {
+    let backup = Backup::with_files(10);
+    let ms = |number| minute(number) >> LOGICAL_BITS;
+    let ahead = Reading { timestamp_ms: ms(80), wall_ms: ms(20) };
+    backup.directory().change_catalogue(|it| it.wall_times.record(ms(19), ahead)).unwrap();
+    let at = Some(TimestampArg::Millisecond(ms(30)));
+    let found = verify::open(&backup.host, Selection { at, ..backup.selection(None, "") }).await;
+    let found = found.unwrap();
+    assert_eq!(read(&found), backup.states[90]);
+    assert_eq!(found.wall_ms, ms(30));
+    assert_eq!(backup.count_notices("a wrong clock"), 1);
 }

@@ -10,7 +10,7 @@ use client::{Entry, RawCf};
 use proto::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
 use super::frames::{
-    BLOCK_BYTES, END_FRAME, FileType, Frames, ReadError, compress, crc, decompress, length,
+    BLOCK_BYTES, END_FRAME, FileType, Frames, ReadError, Start, compress, crc, decompress, length,
     put_field, take_field,
 };
 
@@ -40,6 +40,15 @@ impl Section {
     /// All sections, in their order.
     pub const ALL: [Section; 4] =
         [Section::Transactional, Section::Raw, Section::RawLock, Section::RawWrite];
+
+    pub(super) fn numbered(number: u8) -> Option<Section> {
+        Section::ALL.get(usize::from(number)).copied()
+    }
+
+    /// Whether the key has a length that the section can store.
+    pub(super) fn allows_key(self, key: &[u8]) -> bool {
+        key.len() <= KEY_BYTES_MAX && (!key.is_empty() || self != Section::Transactional)
+    }
 
     /// The section's name in output.
     pub fn name(self) -> &'static str {
@@ -100,12 +109,19 @@ pub struct Summary {
 }
 
 impl Summary {
+    /// The summary, without entries yet, of data that are computed from files of this size.
+    pub(crate) fn new(header: Header, file_bytes: u64) -> Summary {
+        let mut summary = Summary { header, ..Summary::default() };
+        summary.file.bytes = file_bytes;
+        summary
+    }
+
     /// The number of entries in all sections.
     pub fn keys(&self) -> u64 {
         self.totals.iter().map(|totals| totals.keys).sum()
     }
 
-    /// The size of the file.
+    /// The size of the file, or of all files from which the data were computed.
     pub fn file_bytes(&self) -> u64 {
         self.file.bytes
     }
@@ -130,16 +146,14 @@ impl Summary {
     }
 
     /// Adds an entry to the totals. Returns `None` if it is out of order or could not be restored.
-    fn add_entry(&mut self, section: Section, entry: &Entry) -> Option<()> {
+    pub(crate) fn add_entry(&mut self, section: Section, entry: &Entry) -> Option<()> {
         let Entry { key, value, .. } = entry;
         let previous = self.last_key.replace((section, key.clone()));
         let totals = &mut self.totals[section as usize];
         totals.keys += 1;
         totals.bytes += (key.len() + value.len()) as u64;
         totals.checksum = crc(totals.checksum, &[&length(key), key, &length(value), value]);
-        let key_bytes_min = usize::from(section == Section::Transactional);
-        let fits =
-            (key_bytes_min..=KEY_BYTES_MAX).contains(&key.len()) && value.len() <= VALUE_BYTES_MAX;
+        let fits = section.allows_key(key) && value.len() <= VALUE_BYTES_MAX;
         (fits && previous < self.last_key && key.starts_with(&self.header.prefix)).then_some(())
     }
 
@@ -213,7 +227,7 @@ pub(crate) struct Reader<R> {
 impl<R: Read> Reader<R> {
     /// Reads the header.
     pub(crate) fn start(mut input: R) -> Result<Reader<R>, ReadError> {
-        let (file, [cluster_id, created, timestamp], prefix) =
+        let Start { frames: file, numbers: [cluster_id, created, timestamp], rest: prefix, .. } =
             Frames::read_start(&mut input, FILE_TYPE)?;
         let header = Header { cluster_id, created, timestamp, prefix };
         Ok(Reader { input, summary: Summary { header, file, ..Summary::default() } })
@@ -234,7 +248,7 @@ impl<R: Read> Reader<R> {
     }
 
     fn block(&mut self, kind: u8, payload: &[u8]) -> Option<Block> {
-        let section = *Section::ALL.get(usize::from(kind))?;
+        let section = Section::numbered(kind)?;
         let mut rest = decompress(payload)?;
         let mut entries = Vec::new();
         while !rest.is_empty() && entries.len() < BLOCK_ENTRIES {

@@ -15,7 +15,7 @@ pub(super) const HEADER_FRAME: u8 = b'H';
 pub(super) const END_FRAME: u8 = b'E';
 
 /// Most bytes of a frame's payload, before and after compression.
-const PAYLOAD_BYTES_MAX: usize = 8 << 20;
+pub(super) const PAYLOAD_BYTES_MAX: usize = 8 << 20;
 /// A block ends when it has reached this size before compression.
 pub(crate) const BLOCK_BYTES: usize = 512 << 10;
 
@@ -24,6 +24,15 @@ pub(crate) const BLOCK_BYTES: usize = 512 << 10;
 pub(super) struct FileType {
     pub(super) magic: &'static [u8],
     pub(super) format: u32,
+}
+
+/// The beginning of a file, whose header has `N` numbers behind the format.
+pub(super) struct Start<const N: usize> {
+    pub(super) frames: Frames,
+    pub(super) format: u32,
+    pub(super) numbers: [u64; N],
+    /// The rest of the header.
+    pub(super) rest: Bytes,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -69,11 +78,11 @@ impl Frames {
         Ok(frames)
     }
 
-    /// Returns the first `N` numbers of the header, and the rest of it.
+    /// Reads the magic and the header, of this format or an earlier one.
     pub(super) fn read_start<const N: usize>(
         input: &mut impl Read,
         FileType { magic, format }: FileType,
-    ) -> Result<(Frames, [u64; N], Bytes), ReadError> {
+    ) -> Result<Start<N>, ReadError> {
         let mut found = Vec::new();
         let bytes = input.take(magic.len() as u64).read_to_end(&mut found)? as u64;
         if !magic.starts_with(&found) {
@@ -82,11 +91,12 @@ impl Frames {
         let mut frames = Frames { bytes, checksum: 0 };
         let (kind, mut payload) = frames.read(input)?;
         match (kind, payload.try_get_u32()) {
-            (HEADER_FRAME, Ok(found)) if found != format => {
+            (HEADER_FRAME, Ok(found)) if !(1..=format).contains(&found) => {
                 Err(ReadError::Format { found, known: format })
             }
-            (HEADER_FRAME, Ok(_)) if payload.len() >= N * size_of::<u64>() => {
-                Ok((frames, std::array::from_fn(|_| payload.get_u64()), payload))
+            (HEADER_FRAME, Ok(format)) if payload.len() >= N * size_of::<u64>() => {
+                let numbers = std::array::from_fn(|_| payload.get_u64());
+                Ok(Start { frames, format, numbers, rest: payload })
             }
             _ => Err(ReadError::Damaged(bytes, "it is no header")),
         }

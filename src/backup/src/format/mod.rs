@@ -4,9 +4,15 @@
 mod archive;
 mod changes;
 mod frames;
+mod keys;
+mod outline;
 
 pub use archive::{ARCHIVE_FORMAT, Block, Header, Section, Summary, Totals};
 pub(crate) use archive::{BLOCK_ENTRIES, Reader, Writer};
 pub use changes::CHANGES_FORMAT;
 pub(crate) use changes::{ChangesReader, ChangesWriter, Period, Version};
 pub(crate) use frames::{BLOCK_BYTES, ReadError, crc};
+pub use keys::KeyRange;
+pub(crate) use keys::Place;
+pub(crate) use outline::{ClearedRange, Outline, RawState};
+pub use outline::{Gap, GapCause};

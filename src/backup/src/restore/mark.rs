@@ -1,26 +1,31 @@
 //! The mark by which a cluster shows that it has only a part of a backup ([`RestoreMark`]).
 //!
 //! A restore removes the earlier marks of its backup, and stops when its own is gone. So of two
-//! commands that restore the same backup only one goes on.
+//! commands that restore the same backup only one goes on. While a backup has a mark, the scheduler
+//! keeps a break in history open, and refuses other restores of its keys.
 
 use admin::barriers::RestoreMark;
 use proto::barriers::{LASTING_SECONDS, MARK_TIMESTAMP};
-use proto::flotillapb::GcResponse;
+use proto::flotillapb::history_break::Cause;
+use proto::flotillapb::history_request::OpenBreak;
+use proto::flotillapb::{GcResponse, HistoryRequest};
 
 use crate::barriers;
 use crate::cluster::Cluster;
 use crate::error::{Error, Result};
-use crate::verify::BackupId;
+use crate::format::KeyRange;
+use crate::id::BackupId;
+use crate::verify::Verified;
 
-/// The keys that an unfinished restore of this backup has written; `None` if there is none.
-pub(super) fn restored_keys(gc: &GcResponse, backup: BackupId) -> Option<u64> {
-    let marks = RestoreMark::all(gc).into_iter();
-    marks.filter(|mark| mark.backup == backup).map(|mark| mark.keys).min()
+pub(super) fn id_of(mark: &RestoreMark) -> BackupId {
+    let (source, moment) = mark.backup;
+    BackupId { source, moment }
 }
 
-/// The backups whose restores are unfinished.
-pub(super) fn unfinished_backups(gc: &GcResponse) -> Vec<BackupId> {
-    RestoreMark::all(gc).iter().map(|mark| mark.backup).collect()
+/// The mark of an unfinished restore of this backup. Of several, it has the fewest keys.
+pub(super) fn unfinished(gc: &GcResponse, backup: BackupId) -> Option<RestoreMark> {
+    let marks = RestoreMark::all(gc).into_iter();
+    marks.filter(|mark| backup.is_same_backup(id_of(mark))).min_by_key(|mark| mark.keys)
 }
 
 /// The mark of the restore that this command runs.
@@ -30,18 +35,24 @@ pub(super) struct OwnMark<'a> {
 }
 
 impl<'a> OwnMark<'a> {
-    /// Replaces the earlier marks of the backup. If `is_exclusive`, any other mark is a failure.
+    /// Opens the break in history, and replaces the earlier marks with this id.
     pub(super) async fn take(
         cluster: &'a dyn Cluster,
-        backup: BackupId,
+        backup: &Verified,
+        id: BackupId,
         keys: u64,
-        is_exclusive: bool,
     ) -> Result<OwnMark<'a>> {
-        let (mark, others) = set(cluster, backup, keys).await?;
-        if is_exclusive && let Some(other) = others.first() {
-            barriers::remove(cluster, mark.name()).await?;
-            return Err(Error::Usage(format!("nothing was written: {}", other.describe())));
-        }
+        let range = KeyRange::prefix(&backup.summary.header.prefix);
+        let open = OpenBreak {
+            name: name_of(id, keys),
+            cause: Cause::Restore.into(),
+            start_key: range.start,
+            end_key: range.end,
+            ttl_seconds: 0,
+            gateway_prefixes: backup.gateway_prefixes.iter().cloned().collect(),
+        };
+        cluster.history(HistoryRequest { open: Some(open), ..HistoryRequest::default() }).await?;
+        let (mark, others) = set(cluster, id, keys).await?;
         let own = OwnMark { cluster, mark };
         own.remove_of_same_backup(&others).await?;
         Ok(own)
@@ -56,7 +67,7 @@ impl<'a> OwnMark<'a> {
     pub(super) async fn advance(&mut self, keys: u64) -> Result {
         self.check().await?;
         if keys > self.mark.keys {
-            let (mark, others) = set(self.cluster, self.mark.backup, keys).await?;
+            let (mark, others) = set(self.cluster, id_of(&self.mark), keys).await?;
             // If the old mark was removed since the check, the new one stays, because it may be the
             // only one.
             if !others.contains(&self.mark) {
@@ -87,13 +98,17 @@ impl<'a> OwnMark<'a> {
     }
 }
 
+fn name_of(id: BackupId, keys: u64) -> String {
+    RestoreMark { backup: (id.source, id.moment), keys, until_ms: 0 }.name()
+}
+
 /// Sets a mark. Returns it, and all other marks at that moment.
 async fn set(
     cluster: &dyn Cluster,
     backup: BackupId,
     keys: u64,
 ) -> Result<(RestoreMark, Vec<RestoreMark>)> {
-    let name = RestoreMark { backup, keys, until_ms: 0 }.name();
+    let name = name_of(backup, keys);
     let gc = barriers::set(cluster, name.clone(), MARK_TIMESTAMP, LASTING_SECONDS).await?;
     let mut marks = RestoreMark::all(&gc);
     let own = marks.iter().position(|mark| mark.name() == name).ok_or(Error::Superseded)?;

@@ -1,4 +1,4 @@
-//! A restore: writes each block of a verified file as a raw batch or as a transaction.
+//! A restore: writes each block of a verified backup as a raw batch or as a transaction.
 //!
 //! Writing a block twice does no harm, so a write with an unknown outcome is repeated. Transactions
 //! get their timestamps from the target, whose clock may therefore be behind that of the source.
@@ -10,23 +10,27 @@ mod mark;
 
 use std::time::Duration;
 
-use admin::barriers::unfinished_restores;
+use admin::barriers::RestoreMark;
 use client::Class;
 use futures::stream::{self, StreamExt};
 use proto::escape::show;
 
-use self::mark::{OwnMark, restored_keys, unfinished_backups};
+use self::checks::Expected;
+use self::mark::{OwnMark, id_of};
+use crate::breaks;
 use crate::cluster::Cluster;
 use crate::error::{Error, Result};
 use crate::format::Block;
 use crate::host::Host;
 use crate::notice::Notice;
-use crate::verify::{self, Selection, Verified};
+use crate::verify::{self, Selection, Target, Verified};
 
 const CONCURRENT_BLOCKS: usize = 4;
 /// Interval at which the progress is recorded in the cluster, and the mark is checked.
 const MARK_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// For this long after a loss, the newest backup is restored only if the command names it.
+const RECENT_LOSS_MS: u64 = 24 * 3_600_000;
 
 /// How a restore treats the data that the cluster has.
 #[derive(Clone, Copy, Debug, Default)]
@@ -56,9 +60,8 @@ pub struct Restore<'a> {
 
 /// A block that is in the cluster.
 struct Written {
-    /// The keys and the bytes from the start of the file to the end of the block.
+    /// The keys from the start of the backup to the end of the block.
     keys: u64,
-    file_bytes: u64,
     /// The entries of the block that had expired.
     expired: usize,
 }
@@ -66,64 +69,105 @@ struct Written {
 impl<'a> Restore<'a> {
     /// Checks the backup and the cluster, and then writes the backup.
     pub async fn run(self, selection: Selection, options: Options) -> Result<Restored> {
-        let resumed = match options.resume {
-            true => unfinished_backups(&self.cluster.gc(None).await?),
-            false => Vec::new(),
-        };
-        let backup = verify::open_resumed(self.host, selection, resumed).await?;
-        let mut mark = self.check_and_mark(&backup, options).await?;
+        let target = self.target(options.resume || selection.at.is_none()).await?;
+        let backup = verify::open_for(self.host, selection, target).await?;
+        self.check_choice(&backup)?;
+
+        let began = self.cluster.timestamp().await?;
+        let mut mark = self.check_and_mark(&backup, began, options).await?;
         let expired = self.write_blocks(&backup, &mut mark).await?;
         self.cluster.finish_commits().await;
+        checks::check_no_loss(self.cluster, &backup, began).await?;
         mark.finish().await?;
         Ok(Restored { backup, expired })
     }
 
-    /// Returns the mark of this restore, which tells how many keys need not be written.
-    async fn check_and_mark(self, backup: &Verified, options: Options) -> Result<OwnMark<'a>> {
-        let header = &backup.summary.header;
-        let gc = self.cluster.gc(None).await?;
-        let written_before = restored_keys(&gc, backup.id);
-        let now = self.cluster.timestamp().await?;
+    async fn target(self, keeps_moment: bool) -> Result<Target> {
+        let gateways = breaks::read(self.cluster).await?.registrations.unwrap_or_default().gateways;
+        let marks = RestoreMark::all(&self.cluster.gc(None).await?);
+        Ok(Target {
+            interrupted: marks.iter().filter(|_| keeps_moment).map(id_of).collect(),
+            gateway_prefixes: gateways.into_iter().map(|gateway| gateway.prefix).collect(),
+        })
+    }
 
-        let needs_empty = written_before.is_none() && !options.overwrite;
-        if needs_empty {
-            if let Err(error) = checks::check_empty(self.cluster, &header.prefix, now).await {
-                for restore in unfinished_restores(&gc) {
-                    self.host.notice(Notice::OtherRestore(&restore));
-                }
-                return Err(error);
-            }
-        } else if written_before.is_none() {
-            checks::check_gateway_logs(self.cluster, backup, now).await?;
+    /// After a loss, the operator most likely wants the backup from before it.
+    fn check_choice(self, backup: &Verified) -> Result {
+        let Some(loss) = &backup.loss else { return Ok(()) };
+        if loss.age_ms < RECENT_LOSS_MS || backup.summary.keys() == 0 {
+            let advice = "Nothing was written; `--at now` restores the newest backup all the same";
+            return Err(Error::Usage(format!("{loss}. {advice}")));
         }
+        self.host.notice(Notice::AfterLoss(loss));
+        Ok(())
+    }
+
+    /// Returns the mark of this restore, which tells how many keys need not be written.
+    async fn check_and_mark(
+        self,
+        backup: &Verified,
+        now: u64,
+        options: Options,
+    ) -> Result<OwnMark<'a>> {
+        let header = &backup.summary.header;
+        checks::check_no_loss(self.cluster, backup, now).await?;
+        checks::check_no_gateway(self.cluster, self.host, backup).await?;
+        let gc = self.cluster.gc(None).await?;
+        checks::check_only_restore(backup, &gc, &breaks::read(self.cluster).await?)?;
         if now < header.timestamp {
             self.host.notice(Notice::TargetIsBehind(now));
         }
+        if let Some(interrupted) = mark::unfinished(&gc, backup.id()) {
+            let skipped = self.keys_to_skip(backup, interrupted, options).await?;
+            return OwnMark::take(self.cluster, backup, id_of(&interrupted), skipped).await;
+        }
 
-        let skipped = match written_before {
-            Some(keys @ 1..) if options.resume => self.keys_to_skip(backup, keys, options).await?,
-            _ => 0,
-        };
-        // Another restore may be about to write its first key. Prefixes may run in parallel.
-        let is_exclusive = needs_empty && header.prefix.is_empty();
-        OwnMark::take(self.cluster, backup.id, skipped, is_exclusive).await
+        let now = self.cluster.timestamp().await?;
+        if options.overwrite {
+            checks::check_gateway_logs(self.cluster, backup, now).await?;
+            return OwnMark::take(self.cluster, backup, backup.id().overwriting(), 0).await;
+        }
+        checks::check_empty(self.cluster, &header.prefix, now).await?;
+        OwnMark::take(self.cluster, backup, backup.id(), 0).await
     }
 
-    /// The `written` keys of an interrupted restore, if they are still in the cluster.
-    async fn keys_to_skip(self, backup: &Verified, written: u64, options: Options) -> Result<u64> {
-        let difference = checks::first_difference(self.cluster, self.host, backup, written).await?;
+    /// The keys that an interrupted restore has written, if it is resumed and they are still there.
+    /// Fails rather than replace what a client has written since, unless overwriting was asked for.
+    async fn keys_to_skip(
+        self,
+        backup: &Verified,
+        mark: RestoreMark,
+        options: Options,
+    ) -> Result<u64> {
+        let written = if options.resume { mark.keys } else { 0 };
+        let unchanged = if options.overwrite {
+            written
+        } else if id_of(&mark) == backup.id().overwriting() {
+            // The further keys still have the values that the restore is meant to replace.
+            mark.keys
+        } else {
+            backup.summary.keys()
+        };
+        let expected = Expected { written, unchanged };
+        let difference =
+            checks::first_difference(self.cluster, self.host, backup, expected).await?;
         // The restore may have been running, and have finished meanwhile.
-        restored_keys(&self.cluster.gc(None).await?, backup.id).ok_or(Error::Superseded)?;
+        mark::unfinished(&self.cluster.gc(None).await?, backup.id()).ok_or(Error::Superseded)?;
         let Some((section, key)) = difference else {
-            self.host.notice(Notice::RestoreResumed(written));
+            if written > 0 {
+                self.host.notice(Notice::RestoreResumed(written));
+            }
             return Ok(written);
         };
         let section = section.name();
         let key = show(&key);
-        let change = format!("the {section} key \"{key}\" has changed since it was restored");
+        let change = format!("the {section} key \"{key}\" has changed since this restore began");
         if !options.overwrite {
-            let advice = "Nothing was written; --overwrite writes all keys of the backup again";
-            return Err(Error::Usage(format!("{change}. {advice}")));
+            return Err(Error::Usage(format!(
+                "{change}. Nothing was written; --overwrite replaces all keys of the backup, and \
+                 `gc barriers rm {}` keeps the data as they are",
+                mark.name()
+            )));
         }
         self.host.notice(Notice::RestoreRestarted(&change));
         Ok(0)
@@ -132,22 +176,21 @@ impl<'a> Restore<'a> {
     /// Writes the blocks behind the mark. Returns the number of expired entries.
     async fn write_blocks(self, backup: &Verified, mark: &mut OwnMark<'_>) -> Result<usize> {
         let skipped = mark.keys();
-        let mut blocks = backup.blocks()?;
+        let mut blocks = backup.blocks();
         let writes = std::iter::from_fn(|| {
             let block = blocks.next_block().transpose()?;
-            let keys = blocks.read_so_far().keys();
-            let file_bytes = blocks.read_so_far().file_bytes();
+            let keys = blocks.keys_read();
             Some(async move {
                 let block = block?;
                 let expired =
                     if keys > skipped { self.write_with_retries(&block).await? } else { 0 };
-                Ok::<_, Error>(Written { keys, file_bytes, expired })
+                Ok::<_, Error>(Written { keys, expired })
             })
         });
         // Results come in the order of the file, so all keys before a result are written.
         let mut writes = stream::iter(writes).buffered(CONCURRENT_BLOCKS);
 
-        let progress = self.host.observer.progress("restoring", backup.summary.file_bytes());
+        let progress = self.host.observer.progress("restoring", backup.summary.keys());
         let mut expired = 0;
         let mut written_keys = skipped;
         loop {
@@ -160,7 +203,7 @@ impl<'a> Restore<'a> {
                     outcome.inspect_err(|_| self.host.notice(Notice::RestoreUnfinished))?;
                 expired += written.expired;
                 written_keys = written.keys;
-                progress.set(written.file_bytes, written.keys);
+                progress.set(written.keys, written.keys);
                 // Yielding lets the caller cancel the command while blocks are skipped.
                 tokio::task::yield_now().await;
             }

@@ -10,9 +10,14 @@ use client::{
     TransactionScanner, TxnOptions, WatchRange,
 };
 use futures::FutureExt;
-use proto::flotillapb::{GcResponse, ListRegionsRequest, gc_request};
+use proto::flotillapb::{
+    GcResponse, HistoryRequest, HistoryResponse, ListRegionsRequest, gc_request,
+};
 
 use crate::cluster::{Cluster, Pages, RawChangesRequest, Snapshot, Watch};
+
+/// The memory for the changes of one round of a watch.
+const WATCH_BYTES: usize = 24 << 20;
 
 /// The connections to a cluster.
 pub struct Connection {
@@ -47,6 +52,10 @@ impl Cluster for Connection {
         self.admin.gc(change).await
     }
 
+    async fn history(&self, request: HistoryRequest) -> Result<HistoryResponse, admin::Error> {
+        self.admin.history(request).await
+    }
+
     async fn approximate_bytes(&self, prefix: &Bytes) -> Result<u64, admin::Error> {
         let range = ScanOptions::prefix(prefix.clone());
         let filter =
@@ -55,7 +64,9 @@ impl Cluster for Connection {
     }
 
     fn snapshot(&self, timestamp: u64) -> Box<dyn Snapshot> {
-        Box::new(ClientSnapshot { snapshot: self.client.snapshot(timestamp), barrier: None })
+        let mut snapshot = self.client.snapshot(timestamp);
+        snapshot.ignore_breaks();
+        Box::new(ClientSnapshot { snapshot, barrier: None })
     }
 
     fn scan_raw(&self, cf: RawCf, options: ScanOptions) -> Box<dyn Pages> {
@@ -73,11 +84,12 @@ impl Cluster for Connection {
         answer.await
     }
 
-    fn watch(&self, prefix: &Bytes, after: u64, idle_interval: Duration) -> Box<dyn Watch> {
+    fn watch(&self, prefix: &Bytes, after: u64) -> Box<dyn Watch> {
         // The long time limit of a save would delay the warning that the backup falls behind.
         let client = self.client.with_settings(Settings::default());
         let mut watch = client.watch(WatchRange::prefix(prefix.clone()), after);
-        watch.set_idle_interval(idle_interval);
+        watch.ignore_breaks();
+        watch.set_memory_limit(WATCH_BYTES);
         Box::new(watch)
     }
 
@@ -140,6 +152,10 @@ impl Pages for TransactionScanner<'_> {
 impl Watch for client::Watch {
     fn cursor(&self) -> u64 {
         client::Watch::cursor(self)
+    }
+
+    fn read_now(&mut self) {
+        client::Watch::read_now(self);
     }
 
     async fn next(&mut self) -> client::Result<Vec<Change>> {

@@ -1,14 +1,21 @@
-//! Runs [`retention`] now and then, beside the follower.
+//! Runs retention and compaction now and then, beside the follower.
+//!
+//! A run only removes moments that the catalogue has given up. It tells the follower which further
+//! ones have expired, and the next run removes those.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
+use crate::continuous::compaction::Compaction;
 use crate::continuous::directory::Directory;
-use crate::continuous::retention::{self, Problem};
+use crate::continuous::retention;
+use crate::error::{Error, Result};
 use crate::host::Host;
 use crate::notice::Notice;
 
@@ -18,63 +25,122 @@ const INTERVAL: Duration = Duration::from_secs(60);
 const RUNS_PER_KEEP: u32 = 8;
 
 pub(super) struct Tidying {
-    keep: Option<Duration>,
-    /// Whether the next run also reads the files that an earlier follower has written.
-    must_check: bool,
-    running: Option<BoxFuture<'static, Vec<Problem>>>,
-    next_run: Duration,
+    next: Run,
+    next_start: Duration,
+    running: Option<BoxFuture<'static, Result<Outcome>>>,
     /// The warnings that the user has got, which are not repeated.
     warnings: BTreeSet<String>,
 }
 
-impl Tidying {
-    pub(super) fn new(directory: &Directory, keep: Option<Duration>) -> Tidying {
-        Tidying {
-            keep,
-            must_check: !directory.parts.is_empty(),
-            running: None,
-            next_run: Duration::ZERO,
-            warnings: BTreeSet::new(),
-        }
-    }
+#[derive(Clone)]
+struct Run {
+    path: PathBuf,
+    keep: Option<Duration>,
+    /// The last moment of an earlier follower, whose files are still to be checked.
+    unchecked: Option<u64>,
+    is_cancelled: Arc<AtomicBool>,
+}
 
-    /// Reports the problems of a run that has ended, and returns the chains that are damaged.
-    pub(super) fn take_damaged_chains(&mut self, host: &Host) -> Vec<u64> {
-        let Some(problems) = self.running.as_mut().and_then(FutureExt::now_or_never) else {
-            return Vec::new();
-        };
-        self.running = None;
-        let mut damaged = Vec::new();
-        for problem in &problems {
-            let (Problem::DamagedChain(_, error) | Problem::Failed(error)) = problem;
-            if self.warnings.insert(error.to_string()) {
-                host.notice(Notice::TidyingFailed(error));
-            }
-            if let Problem::DamagedChain(chain, _) = problem {
-                damaged.push(*chain);
-            }
-        }
-        damaged
-    }
+/// What a run has found.
+#[derive(Default)]
+pub(super) struct Outcome {
+    /// The moments before this one have expired.
+    pub(super) first_kept: u64,
+    /// No file had an earlier moment.
+    pub(super) first_file: u64,
+    pub(super) lacks_catalogue: bool,
+    /// The chains whose work has failed.
+    failures: Vec<(u64, Error)>,
+}
 
-    pub(super) fn start_if_due(&mut self, host: &Host, path: &Path) {
-        let now = host.clock.now();
-        if self.running.is_some() || now < self.next_run {
-            return;
-        }
-        let path = path.to_owned();
-        let keep = self.keep;
-        let must_check = std::mem::take(&mut self.must_check);
-        self.running = Some(host.in_background(move |host| run(host, &path, keep, must_check)));
-        self.next_run = now + keep.map_or(INTERVAL, |keep| INTERVAL.min(keep / RUNS_PER_KEEP));
+impl Outcome {
+    /// Whether a file of this chain is missing or damaged.
+    pub(super) fn is_damaged(&self, chain: u64) -> bool {
+        self.failures
+            .iter()
+            .any(|(id, error)| *id == chain && matches!(error, Error::Unreadable(_)))
     }
 }
 
-fn run(host: &Host, path: &Path, keep: Option<Duration>, must_check: bool) -> Vec<Problem> {
-    let directory = match Directory::read(&host.files, path) {
-        Ok(directory) => directory,
-        Err(error) => return vec![Problem::Failed(error)],
-    };
-    let damage = if must_check { retention::check(&directory) } else { None };
-    damage.into_iter().chain(retention::tidy(&directory, keep)).collect()
+impl Tidying {
+    /// `last` is the last moment that the directory has so far.
+    pub(super) fn new(path: &Path, keep: Option<Duration>, last: u64) -> Tidying {
+        let unchecked = (last > 0).then_some(last);
+        let next = Run { path: path.to_owned(), keep, unchecked, is_cancelled: Arc::default() };
+        Tidying { next, next_start: Duration::ZERO, running: None, warnings: BTreeSet::new() }
+    }
+
+    /// Takes the outcome of a run that has ended, and reports its failures.
+    pub(super) fn take_outcome(&mut self, host: &Host) -> Option<Outcome> {
+        let outcome = self.running.as_mut()?.now_or_never()?;
+        self.running = None;
+        let outcome = outcome.inspect_err(|error| self.warn_once(host, error)).ok()?;
+        self.next.unchecked = None;
+        for (_, error) in &outcome.failures {
+            self.warn_once(host, error);
+        }
+        Some(outcome)
+    }
+
+    pub(super) fn start_if_due(&mut self, host: &Host) {
+        let now = host.clock.now();
+        if self.running.is_some() || now < self.next_start {
+            return;
+        }
+        let run = self.next.clone();
+        self.next_start =
+            now + run.keep.map_or(INTERVAL, |keep| INTERVAL.min(keep / RUNS_PER_KEEP));
+        self.running = Some(host.in_background(move |host| run.execute(host)));
+    }
+
+    fn warn_once(&mut self, host: &Host, error: &Error) {
+        if self.warnings.insert(error.to_string()) {
+            host.notice(Notice::TidyingFailed(error));
+        }
+    }
+}
+
+/// A run must not go on when the follower has given up the lock of the directory.
+impl Drop for Tidying {
+    fn drop(&mut self) {
+        self.next.is_cancelled.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Run {
+    fn execute(&self, host: &Host) -> Result<Outcome> {
+        let mut directory = Directory::read(&host.files, &self.path)?;
+        directory.ignore_files_behind_head();
+        let keep_ms = self.keep.and_then(|keep| u64::try_from(keep.as_millis()).ok());
+        let keep_ms = keep_ms.unwrap_or(u64::MAX);
+        let mut outcome = Outcome {
+            first_file: directory.parts().next().map_or(0, |first| first.after),
+            lacks_catalogue: !directory.has_catalogue,
+            ..Outcome::default()
+        };
+        if directory.has_catalogue {
+            let outages = &directory.catalogue.outages;
+            outcome.first_kept = retention::first_kept(&directory.spans(), outages, keep_ms);
+        }
+        if let Some(last) = self.unchecked
+            && let Ok(plan) = directory.plan(last)
+            && let Err(error) = directory.open(last).and_then(|moment| moment.check())
+        {
+            outcome.failures.push((plan.base.chain, error));
+            return Ok(outcome);
+        }
+        let compaction = Compaction {
+            host,
+            last: directory.last_file(),
+            first_kept: outcome.first_kept.min(directory.catalogue.kept_from),
+            keep_ms,
+            is_cancelled: &self.is_cancelled,
+        };
+        for (id, mut chain) in directory.chains() {
+            if let Err(error) = compaction.run(&mut chain) {
+                outcome.failures.push((id, error));
+            }
+        }
+        Ok(outcome)
+    }
 }

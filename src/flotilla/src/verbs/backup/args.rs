@@ -35,7 +35,8 @@ pub(crate) struct FollowArgs {
     /// Only keys with this prefix
     #[arg(long, short, value_parser = NonEmptyStringValueParser::new())]
     pub(super) prefix: Option<String>,
-    /// Keep the moments of this time, such as 7d, and remove older ones [default: keep all]
+    /// Keep the moments of this time, such as 7d, and remove older ones. Time that the follower has
+    /// not covered does not count [default: keep all]
     #[arg(long, value_name = "DURATION", value_parser = parse_keep)]
     pub(super) keep: Option<Duration>,
 }
@@ -47,12 +48,33 @@ pub(crate) struct SelectionArgs {
     /// or - for stdin
     #[arg(value_parser = path_parser())]
     pub(super) path: PathBuf,
-    /// The moment of a continuous backup: '5m ago', a time, or a timestamp [default: its last]
+    /// The moment of a continuous backup: '5m ago', a wall time, or a timestamp [default: the last
+    /// restorable one]
     #[arg(long, value_name = "TIME", value_parser = timestamp_arg::parse)]
     pub(super) at: Option<TimestampArg>,
     /// Only keys with this prefix
     #[arg(long, short, value_parser = NonEmptyStringValueParser::new())]
     pub(super) prefix: Option<String>,
+    /// Accept a moment that `backup list` leaves out, for example one with old raw data
+    #[arg(long)]
+    pub(super) allow_inexact: bool,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ListArgs {
+    /// A directory or a backup, or either of them as s3://bucket/path
+    #[arg(value_parser = path_parser())]
+    pub(super) path: PathBuf,
+    /// The moments at which the keys with this prefix can be restored
+    #[arg(long, short, value_parser = NonEmptyStringValueParser::new())]
+    pub(super) prefix: Option<String>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct EndArgs {
+    /// The id that `status` shows, or the directory of the backup
+    #[arg(value_parser = path_parser())]
+    pub(super) backup: PathBuf,
 }
 
 #[derive(Debug, clap::Args)]

@@ -1,9 +1,10 @@
-//! `backup save|follow|verify|restore`: the verbs of the crate [`backup`].
+//! `backup save|follow|list|verify|restore|end`: the verbs of the crate [`backup`].
 
 mod args;
 mod report;
 
 use std::io::{self, BufWriter, IsTerminal};
+use std::path::Path;
 use std::sync::Arc;
 
 use admin::{SystemClock, text};
@@ -16,7 +17,7 @@ use backup::verify::{self, Selection, Source};
 use backup::{Cluster, Host};
 use tokio::task::JoinSet;
 
-use self::args::{FollowArgs, RestoreArgs, SaveArgs, SelectionArgs, is_pipe};
+use self::args::{EndArgs, FollowArgs, ListArgs, RestoreArgs, SaveArgs, SelectionArgs, is_pipe};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::interrupt::Stdin;
@@ -27,12 +28,17 @@ use crate::shutdown;
 pub(crate) enum Verb {
     /// Save raw and transactional data while clients write
     Save(SaveArgs),
-    /// Keep a backup of transactional data current, from which any moment can be restored
+    /// Keep a backup current, from which any moment can be restored
     Follow(FollowArgs),
+    /// Show the moments that can be restored; needs no cluster
+    #[command(visible_alias = "ls")]
+    List(ListArgs),
     /// Check that a backup is complete and undamaged; needs no cluster
     Verify(SelectionArgs),
     /// Check a backup, then write it into an empty cluster of any shape
     Restore(RestoreArgs),
+    /// Tell the cluster that a continuous backup is no longer wanted; its files stay
+    End(EndArgs),
 }
 
 impl Verb {
@@ -41,8 +47,10 @@ impl Verb {
         let path = match self {
             Verb::Save(args) => &args.path,
             Verb::Follow(args) => &args.directory,
+            Verb::List(args) => &args.path,
             Verb::Verify(args) => &args.path,
             Verb::Restore(args) => &args.backup.path,
+            Verb::End(args) => &args.backup,
         };
         match S3Files::is_url(path) {
             true => Ok(Arc::new(S3Files::from_environment(path)?)),
@@ -60,11 +68,22 @@ pub(super) async fn run(context: &mut Context, verb: Verb) -> Result<(), Failure
     match verb {
         Verb::Save(args) => save(context, host, args).await,
         Verb::Follow(args) => follow(context, host, args).await,
+        Verb::List(args) => {
+            let prefix = context.key(&args.prefix.unwrap_or_default())?;
+            report::print_list(&context.output, &backup::list::list(host, args.path, prefix).await?)
+        }
         Verb::Verify(args) => {
             let backup = verify::open(host, selection(context, args)?).await?;
-            report::print(&context.output, &backup.path, &backup.summary)
+            report::print_verified(&context.output, &backup)
         }
         Verb::Restore(args) => restore(context, host, args).await,
+        Verb::End(args) => {
+            let id = backup::continuous::end(&connect(context).await?, host, &args.backup).await?;
+            note(&format!(
+                "ended the backup {id}; a follower that still runs would begin it again"
+            ));
+            Ok(())
+        }
     }
 }
 
@@ -94,7 +113,7 @@ async fn follow(context: &mut Context, host: &Host, args: FollowArgs) -> Result<
     if is_pipe(&args.directory) {
         return Err(Failure::Usage("- is no directory".to_owned()));
     }
-    let options = follow::Options { prefix, keep: args.keep };
+    let options = follow::Options { prefix, keep: args.keep, location: location(&args.directory) };
     let mut follower = Follower::open(cluster, host, &args.directory, options).await?;
     // While the follower is blocked in a call to its storage, only another task sees the signal.
     let mut listener = JoinSet::new();
@@ -103,9 +122,9 @@ async fn follow(context: &mut Context, host: &Host, args: FollowArgs) -> Result<
     tokio::select! {
         biased;
         signal = shutdown::requested(false) => signal?,
-        error = follower.run() => return Err(error.into()),
+        error = Box::pin(follower.run()) => return Err(error.into()),
     };
-    match follower.stop().await? {
+    match Box::pin(follower.stop()).await {
         Stopped::At(last) => {
             note(&format!("stopped; the backup reaches until {} ({last})", text::time(last)));
         }
@@ -119,6 +138,19 @@ async fn follow(context: &mut Context, host: &Host, args: FollowArgs) -> Result<
     Ok(())
 }
 
+/// Names a directory so that it can be found from another machine.
+fn location(directory: &Path) -> String {
+    if S3Files::is_url(directory) {
+        return text::path(directory).trim_end_matches('/').to_owned();
+    }
+    let absolute = std::path::absolute(directory).unwrap_or(directory.to_owned());
+    let path = text::path(absolute.components().as_path());
+    match std::fs::read_to_string("/proc/sys/kernel/hostname") {
+        Ok(host) => format!("{}:{path}", host.trim_end()),
+        Err(_) => path,
+    }
+}
+
 async fn restore(context: &mut Context, host: &Host, args: RestoreArgs) -> Result<(), Failure> {
     // This call asks nothing, but refuses an empty list of endpoints.
     context.confirm(true, "")?;
@@ -130,7 +162,7 @@ async fn restore(context: &mut Context, host: &Host, args: RestoreArgs) -> Resul
         note(&format!("values that have expired since the save were left out: {expired}"));
     }
     note(&format!("restored into cluster {}", cluster.id()));
-    report::print(&context.output, &backup.path, &backup.summary)
+    report::print_verified(&context.output, &backup)
 }
 
 async fn connect(context: &mut Context) -> Result<Connection, Failure> {
@@ -147,5 +179,5 @@ fn selection(context: &Context, args: SelectionArgs) -> Result<Selection, Failur
     } else {
         Source::Stdin(Box::new(Stdin::open().map_err(Failure::io("stdin"))?))
     };
-    Ok(Selection { source, at: args.at, prefix })
+    Ok(Selection { source, at: args.at, prefix, allow_inexact: args.allow_inexact })
 }

@@ -4,13 +4,16 @@ use std::path::Path;
 
 use admin::text;
 use backup::format::{Section, Summary};
+use backup::list::{Listed, Span};
+use backup::verify::Verified;
 use backup::{Notice, Observer, Progress};
+use client::core::txn::{LOGICAL_BITS, physical_ms};
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
 
 use crate::escape::show;
 use crate::failure::Failure;
-use crate::output::{Output, note};
+use crate::output::{Output, Record, note};
 use crate::progress;
 
 /// Shows on stderr what a command does.
@@ -37,7 +40,9 @@ impl Progress for Bar {
     /// Never shows 100 %: only the result says that the work is complete.
     fn set(&self, position: u64, keys: u64) {
         self.0.set_position(position.min(self.0.length().unwrap_or(0).saturating_mul(99) / 100));
-        self.0.set_message(format!("{} keys", text::count(keys)));
+        if keys > 0 {
+            self.0.set_message(format!("{} keys", text::count(keys)));
+        }
     }
 }
 
@@ -48,18 +53,49 @@ impl Drop for Bar {
 }
 
 pub(super) fn print(output: &Output, path: &Path, summary: &Summary) -> Result<(), Failure> {
-    let (fields, json) = describe(path, summary);
+    let (fields, json) = describe(path, summary, physical_ms(summary.header.timestamp));
     output.fields(&fields, &json)
+}
+
+pub(super) fn print_verified(output: &Output, backup: &Verified) -> Result<(), Failure> {
+    let (fields, json) = describe(&backup.path, &backup.summary, backup.wall_ms);
+    output.fields(&fields, &json)
+}
+
+pub(super) fn print_list(output: &Output, listed: &[Listed]) -> Result<(), Failure> {
+    let header = ["from", "until", "last timestamp", "path", "ended because"];
+    output.records(&header, listed.iter().map(list_record).collect())
+}
+
+fn list_record(Listed { path, span }: &Listed) -> Record {
+    let Span { moments, wall_ms, end } = span;
+    let from = wall_time(*wall_ms.start());
+    let until = wall_time(*wall_ms.end());
+    let json = json!({
+        "from": from,
+        "until": until,
+        "first_timestamp": moments.start().to_string(),
+        "last_timestamp": moments.end().to_string(),
+        "path": path.to_string_lossy(),
+        "ended_because": end,
+    });
+    let reason = text::line(end.as_deref().unwrap_or("-"));
+    Record { cells: vec![from, until, moments.end().to_string(), text::path(path), reason], json }
+}
+
+fn wall_time(unix_ms: u64) -> String {
+    text::time(unix_ms << LOGICAL_BITS)
 }
 
 /// Describes a backup on stderr, where stdout is not free for that.
 pub(super) fn note_fields(path: &Path, summary: &Summary) {
-    describe(path, summary).0.iter().for_each(|(name, value)| note(&format!("{name}: {value}")));
+    let (fields, _) = describe(path, summary, physical_ms(summary.header.timestamp));
+    fields.iter().for_each(|(name, value)| note(&format!("{name}: {value}")));
 }
 
-fn describe(path: &Path, summary: &Summary) -> (Vec<(&'static str, String)>, Value) {
+fn describe(path: &Path, summary: &Summary, wall_ms: u64) -> (Vec<(&'static str, String)>, Value) {
     let header = &summary.header;
-    let time = text::time(header.timestamp);
+    let time = wall_time(wall_ms);
     let mut fields = vec![
         ("file", text::path(path)),
         ("size", text::size(summary.file_bytes())),

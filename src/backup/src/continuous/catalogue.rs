@@ -1,0 +1,110 @@
+//! The catalogue of a continuous backup: its chains and why they have ended, the wall times of its
+//! timestamps, and the time that retention does not count.
+//!
+//! The file is one line with a checksum, followed by JSON. It changes rarely, and only the follower
+//! writes it. Data can be restored without it.
+
+use client::core::txn::physical_ms;
+use serde::{Deserialize, Serialize};
+
+use super::wall_times::WallTimes;
+use crate::format::crc;
+
+/// The format of the catalogue that this release writes and reads.
+pub const CATALOGUE_FORMAT: u32 = 1;
+
+/// Outages that end within the same interval of this length are recorded as one.
+const OUTAGE_RESOLUTION_MS: u64 = 600_000;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Catalogue {
+    /// The oldest chain is first.
+    pub(crate) chains: Vec<ChainEntry>,
+    /// Retention may have removed the moments before this one.
+    pub(crate) kept_from: u64,
+    /// The oldest outage is first.
+    pub(crate) outages: Vec<Outage>,
+    pub(crate) wall_times: WallTimes,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ChainEntry {
+    pub(crate) id: u64,
+    /// The first moment that the chain had when it was entered.
+    pub(crate) first: u64,
+    /// Whether the moment of the saved base is restorable. It is not if the base has raw data,
+    /// which were read later, or if a break has overlapped the save.
+    pub(crate) is_base_exact: bool,
+    pub(crate) end: Option<End>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct End {
+    /// The last moment of the chain.
+    pub(crate) last: u64,
+    /// Why the chain has ended, as a clause for the user.
+    pub(crate) reason: String,
+    /// Whether later chains may lack data that nobody has deleted.
+    pub(crate) is_loss: bool,
+}
+
+/// Time within a chain that the follower has not covered: the cluster, the follower or the storage
+/// was down, no moment was restorable, or a clock has stepped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Outage {
+    /// The timestamp by which it was over.
+    pub(crate) until: u64,
+    pub(crate) ms: u64,
+}
+
+impl Catalogue {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let json = serde_json::to_string_pretty(self).expect("a catalogue is plain data") + "\n";
+        format!("{}\n{json}", first_line(&json)).into_bytes()
+    }
+
+    /// Returns `None` if the file is damaged, or has another format.
+    pub(crate) fn decode(file: &[u8]) -> Option<Catalogue> {
+        let (line, json) = str::from_utf8(file).ok()?.split_once('\n')?;
+        serde_json::from_str(json).ok().filter(|_| line == first_line(json))
+    }
+
+    pub(crate) fn chain(&self, id: u64) -> Option<&ChainEntry> {
+        self.chains.iter().find(|chain| chain.id == id)
+    }
+
+    pub(crate) fn end_of(&self, id: u64) -> Option<&End> {
+        self.chain(id)?.end.as_ref()
+    }
+
+    /// Records why the last chain has ended. The first reason stays, unless only this is a loss.
+    pub(crate) fn end_last_chain(&mut self, end: End) {
+        if let Some(chain) = self.chains.last_mut()
+            && chain.end.as_ref().is_none_or(|known| end.is_loss && !known.is_loss)
+        {
+            chain.end = Some(end);
+        }
+    }
+
+    /// Moving an earlier outage to a later time of the same chain only keeps moments longer.
+    pub(crate) fn add_outage(&mut self, mut outage: Outage) {
+        let interval = |outage: &Outage| physical_ms(outage.until) / OUTAGE_RESOLUTION_MS;
+        let chain = self.chains.last().map_or(0, |chain| chain.id);
+        let is_near = |last: &mut Outage| last.until > chain && interval(last) == interval(&outage);
+        if let Some(last) = self.outages.pop_if(is_near) {
+            outage.ms = outage.ms.saturating_add(last.ms);
+        }
+        self.outages.push(outage);
+    }
+
+    /// Drops what concerns only moments before `first`, which have no files any more.
+    pub(crate) fn forget_before(&mut self, first: u64) {
+        self.chains.retain(|chain| chain.end.as_ref().is_none_or(|end| end.last >= first));
+        self.outages.retain(|outage| outage.until >= first);
+        self.wall_times.forget_before(physical_ms(first));
+    }
+}
+
+fn first_line(json: &str) -> String {
+    format!("FLOTILLA CATALOGUE {CATALOGUE_FORMAT} {:08x}", crc(0, &[json.as_bytes()]))
+}

@@ -1,0 +1,191 @@
+//! The chain that the follower extends, with what it has read for the next file.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::ScanOptions;
+use proto::flotillapb::HistoryResponse;
+
+use super::commits::Commits;
+use super::gaps::{Readings, ending_break};
+use super::raw::RawChanges;
+use crate::breaks;
+use crate::cluster::Cluster;
+use crate::error::Error;
+use crate::format::{ClearedRange, Outline, Period, Version};
+use crate::host::Host;
+use crate::notice::ChainEnd;
+
+/// The interval of the passes over raw data, each of which is followed by a file.
+const FILE_INTERVAL: Duration = Duration::from_millis(3500);
+/// Neither raw data nor commits are waited for longer than this while the others are due.
+const READ_TIME_MAX: Duration = Duration::from_secs(3);
+/// If destroyed ranges have this much data all the same, a new base is saved.
+const RESCAN_BYTES_MAX: usize = 32 << 20;
+
+/// Why a chain was not extended.
+pub(super) enum Interruption {
+    /// It never will be.
+    Ended(ChainEnd),
+    /// The next attempt goes on with what was read.
+    Failed(Error),
+}
+
+impl From<Error> for Interruption {
+    fn from(error: Error) -> Interruption {
+        Interruption::Failed(error)
+    }
+}
+
+impl From<client::Error> for Interruption {
+    fn from(error: client::Error) -> Interruption {
+        match error {
+            client::Error::TooOld(_) => Interruption::Ended(ChainEnd::Collected(error)),
+            _ => Interruption::Failed(error.into()),
+        }
+    }
+}
+
+pub(super) struct Chain<'a> {
+    cluster: &'a dyn Cluster,
+    prefix: Bytes,
+    pub(super) id: u64,
+    /// The end of the last file.
+    pub(super) position: u64,
+    commits: Commits<'a>,
+    raw: RawChanges<'a>,
+    /// The monotonic time of the next pass over raw data.
+    next_pass: Duration,
+}
+
+/// What a file has besides the changes that were read.
+pub(super) struct Checked {
+    pub(super) outline: Outline,
+    /// The keys that the destroyed ranges have.
+    rescanned: Vec<Version>,
+}
+
+impl<'a> Chain<'a> {
+    /// Continues behind the file `last`.
+    pub(super) fn new(
+        cluster: &'a dyn Cluster,
+        prefix: Bytes,
+        last: Period,
+        raw: RawChanges<'a>,
+    ) -> Chain<'a> {
+        let Period { chain: id, up_to: position, .. } = last;
+        let commits = Commits::after(cluster, &prefix, position);
+        Chain { cluster, prefix, id, position, commits, raw, next_pass: Duration::ZERO }
+    }
+
+    /// The files have every write that was acknowledged before this timestamp.
+    pub(super) fn complete_until(&self) -> u64 {
+        self.position.min(self.raw.state.read_after)
+    }
+
+    /// Makes the next file due at once.
+    pub(super) fn hurry(&mut self) {
+        self.next_pass = Duration::ZERO;
+    }
+
+    /// Reads until a file is due, and returns its period, which is empty if the watch is held back.
+    /// Dropping the future loses nothing.
+    pub(super) async fn read(&mut self, host: &Host) -> client::Result<Period> {
+        let soon = || host.clock.now() + READ_TIME_MAX;
+        if !self.raw.is_in_pass() {
+            host.until(self.next_pass, self.commits.read_until_full()).await.transpose()?;
+        }
+        let is_pass_due = !self.raw.is_in_pass() && host.clock.now() >= self.next_pass;
+        if is_pass_due {
+            self.next_pass = host.clock.now() + FILE_INTERVAL;
+        }
+        if is_pass_due || self.raw.is_in_pass() {
+            host.until(soon(), self.raw.read()).await.transpose()?;
+            self.raw.assign_timestamp(self.position).await?;
+            host.until(soon(), self.commits.read_to_present()).await.transpose()?;
+        }
+        Ok(Period { chain: self.id, after: self.position, up_to: self.commits.cursor() })
+    }
+
+    /// Checks a period against the breaks, which were read after it, and scans destroyed ranges.
+    pub(super) async fn check(
+        &self,
+        period: Period,
+        mut history: HistoryResponse,
+    ) -> Result<Checked, Interruption> {
+        let readings = Readings {
+            period,
+            prefix: &self.prefix,
+            commits: &self.commits.reads,
+            raw: self.raw.state,
+            passes: &self.raw.passes,
+        };
+        let mut cleared = Vec::new();
+        let mut rescanned = Vec::new();
+        // A scan is a read like any other, so the breaks are read again behind it.
+        loop {
+            if let Some(found) = ending_break(&history, self.position, &self.prefix) {
+                return Err(Interruption::Ended(ChainEnd::Break(found.into())));
+            }
+            let needed = readings.rescans(&history);
+            if needed == cleared {
+                break;
+            }
+            rescanned = self.scan(&needed).await?;
+            cleared = needed;
+            history = breaks::read(self.cluster).await?;
+        }
+
+        let of_raw_data = self.raw.cleared.iter().filter(|range| period.contains(range.timestamp));
+        cleared.extend(of_raw_data.cloned());
+        let versions = self.commits.versions.iter().chain(&self.raw.versions).chain(&rescanned);
+        let outline = Outline {
+            largest_entry: versions.map(Version::size_bytes).max().unwrap_or(0) as u64,
+            raw: Some(self.raw.state_at(period.up_to)),
+            gaps: readings.gaps(&history),
+            cleared,
+        };
+        Ok(Checked { outline, rescanned })
+    }
+
+    async fn scan(&self, ranges: &[ClearedRange]) -> Result<Vec<Version>, Interruption> {
+        let mut versions = Vec::new();
+        let mut bytes = 0;
+        for ClearedRange { timestamp, section, keys } in ranges.iter().cloned() {
+            let snapshot = self.cluster.snapshot(timestamp);
+            let mut pages = snapshot.scan(ScanOptions::range(keys.start, keys.end));
+            while let Some(page) = pages.next().await? {
+                for entry in page {
+                    let version = Version::put(section, entry, timestamp);
+                    bytes += version.size_bytes();
+                    versions.push(version);
+                }
+                if bytes > RESCAN_BYTES_MAX {
+                    return Err(Interruption::Ended(ChainEnd::DestroyedRangeHasData));
+                }
+            }
+        }
+        Ok(versions)
+    }
+
+    /// The versions of a period, in the order of its file.
+    pub(super) fn versions<'v>(&'v self, period: Period, checked: &'v Checked) -> Vec<&'v Version> {
+        // A commit at exactly the timestamp of a scan is in that scan, unless it was destroyed.
+        let mut scans: Vec<_> = checked.outline.cleared.iter().collect();
+        scans.retain(|scan| scan.section.raw_cf().is_none());
+        let is_scanned = |commit: &Version| {
+            scans.iter().any(|it| it.timestamp == commit.timestamp && it.keys.contains(&commit.key))
+        };
+        let commits = self.commits.versions.iter().filter(|commit| !is_scanned(commit));
+        let raw = self.raw.versions.iter().filter(|version| period.contains(version.timestamp));
+        let mut versions: Vec<&Version> = commits.chain(&checked.rescanned).chain(raw).collect();
+        versions.sort();
+        versions
+    }
+
+    pub(super) fn on_written(&mut self, period: Period) {
+        self.position = period.up_to;
+        self.commits.on_written();
+        self.raw.on_written(period.up_to);
+    }
+}

@@ -1,0 +1,218 @@
+//! Decides what the breaks in history mean for a period that the follower has read.
+//!
+//! - A *destroyed range* takes along the versions that were not read yet. The range is scanned
+//!   again as of the end of the break, and the moments since the last read before it are a gap.
+//! - A *restore* or an *import* is followed like any other writer, but its moments are a gap.
+//! - Any other break ends the chain.
+//!
+//! Moments whose raw data are old are a gap too.
+
+use bytes::Bytes;
+use proto::flotillapb::history_break::Cause;
+use proto::flotillapb::{HistoryBreak, HistoryResponse};
+use proto::limits::LOGICAL_BITS;
+use rangemap::RangeMap;
+
+use super::commits::Read;
+use super::raw::Pass;
+use crate::breaks;
+use crate::format::{ClearedRange, Gap, GapCause, KeyRange, Period, RawState, Section};
+
+/// The greatest age of a restorable moment's raw data. The promise is 15 s; after a restart of the
+/// scheduler, timestamps may lose 3 s against real time.
+const RAW_AGE_MAX: u64 = 12_000 << LOGICAL_BITS;
+
+/// When the follower has read the data of a period.
+pub(super) struct Readings<'a> {
+    pub(super) period: Period,
+    pub(super) prefix: &'a Bytes,
+    pub(super) commits: &'a [Read],
+    /// The state at the start of the period, and the passes since.
+    pub(super) raw: RawState,
+    pub(super) passes: &'a [Pass],
+}
+
+/// The break that keeps a chain from going on behind `position`. A loss is preferred.
+pub(super) fn ending_break(
+    history: &HistoryResponse,
+    position: u64,
+    prefix: &Bytes,
+) -> Option<HistoryBreak> {
+    let all = breaks::after(history, position, prefix).into_iter();
+    all.filter(breaks::ends_chains).min_by_key(|one| !one.cause().is_loss())
+}
+
+impl Readings<'_> {
+    /// The ranges to scan again, each as of the end of the last break that has destroyed it. One
+    /// whose break ends after the period is left to a later period.
+    pub(super) fn rescans(&self, history: &HistoryResponse) -> Vec<ClearedRange> {
+        let section = Section::Transactional;
+        let mut destroyed = self.destroyed_ranges(history);
+        destroyed.sort_by_key(end_of);
+        let last_ends: RangeMap<_, u64> =
+            destroyed.iter().map(|one| (self.keys_of(one).places(section), end_of(one))).collect();
+        let due = last_ends.into_iter().filter(|(_, end)| *end <= self.period.up_to);
+        let rescan = |(places, timestamp)| ClearedRange {
+            timestamp,
+            section,
+            keys: KeyRange::of_places(places),
+        };
+        due.map(rescan).collect()
+    }
+
+    pub(super) fn gaps(&self, history: &HistoryResponse) -> Vec<Gap> {
+        let mut gaps = self.gaps_of_destroyed_ranges(history);
+        gaps.append(&mut self.gaps_of_restores(history));
+        if self.raw.has_data {
+            gaps.append(&mut self.gaps_of_raw_data());
+        }
+        gaps.retain(|gap| gap.after < gap.up_to && !gap.keys.is_empty());
+        Gap::join_adjacent(&mut gaps);
+        gaps
+    }
+
+    fn destroyed_ranges(&self, history: &HistoryResponse) -> Vec<HistoryBreak> {
+        let mut all = breaks::after(history, self.period.after, self.prefix);
+        all.retain(|one| one.cause() == Cause::DestroyedRange && !self.keys_of(one).is_empty());
+        all
+    }
+
+    fn gaps_of_destroyed_ranges(&self, history: &HistoryResponse) -> Vec<Gap> {
+        let destroyed = self.destroyed_ranges(history);
+        let mut gaps = Vec::new();
+        for one in &destroyed {
+            let last_whole_read = self.commits.iter().rfind(|read| read.finished < one.begin);
+            let after = last_whole_read.map_or(0, |read| read.cursor);
+            // Keys that were destroyed again are scanned only after the last time.
+            let overlapping =
+                destroyed.iter().filter(|it| it.overlaps(&one.start_key, &one.end_key));
+            let scanned_at = overlapping.map(end_of).max().unwrap_or(u64::MAX);
+            gaps.push(self.gap(GapCause::DestroyedRange, self.keys_of(one), after, scanned_at));
+        }
+        gaps
+    }
+
+    /// A restore is whole in the backup only after a pass over the raw data that has followed it.
+    fn gaps_of_restores(&self, history: &HistoryResponse) -> Vec<Gap> {
+        let position = self.raw.read_after.max(self.period.chain);
+        let mut gaps = Vec::new();
+        for one in breaks::after(history, position, self.prefix) {
+            if !one.cause().rewrites_past() {
+                let next_pass = self.passes.iter().find(|pass| pass.began >= end_of(&one));
+                let whole_at = next_pass.map_or(u64::MAX, |pass| pass.ended);
+                let keys = self.keys_of(&one);
+                gaps.push(self.gap(GapCause::UnfinishedRestore, keys, one.begin, whole_at));
+            }
+        }
+        gaps
+    }
+
+    fn gaps_of_raw_data(&self) -> Vec<Gap> {
+        let earlier = Pass { began: self.raw.read_after, ended: self.period.after };
+        let passes = [&earlier].into_iter().chain(self.passes);
+        let next_ends = self.passes.iter().map(|pass| pass.ended).chain([u64::MAX]);
+        let gap = |(pass, next_end): (&Pass, u64)| {
+            let after = pass.began.saturating_add(RAW_AGE_MAX).max(pass.ended - 1);
+            self.gap(GapCause::RawDataNotRead, KeyRange::default(), after, next_end)
+        };
+        passes.zip(next_ends).map(gap).collect()
+    }
+
+    /// The moments of the period that lie strictly between two others. There may be none.
+    fn gap(&self, cause: GapCause, keys: KeyRange, after: u64, before: u64) -> Gap {
+        let after = after.max(self.period.after);
+        Gap { cause, keys, after, up_to: self.period.up_to.min(before - 1) }
+    }
+
+    fn keys_of(&self, one: &HistoryBreak) -> KeyRange {
+        let keys = KeyRange { start: one.start_key.clone(), end: one.end_key.clone() };
+        keys.intersection(&KeyRange::prefix(self.prefix))
+    }
+}
+
+/// The last moment of a period that is in none of its gaps.
+pub(super) fn last_restorable(period: Period, gaps: &[Gap]) -> Option<u64> {
+    let mut moment = period.up_to;
+    while let Some(gap) = gaps.iter().find(|gap| gap.contains(moment)) {
+        moment = gap.after;
+    }
+    period.contains(moment).then_some(moment)
+}
+
+fn end_of(one: &HistoryBreak) -> u64 {
+    if one.is_open() { u64::MAX } else { one.end }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::flotillapb::HistoryBreaks;
+
+    use super::*;
+
+    const SECOND: u64 = 1000 << LOGICAL_BITS;
+    static ALL_KEYS: Bytes = Bytes::new();
+
+    /// The period from second 100 to 140, of a cluster without raw data.
+    const READINGS: Readings<'_> = Readings {
+        period: Period { chain: SECOND, after: 100 * SECOND, up_to: 140 * SECOND },
+        prefix: &ALL_KEYS,
+        commits: &[
+            Read { cursor: 104 * SECOND, finished: 105 * SECOND },
+            Read { cursor: 109 * SECOND, finished: 111 * SECOND },
+        ],
+        raw: RawState { read_after: 99 * SECOND, has_data: false },
+        passes: &[
+            Pass { began: 103 * SECOND, ended: 104 * SECOND },
+            Pass { began: 108 * SECOND, ended: 125 * SECOND },
+            Pass { began: 129 * SECOND, ended: 130 * SECOND },
+        ],
+    };
+
+    fn history(cause: Cause, breaks: &[(&'static str, &'static str, u64, u64)]) -> HistoryResponse {
+        let breaks = breaks.iter().map(|&(start_key, end_key, begin, end)| HistoryBreak {
+            cause: cause.into(),
+            start_key: start_key.into(),
+            end_key: end_key.into(),
+            begin: begin * SECOND,
+            end: end * SECOND,
+            ..HistoryBreak::default()
+        });
+        let breaks = Some(HistoryBreaks { revision: 1, breaks: breaks.collect() });
+        HistoryResponse { breaks, ..HistoryResponse::default() }
+    }
+
+    /// The seconds before and after each gap.
+    fn seconds(gaps: &[Gap]) -> Vec<(u64, u64)> {
+        gaps.iter().map(|gap| (gap.after / SECOND, (gap.up_to + 1) / SECOND)).collect()
+    }
+
+    #[test]
+    fn a_destroyed_range_is_unknown_from_the_last_read_before_it_until_it_is_scanned() {
+        let once = history(Cause::DestroyedRange, &[("a", "m", 110, 112)]);
+        assert_eq!(seconds(&READINGS.gaps(&once)), [(104, 112)]);
+        assert_eq!(ending_break(&once, 100 * SECOND, &ALL_KEYS), None);
+
+        let again = history(Cause::DestroyedRange, &[("a", "m", 110, 112), ("f", "", 150, 0)]);
+        let keys = KeyRange { start: "a".into(), end: "f".into() };
+        let rescan =
+            ClearedRange { timestamp: 112 * SECOND, section: Section::Transactional, keys };
+        assert_eq!(READINGS.rescans(&again), [rescan]);
+        assert_eq!(last_restorable(READINGS.period, &READINGS.gaps(&again)), Some(104 * SECOND));
+    }
+
+    #[test]
+    fn a_restore_is_a_gap_until_the_raw_data_behind_it_are_read() {
+        let finished = history(Cause::Restore, &[("", "", 106, 110)]);
+        assert_eq!(seconds(&READINGS.gaps(&finished)), [(106, 130)]);
+        let abandoned = history(Cause::Restore, &[("", "", 50, 0)]);
+        assert_eq!(last_restorable(READINGS.period, &READINGS.gaps(&abandoned)), None);
+    }
+
+    #[test]
+    fn a_slow_pass_is_a_gap_only_if_there_are_raw_data() {
+        let no_breaks = HistoryResponse::default();
+        assert_eq!(READINGS.gaps(&no_breaks), []);
+        let with_data = Readings { raw: RawState { has_data: true, ..READINGS.raw }, ..READINGS };
+        assert_eq!(seconds(&with_data.gaps(&no_breaks)), [(115, 130)]);
+    }
+}

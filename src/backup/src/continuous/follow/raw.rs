@@ -1,0 +1,133 @@
+//! The changes of raw data that the follower has read and not yet written.
+//!
+//! Raw data have no versions. The follower reads the changed keys in *passes* ([`RawFeed`]), and
+//! gives them a timestamp from after the read. So no moment has a value from its future, and none
+//! has a value from before the start of its last complete pass.
+
+use crate::cluster::Cluster;
+use crate::format::{ClearedRange, KeyRange, RawState, Version};
+use crate::raw_feed::{RawFeed, RawPage};
+
+/// No more is read while the changes take this much memory.
+const BYTES_MAX: usize = 16 << 20;
+
+/// Every raw key was read between these timestamps.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Pass {
+    pub(super) began: u64,
+    pub(super) ended: u64,
+}
+
+#[derive(Clone, Copy)]
+enum Stage {
+    BetweenPasses,
+    Reading { began: u64 },
+    AllRead { began: u64 },
+}
+
+pub(super) struct RawChanges<'a> {
+    cluster: &'a dyn Cluster,
+    feed: RawFeed<'a>,
+    stage: Stage,
+    /// The pages that have no timestamp yet. All are of one pass, and so of different keys.
+    pages: Vec<RawPage>,
+    bytes: usize,
+    /// `read_after` is that of the last file, while `has_data` includes all that was read.
+    pub(super) state: RawState,
+    pub(super) versions: Vec<Version>,
+    pub(super) cleared: Vec<ClearedRange>,
+    pub(super) passes: Vec<Pass>,
+}
+
+impl<'a> RawChanges<'a> {
+    pub(super) fn new(cluster: &'a dyn Cluster, feed: RawFeed<'a>, state: RawState) -> Self {
+        RawChanges {
+            cluster,
+            feed,
+            stage: Stage::BetweenPasses,
+            pages: Vec::new(),
+            bytes: 0,
+            state,
+            versions: Vec::new(),
+            cleared: Vec::new(),
+            passes: Vec::new(),
+        }
+    }
+
+    pub(super) fn is_in_pass(&self) -> bool {
+        !matches!(self.stage, Stage::BetweenPasses)
+    }
+
+    /// Begins or continues a pass, until it is complete or the memory is full. Dropping the future
+    /// loses nothing.
+    pub(super) async fn read(&mut self) -> client::Result<()> {
+        if !self.is_in_pass() {
+            self.stage = Stage::Reading { began: self.cluster.timestamp().await? };
+        }
+        while let Stage::Reading { began } = self.stage
+            && self.bytes < BYTES_MAX
+        {
+            match self.feed.next().await? {
+                Some(page) => self.add(page),
+                None => self.stage = Stage::AllRead { began },
+            }
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, page: RawPage) {
+        let of_entries = page.entries.iter().map(|entry| entry.key.len() + entry.value.len());
+        let of_deleted = page.deleted.iter().map(|key| key.len());
+        let sizes = of_entries.chain(of_deleted).map(|bytes| bytes + size_of::<Version>());
+        self.bytes += sizes.sum::<usize>();
+        self.state.has_data |= !page.entries.is_empty() || !page.deleted.is_empty();
+        self.pages.push(page);
+    }
+
+    /// Gives a timestamp to what was read. `position` is the end of the last file.
+    pub(super) async fn assign_timestamp(&mut self, position: u64) -> client::Result<()> {
+        let mut timestamp = self.cluster.timestamp().await?;
+        // A file may end at a commit timestamp that a store has computed.
+        while timestamp <= position {
+            timestamp = self.cluster.timestamp().await?;
+        }
+        for RawPage { section, cleared, deleted, entries } in std::mem::take(&mut self.pages) {
+            for (start, end) in cleared {
+                self.add_cleared(ClearedRange {
+                    timestamp,
+                    section,
+                    keys: KeyRange { start, end },
+                });
+            }
+            let deletes = deleted.into_iter().map(|key| Version::delete(section, key, timestamp));
+            let puts = entries.into_iter().map(|entry| Version::put(section, entry, timestamp));
+            self.versions.extend(deletes.chain(puts));
+        }
+        if let Stage::AllRead { began } = self.stage {
+            self.passes.push(Pass { began, ended: timestamp });
+            self.stage = Stage::BetweenPasses;
+        }
+        Ok(())
+    }
+
+    fn add_cleared(&mut self, range: ClearedRange) {
+        if !range.keys.is_empty() {
+            self.cleared.push(range);
+        }
+    }
+
+    /// The state of a file that ends at `up_to`.
+    pub(super) fn state_at(&self, up_to: u64) -> RawState {
+        let last_pass = self.passes.iter().rfind(|pass| pass.ended <= up_to);
+        let read_after = last_pass.map_or(self.state.read_after, |pass| pass.began);
+        RawState { read_after, ..self.state }
+    }
+
+    pub(super) fn on_written(&mut self, up_to: u64) {
+        self.state = self.state_at(up_to);
+        let written = self.versions.extract_if(.., |version| version.timestamp <= up_to);
+        self.bytes -= written.map(|version| version.size_bytes()).sum::<usize>();
+        self.cleared.retain(|range| range.timestamp > up_to);
+        self.passes.retain(|pass| pass.ended > up_to);
+    }
+}

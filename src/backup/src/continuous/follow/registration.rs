@@ -1,0 +1,74 @@
+//! What the follower tells the scheduler: how far its backup reaches, and which versions it needs.
+
+use client::core::txn::physical_ms;
+use proto::barriers::FollowerBarrier;
+use proto::flotillapb::history_request::BackupReport;
+use proto::flotillapb::{BackupRegistration, HistoryRequest, HistoryResponse};
+
+use crate::cluster::Cluster;
+use crate::error::Result;
+use crate::notice::ChainEnd;
+
+/// A follower that has reported within this time is taken for running.
+const RUNNING_MS: u64 = 30_000;
+
+pub(super) struct Registration<'a> {
+    cluster: &'a dyn Cluster,
+    /// What the next report says.
+    pub(super) own: BackupRegistration,
+}
+
+impl<'a> Registration<'a> {
+    pub(super) fn new(cluster: &'a dyn Cluster, own: BackupRegistration) -> Registration<'a> {
+        Registration { cluster, own }
+    }
+
+    /// Registers a chain that goes on from `position`, whatever the scheduler knows so far.
+    pub(super) async fn begin(&mut self, position: u64) -> Result<HistoryResponse> {
+        self.own.read = position;
+        self.send(position, 0).await
+    }
+
+    /// Holds the versions from `position` on. The scheduler ignores the report if it does not know
+    /// that the follower has got there, which [`Registration::check`] then shows.
+    pub(super) async fn report(&self, position: u64) -> Result<HistoryResponse> {
+        self.send(position, position).await
+    }
+
+    async fn send(&self, held: u64, continues: u64) -> Result<HistoryResponse> {
+        let reported = self.cluster.timestamp().await?;
+        let backup = Some(BackupRegistration { reported, ..self.own.clone() });
+        let backup = Some(BackupReport { backup, continues, held });
+        Ok(self.cluster.history(HistoryRequest { backup, ..HistoryRequest::default() }).await?)
+    }
+
+    /// Tells why a chain cannot go on if the cluster does not know its end. A cluster whose
+    /// directories were all copied back has no record of that but this one.
+    pub(super) fn check(&self, history: &HistoryResponse, position: u64) -> Option<ChainEnd> {
+        match self.find(history) {
+            None => Some(ChainEnd::NotRegistered),
+            Some(registered) => (registered.read < position).then_some(ChainEnd::ClusterWentBack),
+        }
+    }
+
+    /// Whether another directory has the same id, because one is a copy of the other.
+    pub(super) fn has_twin(&self, history: &HistoryResponse) -> bool {
+        self.find(history).is_some_and(|registered| {
+            let is_running = !registered.is_stopped
+                && physical_ms(registered.reported) + RUNNING_MS > history.timestamp_ms;
+            let is_ahead = registered.written > self.own.written;
+            registered.location != self.own.location && (is_running || is_ahead)
+        })
+    }
+
+    fn find<'h>(&self, history: &'h HistoryResponse) -> Option<&'h BackupRegistration> {
+        history.registrations.as_ref()?.backups.iter().find(|backup| backup.id == self.own.id)
+    }
+
+    /// The barriers in which a follower before version 0.1.2 has kept the state of this backup.
+    pub(super) async fn earlier_barriers(&self) -> Result<Vec<FollowerBarrier>> {
+        let all = self.cluster.gc(None).await?.barriers.unwrap_or_default().barriers;
+        let of_followers = all.iter().filter_map(|barrier| FollowerBarrier::parse(&barrier.name));
+        Ok(of_followers.filter(|barrier| barrier.id == self.own.id).collect())
+    }
+}

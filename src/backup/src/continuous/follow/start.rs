@@ -1,0 +1,202 @@
+//! How a follower gets a chain: it continues the last one of its directory, or saves a base.
+
+use std::time::Duration;
+
+use admin::text;
+use client::core::txn::physical_ms;
+use proto::barriers::FollowerBarrier;
+use proto::flotillapb::HistoryResponse;
+
+use super::Follower;
+use super::chain::Chain;
+use super::gaps::ending_break;
+use super::raw::RawChanges;
+use crate::continuous::catalogue::{ChainEntry, End, Outage};
+use crate::continuous::coverage::UNKNOWN_END;
+use crate::continuous::directory::{Directory, Head, Part};
+use crate::error::{Error, Result, unless_damaged};
+use crate::format::{KeyRange, RawState};
+use crate::notice::{ChainEnd, Notice};
+use crate::raw_feed::RawFeed;
+use crate::save::{Save, Saved};
+use crate::{barriers, breaks};
+
+/// The interval of the reports during a save, which keep the stores noting raw keys.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+
+impl<'a> Follower<'a> {
+    /// Continues the last chain. If that is not possible, the catalogue gets the reason.
+    pub(super) async fn resume(&mut self) -> Result<Option<Chain<'a>>> {
+        self.read_directory()?;
+        let position = self.directory.last_file();
+        let history = self.read_history().await?;
+        let earlier_barriers = self.registration.earlier_barriers().await?;
+        let own = &self.registration.own;
+        let is_upgrade =
+            earlier_barriers.contains(&FollowerBarrier::new(own.id, position, &own.prefix));
+        let unknown = self.registration.check(&history, position).filter(|_| !is_upgrade);
+
+        // A copy leaves the registration and the barriers of its original alone.
+        let oldest_barrier = earlier_barriers.iter().map(|barrier| barrier.timestamp).min();
+        let is_copy = self.registration.has_twin(&history) || oldest_barrier > Some(own.written);
+        let id = if is_copy { self.cluster.timestamp().await? } else { own.id };
+        self.directory.write_head(Head { id, last: own.written })?;
+        self.registration.own.id = id;
+
+        let Some(last) = self.directory.parts().find(|part| part.up_to == position) else {
+            return Ok(None);
+        };
+        let raw = self.raw_state_after(last)?;
+        let found = ending_break(&history, position, &self.prefix());
+        let damage = raw.is_none().then_some(ChainEnd::Damaged);
+        if let Some(end) = found.map(|found| ChainEnd::Break(found.into())).or(unknown).or(damage) {
+            self.record_end(position, &end)?;
+        }
+        let (Some(raw), None) = (raw, self.directory.catalogue.end_of(last.chain)) else {
+            return Ok(None);
+        };
+        self.registration.own.read = position;
+        if is_copy || is_upgrade {
+            self.register(position).await?;
+        } else {
+            self.registration.report(position).await?;
+        }
+        let raw = RawChanges::new(self.cluster, RawFeed::new(self.cluster, self.prefix()), raw);
+        Ok(Some(Chain::new(self.cluster, self.prefix(), last, raw)))
+    }
+
+    /// Lists the directory, and makes the catalogue and the next report agree with it.
+    fn read_directory(&mut self) -> Result {
+        let mut directory = Directory::read(&self.host.files, &self.directory.path)?;
+        let last = directory.last_file();
+        let is_lost = unless_damaged(directory.has_lost_catalogue())?.unwrap_or(true);
+        let entries = directory.chains().map(|(id, chain)| entry_of(id, &chain, last)).collect();
+        directory.change_catalogue(|catalogue| {
+            // This also drops a chain whose base was not finished.
+            catalogue.chains = entries;
+            if is_lost {
+                // Nothing tells any more which time was covered.
+                catalogue.add_outage(Outage { until: last, ms: physical_ms(last) });
+            }
+        })?;
+        if is_lost {
+            self.host.notice(Notice::CatalogueLost);
+        }
+        let restorable = directory.retrying(|it| it.last_restorable(last, &KeyRange::default()));
+        self.registration.own.restorable = unless_damaged(restorable)?.flatten().unwrap_or(0);
+        self.registration.own.written = last.max(directory.head.map_or(0, |head| head.last));
+        self.directory = directory;
+        Ok(())
+    }
+
+    async fn read_history(&mut self) -> Result<HistoryResponse> {
+        let history = breaks::read(self.cluster).await?;
+        if history.timestamp_ms == 0 {
+            let reason =
+                "the schedulers keep no record of breaks: upgrade them before the follower";
+            return Err(admin::Error::refused(reason).into());
+        }
+        self.timekeeper.observe(&*self.host.clock, &history);
+        Ok(history)
+    }
+
+    /// The state of the raw data behind the last file; `None` if the chain is damaged.
+    fn raw_state_after(&self, last: Part) -> Result<Option<RawState>> {
+        if self.directory.plan(last.up_to).is_err() {
+            return Ok(None);
+        }
+        if last.is_base() {
+            let entry = self.directory.catalogue.chain(last.chain);
+            let has_data = entry.is_some_and(|entry| !entry.is_base_exact);
+            return Ok(Some(RawState { read_after: 0, has_data }));
+        }
+        let file = unless_damaged(self.directory.open_changes(last))?;
+        Ok(file.map(|file| file.outline.raw.unwrap_or_default()))
+    }
+
+    /// Registers the backup, and then removes the barriers of an earlier version's follower.
+    async fn register(&mut self, position: u64) -> Result {
+        self.registration.begin(position).await?;
+        for barrier in self.registration.earlier_barriers().await? {
+            barriers::remove(self.cluster, barrier.name()).await?;
+        }
+        Ok(())
+    }
+
+    /// Begins a new chain, after [`Follower::resume`] has found none.
+    pub(super) async fn begin_chain(&mut self) -> Result<Chain<'a>> {
+        let id = self.cluster.timestamp().await?;
+        self.enter_chain(id).await?;
+        self.register(id).await?;
+
+        // The first pass then reads only the raw keys that have changed since before the save.
+        let mut feed = RawFeed::new(self.cluster, self.prefix());
+        feed.skip_to_present().await?;
+        let base = Part::base(id, id);
+        let saved = self.save_base(base).await?;
+        self.host.notice(Notice::BaseSaved(&saved.path, &saved.summary));
+
+        let has_data = saved.summary.has_raw_data();
+        let history = self.registration.report(id).await?;
+        let is_unbroken = breaks::after(&history, id, &self.prefix()).is_empty()
+            && self.registration.check(&history, id).is_none();
+        let is_exact = is_unbroken && !has_data;
+        self.directory.change_catalogue(|catalogue| {
+            catalogue.chains.last_mut().expect("the chain was entered").is_base_exact = is_exact;
+        })?;
+        self.finish_file(id, is_exact.then_some(id)).await?;
+
+        let raw = RawChanges::new(self.cluster, feed, RawState { read_after: 0, has_data });
+        Ok(Chain::new(self.cluster, self.prefix(), base, raw))
+    }
+
+    /// Adds a chain to the catalogue.
+    async fn enter_chain(&mut self, id: u64) -> Result {
+        let last = self.directory.last_file();
+        if id <= last {
+            let time = text::time(last);
+            return Err(Error::Usage(format!(
+                "the backup reaches until {time}, which is ahead of the cluster: use a new directory"
+            )));
+        }
+        if last > 0 {
+            // A loss may have followed whatever has ended the last chain.
+            let history = breaks::read(self.cluster).await?;
+            if let Some(loss) = breaks::loss_after(&history, last, &self.prefix()) {
+                self.record_end(last, &ChainEnd::Break(loss.into()))?;
+            }
+            self.host.notice(Notice::NotCovered(last));
+        }
+        self.directory.change_catalogue(|catalogue| {
+            self.timekeeper.record_wall_time(catalogue);
+            catalogue.chains.push(ChainEntry { id, first: id, is_base_exact: false, end: None });
+        })
+    }
+
+    async fn save_base(&self, base: Part) -> Result<Saved> {
+        let path = self.directory.path_of(base);
+        let save = Save { cluster: self.cluster, host: self.host };
+        let keep_reporting = async {
+            loop {
+                self.host.clock.sleep(REPORT_INTERVAL).await;
+                // Without these reports, the raw data are only scanned once more.
+                let _ = self.registration.report(base.up_to).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            saved = save.to_base(&path, self.header(base.up_to)) => saved,
+            never = keep_reporting => never,
+        }
+    }
+}
+
+/// The entry of a chain that has files. It is made up if the catalogue has none.
+fn entry_of(id: u64, chain: &Directory, last_of_all: u64) -> ChainEntry {
+    chain.catalogue.chain(id).cloned().unwrap_or_else(|| {
+        let last = chain.last_file();
+        let end = End { last, reason: UNKNOWN_END.to_owned(), is_loss: false };
+        let first = chain.bases().next().map_or(id, |base| base.up_to);
+        ChainEntry { id, first, is_base_exact: true, end: (last < last_of_all).then_some(end) }
+    })
+}

@@ -1,0 +1,216 @@
+//! Finds the backup that a command names, and reads all of it to check it.
+//!
+//! A moment of a continuous backup and the keys of a prefix are computed while they are read: once
+//! for the check, and again for a restore. Only the input of a pipe is copied to a temporary file.
+//!
+//! `choice` decides which moment is meant, and `blocks` reads it.
+
+mod blocks;
+mod choice;
+
+use std::collections::BTreeSet;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use admin::{TimestampArg, text};
+use bytes::Bytes;
+use client::core::txn::physical_ms;
+use etcd::core::log_around;
+
+pub use self::blocks::Blocks;
+use self::choice::Choice;
+use crate::continuous::{Directory, Moment};
+use crate::error::{Error, Result};
+use crate::files::{File, Output};
+use crate::format::{Block, Section, Summary};
+use crate::host::Host;
+use crate::id::BackupId;
+use crate::location;
+use crate::loss;
+use crate::notice::{Loss, Notice};
+
+/// Where a backup is.
+pub enum Source {
+    /// A file, a directory of single saves, or a continuous backup.
+    Path(PathBuf),
+    /// Standard input, or a stream in its place.
+    Stdin(Box<dyn Read>),
+}
+
+/// A backup, or a part of it.
+pub struct Selection {
+    /// Where the backup is.
+    pub source: Source,
+    /// The moment; `None` for the last restorable one.
+    pub at: Option<TimestampArg>,
+    /// The prefix of the keys; empty for all.
+    pub prefix: Bytes,
+    /// Whether a moment in a gap of a continuous backup is accepted.
+    pub allow_inexact: bool,
+}
+
+/// A backup that is complete and undamaged.
+pub struct Verified {
+    /// The file or directory from which it was read; `-` for standard input.
+    pub path: PathBuf,
+    /// What it holds.
+    pub summary: Summary,
+    /// The wall time of its moment, in Unix milliseconds.
+    pub wall_ms: u64,
+    /// The last loss in its cluster, if the command has not named a moment.
+    pub(crate) loss: Option<Loss>,
+    /// The prefixes of the gateways of whose data it has some, and the ranges of their logs.
+    pub(crate) gateway_prefixes: BTreeSet<Bytes>,
+    pub(crate) gateway_logs: BTreeSet<(Bytes, (Bytes, Bytes))>,
+    /// The files stay open, because a save or a follower may replace them.
+    moment: Moment,
+    directory: Option<Directory>,
+}
+
+impl Verified {
+    /// Reads the backup again from its start.
+    pub fn blocks(&self) -> Blocks {
+        Blocks::new(self.moment.clone(), self.directory.clone())
+    }
+
+    pub(crate) fn id(&self) -> BackupId {
+        match self.directory.is_none() && self.moment.is_whole_base() {
+            true => BackupId::of_file(&self.summary.header),
+            false => BackupId::of_part(&self.summary.header),
+        }
+    }
+}
+
+/// What a restore knows about its cluster.
+#[derive(Default)]
+pub(crate) struct Target {
+    /// If one of these is of a moment of the backup, that moment is used again, unless the
+    /// selection names a fixed one.
+    pub(crate) interrupted: Vec<BackupId>,
+    /// The prefixes that gateways have registered.
+    pub(crate) gateway_prefixes: Vec<Bytes>,
+}
+
+/// Checks a backup. Unless the selection names a moment, this includes all files of a continuous
+/// backup. It needs no cluster.
+pub async fn open(host: &Host, selection: Selection) -> Result<Verified> {
+    let is_of_all_moments = selection.at.is_none();
+    let backup = open_for(host, selection, Target::default()).await?;
+    if let Some(loss) = &backup.loss {
+        host.notice(Notice::AfterLoss(loss));
+    }
+    if let Some(mut directory) = backup.directory.clone().filter(|_| is_of_all_moments) {
+        let plan = directory.plan(backup.summary.header.timestamp)?;
+        let mut checked = plan.changes.into_iter().chain([plan.base]).collect();
+        let check = move |host: &Host| directory.retrying(|it| it.check_all(host, &mut checked));
+        host.in_background(check).await?;
+    }
+    Ok(backup)
+}
+
+/// Checks only the files of the selected moment.
+pub(crate) async fn open_for(
+    host: &Host,
+    selection: Selection,
+    target: Target,
+) -> Result<Verified> {
+    let Selection { source, at, prefix, allow_inexact } = selection;
+    let Target { interrupted, gateway_prefixes } = target;
+    let check =
+        Check { choice: Choice { at, prefix, allow_inexact, interrupted }, gateway_prefixes };
+    // In the background, the work does not keep the caller from cancelling the command.
+    match source {
+        Source::Path(path) => host.in_background(move |host| check.of_path(host, &path)).await,
+        Source::Stdin(stream) => {
+            let file = copy_to_temporary(host, stream)?;
+            host.in_background(move |host| check.of_file(host, "-".into(), file)).await
+        }
+    }
+}
+
+fn copy_to_temporary(host: &Host, mut stream: Box<dyn Read>) -> Result<Arc<dyn File>> {
+    let copy = Output::temporary(&*host.files)?;
+    io::copy(&mut stream, &mut copy.cursor()).map_err(|error| {
+        let directory = text::path(&host.files.temporary_directory());
+        Error::Io { context: format!("copying stdin to {directory}"), error }
+    })?;
+    Ok(copy.file)
+}
+
+struct Check {
+    choice: Choice,
+    gateway_prefixes: Vec<Bytes>,
+}
+
+impl Check {
+    fn of_path(&self, host: &Host, path: &Path) -> Result<Verified> {
+        if let Some(directory) = Directory::find(&host.files, path)? {
+            return self.of_continuous(host, directory);
+        }
+        let found = location::find(host, path)?;
+        let file = host.files.open(&found).map_err(Error::io(&found))?;
+        let mut backup = self.of_file(host, found, file)?;
+        if backup.path != path && self.choice.at.is_none() {
+            backup.loss = loss::among_saves(&*host.files, path, backup.summary.header.created)?;
+        }
+        Ok(backup)
+    }
+
+    /// Checks one file, which has a single moment.
+    fn of_file(&self, host: &Host, path: PathBuf, file: Arc<dyn File>) -> Result<Verified> {
+        let moment = Moment::of_base(path.clone(), file)?.with_prefix(&self.choice.prefix);
+        self.choice.check_single(host, &path, moment.header.timestamp)?;
+        self.read_all(host, path, Blocks::new(moment, None))
+    }
+
+    fn of_continuous(&self, host: &Host, mut directory: Directory) -> Result<Verified> {
+        let path = directory.path.clone();
+        if location::list(&*host.files, &path).is_ok_and(|saves| !saves.is_empty()) {
+            host.notice(Notice::SingleSavesIgnored);
+        }
+        let (chosen, moment) = directory.retrying(|listing| {
+            let chosen = self.choice.in_continuous(host, listing)?;
+            let moment = listing.open(chosen.at)?.with_prefix(&self.choice.prefix);
+            Ok((chosen, moment))
+        })?;
+        let wall_ms = directory.wall_ms(chosen.at);
+        let backup = self.read_all(host, path, Blocks::new(moment, Some(directory)))?;
+        let chain = backup.summary.header.created;
+        if !chosen.follows_raw_data && chosen.at > chain && backup.summary.has_raw_data() {
+            host.notice(Notice::RawDataAreOlder(chain));
+        }
+        Ok(Verified { wall_ms, loss: chosen.loss, ..backup })
+    }
+
+    fn read_all(&self, host: &Host, path: PathBuf, mut blocks: Blocks) -> Result<Verified> {
+        let progress = host.observer.progress("verifying", blocks.moment.file_bytes);
+        let mut summary = Summary::new(blocks.moment.header.clone(), blocks.moment.file_bytes);
+        let mut gateway_prefixes = BTreeSet::new();
+        let mut gateway_logs = BTreeSet::new();
+        while let Some(Block { section, entries }) = blocks.next_block()? {
+            for entry in &entries {
+                summary.add_entry(section, entry).expect("the readers have checked the entry");
+                if section == Section::Transactional {
+                    let known = self.gateway_prefixes.iter().filter(|it| entry.key.starts_with(it));
+                    gateway_prefixes.extend(known.cloned());
+                    if let Some((prefix, log)) = log_around(&entry.key) {
+                        gateway_logs.insert((Bytes::copy_from_slice(prefix), log));
+                    }
+                }
+            }
+            progress.set(blocks.base_bytes_read(), summary.keys());
+        }
+        gateway_prefixes.extend(gateway_logs.iter().map(|(prefix, _)| prefix.clone()));
+        Ok(Verified {
+            path,
+            wall_ms: physical_ms(summary.header.timestamp),
+            summary,
+            loss: None,
+            gateway_prefixes,
+            gateway_logs,
+            moment: blocks.moment,
+            directory: blocks.directory,
+        })
+    }
+}
