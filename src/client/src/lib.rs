@@ -76,12 +76,15 @@ pub use client::Client;
 pub use entries::{Entry, EntryScanner};
 pub use error::{Class, Conflict, Error, Result};
 pub use proto::flotillapb::RawCf;
+pub use proto::kvrpcpb::DiskFullOpt;
 pub use raw_changes::RawChanges;
 pub use readers::Barrier;
 pub use scanner::{ScanOptions, Scanner};
 pub use security::{Security, SecurityConfig, SecurityError};
 pub use status::{ClusterStatus, MemberStatus, RegionRow, StoreRow};
-pub use transaction::{Mode, Snapshot, Transaction, TransactionScanner, TxnFuture, TxnOptions};
+pub use transaction::{
+    Mode, Snapshot, SpaceOutcome, Transaction, TransactionScanner, TxnFuture, TxnOptions,
+};
 pub use watch::{RawWatch, Watch, WatchRange, WriteSignal};
 
 #[doc(hidden)]

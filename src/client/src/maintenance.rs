@@ -2,7 +2,9 @@
 //! destroying ranges, and reading all versions of a key.
 
 use bytes::Bytes;
-use proto::kvrpcpb::{DeleteRangeRequest, MvccGetByKeyRequest, MvccInfo};
+use proto::kvrpcpb::{
+    DeleteRangeRequest, LockInfo, MvccGetByKeyRequest, MvccInfo, ScanLockRequest,
+};
 
 use crate::client::{Client, check_bound, check_key};
 use crate::core::txn::resolve_locks::{
@@ -12,7 +14,39 @@ use crate::core::txn::{Answer, Command, Execution};
 use crate::core::{Reply, Request};
 use crate::error::{Error, Result};
 
+/// The most locks of a page of [`Client::lock_page`].
+const PAGE_LOCKS_MAX: u32 = 256;
+
 impl Client {
+    /// Reads one page of the locks of the transactions that have started up to a timestamp, without
+    /// resolving them. Also returns the key at which the next page begins, if there is one.
+    #[doc(hidden)]
+    pub async fn lock_page(
+        &self,
+        from: Bytes,
+        up_to: u64,
+    ) -> Result<(Vec<LockInfo>, Option<Bytes>)> {
+        let Client { driver, settings } = self;
+        let scan = ScanLockRequest {
+            max_version: up_to,
+            start_key: from,
+            limit: PAGE_LOCKS_MAX,
+            ..ScanLockRequest::default()
+        };
+        let deadline = driver.deadline(settings);
+        let scan = Execution::new([Command::ScanLock(scan)], 0, settings, deadline);
+        let done = driver.drive(scan, settings, deadline).await.result?.pop();
+        let Some((Command::ScanLock(sent), Answer::ScanLock(answer))) = done else {
+            return Err(Error::Malformed(format!("{done:?} is no answer to a scan of locks")));
+        };
+        // A short page may have ended at a limit of bytes, so only an empty one ends a region.
+        let next = match answer.locks.last() {
+            Some(last) => Some([&last.key[..], &[0]].concat().into()),
+            None => Some(sent.end_key).filter(|end| !end.is_empty()),
+        };
+        Ok((answer.locks, next))
+    }
+
     /// Resolves one page of the locks of old transactions. Garbage collection needs this before it
     /// can remove old versions.
     ///

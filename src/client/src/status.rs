@@ -181,6 +181,15 @@ impl Client {
         Ok(ClusterStatus { cluster_id, members, stores, regions })
     }
 
+    /// Gets the status of one store.
+    pub async fn store_status(&self, id: StoreId) -> Result<StoreStatusResponse> {
+        let scheduler = &self.driver.scheduler;
+        let store = scheduler.store(id).await.map_err(Error::Unreachable)?;
+        let store = store.ok_or_else(|| Error::Refused(format!("there is no store {id}")))?;
+        let row = store_row(store, scheduler.cluster_id(), &scheduler.security).await;
+        row.answer.map_err(Error::Unreachable)
+    }
+
     /// Gets the status of all scheduler members.
     pub async fn members(&self) -> Result<Vec<MemberStatus>> {
         let GetMembersResponse { members, leader, .. } =

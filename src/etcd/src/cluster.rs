@@ -4,18 +4,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{Client, Pair, ScanOptions, Settings, TxnOptions};
+use client::{Client, DiskFullOpt, Pair, ScanOptions, Settings, TxnOptions};
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use proto::flotillapb::HistoryBreaks;
 use tokio::sync::RwLock;
 use tokio::time::Instant;
 
-use crate::core::{Gateway, Limits, Page, Result, Row, Store, Transaction};
+use crate::core::{Error, Gateway, LOG_END, Limits, Page, Result, Row, Space, Store, Transaction};
 
 pub const DEFAULT_PREFIX: &str = "etcd/";
 const PREFIX_BYTES_MAX: usize = 128;
 /// A page ends once it has this size.
 const PAGE_BYTES: usize = 4 << 20;
+/// Within this time a leader without space hands its region over, if another store has space.
+const LEADER_MOVE_WAIT: Duration = Duration::from_millis(700);
+/// Stores limit the use of their reserve within three seconds.
+const LAST_RESERVE_WAIT: Duration = Duration::from_secs(4);
+
+/// A key of the last commit that found no space, until its region has space again.
+type RefusedKey = Arc<Mutex<Option<Bytes>>>;
 
 /// Returns why a prefix cannot be used.
 pub fn check_prefix(prefix: &str) -> std::result::Result<(), String> {
@@ -42,6 +50,7 @@ pub(crate) fn store(client: &Client, prefix: &str) -> Arc<dyn Store> {
         client: client.clone(),
         prefix: prefix.to_owned().into(),
         started: Instant::now(),
+        refused: Arc::default(),
     })
 }
 
@@ -49,6 +58,7 @@ struct Cluster {
     client: Client,
     prefix: Bytes,
     started: Instant,
+    refused: RefusedKey,
 }
 
 impl Store for Cluster {
@@ -58,7 +68,24 @@ impl Store for Cluster {
             let options = TxnOptions { async_commit: false, ..TxnOptions::optimistic() };
             let txn = self.client.begin(options).await?;
             let (timestamp, prefix) = (txn.start_ts(), self.prefix.clone());
-            Ok(Arc::new(Running { txn: RwLock::new(Some(txn)), timestamp, prefix }) as _)
+            let refused = Arc::clone(&self.refused);
+            Ok(Arc::new(Running { txn: RwLock::new(Some(txn)), timestamp, prefix, refused }) as _)
+        })
+    }
+
+    fn has_space(&self) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async {
+            let log_end = [&self.prefix[..], &LOG_END[..]].concat();
+            if !self.client.has_space_for(log_end, LEADER_MOVE_WAIT).await? {
+                return Ok(false);
+            }
+            // The rows may lie on other stores than the log.
+            let Some(key) = self.refused.lock().clone() else { return Ok(true) };
+            let has_space = self.client.has_space_for(key.clone(), Duration::ZERO).await?;
+            if has_space {
+                self.refused.lock().take_if(|refused| *refused == key);
+            }
+            Ok(has_space)
         })
     }
 
@@ -88,6 +115,7 @@ struct Running {
     txn: RwLock<Option<client::Transaction>>,
     timestamp: u64,
     prefix: Bytes,
+    refused: RefusedKey,
 }
 
 impl Running {
@@ -140,7 +168,7 @@ impl Transaction for Running {
         })
     }
 
-    fn commit(&self, rows: Vec<Row>) -> BoxFuture<'_, Result> {
+    fn commit(&self, rows: Vec<Row>, space: Space) -> BoxFuture<'_, Result> {
         Box::pin(async move {
             let mut txn = self.txn.write().await.take().expect(NOT_COMMITTED);
             // A large transaction that timed out would be repeated for ever.
@@ -154,7 +182,16 @@ impl Transaction for Running {
                     None => txn.delete(self.absolute(&key)).await?,
                 }
             }
-            Ok(Box::pin(txn.commit()).await.map(drop)?)
+            let (option, wait) = match space {
+                Space::Free => (DiskFullOpt::NotAllowedOnFull, LEADER_MOVE_WAIT),
+                Space::Reserve => (DiskFullOpt::AllowedOnAlmostFull, Duration::ZERO),
+                Space::LastReserve => (DiskFullOpt::AllowedOnAlreadyFull, LAST_RESERVE_WAIT),
+            };
+            txn.set_disk_full_opt(option);
+            let outcome = Box::pin(txn.commit_if_space(wait)).await?;
+            let Some(key) = outcome.refused_key() else { return Ok(()) };
+            *self.refused.lock() = Some(key.clone());
+            Err(Error::NoSpace)
         })
     }
 }

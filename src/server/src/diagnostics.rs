@@ -27,7 +27,7 @@ use txn::gc::GarbageTracker;
 
 use crate::backend::raft::ask_store;
 use crate::counters::Counters;
-use crate::disk_space::disk_problem;
+use crate::disk_space::{Reserve, disk_problem};
 use crate::gc_failures::GcFailures;
 use crate::kv::service::METHODS;
 use crate::scheduler_client::SchedulerClient;
@@ -57,6 +57,7 @@ pub(crate) struct ProcessInfo {
     pub(crate) scheduler: Option<Arc<SchedulerClient>>,
     pub(crate) gc_regions: SharedGcRegions,
     pub(crate) gc_failures: GcFailures,
+    pub(crate) disk_reserve: Arc<Reserve>,
 }
 
 impl DiagnosticsService {
@@ -100,6 +101,7 @@ impl DiagnosticsService {
         }
         all.extend(store.into_iter().flat_map(store_loop_counters));
         all.extend(self.info.acceptor.metrics());
+        all.extend(self.info.disk_reserve.gauges());
         all
     }
 

@@ -48,7 +48,7 @@ impl Key {
     }
 
     /// Length of the user key. The last byte of an encoding is `0xff` less the padding.
-    pub(crate) fn user_len(&self) -> usize {
+    pub fn user_len(&self) -> usize {
         let padding = self.0.last().map_or(0, |marker| usize::from(u8::MAX - marker));
         self.0.len() / 9 * 8 - padding
     }

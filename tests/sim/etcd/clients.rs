@@ -174,7 +174,7 @@ fn parts(op: &Op) -> Vec<&Op> {
 }
 
 /// Sends an operation and checks its outcome. Returns whether it has succeeded.
-async fn execute(world: &World, number: usize, op: Op) -> bool {
+pub(super) async fn execute(world: &World, number: usize, op: Op) -> bool {
     let (seen, compacted) = {
         let history = world.history();
         (history.seen, history.compacted_at_least)
@@ -198,6 +198,7 @@ async fn execute(world: &World, number: usize, op: Op) -> bool {
         Err(error) => {
             let is_expected = match error {
                 Error::Compacted => old.is_some_and(|old| history.may_be_compacted(old)),
+                Error::NoSpace => op.may_write(),
                 Error::LeaseNotFound => matches!(&op, Op::Put(put) if put.lease != 0),
                 other => matches!(other, Error::Cluster(_)),
             };

@@ -7,11 +7,13 @@
 //!
 //! `history` has the events that were committed. The `clients` compare every answer with it, and
 //! with what their request should have done; so do `watchers`, and the clients of `locks`.
+//! The disks fill up among the other faults, and once more without them (`full_disk`).
 //!
 //! A second world of each seed has `breaks` in history, and rows with damaged bytes.
 
 mod breaks;
 mod clients;
+mod full_disk;
 mod history;
 mod locks;
 mod store;
@@ -115,6 +117,9 @@ async fn phases(world: Rc<World>) {
     // A gateway wakes all streams only when it has fallen too far behind the log.
     let (wakeups, writes) = (wakeups.get(), world.history().newest() - before);
     world.require(4 * wakeups <= writes, || format!("an idle watch was woken {wakeups} times"));
+    if world.chance(300) {
+        full_disk::fill_and_empty(&world).await;
+    }
     world.is_ending.set(true);
     world.sleep(SETTLING).await;
     finish(&world).await;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use client::core::txn::LOGICAL_BITS;
 use client::{Pair, ScanOptions};
 use etcd::api::Event;
-use etcd::core::{Error, Page, Result, Row, Store, Transaction};
+use etcd::core::{Error, Page, Result, Row, Space, Store, Transaction};
 use futures::channel::{mpsc, oneshot};
 use futures::future::BoxFuture;
 use prost::Message;
@@ -38,6 +38,7 @@ struct Events {
 pub(super) struct Commit {
     start_ts: u64,
     rows: Vec<Row>,
+    space: Space,
     pub(super) delay: Duration,
     outcome: oneshot::Sender<Result>,
 }
@@ -47,6 +48,8 @@ pub(super) struct State {
     /// The share of requests that fail, per mille.
     pub(super) failure_rate: u64,
     pub(super) outage_until: Duration,
+    /// A commit that may not use this space is refused.
+    pub(super) needed_space: Space,
     /// Until this time, reads of the row [`UNREADABLE`] get no answer.
     pub(super) unreadable_until: Duration,
     pub(super) versions: Versions,
@@ -73,6 +76,7 @@ impl Cluster {
         let state = State {
             rng,
             failure_rate: 0,
+            needed_space: Space::Free,
             outage_until,
             unreadable_until,
             versions,
@@ -107,11 +111,14 @@ impl Cluster {
         state.versions.retain(|_, versions| versions.last().is_some_and(|last| last.1.is_some()));
     }
 
-    pub(super) fn apply(&self, Commit { start_ts, rows, outcome, .. }: Commit) {
+    pub(super) fn apply(&self, Commit { start_ts, rows, space, outcome, .. }: Commit) {
         let state = &mut *lock(&self.state);
         let is_newer = |(key, _): &Row| {
             state.versions.get(key).and_then(|all| all.last()).is_some_and(|last| last.0 > start_ts)
         };
+        if space < state.needed_space {
+            return drop(outcome.send(Err(Error::NoSpace)));
+        }
         if start_ts < state.safe_point {
             return drop(outcome.send(Err(too_old())));
         } else if rows.iter().any(is_newer) {
@@ -122,6 +129,8 @@ impl Cluster {
             let kind = key.strip_prefix(b"l/").and_then(|rest| rest.get(34));
             if let (Some(b'e'), Some(value)) = (kind, value.clone()) {
                 let Events { events } = Events::decode(value).expect("they are events");
+                let only_deletes = events.iter().all(|event| event.is_delete);
+                assert!(space == Space::Free || only_deletes, "a put uses the reserve");
                 lock(&self.history).append(events, self.clock.now());
             }
             state.versions.entry(key).or_default().push((commit_ts, value));
@@ -211,6 +220,10 @@ impl Store for Connection {
         lock(&self.cluster.state).cluster_id
     }
 
+    fn has_space(&self) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(self.request(|state| Ok(state.needed_space == Space::Free)))
+    }
+
     fn now(&self) -> Duration {
         self.cluster.clock.now()
     }
@@ -274,8 +287,8 @@ impl Transaction for Snapshot {
         }))
     }
 
-    fn commit(&self, rows: Vec<Row>) -> BoxFuture<'_, Result> {
-        Box::pin(async {
+    fn commit(&self, rows: Vec<Row>, space: Space) -> BoxFuture<'_, Result> {
+        Box::pin(async move {
             assert!(!self.is_over.swap(true, Ordering::Relaxed), "a transaction commits twice");
             let connection = &self.connection;
             connection.request(|_| Ok(())).await?;
@@ -285,7 +298,7 @@ impl Transaction for Snapshot {
             let late = Duration::from_millis(if is_lost { lateness } else { 0 });
             let (outcome, committed) = oneshot::channel();
             let delay = connection.delay() + late;
-            let commit = Commit { start_ts: self.timestamp, rows, delay, outcome };
+            let commit = Commit { start_ts: self.timestamp, rows, space, delay, outcome };
             connection.cluster.commits.unbounded_send(commit).expect("the cluster runs");
             connection.cluster.clock.sleep(2 * connection.delay()).await;
             if is_lost {

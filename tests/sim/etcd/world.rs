@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
-use etcd::core::{Error, Gateway, Limits, Result, upkeep};
+use etcd::core::{Error, Gateway, Limits, Result, Space, upkeep};
 use futures::StreamExt;
 use futures::channel::{mpsc, oneshot};
 use futures::future::{Either, join, select};
@@ -173,6 +173,8 @@ impl World {
     pub(super) fn inject_fault(self: &Rc<World>) {
         let (number, time) = (self.any_gateway(), Duration::from_millis(self.between(10, 3_000)));
         let rate = [0, 0, 10, 100][self.between(0, 3) as usize];
+        let needed_space = if self.chance(100) { Space::Reserve } else { Space::Free };
+        lock(&self.cluster.state).needed_space = needed_space;
         match self.between(0, 10) {
             0..=2 => self.kill(number),
             3..=4 => self.executor.pause(number, time),
@@ -186,6 +188,7 @@ impl World {
     /// Pauses and outages end by themselves.
     pub(super) fn heal(&self) {
         lock(&self.cluster.state).failure_rate = 0;
+        lock(&self.cluster.state).needed_space = Space::Free;
     }
 
     /// Runs a call in the process of a gateway. `Timeout` stands for any end without an answer.

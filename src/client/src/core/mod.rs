@@ -28,6 +28,7 @@ pub mod request;
 pub mod route_key;
 pub mod scan;
 pub mod session;
+mod space_waits;
 pub mod state;
 #[cfg(test)]
 mod test_driver;

@@ -10,6 +10,7 @@ use proto::metapb::{Peer, PeerRole, Region};
 use super::backoff::{Backoff, Jitter};
 use super::cache::RegionCache;
 use super::session::SessionPool;
+use super::space_waits::SpaceWaits;
 use super::time::Instant;
 use super::txn_status::TxnStatusCache;
 
@@ -69,6 +70,7 @@ pub struct Core {
     pub settings: Settings,
     /// Outcomes of other clients' transactions, as far as they are known.
     pub txn_statuses: TxnStatusCache,
+    pub(crate) space_waits: SpaceWaits,
     pub(super) unresponsive: UnresponsiveStores,
     /// The scheduler did not respond lately. Until this time it is not asked about regions that are
     /// in the cache.
@@ -85,6 +87,7 @@ impl Core {
             sessions: SessionPool::default(),
             settings,
             txn_statuses: TxnStatusCache::default(),
+            space_waits: SpaceWaits::default(),
             unresponsive: UnresponsiveStores::default(),
             scheduler_down_until: Instant(0),
             last_task_id: 0,

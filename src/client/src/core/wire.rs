@@ -283,9 +283,10 @@ fn encode_command(command: &Command, context: Context) -> RequestCmd {
     macro_rules! with_context {
         ($request:expr, $cmd:ident) => {{
             let mut request = $request.clone();
-            // `resolved_locks` comes from the command, everything else from `context`.
-            let resolved_locks = request.context.take().unwrap_or_default().resolved_locks;
-            request.context = Some(Context { resolved_locks, ..context });
+            // These two fields come from the command, everything else from `context`.
+            let Context { resolved_locks, disk_full_opt, .. } =
+                request.context.take().unwrap_or_default();
+            request.context = Some(Context { resolved_locks, disk_full_opt, ..context });
             RequestCmd::$cmd(request)
         }};
     }

@@ -12,6 +12,7 @@
 //! All futures may be dropped before their end. An interrupted request for locks releases them in
 //! the background; an interrupted commit or rollback is completed there.
 
+mod full_disk;
 mod locks;
 mod snapshot;
 
@@ -21,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use proto::kvrpcpb::{Mutation, Op};
+use proto::kvrpcpb::{DiskFullOpt, Mutation, Op};
 
 use self::locks::{LockAttempt, LockHeartbeat};
 use crate::client::{Client, check_key, check_value};
@@ -35,6 +36,7 @@ use crate::error::{Error, Result};
 use crate::readers::ReaderKind;
 use crate::scanner::ScanOptions;
 
+pub use full_disk::SpaceOutcome;
 pub use snapshot::{Snapshot, TransactionScanner};
 
 /// When a transaction locks the keys it writes.
@@ -92,6 +94,7 @@ pub type TxnFuture<'t, T, E> = Pin<Box<dyn Future<Output = std::result::Result<T
 pub struct Transaction {
     snapshot: Snapshot,
     options: TxnOptions,
+    disk_full_opt: DiskFullOpt,
     began: Instant,
     buffer: Buffer,
     /// Keys with a pessimistic lock.
@@ -113,6 +116,7 @@ impl Client {
         Ok(Transaction {
             snapshot: self.snapshot_for(ReaderKind::Transaction, start_ts),
             options,
+            disk_full_opt: DiskFullOpt::NotAllowedOnFull,
             began: self.driver.now(),
             buffer: Buffer::default(),
             locked: BTreeSet::new(),
@@ -428,7 +432,7 @@ impl Transaction {
             one_pc: self.options.one_pc,
         };
         let client = self.snapshot.client();
-        let commit = commit(client.clone(), plan, ttl, self.heartbeat.take());
+        let commit = commit(client.clone(), plan, self.disk_full_opt, ttl, self.heartbeat.take());
         client.driver.run_to_end(commit).await
     }
 
@@ -476,13 +480,15 @@ impl Transaction {
 async fn commit(
     client: Client,
     plan: Plan,
+    disk_full_opt: DiskFullOpt,
     ttl: Duration,
     heartbeat: Option<LockHeartbeat>,
 ) -> Result<u64> {
     let Client { driver, settings } = &client;
     let (primary, start_ts) = (plan.primary.clone(), plan.start_ts);
     let deadline = driver.deadline(settings);
-    let committing = driver.drive(Commit::new(plan, settings, deadline), settings, deadline);
+    let machine = Commit::with_disk_full_opt(plan, disk_full_opt, settings, deadline);
+    let committing = driver.drive(machine, settings, deadline);
     let ended = match heartbeat {
         Some(_heartbeat) => committing.await,
         None => LockHeartbeat::during(committing, &client, &primary, start_ts, ttl).await,

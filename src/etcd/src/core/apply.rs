@@ -110,7 +110,12 @@ impl Applier {
         if base.applied != self.applied {
             return Ok(());
         }
-        let weight_max = base.applied.log_weight + STEP_FACTOR * self.tail.limits.apply_weight;
+        // The reserve of the stores takes only small transactions.
+        let step_weight = match self.tail.space.is_raised() {
+            true => self.tail.limits.apply_weight / STEP_FACTOR,
+            false => self.tail.limits.apply_weight * STEP_FACTOR,
+        };
+        let weight_max = base.applied.log_weight + step_weight;
         let (mut rows, mut last) = (BTreeMap::new(), base.applied);
         for record in view.records_after(&base.applied) {
             if record.head.log_weight > weight_max && last != base.applied {
@@ -121,7 +126,8 @@ impl Applier {
         }
         drop(view);
         let marker = (APPLIED, Some(last.encode_to_vec().into()));
-        match base.txn.commit(std::iter::once(marker).chain(rows).collect()).await {
+        let rows = std::iter::once(marker).chain(rows).collect();
+        match self.tail.space.commit_upkeep(&*base.txn, rows).await {
             Ok(()) => (self.applied, self.advanced_at) = (last, self.tail.store.now()),
             Err(error) if error.is_conflict() => {}
             Err(error) => return Err(error),

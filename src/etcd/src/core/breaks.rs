@@ -19,7 +19,7 @@ use proto::flotillapb::{HistoryBreak, HistoryBreaks};
 
 use super::error::{Error, Result};
 use super::keys::CHECKED;
-use super::store::{Page, Row, Store, Transaction};
+use super::store::{Page, Row, Space, Store, Transaction};
 
 /// The name of the break of `etcd import`.
 pub(crate) const IMPORT_BREAK: &str = "import/etcd";
@@ -71,6 +71,10 @@ impl CheckedStore {
     pub(super) fn new(store: Arc<dyn Store>) -> Arc<CheckedStore> {
         let range = ScanOptions::prefix(store.prefix());
         Arc::new(CheckedStore { store, range, current_at: Mutex::default() })
+    }
+
+    pub(super) async fn has_space(&self) -> Result<bool> {
+        self.store.has_space().await
     }
 
     pub(super) fn now(&self) -> Duration {
@@ -224,11 +228,11 @@ impl Transaction for CheckedTransaction {
         self.read(self.txn.scan(options))
     }
 
-    fn commit(&self, rows: Vec<Row>) -> BoxFuture<'_, Result> {
+    fn commit(&self, rows: Vec<Row>, space: Space) -> BoxFuture<'_, Result> {
         Box::pin(async move {
             self.store.check(self.position).await?;
             let sent_at = self.store.now();
-            self.txn.commit(rows).await?;
+            self.txn.commit(rows, space).await?;
             // A repair may or may not find what was committed across a break.
             let checked = self.store.check_answer(self.position, sent_at).await;
             checked.map_err(|error| client::Error::Undetermined(error.to_string()).into())

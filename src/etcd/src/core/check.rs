@@ -74,6 +74,15 @@ impl Op {
         }
     }
 
+    /// Whether any branch has a put.
+    pub(super) fn may_put(&self) -> bool {
+        match self {
+            Op::Range(_) | Op::Delete(_) => false,
+            Op::Put(_) => true,
+            Op::Txn(txn) => txn.ops().any(Op::may_put),
+        }
+    }
+
     pub fn may_write(&self) -> bool {
         match self {
             Op::Range(_) => false,

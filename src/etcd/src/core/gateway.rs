@@ -25,6 +25,9 @@ use super::{lease, repair, txn};
 use crate::api::{Answer, LeasesResponse, Op, RangeRequest, TimeToLiveRequest, TimeToLiveResponse};
 
 const LOG_READS_MAX: usize = 8;
+/// Stores limit the use of their reserve within three seconds, so a refusal may not last longer.
+const RESERVE_WAIT_MAX: Duration = Duration::from_secs(4);
+const RESERVE_RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Clones share their state.
 #[derive(Clone)]
@@ -62,6 +65,7 @@ impl Gateway {
             committing: Default::default(),
             syncs,
             log_reads: Semaphore::new(LOG_READS_MAX),
+            space: Default::default(),
             counters: Counters::default(),
         });
         let gateway = Gateway { tail: Arc::clone(&tail), writes };
@@ -91,6 +95,11 @@ impl Gateway {
         self.tail.await_repair().await;
     }
 
+    /// Whether the alarm NOSPACE is raised.
+    pub fn lacks_space(&self) -> bool {
+        self.tail.space.is_raised()
+    }
+
     pub fn counters(&self) -> Vec<metrics::Metric> {
         self.tail.counters.list()
     }
@@ -110,8 +119,10 @@ impl Gateway {
     /// Executes a request without checking rights. If the future is dropped, the request may or may
     /// not take effect.
     pub async fn write(&self, mut request: Request) -> Result<Reply> {
+        let began = self.tail.store.now();
         let mut is_rehearsed = false;
         loop {
+            require(!(self.lacks_space() && request.adds_data()), Error::NoSpace)?;
             let (reply, replied) = oneshot::channel();
             self.writes
                 .send(Pending { request, is_rehearsed, reply })
@@ -119,6 +130,13 @@ impl Gateway {
             request = match replied.await.map_err(|_| Error::Stopped)? {
                 Ended::Executed(outcome) => return outcome,
                 Ended::Deferred(request) => request,
+                Ended::NoSpace(refused) => {
+                    let may_wait = self.tail.store.now() - began < RESERVE_WAIT_MAX;
+                    require(may_wait && !refused.adds_data(), Error::NoSpace)?;
+                    self.tail.store.sleep(RESERVE_RETRY_PAUSE).await;
+                    request = refused;
+                    continue;
+                }
             };
             Box::pin(self.rehearse(&request)).await?;
             is_rehearsed = true;

@@ -25,7 +25,8 @@ pub(super) const APPLIED: Bytes = Bytes::from_static(b"applied");
 pub(super) const CHECKED: Bytes = Bytes::from_static(b"checked");
 pub(super) const TRIMMED: Bytes = Bytes::from_static(b"trimmed");
 pub(super) const LOG_START: Bytes = Bytes::from_static(b"l/");
-pub(super) const LOG_END: Bytes = Bytes::from_static(b"l/g");
+/// It follows all records, so it lies in the region of the next one.
+pub(crate) const LOG_END: Bytes = Bytes::from_static(b"l/g");
 
 /// The kinds of the rows that records change.
 pub(super) const ROW_KINDS: [char; 4] = ['d', 'k', 's', 't'];

@@ -8,7 +8,7 @@ use client::core::txn::physical_ms;
 use prost::Message;
 use slog::Logger;
 
-use super::error::Result;
+use super::error::{Error, Result};
 use super::gateway::Gateway;
 use super::keys;
 use super::store::{PAGE_PAIRS_FIRST, Scanner, Transaction, decode};
@@ -67,7 +67,9 @@ impl Membership {
     pub async fn announce(&self, log: &Logger) {
         let mut status = Status::new("listing this gateway", log);
         loop {
+            let uses_reserve = self.gateway.lacks_space();
             match self.write(true).await {
+                Err(Error::NoSpace) if !uses_reserve => continue,
                 Err(error) if error.is_conflict() => continue,
                 outcome => status.report(outcome),
             };
@@ -86,6 +88,6 @@ impl Membership {
         let (member, unix_ms) = (self.own.clone(), physical_ms(txn.timestamp()));
         let own = Announcement { member, unix_ms, cluster_id: self.cluster_id };
         rows.push((keys::member(self.own.id), is_running.then(|| own.encode_to_vec().into())));
-        txn.commit(rows).await
+        self.gateway.tail.space.commit_upkeep(&*txn, rows).await
     }
 }

@@ -10,7 +10,7 @@
 //! The state is kept in rows (`keys`), to which the log is applied later and in bulk (`apply`). A
 //! `view` is a snapshot of those rows together with the records after it, which every gateway holds
 //! in memory (`tail`). Old revisions (`range`) and watches (`watch`) are read from the log, until a
-//! compaction lets `trim` delete it.
+//! compaction lets `trim` delete it. On a full disk only the work that frees `space` goes on.
 //!
 //! # Breaks in history
 //! A recovery, or a write that bypasses the log, may violate the first two invariants. Every
@@ -41,6 +41,7 @@ mod ranges;
 mod record;
 mod repair;
 mod request;
+mod space;
 mod store;
 mod subscriptions;
 mod tail;
@@ -55,6 +56,7 @@ mod writer;
 pub(crate) use self::breaks::{EDIT_BREAK, IMPORT_BREAK};
 pub use self::error::{Error, Result};
 pub use self::gateway::Gateway;
+pub(crate) use self::keys::LOG_END;
 pub use self::keys::log_around;
 pub(crate) use self::keys::log_of;
 pub use self::limits::{KEY_BYTES_MAX, Limits, REQUEST_BYTES_MAX, WRITE_TIME_MAX};
@@ -63,6 +65,6 @@ pub use self::range::RangeReader;
 pub use self::record::Head;
 pub use self::repair::raise_revision;
 pub use self::request::{Import, ImportedLease, Reply, Request};
-pub use self::store::{Page, Row, Store, Transaction};
+pub use self::store::{Page, Row, Space, Store, Transaction};
 pub use self::upkeep::upkeep;
 pub use self::watch::watch;

@@ -105,6 +105,15 @@ pub(super) fn rows_of_op(op: &Op, rows: &mut Vec<Bytes>) {
 }
 
 impl Request {
+    /// Whether the request is refused while the stores have no space, as in etcd.
+    pub(super) fn adds_data(&self) -> bool {
+        match self {
+            Request::Kv(op) => op.may_put(),
+            Request::Grant { .. } | Request::Import(_) => true,
+            _ => false,
+        }
+    }
+
     /// Adds the rows that the request is known to read.
     pub(super) fn add_rows(&self, rows: &mut Vec<Bytes>) {
         match self {

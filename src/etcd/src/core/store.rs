@@ -21,6 +21,17 @@ const PAGE_PAIRS_MAX: u64 = 8192;
 /// The first page of a scan whose length is unknown.
 pub(super) const PAGE_PAIRS_FIRST: u64 = 256;
 
+/// The disk space that a commit may use. Each kind includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Space {
+    /// The space for new data.
+    Free,
+    /// The reserve that stores keep for deletions.
+    Reserve,
+    /// The part of the reserve that is left when deletions are refused.
+    LastReserve,
+}
+
 pub trait Store: Send + Sync {
     /// The transaction sees every commit that was acknowledged or seen before this call.
     fn begin(&self) -> BoxFuture<'_, Result<Arc<dyn Transaction>>>;
@@ -32,6 +43,9 @@ pub trait Store: Send + Sync {
     fn prefix(&self) -> Bytes;
 
     fn cluster_id(&self) -> u64;
+
+    /// Whether the stores accept new data. It writes nothing.
+    fn has_space(&self) -> BoxFuture<'_, Result<bool>>;
 
     /// The time by a monotonic clock of this process.
     fn now(&self) -> Duration;
@@ -49,9 +63,9 @@ pub trait Transaction: Send + Sync {
     /// Returns the first pairs of a range, perhaps fewer than the limit.
     fn scan(&self, options: ScanOptions) -> BoxFuture<'_, Result<Page>>;
 
-    /// Fails with a conflict if one of the keys was written after the snapshot. This is the last
-    /// call of a transaction.
-    fn commit(&self, rows: Vec<Row>) -> BoxFuture<'_, Result>;
+    /// Fails with a conflict if one of the keys was written after the snapshot, and with
+    /// [`Error::NoSpace`] if `space` is used up. This is the last call of a transaction.
+    fn commit(&self, rows: Vec<Row>, space: Space) -> BoxFuture<'_, Result>;
 }
 
 #[derive(Debug)]
@@ -93,8 +107,8 @@ impl Transaction for Impatient {
         self.limit(self.txn.scan(options))
     }
 
-    fn commit(&self, rows: Vec<Row>) -> BoxFuture<'_, Result> {
-        self.txn.commit(rows)
+    fn commit(&self, rows: Vec<Row>, space: Space) -> BoxFuture<'_, Result> {
+        self.txn.commit(rows, space)
     }
 }
 

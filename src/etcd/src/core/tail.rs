@@ -14,6 +14,7 @@ use super::error::{Error, Result};
 use super::keys::LOG_END;
 use super::limits::Limits;
 use super::record::{Head, LogReader, Record};
+use super::space::SpaceAlarm;
 use super::store::Transaction;
 use super::subscriptions::Subscriptions;
 use super::view::{Base, View};
@@ -75,6 +76,7 @@ pub(super) struct Tail {
     pub(super) read_at: Mutex<Duration>,
     /// Limits the watches that read the stored log at one time, and so their memory.
     pub(super) log_reads: Semaphore,
+    pub(super) space: SpaceAlarm,
     pub(super) counters: Counters,
 }
 

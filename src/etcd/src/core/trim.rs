@@ -67,7 +67,7 @@ impl Trimmer {
             return Ok(false);
         }
         rows.insert(0, (TRIMMED, Some(after.encode_to_vec().into())));
-        txn.commit(rows).await.map(|()| true)
+        self.tail.space.commit_upkeep(&*txn, rows).await.map(|()| true)
     }
 
     /// Deletes the first keys of a range, but for one kind. Returns where the rest begins.

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{join_all, join3, join5};
+use futures::future::{join_all, join4, join5};
 use slog::{Logger, info, warn};
 use tokio::sync::Notify;
 
@@ -75,8 +75,10 @@ pub async fn upkeep(gateway: Gateway, history: Duration, log: Logger) {
     };
     let of_log =
         join5(following, ticking, Box::pin(applying), Box::pin(trimming), Box::pin(expiring));
-    let _: (((), (), (), (), ()), (), ()) =
-        join3(of_log, Box::pin(store_positions(tail, &log)), log_refusals(tail, &log)).await;
+    let probing = tail.space.probe(&tail.store, &log);
+    let _: (_, (), (), ()) =
+        join4(of_log, probing, Box::pin(store_positions(tail, &log)), log_refusals(tail, &log))
+            .await;
 }
 
 /// Stores the position whenever the record of breaks has changed. A gateway that starts then knows
@@ -90,7 +92,8 @@ async fn store_positions(tail: &Tail, log: &Logger) {
             let revision = tail.store.record_revision().await?;
             if revision != stored_revision && tail.head().sequence > 0 {
                 let txn = tail.begin().await?;
-                txn.commit(vec![tail.store.position_row(txn.timestamp())]).await?;
+                let row = tail.store.position_row(txn.timestamp());
+                tail.space.commit_upkeep(&*txn, vec![row]).await?;
                 stored_revision = revision;
             }
             Ok::<(), Error>(())

@@ -18,7 +18,7 @@ use super::error::{Error, Result};
 use super::keys;
 use super::record::{self, Record};
 use super::request::{Outcome, Reply, Request};
-use super::store::{Impatient, decode};
+use super::store::{Impatient, Space, decode};
 use super::tail::{End, Tail};
 use super::turns::{Decision, SLOTS, Turn, Turns};
 use super::view::{Base, Prefetched, View};
@@ -45,6 +45,8 @@ pub(super) struct Pending {
 pub(super) enum Ended {
     Executed(Result<Reply>),
     Deferred(Request),
+    /// The request has had no effect. Its caller may wait for space, which the writer must not.
+    NoSpace(Request),
 }
 
 impl Pending {
@@ -52,6 +54,7 @@ impl Pending {
     fn end(self, outcome: Result<Reply>) {
         drop(self.reply.send(match outcome {
             Err(Error::Stalled) => Ended::Deferred(self.request),
+            Err(Error::NoSpace) => Ended::NoSpace(self.request),
             outcome => Ended::Executed(outcome),
         }));
     }
@@ -169,7 +172,8 @@ impl Writer {
         view.head = unchanged;
         let mut draft = Draft::new(view, tail.limits.change_weight_max);
         let executing_since = tail.store.now();
-        let outcomes = self.execute(&mut draft, *count).await?;
+        let uses_reserve = tail.space.is_raised();
+        let outcomes = self.execute(&mut draft, *count, uses_reserve).await?;
         let execution_time = tail.store.now() - executing_since;
         self.requests_max = match outcomes.len() {
             executed if executed < *count => 2 * executed,
@@ -179,12 +183,17 @@ impl Writer {
         // A turn ends only with a record.
         if draft.view.head != unchanged || has_turn {
             let log_weight = draft.view.head.log_weight;
-            let committed = self.commit(&end, draft).await;
+            let committed = self.commit(&end, draft, uses_reserve).await;
             self.turns.note_attempt(tail.store.now() - began, execution_time);
             match committed {
                 Err(error) if error.is_conflict() => {
                     tail.counters.log_conflicts.increment();
                     self.turns.losses += 1;
+                    return Ok(());
+                }
+                // A request must not fail for the size or the kind of the others in its batch.
+                Err(Error::NoSpace) if *count > 1 => {
+                    self.requests_max = 1;
                     return Ok(());
                 }
                 Err(error) if error.is_undetermined() => return Err(Error::Timeout),
@@ -213,7 +222,7 @@ impl Writer {
             Decision::Ask { slot, turn } => {
                 counters.log_turns.increment();
                 let row = (self.slots[slot].clone(), Some(turn.encode_to_vec().into()));
-                match end.txn.commit(vec![row]).await {
+                match self.tail.space.commit_upkeep(&*end.txn, vec![row]).await {
                     // The next attempt finds out whether it was written.
                     Err(error) if error.is_conflict() || error.is_undetermined() => {}
                     committed => committed?,
@@ -224,11 +233,20 @@ impl Writer {
     }
 
     /// Executes the first of `count` requests, and as many more as fit.
-    async fn execute(&self, draft: &mut Draft, count: usize) -> Result<Vec<Result<Outcome>>> {
+    async fn execute(
+        &self,
+        draft: &mut Draft,
+        count: usize,
+        uses_reserve: bool,
+    ) -> Result<Vec<Result<Outcome>>> {
         let Tail { store, limits, .. } = &*self.tail;
         let (began, weight_before) = (store.now(), draft.view.head.log_weight);
         let mut outcomes = Vec::new();
         for pending in self.waiting.iter().take(count) {
+            if uses_reserve && pending.request.adds_data() {
+                outcomes.push(Err(Error::NoSpace));
+                continue;
+            }
             let savepoint = draft.begin();
             let outcome = pending.request.execute(draft).await;
             match &outcome {
@@ -245,7 +263,13 @@ impl Writer {
         Ok(outcomes)
     }
 
-    async fn commit(&self, end: &End, draft: Draft) -> Result {
+    async fn commit(&self, end: &End, draft: Draft, uses_reserve: bool) -> Result {
+        let space = match uses_reserve {
+            false => Space::Free,
+            // Compactions and ticks of the lease clock change only the head.
+            true if draft.events.is_empty() && draft.rows.is_empty() => Space::LastReserve,
+            true => Space::Reserve,
+        };
         let part_bytes = self.tail.limits.part_bytes;
         let pairs = record::encode(&draft.view.head, &draft.events, &draft.rows, part_bytes);
         drop(draft);
@@ -256,7 +280,7 @@ impl Writer {
         }
         let _committing = self.tail.committing.lock().await;
         let rows = pairs.iter().rev().map(|(key, value)| (key.clone(), Some(value.clone())));
-        end.txn.commit(rows.collect()).await?;
+        self.tail.space.commit(&*end.txn, rows.collect(), space).await?;
         self.tail.append(&end.head, Arc::new(record), end.stamped_by);
         Ok(())
     }

@@ -42,10 +42,14 @@ fn as_json(status: StatusCode, value: &serde_json::Value) -> Response {
     (status, [(header::CONTENT_TYPE, "application/json")], value.to_string()).into_response()
 }
 
-/// Liveness probes for etcd ask with `serializable=true`, which succeeds without a cluster.
+/// Liveness probes for etcd ask with `serializable=true`, which succeeds without a cluster, and
+/// with `exclude=NOSPACE`, which succeeds on a full disk.
 fn health(service: &Service, uri: &Uri) -> Response {
-    let is_local = uri.query().unwrap_or_default().split('&').any(|own| own == "serializable=true");
+    let has = |parameter| uri.query().unwrap_or_default().split('&').any(|own| own == parameter);
+    let is_local = has("serializable=true");
+    let shows_alarm = service.gateway.lacks_space() && !has("exclude=NOSPACE");
     let (status, reason) = match service.readiness() {
+        _ if shows_alarm => (StatusCode::SERVICE_UNAVAILABLE, "ALARM NOSPACE".to_owned()),
         Err(reason) if !is_local => (StatusCode::SERVICE_UNAVAILABLE, reason),
         _ => (StatusCode::OK, String::new()),
     };

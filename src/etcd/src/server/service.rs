@@ -121,6 +121,7 @@ fn code(error: &Error) -> Code {
         | Error::RequestTooLarge
         | Error::Limit(_) => Code::InvalidArgument,
         Error::Compacted | Error::FutureRevision | Error::LeaseTooLong => Code::OutOfRange,
+        Error::NoSpace => Code::ResourceExhausted,
         Error::LeaseNotFound => Code::NotFound,
         Error::LeaseExists | Error::Importing | Error::NotEmpty => Code::FailedPrecondition,
         Error::PermissionDenied => Code::PermissionDenied,

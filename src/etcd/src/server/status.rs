@@ -4,15 +4,25 @@ use axum::http::Uri;
 use tonic::{Request, Response, Status};
 
 use super::service::{Service, TERM};
+use crate::api::alarm_request::Action;
 use crate::api::cluster_server::Cluster;
 use crate::api::maintenance_server::Maintenance;
-use crate::api::{Acknowledgement, AlarmRequest, Empty, Member, MembersResponse, StatusResponse};
+use crate::api::{
+    AlarmKind, AlarmRequest, AlarmResponse, Empty, Member, MembersResponse, RaisedAlarm,
+    StatusResponse,
+};
 use crate::core::{self, Head};
 
 /// The release whose API is served. Kubernetes decides by it whether to use progress requests.
 pub(super) const ETCD_VERSION: &str = "3.7.0";
 
 impl Service {
+    fn raised_alarm(&self) -> Option<RaisedAlarm> {
+        let alarm =
+            RaisedAlarm { member_id: self.membership.own.id, kind: AlarmKind::Nospace.into() };
+        self.gateway.lacks_space().then_some(alarm)
+    }
+
     async fn state(&self) -> core::Result<(Head, Vec<Member>)> {
         tokio::try_join!(self.gateway.sync(), self.membership.list())
     }
@@ -48,18 +58,25 @@ impl Maintenance for Service {
     async fn alarm(
         &self,
         request: Request<AlarmRequest>,
-    ) -> Result<Response<Acknowledgement>, Status> {
-        let (call, AlarmRequest { action }) = self.admit("Alarm", request)?;
-        if action != 0 {
-            return Err(Status::unimplemented("a gateway has no alarms to raise or to clear"));
-        }
+    ) -> Result<Response<AlarmResponse>, Status> {
+        let (call, request) = self.admit("Alarm", request)?;
+        let is_listed = match Action::try_from(request.action) {
+            Ok(Action::Get) => request.kind() != AlarmKind::Corrupt,
+            // Scripts for etcd disarm the alarm after they have made space. It clears by itself.
+            Ok(Action::Deactivate) => false,
+            Ok(Action::Activate) | Err(_) => {
+                return Err(Status::unimplemented("a gateway raises its alarms only by itself"));
+            }
+        };
         let head = self.finish(&call, self.gateway.sync().await)?;
-        Ok(Response::new(Acknowledgement { header: self.header(head.revision) }))
+        let alarms = self.raised_alarm().filter(|_| is_listed).into_iter().collect();
+        Ok(Response::new(AlarmResponse { header: self.header(head.revision), alarms }))
     }
 
     async fn status(&self, request: Request<Empty>) -> Result<Response<StatusResponse>, Status> {
         let (call, _) = self.admit("Status", request)?;
         let (head, members) = self.finish(&call, self.state().await)?;
+        let describe = |alarm: RaisedAlarm| format!("memberID:{} alarm:NOSPACE", alarm.member_id);
         Ok(Response::new(StatusResponse {
             header: self.header(head.revision),
             version: ETCD_VERSION.to_owned(),
@@ -71,6 +88,7 @@ impl Maintenance for Service {
             raft_index: head.sequence,
             raft_applied_index: head.sequence,
             raft_term: TERM,
+            errors: self.raised_alarm().map(describe).into_iter().collect(),
         }))
     }
 }

@@ -9,7 +9,7 @@
 use bytes::Bytes;
 use proto::boundary::View;
 use proto::codec;
-use proto::kvrpcpb::{ApiVersion, Context};
+use proto::kvrpcpb::{ApiVersion, Context, DiskFullOpt};
 use raftstore::RequestHeader;
 
 use crate::limits::{InvalidRequest, check_key, check_v2_key};
@@ -43,6 +43,10 @@ pub(super) fn parse_txn_context(context: Option<Context>) -> Result<RequestHeade
 /// A request that names its region. The table of requests implements this trait.
 pub(crate) trait KvRequest {
     fn context(&self) -> Option<&Context>;
+
+    fn disk_full_opt(&self) -> DiskFullOpt {
+        self.context().map(Context::disk_full_opt).unwrap_or_default()
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

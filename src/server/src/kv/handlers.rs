@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use proto::errorpb;
 use proto::flotillapb::HistoryRequest;
-use proto::kvrpcpb::{Context, GetHealthFeedbackResponse, HealthFeedback};
+use proto::kvrpcpb::{Context, DiskFullOpt, GetHealthFeedbackResponse, HealthFeedback};
 use raftstore::command::{Mutation, Request, WriteResult};
 use raftstore::keys::{Family, RawCf};
 use raftstore::raw_value::UnixMs;
@@ -36,7 +36,7 @@ use super::txn_requests::TxnRequest;
 use crate::backend::{Backend, COUNTED_RESULT_BYTES_MIN, ReadError, RegionReader};
 use crate::config::MemoryShares;
 use crate::counters::Counters;
-use crate::disk_space::{DiskSpace, adds_data};
+use crate::disk_space::{DiskSpace, SpaceCheck};
 use crate::limits::InvalidRequest;
 use crate::wall_clock::unix_now;
 
@@ -232,6 +232,7 @@ impl KvHandlers {
         sink: impl ResponseSink<H::Response>,
     ) {
         let now = (self.clock)();
+        let option = request.disk_full_opt();
         let parsed = self.check_cluster(request.context()).and_then(|()| H::parse(request, now));
         let owned = parsed.and_then(|(header, mut request)| {
             let named_id = self.assign_session(sink.origin(), &header, &mut request)?;
@@ -241,10 +242,10 @@ impl KvHandlers {
             Ok(owned) => owned,
             Err(invalid) => return sink.send(self.reject(invalid)),
         };
-        if adds_data(&request)
-            && let Some(error) = self.disk_full(&header)
+        if let Some(space) = self.space_check(&header, option)
+            && !space.admits_raw(&request)
         {
-            return sink.send(self.region_error(error));
+            return sink.send(self.region_error(space.refusal()));
         }
         self.counters.writes.increment();
         let expiry_work = expiry_work(&request);
@@ -370,17 +371,19 @@ impl KvHandlers {
         sink.end_call(Status::unavailable(format!("the outcome of a write is unknown: {error}")));
     }
 
-    /// The error for a request that adds data, if the region has no space for it.
-    pub(super) fn disk_full(&self, header: &RequestHeader) -> Option<RegionError> {
-        let own = self.identity.map_or(0.into(), |identity| identity.store_id);
-        let is_low = self.disk_space.is_low();
-        if !is_low && !self.disk_space.is_any_other_low() {
+    /// The check that a write has to pass if its region has no space.
+    pub(super) fn space_check(
+        &self,
+        header: &RequestHeader,
+        option: DiskFullOpt,
+    ) -> Option<SpaceCheck> {
+        if !self.disk_space.is_any_low() {
             return None;
         }
         // A store that does not lead must name the leader instead.
         let region = self.backend.led_region(header.region)?;
-        let store = if is_low { own } else { self.disk_space.full_follower(&region)? };
-        Some(RegionError::DiskFull { store })
+        let own = self.identity.map_or(0.into(), |identity| identity.store_id);
+        self.disk_space.check(own, &region, option)
     }
 
     /// The response to a command that was not processed: `client` retries it after a pause.

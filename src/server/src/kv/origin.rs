@@ -17,10 +17,11 @@ use proto::CLIENT_METADATA_KEY;
 use raftstore::RegionError;
 use security::Role;
 use tonic::metadata::MetadataMap;
-use txn::ReplyMemory;
-use txn::command::Outcome;
+use txn::command::{Command, Outcome};
+use txn::{RegionSnapshot, ReplyMemory};
 
 use crate::backend::ResultMemory;
+use crate::disk_space::SpaceCheck;
 use crate::limits::REPLY_BYTES_MAX;
 
 /// A rollback record takes this much on disk, besides its key.
@@ -50,34 +51,50 @@ impl Origin {
 /// What a transactional command may use on behalf of its caller.
 pub(crate) struct Allowance {
     pub(super) reply: ResultMemory,
-    /// The caller if it is read-only, with the error that a full disk gives.
-    pub(super) reader: Option<(Caller, Option<RegionError>)>,
+    /// The caller if it is read-only.
+    pub(super) reader: Option<Caller>,
+    /// `None` if the region has space.
+    pub(super) space: Option<SpaceCheck>,
     /// Whether the command waits for the outcome of its write after a loss of leadership.
     pub(super) awaits_outcome: bool,
 }
 
 impl Allowance {
+    /// Why the outcome of a command must not be written, if there is a reason.
+    pub(super) fn refusal(
+        &self,
+        command: &Command,
+        outcome: &Outcome,
+        snapshot: &RegionSnapshot,
+    ) -> Result<Option<RegionError>, txn::Error> {
+        if let Some(space) = &self.space
+            && !space.admits(command, outcome, snapshot)?
+        {
+            return Ok(Some(space.refusal()));
+        }
+        Ok(self.check(outcome).err())
+    }
+
     /// A reader must be able to remove the locks of others. But a rollback record where there was
     /// no lock is new data, at a key of its choice.
-    pub(super) fn check(&self, outcome: &Outcome) -> Result<(), RegionError> {
+    fn check(&self, outcome: &Outcome) -> Result<(), RegionError> {
         let Outcome::Done(done) = outcome else {
             self.reply.take();
             return Ok(());
         };
-        let Some((reader, disk_full)) = self.reader.as_ref().filter(|_| done.released.is_empty())
-        else {
+        let Some(reader) = self.reader.as_ref().filter(|_| done.released.is_empty()) else {
             return Ok(());
         };
         let record_bytes = |op: &Op| match op {
             Op::Put { cf: Cf::Write, key, .. } => key.len() + RECORD_BYTES,
             _ => 0,
         };
-        let factor = if disk_full.is_some() { FULL_DISK_FACTOR } else { 1 };
+        let factor = if self.space.is_some() { FULL_DISK_FACTOR } else { 1 };
         let bytes: usize = done.modifies.as_slice().iter().map(record_bytes).sum();
         if bytes == 0 || reader.may_write_as_reader(bytes * factor) {
             return Ok(());
         }
-        Err(disk_full.clone().unwrap_or(RegionError::ServerIsBusy))
+        Err(self.space.as_ref().map_or(RegionError::ServerIsBusy, SpaceCheck::refusal))
     }
 }
 

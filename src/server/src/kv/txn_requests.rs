@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use proto::boundary::View;
+use proto::kvrpcpb::DiskFullOpt;
 use raftstore::{RegionError, RequestHeader};
 use txn::command::Reply;
 use txn::executor::{CommandResult, Unavailable};
@@ -20,7 +21,6 @@ use super::origin::Allowance;
 use super::sink::{KvResponse, ResponseSink};
 use super::txn_reads::TxnRead;
 use crate::backend::ResultMemory;
-use crate::disk_space::command_adds_data;
 use crate::limits;
 
 /// A transactional request with the context that names its region.
@@ -35,6 +35,7 @@ impl KvHandlers {
         R::Response: KvResponse,
     {
         let bytes = request.encoded_len();
+        let option = request.disk_full_opt();
         let header = match parse_txn_context(request.context().cloned()) {
             Ok(header) => header,
             Err(invalid) => return sink.send(self.reject(invalid)),
@@ -45,7 +46,7 @@ impl KvHandlers {
         };
         let timestamp = work.latest_timestamp();
         self.check_timestamp::<R, _>(timestamp, sink, move |handlers, sink| {
-            handlers.run_txn::<R>(header, work, bytes, sink);
+            handlers.run_txn::<R>(header, work, bytes, option, sink);
         });
     }
 
@@ -94,6 +95,7 @@ impl KvHandlers {
         header: RequestHeader,
         work: ParsedRequest,
         bytes: usize,
+        option: DiskFullOpt,
         sink: impl ResponseSink<R::Response>,
     ) where
         R: TxnRequest,
@@ -106,18 +108,16 @@ impl KvHandlers {
             }
             ParsedRequest::Command(command) => command,
         };
-        if command_adds_data(&command)
-            && let Some(error) = self.disk_full(&header)
-        {
-            return sink.send(self.region_error(error));
+        let space = self.space_check(&header, option);
+        if let Some(space) = space.as_ref().filter(|space| space.refuses_at_once(&command)) {
+            return sink.send(self.region_error(space.refusal()));
         }
         let (origin, name) = (sink.origin(), command.name());
-        let reader = origin.restricted().filter(|caller| caller.rights().read_only);
-        let reader = reader.map(|caller| (caller.clone(), self.disk_full(&header)));
+        let reader = origin.restricted().filter(|caller| caller.rights().read_only).cloned();
         let reply = ResultMemory::new(self.memory_for(origin), self.batch_bytes_max);
         let may_commit = command.may_commit();
         let awaits_outcome = may_commit && !origin.client.knows_undetermined();
-        let allowance = Arc::new(Allowance { reply, reader, awaits_outcome });
+        let allowance = Arc::new(Allowance { reply, reader, space, awaits_outcome });
         let (handlers, used) = (self.clone(), allowance.clone());
         let on_result = move |answer: CommandResult<RegionError>| match answer {
             CommandResult::Reply(mut reply) => {

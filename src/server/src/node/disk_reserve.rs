@@ -3,7 +3,7 @@
 //! The reserve (setting `reserve_disk_bytes`) has two parts. A quarter of it is a file that is only
 //! there to be deleted: when a store starts on a full disk, this gives it the space to replay its
 //! log and to serve deletions. While less than the other three quarters are free, writes that add
-//! data are refused ([`DiskSpace`]); the write-ahead log and compactions can still use them.
+//! data are refused ([`DiskSpace`]); compactions and writes that mostly delete still use them.
 //! With half of the reserve left, and again with an eighth, replication is limited ([`DiskUsage`]).
 
 use std::fs::{self, File};
@@ -16,7 +16,7 @@ use engine::Engine;
 use raftstore::DiskUsage;
 
 use crate::config::Config;
-use crate::disk_space::{DiskSpace, disk_problem};
+use crate::disk_space::{DiskSpace, FreeSpace, disk_problem};
 
 pub(super) const FILE_NAME: &str = "reserved_space";
 /// A disk that is written at 1 GB/s loses 100 MB between two checks.
@@ -117,6 +117,8 @@ impl DiskReserve {
     }
 
     fn update(&self, available_bytes: u64, disk_space: &DiskSpace, log: &slog::Logger) {
+        let reserve_bytes = self.low_water_bytes + self.file_bytes;
+        disk_space.reserve.set_own_space(FreeSpace { available_bytes, reserve_bytes });
         let before = disk_space.usage();
         let usage = self.usage(available_bytes, before);
         if usage == before {

@@ -39,6 +39,7 @@ mod join;
 mod pace;
 mod recovery;
 mod region_heartbeats;
+mod reserve_inquiries;
 mod scheduler_addresses;
 mod scheduler_requests;
 pub(crate) mod standalone;

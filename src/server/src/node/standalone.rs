@@ -58,6 +58,7 @@ async fn serve(config: &Config, engine: Arc<dyn Engine>, hooks: Hooks) -> Result
     let address = listener.address();
     let backend = StandaloneBackend::new(engine.clone()).map_err(no_thread)?;
     let counters = Arc::new(Counters::default());
+    let disk_space = Arc::new(DiskSpace::default());
     let info = ProcessInfo {
         identity: None,
         address: address.to_string(),
@@ -70,6 +71,7 @@ async fn serve(config: &Config, engine: Arc<dyn Engine>, hooks: Hooks) -> Result
         scheduler: None,
         gc_regions: Arc::default(),
         gc_failures: Default::default(),
+        disk_reserve: disk_space.reserve.clone(),
     };
     let diagnostics = DiagnosticsService { info: Arc::new(info), store: None };
     let health = Health::new();
@@ -78,7 +80,6 @@ async fn serve(config: &Config, engine: Arc<dyn Engine>, hooks: Hooks) -> Result
         .map_err(no_thread)?
         .with_memory(config.memory())
         .with_shutdown(listener.shutdown.clone());
-    let disk_space = Arc::new(DiskSpace::default());
     let disk_reserve = DiskReserve::new(config);
     disk_reserve.measure_now(&disk_space, &log);
     let handlers = handlers.with_disk_space(disk_space.clone());

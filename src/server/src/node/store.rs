@@ -33,7 +33,7 @@ use super::store_heartbeat::{StatsSource, heartbeats};
 use super::ttl_checker::TtlChecker;
 use super::{
     Health, Hooks, OnReady, Ready, RunError, advertised_address, block_on, cache_loan, gc, join,
-    no_thread, routes, scheduler_addresses, watchdog, with_http_routes,
+    no_thread, reserve_inquiries, routes, scheduler_addresses, watchdog, with_http_routes,
 };
 use crate::backend::raft::RaftBackend;
 use crate::config::Config;
@@ -337,6 +337,7 @@ impl Node {
         };
         let disk_reserve = DiskReserve::new(config);
         let (data_dir, cluster_id) = (&config.data_dir, self.identity.cluster_id);
+        let cluster = self.gc.cluster_client();
         let info = &self.diagnostics.info;
         tokio::select! {
             error = joining => error,
@@ -358,6 +359,9 @@ impl Node {
             }
             () = disk_reserve.watch(&self.disk_space, &info.engine, &self.log) => {
                 RunError::Stopped("the watch on the disk has ended".to_owned())
+            }
+            () = reserve_inquiries::run(&self.disk_space, &cluster) => {
+                RunError::Stopped("the inquiries for the disk reserve have ended".to_owned())
             }
             () = self.gc.run(&self.scheduler) => {
                 RunError::Stopped("its threads have ended".to_owned())
@@ -458,6 +462,7 @@ fn process_info(
         scheduler: Some(scheduler.clone()),
         gc_regions: Arc::default(),
         gc_failures: Default::default(),
+        disk_reserve: connections.disk_space.reserve.clone(),
     }
 }
 

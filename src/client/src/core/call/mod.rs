@@ -352,6 +352,9 @@ impl Call {
                 self.on_success(core, region, reply);
             }
             Attempt::RegionError(error) => {
+                if error.disk_full.is_some() && core.space_waits.gives_up(&self.request, now) {
+                    return self.on_refused(core, error.message);
+                }
                 let classified = classify(*error);
                 self.last_failure = classified.reason.clone().into();
                 if classified.effect == Effect::Ambiguous

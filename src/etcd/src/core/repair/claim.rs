@@ -17,7 +17,7 @@ use crate::core::error::{Error, Result};
 use crate::core::keys::{self, APPLIED, CLAIM_TAG, TRIMMED};
 use crate::core::limits::Limits;
 use crate::core::record::Head;
-use crate::core::store::{Page, Row, Transaction};
+use crate::core::store::{Page, Row, Space, Transaction};
 
 /// A repair that has nothing to write changes its claim at this interval.
 const RENEW_INTERVAL: Duration = Duration::from_millis(500);
@@ -127,7 +127,8 @@ impl Session {
     pub(super) async fn commit(&mut self, txn: &dyn Transaction, mut rows: Vec<Row>) -> Result {
         let claim = Claim { renewed: txn.timestamp(), ..self.claim };
         rows.insert(0, (APPLIED, Some([CLAIM_TAG, &claim.encode_to_vec()].concat().into())));
-        txn.commit(rows).await?;
+        // Nothing can be deleted from a full disk before the repair has ended.
+        txn.commit(rows, Space::LastReserve).await?;
         self.claim = claim;
         self.renewed_at = self.store.now();
         Ok(())

@@ -27,7 +27,7 @@ use super::error::{Error, Result};
 use super::keys::{self, APPLIED};
 use super::limits::Limits;
 use super::record::Head;
-use super::store::{PAGE_PAIRS_FIRST, Scanner, Store};
+use super::store::{PAGE_PAIRS_FIRST, Scanner, Space, Store};
 use super::tail::Tail;
 use super::turns::SLOTS;
 use super::view::{View, key_value};
@@ -203,7 +203,7 @@ impl Repairer {
         let mut rows = vec![(APPLIED, value.clone()), (head.position().summary(), value)];
         rows.push(self.store.position_row(timestamp));
         rows.extend((0..SLOTS).map(|slot| (keys::turn(slot), None)));
-        txn.commit(rows).await?;
+        txn.commit(rows, Space::LastReserve).await?;
         Ok(head)
     }
 }

@@ -255,11 +255,16 @@ impl Inner {
         {
             self.executor.lock().on_max_ts_unsynced(id, leadership)
         } else {
-            match command.process(&view, &*self.concurrency) {
-                Ok(outcome) => match target.1.as_ref().map(|allowance| allowance.check(&outcome)) {
-                    Some(Err(error)) => return self.failed(id, error),
-                    Some(Ok(())) | None => self.processed(id, leadership, outcome),
-                },
+            let checked = command.process(&view, &*self.concurrency).and_then(|outcome| {
+                let refusal = match &target.1 {
+                    Some(allowance) => allowance.refusal(&command, &outcome, &view)?,
+                    None => None,
+                };
+                Ok((outcome, refusal))
+            });
+            match checked {
+                Ok((outcome, None)) => self.processed(id, leadership, outcome),
+                Ok((_, Some(refusal))) => return self.failed(id, refusal),
                 Err(error @ txn::Error::Corrupt { .. }) => {
                     let error = KeyError::Corrupt(error.to_string());
                     self.executor.lock().on_corrupt(id, error)

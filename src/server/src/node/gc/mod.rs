@@ -32,7 +32,7 @@ use txn::gc::SafePointAdvancer;
 use txn::gc::safe_point::GcStatus;
 
 use self::collector::Collector;
-use self::safe_point::ClusterClient;
+pub(super) use self::safe_point::ClusterClient;
 use crate::config::Config;
 use crate::diagnostics::DiagnosticsService;
 use crate::gc_failures::GcJob;

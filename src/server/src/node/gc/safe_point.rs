@@ -120,7 +120,7 @@ impl ClusterClient {
         Ok(client)
     }
 
-    async fn client(&self) -> client::Result<&Client> {
+    pub(crate) async fn client(&self) -> client::Result<&Client> {
         self.client.get_or_try_init(|| self.connect()).await
     }
 

@@ -48,7 +48,9 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use proto::kvrpcpb::prewrite_request::PessimisticAction;
-use proto::kvrpcpb::{Assertion, AssertionLevel, Mutation, Op, PrewriteRequest};
+use proto::kvrpcpb::{
+    Assertion, AssertionLevel, Context, DiskFullOpt, Mutation, Op, PrewriteRequest,
+};
 
 use super::execution::{Execution, Outcome};
 use super::machine::{Machine, Next, Task, TaskId, TaskOutput};
@@ -100,6 +102,7 @@ pub struct Commit {
     plan: Plan,
     settings: Settings,
     deadline: Instant,
+    disk_full_opt: DiskFullOpt,
     stage: Stage,
 }
 
@@ -119,7 +122,16 @@ enum Stage {
 impl Commit {
     /// Starts a commit, which fails at `deadline`.
     pub fn new(plan: Plan, settings: &Settings, deadline: Instant) -> Commit {
-        let mut plan = plan;
+        Commit::with_disk_full_opt(plan, DiskFullOpt::NotAllowedOnFull, settings, deadline)
+    }
+
+    /// Like [`Commit::new`], with an option for the prewrites.
+    pub(crate) fn with_disk_full_opt(
+        mut plan: Plan,
+        disk_full_opt: DiskFullOpt,
+        settings: &Settings,
+        deadline: Instant,
+    ) -> Commit {
         let keys = plan.mutations.len();
         let key_bytes: usize = plan.mutations.iter().map(|m| m.key.len()).sum();
         let writes_nothing = !plan.mutations.iter().any(writes_lock);
@@ -130,7 +142,13 @@ impl Commit {
         if writes_nothing {
             (plan.async_commit, plan.one_pc) = (false, false);
         }
-        let mut commit = Commit { plan, settings: *settings, deadline, stage: Stage::Bound(None) };
+        let mut commit = Commit {
+            plan,
+            settings: *settings,
+            deadline,
+            disk_full_opt,
+            stage: Stage::Bound(None),
+        };
         if !commit.plan.async_commit && !commit.plan.one_pc {
             commit.prewrite(0);
         }
@@ -157,7 +175,12 @@ impl Commit {
             true => AssertionLevel::Strict,
             false => AssertionLevel::Off,
         };
+        let context = match self.disk_full_opt {
+            DiskFullOpt::NotAllowedOnFull => None,
+            option => Some(Context { disk_full_opt: option as i32, ..Context::default() }),
+        };
         let request = PrewriteRequest {
+            context,
             mutations: plan.mutations.clone(),
             primary_lock: plan.primary.clone(),
             start_version: plan.start_ts,

@@ -1,28 +1,37 @@
 //! Which requests are refused when the disk is nearly full: those that add data.
 //!
 //! Everything else goes on: reads, deletions, and the commands that finish transactions and remove
-//! their locks. They need little space, and deletions free some.
+//! their locks. They need little space, and deletions free some. Writes that add a little in
+//! order to delete much are served from a bounded `reserve`.
 //!
 //! The disk of the leader counts, and those of its followers if the region has no majority without
 //! them. One full disk of three must not stop the writes of a whole cluster.
 
-use std::collections::BTreeSet;
+mod balance;
+mod budget;
+mod reserve;
+
+use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::RwLock;
 use proto::ids::{RegionId, StoreId};
+use proto::kvrpcpb::DiskFullOpt;
 use proto::metapb;
 use proto::raft_serverpb::RaftMessage;
 use raft::{LogIndex, Term};
-use raftstore::command::{Mutation, Request};
 use raftstore::membership::is_voter;
 use raftstore::snapshot::{ReceivedSnapshot, SnapshotFileId, SnapshotFiles, SpoolWriter};
 use raftstore::worker::Router;
 use raftstore::{DiskUsage, LocalReader, StoreMsg};
 use transport::MessageHandler;
-use txn::command::{Command, MutationOp};
+
+pub(crate) use self::balance::MEASURED_BYTES_MAX;
+pub(crate) use self::budget::FreeSpace;
+use self::budget::Shortage;
+pub(crate) use self::reserve::{Reserve, SpaceCheck};
 
 /// Whether the disk has room for more data. `node::disk_reserve` keeps it up to date.
 #[derive(Debug, Default)]
@@ -32,8 +41,9 @@ pub(crate) struct DiskSpace {
     is_low: AtomicBool,
     /// A standalone store never sets this.
     store: OnceLock<(Router, LocalReader)>,
-    /// Other stores whose last message said that their disk is nearly full.
-    others_low: RwLock<BTreeSet<u64>>,
+    /// For each other store, whether its last message said that its disk is nearly full.
+    others: RwLock<BTreeMap<u64, bool>>,
+    pub(crate) reserve: Arc<Reserve>,
 }
 
 impl DiskSpace {
@@ -59,33 +69,53 @@ impl DiskSpace {
         self.is_low.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn set_other_low(&self, store: u64, is_low: bool) {
-        if self.others_low.read().contains(&store) != is_low {
-            let mut others = self.others_low.write();
-            if is_low {
-                others.insert(store)
-            } else {
-                others.remove(&store)
-            };
+    fn set_other_low(&self, store: u64, is_low: bool) {
+        if self.others.read().get(&store) != Some(&is_low) {
+            self.others.write().insert(store, is_low);
+        }
+        if is_low {
+            self.reserve.budget.lock().note_alive(store.into());
         }
     }
 
-    pub(crate) fn is_any_other_low(&self) -> bool {
-        !self.others_low.read().is_empty()
+    /// Whether the disk of this store or of another is nearly full.
+    pub(crate) fn is_any_low(&self) -> bool {
+        self.is_low() || self.others.read().values().any(|is_low| *is_low)
+    }
+
+    /// The other stores whose disks are nearly full.
+    pub(crate) fn low_stores(&self) -> Vec<StoreId> {
+        let others = self.others.read();
+        others.iter().filter(|(_, is_low)| **is_low).map(|(store, _)| (*store).into()).collect()
+    }
+
+    /// The check for a request to a region that the store `own` leads; `None` if it has space.
+    pub(crate) fn check(
+        &self,
+        own: StoreId,
+        region: &metapb::Region,
+        option: DiskFullOpt,
+    ) -> Option<SpaceCheck> {
+        let is_own_low = self.is_low();
+        let mut low_followers = self.low_stores();
+        low_followers.retain(|store| region.peers.iter().any(|peer| peer.store_id == store.get()));
+        let store = if is_own_low { own } else { self.full_follower(region, &low_followers)? };
+        let store_count = 1 + self.others.read().len() as u64;
+        let shortage = Shortage { store, is_own_low, low_followers, store_count };
+        Some(SpaceCheck { reserve: self.reserve.clone(), shortage, option })
     }
 
     /// One of the other stores without space, if `region` has no majority without them.
-    pub(crate) fn full_follower(&self, region: &metapb::Region) -> Option<StoreId> {
-        let others = self.others_low.read();
+    fn full_follower(&self, region: &metapb::Region, low: &[StoreId]) -> Option<StoreId> {
         let voters = || region.peers.iter().filter(|peer| is_voter(peer));
-        let full = || voters().filter(|peer| others.contains(&peer.store_id));
+        let full = || voters().filter(|peer| low.contains(&peer.store_id.into()));
         let is_needed = 2 * full().count() >= voters().count();
         if is_needed {
             return full().next().map(|peer| peer.store_id.into());
         }
         // The leader knows whether a voter with space is down.
         let (_, reader) = self.store.get()?;
-        reader.full_follower(region.id.into()).filter(|store| others.contains(&store.get()))
+        reader.full_follower(region.id.into()).filter(|store| low.contains(store))
     }
 }
 
@@ -97,27 +127,6 @@ pub(crate) fn disk_problem(usage: DiskUsage) -> Option<String> {
         DiskUsage::Full | DiskUsage::Exhausted => "the disk is full: the store's peers fall behind",
     };
     Some(format!("{effect}; free or add space, or add a store"))
-}
-
-pub(crate) fn adds_data(request: &Request) -> bool {
-    let Request::Mutate { mutations, .. } = request else { return false };
-    mutations.iter().any(|mutation| match mutation {
-        Mutation::Put { .. }
-        | Mutation::PutExpiring { .. }
-        | Mutation::Append { .. }
-        | Mutation::CompareAndSwap { .. } => true,
-        Mutation::Delete { .. }
-        | Mutation::DeleteExpired { .. }
-        | Mutation::DeleteRange { .. }
-        | Mutation::RaiseSafePoint { .. } => false,
-    })
-}
-
-/// Data enter a transaction with the prewrite.
-pub(crate) fn command_adds_data(command: &Command) -> bool {
-    let Command::Prewrite(prewrite) = command else { return false };
-    let adds = |op: &MutationOp| matches!(op, MutationOp::Put(_) | MutationOp::Insert(_));
-    prewrite.mutations.iter().any(|mutation| adds(&mutation.op))
 }
 
 /// Reads from the Raft messages of other stores whether their disks are nearly full.

@@ -1,0 +1,62 @@
+//! A phase without other faults in which the stores have no space, while all clients go on.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use etcd::api::{DeleteRequest, Op, PutRequest};
+use etcd::core::{Error, Gateway, Request, Space};
+
+use super::clients::{execute, key, rights};
+use super::world::World;
+use crate::executor::lock;
+
+/// Every gateway has probed the space within this time.
+const NOTICE_TIME: Duration = Duration::from_millis(1_200);
+/// The gateways apply the log within this time, and learn of it.
+const APPLY_TIME: Duration = Duration::from_secs(4);
+
+pub(super) async fn fill_and_empty(world: &World) {
+    // The first deletions share their batches with puts, before a gateway knows of the shortage.
+    lock(&world.cluster.state).needed_space = Space::Reserve;
+    for number in 0..world.gateways.len() {
+        let delete = DeleteRequest { key: key(number as u64), prev_kv: true, ..Default::default() };
+        let has_deleted = execute(world, number, Op::Delete(delete)).await;
+        world.require(has_deleted, || "a deletion fails on a full disk".to_owned());
+    }
+    expect_alarms(world, true).await;
+    put_is_refused_at_once(world).await;
+    lock(&world.cluster.state).needed_space = Space::LastReserve;
+    compaction_is_applied(world).await;
+    lock(&world.cluster.state).needed_space = Space::Free;
+    expect_alarms(world, false).await;
+}
+
+async fn expect_alarms(world: &World, expected: bool) {
+    world.sleep(NOTICE_TIME).await;
+    for number in 0..world.gateways.len() {
+        let alarm = world.call(number, async |gateway| Ok(gateway.lacks_space())).await;
+        world.require(alarm == Ok(expected), || format!("the alarm of {number} is {alarm:?}"));
+    }
+}
+
+async fn put_is_refused_at_once(world: &World) {
+    let began = world.now();
+    let value = Bytes::from_static(b"refused");
+    let put = Op::Put(PutRequest { key: key(0), value, ..Default::default() });
+    let outcome = world.call(0, async |gateway| gateway.execute(put, &rights()).await).await;
+    let is_right = outcome == Err(Error::NoSpace) && world.now() == began;
+    world.require(is_right, || format!("a put at {began:?} on a full disk gets {outcome:?}"));
+}
+
+async fn compaction_is_applied(world: &World) {
+    let revision = world.history().newest();
+    world.history().compacted_at_most = revision;
+    let compact = async move |gateway: Gateway| gateway.write(Request::Compact { revision }).await;
+    let outcome = world.call(0, compact).await;
+    let has_compacted = matches!(outcome, Ok(_) | Err(Error::Compacted));
+    world.require(has_compacted, || format!("a compaction on a full disk gets {outcome:?}"));
+    world.sleep(APPLY_TIME).await;
+    let applied = world.call(0, async |gateway| Ok(gateway.heads().1.compacted)).await;
+    let is_applied = applied.is_ok_and(|compacted| compacted >= revision);
+    world.require(is_applied, || "the log is not applied on a full disk".to_owned());
+}
