@@ -34,6 +34,7 @@ use raft::Term;
 use raftstore::RegionError;
 use raftstore::command::{Request, WriteResult};
 
+use crate::clock::{self, Delays, FilteredClock, Reading};
 use crate::core::{self, Change, Config, OpenError, Record, Scheduler};
 use crate::journal;
 
@@ -88,6 +89,7 @@ pub struct Leadership {
     /// The first term in which this process has seen a leader.
     first_term: Option<Term>,
     phase: Phase,
+    clock: FilteredClock,
 }
 
 #[derive(Debug)]
@@ -102,7 +104,36 @@ impl Leadership {
     /// Starts as a follower. `fresh_cluster_id` is random; it becomes the cluster's id if there is
     /// none yet.
     pub fn new(config: Config, fresh_cluster_id: u64) -> Leadership {
-        Leadership { config, fresh_cluster_id, first_term: None, phase: Phase::Following }
+        let clock = FilteredClock::default();
+        Leadership { config, fresh_cluster_id, first_term: None, phase: Phase::Following, clock }
+    }
+
+    /// Replaces the default delays of the clock.
+    pub fn set_clock_delays(&mut self, delays: Delays) {
+        self.clock.delays = delays;
+    }
+
+    /// Returns the time that the next call takes as `now_ms`, and what there is to log. A member
+    /// must also read its clock regularly while it follows.
+    pub fn read_clock(&mut self, reading: Reading) -> (u64, Option<clock::Event>) {
+        let (Phase::Opening { core, .. } | Phase::Serving { core, .. }) = &mut self.phase else {
+            self.clock.end_term();
+            let event = self.clock.observe(reading, Vec::new);
+            return (self.time_ms(reading), event);
+        };
+        let event = self.clock.observe(reading, || core.store_times_ms());
+        let now_ms = self.clock.time_ms(reading);
+        let jump_ms = event.map_or(0, clock::Event::jump_ms);
+        if jump_ms != 0 {
+            core.note_time_jump(jump_ms, now_ms);
+        }
+        core.expect_time_jump(self.clock.has_gap());
+        (now_ms, event)
+    }
+
+    /// The time at a reading, without taking it.
+    pub fn time_ms(&self, reading: Reading) -> u64 {
+        self.clock.time_ms(reading)
     }
 
     /// Reports that some member leads in this term.
@@ -137,6 +168,14 @@ impl Leadership {
         if !matches!(self.phase, Phase::Loading { term: ours } if ours == term) {
             return Ok(None);
         }
+        let window_end_ms = records.iter().find_map(|record| match record {
+            Record::TimestampWindow(end_ms) => Some(*end_ms),
+            _ => None,
+        });
+        let now_ms = match window_end_ms {
+            Some(end_ms) if self.clock.begin_term(end_ms) => end_ms,
+            _ => now_ms,
+        };
         let opened = Scheduler::open(self.config.clone(), records, self.fresh_cluster_id, now_ms);
         let (mut core, mut change) = opened?;
         core.begin_term(term.0, self.first_term.get_or_insert(term).0, &mut change);

@@ -6,7 +6,7 @@
 //! [`journal`] maps records to writes of a replicated region and [`leadership`] follows who leads
 //! that region; both are free of IO, so the simulator runs the same code. [`server`] adds gRPC,
 //! HTTP, the clock, and an embedded store that holds the region. [`membership`] decides how members
-//! join and leave. [`overview`] is the JSON of the status page.
+//! join and leave. [`overview`] is the JSON of the status page. [`clock`] filters the wall clock.
 //!
 //! **Life of a change.** Decide (state → `Change`), commit in the region's log, apply (`Change` →
 //! state), respond. Recovery after a restart or a change of leader is the same `apply` over every
@@ -25,6 +25,7 @@
 //! executes the scheduler's instructions; `tests/` runs the service over gRPC, with restarts and
 //! failovers. The scenarios of project 3c are in `tests/stages/project3c` of the workspace.
 
+pub mod clock;
 pub mod core;
 pub mod journal;
 pub mod leadership;

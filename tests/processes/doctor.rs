@@ -14,7 +14,9 @@ use serde_json::{Value, json};
 use crate::harness::commands::{list, number, text};
 use crate::harness::machine::{self, Disk, WallClock};
 use crate::harness::write_load::WriteLoad;
-use crate::harness::{Cluster, Layout, Playground, ServerProcess, command_in, patient, wait_for};
+use crate::harness::{
+    Cluster, Commands, Layout, Playground, ServerProcess, command_in, patient, wait_for,
+};
 
 /// The documented limit is 34 seconds.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(40);
@@ -218,6 +220,16 @@ fn clocks_that_run_or_ran_ahead_are_found() {
     user.finds(&[]);
     of_scheduler.set_ahead(true);
     user.follows(&[("clock", "min ahead of the others")]);
+    of_scheduler.set_ahead(false);
+    user.finds(&[]);
+    assert!(cluster.schedulers[0].log().contains("the clock differs from the cluster's time"));
+    // Timestamps follow at once only if all clocks are ahead when a leader begins.
+    cluster.schedulers[0].kill();
+    of_store.set_ahead(true);
+    of_scheduler.set_ahead(true);
+    cluster.schedulers[0].start();
+    wait_for("a timestamp", || (cluster.run("tso").code == 0).then_some(()));
+    of_store.set_ahead(false);
     of_scheduler.set_ahead(false);
     user.follows(&[("clock", "ran ahead earlier")]);
 }

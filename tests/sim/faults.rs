@@ -149,6 +149,8 @@ pub enum Fault {
     CrashLeader(u64, Nanos),
     /// Moves the wall clock of a process by this many milliseconds.
     Jump(usize, i64),
+    /// Sets the wall clock of a process far ahead for a few election timeouts.
+    ClockError(usize),
 }
 
 impl Fault {
@@ -167,6 +169,7 @@ impl Fault {
             | Fault::FailFile(_)
             | Fault::Drain(_)
             | Fault::Jump(..)
+            | Fault::ClockError(_)
             | Fault::CrashLeader(..) => true,
             Fault::Restore(_)
             | Fault::Restart(_)
@@ -485,9 +488,10 @@ impl Nemesis {
     fn clock_jump(&mut self, view: &View, span: Nanos) -> Vec<(Nanos, Fault)> {
         let node = self.a_node(view);
         let size = *self.rng.pick(&[50, 5_000, 3_600_000]);
-        match self.rng.below(4) {
+        match self.rng.below(5) {
             0 => vec![(Nanos::ZERO, Fault::Jump(node, -size))],
             1 | 2 => vec![(Nanos::ZERO, Fault::Jump(node, size))],
+            3 => vec![(Nanos::ZERO, Fault::ClockError(node))],
             _ => {
                 // The crash comes so soon that the effects of the jump may not be persisted yet.
                 let crash = self.elections(view, 0, 4);

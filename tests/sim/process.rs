@@ -124,6 +124,8 @@ pub struct Process {
     pub busy_until: Nanos,
     /// Number of jumps of the wall clock.
     pub jumps: u64,
+    /// The wall clock is far ahead until this time.
+    pub clock_error_until: Nanos,
     replies: (Sender<StoreReply>, Receiver<StoreReply>),
 }
 
@@ -157,6 +159,7 @@ impl Process {
             engine_reads: Arc::default(),
             busy_until: Nanos::ZERO,
             jumps: 0,
+            clock_error_until: Nanos::ZERO,
             replies: channel(),
         }
     }

@@ -26,6 +26,7 @@ mod recovery;
 mod settings;
 #[cfg(test)]
 mod test_leader;
+mod time_jumps;
 mod tso;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,6 +47,7 @@ use self::placement::schedule::ScheduleState;
 use self::record::FORMAT_ANY_BOUNDARY;
 use self::recovery::checkpoints::StoreReports;
 use self::settings::Settings;
+use self::time_jumps::TimeJumps;
 use self::tso::TimestampOracle;
 
 pub use self::breaks::restrict_history;
@@ -104,6 +106,7 @@ pub struct Scheduler {
     /// Paused balancers and when each resumes (Unix milliseconds; 0: never).
     pauses: BTreeMap<String, u64>,
     time: MonotonicTime,
+    time_jumps: TimeJumps,
     schedule: ScheduleState,
     history: History,
 }
@@ -153,6 +156,7 @@ impl Scheduler {
             foreign_store: None,
             pauses: BTreeMap::new(),
             time: MonotonicTime::new(now_ms),
+            time_jumps: TimeJumps::default(),
             schedule: ScheduleState::new(now_ms),
             history: History::default(),
         };
@@ -242,6 +246,9 @@ impl Scheduler {
     pub fn timestamp(&mut self, count: u32, now_ms: u64) -> Result<Timestamp, TimestampError> {
         if self.awaits_stores() {
             return Err(TimestampError::AwaitsStores);
+        }
+        if self.time_jumps.is_expected {
+            return Err(TimestampError::AwaitsClock);
         }
         self.timestamps.take(count, now_ms)
     }

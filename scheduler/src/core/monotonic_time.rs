@@ -26,6 +26,11 @@ impl MonotonicTime {
         self.now_ms
     }
 
+    /// Takes a reading after a jump of the caller's clock, in which no time has passed.
+    pub(super) fn skip_to(&mut self, now_ms: u64) {
+        self.seen_ms = now_ms;
+    }
+
     /// The last reading of the caller's clock.
     pub(super) fn unix_ms(self) -> u64 {
         self.seen_ms

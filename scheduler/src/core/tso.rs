@@ -6,7 +6,7 @@
 //! - **Clock.** Physical time follows the caller's clock but never goes back: while the clock is
 //!   behind timestamps already handed out, physical time advances at half the clock's speed until
 //!   the clock has caught up. It must not stand still, because the age of locks is measured with
-//!   it.
+//!   it. The caller has removed brief steps from that clock (`crate::clock`).
 //! - **Overflow.** More than 2^18 timestamps in one millisecond continue in the next one. The more
 //!   a request asks for, the less it may get ahead of the clock: so nobody makes locks expire
 //!   early, and small requests do not wait for large ones.
@@ -66,7 +66,7 @@ pub enum TimestampError {
     #[error("the durable timestamp window is used up")]
     WindowUsedUp,
     /// Try again in a millisecond.
-    #[error("the timestamps of this millisecond are used up")]
+    #[error("the timestamps of this millisecond are used up, or the time is not known yet")]
     AwaitsClock,
     /// Try again when [`crate::core::Scheduler::awaits_stores`] is over.
     #[error("the stores have not reported their checkpoints yet")]

@@ -22,12 +22,13 @@ use slog::{Logger, info, warn};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use super::environment::WallClock;
+use super::environment::{WallClock, log_clock_event};
 use super::error::Error;
 use super::instruction_streams::InstructionStreams;
 use super::members::{Members, registry};
 use super::metrics::Metrics;
 use super::replica::{LoadError, Replica, ReplicaStatus};
+use crate::clock::Reading;
 use crate::core::{self, Change, Scheduler, Timestamp, TimestampError};
 use crate::journal;
 use crate::leadership::{self, Decision, Leadership, Task};
@@ -57,6 +58,8 @@ pub(super) struct Driver {
     pub(super) instructions: InstructionStreams,
     pub(super) metrics: Metrics,
     clock: WallClock,
+    /// The origin of the monotonic clock.
+    started: Instant,
     leadership: Mutex<Leadership>,
     change_order: tokio::sync::Mutex<()>,
     replica_status: Mutex<ReplicaStatus>,
@@ -88,6 +91,7 @@ impl Driver {
             instructions: InstructionStreams::default(),
             metrics: Metrics::default(),
             clock,
+            started: Instant::now(),
             leadership: Mutex::new(leadership),
             change_order: tokio::sync::Mutex::new(()),
             replica_status: Mutex::default(),
@@ -110,7 +114,7 @@ impl Driver {
             if let Some(term) = status.leader_term {
                 self.leadership.lock().observe_leader(term);
             }
-            let task = self.leadership.lock().observe(status.leading);
+            let task = self.with_time(|leadership, _| leadership.observe(status.leading));
             let now = Instant::now();
             self.last_active.lock().extend(status.active.iter().map(|member| (*member, now)));
             *self.replica_status.lock() = status;
@@ -150,7 +154,7 @@ impl Driver {
             Err(error @ LoadError::Broken(_)) => return Err(Error::Stopped(error.to_string())),
         };
         let count = records.len();
-        let task = self.leadership.lock().loaded(term, records, self.now_ms())?;
+        let task = self.with_time(|leadership, now_ms| leadership.loaded(term, records, now_ms))?;
         let Some(task) = task else { return Ok(()) };
         if self.commit(task).await {
             self.metrics.leads_begun.increment();
@@ -182,7 +186,8 @@ impl Driver {
     async fn commit(&self, task: Task) -> bool {
         let Task::Commit { term, request } = task else { unreachable!("a decision commits") };
         let outcome = self.replica.write(term, request).await;
-        let applied = self.leadership.lock().committed(term, &outcome, self.now_ms());
+        let applied =
+            self.with_time(|leadership, now_ms| leadership.committed(term, &outcome, now_ms));
         if applied {
             self.metrics.changes.increment();
             self.regions_changed.notify_waiters();
@@ -289,14 +294,26 @@ impl Driver {
         self.cluster_id().ok().flatten().unwrap_or_default()
     }
 
-    pub(super) fn now_ms(&self) -> u64 {
-        (self.clock)()
+    /// Locks the leadership, reads the clock, and runs a step with that time.
+    fn with_time<R>(&self, step: impl FnOnce(&mut Leadership, u64) -> R) -> R {
+        let mut leadership = self.leadership.lock();
+        let monotonic_ms = self.started.elapsed().as_millis() as u64;
+        let (now_ms, event) =
+            leadership.read_clock(Reading { wall_ms: (self.clock)(), monotonic_ms });
+        let result = step(&mut leadership, now_ms);
+        drop(leadership);
+        if let Some(event) = event {
+            log_clock_event(&self.log, event);
+        }
+        result
     }
 
     /// The overview and its term, if this member serves. Timestamps wait for one step at most.
     async fn unconfirmed_overview(&self, selection: Selection) -> Option<(Term, Overview)> {
-        let begin = |core: &mut Scheduler| core.begin_overview(selection, self.now_ms());
-        let (term, mut builder) = self.leadership.lock().with_core(begin).ok()?;
+        let begin = |leadership: &mut Leadership, now_ms| {
+            leadership.with_core(|core| core.begin_overview(selection, now_ms))
+        };
+        let (term, mut builder) = self.with_time(begin).ok()?;
         loop {
             let (now, has_more) = {
                 let mut leadership = self.leadership.lock();
@@ -323,7 +340,8 @@ impl Driver {
         let Overview { regions, stores, operator_count, .. } =
             self.unconfirmed_overview(no_band).await?.1;
         let registered = self.leadership.lock().core()?.stores().count();
-        let backup_ages_ms = self.leadership.lock().core()?.backup_ages_ms(self.now_ms());
+        let backup_ages_ms =
+            self.with_time(|leadership, now_ms| Some(leadership.core()?.backup_ages_ms(now_ms)))?;
         let breaks = self.leadership.lock().core()?.breaks().breaks.clone();
         let silent = stores.iter().filter(|store| store.is_silent).count();
         let gauge = |name, help, value: usize| Metric::gauge(name, help, value as u64);
@@ -374,8 +392,8 @@ impl Driver {
         if self.is_stopped() {
             return Err(self.refusal());
         }
-        let now_ms = self.now_ms();
-        let stepped = self.leadership.lock().with_core(|core| step(core, now_ms));
+        let stepped =
+            self.with_time(|leadership, now_ms| leadership.with_core(|core| step(core, now_ms)));
         let (term, answer) = stepped.map_err(|_| self.refusal())?;
         self.confirm(term).await?;
         Ok(answer)
@@ -440,12 +458,10 @@ impl Driver {
         if self.is_stopped() {
             return Err(self.refusal());
         }
-        let now_ms = self.now_ms();
-        let decide = |core: &mut Scheduler| decide(core, now_ms);
-        let decision = match admission {
-            Admission::Early => self.leadership.lock().decide_early(decide),
-            Admission::AfterReports => self.leadership.lock().decide(decide),
-        };
+        let decision = self.with_time(|leadership, now_ms| match admission {
+            Admission::Early => leadership.decide_early(|core| decide(core, now_ms)),
+            Admission::AfterReports => leadership.decide(|core| decide(core, now_ms)),
+        });
         let Decision { term, task, answer } = decision.map_err(|refusal| match refusal {
             leadership::Refusal::Core(error) => Refusal::Core(error),
             leadership::Refusal::NotServing(_) | leadership::Refusal::AwaitsStores => {

@@ -9,8 +9,10 @@ use engine::mem::MemEngine;
 use futures::future::BoxFuture;
 use raftstore::snapshot::{MemFiles, SnapshotFiles};
 use security::Role;
-use slog::Logger;
+use slog::{Logger, info, warn};
 use tokio::net::TcpListener;
+
+use crate::clock::Event;
 
 /// Returns Unix milliseconds; the clock may jump.
 pub type WallClock = Arc<dyn Fn() -> u64 + Send + Sync>;
@@ -51,6 +53,22 @@ fn system_clock() -> WallClock {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
     })
+}
+
+pub(super) fn log_clock_event(log: &Logger, event: Event) {
+    match event {
+        Event::StepIgnored { step_ms } => {
+            warn!(log, "the clock differs from the cluster's time, which follows only if that lasts";
+                "ahead_ms" => step_ms);
+        }
+        Event::StepUndone => info!(log, "the clock agrees with the cluster's time again"),
+        Event::StepFollowed { step_ms } => {
+            warn!(log, "the cluster's time has followed the clock"; "step_ms" => step_ms);
+        }
+        Event::GapClosed { gap_ms } => {
+            info!(log, "timestamps skip the time without a leader"; "gap_ms" => gap_ms);
+        }
+    }
 }
 
 impl Environment {

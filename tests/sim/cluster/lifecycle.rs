@@ -54,6 +54,7 @@ impl Cluster {
                 self.apply_process_fault(&fault);
             }
             Fault::Transfer(region, store) => self.transfer(region, store),
+            Fault::ClockError(node) => self.begin_clock_error(node),
             Fault::Jump(node, jump_ms) => {
                 let process = &mut self.processes[node];
                 process.jump_ms = process.jump_ms.saturating_add(jump_ms);
@@ -303,6 +304,7 @@ fn fault_number(fault: &Fault) -> u64 {
         Fault::FailWrite(store) => 0xb00 + *store as u64,
         Fault::FailFile(store) => 0xc00 + *store as u64,
         Fault::Drain(store) => 0xd00 + *store as u64,
+        Fault::ClockError(node) => 0xe80 + *node as u64,
         Fault::Jump(node, jump) => 0xe00 + *node as u64 + jump.unsigned_abs(),
         Fault::CrashLeader(region, span) => 0xa00 + *region + span.0,
     }

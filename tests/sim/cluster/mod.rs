@@ -43,6 +43,7 @@ mod timeline_columns;
 mod timestamps;
 mod transactions;
 mod view;
+mod wall_clocks;
 
 use super::clock::Clock;
 use super::config::{DiskConfig, SimConfig};

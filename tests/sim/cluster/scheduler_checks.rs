@@ -1,6 +1,7 @@
 //! Checks of the scheduler: its replies during the run, and its view of the cluster at the end.
 
 use super::Cluster;
+use super::wall_clocks::PLAUSIBLE_MS_MAX;
 use crate::invariants::Failure;
 use crate::invariants::agreement::{self, ClusterView, StoreSummary};
 use crate::invariants::disks::{self, is_tombstone};
@@ -24,6 +25,7 @@ impl Cluster {
                 let window_end_ms = self.timestamp_window_ms(node);
                 let physical_ms = last >> LOGICAL_BITS;
                 self.invariants.scheduling.check_timestamp(node, physical_ms, window_end_ms);
+                self.invariants.scheduling.check_window(node, window_end_ms, PLAUSIBLE_MS_MAX);
                 self.timestamp_from(node);
                 self.announce_breaks(node, *last);
             }
@@ -74,12 +76,13 @@ impl Cluster {
             if self.processes[node].paused || self.is_foreign(node) {
                 continue;
             }
-            let (at, wall_ms) = (self.now(), self.wall_ms(node));
+            let at = self.now();
+            let now_ms = self.scheduler_ms(node);
             let process = &self.processes[node];
             let Some((term, core)) = process.scheduler_node.core() else { continue };
             let keys = self.layout.split_keys();
             let unknown_key = keys.iter().find(|key| core.region_by_key(key).is_none());
-            let stores = core.list_stores(&ListStoresRequest::default(), wall_ms);
+            let stores = core.list_stores(&ListStoresRequest::default(), now_ms);
             let stores = stores.map_or(Vec::new(), |response| response.stores);
             let since_heartbeat = |view: &proto::flotillapb::StoreView| {
                 (view.store.as_ref().map_or(0, |store| store.id), view.heard_ms_ago)
@@ -112,7 +115,8 @@ impl Cluster {
         for info in core.scan_regions(b"", b"", usize::MAX) {
             cluster_view.region(info.meta.clone(), info.leader.map(|leader| leader.store_id));
         }
-        let stores = core.list_stores(&ListStoresRequest::default(), self.wall_ms(node)).ok()?;
+        let stores =
+            core.list_stores(&ListStoresRequest::default(), self.scheduler_ms(node)).ok()?;
         for view in stores.stores {
             let own_count = view.stats.as_ref().map_or(0, |stats| u64::from(stats.region_count));
             let summary = StoreSummary { life: view.life(), regions: view.region_count, own_count };
@@ -182,7 +186,7 @@ mod tests {
             ..Default::default()
         };
         let node = cluster.leader_of(SCHEDULER_REGION).expect("led");
-        let now_ms = cluster.wall_ms(node);
+        let now_ms = cluster.scheduler_ms(node);
         cluster.processes[node].scheduler_node.apply_heartbeat(RegionInfo::from(report), now_ms);
         // The stores' own heartbeats have an older epoch and are ignored.
         assert!(agrees(&mut cluster).is_err());

@@ -132,7 +132,9 @@ impl Cluster {
         let capacity = 1 << 30;
         let running = self.processes[store].running.as_ref();
         let impairment = running.map(|running| running.store.impairment()).unwrap_or_default();
+        let end_timestamp = self.wall_ms(store) / 1000;
         let stats = pdpb::StoreStats {
+            interval: Some(pdpb::TimeInterval { start_timestamp: end_timestamp, end_timestamp }),
             store_id: store_id(store).get(),
             capacity,
             available: capacity - used,

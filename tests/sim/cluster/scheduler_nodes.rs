@@ -32,13 +32,6 @@ impl Cluster {
         place >= self.store_count
     }
 
-    /// A node's wall clock in Unix milliseconds, including injected jumps.
-    pub(super) fn wall_ms(&self, node: usize) -> u64 {
-        let process = &self.processes[node];
-        let shown = process.clock.read(self.now()).ns() / 1_000_000;
-        (1_700_000_000_000 + shown).saturating_add_signed(process.jump_ms)
-    }
-
     fn scheduler_config(&self) -> Config {
         let election_ms = self.config.election_timeout().0 / 1_000_000;
         Config {
@@ -54,7 +47,11 @@ impl Cluster {
         let config = self.scheduler_config();
         // Without records, a node creates another cluster.
         let cluster_id = self.store_config.cluster_id + 100;
-        self.processes[node].scheduler_node.start(config, cluster_id);
+        let delays = self.clock_delays();
+        self.processes[node].scheduler_node.start(config, cluster_id, delays);
+        // A node that starts with a wrong clock and hears no store has to trust it.
+        self.processes[node].clock_error_until = Nanos::ZERO;
+        self.read_scheduler_clock(node);
         self.schedule(node, self.config.tick, StoreEvent::SchedulerTick);
     }
 
@@ -86,6 +83,7 @@ impl Cluster {
         let election = self.config.election_timeout();
         let pause = self.process_rng.span(Nanos(election.0 / 8), Nanos(election.0 / 2));
         self.schedule(node, pause, StoreEvent::SchedulerTick);
+        self.read_scheduler_clock(node);
         let status = self.status(node, SCHEDULER_REGION);
         if let Some(led) = status.as_ref().filter(|status| status.raft.leader.is_some()) {
             self.processes[node].scheduler_node.observe_leader(led.raft.term);
@@ -139,7 +137,7 @@ impl Cluster {
     ) {
         let engine = self.processes[node].engine.clone();
         let records = permit.and_then(|permit| permit.read(|_| journal::load(engine.as_ref())));
-        let now_ms = self.wall_ms(node);
+        let now_ms = self.read_scheduler_clock(node);
         let scheduler_node = &mut self.processes[node].scheduler_node;
         let Ok(records) = records else { return scheduler_node.not_loaded(term) };
         let records = records.expect("the scheduler's region holds its records");
@@ -155,7 +153,7 @@ impl Cluster {
         term: Term,
         result: &Result<WriteResult, RegionError>,
     ) {
-        let now_ms = self.wall_ms(node);
+        let now_ms = self.read_scheduler_clock(node);
         let replies = self.processes[node].scheduler_node.committed(term, result, now_ms);
         self.deliver_replies(node, replies);
         // Further requests are processed in an event of their own.
@@ -164,7 +162,7 @@ impl Cluster {
 
     /// Processes queued requests until one of them needs a commit.
     pub(super) fn run_scheduler(&mut self, node: usize) -> Result<(), Failure> {
-        let now_ms = self.wall_ms(node);
+        let now_ms = self.read_scheduler_clock(node);
         loop {
             match self.processes[node].scheduler_node.next_step(now_ms) {
                 Step::Idle => return Ok(()),

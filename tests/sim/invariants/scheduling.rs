@@ -1,6 +1,7 @@
 //! Promises of the scheduler while it runs, whichever node leads:
 //!
 //! - Timestamps lie below the end of the persisted window, because the next leader begins above it.
+//! - A brief error of a wall clock does not reach that window.
 //! - Every key belongs to a known region, also between a split and its report.
 //! - A store counts as silent only for time that has really passed. A jump of the wall clock may
 //!   add at most [`STEP_MS_MAX`].
@@ -49,6 +50,14 @@ impl Scheduling {
                  ends at {window_end_ms} ms"
             );
             self.fail("I13 timestamps lie in a persisted window", what);
+        }
+    }
+
+    /// Checks the end of the persisted window against the latest time of any lasting clock.
+    pub fn check_window(&mut self, node: usize, window_end_ms: u64, plausible_ms: u64) {
+        if window_end_ms > plausible_ms {
+            let what = format!("the timestamp window of node {node} ends at {window_end_ms} ms");
+            self.fail("a brief error of a clock leaves no trace", what);
         }
     }
 

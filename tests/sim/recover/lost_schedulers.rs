@@ -29,6 +29,7 @@ impl Run {
         self.cluster.resume_operations();
         for records in [copy, SchedulerRecords::default()] {
             self.cluster.move_scheduler_clocks(2 * 60);
+            self.run_for(Nanos::millis(self.cluster.clock_delays().step_ms) + election)?;
             self.allocate(election)?;
             self.run_for(election.times(WORK_ELECTIONS))?;
             let before_loss = self.cluster.latest_timestamp();

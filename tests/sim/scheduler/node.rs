@@ -10,6 +10,7 @@ use raft::Term;
 use raftstore::RegionError;
 use raftstore::command::WriteResult;
 use raftstore::msg::{NewRegion, SplitRequest};
+use scheduler::clock::{Delays, Reading};
 use scheduler::core::{Change, Config, Record, RegionInfo, Scheduler, TimestampError};
 use scheduler::leadership::{Decision, Leadership, Refusal, Task};
 use std::collections::VecDeque;
@@ -48,11 +49,20 @@ pub enum Step {
 
 impl SchedulerNode {
     /// Starts the process.
-    pub fn start(&mut self, config: Config, fresh_cluster_id: u64) {
-        *self = SchedulerNode {
-            leadership: Some(Leadership::new(config, fresh_cluster_id)),
-            ..SchedulerNode::default()
-        };
+    pub fn start(&mut self, config: Config, fresh_cluster_id: u64, delays: Delays) {
+        let mut leadership = Leadership::new(config, fresh_cluster_id);
+        leadership.set_clock_delays(delays);
+        *self = SchedulerNode { leadership: Some(leadership), ..SchedulerNode::default() };
+    }
+
+    /// Takes a reading of the clocks; returns the time for the next step.
+    pub fn read_clock(&mut self, reading: Reading) -> u64 {
+        self.leadership.as_mut().map_or(reading.wall_ms, |own| own.read_clock(reading).0)
+    }
+
+    /// The time at a reading, without taking it.
+    pub fn time_ms(&self, reading: Reading) -> u64 {
+        self.leadership.as_ref().map_or(reading.wall_ms, |own| own.time_ms(reading))
     }
 
     /// Drops all requests and replies, when the node loses the leadership.

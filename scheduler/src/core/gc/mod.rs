@@ -170,6 +170,9 @@ impl Scheduler {
     }
 
     fn limit(&self, barriers: &Barriers, safe_point: u64, now_ms: u64) -> u64 {
+        if self.is_gc_paused(now_ms) {
+            return safe_point;
+        }
         let aged = self.aged(now_ms);
         let lowest = barriers.lowest(aged, now_ms).min(barriers.collector_target(now_ms));
         // The limit stays at or below the newest timestamp: while no client asks for timestamps,

@@ -89,6 +89,14 @@ impl History {
         self.of_stores.push_back((now_ms, event));
     }
 
+    /// Moves the start of the leadership and the events of stores along with a jump of the time.
+    pub(crate) fn shift_start(&mut self, jump_ms: i64) {
+        self.since_ms = self.since_ms.saturating_add_signed(jump_ms);
+        for (_, event) in &mut self.of_stores {
+            event.time_ms = event.time_ms.saturating_add_signed(jump_ms);
+        }
+    }
+
     pub(crate) fn record(&mut self, time: MonotonicTime, region: RegionId, event: RegionEvent) {
         let entry = Entry { monotonic_ms: time.now_ms(), unix_ms: time.unix_ms(), region, event };
         if let RegionEvent::Election { .. } | RegionEvent::Transfer { .. } = event {
