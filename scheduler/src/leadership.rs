@@ -121,13 +121,11 @@ impl Leadership {
             let event = self.clock.observe(reading, Vec::new);
             return (self.time_ms(reading), event);
         };
+        let expected_ms = self.clock.time_ms(reading);
         let event = self.clock.observe(reading, || core.store_times_ms());
         let now_ms = self.clock.time_ms(reading);
-        let jump_ms = event.map_or(0, clock::Event::jump_ms);
-        if jump_ms != 0 {
-            core.note_time_jump(jump_ms, now_ms);
-        }
-        core.expect_time_jump(self.clock.has_gap());
+        core.note_time_jump(now_ms.wrapping_sub(expected_ms).cast_signed());
+        core.set_time_gap(self.clock.gap_ms());
         (now_ms, event)
     }
 

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use client::Settings;
+use client::{Settings, TxnOptions};
 
 use crate::harness::machine::Disk;
 use crate::harness::random::{SeededRng, env_number};
@@ -132,4 +132,49 @@ async fn a_single_full_store_stays_up_and_catches_up_later() {
     for line in ["status", "region check --all"] {
         wait_for("three equal replicas", || (cluster.run(line).code == 0).then_some(()));
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_counter_on_a_full_disk_is_updated_with_deletions_on_another_store() {
+    let store_args = &["--memory-budget-bytes=16777216", "--reserve-disk-bytes=134217728"];
+    let Some((disks, cluster)) = start_on_disks(store_args) else { return };
+    let client = cluster.client(patient()).await;
+    let kinds = [TxnOptions::optimistic(), TxnOptions::pessimistic().two_phase()];
+    let mut txn = client.begin(TxnOptions::default()).await.unwrap();
+    for key in ["count", "row/0", "row/1"] {
+        txn.put(key, "2").await.unwrap();
+    }
+    txn.commit().await.unwrap();
+    cluster.run("balance pause").ends(0);
+    cluster.run("region split --txn row/").ends(0);
+    disks[1..].iter().for_each(|disk| disk.fill(80 << 20));
+    wait_for_async("full stores that lead a region each", async || {
+        let status = client.status().await.ok()?;
+        for (region, store) in status.regions.iter().zip(&status.stores) {
+            if region.leader?.store_id != store.store.id {
+                cluster.run(&format!("region transfer-leader {} {}", region.id(), store.id()));
+                return None;
+            }
+        }
+        let mut answers = status.stores.iter().map(|row| row.answer.as_ref());
+        let are_full = answers.all(|answer| answer.is_ok_and(|own| !own.disk_problem.is_empty()));
+        (are_full && status.regions.len() == 2).then_some(())
+    })
+    .await;
+    assert_eq!(client.has_space_for("count", Duration::ZERO).await, Ok(false));
+    for (number, options) in kinds.into_iter().enumerate() {
+        for (deleted, commits) in
+            [("row/missing".to_owned(), false), (format!("row/{number}"), true)]
+        {
+            let mut txn = client.begin(options).await.unwrap();
+            txn.put("count", "1").await.unwrap();
+            txn.delete(deleted).await.unwrap();
+            let wait = if commits { patient().budget } else { Duration::from_millis(300) };
+            let outcome = txn.commit_if_space(wait).await.unwrap();
+            assert_eq!(outcome.commit_ts().is_some(), commits, "{options:?}");
+        }
+    }
+    disks[1..].iter().for_each(Disk::empty);
+    assert_eq!(client.has_space_for("probed", patient().budget).await, Ok(true));
+    assert_eq!(client.mvcc("probed", None).await, Ok(Default::default()), "nothing is written");
 }

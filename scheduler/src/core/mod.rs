@@ -247,7 +247,7 @@ impl Scheduler {
         if self.awaits_stores() {
             return Err(TimestampError::AwaitsStores);
         }
-        if self.time_jumps.is_expected {
+        if self.time_jumps.gap_ms > 0 {
             return Err(TimestampError::AwaitsClock);
         }
         self.timestamps.take(count, now_ms)

@@ -26,9 +26,9 @@ impl MonotonicTime {
         self.now_ms
     }
 
-    /// Takes a reading after a jump of the caller's clock, in which no time has passed.
-    pub(super) fn skip_to(&mut self, now_ms: u64) {
-        self.seen_ms = now_ms;
+    /// Ignores a known jump of the caller's clock, in which no time has passed.
+    pub(super) fn skip(&mut self, jump_ms: i64) {
+        self.seen_ms = self.seen_ms.saturating_add_signed(jump_ms);
     }
 
     /// The last reading of the caller's clock.

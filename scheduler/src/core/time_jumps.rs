@@ -2,11 +2,14 @@
 
 use super::{Scheduler, StoreInfo};
 
+/// Smaller jumps do not pause garbage collection: clocks are corrected and rounded all the time.
+const PAUSING_JUMP_MS_MIN: i64 = 5000;
+
 /// The state of the caller's time.
 #[derive(Debug, Default)]
 pub(super) struct TimeJumps {
-    /// The time may be far behind, and will jump soon.
-    pub(super) is_expected: bool,
+    /// How far the time may be behind. No timestamps are handed out unless this is 0.
+    pub(super) gap_ms: u64,
     /// The safe point does not advance by itself before this monotonic time.
     gc_resumes_ms: u64,
 }
@@ -23,19 +26,27 @@ impl Scheduler {
         members.map(time_ms).collect()
     }
 
-    /// No timestamps are handed out while a jump is expected.
-    pub(crate) fn expect_time_jump(&mut self, is_expected: bool) {
-        self.time_jumps.is_expected = is_expected;
+    pub(crate) fn set_time_gap(&mut self, gap_ms: u64) {
+        self.time_jumps.gap_ms = gap_ms;
     }
 
-    /// Notes that the time has jumped to `now_ms`. A jump ahead makes running transactions old and
-    /// their barriers expire, so garbage collection waits for them to end or to renew these.
-    pub(crate) fn note_time_jump(&mut self, jump_ms: i64, now_ms: u64) {
-        self.time.skip_to(now_ms);
-        if self.time_jumps.is_expected {
+    /// The latest time that it may be. A break for a directory that was copied back needs this: it
+    /// must lie after all timestamps that the copy does not know.
+    pub(super) fn latest_time_ms(&self, now_ms: u64) -> u64 {
+        now_ms + self.time_jumps.gap_ms
+    }
+
+    /// Notes by how much the time has jumped. A jump ahead makes running transactions old and their
+    /// barriers expire, so garbage collection waits for them to end or to renew these.
+    pub(crate) fn note_time_jump(&mut self, jump_ms: i64) {
+        self.time.skip(jump_ms);
+        if self.time_jumps.gap_ms > 0 {
             self.history.shift_start(jump_ms);
         }
-        let pause_ms = jump_ms.max(0).cast_unsigned().min(self.settings.gc_life_ms);
+        if jump_ms < PAUSING_JUMP_MS_MIN {
+            return;
+        }
+        let pause_ms = jump_ms.cast_unsigned().min(self.settings.gc_life_ms);
         let resumes_ms = self.time.now_ms() + pause_ms;
         self.time_jumps.gc_resumes_ms = self.time_jumps.gc_resumes_ms.max(resumes_ms);
     }

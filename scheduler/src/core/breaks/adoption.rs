@@ -34,7 +34,7 @@ impl Scheduler {
         now_ms: u64,
         change: &mut Change,
     ) -> Result<(), Error> {
-        let mut draft = self.draft(now_ms);
+        let mut draft = self.draft(self.latest_time_ms(now_ms));
         draft.safe_point = draft.safe_point.max(checkpoint.safe_point);
         if let Some(breaks) = &checkpoint.breaks {
             draft.adopt_breaks(breaks);

@@ -228,7 +228,7 @@ impl Scheduler {
         store: StoreId,
         change: &mut Change,
     ) -> Result<(), Error> {
-        let mut draft = self.draft(self.time.unix_ms());
+        let mut draft = self.draft(self.latest_time_ms(self.time.unix_ms()));
         draft.open(copied_back(store));
         self.write_draft(&mut draft, change)
     }

@@ -4,9 +4,10 @@ use proto::limits::LOGICAL_BITS;
 use proto::{metapb, pdpb};
 use raft::Term;
 use raftstore::command::WriteResult;
-use scheduler::clock::{Event, Reading};
-use scheduler::core::{Change, Config, FORMAT, Record, Scheduler};
-use scheduler::leadership::Leadership;
+
+use super::{Event, Reading};
+use crate::core::{Change, Config, FORMAT, Record, Scheduler};
+use crate::leadership::Leadership;
 
 /// The end of the previous leader's timestamps.
 const NOON: u64 = 1_700_000_000_000;

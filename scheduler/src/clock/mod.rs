@@ -62,17 +62,6 @@ pub enum Event {
     GapClosed { gap_ms: i64 },
 }
 
-impl Event {
-    /// By how much the time has jumped.
-    pub(crate) fn jump_ms(self) -> i64 {
-        match self {
-            Event::StepIgnored { .. } | Event::StepUndone => 0,
-            Event::StepFollowed { step_ms } => step_ms,
-            Event::GapClosed { gap_ms } => gap_ms,
-        }
-    }
-}
-
 /// A time that is not trusted yet.
 #[derive(Clone, Copy, Debug)]
 struct Candidate {
@@ -101,9 +90,9 @@ impl FilteredClock {
         reading.monotonic_ms.saturating_add_signed(self.offset_ms)
     }
 
-    /// Whether the time may be far behind, so that no timestamps must be handed out.
-    pub(crate) fn has_gap(&self) -> bool {
-        self.gap.is_some()
+    /// How far the time may be behind while a new leader waits for the stores; otherwise 0.
+    pub(crate) fn gap_ms(&self) -> u64 {
+        self.gap.map_or(0, |gap| gap.offset_ms.abs_diff(self.offset_ms))
     }
 
     /// Goes back to the end of the last leader's timestamps if the time is far beyond it. Returns
@@ -186,3 +175,6 @@ impl FilteredClock {
 fn most(stores: &[Option<u64>], holds: impl Fn(u64) -> bool) -> bool {
     2 * stores.iter().flatten().filter(|time_ms| holds(**time_ms)).count() > stores.len()
 }
+
+#[cfg(test)]
+mod tests;
