@@ -14,8 +14,13 @@ use crate::executor::lock;
 const NOTICE_TIME: Duration = Duration::from_millis(1_200);
 /// The gateways apply the log within this time, and learn of it.
 const APPLY_TIME: Duration = Duration::from_secs(4);
+const LEASE_SECONDS: i64 = 5;
 
 pub(super) async fn fill_and_empty(world: &World) {
+    let id = world.unique().cast_signed();
+    let grant = Request::Grant { id, ttl: LEASE_SECONDS };
+    let granted = world.call(0, async |gateway| gateway.write(grant).await).await;
+    world.require(granted.is_ok(), || format!("a new lease gets {granted:?}"));
     // The first deletions share their batches with puts, before a gateway knows of the shortage.
     lock(&world.cluster.state).needed_space = Space::Reserve;
     for number in 0..world.gateways.len() {
@@ -26,6 +31,9 @@ pub(super) async fn fill_and_empty(world: &World) {
     expect_alarms(world, true).await;
     put_is_refused_at_once(world).await;
     lock(&world.cluster.state).needed_space = Space::LastReserve;
+    let renew = Request::Renew { id };
+    let renewed = world.call(0, async |gateway| gateway.write(renew).await).await;
+    world.require(renewed.is_ok(), || format!("a renewal on a full disk gets {renewed:?}"));
     compaction_is_applied(world).await;
     lock(&world.cluster.state).needed_space = Space::Free;
     expect_alarms(world, false).await;

@@ -7,7 +7,7 @@
 //! # Invariants
 //! 1. A record that uses the reserve has no request that adds data.
 //! 2. Deletions, whose records hold the deleted values, cannot use up the part of the reserve that
-//!    compacting, applying and trimming need to free the space.
+//!    compacting, applying and trimming need to free the space, and renewals to keep their leases.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

@@ -266,8 +266,8 @@ impl Writer {
     async fn commit(&self, end: &End, draft: Draft, uses_reserve: bool) -> Result {
         let space = match uses_reserve {
             false => Space::Free,
-            // Compactions and ticks of the lease clock change only the head.
-            true if draft.events.is_empty() && draft.rows.is_empty() => Space::LastReserve,
+            // These are compactions, and renewals, which must succeed while the lease clock ticks.
+            true if draft.events.is_empty() => Space::LastReserve,
             true => Space::Reserve,
         };
         let part_bytes = self.tail.limits.part_bytes;
