@@ -19,7 +19,7 @@ async fn commands_write_into_a_prefix_only_when_its_gateways_have_stopped() {
         ("del-range a m --yes", ""),
         ("del-range --prefix etcd/k/ --yes", ""),
         ("txn", "put etcd/k/a 1\n"),
-        ("shell", "begin\ninsert etcd/k/a 1\ncommit\n"),
+        ("shell", "begin\ninsert etcd/k/a 1\n"),
     ];
     // Each command waits for a killed gateway to lapse, so they run side by side.
     std::thread::scope(|scope| {

@@ -20,7 +20,7 @@ use crate::core::error::{check_length, refused};
 
 /// A gateway counts as running for this long after a report. It reports every two seconds.
 pub(super) const RUNNING_MS: u64 = 6000;
-const PREFIXES_MAX: usize = 256;
+pub(super) const PREFIXES_MAX: usize = 256;
 const RUNNING_MAX: usize = 1024;
 const PREFIX_BYTES_MAX: usize = 1024;
 

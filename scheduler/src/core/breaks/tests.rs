@@ -7,7 +7,7 @@ use proto::flotillapb::history_request::{BackupReport, GatewayReport, OpenBreak}
 use proto::flotillapb::{BackupRegistration, HistoryBreak, HistoryRequest, InventoryResponse};
 use proto::kvrpcpb::KeyRange;
 
-use super::gateways::RUNNING_MS;
+use super::gateways::{PREFIXES_MAX, RUNNING_MS};
 use super::merge::{CLOSED_MAX, EXACT};
 use super::operations::OPEN_MAX;
 use super::restrict_history;
@@ -209,6 +209,37 @@ fn a_new_leader_refuses_a_restore_until_the_gateway_could_have_reported() {
     }
     second.open(&restore).unwrap();
     assert_eq!(second.core.registrations.gateways.len(), 2);
+}
+
+#[test]
+fn no_part_of_the_data_of_a_running_gateway_is_restored() {
+    let mut leader = Leader::with_stores();
+    leader.ask(&running("etcd/")).unwrap();
+    let part = operation(Cause::Restore, "restore/1-1/0", "etcd/k/", "etcd/k0");
+    assert!(leader.open(&part).unwrap_err().to_string().contains("g:1"));
+    leader.open(&operation(Cause::Restore, "restore/1-2/0", "", "")).unwrap();
+}
+
+#[test]
+fn what_an_unfinished_restore_has_left_under_a_prefix_can_be_deleted() {
+    let mut leader = Leader::with_stores();
+    leader.open(&operation(Cause::Restore, "restore/1-1/0", "", "")).unwrap();
+    leader.open(&operation(Cause::Import, "import/etcd", "etcd/", "etcd0")).unwrap_err();
+    leader.open(&operation(Cause::Import, "edit/1", "etcd/", "etcd0")).unwrap();
+}
+
+#[test]
+fn prefixes_without_gateways_make_room_for_a_new_one() {
+    let mut leader = Leader::with_stores();
+    leader.ask(&running("served/")).unwrap();
+    let mut restore = operation(Cause::Restore, "restore/1-1/0", "", "");
+    restore.gateway_prefixes =
+        (1..PREFIXES_MAX).map(|number| format!("{number}/").into()).collect();
+    leader.open(&restore).unwrap();
+    leader.ask(&running("new/")).unwrap();
+    let gateways = &leader.core.registrations.gateways;
+    assert_eq!(gateways.len(), PREFIXES_MAX);
+    assert_eq!(gateways.iter().filter(|known| !known.running.is_empty()).count(), 2);
 }
 
 #[test]

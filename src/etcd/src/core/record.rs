@@ -287,6 +287,11 @@ impl Record {
             && self.events.iter().all(|event| event.revision() <= self.head.revision)
     }
 
+    /// Whether the record raises the revision without events, as the end of an import does.
+    pub(super) fn skips_revisions(&self) -> bool {
+        self.events.is_empty() && self.head.revision >= self.head.first_revision
+    }
+
     /// All rows that the record changes. Of two with one key, the later one counts.
     pub(super) fn rows(&self) -> impl Iterator<Item = Row> {
         self.events.iter().flat_map(rows_of).chain(self.rows.iter().cloned())

@@ -25,6 +25,7 @@ impl Subscriptions {
     /// Moves to the revision of a new view. Without a record, any key may have changed.
     pub(super) fn advance(&mut self, revision: i64, record: Option<&Record>) {
         let before = std::mem::replace(&mut self.revision, revision);
+        let record = record.filter(|own| !own.skips_revisions());
         let has_changed = |ranges: &Ranges| record.is_none_or(|own| ranges.is_changed_by(own));
         let woken = self.waiting.iter().filter(|(_, (ranges, _))| ranges.iter().any(has_changed));
         for id in Vec::from_iter(woken.map(|(id, _)| *id)) {

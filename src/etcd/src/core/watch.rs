@@ -104,6 +104,9 @@ impl Gateway {
         let (mut history, mut records) = (view.history(revision).await?, Vec::new());
         let (mut read_weight, mut kept_weight) = (0, 0);
         while let Some(record) = history.next().await? {
+            if record.skips_revisions() && revision < record.head.revision {
+                return Err(Error::Compacted);
+            }
             let last = record.events.last().map(Event::revision).filter(|last| *last >= revision);
             let Some(last_revision) = last else { continue };
             if last_revision > newest {

@@ -159,6 +159,7 @@ func TestKilledImportIsRefusedAndRepeated(t *testing.T) {
 	ctx, c, prefix := begin(t), sharedCluster(), newPrefix(t)
 	etcd, early := startEtcd(t), c.startGateway(t, prefix)
 	fill(ctx, etcd, 1500)
+	waiting, _ := early.watch(ctx, &pb.WatchCreateRequest{Key: everything, RangeEnd: everything})
 	proxy, stalled := stallingProxy(t, etcd, 700<<10)
 	importer := spawn(t, c.command("etcd", "import", "--from", proxy, "--prefix", prefix)...)
 	eventually(t, "the import has copied some keys", func() bool { return stalled.Load() && early.metric(t, "keys") > 0 })
@@ -185,6 +186,7 @@ func TestKilledImportIsRefusedAndRepeated(t *testing.T) {
 		expect(t, "health", gateway.health(), http.StatusOK)
 		expect(t, "counted keys", gateway.metric(t, "keys"), want.Count)
 	}
+	expect(t, "a watch from before the import is compacted", must(waiting.Recv()).CompactRevision > 0, true)
 	expectLeases(ctx, t, early, want)
 }
 

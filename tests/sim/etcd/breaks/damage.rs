@@ -8,8 +8,8 @@ use etcd::api::{Op, RangeRequest, TimeToLiveRequest};
 use etcd::core::{Error, Gateway, Request, Result};
 use prost::encoding::{bytes as bytes_field, uint64};
 
-use super::Drill;
 use super::clients::all_keys;
+use super::{BASE_INTERVAL, Drill};
 use crate::etcd::clients::rights;
 use crate::executor::lock;
 use crate::rng::Rng;
@@ -81,6 +81,7 @@ impl Drill {
             }
             self.await_service().await;
         }
+        world.sleep(BASE_INTERVAL).await;
         let revoked = world.call(0, revoke_leases).await;
         world.require(revoked.is_ok(), || format!("leases end with {revoked:?} after a repair"));
         self.check_settled().await;

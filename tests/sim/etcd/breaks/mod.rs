@@ -20,6 +20,8 @@ use crate::executor::lock;
 
 /// Covers the longest time for which gateways wait for the repair of a dead one.
 const REPAIR_TIME_MAX: Duration = Duration::from_secs(70);
+/// Within this time an idle gateway reads the row `applied`, and so learns of a command's repair.
+const BASE_INTERVAL: Duration = Duration::from_secs(3);
 /// All leases expire within this time, also after the longest pause of a gateway.
 const SETTLING: Duration = Duration::from_secs(12);
 

@@ -10,7 +10,7 @@ use futures::future::select;
 use proto::flotillapb::HistoryBreak;
 use proto::flotillapb::history_break::Cause;
 
-use super::Drill;
+use super::{BASE_INTERVAL, Drill};
 use crate::etcd::store::{Connection, PREFIX, Versions};
 use crate::executor::lock;
 
@@ -126,6 +126,7 @@ impl Drill {
     /// Such a restore names all keys, and must not disturb the gateways.
     async fn restore_other_keys(&self) {
         let world = &self.world;
+        world.sleep(BASE_INTERVAL).await;
         let before = self.await_service().await.revision;
         // Without a log, a gateway cannot tell that the restore is not of its data.
         if before == 1 {
