@@ -12,6 +12,8 @@
 //! `pass` decides what to ask, and this file keeps the requests in flight.
 
 mod pass;
+#[cfg(test)]
+mod tests;
 
 use std::rc::Rc;
 

@@ -18,6 +18,8 @@
 //! The applier calls `notes` for each entry. If its key is `followed`, the change joins the open
 //! `run` of its `region_note`. [`read_page`] merges the runs after the cursor (`changes`), and
 //! reads their keys (`values`).
+//!
+//! Tests: `raw_changes/tests/mod.rs`.
 
 mod changes;
 mod followed;
@@ -25,6 +27,8 @@ mod notes;
 mod page;
 mod region_note;
 mod run;
+#[cfg(test)]
+mod tests;
 mod values;
 
 pub use notes::ChangeNotes;

@@ -15,6 +15,7 @@ mod gc;
 mod harness;
 mod large_results;
 mod limit_edges;
+mod raw_changes;
 mod scheduling;
 mod split_region;
 mod transactions;

@@ -9,7 +9,7 @@ async fn split(cluster: &Cluster, key: &[u8], keys: &[&'static str]) -> SplitReg
     split_as(cluster, key, keys, false).await
 }
 
-async fn split_as(
+pub(crate) async fn split_as(
     cluster: &Cluster,
     key: &[u8],
     keys: &[&'static str],

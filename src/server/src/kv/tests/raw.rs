@@ -186,3 +186,22 @@ async fn a_range_without_an_end_stops_at_the_next_range() {
     let rows = store.service.raw_batch_scan(Request::new(request)).await.unwrap().into_inner().kvs;
     assert_eq!(rows.iter().map(|row| text(&row.key)).collect::<Vec<_>>(), ["a", "b", "c"]);
 }
+
+#[tokio::test]
+async fn a_standalone_store_answers_a_query_for_changes_with_all_keys() {
+    let store = Store::new();
+    store.put("a", "1").await;
+    store.put("b", "2").await;
+    let scan =
+        async |request| scanned(store.service.raw_scan(own_call(request)).await.unwrap()).await;
+    let query = RawScanRequest { limit: 1, changes: Some(Box::default()), ..Default::default() };
+    let response = scan(query.clone()).await;
+    let page = RawChangesPage { next_key: bytes("b"), ..Default::default() };
+    assert_eq!(response.changes, Some(Box::new(page)));
+    assert_eq!(rows(response.kvs), owned(&[("a", "1")]));
+
+    let inverted = RawScanRequest { start_key: bytes("b"), end_key: bytes("a"), ..query.clone() };
+    assert_eq!(store.scan(inverted).await, []);
+    let _ = store.service.raw_scan(own_call(RawScanRequest { reverse: true, ..query })).await;
+    assert_eq!(store.counters.requests_refused.get(), 1);
+}
