@@ -8,12 +8,11 @@ import grpc
 
 (pd, pd_rpc), (kv, kv_rpc) = map(grpc.protos_and_services, ["pdpb.proto", "flotilla.proto"])
 scheduler = pd_rpc.PDStub(grpc.insecure_channel(sys.argv[1]))
-operations = kv_rpc.OperationsStub(grpc.insecure_channel(sys.argv[1]))
 start, end, cursor = sys.argv[2].encode(), sys.argv[3].encode(), int(sys.argv[4])
 header = {"cluster_id": scheduler.GetMembers(pd.GetMembersRequest()).header.cluster_id}
 while True:
-    now = next(scheduler.Tso(iter([pd.TsoRequest(header=header, count=1)]))).timestamp
-    up_to, key, changes, is_done = now.physical << 18 | now.logical, start, [], False
+    now = next(scheduler.Tso(iter([pd.TsoRequest(header=header, count=1)])))
+    up_to, key, changes, is_done = now.timestamp.physical << 18 | now.timestamp.logical, start, [], False
     while not is_done:
         time.sleep(0.1)
         groups = (key[at : at + 8] for at in range(0, len(key) + 1, 8))
@@ -24,15 +23,11 @@ while True:
         request = kv.ChangesRequest(context=context, start_key=key, end_key=end, after=cursor, up_to=up_to)
         with grpc.insecure_channel(store.address, [("grpc.max_receive_message_length", -1)]) as channel:
             page = kv_rpc.KvStub(channel).Changes(request)
-        if page.HasField("error"):
-            sys.exit(page.error.abort)
+        if page.HasField("error") or now.breaks_revision > cursor:
+            sys.exit(page.error.abort or "there was a break in history")
         if not page.HasField("region_error"):
             up_to, key, is_done = page.resolved, page.next_key, not page.next_key
             changes.extend(page.changes)
-    for one in operations.History(kv.HistoryRequest(header=header)).breaks.breaks:
-        overlaps = (not end or one.start_key < end) and (not one.end_key or start < one.end_key)
-        if overlaps and (one.end == 0 or cursor < one.end):
-            sys.exit(f"a break in history:\n{one}")
     for change in sorted((c for c in changes if c.commit_ts <= up_to), key=lambda c: (c.commit_ts, c.start_ts, c.key)):
         print(change.key, change.value if change.HasField("value") else None, flush=True)
     cursor = up_to

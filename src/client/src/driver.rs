@@ -47,8 +47,8 @@ pub(crate) struct Driver {
     pub(crate) tso: Tso,
     pub(crate) background: Background,
     pub(crate) readers: Arc<Readers>,
-    /// The latest record of breaks that was fetched.
-    pub(crate) breaks: Mutex<Arc<HistoryBreaks>>,
+    /// The latest record of breaks that was fetched. A fetch holds the lock.
+    pub(crate) breaks: tokio::sync::Mutex<Arc<HistoryBreaks>>,
     core: Mutex<Core>,
     /// How many client ids to allocate next time.
     client_id_count: AtomicU32,
@@ -85,7 +85,7 @@ impl Driver {
             tso,
             background,
             readers,
-            breaks: Mutex::default(),
+            breaks: tokio::sync::Mutex::default(),
             core,
             client_id_count,
             origin,

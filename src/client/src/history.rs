@@ -10,7 +10,7 @@ use proto::flotillapb::{HistoryBreaks, HistoryRequest, HistoryResponse};
 use tonic::{Code, Status};
 
 use crate::client::Client;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::link::RESPONSE_BYTES_MAX;
 use crate::readers::{CALL_TIMEOUT, operation_error};
 use crate::scheduler::{CallError, Scheduler};
@@ -61,14 +61,29 @@ impl Client {
             self.timestamp().await?;
         }
         let revision = self.driver.tso.known_revision().last().unwrap_or_default();
-        let cached = Arc::clone(&self.driver.breaks.lock());
-        if cached.revision >= revision {
-            return Ok(cached);
+        if let Ok(cached) = self.driver.breaks.try_lock()
+            && cached.revision >= revision
+        {
+            return Ok(Arc::clone(&cached));
         }
-        // No lock is held during the call: its caller may stop polling it for any time.
-        let fetched = self.history(HistoryRequest::default()).await?.breaks.unwrap_or_default();
-        let mut cached = self.driver.breaks.lock();
-        if fetched.revision > cached.revision {
+        // A task holds the lock, because the caller may stop polling this future for any time.
+        let budget = self.settings.budget;
+        let fetch = tokio::time::timeout(budget, self.clone().fetch_breaks(revision));
+        match tokio::spawn(fetch).await {
+            Ok(Ok(fetched)) => fetched,
+            _ => {
+                let last = "no scheduler member returns the breaks in history".to_owned();
+                Err(Error::Timeout { budget, last })
+            }
+        }
+    }
+
+    /// Brings the cache up to a revision. All watches of a client share one call for that.
+    async fn fetch_breaks(self, revision: u64) -> Result<Arc<HistoryBreaks>> {
+        let mut cached = self.driver.breaks.lock().await;
+        if cached.revision < revision
+            && let Some(fetched) = self.history(HistoryRequest::default()).await?.breaks
+        {
             *cached = Arc::new(fetched);
         }
         Ok(Arc::clone(&cached))

@@ -251,7 +251,7 @@ async fn a_call_with_a_budget_follows_the_leader_and_ends_at_a_denial() {
 #[tokio::test]
 async fn timestamps_grow_across_streams_and_leaders() {
     let members = Members::start(3).await;
-    let tso = Tso::start(members.connect(1).await, tokio::time::Instant::now());
+    let tso = Tso::start(members.connect(1).await, Instant::now());
     let mut seen = BTreeSet::new();
     for leader in [0, 2, 1] {
         members.set_leader(leader);
@@ -270,7 +270,7 @@ async fn timestamps_grow_across_streams_and_leaders() {
 #[tokio::test]
 async fn timestamps_that_go_back_are_refused() {
     let members = Members::start(1).await;
-    let tso = Tso::start(members.connect(0).await, tokio::time::Instant::now());
+    let tso = Tso::start(members.connect(0).await, Instant::now());
     let first = tso.next(TIMEOUT).await.expect("it leads");
     members.state.lock().clock -= 1;
     let error = tso.next(TIMEOUT).await.expect_err("the same one again");
@@ -280,7 +280,7 @@ async fn timestamps_that_go_back_are_refused() {
 #[tokio::test]
 async fn a_timestamp_request_without_a_leader_times_out() {
     let members = Members::start(1).await;
-    let tso = Tso::start(members.connect(0).await, tokio::time::Instant::now());
+    let tso = Tso::start(members.connect(0).await, Instant::now());
     members.set_leader(9);
     let error = tso.next(Duration::from_millis(300)).await.expect_err("there is no leader");
     assert!(matches!(error, Error::Timeout { .. }), "{error}");
