@@ -16,7 +16,7 @@ use crate::readers::{CALL_TIMEOUT, operation_error};
 use crate::scheduler::{CallError, Scheduler};
 
 impl Scheduler {
-    /// Makes the call of [`Client::history`] with the request's header, and repeats it for `budget`.
+    /// Makes the call of [`Client::history`] with the request's own header, within `budget`.
     pub fn history(
         &self,
         request: HistoryRequest,
