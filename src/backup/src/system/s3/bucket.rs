@@ -57,14 +57,14 @@ impl<T> Drop for Task<T> {
 pub(super) struct Limits {
     /// The time for one request.
     pub(super) attempt: Duration,
-    /// A request that fails later than this after the start of the call is not repeated.
+    /// A failed request is repeated for this long after the start of the call, and at least once.
     pub(super) retries: Duration,
 }
 
 impl Limits {
     /// For a call whose failure loses little work.
     pub(super) const SMALL: Limits =
-        Limits { attempt: Duration::from_secs(10), retries: Duration::from_secs(3) };
+        Limits { attempt: Duration::from_secs(8), retries: Duration::from_secs(3) };
     /// For a call within a long upload or download.
     pub(super) const TRANSFER: Limits =
         Limits { retries: Duration::from_secs(600), ..Limits::SMALL };
@@ -131,15 +131,18 @@ where
 {
     let start = Instant::now();
     let mut pause = FIRST_PAUSE;
+    // One connection that hangs does not show that the storage is unavailable.
+    let mut is_first = true;
     loop {
         let outcome = timeout(limits.attempt, attempt()).await.unwrap_or_else(|_| {
             Err(unavailable(format!("it has not answered within {} s", limits.attempt.as_secs())))
         });
-        if !is_unavailable(&outcome) || start.elapsed() >= limits.retries {
+        if !is_unavailable(&outcome) || (!is_first && start.elapsed() >= limits.retries) {
             return outcome;
         }
         sleep(pause).await;
         pause = PAUSE_MAX.min(pause * 2);
+        is_first = false;
     }
 }
 
