@@ -96,6 +96,7 @@ remaining-tests: build
 	$(MAKE) $(TWO_JOBS) test-clients-juicefs test-tools peers-build test-interop-protobuf
 	$(MAKE) $(TWO_JOBS) go-and-java test-clients-examples test-clients-rust test-interop-raft-rs
 	$(MAKE) $(TWO_JOBS) test-packaging test-monitoring
+	$(MAKE) $(TWO_JOBS) test-backups
 	$(MAKE) $(TWO_JOBS) test-clients-etcd
 
 .PHONY: workspace-tests-build workspace-tests system-tools test-tools peers-build published-client-build go-and-java some-seeds
@@ -209,11 +210,13 @@ test-interop-raft-rs: ## one Raft group of our nodes and raft-rs 0.7 nodes
 test-interop-protobuf: ## every message beside the types of another generator
 	cd tests/interop/protobuf && $(PEER_CARGO) test
 
-.PHONY: test-packaging test-monitoring test-releases test-bench
+.PHONY: test-packaging test-monitoring test-backups test-releases test-bench
 test-packaging: build ## as root, on clean hosts in namespaces: the packages, their units, the README's commands, compose.yaml and the pods under faults
 	$(TEST_ENV) tests/packaging/run test_packages test_readme test_image test_compose test_pods test_version
 test-monitoring: build ## the status page in Chromium; metrics and dashboard in Prometheus
 	$(TEST_ENV) python3 -B -m unittest discover -v -s tests/monitoring
+test-backups: build ## backups in a real S3 server under faults, and the drill of losing everything: CASES=drill
+	$(TEST_ENV) tests/backups/run $(CASES)
 test-releases: ## the public API of the five offered crates beside that of each release
 	@scripts/deps
 	CACHE=$(CACHE) tests/releases/run
@@ -276,7 +279,9 @@ CUTS ?= 200
 power-cuts: deps ## as root: the file systems of a cluster under load lose power, CUTS=n times
 	FLOTILLA_POWER_CUTS=$(CUTS) $(CARGO_TEST) --test processes -- --nocapture power_cuts
 
-.PHONY: etcd-long real-input juicefs-aged kubernetes-api cargo-install
+.PHONY: backups-long etcd-long real-input juicefs-aged kubernetes-api cargo-install
+backups-long: build ## the tests of backups in S3 with outages of three minutes
+	$(TEST_ENV) tests/backups/run --long $(CASES)
 etcd-long: build ## the tests of etcd's API with longer histories, and 10 000 objects in Kubernetes
 	$(TEST_ENV) tests/clients/etcd/run --long
 real-input: build ## Debian's package index splits and spreads over five stores, beside published clients and a kill
@@ -290,9 +295,12 @@ cargo-install: ## as root, on a clean host: `cargo install --git` of the last co
 
 ##@ Benchmarks
 
-.PHONY: bench bench-programs bench-raft idle
+SIZE ?= 1GB
+.PHONY: bench bench-backup bench-programs bench-raft idle
 bench: build ## beside etcd 3.7 and this machine's limits, interleaved in one run; prints ratios: OPTIONS="--cases put-stream"
 	CACHE=$(CACHE) tests/bench/with-etcd $(FLOTILLA) bench $(OPTIONS)
+bench-backup: build ## puts beside a follower, a restore beside a load, and their memory: SIZE=1GB OPTIONS="--parts restore --stores 1"
+	@$(TEST_ENV) tests/bench/backup --size $(SIZE) $(OPTIONS)
 bench-programs: build ## go-ycsb and JuiceFS beside etcd, about ten minutes: OPTIONS="--rows a,c --rounds 1"
 	@$(TEST_ENV) tests/bench/run $(OPTIONS)
 bench-raft: ## CPU per entry of the raft core, beside raft-rs in the same run

@@ -3,12 +3,16 @@
 A function that lacks a tool raises `unittest.SkipTest`.
 """
 
+from __future__ import annotations
+
 import hashlib
 import os
 import shutil
 import subprocess
 import unittest
+from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 CHECKOUT = Path(__file__).resolve().parents[2]
 EXAMPLES = CHECKOUT / "examples"
@@ -16,18 +20,18 @@ CACHE = Path(os.environ.get("CACHE", Path.home() / ".cache/flotilla")).resolve()
 COMMAND_SECONDS_MAX = 900
 
 
-def run(*command, timeout=COMMAND_SECONDS_MAX, **options):
+def run(*command: str | Path, timeout: float = COMMAND_SECONDS_MAX, **options: Any) -> str:
     done = subprocess.run(command, text=True, capture_output=True, check=False, timeout=timeout, **options)
     assert done.returncode == 0, f"{command}: exit code {done.returncode}\n{done.stdout}{done.stderr}"
-    return done.stdout
+    return str(done.stdout)
 
 
-def require(what, is_installed):
+def require(what: str, is_installed: object) -> None:
     if not is_installed:
         raise unittest.SkipTest(f"SKIPPED, it needs {what}")
 
 
-def cached(manifest, make, *versions):
+def cached(manifest: Path, make: Callable[[Path], object], *versions: object) -> Path:
     """A path that `make` fills once for each content of the manifest."""
     digest = hashlib.sha256(repr((manifest.read_text(), versions)).encode()).hexdigest()
     path = CACHE / f"{manifest.parent.name}-{digest[:16]}"
@@ -39,7 +43,7 @@ def cached(manifest, make, *versions):
     return path
 
 
-def go(*arguments, cwd):
+def go(*arguments: str | Path, cwd: Path) -> None:
     """Runs `go build` or `go test -c`."""
     require("Go", shutil.which("go"))
     # Without optimization, client-go and its libraries compile in about half the time. scripts/lint uses the same flags.
@@ -47,27 +51,31 @@ def go(*arguments, cwd):
     run("env", "CGO_ENABLED=0", "go", *arguments, *flags, cwd=cwd)
 
 
-def java_libraries():
+def java_libraries() -> Path:
     """The class path of client-java."""
     require("a JDK and Maven", shutil.which("javac") and shutil.which("mvn"))
     pom = EXAMPLES / "java/pom.xml"
-    copy = ["mvn", "--quiet", "--batch-mode", "--file", pom, "dependency:copy-dependencies"]
+    copy = ["mvn", "--quiet", "--batch-mode", "--file", str(pom), "dependency:copy-dependencies"]
     return cached(pom, lambda path: run(*copy, f"-DoutputDirectory={path}")) / "*"
 
 
-def kubernetes_programs():
-    """The directory with kube-apiserver, kube-controller-manager, kubectl, etcd and etcdctl.
+def conda_programs(variable: str, program: str, packages: list[str]) -> Path:
+    """The directory with `program` and the other programs of these packages.
 
-    KUBERNETES_BIN names it; without that, micromamba installs the programs from conda-forge.
+    The environment variable names it; without that, micromamba installs the packages from conda-forge.
     """
-    if given := os.environ.get("KUBERNETES_BIN"):
+    if given := os.environ.get(variable):
         return Path(given).resolve()
-    packages = ["kubernetes-server", "kubernetes-client", "etcd"]
     prefix = CACHE.parent / "-".join(packages)
-    if not (prefix / "bin/kube-apiserver").exists():
-        require("micromamba, or KUBERNETES_BIN", shutil.which("micromamba"))
+    if not (prefix / "bin" / program).exists():
+        require(f"micromamba, or {variable}", shutil.which("micromamba"))
         try:
             run("micromamba", "create", "--yes", "--prefix", prefix, "--channel", "conda-forge", *packages)
         except (AssertionError, subprocess.TimeoutExpired) as error:
-            require(f"conda-forge, or KUBERNETES_BIN: {str(error)[-400:]}", False)
+            require(f"conda-forge, or {variable}: {str(error)[-400:]}", False)
     return prefix / "bin"
+
+
+def kubernetes_programs() -> Path:
+    """The directory with kube-apiserver, kube-controller-manager, kubectl, etcd and etcdctl."""
+    return conda_programs("KUBERNETES_BIN", "kube-apiserver", ["kubernetes-server", "kubernetes-client", "etcd"])

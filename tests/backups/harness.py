@@ -1,0 +1,129 @@
+"""What a case works with: processes, a cluster, and a directory in the bucket that it reaches through a relay."""
+
+from __future__ import annotations
+
+import copy
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+from flotilla_cluster import Cluster
+from relay import Relay
+from seaweed import BUCKET, SECRET_KEY, Seaweed, clean_environment
+
+FLOTILLA = os.environ.get("FLOTILLA_BIN", "flotilla")
+# The short outage is longer than all time limits of small calls, and than the time for taking over a lease.
+OUTAGE_SECONDS = 180 if "--long" in sys.argv else 20
+# Only a case that fails waits this long.
+STEP_SECONDS_MAX = 120
+
+
+def wait_until(what: str, condition: Callable[[], object], interval: float = 0.2) -> None:
+    deadline = time.monotonic() + STEP_SECONDS_MAX
+    while not condition():
+        assert time.monotonic() < deadline, f"waited in vain until {what}"
+        time.sleep(interval)
+
+
+class Process:
+    """A running command, whose output goes to files."""
+
+    def __init__(self, command: list[str], environment: dict[str, str], directory: Path) -> None:
+        self.files = Path(tempfile.mkdtemp(dir=directory))
+        self.name = " ".join(command)[:200]
+        with (self.files / "out").open("w") as out, (self.files / "err").open("w") as err:
+            self.child = subprocess.Popen(
+                command, env=environment, cwd=directory, stdin=subprocess.DEVNULL, stdout=out, stderr=err
+            )
+
+    def stderr(self) -> str:
+        return (self.files / "err").read_text()
+
+    def is_running(self) -> bool:
+        return self.child.poll() is None
+
+    def has_said(self, text: str) -> bool:
+        assert self.is_running(), f"{self.name} has ended:\n{self.stderr()}"
+        return text in self.stderr()
+
+    def ends(self, code: int = 0, message: str = "", seconds: float = STEP_SECONDS_MAX) -> str:
+        """Waits for this exit code and this text on stderr, and returns stdout."""
+        found = self.child.wait(seconds)
+        stdout = (self.files / "out").read_text()
+        assert found == code and message in self.stderr(), f"{self.name}: exit code {found}\n{self.stderr()}"
+        assert SECRET_KEY not in stdout + self.stderr(), f"{self.name} has printed the secret key"
+        return stdout
+
+    def kill(self) -> None:
+        self.child.kill()
+        self.child.wait()
+
+
+class Case:
+    """Everything that it starts ends with `stack`."""
+
+    def __init__(self, name: str, s3: Seaweed, stack: ExitStack) -> None:
+        self.s3 = s3
+        self.stack = stack
+        self.processes: list[Process] = []
+        self.prefix = f"{name}/"
+        self.url = f"s3://{BUCKET}/{name}"
+        self.directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="flotilla-backups-")))
+        stack.push(self.show_messages)
+        self.relay = Relay(s3.port)
+        stack.callback(self.relay.close)
+        self.environment = {**clean_environment(), **s3.variables(), "FLOTILLA_TIMEOUT": "1m"}
+        self.environment["AWS_ENDPOINT_URL"] = f"http://{self.relay.address}"
+
+    def show_messages(self, failure: object, *_: object) -> None:
+        """After a failure, prints the last messages of the backup commands that have not succeeded."""
+        for process in self.processes:
+            if failure and process.child.returncode and " backup " in process.name:
+                print(f"{process.name}:\n{process.stderr()[-1000:]}", flush=True)
+
+    def copy(self) -> Case:
+        """The same case with variables of its own."""
+        other = copy.copy(self)
+        other.environment = dict(self.environment)
+        return other
+
+    def spawn(self, command: list[str], variables: dict[str, str]) -> Process:
+        process = Process(command, {**self.environment, **variables}, self.directory)
+        self.stack.callback(process.kill)
+        self.processes.append(process)
+        return process
+
+    def start(self, *args: str, **variables: str) -> Process:
+        return self.spawn([FLOTILLA, *args], variables)
+
+    def json(self, *args: str, **variables: str) -> Any:
+        return json.loads(self.start("--output=json", *args, **variables).ends())
+
+    def new_cluster(self, mebibytes: int = 0) -> None:
+        """Later commands use this cluster, which has that much raw data."""
+        self.environment["FLOTILLA_ENDPOINTS"] = self.stack.enter_context(Cluster(stores=1)).endpoint
+        if mebibytes:
+            self.start("load", f"--generate={mebibytes * 64}", "--value-bytes=16384").ends()
+
+    def follow(self, **variables: str) -> Process:
+        follower = self.start("backup", "follow", self.url, **variables)
+        wait_until("the follower has a base", lambda: follower.has_said("following"))
+        return follower
+
+    def check_progress(self, follower: Process) -> None:
+        """Writes a new key, and waits until the backup has it."""
+        key = f"new/{time.monotonic_ns()}"
+        self.start("--txn", "put", key, "value").ends()
+
+        def has_key() -> bool:
+            assert follower.is_running(), follower.stderr()
+            return bool(self.json("backup", "verify", self.url, "--prefix", key)["transactional"]["keys"])
+
+        wait_until("the backup has a new key", has_key, interval=3)
