@@ -28,7 +28,10 @@ impl Leader {
     fn start(ahead_ms: i64, stores_ahead_ms: &[i64]) -> Leader {
         let mut records =
             vec![Record::Format(FORMAT), Record::ClusterId(7), Record::TimestampWindow(NOON)];
-        records.extend((1..=3).map(|id| Record::Store(metapb::Store { id, ..Default::default() })));
+        for id in 1..=3 {
+            let address = format!("127.0.0.1:{id}");
+            records.push(Record::Store(metapb::Store { id, address, ..Default::default() }));
+        }
         let mut leader = Leader {
             leadership: Leadership::new(Config::default(), 7),
             elapsed_ms: 0,
