@@ -158,7 +158,8 @@ async fn a_counter_on_a_full_disk_is_updated_with_deletions_on_another_store() {
         }
         let mut answers = status.stores.iter().map(|row| row.answer.as_ref());
         let are_full = answers.all(|answer| answer.is_ok_and(|own| !own.disk_problem.is_empty()));
-        (are_full && status.regions.len() == 2).then_some(())
+        // The third region is the empty one at the end of the key space.
+        (are_full && status.regions.len() == 3).then_some(())
     })
     .await;
     assert_eq!(client.has_space_for("count", Duration::ZERO).await, Ok(false));
