@@ -32,6 +32,7 @@
 //! - `model/`: the expected state of every region
 //! - `run`, `report`: a run from its seed to its result
 //! - `availability`, `progress`: service during a partial failure, and under overload
+//! - `console/`: how the commands of a recovery reach the cluster
 //! - `recover/`: the loss of the schedulers or of a majority, and the commands that recover from it
 //! - `scenarios/`: short runs that construct rare situations
 //! - `etcd/`: gateways for etcd's API on a model of the cluster, which every seed runs too
@@ -48,6 +49,7 @@ pub mod client_task;
 pub mod clock;
 pub mod cluster;
 pub mod config;
+mod console;
 pub mod counting_engine;
 pub mod coverage;
 pub mod etcd;

@@ -24,6 +24,7 @@ pub struct Report {
     pub calls: CallCounts,
     pub transactions: TxnCounts,
     pub gateways: super::etcd::Counts,
+    pub backups: super::backups::Counts,
     /// The configuration in one line.
     pub config: String,
     pub failure: Option<String>,

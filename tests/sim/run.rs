@@ -91,13 +91,13 @@ pub fn run_with(seed: u64, timeline: Timeline) -> Report {
     let drill = if backups::is_part_of(seed) { run_backups(seed) } else { Report::default() };
     let hash = report.hash ^ gateways.hash ^ drill.hash;
     let failure = report.failure.clone().or(gateways.failure).or(drill.failure);
-    Report { hash, failure, gateways: gateways.gateways, ..report }
+    Report { hash, failure, gateways: gateways.gateways, backups: drill.backups, ..report }
 }
 
 /// Runs only the backup drill of a seed.
 pub fn run_backups(seed: u64) -> Report {
     match run_part(seed, backups::run) {
-        Ok(counts) => Report { seed, hash: counts.hash, ..Report::default() },
+        Ok(counts) => Report { seed, hash: counts.hash, backups: counts, ..Report::default() },
         Err(failure) => Report { seed, failure: Some(failure), ..Report::default() },
     }
 }

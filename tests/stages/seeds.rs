@@ -108,13 +108,10 @@ fn backups_are_saved_followed_and_restored_under_faults() {
     assert!(sum(|drill| drill.resumed_saves) >= 5, "{drills:?}");
     assert!(sum(|drill| drill.later_chains) >= 5, "{drills:?}");
     assert!(sum(|drill| drill.resumed_restores) >= 2, "{drills:?}");
-}
-
-/// A follower is stopped while it begins a chain: in the first drill it gets to remove only one of
-/// its barriers, and in the second one its request for a barrier arrives late.
-#[test]
-fn a_stopped_follower_leaves_no_barrier_for_a_missing_file() {
-    for seed in [74, 507] {
-        assert_eq!(backups::run(seed).err(), None, "seed {seed}");
-    }
+    assert!(sum(|drill| drill.expired_moments) >= 10, "{drills:?}");
+    assert!(sum(|drill| drill.refusals_after_loss) >= 2, "{drills:?}");
+    let mut pairs = backups::pairs::Pairs::default();
+    drills.iter().for_each(|drill| pairs.add(&drill.pairs));
+    // These few drills reach most of the 66 pairs. `make sim` requires all.
+    assert!(pairs.missing().len() <= 20, "{pairs}");
 }

@@ -4,13 +4,14 @@
 //! takes long enough to meet faults. Only the raw column family `default` has data, and no value
 //! expires.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use backup::cluster::{Cluster, Pages, RawChangesRequest, Snapshot, Watch};
+use backup::format::Section;
 use bytes::Bytes;
 use client::core::txn::buffer::Buffer;
 use client::core::txn::commit::{Commit, Plan};
@@ -22,11 +23,13 @@ use client::{Change, Entry, Error, Pair, RawCf, RawChanges, Result, ScanOptions,
 use proto::flotillapb::gc_request::{self, SetBarrier};
 use proto::flotillapb::{GcRequest, GcResponse, HistoryRequest, HistoryResponse};
 
+use super::contents::{Data, part};
 use super::world::World;
 use crate::call::{Call, Outcome};
 use crate::cluster::{CallOptions, ProgramEvent};
 use crate::request::ClientReply;
 use crate::scheduler::SchedulerCall;
+use crate::time::Nanos;
 use crate::txn::driver::{AnyMachine, FetchTimestamp, IoEvent, MachineDriver, MachineOutput};
 
 const PAGE_PAIRS_MAX: u64 = 4;
@@ -41,13 +44,18 @@ pub(super) struct Connection {
     core: Rc<RefCell<Core>>,
     /// The commands that finish earlier transactions.
     background: Rc<RefCell<Vec<Command>>>,
+    is_slow: bool,
+    /// When the last write of entries was sent.
+    last_write: Cell<Nanos>,
+    /// The moments that a follower has reported as restorable.
+    reported_moments: RefCell<BTreeSet<u64>>,
 }
 
-pub(super) fn entry((key, value): Pair) -> Entry {
+fn entry((key, value): Pair) -> Entry {
     Entry { key, value, expires_at_ms: 0 }
 }
 
-pub(super) fn successor(key: &[u8]) -> Bytes {
+fn successor(key: &[u8]) -> Bytes {
     [key, b"\0"].concat().into()
 }
 
@@ -58,7 +66,78 @@ impl Connection {
             world: Rc::clone(world),
             core: Rc::new(core.into()),
             background: Rc::default(),
+            is_slow: true,
+            last_write: Cell::default(),
+            reported_moments: RefCell::default(),
         }
+    }
+
+    /// A connection that is not slowed down.
+    pub(super) fn fast(world: &Rc<World>) -> Connection {
+        Connection { is_slow: false, ..Connection::new(world) }
+    }
+
+    pub(super) fn last_write(&self) -> Nanos {
+        self.last_write.get()
+    }
+
+    pub(super) fn take_reported_moments(&self) -> BTreeSet<u64> {
+        self.reported_moments.take()
+    }
+
+    /// The transactional data with this prefix.
+    pub(super) async fn read_snapshot(&self, prefix: &Bytes, timestamp: u64) -> Result<Data> {
+        let snapshot = self.snapshot(timestamp);
+        let mut pages = snapshot.scan(ScanOptions::prefix(prefix.clone()));
+        let mut data = Data::new();
+        while let Some(page) = pages.next().await? {
+            data.extend(page.into_iter().map(|it| ((Section::Transactional, it.key), it.value)));
+        }
+        Ok(data)
+    }
+
+    /// The current data of both kinds with this prefix.
+    pub(super) async fn read_all(&self, prefix: &Bytes) -> Result<Data> {
+        let mut data = self.read_snapshot(prefix, self.timestamp().await?).await?;
+        let ScanOptions { start, end, .. } = ScanOptions::prefix(prefix.clone());
+        let raw = self.call_raw(Call::Scan { start, end }).await?;
+        data.extend(raw.into_iter().map(|(key, value)| ((Section::Raw, key), value)));
+        Ok(data)
+    }
+
+    /// Repeats the writes of these data until they succeed.
+    pub(super) async fn write_all(&self, data: &Data) {
+        let entries = |section| -> Vec<Entry> {
+            part(data, section, b"")
+                .into_iter()
+                .map(|((_, key), value)| entry((key, value)))
+                .collect()
+        };
+        let transactional = entries(Section::Transactional);
+        if !transactional.is_empty() {
+            self.world
+                .insist(async || {
+                    let outcome = self.commit(&transactional).await;
+                    self.finish_commits().await;
+                    outcome
+                })
+                .await;
+        }
+        let raw = entries(Section::Raw);
+        if !raw.is_empty() {
+            self.world.insist(async || self.put_raw(RawCf::Default, &raw).await).await;
+        }
+    }
+
+    async fn slow_down(&self, ms_max: u64) {
+        if self.is_slow {
+            self.world.sleep_ms(0, ms_max).await;
+        }
+    }
+
+    async fn begin_write(&self) {
+        self.slow_down(BLOCK_MS_MAX).await;
+        self.last_write.set(Nanos(self.now().0));
     }
 
     fn now(&self) -> Instant {
@@ -119,7 +198,7 @@ impl Connection {
     }
 
     /// Makes a raw call, and returns the pairs that it has read.
-    async fn call_raw(&self, call: Call) -> Result<Vec<Pair>> {
+    pub(super) async fn call_raw(&self, call: Call) -> Result<Vec<Pair>> {
         let mut mailbox = self.world.mailbox();
         self.world.cluster.borrow_mut().submit(mailbox.address, call, CallOptions::default());
         match mailbox.receive().await {
@@ -153,10 +232,6 @@ impl Cluster for Connection {
         &self,
         change: Option<gc_request::Change>,
     ) -> std::result::Result<GcResponse, admin::Error> {
-        let world = &self.world;
-        if let Some(gc_request::Change::Barrier(SetBarrier { name, ttl_seconds, .. })) = &change {
-            world.log.add(format_args!("the barrier {name} is to live for {ttl_seconds} s"));
-        }
         let call = SchedulerCall::Gc(Box::new(GcRequest { change, ..GcRequest::default() }));
         match self.call_scheduler(call).await? {
             ClientReply::Gc(answer) => *answer,
@@ -168,6 +243,12 @@ impl Cluster for Connection {
         &self,
         request: HistoryRequest,
     ) -> std::result::Result<HistoryResponse, admin::Error> {
+        if let Some(backup) = request.backup.as_ref().and_then(|report| report.backup.as_ref())
+            && backup.restorable > 0
+            && self.reported_moments.borrow_mut().insert(backup.restorable)
+        {
+            self.world.log.add(format_args!("{} is reported as restorable", backup.restorable));
+        }
         match self.call_scheduler(SchedulerCall::History(Box::new(request))).await? {
             ClientReply::History(answer) => *answer,
             other => panic!("{other:?} is not the record of breaks"),
@@ -200,13 +281,13 @@ impl Cluster for Connection {
 
     async fn put_raw(&self, cf: RawCf, entries: &[Entry]) -> Result<usize> {
         assert_eq!(cf, RawCf::Default, "no other column family was saved");
-        self.world.sleep_ms(0, BLOCK_MS_MAX).await;
+        self.begin_write().await;
         let pairs = entries.iter().map(|entry| (entry.key.clone(), entry.value.clone())).collect();
         self.call_raw(Call::PutMany { pairs }).await.map(|_| entries.len())
     }
 
     async fn commit(&self, entries: &[Entry]) -> Result<()> {
-        self.world.sleep_ms(0, BLOCK_MS_MAX).await;
+        self.begin_write().await;
         let mut buffer = Buffer::default();
         for entry in entries {
             buffer.put(entry.key.clone(), entry.value.clone())?;
@@ -275,7 +356,7 @@ struct SnapshotPages<'a> {
 impl Pages for SnapshotPages<'_> {
     async fn next(&mut self) -> Result<Option<Vec<Entry>>> {
         let SimSnapshot { connection, timestamp, .. } = self.snapshot;
-        connection.world.sleep_ms(0, PAGE_MS_MAX).await;
+        connection.slow_down(PAGE_MS_MAX).await;
         while let Some(scan) = self.cursor.page(connection.world.between(1, PAGE_PAIRS_MAX)) {
             let Some((Command::Scan(page), Answer::Scan(answer))) =
                 connection.execute(scan, *timestamp).await?.pop()
@@ -303,7 +384,7 @@ impl Pages for RawPages {
     async fn next(&mut self) -> Result<Option<Vec<Entry>>> {
         let Some(rest) = &mut self.rest else { return Ok(None) };
         let world = &self.connection.world;
-        world.sleep_ms(0, PAGE_MS_MAX).await;
+        self.connection.slow_down(PAGE_MS_MAX).await;
         let scan = Call::Scan { start: rest.start.clone(), end: rest.end.clone() };
         let mut pairs = self.connection.call_raw(scan).await?;
         pairs.truncate(world.between(1, PAGE_PAIRS_MAX) as usize);

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 use backup::files::{File, Files, Kind, Publishing, Renames};
 
@@ -31,6 +31,8 @@ pub(super) enum DiskFault {
     Error,
     /// The command is killed before a change, so all further ones fail too.
     Kill,
+    /// The storage is unreachable for this many calls. The first one may still take effect.
+    Away { calls: u64, takes_effect: bool },
 }
 
 #[derive(Default)]
@@ -44,12 +46,23 @@ struct State {
     /// Whether the command is killed right after its next rename.
     kills_after_rename: bool,
     occurred: Option<DiskFault>,
+    /// The new names that nobody has taken yet.
+    published: Vec<PathBuf>,
 }
 
 impl State {
     fn create(&mut self) -> usize {
         self.files.push(Contents::default());
         self.files.len() - 1
+    }
+
+    /// Fails while the storage is away.
+    fn reach(&mut self) -> io::Result<()> {
+        if let Some(DiskFault::Away { calls: calls @ 1.., .. }) = &mut self.occurred {
+            *calls -= 1;
+            return Err(ErrorKind::HostUnreachable.into());
+        }
+        Ok(())
     }
 
     fn change_names(&mut self) -> &mut Names {
@@ -97,21 +110,34 @@ impl Disk {
         }
     }
 
-    /// Begins a change or a sync, unless a fault prevents it.
-    fn change(&self) -> io::Result<MutexGuard<'_, State>> {
+    /// The files that have got their names since the last call.
+    pub(super) fn take_published(&self) -> Vec<PathBuf> {
+        std::mem::take(&mut lock(&self.0).published)
+    }
+
+    pub(super) fn complete_files(&self) -> Vec<PathBuf> {
+        let is_complete = |path: &&PathBuf| path.extension().is_none_or(|it| it != "partial");
+        lock(&self.0).names.keys().filter(is_complete).cloned().collect()
+    }
+
+    /// Makes a change or a sync, unless a fault prevents it.
+    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> io::Result<T> {
         let mut state = lock(&self.0);
-        let fails = match state.planned.take() {
+        let mut fails = state.occurred == Some(DiskFault::Kill);
+        match state.planned.take() {
             Some((fault, 0)) => {
                 state.occurred = Some(fault);
-                true
+                if let DiskFault::Away { takes_effect: true, .. } = fault {
+                    let outcome = change(&mut state);
+                    return state.reach().map(|()| outcome);
+                }
+                fails = true;
             }
-            Some((fault, changes)) => {
-                state.planned = Some((fault, changes - 1));
-                false
-            }
-            None => state.occurred == Some(DiskFault::Kill),
-        };
-        if fails { Err(ErrorKind::StorageFull.into()) } else { Ok(state) }
+            Some((fault, changes)) => state.planned = Some((fault, changes - 1)),
+            None => {}
+        }
+        state.reach()?;
+        if fails { Err(ErrorKind::StorageFull.into()) } else { Ok(change(&mut state)) }
     }
 
     fn handle(&self, number: usize) -> Arc<dyn File> {
@@ -133,7 +159,8 @@ impl Files for Disk {
         if !self.is_directory(directory) {
             return Err(ErrorKind::NotADirectory.into());
         }
-        let state = lock(&self.0);
+        let mut state = lock(&self.0);
+        state.reach()?;
         // No caller may rely on an ascending order.
         let entries = state.names.iter().rev().filter_map(|(path, number)| {
             let name = path.file_name()?.to_str()?.to_owned();
@@ -143,6 +170,7 @@ impl Files for Disk {
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        lock(&self.0).reach()?;
         let number = *lock(&self.0).names.get(path).ok_or(ErrorKind::NotFound)?;
         Ok(self.handle(number))
     }
@@ -156,7 +184,7 @@ impl Files for Disk {
     }
 
     fn temporary(&self) -> io::Result<Arc<dyn File>> {
-        Ok(self.handle(self.change()?.create()))
+        Ok(self.handle(self.change(State::create)?))
     }
 
     fn temporary_directory(&self) -> PathBuf {
@@ -169,14 +197,13 @@ impl Files for Disk {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.change()?.change_names().remove(path).ok_or(ErrorKind::NotFound)?;
+        self.change(|state| state.change_names().remove(path))?.ok_or(ErrorKind::NotFound)?;
         Ok(())
     }
 
     fn sync_directory(&self, path: &Path) -> io::Result<()> {
         assert!(self.is_directory(path), "the disk has one directory");
-        self.change()?.earlier_names.clear();
-        Ok(())
+        self.change(|state| state.earlier_names.clear())
     }
 
     fn spawn(&self, work: Box<dyn FnOnce() + Send>) {
@@ -191,22 +218,25 @@ impl Renames for Disk {
 
     fn open_locked(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         if self.kind(path)? == Kind::Missing {
-            let mut state = self.change()?;
-            let number = state.create();
-            state.change_names().insert(path.to_owned(), number);
+            self.change(|state| {
+                let number = state.create();
+                state.change_names().insert(path.to_owned(), number);
+            })?;
         }
         self.open(path)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut state = self.change()?;
-        let names = state.change_names();
-        let number = names.remove(from).ok_or(ErrorKind::NotFound)?;
-        names.insert(to.to_owned(), number);
-        if state.kills_after_rename {
-            state.occurred = Some(DiskFault::Kill);
-        }
-        Ok(())
+        self.change(|state| {
+            let names = state.change_names();
+            let number = names.remove(from).ok_or(ErrorKind::NotFound)?;
+            names.insert(to.to_owned(), number);
+            state.published.push(to.to_owned());
+            if state.kills_after_rename {
+                state.occurred = Some(DiskFault::Kill);
+            }
+            Ok(())
+        })?
     }
 }
 
@@ -222,12 +252,13 @@ impl File for OpenFile {
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
-        let mut state = self.disk.change()?;
-        let contents = &mut state.files[self.number].current;
-        let range = offset as usize..offset as usize + bytes.len();
-        contents.resize(contents.len().max(range.end), 0);
-        contents[range].copy_from_slice(bytes);
-        Ok(bytes.len())
+        self.disk.change(|state| {
+            let contents = &mut state.files[self.number].current;
+            let range = offset as usize..offset as usize + bytes.len();
+            contents.resize(contents.len().max(range.end), 0);
+            contents[range].copy_from_slice(bytes);
+            bytes.len()
+        })
     }
 
     fn size(&self) -> io::Result<u64> {
@@ -235,14 +266,13 @@ impl File for OpenFile {
     }
 
     fn truncate(&self, size: u64) -> io::Result<()> {
-        self.disk.change()?.files[self.number].current.resize(size as usize, 0);
-        Ok(())
+        self.disk.change(|state| state.files[self.number].current.resize(size as usize, 0))
     }
 
     fn sync(&self) -> io::Result<()> {
-        let mut state = self.disk.change()?;
-        let file = &mut state.files[self.number];
-        file.synced = file.current.clone();
-        Ok(())
+        self.disk.change(|state| {
+            let file = &mut state.files[self.number];
+            file.synced = file.current.clone();
+        })
     }
 }

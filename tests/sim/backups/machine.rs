@@ -7,18 +7,25 @@ use std::task::Poll;
 use std::time::Duration;
 
 use admin::TimestampArg;
+use backup::list::{self, Listed};
 use backup::verify::{self, Selection, Source};
-use backup::{Error, Host, Notice, Observer, Progress, Result};
+use backup::{ChainEnd, Error, Host, Notice, Observer, Progress, Result};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
+use super::contents::Contents;
 use super::disk::{Disk, DiskFault};
-use super::history::Contents;
+use super::source::DURABLE;
 use super::world::{Log, World};
 use crate::executor::{Clock, lock};
+use crate::failure::Failure;
 
 /// A fault of the disk comes within this many changes, which are those of a few files.
-const DISK_CHANGES_MAX: u64 = 40;
+const DISK_CHANGES_MAX: u64 = 60;
+/// The wall time at the start, which is within hours of the cluster's.
+const START_UNIX_MS: u64 = 1_700_000_000_000;
+/// The errors of a wall clock: none, a minute, or more than a year.
+const CLOCK_ERRORS_MS: [i64; 6] = [0, 0, 60_000, -60_000, 40_000_000_000, -40_000_000_000];
 
 pub(super) struct Machine {
     world: Rc<World>,
@@ -27,12 +34,16 @@ pub(super) struct Machine {
     user: Arc<User>,
 }
 
-/// How often the commands of a machine have reported something.
+/// What the commands of a machine have reported.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Noticed {
-    pub(super) resumptions: u64,
-    /// Gaps between the chains of a continuous backup.
-    pub(super) gaps: u64,
+    pub(super) has_resumed: bool,
+    pub(super) has_named_loss: bool,
+    /// Attempts to begin a chain after an earlier one.
+    pub(super) later_chains: u64,
+    pub(super) has_damaged_chain: bool,
+    /// A chain has ended for another reason than damage or garbage collection.
+    pub(super) has_broken_chain: bool,
 }
 
 impl Machine {
@@ -40,14 +51,14 @@ impl Machine {
         let user = Arc::new(User { name, log: world.log.clone(), noticed: Mutex::default() });
         let host = Host {
             files: Arc::new(disk.clone()),
-            clock: Arc::new(world.clock.clone()),
+            clock: Arc::new(SteppingClock::draw(world)),
             observer: user.clone(),
         };
         Machine { world: Rc::clone(world), disk, host, user }
     }
 
-    pub(super) fn noticed(&self) -> Noticed {
-        *lock(&self.user.noticed)
+    pub(super) fn take_noticed(&self) -> Noticed {
+        std::mem::take(&mut lock(&self.user.noticed))
     }
 
     /// Runs a command that takes about `usual_ms`. Returns `None` if a fault of this machine has
@@ -58,6 +69,8 @@ impl Machine {
         command: impl Future<Output = Result<T>>,
     ) -> Option<Result<T>> {
         self.user.log("starts");
+        // The previous command may have been dropped.
+        self.disk.heal();
         let mut outcome = self.run_with_fault(usual_ms, Box::pin(command)).await;
         match &outcome {
             Some(Ok(_)) => self.user.log("succeeds"),
@@ -67,7 +80,8 @@ impl Machine {
                 self.world.counts.borrow_mut().kills += 1;
             }
         }
-        if self.disk.fault().is_some() && matches!(outcome, Some(Err(Error::Io { .. }))) {
+        let has_failed = matches!(self.disk.fault(), Some(DiskFault::Error | DiskFault::Kill));
+        if has_failed && matches!(outcome, Some(Err(Error::Io { .. }))) {
             outcome = None;
         }
         self.disk.heal();
@@ -90,7 +104,7 @@ impl Machine {
         }
         let time = world.millis(0, usual_ms);
         let changes = world.between(0, DISK_CHANGES_MAX);
-        match world.between(0, 11) {
+        match world.between(0, 14) {
             0..=2 => return world.within(time, command).await,
             3..=5 => self.disk.plan_fault(DiskFault::Kill, changes),
             6 => self.disk.plan_fault(DiskFault::Error, changes),
@@ -102,6 +116,13 @@ impl Machine {
                 world.sleep_ms(500, 6000).await;
             }
             8..=9 => self.disk.kill_after_next_rename(),
+            10..=12 => {
+                let away = DiskFault::Away {
+                    calls: world.between(1, 12),
+                    takes_effect: world.chance(600),
+                };
+                self.disk.plan_fault(away, changes);
+            }
             _ => {}
         }
         std::future::poll_fn(|context| {
@@ -112,6 +133,14 @@ impl Machine {
             }
         })
         .await
+    }
+
+    /// The restorable moments of a backup of this machine; there may be none.
+    pub(super) async fn list(&self, path: &Path) -> std::result::Result<Vec<Listed>, Failure> {
+        match list::list(&self.host, path.to_owned(), Bytes::new()).await {
+            Err(Error::NotFound(_)) => Ok(Vec::new()),
+            listed => listed.map_err(|error| Failure::new(DURABLE, error.to_string())),
+        }
     }
 
     /// Verifies and reads a backup of this machine, without faults.
@@ -145,13 +174,16 @@ impl User {
 
 impl Observer for User {
     fn notice(&self, notice: Notice<'_>) {
+        let mut noticed = lock(&self.noticed);
         match notice {
-            Notice::SaveResumed(_) | Notice::RestoreResumed(_) => {
-                lock(&self.noticed).resumptions += 1
-            }
-            Notice::NotCovered(_) => lock(&self.noticed).gaps += 1,
+            Notice::SaveResumed(_) | Notice::RestoreResumed(_) => noticed.has_resumed = true,
+            Notice::AfterLoss(_) => noticed.has_named_loss = true,
+            Notice::NotCovered(_) => noticed.later_chains += 1,
+            Notice::ChainEnded(ChainEnd::Collected(_)) => {}
+            Notice::ChainEnded(ChainEnd::Damaged) => noticed.has_damaged_chain = true,
+            Notice::ChainEnded(_) => noticed.has_broken_chain = true,
             // The drill's own reads would fill the log with these.
-            Notice::RawDataAreOlder(_) | Notice::PartialFileIgnored(_) => return,
+            Notice::LaterMomentsSkipped(..) | Notice::PartialFileIgnored(_) => return,
             _ => {}
         }
         self.log(&notice.to_string());
@@ -168,17 +200,36 @@ impl Progress for NoBar {
     fn set(&self, _position: u64, _keys: u64) {}
 }
 
-/// The wall clock starts at zero, far behind the timestamps of the cluster.
-impl admin::Clock for Clock {
+/// A clock whose wall time gets another error at regular intervals.
+struct SteppingClock {
+    clock: Clock,
+    interval_ms: u64,
+    errors_ms: [i64; 4],
+}
+
+impl SteppingClock {
+    fn draw(world: &World) -> SteppingClock {
+        SteppingClock {
+            clock: world.clock.clone(),
+            interval_ms: world.between(1000, 30_000),
+            errors_ms: std::array::from_fn(|_| world.pick(&CLOCK_ERRORS_MS)),
+        }
+    }
+}
+
+impl admin::Clock for SteppingClock {
     fn now(&self) -> Duration {
-        Clock::now(self)
+        self.clock.now()
     }
 
     fn wall_ms(&self) -> u64 {
-        Clock::now(self).as_millis() as u64
+        let elapsed_ms = self.clock.now().as_millis() as u64;
+        let steps = (elapsed_ms / self.interval_ms) as usize;
+        (START_UNIX_MS + elapsed_ms)
+            .saturating_add_signed(self.errors_ms[steps % self.errors_ms.len()])
     }
 
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
-        Clock::sleep(self, duration)
+        self.clock.sleep(duration)
     }
 }

@@ -1,21 +1,34 @@
 //! A backup drill: the real code of save, follow and restore, on two simulated clusters.
 //!
-//! 1. `source`: while clients write and the first cluster has faults, one machine saves it again
-//!    and again, and another one follows it. Garbage is collected as far as the scheduler's
-//!    barriers allow, and ranges are destroyed.
-//! 2. `history`: every backup and moment that was read from their disks must hold what the cluster
-//!    had at that time.
+//! 1. `script`: the `source` has clients, faults and garbage collection. *Operations* rewrite
+//!    its history (`losses`, `destruction`, `restores`), while *readers* depend on that history
+//!    (`saves`, `follower`, `client_reads`, `restores`). `pairs` counts which of them have met.
+//! 2. `ledger`: all that a reader has got must be a state that the cluster once had. `retention`
+//!    checks which moments a follower removes.
 //! 3. `target`: one backup is restored into a second cluster, which has faults too.
 //!
-//! The commands themselves are killed and suspended, and their disks fail and lose power
-//! (`machine`, `disk`). They are futures, which `world` runs between the events of the cluster.
-//! `connection` turns their calls into the state machines of the client library.
+//! The commands themselves are killed and suspended, their wall clocks step, and their disks fail,
+//! are away and lose power (`machine`, `disk`). They are futures, which `world` runs between the
+//! events of the cluster. `connection` turns their calls into the state machines of the client.
+//!
+//! Recoveries, restores, deletions of ranges and the record of breaks are the real code. These are
+//! models: directories that are copied back, an import, and a store's reports of a destroyed range.
 
+mod client_reads;
 mod connection;
+mod contents;
+mod destruction;
 mod disk;
-mod history;
+mod follower;
+mod ledger;
+mod losses;
 mod machine;
+pub mod pairs;
 mod raw_changes;
+mod restores;
+mod retention;
+mod saves;
+mod script;
 mod source;
 mod target;
 mod world;
@@ -32,7 +45,7 @@ pub fn is_part_of(seed: u64) -> bool {
 
 pub fn run(seed: u64) -> Result<Counts, Failure> {
     let source = World::new(seed, Counts::default());
-    let backup = source.run(source::back_up(source.clone()))?;
+    let backup = source.run(script::back_up(source.clone()))?;
     let target = World::new(!seed, source.counts.take());
     target.run(target::restore(target.clone(), backup))?;
     Ok(target.counts.take())

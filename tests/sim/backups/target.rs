@@ -1,20 +1,23 @@
 //! The second part of a drill: a restore into a new cluster, repeated or resumed until it succeeds.
 //!
 //! A cluster without the mark of a restore must have all of the backup or nothing of it. Between
-//! two attempts, a client may change a key that was restored already.
+//! two attempts, a client may write a key of the backup, which only `overwrite` may replace. A
+//! backup from after a loss is restored only if the command names it.
 
+use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
+use admin::TimestampArg;
 use admin::barriers::RestoreMark;
-use backup::format::Section;
 use backup::restore::{Options, Restore};
+use backup::verify::Selection;
 use backup::{Cluster, Error};
-use client::{RawCf, ScanOptions};
+use bytes::Bytes;
 use futures::future::{Either, select};
 
-use super::connection::{Connection, entry};
-use super::history::{Data, difference};
+use super::connection::Connection;
+use super::contents::{Data, difference};
 use super::machine::{Machine, selection};
 use super::source::Backup;
 use super::world::World;
@@ -23,6 +26,7 @@ use crate::failure::Failure;
 const FAULT_PHASE: Duration = Duration::from_secs(40);
 
 const WHOLE: &str = "a cluster has the whole backup, or the mark of its restore";
+const KEEPS: &str = "a restore replaces no value of a client without `overwrite`";
 
 pub(super) async fn restore(world: Rc<World>, backup: Backup) -> Result<(), Failure> {
     world.sleep_ms(1000, 2000).await;
@@ -35,14 +39,26 @@ pub(super) async fn restore(world: Rc<World>, backup: Backup) -> Result<(), Fail
 
 async fn restore_until_whole(world: &Rc<World>, backup: Backup) -> Result<(), Failure> {
     let machine = Machine::new(world, "restore", backup.disk);
-    let client = Connection::new(world);
+    let client = Connection::fast(world);
     let expected = &backup.contents.data;
-    let mut is_changed = false;
+    if backup.follows_loss {
+        check_refusal(world, &machine, &backup.path).await?;
+    }
+    // The values of clients that the cluster has.
+    let mut changed = Data::new();
+    let mut has_overwritten = false;
+    // Whether a command has had `overwrite` since the last write of a client.
+    let mut may_replace = false;
     let mut is_first = true;
     loop {
         let restore = Restore { cluster: &Connection::new(world), host: &machine.host };
         let options = Options { resume: world.chance(800), overwrite: world.chance(300) };
-        let attempt = machine.run(5000, restore.run(selection(&backup.path, None), options));
+        has_overwritten |= options.overwrite;
+        may_replace |= options.overwrite;
+        world.log.add(format_args!("{options:?}"));
+        let at = backup.follows_loss.then_some(TimestampArg::Now);
+        let newest = Selection { at, ..selection(&backup.path, None) };
+        let attempt = machine.run(5000, restore.run(newest, options));
         // Most drills need an interrupted restore, which the machine's own faults give too rarely.
         let outcome = match std::mem::take(&mut is_first) {
             true => world.within(world.millis(1000, 6000), attempt).await.flatten(),
@@ -53,48 +69,57 @@ async fn restore_until_whole(world: &Rc<World>, backup: Backup) -> Result<(), Fa
             None | Some(Ok(_)) => {}
             Some(Err(Error::Cluster(admin::Error::Client(error))))
                 if error.class() != client::Class::Refused => {}
-            Some(Err(Error::Usage(_))) if is_changed && options.resume && !options.overwrite => {}
+            Some(Err(Error::Usage(_))) if !changed.is_empty() && !options.overwrite => {}
             Some(Err(error)) => {
                 return Err(Failure::new(WHOLE, format!("a restore ends with: {error}")));
             }
         }
 
-        // By then, the last requests of a killed command have arrived.
-        world.sleep_ms(3000, 3000).await;
-        let found = world.insist(async || read_all(&client).await).await;
+        world.wait_for_late_requests().await;
+        let found = world.insist(async || client.read_all(&Bytes::new()).await).await;
+        let replaced: Data =
+            changed.extract_if(.., |key, value| found.get(key) != Some(value)).collect();
+        if !may_replace && !replaced.is_empty() {
+            return Err(Failure::new(KEEPS, format!("{replaced:?} is gone")));
+        }
         let marks = RestoreMark::all(&world.insist(async || client.gc(None).await).await);
         let has_succeeded = matches!(outcome, Some(Ok(_)));
         if has_succeeded && !marks.is_empty() {
             return Err(Failure::new(WHOLE, format!("a complete restore leaves {marks:?}")));
         }
-        if has_succeeded || (marks.is_empty() && !found.is_empty()) {
-            world.counts.borrow_mut().resumed_restores += machine.noticed().resumptions;
+        if has_succeeded || (marks.is_empty() && found != changed) {
+            world.counts.borrow_mut().resumed_restores +=
+                u64::from(machine.take_noticed().has_resumed);
             return difference(&found, expected)
                 .map_or(Ok(()), |what| Err(Failure::new(WHOLE, what)));
         }
-        if let Some((Section::Transactional, key)) = found.keys().next()
-            && world.has_faults()
-            && world.chance(300)
-        {
-            world.log.add(format_args!("a client changes {key:?}"));
-            let entries = [entry((key.clone(), "changed".into()))];
-            world.insist(async || client.commit(&entries).await).await;
-            is_changed = true;
+        // A restore that was begun with `overwrite` goes on replacing the keys behind its mark.
+        let marked = marks.iter().map(|mark| mark.keys as usize).min().filter(|_| has_overwritten);
+        let protected: Vec<_> = expected.keys().take(marked.unwrap_or(usize::MAX)).collect();
+        if !protected.is_empty() && changed.is_empty() && world.has_faults() && world.chance(400) {
+            let key = if world.chance(500) { protected[0] } else { world.pick(&protected) };
+            world.log.add(format_args!("a client writes {key:?}"));
+            changed.insert(key.clone(), "changed".into());
+            client.write_all(&changed).await;
+            may_replace = false;
         }
     }
 }
 
-async fn read_all(client: &Connection) -> client::Result<Data> {
-    let snapshot = client.snapshot(client.timestamp().await?);
-    let scans = [
-        (Section::Transactional, snapshot.scan(ScanOptions::prefix(""))),
-        (Section::Raw, client.scan_raw(RawCf::Default, ScanOptions::prefix(""))),
-    ];
-    let mut data = Data::new();
-    for (section, mut pages) in scans {
-        while let Some(page) = pages.next().await? {
-            data.extend(page.into_iter().map(|entry| ((section, entry.key), entry.value)));
+/// The cluster is empty, so only the loss can be the reason for a refusal.
+async fn check_refusal(world: &Rc<World>, machine: &Machine, path: &Path) -> Result<(), Failure> {
+    let restore = Restore { cluster: &Connection::fast(world), host: &machine.host };
+    loop {
+        match Box::pin(restore.run(selection(path, None), Options::default())).await {
+            Err(error) if error.is_retryable() => {}
+            Err(Error::Usage(_)) => {
+                world.counts.borrow_mut().refusals_after_loss += 1;
+                return Ok(());
+            }
+            outcome => {
+                let what = format!("it ends with {:?}", outcome.map(drop));
+                return Err(Failure::new("a default restore after a loss is refused", what));
+            }
         }
     }
-    Ok(data)
 }

@@ -11,8 +11,10 @@ use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
 use futures::future::{Either, select};
 use futures::{FutureExt, StreamExt};
 
+use super::ledger::Ledger;
+use super::pairs::Pairs;
 use crate::cluster::{Cluster, Notice, ProgramEvent, Setup};
-use crate::config::{SimConfig, store_config};
+use crate::config::{DiskConfig, SimConfig, store_config};
 use crate::executor::{Clock, Executor, WORLD, lock};
 use crate::failure::Failure;
 use crate::layout::Layout;
@@ -27,7 +29,7 @@ const TIME_MAX: Nanos = Nanos::secs(400);
 const SHOWN_LINES_MAX: usize = 100;
 
 /// What a drill has done.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Equal for equal runs.
     pub hash: u64,
@@ -37,7 +39,12 @@ pub struct Counts {
     pub later_chains: u64,
     /// Moments of the continuous backup that were checked.
     pub moments: u64,
+    /// Reported moments that retention has removed.
+    pub expired_moments: u64,
     pub resumed_restores: u64,
+    /// Restores that were refused because of a loss before their backup.
+    pub refusals_after_loss: u64,
+    pub pairs: Pairs,
     pub kills: u64,
     pub power_cuts: u64,
 }
@@ -61,6 +68,8 @@ pub(super) struct World {
     pub(super) counts: RefCell<Counts>,
     pub(super) clock: Clock,
     pub(super) log: Log,
+    pub(super) ledger: RefCell<Ledger>,
+    has_faults: Cell<bool>,
     executor: Executor,
     mailboxes: RefCell<BTreeMap<u64, UnboundedSender<ProgramEvent>>>,
     last_address: Cell<u64>,
@@ -95,13 +104,19 @@ impl World {
         let store_config = store_config(seed, &config);
         let timeline = Timeline::none();
         let setup = Setup { seed, config, layout, store_config, timeline, record: false };
+        let mut cluster = Cluster::new(setup);
+        // The network and the disks are healthy until the faults begin.
+        cluster.network.heal();
+        cluster.disk = DiskConfig::HEALTHY;
         let executor = Executor::default();
         Rc::new(World {
-            cluster: RefCell::new(Cluster::new(setup)),
+            cluster: RefCell::new(cluster),
             rng: RefCell::new(rng),
             counts: RefCell::new(counts),
             clock: executor.clock.clone(),
             log: Log { clock: executor.clock.clone(), lines: Arc::default() },
+            ledger: RefCell::default(),
+            has_faults: Cell::new(true),
             executor,
             mailboxes: RefCell::default(),
             last_address: Cell::new(0),
@@ -137,6 +152,7 @@ impl World {
     fn step(&self) -> Result<(), Failure> {
         let mut cluster = self.cluster.borrow_mut();
         cluster.step(self.executor.next_timer().map_or(TIME_MAX, Nanos::from))?;
+        self.ledger.borrow_mut().observe(&mut cluster);
         let now = cluster.now();
         if now >= TIME_MAX {
             let what = format!("the backup drill has not ended; {}", cluster.describe());
@@ -168,15 +184,19 @@ impl World {
 
     /// Injects faults into the cluster for some time, and then heals it.
     pub(super) async fn inject_faults(&self, time: Duration) -> Result<(), Failure> {
+        let config = self.cluster.borrow().config.clone();
+        self.cluster.borrow_mut().network.set_config(config.network);
+        self.cluster.borrow_mut().disk = config.disk;
         self.cluster.borrow_mut().begin_faults();
         self.clock.sleep(time).await;
         self.log.add("the faults end");
+        self.has_faults.set(false);
         self.cluster.borrow_mut().heal()
     }
 
-    /// Whether the cluster was not healed yet. Commands have faults for as long.
+    /// Whether commands still have faults.
     pub(super) fn has_faults(&self) -> bool {
-        self.cluster.borrow().nemesis.is_active()
+        self.has_faults.get()
     }
 
     pub(super) fn chance(&self, per_mille: u64) -> bool {
@@ -185,6 +205,15 @@ impl World {
 
     pub(super) fn between(&self, low: u64, high: u64) -> u64 {
         self.rng.borrow_mut().between(low, high)
+    }
+
+    pub(super) fn pick<T: Copy>(&self, items: &[T]) -> T {
+        *self.rng.borrow_mut().pick(items)
+    }
+
+    /// Waits until the requests of a command that has ended, and their copies, have arrived.
+    pub(super) async fn wait_for_late_requests(&self) {
+        self.sleep_ms(3000, 3000).await;
     }
 
     /// A time between two numbers of milliseconds.

@@ -15,6 +15,7 @@
 #![expect(clippy::print_stdout, reason = "a command line tool prints")]
 #![expect(clippy::disallowed_methods, reason = "measures the duration of runs")]
 
+use simulator::backups::pairs::Pairs;
 use simulator::config::{Profile, SimConfig};
 use simulator::coverage::{Coverage, empty_cells, table};
 use simulator::run::{explain_with, record_panic, run_backups, run_gateways};
@@ -28,6 +29,8 @@ use std::time::Instant;
 
 /// From this number of seeds on, every kind of fault must have coincided with every kind of change.
 const COVERAGE_SEEDS_MIN: u64 = 500;
+/// From this number on, every operation that rewrites history must have met every reader.
+const PAIRS_SEEDS_MIN: u64 = 1000;
 /// Number of failed seeds for which a timeline is printed.
 const TIMELINES_MAX: usize = 3;
 
@@ -134,6 +137,7 @@ fn search(scenario: Option<&Scenario>, args: &Args) -> bool {
     let seeds = seeds.filter(|seed| !args.backups || backups::is_part_of(*seed));
     let count = args.seeds.unwrap_or(100);
     let option = scenario.map_or(String::new(), |one| format!(" --scenario {}", one.name));
+    let mut pairs = Pairs::default();
     for (number, seed) in (1..=count).zip(seeds) {
         let ordinary = || match args {
             Args { gateways: true, .. } => run_gateways(seed),
@@ -141,11 +145,15 @@ fn search(scenario: Option<&Scenario>, args: &Args) -> bool {
             _ => run(seed),
         };
         let report = scenario.map_or_else(ordinary, |one| one.run(seed, Timeline::none()));
+        pairs.add(&report.backups.pairs);
         if let Some(failure) = report.failure.filter(|text| !text.starts_with(NOT_REACHED)) {
             let failure = failure.lines().next().unwrap_or_default();
             println!("run {number} (--seed {seed}{option}) failed: {failure}");
             return false;
         }
+    }
+    if args.backups {
+        println!("{pairs}");
     }
     println!("{count} runs passed{option}");
     true
@@ -225,6 +233,7 @@ struct Totals {
     /// Committed, failed and unknown transactions; crashed clients; reads of all keys.
     transactions: [u64; 5],
     coverage: Coverage,
+    pairs: Pairs,
 }
 
 impl Totals {
@@ -255,10 +264,27 @@ impl Totals {
         for (cell, count) in &report.coverage {
             *self.coverage.entry(*cell).or_default() += count;
         }
+        self.pairs.add(&report.backups.pairs);
         if report.failure.is_some() {
             self.failed.push(report.clone());
         }
     }
+}
+
+/// Prints which events have coincided. Returns false if some never have, in enough seeds.
+fn report_coverage(totals: &Totals) -> bool {
+    println!("{}\n{}", table(&totals.coverage), totals.pairs);
+    let empty = empty_cells(&totals.coverage);
+    let lacks_faults = !empty.is_empty() && totals.runs >= COVERAGE_SEEDS_MIN;
+    if lacks_faults {
+        println!("FAILED: these faults and changes never coincided: {empty:?}");
+    }
+    let missing = totals.pairs.missing();
+    let lacks_pairs = !missing.is_empty() && totals.runs >= PAIRS_SEEDS_MIN;
+    if lacks_pairs {
+        println!("FAILED: these operations and readers never met: {missing:?}");
+    }
+    !lacks_faults && !lacks_pairs
 }
 
 fn run_many(from: u64, count: u64, twice: bool, threads: usize) -> bool {
@@ -307,12 +333,7 @@ fn run_many(from: u64, count: u64, twice: bool, threads: usize) -> bool {
         "{committed} transactions committed, {failed} failed, {unknown} unknown; {ended} \
          transactional clients crashed; {surveys} transactions read all keys"
     );
-    println!("{}", table(&totals.coverage));
-    let empty = empty_cells(&totals.coverage);
-    let complete = empty.is_empty() || count < COVERAGE_SEEDS_MIN;
-    if !complete {
-        println!("FAILED: these faults and changes never coincided: {empty:?}");
-    }
+    let complete = report_coverage(&totals);
     for report in &totals.failed {
         let failure = report.failure.as_deref().unwrap_or_default();
         println!(

@@ -25,6 +25,8 @@ impl SimConfig {
             lock_ttl: Nanos::secs(1),
             collection: Some(Nanos::secs(3)),
             watchers: 0,
+            // Losses and destroyed ranges break the sums and indexes that a survey checks.
+            survey_per_mille: 0,
             // These clients would not report a destroyed range to the scheduler, and a lock that
             // nobody can resolve stops every backup.
             destroy_per_mille: 0,

@@ -21,16 +21,18 @@ mod versions;
 
 use super::failure::Failure;
 use bytes::Bytes;
-use engine::{Op, WriteBatch};
+use engine::{Cf, KeyRange, Op, WriteBatch};
 use prost::Message;
 use proto::{flotillapb, metapb};
 use raft::{Entry, EntryKind};
+use raftstore::keys::Key;
+use raftstore::raw_value;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 pub use members::{is_joint, joint_after};
 pub use region::{AppliedState, DataKey, RegionLife, RegionModel, contains, digest_of};
-pub use versions::Versions;
+pub use versions::{Removal, Versions};
 
 /// Applied index of a new region.
 pub const FIRST_APPLIED: u64 = raftstore::INITIAL_INDEX.0;
@@ -67,6 +69,10 @@ pub struct ClusterModel {
     scheduler_region: u64,
     versions: Versions,
     pub changes: Changes,
+    /// The number of writes and recoveries that took effect.
+    pub writes: u64,
+    /// The removals of versions that nobody has taken yet.
+    removals: Vec<Removal>,
 }
 
 impl ClusterModel {
@@ -74,12 +80,10 @@ impl ClusterModel {
     pub fn new(regions: &[metapb::Region], scheduler_region: &metapb::Region) -> ClusterModel {
         let all = regions.iter().chain([scheduler_region]);
         let models = all.map(|region| (region.id, RegionModel::new(region.clone(), FIRST_APPLIED)));
-        let (versions, changes) = (Versions::default(), Changes::default());
         ClusterModel {
             regions: models.collect(),
             scheduler_region: scheduler_region.id,
-            versions,
-            changes,
+            ..ClusterModel::default()
         }
     }
 
@@ -100,7 +104,14 @@ impl ClusterModel {
         region: metapb::Region,
         data: BTreeMap<DataKey, Bytes>,
         replaced: &[u64],
-    ) {
+    ) -> Result<(), Failure> {
+        self.writes += 1;
+        self.removals.push(self.versions.delete_range(KeyRange::all(), Rc::new(region.clone())));
+        for ((cf, key), value) in &data {
+            if matches!(cf, Cf::Write | Cf::Default) {
+                self.versions.add(*cf, key, value.clone())?;
+            }
+        }
         for id in replaced {
             self.model(*id).life = RegionLife::Replaced;
         }
@@ -108,6 +119,7 @@ impl ClusterModel {
         model.fill(data);
         model.record_state();
         self.regions.insert(model.region.id, model);
+        Ok(())
     }
 
     /// A region, live or merged.
@@ -192,11 +204,12 @@ impl ClusterModel {
                 records.retain(|record| !self.versions.is_rollback_after_gc(record, stored));
                 let deleted = versions::deleted_ranges(&command.requests);
                 if self.model(id).write(epoch, command.requests)? {
+                    self.writes += 1;
                     let region = self.model(id);
                     let (bounds, data) = (region.region.clone(), &region.data);
                     versions::check_values(&records, data)?;
                     for range in deleted {
-                        self.versions.delete_range(&range, &bounds);
+                        self.removals.push(self.versions.delete_range(range, bounds.clone()));
                     }
                     for (cf, key, value) in records {
                         self.versions.add(cf, &key, value)?;
@@ -211,6 +224,27 @@ impl ClusterModel {
     /// All versions committed by transactions.
     pub fn versions(&self) -> &Versions {
         &self.versions
+    }
+
+    /// The removals of versions since the last call.
+    pub fn take_removals(&mut self) -> Vec<Removal> {
+        std::mem::take(&mut self.removals)
+    }
+
+    /// The raw values of all live regions by user key, for runs that use one column family.
+    pub fn raw_values(&self) -> BTreeMap<Bytes, Bytes> {
+        let mut values = BTreeMap::new();
+        for model in self.models() {
+            let rest = model.data.range((Cf::Raw, Bytes::new())..);
+            for ((_, key), stored) in rest.take_while(|((cf, _), _)| *cf == Cf::Raw) {
+                if let Ok(Key::Data(_, key)) = Key::decode(Cf::Raw, key)
+                    && let Ok(raw) = raw_value::decode(stored.clone())
+                {
+                    values.insert(key, raw.value);
+                }
+            }
+        }
+        values
     }
 
     fn model(&mut self, id: u64) -> &mut RegionModel {

@@ -10,6 +10,7 @@ use proto::flotillapb::{self, mutation::Op};
 use proto::metapb;
 use raftstore::keys::Family;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use txn::Key;
 use txn::record::{Write, WriteKind};
 
@@ -18,6 +19,22 @@ pub struct Versions {
     writes: BTreeMap<Bytes, BTreeMap<u64, Write>>,
     /// Values too long for the write record, by user key and start timestamp.
     values: BTreeMap<(Bytes, u64), Bytes>,
+}
+
+/// The versions that a region had in a range, before that was destroyed or recovered.
+#[derive(Debug)]
+pub struct Removal {
+    range: KeyRange,
+    region: Rc<metapb::Region>,
+    pub versions: replay::Versions,
+}
+
+impl Removal {
+    /// Whether this user key lies in the range.
+    pub fn contains(&self, key: &[u8]) -> bool {
+        let key = Key::from_user(key);
+        self.range.contains(key.encoded()) && contains(&self.region, key.encoded())
+    }
 }
 
 /// The write and value records in some requests: column family, engine key, value.
@@ -65,12 +82,11 @@ pub(super) fn check_values(
 }
 
 impl Versions {
-    /// Forgets the versions in a range, as far as it lies in the region.
-    pub(super) fn delete_range(&mut self, range: &KeyRange, region: &metapb::Region) {
-        self.writes.retain(|key, _| {
-            let key = Key::from_user(key);
-            !range.contains(key.encoded()) || !contains(region, key.encoded())
-        });
+    /// Removes the versions in a range, as far as it lies in the region.
+    pub(super) fn delete_range(&mut self, range: KeyRange, region: Rc<metapb::Region>) -> Removal {
+        let removal = Removal { range, region, versions: replay::Versions::new() };
+        let removed = self.writes.extract_if(.., |key, _| removal.contains(key)).collect();
+        Removal { versions: self.with_values(&removed), ..removal }
     }
 
     /// Whether a record is a rollback in the place of one that is no longer `stored`. A transaction
@@ -114,8 +130,12 @@ impl Versions {
 
     /// All versions in the form that the checker needs.
     pub fn for_checker(&self) -> replay::Versions {
+        self.with_values(&self.writes)
+    }
+
+    fn with_values(&self, writes: &BTreeMap<Bytes, BTreeMap<u64, Write>>) -> replay::Versions {
         let mut for_checker = replay::Versions::new();
-        for (key, history) in &self.writes {
+        for (key, history) in writes {
             for (commit_ts, write) in history {
                 let change = match write.kind {
                     WriteKind::Rollback => continue,

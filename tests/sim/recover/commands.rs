@@ -1,9 +1,9 @@
 //! Runs commands beside the cluster, delivers their requests, and injects the faults that are aimed
 //! at them.
 
-use super::link::Link;
-use super::new_regions::NewRegions;
-use super::servers::{self, Request};
+use crate::console::link::Link;
+use crate::console::new_regions::NewRegions;
+use crate::console::servers::{self, Request};
 use crate::event::Event;
 use crate::failure::Failure;
 use crate::faults::{Fault, Keep};

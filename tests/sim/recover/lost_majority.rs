@@ -6,9 +6,9 @@
 //! or snapshot of a recovered range goes on silently.
 
 use super::commands::Commands;
-use super::link::Link;
-use super::new_regions::all_have_written;
 use crate::cluster::Cluster;
+use crate::console::link::Link;
+use crate::console::new_regions::all_have_written;
 use crate::failure::Failure;
 use crate::faults::{Fault, Keep, Nemesis};
 use crate::layout::{store_id, store_index};

@@ -6,8 +6,8 @@
 //! from before the loss must fail, because the schedulers may have forgotten a break in history.
 
 use super::commands::Commands;
-use super::link::Link;
 use crate::cluster::{Cluster, SchedulerRecords};
+use crate::console::link::Link;
 use crate::invariants::Failure;
 use crate::layout::{store_address, store_id};
 use crate::rng::{Rng, Stream};

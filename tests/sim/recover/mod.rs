@@ -10,13 +10,8 @@
 //! # Files
 //! - `lost_schedulers`, `lost_majority`: the two losses, the user's steps, and what must hold after
 //!   each command
-//! - `commands`: runs and kills commands; `link`: their network and clock
-//! - `servers`: what the processes do with a request
-//! - `new_regions`: the writes during a recovery, and the checks of the regions that it creates
+//! - `commands`: runs and kills commands, over the network of `crate::console`
 
 mod commands;
-mod link;
 mod lost_majority;
 mod lost_schedulers;
-mod new_regions;
-mod servers;

@@ -51,6 +51,11 @@ impl Cluster {
         }
     }
 
+    /// The highest timestamp that a scheduler has sent, which may not have arrived yet.
+    pub(crate) fn last_sent_timestamp(&self) -> u64 {
+        self.txns.losses.sent
+    }
+
     /// Starts two watchers in a run without transactions. Their ranges end at some of `keys`.
     pub(crate) fn begin_idle_watches(&mut self, keys: Vec<Bytes>) {
         self.txns.keys.accounts = keys;

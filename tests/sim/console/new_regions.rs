@@ -30,7 +30,7 @@ const COUNTERS: RawCf = RawCf::Write;
 type Data = BTreeMap<DataKey, Bytes>;
 
 #[derive(Default)]
-pub(super) struct NewRegions {
+pub(crate) struct NewRegions {
     /// When the counters are written next; `None` while they are not written.
     next_write: Option<Nanos>,
     /// The data before the first counter was written.
@@ -41,13 +41,13 @@ pub(super) struct NewRegions {
 
 impl NewRegions {
     /// Begins to write counters. All replicas must be up to date, and the clients idle.
-    pub(super) fn begin_writes(&mut self, cluster: &Cluster) {
+    pub(crate) fn begin_writes(&mut self, cluster: &Cluster) {
         self.initial = cluster.model.data();
         self.next_write = Some(cluster.now());
     }
 
     /// Proposes the current time as the counter of each region that has a leader.
-    pub(super) fn write_if_due(&mut self, cluster: &mut Cluster) {
+    pub(crate) fn write_if_due(&mut self, cluster: &mut Cluster) {
         let now = cluster.now();
         if self.next_write.is_none_or(|due| now < due) {
             return;
@@ -69,32 +69,18 @@ impl NewRegions {
     }
 
     /// Must be called before a store executes a plan. Only the first call has an effect.
-    pub(super) fn note_surviving_data(&mut self, cluster: &Cluster) {
+    pub(crate) fn note_surviving_data(&mut self, cluster: &Cluster) {
         self.surviving.get_or_insert_with(|| highest_values(cluster));
     }
 
     /// Must be called when a store has executed a plan, before it starts again.
-    pub(super) fn check_and_adopt(
+    pub(crate) fn check_and_adopt(
         &self,
         cluster: &mut Cluster,
         store: usize,
         plan: &RecoveryPlan,
     ) -> Result<(), Failure> {
-        let engine = cluster.processes[store].engine();
-        let mut states = region_states(&*engine);
-        for range in plan.ranges.iter().filter(|range| range.store_id == store_id(store).get()) {
-            let id = range.created.unwrap_or_default().region_id;
-            let region = states.remove(&id).and_then(|state| state.region);
-            let Some(region) = region.filter(|_| cluster.model.region(id).is_none()) else {
-                let what = format!("the new region {id} is missing, or its id was in use");
-                return Err(Failure::new("I13 ids are unique", what));
-            };
-            let data = read(&*engine, &region);
-            self.check_data(&region, &data)?;
-            let replaced = replaced_by(cluster, &region)?;
-            cluster.model.recover(region, data, &replaced);
-        }
-        Ok(())
+        adopt(cluster, store, plan, |region, data| self.check_data(region, data))
     }
 
     fn check_data(&self, region: &Region, data: &Data) -> Result<(), Failure> {
@@ -118,8 +104,32 @@ impl NewRegions {
     }
 }
 
+/// Adds the regions that a store has created for a plan to the model.
+pub(crate) fn adopt(
+    cluster: &mut Cluster,
+    store: usize,
+    plan: &RecoveryPlan,
+    check_data: impl Fn(&Region, &Data) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let engine = cluster.processes[store].engine();
+    let mut states = region_states(&*engine);
+    for range in plan.ranges.iter().filter(|range| range.store_id == store_id(store).get()) {
+        let id = range.created.unwrap_or_default().region_id;
+        let region = states.remove(&id).and_then(|state| state.region);
+        let Some(region) = region.filter(|_| cluster.model.region(id).is_none()) else {
+            let what = format!("the new region {id} is missing, or its id was in use");
+            return Err(Failure::new("I13 ids are unique", what));
+        };
+        let data = read(&*engine, &region);
+        check_data(&region, &data)?;
+        let replaced = replaced_by(cluster, &region)?;
+        cluster.model.recover(region, data, &replaced)?;
+    }
+    Ok(())
+}
+
 /// Whether every region has committed a counter that was proposed at `since` or later.
-pub(super) fn all_have_written(cluster: &Cluster, since: Nanos) -> bool {
+pub(crate) fn all_have_written(cluster: &Cluster, since: Nanos) -> bool {
     let data = cluster.model.data();
     cluster.regions().iter().all(|region| {
         let key = keys::raw(COUNTERS, &region.start_key);

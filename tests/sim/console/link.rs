@@ -34,14 +34,14 @@ const SCHEDULER_ATTEMPTS: u32 = 5;
 
 /// The cluster's time. Commands are polled whenever it is set, so it wakes nobody.
 #[derive(Clone, Default)]
-pub(super) struct VirtualClock(Arc<AtomicU64>);
+pub(crate) struct VirtualClock(Arc<AtomicU64>);
 
 impl VirtualClock {
     fn get(&self) -> Nanos {
         Nanos(self.0.load(Ordering::Relaxed))
     }
 
-    pub(super) fn set(&self, now: Nanos) {
+    pub(crate) fn set(&self, now: Nanos) {
         self.0.store(now.0, Ordering::Relaxed);
     }
 }
@@ -62,12 +62,12 @@ impl Clock for VirtualClock {
     }
 }
 
-pub(super) struct Link {
-    pub(super) clock: VirtualClock,
+pub(crate) struct Link {
+    pub(crate) clock: VirtualClock,
     /// When the last acknowledged call began that has closed a break in history.
-    pub(super) break_closed_at: Cell<Option<Nanos>>,
+    pub(crate) break_closed_at: Cell<Option<Nanos>>,
     /// The record of breaks in the last answer of the scheduler.
-    pub(super) breaks: RefCell<HistoryBreaks>,
+    pub(crate) breaks: RefCell<HistoryBreaks>,
     election: Nanos,
     rng: RefCell<Rng>,
     /// The chance of each kind of fault for one request, while faults last.
@@ -79,7 +79,7 @@ pub(super) struct Link {
 
 impl Link {
     /// A link that has no faults yet.
-    pub(super) fn new(cluster: &Cluster, rng: &mut Rng) -> Link {
+    pub(crate) fn new(cluster: &Cluster, rng: &mut Rng) -> Link {
         Link {
             clock: VirtualClock::default(),
             break_closed_at: Cell::new(None),
@@ -92,28 +92,28 @@ impl Link {
         }
     }
 
-    pub(super) fn set_faulty(&self, is_faulty: bool) {
+    pub(crate) fn set_faulty(&self, is_faulty: bool) {
         self.is_faulty.set(is_faulty);
     }
 
     /// Draws whether a fault occurs that is `weight` times as likely as the usual ones.
-    pub(super) fn draw_fault(&self, weight: u64) -> bool {
+    pub(crate) fn draw_fault(&self, weight: u64) -> bool {
         self.is_faulty.get() && self.rng.borrow_mut().chance(weight * self.fault_per_mille)
     }
 
-    pub(super) fn draw_delay(&self, max: Nanos) -> Nanos {
+    pub(crate) fn draw_delay(&self, max: Nanos) -> Nanos {
         self.rng.borrow_mut().span(Nanos::ZERO, max)
     }
 
     /// Removes the requests that are due, unless `must_wait` holds for them.
-    pub(super) fn arrivals(&self, must_wait: impl Fn(&Request) -> bool) -> Vec<Request> {
+    pub(crate) fn arrivals(&self, must_wait: impl Fn(&Request) -> bool) -> Vec<Request> {
         let now = self.clock.get();
         let mut in_flight = self.in_flight.borrow_mut();
         let due = in_flight.extract_if(.., |(at, request)| *at <= now && !must_wait(request));
         due.map(|(_, request)| request).collect()
     }
 
-    pub(super) fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.in_flight.borrow().is_empty()
     }
 

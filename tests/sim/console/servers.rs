@@ -15,15 +15,15 @@ use raftstore::{RegionError, Reply, StoreMsg};
 use std::sync::mpsc::Sender;
 use tonic::Status;
 
-pub(super) type StoreCaller<T> = Sender<Result<T, Status>>;
+pub(crate) type StoreCaller<T> = Sender<Result<T, Status>>;
 
-pub(super) enum Request {
+pub(crate) enum Request {
     Scheduler(AdminCall),
     /// A request to the store at this address.
     Store(String, StoreRequest),
 }
 
-pub(super) enum StoreRequest {
+pub(crate) enum StoreRequest {
     Probe(StoreCaller<()>),
     Report(StoreCaller<SurvivorReport>),
     Fence(RecoveryFence, StoreCaller<()>),
@@ -33,7 +33,7 @@ pub(super) enum StoreRequest {
 
 impl Request {
     /// The process that gets the request, if it runs.
-    pub(super) fn receiver(&self, cluster: &Cluster) -> Option<usize> {
+    pub(crate) fn receiver(&self, cluster: &Cluster) -> Option<usize> {
         let process = match self {
             Request::Scheduler(_) => cluster.leader_of(SCHEDULER_REGION),
             Request::Store(address, _) => {
@@ -44,7 +44,7 @@ impl Request {
     }
 
     /// Lets the receiver handle the request. Returns a plan that it has accepted for [`execute`].
-    pub(super) fn serve(self, cluster: &mut Cluster, receiver: usize) -> Option<RecoveryPlan> {
+    pub(crate) fn serve(self, cluster: &mut Cluster, receiver: usize) -> Option<RecoveryPlan> {
         match self {
             Request::Store(_, request) => serve_at_store(cluster, receiver, request),
             Request::Scheduler(call) => {
@@ -116,7 +116,7 @@ fn durable_report(engine: &dyn Engine) -> Result<SurvivorReport, ExecuteError> {
 
 /// Stops a store, executes a plan on its disk, and schedules its start. Returns whether the plan
 /// has taken effect. It has not if the store refuses it now, or `loses_power` before the sync.
-pub(super) fn execute(
+pub(crate) fn execute(
     cluster: &mut Cluster,
     store: usize,
     plan: &RecoveryPlan,

@@ -1,0 +1,238 @@
+//! Starts a follower again and again, until one stops after all faults and operations.
+//!
+//! After each run:
+//! - The whole directory verifies, and names a loss that lies before its last moment.
+//! - The listed moments can be read, and those next to them are refused.
+//! - A moment that was reported as restorable is listed, until enough time is covered since.
+//! - No chain has ended without a cause.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use backup::continuous::follow::{Follower, Options, Stopped};
+use backup::list::Listed;
+use backup::{Cluster, Error};
+use futures::future::{Either, select};
+use proto::flotillapb::HistoryRequest;
+
+use super::connection::Connection;
+use super::contents::Contents;
+use super::disk::{DIRECTORY, Disk};
+use super::machine::Machine;
+use super::pairs::{Operation, Reader};
+use super::retention::CoveredTime;
+use super::source::{Backup, CONTINUES, DURABLE, EXACT, Source};
+use crate::failure::Failure;
+
+pub(super) const KEEP_MS_MAX: u64 = 16_000;
+/// Without faults, retention must remove a moment within this time.
+const EXPIRY_TIME_MAX: Duration = Duration::from_secs(90);
+
+struct Runs<'a> {
+    source: &'a Source,
+    machine: Machine,
+    options: Options,
+    covered: RefCell<CoveredTime>,
+    /// The moments that were reported as restorable, and have not expired.
+    promised: RefCell<BTreeSet<u64>>,
+    /// The barrier of a stopped follower expires if the scheduler's clock jumps.
+    was_stopped: Cell<bool>,
+}
+
+pub(super) async fn run(source: &Source) -> Result<Backup, Failure> {
+    let world = &source.world;
+    let keep = world.chance(750).then(|| world.millis(4000, KEEP_MS_MAX));
+    let runs = Runs {
+        source,
+        machine: Machine::new(world, "follow", Disk::default()),
+        options: Options { prefix: source.draw_prefix(), keep, location: DIRECTORY.to_owned() },
+        covered: RefCell::default(),
+        promised: RefCell::default(),
+        was_stopped: Cell::new(false),
+    };
+    loop {
+        let is_last = source.is_settled();
+        let run_ms_max = if is_last { 3000 } else { 20_000 };
+        let began = world.cluster.borrow().latest_timestamp();
+        let stopped = runs.follow_until(world.sleep_ms(2000, run_ms_max)).await?;
+        let newest = runs.check_directory().await?;
+        if is_last
+            && matches!(stopped, Some(Stopped::At(_)))
+            && let Some(newest) = newest.filter(|it| it.contents.header.timestamp > began)
+        {
+            if keep.is_some() && world.chance(200) {
+                return runs.check_expiry(newest.contents.header.timestamp).await;
+            }
+            return Ok(newest);
+        }
+        if is_last {
+            // A base may need more time than the short runs above give it.
+            runs.follow_until(runs.wait_for(|listed| last_moment(listed) > Some(began))).await?;
+        } else {
+            let pause_ms = if world.has_faults() && world.chance(120) { 18_000 } else { 0 };
+            world.sleep_ms(pause_ms, pause_ms + 2000).await;
+        }
+    }
+}
+
+fn is_listed(listed: &[Listed], moment: u64) -> bool {
+    listed.iter().any(|one| one.span.moments.contains(&moment))
+}
+
+fn last_moment(listed: &[Listed]) -> Option<u64> {
+    listed.last().map(|one| *one.span.moments.end())
+}
+
+impl Runs<'_> {
+    /// Runs one follower, and stops it at `end`. Returns `None` if a fault has ended it.
+    async fn follow_until(&self, end: impl Future) -> Result<Option<Stopped>, Failure> {
+        let world = &self.source.world;
+        let cluster = Connection::new(world);
+        let began = world.clock.now();
+        self.covered.borrow_mut().on_start(began);
+        let mut command = Box::pin(self.follow_and_stop(&cluster, end));
+        let observed = std::future::poll_fn(|context| {
+            let progress = command.as_mut().poll(context);
+            for path in self.machine.disk.take_published() {
+                self.covered.borrow_mut().on_published(&path, world.clock.now());
+            }
+            progress
+        });
+        let outcome = self.machine.run(12_000, observed).await;
+        self.promised.borrow_mut().append(&mut cluster.take_reported_moments());
+        if self.options.keep.is_some() {
+            self.source.count_pairs(Reader::Follower, began);
+        }
+        self.check_chain_ends()?;
+        match outcome {
+            Some(Err(error)) if !error.is_retryable() => {
+                Err(Failure::new(CONTINUES, format!("a follower ends with: {error}")))
+            }
+            outcome => Ok(outcome.and_then(Result::ok)),
+        }
+    }
+
+    async fn follow_and_stop(
+        &self,
+        cluster: &Connection,
+        end: impl Future,
+    ) -> backup::Result<Stopped> {
+        let path = Path::new(DIRECTORY);
+        let options = self.options.clone();
+        let mut follower = Follower::open(cluster, &self.machine.host, path, options).await?;
+        if let Either::Left((error, _)) = select(Box::pin(follower.run()), Box::pin(end)).await {
+            assert!(!error.is_retryable(), "a follower does not outlast this: {error}");
+            return Err(error);
+        }
+        self.was_stopped.set(true);
+        Ok(follower.stop().await)
+    }
+
+    fn check_chain_ends(&self) -> Result<(), Failure> {
+        let noticed = self.machine.take_noticed();
+        self.source.world.counts.borrow_mut().later_chains += noticed.later_chains;
+        let needs_break =
+            noticed.has_broken_chain || (noticed.later_chains > 0 && !self.was_stopped.get());
+        if noticed.has_damaged_chain
+            || (needs_break && !self.source.has_begun(Operation::ends_chains))
+        {
+            return Err(Failure::new(CONTINUES, "a chain ends without a cause"));
+        }
+        Ok(())
+    }
+
+    /// Returns the last restorable moment, if there is one.
+    async fn check_directory(&self) -> Result<Option<Backup>, Failure> {
+        let listed = self.machine.list(Path::new(DIRECTORY)).await?;
+        self.check_promises(&listed)?;
+        self.check_registration(&listed).await?;
+        let Some(last) = last_moment(&listed) else { return Ok(None) };
+        let contents = self.read(None).await?;
+        if contents.header.timestamp != last {
+            let what = format!("the default is {:?}, but {last} is listed", contents.header);
+            return Err(Failure::new(DURABLE, what));
+        }
+        let follows_loss = self.source.follows_loss(&listed, &contents);
+        if !self.machine.take_noticed().has_named_loss && follows_loss {
+            return Err(Failure::new(EXACT, format!("no loss is named before {last}")));
+        }
+        self.check_spans(&listed).await?;
+        let disk = self.machine.disk.clone();
+        Ok(Some(Backup { disk, path: DIRECTORY.into(), contents, follows_loss }))
+    }
+
+    fn check_promises(&self, listed: &[Listed]) -> Result<(), Failure> {
+        let keep = self.options.keep.unwrap_or(Duration::MAX);
+        for gone in self.promised.borrow_mut().extract_if(.., |moment| !is_listed(listed, *moment))
+        {
+            let covered = self.covered.borrow().after(gone);
+            if covered < keep {
+                let what = format!("{gone} is gone after {covered:?} of {keep:?}: {listed:?}");
+                return Err(Failure::new(DURABLE, what));
+            }
+            self.source.world.counts.borrow_mut().expired_moments += 1;
+        }
+        Ok(())
+    }
+
+    async fn check_registration(&self, listed: &[Listed]) -> Result<(), Failure> {
+        let Source { world, client, .. } = self.source;
+        let history = world.insist(async || client.history(HistoryRequest::default()).await).await;
+        match &history.registrations.unwrap_or_default().backups[..] {
+            [] => Ok(()),
+            [only] if only.restorable == 0 || is_listed(listed, only.restorable) => Ok(()),
+            all => Err(Failure::new(DURABLE, format!("{all:?} is registered for {listed:?}"))),
+        }
+    }
+
+    async fn check_spans(&self, listed: &[Listed]) -> Result<(), Failure> {
+        let world = &self.source.world;
+        for one in listed {
+            let (first, last) = one.span.moments.clone().into_inner();
+            let mut moments = BTreeSet::from([first, last, world.between(first, last)]);
+            // After a step of the clock, most moments of a span lie within that step.
+            moments.extend(
+                world.ledger.borrow().draw_moments(first..=last, &mut world.rng.borrow_mut()),
+            );
+            for moment in moments {
+                self.read(Some(moment)).await?;
+            }
+            for outside in [first - 1, last + 1].into_iter().filter(|it| !is_listed(listed, *it)) {
+                let read = self.machine.read(Path::new(DIRECTORY), Some(outside)).await;
+                if !matches!(read, Err(Error::Unreadable(_) | Error::NotFound(_) | Error::Usage(_)))
+                {
+                    return Err(Failure::new(EXACT, format!("{outside} is not in {listed:?}")));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn read(&self, at: Option<u64>) -> Result<Contents, Failure> {
+        let read = self.machine.read(Path::new(DIRECTORY), at).await;
+        let contents = read.map_err(|error| Failure::new(DURABLE, error.to_string()))?;
+        self.source.world.counts.borrow_mut().moments += 1;
+        self.source.add_result(Reader::Follower, &contents);
+        Ok(contents)
+    }
+
+    /// Follows until retention has removed all moments up to `moment`.
+    async fn check_expiry(&self, moment: u64) -> Result<Backup, Failure> {
+        let is_removed =
+            |listed: &[Listed]| listed.iter().all(|it| *it.span.moments.start() > moment);
+        let run = self.follow_until(self.wait_for(is_removed));
+        let outcome = self.source.world.within(EXPIRY_TIME_MAX, run).await;
+        outcome
+            .ok_or_else(|| Failure::new("old moments are removed", format!("{moment} stays")))??;
+        self.check_directory().await?.ok_or_else(|| Failure::new(DURABLE, "no moment is left"))
+    }
+
+    /// Waits until the listing meets a condition, or fails.
+    async fn wait_for(&self, holds: impl Fn(&[Listed]) -> bool) {
+        while self.machine.list(Path::new(DIRECTORY)).await.is_ok_and(|listed| !holds(&listed)) {
+            self.source.world.sleep_ms(1000, 1000).await;
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! The first part of a drill: draws the operations, and runs them beside the clients and readers.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use backup::Cluster;
+use bytes::Bytes;
+use futures::future::{join5, try_join, try_join5};
+use proto::flotillapb::gc_request::Change;
+
+use super::pairs::{Operation, Reader};
+use super::restores::Restores;
+use super::source::{Backup, EXACT, Source};
+use super::world::World;
+use super::{client_reads, destruction, follower, losses, saves};
+use crate::call::Call;
+use crate::config::Profile;
+use crate::failure::Failure;
+
+const FAULT_PHASE: Duration = Duration::from_secs(40);
+const RAW_KEYS_PER_LETTER: u64 = 5;
+
+pub(super) async fn back_up(world: Rc<World>) -> Result<Backup, Failure> {
+    let source = Source::new(&world);
+    let operations = draw_operations(&source);
+    if operations.contains(&Operation::LostSchedulers) {
+        // Stores keep checkpoints only in this profile.
+        world.cluster.borrow_mut().config.profile = Profile::LostSchedulers;
+    }
+    world.cluster.borrow_mut().grant_safe_point(0);
+    world.cluster.borrow_mut().begin_transactions();
+    let has_early_raw_data = world.chance(700);
+    let restores = Box::pin(Restores::prepare(&source, has_early_raw_data)).await;
+    let clients = async {
+        let raw_writes = write_raw_keys(&source, has_early_raw_data);
+        let snapshots = client_reads::read_snapshots(&source);
+        let watch = client_reads::watch(&source);
+        join5(raw_writes, move_safe_point(&source), step_clocks(&source), snapshots, watch).await;
+        world.cluster.borrow_mut().end_transactions();
+        Ok(())
+    };
+    let (_, _, _, saved, followed) = try_join5(
+        world.inject_faults(FAULT_PHASE),
+        Box::pin(clients),
+        Box::pin(run_operations(&source, &operations, &restores)),
+        Box::pin(saves::run(&source)),
+        Box::pin(follower::run(&source)),
+    )
+    .await?;
+    compare_results(&source, &restores).await?;
+    Ok(if world.chance(600) { saved } else { followed })
+}
+
+/// Up to two operations. Lost stores are not replaced, so only one of them is a recovery.
+fn draw_operations(source: &Source) -> Vec<Operation> {
+    let has_fourth_store = source.world.cluster.borrow().config.stores > 3;
+    let mut operations = Operation::ALL.to_vec();
+    operations.retain(|operation| *operation != Operation::LostRanges || has_fourth_store);
+    source.world.rng.borrow_mut().shuffle(&mut operations);
+    operations.dedup_by(|next, first| next.ends_chains() && first.ends_chains());
+    operations.truncate(source.world.pick(&[0, 1, 1, 1, 2, 2, 2, 2]));
+    operations
+}
+
+async fn run_operations(
+    source: &Source,
+    operations: &[Operation],
+    restores: &Restores<'_>,
+) -> Result<(), Failure> {
+    let world = &source.world;
+    world.sleep_ms(5000, 18_000).await;
+    for (number, &operation) in operations.iter().enumerate() {
+        world.log.add(format_args!("{operation:?} begins"));
+        source.operations.borrow_mut().push((operation, Duration::MAX));
+        world.ledger.borrow_mut().is_losing = operation.loses_data();
+        let run = async {
+            Box::pin(run_operation(source, operation, restores)).await?;
+            world.log.add(format_args!("{operation:?} ends"));
+            source.operations.borrow_mut()[number].1 = world.clock.now();
+            Ok(())
+        };
+        try_join(run, Box::pin(restores.run_beside(operation))).await?;
+        restores.check_cluster().await?;
+        world.sleep_ms(3000, 8000).await;
+        if operation == Operation::LostSchedulers {
+            // A checkpoint may bring back the mark of a restore that had just finished.
+            restores.give_up().await;
+        }
+    }
+    source.has_operations_left.set(false);
+    Ok(())
+}
+
+async fn run_operation(
+    source: &Source,
+    operation: Operation,
+    restores: &Restores<'_>,
+) -> Result<(), Failure> {
+    match operation {
+        Operation::LostWrites | Operation::LostRanges | Operation::LateRecovery => {
+            losses::lose_majority(&source.world, operation).await?;
+        }
+        Operation::LostSchedulers => losses::lose_schedulers(&source.world).await?,
+        Operation::CopiedBack => losses::copy_back(source).await,
+        Operation::Restore => restores.finish().await?,
+        Operation::InterruptedRestore => {
+            restores.interrupt().await?;
+            restores.finish().await?;
+        }
+        Operation::AbandonedRestore => {
+            restores.interrupt().await?;
+            restores.give_up().await;
+        }
+        Operation::Import => restores.import().await,
+        Operation::DestroyedRanges | Operation::UnclosedDestruction => {
+            destruction::destroy_ranges(source, operation).await;
+        }
+    }
+    Ok(())
+}
+
+/// Writes, overwrites and deletes raw keys. No value is written twice.
+async fn write_raw_keys(source: &Source, begins_early: bool) {
+    let world = &source.world;
+    let letters = world.cluster.borrow().layout().letters();
+    if !begins_early {
+        world.sleep_ms(5000, 40_000).await;
+    }
+    while !source.is_settled() {
+        let letter = world.pick(&letters);
+        let key = Bytes::from(format!("{letter}p{}", world.between(1, RAW_KEYS_PER_LETTER)));
+        let call = match world.between(0, 11) {
+            0 => Call::DeleteRange { start: key, end: format!("{letter}q").into() },
+            1..=2 => Call::Delete { key },
+            _ => Call::Put { key, value: world.clock.now().as_millis().to_string().into() },
+        };
+        // The ledger sees whether the call has taken effect.
+        let _ = source.client.call_raw(call).await;
+        world.sleep_ms(1, 800).await;
+    }
+}
+
+/// Sometimes moves the clocks of all schedulers. After a step back, timestamps advance slowly.
+async fn step_clocks(source: &Source) {
+    let world = &source.world;
+    if world.chance(400) {
+        world.sleep_ms(0, 25_000).await;
+        let minutes = world.pick(&[-60, -1, 1, 60]);
+        world.log.add(format_args!("the schedulers' clocks step by {minutes} min"));
+        world.cluster.borrow_mut().move_scheduler_clocks(minutes);
+    }
+}
+
+/// Has garbage collected up to the present, as far as the scheduler allows that.
+async fn move_safe_point(source: &Source) {
+    let world = &source.world;
+    let pause_ms_max = world.pick(&[500, 5000, 20_000]);
+    while world.has_faults() {
+        let present = world.cluster.borrow().latest_timestamp();
+        if let Ok(gc) = source.client.gc(Some(Change::SafePoint(present))).await {
+            world.cluster.borrow_mut().grant_safe_point(gc.safe_point);
+        }
+        world.within(world.millis(100, pause_ms_max), wait_until_settled(source)).await;
+    }
+}
+
+async fn wait_until_settled(source: &Source) {
+    while !source.is_settled() {
+        source.world.sleep_ms(500, 500).await;
+    }
+}
+
+async fn compare_results(source: &Source, restores: &Restores<'_>) -> Result<(), Failure> {
+    let cluster = &source.world.cluster;
+    cluster.borrow_mut().collect_all();
+    while !cluster.borrow().has_collected_all() {
+        source.world.sleep_ms(100, 100).await;
+    }
+    let versions = cluster.borrow().model.versions().for_checker();
+    let ledger = source.world.ledger.borrow();
+    for (reader, found) in source.results.borrow().iter() {
+        let of_backup = match reader {
+            Reader::Save => ledger.compare_raw_of_save(found).or(restores.find_part(found)),
+            Reader::Follower => ledger.compare_raw_of_moment(found).or(restores.find_part(found)),
+            _ => None,
+        };
+        if let Some(difference) = ledger.compare_versions(found, &versions).or(of_backup) {
+            let what = format!("{reader:?}: {difference} in {:?}", found.header);
+            return Err(Failure::new(EXACT, what));
+        }
+    }
+    Ok(())
+}
