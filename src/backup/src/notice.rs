@@ -182,8 +182,8 @@ impl fmt::Display for Loss {
 #[derive(Debug, thiserror::Error)]
 pub enum ChainEnd {
     /// Garbage collection has passed the end of the chain.
-    #[error(transparent)]
-    Collected(client::Error),
+    #[error("garbage collection has passed the last moment")]
+    Collected,
     /// Data have changed in a way that cannot be followed.
     #[error("the cluster had {}", breaks::describe(.0))]
     Break(Box<HistoryBreak>),

@@ -12,7 +12,7 @@ use super::raw::RawChanges;
 use crate::breaks;
 use crate::cluster::Cluster;
 use crate::error::Error;
-use crate::format::{ClearedRange, Outline, Period, Version};
+use crate::format::{ClearedRange, GapCause, Outline, Period, Version};
 use crate::host::Host;
 use crate::notice::ChainEnd;
 
@@ -20,6 +20,10 @@ use crate::notice::ChainEnd;
 const FILE_INTERVAL: Duration = Duration::from_millis(3500);
 /// Neither raw data nor commits are waited for longer than this while the others are due.
 const READ_TIME_MAX: Duration = Duration::from_secs(3);
+/// A program that has destroyed a range may do so again, and each gap begins at the last read. So
+/// for this long, commits are read at this interval even if no store tells of any.
+const POLL_TIME: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// If destroyed ranges have this much data all the same, a new base is saved.
 const RESCAN_BYTES_MAX: usize = 32 << 20;
 
@@ -40,7 +44,7 @@ impl From<Error> for Interruption {
 impl From<client::Error> for Interruption {
     fn from(error: client::Error) -> Interruption {
         match error {
-            client::Error::TooOld(_) => Interruption::Ended(ChainEnd::Collected(error)),
+            client::Error::TooOld(_) => Interruption::Ended(ChainEnd::Collected),
             _ => Interruption::Failed(error.into()),
         }
     }
@@ -56,6 +60,8 @@ pub(super) struct Chain<'a> {
     raw: RawChanges<'a>,
     /// The monotonic time of the next pass over raw data.
     next_pass: Duration,
+    /// The monotonic time at which the [`POLL_TIME`] ends.
+    polls_until: Duration,
 }
 
 /// What a file has besides the changes that were read.
@@ -75,7 +81,16 @@ impl<'a> Chain<'a> {
     ) -> Chain<'a> {
         let Period { chain: id, up_to: position, .. } = last;
         let commits = Commits::after(cluster, &prefix, position);
-        Chain { cluster, prefix, id, position, commits, raw, next_pass: Duration::ZERO }
+        Chain {
+            cluster,
+            prefix,
+            id,
+            position,
+            commits,
+            raw,
+            next_pass: Duration::ZERO,
+            polls_until: Duration::ZERO,
+        }
     }
 
     /// The files have every write that was acknowledged before this timestamp.
@@ -93,7 +108,7 @@ impl<'a> Chain<'a> {
     pub(super) async fn read(&mut self, host: &Host) -> client::Result<Period> {
         let soon = || host.clock.now() + READ_TIME_MAX;
         if !self.raw.is_in_pass() {
-            host.until(self.next_pass, self.commits.read_until_full()).await.transpose()?;
+            host.until(self.next_pass, self.read_commits_until_full(host)).await.transpose()?;
         }
         let is_pass_due = !self.raw.is_in_pass() && host.clock.now() >= self.next_pass;
         if is_pass_due {
@@ -105,6 +120,17 @@ impl<'a> Chain<'a> {
             host.until(soon(), self.commits.read_to_present()).await.transpose()?;
         }
         Ok(Period { chain: self.id, after: self.position, up_to: self.commits.cursor() })
+    }
+
+    async fn read_commits_until_full(&mut self, host: &Host) -> client::Result<()> {
+        while host.clock.now() < self.polls_until {
+            let next_poll = host.clock.now() + POLL_INTERVAL;
+            match host.until(next_poll, self.commits.read_until_full()).await {
+                Some(outcome) => return outcome,
+                None => self.commits.read_to_present().await?,
+            }
+        }
+        self.commits.read_until_full().await
     }
 
     /// Checks a period against the breaks, which were read after it, and scans destroyed ranges.
@@ -183,7 +209,10 @@ impl<'a> Chain<'a> {
         versions
     }
 
-    pub(super) fn on_written(&mut self, period: Period) {
+    pub(super) fn on_written(&mut self, period: Period, outline: &Outline, now: Duration) {
+        if outline.gaps.iter().any(|gap| gap.cause == GapCause::DestroyedRange) {
+            self.polls_until = now + POLL_TIME;
+        }
         self.position = period.up_to;
         self.commits.on_written();
         self.raw.on_written(period.up_to);

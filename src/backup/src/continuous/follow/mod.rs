@@ -235,7 +235,7 @@ impl<'a> Follower<'a> {
         self.timekeeper = timekeeper;
         let versions = chain.versions(period, &checked).into_iter().map(Ok);
         self.directory.write_changes(period, &checked.outline, versions)?;
-        chain.on_written(period);
+        chain.on_written(period, &checked.outline, self.host.clock.now());
 
         self.announce_gap(checked.outline.gaps.first().filter(|_| restorable.is_none()));
         Ok(self.finish_file(period.up_to, restorable).await?)

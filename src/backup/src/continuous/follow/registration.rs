@@ -1,7 +1,7 @@
 //! What the follower tells the scheduler: how far its backup reaches, and which versions it needs.
 
 use client::core::txn::physical_ms;
-use proto::barriers::FollowerBarrier;
+use proto::barriers::{FollowerBarrier, of_backup};
 use proto::flotillapb::history_request::BackupReport;
 use proto::flotillapb::{BackupRegistration, HistoryRequest, HistoryResponse};
 
@@ -63,6 +63,14 @@ impl<'a> Registration<'a> {
 
     fn find<'h>(&self, history: &'h HistoryResponse) -> Option<&'h BackupRegistration> {
         history.registrations.as_ref()?.backups.iter().find(|backup| backup.id == self.own.id)
+    }
+
+    /// Whether the backup's barrier has expired, and the safe point has then passed `position`.
+    pub(super) async fn has_expired(&self, position: u64) -> Result<bool> {
+        let gc = self.cluster.gc(None).await?;
+        let mut barriers = gc.barriers.iter().flat_map(|list| &list.barriers);
+        Ok(gc.safe_point > position
+            && barriers.all(|barrier| barrier.name != of_backup(self.own.id)))
     }
 
     /// The barriers in which a follower before version 0.1.2 has kept the state of this backup.

@@ -34,7 +34,9 @@ impl<'a> Follower<'a> {
         let own = &self.registration.own;
         let is_upgrade =
             earlier_barriers.contains(&FollowerBarrier::new(own.id, position, &own.prefix));
-        let unknown = self.registration.check(&history, position).filter(|_| !is_upgrade);
+        let expiry = self.registration.has_expired(position).await?.then_some(ChainEnd::Collected);
+        let unknown =
+            self.registration.check(&history, position).or(expiry).filter(|_| !is_upgrade);
 
         // A copy leaves the registration and the barriers of its original alone.
         let oldest_barrier = earlier_barriers.iter().map(|barrier| barrier.timestamp).min();
