@@ -33,6 +33,7 @@ use crate::time::Nanos;
 use crate::txn::driver::{AnyMachine, FetchTimestamp, IoEvent, MachineDriver, MachineOutput};
 
 const PAGE_PAIRS_MAX: u64 = 4;
+const FAST_PAGE_PAIRS_MAX: u64 = 100;
 const PAGE_MS_MAX: u64 = 300;
 const BLOCK_MS_MAX: u64 = 1500;
 const LOCK_TTL_MS: u64 = 3000;
@@ -45,6 +46,7 @@ pub(super) struct Connection {
     /// The commands that finish earlier transactions.
     background: Rc<RefCell<Vec<Command>>>,
     is_slow: bool,
+    page_pairs_max: u64,
     /// When the last write of entries was sent.
     last_write: Cell<Nanos>,
     /// The moments that a follower has reported as restorable.
@@ -67,6 +69,7 @@ impl Connection {
             core: Rc::new(core.into()),
             background: Rc::default(),
             is_slow: true,
+            page_pairs_max: PAGE_PAIRS_MAX,
             last_write: Cell::default(),
             reported_moments: RefCell::default(),
         }
@@ -74,7 +77,12 @@ impl Connection {
 
     /// A connection that is not slowed down.
     pub(super) fn fast(world: &Rc<World>) -> Connection {
-        Connection { is_slow: false, ..Connection::new(world) }
+        Connection { is_slow: false, page_pairs_max: FAST_PAGE_PAIRS_MAX, ..Connection::new(world) }
+    }
+
+    /// A save over this connection has many blocks.
+    pub(super) fn with_short_pages(&self) -> Connection {
+        Connection { page_pairs_max: PAGE_PAIRS_MAX, ..self.clone() }
     }
 
     pub(super) fn last_write(&self) -> Nanos {
@@ -127,6 +135,10 @@ impl Connection {
         if !raw.is_empty() {
             self.world.insist(async || self.put_raw(RawCf::Default, &raw).await).await;
         }
+    }
+
+    fn draw_page_size(&self) -> u64 {
+        self.world.between(1, self.page_pairs_max)
     }
 
     async fn slow_down(&self, ms_max: u64) {
@@ -357,7 +369,7 @@ impl Pages for SnapshotPages<'_> {
     async fn next(&mut self) -> Result<Option<Vec<Entry>>> {
         let SimSnapshot { connection, timestamp, .. } = self.snapshot;
         connection.slow_down(PAGE_MS_MAX).await;
-        while let Some(scan) = self.cursor.page(connection.world.between(1, PAGE_PAIRS_MAX)) {
+        while let Some(scan) = self.cursor.page(connection.draw_page_size()) {
             let Some((Command::Scan(page), Answer::Scan(answer))) =
                 connection.execute(scan, *timestamp).await?.pop()
             else {
@@ -383,11 +395,10 @@ struct RawPages {
 impl Pages for RawPages {
     async fn next(&mut self) -> Result<Option<Vec<Entry>>> {
         let Some(rest) = &mut self.rest else { return Ok(None) };
-        let world = &self.connection.world;
         self.connection.slow_down(PAGE_MS_MAX).await;
         let scan = Call::Scan { start: rest.start.clone(), end: rest.end.clone() };
         let mut pairs = self.connection.call_raw(scan).await?;
-        pairs.truncate(world.between(1, PAGE_PAIRS_MAX) as usize);
+        pairs.truncate(self.connection.draw_page_size() as usize);
         let Some((last_key, _)) = pairs.last() else { return Ok(None) };
         rest.start = successor(last_key);
         Ok(Some(pairs.into_iter().map(entry).collect()))

@@ -30,7 +30,7 @@ pub(super) const KEEP_MS_MAX: u64 = 16_000;
 /// Without faults, retention must remove a moment within this time.
 const EXPIRY_TIME_MAX: Duration = Duration::from_secs(90);
 
-struct Runs<'a> {
+pub(super) struct Runs<'a> {
     source: &'a Source,
     machine: Machine,
     options: Options,
@@ -41,7 +41,8 @@ struct Runs<'a> {
     was_stopped: Cell<bool>,
 }
 
-pub(super) async fn run(source: &Source) -> Result<Backup, Failure> {
+/// Most drills have a restorable moment before their faults, under which a base may take long.
+pub(super) async fn prepare(source: &Source) -> Result<Runs<'_>, Failure> {
     let world = &source.world;
     let keep = world.chance(750).then(|| world.millis(4000, KEEP_MS_MAX));
     let runs = Runs {
@@ -52,6 +53,18 @@ pub(super) async fn run(source: &Source) -> Result<Backup, Failure> {
         promised: RefCell::default(),
         was_stopped: Cell::new(false),
     };
+    if world.chance(800) {
+        let cluster = Connection::fast(world);
+        let follow = runs.follow_and_stop(&cluster, std::future::pending::<()>());
+        select(Box::pin(follow), Box::pin(runs.wait_for(|listed| !listed.is_empty()))).await;
+        runs.promised.replace(cluster.take_reported_moments());
+    }
+    Ok(runs)
+}
+
+pub(super) async fn run(runs: Runs<'_>) -> Result<Backup, Failure> {
+    let source = runs.source;
+    let world = &source.world;
     loop {
         let is_last = source.is_settled();
         let run_ms_max = if is_last { 3000 } else { 20_000 };
@@ -62,7 +75,7 @@ pub(super) async fn run(source: &Source) -> Result<Backup, Failure> {
             && matches!(stopped, Some(Stopped::At(_)))
             && let Some(newest) = newest.filter(|it| it.contents.header.timestamp > began)
         {
-            if keep.is_some() && world.chance(200) {
+            if runs.options.keep.is_some() && world.chance(200) {
                 return runs.check_expiry(newest.contents.header.timestamp).await;
             }
             return Ok(newest);
@@ -89,7 +102,9 @@ impl Runs<'_> {
     /// Runs one follower, and stops it at `end`. Returns `None` if a fault has ended it.
     async fn follow_until(&self, end: impl Future) -> Result<Option<Stopped>, Failure> {
         let world = &self.source.world;
-        let cluster = Connection::new(world);
+        let cluster =
+            if world.chance(500) { Connection::new(world) } else { Connection::fast(world) };
+        let has_moments = !self.promised.borrow().is_empty();
         let began = world.clock.now();
         self.covered.borrow_mut().on_start(began);
         let mut command = Box::pin(self.follow_and_stop(&cluster, end));
@@ -102,7 +117,7 @@ impl Runs<'_> {
         });
         let outcome = self.machine.run(12_000, observed).await;
         self.promised.borrow_mut().append(&mut cluster.take_reported_moments());
-        if self.options.keep.is_some() {
+        if has_moments && self.options.keep.is_some() {
             self.source.count_pairs(Reader::Follower, began);
         }
         self.check_chain_ends()?;
@@ -232,7 +247,7 @@ impl Runs<'_> {
     /// Waits until the listing meets a condition, or fails.
     async fn wait_for(&self, holds: impl Fn(&[Listed]) -> bool) {
         while self.machine.list(Path::new(DIRECTORY)).await.is_ok_and(|listed| !holds(&listed)) {
-            self.source.world.sleep_ms(1000, 1000).await;
+            self.source.world.sleep_ms(500, 500).await;
         }
     }
 }

@@ -31,6 +31,7 @@ pub(super) async fn back_up(world: Rc<World>) -> Result<Backup, Failure> {
     world.cluster.borrow_mut().begin_transactions();
     let has_early_raw_data = world.chance(700);
     let restores = Box::pin(Restores::prepare(&source, has_early_raw_data)).await;
+    let follower_runs = Box::pin(follower::prepare(&source)).await?;
     let clients = async {
         let raw_writes = write_raw_keys(&source, has_early_raw_data);
         let snapshots = client_reads::read_snapshots(&source);
@@ -44,7 +45,7 @@ pub(super) async fn back_up(world: Rc<World>) -> Result<Backup, Failure> {
         Box::pin(clients),
         Box::pin(run_operations(&source, &operations, &restores)),
         Box::pin(saves::run(&source)),
-        Box::pin(follower::run(&source)),
+        Box::pin(follower::run(follower_runs)),
     )
     .await?;
     compare_results(&source, &restores).await?;
@@ -68,7 +69,7 @@ async fn run_operations(
     restores: &Restores<'_>,
 ) -> Result<(), Failure> {
     let world = &source.world;
-    world.sleep_ms(5000, 18_000).await;
+    world.sleep_ms(3000, 15_000).await;
     for (number, &operation) in operations.iter().enumerate() {
         world.log.add(format_args!("{operation:?} begins"));
         source.operations.borrow_mut().push((operation, Duration::MAX));
@@ -124,7 +125,7 @@ async fn write_raw_keys(source: &Source, begins_early: bool) {
     let world = &source.world;
     let letters = world.cluster.borrow().layout().letters();
     if !begins_early {
-        world.sleep_ms(5000, 40_000).await;
+        world.sleep_ms(2000, 30_000).await;
     }
     while !source.is_settled() {
         let letter = world.pick(&letters);

@@ -116,7 +116,7 @@ impl World {
             clock: executor.clock.clone(),
             log: Log { clock: executor.clock.clone(), lines: Arc::default() },
             ledger: RefCell::default(),
-            has_faults: Cell::new(true),
+            has_faults: Cell::new(false),
             executor,
             mailboxes: RefCell::default(),
             last_address: Cell::new(0),
@@ -184,6 +184,7 @@ impl World {
 
     /// Injects faults into the cluster for some time, and then heals it.
     pub(super) async fn inject_faults(&self, time: Duration) -> Result<(), Failure> {
+        self.has_faults.set(true);
         let config = self.cluster.borrow().config.clone();
         self.cluster.borrow_mut().network.set_config(config.network);
         self.cluster.borrow_mut().disk = config.disk;
@@ -194,7 +195,7 @@ impl World {
         self.cluster.borrow_mut().heal()
     }
 
-    /// Whether commands still have faults.
+    /// Whether commands have faults now.
     pub(super) fn has_faults(&self) -> bool {
         self.has_faults.get()
     }
