@@ -115,11 +115,15 @@ impl<'a> Chain<'a> {
             self.next_pass = host.clock.now() + FILE_INTERVAL;
         }
         if is_pass_due || self.raw.is_in_pass() {
-            host.until(soon(), self.raw.read()).await.transpose()?;
+            host.until(soon(), self.raw.read(host.clock.now())).await.transpose()?;
             self.raw.assign_timestamp(self.position).await?;
             host.until(soon(), self.commits.read_to_present()).await.transpose()?;
         }
-        Ok(Period { chain: self.id, after: self.position, up_to: self.commits.cursor() })
+        self.raw.forget_old_starts(host.clock.now());
+        // A file without raw data has no gaps for their age, so it waits for the pass.
+        let up_to =
+            if self.raw.may_miss_first_data() { self.position } else { self.commits.cursor() };
+        Ok(Period { chain: self.id, after: self.position, up_to })
     }
 
     async fn read_commits_until_full(&mut self, host: &Host) -> client::Result<()> {
@@ -145,6 +149,7 @@ impl<'a> Chain<'a> {
             commits: &self.commits.reads,
             raw: self.raw.state,
             passes: &self.raw.passes,
+            recent_from: self.raw.recent_from(),
         };
         let mut cleared = Vec::new();
         let mut rescanned = Vec::new();

@@ -18,9 +18,10 @@ use super::raw::Pass;
 use crate::breaks;
 use crate::format::{ClearedRange, Gap, GapCause, KeyRange, Period, RawState, Section};
 
-/// The greatest age of a restorable moment's raw data. The promise is 15 s; after a restart of the
-/// scheduler, timestamps may lose 3 s against real time.
+/// The greatest age of a restorable moment's raw data, in timestamps. The promise is 15 s.
 const RAW_AGE_MAX: u64 = 12_000 << LOGICAL_BITS;
+/// A restart of the scheduler puts timestamps less far ahead of its clock than this.
+const USUAL_LEAD_MS: u64 = 5_000;
 
 /// When the follower has read the data of a period.
 pub(super) struct Readings<'a> {
@@ -30,6 +31,8 @@ pub(super) struct Readings<'a> {
     /// The state at the start of the period, and the passes since.
     pub(super) raw: RawState,
     pub(super) passes: &'a [Pass],
+    /// The passes from this timestamp on began at most 15 s of real time ago.
+    pub(super) recent_from: u64,
 }
 
 /// The break that keeps a chain from going on behind `position`. A loss is preferred.
@@ -64,7 +67,7 @@ impl Readings<'_> {
         let mut gaps = self.gaps_of_destroyed_ranges(history);
         gaps.append(&mut self.gaps_of_restores(history));
         if self.raw.has_data {
-            gaps.append(&mut self.gaps_of_raw_data());
+            gaps.append(&mut self.gaps_of_raw_data(history));
         }
         gaps.retain(|gap| gap.after < gap.up_to && !gap.keys.is_empty());
         Gap::join_adjacent(&mut gaps);
@@ -107,12 +110,25 @@ impl Readings<'_> {
         gaps
     }
 
-    fn gaps_of_raw_data(&self) -> Vec<Gap> {
+    /// Timestamps tell the age of a pass only roughly. While they are ahead of the scheduler's
+    /// clock, they advance at half speed, and not at all while the scheduler is down.
+    fn raw_age_max(&self, pass: &Pass, history: &HistoryResponse) -> u64 {
+        if pass.began >= self.recent_from {
+            RAW_AGE_MAX
+        } else if history.timestamp_ms > history.wall_ms + USUAL_LEAD_MS {
+            0
+        } else {
+            RAW_AGE_MAX / 2
+        }
+    }
+
+    fn gaps_of_raw_data(&self, history: &HistoryResponse) -> Vec<Gap> {
         let earlier = Pass { began: self.raw.read_after, ended: self.period.after };
         let passes = [&earlier].into_iter().chain(self.passes);
         let next_ends = self.passes.iter().map(|pass| pass.ended).chain([u64::MAX]);
         let gap = |(pass, next_end): (&Pass, u64)| {
-            let after = pass.began.saturating_add(RAW_AGE_MAX).max(pass.ended - 1);
+            let age_max = self.raw_age_max(pass, history);
+            let after = pass.began.saturating_add(age_max).max(pass.ended - 1);
             self.gap(GapCause::RawDataNotRead, KeyRange::default(), after, next_end)
         };
         passes.zip(next_ends).map(gap).collect()
@@ -161,6 +177,7 @@ mod tests {
             Read { cursor: 109 * SECOND, finished: 111 * SECOND },
         ],
         raw: RawState { read_after: 99 * SECOND, has_data: false },
+        recent_from: 0,
         passes: &[
             Pass { began: 103 * SECOND, ended: 104 * SECOND },
             Pass { began: 108 * SECOND, ended: 125 * SECOND },
@@ -214,5 +231,15 @@ mod tests {
         assert_eq!(READINGS.gaps(&no_breaks), []);
         let with_data = Readings { raw: RawState { has_data: true, ..READINGS.raw }, ..READINGS };
         assert_eq!(seconds(&with_data.gaps(&no_breaks)), [(115, 130)]);
+    }
+
+    #[test]
+    fn slow_timestamps_do_not_hide_the_age_of_raw_data() {
+        let raw = RawState { has_data: true, ..READINGS.raw };
+        let late = Readings { raw, recent_from: 129 * SECOND, ..READINGS };
+        assert_eq!(seconds(&late.gaps(&HistoryResponse::default())), [(109, 130)]);
+        let ahead =
+            HistoryResponse { timestamp_ms: 140_000, wall_ms: 80_000, ..Default::default() };
+        assert_eq!(seconds(&late.gaps(&ahead)), [(100, 130)]);
     }
 }

@@ -4,12 +4,16 @@
 //! gives them a timestamp from after the read. So no moment has a value from its future, and none
 //! has a value from before the start of its last complete pass.
 
+use std::time::Duration;
+
 use crate::cluster::Cluster;
 use crate::format::{ClearedRange, KeyRange, RawState, Version};
 use crate::raw_feed::{RawFeed, RawPage};
 
 /// No more is read while the changes take this much memory.
 const BYTES_MAX: usize = 16 << 20;
+/// A pass is *recent* for this long after its start, by the monotonic clock.
+const RECENT: Duration = Duration::from_secs(15);
 
 /// Every raw key was read between these timestamps.
 #[derive(Clone, Copy, Debug)]
@@ -37,6 +41,8 @@ pub(super) struct RawChanges<'a> {
     pub(super) versions: Vec<Version>,
     pub(super) cleared: Vec<ClearedRange>,
     pub(super) passes: Vec<Pass>,
+    /// The monotonic time and the timestamp at which each recent pass began, the oldest first.
+    recent_starts: Vec<(Duration, u64)>,
 }
 
 impl<'a> RawChanges<'a> {
@@ -51,6 +57,7 @@ impl<'a> RawChanges<'a> {
             versions: Vec::new(),
             cleared: Vec::new(),
             passes: Vec::new(),
+            recent_starts: Vec::new(),
         }
     }
 
@@ -58,11 +65,28 @@ impl<'a> RawChanges<'a> {
         !matches!(self.stage, Stage::BetweenPasses)
     }
 
+    pub(super) fn forget_old_starts(&mut self, now: Duration) {
+        self.recent_starts.retain(|(time, _)| now - *time <= RECENT);
+    }
+
+    /// The passes that began at this timestamp or later are recent.
+    pub(super) fn recent_from(&self) -> u64 {
+        self.recent_starts.first().map_or(u64::MAX, |(_, began)| *began)
+    }
+
+    /// Whether only the rest of the current pass can tell that there are still no raw data.
+    pub(super) fn may_miss_first_data(&self) -> bool {
+        let is_outdated = self.state_at(u64::MAX).read_after < self.recent_from();
+        !self.state.has_data && self.is_in_pass() && is_outdated
+    }
+
     /// Begins or continues a pass, until it is complete or the memory is full. Dropping the future
     /// loses nothing.
-    pub(super) async fn read(&mut self) -> client::Result<()> {
+    pub(super) async fn read(&mut self, now: Duration) -> client::Result<()> {
         if !self.is_in_pass() {
-            self.stage = Stage::Reading { began: self.cluster.timestamp().await? };
+            let began = self.cluster.timestamp().await?;
+            self.stage = Stage::Reading { began };
+            self.recent_starts.push((now, began));
         }
         while let Stage::Reading { began } = self.stage
             && self.bytes < BYTES_MAX
