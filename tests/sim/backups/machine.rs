@@ -179,7 +179,7 @@ impl Observer for User {
             Notice::SaveResumed(_) | Notice::RestoreResumed(_) => noticed.has_resumed = true,
             Notice::AfterLoss(_) => noticed.has_named_loss = true,
             Notice::NotCovered(_) => noticed.later_chains += 1,
-            Notice::ChainEnded(ChainEnd::Collected(_)) => {}
+            Notice::ChainEnded(ChainEnd::Collected) => {}
             Notice::ChainEnded(ChainEnd::Damaged) => noticed.has_damaged_chain = true,
             Notice::ChainEnded(_) => noticed.has_broken_chain = true,
             // The drill's own reads would fill the log with these.
