@@ -76,6 +76,16 @@ impl Error {
         matches!(self, Error::Cluster(BelowSafePoint(_) | Client(client::Error::TooOld(_))))
     }
 
+    /// Whether a break may be the cause. A read fails in these ways if a lock that it resolves is
+    /// destroyed or lost meanwhile.
+    pub(crate) fn may_be_due_to_break(&self) -> bool {
+        use client::Error::{Malformed, Refused, RolledBack};
+        matches!(
+            self,
+            Error::Cluster(admin::Error::Client(Malformed(_) | Refused(_) | RolledBack(_)))
+        )
+    }
+
     /// Wraps an error of a file or directory.
     pub(crate) fn io(path: &Path) -> impl Fn(io::Error) -> Error {
         move |error| Error::Io { context: text::path(path), error }

@@ -221,6 +221,9 @@ impl Save<'_> {
             if section == Section::Transactional {
                 snapshot.release().await;
             }
+            if copied.as_ref().is_err_and(Error::may_be_due_to_break) {
+                self.check_history(&header, spoils).await?;
+            }
             copied?;
         }
         let history = self.check_history(&header, spoils).await?;

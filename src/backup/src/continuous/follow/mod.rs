@@ -32,6 +32,7 @@ use self::tidying::Tidying;
 use self::timekeeper::Timekeeper;
 use super::catalogue::End;
 use super::directory::{Directory, Head};
+use crate::breaks;
 use crate::cluster::Cluster;
 use crate::error::{Error, Result};
 use crate::format::{Gap, GapCause, Header};
@@ -123,6 +124,7 @@ impl<'a> Follower<'a> {
     pub async fn run(&mut self) -> Error {
         loop {
             if let Err(error) = self.step().await {
+                let error = self.attribute_to_break(error).await;
                 let Some(pause) = pause_after(&error) else { return error };
                 self.host.notice(Notice::Retrying(&error));
                 self.host.clock.sleep(pause).await;
@@ -137,6 +139,26 @@ impl<'a> Follower<'a> {
         match host.until(host.clock.now() + STOP_TIMEOUT, self.write_last_file()).await {
             Some(Ok(stopped)) => stopped,
             Some(Err(_)) | None => Stopped::WithoutLastFile,
+        }
+    }
+
+    /// Names a break that may have caused an error, so that the step is repeated. The break may be
+    /// of any keys, because the primary key of a lock need not have the prefix.
+    async fn attribute_to_break(&self, error: Error) -> Error {
+        let position =
+            self.chain.as_ref().map_or(self.registration.own.read, |chain| chain.position);
+        if position == 0 || !error.may_be_due_to_break() {
+            return error;
+        }
+        let later = match breaks::read(self.cluster).await {
+            Ok(history) => breaks::after(&history, position, &Bytes::new()),
+            Err(of_scheduler) => return of_scheduler,
+        };
+        match later.iter().find(|one| one.cause().rewrites_past()) {
+            Some(found) => {
+                Error::BrokenHistory(format!("{error}, after {}", breaks::describe(found)))
+            }
+            None => error,
         }
     }
 
