@@ -40,10 +40,10 @@ impl HistoryBreak {
 }
 
 impl Cause {
-    /// Whether snapshots from before the break may now give other data. A restore and an import
-    /// only add versions.
+    /// Whether snapshots from before the break may now give other data. The other causes only add
+    /// versions.
     pub fn rewrites_past(self) -> bool {
-        !matches!(self, Cause::Restore | Cause::Import)
+        !matches!(self, Cause::Restore | Cause::Import | Cause::GatewayEdit)
     }
 
     /// Whether data may be gone that nobody wanted to delete.
@@ -62,6 +62,7 @@ impl fmt::Display for HistoryBreak {
             Cause::Restore => "a restore",
             Cause::Import if self.is_open() => "an unfinished import",
             Cause::Import => "an import",
+            Cause::GatewayEdit => "a command that wrote into the data of a gateway",
             Cause::DestroyedRange => "a destroyed range",
             Cause::DirectoryCopiedBack => "a recovery from a copy of a data directory",
             Cause::SchedulersRecovered => "a recovery of the schedulers",

@@ -12,13 +12,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use client::{Client, Error, Result, ScanOptions};
 use proto::escape::show;
+use proto::flotillapb::history_break::Cause;
 use proto::flotillapb::history_request::GatewayReport;
 use proto::flotillapb::{GatewayRegistration, HistoryRequest};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::cluster::random;
-use crate::core::{EDIT_BREAK, log_of};
+use crate::core::log_of;
 use crate::registration::{HeldBreak, report};
 
 /// The registered prefixes are read again after this time.
@@ -116,7 +117,8 @@ impl State {
     }
 
     async fn begin_edit(&mut self, client: &Client, prefix: Bytes) -> Result<()> {
-        let mut request = HeldBreak::over(prefix.clone(), format!("{EDIT_BREAK}{:016x}", random()));
+        let mut request = HeldBreak::over(prefix.clone(), format!("edit/{:016x}", random()));
+        request.set_cause(Cause::GatewayEdit);
         // The scheduler then refuses if a gateway has started meanwhile.
         request.gateway_prefixes.push(prefix.clone());
         self.edits.insert(prefix, HeldBreak::open(client, request).await?);

@@ -24,12 +24,6 @@ pub(super) const PREFIXES_MAX: usize = 256;
 const RUNNING_MAX: usize = 1024;
 const PREFIX_BYTES_MAX: usize = 1024;
 
-/// Whether a break is that of a command which writes the data of stopped gateways. It may overlap
-/// an unfinished restore or import, because users delete what those have left.
-pub(super) fn is_edit(one: &HistoryBreak) -> bool {
-    one.cause() == Cause::Import && one.name.starts_with("edit/")
-}
-
 /// When each running gateway has last reported, in monotonic time, by prefix and address.
 #[derive(Debug, Default)]
 pub(in crate::core) struct GatewayContacts(BTreeMap<(Bytes, String), u64>);

@@ -19,7 +19,6 @@ use proto::ids::StoreId;
 use proto::kvrpcpb::KeyRange;
 use proto::limits::LOGICAL_BITS;
 
-use super::gateways::is_edit;
 use super::{Draft, ranges};
 use crate::core::error::{check_length, refused};
 use crate::core::gc::BARRIER_NAME_BYTES_MAX;
@@ -95,7 +94,8 @@ impl Draft {
         let known = self.open_breaks().find(|known| is_open_as(known, &asked));
         let is_new = known.is_none();
         let adds_keys = known.is_none_or(|known| !ranges::contains(known, &asked));
-        if adds_keys && !asked.cause().rewrites_past() && !is_edit(&asked) {
+        // An edit may overlap an unfinished restore, because users delete what that has left.
+        if adds_keys && matches!(asked.cause(), Cause::Restore | Cause::Import) {
             self.check_restore_within_prefix(&asked)?;
             self.check_only_writer(&asked)?;
         }

@@ -225,7 +225,7 @@ fn what_an_unfinished_restore_has_left_under_a_prefix_can_be_deleted() {
     let mut leader = Leader::with_stores();
     leader.open(&operation(Cause::Restore, "restore/1-1/0", "", "")).unwrap();
     leader.open(&operation(Cause::Import, "import/etcd", "etcd/", "etcd0")).unwrap_err();
-    leader.open(&operation(Cause::Import, "edit/1", "etcd/", "etcd0")).unwrap();
+    leader.open(&operation(Cause::GatewayEdit, "edit/1", "etcd/", "etcd0")).unwrap();
 }
 
 #[test]

@@ -61,7 +61,7 @@ fn is_within_rights(request: &HistoryRequest, rights: &Rights) -> bool {
     let HistoryRequest { header: _, open, close, backup, gateway } = request;
     let may_write = |prefix: &[u8]| !rights.read_only && rights.covers_key(prefix);
     let has_only_own_imports = open.iter().chain(close).all(|asked| {
-        asked.cause() == Cause::Import
+        matches!(asked.cause(), Cause::Import | Cause::GatewayEdit)
             && may_write(&asked.start_key)
             && rights.covers_range(&asked.start_key, &asked.end_key)
             && asked.gateway_prefixes.iter().all(|prefix| may_write(prefix))

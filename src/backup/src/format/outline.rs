@@ -132,7 +132,9 @@ impl fmt::Display for Gap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self.cause {
             GapCause::DestroyedRange => "a range was destroyed before the follower had read it",
-            GapCause::UnfinishedRestore => "a restore or an import was unfinished",
+            GapCause::UnfinishedRestore => {
+                "a restore, an import or an edit of etcd's data was unfinished"
+            }
             GapCause::RawDataNotRead => "the follower had no current raw data",
             GapCause::BaseNotExact => "data may have changed while the base was saved",
         })?;

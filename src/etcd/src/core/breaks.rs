@@ -23,8 +23,6 @@ use super::store::{Page, Row, Space, Store, Transaction};
 
 /// The name of the break of `etcd import`.
 pub(crate) const IMPORT_BREAK: &str = "import/etcd";
-/// The name of the break of a command that writes a gateway's rows directly begins with this.
-pub(crate) const EDIT_BREAK: &str = "edit/";
 
 /// A slower request may have waited for a recovery, so its check fetches a new timestamp.
 const REQUEST_TIME_MAX: Duration = Duration::from_millis(250);
@@ -186,8 +184,6 @@ impl CheckedStore {
 fn refusal(found: &HistoryBreak) -> Error {
     if !found.is_open() {
         Error::Repairing
-    } else if found.name.starts_with(EDIT_BREAK) {
-        Error::Break("the gateway waits for a command that writes into its prefix".to_owned())
     } else {
         Error::Break(format!("the gateway waits for the end of {found}"))
     }

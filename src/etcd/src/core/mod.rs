@@ -53,7 +53,7 @@ mod view;
 mod watch;
 mod writer;
 
-pub(crate) use self::breaks::{EDIT_BREAK, IMPORT_BREAK};
+pub(crate) use self::breaks::IMPORT_BREAK;
 pub use self::error::{Error, Result};
 pub use self::gateway::Gateway;
 pub(crate) use self::keys::LOG_END;

@@ -148,7 +148,7 @@ impl Drill {
         self.stop_gateways();
         self.await_late_commits().await;
         self.ledger.borrow_mut().note_loss();
-        self.open(Cause::Import, "edit/1", Some(range("", "z")));
+        self.open(Cause::GatewayEdit, "edit/1", Some(range("", "z")));
         let is_interrupted = world.chance(250);
         let end = if is_interrupted { self.any_range().end } else { "z".into() };
         for key in self.copy().into_keys().filter(|key| *key < end) {
