@@ -14,6 +14,8 @@ pub(super) struct Draft {
     /// Changes of rows that do not follow from the events.
     pub(super) rows: Vec<Row>,
     change_weight_max: u64,
+    /// A request that can work in steps ends one at this weight.
+    step_weight: u64,
     /// The revision before the running request.
     revision_before: i64,
     /// The weight of the log before the running request.
@@ -28,7 +30,8 @@ impl Draft {
         view.add_layer();
         let (revision_before, weight_before) = (view.head.revision, view.head.log_weight);
         let (events, rows) = Default::default();
-        Draft { view, events, rows, change_weight_max, revision_before, weight_before }
+        let step_weight = change_weight_max / 2;
+        Draft { view, events, rows, change_weight_max, step_weight, revision_before, weight_before }
     }
 
     /// Begins a request. All its events have one new revision.
@@ -44,9 +47,15 @@ impl Draft {
         self.rows.truncate(rows);
     }
 
-    /// Whether the running request has used half of the weight that it may have.
-    pub(super) fn is_half_full(&self) -> bool {
-        self.view.head.log_weight - self.weight_before >= self.change_weight_max / 2
+    /// Makes the steps small enough for the reserve of a full disk.
+    pub(super) fn shorten_steps(&mut self) {
+        const RESERVE_STEP_WEIGHT: u64 = 512 << 10;
+        self.step_weight = self.step_weight.min(RESERVE_STEP_WEIGHT);
+    }
+
+    /// Whether the running request has used the weight of one step.
+    pub(super) fn is_step_full(&self) -> bool {
+        self.view.head.log_weight - self.weight_before >= self.step_weight
     }
 
     pub(super) fn put(

@@ -118,7 +118,7 @@ async fn end(draft: &mut Draft, id: i64, lease: Lease) -> Result<bool> {
         reader.prefetch(&attached.iter().map(|key| keys::value(key)).collect::<Vec<_>>()).await?;
         let mut bytes = 1;
         for key in attached {
-            if draft.is_half_full() {
+            if draft.is_step_full() {
                 replace(draft, id, Some(lease), Some(Lease::new(draft, 0, 0)));
                 return Ok(false);
             }

@@ -251,7 +251,7 @@ async fn clear(draft: &mut Draft) -> Result<bool> {
         let mut cursor = draft.view.scan(keys::all(kind), PAGE_PAIRS_FIRST);
         cursor.omit_values();
         while let Some((key, _)) = cursor.next().await? {
-            if draft.is_half_full() {
+            if draft.is_step_full() {
                 return Ok(false);
             }
             draft.set((key, None));

@@ -173,6 +173,9 @@ impl Writer {
         let mut draft = Draft::new(view, tail.limits.change_weight_max);
         let executing_since = tail.store.now();
         let uses_reserve = tail.space.is_raised();
+        if uses_reserve {
+            draft.shorten_steps();
+        }
         let outcomes = self.execute(&mut draft, *count, uses_reserve).await?;
         let execution_time = tail.store.now() - executing_since;
         self.requests_max = match outcomes.len() {
