@@ -32,6 +32,9 @@ pub trait Cluster {
     /// The size of the regions with keys of this prefix, old versions included.
     async fn approximate_bytes(&self, prefix: &Bytes) -> Result<u64, admin::Error>;
 
+    /// The first raw key of each region, in ascending order. The list may be out of date.
+    async fn region_starts(&self) -> client::Result<Vec<Bytes>>;
+
     /// The transactional data at a timestamp.
     fn snapshot(&self, timestamp: u64) -> Box<dyn Snapshot>;
 

@@ -55,6 +55,8 @@ pub enum Notice<'a> {
 
     /// The moments from this timestamp until the next base cannot be restored.
     NotCovered(u64),
+    /// A follower begins to save a base.
+    SavingBase,
     /// A follower has saved this base.
     BaseSaved(&'a Path, &'a Summary),
     /// A follower's files have no restorable moment, because of this gap.
@@ -137,6 +139,7 @@ impl fmt::Display for Notice<'_> {
             Notice::NotCovered(last) => {
                 write!(f, "warning: the moments from {} until now are not covered", time(last))
             }
+Notice::SavingBase => f.write_str("saving a base"),
             Notice::BaseSaved(path, _) => write!(f, "saved the base {}", text::path(path)),
             Notice::InGap(gap) => write!(f, "warning: the newest moments are not restorable: {gap}"),
             Notice::Removed(path, reason) => write!(f, "removed {}: {reason}", text::path(path)),
@@ -191,8 +194,11 @@ pub enum ChainEnd {
     #[error("the cluster was recovered from older copies of its directories")]
     ClusterWentBack,
     /// The cluster does not know the backup.
-    #[error("the backup was ended, or the cluster has lost its record of it")]
+    #[error("the backup was ended, or the cluster was recovered from older copies")]
     NotRegistered,
+    /// The barrier of a follower before version 0.1.2 has expired, or was ended by a break.
+    #[error("the barrier of the last follower was gone")]
+    BarrierLost,
     /// A range was to be destroyed, but has too many keys to scan them into one file.
     #[error("a destroyed range still had much data")]
     DestroyedRangeHasData,
@@ -206,7 +212,7 @@ impl ChainEnd {
     pub(crate) fn is_loss(&self) -> bool {
         match self {
             ChainEnd::Break(found) => found.cause().is_loss(),
-            other => matches!(other, ChainEnd::ClusterWentBack),
+            other => matches!(other, ChainEnd::ClusterWentBack | ChainEnd::NotRegistered),
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::barriers::{self, check_no_restore};
 use crate::cluster::{Cluster, Snapshot, scan_section};
 use crate::error::{Error, Result};
 use crate::files::{Cursor, Kind};
-use crate::format::{Header, Reader, Section, Summary, Writer};
+use crate::format::{Header, ReadError, Reader, Section, Summary, Writer};
 use crate::host::{Host, Progress};
 use crate::notice::Notice;
 use crate::partial_file::PartialFile;
@@ -193,6 +193,9 @@ impl Save<'_> {
                 format!("a later backup, of {}", text::time(old.created))
             }
             Ok(_) => return Ok(()),
+            Err(ReadError::Io(error)) if error.kind() == io::ErrorKind::HostUnreachable => {
+                return Err(Error::io(destination)(error));
+            }
             Err(error) => error.to_string(),
         };
         let name = text::path(destination);

@@ -272,6 +272,12 @@ impl Cluster for Connection {
         Ok(0)
     }
 
+    /// The groups of keys stand for regions that may have been split or merged since.
+    async fn region_starts(&self) -> Result<Vec<Bytes>> {
+        let letters = self.world.cluster.borrow().layout().letters();
+        Ok(letters.iter().map(|letter| letter.to_string().into()).collect())
+    }
+
     fn snapshot(&self, timestamp: u64) -> Box<dyn Snapshot> {
         Box::new(SimSnapshot { connection: self.clone(), timestamp, barrier: None })
     }

@@ -22,6 +22,7 @@ use client::{RawChanges, ScanOptions};
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
+use proto::limits::KEY_BYTES_MAX;
 
 pub use self::pass::RawPage;
 use self::pass::{Pass, ReadId, Span, Wanted};
@@ -41,6 +42,21 @@ impl<'a> RawFeed<'a> {
     /// The first pass returns everything, unless `skip_to_present` was called.
     pub fn new(cluster: &'a dyn Cluster, prefix: Bytes) -> RawFeed<'a> {
         RawFeed::of_prefix(Rc::new(|request| cluster.raw_changes(request)), prefix)
+    }
+
+    /// Lets the first pass read its regions concurrently; otherwise it finds them one after the
+    /// other. The keys ascend, and need not be the current starts of regions.
+    pub fn split_at(self, keys: Vec<Bytes>) -> RawFeed<'a> {
+        let mut spans = self.pass.spans();
+        for key in keys.into_iter().filter(|key| key.len() <= KEY_BYTES_MAX) {
+            let is_split =
+                |last: &mut Span| last.start < key && (last.end.is_empty() || key < last.end);
+            if let Some(last) = spans.pop_if(is_split) {
+                spans.push(Span { end: key.clone(), ..last.clone() });
+                spans.push(Span { start: key, ..last });
+            }
+        }
+        RawFeed::of_spans(self.source, spans, Wanted::Changes)
     }
 
     fn of_prefix(source: Source<'a>, prefix: Bytes) -> RawFeed<'a> {

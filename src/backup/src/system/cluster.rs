@@ -63,6 +63,10 @@ impl Cluster for Connection {
         Ok(self.admin.regions(filter).await?.iter().map(|view| view.approximate_bytes).sum())
     }
 
+    async fn region_starts(&self) -> client::Result<Vec<Bytes>> {
+        Ok(self.client.regions().await?.into_iter().map(|(region, _)| region.start_key).collect())
+    }
+
     fn snapshot(&self, timestamp: u64) -> Box<dyn Snapshot> {
         let mut snapshot = self.client.snapshot(timestamp);
         snapshot.ignore_breaks();

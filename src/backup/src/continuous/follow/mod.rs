@@ -233,7 +233,7 @@ impl<'a> Follower<'a> {
 
         self.registration.own.read = period.up_to;
         let history = self.registration.report(period.after).await?;
-        self.timekeeper.observe(&*self.host.clock, &history);
+        self.timekeeper.observe(&*self.host.clock, &history, &self.directory.catalogue.wall_times);
         let unknown = self.registration.check(&history, period.after);
         let checked = chain.check(period, history).await?;
         if let Some(end) = unknown {

@@ -48,7 +48,14 @@ impl<'a> Follower<'a> {
         let Some(last) = self.directory.parts().find(|part| part.up_to == position) else {
             return Ok(None);
         };
-        let raw = self.raw_state_after(last)?;
+        let raw = unless_damaged(self.raw_state_after(last))?;
+        let was_registered = unless_damaged(self.directory.follows_raw_data_at(position))?;
+        let unknown = match unknown {
+            Some(ChainEnd::NotRegistered) if was_registered != Some(true) => {
+                Some(ChainEnd::BarrierLost)
+            }
+            other => other,
+        };
         let found = ending_break(&history, position, &self.prefix());
         let damage = raw.is_none().then_some(ChainEnd::Damaged);
         if let Some(end) = found.map(|found| ChainEnd::Break(found.into())).or(unknown).or(damage) {
@@ -63,7 +70,7 @@ impl<'a> Follower<'a> {
         } else {
             self.registration.report(position).await?;
         }
-        let raw = RawChanges::new(self.cluster, RawFeed::new(self.cluster, self.prefix()), raw);
+        let raw = RawChanges::new(self.cluster, self.raw_feed().await?, raw);
         Ok(Some(Chain::new(self.cluster, self.prefix(), last, raw)))
     }
 
@@ -98,22 +105,27 @@ impl<'a> Follower<'a> {
                 "the schedulers keep no record of breaks: upgrade them before the follower";
             return Err(admin::Error::refused(reason).into());
         }
-        self.timekeeper.observe(&*self.host.clock, &history);
+        self.timekeeper.observe(&*self.host.clock, &history, &self.directory.catalogue.wall_times);
         Ok(history)
     }
 
-    /// The state of the raw data behind the last file; `None` if the chain is damaged.
-    fn raw_state_after(&self, last: Part) -> Result<Option<RawState>> {
-        if self.directory.plan(last.up_to).is_err() {
-            return Ok(None);
+    /// The state of the raw data behind the last file.
+    fn raw_state_after(&self, last: Part) -> Result<RawState> {
+        let base = self.directory.plan(last.up_to)?.base;
+        if !last.is_base()
+            && let Some(state) = self.directory.open_changes(last)?.outline.raw
+        {
+            return Ok(state);
         }
-        if last.is_base() {
-            let entry = self.directory.catalogue.chain(last.chain);
-            let has_data = entry.is_some_and(|entry| !entry.is_base_exact);
-            return Ok(Some(RawState { read_after: 0, has_data }));
-        }
-        let file = unless_damaged(self.directory.open_changes(last))?;
-        Ok(file.map(|file| file.outline.raw.unwrap_or_default()))
+        // No file has followed raw data yet, so the chain has those of its base.
+        let mut reader = self.directory.open_base(base)?.read()?;
+        while reader.next_block()?.is_some_and(|block| block.section.raw_cf().is_none()) {}
+        Ok(RawState { read_after: 0, has_data: reader.base_so_far().has_raw_data() })
+    }
+
+    async fn raw_feed(&self) -> Result<RawFeed<'a>> {
+        let region_starts = self.cluster.region_starts().await?;
+        Ok(RawFeed::new(self.cluster, self.prefix()).split_at(region_starts))
     }
 
     /// Registers the backup, and then removes the barriers of an earlier version's follower.
@@ -130,9 +142,10 @@ impl<'a> Follower<'a> {
         let id = self.cluster.timestamp().await?;
         self.enter_chain(id).await?;
         self.register(id).await?;
+        self.host.notice(Notice::SavingBase);
 
         // The first pass then reads only the raw keys that have changed since before the save.
-        let mut feed = RawFeed::new(self.cluster, self.prefix());
+        let mut feed = self.raw_feed().await?;
         feed.skip_to_present().await?;
         let base = Part::base(id, id);
         let saved = self.save_base(base).await?;

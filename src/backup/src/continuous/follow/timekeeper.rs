@@ -8,7 +8,7 @@ use client::core::txn::physical_ms;
 use proto::flotillapb::HistoryResponse;
 
 use crate::continuous::catalogue::{Catalogue, Outage};
-use crate::continuous::wall_times::Reading;
+use crate::continuous::wall_times::{Reading, WallTimes};
 use crate::format::Period;
 
 /// Two wall clocks that differ by at most this agree.
@@ -26,30 +26,68 @@ pub(super) struct Timekeeper {
     checked_ms: u64,
     /// The monotonic time of the last file.
     written_at: Duration,
+    step: Option<Step>,
+}
+
+/// The follower's clock has stepped ahead, and was not believed. If the scheduler follows later, as
+/// it does after its machine has slept, that clock was right all along.
+#[derive(Clone, Copy)]
+struct Step {
+    /// The time of timestamps at the last reading before it.
+    before_ms: u64,
+    /// The first reading of the clock that has stepped, and the time of timestamps at its last one.
+    first: Reading,
+    last_ms: u64,
+    is_confirmed: bool,
 }
 
 impl Timekeeper {
     /// `last_moment` is the end of the files that exist.
     pub(super) fn new(clock: &dyn Clock, last_moment: u64) -> Timekeeper {
-        Timekeeper { last: None, checked_ms: physical_ms(last_moment), written_at: clock.now() }
+        Timekeeper {
+            last: None,
+            checked_ms: physical_ms(last_moment),
+            written_at: clock.now(),
+            step: None,
+        }
     }
 
     /// Reads the clocks, right after the scheduler has answered. If its wall clock and that of the
     /// follower disagree, the one is believed that has not stepped.
-    pub(super) fn observe(&mut self, clock: &dyn Clock, history: &HistoryResponse) {
+    pub(super) fn observe(
+        &mut self,
+        clock: &dyn Clock,
+        history: &HistoryResponse,
+        known: &WallTimes,
+    ) {
         let now = clock.now();
         let own_ms = clock.wall_ms();
         let expected_ms = match self.last {
             Some((reading, at)) => reading.wall_ms.saturating_add((now - at).as_millis() as u64),
-            None => history.timestamp_ms,
+            None => known.wall_ms(history.timestamp_ms),
         };
         let prefers_own = own_ms.abs_diff(history.wall_ms) > AGREEMENT_MS
             && own_ms.abs_diff(expected_ms) < history.wall_ms.abs_diff(expected_ms);
         let wall_ms = if prefers_own { own_ms } else { history.wall_ms };
         self.last = Some((Reading { timestamp_ms: history.timestamp_ms, wall_ms }, now));
+
+        if own_ms > wall_ms + AGREEMENT_MS {
+            let last_ms = history.timestamp_ms;
+            let first = Reading { timestamp_ms: last_ms, wall_ms: own_ms };
+            let new = Step { before_ms: self.checked_ms, first, last_ms, is_confirmed: false };
+            self.step = Some(Step { last_ms, ..self.step.unwrap_or(new) });
+        } else if wall_ms > expected_ms + AGREEMENT_MS {
+            self.step = self.step.map(|step| Step { is_confirmed: true, ..step });
+        } else {
+            self.step = self.step.filter(|step| step.is_confirmed);
+        }
     }
 
     pub(super) fn record_wall_time(&mut self, catalogue: &mut Catalogue) {
+        if let Some(step) = self.step.take_if(|step| step.is_confirmed) {
+            catalogue.wall_times.record(step.before_ms, step.first);
+            self.checked_ms = step.last_ms;
+        }
         if let Some((reading, _)) = self.last {
             catalogue.wall_times.record(self.checked_ms, reading);
             self.checked_ms = reading.timestamp_ms;
@@ -73,5 +111,68 @@ impl Timekeeper {
         } else if length_ms > covered_ms + JITTER_MS {
             catalogue.add_outage(Outage { until: period.up_to, ms: length_ms - covered_ms });
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+
+    use futures::future::BoxFuture;
+    use proto::limits::LOGICAL_BITS;
+
+    use super::*;
+
+    const NOON: u64 = 1_800_000_000_000;
+    const HOUR: u64 = 3_600_000;
+
+    /// The follower's clocks at some milliseconds after noon.
+    struct Own {
+        ms: u64,
+        ahead_ms: u64,
+    }
+
+    impl Clock for Own {
+        fn now(&self) -> Duration {
+            Duration::from_millis(self.ms)
+        }
+
+        fn wall_ms(&self) -> u64 {
+            NOON + self.ms + self.ahead_ms
+        }
+
+        fn sleep(&self, _: Duration) -> BoxFuture<'static, ()> {
+            unreachable!("a timekeeper does not wait")
+        }
+    }
+
+    /// Runs a follower. Its clock and the scheduler's are an hour ahead from these times on.
+    fn follow(catalogue: &mut Catalogue, times: Range<u64>, own_from: u64, scheduler_from: u64) {
+        let own = |ms| Own { ms, ahead_ms: if ms >= own_from { HOUR } else { 0 } };
+        let mut timekeeper = Timekeeper::new(&own(times.start), NOON << LOGICAL_BITS);
+        for ms in times.step_by(4000) {
+            let wall_ms = NOON + ms + if ms >= scheduler_from { HOUR } else { 0 };
+            let history = HistoryResponse { timestamp_ms: wall_ms, wall_ms, ..Default::default() };
+            timekeeper.observe(&own(ms), &history, &catalogue.wall_times);
+            timekeeper.record_wall_time(catalogue);
+        }
+    }
+
+    #[test]
+    fn writes_after_a_sleep_get_their_wall_time_once_the_scheduler_has_followed() {
+        let mut catalogue = Catalogue::default();
+        follow(&mut catalogue, 0..100_000, 20_000, 65_000);
+        assert_eq!(catalogue.wall_times.timestamp_ms(NOON + HOUR + 30_000), NOON + 30_000);
+        assert_eq!(catalogue.wall_times.timestamp_ms(NOON + HOUR + 90_000), NOON + HOUR + 90_000);
+    }
+
+    #[test]
+    fn a_step_of_one_clock_is_not_believed_after_a_restart_either() {
+        let mut catalogue = Catalogue::default();
+        follow(&mut catalogue, 0..100_000, 20_000, u64::MAX);
+        assert_eq!(catalogue, Catalogue::default());
+        follow(&mut catalogue, 0..40_000, u64::MAX, 20_000);
+        follow(&mut catalogue, 40_000..100_000, u64::MAX, 20_000);
+        assert_eq!(catalogue.wall_times.wall_ms(NOON + HOUR + 90_000), NOON + 90_000);
     }
 }
