@@ -31,7 +31,7 @@ async fn bad_files_and_wrong_clusters_are_refused_before_anything_is_written() {
     }
     on_target("backup restore none").ends(3, "no backup at none");
     on_target("backup save none/b").ends(1, "No such file");
-    on_target("backup save local:///backups/").ends(2, "not by a URL: use /backups/");
+    on_target("backup save local:///backups/").ends(2, "not by a URL of this kind: use /backups/");
     on_target("backup save gcs://bucket/").ends(2, "not by a URL");
     on_target("backup verify file:///b").ends(2, "use /b");
     on_target("backup restore gcs://bucket/b").ends(2, "not by a URL");
