@@ -22,6 +22,8 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 const STEP_FACTOR: u64 = 4;
 /// The pause while more than that is waiting for another gateway.
 const BACKLOG_PAUSE: Duration = Duration::from_millis(30);
+/// On a full disk, `Limits::apply_weight` is divided by this.
+const FULL_DISK_DIVISOR: u64 = 16;
 /// An idle gateway renews its base, so that garbage collection need not wait for it.
 const IDLE_PAUSE: Duration = Duration::from_secs(2);
 /// The gateway that wrote the oldest waiting record applies it. After this time any other does.
@@ -75,6 +77,12 @@ impl Applier {
         writer == self.tail.writer || self.absent.contains(&writer)
     }
 
+    /// The reserve of a full disk takes only small transactions, so there are more of them.
+    fn apply_weight(&self) -> u64 {
+        let divisor = if self.tail.space.is_raised() { FULL_DISK_DIVISOR } else { 1 };
+        self.tail.limits.apply_weight / divisor
+    }
+
     async fn pause(&self) {
         let Tail { store, limits, view, .. } = &*self.tail;
         store.sleep(PAUSE_MIN).await;
@@ -86,14 +94,14 @@ impl Applier {
         }
         // After one transaction of another gateway, the oldest record may be of this one.
         let is_piling_up = async {
-            let weight = self.applied.log_weight + STEP_FACTOR * limits.apply_weight;
+            let weight = self.applied.log_weight + STEP_FACTOR * self.apply_weight();
             drop(view.subscribe().wait_for(|view| view.head.log_weight > weight).await);
             store.sleep(BACKLOG_PAUSE).await;
         };
         let is_urgent = |view: &View| {
             let oldest = view.records_after(&self.applied).next();
             let is_own = oldest.is_some_and(|record| self.is_in_charge_of(record.head.writer));
-            is_own && view.head.log_weight >= self.applied.log_weight + limits.apply_weight
+            is_own && view.head.log_weight >= self.applied.log_weight + self.apply_weight()
                 || view.head.log_weight - view.base.applied.log_weight > limits.backlog_weight_max
         };
         tokio::select! {
@@ -110,12 +118,7 @@ impl Applier {
         if base.applied != self.applied {
             return Ok(());
         }
-        // The reserve of the stores takes only small transactions.
-        let step_weight = match self.tail.space.is_raised() {
-            true => self.tail.limits.apply_weight / STEP_FACTOR,
-            false => self.tail.limits.apply_weight * STEP_FACTOR,
-        };
-        let weight_max = base.applied.log_weight + step_weight;
+        let weight_max = base.applied.log_weight + STEP_FACTOR * self.apply_weight();
         let (mut rows, mut last) = (BTreeMap::new(), base.applied);
         for record in view.records_after(&base.applied) {
             if record.head.log_weight > weight_max && last != base.applied {
