@@ -6,6 +6,7 @@ mod report;
 use std::io::{self, BufWriter, IsTerminal};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use admin::{SystemClock, text};
 use backup::continuous::follow::{self, Follower, Stopped};
@@ -124,7 +125,10 @@ async fn follow(context: &mut Context, host: &Host, args: FollowArgs) -> Result<
         signal = shutdown::requested(false) => signal?,
         error = Box::pin(follower.run()) => return Err(error.into()),
     };
-    match Box::pin(follower.stop()).await {
+    let stopped = Box::pin(follower.stop()).await;
+    // The barrier of its watch would otherwise hold garbage collection back for a minute.
+    context.settle(Duration::from_secs(1)).await;
+    match stopped {
         Stopped::At(last) => {
             note(&format!("stopped; the backup reaches until {} ({last})", text::time(last)));
         }
