@@ -47,6 +47,7 @@ pub(super) async fn destroy_ranges(source: &Source, operation: Operation) {
 /// Deletes all versions and locks of a range, and waits for late copies of its requests.
 pub(super) async fn delete_versions(source: &Source, mut start: Bytes, end: &Bytes) {
     let Source { world, client, .. } = source;
+    world.cluster.borrow_mut().note_destroyed(start.clone()..end.clone());
     let began = world.clock.now();
     while start < *end {
         let request =

@@ -5,6 +5,7 @@ use super::operation::{TxnOp, list};
 use crate::checkers::{Moment, lists, replay};
 use bytes::Bytes;
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 /// Numbers of transactions by outcome.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -44,6 +45,8 @@ pub struct TxnHistory {
     pub counts: TxnCounts,
     /// Number of key pairs on which a faulty client has left locks.
     pub faulty: usize,
+    /// The keys that a backup drill has destroyed under running transactions.
+    pub destroyed: Vec<Range<Bytes>>,
     token: u64,
 }
 

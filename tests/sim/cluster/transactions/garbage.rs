@@ -12,6 +12,7 @@ use bytes::Bytes;
 use client::core::Settings;
 use client::core::txn::TaskId;
 use engine::Cf;
+use std::ops::Range;
 use txn::gc::safe_point::GcStatus;
 use txn::record::Lock;
 use txn::{Key, TimeStamp};
@@ -34,6 +35,11 @@ impl Cluster {
     /// Makes the next rounds collect up to this safe point, which the scheduler has granted.
     pub fn grant_safe_point(&mut self, safe_point: u64) {
         self.txns.granted_safe_point = Some(safe_point);
+    }
+
+    /// Tells the clients' checks that the versions of these keys may vanish at any time.
+    pub fn note_destroyed(&mut self, keys: Range<Bytes>) {
+        self.txns.history.destroyed.push(keys);
     }
 
     /// Whether a round has left nothing to resolve or collect.

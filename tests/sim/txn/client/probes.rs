@@ -59,7 +59,9 @@ impl Client {
         result: &Result<Vec<(Command, Answer)>>,
         context: &mut ClientContext<'_>,
     ) -> Next {
-        if !probe.judge(&change, result)? {
+        // A probe expects the versions that its client has seen.
+        let is_destroyed = context.history.destroyed.iter().any(|keys| keys.contains(&change.key));
+        if is_destroyed || !probe.judge(&change, result)? {
             self.current().probes = Some(VecDeque::new());
         }
         Ok(self.go_on(context))
