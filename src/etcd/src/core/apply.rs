@@ -22,8 +22,8 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 const STEP_FACTOR: u64 = 4;
 /// The pause while more than that is waiting for another gateway.
 const BACKLOG_PAUSE: Duration = Duration::from_millis(30);
-/// On a full disk, `Limits::apply_weight` is divided by this.
-const FULL_DISK_DIVISOR: u64 = 16;
+/// On a full disk, `Limits::apply_weight` is at most this.
+const FULL_DISK_WEIGHT: u64 = 256 << 10;
 /// An idle gateway renews its base, so that garbage collection need not wait for it.
 const IDLE_PAUSE: Duration = Duration::from_secs(2);
 /// The gateway that wrote the oldest waiting record applies it. After this time any other does.
@@ -79,8 +79,8 @@ impl Applier {
 
     /// The reserve of a full disk takes only small transactions, so there are more of them.
     fn apply_weight(&self) -> u64 {
-        let divisor = if self.tail.space.is_raised() { FULL_DISK_DIVISOR } else { 1 };
-        self.tail.limits.apply_weight / divisor
+        let usual = self.tail.limits.apply_weight;
+        if self.tail.space.is_raised() { usual.min(FULL_DISK_WEIGHT) } else { usual }
     }
 
     async fn pause(&self) {
