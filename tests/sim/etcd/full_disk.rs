@@ -14,9 +14,11 @@ use crate::executor::lock;
 const NOTICE_TIME: Duration = Duration::from_millis(1_200);
 /// The gateways apply the log within this time, and learn of it.
 const APPLY_TIME: Duration = Duration::from_secs(4);
+const BACKLOG_TIME: Duration = Duration::from_secs(30);
 const LEASE_SECONDS: i64 = 5;
 
 pub(super) async fn fill_and_empty(world: &World) {
+    wait_for_backlog(world).await;
     let id = world.unique().cast_signed();
     let grant = Request::Grant { id, ttl: LEASE_SECONDS };
     let granted = world.call(0, async |gateway| gateway.write(grant).await).await;
@@ -37,6 +39,20 @@ pub(super) async fn fill_and_empty(world: &World) {
     compaction_is_applied(world).await;
     lock(&world.cluster.state).needed_space = Space::Free;
     expect_alarms(world, false).await;
+}
+
+/// The busy clients of the phase before may leave more than any disk applies in [`APPLY_TIME`].
+async fn wait_for_backlog(world: &World) {
+    let written = world.history().newest();
+    let deadline = world.now() + BACKLOG_TIME;
+    while world.now() < deadline {
+        let applied = world.call(0, async |gateway| Ok(gateway.heads().1.revision)).await;
+        if applied.is_ok_and(|revision| revision >= written) {
+            return;
+        }
+        world.sleep_ms(100, 100).await;
+    }
+    world.require(false, || format!("the revision {written} is not applied"));
 }
 
 async fn expect_alarms(world: &World, expected: bool) {
