@@ -128,7 +128,7 @@ async fn write_raw_keys(source: &Source, begins_early: bool) {
         world.sleep_ms(2000, 30_000).await;
     }
     while !source.is_settled() {
-        let letter = world.pick(&letters);
+        let letter = world.pick(letters);
         let key = Bytes::from(format!("{letter}p{}", world.between(1, RAW_KEYS_PER_LETTER)));
         let call = match world.between(0, 11) {
             0 => Call::DeleteRange { start: key, end: format!("{letter}q").into() },
