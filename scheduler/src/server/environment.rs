@@ -12,7 +12,7 @@ use security::Role;
 use slog::{Logger, info, warn};
 use tokio::net::TcpListener;
 
-use crate::clock::Event;
+use crate::clock::{Delays, Event};
 
 /// Returns Unix milliseconds; the clock may jump.
 pub type WallClock = Arc<dyn Fn() -> u64 + Send + Sync>;
@@ -42,6 +42,8 @@ pub struct Environment {
     pub listener: TcpListener,
     /// The source of timestamps, and of the age of heartbeats.
     pub clock: WallClock,
+    /// How long a step of the clock must last before the cluster's time follows it.
+    pub clock_delays: Delays,
     pub logger: Logger,
     /// Without a doctor, the status page has no findings.
     pub doctor: Option<Doctor>,
@@ -75,7 +77,15 @@ impl Environment {
     /// Keeps all data in memory; they are lost with the process.
     pub fn in_memory(listener: TcpListener, logger: Logger) -> Environment {
         let (engine, files) = (Arc::new(MemEngine::new()), Arc::new(MemFiles::new()));
-        Environment { engine, files, listener, clock: system_clock(), logger, doctor: None }
+        Environment {
+            engine,
+            files,
+            listener,
+            clock: system_clock(),
+            clock_delays: Delays::default(),
+            logger,
+            doctor: None,
+        }
     }
 
     /// Keeps the data in a directory, which is created if needed.
@@ -99,6 +109,14 @@ impl Environment {
         let config = RocksConfig { memory_budget_bytes: MEMORY_BUDGET_BYTES, ..Default::default() };
         let engine = Arc::new(RocksEngine::open(&dir.join("db"), &config)?);
         let files = Arc::new(DirFiles::open(dir.join("snapshots"))?);
-        Ok(Environment { engine, files, listener, clock: system_clock(), logger, doctor: None })
+        Ok(Environment {
+            engine,
+            files,
+            listener,
+            clock: system_clock(),
+            clock_delays: Delays::default(),
+            logger,
+            doctor: None,
+        })
     }
 }

@@ -107,7 +107,7 @@ async fn run(
     environment: Environment,
     shutdown: BoxFuture<'_, ()>,
 ) -> Result<(), Error> {
-    let Environment { engine, files, listener, clock, logger, doctor } = environment;
+    let Environment { engine, files, listener, clock, clock_delays, logger, doctor } = environment;
     let address = listener.local_addr()?;
     let configured = config.members(&address.to_string())?;
     tokio::pin!(shutdown);
@@ -120,7 +120,8 @@ async fn run(
         members = listener.while_starting(identified) => Arc::new(members?),
         () = &mut shutdown => return Ok(()),
     };
-    let leadership = Leadership::new(config.core(), config.fresh_cluster_id());
+    let mut leadership = Leadership::new(config.core(), config.fresh_cluster_id());
+    leadership.set_clock_delays(clock_delays);
     let (fatal, failed) = tokio::sync::oneshot::channel();
     let on_fatal = move |reason: &str| {
         // Fails only if the scheduler is stopping already.

@@ -211,7 +211,8 @@ impl Group {
             let listener = TcpListener::from_std(listener).unwrap();
             let logger = slog::Logger::root(slog::Discard, slog::o!());
             let files = Arc::new(files);
-            let environment = Environment { engine, files, listener, clock, logger, doctor: None };
+            let environment =
+                Environment { engine, files, clock, ..Environment::in_memory(listener, logger) };
             let shutdown = async {
                 if stopped.await.is_err() {
                     std::future::pending().await

@@ -75,6 +75,7 @@ impl Cluster {
         let clock_ahead_ms = Arc::new(AtomicU64::new(0));
         let (clock, ahead_ms) = (environment.clock.clone(), clock_ahead_ms.clone());
         environment.clock = Arc::new(move || clock() + ahead_ms.load(Ordering::Relaxed));
+        environment.clock_delays.step_ms = 0;
         tokio::spawn(async move {
             let stopped = async {
                 let _ = stopped.await;
@@ -115,7 +116,8 @@ impl Cluster {
         assert_eq!(answer.header.unwrap().error, None);
     }
 
-    /// Sets the scheduler's wall clock ahead of that of the stores.
+    /// Sets the scheduler's wall clock ahead of that of the stores. The scheduler follows the step
+    /// at once, as it otherwise does when the clock has been wrong for ten minutes.
     pub(crate) fn set_clock_ahead(&self, ms: u64) {
         self.clock_ahead_ms.store(ms, Ordering::Relaxed);
     }
