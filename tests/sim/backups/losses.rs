@@ -44,6 +44,7 @@ pub(super) async fn lose_majority(world: &World, operation: Operation) -> Result
         cluster.counts.stores_lost += 1;
     }
     world.log.add(format_args!("the stores {lost:?} are lost"));
+    world.cluster.borrow_mut().note_destroyed(Bytes::new()..Bytes::from_static(&[u8::MAX]));
     if operation == Operation::LateRecovery {
         world.sleep_ms(KEEP_MS_MAX, KEEP_MS_MAX + 4000).await;
     }

@@ -29,9 +29,13 @@ pub(super) async fn run(source: &Source) -> Result<Backup, Failure> {
     // The start of each save that has succeeded.
     let mut promised = Vec::new();
     let mut began = world.clock.now();
+    let mut must_resume = world.chance(350);
+    if must_resume {
+        interrupt_across_operations(source, &machine, &path, &prefix).await;
+    }
     loop {
         let save = Save { cluster: &Connection::new(world), host: &machine.host };
-        let resume = world.chance(700);
+        let resume = std::mem::take(&mut must_resume) || world.chance(700);
         let at = (!resume && world.chance(300)).then(|| TimestampArg::Ago(world.millis(0, 2000)));
         let scope = Scope { prefix: prefix.clone(), at };
         let options = Options { resume, overwrite: false };
@@ -64,6 +68,24 @@ pub(super) async fn run(source: &Source) -> Result<Backup, Failure> {
             }
         }
         world.sleep_ms(0, 2000).await;
+    }
+}
+
+/// Leaves a partial file until all operations have ended, which random kills do too rarely.
+async fn interrupt_across_operations(
+    source: &Source,
+    machine: &Machine,
+    path: &Path,
+    prefix: &Bytes,
+) {
+    let world = &source.world;
+    // By then the clients have written enough for several blocks.
+    world.sleep_ms(1500, 2000).await;
+    let save = Save { cluster: &Connection::new(world), host: &machine.host };
+    let scope = Scope { prefix: prefix.clone(), at: None };
+    world.within(world.millis(500, 900), save.to_path(path, scope, Options::default())).await;
+    while source.has_operations_left.get() {
+        world.sleep_ms(500, 500).await;
     }
 }
 

@@ -45,7 +45,7 @@ pub struct TxnHistory {
     pub counts: TxnCounts,
     /// Number of key pairs on which a faulty client has left locks.
     pub faulty: usize,
-    /// The keys that a backup drill has destroyed under running transactions.
+    /// The keys that a backup drill may have destroyed or lost under running transactions.
     pub destroyed: Vec<Range<Bytes>>,
     token: u64,
 }
