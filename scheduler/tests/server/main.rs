@@ -14,3 +14,4 @@ mod pages;
 #[path = "../../../tests/support/ports.rs"]
 mod ports;
 mod service;
+mod silence;

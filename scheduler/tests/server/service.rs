@@ -25,6 +25,7 @@ const DEADLINE: Duration = Duration::from_secs(120);
 
 /// A running scheduler and a client.
 pub(crate) struct Fixture {
+    pub(crate) engine: Arc<MemEngine>,
     pub(crate) url: String,
     pub(crate) channel: Channel,
     pub(crate) pd: PdClient<Channel>,
@@ -40,8 +41,8 @@ impl Fixture {
         let (stop, stopped) = oneshot::channel::<()>();
         let config = Config { cluster_id_seed: Some(1), ..Config::default() };
         let logger = slog::Logger::root(slog::Discard, slog::o!());
-        let engine = Arc::clone(engine) as Arc<dyn engine::Engine>;
-        let environment = Environment { engine, ..Environment::in_memory(listener, logger) };
+        let environment =
+            Environment { engine: engine.clone(), ..Environment::in_memory(listener, logger) };
         let shutdown = async {
             let _ = stopped.await;
         };
@@ -50,7 +51,7 @@ impl Fixture {
         let mut pd = PdClient::new(channel.clone());
         let members = pd.get_members(pdpb::GetMembersRequest::default()).await.unwrap();
         let cluster_id = members.into_inner().header.unwrap().cluster_id;
-        Self { url, channel, pd, cluster_id, stop, served }
+        Self { engine: Arc::clone(engine), url, channel, pd, cluster_id, stop, served }
     }
 
     /// Starts with an empty engine and registers three stores.

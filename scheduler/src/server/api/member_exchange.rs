@@ -64,7 +64,11 @@ impl MemberExchange {
         let members = &self.driver.members;
         let me = members.me().get();
         let others = members.all().into_iter().filter(|member| member.id != me);
-        let mut addresses: BTreeSet<String> = others.map(|member| member.peer_address).collect();
+        let mut addresses = BTreeSet::new();
+        for member in others {
+            members.note_question(member.id);
+            addresses.insert(member.peer_address);
+        }
         if *self.driver.role().borrow() == Role::NoLeader {
             addresses.extend(members.configured.other_addresses());
         }
@@ -137,6 +141,7 @@ impl MemberExchange {
         }
         self.adopt(list).await;
         let id = sender.id;
+        members.note_contact(id);
         members.note_format(id, view.boundary_format);
         members.note_address(sender);
         Some(id)

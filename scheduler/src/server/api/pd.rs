@@ -10,7 +10,7 @@ use proto::pdpb::{self, ErrorType};
 use slog::info;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::regions::region_response;
+use super::regions::{await_leader, region_response};
 use super::{ResponseError, Service, streams};
 use crate::core::{self, AskedKeys, Scheduler};
 use crate::server::driver::Role;
@@ -104,10 +104,13 @@ impl Pd for Service {
     ) -> Result<Response<pdpb::GetMembersResponse>, Status> {
         let (header, leader) = self.leader().await?;
         let leader = reachable(leader, &request);
-        let all = self.driver.members.all_to_proto();
+        let mut all: Vec<_> = self.driver.members.all_to_proto().collect();
+        if !CallerView::of(request.metadata()).asks_all_members() {
+            all.sort_by_cached_key(|member| self.driver.members.is_silent(member.member_id));
+        }
         Ok(Response::new(pdpb::GetMembersResponse {
             header: Some(header),
-            members: all.map(|member| reachable(member, &request)).collect(),
+            members: all.into_iter().map(|member| reachable(member, &request)).collect(),
             etcd_leader: Some(leader.clone()),
             leader: Some(leader),
             ..Default::default()
@@ -259,7 +262,8 @@ impl Pd for Service {
         let mut caller = CallerView::of(request.metadata());
         let pdpb::GetRegionRequest { header, region_key, .. } = request.into_inner();
         let view = caller.ask([AskedKeys::key(&region_key)]);
-        let work = self.find_region(move |core| core.lookup(view).by_key(&region_key));
+        let look_up = || self.find_region(|core| core.lookup(view).by_key(&region_key));
+        let work = await_leader(caller.without_leader, look_up);
         Ok(caller.remember(self.respond(header.as_ref(), work).await?))
     }
 
@@ -283,15 +287,16 @@ impl Pd for Service {
         &self,
         request: Request<pdpb::GetRegionByIdRequest>,
     ) -> Result<Response<pdpb::GetRegionResponse>, Status> {
-        let view = CallerView::of(request.metadata()).ask([]);
+        let mut caller = CallerView::of(request.metadata());
+        let view = caller.ask([]);
         let request = request.into_inner();
         let id = request.region_id.into();
-        let work = async {
+        let look_up = || async {
             let found = self.driver.with_core(|core, _| core.lookup(view).by_id(id)).await?;
             self.check_bootstrapped().await?;
             Ok(region_response(found))
         };
-        self.respond(request.header.as_ref(), work).await
+        self.respond(request.header.as_ref(), await_leader(caller.without_leader, look_up)).await
     }
 
     async fn scan_regions(

@@ -6,14 +6,41 @@ use bytes::Bytes;
 use proto::boundary::{BOUNDARY_BYTES_MAX, FORMAT_ANY_BYTES, View};
 use proto::{codec, pdpb};
 use tokio::time::{Instant, sleep};
+use tonic::Status;
 
 use super::{ResponseError, Service};
 use crate::core::{self, RegionInfo, Scheduler};
+use crate::server::middleware::caller_view::WithoutLeader;
 
 /// How long a lookup waits for a region that is about to be reported: at bootstrap, or after a
 /// restart. Clients retry ten times without a pause and then give up. This project's client waits
 /// for a second.
 const REGION_TIMEOUT: Duration = Duration::from_millis(800);
+
+/// Repeats a look-up while it finds a region without a leader, if the caller needs one. A new
+/// leader of the scheduler knows none until the stores have moved their heartbeats to it.
+pub(super) async fn await_leader<F>(
+    without_leader: WithoutLeader,
+    look_up: impl Fn() -> F,
+) -> Result<pdpb::GetRegionResponse, ResponseError>
+where
+    F: Future<Output = Result<pdpb::GetRegionResponse, ResponseError>>,
+{
+    let deadline = Instant::now() + REGION_TIMEOUT;
+    loop {
+        let response = look_up().await?;
+        let (Some(region), None) = (&response.region, response.leader) else { return Ok(response) };
+        match without_leader {
+            WithoutLeader::Answer => return Ok(response),
+            _ if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+            WithoutLeader::Hold => return Ok(response),
+            WithoutLeader::HoldOrFail => {
+                let reason = format!("region {} has no known leader", region.id);
+                return Err(ResponseError::Transport(Status::unavailable(reason)));
+            }
+        }
+    }
+}
 
 pub(super) fn region_response(found: Option<RegionInfo>) -> pdpb::GetRegionResponse {
     let Some(info) = found else { return Default::default() };

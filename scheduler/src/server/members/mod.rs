@@ -27,6 +27,9 @@ use super::error::Error;
 use crate::journal;
 use crate::membership::{self, Member, MemberList};
 
+/// A member is silent once it has left a question unanswered for this long.
+const SILENT_AFTER: Duration = Duration::from_millis(500);
+
 #[derive(Debug)]
 pub(super) struct Members {
     pub(super) configured: ConfiguredMembers,
@@ -43,6 +46,8 @@ struct Known {
     announced: BTreeMap<u64, Member>,
     /// The boundary format that each member has reported last, by id.
     formats: BTreeMap<u64, u32>,
+    /// Since when each member owes an answer, by id.
+    asked_at: BTreeMap<u64, Instant>,
     /// When the newest member became known to this process.
     grown_at: Instant,
 }
@@ -54,6 +59,7 @@ impl Members {
             list,
             announced: BTreeMap::new(),
             formats: BTreeMap::new(),
+            asked_at: BTreeMap::new(),
             grown_at: Instant::now(),
         };
         let members =
@@ -123,6 +129,18 @@ impl Members {
         if is_listed && !is_unspecified(&member.peer_address) {
             known.announced.insert(member.id, member);
         }
+    }
+
+    pub(super) fn note_question(&self, id: u64) {
+        self.known.write().asked_at.entry(id).or_insert_with(Instant::now);
+    }
+
+    pub(super) fn note_contact(&self, id: u64) {
+        self.known.write().asked_at.remove(&id);
+    }
+
+    pub(super) fn is_silent(&self, id: u64) -> bool {
+        self.known.read().asked_at.get(&id).is_some_and(|at| at.elapsed() >= SILENT_AFTER)
     }
 
     pub(super) fn note_format(&self, id: u64, boundary_format: u32) {

@@ -39,11 +39,27 @@ pub(crate) async fn middleware(mut request: Request, next: Next) -> Response {
     response
 }
 
+/// TiKV's clients for Rust and Python are built with this version of tonic.
+const TIKV_RUST_AGENT: &str = "tonic/0.10.";
+
+/// How a look-up is answered while the leader of its region is unknown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WithoutLeader {
+    /// The caller asks the peers by itself.
+    Answer,
+    /// The look-up waits for a leader, and then returns the region as it is.
+    Hold,
+    /// The look-up waits, and then fails. TiKV's client for Python caches a region without a leader
+    /// for good, and fails all its requests.
+    HoldOrFail,
+}
+
 /// What is known of the caller of a lookup.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CallerView {
     library: Library,
     asked: AskedKeys,
+    pub(crate) without_leader: WithoutLeader,
 }
 
 impl CallerView {
@@ -57,7 +73,20 @@ impl CallerView {
             _ => Library::Other,
         };
         let asked = metadata.get(ASKED_KEYS).map(|asked| parse(asked.as_bytes()));
-        CallerView { library, asked: asked.unwrap_or_default() }
+        let without_leader = match library {
+            Library::Flotilla | Library::GoOrJava => WithoutLeader::Answer,
+            _ if agent.unwrap_or_default().starts_with(TIKV_RUST_AGENT) => {
+                WithoutLeader::HoldOrFail
+            }
+            Library::Tonic | Library::Other => WithoutLeader::Hold,
+        };
+        CallerView { library, asked: asked.unwrap_or_default(), without_leader }
+    }
+
+    /// Whether the caller asks all members at once. Others try them in the order of the list, some
+    /// without a time limit.
+    pub(crate) fn asks_all_members(self) -> bool {
+        self.library == Library::Flotilla
     }
 
     /// Notes the keys of a request, and returns the view for its response.
