@@ -15,6 +15,9 @@ use crate::{RawCf, ScanOptions};
 
 const KEYS_MAX: usize = 10_000;
 const BYTES_MAX: usize = 64 << 20;
+/// The pause after a scan is at most this for the request, for each key, and for each KiB.
+const PAUSE_PER_SCAN: Duration = Duration::from_millis(10);
+const PAUSE_PER_KEY_OR_KIB: Duration = Duration::from_micros(100);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// The interval of the scans without a write.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
@@ -100,8 +103,11 @@ impl RawWatch {
         let clock_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
         let expiry = Duration::from_millis(first_expiry_ms.saturating_sub(clock_ms) + 1);
         let idle = until_multiple(clock_ms, IDLE_INTERVAL).min(expiry.max(EXPIRY_WAIT_MIN));
-        // A range that is written all the time is scanned for about a fifth of the time.
-        let pause = (now.since(began) * 4).min(PAUSE_MAX);
+        // A range that is written all the time is scanned for about a fifth of the time. The
+        // round trip to a distant store is no work, so the size of the range limits the pause too.
+        let size = (pairs.len() + (bytes >> 10)) as u32;
+        let pause_by_size = PAUSE_PER_SCAN + PAUSE_PER_KEY_OR_KIB * size;
+        let pause = (now.since(began) * 4).min(pause_by_size).min(PAUSE_MAX);
         self.next_scan = Some((now + pause, now + idle));
         Ok(pairs)
     }
