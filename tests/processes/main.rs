@@ -32,6 +32,7 @@ mod repair;
 mod scheduler_members;
 mod schedulers;
 mod serving;
+mod silence;
 mod status_page;
 mod storm;
 mod terminal;

@@ -29,6 +29,8 @@ const OUTAGES: usize = 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outage {
     Killed,
+    /// The store's machine answers no packet, and closes no connection.
+    PowerOff,
     Stopping,
     /// The store's messages arrive, but it gets none.
     Unreached,
@@ -52,8 +54,9 @@ enum Outage {
 }
 
 impl Outage {
-    const ALL: [Outage; 13] = [
+    const ALL: [Outage; 14] = [
         Outage::Killed,
+        Outage::PowerOff,
         Outage::Stopping,
         Outage::Unreached,
         Outage::Unheard,
@@ -74,7 +77,7 @@ impl Outage {
         match self {
             Outage::NoSchedulers | Outage::Congestion | Outage::SlowStart => None,
             Outage::Stopping | Outage::BlockedThreads => Some(1),
-            Outage::Killed | Outage::Replaced | Outage::Unheard => Some(4),
+            Outage::Killed | Outage::PowerOff | Outage::Replaced | Outage::Unheard => Some(4),
             Outage::Unreached | Outage::DiskHangs => Some(7),
             Outage::NoScheduler => Some(10),
             Outage::EntriesLost => Some(22),
@@ -88,13 +91,14 @@ impl Outage {
             Outage::Congestion | Outage::SlowSyncs => 6 * SLOW_ELECTIONS,
             // Two votes, the leader's first entry and the put may each queue behind another sync.
             Outage::SlowStart => 10 * SLOW_ELECTIONS,
+            // This is less than the time after which an attempt would rely on hearsay.
+            Outage::PowerOff => 3,
             _ => 4,
         }
     }
 
-    /// In the slow outages a write can take longer than the library waits for an attempt with a
-    /// session. An attempt without one may use the whole budget.
-    fn put_options(self) -> CallOptions {
+    /// In the slow outages the bound for the first put leaves no time to open a session.
+    fn first_put_options(self) -> CallOptions {
         let plain = matches!(self, Outage::Congestion | Outage::SlowSyncs | Outage::SlowStart);
         CallOptions { plain, ..CallOptions::default() }
     }
@@ -132,11 +136,11 @@ impl Run {
         self.clients_paused = false;
         // A transfer that was instructed before may still be under way.
         let instructed = self.cluster.instructed_transfers.len();
-        self.write_to_all_regions(outage)?;
+        self.write_to_all_regions(outage, outage.first_put_options())?;
         let before = self.regions_led();
         for _ in 0..ROUNDS {
             self.run_for(election.times(2)).map_err(text)?;
-            self.write_to_all_regions(outage)?;
+            self.write_to_all_regions(outage, CallOptions::default())?;
             let leaders = self.regions_led();
             if outage.bound().is_some() && leaders.iter().any(|(_, (at, _))| *at == store) {
                 return Err(format!("it leads again: {leaders:?}"));
@@ -167,6 +171,7 @@ impl Run {
         cluster.trace.line(now, |line| line.push_str(&format!("OUTAGE {outage:?} s{}", store + 1)));
         match outage {
             Outage::Killed => cluster.inject(Fault::Crash(store, Keep::All))?,
+            Outage::PowerOff => cluster.inject(Fault::Crash(store, Keep::None))?,
             Outage::Replaced => {
                 cluster.inject(Fault::Crash(store, Keep::All))?;
                 cluster.give_address_away(store)?;
@@ -194,7 +199,7 @@ impl Run {
         }
         // These outages have no effect until a client writes.
         if matches!(outage, Outage::DiskHangs | Outage::EntriesLost) {
-            self.put_in_each_region(self.workload.clients() + 1, outage);
+            self.put_in_each_region(self.workload.clients() + 1, CallOptions::default());
         }
         Ok(())
     }
@@ -214,31 +219,31 @@ impl Run {
         }
     }
 
-    fn put_in_each_region(&mut self, client: u64, outage: Outage) {
+    fn put_in_each_region(&mut self, client: u64, options: CallOptions) {
         for group in 0..self.cluster.config().groups {
             let key = self.cluster.layout().keys_of(group, KeyKind::Plain).remove(0);
-            self.submit_put(client, key, outage);
+            self.submit_put(client, key, options);
         }
     }
 
-    fn submit_put(&mut self, client: u64, key: Bytes, outage: Outage) {
+    fn submit_put(&mut self, client: u64, key: Bytes, options: CallOptions) {
         let put = self.workload.write_to(key);
-        self.cluster.submit(client, put, outage.put_options());
+        self.cluster.submit(client, put, options);
     }
 
     /// Puts a key in each region, and repeats those with an unknown outcome.
-    fn write_to_all_regions(&mut self, outage: Outage) -> Result<(), String> {
+    fn write_to_all_regions(&mut self, outage: Outage, options: CallOptions) -> Result<(), String> {
         let client = self.workload.clients();
         let limit = self.cluster.config().election_timeout().times(outage.write_elections());
         let end = self.cluster.now() + limit;
         let text = |failure: Failure| failure.to_string();
         let mut missing = self.cluster.config().groups;
-        self.put_in_each_region(client, outage);
+        self.put_in_each_region(client, options);
         while missing > 0 {
             match self.cluster.run_until(end).map_err(text)? {
                 Some(Notice::Done { client: by, call, outcome }) if by == client => match outcome {
                     Outcome::Unknown | Outcome::Failed => {
-                        self.submit_put(client, call.key().clone(), outage)
+                        self.submit_put(client, call.key().clone(), options)
                     }
                     _ => missing -= 1,
                 },

@@ -80,6 +80,10 @@ impl CallDriver {
         }
     }
 
+    pub fn deadline(&self) -> Instant {
+        self.deadline
+    }
+
     /// Whether the call has ended with the last poll.
     pub fn is_over(&self) -> bool {
         self.parts.is_empty()

@@ -104,6 +104,8 @@ pub struct Process {
     pub asked_to_register: Option<Nanos>,
     /// When the process last started, stopped or resumed.
     pub state_since: Nanos,
+    /// Whether the process has last ended with its machine, which then answers no packet.
+    pub has_lost_power: bool,
     /// Events that arrived while the process was paused, each with its intended incarnation.
     pub stalled: Vec<(Option<u64>, StoreEvent)>,
     /// Whether syncs are very slow.
@@ -149,6 +151,7 @@ impl Process {
             registered: false,
             asked_to_register: None,
             state_since: Nanos::ZERO,
+            has_lost_power: false,
             stalled: Vec::new(),
             slow_disk: false,
             sync_delay: Nanos::ZERO,

@@ -23,6 +23,8 @@ pub struct ClientRequest {
 
 #[derive(Clone, Debug)]
 pub enum RequestKind {
+    /// A read that only shows whether the peer leads.
+    NoKeys,
     Write(Request),
     Get(Bytes),
     /// Reads a range inside the region.

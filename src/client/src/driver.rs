@@ -10,7 +10,9 @@ use parking_lot::Mutex;
 use proto::flotillapb::HistoryBreaks;
 use proto::metapb::{Peer, Region};
 
+use crate::attempt::{Inquiries, Sender};
 use crate::background::Background;
+use crate::clock::Clock;
 use crate::core::backoff::Backoff;
 use crate::core::batch::{Batch, Next, PartOutput};
 use crate::core::raw_extension::RawExtension;
@@ -44,6 +46,7 @@ pub(crate) struct Driver {
     /// Other connections, for the requests of watches that wait. A store keeps the memory of a
     /// message until all of its requests are answered.
     pub(crate) waiting_links: Stores,
+    inquiries: Inquiries,
     pub(crate) tso: Tso,
     pub(crate) background: Background,
     pub(crate) readers: Arc<Readers>,
@@ -52,7 +55,7 @@ pub(crate) struct Driver {
     core: Mutex<Core>,
     /// How many client ids to allocate next time.
     client_id_count: AtomicU32,
-    origin: tokio::time::Instant,
+    clock: Clock,
 }
 
 /// A running call. If it is dropped before its end, its session is retired.
@@ -74,26 +77,27 @@ impl Driver {
         let waiting_links = Stores::new(Arc::clone(&scheduler));
         let core = Mutex::new(Core::new(settings, random()));
         let client_id_count = AtomicU32::new(1);
-        let origin = tokio::time::Instant::now();
-        let tso = Tso::start(Arc::clone(&scheduler), origin);
+        let clock = Clock::start();
+        let tso = Tso::start(Arc::clone(&scheduler), clock);
         let background = Background::new();
         let readers = Readers::new(Arc::clone(&scheduler), random());
         Driver {
             scheduler,
             stores,
             waiting_links,
+            inquiries: Inquiries::default(),
             tso,
             background,
             readers,
             breaks: tokio::sync::Mutex::default(),
             core,
             client_id_count,
-            origin,
+            clock,
         }
     }
 
     pub(crate) fn now(&self) -> Instant {
-        Instant(0) + self.origin.elapsed()
+        self.clock.now()
     }
 
     /// The deadline of a call that starts now.
@@ -104,6 +108,11 @@ impl Driver {
     /// Runs `work` with the core locked. The lock is never held across an await.
     pub(crate) fn with_core<T>(&self, work: impl FnOnce(&mut Core) -> T) -> T {
         work(&mut self.core.lock())
+    }
+
+    fn sender(&self) -> Sender<'_> {
+        let Driver { stores, inquiries, core, clock, .. } = self;
+        Sender { stores, inquiries, core, clock: *clock }
     }
 
     /// Runs a request to a single region: one key, or one page of a scan. Returns `None` if the
@@ -167,7 +176,8 @@ impl Driver {
                     call.on_client_ids(&mut self.core.lock(), self.now(), answer);
                 }
                 Step::Send(send) => {
-                    let attempt = self.stores.attempt(&send, extension.as_deref_mut()).await;
+                    let attempt =
+                        self.sender().attempt(&send, deadline, extension.as_deref_mut()).await;
                     if !matches!(attempt, Attempt::Ok(_)) {
                         // The next attempt may reach a region that was recovered meanwhile.
                         self.tso.doubt_revision(self.now());
@@ -386,7 +396,7 @@ impl Driver {
 
     /// Waits until this time.
     pub(crate) async fn sleep_until(&self, until: Instant) {
-        tokio::time::sleep_until(self.origin + until.since(Instant(0))).await;
+        self.clock.sleep_until(until).await;
     }
 }
 

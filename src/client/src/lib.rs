@@ -46,8 +46,10 @@
 
 #![warn(missing_docs)]
 
+mod attempt;
 mod background;
 mod client;
+mod clock;
 mod compat;
 pub mod core;
 mod driver;

@@ -16,7 +16,7 @@ use proto::ids::StoreId;
 use crate::core::raw_extension::RawExtension;
 use crate::core::wire::{decode, encode_for};
 use crate::core::{Attempt, StoreRequest};
-use crate::link::Link;
+use crate::link::{Link, LinkError, LinkResult, Pending};
 use crate::scheduler::Scheduler;
 
 /// How long to wait for the scheduler if an address of the store is already known.
@@ -54,25 +54,29 @@ impl Stores {
         Stores { scheduler, known: Arc::default(), last_refresh: Mutex::default() }
     }
 
-    /// Sends one request and waits for the response.
-    pub(crate) async fn attempt(
+    /// Queues a request on the link to its store.
+    pub(crate) async fn send(
         &self,
-        send: &StoreRequest,
+        request: &StoreRequest,
+        extension: Option<&RawExtension>,
+    ) -> Result<Pending, LinkError> {
+        let link = self.link(request.peer.store_id.into()).await;
+        let link = link.map_err(|reason| LinkError { sent: false, reason })?;
+        let mut command = encode_for(self.scheduler.cluster_id(), request);
+        if let Some(extension) = extension {
+            extension.on_request(&mut command);
+        }
+        link.start(command, request.body.size_bytes())
+    }
+
+    /// Reads the response to a request, and drops a link that has reached another store.
+    pub(crate) fn decode(
+        &self,
+        request: &StoreRequest,
+        mut response: LinkResult,
         extension: Option<&mut RawExtension>,
     ) -> Attempt {
-        let store = StoreId::from(send.peer.store_id);
-        let link = match self.link(store).await {
-            Ok(link) => link,
-            Err(reason) => return Attempt::Lost { sent: false, reason },
-        };
-        let command = || {
-            let mut command = encode_for(self.scheduler.cluster_id(), send);
-            if let Some(extension) = &extension {
-                extension.on_request(&mut command);
-            }
-            command
-        };
-        let mut response = link.send(command(), send.body.size_bytes(), send.timeout).await;
+        let store = StoreId::from(request.peer.store_id);
         if let (Some(extension), Ok(response)) = (extension, &mut response) {
             extension.on_response(response);
         }

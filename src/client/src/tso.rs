@@ -3,8 +3,8 @@
 //!
 //! One stream to the leading scheduler member carries the requests of all calls. All calls that are
 //! waiting when the stream is free share one message, so batches grow under load. When a member
-//! loses leadership its stream ends; the client then finds the next leader and asks it for the
-//! calls that still wait.
+//! loses leadership or falls silent, the client finds the next leader and asks it for the calls
+//! that still wait.
 //!
 //! Invariant: received timestamps only grow, across all streams. A response that violates this is
 //! refused with an error.
@@ -17,10 +17,12 @@ use proto::limits::TSO_COUNT_MAX;
 use proto::pdpb::{TsoRequest, TsoResponse};
 use tokio::sync::{mpsc, oneshot};
 
+use crate::clock::Clock;
 use crate::core::Instant;
 use crate::core::breaks::KnownRevision;
 use crate::core::txn::LOGICAL_BITS;
 use crate::error::{Error, Result};
+use crate::scheduler::requests::TimestampStream;
 use crate::scheduler::{REQUEST_TIMEOUT, Scheduler, TIMESTAMP_RETRY_PAUSE};
 
 type Waiting = oneshot::Sender<Result<u64>>;
@@ -34,12 +36,11 @@ pub(crate) struct Tso {
 
 impl Tso {
     /// Starts the task, which connects on the first request. Must be called within a tokio runtime.
-    /// `origin` is the start of the driver's time.
-    pub(crate) fn start(scheduler: Arc<Scheduler>, origin: tokio::time::Instant) -> Tso {
+    pub(crate) fn start(scheduler: Arc<Scheduler>, clock: Clock) -> Tso {
         let (sender, queue) = mpsc::unbounded_channel();
         let known_revision = Arc::default();
         let tso = Tso { sender, known_revision: Arc::clone(&known_revision) };
-        let task = Task { scheduler, queue, waiting: Vec::new(), last: 0, known_revision, origin };
+        let task = Task { scheduler, queue, waiting: Vec::new(), last: 0, known_revision, clock };
         tokio::spawn(task.run());
         tso
     }
@@ -76,39 +77,46 @@ struct Task {
     /// The highest timestamp received so far.
     last: u64,
     known_revision: Arc<Mutex<KnownRevision>>,
-    origin: tokio::time::Instant,
+    clock: Clock,
 }
 
 impl Task {
     async fn run(mut self) {
-        let mut stream = None;
+        let mut stream: Option<TimestampStream> = None;
         while self.collect_waiting().await {
-            if stream.is_none() {
+            if stream.as_ref().is_none_or(|open| self.scheduler.has_left(&open.member)) {
                 stream = self.scheduler.timestamps().await.ok();
             }
-            let Some((requests, responses)) = &mut stream else {
+            let Some(open) = &mut stream else {
                 tokio::time::sleep(TIMESTAMP_RETRY_PAUSE).await;
                 continue;
             };
-            let header = self.scheduler.header();
-            let count = self.waiting.len() as u32;
-            let request = TsoRequest { header, count, dc_location: String::new() };
-            let asked_at = Instant(0) + self.origin.elapsed();
-            let answered = match requests.unbounded_send(request) {
-                Ok(()) => tokio::time::timeout(REQUEST_TIMEOUT, responses.message()).await.ok(),
-                Err(_) => None,
-            };
-            match answered {
-                Some(Ok(Some(response))) => {
-                    self.known_revision.lock().on_timestamp(response.breaks_revision, asked_at);
-                    self.distribute(&response);
-                }
-                _ => {
-                    stream = None;
-                    self.scheduler.find_leader().await;
-                }
+            let asked_at = self.clock.now();
+            if let Some(response) = self.exchange(open).await {
+                self.known_revision.lock().on_timestamp(response.breaks_revision, asked_at);
+                self.distribute(&response);
+            } else {
+                self.scheduler.report_failure(&open.member);
+                stream = None;
+                self.scheduler.leader().await;
             }
         }
+    }
+
+    /// Asks for the timestamps of the waiting calls. Returns `None` if the stream has failed.
+    async fn exchange(&self, stream: &mut TimestampStream) -> Option<TsoResponse> {
+        let TimestampStream { member, requests, responses } = stream;
+        let header = self.scheduler.header();
+        let count = self.waiting.len() as u32;
+        requests.unbounded_send(TsoRequest { header, count, dc_location: String::new() }).ok()?;
+        let response = tokio::select! {
+            biased;
+            response = responses.message() => response.ok()??,
+            () = self.scheduler.until_replaced(member) => return None,
+            () = tokio::time::sleep(REQUEST_TIMEOUT) => return None,
+        };
+        member.note_answer();
+        Some(response)
     }
 
     /// Collects the waiting calls, up to the limit of one message, and waits for the first one.

@@ -35,15 +35,33 @@ impl Security {
     /// Connects to an endpoint, whose scheme is `http` in any case.
     pub async fn connect(&self, endpoint: &Endpoint) -> Result<Channel, Error> {
         match self.needs_connector(endpoint) {
-            true => Box::pin(endpoint.connect_with_connector(Connector(self.clone()))).await,
+            true => Box::pin(endpoint.connect_with_connector(self.connector_for(None))).await,
             false => endpoint.connect().await,
         }
+    }
+
+    /// Like [`Security::connect`]. On Linux the connection ends when the other machine acknowledges
+    /// no data for `dead_after`. Unlike the time limit of a ping, that spares a slow transfer.
+    pub async fn connect_while_acknowledged(
+        &self,
+        endpoint: &Endpoint,
+        dead_after: Duration,
+    ) -> Result<Channel, Error> {
+        if endpoint.uri().port().is_none() {
+            // Only tonic's own connector has a default for the port.
+            return self.connect(endpoint).await;
+        }
+        Box::pin(endpoint.connect_with_connector(self.connector_for(Some(dead_after)))).await
+    }
+
+    fn connector_for(&self, dead_after: Option<Duration>) -> Connector {
+        Connector { security: self.clone(), dead_after }
     }
 
     /// Like [`Security::connect`], but the first call makes the connection.
     pub fn connect_lazy(&self, endpoint: &Endpoint) -> Channel {
         match self.needs_connector(endpoint) {
-            true => endpoint.connect_with_connector_lazy(Connector(self.clone())),
+            true => endpoint.connect_with_connector_lazy(self.connector_for(None)),
             false => endpoint.connect_lazy(),
         }
     }
@@ -71,7 +89,7 @@ impl Security {
     pub async fn get(&self, address: &str, path: &str) -> io::Result<String> {
         let mut response = Vec::new();
         let exchange = async {
-            let mut stream = self.open(&host_port(address)).await?;
+            let mut stream = self.open(&host_port(address), None).await?;
             stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await?;
             stream.flush().await?;
             stream.take(PAGE_BYTES_MAX).read_to_end(&mut response).await
@@ -89,9 +107,18 @@ impl Security {
         }
     }
 
-    async fn open(&self, address: &str) -> io::Result<Box<dyn Stream>> {
+    async fn open(
+        &self,
+        address: &str,
+        dead_after: Option<Duration>,
+    ) -> io::Result<Box<dyn Stream>> {
         let stream = TcpStream::connect(&NAMES.resolve(address).await?[..]).await?;
         stream.set_nodelay(true)?;
+        if dead_after.is_some() {
+            // Where a sandbox lacks the option, pings still end a dead connection.
+            #[cfg(target_os = "linux")]
+            let _ = socket2::SockRef::from(&stream).set_tcp_user_timeout(dead_after);
+        }
         let Some(connector) = self.connector() else { return Ok(Box::new(stream)) };
         let stream = connector.connect(server_name(address)?, stream).await;
         Ok(Box::new(stream.map_err(explain)?))
@@ -127,7 +154,11 @@ fn explain(error: io::Error) -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, reason)
 }
 
-struct Connector(Security);
+#[derive(Clone)]
+struct Connector {
+    security: Security,
+    dead_after: Option<Duration>,
+}
 
 impl Service<Uri> for Connector {
     type Response = TokioIo<Box<dyn Stream>>;
@@ -139,10 +170,10 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let security = self.0.clone();
+        let Connector { security, dead_after } = self.clone();
         Box::pin(async move {
             let address = uri.authority().map_or("", |authority| authority.as_str());
-            security.open(address).await.map(TokioIo::new)
+            security.open(address, dead_after).await.map(TokioIo::new)
         })
     }
 }

@@ -119,9 +119,10 @@ impl SchedulerClient {
         }
     }
 
-    /// Learns the current members and returns their addresses.
+    /// Learns the current members, moves to their leader, and returns their addresses.
     pub(crate) async fn refresh_members(&self) -> Option<Vec<String>> {
         let response = self.members.call_leader(MEMBERS_TIMEOUT, get_members).await.ok()?;
+        self.members.prefer_leader(&response).await;
         Some(self.learn(&response))
     }
 

@@ -1,5 +1,6 @@
 //! State of the raw clients and their calls.
 
+use super::silence::Silences;
 use crate::call::{Call, Outcome};
 use crate::call_driver::CallDriver;
 use crate::checkers::Moment;
@@ -97,6 +98,7 @@ pub(crate) struct Calls {
     pub(super) open: BTreeMap<u64, OpenCall>,
     /// The waiting tasks by attempt. Late replies and timeouts find none.
     pub(super) waiting: BTreeMap<u64, Waiter>,
+    pub(super) silences: Silences,
     pub(super) counter: u64,
     /// The library's state of each client.
     cores: BTreeMap<u64, Core>,
@@ -117,6 +119,7 @@ impl Calls {
             rng,
             open: BTreeMap::new(),
             waiting: BTreeMap::new(),
+            silences: Silences::default(),
             counter: 0,
             cores: BTreeMap::new(),
             timestamps: BTreeMap::new(),

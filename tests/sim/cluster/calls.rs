@@ -91,7 +91,7 @@ impl Cluster {
         let (awaited, timeout) = match request {
             IoRequest::Send(send) => {
                 self.send_to_store(attempt, &send, request_kind(send.body.clone(), self.cf));
-                (Awaited::Attempt, send.timeout)
+                (Awaited::Attempt, self.await_reply(attempt, client, *send, open.driver.deadline()))
             }
             IoRequest::Locate(RouteKey::At(key)) => {
                 // A batch needs all its regions in the cache at once, where regions of different
@@ -203,12 +203,15 @@ impl Cluster {
         if self.on_txn_reply(attempt, &answer)? {
             return Ok(());
         }
-        self.resume_call(attempt, Some(answer));
+        match self.on_inquiry_reply(attempt, &answer) {
+            Some(given_up) => self.resume_call(given_up, None),
+            None => self.resume_call(attempt, Some(answer)),
+        }
         Ok(())
     }
 
     pub(super) fn on_attempt_timeout(&mut self, attempt: u64) -> Result<(), Failure> {
-        if self.on_txn_timeout(attempt)? {
+        if self.on_txn_timeout(attempt)? || self.keeps_waiting(attempt) {
             return Ok(());
         }
         self.calls.timestamps.remove(&attempt);
@@ -219,6 +222,7 @@ impl Cluster {
 
     /// Gives the task that waits for `attempt` its reply, or `None` at the end of its time.
     fn resume_call(&mut self, attempt: u64, reply: Option<ClientReply>) {
+        self.calls.silences.end(attempt);
         let Some(waiter) = self.calls.waiting.remove(&attempt) else { return };
         let Some(mut open) = self.calls.open.remove(&waiter.call) else { return };
         let now = self.now();

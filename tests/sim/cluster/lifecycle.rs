@@ -111,6 +111,7 @@ impl Cluster {
         self.invariants.disks.crashed(store);
         self.counts.batches_lost += (unsynced - kept) as u64;
         process.state_since = self.queue.now();
+        process.has_lost_power = keep == Keep::None;
         for event in process.end(kept) {
             self.on_undeliverable(event);
         }

@@ -37,6 +37,7 @@ mod scheduler_nodes;
 mod scripted;
 mod scripted_peers;
 mod second_cluster;
+mod silence;
 mod snapshots;
 mod store_loop;
 mod timeline_columns;

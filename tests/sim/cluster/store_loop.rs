@@ -104,6 +104,7 @@ impl Cluster {
     /// Reports a failed connection to the sender of an event that reached no process.
     pub(super) fn on_undeliverable(&mut self, event: StoreEvent) {
         match event {
+            StoreEvent::ClientRequest(req) if self.has_vanished(req.attempt) => {}
             StoreEvent::ClientRequest(req) => self.reply_to(req.attempt, ClientReply::Unreachable),
             StoreEvent::Txn(event) => {
                 if let TxnEvent::Request(req) = *event {
@@ -358,7 +359,10 @@ impl Cluster {
                 let request = WriteRequest { header: req.header, request, reply };
                 self.handle_msg(store, StoreMsg::Write(request));
             }
-            RequestKind::Get(_) | RequestKind::Scan(..) | RequestKind::RawChanges(_) => {
+            RequestKind::NoKeys
+            | RequestKind::Get(_)
+            | RequestKind::Scan(..)
+            | RequestKind::RawChanges(_) => {
                 if req.lease {
                     let answer = match self.read_by_lease(store, &req) {
                         Ok(answer) => Some(answer),
@@ -421,6 +425,7 @@ impl Cluster {
                 ClientReply::Pairs(scan(engine.as_ref(), self.cf, start, end))
             }
             RequestKind::RawChanges(request) => self.read_raw_changes(store, region, request),
+            RequestKind::NoKeys => ClientReply::Pairs(Vec::new()),
             RequestKind::Write(_) => unreachable!("only reads are passed here"),
         }
     }

@@ -28,6 +28,8 @@ pub mod request;
 pub mod route_key;
 pub mod scan;
 pub mod session;
+#[doc(hidden)]
+pub mod silence;
 mod space_waits;
 pub mod state;
 #[cfg(test)]

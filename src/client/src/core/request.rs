@@ -295,7 +295,8 @@ pub struct StoreRequest {
     pub peer: Peer,
     /// What the store has to do.
     pub body: Payload,
-    /// How long to wait for the response.
+    /// How long to wait for the response. A driver may wait longer, up to the deadline of the call,
+    /// if it makes sure that no other peer leads.
     pub timeout: Duration,
 }
 

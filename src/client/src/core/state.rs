@@ -19,8 +19,8 @@ use super::txn_status::TxnStatusCache;
 pub struct Settings {
     /// Total time of a call, all retries included.
     pub budget: Duration,
-    /// Timeout of one attempt, if the request may be retried; otherwise an attempt may use the
-    /// whole budget.
+    /// The longest time that an attempt waits before the other peers of its region are asked who
+    /// leads. While they know no other leader, the attempt may use the whole budget.
     pub attempt_timeout: Duration,
     /// First backoff between attempts; it doubles up to `backoff_max`.
     pub backoff_min: Duration,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use proto::flotillapb;
 use proto::pdpb::{self, ResponseHeader};
 use security::{Security, host_port};
@@ -10,6 +11,8 @@ use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Response, Status, Streaming};
 
+use crate::clock::Clock;
+use crate::core::silence::Silence;
 use crate::link::{describe, endpoint, root_cause};
 
 /// Why a call to the scheduler failed. The first field of `Unreachable`, `Status` and
@@ -41,12 +44,40 @@ pub struct Connection {
     security: Security,
     configure: fn(Endpoint) -> Endpoint,
     channel: OnceCell<Result<Channel, String>>,
+    clock: Clock,
+    silence: Mutex<Silence>,
+    /// Whether the member was silent while another one led. The call that finds out holds the lock.
+    pub(super) is_replaced: tokio::sync::Mutex<bool>,
 }
 
 impl Connection {
     pub(super) fn new(url: &str, security: &Security, configure: fn(Endpoint) -> Endpoint) -> Self {
-        let (address, security) = (host_port(url), security.clone());
-        Connection { address, security, configure, channel: OnceCell::new() }
+        Connection {
+            address: host_port(url),
+            security: security.clone(),
+            configure,
+            channel: OnceCell::new(),
+            clock: Clock::start(),
+            silence: Mutex::default(),
+            is_replaced: tokio::sync::Mutex::default(),
+        }
+    }
+
+    pub(super) fn expect_answer(&self) {
+        self.silence.lock().on_request(self.clock.now());
+    }
+
+    /// Calls that go on waiting must say so with [`Connection::expect_answer`].
+    pub(crate) fn note_answer(&self) {
+        self.silence.lock().on_answer(self.clock.now(), false);
+    }
+
+    pub(super) fn short_silence(&self) -> Duration {
+        self.silence.lock().short()
+    }
+
+    pub(super) fn time_to_silence(&self) -> Duration {
+        self.silence.lock().time_left(self.clock.now())
     }
 
     /// A new connection with the same settings.
@@ -75,7 +106,10 @@ impl Connection {
         let unreachable = |reason| CallError::Unreachable(self.address.clone(), reason);
         let channel = self.channel().await.map_err(unreachable)?;
         let status = match timeout(limit, Box::pin(rpc(channel))).await {
-            Ok(Ok(response)) => return self.check(cluster_id, response.into_inner()),
+            Ok(Ok(response)) => {
+                self.note_answer();
+                return self.check(cluster_id, response.into_inner());
+            }
             Ok(Err(status)) => status,
             Err(_) => return Err(unreachable(format!("no answer within {limit:?}"))),
         };

@@ -35,8 +35,9 @@ impl Endpoints {
         self.order[0].clone()
     }
 
-    pub(super) fn get(&self, address: &str) -> Option<Arc<Connection>> {
-        self.position(address).map(|at| self.order[at].clone())
+    /// The first connection in order whose address is not among `tried`.
+    pub(super) fn first_except(&self, tried: &[String]) -> Option<Arc<Connection>> {
+        self.order.iter().find(|known| !tried.contains(&known.address)).cloned()
     }
 
     pub(super) fn addresses(&self) -> Vec<String> {
@@ -96,6 +97,23 @@ impl Endpoints {
         self.switch_to(&host_port(response.leader.as_ref()?.client_urls.first()?))
     }
 
+    /// Uses the leader that a response names, if its address was configured.
+    pub(super) fn switch_to_configured_leader(&mut self, response: &GetMembersResponse) {
+        let urls = response.leader.iter().flat_map(|leader| &leader.client_urls);
+        let mut addresses = urls.map(|url| host_port(url));
+        if let Some(address) = addresses.find(|address| self.configured.contains(address)) {
+            self.switch_to(&address);
+        }
+    }
+
+    /// Uses a connection that has just answered, unless one to the same member is in good use.
+    pub(super) fn adopt(&mut self, member: Arc<Connection>) {
+        let is_served = !self.leader_unknown && self.order[0].address == member.address;
+        if !is_served && self.switch_to(&member.address).is_some() {
+            self.order[0] = member;
+        }
+    }
+
     pub(super) fn switch_to_next(&mut self) {
         self.order.rotate_left(1);
     }
@@ -143,7 +161,7 @@ mod tests {
             replaced.switch_to(&members[0]);
             assert_eq!(replaced.addresses()[..2], [&members[0], "a:1"]);
             added.add(&members);
-            assert!(added.switch_to(&members[0]).is_some() && added.get("a:1").is_some());
+            assert!(added.switch_to(&members[0]).is_some() && added.position("a:1").is_some());
         }
         assert_eq!((replaced.order.len(), added.order.len()), (3, LEARNED_MAX + 1));
     }

@@ -11,11 +11,13 @@
 //! | [`Scheduler::call_any`] | each member; again if a leader is then found | this library |
 //! | [`Scheduler::call_within`] | the current leader, until a budget is used | the command line |
 //!
-//! `timeout` is always that of one attempt at one member.
+//! `timeout` is always that of one attempt at one member. An attempt ends earlier if its member is
+//! silent and another one leads.
 
 mod connection;
 mod endpoints;
 pub(crate) mod requests;
+mod search;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +38,6 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause between two attempts to find a member that returns timestamps.
 pub const TIMESTAMP_RETRY_PAUSE: Duration = Duration::from_millis(50);
 const RETRY_PAUSE: Duration = Duration::from_millis(150);
-const HEDGE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The members of one scheduler.
 #[derive(Debug)]
@@ -48,6 +49,8 @@ pub struct Scheduler {
     /// The result of the last search for the leader, or `None` if it was cancelled. A search holds
     /// the lock.
     search: tokio::sync::Mutex<Option<bool>>,
+    /// The address of the member that has named itself as the leader in the last search.
+    confirmed_leader: tokio::sync::watch::Sender<Option<String>>,
 }
 
 impl Scheduler {
@@ -60,8 +63,13 @@ impl Scheduler {
         let none = || CallError::NoMember("no endpoint given".to_owned());
         let first = Connection::new(addresses.first().ok_or_else(none)?, security, configure);
         let endpoints = Mutex::new(Endpoints::new(first, addresses));
-        let (header, search) = Default::default();
-        Ok(Scheduler { header, security: security.clone(), endpoints, search })
+        Ok(Scheduler {
+            header: RequestHeader::default(),
+            security: security.clone(),
+            endpoints,
+            search: Default::default(),
+            confirmed_leader: Default::default(),
+        })
     }
 
     /// Sets the header of requests. From now on a member of another cluster counts as failed.
@@ -122,27 +130,17 @@ impl Scheduler {
         self.attempt(&leader, timeout, rpc).await
     }
 
-    /// Like [`Scheduler::call_leader`], but once that is slow, also calls a member that has become
-    /// the leader. So a leader that hangs does not cost the whole timeout.
+    /// Like [`Scheduler::call_leader`], but calls again if another member has become the leader
+    /// meanwhile. So a leader that hangs does not cost the whole timeout.
     pub async fn call_hedged<R: HasHeader, F: Rpc<R>>(
         &self,
         timeout: Duration,
         rpc: impl Fn(Channel) -> F,
     ) -> Result<R, CallError> {
         let asked = self.leader().await;
-        let hedge = async {
-            loop {
-                tokio::time::sleep(HEDGE_INTERVAL).await;
-                let is_found = self.find_leader().await;
-                let leader = self.endpoints.lock().in_use();
-                if is_found && leader.address != asked.address {
-                    return self.attempt(&leader, timeout, &rpc).await;
-                }
-            }
-        };
-        tokio::select! {
-            outcome = self.attempt(&asked, timeout, &rpc) => outcome,
-            Ok(response) = Box::pin(hedge) => Ok(response),
+        match self.attempt(&asked, timeout, &rpc).await {
+            Err(_) if self.has_left(&asked) => self.call_leader(timeout, &rpc).await,
+            outcome => outcome,
         }
     }
 
@@ -205,13 +203,16 @@ impl Scheduler {
         rpc: &impl Fn(Channel) -> F,
     ) -> Result<R, CallError> {
         let mut failures = Vec::new();
-        for address in self.addresses() {
-            let Some(member) = self.endpoints.lock().get(&address) else { continue };
+        let mut tried = Vec::new();
+        // The order changes when a leader is found meanwhile.
+        for _ in self.addresses() {
+            let Some(member) = self.endpoints.lock().first_except(&tried) else { break };
+            tried.push(member.address.clone());
             match self.attempt(&member, timeout, rpc).await {
                 Err(error) if !is_final(&error) => failures.push(error.to_string()),
                 outcome => {
                     if !failures.is_empty() {
-                        self.endpoints.lock().switch_to(&address);
+                        self.endpoints.lock().switch_to(&member.address);
                     }
                     return outcome;
                 }
@@ -226,46 +227,18 @@ impl Scheduler {
         timeout: Duration,
         rpc: impl FnOnce(Channel) -> F,
     ) -> Result<R, CallError> {
-        let outcome = member.call(self.cluster_id(), timeout, rpc).await;
+        let outcome = tokio::select! {
+            biased;
+            outcome = member.call(self.cluster_id(), timeout, rpc) => outcome,
+            () = self.until_replaced(member) => {
+                let reason = "no answer, and another member leads".to_owned();
+                Err(CallError::Unreachable(member.address.clone(), reason))
+            }
+        };
         if !matches!(outcome, Ok(_) | Err(CallError::Refused(_))) {
             self.report_failure(member);
         }
         outcome
-    }
-
-    /// Returns whether there is a leader. Concurrent callers share one search.
-    pub(crate) async fn find_leader(&self) -> bool {
-        if let Ok(mut earlier) = self.search.try_lock() {
-            *earlier = None;
-        }
-        let mut result = self.search.lock().await;
-        if result.is_none() {
-            *result = Some(self.ask_for_leader().await);
-        }
-        *result == Some(true)
-    }
-
-    /// Asks all members at once, and switches to the leader, or else to the next member.
-    async fn ask_for_leader(&self) -> bool {
-        let (in_use, cluster_id) = (self.endpoints.lock().in_use(), self.cluster_id());
-        let mut responses = Vec::new();
-        for address in self.addresses() {
-            // The connection is new, since an old one may be dead without an error. The call runs
-            // in a task, so that no handshake is broken off when another member has responded.
-            let member = in_use.to(&address);
-            let ask = async move { member.call(cluster_id, REQUEST_TIMEOUT, get_members).await };
-            responses.push(tokio::spawn(ask));
-        }
-        // The member in use has failed, and its view may be stale: it counts last.
-        responses.rotate_left(1);
-        for response in responses {
-            let Ok(Ok(members)) = response.await else { continue };
-            if self.endpoints.lock().switch_to_leader(&members).is_some() {
-                return true;
-            }
-        }
-        self.endpoints.lock().switch_to_next();
-        false
     }
 }
 

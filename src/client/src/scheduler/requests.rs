@@ -4,7 +4,7 @@
 //! The requests that every call may need return boxed futures. An `async fn` would be compiled
 //! again in each crate that makes a call.
 
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -41,12 +41,17 @@ pub(crate) type RegionAndLeader = Option<(Region, Option<Peer>)>;
 /// Regions with their leaders, in key order.
 pub(crate) type RegionsAndLeaders = Vec<(Region, Option<Peer>)>;
 
-/// The two halves of a timestamp stream.
-pub(crate) type TimestampStream = (mpsc::UnboundedSender<TsoRequest>, Streaming<TsoResponse>);
+/// An open stream for timestamps.
+pub(crate) struct TimestampStream {
+    pub(crate) member: Arc<Connection>,
+    pub(crate) requests: mpsc::UnboundedSender<TsoRequest>,
+    pub(crate) responses: Streaming<TsoResponse>,
+}
 
 impl Scheduler {
     /// Connects to the first member in `endpoints` that responds, and gets the addresses of the
-    /// others from it.
+    /// others from it. Calls go to the leader: at once if it is among `endpoints`, and otherwise
+    /// when [`Scheduler::follow_members`] has reached it.
     pub(crate) async fn connect(
         endpoints: &[String],
         security: &Security,
@@ -56,7 +61,9 @@ impl Scheduler {
             error => Error::Unreachable(error.to_string()),
         };
         let scheduler = Scheduler::new(endpoints, security, |endpoint| endpoint).map_err(failed)?;
-        match scheduler.members(REQUEST_TIMEOUT).await.map_err(failed)?.header {
+        let members = scheduler.members(REQUEST_TIMEOUT).await.map_err(failed)?;
+        scheduler.endpoints.lock().switch_to_configured_leader(&members);
+        match members.header {
             Some(header) => Ok(scheduler.identified(header.cluster_id, 0)),
             None => Err(Error::Malformed("GetMembers without a header".to_owned())),
         }
@@ -128,7 +135,10 @@ impl Scheduler {
             let (requests, sent) = mpsc::unbounded();
             Ok(pd(channel).tso(sent).await?.map(|responses| (requests, responses)))
         };
-        self.call(rpc).await
+        let (requests, responses) = self.call(rpc).await?;
+        // A call leaves the member that has answered in use.
+        let member = self.endpoints.lock().in_use();
+        Ok(TimestampStream { member, requests, responses })
     }
 
     /// The description of a store.
@@ -196,7 +206,9 @@ impl Scheduler {
             tokio::time::sleep(MEMBERS_INTERVAL).await;
             let Some(scheduler) = scheduler.upgrade() else { return };
             // After a failure the known members stay.
-            let _ = scheduler.members(REQUEST_TIMEOUT).await;
+            if let Ok(members) = scheduler.members(REQUEST_TIMEOUT).await {
+                scheduler.prefer_leader(&members).await;
+            }
         }
     }
 

@@ -17,6 +17,7 @@ use tonic::Streaming;
 
 use super::requests::regions_of;
 use super::*;
+use crate::clock::Clock;
 use crate::error::Error;
 use crate::test_server::{Call, Reply, listen, not_served, serve, streaming, unary};
 use crate::tso::Tso;
@@ -203,7 +204,8 @@ async fn after_a_failure_one_search_finds_a_leader_that_was_not_configured() {
     assert!(scheduler.leader().now_or_never().is_none(), "this search is cancelled");
     let ids = join_all((0..20).map(|_| scheduler.call_leader(TIMEOUT, alloc_id))).await;
     assert!(ids.iter().all(Result::is_ok), "{ids:?}");
-    assert!(members.state.lock().member_requests <= 2);
+    // A search asks each member, and asks again while one is slow.
+    assert!(members.state.lock().member_requests < 20, "the calls share their search");
 }
 
 #[tokio::test]
@@ -212,6 +214,51 @@ async fn a_hedged_call_does_not_wait_for_a_leader_that_hangs() {
     let scheduler = lazy(&[hanging.clone(), members.address(1)], CLUSTER);
     scheduler.endpoints.lock().switch_to(&hanging);
     assert_eq!(scheduler.call_hedged(TIMEOUT, alloc_id).await.unwrap().id, 1);
+}
+
+#[tokio::test]
+async fn calls_and_streams_leave_a_silent_member_for_the_leader() {
+    let members = Members::start(2).await;
+    let (_never_accepting, silent) = listen().await;
+    let scheduler = lazy(&[silent.clone(), members.address(1)], CLUSTER);
+    let of_stream = scheduler.endpoints.lock().switch_to(&silent).unwrap();
+    assert!(scheduler.until_left(&of_stream).now_or_never().is_none());
+    let error = scheduler.call_leader(TIMEOUT, alloc_id).await.unwrap_err();
+    assert_eq!(error.to_string(), format!("{silent}: no answer, and another member leads"));
+    assert!(scheduler.until_left(&of_stream).now_or_never().is_some());
+    assert_eq!(scheduler.addresses()[0], members.address(0));
+}
+
+#[tokio::test]
+async fn a_slow_call_stays_at_the_leader() {
+    let members = Members::start(3).await;
+    let scheduler = members.connect(0).await;
+    let slow = |channel| async {
+        // The client has asked about the silence by then.
+        while members.state.lock().member_requests < 3 {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        alloc_id(channel).await
+    };
+    assert_eq!(scheduler.call_leader(TIMEOUT, slow).await.unwrap().id, 1);
+}
+
+#[tokio::test]
+async fn a_client_talks_to_the_leader_only_if_it_reaches_it() {
+    let members = Members::start(3).await;
+    members.set_leader(1);
+    let all = [0, 1, 2].map(|member| members.address(member));
+    let given_all = Scheduler::connect(&all, &Security::default()).await.unwrap();
+    assert_eq!(given_all.addresses()[0], all[1]);
+
+    let given_one = members.connect(0).await;
+    given_one.prefer_leader(&given_one.members(TIMEOUT).await.unwrap()).await;
+    assert_eq!(given_one.addresses()[0], all[1]);
+
+    members.state.lock().addresses[1] = "out of reach".to_owned();
+    let cut_off = members.connect(0).await;
+    cut_off.prefer_leader(&cut_off.members(TIMEOUT).await.unwrap()).await;
+    assert_eq!(cut_off.addresses()[0], all[0]);
 }
 
 #[tokio::test]
@@ -243,15 +290,19 @@ async fn a_call_with_a_budget_follows_the_leader_and_ends_at_a_denial() {
         alloc_id(channel)
     };
     assert_eq!(scheduler.call_within(TIMEOUT, TIMEOUT, deposing).await.unwrap().id, 1);
-    let denied = |_| ready(Err::<Response<AllocIdResponse>, _>(Status::permission_denied("")));
+    let attempts = Mutex::new(0);
+    let denied = |_| {
+        *attempts.lock() += 1;
+        ready(Err::<Response<AllocIdResponse>, _>(Status::permission_denied("")))
+    };
     scheduler.call_within(TIMEOUT, TIMEOUT, denied).await.unwrap_err();
-    assert_eq!(members.state.lock().member_requests, 3, "one for each attempt");
+    assert_eq!(*attempts.lock(), 1);
 }
 
 #[tokio::test]
 async fn timestamps_grow_across_streams_and_leaders() {
     let members = Members::start(3).await;
-    let tso = Tso::start(members.connect(1).await, Instant::now());
+    let tso = Tso::start(members.connect(1).await, Clock::start());
     let mut seen = BTreeSet::new();
     for leader in [0, 2, 1] {
         members.set_leader(leader);
@@ -270,7 +321,7 @@ async fn timestamps_grow_across_streams_and_leaders() {
 #[tokio::test]
 async fn timestamps_that_go_back_are_refused() {
     let members = Members::start(1).await;
-    let tso = Tso::start(members.connect(0).await, Instant::now());
+    let tso = Tso::start(members.connect(0).await, Clock::start());
     let first = tso.next(TIMEOUT).await.expect("it leads");
     members.state.lock().clock -= 1;
     let error = tso.next(TIMEOUT).await.expect_err("the same one again");
@@ -280,7 +331,7 @@ async fn timestamps_that_go_back_are_refused() {
 #[tokio::test]
 async fn a_timestamp_request_without_a_leader_times_out() {
     let members = Members::start(1).await;
-    let tso = Tso::start(members.connect(0).await, Instant::now());
+    let tso = Tso::start(members.connect(0).await, Clock::start());
     members.set_leader(9);
     let error = tso.next(Duration::from_millis(300)).await.expect_err("there is no leader");
     assert!(matches!(error, Error::Timeout { .. }), "{error}");

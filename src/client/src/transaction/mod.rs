@@ -22,6 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use proto::kvrpcpb::{DiskFullOpt, Mutation, Op};
 
 use self::locks::{LockAttempt, LockHeartbeat};
@@ -106,6 +107,8 @@ pub struct Transaction {
     heartbeat: Option<LockHeartbeat>,
     /// The last request for locks has failed with a conflict, so a new transaction may succeed.
     conflicted: bool,
+    /// The commit follows the start within one call, with no read and no wait in between.
+    is_immediate: bool,
     ended: bool,
 }
 
@@ -124,6 +127,7 @@ impl Client {
             primary: None,
             heartbeat: None,
             conflicted: false,
+            is_immediate: false,
             ended: false,
         })
     }
@@ -156,6 +160,9 @@ impl Client {
     /// and not retried. An error of `body` counts as a conflict if its last request for locks had
     /// one.
     ///
+    /// A `body` that only writes, and waits for nothing, saves the round trip for a second
+    /// timestamp. Its commit is ordered after all that were acknowledged before this call.
+    ///
     /// ```no_run
     /// # async fn example(client: client::Client) -> Result<(), client::Error> {
     /// let seen = client
@@ -180,7 +187,9 @@ impl Client {
         let mut backoff = Backoff::new(self.settings.backoff_min, self.settings.backoff_max);
         loop {
             let mut txn = self.begin(options).await?;
-            let (error, is_conflict) = match body(&mut txn).await {
+            let (outcome, has_waited) = note_waiting(body(&mut txn)).await;
+            txn.is_immediate = !has_waited;
+            let (error, is_conflict) = match outcome {
                 Ok(value) => match txn.finish().await {
                     Ok(_) => return Ok(value),
                     // Conflicts that `body` has handled do not count: a commit with an unknown
@@ -432,7 +441,9 @@ impl Transaction {
             one_pc: self.options.one_pc,
         };
         let client = self.snapshot.client();
-        let commit = commit(client.clone(), plan, self.disk_full_opt, ttl, self.heartbeat.take());
+        let heartbeat = self.heartbeat.take();
+        let commit =
+            commit(client.clone(), plan, self.disk_full_opt, self.is_immediate, ttl, heartbeat);
         client.driver.run_to_end(commit).await
     }
 
@@ -475,19 +486,31 @@ impl Transaction {
     }
 }
 
+/// Returns the output of a future, and whether it had to wait.
+async fn note_waiting<F: Future + Unpin>(mut future: F) -> (F::Output, bool) {
+    match (&mut future).now_or_never() {
+        Some(output) => (output, false),
+        None => (future.await, true),
+    }
+}
+
 /// Commits a transaction, and starts the commands for which the caller need not wait. `heartbeat`
 /// keeps its pessimistic locks alive; without it, the locks live for `ttl` at first.
 async fn commit(
     client: Client,
     plan: Plan,
     disk_full_opt: DiskFullOpt,
+    is_immediate: bool,
     ttl: Duration,
     heartbeat: Option<LockHeartbeat>,
 ) -> Result<u64> {
     let Client { driver, settings } = &client;
     let (primary, start_ts) = (plan.primary.clone(), plan.start_ts);
     let deadline = driver.deadline(settings);
-    let machine = Commit::with_disk_full_opt(plan, disk_full_opt, settings, deadline);
+    let mut machine = Commit::with_disk_full_opt(plan, disk_full_opt, settings, deadline);
+    if is_immediate {
+        machine.bound_by_start();
+    }
     let committing = driver.drive(machine, settings, deadline);
     let ended = match heartbeat {
         Some(_heartbeat) => committing.await,

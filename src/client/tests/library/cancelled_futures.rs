@@ -167,8 +167,7 @@ async fn a_lock_granted_to_a_dropped_call_is_released() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_undetermined_commit_is_not_repeated_after_a_handled_deadlock() {
     let cluster = GrpcCluster::start().await;
-    let attempt_timeout = Duration::from_millis(300);
-    let client = cluster.client(Settings { attempt_timeout, ..settings() }).await;
+    let client = cluster.client(settings()).await;
     let mut rival = client.begin(TxnOptions::pessimistic()).await.expect("it begins");
     rival.put("a", "rival").await.expect("nobody else locks the key");
     let (rival, runs) = (Arc::new(Mutex::new(Some(rival))), AtomicU32::new(0));

@@ -63,6 +63,7 @@ struct Shared {
     lock_waits: AtomicUsize,
     /// Requests for the addresses of the stores.
     address_requests: AtomicUsize,
+    timestamp_requests: AtomicUsize,
     /// The start timestamp of each heartbeat's transaction, and whether there was a lock.
     heartbeats: Mutex<Vec<(u64, bool)>>,
     fault: Mutex<Option<CommitFault>>,
@@ -79,6 +80,7 @@ impl GrpcCluster {
             address,
             lock_waits: AtomicUsize::new(0),
             address_requests: AtomicUsize::new(0),
+            timestamp_requests: AtomicUsize::new(0),
             heartbeats: Mutex::default(),
             fault: Mutex::new(None),
             holds_commits: AtomicBool::new(false),
@@ -126,6 +128,10 @@ impl GrpcCluster {
         }
     }
 
+    pub(crate) fn timestamp_requests(&self) -> usize {
+        self.0.timestamp_requests.load(Ordering::SeqCst)
+    }
+
     pub(crate) fn locked_keys(&self) -> Vec<Bytes> {
         self.0.cluster.lock().locked_keys()
     }
@@ -159,7 +165,9 @@ impl Shared {
                     let (shared, sender) = (Arc::clone(&self), sender.clone());
                     tokio::spawn(async move {
                         let cmd = request.cmd.expect("a command");
-                        let Some(cmd) = shared.respond(cmd).await else { return };
+                        let Some(cmd) = shared.respond(cmd).await else {
+                            return sender.close_channel();
+                        };
                         let response = BatchCommandsResponse {
                             responses: vec![BatchedResponse { cmd: Some(cmd) }],
                             request_ids: vec![id],
@@ -202,6 +210,7 @@ impl Shared {
     }
 
     fn timestamps(&self, count: u32) -> TsoResponse {
+        self.timestamp_requests.fetch_add(1, Ordering::SeqCst);
         let mut cluster = self.cluster.lock();
         let last = (0..count).map(|_| cluster.timestamp()).last();
         let last = last.expect("at least one was requested");
@@ -210,7 +219,7 @@ impl Shared {
         TsoResponse { header: header(), count, timestamp, breaks_revision: 0 }
     }
 
-    /// The response of a store; `None` if it gets lost.
+    /// The response of a store; `None` if it gets lost with its connection.
     async fn respond(&self, cmd: RequestCmd) -> Option<ResponseCmd> {
         if matches!(cmd, RequestCmd::Empty(_)) {
             return Some(ResponseCmd::Empty(Default::default()));

@@ -34,8 +34,8 @@ use crate::limits::REQUEST_BYTES_MAX;
 
 /// Interval of the pings that detect dead clients.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// Time to answer a ping.
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time to answer a ping, which on a slow link may wait behind megabytes of responses.
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Flow control window of one stream: room for several full batches.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;

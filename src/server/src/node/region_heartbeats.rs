@@ -5,6 +5,10 @@
 //! restarted scheduler learns every leader at once. Heartbeats carry the term: the scheduler
 //! rejects stale ones, which are then not sent again.
 //!
+//! Heartbeats get no response, so the stream cannot tell that its scheduler is silent. It moves
+//! when any call of the store finds a new leader. An election in a region prompts such a call,
+//! because the same machine may have led the scheduler.
+//!
 //! Each instruction names the epoch it was decided for; the store rejects it for any other. A
 //! rejection is only logged: the next heartbeat shows the scheduler the region's state, and it
 //! decides again.
@@ -14,6 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use client::scheduler::Connection;
 use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use proto::metapb;
@@ -22,6 +27,7 @@ use proto::pdpb::{ErrorType, RegionHeartbeatRequest, RegionHeartbeatResponse};
 use raftstore::msg::{Flow, RegionHeartbeat, RegionQuery, SplitRequest};
 use raftstore::worker::{Router, SchedulerSender};
 use raftstore::{Instruction, RegionError, Reply, StoreMsg};
+use tokio::sync::Notify;
 use transport::{Mailbox, MailboxLimits};
 
 use super::scheduler_requests::{SchedulerRequest, SchedulerRequests};
@@ -46,6 +52,8 @@ pub(crate) struct RegionHeartbeats {
     requests: SchedulerRequests,
     /// A heartbeat was rejected by a scheduler that does not know this store.
     was_unknown: AtomicBool,
+    /// A peer of this store has become a leader.
+    elected: Notify,
 }
 
 impl RegionHeartbeats {
@@ -61,6 +69,7 @@ impl RegionHeartbeats {
             flow: Mutex::default(),
             requests: SchedulerRequests::new(),
             was_unknown: AtomicBool::new(false),
+            elected: Notify::new(),
         }
     }
 
@@ -87,38 +96,58 @@ impl RegionHeartbeats {
     ) {
         tokio::join!(
             self.run_stream(scheduler, router, log),
+            self.check_scheduler_after_elections(scheduler),
             self.requests.run(scheduler, router, log)
         );
+    }
+
+    async fn check_scheduler_after_elections(&self, scheduler: &SchedulerClient) {
+        loop {
+            self.elected.notified().await;
+            scheduler.refresh_members().await;
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
     }
 
     async fn run_stream(&self, scheduler: &SchedulerClient, router: &Router, log: &slog::Logger) {
         loop {
             let chosen = scheduler.members.leader().await;
-            self.queue.clear();
-            let header = scheduler.header();
-            let heartbeats = self.queue.batches().flat_map(stream::iter);
-            let heartbeats =
-                heartbeats.map(move |heartbeat| RegionHeartbeatRequest { header, ..heartbeat });
-            let stream = match chosen.channel().await {
-                Ok(channel) => PdClient::new(channel).region_heartbeat(heartbeats).await,
-                Err(reason) => Err(tonic::Status::unavailable(reason)),
-            };
-            let ended = match stream {
-                Ok(response) => {
-                    self.repeat_latest(router).await;
-                    // Hibernated regions report rarely, but a new leader of the scheduler needs all
-                    // regions.
-                    let _ = router.send(StoreMsg::ReportRegions);
-                    let cluster_id = header.map_or(0, |header| header.cluster_id);
-                    self.read_responses(response.into_inner(), cluster_id, router, log).await
-                }
-                Err(status) => status.to_string(),
+            let ended = tokio::select! {
+                ended = self.stream_to(&chosen, scheduler, router, log) => ended,
+                () = scheduler.members.until_left(&chosen) => continue,
             };
             slog::debug!(log, "region heartbeat stream ended";
                 "scheduler" => &chosen.address, "reason" => ended);
             scheduler.members.report_failure(&chosen);
             tokio::time::sleep(RETRY_PAUSE).await;
         }
+    }
+
+    /// Opens a stream, and serves it until it ends. Returns the reason.
+    async fn stream_to(
+        &self,
+        member: &Connection,
+        scheduler: &SchedulerClient,
+        router: &Router,
+        log: &slog::Logger,
+    ) -> String {
+        self.queue.clear();
+        let header = scheduler.header();
+        let heartbeats = self.queue.batches().flat_map(stream::iter);
+        let heartbeats =
+            heartbeats.map(move |heartbeat| RegionHeartbeatRequest { header, ..heartbeat });
+        let opened = match member.channel().await {
+            Ok(channel) => PdClient::new(channel).region_heartbeat(heartbeats).await,
+            Err(reason) => return reason,
+        };
+        let responses = match opened {
+            Ok(response) => response.into_inner(),
+            Err(status) => return status.to_string(),
+        };
+        self.repeat_latest(router).await;
+        // Hibernated regions report rarely, but a new leader of the scheduler needs all regions.
+        let _ = router.send(StoreMsg::ReportRegions);
+        self.read_responses(responses, scheduler.members.cluster_id(), router, log).await
     }
 
     /// Queues the latest heartbeats again, and forgets those of ended leaderships. A new leader of
@@ -187,7 +216,10 @@ impl SchedulerSender for RegionHeartbeats {
         let mut latest = self.latest.lock();
         for heartbeat in &heartbeats {
             let id = heartbeat.region.as_ref().map_or(0, |region| region.id);
-            latest.insert(id, heartbeat.clone());
+            let earlier = latest.insert(id, heartbeat.clone());
+            if earlier.is_none_or(|earlier| earlier.term != heartbeat.term) {
+                self.elected.notify_one();
+            }
         }
         drop(latest);
         self.queue.push_all(heartbeats.into_iter().map(|heartbeat| (heartbeat, 0)));

@@ -31,7 +31,8 @@
 //!
 //! Both end after step 1, and go on with step 2 if a store declines. Both get a timestamp *before*
 //! the prewrite, as a lower bound of the commit timestamp. So commits are ordered as they were
-//! acknowledged, and a transaction that begins after this one was acknowledged sees it.
+//! acknowledged, and a transaction that begins after this one was acknowledged sees it. If
+//! nothing has happened since the start timestamp was received, that is the bound.
 //!
 //! # The layers below
 //! Steps 1 and 3 each hand one command to an [`Execution`], which resolves the locks of other
@@ -153,6 +154,14 @@ impl Commit {
             commit.prewrite(0);
         }
         commit
+    }
+
+    /// Takes the start timestamp as the lower bound of the commit timestamp. The caller must have
+    /// learned of no other commit since it asked for the transaction.
+    pub(crate) fn bound_by_start(&mut self) {
+        if matches!(self.stage, Stage::Bound(None)) {
+            self.prewrite(self.plan.start_ts);
+        }
     }
 
     fn prewrite(&mut self, bound: u64) {

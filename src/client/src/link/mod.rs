@@ -1,6 +1,6 @@
 //! A connection to one store. All requests share one `BatchCommands` stream.
 //!
-//! There is no task and no timer per request: callers put requests into the outbox. Whenever the
+//! There is no task per request: callers put requests into the outbox. Whenever the
 //! stream can send a message, it takes all waiting requests as one message. So batches grow under
 //! load, and a single request is sent at once. Responses arrive in any order and are matched by id.
 //! Stores that do not implement the stream get unary calls.
@@ -14,6 +14,8 @@
 //! 4. A store that stops answers what it has read, and says so. The other requests in flight then
 //!    count as not sent.
 
+mod unary;
+
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -22,7 +24,6 @@ use std::time::Duration;
 
 use futures::{FutureExt, Stream, StreamExt, stream};
 use parking_lot::Mutex;
-use proto::flotillapb::kv_client::KvClient;
 use proto::limits::BATCH_COMMANDS_MAX;
 use proto::tikvpb::batch_commands_request::Request;
 use proto::tikvpb::batch_commands_request::request::Cmd as RequestCmd;
@@ -35,7 +36,11 @@ use security::{Security, host_port};
 use tokio::sync::oneshot;
 use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Response, Status, Streaming};
+use tonic::{Code, Status, Streaming};
+
+use self::unary::call_unary;
+use crate::clock::Clock;
+use crate::core::silence::{DEAD_AFTER, Silence};
 
 /// Requests are merged into messages up to this size; a single one may be larger.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
@@ -51,6 +56,9 @@ const UNKNOWN_COMMAND: &str = "an empty response: the store may be of an earlier
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
+/// On a link, a ping may wait behind megabytes. The kernel tells a slow link from a dead one, and
+/// ends the connection if nothing is acknowledged for [`DEAD_AFTER`].
+const BULK_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(60);
 const WINDOW_BYTES: u32 = 8 << 20;
 
 /// Why a request got no response.
@@ -87,8 +95,19 @@ struct Outbox {
     waiting: Queue<WaitingRequest>,
     in_flight: BTreeMap<u64, oneshot::Sender<LinkResult>>,
     next_id: u64,
+    /// The last request that was taken from the queue, which is in the order of the ids.
+    last_taken_id: u64,
     /// Why the link is broken.
     broken: Option<String>,
+    clock: Clock,
+    silence: Silence,
+}
+
+impl Outbox {
+    fn note_answer(&mut self) {
+        let are_more_due = !self.in_flight.is_empty() || !self.waiting.is_empty();
+        self.silence.on_answer(self.clock.now(), are_more_due);
+    }
 }
 
 #[derive(Debug)]
@@ -105,7 +124,10 @@ impl Link {
             waiting: Queue::unbounded(MESSAGE_BYTES_MAX),
             in_flight: BTreeMap::new(),
             next_id: GREETING_ID + 1,
+            last_taken_id: GREETING_ID,
             broken: None,
+            clock: Clock::start(),
+            silence: Silence::default(),
         })));
         let task = shared.clone();
         let (address, security) = (address.to_owned(), security.clone());
@@ -123,17 +145,14 @@ impl Link {
         bytes: usize,
         timeout: Duration,
     ) -> LinkResult {
+        self.clone().start(cmd, bytes)?.response_within(timeout).await
+    }
+
+    /// Queues a request.
+    pub(crate) fn start(self, cmd: RequestCmd, bytes: usize) -> Result<Pending, LinkError> {
         let (reply, response) = oneshot::channel();
-        let shared = &self.0.0;
-        let id = shared.push(cmd, bytes, reply)?;
-        match tokio::time::timeout(timeout, response).await {
-            Ok(Ok(response)) => response,
-            Ok(Err(_)) => Err(LinkError { sent: true, reason: "the link was dropped".to_owned() }),
-            Err(_) => {
-                let reason = format!("no answer within {timeout:?}");
-                Err(LinkError { sent: shared.cancel(id), reason })
-            }
-        }
+        let (id, time_to_silence) = self.0.0.push(cmd, bytes, reply)?;
+        Ok(Pending { tracker: Tracker { link: self, id }, response, time_to_silence })
     }
 
     /// Whether the link is broken, so that a new one is needed.
@@ -142,13 +161,83 @@ impl Link {
     }
 }
 
+/// A request that waits for its response.
+pub(crate) struct Pending {
+    tracker: Tracker,
+    response: oneshot::Receiver<LinkResult>,
+    time_to_silence: Duration,
+}
+
+impl Pending {
+    /// Dropping the future loses nothing.
+    pub(crate) async fn response(&mut self) -> LinkResult {
+        let dropped = |_| LinkError { sent: true, reason: "the link was dropped".to_owned() };
+        (&mut self.response).await.map_err(dropped)?
+    }
+
+    pub(crate) async fn response_within(mut self, timeout: Duration) -> LinkResult {
+        match tokio::time::timeout(timeout, self.response()).await {
+            Ok(response) => response,
+            Err(_) => Err(self.give_up(format!("no answer within {timeout:?}"))),
+        }
+    }
+
+    /// The earliest time after the start of the request at which the store can count as silent.
+    pub(crate) fn time_to_silence(&self) -> Duration {
+        self.time_to_silence
+    }
+
+    pub(crate) fn tracker(&self) -> Tracker {
+        self.tracker.clone()
+    }
+
+    pub(crate) fn give_up(self, reason: String) -> LinkError {
+        LinkError { sent: self.tracker.shared().cancel(self.tracker.id), reason }
+    }
+}
+
+/// Tells the state of a request and its link while another future waits for the response.
+#[derive(Clone)]
+pub(crate) struct Tracker {
+    link: Link,
+    id: u64,
+}
+
+impl Tracker {
+    fn shared(&self) -> &Shared {
+        &self.link.0.0
+    }
+
+    /// Ends when the store has answered no request for a short silence.
+    pub(crate) async fn until_silent(&self) {
+        loop {
+            let time_left = self.shared().time_to_silence();
+            if time_left.is_zero() {
+                return;
+            }
+            tokio::time::sleep(time_left).await;
+        }
+    }
+
+    /// Whether the request still waits in the outbox.
+    pub(crate) fn is_unsent(&self) -> bool {
+        self.id > self.shared().0.lock().last_taken_id
+    }
+}
+
 impl Shared {
+    fn time_to_silence(&self) -> Duration {
+        let outbox = self.0.lock();
+        outbox.silence.time_left(outbox.clock.now())
+    }
+
+    /// Returns the id of the request, and [`Shared::time_to_silence`].
     fn push(
         &self,
         cmd: RequestCmd,
         bytes: usize,
         reply: oneshot::Sender<LinkResult>,
-    ) -> Result<u64, LinkError> {
+    ) -> Result<(u64, Duration), LinkError> {
         let mut outbox = self.0.lock();
         let id = outbox.next_id;
         outbox.next_id += 1;
@@ -156,10 +245,13 @@ impl Shared {
             let reason = outbox.broken.clone().unwrap_or_default();
             return Err(LinkError { sent: false, reason });
         }
+        let now = outbox.clock.now();
+        outbox.silence.on_request(now);
+        let time_to_silence = outbox.silence.time_left(now);
         let wakeup = outbox.waiting.take_wakeup();
         drop(outbox);
         wakeup.wake();
-        Ok(id)
+        Ok((id, time_to_silence))
     }
 
     /// Removes a request whose caller has stopped waiting. Returns whether it may have been sent.
@@ -217,6 +309,7 @@ impl Shared {
             let empty = || LinkError { sent: true, reason: UNKNOWN_COMMAND.to_owned() };
             let _ = reply.send(response.cmd.ok_or_else(empty));
         }
+        outbox.note_answer();
     }
 
     /// Breaks a link whose store has promised that it has executed none of the requests in flight.
@@ -231,10 +324,13 @@ impl Shared {
             let Some(taken) = std::future::poll_fn(|cx| self.poll_take_batch(cx)).await else {
                 return "closed".to_owned();
             };
-            for WaitingRequest { cmd, reply, .. } in taken {
+            for WaitingRequest { id, cmd, reply } in taken {
+                self.0.lock().last_taken_id = id;
+                let shared = self.clone();
                 let channel = channel.clone();
                 tokio::spawn(async move {
                     let _ = reply.send(call_unary(channel, cmd).await);
+                    shared.0.lock().note_answer();
                 });
             }
         }
@@ -299,6 +395,7 @@ impl Stream for Requests {
             batch.requests.push(Request { cmd: Some(cmd) });
             batch.request_ids.push(id);
             outbox.in_flight.insert(id, reply);
+            outbox.last_taken_id = id;
         }
         Poll::Ready(Some(batch))
     }
@@ -310,10 +407,11 @@ pub(crate) fn identify(mut call: tonic::Request<()>) -> Result<tonic::Request<()
     Ok(call)
 }
 
-/// Connects to host:port.
+/// Connects to a store at host:port.
 pub(crate) async fn connect(address: &str, security: &Security) -> Result<Channel, String> {
-    let endpoint = endpoint(address)?;
-    security.connect(&endpoint).await.map_err(|error| format!("{address}: {}", root_cause(&error)))
+    let endpoint = endpoint(address)?.keep_alive_timeout(BULK_KEEP_ALIVE_TIMEOUT);
+    let connected = security.connect_while_acknowledged(&endpoint, DEAD_AFTER).await;
+    connected.map_err(|error| format!("{address}: {}", root_cause(&error)))
 }
 
 /// Connection settings, the same for stores and schedulers.
@@ -349,212 +447,5 @@ pub(crate) fn root_cause(error: &dyn std::error::Error) -> String {
     cause.to_string()
 }
 
-/// Sends a request as a unary call. After an error status it is unknown whether the store has
-/// processed the request.
-async fn call_unary(channel: Channel, cmd: RequestCmd) -> LinkResult {
-    let mut tikv = TikvClient::with_interceptor(channel.clone(), identify)
-        .max_decoding_message_size(RESPONSE_BYTES_MAX);
-    let mut kv = KvClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
-    let response = match cmd {
-        RequestCmd::RawGet(r) => wrap(tikv.raw_get(r).await, ResponseCmd::RawGet),
-        RequestCmd::RawBatchGet(r) => wrap(tikv.raw_batch_get(r).await, ResponseCmd::RawBatchGet),
-        RequestCmd::RawScan(r) => wrap(tikv.raw_scan(r).await, ResponseCmd::RawScan),
-        RequestCmd::RawPut(r) => wrap(tikv.raw_put(r).await, ResponseCmd::RawPut),
-        RequestCmd::RawDelete(r) => wrap(tikv.raw_delete(r).await, ResponseCmd::RawDelete),
-        RequestCmd::RawBatchPut(r) => wrap(tikv.raw_batch_put(r).await, ResponseCmd::RawBatchPut),
-        RequestCmd::RawDeleteRange(r) => {
-            wrap(tikv.raw_delete_range(r).await, ResponseCmd::RawDeleteRange)
-        }
-        RequestCmd::Get(r) => wrap(tikv.kv_get(r).await, ResponseCmd::Get),
-        RequestCmd::BatchGet(r) => wrap(tikv.kv_batch_get(r).await, ResponseCmd::BatchGet),
-        RequestCmd::Scan(r) => wrap(tikv.kv_scan(r).await, ResponseCmd::Scan),
-        RequestCmd::Prewrite(r) => wrap(tikv.kv_prewrite(r).await, ResponseCmd::Prewrite),
-        RequestCmd::Commit(r) => wrap(tikv.kv_commit(r).await, ResponseCmd::Commit),
-        RequestCmd::BatchRollback(r) => {
-            wrap(tikv.kv_batch_rollback(r).await, ResponseCmd::BatchRollback)
-        }
-        RequestCmd::PessimisticLock(r) => {
-            wrap(tikv.kv_pessimistic_lock(r).await, ResponseCmd::PessimisticLock)
-        }
-        RequestCmd::PessimisticRollback(r) => {
-            wrap(tikv.kv_pessimistic_rollback(r).await, ResponseCmd::PessimisticRollback)
-        }
-        RequestCmd::TxnHeartBeat(r) => {
-            wrap(tikv.kv_txn_heart_beat(r).await, ResponseCmd::TxnHeartBeat)
-        }
-        RequestCmd::CheckTxnStatus(r) => {
-            wrap(tikv.kv_check_txn_status(r).await, ResponseCmd::CheckTxnStatus)
-        }
-        RequestCmd::CheckSecondaryLocks(r) => {
-            wrap(tikv.kv_check_secondary_locks(r).await, ResponseCmd::CheckSecondaryLocks)
-        }
-        RequestCmd::ResolveLock(r) => wrap(tikv.kv_resolve_lock(r).await, ResponseCmd::ResolveLock),
-        RequestCmd::MvccGetByKey(r) => {
-            wrap(tikv.mvcc_get_by_key(r).await, ResponseCmd::MvccGetByKey)
-        }
-        RequestCmd::Write(r) => wrap(kv.write(r).await, ResponseCmd::Write),
-        RequestCmd::Append(r) => wrap(kv.append(r).await, ResponseCmd::Append),
-        RequestCmd::OpenSession(r) => wrap(kv.open_session(r).await, ResponseCmd::OpenSession),
-        RequestCmd::Changes(r) => wrap(kv.changes(r).await, ResponseCmd::Changes),
-        RequestCmd::WaitForWrite(r) => wrap(kv.wait_for_write(r).await, ResponseCmd::WaitForWrite),
-        other => {
-            let reason = format!("no unary call is implemented for {other:?}");
-            return Err(LinkError { sent: false, reason });
-        }
-    };
-    response.map_err(|status| LinkError { sent: true, reason: describe(&status) })
-}
-
-fn wrap<R>(
-    response: Result<Response<R>, Status>,
-    cmd: fn(R) -> ResponseCmd,
-) -> Result<ResponseCmd, Status> {
-    response.map(|response| cmd(response.into_inner()))
-}
-
 #[cfg(test)]
-mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering};
-
-    use proto::kvrpcpb::{RawGetRequest, RawGetResponse};
-    use proto::tikvpb::batch_commands_response::Response as BatchedResponse;
-
-    use super::*;
-    use crate::test_server::{self, Call, listen, not_served, streaming, unary};
-
-    /// How the server handles the stream.
-    #[derive(Clone, Copy, PartialEq)]
-    enum Behavior {
-        /// Returns the key of each request as the value, in reverse order.
-        Echo,
-        /// Ends the stream after the first message.
-        HangUp,
-        /// Reads requests and never responds.
-        NoResponse,
-        /// Only implements unary calls.
-        NoStream,
-    }
-
-    fn echo(get: RawGetRequest) -> RawGetResponse {
-        RawGetResponse { value: get.key, ..RawGetResponse::default() }
-    }
-
-    fn echo_batch(batch: BatchCommandsRequest) -> BatchCommandsResponse {
-        let responses = batch.requests.into_iter().map(|request| {
-            let Some(RequestCmd::RawGet(get)) = request.cmd else {
-                panic!("only gets are sent here")
-            };
-            BatchedResponse { cmd: Some(ResponseCmd::RawGet(echo(get))) }
-        });
-        let request_ids = batch.request_ids.into_iter().rev().collect();
-        BatchCommandsResponse {
-            responses: responses.rev().collect(),
-            request_ids,
-            ..Default::default()
-        }
-    }
-
-    /// Starts a server that runs as long as the runtime. Returns its address and the number of
-    /// stream messages it has read.
-    async fn serve(behavior: Behavior) -> (String, Arc<AtomicUsize>) {
-        let (messages, (listener, address)) = (Arc::new(AtomicUsize::new(0)), listen().await);
-        let counted = Arc::clone(&messages);
-        let respond = move |batch: Result<BatchCommandsRequest, Status>| {
-            counted.fetch_add(1, Ordering::SeqCst);
-            std::future::ready(match behavior {
-                Behavior::Echo | Behavior::NoStream => Some(batch.map(echo_batch)),
-                Behavior::HangUp => Some(Err(Status::unavailable("enough"))),
-                Behavior::NoResponse => None,
-            })
-        };
-        test_server::serve(listener, move |call: Call| match call.uri().path() {
-            "/tikvpb.Tikv/BatchCommands" if behavior != Behavior::NoStream => {
-                assert!(
-                    call.headers().contains_key(CLIENT_METADATA_KEY),
-                    "the library names itself"
-                );
-                let respond = respond.clone();
-                // The first message is the greeting.
-                streaming(call, move |batches| batches.skip(1).filter_map(respond.clone()))
-            }
-            "/tikvpb.Tikv/RawGet" => unary(call, |get| Ok(echo(get))),
-            _ => not_served(&call),
-        });
-        (address, messages)
-    }
-
-    const TIMEOUT: Duration = Duration::from_secs(120);
-
-    async fn get(link: &Link, key: String, timeout: Duration) -> Result<String, LinkError> {
-        let request = RawGetRequest { key: key.into(), ..RawGetRequest::default() };
-        match link.send(RequestCmd::RawGet(request), 64, timeout).await? {
-            ResponseCmd::RawGet(r) => Ok(String::from_utf8(r.value.to_vec()).expect("ours")),
-            other => panic!("unexpected response {other:?}"),
-        }
-    }
-
-    #[tokio::test]
-    async fn concurrent_requests_share_messages() {
-        let (address, messages) = serve(Behavior::Echo).await;
-        let link = Link::open(&address, &Security::default());
-        let gets = (0..1_000).map(|n| get(&link, format!("key{n}"), TIMEOUT));
-        let answers = futures::future::join_all(gets).await;
-        for (n, answer) in answers.into_iter().enumerate() {
-            assert_eq!(answer, Ok(format!("key{n}")));
-        }
-        let messages = messages.load(Ordering::SeqCst);
-        assert!(messages < 100, "{messages} messages for a thousand requests");
-        assert!(!link.is_broken());
-    }
-
-    #[tokio::test]
-    async fn stores_without_the_stream_get_unary_calls() {
-        let (address, messages) = serve(Behavior::NoStream).await;
-        let link = Link::open(&address, &Security::default());
-        for n in 0..3 {
-            assert_eq!(get(&link, format!("key{n}"), TIMEOUT).await, Ok(format!("key{n}")));
-        }
-        assert!(!link.is_broken());
-        assert_eq!(messages.load(Ordering::SeqCst), 0);
-    }
-
-    #[tokio::test]
-    async fn a_broken_link_reports_whether_a_request_may_have_been_sent() {
-        let (address, _) = serve(Behavior::HangUp).await;
-        let link = Link::open(&address, &Security::default());
-        let lost = get(&link, "key".to_owned(), TIMEOUT).await.unwrap_err();
-        assert!(lost.sent && lost.reason.contains("enough"), "{lost:?}");
-        let late = get(&link, "key".to_owned(), TIMEOUT).await.unwrap_err();
-        assert!(!late.sent && link.is_broken(), "{late:?}");
-    }
-
-    #[tokio::test]
-    async fn a_refused_connection_means_that_nothing_was_sent() {
-        let (listener, address) = listen().await;
-        drop(listener);
-        let broken = get(&Link::open(&address, &Security::default()), "key".to_owned(), TIMEOUT)
-            .await
-            .unwrap_err();
-        assert!(!broken.sent && broken.reason.contains("refused"), "{broken:?}");
-    }
-
-    #[tokio::test]
-    async fn nothing_is_sent_on_a_connection_that_is_never_served() {
-        let (listener, address) = listen().await;
-        let link = Link::open(&address, &Security::default());
-        let silent = get(&link, "key".to_owned(), Duration::from_millis(300)).await.unwrap_err();
-        assert!(!silent.sent, "{silent:?}");
-        drop(listener);
-    }
-
-    #[tokio::test]
-    async fn a_timeout_removes_the_request() {
-        let (address, messages) = serve(Behavior::NoResponse).await;
-        let link = Link::open(&address, &Security::default());
-        let silent = get(&link, "key".to_owned(), Duration::from_millis(300)).await.unwrap_err();
-        // The server may count a message after the timeout.
-        assert!(silent.sent || messages.load(Ordering::SeqCst) == 0);
-        let outbox = link.0.0.0.lock();
-        assert!(outbox.in_flight.is_empty() && outbox.waiting.is_empty());
-    }
-}
+mod tests;
