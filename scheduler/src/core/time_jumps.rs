@@ -12,6 +12,8 @@ pub(super) struct TimeJumps {
     pub(super) gap_ms: u64,
     /// The safe point does not advance by itself before this monotonic time.
     gc_resumes_ms: u64,
+    /// The monotonic time of the last jump ahead.
+    jumped_ms: u64,
 }
 
 impl Scheduler {
@@ -49,10 +51,12 @@ impl Scheduler {
         let pause_ms = jump_ms.cast_unsigned().min(self.settings.gc_life_ms);
         let resumes_ms = self.time.now_ms() + pause_ms;
         self.time_jumps.gc_resumes_ms = self.time_jumps.gc_resumes_ms.max(resumes_ms);
+        self.time_jumps.jumped_ms = self.time.now_ms();
     }
 
-    /// Whether garbage collection waits after a jump.
+    /// Whether garbage collection waits after a jump. A shorter life time shortens the wait too.
     pub(super) fn is_gc_paused(&self, now_ms: u64) -> bool {
-        self.time.at(now_ms) < self.time_jumps.gc_resumes_ms
+        let life_ends_ms = self.time_jumps.jumped_ms.saturating_add(self.settings.gc_life_ms);
+        self.time.at(now_ms) < self.time_jumps.gc_resumes_ms.min(life_ends_ms)
     }
 }
