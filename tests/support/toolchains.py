@@ -9,8 +9,10 @@ import hashlib
 import os
 import shutil
 import subprocess
+import sys
 import unittest
 from collections.abc import Callable
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
@@ -41,6 +43,24 @@ def cached(manifest: Path, make: Callable[[Path], object], *versions: object) ->
         make(draft)
         draft.rename(path)
     return path
+
+
+def python_libraries(requirements: Path) -> Path:
+    require("pip", find_spec("pip"))
+    install = [sys.executable, "-m", "pip", "install", "--only-binary=:all:", "-r", str(requirements), "--target"]
+    return cached(requirements, lambda path: run(*install, path), sys.version)
+
+
+def python_client() -> Path:
+    """The PYTHONPATH of TiKV's client."""
+    require("a Python for which the client has a wheel", sys.version_info < (3, 12))
+    return python_libraries(EXAMPLES / "python/requirements.txt")
+
+
+def python_grpc() -> str:
+    """The PYTHONPATH of gRPC and of the files that define Flotilla's protocol."""
+    libraries = python_libraries(EXAMPLES / "watch/requirements.txt")
+    return f"{libraries}:{CHECKOUT}/proto/proto"
 
 
 def go(*arguments: str | Path, cwd: Path) -> None:
