@@ -1,4 +1,4 @@
-"""Builds go-ycsb and etcd from their Go modules, and installs JuiceFS. CACHE keeps the results."""
+"""Builds go-ycsb, etcd and a client of etcd from their Go modules, and installs JuiceFS. CACHE keeps the results."""
 
 from __future__ import annotations
 
@@ -43,6 +43,10 @@ def ycsb() -> Path:
 
 def etcd() -> Path:
     return build("etcd", "go.etcd.io/etcd/server/v3")
+
+
+def etcd_client() -> Path:
+    return build("etcd-client", ".")
 
 
 def juicefs() -> Path:
