@@ -220,7 +220,7 @@ test-backups: build ## backups in a real S3 server under faults, and the drill o
 test-releases: ## the public API of the five offered crates beside that of each release
 	@scripts/deps
 	CACHE=$(CACHE) tests/releases/run
-test-bench: ## how `bench-programs` reads and reports its figures
+test-bench: ## how `bench-programs` and `bench-zones` compute and report their figures
 	python3 -B -m unittest discover -s tests/bench
 
 ##@ Stages of the TinyKV course
@@ -296,13 +296,15 @@ cargo-install: ## as root, on a clean host: `cargo install --git` of the last co
 ##@ Benchmarks
 
 SIZE ?= 1GB
-.PHONY: bench bench-backup bench-programs bench-raft idle
+.PHONY: bench bench-backup bench-programs bench-zones bench-raft idle
 bench: build ## beside etcd 3.7 and this machine's limits, interleaved in one run; prints ratios: OPTIONS="--cases put-stream"
 	CACHE=$(CACHE) tests/bench/with-etcd $(FLOTILLA) bench $(OPTIONS)
 bench-backup: build ## puts beside a follower, a restore beside a load, and their memory: SIZE=1GB OPTIONS="--parts restore --stores 1"
 	@$(TEST_ENV) tests/bench/backup --size $(SIZE) $(OPTIONS)
 bench-programs: build ## go-ycsb and JuiceFS beside etcd, about ten minutes: OPTIONS="--rows a,c --rounds 1"
 	@$(TEST_ENV) tests/bench/run $(OPTIONS)
+bench-zones: build ## as root: three machines with a round-trip time and power-offs, beside etcd: OPTIONS="--rows put,get" or "--parts clients"
+	@$(TEST_ENV) tests/bench/zones $(OPTIONS)
 bench-raft: ## CPU per entry of the raft core, beside raft-rs in the same run
 	cd tests/interop/raft-rs && $(PEER_CARGO) bench --features criterion
 idle: build ## processor time and memory of an idle cluster with the status page open: REGIONS=n
