@@ -9,9 +9,11 @@
 //! with what their request should have done; so do `watchers`, and the clients of `locks`.
 //! The disks fill up among the other faults, and once more without them (`full_disk`).
 //!
-//! A second world of each seed has `breaks` in history, and rows with damaged bytes.
+//! A second world of each seed has `breaks` in history, and rows with damaged bytes. In a third,
+//! a lease must survive a `burst` of writes.
 
 mod breaks;
+mod burst;
 mod clients;
 mod full_disk;
 mod history;
@@ -21,11 +23,12 @@ mod watchers;
 mod world;
 
 use std::cell::Cell;
+use std::convert::identity;
 use std::rc::Rc;
 use std::time::Duration;
 
 use etcd::api::KeyValue;
-use etcd::core::{Import, Request};
+use etcd::core::{Import, Limits, Request};
 
 use self::clients::{KEYS, key};
 use self::store::UNREADABLE;
@@ -64,17 +67,21 @@ pub struct Counts {
 }
 
 pub fn run(seed: u64) -> Result<Counts, Failure> {
-    let counts = run_world(seed, phases)?;
-    let Counts { hash, breaks, cancelled_watches, .. } = run_world(seed, breaks::phases)?;
-    Ok(Counts { hash: hash ^ counts.hash, breaks, cancelled_watches, ..counts })
+    let counts = run_world(seed, identity, phases)?;
+    let Counts { hash, breaks, cancelled_watches, .. } = run_world(seed, identity, breaks::phases)?;
+    let burst = run_world(seed, burst::limits, burst::phases)?;
+    Ok(Counts { hash: hash ^ counts.hash ^ burst.hash, breaks, cancelled_watches, ..counts })
 }
 
 fn run_world<F: Future<Output = ()> + 'static>(
     seed: u64,
+    adjust_limits: fn(Limits) -> Limits,
     phases: fn(Rc<World>) -> F,
 ) -> Result<Counts, Failure> {
     let executor = Executor::default();
-    let world = Rc::new(World::new(seed, &executor));
+    let mut world = World::new(seed, &executor);
+    world.limits = adjust_limits(world.limits);
+    let world = Rc::new(world);
     executor.spawn(WORLD, phases(Rc::clone(&world)));
     let hash = executor.run_until(|| world.outcome.borrow().is_some());
     let outcome = world.outcome.take().unwrap_or_else(|| Err("all tasks wait for ever".to_owned()));

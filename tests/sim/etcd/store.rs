@@ -52,6 +52,10 @@ pub(super) struct State {
     pub(super) needed_space: Space,
     /// Until this time, reads of the row [`UNREADABLE`] get no answer.
     pub(super) unreadable_until: Duration,
+    /// Until this time, commits to the rows of keys wait, so the log is not applied.
+    pub(super) unwritable_until: Duration,
+    /// Every commit takes this long besides its way.
+    pub(super) commit_time: Duration,
     pub(super) versions: Versions,
     pub(super) breaks: Arc<HistoryBreaks>,
     pub(super) cluster_id: u64,
@@ -79,6 +83,8 @@ impl Cluster {
             needed_space: Space::Free,
             outage_until,
             unreadable_until,
+            unwritable_until: Duration::ZERO,
+            commit_time: Duration::ZERO,
             versions,
             breaks: Arc::default(),
             cluster_id: 1,
@@ -109,6 +115,14 @@ impl Cluster {
         let state = &mut *lock(&self.state);
         state.safe_point = state.last_ts;
         state.versions.retain(|_, versions| versions.last().is_some_and(|last| last.1.is_some()));
+    }
+
+    /// The time that the stores need to commit these rows.
+    fn commit_time(&self, rows: &[Row]) -> Duration {
+        let state = lock(&self.state);
+        let stall = state.unwritable_until.saturating_sub(self.clock.now());
+        let writes_keys = rows.iter().any(|(key, _)| key.starts_with(b"k/"));
+        if writes_keys { state.commit_time + stall } else { state.commit_time }
     }
 
     pub(super) fn apply(&self, Commit { start_ts, rows, space, outcome, .. }: Commit) {
@@ -297,7 +311,7 @@ impl Transaction for Snapshot {
             let lateness = lock(&connection.cluster.state).rng.pick(&[0, 0, 5, 300]).to_owned();
             let late = Duration::from_millis(if is_lost { lateness } else { 0 });
             let (outcome, committed) = oneshot::channel();
-            let delay = connection.delay() + late;
+            let delay = connection.delay() + late + connection.cluster.commit_time(&rows);
             let commit = Commit { start_ts: self.timestamp, rows, space, delay, outcome };
             connection.cluster.commits.unbounded_send(commit).expect("the cluster runs");
             connection.cluster.clock.sleep(2 * connection.delay()).await;

@@ -13,6 +13,7 @@ use super::check::require;
 use super::draft::Draft;
 use super::error::{Error, Result};
 use super::limits::Limits;
+use super::queue::{Ended, Pending};
 use super::range::RangeReader;
 use super::record::Head;
 use super::request::{Reply, Request, rows_of_op};
@@ -20,7 +21,7 @@ use super::store::Store;
 use super::subscriptions::Subscriptions;
 use super::tail::{Counters, Tail};
 use super::view::{Base, View};
-use super::writer::{Ended, Pending, Writer};
+use super::writer::Writer;
 use super::{lease, repair, txn};
 use crate::api::{Answer, LeasesResponse, Op, RangeRequest, TimeToLiveRequest, TimeToLiveResponse};
 

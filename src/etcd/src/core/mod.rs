@@ -5,7 +5,8 @@
 //! A gateway executes the waiting writes one after another (`draft`), and commits their effects as
 //! the next `record` of a log (`writer`). Of two gateways that commit the same record, one gets a
 //! conflict, and executes its writes again (`turns`). A record lies in one region, so up to 6 MiB
-//! its commit has one phase, and a gateway that dies leaves no lock.
+//! its commit has one phase, and a gateway that dies leaves no lock. Renewals of leases go first
+//! in the `queue` of writes.
 //!
 //! The state is kept in rows (`keys`), to which the log is applied later and in bulk (`apply`). A
 //! `view` is a snapshot of those rows together with the records after it, which every gateway holds
@@ -36,6 +37,7 @@ mod keys;
 mod lease;
 mod limits;
 mod members;
+mod queue;
 mod range;
 mod ranges;
 mod record;

@@ -4,27 +4,25 @@
 //! others would time out, and leases would expire. It defers such a request. The caller then tries
 //! the reads by itself, and sends the request again when they have succeeded.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::try_join;
 use prost::Message;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
 use super::draft::Draft;
 use super::error::{Error, Result};
 use super::keys;
+use super::queue::{Batch, Pending, Room, WriteQueue};
 use super::record::{self, Record};
-use super::request::{Outcome, Reply, Request};
+use super::request::Outcome;
 use super::store::{Impatient, Space, decode};
 use super::tail::{End, Tail};
 use super::turns::{Decision, SLOTS, Turn, Turns};
 use super::view::{Base, Prefetched, View};
 
-/// A batch takes no further request once it reads this many rows.
-const BATCH_ROWS: usize = 512;
 /// The first batch after a pause takes this many requests, and each later one about as many as fit.
 /// So the large values that many waiting requests replace are not read all at once.
 const BATCH_REQUESTS_FIRST: usize = 16;
@@ -35,39 +33,17 @@ const READ_TIME_MAX: Duration = Duration::from_millis(300);
 const TURN_POLL_INTERVAL: Duration = Duration::from_millis(1);
 const BACKLOG_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-pub(super) struct Pending {
-    pub(super) request: Request,
-    /// Whether it was deferred before. Then its reads have no time limit.
-    pub(super) is_rehearsed: bool,
-    pub(super) reply: oneshot::Sender<Ended>,
-}
-
-pub(super) enum Ended {
-    Executed(Result<Reply>),
-    Deferred(Request),
-    /// The request has had no effect. Its caller may wait for space, which the writer must not.
-    NoSpace(Request),
-}
-
-impl Pending {
-    /// The caller may have stopped waiting.
-    fn end(self, outcome: Result<Reply>) {
-        drop(self.reply.send(match outcome {
-            Err(Error::Stalled) => Ended::Deferred(self.request),
-            Err(Error::NoSpace) => Ended::NoSpace(self.request),
-            outcome => Ended::Executed(outcome),
-        }));
-    }
-}
-
 pub(super) struct Writer {
     tail: Arc<Tail>,
-    waiting: VecDeque<Pending>,
+    waiting: WriteQueue,
     /// What the last attempt has read for requests that still wait.
     prefetched: Option<Arc<Prefetched>>,
-    requests_max: usize,
+    /// What the next batch may hold, unless the backlog is full.
+    room: Room,
     /// The weight of the log with the last record of this gateway, until it may write another.
     written: Option<u64>,
+    /// The weight of the renewals that were written during the present wait for the backlog.
+    excess_weight: u64,
     turns: Turns,
     /// The keys of the slots.
     slots: [Bytes; SLOTS],
@@ -78,10 +54,11 @@ impl Writer {
         let slots = std::array::from_fn(keys::turn);
         Writer {
             tail,
-            waiting: VecDeque::new(),
+            waiting: WriteQueue::default(),
             prefetched: None,
-            requests_max: BATCH_REQUESTS_FIRST,
+            room: Room::Shared(BATCH_REQUESTS_FIRST),
             written: None,
+            excess_weight: 0,
             turns: Turns::default(),
             slots,
         }
@@ -89,29 +66,31 @@ impl Writer {
 
     pub(super) async fn run(mut self, mut queue: mpsc::UnboundedReceiver<Pending>) {
         loop {
-            self.waiting.retain(|pending| !pending.reply.is_closed());
+            self.waiting.remove_abandoned();
             // Other gateways would wait for a turn that is not taken.
             if self.waiting.is_empty() && !self.turns.has_asked {
                 (self.prefetched, self.turns.losses) = (None, 0);
                 let idle_since = self.tail.store.now();
                 let Some(first) = queue.recv().await else { return };
                 if self.tail.store.now() - idle_since >= PAUSE {
-                    self.requests_max = BATCH_REQUESTS_FIRST;
+                    self.room = Room::Shared(BATCH_REQUESTS_FIRST);
                 }
-                self.waiting.push_back(first);
+                self.waiting.push(first);
             }
-            self.waiting.extend(std::iter::from_fn(|| queue.try_recv().ok()));
-            self.written = self.written.filter(|written| self.is_in_full_backlog(*written));
-            if self.written.is_some() {
+            while let Ok(pending) = queue.try_recv() {
+                self.waiting.push(pending);
+            }
+            let Some(mut batch) = self.next_batch() else {
                 self.tail.store.sleep(BACKLOG_POLL_INTERVAL).await;
                 continue;
-            }
-            let (mut count, rows) = self.select();
-            if let Err(error) = self.attempt(&mut count, &rows).await
+            };
+            if let Err(error) = self.attempt(&mut batch).await
                 && let Err(error) = self.tail.recover(error).await
             {
                 self.turns.has_asked = false;
-                self.waiting.drain(..count).for_each(|pending| pending.end(Err(error.clone())));
+                for _ in 0..batch.len() {
+                    self.waiting.pop().end(Err(error.clone()));
+                }
             }
         }
     }
@@ -119,7 +98,7 @@ impl Writer {
     /// The view for the first waiting requests.
     fn view(&self) -> View {
         let mut view = self.tail.view();
-        if self.waiting.front().is_some_and(|first| !first.is_rehearsed) {
+        if self.waiting.iter().next().is_some_and(|first| !first.is_rehearsed) {
             let store = Arc::clone(&self.tail.store);
             let timer = Box::new(move || store.sleep(READ_TIME_MAX));
             let txn = Arc::new(Impatient { txn: Arc::clone(&view.base.txn), timer });
@@ -136,23 +115,46 @@ impl Writer {
         written > applied && view.head.log_weight - applied > self.tail.limits.backlog_weight_max
     }
 
-    /// Returns the number of requests for the next batch, and the rows that they read.
-    fn select(&self) -> (usize, Vec<Bytes>) {
-        let (mut count, mut rows) = (0, Vec::new());
-        while rows.len() < BATCH_ROWS
-            && count < self.requests_max
-            && let Some(pending) = self.waiting.get(count)
-            && pending.is_rehearsed == self.waiting[0].is_rehearsed
-        {
-            pending.request.add_rows(&mut rows);
-            count += 1;
+    /// Returns `None` if all requests must wait for the backlog. Renewals need not, because other
+    /// gateways go on expiring leases. Their limit bounds the memory if the log is never applied.
+    fn next_batch(&mut self) -> Option<Batch> {
+        self.written = self.written.filter(|written| self.is_in_full_backlog(*written));
+        if self.written.is_none() {
+            self.excess_weight = 0;
+            return Some(self.waiting.select(self.room));
         }
-        (count, rows)
+        if self.excess_weight >= self.tail.limits.backlog_weight_max / 2 {
+            return None;
+        }
+        Some(self.waiting.select(Room::RenewalsOnly)).filter(|batch| batch.renewals > 0)
     }
 
-    /// Answers some of the first `count` requests, or leaves all for the next attempt. After an
-    /// error, `count` is the number of requests that it concerns.
-    async fn attempt(&mut self, count: &mut usize, rows: &[Bytes]) -> Result {
+    /// Notes a record that has taken the log from one weight to another. Renewals that pass a full
+    /// backlog do not prolong the wait of the other requests.
+    fn note_record(&mut self, weight_before: u64, weight_after: u64) {
+        self.tail.counters.log_records.increment();
+        match self.written {
+            Some(_) => self.excess_weight += weight_after - weight_before,
+            None => self.written = Some(weight_after),
+        }
+    }
+
+    /// Cuts a batch to the requests that were executed, and sizes the next one by their number.
+    fn cut(&mut self, batch: &mut Batch, executed: usize) {
+        let others = executed - batch.renewals;
+        self.room = match self.room {
+            unchanged if others == 0 => unchanged,
+            _ if others < batch.others => Room::Shared(2 * others),
+            Room::Shared(others_max) => Room::Shared(others_max.max(4 * others)),
+            Room::Exclusive | Room::RenewalsOnly => Room::Shared(4 * others),
+        };
+        batch.others = others;
+    }
+
+    /// Answers some requests of a batch, or leaves all for the next attempt. After an error, the
+    /// batch has the requests that it concerns.
+    async fn attempt(&mut self, batch: &mut Batch) -> Result {
+        let rows = &batch.rows;
         let (tail, began) = (Arc::clone(&self.tail), self.tail.store.now());
         let mut earlier = self.view();
         earlier.prefetched = self.prefetched.take();
@@ -176,13 +178,9 @@ impl Writer {
         if uses_reserve {
             draft.shorten_steps();
         }
-        let outcomes = self.execute(&mut draft, *count, uses_reserve).await?;
+        let outcomes = self.execute(&mut draft, batch, uses_reserve).await?;
         let execution_time = tail.store.now() - executing_since;
-        self.requests_max = match outcomes.len() {
-            executed if executed < *count => 2 * executed,
-            executed => self.requests_max.max(4 * executed),
-        };
-        *count = outcomes.len();
+        self.cut(batch, outcomes.len());
         // A turn ends only with a record.
         if draft.view.head != unchanged || has_turn {
             let log_weight = draft.view.head.log_weight;
@@ -195,15 +193,14 @@ impl Writer {
                     return Ok(());
                 }
                 // A request must not fail for the size or the kind of the others in its batch.
-                Err(Error::NoSpace) if *count > 1 => {
-                    self.requests_max = 1;
+                Err(Error::NoSpace) if batch.len() > 1 && batch.others > 0 => {
+                    self.room = Room::Exclusive;
                     return Ok(());
                 }
                 Err(error) if error.is_undetermined() => return Err(Error::Timeout),
                 committed => committed?,
             }
-            tail.counters.log_records.increment();
-            self.written = Some(log_weight);
+            self.note_record(end.head.log_weight, log_weight);
         }
         (self.turns.losses, self.turns.has_asked) = (0, false);
         self.answer(outcomes);
@@ -235,17 +232,18 @@ impl Writer {
         Ok(None)
     }
 
-    /// Executes the first of `count` requests, and as many more as fit.
+    /// Executes the renewals of a batch, its first other request, and as many more as fit.
     async fn execute(
         &self,
         draft: &mut Draft,
-        count: usize,
+        batch: &Batch,
         uses_reserve: bool,
     ) -> Result<Vec<Result<Outcome>>> {
         let Tail { store, limits, .. } = &*self.tail;
-        let (began, weight_before) = (store.now(), draft.view.head.log_weight);
+        let mut began = store.now();
+        let mut weight_before = draft.view.head.log_weight;
         let mut outcomes = Vec::new();
-        for pending in self.waiting.iter().take(count) {
+        for pending in self.waiting.iter().take(batch.len()) {
             if uses_reserve && pending.request.adds_data() {
                 outcomes.push(Err(Error::NoSpace));
                 continue;
@@ -258,6 +256,12 @@ impl Writer {
                 Ok(_) => {}
             }
             outcomes.push(outcome);
+            // The limits of a batch apply to the requests after its renewals.
+            if outcomes.len() <= batch.renewals {
+                began = store.now();
+                weight_before = draft.view.head.log_weight;
+                continue;
+            }
             let weight = draft.view.head.log_weight - weight_before;
             if weight >= limits.batch_weight || store.now() - began >= BATCH_TIME {
                 break;
@@ -290,10 +294,10 @@ impl Writer {
 
     fn answer(&mut self, outcomes: Vec<Result<Outcome>>) {
         for outcome in outcomes {
-            let pending = self.waiting.pop_front().expect("it was executed");
+            let pending = self.waiting.pop();
             match outcome {
                 Ok(Outcome::Continued(request)) => {
-                    self.waiting.push_back(Pending { request, ..pending })
+                    self.waiting.push(Pending { request, ..pending })
                 }
                 Ok(Outcome::Done(reply)) => pending.end(Ok(reply)),
                 Err(error) => pending.end(Err(error)),

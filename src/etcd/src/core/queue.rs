@@ -1,0 +1,207 @@
+//! The writes that wait for a record, and their order.
+//!
+//! Requests are served in the order of their arrival, but renewals of leases go first: behind a
+//! burst of large writes, a lease would expire although its owner renews it in time.
+//!
+//! # Invariants
+//! 1. Only a renewal overtakes. So no expiry is executed before a renewal that was queued earlier.
+//! 2. Renewals have their own room in a batch, so no number of them starves the other requests.
+//!    Where the two kinds cannot share a batch, they alternate.
+//! 3. Either all requests of a batch are rehearsed or none is, because they share their reads.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+
+use super::error::{Error, Result};
+use super::request::{Reply, Request};
+
+/// This many renewals go first in one batch.
+const BATCH_RENEWALS: usize = 512;
+/// A batch takes no further request once those after its renewals read this many rows.
+const BATCH_ROWS: usize = 512;
+
+pub(super) struct Pending {
+    pub(super) request: Request,
+    /// Whether it was deferred before. Then its reads have no time limit.
+    pub(super) is_rehearsed: bool,
+    pub(super) reply: oneshot::Sender<Ended>,
+}
+
+pub(super) enum Ended {
+    Executed(Result<Reply>),
+    Deferred(Request),
+    /// The request has had no effect. Its caller may wait for space, which the writer must not.
+    NoSpace(Request),
+}
+
+impl Pending {
+    /// The caller may have stopped waiting.
+    pub(super) fn end(self, outcome: Result<Reply>) {
+        drop(self.reply.send(match outcome {
+            Err(Error::Stalled) => Ended::Deferred(self.request),
+            Err(Error::NoSpace) => Ended::NoSpace(self.request),
+            outcome => Ended::Executed(outcome),
+        }));
+    }
+
+    fn is_renewal(&self) -> bool {
+        matches!(self.request, Request::Renew { .. })
+    }
+}
+
+/// What a batch may hold.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Room {
+    /// Renewals, and this many other requests.
+    Shared(usize),
+    /// Either renewals or one other request.
+    Exclusive,
+    RenewalsOnly,
+}
+
+/// The first requests of the queue.
+#[derive(Default)]
+pub(super) struct Batch {
+    /// The number of renewals that go first.
+    pub(super) renewals: usize,
+    /// The number of requests after them.
+    pub(super) others: usize,
+    /// The rows that the requests are known to read.
+    pub(super) rows: Vec<Bytes>,
+}
+
+impl Batch {
+    pub(super) fn len(&self) -> usize {
+        self.renewals + self.others
+    }
+}
+
+#[derive(Default)]
+pub(super) struct WriteQueue {
+    waiting: VecDeque<Pending>,
+    /// Whether the last request that has left the queue was a renewal.
+    has_served_renewal: bool,
+}
+
+impl WriteQueue {
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Pending> {
+        self.waiting.iter()
+    }
+
+    pub(super) fn push(&mut self, pending: Pending) {
+        self.waiting.push_back(pending);
+    }
+
+    /// Removes the first request of the batch.
+    pub(super) fn pop(&mut self) -> Pending {
+        let pending = self.waiting.pop_front().expect("the batch is in the queue");
+        self.has_served_renewal = pending.is_renewal();
+        pending
+    }
+
+    /// Removes the requests whose callers have stopped waiting.
+    pub(super) fn remove_abandoned(&mut self) {
+        self.waiting.retain(|pending| !pending.reply.is_closed());
+    }
+
+    /// Moves the requests of the next batch to the front, where they stay until they are popped.
+    pub(super) fn select(&mut self, room: Room) -> Batch {
+        let mut batch = Batch::default();
+        let Some(due) = self.most_due(room) else { return batch };
+        let is_rehearsed = due.is_rehearsed;
+        if due.is_renewal() || room != Room::Exclusive {
+            batch.renewals = self.advance_renewals(is_rehearsed);
+        }
+        for renewal in self.waiting.range(..batch.renewals) {
+            renewal.request.add_rows(&mut batch.rows);
+        }
+        let others_max = match room {
+            Room::Shared(others_max) => others_max,
+            Room::Exclusive if batch.renewals == 0 => 1,
+            Room::Exclusive | Room::RenewalsOnly => 0,
+        };
+        let rows_max = batch.rows.len() + BATCH_ROWS;
+        for pending in self.waiting.range(batch.renewals..).take(others_max) {
+            if batch.rows.len() >= rows_max || pending.is_rehearsed != is_rehearsed {
+                break;
+            }
+            pending.request.add_rows(&mut batch.rows);
+            batch.others += 1;
+        }
+        batch
+    }
+
+    /// The request that the next batch must contain.
+    fn most_due(&self, room: Room) -> Option<&Pending> {
+        let renewal = self.waiting.iter().find(|pending| pending.is_renewal());
+        match room {
+            Room::RenewalsOnly => renewal,
+            _ if self.has_served_renewal => self.waiting.front(),
+            _ => renewal.or(self.waiting.front()),
+        }
+    }
+
+    /// Moves the oldest renewals to the front. Returns their number.
+    fn advance_renewals(&mut self, is_rehearsed: bool) -> usize {
+        let mut advanced = 0;
+        for index in 0..self.waiting.len() {
+            let pending = &self.waiting[index];
+            let goes_first = pending.is_renewal() && pending.is_rehearsed == is_rehearsed;
+            if goes_first && advanced < BATCH_RENEWALS {
+                let renewal = self.waiting.remove(index).expect("the index is in the queue");
+                self.waiting.insert(advanced, renewal);
+                advanced += 1;
+            }
+        }
+        advanced
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const RENEW: Request = Request::Renew { id: 1 };
+    const EXPIRE: Request = Request::Expire { id: 1 };
+
+    fn add(queue: &mut WriteQueue, request: Request, is_rehearsed: bool) {
+        let (reply, _) = oneshot::channel();
+        queue.push(Pending { request, is_rehearsed, reply });
+    }
+
+    /// Serves a batch. Returns `r` for each renewal in it, and `e` for each expiry.
+    fn serve(queue: &mut WriteQueue, room: Room) -> String {
+        let batch = queue.select(room);
+        (0..batch.len()).map(|_| if queue.pop().is_renewal() { 'r' } else { 'e' }).collect()
+    }
+
+    #[test]
+    fn a_flood_of_renewals_neither_starves_others_nor_is_overtaken() {
+        let mut queue = WriteQueue::default();
+        add(&mut queue, EXPIRE, false);
+        (0..BATCH_RENEWALS + 3).for_each(|_| add(&mut queue, RENEW, false));
+        add(&mut queue, EXPIRE, false);
+        assert_eq!(serve(&mut queue, Room::Shared(2)), "r".repeat(BATCH_RENEWALS) + "er");
+        assert_eq!(serve(&mut queue, Room::RenewalsOnly), "rr");
+        assert_eq!(serve(&mut queue, Room::RenewalsOnly), "");
+        assert_eq!(serve(&mut queue, Room::Shared(2)), "e");
+    }
+
+    #[test]
+    fn renewals_alternate_with_requests_that_cannot_share_their_batch() {
+        for (room, is_rehearsed) in [(Room::Exclusive, false), (Room::Shared(1), true)] {
+            let mut queue = WriteQueue::default();
+            (0..3).for_each(|_| add(&mut queue, EXPIRE, is_rehearsed));
+            for expected in ["r", "e", "rr", "e"] {
+                add(&mut queue, RENEW, false);
+                assert_eq!(serve(&mut queue, room), expected);
+            }
+        }
+    }
+}
