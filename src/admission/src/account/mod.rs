@@ -79,6 +79,8 @@ struct Pools {
     /// This pool is separate, so that the bytes of waiting streams cannot take the memory for which
     /// those streams wait.
     unread: Arc<Pool>,
+    /// Probes and renewals of leases use this pool when that of calls has no room.
+    reserve: Arc<Pool>,
 }
 
 pub(crate) struct Accounts {
@@ -91,7 +93,11 @@ pub(crate) struct Accounts {
 impl Accounts {
     pub(crate) fn new(limits: MemoryLimits, log: slog::Logger) -> Accounts {
         let bytes = limits.pool_bytes;
-        let pools = || Pools { calls: Pool::new(bytes), unread: Pool::new(bytes / 8) };
+        let pools = || Pools {
+            calls: Pool::new(bytes),
+            unread: Pool::new(bytes / 8),
+            reserve: Pool::new(bytes / 64),
+        };
         let shared = Arc::new(Shared {
             limits,
             start: Instant::now(),
@@ -114,6 +120,7 @@ impl Accounts {
             memory: pools.calls.share(),
             retries: Retries::default(),
             unread: pools.unread.share(),
+            reserve: pools.reserve.share(),
             calls: 0.into(),
             rate: Rate::default(),
             reader_writes: Rate::default(),
@@ -137,7 +144,7 @@ impl Accounts {
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
-        let used = |pools: &Pools| pools.calls.used() + pools.unread.used();
+        let used = |pools: &Pools| pools.calls.used() + pools.unread.used() + pools.reserve.used();
         used(&self.clients) + used(&self.servers)
     }
 
@@ -169,6 +176,7 @@ pub(crate) struct Account {
     pub(crate) retries: Retries,
     /// Bytes that were read from sockets, and that no call has taken yet.
     pub(crate) unread: Arc<Share>,
+    pub(crate) reserve: Arc<Share>,
     pub(crate) calls: AtomicUsize,
     rate: Rate,
     reader_writes: Rate,

@@ -4,6 +4,9 @@
 //! not tell their number, so it is estimated: what was read from the socket, less what request
 //! bodies have taken, since the last time that no body had data waiting. While its caller has too
 //! many, a connection is not read, and TCP stops the sender.
+//!
+//! An *eager* body is read as soon as its task runs (`call/read_ahead.rs`). Its connection waits
+//! for that, once it has more than a few unread bytes.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -41,6 +44,8 @@ struct State {
     unread: Reservation,
     /// Request bodies that may have data waiting.
     backlogs: usize,
+    /// The number of those bodies that are eager.
+    eager_backlogs: usize,
     paused_reader: Option<Waker>,
     unsent_bytes: usize,
     sending: Progress,
@@ -79,6 +84,7 @@ impl Traffic {
         let state = State {
             unread: account.unread.count(0),
             backlogs: 0,
+            eager_backlogs: 0,
             paused_reader: None,
             unsent_bytes: 0,
             sending: Progress::default(),
@@ -100,7 +106,7 @@ impl Traffic {
         let unread = match state.backlogs {
             _ if state.unread.bytes() <= UNREAD_BYTES_FREE => return Unread::Allowed,
             0 => Unread::Unclaimed,
-            _ if state.unread.is_used_up() => Unread::TooMany,
+            _ if state.eager_backlogs > 0 || state.unread.is_used_up() => Unread::TooMany,
             _ => return Unread::Allowed,
         };
         state.paused_reader = Some(reader.clone());
@@ -166,13 +172,20 @@ struct Backlog {
     traffic: Arc<Traffic>,
     /// It changes under the lock of `traffic`, and stays set after the body is dropped.
     is_counted: AtomicBool,
+    /// It changes under the lock of `traffic`.
+    is_eager: AtomicBool,
     task: AtomicWaker,
 }
 
 impl Backlog {
     fn set(&self, state: &mut State, is_counted: bool) {
+        let was_counted = self.is_counted.swap(is_counted, Relaxed);
         state.backlogs += usize::from(is_counted);
-        state.backlogs -= usize::from(self.is_counted.swap(is_counted, Relaxed));
+        state.backlogs -= usize::from(was_counted);
+        if self.is_eager.load(Relaxed) {
+            state.eager_backlogs += usize::from(is_counted);
+            state.eager_backlogs -= usize::from(was_counted);
+        }
     }
 }
 
@@ -193,9 +206,28 @@ pub(crate) struct CountedBody {
 impl CountedBody {
     pub(crate) fn new(body: Body, traffic: Arc<Traffic>) -> CountedBody {
         traffic.state.lock().backlogs += 1;
-        let backlog = Backlog { traffic, is_counted: true.into(), task: AtomicWaker::new() };
+        let backlog = Backlog {
+            traffic,
+            is_counted: true.into(),
+            is_eager: false.into(),
+            task: AtomicWaker::new(),
+        };
         let backlog = Arc::new(backlog);
         CountedBody { body, waker: backlog.clone().into(), backlog }
+    }
+
+    pub(crate) fn set_eager(&self, is_eager: bool) {
+        let backlog = &*self.backlog;
+        if backlog.is_eager.load(Relaxed) == is_eager {
+            return;
+        }
+        let state = &mut *backlog.traffic.state.lock();
+        let is_counted = backlog.is_counted.load(Relaxed);
+        backlog.set(state, false);
+        backlog.is_eager.store(is_eager, Relaxed);
+        backlog.set(state, is_counted);
+        // The connection may be waiting for this body.
+        state.take(0);
     }
 
     /// Returns `None` at the end of the body. Trailers are ignored.
@@ -212,6 +244,7 @@ impl CountedBody {
 
 impl Drop for CountedBody {
     fn drop(&mut self) {
+        self.set_eager(false);
         let mut state = self.backlog.traffic.state.lock();
         state.backlogs -= usize::from(self.backlog.is_counted.swap(true, Relaxed));
         state.take(0);

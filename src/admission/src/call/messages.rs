@@ -18,6 +18,7 @@ use tonic::body::Body;
 use tonic::codegen::http::Request;
 
 use super::message_body::{BatchMessages, Extent, Message, MessageBody, PREFIX_BYTES, Postponed};
+use super::read_ahead::{ReadAhead, RequestBody};
 use super::schema::{FIELD_START_BYTES, Framing, Method, field_bytes, malformed};
 use super::{Call, UNARY_CHECKS_MAX};
 use crate::account::memory::{LARGE_BYTES, Reservation, is_large};
@@ -47,8 +48,13 @@ pub(crate) fn limit_body(request: &mut Request<Body>, call: &Arc<Call>, method: 
     let postponed = (method.framing == Framing::Batches).then(|| {
         Arc::new(Mutex::new(Postponed { memory: call.account.memory.count(0), bytes: 0 }))
     });
+    let body = CountedBody::new(std::mem::take(request.body_mut()), call.traffic.clone());
+    let body = match method.has_bursts {
+        true => RequestBody::ReadAhead(ReadAhead::start(body, call.account.unread.count(0))),
+        false => RequestBody::OnDemand(body),
+    };
     let reader = Box::new(Reader {
-        body: CountedBody::new(std::mem::take(request.body_mut()), call.traffic.clone()),
+        body,
         call: call.clone(),
         method,
         is_gzip: request.headers().get("grpc-encoding").is_some_and(|name| name == "gzip"),
@@ -74,7 +80,7 @@ pub(crate) fn limit_body(request: &mut Request<Body>, call: &Arc<Call>, method: 
 }
 
 struct Reader {
-    body: CountedBody,
+    body: RequestBody,
     call: Arc<Call>,
     method: Method,
     is_gzip: bool,
@@ -323,7 +329,7 @@ impl Reader {
     /// Makes `memory` cover `bytes`.
     async fn reserve(&mut self, memory: &mut Reservation, bytes: usize) -> Result<(), Status> {
         let is_usual = self.split_left == 0 && !memory.is_large();
-        if bytes <= memory.bytes() || (is_usual && memory.try_reserve(bytes)) {
+        if bytes <= memory.bytes() || (is_usual && self.call.try_reserve(memory, bytes)) {
             return Ok(());
         }
         Box::pin(self.wait_for_memory(memory, bytes)).await

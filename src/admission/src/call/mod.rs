@@ -9,6 +9,7 @@ pub(crate) mod limit;
 mod link_body;
 pub(crate) mod message_body;
 mod messages;
+mod read_ahead;
 pub(crate) mod response;
 pub(crate) mod schema;
 
@@ -21,7 +22,7 @@ use tonic::Status;
 use tonic::codegen::http::{HeaderMap, Uri};
 
 use crate::account::Account;
-use crate::account::memory::Reservation;
+use crate::account::memory::{Reservation, is_large};
 use crate::account::retries::{Fingerprint, Place};
 use crate::account::traffic::Traffic;
 use crate::refusals::Exceeded;
@@ -69,8 +70,33 @@ impl Call {
         let headers = headers.iter().map(|(name, value)| name.as_str().len() + value.len());
         let headers: usize = headers.map(|bytes| bytes + HEADER_BYTES).sum();
         let path = self.uri.path_and_query().map_or(0, |path| path.as_str().len());
-        let fits = self.memory.try_reserve(CALL_BYTES + headers + path);
+        let mut memory = self.memory.another();
+        let fits = self.try_reserve(&mut memory, CALL_BYTES + headers + path);
+        self.memory = memory;
         if fits { Ok(()) } else { Err(Exceeded::Memory) }
+    }
+
+    /// Makes `memory` cover `bytes`, unless the call must wait. If its caller has no room, a vital
+    /// call takes a small amount from the reserve.
+    pub(crate) fn try_reserve(&self, memory: &mut Reservation, bytes: usize) -> bool {
+        if memory.try_reserve(bytes) {
+            return true;
+        }
+        let mut of_reserve = self.account.reserve.count(0);
+        let fits = self.is_vital() && !is_large(bytes) && of_reserve.try_reserve(bytes);
+        if fits {
+            *memory = of_reserve;
+        }
+        fits
+    }
+
+    /// Whether the call is a probe, or renews leases. Its failure can end a process or a lock.
+    fn is_vital(&self) -> bool {
+        self.is_health_check()
+            || matches!(
+                self.uri.path(),
+                "/readyz" | "/health" | "/etcdserverpb.Lease/LeaseKeepAlive"
+            )
     }
 
     /// Waits until the rate of the caller allows the call.
@@ -150,5 +176,23 @@ mod tests {
         let refused = (Err(Exceeded::Calls { max: 1 }), Some(Err(Exceeded::Rate { max: 1 })));
         assert_eq!(outcome("/grpc.health.v1.Health/Watch"), refused);
         assert_eq!(outcome("/tikvpb.Tikv/RawGet"), refused);
+    }
+
+    #[tokio::test]
+    async fn probes_and_renewals_are_admitted_when_the_pool_is_full() {
+        let traffic = crate::account::traffic::tests::traffic();
+        let account = &traffic.account;
+        let call = |path| Call::new(account.clone(), traffic.clone(), Uri::from_static(path));
+        let mut held = Vec::new();
+        while account.memory.pool.used() < account.shared.limits.pool_bytes {
+            held.push(account.memory.count(CALL_BYTES));
+        }
+        assert_eq!(call("/etcdserverpb.KV/Put").admit(&HeaderMap::new()), Err(Exceeded::Memory));
+        for path in ["/livez", "/readyz", "/health", "/etcdserverpb.Lease/LeaseKeepAlive"] {
+            let mut vital = call(path);
+            assert_eq!(vital.admit(&HeaderMap::new()), Ok(()), "{path}");
+            assert!(vital.try_reserve(&mut account.memory.count(0), 1 << 10));
+            assert!(!vital.try_reserve(&mut account.memory.count(0), 1 << 20));
+        }
     }
 }

@@ -54,6 +54,8 @@ pub(crate) struct Method {
     pub(crate) has_batches: bool,
     /// Whether its caller may leave the responses unread, as etcd allows for its streams.
     pub(crate) may_pause: bool,
+    /// Whether its caller may send a burst of small requests, each in a frame of its own.
+    pub(crate) has_bursts: bool,
     /// Index of the request's type.
     input: Option<usize>,
     /// The types of the method's schema.
@@ -71,6 +73,7 @@ impl Method {
                 is_raft: false,
                 has_batches: false,
                 may_pause: false,
+                has_bursts: false,
                 input: None,
                 types: &[],
             }
@@ -194,9 +197,19 @@ impl Schema {
                     let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
                     let has_batches = framing == Framing::Batches;
                     let may_pause = matches!(method.name(), "Watch" | "Observe" | "RangeStream");
+                    let has_bursts = framing == Framing::Stream
+                        && matches!(method.name(), "LeaseKeepAlive" | "Watch");
                     methods.insert(
                         path,
-                        Method { framing, is_raft, has_batches, may_pause, input, types: &[] },
+                        Method {
+                            framing,
+                            is_raft,
+                            has_batches,
+                            may_pause,
+                            has_bursts,
+                            input,
+                            types: &[],
+                        },
                     );
                 }
             }
