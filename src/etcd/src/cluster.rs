@@ -16,7 +16,7 @@ use crate::core::{Error, Gateway, LOG_END, Limits, Page, Result, Row, Space, Sto
 pub const DEFAULT_PREFIX: &str = "etcd/";
 const PREFIX_BYTES_MAX: usize = 128;
 /// A page ends once it has this size.
-const PAGE_BYTES: usize = 4 << 20;
+pub(crate) const PAGE_BYTES: usize = 4 << 20;
 /// Within this time a leader without space hands its region over, if another store has space.
 const LEADER_MOVE_WAIT: Duration = Duration::from_millis(700);
 /// Stores limit the use of their reserve within three seconds.
@@ -41,8 +41,9 @@ pub(crate) fn random() -> u64 {
 pub(crate) async fn open(
     client: &Client,
     prefix: &str,
+    limits: Limits,
 ) -> Result<(Gateway, BoxFuture<'static, ()>)> {
-    Gateway::open(store(client, prefix), Limits::default(), random()).await
+    Gateway::open(store(client, prefix), limits, random()).await
 }
 
 pub(crate) fn store(client: &Client, prefix: &str) -> Arc<dyn Store> {

@@ -1,6 +1,7 @@
 //! The clients of the gateways. Each computes from the history what its answer has to be.
 
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +14,7 @@ use etcd::core::{Error, Gateway, Request, Result};
 use security::{Rights, Role};
 
 use super::history::{History, Verdict};
+use super::memory::ScarceMemory;
 use super::world::World;
 
 /// The keys that have no lease. They sort before those of leases.
@@ -180,7 +182,10 @@ pub(super) async fn execute(world: &World, number: usize, op: Op) -> bool {
         (history.seen, history.compacted_at_least)
     };
     let sent = op.clone();
-    let outcome = world.call(number, async |gateway| gateway.execute(sent, &rights()).await).await;
+    let memory = ScarceMemory::new(if world.chance(200) { 300 } else { usize::MAX });
+    let given = Arc::clone(&memory);
+    let call = async |gateway: Gateway| gateway.execute_within(sent, &rights(), given).await;
+    let outcome = world.call(number, call).await;
     let (mut history, mut counts) = (world.history(), world.counts.borrow_mut());
     let old = parts(&op).into_iter().find_map(|part| match part {
         Op::Range(range) if range.revision > 0 => Some(range.revision),
@@ -189,6 +194,7 @@ pub(super) async fn execute(world: &World, number: usize, op: Op) -> bool {
     match &outcome {
         Ok(answer) => {
             counts.answers += 1;
+            world.require(memory.covers(answer), || format!("{op:?} has not reserved its result"));
             counts.old_reads += u64::from(old.is_some());
             world.check(check_answer(&mut history, &op, seen, answer));
             let is_compacted = matches!(op, Op::Range(_)) && old.is_some_and(|old| old < compacted);

@@ -18,6 +18,7 @@ mod clients;
 mod full_disk;
 mod history;
 mod locks;
+mod memory;
 mod store;
 mod watchers;
 mod world;

@@ -56,6 +56,7 @@ impl World {
             trim_interval: Duration::from_millis(*rng.pick(&[200, 2_000])),
             repair_keys: [8, 2048][(seed % 2) as usize],
             lost_lease_seconds: 2,
+            ..Limits::default()
         };
         let gateways = (0..rng.between(1, 3)).map(|_| RefCell::default()).collect();
         let history_age = Duration::from_secs(*rng.pick(&[0, 0, 2]));

@@ -322,11 +322,22 @@ impl Reservation {
     /// Grows so that it covers a result of `bytes` and its encoded copy. After a failure the result
     /// must be dropped before it is tried again.
     pub fn try_grow_result(&mut self, bytes: usize) -> bool {
+        self.become_result();
+        self.try_grow(2 * bytes, true)
+    }
+
+    /// Grows to `bytes` for a result that is sent in parts. It never overdraws, because its client
+    /// may pause for long.
+    pub(crate) fn try_grow_streamed_result(&mut self, bytes: usize) -> bool {
+        self.become_result();
+        self.try_grow(bytes, false)
+    }
+
+    fn become_result(&mut self) {
         if self.kind != Kind::Result {
             *self = self.another();
             self.kind = Kind::Result;
         }
-        self.try_grow(2 * bytes, true)
     }
 
     fn try_grow(&mut self, bytes: usize, may_overdraw: bool) -> bool {

@@ -4,6 +4,7 @@
 
 pub(crate) mod memory;
 pub(crate) mod progress;
+mod results;
 pub(crate) mod retries;
 pub(crate) mod traffic;
 
@@ -23,6 +24,7 @@ use tokio::time::Instant;
 
 use self::memory::{GRANT_INTERVAL, MemoryLimits, Pool, Reservation, Share};
 use self::progress::CHECK_INTERVAL;
+use self::results::ResultLines;
 use self::retries::Retries;
 use crate::refusals::{Exceeded, Refusals};
 
@@ -119,6 +121,7 @@ impl Accounts {
             limits,
             memory: pools.calls.share(),
             retries: Retries::default(),
+            result_lines: ResultLines::default(),
             unread: pools.unread.share(),
             reserve: pools.reserve.share(),
             calls: 0.into(),
@@ -174,6 +177,7 @@ pub(crate) struct Account {
     pub(crate) limits: CallerLimits,
     pub(crate) memory: Arc<Share>,
     pub(crate) retries: Retries,
+    result_lines: ResultLines,
     /// Bytes that were read from sockets, and that no call has taken yet.
     pub(crate) unread: Arc<Share>,
     pub(crate) reserve: Arc<Share>,

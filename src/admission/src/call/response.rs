@@ -51,10 +51,14 @@ impl ResponseBody {
     pub(crate) fn wrap(
         mut response: http::Response<Body>,
         call: Arc<Call>,
-        Method { framing, may_pause, .. }: Method,
+        Method { mut framing, may_pause, .. }: Method,
     ) -> http::Response<Body> {
         if let Some(body) = response.extensions_mut().remove::<Arc<Mutex<Body>>>() {
             *response.body_mut() = std::mem::take(&mut *body.lock());
+            // Without tonic's buffer, a stream holds only its unsent frames.
+            if framing == Framing::Stream {
+                framing = Framing::Opaque;
+            }
         }
         let memory =
             response.extensions_mut().remove::<Arc<Reservation>>().and_then(Arc::into_inner);

@@ -55,6 +55,16 @@ impl Caller {
         self.0.traffic.account.memory.count(0)
     }
 
+    /// Waits for memory that covers a result of `bytes` and its encoded copy.
+    pub async fn reserve_result(&self, bytes: usize) -> Reservation {
+        self.0.traffic.account.reserve_result(bytes).await
+    }
+
+    /// Waits for the `bytes` that a result holds while it is sent in parts.
+    pub async fn reserve_streamed_result(&self, bytes: usize) -> Reservation {
+        self.0.traffic.account.reserve_streamed_result(bytes).await
+    }
+
     /// Counts what is written for a read-only client. Returns false if it exceeds its rate.
     pub fn may_write_as_reader(&self, bytes: usize) -> bool {
         self.0.traffic.account.may_write_as_reader(bytes)

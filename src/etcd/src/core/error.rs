@@ -47,6 +47,9 @@ pub enum Error {
     /// The writer has stopped waiting for a read. No caller of the gateway sees this.
     #[error("a region does not answer")]
     Stalled,
+    /// A result of this size must wait for memory. No caller of the gateway sees this.
+    #[error("there is no memory for a result of {needed} bytes")]
+    NoMemory { needed: usize },
     /// A lock or an election has failed, in etcd's words.
     #[error("{0}")]
     Election(&'static str),

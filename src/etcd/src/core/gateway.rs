@@ -13,6 +13,7 @@ use super::check::require;
 use super::draft::Draft;
 use super::error::{Error, Result};
 use super::limits::Limits;
+use super::meter::{CallMemory, ResultMemory, wait_for_more};
 use super::queue::{Ended, Pending};
 use super::range::RangeReader;
 use super::record::Head;
@@ -119,18 +120,27 @@ impl Gateway {
 
     /// Executes a request without checking rights. If the future is dropped, the request may or may
     /// not take effect.
-    pub async fn write(&self, mut request: Request) -> Result<Reply> {
+    pub async fn write(&self, request: Request) -> Result<Reply> {
+        self.write_metered(request, &None).await
+    }
+
+    async fn write_metered(&self, mut request: Request, memory: &CallMemory) -> Result<Reply> {
         let began = self.tail.store.now();
         let mut is_rehearsed = false;
         loop {
             require(!(self.lacks_space() && request.adds_data()), Error::NoSpace)?;
             let (reply, replied) = oneshot::channel();
             self.writes
-                .send(Pending { request, is_rehearsed, reply })
+                .send(Pending { request, is_rehearsed, memory: memory.clone(), reply })
                 .map_err(|_| Error::Stopped)?;
             request = match replied.await.map_err(|_| Error::Stopped)? {
                 Ended::Executed(outcome) => return outcome,
                 Ended::Deferred(request) => request,
+                Ended::NoMemory { request: refused, needed } => {
+                    wait_for_more(memory, needed).await;
+                    request = refused;
+                    continue;
+                }
                 Ended::NoSpace(refused) => {
                     let may_wait = self.tail.store.now() - began < RESERVE_WAIT_MAX;
                     require(may_wait && !refused.adds_data(), Error::NoSpace)?;
@@ -139,14 +149,15 @@ impl Gateway {
                     continue;
                 }
             };
-            Box::pin(self.rehearse(&request)).await?;
+            Box::pin(self.rehearse(&request, memory)).await?;
             is_rehearsed = true;
         }
     }
 
     /// Executes a request on a draft that is dropped. Fails if its reads get no answer.
-    async fn rehearse(&self, request: &Request) -> Result {
-        let (mut view, mut rows) = (self.tail.view(), Vec::new());
+    async fn rehearse(&self, request: &Request, memory: &CallMemory) -> Result {
+        let mut view = self.tail.view().metered(memory);
+        let mut rows = Vec::new();
         request.add_rows(&mut rows);
         let rehearsal = async {
             view.prefetch(&rows).await?;
@@ -181,15 +192,36 @@ impl Gateway {
         }
     }
 
-    /// Executes a request of the service `KV`.
+    /// Executes a request of the service `KV` whose result is known to be small.
     pub async fn execute(&self, op: Op, rights: &Rights) -> Result<Answer> {
+        self.execute_metered(op, rights, &None).await
+    }
+
+    /// Executes a request of the service `KV`. Afterwards `memory` covers its result.
+    pub async fn execute_within(
+        &self,
+        op: Op,
+        rights: &Rights,
+        memory: Arc<dyn ResultMemory>,
+    ) -> Result<Answer> {
+        self.execute_metered(op, rights, &Some(memory)).await
+    }
+
+    async fn execute_metered(
+        &self,
+        op: Op,
+        rights: &Rights,
+        memory: &CallMemory,
+    ) -> Result<Answer> {
         op.check(rights)?;
         if op.may_write() {
-            return Ok(self.write(Request::Kv(op)).await?.answer.expect("it has an answer"));
+            let reply = self.write_metered(Request::Kv(op), memory).await?;
+            return Ok(reply.answer.expect("it has an answer"));
         }
         let (mut rows, op) = (Vec::new(), &op);
         rows_of_op(op, &mut rows);
-        let read = |view, _| async move {
+        let read = |view: View, _| async move {
+            let view = view.metered(memory);
             match op {
                 Op::Range(range) => {
                     Ok(Answer::Range(RangeReader::open(&view, &[], range).await?.collect().await?))
@@ -197,7 +229,12 @@ impl Gateway {
                 _ => Box::pin(txn::execute(&mut Draft::new(view, 0), op)).await,
             }
         };
-        Box::pin(self.read(&rows, read)).await
+        loop {
+            match Box::pin(self.read(&rows, read)).await {
+                Err(Error::NoMemory { needed }) => wait_for_more(memory, needed).await,
+                outcome => return outcome,
+            }
+        }
     }
 
     /// Begins a range request whose result is read in chunks.

@@ -10,14 +10,12 @@ pub const REQUEST_BYTES_MAX: usize = 3 << 19;
 pub const WRITE_TIME_MAX: Duration = Duration::from_secs(7);
 /// etcd's default for the operations of a transaction.
 pub(super) const TXN_OPS_MAX: usize = 128;
-/// A result is held in memory, unless it is streamed.
-pub(super) const RESULT_BYTES_MAX: usize = 512 << 20;
 /// A stored revision or counter above this is damaged. Counting on from it cannot overflow.
 pub(super) const STORED_NUMBER_MAX: i64 = 3 << 61;
 
 /// The simulator makes these small. A *weight* is the size of an encoding in bytes, plus a fixed
 /// amount for the memory of each event, row and record.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// The weight of the changes of one request. With that of a batch, it keeps a record and its
     /// rows below the limits of a transaction.
@@ -35,6 +33,8 @@ pub struct Limits {
     pub history_weight: u64,
     /// The weight of the rows that are cached.
     pub cache_weight: u64,
+    /// The size of a result that is not streamed, and so is held in memory.
+    pub result_bytes_max: usize,
     /// One step of a watch reads about this weight of the log, and keeps an eighth at most.
     pub watch_step_weight: u64,
     /// One transaction of the trim looks at this many keys.
@@ -56,6 +56,7 @@ impl Default for Limits {
             backlog_weight_max: 128 << 20,
             history_weight: 32 << 20,
             cache_weight: 64 << 20,
+            result_bytes_max: 512 << 20,
             watch_step_weight: 8 << 20,
             trim_keys: 4096,
             trim_interval: Duration::from_secs(10),

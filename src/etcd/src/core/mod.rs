@@ -12,6 +12,7 @@
 //! `view` is a snapshot of those rows together with the records after it, which every gateway holds
 //! in memory (`tail`). Old revisions (`range`) and watches (`watch`) are read from the log, until a
 //! compaction lets `trim` delete it. On a full disk only the work that frees `space` goes on.
+//! A `meter` reserves the memory of each result.
 //!
 //! # Breaks in history
 //! A recovery, or a write that bypasses the log, may violate the first two invariants. Every
@@ -37,6 +38,7 @@ mod keys;
 mod lease;
 mod limits;
 mod members;
+mod meter;
 mod queue;
 mod range;
 mod ranges;
@@ -63,6 +65,7 @@ pub use self::keys::log_around;
 pub(crate) use self::keys::log_of;
 pub use self::limits::{KEY_BYTES_MAX, Limits, REQUEST_BYTES_MAX, WRITE_TIME_MAX};
 pub use self::members::Membership;
+pub use self::meter::ResultMemory;
 pub use self::range::RangeReader;
 pub use self::record::Head;
 pub use self::repair::raise_revision;

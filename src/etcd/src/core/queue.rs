@@ -15,6 +15,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::error::{Error, Result};
+use super::meter::CallMemory;
 use super::request::{Reply, Request};
 
 /// This many renewals go first in one batch.
@@ -26,6 +27,7 @@ pub(super) struct Pending {
     pub(super) request: Request,
     /// Whether it was deferred before. Then its reads have no time limit.
     pub(super) is_rehearsed: bool,
+    pub(super) memory: CallMemory,
     pub(super) reply: oneshot::Sender<Ended>,
 }
 
@@ -34,6 +36,11 @@ pub(super) enum Ended {
     Deferred(Request),
     /// The request has had no effect. Its caller may wait for space, which the writer must not.
     NoSpace(Request),
+    /// The request has had no effect. Its caller waits for the memory of its result.
+    NoMemory {
+        request: Request,
+        needed: usize,
+    },
 }
 
 impl Pending {
@@ -42,6 +49,7 @@ impl Pending {
         drop(self.reply.send(match outcome {
             Err(Error::Stalled) => Ended::Deferred(self.request),
             Err(Error::NoSpace) => Ended::NoSpace(self.request),
+            Err(Error::NoMemory { needed }) => Ended::NoMemory { request: self.request, needed },
             outcome => Ended::Executed(outcome),
         }));
     }
@@ -172,7 +180,7 @@ mod tests {
 
     fn add(queue: &mut WriteQueue, request: Request, is_rehearsed: bool) {
         let (reply, _) = oneshot::channel();
-        queue.push(Pending { request, is_rehearsed, reply });
+        queue.push(Pending { request, is_rehearsed, memory: None, reply });
     }
 
     /// Serves a batch. Returns `r` for each renewal in it, and `e` for each expiry.

@@ -12,7 +12,7 @@ use super::cache::Cache;
 use super::cursor::Cursor;
 use super::error::{Error, Result};
 use super::keys::{self, KeyRange};
-use super::limits::RESULT_BYTES_MAX;
+use super::meter::Meter;
 use super::record::value_row;
 use super::store::PAGE_PAIRS_FIRST;
 use super::view::{View, key_value};
@@ -79,13 +79,15 @@ async fn undo(view: &View, unlogged: &[Event], request: &RangeRequest) -> Result
             let bare = KeyValue { key: Bytes::new(), value: Bytes::new(), ..*kv };
             whole.insert(kv.key.to_vec(), (bare, kv.value.len()));
             bytes += kv.value.len();
+            view.meter.keep(kv.value.len())?;
         }
         if whole.len() > request.values_max() {
             let (key, (bare, value_bytes)) = whole.pop_last().expect("it is not empty");
             old.set(value_row(&key, Some(&bare)));
             bytes -= value_bytes;
+            view.meter.discard(value_bytes);
         }
-        check_result(bytes)
+        view.meter.check_size(bytes)
     };
     let mut history = view.history(request.revision + 1).await?;
     while let Some(record) = history.next().await? {
@@ -162,6 +164,7 @@ pub struct RangeReader {
     /// The keys that were read so far.
     count: usize,
     paging: Option<Paging>,
+    meter: Meter,
 }
 
 impl RangeReader {
@@ -193,7 +196,7 @@ impl RangeReader {
             Paging { cache: Arc::clone(&view.cache), revision, keys: None }
         });
         let (request, revision) = (request.clone(), head.revision);
-        Ok(RangeReader { request, revision, cursor, count: 0, paging })
+        Ok(RangeReader { request, revision, cursor, count: 0, paging, meter: view.meter.clone() })
     }
 
     /// Returns the next key, unless `keys_max` were read.
@@ -251,14 +254,16 @@ impl RangeReader {
             }
             admitted += 1;
             bytes += kv.encoded_len();
+            self.meter.keep(kv.result_bytes())?;
             kvs.push(kv);
-            if kvs.len() > limit && bytes > RESULT_BYTES_MAX.min(2 * kept_bytes + SURPLUS_BYTES) {
+            let cut_bytes = self.meter.result_bytes_max.min(2 * kept_bytes + SURPLUS_BYTES);
+            if kvs.len() > limit && bytes > cut_bytes {
                 kvs.sort_by(|a, b| self.request.order(a, b));
-                kvs.truncate(limit);
+                self.meter.discard(kvs.drain(limit..).map(|kv| kv.result_bytes()).sum());
                 bytes = kvs.iter().map(Message::encoded_len).sum();
                 kept_bytes = bytes;
             }
-            check_result(bytes)?;
+            self.meter.check_size(bytes)?;
         }
         kvs.sort_by(|a, b| self.request.order(a, b));
         kvs.truncate(limit);
@@ -282,12 +287,4 @@ impl RangeReader {
         }
         Ok(RangeResponse { kvs, ..RangeResponse::default() })
     }
-}
-
-pub(super) fn check_result(bytes: usize) -> Result {
-    if bytes <= RESULT_BYTES_MAX {
-        return Ok(());
-    }
-    let mib = RESULT_BYTES_MAX >> 20;
-    Err(Error::Limit(format!("the result exceeds {mib} MiB: read it with a limit, or as a stream")))
 }

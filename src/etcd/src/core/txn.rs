@@ -13,7 +13,7 @@ use super::draft::Draft;
 use super::error::{Error, Result};
 use super::keys::KeyRange;
 use super::lease::Lease;
-use super::range::{KeyCursor, RangeReader, check_result};
+use super::range::{KeyCursor, RangeReader};
 use super::view::View;
 use crate::api::compare::{Relation, Target};
 use crate::api::{
@@ -119,7 +119,7 @@ async fn run(draft: &mut Draft, step: Step<'_>, read_bytes: &mut usize) -> Resul
             let reader = RangeReader::open(&draft.view, &draft.events, range).await?;
             let response = reader.collect().await?;
             *read_bytes += response.encoded_len();
-            check_result(*read_bytes)?;
+            draft.view.meter.check_size(*read_bytes)?;
             Answer::Range(response)
         }
         Step::Put(request) => Answer::Put(put(draft, request).await?),
@@ -162,7 +162,10 @@ async fn delete(draft: &mut Draft, request: &DeleteRequest) -> Result<DeleteResp
     let (mut deleted, mut prev_kvs) = (0, Vec::new());
     while let Some(kv) = cursor.next().await? {
         deleted += 1;
-        prev_kvs.extend(request.prev_kv.then(|| kv.clone()));
+        if request.prev_kv {
+            draft.view.meter.keep(kv.result_bytes())?;
+            prev_kvs.push(kv.clone());
+        }
         draft.delete(kv)?;
     }
     Ok(DeleteResponse { header: Header::at(draft.view.head.revision), deleted, prev_kvs })

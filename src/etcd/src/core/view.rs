@@ -15,6 +15,7 @@ use super::cache::{Cache, Rows};
 use super::error::{Error, Result};
 use super::keys::{self, APPLIED, CLAIM_TAG, LOG_END, Position};
 use super::limits::Limits;
+use super::meter::Meter;
 use super::record::{Head, LogReader, Record, not_of_gateway, position_of};
 use super::store::{Row, Transaction, decode};
 use crate::api::KeyValue;
@@ -66,6 +67,7 @@ pub(super) struct View {
     records: Map<Position, Arc<Record>>,
     pub(super) prefetched: Option<Arc<Prefetched>>,
     pub(super) cache: Arc<Mutex<Cache>>,
+    pub(super) meter: Meter,
 }
 
 impl View {
@@ -80,6 +82,7 @@ impl View {
             layers: vec![Layer::default()],
             records: Map::default(),
             prefetched: None,
+            meter: Meter::new(limits.result_bytes_max),
         }
     }
 

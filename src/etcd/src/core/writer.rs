@@ -248,6 +248,7 @@ impl Writer {
                 outcomes.push(Err(Error::NoSpace));
                 continue;
             }
+            draft.view.meter.start(&pending.memory);
             let savepoint = draft.begin();
             let outcome = pending.request.execute(draft).await;
             match &outcome {

@@ -24,6 +24,9 @@ settings::declare! {
         history_ms: u64 = 3_600_000;
         /// Interval of the progress responses to quiet watchers that ask for them.
         watch_progress_ms: u64 = 5_000, min = 100, max = 86_400_000;
+        /// Memory for the calls, the cache and the log of this gateway; less than 192 MiB counts as
+        /// 192 MiB.
+        memory_budget_bytes: usize = 1536 << 20, min = 16 << 20;
     }
     internal {
         security: Security = Security::default();

@@ -1,11 +1,12 @@
 //! The services `Lock` and `Election`.
 
 use bytes::Bytes;
+use futures::TryStreamExt;
 use futures::stream::BoxStream;
-use futures::{StreamExt, TryStreamExt};
 use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
 
+use super::encoding::{Frames, respond};
 use super::service::{Call, OpenWatch, Service};
 use crate::api::election::election_server::Election;
 use crate::api::election::{
@@ -121,11 +122,11 @@ impl Election for Service {
             service.gateway.observe(&name, caller.rights(), &responses).await
         });
         let open = self.count_watch();
-        let sign = move |mut response: LeaderResponse| {
+        let encode = move |mut response: LeaderResponse| {
             let OpenWatch(service) = &open;
             service.sign(&mut response.header);
-            response
+            Frames::of_message(&response)
         };
-        Ok(Response::new(responses.map_ok(sign).boxed()))
+        Ok(respond(responses.map_ok(encode)))
     }
 }

@@ -5,12 +5,14 @@ use std::time::Duration;
 use futures::stream::BoxStream;
 use tonic::{Request, Response, Status};
 
+use super::memory::PooledResult;
 use super::service::{Service, in_time};
 use crate::api::kv_server::Kv;
 use crate::api::{
     Acknowledgement, Answer, CompactRequest, DeleteRequest, DeleteResponse, Op, PutRequest,
     PutResponse, RangeChunk, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
+use crate::cluster::PAGE_BYTES;
 use crate::core::Error;
 
 /// The size of a chunk of a streamed range.
@@ -19,10 +21,15 @@ const CHUNK_BYTES: usize = 1 << 20;
 const CHUNK_TIME_MAX: Duration = Duration::from_secs(300);
 
 impl Service {
-    async fn execute(&self, method: &'static str, request: Request<Op>) -> Result<Answer, Status> {
+    async fn execute(
+        &self,
+        method: &'static str,
+        request: Request<Op>,
+    ) -> Result<Response<Answer>, Status> {
         let (call, op) = self.admit(method, request)?;
         let may_write = op.may_write();
-        let executing = self.gateway.execute(op, call.caller.rights());
+        let memory = PooledResult::new(&call.caller);
+        let executing = self.gateway.execute_within(op, call.caller.rights(), memory.clone());
         let outcome = if may_write { in_time(executing).await } else { executing.await };
         let mut answer = self.finish(&call, outcome)?;
         self.sign(match &mut answer {
@@ -31,7 +38,7 @@ impl Service {
             Answer::Delete(response) => &mut response.header,
             Answer::Txn(response) => &mut response.header,
         });
-        Ok(answer)
+        Ok(memory.respond(answer))
     }
 }
 
@@ -45,34 +52,38 @@ impl Kv for Service {
         &self,
         request: Request<RangeRequest>,
     ) -> Result<Response<RangeResponse>, Status> {
-        match self.execute("Range", request.map(Op::Range)).await? {
-            Answer::Range(response) => Ok(Response::new(response)),
+        let answered = self.execute("Range", request.map(Op::Range)).await?;
+        Ok(answered.map(|answer| match answer {
+            Answer::Range(response) => response,
             _ => unreachable!("{OTHER_ANSWER}"),
-        }
+        }))
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
-        match self.execute("Put", request.map(Op::Put)).await? {
-            Answer::Put(response) => Ok(Response::new(response)),
+        let answered = self.execute("Put", request.map(Op::Put)).await?;
+        Ok(answered.map(|answer| match answer {
+            Answer::Put(response) => response,
             _ => unreachable!("{OTHER_ANSWER}"),
-        }
+        }))
     }
 
     async fn delete_range(
         &self,
         request: Request<DeleteRequest>,
     ) -> Result<Response<DeleteResponse>, Status> {
-        match self.execute("DeleteRange", request.map(Op::Delete)).await? {
-            Answer::Delete(response) => Ok(Response::new(response)),
+        let answered = self.execute("DeleteRange", request.map(Op::Delete)).await?;
+        Ok(answered.map(|answer| match answer {
+            Answer::Delete(response) => response,
             _ => unreachable!("{OTHER_ANSWER}"),
-        }
+        }))
     }
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
-        match self.execute("Txn", request.map(Op::Txn)).await? {
-            Answer::Txn(response) => Ok(Response::new(response)),
+        let answered = self.execute("Txn", request.map(Op::Txn)).await?;
+        Ok(answered.map(|answer| match answer {
+            Answer::Txn(response) => response,
             _ => unreachable!("{OTHER_ANSWER}"),
-        }
+        }))
     }
 
     async fn range_stream(
@@ -80,9 +91,12 @@ impl Kv for Service {
         request: Request<RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
         let (call, range) = self.admit("RangeStream", request)?;
+        // The reader holds one page of a scan. Its chunks count when they are encoded.
+        let memory = call.caller.reserve_streamed_result(PAGE_BYTES).await;
         let opened = self.gateway.stream(&range, call.caller.rights()).await;
         let mut reader = self.finish(&call, opened)?;
         Ok(Response::new(self.stream(call, |service, _, chunks| async move {
+            let _memory = memory;
             loop {
                 let mut part = reader.next_chunk(CHUNK_BYTES).await?;
                 let is_last = part.header.is_some();

@@ -1,11 +1,14 @@
 //! The server of a gateway: etcd's gRPC services and its pages, on one port.
 //!
-//! `service` has what all calls share; the other modules translate them for the core.
+//! `service` has what all calls share, `memory` the budget, and `encoding` the frames of watches.
+//! The other modules translate calls for the core.
 
 mod config;
 mod elections;
+mod encoding;
 mod kv;
 mod lease;
+mod memory;
 mod pages;
 mod service;
 mod status;
@@ -29,6 +32,7 @@ use tonic::service::Routes;
 use tower::ServiceExt;
 
 pub use self::config::Config;
+use self::memory::Budget;
 use self::service::{Service, Shared};
 use crate::api::cluster_server::ClusterServer;
 use crate::api::election::election_server::ElectionServer;
@@ -37,7 +41,7 @@ use crate::api::lease_server::LeaseServer;
 use crate::api::lock::lock_server::LockServer;
 use crate::api::maintenance_server::MaintenanceServer;
 use crate::api::watch_server::WatchServer;
-use crate::core::{Error, Gateway, upkeep};
+use crate::core::{Error, Gateway, Limits, upkeep};
 use crate::registration::Registration;
 use crate::{api, cluster};
 
@@ -47,8 +51,6 @@ const STREAMS_PER_CONNECTION_MAX: u32 = 8192;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(600);
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
-/// The memory for the requests and responses of all callers.
-const POOL_BYTES: usize = 1 << 30;
 /// It is above the limit of a write, so that an oversized one gets etcd's error.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
 const CONNECT_PAUSE: Duration = Duration::from_millis(200);
@@ -70,11 +72,13 @@ pub fn serve(
     Box::pin(async move {
         let address = listener.local_addr().map_err(|error| error.to_string())?;
         OpenFiles::raise_limit(&log);
-        let memory = MemoryLimits::new(POOL_BYTES, MESSAGE_BYTES_MAX);
+        let Budget { pool_bytes, limits } = Budget::divide(config.memory_budget_bytes);
+        let memory = MemoryLimits::new(pool_bytes, MESSAGE_BYTES_MAX);
         let acceptor = Acceptor::start_with(address, &config.security, memory, &log);
         let mut listener = acceptor.clone().listen(listener);
+        let opening = Box::pin(open(&config, limits, address, &log));
         let Opened { client, registration, gateway, work } = tokio::select! {
-            opened = listener.while_starting(Box::pin(open(&config, address, &log))) => opened?,
+            opened = listener.while_starting(opening) => opened?,
             () = &mut shutdown => return Ok(()),
         };
         let shared = Shared::new(gateway.clone(), client.cluster_id(), &config, address);
@@ -140,7 +144,12 @@ fn own_report(config: &Config, at: SocketAddr) -> GatewayReport {
 }
 
 /// Waits for the cluster. Fails if the gateway can never use it.
-async fn open(config: &Config, at: SocketAddr, log: &Logger) -> Result<Opened, String> {
+async fn open(
+    config: &Config,
+    limits: Limits,
+    at: SocketAddr,
+    log: &Logger,
+) -> Result<Opened, String> {
     let own = own_report(config, at);
     let mut last_reason = String::new();
     loop {
@@ -149,7 +158,7 @@ async fn open(config: &Config, at: SocketAddr, log: &Logger) -> Result<Opened, S
             let client = Client::connect_with(schedulers, Settings::default(), security).await?;
             // A command that begins later is refused, and the break of an earlier one is seen.
             let registration = Registration::start(&client, own.clone(), log).await?;
-            match cluster::open(&client, prefix).await {
+            match cluster::open(&client, prefix, limits).await {
                 Ok((gateway, work)) => Ok(Opened { client, registration, gateway, work }),
                 Err(error) => {
                     registration.leave(LEAVE_TIMEOUT).await;

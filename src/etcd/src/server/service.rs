@@ -12,6 +12,7 @@ use tokio::sync::{mpsc, watch};
 use tonic::{Code, Request, Status};
 
 use super::config::Config;
+use super::memory::UnsentEvents;
 use crate::api::{Header, Member};
 use crate::core::{Error, Gateway, Membership, Result, WRITE_TIME_MAX};
 
@@ -40,6 +41,7 @@ pub(super) struct Shared {
     pub(super) progress_interval: Duration,
     /// The number of open streams of watches.
     pub(super) watch_streams: watch::Sender<u64>,
+    pub(super) unsent_events: UnsentEvents,
     is_stopping: watch::Sender<bool>,
 }
 
@@ -67,6 +69,7 @@ impl Shared {
             counters: Counters::default(),
             progress_interval: Duration::from_millis(config.watch_progress_ms),
             watch_streams: watch::Sender::new(0),
+            unsent_events: UnsentEvents::default(),
             is_stopping: watch::Sender::new(false),
         }
     }
@@ -121,7 +124,7 @@ fn code(error: &Error) -> Code {
         | Error::RequestTooLarge
         | Error::Limit(_) => Code::InvalidArgument,
         Error::Compacted | Error::FutureRevision | Error::LeaseTooLong => Code::OutOfRange,
-        Error::NoSpace => Code::ResourceExhausted,
+        Error::NoSpace | Error::NoMemory { .. } => Code::ResourceExhausted,
         Error::LeaseNotFound => Code::NotFound,
         Error::LeaseExists | Error::Importing | Error::NotEmpty => Code::FailedPrecondition,
         Error::PermissionDenied => Code::PermissionDenied,

@@ -1,9 +1,10 @@
 //! The service `Watch`.
 
+use futures::TryStreamExt;
 use futures::stream::BoxStream;
-use futures::{StreamExt, TryStreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
+use super::encoding::{Frames, respond};
 use super::service::{OpenWatch, Service};
 use crate::api::watch_server::Watch;
 use crate::api::{WatchRequest, WatchResponse};
@@ -19,17 +20,19 @@ impl Watch for Service {
     ) -> Result<Response<Self::WatchStream>, Status> {
         let (call, requests) = self.admit("Watch", request)?;
         let requests = requests.map_err(|status| Error::Limit(status.message().to_owned()));
+        let caller = call.caller.clone();
         let responses = self.stream(call, |service, caller, responses| async move {
             let (gateway, interval) = (&service.gateway, service.progress_interval);
             core::watch(gateway, caller.rights(), interval, requests, &responses).await
         });
         let open = self.count_watch();
-        let sign = move |mut response: WatchResponse| {
+        let encode = move |mut response: WatchResponse| {
             let OpenWatch(service) = &open;
             service.sign(&mut response.header);
             service.counters.watch_events.add(response.events.len() as u64);
-            response
+            let memory = service.unsent_events.count(&caller, &response);
+            Frames::of_events(response, memory)
         };
-        Ok(Response::new(responses.map_ok(sign).boxed()))
+        Ok(respond(responses.map_ok(encode)))
     }
 }

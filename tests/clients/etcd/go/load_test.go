@@ -1,7 +1,9 @@
 package etcd
 
 import (
+	"fmt"
 	"strings"
+	"sync"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -33,4 +35,64 @@ func TestBurstOfRenewalsKeepsItsConnection(t *testing.T) {
 			t.Fatalf("renewal %d: got %v, %v", number, answer, err)
 		}
 	}
+}
+
+func TestLargeEventCountsOnceAndOnlyUntilItIsSent(t *testing.T) {
+	const watchers, valueBytes = 20, 1_400_000
+	ctx := begin(t)
+	gateway := sharedCluster().startGateway(t, newPrefix(t))
+	narrow := &server{WatchClient: pb.NewWatchClient(dialNarrow(t, gateway))}
+	value := strings.Repeat("v", valueBytes)
+	gateway.put(ctx, "key", value, 0)
+	var streams []pb.Watch_WatchClient
+	for range watchers {
+		stream, _ := narrow.watch(ctx, &pb.WatchCreateRequest{Key: []byte("key"), PrevKv: true})
+		streams = append(streams, stream)
+	}
+	gateway.put(ctx, "key", value, 0)
+	eventually(t, "all streams have the event", func() bool { return gateway.metric(t, "watch_events") == watchers })
+	eventually(t, "the unread event counts once", func() bool {
+		held := gateway.metric(t, "call_memory_bytes")
+		return 2*valueBytes < held && held < 4*valueBytes
+	})
+	for _, stream := range streams {
+		event := must(stream.Recv()).Events[0]
+		expect(t, "both values are whole", string(event.Kv.Value) == value && string(event.PrevKv.Value) == value, true)
+	}
+	eventually(t, "the event is released", func() bool { return gateway.metric(t, "call_memory_bytes") < valueBytes/2 })
+}
+
+func TestResultsWaitForTheMemoryBudget(t *testing.T) {
+	// The smallest budget has room for eight streams.
+	const keys, streams, lists = 80, 9, 4
+	ctx := begin(t)
+	gateway := sharedCluster().startGateway(t, newPrefix(t), fmt.Sprint("--memory-budget-bytes=", 192<<20))
+	for number := range keys {
+		gateway.put(ctx, fmt.Sprint("key", number), strings.Repeat("v", 100_000), 0)
+	}
+	gateway.awaitApplied(ctx, t)
+	narrow := pb.NewKVClient(dialNarrow(t, gateway))
+	var paused []pb.KV_RangeStreamClient
+	for range streams {
+		paused = append(paused, must(narrow.RangeStream(ctx, &pb.RangeRequest{Key: everything, RangeEnd: everything})))
+	}
+	eventually(t, "a stream waits", func() bool { return gateway.metric(t, "limit_delayed") == 1 })
+
+	var readers sync.WaitGroup
+	eventually(t, "a list has waited for another", func() bool {
+		for range lists {
+			readers.Go(func() { expect(t, "the listed keys", len(must(gateway.list(ctx, 0)).Kvs), keys) })
+		}
+		readers.Wait()
+		return gateway.metric(t, "limit_delayed") > 1
+	})
+	for _, stream := range paused {
+		readers.Go(func() {
+			for received := 0; received < keys; {
+				received += len(must(stream.Recv()).RangeResponse.Kvs)
+			}
+		})
+	}
+	readers.Wait()
+	eventually(t, "the results are released", func() bool { return gateway.metric(t, "call_memory_bytes") < 1<<20 })
 }

@@ -1,0 +1,147 @@
+//! Reserves the memory of a result while it is built.
+//!
+//! The size of a result is not known in advance. So a request reserves each key before it keeps it,
+//! and each page of a scan as it arrives. If there is no room, the attempt ends with
+//! [`Error::NoMemory`] and without an effect. The request then waits, holding nothing, until it
+//! gets more than it has needed so far, and starts again.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+
+use bytes::Bytes;
+use client::{Pair, ScanOptions};
+use futures::future::BoxFuture;
+use prost::Message;
+
+use super::check::require;
+use super::error::{Error, Result};
+use super::store::{Page, Row, Space, Transaction};
+use super::view::{Base, View};
+use crate::api::KeyValue;
+
+/// The memory that one request has for its result.
+pub trait ResultMemory: Send + Sync {
+    /// Makes the memory cover a result of `bytes`, unless that needs a wait. It never shrinks.
+    fn try_cover(&self, bytes: usize) -> bool;
+
+    /// Releases the memory, and waits until it covers a result of `bytes`.
+    fn wait_for(&self, bytes: usize) -> BoxFuture<'_, ()>;
+}
+
+/// The gateway's own requests have small results, and no memory for them.
+pub(super) type CallMemory = Option<Arc<dyn ResultMemory>>;
+
+/// Waits before the next attempt of a request that has found no room for `needed` bytes. The
+/// doubling limits the work of all failed attempts to about twice that of the last one.
+pub(super) async fn wait_for_more(memory: &CallMemory, needed: usize) {
+    memory.as_ref().expect("it has refused").wait_for(2 * needed).await;
+}
+
+/// What one attempt of a request holds.
+struct Usage {
+    memory: Arc<dyn ResultMemory>,
+    kept_bytes: AtomicUsize,
+    /// The part of the last page that was not kept, which shares its memory with the kept keys.
+    page_bytes: AtomicUsize,
+}
+
+impl Usage {
+    fn cover(&self) -> Result {
+        let needed = self.kept_bytes.load(Relaxed) + self.page_bytes.load(Relaxed);
+        require(self.memory.try_cover(needed), Error::NoMemory { needed })
+    }
+}
+
+/// Limits and counts the results that are read from a view. Clones share their count.
+#[derive(Clone)]
+pub(super) struct Meter {
+    pub(super) result_bytes_max: usize,
+    usage: Option<Arc<Usage>>,
+}
+
+impl Meter {
+    pub(super) fn new(result_bytes_max: usize) -> Meter {
+        Meter { result_bytes_max, usage: None }
+    }
+
+    /// Begins to count an attempt of a request.
+    pub(super) fn start(&mut self, memory: &CallMemory) {
+        let unused = |memory| Usage { memory, kept_bytes: 0.into(), page_bytes: 0.into() };
+        self.usage = memory.clone().map(unused).map(Arc::new);
+    }
+
+    /// Counts `bytes` more.
+    pub(super) fn keep(&self, bytes: usize) -> Result {
+        let Some(usage) = &self.usage else { return Ok(()) };
+        usage.kept_bytes.fetch_add(bytes, Relaxed);
+        usage.page_bytes.store(usage.page_bytes.load(Relaxed).saturating_sub(bytes), Relaxed);
+        usage.cover()
+    }
+
+    /// Stops counting `bytes` that were kept.
+    pub(super) fn discard(&self, bytes: usize) {
+        if let Some(usage) = &self.usage {
+            usage.kept_bytes.fetch_sub(bytes, Relaxed);
+        }
+    }
+
+    /// Fails if no response may have this size.
+    pub(super) fn check_size(&self, bytes: usize) -> Result {
+        if bytes <= self.result_bytes_max {
+            return Ok(());
+        }
+        let mib = self.result_bytes_max >> 20;
+        Err(Error::Limit(format!(
+            "the result exceeds {mib} MiB: read it with a limit, or as a stream"
+        )))
+    }
+}
+
+impl KeyValue {
+    /// The memory that the key takes in a result.
+    pub(super) fn result_bytes(&self) -> usize {
+        size_of::<KeyValue>() + self.encoded_len()
+    }
+}
+
+impl View {
+    /// Counts the results of this view, and the pages of its scans, in the memory of a read.
+    pub(super) fn metered(mut self, memory: &CallMemory) -> View {
+        self.meter.start(memory);
+        if let Some(usage) = self.meter.usage.clone() {
+            let txn = Arc::new(MeteredScans { txn: Arc::clone(&self.base.txn), usage });
+            self.base = Arc::new(Base { txn, applied: self.base.applied });
+        }
+        self
+    }
+}
+
+struct MeteredScans {
+    txn: Arc<dyn Transaction>,
+    usage: Arc<Usage>,
+}
+
+impl Transaction for MeteredScans {
+    fn timestamp(&self) -> u64 {
+        self.txn.timestamp()
+    }
+
+    fn get(&self, keys: Vec<Bytes>) -> BoxFuture<'_, Result<Vec<Pair>>> {
+        self.txn.get(keys)
+    }
+
+    fn scan(&self, options: ScanOptions) -> BoxFuture<'_, Result<Page>> {
+        Box::pin(async move {
+            let page = self.txn.scan(options).await?;
+            let bytes = page.pairs.iter().map(|(key, value)| key.len() + value.len()).sum();
+            self.usage.page_bytes.store(bytes, Relaxed);
+            self.usage.cover()?;
+            Ok(page)
+        })
+    }
+
+    fn commit(&self, rows: Vec<Row>, space: Space) -> BoxFuture<'_, Result> {
+        self.txn.commit(rows, space)
+    }
+}

@@ -1,0 +1,141 @@
+//! The memory budget of a gateway, and how results and events count against it.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use admission::{Caller, CallerId, LARGE_BYTES, Reservation, keep_until_sent};
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use prost::Message;
+use tonic::Response;
+
+use crate::api::WatchResponse;
+use crate::core::{Limits, ResultMemory};
+
+/// A smaller budget is raised to this. It is not refused, because a store in the same environment
+/// reads the same variable.
+const BUDGET_BYTES_MIN: usize = 192 << 20;
+/// With any budget, a response may have this size, as at a store.
+const RESULT_BYTES_ALLOWED: usize = 128 << 20;
+/// The backlog has room for two transactions that apply the log.
+const BACKLOG_WEIGHT_MIN: u64 = 32 << 20;
+
+/// The parts of `memory_budget_bytes`. The rest is for unread requests, for the reserves of
+/// renewals and probes, and for the program itself.
+pub(super) struct Budget {
+    /// The pool for the requests, results and responses of all callers.
+    pub(super) pool_bytes: usize,
+    pub(super) limits: Limits,
+}
+
+impl Budget {
+    pub(super) fn divide(budget_bytes: usize) -> Budget {
+        let bytes = budget_bytes.max(BUDGET_BYTES_MIN);
+        let weight = bytes as u64;
+        let usual = Limits::default();
+        let limits = Limits {
+            cache_weight: weight / 24,
+            history_weight: weight / 48,
+            // All gateways hold the backlog, so one with a large budget must not raise it.
+            backlog_weight_max: (weight / 12).clamp(BACKLOG_WEIGHT_MIN, usual.backlog_weight_max),
+            result_bytes_max: (bytes / 3).clamp(RESULT_BYTES_ALLOWED, usual.result_bytes_max),
+            ..usual
+        };
+        Budget { pool_bytes: bytes / 3 * 2, limits }
+    }
+}
+
+/// The memory of one result in its caller's share of the pool.
+pub(super) struct PooledResult {
+    caller: Caller,
+    reserved: Mutex<Option<Reservation>>,
+}
+
+impl PooledResult {
+    pub(super) fn new(caller: &Caller) -> Arc<PooledResult> {
+        Arc::new(PooledResult { caller: caller.clone(), reserved: Mutex::new(None) })
+    }
+
+    /// Makes a response that keeps the memory until it is sent.
+    pub(super) fn respond<T>(&self, message: T) -> Response<T> {
+        let mut response = Response::new(message);
+        if let Some(reserved) = self.reserved.lock().take() {
+            keep_until_sent(&mut response, reserved);
+        }
+        response
+    }
+}
+
+impl ResultMemory for PooledResult {
+    /// A small result never waits. It counts once it is encoded.
+    fn try_cover(&self, bytes: usize) -> bool {
+        if bytes < LARGE_BYTES {
+            return true;
+        }
+        let mut reserved = self.reserved.lock();
+        let reserved = reserved.get_or_insert_with(|| self.caller.reservation());
+        reserved.try_grow_result(bytes.next_multiple_of(LARGE_BYTES))
+    }
+
+    fn wait_for(&self, bytes: usize) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            *self.reserved.lock() = None;
+            let granted = self.caller.reserve_result(bytes).await;
+            *self.reserved.lock() = Some(granted);
+        })
+    }
+}
+
+/// Responses that agree in all of this are taken to have the same events.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct EventsId {
+    caller: CallerId,
+    last_revision: i64,
+    bytes: usize,
+}
+
+/// The large responses of watches that are being sent.
+///
+/// Their values are those of the log, which they keep in memory, so equal responses count once.
+/// They never wait for memory: a client may read the streams that hold it only after this one.
+#[derive(Default)]
+pub(super) struct UnsentEvents(Mutex<BTreeMap<EventsId, Weak<Reservation>>>);
+
+impl UnsentEvents {
+    /// Counts the events of a large response until the result is dropped.
+    pub(super) fn count(
+        &self,
+        caller: &Caller,
+        response: &WatchResponse,
+    ) -> Option<Arc<Reservation>> {
+        let bytes = response.events.iter().map(Message::encoded_len).sum();
+        if bytes < LARGE_BYTES {
+            return None;
+        }
+        let last_revision = response.header.unwrap_or_default().revision;
+        let id = EventsId { caller: caller.client_id().clone(), last_revision, bytes };
+        let mut unsent = self.0.lock();
+        if let Some(shared) = unsent.get(&id).and_then(Weak::upgrade) {
+            return Some(shared);
+        }
+        unsent.retain(|_, memory| memory.strong_count() > 0);
+        let mut memory = caller.reservation();
+        memory.resize(bytes);
+        let memory = Arc::new(memory);
+        unsent.insert(id, Arc::downgrade(&memory));
+        Some(memory)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::server::Config;
+
+    #[test]
+    fn the_default_budget_gives_the_default_limits() {
+        let budget = Budget::divide(Config::default().memory_budget_bytes);
+        assert_eq!(budget.pool_bytes, 1 << 30);
+        assert_eq!(budget.limits, Limits::default());
+    }
+}
