@@ -7,11 +7,12 @@
 //! So a task moves the content of such frames into one buffer as they arrive. Until the buffer is
 //! full, the connection waits for that task (`account/traffic.rs`), and few frames are ever in h2.
 
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Poll, Waker, ready};
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::Bytes;
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
@@ -20,10 +21,11 @@ use tonic::Status;
 use crate::account::memory::Reservation;
 use crate::account::traffic::{CountedBody, UNREAD_BYTES_FREE};
 
-/// The buffer has room for 250,000 renewals of leases.
-const BUFFER_BYTES_MAX: usize = 4 << 20;
-/// The handler takes at most this much at a time, so that the rest stays counted.
-const TAKEN_BYTES_MAX: usize = 16 << 10;
+/// The buffer has room for two million renewals of leases. etcd's client for Go repeats each one
+/// twice a second until it has an answer.
+const BUFFER_BYTES_MAX: usize = 32 << 20;
+/// Frames are joined up to this size.
+const CHUNK_BYTES: usize = 16 << 10;
 
 pub(super) enum RequestBody {
     OnDemand(CountedBody),
@@ -49,7 +51,7 @@ impl ReadAhead {
     /// `memory` is an empty reservation in the pool of unread bytes.
     pub(super) fn start(body: CountedBody, memory: Reservation) -> ReadAhead {
         let buffer = Arc::new(Mutex::new(Buffer {
-            data: BytesMut::new(),
+            chunks: VecDeque::new(),
             memory,
             end: None,
             handler: AtomicWaker::new(),
@@ -68,7 +70,8 @@ impl Drop for ReadAhead {
 }
 
 struct Buffer {
-    data: BytesMut,
+    chunks: VecDeque<Vec<u8>>,
+    /// It has the size of all chunks.
     memory: Reservation,
     /// How the body has ended, if it has.
     end: Option<Result<(), Status>>,
@@ -81,7 +84,7 @@ struct Buffer {
 impl Buffer {
     fn poll_room(&self, task: &Waker) -> Poll<()> {
         let bytes_max = if self.memory.is_used_up() { UNREAD_BYTES_FREE } else { BUFFER_BYTES_MAX };
-        if self.data.len() < bytes_max {
+        if self.memory.bytes() < bytes_max {
             return Poll::Ready(());
         }
         self.filler.register(task);
@@ -89,25 +92,26 @@ impl Buffer {
     }
 
     fn add(&mut self, data: &[u8]) {
-        self.data.extend_from_slice(data);
-        self.memory.resize(self.memory.bytes().max(self.data.capacity()));
+        match self.chunks.back_mut() {
+            Some(last) if last.len() + data.len() <= CHUNK_BYTES => last.extend_from_slice(data),
+            Some(full) => {
+                full.shrink_to_fit();
+                self.chunks.push_back(data.to_vec());
+            }
+            None => self.chunks.push_back(data.to_vec()),
+        }
+        self.memory.resize(self.memory.bytes() + data.len());
         self.handler.wake();
     }
 
     fn poll_take(&mut self, task: &Waker) -> Poll<Result<Option<Bytes>, Status>> {
-        if self.data.is_empty() {
+        let Some(chunk) = self.chunks.pop_front() else {
             self.handler.register(task);
             return self.end.clone().map_or(Poll::Pending, |end| Poll::Ready(end.map(|()| None)));
-        }
-        // The copy does not keep the buffer alive.
-        let taken = Bytes::copy_from_slice(&self.data[..self.data.len().min(TAKEN_BYTES_MAX)]);
-        self.data.advance(taken.len());
-        if self.data.is_empty() {
-            self.data = BytesMut::new();
-            self.memory.resize(0);
-        }
+        };
+        self.memory.resize(self.memory.bytes() - chunk.len());
         self.filler.wake();
-        Poll::Ready(Ok(Some(taken)))
+        Poll::Ready(Ok(Some(chunk.into())))
     }
 }
 
@@ -139,6 +143,7 @@ mod tests {
     use tonic::body::Body;
 
     use super::*;
+    use crate::account::memory::Pool;
     use crate::account::traffic::Unread;
     use crate::account::traffic::tests::traffic;
 
@@ -163,15 +168,17 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_waits_for_the_task_but_not_for_the_handler() {
-        let sent = 2 * BUFFER_BYTES_MAX;
+        let sent = BUFFER_BYTES_MAX + (1 << 20);
+        let pool = Pool::new(4 * sent);
         let traffic = traffic();
         let frames = CountedBody::new(Body::new(Frames(sent / FRAME.len())), traffic.clone());
-        let body = ReadAhead::start(frames, traffic.account.unread.count(0));
-        traffic.count_read(sent);
+        let body = ReadAhead::start(frames, pool.share().count(0));
+        traffic.count_read(2 * UNREAD_BYTES_FREE);
         assert_eq!(traffic.unread(Waker::noop()), Unread::TooMany);
 
         tokio::spawn(async {}).await.unwrap();
-        assert_eq!(body.buffer.lock().data.len(), BUFFER_BYTES_MAX);
+        assert_eq!(pool.used(), BUFFER_BYTES_MAX);
+        traffic.count_read(2 * UNREAD_BYTES_FREE);
         assert_eq!(traffic.unread(Waker::noop()), Unread::Allowed);
 
         let take = || poll_fn(|context| body.buffer.lock().poll_take(context.waker()));
@@ -180,6 +187,6 @@ mod tests {
             received += data.len();
         }
         assert_eq!(received, sent);
-        assert_eq!(traffic.account.unread.pool.used(), 0);
+        assert_eq!(pool.used(), 0);
     }
 }

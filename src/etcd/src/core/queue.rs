@@ -19,7 +19,7 @@ use super::meter::CallMemory;
 use super::request::{Reply, Request};
 
 /// This many renewals go first in one batch.
-const BATCH_RENEWALS: usize = 512;
+const BATCH_RENEWALS: usize = 1024;
 /// A batch takes no further request once those after its renewals read this many rows.
 const BATCH_ROWS: usize = 512;
 

@@ -15,7 +15,9 @@ use crate::cluster::random;
 use crate::core::{self, Error};
 
 /// The renewals of one stream that may be under way, so that they share records of the log.
-const RENEWALS_MAX: usize = 256;
+const RENEWALS_MAX: usize = 1024;
+/// A renewal that is under way takes about this much memory.
+const RENEWAL_BYTES: usize = 1 << 10;
 
 impl Service {
     pub(super) async fn grant(
@@ -68,10 +70,13 @@ impl Lease for Service {
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let (call, requests) = self.admit("LeaseKeepAlive", request)?;
         Ok(Response::new(self.stream(call, |service, caller, responses| async move {
-            let (service, rights) = (&service, caller.rights());
+            let service = &service;
+            let caller = &caller;
             let renew = |request: Result<LeaseId, Status>| async move {
                 let id = request.map_err(|status| Error::Limit(status.message().to_owned()))?.id;
-                service.change_lease(id, core::Request::Renew { id }, rights).await
+                let mut memory = caller.reservation();
+                memory.resize(RENEWAL_BYTES);
+                service.change_lease(id, core::Request::Renew { id }, caller.rights()).await
             };
             let mut renewals = requests.map(renew).buffered(RENEWALS_MAX);
             while let Some(renewal) = renewals.next().await {
