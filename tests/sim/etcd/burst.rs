@@ -1,16 +1,17 @@
-//! A world without faults, in which a lease is renewed during a burst of large puts.
+//! A world without faults, in which a lease is renewed during bursts of large puts and of lists.
 //!
-//! The burst takes several times as long as the lease, because commits are slow. In half of the
-//! runs the log is not applied meanwhile, so the backlog fills up too.
+//! The puts take several times as long as the lease, because commits are slow. In half of the
+//! runs the log is not applied meanwhile, so the backlog fills up too. The lists then ask for more
+//! than the connection to the cluster carries in the time of the lease.
 
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use etcd::api::{Op, PutRequest};
+use etcd::api::{Op, PutRequest, RangeRequest};
 use etcd::core::{Limits, Request};
 
-use super::clients::rights;
+use super::clients::{ALL_KEYS, rights};
 use super::world::World;
 use crate::executor::lock;
 
@@ -18,16 +19,24 @@ const START_TIME: Duration = Duration::from_secs(1);
 const COMMIT_TIME: Duration = Duration::from_millis(100);
 const APPLY_STALL: Duration = Duration::from_secs(7);
 const BURST_TIME_MAX: Duration = Duration::from_secs(60);
-const PUTS: u64 = 60;
+const BYTE_TIME: Duration = Duration::from_nanos(100);
+const PUTS: usize = 60;
+const LISTS: usize = 300;
 const VALUE_BYTES: usize = 4_000;
 const LEASE_ID: i64 = 1;
 const LEASE_SECONDS: i64 = 2;
 /// A renewal waits for the record that is being written, and perhaps for its gateway's turn.
 const RENEWAL_TIME_MAX: Duration = Duration::from_millis(1_200);
 
-/// Each put fills a record, and a third of them fill the backlog.
+/// Each put fills a record, and a third of them fill the backlog. A list is a largest page.
 pub(super) fn limits(usual: Limits) -> Limits {
-    Limits { batch_weight: 2_000, apply_weight: 20_000, backlog_weight_max: 100_000, ..usual }
+    Limits {
+        batch_weight: 2_000,
+        apply_weight: 20_000,
+        backlog_weight_max: 100_000,
+        scan_window_bytes: 2_000_000,
+        ..usual
+    }
 }
 
 pub(super) async fn phases(world: Rc<World>) {
@@ -40,31 +49,39 @@ pub(super) async fn phases(world: Rc<World>) {
     if world.chance(500) {
         lock(&world.cluster.state).unwritable_until = world.now() + APPLY_STALL;
     }
-    let written = start_puts(&world, number);
-    let deadline = world.now() + BURST_TIME_MAX;
-    while written.get() < PUTS {
-        world.sleep_ms(400, 600).await;
-        change_lease(&world, number, Request::Renew { id: LEASE_ID }).await;
-        world.require(world.now() < deadline, || format!("only {} puts succeed", written.get()));
-    }
+    renew_during(&world, number, (0..PUTS).map(large_put).collect()).await;
+
+    lock(&world.cluster.state).commit_time = Duration::ZERO;
+    lock(&world.cluster.state).byte_time = BYTE_TIME;
+    let (key, range_end) = ALL_KEYS;
+    let list = Op::Range(RangeRequest { key, range_end, ..Default::default() });
+    renew_during(&world, number, vec![list; LISTS]).await;
     world.outcome.borrow_mut().get_or_insert(Ok(()));
 }
 
-/// Sends all puts at once. Returns the counter of those that have succeeded.
-fn start_puts(world: &World, number: usize) -> Rc<Cell<u64>> {
-    let written = Rc::new(Cell::new(0));
-    for index in 0..PUTS {
+fn large_put(index: usize) -> Op {
+    let key = format!("bulk-{index}").into();
+    Op::Put(PutRequest { key, value: vec![0; VALUE_BYTES].into(), ..Default::default() })
+}
+
+/// Sends all operations to a gateway at once, and renews the lease there until they have succeeded.
+async fn renew_during(world: &World, number: usize, burst: Vec<Op>) {
+    let left = Rc::new(Cell::new(burst.len()));
+    for op in burst {
         let gateway = world.gateways[number].borrow().clone().expect("it has started");
-        let key = format!("bulk-{index}").into();
-        let put = PutRequest { key, value: vec![0; VALUE_BYTES].into(), ..Default::default() };
-        let written = Rc::clone(&written);
+        let left = Rc::clone(&left);
         world.executor.spawn(number, async move {
-            if gateway.execute(Op::Put(put), &rights()).await.is_ok() {
-                written.update(|count| count + 1);
+            if gateway.execute(op, &rights()).await.is_ok() {
+                left.update(|count| count - 1);
             }
         });
     }
-    written
+    let deadline = world.now() + BURST_TIME_MAX;
+    while left.get() > 0 {
+        world.sleep_ms(400, 600).await;
+        change_lease(world, number, Request::Renew { id: LEASE_ID }).await;
+        world.require(world.now() < deadline, || format!("{} of a burst fail", left.get()));
+    }
 }
 
 async fn change_lease(world: &World, number: usize, request: Request) {
@@ -72,5 +89,5 @@ async fn change_lease(world: &World, number: usize, request: Request) {
     let ttl = world.call(number, async |gateway| Ok(gateway.write(request).await?.ttl)).await;
     let time = world.now() - began;
     let is_right = ttl == Ok(LEASE_SECONDS) && time <= RENEWAL_TIME_MAX;
-    world.require(is_right, || format!("a lease gets {ttl:?} after {time:?} in a burst of puts"));
+    world.require(is_right, || format!("a lease gets {ttl:?} after {time:?} in a burst"));
 }

@@ -10,7 +10,7 @@
 //! The disks fill up among the other faults, and once more without them (`full_disk`).
 //!
 //! A second world of each seed has `breaks` in history, and rows with damaged bytes. In a third,
-//! a lease must survive a `burst` of writes.
+//! a lease must survive a `burst` of writes, and one of lists.
 
 mod breaks;
 mod burst;

@@ -56,6 +56,8 @@ pub(super) struct State {
     pub(super) unwritable_until: Duration,
     /// Every commit takes this long besides its way.
     pub(super) commit_time: Duration,
+    /// Each byte of a scan takes this long on its connection, where later reads wait behind it.
+    pub(super) byte_time: Duration,
     pub(super) versions: Versions,
     pub(super) breaks: Arc<HistoryBreaks>,
     pub(super) cluster_id: u64,
@@ -85,6 +87,7 @@ impl Cluster {
             unreadable_until,
             unwritable_until: Duration::ZERO,
             commit_time: Duration::ZERO,
+            byte_time: Duration::ZERO,
             versions,
             breaks: Arc::default(),
             cluster_id: 1,
@@ -179,17 +182,30 @@ pub(super) struct Connection {
     latency: Duration,
     /// The record of breaks that has come with the last timestamp.
     breaks: Arc<Mutex<Arc<HistoryBreaks>>>,
+    /// The time at which all pages that are on their way have arrived.
+    busy_until: Arc<Mutex<Duration>>,
 }
 
 impl Connection {
     pub(super) fn new(cluster: &Arc<Cluster>, latency: Duration) -> Arc<Connection> {
-        Arc::new(Connection { cluster: Arc::clone(cluster), latency, breaks: Arc::default() })
+        Arc::new(Connection {
+            cluster: Arc::clone(cluster),
+            latency,
+            breaks: Arc::default(),
+            busy_until: Arc::default(),
+        })
     }
 
     fn delay(&self) -> Duration {
         let mut state = lock(&self.cluster.state);
         let outage = state.outage_until.saturating_sub(self.cluster.clock.now());
         outage + self.latency * state.rng.between(50, 150) as u32 / 100
+    }
+
+    /// Makes the answers to reads wait until a page has arrived.
+    fn occupy(&self, time: Duration) {
+        let mut busy_until = lock(&self.busy_until);
+        *busy_until = self.cluster.clock.now().max(*busy_until) + time;
     }
 
     fn fails(&self) -> bool {
@@ -258,9 +274,14 @@ impl Snapshot {
         assert!(!self.is_over.load(Ordering::Relaxed), "a transaction reads after its commit");
         let checked = |state: &mut State| match self.timestamp < state.safe_point {
             true => Err(too_old()),
-            false => Ok(read(state)),
+            false => Ok((read(state), *lock(&self.connection.busy_until))),
         };
-        self.connection.request(checked).await
+        let (found, arrival) = self.connection.request(checked).await?;
+        let clock = &self.connection.cluster.clock;
+        if arrival > clock.now() {
+            clock.sleep(arrival - clock.now()).await;
+        }
+        Ok(found)
     }
 }
 
@@ -297,7 +318,9 @@ impl Transaction for Snapshot {
                 true => found.rev().take(limit).collect(),
                 false => found.take(limit).collect(),
             };
-            Page { is_last: pairs.len() < limit, pairs }
+            let page = Page { is_last: pairs.len() < limit, pairs };
+            self.connection.occupy(state.byte_time * page.bytes() as u32);
+            page
         }))
     }
 

@@ -67,6 +67,7 @@ impl Gateway {
             committing: Default::default(),
             syncs,
             log_reads: Semaphore::new(LOG_READS_MAX),
+            scan_window: Semaphore::new(limits.scan_window_bytes as usize),
             space: Default::default(),
             counters: Counters::default(),
         });
@@ -183,7 +184,7 @@ impl Gateway {
                 let mut view = synced.view.clone();
                 view.prefetched = earlier.prefetched;
                 view.prefetch(rows).await?;
-                read(view, synced.timestamp).await
+                read(view.windowed(&self.tail), synced.timestamp).await
             };
             match attempt.await {
                 Err(error) => Box::pin(self.tail.recover(error)).await?,

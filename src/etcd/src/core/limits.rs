@@ -35,6 +35,8 @@ pub struct Limits {
     pub cache_weight: u64,
     /// The size of a result that is not streamed, and so is held in memory.
     pub result_bytes_max: usize,
+    /// The expected size of all large pages that the reads of clients await from the stores.
+    pub scan_window_bytes: u32,
     /// One step of a watch reads about this weight of the log, and keeps an eighth at most.
     pub watch_step_weight: u64,
     /// One transaction of the trim looks at this many keys.
@@ -57,6 +59,7 @@ impl Default for Limits {
             history_weight: 32 << 20,
             cache_weight: 64 << 20,
             result_bytes_max: 512 << 20,
+            scan_window_bytes: 32 << 20,
             watch_step_weight: 8 << 20,
             trim_keys: 4096,
             trim_interval: Duration::from_secs(10),

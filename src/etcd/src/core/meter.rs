@@ -134,8 +134,7 @@ impl Transaction for MeteredScans {
     fn scan(&self, options: ScanOptions) -> BoxFuture<'_, Result<Page>> {
         Box::pin(async move {
             let page = self.txn.scan(options).await?;
-            let bytes = page.pairs.iter().map(|(key, value)| key.len() + value.len()).sum();
-            self.usage.page_bytes.store(bytes, Relaxed);
+            self.usage.page_bytes.store(page.bytes(), Relaxed);
             self.usage.cover()?;
             Ok(page)
         })

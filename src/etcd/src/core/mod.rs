@@ -12,7 +12,7 @@
 //! `view` is a snapshot of those rows together with the records after it, which every gateway holds
 //! in memory (`tail`). Old revisions (`range`) and watches (`watch`) are read from the log, until a
 //! compaction lets `trim` delete it. On a full disk only the work that frees `space` goes on.
-//! A `meter` reserves the memory of each result.
+//! A `meter` reserves the memory of each result, and large scans wait for the `scan_window`.
 //!
 //! # Breaks in history
 //! A recovery, or a write that bypasses the log, may violate the first two invariants. Every
@@ -45,6 +45,7 @@ mod ranges;
 mod record;
 mod repair;
 mod request;
+mod scan_window;
 mod space;
 mod store;
 mod subscriptions;

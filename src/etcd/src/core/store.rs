@@ -75,6 +75,13 @@ pub struct Page {
     pub is_last: bool,
 }
 
+impl Page {
+    /// The size of all keys and values.
+    pub fn bytes(&self) -> usize {
+        self.pairs.iter().map(|(key, value)| key.len() + value.len()).sum()
+    }
+}
+
 /// A transaction whose reads end with [`Error::Stalled`] after some time.
 pub(super) struct Impatient {
     pub(super) txn: Arc<dyn Transaction>,

@@ -76,6 +76,8 @@ pub(super) struct Tail {
     pub(super) read_at: Mutex<Duration>,
     /// Limits the watches that read the stored log at one time, and so their memory.
     pub(super) log_reads: Semaphore,
+    /// It has a permit for each byte of `Limits::scan_window_bytes`.
+    pub(super) scan_window: Semaphore,
     pub(super) space: SpaceAlarm,
     pub(super) counters: Counters,
 }

@@ -1,0 +1,93 @@
+//! Limits the pages that the reads of clients have requested from the stores at one time.
+//!
+//! Those pages share their connections with the gateway's own requests. Behind hundreds of them the
+//! writer would wait for seconds, and leases would expire. So large scans wait in the gateway.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::{Pair, ScanOptions};
+use futures::future::{BoxFuture, Either, select};
+
+use super::error::Result;
+use super::store::{Page, Row, Space, Transaction};
+use super::tail::Tail;
+use super::view::{Base, View};
+
+/// The window has room for this many of the largest pages.
+const LARGEST_PAGES: u32 = 8;
+/// A page is small, and never waits, if the window has room for more than this many.
+const SMALL_PAGES: u32 = 512;
+/// A scan leaves the window after this time, so that a region without a majority cannot fill it.
+const STAY_MAX: Duration = Duration::from_secs(1);
+
+impl View {
+    /// Makes the scans of this view wait for room in the gateway's window.
+    pub(super) fn windowed(mut self, tail: &Arc<Tail>) -> View {
+        let txn = Arc::new(WindowedScans {
+            txn: Arc::clone(&self.base.txn),
+            tail: Arc::clone(tail),
+            pair_bytes: AtomicU64::new(self.head.bytes / self.head.keys.max(1)),
+        });
+        self.base = Arc::new(Base { txn, applied: self.base.applied });
+        self
+    }
+}
+
+struct WindowedScans {
+    txn: Arc<dyn Transaction>,
+    tail: Arc<Tail>,
+    /// The mean size of a pair in the last page, or before the first page that of all keys.
+    pair_bytes: AtomicU64,
+}
+
+impl WindowedScans {
+    /// The expected size of a page, unless it is small.
+    fn large_page_bytes(&self, options: &ScanOptions) -> Option<u32> {
+        let window_bytes = self.tail.limits.scan_window_bytes;
+        let pairs = options.limit.unwrap_or(u64::MAX);
+        let expected = pairs.saturating_mul(self.pair_bytes.load(Relaxed));
+        let bytes = u32::try_from(expected).unwrap_or(u32::MAX).min(window_bytes / LARGEST_PAGES);
+        (!options.keys_only && bytes >= window_bytes / SMALL_PAGES).then_some(bytes)
+    }
+
+    async fn scan_in_window(&self, options: ScanOptions, bytes: u32) -> Result<Page> {
+        let room = self.tail.scan_window.acquire_many(bytes).await;
+        let first = select(self.txn.scan(options), self.tail.store.sleep(STAY_MAX)).await;
+        drop(room);
+        match first {
+            Either::Left((page, _)) => page,
+            Either::Right(((), scanning)) => scanning.await,
+        }
+    }
+}
+
+impl Transaction for WindowedScans {
+    fn timestamp(&self) -> u64 {
+        self.txn.timestamp()
+    }
+
+    fn get(&self, keys: Vec<Bytes>) -> BoxFuture<'_, Result<Vec<Pair>>> {
+        self.txn.get(keys)
+    }
+
+    fn scan(&self, options: ScanOptions) -> BoxFuture<'_, Result<Page>> {
+        Box::pin(async move {
+            let page = match self.large_page_bytes(&options) {
+                Some(bytes) => self.scan_in_window(options, bytes).await?,
+                None => self.txn.scan(options).await?,
+            };
+            if let Some(mean) = page.bytes().checked_div(page.pairs.len()) {
+                self.pair_bytes.store(mean as u64, Relaxed);
+            }
+            Ok(page)
+        })
+    }
+
+    fn commit(&self, rows: Vec<Row>, space: Space) -> BoxFuture<'_, Result> {
+        self.txn.commit(rows, space)
+    }
+}
