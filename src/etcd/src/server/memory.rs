@@ -15,8 +15,6 @@ use crate::core::{Limits, ResultMemory};
 /// A smaller budget is raised to this. It is not refused, because a store in the same environment
 /// reads the same variable.
 const BUDGET_BYTES_MIN: usize = 192 << 20;
-/// With any budget, a response may have this size, as at a store.
-const RESULT_BYTES_ALLOWED: usize = 128 << 20;
 /// The backlog has room for two transactions that apply the log.
 const BACKLOG_WEIGHT_MIN: u64 = 32 << 20;
 
@@ -38,7 +36,6 @@ impl Budget {
             history_weight: weight / 48,
             // All gateways hold the backlog, so one with a large budget must not raise it.
             backlog_weight_max: (weight / 12).clamp(BACKLOG_WEIGHT_MIN, usual.backlog_weight_max),
-            result_bytes_max: (bytes / 3).clamp(RESULT_BYTES_ALLOWED, usual.result_bytes_max),
             ..usual
         };
         Budget { pool_bytes: bytes / 3 * 2, limits }
