@@ -11,11 +11,9 @@ use nix::sys::signal::{Signal, kill};
 use crate::harness::{Cluster, patient, wait_for_async};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_write_moves_from_a_frozen_leader_before_any_time_limit() {
+async fn a_write_moves_from_a_frozen_leader_and_is_applied_once() {
     let cluster = Cluster::start(3).await;
-    // The call ends before a ping would have closed the connection.
-    let budget = Duration::from_secs(50);
-    let client = cluster.client(Settings { budget, attempt_timeout: budget, ..patient() }).await;
+    let client = cluster.client(patient()).await;
     client.put("\0", "before").await.expect("it serves");
     let first_leader = async || client.status().await.ok()?.regions.first()?.leader;
     let leader = wait_for_async("a leader of the first region", first_leader).await;

@@ -19,6 +19,9 @@ use crate::core::{Attempt, Core, Instant, StoreRequest};
 use crate::link::{LinkResult, Pending};
 use crate::stores::Stores;
 
+/// The interval at which the scheduler is asked whether a silent store has another address.
+const ADDRESS_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The result of an inquiry. One of the waiting attempts carries it out, and another takes over if
 /// that one ends.
 type SharedFinding = OnceCell<Finding>;
@@ -97,8 +100,23 @@ impl Sender<'_> {
         Err(sent.give_up(reason))
     }
 
-    /// Asks the other voters until there is a finding, which may be never.
+    /// Ends when there is a finding, which may be never.
     async fn inquire(&self, unanswered: &StoreRequest) -> Finding {
+        let refreshing = async {
+            loop {
+                sleep(ADDRESS_INTERVAL).await;
+                if self.stores.refresh().await.is_ok() {
+                    self.core.lock().others_answered_at = self.clock.now();
+                }
+            }
+        };
+        tokio::select! {
+            finding = self.ask_other_voters(unanswered) => finding,
+            never = refreshing => never,
+        }
+    }
+
+    async fn ask_other_voters(&self, unanswered: &StoreRequest) -> Finding {
         let (mut inquiry, questions) =
             Inquiry::begin(&mut self.core.lock(), unanswered, self.clock.now());
         let mut answers = FuturesUnordered::new();

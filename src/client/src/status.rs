@@ -209,7 +209,7 @@ impl Client {
 async fn store_row(store: Store, cluster_id: u64, security: &Security) -> StoreRow {
     security::await_any_name(std::slice::from_ref(&store.address)).await;
     let request = async {
-        let channel = connect(&store.address, security).await?;
+        let channel = connect(&store.address, security, Default::default()).await?;
         let mut client =
             DiagnosticsClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
         let answer = client.store_status(StoreStatusRequest {}).await;

@@ -43,6 +43,16 @@ struct StoreEntry {
 }
 
 impl StoreEntry {
+    /// Returns the link unless the store has moved. The old machine may never close it.
+    fn into_link_to(self, address: &str) -> Option<Link> {
+        let link = self.link?;
+        if self.address == address {
+            return Some(link);
+        }
+        link.close("the store has another address now");
+        None
+    }
+
     fn open_link(&self) -> Option<Link> {
         self.link.clone().filter(|link| !link.is_broken())
     }
@@ -129,7 +139,7 @@ impl Stores {
     }
 
     /// Joins the request for addresses that is under way, or starts one.
-    fn refresh(&self) -> Shared<Refresh> {
+    pub(crate) fn refresh(&self) -> Shared<Refresh> {
         let mut last = self.last_refresh.lock();
         let running = last.as_ref().and_then(WeakShared::upgrade).filter(|r| r.peek().is_none());
         running.unwrap_or_else(|| {
@@ -150,7 +160,7 @@ async fn get_addresses(scheduler: &Scheduler, known: &Entries) -> Result<(), Str
     let mut old = std::mem::take(&mut *all);
     for store in stores {
         let (id, address) = (StoreId::from(store.id), store.address);
-        let link = old.remove(&id).and_then(|known| known.link);
+        let link = old.remove(&id).and_then(|known| known.into_link_to(&address));
         if !address.is_empty() {
             all.insert(id, StoreEntry { address, link });
         }

@@ -7,6 +7,8 @@
 use std::error::Error as _;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -18,12 +20,15 @@ use tonic::Status;
 use tonic::codegen::{BoxFuture, Service};
 use tonic::transport::{Channel, Endpoint, Error, Uri};
 
+use crate::counted::Counted;
 use crate::credentials::server_name;
 use crate::names::NAMES;
 use crate::state::Security;
 
 /// Time limit of [`Security::get`].
 const GET_TIMEOUT: Duration = Duration::from_secs(1);
+/// The port of an address without one, as in tonic's own connector.
+const HTTP_PORT: u16 = 80;
 const PAGE_BYTES_MAX: u64 = 1 << 20;
 
 /// A connection with or without TLS.
@@ -35,33 +40,26 @@ impl Security {
     /// Connects to an endpoint, whose scheme is `http` in any case.
     pub async fn connect(&self, endpoint: &Endpoint) -> Result<Channel, Error> {
         match self.needs_connector(endpoint) {
-            true => Box::pin(endpoint.connect_with_connector(self.connector_for(None))).await,
+            true => Box::pin(endpoint.connect_with_connector(Connector::new(self))).await,
             false => endpoint.connect().await,
         }
     }
 
-    /// Like [`Security::connect`]. On Linux the connection ends when the other machine acknowledges
-    /// no data for `dead_after`. Unlike the time limit of a ping, that spares a slow transfer.
-    pub async fn connect_while_acknowledged(
+    /// Like [`Security::connect`], and adds the bytes that arrive to `received`. They show progress
+    /// long before a large message is complete.
+    pub async fn connect_counted(
         &self,
         endpoint: &Endpoint,
-        dead_after: Duration,
+        received: Arc<AtomicUsize>,
     ) -> Result<Channel, Error> {
-        if endpoint.uri().port().is_none() {
-            // Only tonic's own connector has a default for the port.
-            return self.connect(endpoint).await;
-        }
-        Box::pin(endpoint.connect_with_connector(self.connector_for(Some(dead_after)))).await
-    }
-
-    fn connector_for(&self, dead_after: Option<Duration>) -> Connector {
-        Connector { security: self.clone(), dead_after }
+        let connector = Connector { security: self.clone(), received };
+        Box::pin(endpoint.connect_with_connector(connector)).await
     }
 
     /// Like [`Security::connect`], but the first call makes the connection.
     pub fn connect_lazy(&self, endpoint: &Endpoint) -> Channel {
         match self.needs_connector(endpoint) {
-            true => endpoint.connect_with_connector_lazy(self.connector_for(None)),
+            true => endpoint.connect_with_connector_lazy(Connector::new(self)),
             false => endpoint.connect_lazy(),
         }
     }
@@ -89,7 +87,7 @@ impl Security {
     pub async fn get(&self, address: &str, path: &str) -> io::Result<String> {
         let mut response = Vec::new();
         let exchange = async {
-            let mut stream = self.open(&host_port(address), None).await?;
+            let mut stream = self.open(&host_port(address)).await?;
             stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await?;
             stream.flush().await?;
             stream.take(PAGE_BYTES_MAX).read_to_end(&mut response).await
@@ -107,18 +105,9 @@ impl Security {
         }
     }
 
-    async fn open(
-        &self,
-        address: &str,
-        dead_after: Option<Duration>,
-    ) -> io::Result<Box<dyn Stream>> {
+    async fn open(&self, address: &str) -> io::Result<Box<dyn Stream>> {
         let stream = TcpStream::connect(&NAMES.resolve(address).await?[..]).await?;
         stream.set_nodelay(true)?;
-        if dead_after.is_some() {
-            // Where a sandbox lacks the option, pings still end a dead connection.
-            #[cfg(target_os = "linux")]
-            let _ = socket2::SockRef::from(&stream).set_tcp_user_timeout(dead_after);
-        }
         let Some(connector) = self.connector() else { return Ok(Box::new(stream)) };
         let stream = connector.connect(server_name(address)?, stream).await;
         Ok(Box::new(stream.map_err(explain)?))
@@ -157,11 +146,17 @@ fn explain(error: io::Error) -> io::Error {
 #[derive(Clone)]
 struct Connector {
     security: Security,
-    dead_after: Option<Duration>,
+    received: Arc<AtomicUsize>,
+}
+
+impl Connector {
+    fn new(security: &Security) -> Connector {
+        Connector { security: security.clone(), received: Arc::default() }
+    }
 }
 
 impl Service<Uri> for Connector {
-    type Response = TokioIo<Box<dyn Stream>>;
+    type Response = TokioIo<Counted<Box<dyn Stream>>>;
     type Error = io::Error;
     type Future = BoxFuture<Self::Response, io::Error>;
 
@@ -170,10 +165,12 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let Connector { security, dead_after } = self.clone();
+        let Connector { security, received } = self.clone();
         Box::pin(async move {
-            let address = uri.authority().map_or("", |authority| authority.as_str());
-            security.open(address, dead_after).await.map(TokioIo::new)
+            let address =
+                format!("{}:{}", uri.host().unwrap_or(""), uri.port_u16().unwrap_or(HTTP_PORT));
+            let stream = security.open(&address).await?;
+            Ok(TokioIo::new(Counted { stream, received }))
         })
     }
 }

@@ -11,6 +11,7 @@ mod access;
 mod certificate;
 mod config;
 mod connect;
+mod counted;
 mod credentials;
 mod names;
 mod state;

@@ -29,8 +29,10 @@ const USUAL_TIMES: u32 = 4;
 pub const SHORT_SILENCE_MIN: Duration = Duration::from_millis(250);
 const SHORT_SILENCE_MAX: Duration = Duration::from_secs(1);
 
-/// A connection breaks when the other machine has acknowledged no packet for this long.
-pub const DEAD_AFTER: Duration = Duration::from_secs(8);
+/// A connection breaks when no byte has arrived for this long, not even the answer to a ping.
+pub const DEAD_AFTER: Duration = Duration::from_secs(7);
+/// A ping waits behind the requests, which are given the time for this rate.
+const SENT_BYTES_PER_SECOND_MIN: u64 = 32 << 10;
 
 /// The usual time is a moving average over about this many answers.
 const AVERAGED_ANSWERS: u32 = 8;
@@ -72,6 +74,11 @@ impl Silence {
     pub fn time_left(&self, now: Instant) -> Duration {
         self.short().saturating_sub(now.since(self.since.unwrap_or(now)))
     }
+}
+
+/// Whether to give up a connection on which no byte has arrived for the time `quiet`.
+pub(crate) fn is_dead(quiet: Duration, unanswered_bytes: u64) -> bool {
+    quiet >= DEAD_AFTER + Duration::from_secs(unanswered_bytes / SENT_BYTES_PER_SECOND_MIN)
 }
 
 /// Why the requests to a silent peer are given up.
@@ -147,6 +154,9 @@ impl Inquiry {
         question: &StoreRequest,
         answer: Attempt,
     ) -> Option<Finding> {
+        if !matches!(answer, Attempt::Lost { .. }) {
+            core.others_answered_at = now;
+        }
         let opinion = match answer {
             Attempt::Ok(_) => {
                 core.unresponsive.remove(question.peer.store_id.into());
@@ -244,6 +254,13 @@ mod tests {
         silence.on_request(at_ms(5000));
         silence.on_request(at_ms(5200));
         assert_eq!(silence.time_left(at_ms(5250)), Duration::ZERO);
+    }
+
+    #[test]
+    fn a_quiet_connection_is_kept_while_its_requests_may_be_under_way() {
+        assert!(is_dead(DEAD_AFTER, 1000));
+        // At 1 Mbit/s, 4 MiB take 34 s.
+        assert!(!is_dead(Duration::from_secs(34), 4 << 20));
     }
 
     #[test]

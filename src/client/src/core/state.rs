@@ -75,6 +75,8 @@ pub struct Core {
     /// The scheduler did not respond lately. Until this time it is not asked about regions that are
     /// in the cache.
     pub(super) scheduler_down_until: Instant,
+    /// When another server last answered while a store was silent.
+    pub(crate) others_answered_at: Instant,
     last_task_id: u64,
     jitter: Jitter,
 }
@@ -90,6 +92,7 @@ impl Core {
             space_waits: SpaceWaits::default(),
             unresponsive: UnresponsiveStores::default(),
             scheduler_down_until: Instant(0),
+            others_answered_at: Instant(0),
             last_task_id: 0,
             jitter: Jitter::new(seed),
         }

@@ -19,6 +19,7 @@ mod unary;
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -40,7 +41,7 @@ use tonic::{Code, Status, Streaming};
 
 use self::unary::call_unary;
 use crate::clock::Clock;
-use crate::core::silence::{DEAD_AFTER, Silence};
+use crate::core::silence::{Silence, is_dead};
 
 /// Requests are merged into messages up to this size; a single one may be larger.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
@@ -56,9 +57,11 @@ const UNKNOWN_COMMAND: &str = "an empty response: the store may be of an earlier
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
-/// On a link, a ping may wait behind megabytes. The kernel tells a slow link from a dead one, and
-/// ends the connection if nothing is acknowledged for [`DEAD_AFTER`].
-const BULK_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(60);
+/// On a link, a ping may wait behind megabytes, so its own time limit is only a last resort. Its
+/// answer keeps an idle link from counting as dead ([`is_dead`]).
+const LINK_PING_INTERVAL: Duration = Duration::from_secs(4);
+const LINK_PING_TIMEOUT: Duration = Duration::from_secs(120);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const WINDOW_BYTES: u32 = 8 << 20;
 
 /// Why a request got no response.
@@ -93,7 +96,7 @@ struct Shared(Arc<Mutex<Outbox>>);
 struct Outbox {
     /// The requests that were not sent yet. The queue is closed and empty when the link is broken.
     waiting: Queue<WaitingRequest>,
-    in_flight: BTreeMap<u64, oneshot::Sender<LinkResult>>,
+    in_flight: BTreeMap<u64, SentRequest>,
     next_id: u64,
     /// The last request that was taken from the queue, which is in the order of the ids.
     last_taken_id: u64,
@@ -114,6 +117,13 @@ impl Outbox {
 struct WaitingRequest {
     id: u64,
     cmd: RequestCmd,
+    bytes: usize,
+    reply: oneshot::Sender<LinkResult>,
+}
+
+#[derive(Debug)]
+struct SentRequest {
+    bytes: usize,
     reply: oneshot::Sender<LinkResult>,
 }
 
@@ -153,6 +163,11 @@ impl Link {
         let (reply, response) = oneshot::channel();
         let (id, time_to_silence) = self.0.0.push(cmd, bytes, reply)?;
         Ok(Pending { tracker: Tracker { link: self, id }, response, time_to_silence })
+    }
+
+    /// Breaks the link, and fails its requests.
+    pub(crate) fn close(&self, reason: &str) {
+        self.0.0.fail_all(reason);
     }
 
     /// Whether the link is broken, so that a new one is needed.
@@ -241,7 +256,7 @@ impl Shared {
         let mut outbox = self.0.lock();
         let id = outbox.next_id;
         outbox.next_id += 1;
-        if outbox.waiting.push(WaitingRequest { id, cmd, reply }, bytes).is_err() {
+        if outbox.waiting.push(WaitingRequest { id, cmd, bytes, reply }, bytes).is_err() {
             let reason = outbox.broken.clone().unwrap_or_default();
             return Err(LinkError { sent: false, reason });
         }
@@ -263,10 +278,37 @@ impl Shared {
 
     /// Connects and serves requests until the connection fails. Returns the reason.
     async fn run(&self, address: &str, security: &Security) -> String {
-        let channel = match connect(address, security).await {
+        let received = Arc::default();
+        let channel = match connect(address, security, Arc::clone(&received)).await {
             Ok(channel) => channel,
             Err(reason) => return reason,
         };
+        tokio::select! {
+            biased;
+            reason = self.serve(channel) => reason,
+            reason = self.until_dead(&received) => reason,
+        }
+    }
+
+    /// It counts checks instead of time, so a pause of this process is not held against the store.
+    async fn until_dead(&self, received: &AtomicUsize) -> String {
+        let mut quiet = Duration::ZERO;
+        loop {
+            tokio::time::sleep(PROGRESS_INTERVAL).await;
+            if received.swap(0, Ordering::Relaxed) > 0 {
+                quiet = Duration::ZERO;
+                continue;
+            }
+            quiet += PROGRESS_INTERVAL;
+            let outbox = self.0.lock();
+            let awaited = outbox.in_flight.values().filter(|sent| !sent.reply.is_closed());
+            if is_dead(quiet, awaited.map(|sent| sent.bytes as u64).sum()) {
+                return format!("the connection has been silent for {quiet:?}");
+            }
+        }
+    }
+
+    async fn serve(&self, channel: Channel) -> String {
         let mut client = TikvClient::with_interceptor(channel.clone(), identify)
             .max_decoding_message_size(RESPONSE_BYTES_MAX);
         let (accept, accepted) = oneshot::channel::<Requests>();
@@ -305,7 +347,7 @@ impl Shared {
         let mut outbox = self.0.lock();
         for (id, response) in batch.request_ids.into_iter().zip(batch.responses) {
             // Without an entry, the caller has stopped waiting.
-            let Some(reply) = outbox.in_flight.remove(&id) else { continue };
+            let Some(SentRequest { reply, .. }) = outbox.in_flight.remove(&id) else { continue };
             let empty = || LinkError { sent: true, reason: UNKNOWN_COMMAND.to_owned() };
             let _ = reply.send(response.cmd.ok_or_else(empty));
         }
@@ -324,7 +366,7 @@ impl Shared {
             let Some(taken) = std::future::poll_fn(|cx| self.poll_take_batch(cx)).await else {
                 return "closed".to_owned();
             };
-            for WaitingRequest { id, cmd, reply } in taken {
+            for WaitingRequest { id, cmd, reply, .. } in taken {
                 self.0.lock().last_taken_id = id;
                 let shared = self.clone();
                 let channel = channel.clone();
@@ -358,7 +400,7 @@ impl Shared {
         wakeup.wake();
         let unsent = LinkError { sent: false, reason: reason.to_owned() };
         fail(waiting.into_iter().map(|request| request.reply), &unsent);
-        in_flight.into_values()
+        in_flight.into_values().map(|sent| sent.reply)
     }
 }
 
@@ -391,10 +433,10 @@ impl Stream for Requests {
             requests: Vec::with_capacity(taken.len()),
             request_ids: Vec::with_capacity(taken.len()),
         };
-        for WaitingRequest { id, cmd, reply } in taken {
+        for WaitingRequest { id, cmd, bytes, reply } in taken {
             batch.requests.push(Request { cmd: Some(cmd) });
             batch.request_ids.push(id);
-            outbox.in_flight.insert(id, reply);
+            outbox.in_flight.insert(id, SentRequest { bytes, reply });
             outbox.last_taken_id = id;
         }
         Poll::Ready(Some(batch))
@@ -407,10 +449,17 @@ pub(crate) fn identify(mut call: tonic::Request<()>) -> Result<tonic::Request<()
     Ok(call)
 }
 
-/// Connects to a store at host:port.
-pub(crate) async fn connect(address: &str, security: &Security) -> Result<Channel, String> {
-    let endpoint = endpoint(address)?.keep_alive_timeout(BULK_KEEP_ALIVE_TIMEOUT);
-    let connected = security.connect_while_acknowledged(&endpoint, DEAD_AFTER).await;
+/// Connects to a store at host:port. The bytes that arrive are added to `received`.
+pub(crate) async fn connect(
+    address: &str,
+    security: &Security,
+    received: Arc<AtomicUsize>,
+) -> Result<Channel, String> {
+    let endpoint = endpoint(address)?
+        .http2_keep_alive_interval(LINK_PING_INTERVAL)
+        .keep_alive_timeout(LINK_PING_TIMEOUT)
+        .keep_alive_while_idle(true);
+    let connected = security.connect_counted(&endpoint, received).await;
     connected.map_err(|error| format!("{address}: {}", root_cause(&error)))
 }
 

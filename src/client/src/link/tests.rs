@@ -138,3 +138,11 @@ async fn a_timeout_removes_the_request() {
     let outbox = link.0.0.0.lock();
     assert!(outbox.in_flight.is_empty() && outbox.waiting.is_empty());
 }
+
+#[tokio::test]
+async fn a_connection_that_only_acknowledges_packets_breaks() {
+    let (_never_accepting, address) = listen().await;
+    let link = Link::open(&address, &Security::default());
+    let dead = get(&link, "key".to_owned(), TIMEOUT).await.unwrap_err();
+    assert_eq!(dead.reason, "the connection has been silent for 7s");
+}

@@ -97,15 +97,6 @@ impl Endpoints {
         self.switch_to(&host_port(response.leader.as_ref()?.client_urls.first()?))
     }
 
-    /// Uses the leader that a response names, if its address was configured.
-    pub(super) fn switch_to_configured_leader(&mut self, response: &GetMembersResponse) {
-        let urls = response.leader.iter().flat_map(|leader| &leader.client_urls);
-        let mut addresses = urls.map(|url| host_port(url));
-        if let Some(address) = addresses.find(|address| self.configured.contains(address)) {
-            self.switch_to(&address);
-        }
-    }
-
     /// Uses a connection that has just answered, unless one to the same member is in good use.
     pub(super) fn adopt(&mut self, member: Arc<Connection>) {
         let is_served = !self.leader_unknown && self.order[0].address == member.address;

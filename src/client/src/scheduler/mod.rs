@@ -51,6 +51,8 @@ pub struct Scheduler {
     search: tokio::sync::Mutex<Option<bool>>,
     /// The address of the member that has named itself as the leader in the last search.
     confirmed_leader: tokio::sync::watch::Sender<Option<String>>,
+    /// The id of a named leader that could not be reached, and when that was tried.
+    unreached_leader: Mutex<Option<(u64, Instant)>>,
 }
 
 impl Scheduler {
@@ -69,6 +71,7 @@ impl Scheduler {
             endpoints,
             search: Default::default(),
             confirmed_leader: Default::default(),
+            unreached_leader: Mutex::default(),
         })
     }
 

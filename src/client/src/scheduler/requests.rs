@@ -32,6 +32,9 @@ use crate::link::{RESPONSE_BYTES_MAX, describe};
 /// its members after one has joined.
 const MEMBERS_INTERVAL: Duration = Duration::from_secs(3);
 
+/// A client that ends sooner would gain nothing from a second connection.
+const FIRST_MEMBERS_PAUSE: Duration = Duration::from_millis(100);
+
 /// Regions per request when all regions are read.
 const PAGE_REGIONS: u32 = 1_024;
 
@@ -50,8 +53,7 @@ pub(crate) struct TimestampStream {
 
 impl Scheduler {
     /// Connects to the first member in `endpoints` that responds, and gets the addresses of the
-    /// others from it. Calls go to the leader: at once if it is among `endpoints`, and otherwise
-    /// when [`Scheduler::follow_members`] has reached it.
+    /// others from it. Calls move to the leader when [`Scheduler::follow_members`] has reached it.
     pub(crate) async fn connect(
         endpoints: &[String],
         security: &Security,
@@ -62,7 +64,6 @@ impl Scheduler {
         };
         let scheduler = Scheduler::new(endpoints, security, |endpoint| endpoint).map_err(failed)?;
         let members = scheduler.members(REQUEST_TIMEOUT).await.map_err(failed)?;
-        scheduler.endpoints.lock().switch_to_configured_leader(&members);
         match members.header {
             Some(header) => Ok(scheduler.identified(header.cluster_id, 0)),
             None => Err(Error::Malformed("GetMembers without a header".to_owned())),
@@ -202,8 +203,10 @@ impl Scheduler {
     /// Learns new members until the client is dropped. A client may need no scheduler for so long
     /// that all members that it knew are replaced.
     pub(crate) async fn follow_members(scheduler: Weak<Scheduler>) {
+        let mut pause = FIRST_MEMBERS_PAUSE;
         loop {
-            tokio::time::sleep(MEMBERS_INTERVAL).await;
+            tokio::time::sleep(pause).await;
+            pause = MEMBERS_INTERVAL;
             let Some(scheduler) = scheduler.upgrade() else { return };
             // After a failure the known members stay.
             if let Ok(members) = scheduler.members(REQUEST_TIMEOUT).await {

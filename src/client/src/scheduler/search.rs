@@ -12,12 +12,15 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use proto::pdpb::GetMembersResponse;
 use security::host_port;
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{CallError, Connection, REQUEST_TIMEOUT, Scheduler, get_members};
 
 /// While one member is silent, the others are asked at this interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// While a follower serves, a leader that is out of reach is tried at this interval.
+const UNREACHED_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A member, and what it has said about the members.
 type Answer = (Arc<Connection>, Result<GetMembersResponse, CallError>);
@@ -35,8 +38,17 @@ impl Scheduler {
     /// saves the round trip of forwarding, and calls then depend on one machine instead of two.
     pub async fn prefer_leader(&self, response: &GetMembersResponse) {
         let in_use = self.endpoints.lock().in_use();
-        if response.members.len() > 1 && !names_as_leader(response, &in_use.address) {
-            self.find_leader().await;
+        let Some(leader) = &response.leader else { return };
+        let is_unreached = self.unreached_leader.lock().is_some_and(|(id, tried_at)| {
+            id == leader.member_id && tried_at.elapsed() < UNREACHED_INTERVAL
+        });
+        if response.members.len() == 1 || names_as_leader(response, &in_use.address) || is_unreached
+        {
+            return;
+        }
+        self.find_leader().await;
+        if !self.has_left(&in_use) {
+            *self.unreached_leader.lock() = Some((leader.member_id, Instant::now()));
         }
     }
 

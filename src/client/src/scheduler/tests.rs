@@ -248,9 +248,6 @@ async fn a_client_talks_to_the_leader_only_if_it_reaches_it() {
     let members = Members::start(3).await;
     members.set_leader(1);
     let all = [0, 1, 2].map(|member| members.address(member));
-    let given_all = Scheduler::connect(&all, &Security::default()).await.unwrap();
-    assert_eq!(given_all.addresses()[0], all[1]);
-
     let given_one = members.connect(0).await;
     given_one.prefer_leader(&given_one.members(TIMEOUT).await.unwrap()).await;
     assert_eq!(given_one.addresses()[0], all[1]);

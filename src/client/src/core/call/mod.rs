@@ -372,6 +372,7 @@ impl Call {
             }
             Attempt::Refused(reason) => self.on_refused(core, reason),
             Attempt::Lost { sent, reason } => {
+                self.got_response |= core.others_answered_at > self.sent_at;
                 let may_await_leader = sent && (!self.asked_leader || now >= self.deadline);
                 core.unresponsive.add(store, now, core.settings.suspicion, may_await_leader);
                 core.regions.unset_leader(region, store);
