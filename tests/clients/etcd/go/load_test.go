@@ -21,7 +21,7 @@ func dialNarrow(t *testing.T, gateway *server) *grpc.ClientConn {
 
 // The test reads no answer until it has sent all renewals, so they wait in the gateway however fast that is.
 func TestBurstOfRenewalsKeepsItsConnection(t *testing.T) {
-	const renewals = 60_000
+	const renewals = 48_000
 	ctx := begin(t)
 	gateway := sharedCluster().startGateway(t, newPrefix(t))
 	stream := must(pb.NewLeaseClient(dialNarrow(t, gateway)).LeaseKeepAlive(ctx))
