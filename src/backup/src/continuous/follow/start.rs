@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use admin::text;
+use client::ScanOptions;
 use client::core::txn::physical_ms;
 use proto::barriers::FollowerBarrier;
 use proto::flotillapb::HistoryResponse;
@@ -15,7 +16,7 @@ use crate::continuous::catalogue::{ChainEntry, End, Outage};
 use crate::continuous::coverage::UNKNOWN_END;
 use crate::continuous::directory::{Directory, Head, Part};
 use crate::error::{Error, Result, unless_damaged};
-use crate::format::{KeyRange, RawState};
+use crate::format::{KeyRange, RawState, Section};
 use crate::notice::{ChainEnd, Notice};
 use crate::raw_feed::RawFeed;
 use crate::save::{Save, Saved};
@@ -123,6 +124,20 @@ impl<'a> Follower<'a> {
         Ok(RawState { read_after: 0, has_data: reader.base_so_far().has_raw_data() })
     }
 
+    async fn has_raw_data(&self) -> Result<bool> {
+        for cf in Section::ALL.into_iter().filter_map(Section::raw_cf) {
+            let first_key = ScanOptions {
+                limit: Some(1),
+                keys_only: true,
+                ..ScanOptions::prefix(self.prefix())
+            };
+            if self.cluster.scan_raw(cf, first_key).next().await?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     async fn raw_feed(&self) -> Result<RawFeed<'a>> {
         let region_starts = self.cluster.region_starts().await?;
         Ok(RawFeed::new(self.cluster, self.prefix()).split_at(region_starts))
@@ -139,6 +154,8 @@ impl<'a> Follower<'a> {
 
     /// Begins a new chain, after [`Follower::resume`] has found none.
     pub(super) async fn begin_chain(&mut self) -> Result<Chain<'a>> {
+        // Raw keys that the base's moment has may all be deleted before the save reads them.
+        let had_data = self.has_raw_data().await?;
         let id = self.cluster.timestamp().await?;
         self.enter_chain(id).await?;
         self.register(id).await?;
@@ -151,7 +168,7 @@ impl<'a> Follower<'a> {
         let saved = self.save_base(base).await?;
         self.host.notice(Notice::BaseSaved(&saved.path, &saved.summary));
 
-        let has_data = saved.summary.has_raw_data();
+        let has_data = had_data || saved.summary.has_raw_data();
         let history = self.registration.report(id).await?;
         let is_unbroken = breaks::after(&history, id, &self.prefix()).is_empty()
             && self.registration.check(&history, id).is_none();
