@@ -97,8 +97,9 @@ impl Outage {
         }
     }
 
-    /// In the slow outages the bound for the first put leaves no time to open a session.
-    fn first_put_options(self) -> CallOptions {
+    /// In the slow outages the bounds leave no time to open a session after an election. So the
+    /// first put has none, and neither has one that follows a put with an unknown outcome.
+    fn put_options_after_election(self) -> CallOptions {
         let plain = matches!(self, Outage::Congestion | Outage::SlowSyncs | Outage::SlowStart);
         CallOptions { plain, ..CallOptions::default() }
     }
@@ -136,7 +137,7 @@ impl Run {
         self.clients_paused = false;
         // A transfer that was instructed before may still be under way.
         let instructed = self.cluster.instructed_transfers.len();
-        self.write_to_all_regions(outage, outage.first_put_options())?;
+        self.write_to_all_regions(outage, outage.put_options_after_election())?;
         let before = self.regions_led();
         for _ in 0..ROUNDS {
             self.run_for(election.times(2)).map_err(text)?;
@@ -242,9 +243,11 @@ impl Run {
         while missing > 0 {
             match self.cluster.run_until(end).map_err(text)? {
                 Some(Notice::Done { client: by, call, outcome }) if by == client => match outcome {
-                    Outcome::Unknown | Outcome::Failed => {
-                        self.submit_put(client, call.key().clone(), options)
-                    }
+                    Outcome::Unknown | Outcome::Failed => self.submit_put(
+                        client,
+                        call.key().clone(),
+                        outage.put_options_after_election(),
+                    ),
                     _ => missing -= 1,
                 },
                 Some(notice) => self.on_notice(notice).map_err(text)?,
