@@ -22,7 +22,7 @@ func dialNarrow(t *testing.T, gateway *server) *grpc.ClientConn {
 // The test reads no answer until it has sent all renewals, so they wait in the gateway however fast that is.
 func TestBurstOfRenewalsKeepsItsConnection(t *testing.T) {
 	const renewals = 48_000
-	ctx := begin(t)
+	ctx := beginAlone(t)
 	gateway := sharedCluster().startGateway(t, newPrefix(t))
 	stream := must(pb.NewLeaseClient(dialNarrow(t, gateway)).LeaseKeepAlive(ctx))
 	id := func(number int64) int64 { return 1<<60 + number%100 }
@@ -39,7 +39,7 @@ func TestBurstOfRenewalsKeepsItsConnection(t *testing.T) {
 
 func TestLargeEventCountsOnceAndOnlyUntilItIsSent(t *testing.T) {
 	const watchers, valueBytes = 20, 1_400_000
-	ctx := begin(t)
+	ctx := beginAlone(t)
 	gateway := sharedCluster().startGateway(t, newPrefix(t))
 	narrow := &server{WatchClient: pb.NewWatchClient(dialNarrow(t, gateway))}
 	value := strings.Repeat("v", valueBytes)
@@ -65,7 +65,7 @@ func TestLargeEventCountsOnceAndOnlyUntilItIsSent(t *testing.T) {
 func TestResultsWaitForTheMemoryBudget(t *testing.T) {
 	// The smallest budget has room for eight streams.
 	const keys, streams, lists = 80, 9, 4
-	ctx := begin(t)
+	ctx := beginAlone(t)
 	gateway := sharedCluster().startGateway(t, newPrefix(t), fmt.Sprint("--memory-budget-bytes=", 192<<20))
 	for number := range keys {
 		gateway.put(ctx, fmt.Sprint("key", number), strings.Repeat("v", 100_000), 0)

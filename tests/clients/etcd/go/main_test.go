@@ -40,9 +40,14 @@ func TestMain(m *testing.M) {
 	stopSharedCluster()
 }
 
-// begin lets the test run beside others. The context ends the calls of a test that hangs.
+// begin lets the test run beside others.
 func begin(t *testing.T) context.Context {
 	t.Parallel()
+	return beginAlone(t)
+}
+
+// beginAlone is for a test that keeps the processors busy. The context ends the calls of a test that hangs.
+func beginAlone(t *testing.T) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), scaled(3*time.Minute, 8*time.Minute))
 	t.Cleanup(cancel)
 	return ctx
