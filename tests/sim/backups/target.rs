@@ -49,7 +49,8 @@ async fn restore_until_whole(world: &Rc<World>, backup: Backup) -> Result<(), Fa
     let mut has_overwritten = false;
     // Whether a command has had `overwrite` since the last write of a client.
     let mut may_replace = false;
-    let mut is_first = true;
+    // Most drills need an interrupted restore, which the machine's own faults give too rarely.
+    let mut is_interruption_due = true;
     loop {
         let restore = Restore { cluster: &Connection::new(world), host: &machine.host };
         let options = Options { resume: world.chance(800), overwrite: world.chance(300) };
@@ -59,10 +60,13 @@ async fn restore_until_whole(world: &Rc<World>, backup: Backup) -> Result<(), Fa
         let at = backup.follows_loss.then_some(TimestampArg::Now);
         let newest = Selection { at, ..selection(&backup.path, None) };
         let attempt = machine.run(5000, restore.run(newest, options));
-        // Most drills need an interrupted restore, which the machine's own faults give too rarely.
-        let outcome = match std::mem::take(&mut is_first) {
-            true => world.within(world.millis(1000, 6000), attempt).await.flatten(),
-            false => attempt.await,
+        let outcome = tokio::select! {
+            biased;
+            outcome = Box::pin(attempt) => outcome,
+            () = Box::pin(await_progress(world, &client)), if is_interruption_due => {
+                is_interruption_due = false;
+                None
+            }
         };
         machine.disk.heal();
         match &outcome {
@@ -102,6 +106,17 @@ async fn restore_until_whole(world: &Rc<World>, backup: Backup) -> Result<(), Fa
             changed.insert(key.clone(), "changed".into());
             client.write_all(&changed).await;
             may_replace = false;
+        }
+    }
+}
+
+/// Waits until the mark of a restore says that it has written some keys.
+async fn await_progress(world: &World, client: &Connection) {
+    loop {
+        world.sleep_ms(20, 100).await;
+        let marks = RestoreMark::all(&world.insist(async || client.gc(None).await).await);
+        if marks.iter().any(|mark| mark.keys > 0) {
+            return;
         }
     }
 }
