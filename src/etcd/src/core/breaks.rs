@@ -18,7 +18,7 @@ use proto::flotillapb::history_break::Cause;
 use proto::flotillapb::{HistoryBreak, HistoryBreaks};
 
 use super::error::{Error, Result};
-use super::keys::CHECKED;
+use super::state::keys::CHECKED;
 use super::store::{Page, Row, Space, Store, Transaction};
 
 /// The name of the break of `etcd import`.
@@ -31,10 +31,10 @@ const RECORD_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// A moment at which the data under the prefix were of one history.
 #[derive(Clone, Copy)]
-pub(super) struct HistoryPosition {
-    pub(super) timestamp: u64,
+pub(crate) struct HistoryPosition {
+    pub(crate) timestamp: u64,
     /// Whether the prefix is known to have had a log. No restore writes into such a prefix.
-    pub(super) has_log: bool,
+    pub(crate) has_log: bool,
 }
 
 /// The value of the row `checked`.
@@ -48,16 +48,16 @@ struct StoredPosition {
 }
 
 /// What the stored position says about the data, at a moment without an open break.
-pub(super) struct Inspection {
+pub(crate) struct Inspection {
     /// That moment.
-    pub(super) position: HistoryPosition,
+    pub(crate) position: HistoryPosition,
     /// Whether a break may have changed the data since their last repair.
-    pub(super) needs_repair: bool,
+    pub(crate) needs_repair: bool,
 }
 
 /// A [`Store`] whose transactions fail with [`Error::Break`] during a break, and with
 /// [`Error::Repairing`] after it.
-pub(super) struct CheckedStore {
+pub(crate) struct CheckedStore {
     store: Arc<dyn Store>,
     /// The keys of the prefix.
     range: ScanOptions,
@@ -66,25 +66,25 @@ pub(super) struct CheckedStore {
 }
 
 impl CheckedStore {
-    pub(super) fn new(store: Arc<dyn Store>) -> Arc<CheckedStore> {
+    pub(crate) fn new(store: Arc<dyn Store>) -> Arc<CheckedStore> {
         let range = ScanOptions::prefix(store.prefix());
         Arc::new(CheckedStore { store, range, current_at: Mutex::default() })
     }
 
-    pub(super) async fn has_space(&self) -> Result<bool> {
+    pub(crate) async fn has_space(&self) -> Result<bool> {
         self.store.has_space().await
     }
 
-    pub(super) fn now(&self) -> Duration {
+    pub(crate) fn now(&self) -> Duration {
         self.store.now()
     }
 
-    pub(super) fn sleep(&self, time: Duration) -> BoxFuture<'static, ()> {
+    pub(crate) fn sleep(&self, time: Duration) -> BoxFuture<'static, ()> {
         self.store.sleep(time)
     }
 
     /// Begins a transaction whose snapshot continues the history of `position`.
-    pub(super) async fn begin(
+    pub(crate) async fn begin(
         self: &Arc<Self>,
         position: HistoryPosition,
     ) -> Result<Arc<dyn Transaction>> {
@@ -95,7 +95,7 @@ impl CheckedStore {
     }
 
     /// Compares the stored position with the record.
-    pub(super) async fn inspect(&self) -> Result<Inspection> {
+    pub(crate) async fn inspect(&self) -> Result<Inspection> {
         let txn = self.begin_unchecked().await?;
         let now = txn.timestamp();
         let record = self.store.breaks().await?;
@@ -122,13 +122,13 @@ impl CheckedStore {
     }
 
     /// The row that stores a position.
-    pub(super) fn position_row(&self, timestamp: u64) -> Row {
+    pub(crate) fn position_row(&self, timestamp: u64) -> Row {
         let stored = StoredPosition { cluster_id: self.store.cluster_id(), timestamp };
         (CHECKED, Some(stored.encode_to_vec().into()))
     }
 
     /// The timestamp of the last change of the record; 0 before the first break.
-    pub(super) async fn record_revision(&self) -> Result<u64> {
+    pub(crate) async fn record_revision(&self) -> Result<u64> {
         Ok(self.store.breaks().await?.revision)
     }
 

@@ -92,15 +92,15 @@ impl Error {
     }
 
     /// Whether a gateway that gets this error for its log or base must load a new view.
-    pub(super) fn stops_gateway(&self) -> bool {
+    pub(crate) fn stops_gateway(&self) -> bool {
         self.is_break() || matches!(self, Error::Damaged(_) | Error::LaterFormat(_))
     }
 
-    pub(super) fn is_undetermined(&self) -> bool {
+    pub(crate) fn is_undetermined(&self) -> bool {
         matches!(self, Error::Cluster(client::Error::Undetermined(_)))
     }
 
-    pub(super) fn is_conflict(&self) -> bool {
+    pub(crate) fn is_conflict(&self) -> bool {
         matches!(self, Error::Cluster(error) if error.is_conflict())
     }
 }

@@ -9,21 +9,23 @@ use security::{Rights, Role};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::breaks::CheckedStore;
-use super::check::require;
-use super::draft::Draft;
 use super::error::{Error, Result};
+use super::kv::check::require;
+use super::kv::meter::{CallMemory, ResultMemory, wait_for_more};
+use super::kv::range::RangeReader;
+use super::kv::txn;
+use super::lease;
 use super::limits::Limits;
-use super::meter::{CallMemory, ResultMemory, wait_for_more};
-use super::queue::{Ended, Pending};
-use super::range::RangeReader;
-use super::record::Head;
-use super::request::{Reply, Request, rows_of_op};
+use super::log::record::Head;
+use super::log::tail::{Counters, Tail};
+use super::repair;
+use super::state::view::{Base, View};
 use super::store::Store;
-use super::subscriptions::Subscriptions;
-use super::tail::{Counters, Tail};
-use super::view::{Base, View};
-use super::writer::Writer;
-use super::{lease, repair, txn};
+use super::watch::subscriptions::Subscriptions;
+use super::write::draft::Draft;
+use super::write::queue::{Ended, Pending};
+use super::write::request::{Reply, Request, rows_of_op};
+use super::write::writer::Writer;
 use crate::api::{Answer, LeasesResponse, Op, RangeRequest, TimeToLiveRequest, TimeToLiveResponse};
 
 const LOG_READS_MAX: usize = 8;
@@ -34,7 +36,7 @@ const RESERVE_RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Clones share their state.
 #[derive(Clone)]
 pub struct Gateway {
-    pub(super) tail: Arc<Tail>,
+    pub(crate) tail: Arc<Tail>,
     writes: mpsc::UnboundedSender<Pending>,
 }
 

@@ -9,9 +9,9 @@ pub const REQUEST_BYTES_MAX: usize = 3 << 19;
 /// etcd's limit for a write, with its default election timeout.
 pub const WRITE_TIME_MAX: Duration = Duration::from_secs(7);
 /// etcd's default for the operations of a transaction.
-pub(super) const TXN_OPS_MAX: usize = 128;
+pub(crate) const TXN_OPS_MAX: usize = 128;
 /// A stored revision or counter above this is damaged. Counting on from it cannot overflow.
-pub(super) const STORED_NUMBER_MAX: i64 = 3 << 61;
+pub(crate) const STORED_NUMBER_MAX: i64 = 3 << 61;
 
 /// The simulator makes these small. A *weight* is the size of an encoding in bytes, plus a fixed
 /// amount for the memory of each event, row and record.

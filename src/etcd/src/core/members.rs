@@ -10,7 +10,7 @@ use slog::Logger;
 
 use super::error::{Error, Result};
 use super::gateway::Gateway;
-use super::keys;
+use super::state::keys;
 use super::store::{PAGE_PAIRS_FIRST, Scanner, Transaction, decode};
 use super::upkeep::Status;
 use crate::api::Member;

@@ -21,15 +21,15 @@ use super::store::{Row, Space, Transaction};
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
-pub(super) struct SpaceAlarm(AtomicBool);
+pub(crate) struct SpaceAlarm(AtomicBool);
 
 impl SpaceAlarm {
-    pub(super) fn is_raised(&self) -> bool {
+    pub(crate) fn is_raised(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 
     /// Commits rows, and raises the alarm if there is no space for them.
-    pub(super) async fn commit(
+    pub(crate) async fn commit(
         &self,
         txn: &dyn Transaction,
         rows: Vec<Row>,
@@ -44,13 +44,13 @@ impl SpaceAlarm {
 
     /// Commits the gateway's own work. It uses the reserve only during the alarm: otherwise puts
     /// would go on while the log has space, and fill the reserve of the stores that have the rows.
-    pub(super) async fn commit_upkeep(&self, txn: &dyn Transaction, rows: Vec<Row>) -> Result {
+    pub(crate) async fn commit_upkeep(&self, txn: &dyn Transaction, rows: Vec<Row>) -> Result {
         let space = if self.is_raised() { Space::LastReserve } else { Space::Free };
         self.commit(txn, rows, space).await
     }
 
     /// Keeps the alarm up to date. Never ends.
-    pub(super) async fn probe(&self, store: &CheckedStore, log: &Logger) {
+    pub(crate) async fn probe(&self, store: &CheckedStore, log: &Logger) {
         let mut had_space = true;
         loop {
             // The reads of the log report a cluster that does not answer.

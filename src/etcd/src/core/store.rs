@@ -11,7 +11,7 @@ use futures::future::{BoxFuture, Either, select};
 use proto::flotillapb::HistoryBreaks;
 
 use super::error::{Error, Result};
-use super::keys::successor;
+use super::state::keys::successor;
 
 /// A key with its new value; `None` deletes it.
 pub type Row = (Bytes, Option<Bytes>);
@@ -19,7 +19,7 @@ pub type Row = (Bytes, Option<Bytes>);
 /// A scan asks for twice as many pairs with each page, up to this number.
 const PAGE_PAIRS_MAX: u64 = 8192;
 /// The first page of a scan whose length is unknown.
-pub(super) const PAGE_PAIRS_FIRST: u64 = 256;
+pub(crate) const PAGE_PAIRS_FIRST: u64 = 256;
 
 /// The disk space that a commit may use. Each kind includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -83,10 +83,10 @@ impl Page {
 }
 
 /// A transaction whose reads end with [`Error::Stalled`] after some time.
-pub(super) struct Impatient {
-    pub(super) txn: Arc<dyn Transaction>,
+pub(crate) struct Impatient {
+    pub(crate) txn: Arc<dyn Transaction>,
     /// Starts the timer of one read.
-    pub(super) timer: Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>,
+    pub(crate) timer: Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>,
 }
 
 impl Impatient {
@@ -119,12 +119,12 @@ impl Transaction for Impatient {
     }
 }
 
-pub(super) fn decode<M: prost::Message + Default>(key: &[u8], value: Bytes) -> Result<M> {
+pub(crate) fn decode<M: prost::Message + Default>(key: &[u8], value: Bytes) -> Result<M> {
     M::decode(value).map_err(|error| Error::Damaged(format!("{}: {error}", key.escape_ascii())))
 }
 
 /// Reads a message. A key that does not exist has the default.
-pub(super) async fn read<M: prost::Message + Default>(
+pub(crate) async fn read<M: prost::Message + Default>(
     txn: &dyn Transaction,
     key: Bytes,
 ) -> Result<M> {
@@ -133,7 +133,7 @@ pub(super) async fn read<M: prost::Message + Default>(
 }
 
 /// Reads a range pair by pair.
-pub(super) struct Scanner {
+pub(crate) struct Scanner {
     txn: Arc<dyn Transaction>,
     /// The part of the range that was not requested yet.
     rest: Option<ScanOptions>,
@@ -141,7 +141,7 @@ pub(super) struct Scanner {
 }
 
 impl Scanner {
-    pub(super) fn new(
+    pub(crate) fn new(
         txn: &Arc<dyn Transaction>,
         (start, end): (Bytes, Bytes),
         first_page_pairs: u64,
@@ -152,18 +152,18 @@ impl Scanner {
     }
 
     /// From now on the values may be empty.
-    pub(super) fn omit_values(&mut self) {
+    pub(crate) fn omit_values(&mut self) {
         if let Some(rest) = &mut self.rest {
             (rest.keys_only, rest.limit) = (true, Some(PAGE_PAIRS_MAX));
         }
     }
 
     /// Sends no further request.
-    pub(super) fn skip_rest(&mut self) {
+    pub(crate) fn skip_rest(&mut self) {
         self.rest = None;
     }
 
-    pub(super) async fn peek(&mut self) -> Result<Option<&Pair>> {
+    pub(crate) async fn peek(&mut self) -> Result<Option<&Pair>> {
         if self.page.is_empty()
             && let Some(rest) = &self.rest
         {
@@ -176,7 +176,7 @@ impl Scanner {
         Ok(self.page.front())
     }
 
-    pub(super) async fn next(&mut self) -> Result<Option<Pair>> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Pair>> {
         self.peek().await?;
         Ok(self.page.pop_front())
     }

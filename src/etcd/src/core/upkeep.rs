@@ -8,14 +8,14 @@ use futures::future::{join_all, join4, join5};
 use slog::{Logger, info, warn};
 use tokio::sync::Notify;
 
-use super::apply::Applier;
 use super::error::{Error, Result};
 use super::gateway::Gateway;
-use super::keys;
-use super::request::{Request, is_compaction_due};
+use super::log::apply::Applier;
+use super::log::tail::Tail;
+use super::log::trim::Trimmer;
+use super::state::keys;
 use super::store::PAGE_PAIRS_FIRST;
-use super::tail::Tail;
-use super::trim::Trimmer;
+use super::write::request::{Request, is_compaction_due};
 
 /// The interval at which the end of the log is read, and the lease clock advanced.
 const TICK: Duration = Duration::from_millis(400);
@@ -162,19 +162,19 @@ async fn expire(gateway: &Gateway, checked: &mut Checked) -> Result {
 }
 
 /// Logs when some work begins to fail, and when it succeeds again.
-pub(super) struct Status<'a> {
+pub(crate) struct Status<'a> {
     work: &'static str,
     log: &'a Logger,
     is_failing: bool,
 }
 
 impl Status<'_> {
-    pub(super) fn new<'a>(work: &'static str, log: &'a Logger) -> Status<'a> {
+    pub(crate) fn new<'a>(work: &'static str, log: &'a Logger) -> Status<'a> {
         Status { work, log, is_failing: false }
     }
 
     /// Returns whether the work has succeeded.
-    pub(super) fn report(&mut self, outcome: Result) -> bool {
+    pub(crate) fn report(&mut self, outcome: Result) -> bool {
         // A break stops all work, and is logged once.
         if outcome.as_ref().is_err_and(Error::is_break) {
             return false;

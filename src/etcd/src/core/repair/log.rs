@@ -13,10 +13,10 @@ use prost::Message;
 use super::claim::{Session, Unread, readable, set_aside};
 use super::revision::Floor;
 use crate::core::error::Result;
-use crate::core::keys::{LOG_END, LOG_START, Position};
-use crate::core::record::{Head, Record, value_row};
+use crate::core::log::record::{Head, Record, value_row};
+use crate::core::state::keys::{LOG_END, LOG_START, Position};
+use crate::core::state::view::key_value;
 use crate::core::store::Row;
-use crate::core::view::key_value;
 
 /// The last summary is looked for among this many keys at the end of the log.
 const END_KEYS: u64 = 8;

@@ -22,15 +22,15 @@ use prost::Message;
 use self::claim::{Claim, Session};
 use self::revision::Floor;
 use super::breaks::{CheckedStore, HistoryPosition};
-use super::check::require;
 use super::error::{Error, Result};
-use super::keys::{self, APPLIED};
+use super::kv::check::require;
 use super::limits::Limits;
-use super::record::Head;
+use super::log::record::Head;
+use super::log::tail::Tail;
+use super::state::keys::{self, APPLIED};
+use super::state::view::{View, key_value};
 use super::store::{PAGE_PAIRS_FIRST, Scanner, Space, Store};
-use super::tail::Tail;
-use super::turns::SLOTS;
-use super::view::{View, key_value};
+use super::write::turns::SLOTS;
 
 /// The interval at which a gateway that does not serve looks at its data.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

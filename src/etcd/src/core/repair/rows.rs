@@ -11,11 +11,11 @@ use prost::Message;
 use super::claim::{Session, Unread, set_aside};
 use super::revision::Floor;
 use crate::core::error::Result;
-use crate::core::keys::{self, PRESENT};
 use crate::core::lease::Lease;
 use crate::core::limits::KEY_BYTES_MAX;
+use crate::core::state::keys::{self, PRESENT};
+use crate::core::state::view::key_value;
 use crate::core::store::Row;
-use crate::core::view::key_value;
 
 /// The numbers of a head.
 #[derive(Default)]

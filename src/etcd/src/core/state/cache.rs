@@ -11,8 +11,8 @@ use bytes::Bytes;
 use lru::LruCache;
 use rpds::RedBlackTreeMapSync as Map;
 
-use super::record::row_weight;
-use super::store::Row;
+use crate::core::log::record::row_weight;
+use crate::core::store::Row;
 
 /// Each move to a new base visits all ranges.
 const RANGES_MAX: usize = 1024;
@@ -21,7 +21,7 @@ const RANGES_PARTS: u64 = 4;
 const RANGE_PARTS: u64 = 16 * RANGES_PARTS;
 const COUNTS_MAX: NonZeroUsize = NonZeroUsize::new(256).unwrap();
 
-pub(super) type Rows = Map<Bytes, Option<Bytes>>;
+pub(crate) type Rows = Map<Bytes, Option<Bytes>>;
 
 /// All rows that exist between two keys.
 #[derive(Default)]
@@ -43,7 +43,7 @@ impl Range {
     }
 }
 
-pub(super) struct Cache {
+pub(crate) struct Cache {
     /// The last record that the rows contain. Views with another base do not use them.
     applied: u64,
     rows: LruCache<Bytes, Option<Bytes>>,
@@ -51,7 +51,7 @@ pub(super) struct Cache {
     weight_max: u64,
     ranges: LruCache<(Bytes, Bytes), Range>,
     /// The number of rows between two keys at a revision, which holds for all bases.
-    pub(super) counts: LruCache<(i64, (Bytes, Bytes)), i64>,
+    pub(crate) counts: LruCache<(i64, (Bytes, Bytes)), i64>,
 }
 
 /// The copy does not keep the buffer of a response alive.
@@ -60,32 +60,32 @@ fn copy(key: &[u8], value: Option<&Bytes>) -> Row {
 }
 
 impl Cache {
-    pub(super) fn new(applied: u64, weight_max: u64) -> Cache {
+    pub(crate) fn new(applied: u64, weight_max: u64) -> Cache {
         let (rows, ranges) = (LruCache::unbounded(), LruCache::unbounded());
         Cache { applied, rows, weight: 0, weight_max, ranges, counts: LruCache::new(COUNTS_MAX) }
     }
 
-    pub(super) fn get(&mut self, applied: u64, key: &Bytes) -> Option<Option<Bytes>> {
+    pub(crate) fn get(&mut self, applied: u64, key: &Bytes) -> Option<Option<Bytes>> {
         self.rows.get(key).filter(|_| applied == self.applied).cloned()
     }
 
     /// Adds a row that was read from a base.
-    pub(super) fn add(&mut self, applied: u64, key: &[u8], value: Option<&Bytes>) {
+    pub(crate) fn add(&mut self, applied: u64, key: &[u8], value: Option<&Bytes>) {
         if applied == self.applied {
             self.set(copy(key, value));
         }
     }
 
-    pub(super) fn range(&mut self, applied: u64, bounds: &(Bytes, Bytes)) -> Option<Rows> {
+    pub(crate) fn range(&mut self, applied: u64, bounds: &(Bytes, Bytes)) -> Option<Rows> {
         self.ranges.get(bounds).filter(|_| applied == self.applied).map(|range| range.rows.clone())
     }
 
-    pub(super) fn range_weight_max(&self) -> u64 {
+    pub(crate) fn range_weight_max(&self) -> u64 {
         self.weight_max / RANGE_PARTS
     }
 
     /// Adds a range that was read whole from a base.
-    pub(super) fn add_range(&mut self, applied: u64, bounds: (Bytes, Bytes), rows: &[Row]) {
+    pub(crate) fn add_range(&mut self, applied: u64, bounds: (Bytes, Bytes), rows: &[Row]) {
         if applied == self.applied && bounds.0 < bounds.1 {
             let mut range = Range::default();
             rows.iter().for_each(|(key, value)| range.set(copy(key, value.as_ref())));
@@ -95,7 +95,7 @@ impl Cache {
     }
 
     /// Moves to a newer base. `rows` are all changes since the present one.
-    pub(super) fn advance(&mut self, applied: u64, rows: impl Iterator<Item = Row>) {
+    pub(crate) fn advance(&mut self, applied: u64, rows: impl Iterator<Item = Row>) {
         self.applied = applied;
         let mut changed = BTreeMap::new();
         for row in rows {

@@ -9,17 +9,17 @@ use futures::future::BoxFuture;
 use prost::Message;
 
 use super::check::require;
-use super::draft::Draft;
-use super::error::{Error, Result};
-use super::keys::KeyRange;
-use super::lease::Lease;
 use super::range::{KeyCursor, RangeReader};
-use super::view::View;
 use crate::api::compare::{Relation, Target};
 use crate::api::{
     Answer, Compare, DeleteRequest, DeleteResponse, Header, KeyValue, Op, PutRequest, PutResponse,
     RangeRequest, ResponseOp, TxnRequest, TxnResponse,
 };
+use crate::core::error::{Error, Result};
+use crate::core::lease::Lease;
+use crate::core::state::keys::KeyRange;
+use crate::core::state::view::View;
+use crate::core::write::draft::Draft;
 
 /// An operation whose branches are chosen, and which has passed its checks.
 enum Step<'a> {
@@ -29,7 +29,7 @@ enum Step<'a> {
     Branch { succeeded: bool, steps: Vec<Step<'a>> },
 }
 
-pub(super) async fn execute(draft: &mut Draft, op: &Op) -> Result<Answer> {
+pub(crate) async fn execute(draft: &mut Draft, op: &Op) -> Result<Answer> {
     let step = plan(&draft.view, op).await?;
     let mut answer = run(draft, step, &mut 0).await?;
     if let Answer::Txn(txn) = &mut answer {

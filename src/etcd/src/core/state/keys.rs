@@ -18,81 +18,81 @@
 
 use bytes::Bytes;
 
-use super::error::{Error, Result};
-use super::limits::{KEY_BYTES_MAX, STORED_NUMBER_MAX};
+use crate::core::error::{Error, Result};
+use crate::core::limits::{KEY_BYTES_MAX, STORED_NUMBER_MAX};
 
-pub(super) const APPLIED: Bytes = Bytes::from_static(b"applied");
-pub(super) const CHECKED: Bytes = Bytes::from_static(b"checked");
-pub(super) const TRIMMED: Bytes = Bytes::from_static(b"trimmed");
-pub(super) const LOG_START: Bytes = Bytes::from_static(b"l/");
+pub(crate) const APPLIED: Bytes = Bytes::from_static(b"applied");
+pub(crate) const CHECKED: Bytes = Bytes::from_static(b"checked");
+pub(crate) const TRIMMED: Bytes = Bytes::from_static(b"trimmed");
+pub(crate) const LOG_START: Bytes = Bytes::from_static(b"l/");
 /// It follows all records, so it lies in the region of the next one.
 pub(crate) const LOG_END: Bytes = Bytes::from_static(b"l/g");
 
 /// The kinds of the rows that records change.
-pub(super) const ROW_KINDS: [char; 4] = ['d', 'k', 's', 't'];
+pub(crate) const ROW_KINDS: [char; 4] = ['d', 'k', 's', 't'];
 
 /// The claim of a repair begins with this, as no protobuf message does.
-pub(super) const CLAIM_TAG: &[u8] = b"\0repair";
+pub(crate) const CLAIM_TAG: &[u8] = b"\0repair";
 
 /// The value of a row whose key says everything.
-pub(super) const PRESENT: Bytes = Bytes::from_static(b"+");
+pub(crate) const PRESENT: Bytes = Bytes::from_static(b"+");
 
 /// The length of a kind of key with one number and the slash after it.
 const FIRST_NUMBER_END: usize = 2 + 16 + 1;
 
-pub(super) fn successor(key: &[u8]) -> Bytes {
+pub(crate) fn successor(key: &[u8]) -> Bytes {
     [key, b"\0"].concat().into()
 }
 
 /// The range of all keys of a kind.
-pub(super) fn all(kind: char) -> (Bytes, Bytes) {
+pub(crate) fn all(kind: char) -> (Bytes, Bytes) {
     (format!("{kind}/").into(), format!("{kind}0").into())
 }
 
 /// No stored key is longer than the limit, so further bytes change no comparison.
-pub(super) fn value(key: &[u8]) -> Bytes {
+pub(crate) fn value(key: &[u8]) -> Bytes {
     [b"k/", &key[..key.len().min(KEY_BYTES_MAX + 1)]].concat().into()
 }
 
-pub(super) fn key_of_value(row: &Bytes) -> Bytes {
+pub(crate) fn key_of_value(row: &Bytes) -> Bytes {
     row.slice(2..)
 }
 
-pub(super) fn lease(id: i64) -> Bytes {
+pub(crate) fn lease(id: i64) -> Bytes {
     format!("s/{id:016x}").into()
 }
 
-pub(super) fn attachment(id: i64, key: &[u8]) -> Bytes {
+pub(crate) fn attachment(id: i64, key: &[u8]) -> Bytes {
     [format!("t/{id:016x}/").as_bytes(), key].concat().into()
 }
 
-pub(super) fn attachments(id: i64) -> (Bytes, Bytes) {
+pub(crate) fn attachments(id: i64) -> (Bytes, Bytes) {
     (attachment(id, b""), format!("t/{id:016x}0").into())
 }
 
-pub(super) fn key_of_attachment(row: &Bytes) -> Bytes {
+pub(crate) fn key_of_attachment(row: &Bytes) -> Bytes {
     row.slice(FIRST_NUMBER_END..)
 }
 
-pub(super) fn deadline(deadline_ms: u64, id: i64) -> Bytes {
+pub(crate) fn deadline(deadline_ms: u64, id: i64) -> Bytes {
     format!("d/{deadline_ms:016x}/{id:016x}").into()
 }
 
 /// It follows the newest record, so that one request to one region reads both.
-pub(super) fn turn(slot: usize) -> Bytes {
+pub(crate) fn turn(slot: usize) -> Bytes {
     format!("l/turn/{slot}").into()
 }
 
-pub(super) fn member(id: u64) -> Bytes {
+pub(crate) fn member(id: u64) -> Bytes {
     format!("m/{id:016x}").into()
 }
 
-pub(super) fn unreadable(key: &[u8]) -> Bytes {
+pub(crate) fn unreadable(key: &[u8]) -> Bytes {
     [b"x/", &key[..key.len().min(KEY_BYTES_MAX)]].concat().into()
 }
 
 /// Whether a record may change this key.
-pub(super) fn is_row(key: &[u8]) -> bool {
+pub(crate) fn is_row(key: &[u8]) -> bool {
     let has_kind = matches!(key, [kind, b'/', ..] if ROW_KINDS.contains(&char::from(*kind)));
     has_kind && key.len() <= FIRST_NUMBER_END + KEY_BYTES_MAX
 }
@@ -102,7 +102,7 @@ fn foreign(key: &[u8]) -> Error {
 }
 
 /// The first number of a key has the index 0.
-pub(super) fn number(key: &[u8], index: usize) -> Result<i64> {
+pub(crate) fn number(key: &[u8], index: usize) -> Result<i64> {
     let digits = key.get(2 + 17 * index..).and_then(|rest| rest.get(..16));
     let number =
         digits.and_then(|digits| u64::from_str_radix(str::from_utf8(digits).ok()?, 16).ok());
@@ -111,25 +111,25 @@ pub(super) fn number(key: &[u8], index: usize) -> Result<i64> {
 
 /// The place of a record in the log. The place of the next one follows from a head.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Position {
+pub(crate) struct Position {
     /// The revision after that of the previous record. The events have it and the following ones.
-    pub(super) first_revision: i64,
+    pub(crate) first_revision: i64,
     /// Counts records from 1, also those without events.
-    pub(super) sequence: u64,
+    pub(crate) sequence: u64,
 }
 
-pub(super) const EVENTS: u8 = b'e';
-pub(super) const ROWS: u8 = b'r';
-pub(super) const SUMMARY: u8 = b's';
+pub(crate) const EVENTS: u8 = b'e';
+pub(crate) const ROWS: u8 = b'r';
+pub(crate) const SUMMARY: u8 = b's';
 
 impl Position {
     /// The position before all records with this first revision.
-    pub(super) fn before(first_revision: i64) -> Position {
+    pub(crate) fn before(first_revision: i64) -> Position {
         Position { first_revision, sequence: 0 }
     }
 
     /// Returns the position and the kind of a part.
-    pub(super) fn of(key: &[u8]) -> Result<(Position, u8)> {
+    pub(crate) fn of(key: &[u8]) -> Result<(Position, u8)> {
         let (first_revision, sequence) = (number(key, 0)?, number(key, 1)?.cast_unsigned());
         let kind = key.get(FIRST_NUMBER_END + 17).copied().unwrap_or_default();
         let position = Position { first_revision, sequence };
@@ -139,15 +139,15 @@ impl Position {
     }
 
     /// The key before all parts of the record.
-    pub(super) fn start(self) -> Bytes {
+    pub(crate) fn start(self) -> Bytes {
         format!("l/{:016x}/{:016x}/", self.first_revision, self.sequence).into()
     }
 
-    pub(super) fn part(self, kind: u8, number: usize) -> Bytes {
+    pub(crate) fn part(self, kind: u8, number: usize) -> Bytes {
         [&self.start()[..], &[kind], format!("{number:04x}").as_bytes()].concat().into()
     }
 
-    pub(super) fn summary(self) -> Bytes {
+    pub(crate) fn summary(self) -> Bytes {
         [&self.start()[..], &[SUMMARY]].concat().into()
     }
 }
@@ -169,27 +169,27 @@ pub(crate) fn log_of(prefix: &[u8]) -> (Bytes, Bytes) {
 
 /// The keys that a request names.
 #[derive(Clone, Debug)]
-pub(super) struct KeyRange {
-    pub(super) start: Bytes,
+pub(crate) struct KeyRange {
+    pub(crate) start: Bytes,
     /// As in a request: empty for one key, and a zero byte for no end.
     range_end: Bytes,
 }
 
 impl KeyRange {
-    pub(super) fn new(key: &Bytes, range_end: &Bytes) -> KeyRange {
+    pub(crate) fn new(key: &Bytes, range_end: &Bytes) -> KeyRange {
         KeyRange { start: key.clone(), range_end: range_end.clone() }
     }
 
-    pub(super) fn is_one_key(&self) -> bool {
+    pub(crate) fn is_one_key(&self) -> bool {
         self.range_end.is_empty()
     }
 
     /// The first key after a range of several keys; empty if there is none.
-    pub(super) fn end(&self) -> &[u8] {
+    pub(crate) fn end(&self) -> &[u8] {
         if self.range_end == b"\0"[..] { b"" } else { &self.range_end }
     }
 
-    pub(super) fn contains(&self, key: &[u8]) -> bool {
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
         match self.is_one_key() {
             true => self.start == key,
             false => self.start <= key && (self.end().is_empty() || key < self.end()),
@@ -197,7 +197,7 @@ impl KeyRange {
     }
 
     /// The range of the rows with the values.
-    pub(super) fn rows(&self) -> (Bytes, Bytes) {
+    pub(crate) fn rows(&self) -> (Bytes, Bytes) {
         let start = value(&self.start);
         let end = match self.end() {
             _ if self.is_one_key() => successor(&start),

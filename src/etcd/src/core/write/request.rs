@@ -4,16 +4,16 @@ use bytes::Bytes;
 use client::core::txn::physical_ms;
 use security::Rights;
 
-use super::check::{check_key_length, require};
 use super::draft::Draft;
-use super::error::{Error, Result};
-use super::keys::{self, KeyRange, PRESENT};
-use super::lease::{self, Lease};
-use super::limits::KEY_BYTES_MAX;
-use super::record::{Head, value_row};
-use super::store::PAGE_PAIRS_FIRST;
-use super::txn;
 use crate::api::{Answer, KeyValue, Op};
+use crate::core::error::{Error, Result};
+use crate::core::kv::check::{check_key_length, require};
+use crate::core::kv::txn;
+use crate::core::lease::{self, Lease};
+use crate::core::limits::KEY_BYTES_MAX;
+use crate::core::log::record::{Head, value_row};
+use crate::core::state::keys::{self, KeyRange, PRESENT};
+use crate::core::store::PAGE_PAIRS_FIRST;
 
 /// Revisions stay so far below the largest number that they cannot reach it by counting.
 const RAISED_REVISION_MAX: i64 = 1 << 62;
@@ -90,14 +90,14 @@ pub struct Reply {
     pub ttl: i64,
 }
 
-pub(super) enum Outcome {
+pub(crate) enum Outcome {
     Done(Reply),
     /// The request was too large for one record, and this one does the rest.
     Continued(Request),
 }
 
 /// Adds the rows that the single keys and the leases of an operation have.
-pub(super) fn rows_of_op(op: &Op, rows: &mut Vec<Bytes>) {
+pub(crate) fn rows_of_op(op: &Op, rows: &mut Vec<Bytes>) {
     op.visit(&mut |range: KeyRange, lease| {
         rows.extend(range.is_one_key().then(|| keys::value(&range.start)));
         rows.extend((lease != 0).then(|| keys::lease(lease)));
@@ -106,7 +106,7 @@ pub(super) fn rows_of_op(op: &Op, rows: &mut Vec<Bytes>) {
 
 impl Request {
     /// Whether the request is refused while the stores have no space, as in etcd.
-    pub(super) fn adds_data(&self) -> bool {
+    pub(crate) fn adds_data(&self) -> bool {
         match self {
             Request::Kv(op) => op.may_put(),
             Request::Grant { .. } | Request::Import(_) => true,
@@ -115,7 +115,7 @@ impl Request {
     }
 
     /// Adds the rows that the request is known to read.
-    pub(super) fn add_rows(&self, rows: &mut Vec<Bytes>) {
+    pub(crate) fn add_rows(&self, rows: &mut Vec<Bytes>) {
         match self {
             Request::Kv(op) => rows_of_op(op, rows),
             Request::Grant { id, .. }
@@ -127,7 +127,7 @@ impl Request {
     }
 
     /// After an error the draft has to be rolled back.
-    pub(super) async fn execute(&self, draft: &mut Draft) -> Result<Outcome> {
+    pub(crate) async fn execute(&self, draft: &mut Draft) -> Result<Outcome> {
         let mut reply = Reply::default();
         let head = &mut draft.view.head;
         require(!head.is_importing() || matches!(self, Request::Import(_)), Error::Importing)?;
@@ -176,7 +176,7 @@ fn compact(head: &mut Head, revision: i64) {
     (head.mark_revision, head.mark_ms) = (head.revision, physical_ms(head.timestamp));
 }
 
-pub(super) fn is_compaction_due(head: &Head, timestamp: u64, age_ms: u64) -> bool {
+pub(crate) fn is_compaction_due(head: &Head, timestamp: u64, age_ms: u64) -> bool {
     head.revision > head.compacted.max(1) && physical_ms(timestamp).abs_diff(head.mark_ms) >= age_ms
 }
 

@@ -8,27 +8,27 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
 
-use super::cache::Cache;
-use super::cursor::Cursor;
-use super::error::{Error, Result};
-use super::keys::{self, KeyRange};
 use super::meter::Meter;
-use super::record::value_row;
-use super::store::PAGE_PAIRS_FIRST;
-use super::view::{View, key_value};
 use crate::api::{Event, Header, KeyValue, RangeRequest, RangeResponse, SortOrder, SortTarget};
+use crate::core::error::{Error, Result};
+use crate::core::log::record::value_row;
+use crate::core::state::cache::Cache;
+use crate::core::state::cursor::Cursor;
+use crate::core::state::keys::{self, KeyRange};
+use crate::core::state::view::{View, key_value};
+use crate::core::store::PAGE_PAIRS_FIRST;
 
 /// A sorted result with a limit is cut to that limit whenever it has doubled, and grown by this.
 const SURPLUS_BYTES: usize = 256 << 10;
 
 /// Reads the keys of a range in their order.
-pub(super) enum KeyCursor {
+pub(crate) enum KeyCursor {
     One(Option<KeyValue>),
     Many(Box<Cursor>),
 }
 
 impl KeyCursor {
-    pub(super) async fn all(view: &View, range: &KeyRange) -> Result<KeyCursor> {
+    pub(crate) async fn all(view: &View, range: &KeyRange) -> Result<KeyCursor> {
         KeyCursor::new(view, range, PAGE_PAIRS_FIRST).await
     }
 
@@ -39,7 +39,7 @@ impl KeyCursor {
         })
     }
 
-    pub(super) async fn next(&mut self) -> Result<Option<KeyValue>> {
+    pub(crate) async fn next(&mut self) -> Result<Option<KeyValue>> {
         match self {
             KeyCursor::One(found) => Ok(found.take()),
             KeyCursor::Many(rows) => {
@@ -98,18 +98,18 @@ async fn undo(view: &View, unlogged: &[Event], request: &RangeRequest) -> Result
 }
 
 impl RangeRequest {
-    pub(super) fn keys(&self) -> KeyRange {
+    pub(crate) fn keys(&self) -> KeyRange {
         KeyRange::new(&self.key, &self.range_end)
     }
 
     /// etcd counts a target without an order among these requests, and sorts only what it has read.
-    pub(super) fn is_unsorted(&self) -> bool {
+    pub(crate) fn is_unsorted(&self) -> bool {
         let sort = (self.sort_order(), self.sort_target());
         matches!(sort, (SortOrder::Unsorted, _) | (SortOrder::Ascending, SortTarget::ByKey))
     }
 
     /// Whether the limit applies in the order of the keys.
-    pub(super) fn reads_in_order(&self) -> bool {
+    pub(crate) fn reads_in_order(&self) -> bool {
         let by_mod = [self.min_mod_revision, self.max_mod_revision];
         let by_create = [self.min_create_revision, self.max_create_revision];
         self.is_unsorted() && [by_mod, by_create] == [[0; 2]; 2]
@@ -168,7 +168,7 @@ pub struct RangeReader {
 }
 
 impl RangeReader {
-    pub(super) async fn open(
+    pub(crate) async fn open(
         view: &View,
         unlogged: &[Event],
         request: &RangeRequest,
@@ -244,7 +244,7 @@ impl RangeReader {
     }
 
     /// Returns the whole result.
-    pub(super) async fn collect(mut self) -> Result<RangeResponse> {
+    pub(crate) async fn collect(mut self) -> Result<RangeResponse> {
         let limit = self.request.limit();
         let keys_max = if self.request.reads_in_order() { limit } else { usize::MAX };
         let (mut kvs, mut admitted, mut bytes, mut kept_bytes) = (Vec::new(), 0, 0, 0);

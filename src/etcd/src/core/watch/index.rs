@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use rpds::RedBlackTreeMapSync as Map;
 
-use super::keys::KeyRange;
-use super::record::Record;
+use crate::core::log::record::Record;
+use crate::core::state::keys::KeyRange;
 
 /// Ranges by the [`stem`] and the id of each. Clones share their map.
 #[derive(Clone, Default)]
-pub(super) struct Ranges(Map<(Bytes, i64), KeyRange>);
+pub(crate) struct Ranges(Map<(Bytes, i64), KeyRange>);
 
 fn shared_bytes(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
@@ -26,24 +26,24 @@ fn stem(range: &KeyRange) -> Bytes {
 }
 
 impl Ranges {
-    pub(super) fn of(id: i64, range: &KeyRange) -> Ranges {
+    pub(crate) fn of(id: i64, range: &KeyRange) -> Ranges {
         Ranges(Map::default().insert((stem(range), id), range.clone()))
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub(super) fn ids(&self) -> impl Iterator<Item = i64> {
+    pub(crate) fn ids(&self) -> impl Iterator<Item = i64> {
         self.0.keys().map(|(_, id)| *id)
     }
 
-    pub(super) fn remove(&mut self, id: i64, range: &KeyRange) {
+    pub(crate) fn remove(&mut self, id: i64, range: &KeyRange) {
         self.0.remove_mut(&(stem(range), id));
     }
 
     /// Takes time for the smaller of the two.
-    pub(super) fn merge(&mut self, mut other: Ranges) {
+    pub(crate) fn merge(&mut self, mut other: Ranges) {
         if self.0.size() < other.0.size() {
             std::mem::swap(self, &mut other);
         }
@@ -66,7 +66,7 @@ impl Ranges {
     }
 
     /// The ids of the ranges that have events in a record, some of them repeatedly.
-    pub(super) fn changed_by(&self, record: &Record) -> Vec<i64> {
+    pub(crate) fn changed_by(&self, record: &Record) -> Vec<i64> {
         self.look_up(record).unwrap_or_else(|| {
             let changed = self.0.iter().filter(|(_, range)| record.has_events_in(range));
             changed.map(|((_, id), _)| *id).collect()
@@ -86,7 +86,7 @@ impl Ranges {
         Some(ids)
     }
 
-    pub(super) fn is_changed_by(&self, record: &Record) -> bool {
+    pub(crate) fn is_changed_by(&self, record: &Record) -> bool {
         !self.changed_by(record).is_empty()
     }
 }

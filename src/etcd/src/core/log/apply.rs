@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use prost::Message;
 
-use super::error::Result;
-use super::keys::APPLIED;
 use super::record::Head;
 use super::tail::Tail;
-use super::view::{Base, View};
+use crate::core::error::Result;
+use crate::core::state::keys::APPLIED;
+use crate::core::state::view::{Base, View};
 
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 /// The pause while less than `Limits::apply_weight` is waiting.
@@ -29,7 +29,7 @@ const IDLE_PAUSE: Duration = Duration::from_secs(2);
 /// The gateway that wrote the oldest waiting record applies it. After this time any other does.
 const TAKEOVER_TIME: Duration = Duration::from_millis(1_500);
 
-pub(super) struct Applier {
+pub(crate) struct Applier {
     tail: Arc<Tail>,
     /// A base is used one step after it was read. By then the locks of the transaction that has
     /// written it are gone, which every reader would have to resolve.
@@ -43,13 +43,13 @@ pub(super) struct Applier {
 }
 
 impl Applier {
-    pub(super) fn new(tail: Arc<Tail>) -> Applier {
+    pub(crate) fn new(tail: Arc<Tail>) -> Applier {
         let (applied, advanced_at) = (tail.view().base.applied, tail.store.now());
         Applier { tail, next_base: None, applied, advanced_at, absent: Vec::new() }
     }
 
     /// Waits until there is work, and does it.
-    pub(super) async fn step(&mut self) -> Result {
+    pub(crate) async fn step(&mut self) -> Result {
         self.pause().await;
         let base = self.tail.read_base().await?;
         if let Some(older) = self.next_base.replace(Arc::clone(&base)) {

@@ -13,15 +13,15 @@ use prost::Message;
 use tokio::sync::mpsc;
 
 use super::draft::Draft;
-use super::error::{Error, Result};
-use super::keys;
 use super::queue::{Batch, Pending, Room, WriteQueue};
-use super::record::{self, Record};
 use super::request::Outcome;
-use super::store::{Impatient, Space, decode};
-use super::tail::{End, Tail};
 use super::turns::{Decision, SLOTS, Turn, Turns};
-use super::view::{Base, Prefetched, View};
+use crate::core::error::{Error, Result};
+use crate::core::log::record::{self, Record};
+use crate::core::log::tail::{End, Tail};
+use crate::core::state::keys;
+use crate::core::state::view::{Base, Prefetched, View};
+use crate::core::store::{Impatient, Space, decode};
 
 /// The first batch after a pause takes this many requests, and each later one about as many as fit.
 /// So the large values that many waiting requests replace are not read all at once.
@@ -33,7 +33,7 @@ const READ_TIME_MAX: Duration = Duration::from_millis(300);
 const TURN_POLL_INTERVAL: Duration = Duration::from_millis(1);
 const BACKLOG_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-pub(super) struct Writer {
+pub(crate) struct Writer {
     tail: Arc<Tail>,
     waiting: WriteQueue,
     /// What the last attempt has read for requests that still wait.
@@ -50,7 +50,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn new(tail: Arc<Tail>) -> Writer {
+    pub(crate) fn new(tail: Arc<Tail>) -> Writer {
         let slots = std::array::from_fn(keys::turn);
         Writer {
             tail,
@@ -64,7 +64,7 @@ impl Writer {
         }
     }
 
-    pub(super) async fn run(mut self, mut queue: mpsc::UnboundedReceiver<Pending>) {
+    pub(crate) async fn run(mut self, mut queue: mpsc::UnboundedReceiver<Pending>) {
         loop {
             self.waiting.remove_abandoned();
             // Other gateways would wait for a turn that is not taken.

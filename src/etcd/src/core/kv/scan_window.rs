@@ -12,10 +12,10 @@ use bytes::Bytes;
 use client::{Pair, ScanOptions};
 use futures::future::{BoxFuture, Either, select};
 
-use super::error::Result;
-use super::store::{Page, Row, Space, Transaction};
-use super::tail::Tail;
-use super::view::{Base, View};
+use crate::core::error::Result;
+use crate::core::log::tail::Tail;
+use crate::core::state::view::{Base, View};
+use crate::core::store::{Page, Row, Space, Transaction};
 
 /// The window has room for this many of the largest pages.
 const LARGEST_PAGES: u32 = 8;
@@ -26,7 +26,7 @@ const STAY_MAX: Duration = Duration::from_secs(1);
 
 impl View {
     /// Makes the scans of this view wait for room in the gateway's window.
-    pub(super) fn windowed(mut self, tail: &Arc<Tail>) -> View {
+    pub(crate) fn windowed(mut self, tail: &Arc<Tail>) -> View {
         let txn = Arc::new(WindowedScans {
             txn: Arc::clone(&self.base.txn),
             tail: Arc::clone(tail),

@@ -10,25 +10,25 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rpds::RedBlackTreeMapSync as Map;
 
-use super::breaks::{CheckedStore, HistoryPosition};
 use super::cache::{Cache, Rows};
-use super::error::{Error, Result};
 use super::keys::{self, APPLIED, CLAIM_TAG, LOG_END, Position};
-use super::limits::Limits;
-use super::meter::Meter;
-use super::record::{Head, LogReader, Record, not_of_gateway, position_of};
-use super::store::{Row, Transaction, decode};
 use crate::api::KeyValue;
+use crate::core::breaks::{CheckedStore, HistoryPosition};
+use crate::core::error::{Error, Result};
+use crate::core::kv::meter::Meter;
+use crate::core::limits::Limits;
+use crate::core::log::record::{Head, LogReader, Record, not_of_gateway, position_of};
+use crate::core::store::{Row, Transaction, decode};
 
 /// A snapshot of the rows.
-pub(super) struct Base {
-    pub(super) txn: Arc<dyn Transaction>,
+pub(crate) struct Base {
+    pub(crate) txn: Arc<dyn Transaction>,
     /// The last record that the rows contain.
-    pub(super) applied: Head,
+    pub(crate) applied: Head,
 }
 
 impl Base {
-    pub(super) async fn read(txn: Arc<dyn Transaction>) -> Result<Arc<Base>> {
+    pub(crate) async fn read(txn: Arc<dyn Transaction>) -> Result<Arc<Base>> {
         let applied = match txn.get(vec![APPLIED]).await?.pop() {
             Some((_, value)) if value.starts_with(CLAIM_TAG) => return Err(Error::Repairing),
             Some((key, value)) => Head::read(&key, value)?,
@@ -46,33 +46,33 @@ struct Layer {
 }
 
 /// Rows that were read from a base in advance.
-pub(super) struct Prefetched {
+pub(crate) struct Prefetched {
     /// The timestamp of the base.
     timestamp: u64,
     rows: BTreeMap<Bytes, Option<Bytes>>,
 }
 
 #[derive(Clone)]
-pub(super) struct View {
-    pub(super) head: Head,
+pub(crate) struct View {
+    pub(crate) head: Head,
     /// The timestamp of the head was allocated before this time of the gateway.
-    pub(super) stamped_by: Duration,
+    pub(crate) stamped_by: Duration,
     /// The timestamp of the first base. Views that share it are of one history.
-    pub(super) loaded: u64,
+    pub(crate) loaded: u64,
     /// The head is at least as new as the snapshot of the base.
-    pub(super) base: Arc<Base>,
+    pub(crate) base: Arc<Base>,
     /// The rows of all records that the base lacks. The last layer is the newest.
     layers: Vec<Layer>,
     /// Consecutive records up to the head: all that the base lacks, and some older ones.
     records: Map<Position, Arc<Record>>,
-    pub(super) prefetched: Option<Arc<Prefetched>>,
-    pub(super) cache: Arc<Mutex<Cache>>,
-    pub(super) meter: Meter,
+    pub(crate) prefetched: Option<Arc<Prefetched>>,
+    pub(crate) cache: Arc<Mutex<Cache>>,
+    pub(crate) meter: Meter,
 }
 
 impl View {
     /// The state of a base, whose timestamp was allocated before `stamped_by`.
-    pub(super) fn new(base: Arc<Base>, stamped_by: Duration, limits: &Limits) -> View {
+    pub(crate) fn new(base: Arc<Base>, stamped_by: Duration, limits: &Limits) -> View {
         View {
             head: base.applied,
             stamped_by,
@@ -87,7 +87,7 @@ impl View {
     }
 
     /// The present state. Its base has a transaction of its own, which nobody commits.
-    pub(super) async fn load(
+    pub(crate) async fn load(
         store: &Arc<CheckedStore>,
         position: HistoryPosition,
         limits: &Limits,
@@ -110,12 +110,12 @@ impl View {
         Ok(view)
     }
 
-    pub(super) fn history_position(&self) -> HistoryPosition {
+    pub(crate) fn history_position(&self) -> HistoryPosition {
         HistoryPosition { timestamp: self.base.txn.timestamp(), has_log: self.head.sequence > 0 }
     }
 
     /// The record [follows](Record::follows) the head.
-    pub(super) fn append(&mut self, record: Arc<Record>) {
+    pub(crate) fn append(&mut self, record: Arc<Record>) {
         assert_eq!(record.head.position(), self.head.next_position(), "the log has no gaps");
         self.head = record.head;
         record.rows().for_each(|row| self.set(row));
@@ -123,26 +123,26 @@ impl View {
     }
 
     /// Changes a row of this view alone.
-    pub(super) fn set(&mut self, (key, value): Row) {
+    pub(crate) fn set(&mut self, (key, value): Row) {
         let layer = self.layers.last_mut().expect("there is a layer");
         layer.last_sequence = self.head.sequence;
         layer.rows.insert_mut(key, value);
     }
 
     /// Later changes go to a new layer, so that they copy no part of a large one.
-    pub(super) fn add_layer(&mut self) {
+    pub(crate) fn add_layer(&mut self) {
         self.layers.push(Layer::default());
     }
 
     /// Whether a head is that of the base or of a record in memory.
-    pub(super) fn knows(&self, head: &Head) -> bool {
+    pub(crate) fn knows(&self, head: &Head) -> bool {
         let record = self.records.get(&head.position());
         *head == self.base.applied || record.is_some_and(|record| record.head == *head)
     }
 
     /// Moves to a newer base, and forgets what it contains but for `history_weight` of the log.
     /// Of all clones of a view, only one may do this, because they share the cache.
-    pub(super) fn rebase(&mut self, base: Arc<Base>, history_weight: u64) {
+    pub(crate) fn rebase(&mut self, base: Arc<Base>, history_weight: u64) {
         let applied = base.applied.sequence;
         let is_older = base.txn.timestamp() < self.base.txn.timestamp();
         if is_older || applied < self.base.applied.sequence || !self.knows(&base.applied) {
@@ -165,11 +165,11 @@ impl View {
     }
 
     /// The records after one that the view [knows](View::knows).
-    pub(super) fn records_after(&self, head: &Head) -> impl Iterator<Item = &Arc<Record>> {
+    pub(crate) fn records_after(&self, head: &Head) -> impl Iterator<Item = &Arc<Record>> {
         self.records.range(head.next_position()..).map(|(_, record)| record)
     }
 
-    pub(super) fn layers_from_newest(&self) -> impl Iterator<Item = &Rows> {
+    pub(crate) fn layers_from_newest(&self) -> impl Iterator<Item = &Rows> {
         self.layers.iter().rev().map(|layer| &layer.rows)
     }
 
@@ -192,7 +192,7 @@ impl View {
     }
 
     /// Reads rows with one request, in place of those that were prefetched before.
-    pub(super) async fn prefetch(&mut self, keys: &[Bytes]) -> Result {
+    pub(crate) async fn prefetch(&mut self, keys: &[Bytes]) -> Result {
         let missing: Vec<Bytes> =
             keys.iter().filter(|key| self.known(key).is_none()).cloned().collect();
         if missing.is_empty() {
@@ -209,20 +209,20 @@ impl View {
         Ok(())
     }
 
-    pub(super) async fn get(&self, key: Bytes) -> Result<Option<Bytes>> {
+    pub(crate) async fn get(&self, key: Bytes) -> Result<Option<Bytes>> {
         match self.known(&key) {
             Some(value) => Ok(value),
             None => Ok(self.base.txn.get(vec![key]).await?.pop().map(|(_, value)| value)),
         }
     }
 
-    pub(super) async fn key_value(&self, key: &Bytes) -> Result<Option<KeyValue>> {
+    pub(crate) async fn key_value(&self, key: &Bytes) -> Result<Option<KeyValue>> {
         let value = self.get(keys::value(key)).await?;
         value.map(|value| key_value(key.clone(), value)).transpose()
     }
 
     /// Whether the events of this revision and of all later ones are in memory.
-    pub(super) fn remembers(&self, revision: i64) -> bool {
+    pub(crate) fn remembers(&self, revision: i64) -> bool {
         revision >= self.oldest_remembered().first_revision
     }
 
@@ -232,7 +232,7 @@ impl View {
 
     /// The records from one at or before `revision` on. The revision is remembered or not
     /// compacted.
-    pub(super) async fn history(&self, revision: i64) -> Result<History> {
+    pub(crate) async fn history(&self, revision: i64) -> Result<History> {
         let mut history =
             History { stored: None, records: self.records.clone(), next: self.oldest_remembered() };
         if self.remembers(revision) {
@@ -251,20 +251,20 @@ fn missing_record(sequence: u64) -> Error {
 }
 
 /// Decodes the row of a key.
-pub(super) fn key_value(key: Bytes, row: Bytes) -> Result<KeyValue> {
+pub(crate) fn key_value(key: Bytes, row: Bytes) -> Result<KeyValue> {
     let kv: KeyValue = decode(&key, row)?;
     if kv.is_valid() { Ok(KeyValue { key, ..kv }) } else { Err(not_of_gateway(&key)) }
 }
 
 /// Reads the log up to the head of a view.
-pub(super) struct History {
+pub(crate) struct History {
     stored: Option<LogReader>,
     records: Map<Position, Arc<Record>>,
     next: Position,
 }
 
 impl History {
-    pub(super) async fn next(&mut self) -> Result<Option<Arc<Record>>> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Arc<Record>>> {
         if let Some(stored) = &mut self.stored
             && let Some(record) = stored.next().await?
         {

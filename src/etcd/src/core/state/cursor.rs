@@ -8,10 +8,10 @@ use client::Pair;
 use parking_lot::Mutex;
 
 use super::cache::{Cache, Rows};
-use super::error::Result;
-use super::record::row_weight;
-use super::store::{Row, Scanner};
 use super::view::View;
+use crate::core::error::Result;
+use crate::core::log::record::row_weight;
+use crate::core::store::{Row, Scanner};
 
 /// The stored rows that a cursor has read, as long as the cache may take them.
 struct Collected {
@@ -22,7 +22,7 @@ struct Collected {
     weight_left: u64,
 }
 
-pub(super) struct Cursor {
+pub(crate) struct Cursor {
     stored: Scanner,
     collected: Option<Collected>,
     /// The first one is the newest.
@@ -33,7 +33,7 @@ pub(super) struct Cursor {
 }
 
 impl View {
-    pub(super) fn scan(&self, (start, end): (Bytes, Bytes), first_page_pairs: u64) -> Cursor {
+    pub(crate) fn scan(&self, (start, end): (Bytes, Bytes), first_page_pairs: u64) -> Cursor {
         let stored = Scanner::new(&self.base.txn, (start.clone(), end.clone()), first_page_pairs);
         let layers = self.layers_from_newest().cloned().collect();
         let mut cursor = Cursor { stored, collected: None, layers, end, changed: None };
@@ -42,7 +42,7 @@ impl View {
     }
 
     /// Scans a range that is likely to be read again.
-    pub(super) fn scan_cached(&self, bounds: (Bytes, Bytes), first_page_pairs: u64) -> Cursor {
+    pub(crate) fn scan_cached(&self, bounds: (Bytes, Bytes), first_page_pairs: u64) -> Cursor {
         let mut cursor = self.scan(bounds.clone(), first_page_pairs);
         let (mut cache, applied) = (self.cache.lock(), self.base.applied.sequence);
         if let Some(rows) = cache.range(applied, &bounds) {
@@ -60,7 +60,7 @@ impl View {
 
 impl Cursor {
     /// From now on the values may be empty.
-    pub(super) fn omit_values(&mut self) {
+    pub(crate) fn omit_values(&mut self) {
         self.collected = None;
         self.stored.omit_values();
     }
@@ -87,7 +87,7 @@ impl Cursor {
         Ok(pair)
     }
 
-    pub(super) async fn next(&mut self) -> Result<Option<Pair>> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Pair>> {
         loop {
             let stored = self.stored.peek().await?.map(|(key, _)| key);
             let is_first = |(key, _): &mut Row| stored.is_none_or(|stored| *key <= *stored);

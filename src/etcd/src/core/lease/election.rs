@@ -14,16 +14,16 @@ use client::WatchRange;
 use security::Rights;
 use tokio::sync::mpsc;
 
-use super::error::{Error, Result};
-use super::gateway::Gateway;
-use super::keys::KeyRange;
-use super::limits::WRITE_TIME_MAX;
 use crate::api::compare::{Relation, Target};
 use crate::api::election::{CampaignResponse, Candidate, LeaderResponse};
 use crate::api::{
     Answer, Compare, DeleteRequest, Header, KeyValue, Op, PutRequest, RangeRequest, RequestOp,
     SortOrder, SortTarget, TxnRequest, TxnResponse,
 };
+use crate::core::error::{Error, Result};
+use crate::core::gateway::Gateway;
+use crate::core::limits::WRITE_TIME_MAX;
+use crate::core::state::keys::KeyRange;
 
 /// Finds the oldest candidate.
 fn candidates(name: &[u8]) -> RangeRequest {

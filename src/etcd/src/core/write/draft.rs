@@ -2,17 +2,17 @@
 
 use bytes::Bytes;
 
-use super::error::{Error, Result};
-use super::record::{event_weight, row_weight, rows_of};
-use super::store::Row;
-use super::view::View;
 use crate::api::{Event, KeyValue};
+use crate::core::error::{Error, Result};
+use crate::core::log::record::{event_weight, row_weight, rows_of};
+use crate::core::state::view::View;
+use crate::core::store::Row;
 
-pub(super) struct Draft {
-    pub(super) view: View,
-    pub(super) events: Vec<Event>,
+pub(crate) struct Draft {
+    pub(crate) view: View,
+    pub(crate) events: Vec<Event>,
     /// Changes of rows that do not follow from the events.
-    pub(super) rows: Vec<Row>,
+    pub(crate) rows: Vec<Row>,
     change_weight_max: u64,
     /// A request that can work in steps ends one at this weight.
     step_weight: u64,
@@ -23,10 +23,10 @@ pub(super) struct Draft {
 }
 
 /// The state of a draft between two requests.
-pub(super) struct Savepoint(View, usize, usize);
+pub(crate) struct Savepoint(View, usize, usize);
 
 impl Draft {
-    pub(super) fn new(mut view: View, change_weight_max: u64) -> Draft {
+    pub(crate) fn new(mut view: View, change_weight_max: u64) -> Draft {
         view.add_layer();
         let (revision_before, weight_before) = (view.head.revision, view.head.log_weight);
         let (events, rows) = Default::default();
@@ -35,30 +35,30 @@ impl Draft {
     }
 
     /// Begins a request. All its events have one new revision.
-    pub(super) fn begin(&mut self) -> Savepoint {
+    pub(crate) fn begin(&mut self) -> Savepoint {
         self.revision_before = self.view.head.revision;
         self.weight_before = self.view.head.log_weight;
         Savepoint(self.view.clone(), self.events.len(), self.rows.len())
     }
 
-    pub(super) fn roll_back(&mut self, Savepoint(view, events, rows): Savepoint) {
+    pub(crate) fn roll_back(&mut self, Savepoint(view, events, rows): Savepoint) {
         self.view = view;
         self.events.truncate(events);
         self.rows.truncate(rows);
     }
 
     /// Makes the steps small enough for the reserve of a full disk.
-    pub(super) fn shorten_steps(&mut self) {
+    pub(crate) fn shorten_steps(&mut self) {
         const RESERVE_STEP_WEIGHT: u64 = 512 << 10;
         self.step_weight = self.step_weight.min(RESERVE_STEP_WEIGHT);
     }
 
     /// Whether the running request has used the weight of one step.
-    pub(super) fn is_step_full(&self) -> bool {
+    pub(crate) fn is_step_full(&self) -> bool {
         self.view.head.log_weight - self.weight_before >= self.step_weight
     }
 
-    pub(super) fn put(
+    pub(crate) fn put(
         &mut self,
         (key, value, lease): (Bytes, Bytes, i64),
         previous: Option<KeyValue>,
@@ -72,14 +72,14 @@ impl Draft {
         self.add_event(Event { is_delete: false, kv: Some(kv), prev_kv: previous })
     }
 
-    pub(super) fn delete(&mut self, previous: KeyValue) -> Result {
+    pub(crate) fn delete(&mut self, previous: KeyValue) -> Result {
         let (key, mod_revision) = (previous.key.clone(), self.revision_before + 1);
         let kv = KeyValue { key, mod_revision, ..KeyValue::default() };
         self.add_event(Event { is_delete: true, kv: Some(kv), prev_kv: Some(previous) })
     }
 
     /// Adds a key to the totals of the head, or with the `sign` -1 takes it from them.
-    pub(super) fn count(&mut self, kv: &KeyValue, sign: i64) {
+    pub(crate) fn count(&mut self, kv: &KeyValue, sign: i64) {
         let (head, bytes) = (&mut self.view.head, (kv.key.len() + kv.value.len()) as i64);
         head.keys = head.keys.saturating_add_signed(sign);
         head.bytes = head.bytes.saturating_add_signed(sign * bytes);
@@ -101,7 +101,7 @@ impl Draft {
         )))
     }
 
-    pub(super) fn set(&mut self, row: Row) {
+    pub(crate) fn set(&mut self, row: Row) {
         self.view.head.log_weight += row_weight(&row);
         self.view.set(row.clone());
         self.rows.push(row);

@@ -15,10 +15,10 @@ use futures::future::BoxFuture;
 use prost::Message;
 
 use super::check::require;
-use super::error::{Error, Result};
-use super::store::{Page, Row, Space, Transaction};
-use super::view::{Base, View};
 use crate::api::KeyValue;
+use crate::core::error::{Error, Result};
+use crate::core::state::view::{Base, View};
+use crate::core::store::{Page, Row, Space, Transaction};
 
 /// The memory that one request has for its result.
 pub trait ResultMemory: Send + Sync {
@@ -30,11 +30,11 @@ pub trait ResultMemory: Send + Sync {
 }
 
 /// The gateway's own requests have small results, and no memory for them.
-pub(super) type CallMemory = Option<Arc<dyn ResultMemory>>;
+pub(crate) type CallMemory = Option<Arc<dyn ResultMemory>>;
 
 /// Waits before the next attempt of a request that has found no room for `needed` bytes. The
 /// doubling limits the work of all failed attempts to about twice that of the last one.
-pub(super) async fn wait_for_more(memory: &CallMemory, needed: usize) {
+pub(crate) async fn wait_for_more(memory: &CallMemory, needed: usize) {
     memory.as_ref().expect("it has refused").wait_for(2 * needed).await;
 }
 
@@ -55,24 +55,24 @@ impl Usage {
 
 /// Limits and counts the results that are read from a view. Clones share their count.
 #[derive(Clone)]
-pub(super) struct Meter {
-    pub(super) result_bytes_max: usize,
+pub(crate) struct Meter {
+    pub(crate) result_bytes_max: usize,
     usage: Option<Arc<Usage>>,
 }
 
 impl Meter {
-    pub(super) fn new(result_bytes_max: usize) -> Meter {
+    pub(crate) fn new(result_bytes_max: usize) -> Meter {
         Meter { result_bytes_max, usage: None }
     }
 
     /// Begins to count an attempt of a request.
-    pub(super) fn start(&mut self, memory: &CallMemory) {
+    pub(crate) fn start(&mut self, memory: &CallMemory) {
         let unused = |memory| Usage { memory, kept_bytes: 0.into(), page_bytes: 0.into() };
         self.usage = memory.clone().map(unused).map(Arc::new);
     }
 
     /// Counts `bytes` more.
-    pub(super) fn keep(&self, bytes: usize) -> Result {
+    pub(crate) fn keep(&self, bytes: usize) -> Result {
         let Some(usage) = &self.usage else { return Ok(()) };
         usage.kept_bytes.fetch_add(bytes, Relaxed);
         usage.page_bytes.store(usage.page_bytes.load(Relaxed).saturating_sub(bytes), Relaxed);
@@ -80,14 +80,14 @@ impl Meter {
     }
 
     /// Stops counting `bytes` that were kept.
-    pub(super) fn discard(&self, bytes: usize) {
+    pub(crate) fn discard(&self, bytes: usize) {
         if let Some(usage) = &self.usage {
             usage.kept_bytes.fetch_sub(bytes, Relaxed);
         }
     }
 
     /// Fails if no response may have this size.
-    pub(super) fn check_size(&self, bytes: usize) -> Result {
+    pub(crate) fn check_size(&self, bytes: usize) -> Result {
         if bytes <= self.result_bytes_max {
             return Ok(());
         }
@@ -100,14 +100,14 @@ impl Meter {
 
 impl KeyValue {
     /// The memory that the key takes in a result.
-    pub(super) fn result_bytes(&self) -> usize {
+    pub(crate) fn result_bytes(&self) -> usize {
         size_of::<KeyValue>() + self.encoded_len()
     }
 }
 
 impl View {
     /// Counts the results of this view, and the pages of its scans, in the memory of a read.
-    pub(super) fn metered(mut self, memory: &CallMemory) -> View {
+    pub(crate) fn metered(mut self, memory: &CallMemory) -> View {
         self.meter.start(memory);
         if let Some(usage) = self.meter.usage.clone() {
             let txn = Arc::new(MeteredScans { txn: Arc::clone(&self.base.txn), usage });

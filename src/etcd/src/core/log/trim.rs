@@ -6,12 +6,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 
-use super::error::Result;
-use super::keys::{EVENTS, LOG_START, Position, TRIMMED};
 use super::record::position_of;
-use super::store::{Row, Scanner, Transaction, read};
 use super::tail::Tail;
-use super::view::Base;
+use crate::core::error::Result;
+use crate::core::state::keys::{EVENTS, LOG_START, Position, TRIMMED};
+use crate::core::state::view::Base;
+use crate::core::store::{Row, Scanner, Transaction, read};
 
 /// The keys of the log before which the deletions are done.
 #[derive(Clone, PartialEq, Message)]
@@ -22,20 +22,20 @@ struct Trimmed {
     applied: Bytes,
 }
 
-pub(super) struct Trimmer {
+pub(crate) struct Trimmer {
     tail: Arc<Tail>,
     /// The applied record and the compacted revision for which nothing is left to do.
     done: Option<(Position, i64)>,
 }
 
 impl Trimmer {
-    pub(super) fn new(tail: Arc<Tail>) -> Trimmer {
+    pub(crate) fn new(tail: Arc<Tail>) -> Trimmer {
         Trimmer { tail, done: None }
     }
 
     /// Waits for one interval, and trims what was applied before it. So the other gateways have
     /// read those records.
-    pub(super) async fn step(&mut self) -> Result {
+    pub(crate) async fn step(&mut self) -> Result {
         let applied = self.tail.view().base.applied.position();
         self.tail.store.sleep(self.tail.limits.trim_interval).await;
         let bounds = (applied, self.tail.head().compacted);

@@ -5,16 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use security::Rights;
 
-use super::error::{Error, Result};
-use super::keys::{KeyRange, successor};
-use super::limits::{KEY_BYTES_MAX, REQUEST_BYTES_MAX, TXN_OPS_MAX};
 use crate::api::{DeleteRequest, Op, RequestOp, SortOrder, SortTarget, TxnRequest};
+use crate::core::error::{Error, Result};
+use crate::core::limits::{KEY_BYTES_MAX, REQUEST_BYTES_MAX, TXN_OPS_MAX};
+use crate::core::state::keys::{KeyRange, successor};
 
-pub(super) fn require(holds: bool, otherwise: Error) -> Result {
+pub(crate) fn require(holds: bool, otherwise: Error) -> Result {
     if holds { Ok(()) } else { Err(otherwise) }
 }
 
-pub(super) fn check_key_length(key: &[u8]) -> Result {
+pub(crate) fn check_key_length(key: &[u8]) -> Result {
     if key.len() <= KEY_BYTES_MAX {
         return Ok(());
     }
@@ -22,7 +22,7 @@ pub(super) fn check_key_length(key: &[u8]) -> Result {
     Err(Error::Limit(format!("the key {start}… has {bytes} bytes; the limit is {KEY_BYTES_MAX}")))
 }
 
-pub(super) fn may_read(rights: &Rights, range: &KeyRange) -> bool {
+pub(crate) fn may_read(rights: &Rights, range: &KeyRange) -> bool {
     rights.covers_key(&range.start)
         && (range.is_one_key() || rights.covers_range(&range.start, range.end()))
 }
@@ -34,7 +34,7 @@ impl TxnRequest {
 }
 
 impl Op {
-    pub(super) fn check(&self, rights: &Rights) -> Result {
+    pub(crate) fn check(&self, rights: &Rights) -> Result {
         self.check_form(TXN_OPS_MAX)?;
         let fits = !self.may_write() || self.encoded_len() <= REQUEST_BYTES_MAX;
         require(fits, Error::RequestTooLarge)?;
@@ -75,7 +75,7 @@ impl Op {
     }
 
     /// Whether any branch has a put.
-    pub(super) fn may_put(&self) -> bool {
+    pub(crate) fn may_put(&self) -> bool {
         match self {
             Op::Range(_) | Op::Delete(_) => false,
             Op::Put(_) => true,
@@ -92,7 +92,7 @@ impl Op {
     }
 
     /// Calls `found` for every range that may be read or written, with the lease of a put or 0.
-    pub(super) fn visit(&self, found: &mut impl FnMut(KeyRange, i64)) {
+    pub(crate) fn visit(&self, found: &mut impl FnMut(KeyRange, i64)) {
         match self {
             Op::Range(range) => found(range.keys(), 0),
             Op::Put(put) => found(KeyRange::new(&put.key, &Bytes::new()), put.lease),

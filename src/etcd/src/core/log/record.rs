@@ -9,11 +9,13 @@ use client::ScanOptions;
 use client::core::txn::physical_ms;
 use prost::Message;
 
-use super::error::{Error, Result};
-use super::keys::{self, EVENTS, KeyRange, LOG_START, PRESENT, Position, ROWS, SUMMARY};
-use super::limits::{KEY_BYTES_MAX, STORED_NUMBER_MAX};
-use super::store::{Row, Scanner, Transaction, decode};
 use crate::api::{Event, KeyValue};
+use crate::core::error::{Error, Result};
+use crate::core::limits::{KEY_BYTES_MAX, STORED_NUMBER_MAX};
+use crate::core::state::keys::{
+    self, EVENTS, KeyRange, LOG_START, PRESENT, Position, ROWS, SUMMARY,
+};
+use crate::core::store::{Row, Scanner, Transaction, decode};
 
 /// The format of all data under a prefix. A gateway refuses a higher one.
 const FORMAT: u32 = 1;
@@ -43,19 +45,19 @@ pub struct Head {
     pub compacted: i64,
     /// The start timestamp of the transaction that wrote the record.
     #[prost(uint64, tag = 6)]
-    pub(super) timestamp: u64,
+    pub(crate) timestamp: u64,
     /// The gateway that wrote the record.
     #[prost(uint64, tag = 7)]
-    pub(super) writer: u64,
+    pub(crate) writer: u64,
     /// A bit for each slot of the turns, which changes when its turn ends.
     #[prost(uint64, tag = 8)]
-    pub(super) turns: u64,
+    pub(crate) turns: u64,
     /// The weight of all records so far.
     #[prost(uint64, tag = 9)]
-    pub(super) log_weight: u64,
+    pub(crate) log_weight: u64,
     /// The lease clock, by which deadlines count.
     #[prost(uint64, tag = 10)]
-    pub(super) clock_ms: u64,
+    pub(crate) clock_ms: u64,
     #[prost(uint64, tag = 11)]
     pub leases: u64,
     #[prost(uint64, tag = 12)]
@@ -65,22 +67,22 @@ pub struct Head {
     pub bytes: u64,
     /// The revision up to which the next compaction by age goes.
     #[prost(int64, tag = 14)]
-    pub(super) mark_revision: i64,
+    pub(crate) mark_revision: i64,
     /// The Unix time at which that was the newest revision.
     #[prost(uint64, tag = 15)]
-    pub(super) mark_ms: u64,
+    pub(crate) mark_ms: u64,
     /// The random number of an import that has not finished, or 0.
     #[prost(uint64, tag = 16)]
-    pub(super) import: u64,
+    pub(crate) import: u64,
 }
 
 impl Head {
     /// The state before the first record, with the numbers of a new etcd.
-    pub(super) fn initial() -> Head {
+    pub(crate) fn initial() -> Head {
         Head { format: FORMAT, revision: 1, compacted: -1, mark_revision: -1, ..Head::default() }
     }
 
-    pub(super) fn read(key: &[u8], value: Bytes) -> Result<Head> {
+    pub(crate) fn read(key: &[u8], value: Bytes) -> Result<Head> {
         let head: Head = decode(key, value)?;
         if head.format > FORMAT {
             return Err(Error::LaterFormat(format!(
@@ -92,7 +94,7 @@ impl Head {
         if head.is_valid() { Ok(head) } else { Err(not_of_gateway(key)) }
     }
 
-    pub(super) fn is_valid(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         let counters = [self.sequence, self.log_weight, self.clock_ms, self.leases];
         self.format == FORMAT
             && (1..=STORED_NUMBER_MAX).contains(&self.revision)
@@ -102,7 +104,7 @@ impl Head {
     }
 
     /// The head with which a repair begins a new log after this one, without its totals.
-    pub(super) fn after_repair(&self, revision: i64, timestamp: u64) -> Head {
+    pub(crate) fn after_repair(&self, revision: i64, timestamp: u64) -> Head {
         Head {
             // The next sequence belongs to the summary that has ended the old log.
             sequence: self.sequence + 2,
@@ -122,17 +124,17 @@ impl Head {
         self.import != 0
     }
 
-    pub(super) fn position(&self) -> Position {
+    pub(crate) fn position(&self) -> Position {
         Position { first_revision: self.first_revision, sequence: self.sequence }
     }
 
-    pub(super) fn next_position(&self) -> Position {
+    pub(crate) fn next_position(&self) -> Position {
         Position { first_revision: self.revision + 1, sequence: self.sequence + 1 }
     }
 
     /// The lease clock that a record at this timestamp would have. By the gateway's own clock, at
     /// least `waited` has passed between the two timestamps.
-    pub(super) fn clock_at(&self, timestamp: u64, waited: Duration) -> u64 {
+    pub(crate) fn clock_at(&self, timestamp: u64, waited: Duration) -> u64 {
         let step = physical_ms(timestamp).saturating_sub(physical_ms(self.timestamp));
         let step = if step <= CLOCK_STEP_MS_MAX { step } else { 0 };
         let passed = step.max(waited.as_millis() as u64);
@@ -140,7 +142,7 @@ impl Head {
     }
 
     /// The head of the next record, before its first request.
-    pub(super) fn next(&self, timestamp: u64, waited: Duration, writer: u64, turns: u64) -> Head {
+    pub(crate) fn next(&self, timestamp: u64, waited: Duration, writer: u64, turns: u64) -> Head {
         let Position { first_revision, sequence } = self.next_position();
         let clock_ms = self.clock_at(timestamp, waited);
         let log_weight = self.log_weight + RECORD_WEIGHT;
@@ -148,13 +150,13 @@ impl Head {
     }
 }
 
-pub(super) fn not_of_gateway(key: &[u8]) -> Error {
+pub(crate) fn not_of_gateway(key: &[u8]) -> Error {
     Error::Damaged(format!("{} was not written by a gateway", key.escape_ascii()))
 }
 
 impl KeyValue {
     /// Whether a key that exists can have these numbers.
-    pub(super) fn is_valid(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         let numbers = [self.create_revision, self.mod_revision, self.version];
         numbers.iter().all(|number| (1..=STORED_NUMBER_MAX).contains(number))
     }
@@ -186,24 +188,24 @@ struct StoredRow {
     value: Option<Bytes>,
 }
 
-pub(super) fn event_weight(event: &Event) -> u64 {
+pub(crate) fn event_weight(event: &Event) -> u64 {
     let leases = [&event.kv, &event.prev_kv].into_iter().flatten().filter(|kv| kv.lease != 0);
     event.encoded_len() as u64 + ITEM_WEIGHT * (1 + leases.count() as u64)
 }
 
-pub(super) fn row_weight((key, value): &Row) -> u64 {
+pub(crate) fn row_weight((key, value): &Row) -> u64 {
     (key.len() + value.as_ref().map_or(0, Bytes::len)) as u64 + ITEM_WEIGHT
 }
 
 /// The row of a key. The key is not repeated in the value.
-pub(super) fn value_row(key: &[u8], kv: Option<&KeyValue>) -> Row {
+pub(crate) fn value_row(key: &[u8], kv: Option<&KeyValue>) -> Row {
     let encode =
         |kv: &KeyValue| KeyValue { key: Bytes::new(), ..kv.clone() }.encode_to_vec().into();
     (keys::value(key), kv.map(encode))
 }
 
 /// The rows that an event changes.
-pub(super) fn rows_of(event: &Event) -> impl Iterator<Item = Row> {
+pub(crate) fn rows_of(event: &Event) -> impl Iterator<Item = Row> {
     let (key, kv) = (event.key(), event.kv.as_ref().filter(|_| !event.is_delete));
     let [old, new] = [event.prev_kv.as_ref(), kv].map(|kv| kv.map_or(0, |kv| kv.lease));
     let attachments = [(old, None), (new, Some(PRESENT))].into_iter();
@@ -212,7 +214,7 @@ pub(super) fn rows_of(event: &Event) -> impl Iterator<Item = Row> {
 }
 
 /// Returns the keys and values that store a record.
-pub(super) fn encode(
+pub(crate) fn encode(
     head: &Head,
     events: &[Event],
     rows: &[Row],
@@ -244,19 +246,19 @@ fn encode_list(tag: u32, items: &[impl Message], part_bytes: usize) -> Vec<Vec<u
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Record {
+pub(crate) struct Record {
     /// A record that is read long after it was applied has the default.
-    pub(super) head: Head,
-    pub(super) events: Vec<Event>,
+    pub(crate) head: Head,
+    pub(crate) events: Vec<Event>,
     rows: Vec<Row>,
     /// The weight of the events.
-    pub(super) events_weight: u64,
+    pub(crate) events_weight: u64,
     /// The indexes of the events, sorted by key.
     by_key: OnceLock<Vec<usize>>,
 }
 
 impl Record {
-    pub(super) fn add_part(&mut self, key: &[u8], value: &[u8]) -> Result {
+    pub(crate) fn add_part(&mut self, key: &[u8], value: &[u8]) -> Result {
         // A record stays in memory, and must not keep a much larger buffer alive.
         let value = Bytes::copy_from_slice(value);
         let (position, kind) = Position::of(key)?;
@@ -281,25 +283,25 @@ impl Record {
     }
 
     /// Whether this is the record after a head.
-    pub(super) fn follows(&self, previous: &Head) -> bool {
+    pub(crate) fn follows(&self, previous: &Head) -> bool {
         self.head.position() == previous.next_position()
             && self.head.log_weight >= previous.log_weight
             && self.events.iter().all(|event| event.revision() <= self.head.revision)
     }
 
     /// Whether the record raises the revision without events, as the end of an import does.
-    pub(super) fn skips_revisions(&self) -> bool {
+    pub(crate) fn skips_revisions(&self) -> bool {
         self.events.is_empty() && self.head.revision >= self.head.first_revision
     }
 
     /// All rows that the record changes. Of two with one key, the later one counts.
-    pub(super) fn rows(&self) -> impl Iterator<Item = Row> {
+    pub(crate) fn rows(&self) -> impl Iterator<Item = Row> {
         self.events.iter().flat_map(rows_of).chain(self.rows.iter().cloned())
     }
 
     /// What the key of an event had at the previous revision. A transaction may put a key and then
     /// delete it.
-    pub(super) fn value_before(&self, event: &Event) -> Option<KeyValue> {
+    pub(crate) fn value_before(&self, event: &Event) -> Option<KeyValue> {
         let (previous, revision) = (event.prev_kv.as_ref()?, event.revision());
         if previous.mod_revision < revision {
             return Some(previous.clone());
@@ -309,13 +311,13 @@ impl Record {
     }
 
     /// The events of some keys, in their order in the record.
-    pub(super) fn events_in(&self, range: &KeyRange) -> impl Iterator<Item = &Event> {
+    pub(crate) fn events_in(&self, range: &KeyRange) -> impl Iterator<Item = &Event> {
         let mut found: Vec<usize> = self.indexes_in(range).collect();
         found.sort_unstable();
         found.into_iter().map(|index| &self.events[index])
     }
 
-    pub(super) fn has_events_in(&self, range: &KeyRange) -> bool {
+    pub(crate) fn has_events_in(&self, range: &KeyRange) -> bool {
         self.indexes_in(range).next().is_some()
     }
 
@@ -332,14 +334,14 @@ impl Record {
 }
 
 /// Reads the stored records of a range of the log.
-pub(super) struct LogReader(Scanner);
+pub(crate) struct LogReader(Scanner);
 
 impl LogReader {
-    pub(super) fn new(txn: &Arc<dyn Transaction>, from: Position, end: Bytes) -> LogReader {
+    pub(crate) fn new(txn: &Arc<dyn Transaction>, from: Position, end: Bytes) -> LogReader {
         LogReader(Scanner::new(txn, (from.start(), end), LOG_PAIRS_FIRST))
     }
 
-    pub(super) async fn next(&mut self) -> Result<Option<Arc<Record>>> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Arc<Record>>> {
         let (mut record, mut own) = (Record::default(), None);
         while let Some((key, value)) = self.0.peek().await? {
             let (position, kind) = Position::of(key)?;
@@ -357,7 +359,7 @@ impl LogReader {
 }
 
 /// The position from which on the stored log has the events of `revision` and all later ones.
-pub(super) async fn position_of(txn: &dyn Transaction, revision: i64) -> Result<Position> {
+pub(crate) async fn position_of(txn: &dyn Transaction, revision: i64) -> Result<Position> {
     let below = ScanOptions::range(LOG_START, Position::before(revision + 1).start());
     let last = ScanOptions { reverse: true, keys_only: true, limit: Some(1), ..below };
     let found = txn.scan(last).await?.pairs.pop();

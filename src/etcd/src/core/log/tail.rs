@@ -9,15 +9,15 @@ use futures::future::select;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
-use super::breaks::{CheckedStore, HistoryPosition};
-use super::error::{Error, Result};
-use super::keys::LOG_END;
-use super::limits::Limits;
 use super::record::{Head, LogReader, Record};
-use super::space::SpaceAlarm;
-use super::store::Transaction;
-use super::subscriptions::Subscriptions;
-use super::view::{Base, View};
+use crate::core::breaks::{CheckedStore, HistoryPosition};
+use crate::core::error::{Error, Result};
+use crate::core::limits::Limits;
+use crate::core::space::SpaceAlarm;
+use crate::core::state::keys::LOG_END;
+use crate::core::state::view::{Base, View};
+use crate::core::store::Transaction;
+use crate::core::watch::subscriptions::Subscriptions;
 
 /// Reads go on beside a commit that takes longer, as on a full disk.
 const COMMIT_WAIT_MAX: Duration = Duration::from_millis(20);
@@ -27,26 +27,26 @@ const REPAIR_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// A view that was the newest at a timestamp, or later.
 #[derive(Clone)]
-pub(super) struct Synced {
-    pub(super) view: View,
-    pub(super) timestamp: u64,
+pub(crate) struct Synced {
+    pub(crate) view: View,
+    pub(crate) timestamp: u64,
 }
 
 /// What a transaction has found at the end of the log.
-pub(super) struct End {
-    pub(super) txn: Arc<dyn Transaction>,
+pub(crate) struct End {
+    pub(crate) txn: Arc<dyn Transaction>,
     /// The time at which the transaction had its timestamp.
-    pub(super) stamped_by: Duration,
+    pub(crate) stamped_by: Duration,
     /// If the view has this head afterwards, it is the last one in the transaction's snapshot.
-    pub(super) head: Head,
+    pub(crate) head: Head,
     /// The values of the other keys that were asked for.
-    pub(super) others: Vec<Option<Bytes>>,
+    pub(crate) others: Vec<Option<Bytes>>,
 }
 
-pub(super) type SyncRequest = oneshot::Sender<Result<Arc<Synced>>>;
+pub(crate) type SyncRequest = oneshot::Sender<Result<Arc<Synced>>>;
 
 metrics::counters! {
-    pub(super) struct Counters {
+    pub(crate) struct Counters {
         /// Records of the log that this gateway has written.
         log_records,
         /// Batches that were executed again, because another gateway wrote their record.
@@ -58,36 +58,36 @@ metrics::counters! {
     }
 }
 
-pub(super) struct Tail {
-    pub(super) store: Arc<CheckedStore>,
-    pub(super) limits: Limits,
+pub(crate) struct Tail {
+    pub(crate) store: Arc<CheckedStore>,
+    pub(crate) limits: Limits,
     /// Tells this process from all other gateways.
-    pub(super) writer: u64,
-    pub(super) view: watch::Sender<View>,
+    pub(crate) writer: u64,
+    pub(crate) view: watch::Sender<View>,
     /// Why the view must not be used. Only [`Tail::resume`] ends a refusal.
-    pub(super) refusal: watch::Sender<Option<Error>>,
+    pub(crate) refusal: watch::Sender<Option<Error>>,
     /// They advance while the view is locked, so they are never seen ahead of it.
-    pub(super) subscriptions: Mutex<Subscriptions>,
+    pub(crate) subscriptions: Mutex<Subscriptions>,
     /// The writer holds this while it commits. A read of the end of the log would meet its lock,
     /// and need several more requests.
-    pub(super) committing: tokio::sync::Mutex<()>,
-    pub(super) syncs: mpsc::UnboundedSender<SyncRequest>,
+    pub(crate) committing: tokio::sync::Mutex<()>,
+    pub(crate) syncs: mpsc::UnboundedSender<SyncRequest>,
     /// The time at which the end of the log was last read.
-    pub(super) read_at: Mutex<Duration>,
+    pub(crate) read_at: Mutex<Duration>,
     /// Limits the watches that read the stored log at one time, and so their memory.
-    pub(super) log_reads: Semaphore,
+    pub(crate) log_reads: Semaphore,
     /// It has a permit for each byte of `Limits::scan_window_bytes`.
-    pub(super) scan_window: Semaphore,
-    pub(super) space: SpaceAlarm,
-    pub(super) counters: Counters,
+    pub(crate) scan_window: Semaphore,
+    pub(crate) space: SpaceAlarm,
+    pub(crate) counters: Counters,
 }
 
 impl Tail {
-    pub(super) fn view(&self) -> View {
+    pub(crate) fn view(&self) -> View {
         self.view.borrow().clone()
     }
 
-    pub(super) fn head(&self) -> Head {
+    pub(crate) fn head(&self) -> Head {
         self.view.borrow().head
     }
 
@@ -101,7 +101,7 @@ impl Tail {
     }
 
     /// Begins a transaction that continues the history of the view.
-    pub(super) async fn begin(&self) -> Result<Arc<dyn Transaction>> {
+    pub(crate) async fn begin(&self) -> Result<Arc<dyn Transaction>> {
         self.store.begin(self.position()?.1).await
     }
 
@@ -114,7 +114,7 @@ impl Tail {
     }
 
     /// Serves again. The new view shares neither records nor its cache with the old one.
-    pub(super) fn resume(&self, loaded: View) {
+    pub(crate) fn resume(&self, loaded: View) {
         self.view.send_modify(|view| {
             self.subscriptions.lock().advance(loaded.head.revision, None);
             *view = loaded;
@@ -124,20 +124,20 @@ impl Tail {
     }
 
     /// Waits while a repair is under way.
-    pub(super) async fn await_repair(&self) {
+    pub(crate) async fn await_repair(&self) {
         let mut refusals = self.refusal.subscribe();
         drop(refusals.wait_for(|refusal| *refusal != Some(Error::Repairing)).await);
     }
 
     /// Returns a view with every write that was acknowledged before this call.
-    pub(super) async fn sync(&self) -> Result<Arc<Synced>> {
+    pub(crate) async fn sync(&self) -> Result<Arc<Synced>> {
         let (request, synced) = oneshot::channel();
         self.syncs.send(request).map_err(|_| Error::Stopped)?;
         synced.await.map_err(|_| Error::Stopped)?
     }
 
     /// Serves [`Tail::sync`]. All calls that wait share one read.
-    pub(super) async fn serve_syncs(&self, mut requests: mpsc::UnboundedReceiver<SyncRequest>) {
+    pub(crate) async fn serve_syncs(&self, mut requests: mpsc::UnboundedReceiver<SyncRequest>) {
         let mut waiting = Vec::new();
         while requests.recv_many(&mut waiting, usize::MAX).await > 0 {
             if self.committing.try_lock().is_err() {
@@ -156,7 +156,7 @@ impl Tail {
     }
 
     /// Begins a transaction, and adds to the view the records of its snapshot.
-    pub(super) async fn read_end(&self, others: &[Bytes]) -> Result<End> {
+    pub(crate) async fn read_end(&self, others: &[Bytes]) -> Result<End> {
         let mut has_waited = false;
         loop {
             let attempt = async {
@@ -230,7 +230,7 @@ impl Tail {
     }
 
     /// Adds the record that follows `previous`, unless another task has done so.
-    pub(super) fn append(&self, previous: &Head, record: Arc<Record>, stamped_by: Duration) {
+    pub(crate) fn append(&self, previous: &Head, record: Arc<Record>, stamped_by: Duration) {
         self.view.send_if_modified(|view| {
             let is_next = view.head == *previous;
             if is_next {
@@ -243,7 +243,7 @@ impl Tail {
     }
 
     /// Reads a base that [`Tail::rebase`] may be given.
-    pub(super) async fn read_base(&self) -> Result<Arc<Base>> {
+    pub(crate) async fn read_base(&self) -> Result<Arc<Base>> {
         let (_, position) = self.position()?;
         let reading = async {
             let base = Base::read(self.store.begin(position).await?).await?;
@@ -257,7 +257,7 @@ impl Tail {
     }
 
     /// The content of the view stays the same, so nobody is woken.
-    pub(super) fn rebase(&self, base: Arc<Base>) {
+    pub(crate) fn rebase(&self, base: Arc<Base>) {
         self.view.send_if_modified(|view| {
             view.rebase(base, self.limits.history_weight);
             false
@@ -265,7 +265,7 @@ impl Tail {
     }
 
     /// Returns an error, unless a newer base or view mends it.
-    pub(super) async fn recover(&self, error: Error) -> Result {
+    pub(crate) async fn recover(&self, error: Error) -> Result {
         if error == Error::Repairing {
             return self.sync().await.map(drop);
         }
@@ -277,7 +277,7 @@ impl Tail {
 
     /// Returns an error, unless it may pass. Calls that wait use this, because some clients do not
     /// repeat them.
-    pub(super) async fn outlast(&self, error: Error) -> Result {
+    pub(crate) async fn outlast(&self, error: Error) -> Result {
         match Box::pin(self.recover(error)).await {
             Err(Error::Timeout | Error::Break(_) | Error::Repairing) => {}
             Err(Error::Cluster(error)) if error.is_retryable() => {}

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::ranges::Ranges;
-use super::record::Record;
+use super::index::Ranges;
+use crate::core::log::record::Record;
 
-pub(super) struct Subscriptions {
+pub(crate) struct Subscriptions {
     /// The revision of the newest view.
     revision: i64,
     last_id: u64,
@@ -18,12 +18,12 @@ pub(super) struct Subscriptions {
 }
 
 impl Subscriptions {
-    pub(super) fn new(revision: i64) -> Subscriptions {
+    pub(crate) fn new(revision: i64) -> Subscriptions {
         Subscriptions { revision, last_id: 0, waiting: BTreeMap::new() }
     }
 
     /// Moves to the revision of a new view. Without a record, any key may have changed.
-    pub(super) fn advance(&mut self, revision: i64, record: Option<&Record>) {
+    pub(crate) fn advance(&mut self, revision: i64, record: Option<&Record>) {
         let before = std::mem::replace(&mut self.revision, revision);
         let record = record.filter(|own| !own.skips_revisions());
         let has_changed = |ranges: &Ranges| record.is_none_or(|own| ranges.is_changed_by(own));
@@ -40,7 +40,7 @@ impl Subscriptions {
     }
 }
 
-pub(super) struct Subscription<'a> {
+pub(crate) struct Subscription<'a> {
     all: &'a Mutex<Subscriptions>,
     id: u64,
     unchanged_up_to: watch::Receiver<i64>,
@@ -48,7 +48,7 @@ pub(super) struct Subscription<'a> {
 
 impl Subscription<'_> {
     /// Waits for events above the revision `after`. If that is not the newest, there may be some.
-    pub(super) fn new(
+    pub(crate) fn new(
         all: &Mutex<Subscriptions>,
         after: i64,
         ranges: Vec<Ranges>,
@@ -63,13 +63,13 @@ impl Subscription<'_> {
     }
 
     /// Ends when the ranges may have an event.
-    pub(super) async fn changed(&mut self) {
+    pub(crate) async fn changed(&mut self) {
         // A sender that is gone means the same as one that has sent.
         let _ = self.unchanged_up_to.changed().await;
     }
 
     /// Returns the revision up to which the ranges have had no event.
-    pub(super) fn end(self) -> i64 {
+    pub(crate) fn end(self) -> i64 {
         let unchanged_up_to = self.unchanged_up_to.clone();
         drop(self);
         *unchanged_up_to.borrow()

@@ -16,17 +16,17 @@ use prost::Message;
 use security::Rights;
 use tokio::sync::mpsc;
 
-use super::check::may_read;
-use super::error::{Error, Result};
-use super::gateway::Gateway;
-use super::keys::KeyRange;
-use super::ranges::Ranges;
-use super::record::{Head, Record};
+use super::index::Ranges;
 use super::subscriptions::Subscription;
-use super::tail::Tail;
 use crate::api::watch_create::Filter;
 use crate::api::watch_request::Kind;
 use crate::api::{Event, Header, WatchCreate, WatchRequest, WatchResponse};
+use crate::core::error::{Error, Result};
+use crate::core::gateway::Gateway;
+use crate::core::kv::check::may_read;
+use crate::core::log::record::{Head, Record};
+use crate::core::log::tail::Tail;
+use crate::core::state::keys::KeyRange;
 
 /// The id in a response for all watchers of a stream, or for none.
 const NO_WATCHER: i64 = -1;
@@ -128,7 +128,7 @@ impl Gateway {
 
     /// Waits for an event of some keys above the revision `after`. Returns its revision, or the
     /// newest one if events were compacted or replaced before they were read.
-    pub(super) async fn next_change(&self, range: KeyRange, mut after: i64) -> Result<i64> {
+    pub(crate) async fn next_change(&self, range: KeyRange, mut after: i64) -> Result<i64> {
         let ranges = Ranges::of(0, &range);
         loop {
             let mut subscription =

@@ -14,24 +14,24 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::error::{Error, Result};
-use super::meter::CallMemory;
 use super::request::{Reply, Request};
+use crate::core::error::{Error, Result};
+use crate::core::kv::meter::CallMemory;
 
 /// This many renewals go first in one batch.
 const BATCH_RENEWALS: usize = 1024;
 /// A batch takes no further request once those after its renewals read this many rows.
 const BATCH_ROWS: usize = 512;
 
-pub(super) struct Pending {
-    pub(super) request: Request,
+pub(crate) struct Pending {
+    pub(crate) request: Request,
     /// Whether it was deferred before. Then its reads have no time limit.
-    pub(super) is_rehearsed: bool,
-    pub(super) memory: CallMemory,
-    pub(super) reply: oneshot::Sender<Ended>,
+    pub(crate) is_rehearsed: bool,
+    pub(crate) memory: CallMemory,
+    pub(crate) reply: oneshot::Sender<Ended>,
 }
 
-pub(super) enum Ended {
+pub(crate) enum Ended {
     Executed(Result<Reply>),
     Deferred(Request),
     /// The request has had no effect. Its caller may wait for space, which the writer must not.
@@ -45,7 +45,7 @@ pub(super) enum Ended {
 
 impl Pending {
     /// The caller may have stopped waiting.
-    pub(super) fn end(self, outcome: Result<Reply>) {
+    pub(crate) fn end(self, outcome: Result<Reply>) {
         drop(self.reply.send(match outcome {
             Err(Error::Stalled) => Ended::Deferred(self.request),
             Err(Error::NoSpace) => Ended::NoSpace(self.request),
@@ -61,7 +61,7 @@ impl Pending {
 
 /// What a batch may hold.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Room {
+pub(crate) enum Room {
     /// Renewals, and this many other requests.
     Shared(usize),
     /// Either renewals or one other request.
@@ -71,55 +71,55 @@ pub(super) enum Room {
 
 /// The first requests of the queue.
 #[derive(Default)]
-pub(super) struct Batch {
+pub(crate) struct Batch {
     /// The number of renewals that go first.
-    pub(super) renewals: usize,
+    pub(crate) renewals: usize,
     /// The number of requests after them.
-    pub(super) others: usize,
+    pub(crate) others: usize,
     /// The rows that the requests are known to read.
-    pub(super) rows: Vec<Bytes>,
+    pub(crate) rows: Vec<Bytes>,
 }
 
 impl Batch {
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.renewals + self.others
     }
 }
 
 #[derive(Default)]
-pub(super) struct WriteQueue {
+pub(crate) struct WriteQueue {
     waiting: VecDeque<Pending>,
     /// Whether the last request that has left the queue was a renewal.
     has_served_renewal: bool,
 }
 
 impl WriteQueue {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Pending> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Pending> {
         self.waiting.iter()
     }
 
-    pub(super) fn push(&mut self, pending: Pending) {
+    pub(crate) fn push(&mut self, pending: Pending) {
         self.waiting.push_back(pending);
     }
 
     /// Removes the first request of the batch.
-    pub(super) fn pop(&mut self) -> Pending {
+    pub(crate) fn pop(&mut self) -> Pending {
         let pending = self.waiting.pop_front().expect("the batch is in the queue");
         self.has_served_renewal = pending.is_renewal();
         pending
     }
 
     /// Removes the requests whose callers have stopped waiting.
-    pub(super) fn remove_abandoned(&mut self) {
+    pub(crate) fn remove_abandoned(&mut self) {
         self.waiting.retain(|pending| !pending.reply.is_closed());
     }
 
     /// Moves the requests of the next batch to the front, where they stay until they are popped.
-    pub(super) fn select(&mut self, room: Room) -> Batch {
+    pub(crate) fn select(&mut self, room: Room) -> Batch {
         let mut batch = Batch::default();
         let Some(due) = self.most_due(room) else { return batch };
         let is_rehearsed = due.is_rehearsed;

@@ -1,19 +1,21 @@
 //! Leases. Their deadlines are stored, and count by the lease clock of the log. So a restart of a
 //! gateway prolongs no lease, and an outage of the cluster counts as two seconds at most.
 
+mod election;
+
 use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
 use security::Rights;
 
-use super::check::require;
-use super::draft::Draft;
-use super::error::{Error, Result};
-use super::keys::{self, PRESENT};
-use super::store::{PAGE_PAIRS_FIRST, decode};
-use super::view::View;
 use crate::api::{Header, LeaseId, LeasesResponse, TimeToLiveRequest, TimeToLiveResponse};
+use crate::core::error::{Error, Result};
+use crate::core::kv::check::require;
+use crate::core::state::keys::{self, PRESENT};
+use crate::core::state::view::View;
+use crate::core::store::{PAGE_PAIRS_FIRST, decode};
+use crate::core::write::draft::Draft;
 
 /// etcd raises a shorter time to this, with its default election timeout.
 const TTL_SECONDS_MIN: i64 = 2;
@@ -24,38 +26,38 @@ const REVOKE_KEYS_FIRST: usize = 16;
 const REVOKE_KEYS_MAX: usize = 4096;
 
 #[derive(Clone, Copy, Message)]
-pub(super) struct Lease {
+pub(crate) struct Lease {
     /// The granted seconds. It is 0 while the keys are deleted in several revisions.
     #[prost(int64, tag = 1)]
-    pub(super) ttl: i64,
+    pub(crate) ttl: i64,
     #[prost(uint64, tag = 2)]
-    pub(super) deadline_ms: u64,
+    pub(crate) deadline_ms: u64,
 }
 
 impl Lease {
-    pub(super) async fn read(view: &View, id: i64) -> Result<Option<Lease>> {
+    pub(crate) async fn read(view: &View, id: i64) -> Result<Option<Lease>> {
         let key = keys::lease(id);
         view.get(key.clone()).await?.map(|value| decode(&key, value)).transpose()
     }
 
     /// Returns a lease unless its revocation has begun.
-    pub(super) async fn live(view: &View, id: i64) -> Result<Option<Lease>> {
+    pub(crate) async fn live(view: &View, id: i64) -> Result<Option<Lease>> {
         Ok(Lease::read(view, id).await?.filter(|lease| lease.ttl > 0))
     }
 
     /// A lease that ends `left` seconds after the time of a draft.
-    pub(super) fn new(draft: &Draft, ttl: i64, left: i64) -> Lease {
+    pub(crate) fn new(draft: &Draft, ttl: i64, left: i64) -> Lease {
         Lease::at(draft.view.head.clock_ms, ttl, left)
     }
 
     /// A lease that ends `left` seconds after a time of the lease clock.
-    pub(super) fn at(clock_ms: u64, ttl: i64, left: i64) -> Lease {
+    pub(crate) fn at(clock_ms: u64, ttl: i64, left: i64) -> Lease {
         let left_ms = left.clamp(0, TTL_SECONDS_MAX).cast_unsigned() * 1_000;
         Lease { ttl, deadline_ms: clock_ms + left_ms }
     }
 }
 
-pub(super) fn replace(draft: &mut Draft, id: i64, old: Option<Lease>, new: Option<Lease>) {
+pub(crate) fn replace(draft: &mut Draft, id: i64, old: Option<Lease>, new: Option<Lease>) {
     for (lease, value) in [(old, None), (new, Some(PRESENT))] {
         lease
             .iter()
@@ -67,7 +69,7 @@ pub(super) fn replace(draft: &mut Draft, id: i64, old: Option<Lease>, new: Optio
 }
 
 /// Returns the granted seconds.
-pub(super) async fn grant(draft: &mut Draft, id: i64, ttl: i64) -> Result<i64> {
+pub(crate) async fn grant(draft: &mut Draft, id: i64, ttl: i64) -> Result<i64> {
     require(ttl <= TTL_SECONDS_MAX, Error::LeaseTooLong)?;
     require(Lease::read(&draft.view, id).await?.is_none(), Error::LeaseExists)?;
     let ttl = ttl.max(TTL_SECONDS_MIN);
@@ -76,7 +78,7 @@ pub(super) async fn grant(draft: &mut Draft, id: i64, ttl: i64) -> Result<i64> {
 }
 
 /// Returns the granted seconds, or 0 if there is no such lease.
-pub(super) async fn renew(draft: &mut Draft, id: i64) -> Result<i64> {
+pub(crate) async fn renew(draft: &mut Draft, id: i64) -> Result<i64> {
     let Some(old) = Lease::live(&draft.view, id).await? else { return Ok(0) };
     replace(draft, id, Some(old), Some(Lease::new(draft, old.ttl, old.ttl)));
     Ok(old.ttl)
@@ -84,7 +86,7 @@ pub(super) async fn renew(draft: &mut Draft, id: i64) -> Result<i64> {
 
 /// Revokes a lease if its deadline has passed; it may have been renewed since it was found.
 /// Returns whether nothing is left to do.
-pub(super) async fn expire(draft: &mut Draft, id: i64) -> Result<bool> {
+pub(crate) async fn expire(draft: &mut Draft, id: i64) -> Result<bool> {
     match Lease::read(&draft.view, id).await? {
         Some(lease) if lease.deadline_ms <= draft.view.head.clock_ms => end(draft, id, lease).await,
         _ => Ok(true),
@@ -92,7 +94,7 @@ pub(super) async fn expire(draft: &mut Draft, id: i64) -> Result<bool> {
 }
 
 /// Returns whether the lease is gone. Otherwise it has expired, and [`expire`] does the rest.
-pub(super) async fn revoke(draft: &mut Draft, id: i64, rights: &Rights) -> Result<bool> {
+pub(crate) async fn revoke(draft: &mut Draft, id: i64, rights: &Rights) -> Result<bool> {
     let lease = Lease::live(&draft.view, id).await?.ok_or(Error::LeaseNotFound)?;
     if !rights.prefix.is_empty() {
         attached_keys(&draft.view, id, rights).await?;
@@ -142,7 +144,7 @@ async fn attached_keys(view: &View, id: i64, rights: &Rights) -> Result<Vec<Byte
     Ok(found)
 }
 
-pub(super) async fn time_to_live(
+pub(crate) async fn time_to_live(
     view: View,
     (timestamp, now): (u64, Duration),
     TimeToLiveRequest { id, keys }: TimeToLiveRequest,
@@ -161,7 +163,7 @@ pub(super) async fn time_to_live(
 }
 
 /// Lists the leases as etcd does, by their deadlines.
-pub(super) async fn list(view: View) -> Result<LeasesResponse> {
+pub(crate) async fn list(view: View) -> Result<LeasesResponse> {
     let (mut cursor, mut found) = (view.scan(keys::all('s'), PAGE_PAIRS_FIRST), Vec::new());
     while let Some((key, value)) = cursor.next().await? {
         found.push((decode::<Lease>(&key, value)?.deadline_ms, keys::number(&key, 0)?));

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use prost::Message;
 
-pub(super) const SLOTS: usize = 8;
+pub(crate) const SLOTS: usize = 8;
 /// A gateway asks for a turn when it has lost this often in a row, or once with a long attempt.
 const LOSSES_MAX: u32 = 2;
 const LONG_ATTEMPT: Duration = Duration::from_millis(50);
@@ -22,7 +22,7 @@ const TIME_MAX: Duration = Duration::from_secs(10);
 
 /// The value of a slot.
 #[derive(Clone, Copy, Message)]
-pub(super) struct Turn {
+pub(crate) struct Turn {
     /// The timestamp of the request.
     #[prost(uint64, tag = 1)]
     id: u64,
@@ -34,7 +34,7 @@ pub(super) struct Turn {
     bit: bool,
 }
 
-pub(super) enum Decision {
+pub(crate) enum Decision {
     /// The head of the record gets these bits. With `has_turn` others wait for that record.
     Write {
         bits: u64,
@@ -50,11 +50,11 @@ pub(super) enum Decision {
 
 /// The state of one gateway.
 #[derive(Default)]
-pub(super) struct Turns {
+pub(crate) struct Turns {
     /// The attempts in a row that another gateway's record has spoilt.
-    pub(super) losses: u32,
+    pub(crate) losses: u32,
     /// Whether it may have a turn that it has not taken.
-    pub(super) has_asked: bool,
+    pub(crate) has_asked: bool,
     /// The time that the next attempt is expected to take.
     attempt_time: Duration,
     /// The part of the last attempt that was not the execution of its requests.
@@ -66,13 +66,13 @@ pub(super) struct Turns {
 impl Turns {
     /// Takes the times of an attempt that came as far as its commit. One stall of the cluster must
     /// not make the next turn long.
-    pub(super) fn note_attempt(&mut self, whole: Duration, execution: Duration) {
+    pub(crate) fn note_attempt(&mut self, whole: Duration, execution: Duration) {
         let earlier = std::mem::replace(&mut self.overhead, whole - execution);
         self.attempt_time = execution + earlier.min(self.overhead);
     }
 
     /// `bits` are those of the head, `writer` is this gateway, and `id` is a new timestamp.
-    pub(super) fn decide(
+    pub(crate) fn decide(
         &mut self,
         slots: &[Turn; SLOTS],
         mut bits: u64,
