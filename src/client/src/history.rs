@@ -78,6 +78,23 @@ impl Client {
         }
     }
 
+    /// Makes [`Client::breaks`] current without a timestamp.
+    #[doc(hidden)]
+    pub async fn refresh_breaks(&self) -> Result<()> {
+        let fetched = self.history(HistoryRequest::default()).await?.breaks.unwrap_or_default();
+        let mut cached = self.driver.breaks.lock().await;
+        if fetched.revision > cached.revision {
+            *cached = Arc::new(fetched);
+        }
+        Ok(())
+    }
+
+    /// The life time of versions as a long reader of this client has last seen it; zero before.
+    #[doc(hidden)]
+    pub async fn version_life(&self) -> Duration {
+        self.driver.readers.version_life().await
+    }
+
     /// Brings the cache up to a revision. All watches of a client share one call for that.
     async fn fetch_breaks(self, revision: u64) -> Result<Arc<HistoryBreaks>> {
         let mut cached = self.driver.breaks.lock().await;

@@ -189,6 +189,10 @@ impl Readers {
         }
     }
 
+    pub(crate) async fn version_life(&self) -> Duration {
+        self.held.lock().await.gc.life
+    }
+
     /// Removes the barrier if no reader needs it.
     pub(crate) async fn release_unused(&self) {
         let mut held = self.held.lock().await;

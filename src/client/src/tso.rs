@@ -25,7 +25,11 @@ use crate::error::{Error, Result};
 use crate::scheduler::requests::TimestampStream;
 use crate::scheduler::{REQUEST_TIMEOUT, Scheduler, TIMESTAMP_RETRY_PAUSE};
 
-type Waiting = oneshot::Sender<Result<u64>>;
+/// A call that waits for the last of some consecutive timestamps.
+struct Waiting {
+    count: u16,
+    reply: oneshot::Sender<Result<u64>>,
+}
 
 /// A handle to the stream. Its task ends when the last clone is dropped.
 #[derive(Clone, Debug)]
@@ -57,9 +61,14 @@ impl Tso {
 
     /// Gets the next timestamp; see [`crate::Client::timestamp`].
     pub(crate) async fn next(&self, budget: Duration) -> Result<u64> {
+        self.last_of(1, budget).await
+    }
+
+    /// Allocates `count` consecutive timestamps, and returns the last.
+    pub(crate) async fn last_of(&self, count: u16, budget: Duration) -> Result<u64> {
         let (reply, response) = oneshot::channel();
         let ended = || Error::Unreachable("the timestamp stream has ended".to_owned());
-        self.sender.send(reply).map_err(|_| ended())?;
+        self.sender.send(Waiting { count, reply }).map_err(|_| ended())?;
         match tokio::time::timeout(budget, response).await {
             Ok(response) => response.map_err(|_| ended())?,
             Err(_) => {
@@ -107,7 +116,7 @@ impl Task {
     async fn exchange(&self, stream: &mut TimestampStream) -> Option<TsoResponse> {
         let TimestampStream { member, requests, responses } = stream;
         let header = self.scheduler.header();
-        let count = self.waiting.len() as u32;
+        let count = self.wanted();
         requests.unbounded_send(TsoRequest { header, count, dc_location: String::new() }).ok()?;
         let response = tokio::select! {
             biased;
@@ -122,34 +131,42 @@ impl Task {
     /// Collects the waiting calls, up to the limit of one message, and waits for the first one.
     /// Returns false when all handles have been dropped.
     async fn collect_waiting(&mut self) -> bool {
-        self.waiting.retain(|waiting| !waiting.is_closed());
+        self.waiting.retain(|waiting| !waiting.reply.is_closed());
         if self.waiting.is_empty() {
             match self.queue.recv().await {
                 Some(first) => self.waiting.push(first),
                 None => return false,
             }
         }
-        while self.waiting.len() < TSO_COUNT_MAX as usize
+        let mut wanted = self.wanted();
+        while wanted + u32::from(u16::MAX) <= TSO_COUNT_MAX
             && let Ok(next) = self.queue.try_recv()
         {
+            wanted += u32::from(next.count);
             self.waiting.push(next);
         }
         true
     }
 
+    /// The number of timestamps for all waiting calls.
+    fn wanted(&self) -> u32 {
+        self.waiting.iter().map(|waiting| u32::from(waiting.count)).sum()
+    }
+
     fn distribute(&mut self, response: &TsoResponse) {
         let outcome = self.check(response);
-        let count = self.waiting.len() as u64;
-        for (n, waiting) in (1..).zip(std::mem::take(&mut self.waiting)) {
+        let mut left = u64::from(self.wanted());
+        for Waiting { count, reply } in std::mem::take(&mut self.waiting) {
+            left -= u64::from(count);
             // A call may have stopped waiting.
-            let _ = waiting.send(outcome.clone().map(|largest| largest - count + n));
+            let _ = reply.send(outcome.clone().map(|largest| largest - left));
         }
     }
 
     /// Validates a response and returns the highest timestamp of its batch.
     fn check(&mut self, response: &TsoResponse) -> Result<u64> {
         let malformed = |what: String| Err(Error::Malformed(format!("timestamps: {what}")));
-        let count = self.waiting.len() as u64;
+        let count = u64::from(self.wanted());
         if u64::from(response.count) != count {
             return malformed(format!("{} instead of {count}", response.count));
         }

@@ -133,15 +133,27 @@ impl Command {
     /// Lets a read ignore the locks of these transactions: they will commit above its timestamp or
     /// not at all.
     pub(super) fn ignore_locks_of(&mut self, pushed: &BTreeSet<u64>) {
+        if let Some(context) = self.context_of_read() {
+            context.resolved_locks = pushed.iter().copied().collect();
+        }
+    }
+
+    /// Lets a read see only what is committed, without waiting for any lock.
+    pub(crate) fn ignore_all_locks(&mut self) {
+        if let Some(context) = self.context_of_read() {
+            context.set_isolation_level(kvrpcpb::IsolationLevel::Rc);
+        }
+    }
+
+    fn context_of_read(&mut self) -> Option<&mut kvrpcpb::Context> {
         let context = match self {
             Command::Get(r) => &mut r.context,
             Command::BatchGet(r) => &mut r.context,
             Command::Scan(r) => &mut r.context,
             Command::Changes(r) => &mut r.context,
-            _ => return,
+            _ => return None,
         };
-        let context = context.get_or_insert_default();
-        context.resolved_locks = pushed.iter().copied().collect();
+        Some(context.get_or_insert_default())
     }
 
     /// Limits the time that a store may wait for a lock to half of `left`, so that the answer,

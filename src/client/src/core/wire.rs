@@ -283,10 +283,11 @@ fn encode_command(command: &Command, context: Context) -> RequestCmd {
     macro_rules! with_context {
         ($request:expr, $cmd:ident) => {{
             let mut request = $request.clone();
-            // These two fields come from the command, everything else from `context`.
-            let Context { resolved_locks, disk_full_opt, .. } =
+            // These fields come from the command, everything else from `context`.
+            let Context { resolved_locks, disk_full_opt, isolation_level, .. } =
                 request.context.take().unwrap_or_default();
-            request.context = Some(Context { resolved_locks, disk_full_opt, ..context });
+            request.context =
+                Some(Context { resolved_locks, disk_full_opt, isolation_level, ..context });
             RequestCmd::$cmd(request)
         }};
     }

@@ -52,9 +52,13 @@ impl Client {
     /// Whether the region of a transactional key accepts new data now, or within `wait`. Nothing is
     /// written, but the caller needs the right to write the key.
     pub async fn has_space_for(&self, key: impl Into<Bytes>, wait: Duration) -> Result<bool> {
-        let key = key.into();
+        self.has_space_at(key.into(), self.timestamp().await?, wait).await
+    }
+
+    /// Like [`Client::has_space_for`], with a timestamp of any age at which nobody writes.
+    #[doc(hidden)]
+    pub async fn has_space_at(&self, key: Bytes, start_ts: u64, wait: Duration) -> Result<bool> {
         check_key(&key)?;
-        let start_ts = self.timestamp().await?;
         // The key must both exist and not exist, which a store checks after the space.
         let impossible = Mutation {
             op: Op::Insert as i32,
@@ -77,6 +81,7 @@ impl Client {
         }
         match outcome {
             Err(Error::Refused(_) | Error::AlreadyExists { .. } | Error::Conflict(_)) => Ok(true),
+            Err(Error::TooOld(_)) => Ok(true),
             outcome => outcome.map(|()| true),
         }
     }

@@ -14,6 +14,7 @@
 
 mod full_disk;
 mod locks;
+mod reserved;
 mod snapshot;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -107,16 +108,19 @@ pub struct Transaction {
     heartbeat: Option<LockHeartbeat>,
     /// The last request for locks has failed with a conflict, so a new transaction may succeed.
     conflicted: bool,
-    /// The commit follows the start within one call, with no read and no wait in between.
-    is_immediate: bool,
+    /// The commit timestamp need only be above this one, so the commit asks for no other bound.
+    commit_bound: Option<u64>,
     ended: bool,
 }
 
 impl Client {
     /// Begins a transaction. It sees everything that was committed before this call.
     pub async fn begin(&self, options: TxnOptions) -> Result<Transaction> {
-        let start_ts = self.timestamp().await?;
-        Ok(Transaction {
+        Ok(self.begin_at(self.timestamp().await?, options))
+    }
+
+    fn begin_at(&self, start_ts: u64, options: TxnOptions) -> Transaction {
+        Transaction {
             snapshot: self.snapshot_for(ReaderKind::Transaction, start_ts),
             options,
             disk_full_opt: DiskFullOpt::NotAllowedOnFull,
@@ -127,9 +131,9 @@ impl Client {
             primary: None,
             heartbeat: None,
             conflicted: false,
-            is_immediate: false,
+            commit_bound: None,
             ended: false,
-        })
+        }
     }
 
     /// Runs commands of a transaction.
@@ -188,7 +192,8 @@ impl Client {
         loop {
             let mut txn = self.begin(options).await?;
             let (outcome, has_waited) = note_waiting(body(&mut txn)).await;
-            txn.is_immediate = !has_waited;
+            // Without a wait, the caller can have learned of no commit since the start.
+            txn.commit_bound = (!has_waited).then(|| txn.start_ts());
             let (error, is_conflict) = match outcome {
                 Ok(value) => match txn.finish().await {
                     Ok(_) => return Ok(value),
@@ -443,7 +448,7 @@ impl Transaction {
         let client = self.snapshot.client();
         let heartbeat = self.heartbeat.take();
         let commit =
-            commit(client.clone(), plan, self.disk_full_opt, self.is_immediate, ttl, heartbeat);
+            commit(client.clone(), plan, self.disk_full_opt, self.commit_bound, ttl, heartbeat);
         client.driver.run_to_end(commit).await
     }
 
@@ -500,7 +505,7 @@ async fn commit(
     client: Client,
     plan: Plan,
     disk_full_opt: DiskFullOpt,
-    is_immediate: bool,
+    bound: Option<u64>,
     ttl: Duration,
     heartbeat: Option<LockHeartbeat>,
 ) -> Result<u64> {
@@ -508,8 +513,8 @@ async fn commit(
     let (primary, start_ts) = (plan.primary.clone(), plan.start_ts);
     let deadline = driver.deadline(settings);
     let mut machine = Commit::with_disk_full_opt(plan, disk_full_opt, settings, deadline);
-    if is_immediate {
-        machine.bound_by_start();
+    if let Some(bound) = bound {
+        machine.set_bound(bound);
     }
     let committing = driver.drive(machine, settings, deadline);
     let ended = match heartbeat {

@@ -27,6 +27,7 @@ pub struct Snapshot {
     client: Client,
     timestamp: u64,
     checks_breaks: bool,
+    ignores_locks: bool,
     pub(super) reader: Arc<Reader>,
 }
 
@@ -41,7 +42,16 @@ impl Client {
         let reader = Arc::new(self.driver.readers.add(kind, timestamp));
         // The reads of a transaction must not depend on the scheduler.
         let checks_breaks = kind == ReaderKind::Snapshot;
-        Snapshot { client: self.clone(), timestamp, checks_breaks, reader }
+        Snapshot { client: self.clone(), timestamp, checks_breaks, ignores_locks: false, reader }
+    }
+
+    /// Reads the newest committed version of each key, without a timestamp and past all locks.
+    /// That is no snapshot: of a transaction with two phases, it may see only the primary key.
+    #[doc(hidden)]
+    pub fn newest_versions(&self) -> Snapshot {
+        let snapshot = self.snapshot_for(ReaderKind::Transaction, u64::MAX);
+        snapshot.reader.leave();
+        Snapshot { ignores_locks: true, ..snapshot }
     }
 
     /// A timestamp whose snapshot contains everything that was committed before this call.
@@ -88,7 +98,8 @@ impl Snapshot {
         let Client { driver, settings } = &self.client;
         let deadline = driver.deadline(settings);
         // Most reads meet no lock and need no `Execution`.
-        let request = Request::Txn(Box::new(Command::get(key.clone(), self.timestamp)));
+        let request =
+            Request::Txn(Box::new(self.isolated(Command::get(key.clone(), self.timestamp))));
         if let Some(Reply::Txn(answer)) = driver.run_single(request, settings, deadline).await?
             && let Answer::Get(answer) = *answer
             && answer.error.is_none()
@@ -136,6 +147,13 @@ impl Snapshot {
         TransactionScanner::new(self, None, options)
     }
 
+    fn isolated(&self, mut read: Command) -> Command {
+        if self.ignores_locks {
+            read.ignore_all_locks();
+        }
+        read
+    }
+
     async fn read(&self, command: Command) -> Result<Vec<(Command, Answer)>> {
         let Client { driver, settings } = &self.client;
         self.read_until(command, driver.deadline(settings)).await
@@ -147,7 +165,8 @@ impl Snapshot {
         deadline: Instant,
     ) -> Result<Vec<(Command, Answer)>> {
         let Client { driver, settings } = &self.client;
-        let execution = Execution::new([command], self.timestamp, settings, deadline);
+        let execution =
+            Execution::new([self.isolated(command)], self.timestamp, settings, deadline);
         let answers = driver.drive(execution, settings, deadline).await.result?;
         if let Some(breaks) = self.later_breaks().await? {
             answers.iter().try_for_each(|(read, _)| self.check_history(&breaks, read))?;
@@ -208,6 +227,12 @@ impl<'a> TransactionScanner<'a> {
         TransactionScanner { snapshot, own, options, cursor, remaining }
     }
 
+    /// Asks for this many pairs at once, where the first page would have 256. That saves round
+    /// trips if the caller will read them all. A store cuts each page at about 4 MiB.
+    pub fn expect_pairs(&mut self, pairs: u32) {
+        self.cursor.set_page_pairs(pairs);
+    }
+
     /// Reads the next pairs in scan order; `None` at the end. The list is never empty.
     pub async fn next_page(&mut self) -> Result<Option<Vec<Pair>>> {
         check_bound(&self.options.start)?;
@@ -217,7 +242,7 @@ impl<'a> TransactionScanner<'a> {
         {
             let Command::Scan(asked) = &command else { panic!("a page is a scan") };
             let asked = asked.clone();
-            let (page, pairs) = match self.snapshot.read(command).await {
+            let Page { request, pairs, is_complete } = match self.snapshot.read(command).await {
                 Ok(answers) => page_of(answers)?,
                 // The response would be too large.
                 Err(Error::Refused(_)) if self.cursor.shrink(&asked) => continue,
@@ -226,7 +251,7 @@ impl<'a> TransactionScanner<'a> {
                 }
                 Err(error) => return Err(error),
             };
-            let (lower, upper) = self.cursor.on_page(&page, &pairs);
+            let (lower, upper) = self.cursor.advance(&request, &pairs, is_complete);
             let mut pairs = match self.own {
                 Some(own) => own.merge(pairs, (&lower, &upper), self.options.reverse),
                 None => pairs,
@@ -254,28 +279,31 @@ impl<'a> TransactionScanner<'a> {
 
     /// Reads a single pair that is too large for the response of a scan: the key with a scan, then
     /// the value with a get.
-    async fn large_pair(
-        &self,
-        page: ScanRequest,
-        reason: String,
-    ) -> Result<(ScanRequest, Vec<Pair>)> {
+    async fn large_pair(&self, page: ScanRequest, reason: String) -> Result<Page> {
         let keys = Command::Scan(ScanRequest { key_only: true, limit: 1, ..page });
-        let (page, pairs) = page_of(self.snapshot.read(keys).await?)?;
+        let Page { request, pairs, is_complete } = page_of(self.snapshot.read(keys).await?)?;
         let Some((key, _)) = pairs.into_iter().next() else { return Err(Error::Refused(reason)) };
         // All reads are at the same timestamp, so the key must exist.
         match self.snapshot.get(key.clone()).await? {
-            Some(value) => Ok((page, vec![(key, value)])),
+            Some(value) => Ok(Page { request, pairs: vec![(key, value)], is_complete }),
             None => Err(Error::Malformed("a key that a scan returned does not exist".to_owned())),
         }
     }
 }
 
-/// The page request as it was clipped to its region, and its pairs.
-fn page_of(answers: Vec<(Command, Answer)>) -> Result<(ScanRequest, Vec<Pair>)> {
+struct Page {
+    /// The request as it was clipped to its region.
+    request: ScanRequest,
+    pairs: Vec<Pair>,
+    /// Whether the range of the request is known to have no further pair.
+    is_complete: bool,
+}
+
+fn page_of(answers: Vec<(Command, Answer)>) -> Result<Page> {
     match answers.into_iter().next() {
-        Some((Command::Scan(page), Answer::Scan(answer))) => {
+        Some((Command::Scan(request), Answer::Scan(answer))) => {
             let pairs = answer.pairs.into_iter().map(|pair| (pair.key, pair.value)).collect();
-            Ok((page, pairs))
+            Ok(Page { request, pairs, is_complete: answer.is_complete })
         }
         other => Err(Error::Malformed(format!("{other:?} is no answer to a scan"))),
     }

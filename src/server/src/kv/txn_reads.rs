@@ -92,6 +92,7 @@ where
         if let Some(error) = reply.corruption() {
             self.counters.report_corruption(error);
         }
+        let is_complete = is_complete_scan(&self.read, &reply, bytes_max);
         match &mut reply {
             Reply::BatchGet(Ok(pairs)) if rows_within(pairs, bytes_max) < pairs.len() => {
                 return Err(InvalidRequest::reply_too_large("KvBatchGet").into());
@@ -101,8 +102,14 @@ where
             _ => {}
         }
         count_reads(reader, &self.read, &reply);
-        Ok(R::respond(reply))
+        Ok(if is_complete { R::respond_complete(reply) } else { R::respond(reply) })
     }
+}
+
+/// Whether a scan has ended for neither its limit nor the size of its result.
+fn is_complete_scan(read: &Read, reply: &Reply, bytes_max: usize) -> bool {
+    let (Read::Scan(scan), Reply::Scan(Ok(pairs))) = (read, reply) else { return false };
+    pairs.len() < scan.limit && rows_within(pairs, bytes_max) == pairs.len()
 }
 
 /// A row takes this much memory besides its key and value, until it is encoded.

@@ -56,6 +56,11 @@ pub trait Rpc: Sized {
     /// Converts a reply. Panics if it belongs to another kind of request.
     fn respond(reply: Reply) -> Self::Response;
 
+    /// Like [`Rpc::respond`], for a read that has reached the end of its range.
+    fn respond_complete(reply: Reply) -> Self::Response {
+        Self::respond(reply)
+    }
+
     fn failed(error: KeyError) -> Self::Response;
 
     fn region_error(error: errorpb::Error) -> Self::Response {

@@ -96,6 +96,10 @@ impl Rpc for ScanRequest {
         }
     }
 
+    fn respond_complete(reply: Reply) -> ScanResponse {
+        ScanResponse { is_complete: true, ..Self::respond(reply) }
+    }
+
     fn failed(error: KeyError) -> ScanResponse {
         let error = key_error(error);
         let pairs = vec![error_pair(error.clone())];

@@ -2,7 +2,7 @@
 //! snapshot.
 //!
 //! As with raw scans, a store may return fewer pairs than fit the limit (at least one). So only an
-//! empty page means that the region has no more keys.
+//! empty page, or one that the store calls complete, means that the region has no more keys.
 
 use bytes::Bytes;
 use proto::kvrpcpb::ScanRequest;
@@ -44,6 +44,11 @@ impl Cursor {
         self
     }
 
+    /// Sets the limit of the next page.
+    pub(crate) fn set_page_pairs(&mut self, pairs: u32) {
+        self.page_pairs = pairs.max(1);
+    }
+
     /// The request for the next page, with at most `wanted` pairs; `None` at the end. It has to be
     /// clipped to a region.
     pub fn page(&self, wanted: u64) -> Option<Command> {
@@ -69,15 +74,26 @@ impl Cursor {
     /// Advances the scan past a page. `page` is the request as it was clipped to its region.
     /// Returns the range [lower, upper) that the page covers.
     pub fn on_page(&mut self, page: &ScanRequest, pairs: &[Pair]) -> (Bytes, Bytes) {
+        self.advance(page, pairs, false)
+    }
+
+    /// Like [`Cursor::on_page`]. `is_complete` says that the page covers all of its request.
+    pub(crate) fn advance(
+        &mut self,
+        page: &ScanRequest,
+        pairs: &[Pair],
+        is_complete: bool,
+    ) -> (Bytes, Bytes) {
         self.page_pairs = next_page_limit(self.page_pairs, pairs);
+        let cut_at = pairs.last().filter(|_| !is_complete);
         let covered = if self.reverse {
-            let from = pairs.last().map_or_else(|| page.end_key.clone(), |(key, _)| key.clone());
+            let from = cut_at.map_or_else(|| page.end_key.clone(), |(key, _)| key.clone());
             let covered = (from.clone(), std::mem::replace(&mut self.upper, from));
             // There are no keys below the empty key.
             self.finished = self.upper.is_empty();
             covered
         } else {
-            let to = pairs.last().map_or_else(|| page.end_key.clone(), |(key, _)| successor(key));
+            let to = cut_at.map_or_else(|| page.end_key.clone(), |(key, _)| successor(key));
             let covered = (std::mem::replace(&mut self.lower, to.clone()), to);
             self.finished = self.lower.is_empty();
             covered

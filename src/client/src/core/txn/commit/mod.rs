@@ -156,11 +156,11 @@ impl Commit {
         commit
     }
 
-    /// Takes the start timestamp as the lower bound of the commit timestamp. The caller must have
-    /// learned of no other commit since it asked for the transaction.
-    pub(crate) fn bound_by_start(&mut self) {
+    /// Commits above `bound` and the start timestamp, without asking for a timestamp. The commit is
+    /// then ordered only after those up to these two.
+    pub(crate) fn set_bound(&mut self, bound: u64) {
         if matches!(self.stage, Stage::Bound(None)) {
-            self.prewrite(self.plan.start_ts);
+            self.prewrite(bound);
         }
     }
 
