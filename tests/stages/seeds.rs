@@ -95,6 +95,15 @@ fn gateways_serve_etcds_api_under_faults() {
     assert!(sums.iter().all(|sum| *sum >= 100), "{sums:?}");
 }
 
+/// The seed decides at which gateway the first writes arrive.
+#[test]
+fn calls_through_a_gateway_take_no_more_round_trips_than_with_etcd() {
+    for seed in 0..6 {
+        simulator::etcd::count_round_trips(seed)
+            .unwrap_or_else(|failure| panic!("seed {seed}: {failure}"));
+    }
+}
+
 /// The drills must also reach what their checks are about.
 #[test]
 fn backups_are_saved_followed_and_restored_under_faults() {

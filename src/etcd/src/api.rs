@@ -11,6 +11,10 @@ pub mod election {
     include!(concat!(env!("OUT_DIR"), "/v3electionpb.rs"));
 }
 
+pub mod link {
+    include!(concat!(env!("OUT_DIR"), "/gatewaypb.rs"));
+}
+
 pub mod lock {
     include!(concat!(env!("OUT_DIR"), "/v3lockpb.rs"));
 }

@@ -1,29 +1,34 @@
 //! The core's [`Store`] on a cluster: optimistic transactions on the keys under a prefix.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{Client, DiskFullOpt, Pair, ScanOptions, Settings, TxnOptions};
+use client::{
+    Client, DiskFullOpt, Pair, ScanOptions, Settings, Snapshot, TransactionScanner, TxnOptions,
+};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use proto::flotillapb::HistoryBreaks;
+use proto::flotillapb::{HistoryBreaks, HistoryRequest};
 use tokio::sync::RwLock;
 use tokio::time::Instant;
 
-use crate::core::{Error, Gateway, LOG_END, Limits, Page, Result, Row, Space, Store, Transaction};
+use crate::core::{
+    Append, Error, Gateway, LOG_END, Limits, Network, Page, Result, Row, Space, Store, Transaction,
+};
 
 pub const DEFAULT_PREFIX: &str = "etcd/";
 const PREFIX_BYTES_MAX: usize = 128;
-/// A page ends once it has this size.
+/// A store cuts its response at about this size. A page takes no further one once it has half.
 pub(crate) const PAGE_BYTES: usize = 4 << 20;
 /// Within this time a leader without space hands its region over, if another store has space.
 const LEADER_MOVE_WAIT: Duration = Duration::from_millis(700);
 /// Stores limit the use of their reserve within three seconds.
 const LAST_RESERVE_WAIT: Duration = Duration::from_secs(4);
 
-/// A key of the last commit that found no space, until its region has space again.
-type RefusedKey = Arc<Mutex<Option<Bytes>>>;
+/// A block of timestamps lasts for 20,000 records a second.
+const BLOCK_TIMESTAMPS: u16 = 4096;
 
 /// Returns why a prefix cannot be used.
 pub fn check_prefix(prefix: &str) -> std::result::Result<(), String> {
@@ -40,54 +45,104 @@ pub(crate) fn random() -> u64 {
 /// Opens a gateway; see [`Gateway::open`].
 pub(crate) async fn open(
     client: &Client,
+    network: Option<Arc<dyn Network>>,
     prefix: &str,
     limits: Limits,
 ) -> Result<(Gateway, BoxFuture<'static, ()>)> {
-    Gateway::open(store(client, prefix), limits, random()).await
+    Gateway::open(store(client, prefix), network, limits, random()).await
 }
 
 pub(crate) fn store(client: &Client, prefix: &str) -> Arc<dyn Store> {
     Arc::new(Cluster {
         client: client.clone(),
-        prefix: prefix.to_owned().into(),
+        newest: client.newest_versions(),
+        keys: Arc::new(Keys { prefix: prefix.to_owned().into(), refused: Mutex::default() }),
         started: Instant::now(),
-        refused: Arc::default(),
     })
+}
+
+/// A reader can pass the locks of two phases, but has to wait for an async commit.
+fn options() -> TxnOptions {
+    TxnOptions { async_commit: false, ..TxnOptions::optimistic() }
 }
 
 struct Cluster {
     client: Client,
-    prefix: Bytes,
+    newest: Snapshot,
+    keys: Arc<Keys>,
     started: Instant,
-    refused: RefusedKey,
 }
 
 impl Store for Cluster {
     fn begin(&self) -> BoxFuture<'_, Result<Arc<dyn Transaction>>> {
         Box::pin(async {
-            // A reader can pass the locks of two phases, but has to wait for an async commit.
-            let options = TxnOptions { async_commit: false, ..TxnOptions::optimistic() };
-            let txn = self.client.begin(options).await?;
-            let (timestamp, prefix) = (txn.start_ts(), self.prefix.clone());
-            let refused = Arc::clone(&self.refused);
-            Ok(Arc::new(Running { txn: RwLock::new(Some(txn)), timestamp, prefix, refused }) as _)
+            let txn = self.client.begin(options()).await?;
+            let timestamp = txn.start_ts();
+            let keys = Arc::clone(&self.keys);
+            Ok(Arc::new(Running { txn: RwLock::new(Some(txn)), timestamp, keys }) as _)
         })
     }
 
-    fn has_space(&self) -> BoxFuture<'_, Result<bool>> {
-        Box::pin(async {
-            let log_end = [&self.prefix[..], &LOG_END[..]].concat();
-            if !self.client.has_space_for(log_end, LEADER_MOVE_WAIT).await? {
+    fn reserve_timestamps(&self) -> BoxFuture<'_, Result<Range<u64>>> {
+        Box::pin(async { Ok(self.client.reserve_timestamps(BLOCK_TIMESTAMPS).await?) })
+    }
+
+    fn append(&self, append: Append) -> BoxFuture<'_, Result<u64>> {
+        Box::pin(async move {
+            let mut txn = self.client.begin_reserved(append.start_ts, append.age, options());
+            if let Some(commit_ts) = append.commit_ts_min {
+                txn.commit_not_before(commit_ts);
+            }
+            let mut pairs = append.pairs.into_iter();
+            let (primary, value) = pairs.next().expect("a record has a summary");
+            txn.insert(self.keys.absolute(&primary), value).await?;
+            let rows = pairs.map(|(key, value)| (key, Some(value))).collect();
+            self.keys.commit(txn, rows, append.space).await
+        })
+    }
+
+    fn get_newest(&self, keys: Vec<Bytes>) -> BoxFuture<'_, Result<Vec<Pair>>> {
+        Box::pin(async move {
+            let keys = keys.iter().map(|key| self.keys.absolute(key)).collect();
+            Ok(self.keys.relative(self.newest.batch_get(keys).await?))
+        })
+    }
+
+    fn scan_newest(&self, options: ScanOptions) -> BoxFuture<'_, Result<Page>> {
+        Box::pin(self.keys.scan(options, |options| self.newest.scan(options)))
+    }
+
+    fn has_space(&self, timestamp: u64) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async move {
+            let log_end = self.keys.absolute(&LOG_END);
+            if !self.client.has_space_at(log_end, timestamp, LEADER_MOVE_WAIT).await? {
                 return Ok(false);
             }
             // The rows may lie on other stores than the log.
-            let Some(key) = self.refused.lock().clone() else { return Ok(true) };
-            let has_space = self.client.has_space_for(key.clone(), Duration::ZERO).await?;
+            let Some(key) = self.keys.refused.lock().clone() else { return Ok(true) };
+            let has_space =
+                self.client.has_space_at(key.clone(), timestamp, Duration::ZERO).await?;
             if has_space {
-                self.refused.lock().take_if(|refused| *refused == key);
+                self.keys.refused.lock().take_if(|refused| *refused == key);
             }
             Ok(has_space)
         })
+    }
+
+    fn refresh_breaks(&self) -> BoxFuture<'_, Result> {
+        Box::pin(async { Ok(self.client.refresh_breaks().await?) })
+    }
+
+    fn registered_gateways(&self) -> BoxFuture<'_, Result<Vec<String>>> {
+        Box::pin(async {
+            let records = self.client.history(HistoryRequest::default()).await?;
+            let mut prefixes = records.registrations.unwrap_or_default().gateways.into_iter();
+            Ok(prefixes.find(|known| known.prefix == self.keys.prefix).unwrap_or_default().running)
+        })
+    }
+
+    fn version_life(&self) -> BoxFuture<'_, Duration> {
+        Box::pin(self.client.version_life())
     }
 
     fn breaks(&self) -> BoxFuture<'_, Result<Arc<HistoryBreaks>>> {
@@ -95,7 +150,7 @@ impl Store for Cluster {
     }
 
     fn prefix(&self) -> Bytes {
-        self.prefix.clone()
+        self.keys.prefix.clone()
     }
 
     fn cluster_id(&self) -> u64 {
@@ -115,18 +170,7 @@ struct Running {
     /// The commit takes it.
     txn: RwLock<Option<client::Transaction>>,
     timestamp: u64,
-    prefix: Bytes,
-    refused: RefusedKey,
-}
-
-impl Running {
-    fn absolute(&self, key: &[u8]) -> Bytes {
-        [&self.prefix, key].concat().into()
-    }
-
-    fn relative(&self, (key, value): Pair) -> Pair {
-        (key.slice(self.prefix.len()..), value)
-    }
+    keys: Arc<Keys>,
 }
 
 const NOT_COMMITTED: &str = "a transaction is not used after its commit";
@@ -141,58 +185,95 @@ impl Transaction for Running {
             let txn = self.txn.read().await;
             let txn = txn.as_ref().expect(NOT_COMMITTED);
             if let [key] = &keys[..] {
-                let value = txn.get(self.absolute(key)).await?;
+                let value = txn.get(self.keys.absolute(key)).await?;
                 return Ok(value.map(|value| (key.clone(), value)).into_iter().collect());
             }
-            let keys = keys.iter().map(|key| self.absolute(key)).collect();
+            let keys = keys.iter().map(|key| self.keys.absolute(key)).collect();
             let found = Box::pin(txn.batch_get(keys)).await?;
-            Ok(found.into_iter().map(|pair| self.relative(pair)).collect())
+            Ok(self.keys.relative(found))
         })
     }
 
     fn scan(&self, options: ScanOptions) -> BoxFuture<'_, Result<Page>> {
         Box::pin(async move {
             let txn = self.txn.read().await;
-            let (start, end) = (self.absolute(&options.start), self.absolute(&options.end));
-            let limit = options.limit.unwrap_or(u64::MAX);
-            let mut scanner =
-                txn.as_ref().expect(NOT_COMMITTED).scan(ScanOptions { start, end, ..options });
-            let (mut pairs, mut bytes) = (Vec::new(), 0);
-            while bytes < PAGE_BYTES && (pairs.len() as u64) < limit {
-                let Some(page) = scanner.next_page().await? else {
-                    return Ok(Page { pairs, is_last: true });
-                };
-                bytes += page.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
-                pairs.extend(page.into_iter().map(|pair| self.relative(pair)));
-            }
-            Ok(Page { pairs, is_last: false })
+            let txn = txn.as_ref().expect(NOT_COMMITTED);
+            self.keys.scan(options, |options| txn.scan(options)).await
         })
     }
 
     fn commit(&self, rows: Vec<Row>, space: Space) -> BoxFuture<'_, Result> {
         Box::pin(async move {
-            let mut txn = self.txn.write().await.take().expect(NOT_COMMITTED);
-            // A large transaction that timed out would be repeated for ever.
-            let bytes =
-                rows.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len));
-            let mib = (bytes.sum::<usize>() + 256 * rows.len()) >> 20;
-            txn.set_budget(Settings::default().budget + Duration::from_secs(mib as u64));
-            for (key, value) in rows {
-                match value {
-                    Some(value) => txn.put(self.absolute(&key), value).await?,
-                    None => txn.delete(self.absolute(&key)).await?,
-                }
-            }
-            let (option, wait) = match space {
-                Space::Free => (DiskFullOpt::NotAllowedOnFull, LEADER_MOVE_WAIT),
-                Space::Reserve => (DiskFullOpt::AllowedOnAlmostFull, Duration::ZERO),
-                Space::LastReserve => (DiskFullOpt::AllowedOnAlreadyFull, LAST_RESERVE_WAIT),
-            };
-            txn.set_disk_full_opt(option);
-            let outcome = Box::pin(txn.commit_if_space(wait)).await?;
-            let Some(key) = outcome.refused_key() else { return Ok(()) };
-            *self.refused.lock() = Some(key.clone());
-            Err(Error::NoSpace)
+            let txn = self.txn.write().await.take().expect(NOT_COMMITTED);
+            self.keys.commit(txn, rows, space).await.map(drop)
         })
+    }
+}
+
+/// The keys under a prefix.
+struct Keys {
+    prefix: Bytes,
+    /// A key of the last commit that found no space, until its region has space again.
+    refused: Mutex<Option<Bytes>>,
+}
+
+impl Keys {
+    fn absolute(&self, key: &[u8]) -> Bytes {
+        [&self.prefix, key].concat().into()
+    }
+
+    fn relative(&self, pairs: Vec<Pair>) -> Vec<Pair> {
+        pairs.into_iter().map(|(key, value)| (key.slice(self.prefix.len()..), value)).collect()
+    }
+
+    async fn scan<'a>(
+        &self,
+        options: ScanOptions,
+        open: impl FnOnce(ScanOptions) -> TransactionScanner<'a>,
+    ) -> Result<Page> {
+        let start = self.absolute(&options.start);
+        let end = self.absolute(&options.end);
+        let limit = options.limit.unwrap_or(u64::MAX);
+        let mut scanner = open(ScanOptions { start, end, ..options });
+        scanner.expect_pairs(u32::try_from(limit).unwrap_or(u32::MAX));
+        let mut page = Page { pairs: Vec::new(), is_last: false };
+        while !page.is_last && page.bytes() < PAGE_BYTES / 2 && (page.pairs.len() as u64) < limit {
+            match scanner.next_page().await? {
+                Some(pairs) => page.pairs.extend(self.relative(pairs)),
+                None => page.is_last = true,
+            }
+        }
+        Ok(page)
+    }
+
+    /// Returns the commit timestamp.
+    async fn commit(
+        &self,
+        mut txn: client::Transaction,
+        rows: Vec<Row>,
+        space: Space,
+    ) -> Result<u64> {
+        // A large transaction that timed out would be repeated for ever.
+        let bytes =
+            rows.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len));
+        let mib = (bytes.sum::<usize>() + 256 * rows.len()) >> 20;
+        txn.set_budget(Settings::default().budget + Duration::from_secs(mib as u64));
+        for (key, value) in rows {
+            match value {
+                Some(value) => txn.put(self.absolute(&key), value).await?,
+                None => txn.delete(self.absolute(&key)).await?,
+            }
+        }
+        let (option, wait) = match space {
+            Space::Free => (DiskFullOpt::NotAllowedOnFull, LEADER_MOVE_WAIT),
+            Space::Reserve => (DiskFullOpt::AllowedOnAlmostFull, Duration::ZERO),
+            Space::LastReserve => (DiskFullOpt::AllowedOnAlreadyFull, LAST_RESERVE_WAIT),
+        };
+        txn.set_disk_full_opt(option);
+        let outcome = Box::pin(txn.commit_if_space(wait)).await?;
+        if let Some(key) = outcome.refused_key() {
+            *self.refused.lock() = Some(key.clone());
+        }
+        outcome.commit_ts().ok_or(Error::NoSpace)
     }
 }

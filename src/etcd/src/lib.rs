@@ -1,9 +1,9 @@
 //! The gateway: serves etcd's v3 API from the transactional data of a cluster, through the client
 //! library. It has no durable state, and any number of gateways may share one key prefix.
 //!
-//! - [`core`] has etcd's semantics and the protocol between gateways. It reaches the cluster and
-//!   the clock only through two traits, so the simulator runs all of it.
-//! - `cluster` implements those traits with the client library.
+//! - [`core`] has etcd's semantics and the protocol between gateways. It reaches the cluster, the
+//!   other gateways and the clock only through traits, so the simulator runs all of it.
+//! - `cluster` implements those of the cluster with the client library.
 //! - [`server`] is the gRPC and HTTP server, and [`admin`] has the import and the raise of the
 //!   revision.
 //! - `registration` tells the scheduler where gateways run, and the [`Guard`] keeps commands from

@@ -29,14 +29,14 @@ const LEASE_SECONDS: i64 = 2;
 const RENEWAL_TIME_MAX: Duration = Duration::from_millis(1_200);
 
 /// Each put fills a record, and a third of them fill the backlog. A list is a largest page.
-pub(super) fn limits(usual: Limits) -> Limits {
-    Limits {
+pub(super) fn prepare(world: &mut World) {
+    world.limits = Limits {
         batch_weight: 2_000,
         apply_weight: 20_000,
         backlog_weight_max: 100_000,
         scan_window_bytes: 2_000_000,
-        ..usual
-    }
+        ..world.limits
+    };
 }
 
 pub(super) async fn phases(world: Rc<World>) {

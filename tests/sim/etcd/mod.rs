@@ -2,34 +2,37 @@
 //!
 //! The rest of the simulator shows that transactions have snapshot isolation, so `store` only has
 //! to behave like that: with delays, errors, outages, commits that get no answer, timestamps that
-//! jump, and garbage collection. Gateways are killed and paused. Their limits are tiny, so that
-//! records have many parts, history leaves the memory, and leases are revoked in several revisions.
+//! jump, and garbage collection. Gateways are killed and paused, lose their power, and are cut off
+//! in their `network`. Their limits are tiny, so that records have many parts, history leaves the
+//! memory, and leases are revoked in several revisions.
 //!
 //! `history` has the events that were committed. The `clients` compare every answer with it, and
 //! with what their request should have done; so do `watchers`, and the clients of `locks`.
 //! The disks fill up among the other faults, and once more without them (`full_disk`).
 //!
 //! A second world of each seed has `breaks` in history, and rows with damaged bytes. In a third,
-//! a lease must survive a `burst` of writes, and one of lists.
+//! a lease must survive a `burst` of writes, and one of lists. A fourth has `changing_writers`.
 
 mod breaks;
 mod burst;
+mod changing_writers;
 mod clients;
 mod full_disk;
 mod history;
 mod locks;
 mod memory;
+mod network;
+mod round_trips;
 mod store;
 mod watchers;
 mod world;
 
 use std::cell::Cell;
-use std::convert::identity;
 use std::rc::Rc;
 use std::time::Duration;
 
 use etcd::api::KeyValue;
-use etcd::core::{Import, Limits, Request};
+use etcd::core::{Import, Request};
 
 use self::clients::{KEYS, key};
 use self::store::UNREADABLE;
@@ -68,20 +71,27 @@ pub struct Counts {
 }
 
 pub fn run(seed: u64) -> Result<Counts, Failure> {
-    let counts = run_world(seed, identity, phases)?;
-    let Counts { hash, breaks, cancelled_watches, .. } = run_world(seed, identity, breaks::phases)?;
-    let burst = run_world(seed, burst::limits, burst::phases)?;
-    Ok(Counts { hash: hash ^ counts.hash ^ burst.hash, breaks, cancelled_watches, ..counts })
+    let counts = run_world(seed, |_| {}, phases)?;
+    let Counts { hash, breaks, cancelled_watches, .. } = run_world(seed, |_| {}, breaks::phases)?;
+    let burst = run_world(seed, burst::prepare, burst::phases)?;
+    let changing = run_world(seed, |_| {}, changing_writers::phases)?;
+    let hash = hash ^ counts.hash ^ burst.hash ^ changing.hash;
+    Ok(Counts { hash, breaks, cancelled_watches, ..counts })
+}
+
+/// Checks the serial round trips of each call on three machines, and the writes of an idle minute.
+pub fn count_round_trips(seed: u64) -> Result<(), Failure> {
+    run_world(seed, round_trips::prepare, round_trips::phases).map(drop)
 }
 
 fn run_world<F: Future<Output = ()> + 'static>(
     seed: u64,
-    adjust_limits: fn(Limits) -> Limits,
+    prepare: fn(&mut World),
     phases: fn(Rc<World>) -> F,
 ) -> Result<Counts, Failure> {
     let executor = Executor::default();
     let mut world = World::new(seed, &executor);
-    world.limits = adjust_limits(world.limits);
+    prepare(&mut world);
     let world = Rc::new(world);
     executor.spawn(WORLD, phases(Rc::clone(&world)));
     let hash = executor.run_until(|| world.outcome.borrow().is_some());

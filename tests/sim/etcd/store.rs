@@ -1,6 +1,9 @@
 //! A model of the cluster: versions with snapshot isolation, behind delays and failures.
+//!
+//! As in a real store, a commit of one phase gets the lowest timestamp that no read has passed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -9,7 +12,7 @@ use bytes::Bytes;
 use client::core::txn::LOGICAL_BITS;
 use client::{Pair, ScanOptions};
 use etcd::api::Event;
-use etcd::core::{Error, Page, Result, Row, Space, Store, Transaction};
+use etcd::core::{Append, Error, Page, Result, Row, Space, Store, Transaction};
 use futures::channel::{mpsc, oneshot};
 use futures::future::BoxFuture;
 use prost::Message;
@@ -23,6 +26,7 @@ use crate::rng::Rng;
 pub(super) const UNREADABLE: &str = "k/unreadable";
 pub(super) const PREFIX: &str = "etcd/";
 const START_UNIX_MS: u64 = 1_800_000_000_000;
+const BLOCK_TIMESTAMPS: u64 = 200;
 
 /// The versions of each key with their commit timestamps, the newest last.
 pub(super) type Versions = BTreeMap<Bytes, Vec<(u64, Option<Bytes>)>>;
@@ -34,13 +38,20 @@ struct Events {
     events: Vec<Event>,
 }
 
-/// A commit on its way. It arrives also if its gateway is killed.
-pub(super) struct Commit {
+struct Write {
     start_ts: u64,
     rows: Vec<Row>,
     space: Space,
+    /// It appends a record, so its first key must not exist.
+    is_record: bool,
+    commit_ts_min: Option<u64>,
+}
+
+/// A commit on its way. It arrives also if its gateway is killed.
+pub(super) struct Commit {
+    write: Write,
     pub(super) delay: Duration,
-    outcome: oneshot::Sender<Result>,
+    outcome: oneshot::Sender<Result<u64>>,
 }
 
 pub(super) struct State {
@@ -63,7 +74,16 @@ pub(super) struct State {
     pub(super) cluster_id: u64,
     /// How far the scheduler's clock has been set forward.
     pub(super) clock_step: Duration,
+    /// Delays and pages do not vary, and each record has one phase.
+    pub(super) is_steady: bool,
+    pub(super) version_life: Duration,
+    /// The number of commits, and of requests for timestamps.
+    pub(super) durable_calls: u64,
     last_ts: u64,
+    /// The highest timestamp at which a transaction has read.
+    read_ts: u64,
+    /// The commit timestamp of the last record.
+    record_ts: u64,
     /// Timestamps are ahead of the clock, and advance at half of its speed until this time.
     ahead_until: Duration,
     safe_point: u64,
@@ -92,7 +112,12 @@ impl Cluster {
             breaks: Arc::default(),
             cluster_id: 1,
             clock_step: Duration::ZERO,
+            is_steady: false,
+            version_life: Duration::from_secs(40),
+            durable_calls: 0,
             last_ts: 0,
+            read_ts: 0,
+            record_ts: 0,
             ahead_until: Duration::ZERO,
             safe_point: 0,
         };
@@ -128,20 +153,39 @@ impl Cluster {
         if writes_keys { state.commit_time + stall } else { state.commit_time }
     }
 
-    pub(super) fn apply(&self, Commit { start_ts, rows, space, outcome, .. }: Commit) {
+    pub(super) fn apply(&self, commit: Commit) {
+        // Its gateway may be gone.
+        let _ = commit.outcome.send(self.write(commit.write));
+    }
+
+    fn write(&self, write: Write) -> Result<u64> {
+        let Write { start_ts, rows, space, is_record, commit_ts_min } = write;
         let state = &mut *lock(&self.state);
+        state.durable_calls += 1;
         let is_newer = |(key, _): &Row| {
             state.versions.get(key).and_then(|all| all.last()).is_some_and(|last| last.0 > start_ts)
         };
         if space < state.needed_space {
-            return drop(outcome.send(Err(Error::NoSpace)));
+            return Err(Error::NoSpace);
         }
         if start_ts < state.safe_point {
-            return drop(outcome.send(Err(too_old())));
+            return Err(too_old());
         } else if rows.iter().any(is_newer) {
-            return drop(outcome.send(Err(client::Error::RolledBack("a conflict".into()).into())));
+            return Err(client::Error::RolledBack("a conflict".into()).into());
+        } else if is_record && state.value(&rows[0].0, u64::MAX).is_some() {
+            return Err(client::Error::AlreadyExists { key: rows[0].0.clone() }.into());
         }
-        let commit_ts = self.timestamp(state);
+        let has_one_phase = state.is_steady || state.rng.chance(950);
+        let commit_ts = match commit_ts_min.filter(|_| has_one_phase) {
+            Some(least) => least.max(start_ts.max(state.read_ts) + 1),
+            None => self.timestamp(state),
+        };
+        if is_record {
+            // After a loss or damage, a record may continue a log that a repair has replaced.
+            let is_in_order = commit_ts >= state.record_ts || state.breaks.revision > 0;
+            assert!(is_in_order, "a snapshot has a record without an earlier one");
+            state.record_ts = commit_ts;
+        }
         for (key, value) in rows.into_iter().collect::<BTreeMap<_, _>>() {
             let kind = key.strip_prefix(b"l/").and_then(|rest| rest.get(34));
             if let (Some(b'e'), Some(value)) = (kind, value.clone()) {
@@ -152,7 +196,7 @@ impl Cluster {
             }
             state.versions.entry(key).or_default().push((commit_ts, value));
         }
-        drop(outcome.send(Ok(())));
+        Ok(commit_ts)
     }
 
     /// The number of records that have a part, and of the rows of leases.
@@ -175,11 +219,32 @@ fn visible(versions: &[(u64, Option<Bytes>)], timestamp: u64) -> Option<Bytes> {
     versions.iter().rfind(|(commit_ts, _)| *commit_ts <= timestamp)?.1.clone()
 }
 
+impl State {
+    fn value(&self, key: &Bytes, timestamp: u64) -> Option<Bytes> {
+        visible(self.versions.get(key)?, timestamp)
+    }
+}
+
+/// The usual time of one message from a gateway.
+#[derive(Clone, Copy)]
+pub(super) struct Distances {
+    pub(super) store: Duration,
+    pub(super) scheduler: Duration,
+}
+
+impl Distances {
+    pub(super) fn equal(time: Duration) -> Distances {
+        Distances { store: time, scheduler: time }
+    }
+}
+
 /// The way from one gateway to the cluster.
 #[derive(Clone)]
 pub(super) struct Connection {
     cluster: Arc<Cluster>,
-    latency: Duration,
+    distances: Distances,
+    /// Until this time, nothing passes.
+    pub(super) cut_until: Arc<Mutex<Duration>>,
     /// The record of breaks that has come with the last timestamp.
     breaks: Arc<Mutex<Arc<HistoryBreaks>>>,
     /// The time at which all pages that are on their way have arrived.
@@ -187,19 +252,22 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) fn new(cluster: &Arc<Cluster>, latency: Duration) -> Arc<Connection> {
+    pub(super) fn new(cluster: &Arc<Cluster>, distances: Distances) -> Arc<Connection> {
         Arc::new(Connection {
             cluster: Arc::clone(cluster),
-            latency,
+            distances,
+            cut_until: Arc::default(),
             breaks: Arc::default(),
             busy_until: Arc::default(),
         })
     }
 
-    fn delay(&self) -> Duration {
+    fn delay(&self, distance: Duration) -> Duration {
         let mut state = lock(&self.cluster.state);
-        let outage = state.outage_until.saturating_sub(self.cluster.clock.now());
-        outage + self.latency * state.rng.between(50, 150) as u32 / 100
+        let passes_from = state.outage_until.max(*lock(&self.cut_until));
+        let percent = if state.is_steady { 100 } else { state.rng.between(50, 150) };
+        let outage = passes_from.saturating_sub(self.cluster.clock.now());
+        outage + distance * percent as u32 / 100
     }
 
     /// Makes the answers to reads wait until a page has arrived.
@@ -213,29 +281,99 @@ impl Connection {
         state.rng.chance(state.failure_rate)
     }
 
-    async fn request<T>(&self, answer: impl FnOnce(&mut State) -> Result<T>) -> Result<T> {
-        self.cluster.clock.sleep(self.delay()).await;
+    async fn request<T>(
+        &self,
+        distance: Duration,
+        answer: impl FnOnce(&mut State) -> Result<T>,
+    ) -> Result<T> {
+        self.cluster.clock.sleep(self.delay(distance)).await;
         if self.fails() {
             return Err(client::Error::Unreachable("a simulated failure".to_owned()).into());
         }
         let answer = answer(&mut lock(&self.cluster.state));
-        self.cluster.clock.sleep(self.delay()).await;
+        self.cluster.clock.sleep(self.delay(distance)).await;
         answer
+    }
+
+    /// Each answer of the scheduler brings the record of breaks.
+    async fn ask_scheduler<T>(&self, answer: impl FnOnce(&mut State) -> T) -> Result<T> {
+        let with_breaks = |state: &mut State| Ok((answer(state), Arc::clone(&state.breaks)));
+        let (answer, breaks) = self.request(self.distances.scheduler, with_breaks).await?;
+        if breaks.revision > lock(&self.breaks).revision {
+            *lock(&self.breaks) = breaks;
+        }
+        Ok(answer)
+    }
+
+    async fn timestamps(&self, count: u64) -> Result<Range<u64>> {
+        let allocate = |state: &mut State| {
+            let first = self.cluster.timestamp(state);
+            state.last_ts += count - 1;
+            state.durable_calls += 1;
+            first..first + count
+        };
+        self.ask_scheduler(allocate).await
+    }
+
+    fn snapshot(&self, timestamp: u64) -> Snapshot {
+        Snapshot { connection: self.clone(), timestamp, is_over: false.into() }
+    }
+
+    async fn commit(&self, write: Write) -> Result<u64> {
+        if write.commit_ts_min.is_none() {
+            self.timestamps(1).await?;
+        }
+        // A commit without an answer may arrive long after its gateway has gone on.
+        let is_lost = self.fails();
+        let lateness = lock(&self.cluster.state).rng.pick(&[0, 0, 5, 300, 3_000]).to_owned();
+        let late = Duration::from_millis(if is_lost { lateness } else { 0 });
+        let (outcome, committed) = oneshot::channel();
+        let delay = self.delay(self.distances.store) + late + self.cluster.commit_time(&write.rows);
+        let commit = Commit { write, delay, outcome };
+        self.cluster.commits.unbounded_send(commit).expect("the cluster runs");
+        let outcome = match is_lost {
+            true => Err(client::Error::Undetermined("a lost answer".to_owned()).into()),
+            false => committed.await.expect("the cluster answers"),
+        };
+        self.cluster.clock.sleep(self.delay(self.distances.store)).await;
+        outcome
     }
 }
 
 impl Store for Connection {
     fn begin(&self) -> BoxFuture<'_, Result<Arc<dyn Transaction>>> {
-        Box::pin(async {
-            let allocate =
-                |state: &mut State| Ok((self.cluster.timestamp(state), Arc::clone(&state.breaks)));
-            let (timestamp, breaks) = self.request(allocate).await?;
-            if breaks.revision > lock(&self.breaks).revision {
-                *lock(&self.breaks) = breaks;
-            }
-            Ok(Arc::new(Snapshot { connection: self.clone(), timestamp, is_over: false.into() })
-                as _)
-        })
+        Box::pin(async { Ok(Arc::new(self.snapshot(self.timestamps(1).await?.start)) as _) })
+    }
+
+    fn reserve_timestamps(&self) -> BoxFuture<'_, Result<Range<u64>>> {
+        Box::pin(self.timestamps(BLOCK_TIMESTAMPS))
+    }
+
+    fn append(&self, append: Append) -> BoxFuture<'_, Result<u64>> {
+        let Append { pairs, start_ts, commit_ts_min, space, .. } = append;
+        let rows = pairs.into_iter().map(|(key, value)| (key, Some(value))).collect();
+        Box::pin(self.commit(Write { start_ts, rows, space, is_record: true, commit_ts_min }))
+    }
+
+    fn get_newest(&self, keys: Vec<Bytes>) -> BoxFuture<'_, Result<Vec<Pair>>> {
+        Box::pin(async { self.snapshot(u64::MAX).get(keys).await })
+    }
+
+    fn scan_newest(&self, options: ScanOptions) -> BoxFuture<'_, Result<Page>> {
+        Box::pin(async { self.snapshot(u64::MAX).scan(options).await })
+    }
+
+    fn refresh_breaks(&self) -> BoxFuture<'_, Result> {
+        Box::pin(self.ask_scheduler(|_| ()))
+    }
+
+    /// No simulated gateway registers.
+    fn registered_gateways(&self) -> BoxFuture<'_, Result<Vec<String>>> {
+        Box::pin(self.ask_scheduler(|_| Vec::new()))
+    }
+
+    fn version_life(&self) -> BoxFuture<'_, Duration> {
+        Box::pin(async { lock(&self.cluster.state).version_life })
     }
 
     fn breaks(&self) -> BoxFuture<'_, Result<Arc<HistoryBreaks>>> {
@@ -250,8 +388,8 @@ impl Store for Connection {
         lock(&self.cluster.state).cluster_id
     }
 
-    fn has_space(&self) -> BoxFuture<'_, Result<bool>> {
-        Box::pin(self.request(|state| Ok(state.needed_space == Space::Free)))
+    fn has_space(&self, _: u64) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(self.request(self.distances.store, |state| Ok(state.needed_space == Space::Free)))
     }
 
     fn now(&self) -> Duration {
@@ -272,11 +410,17 @@ struct Snapshot {
 impl Snapshot {
     async fn read<T>(&self, read: impl FnOnce(&mut State) -> T) -> Result<T> {
         assert!(!self.is_over.load(Ordering::Relaxed), "a transaction reads after its commit");
-        let checked = |state: &mut State| match self.timestamp < state.safe_point {
-            true => Err(too_old()),
-            false => Ok((read(state), *lock(&self.connection.busy_until))),
+        let checked = |state: &mut State| {
+            if self.timestamp < state.safe_point {
+                return Err(too_old());
+            }
+            if self.timestamp < u64::MAX {
+                state.read_ts = state.read_ts.max(self.timestamp);
+            }
+            Ok((read(state), *lock(&self.connection.busy_until)))
         };
-        let (found, arrival) = self.connection.request(checked).await?;
+        let distance = self.connection.distances.store;
+        let (found, arrival) = self.connection.request(distance, checked).await?;
         let clock = &self.connection.cluster.clock;
         if arrival > clock.now() {
             clock.sleep(arrival - clock.now()).await;
@@ -298,7 +442,7 @@ impl Transaction for Snapshot {
                 clock.sleep(time).await;
             }
             let read = |state: &mut State| {
-                let value = |key: &Bytes| visible(state.versions.get(key)?, self.timestamp);
+                let value = |key: &Bytes| state.value(key, self.timestamp);
                 keys.iter().filter_map(|key| Some((key.clone(), value(key)?))).collect()
             };
             self.read(read).await
@@ -308,7 +452,7 @@ impl Transaction for Snapshot {
     fn scan(&self, options: ScanOptions) -> BoxFuture<'_, Result<Page>> {
         let ScanOptions { start, end, limit, reverse, keys_only } = options;
         Box::pin(self.read(move |state| {
-            let size = *state.rng.pick(&[3, 20, u64::MAX]);
+            let size = if state.is_steady { u64::MAX } else { *state.rng.pick(&[3, 20, u64::MAX]) };
             let limit = size.min(limit.unwrap_or(u64::MAX)) as usize;
             let found = state.versions.range(start..end).filter_map(|(key, versions)| {
                 let value = visible(versions, self.timestamp)?;
@@ -327,21 +471,9 @@ impl Transaction for Snapshot {
     fn commit(&self, rows: Vec<Row>, space: Space) -> BoxFuture<'_, Result> {
         Box::pin(async move {
             assert!(!self.is_over.swap(true, Ordering::Relaxed), "a transaction commits twice");
-            let connection = &self.connection;
-            connection.request(|_| Ok(())).await?;
-            // A commit without an answer may arrive long after its gateway has gone on.
-            let is_lost = connection.fails();
-            let lateness = lock(&connection.cluster.state).rng.pick(&[0, 0, 5, 300]).to_owned();
-            let late = Duration::from_millis(if is_lost { lateness } else { 0 });
-            let (outcome, committed) = oneshot::channel();
-            let delay = connection.delay() + late + connection.cluster.commit_time(&rows);
-            let commit = Commit { start_ts: self.timestamp, rows, space, delay, outcome };
-            connection.cluster.commits.unbounded_send(commit).expect("the cluster runs");
-            connection.cluster.clock.sleep(2 * connection.delay()).await;
-            if is_lost {
-                return Err(client::Error::Undetermined("a lost answer".to_owned()).into());
-            }
-            committed.await.expect("the cluster answers")
+            let start_ts = self.timestamp;
+            let write = Write { start_ts, rows, space, is_record: false, commit_ts_min: None };
+            self.connection.commit(write).await.map(drop)
         })
     }
 }

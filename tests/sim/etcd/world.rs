@@ -1,6 +1,7 @@
 //! The gateways of a run, their faults, and how clients call them.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
@@ -12,7 +13,8 @@ use futures::future::{Either, join, select};
 
 use super::Counts;
 use super::history::{History, Verdict};
-use super::store::{Cluster, Connection};
+use super::network::Cuts;
+use super::store::{Cluster, Connection, Distances};
 use crate::executor::{Executor, WORLD, lock};
 use crate::rng::{Rng, Stream};
 
@@ -26,7 +28,15 @@ pub(super) struct World {
     pub(super) gateways: Vec<RefCell<Option<Gateway>>>,
     pub(super) limits: Limits,
     /// The age at which history is compacted; zero if only clients compact.
-    history_age: Duration,
+    pub(super) history_age: Duration,
+    /// This gateway has no links and stores each renewal, like one of an earlier version.
+    pub(super) without_network: Option<usize>,
+    /// Without these, each start of a gateway draws its own.
+    pub(super) distances: Option<[Distances; 3]>,
+    /// The time of one message between two gateways.
+    pub(super) link_delay: Duration,
+    pub(super) cuts: RefCell<Cuts>,
+    connections: RefCell<BTreeMap<usize, Arc<Connection>>>,
     /// The clients of keys and leases stop.
     pub(super) is_ending: Cell<bool>,
     /// Rows were changed without a break, so a gateway may refuse to start.
@@ -54,12 +64,16 @@ impl World {
             watch_step_weight: *rng.pick(&[3_000, 100_000]),
             trim_keys: *rng.pick(&[50, 4096]),
             trim_interval: Duration::from_millis(*rng.pick(&[200, 2_000])),
+            trim_weight: *rng.pick(&[0, 20_000]),
+            trim_delay: Duration::from_secs(3),
             repair_keys: [8, 2048][(seed % 2) as usize],
             lost_lease_seconds: 2,
             ..Limits::default()
         };
         let gateways = (0..rng.between(1, 3)).map(|_| RefCell::default()).collect();
         let history_age = Duration::from_secs(*rng.pick(&[0, 0, 2]));
+        let without_network = *rng.pick(&[None, None, None, None, Some(0), Some(1), Some(2)]);
+        let link_delay = Duration::from_micros(*rng.pick(&[100, 1_000, 4_000]));
         let (commits, mut arriving) = mpsc::unbounded();
         let cluster = Arc::new(Cluster::new(rng, executor.clock.clone(), commits));
         lock(&cluster.history).compacts_by_age = !history_age.is_zero();
@@ -81,6 +95,11 @@ impl World {
             gateways,
             limits,
             history_age,
+            without_network,
+            distances: None,
+            link_delay,
+            cuts: RefCell::default(),
+            connections: RefCell::default(),
             is_ending,
             is_damaged: Cell::new(false),
             counts,
@@ -141,13 +160,18 @@ impl World {
     pub(super) fn start(self: &Rc<World>, number: usize) {
         let world = Rc::clone(self);
         let latency = Duration::from_micros(self.between(100, 600) * [1, 2, 6][number]);
-        let store = Connection::new(&self.cluster, latency);
+        let distances = self.distances.map_or(Distances::equal(latency), |all| all[number]);
+        let store = Connection::new(&self.cluster, distances);
+        self.connections.borrow_mut().insert(number, Arc::clone(&store));
+        let network = (self.without_network != Some(number)).then(|| self.port(number));
         self.executor.spawn(number, async move {
             loop {
                 world.sleep_ms(1, 400).await;
-                let opened = Gateway::open(Arc::clone(&store) as _, world.limits, world.unique());
+                let store = Arc::clone(&store);
+                let opened = Gateway::open(store, network.clone(), world.limits, world.unique());
                 match opened.await {
                     Ok((gateway, work)) => {
+                        gateway.store_renewals(network.is_none());
                         world.gateways[number].replace(Some(gateway.clone()));
                         let log = slog::Logger::root(slog::Discard, slog::o!());
                         join(work, upkeep(gateway, world.history_age, log)).await;
@@ -171,22 +195,44 @@ impl World {
         self.start(number);
     }
 
+    /// A running gateway that takes itself for the writer.
+    pub(super) fn writer(&self) -> Option<usize> {
+        self.gateways.iter().position(|own| own.borrow().as_ref().is_some_and(Gateway::is_writer))
+    }
+
+    /// Takes the power from a gateway, or cuts it off in one direction or from the cluster.
+    pub(super) fn inject_network_fault(self: &Rc<World>, number: usize, time: Duration) {
+        let others = 0..self.gateways.len();
+        match self.between(0, 4) {
+            0 => others.for_each(|other| self.cut(number, other, time)),
+            1 => others.for_each(|other| self.cut(other, number, time)),
+            2 => self.cut(number, self.any_gateway(), time),
+            3 => *lock(&self.connections.borrow()[&number].cut_until) = self.now() + time,
+            _ => {
+                others.for_each(|other| self.cut(number, other, time));
+                self.kill(number);
+                self.executor.pause(number, time);
+            }
+        }
+    }
+
     pub(super) fn inject_fault(self: &Rc<World>) {
         let (number, time) = (self.any_gateway(), Duration::from_millis(self.between(10, 3_000)));
         let rate = [0, 0, 10, 100][self.between(0, 3) as usize];
         let needed_space = if self.chance(100) { Space::Reserve } else { Space::Free };
         lock(&self.cluster.state).needed_space = needed_space;
-        match self.between(0, 10) {
+        match self.between(0, 14) {
             0..=2 => self.kill(number),
             3..=4 => self.executor.pause(number, time),
             5..=7 => lock(&self.cluster.state).failure_rate = rate,
             8 => lock(&self.cluster.state).outage_until = self.now() + time / 2,
             9 => self.cluster.change_scheduler(),
-            _ => self.cluster.collect_garbage(),
+            10 => self.cluster.collect_garbage(),
+            _ => self.inject_network_fault(self.writer().unwrap_or(number), time),
         }
     }
 
-    /// Pauses and outages end by themselves.
+    /// Pauses, cuts and outages end by themselves.
     pub(super) fn heal(&self) {
         lock(&self.cluster.state).failure_rate = 0;
         lock(&self.cluster.state).needed_space = Space::Free;

@@ -25,7 +25,7 @@ fn required_role(path: &str) -> Option<Role> {
         ("pdpb.PD", _) => return pd_role(method),
         // A scheduler refuses all writes, and a gateway checks their keys.
         _ if service.starts_with("etcdserverpb.") => Role::Restricted,
-        ("v3lockpb.Lock" | "v3electionpb.Election", _) => Role::Restricted,
+        ("v3lockpb.Lock" | "v3electionpb.Election" | "gatewaypb.Writer", _) => Role::Restricted,
         ("flotilla.Diagnostics", "StoreStatus")
         | ("flotilla.Operations", "ListRegions" | "ListStores" | "ListOperators")
         | ("flotilla.Operations", "Balance" | "Config" | "Gc" | "History") => Role::Restricted,

@@ -95,7 +95,10 @@ impl Call {
         self.is_health_check()
             || matches!(
                 self.uri.path(),
-                "/readyz" | "/health" | "/etcdserverpb.Lease/LeaseKeepAlive"
+                "/readyz"
+                    | "/health"
+                    | "/etcdserverpb.Lease/LeaseKeepAlive"
+                    | "/gatewaypb.Writer/Lane"
             )
     }
 

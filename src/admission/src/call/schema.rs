@@ -196,9 +196,10 @@ impl Schema {
                     let input = descriptors.index(method.input_type());
                     let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
                     let has_batches = framing == Framing::Batches;
-                    let may_pause = matches!(method.name(), "Watch" | "Observe" | "RangeStream");
+                    let may_pause =
+                        matches!(method.name(), "Watch" | "Observe" | "RangeStream" | "Lane");
                     let has_bursts = framing == Framing::Stream
-                        && matches!(method.name(), "LeaseKeepAlive" | "Watch");
+                        && matches!(method.name(), "LeaseKeepAlive" | "Watch" | "Lane");
                     methods.insert(
                         path,
                         Method {

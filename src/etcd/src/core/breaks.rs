@@ -1,11 +1,13 @@
 //! Checks a gateway's position in history against the scheduler's record of breaks.
 //!
 //! Every transaction of a gateway begins here, and is checked again after each read and around its
-//! commit. The record comes with the timestamps, so a check usually needs no request.
+//! commit. The record comes with the timestamps, and is refreshed in the background, so a check
+//! usually needs no request.
 //!
 //! The position of a running gateway is the timestamp of its base. A gateway that starts takes it
 //! from the row `checked`. If that row is lost or goes back, more breaks count, which is safe.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,16 +20,18 @@ use proto::flotillapb::history_break::Cause;
 use proto::flotillapb::{HistoryBreak, HistoryBreaks};
 
 use super::error::{Error, Result};
+use super::lease::clock::advance;
 use super::state::keys::CHECKED;
-use super::store::{Page, Row, Space, Store, Transaction};
+use super::store::{Append, Page, Row, Space, Store, Transaction};
 
 /// The name of the break of `etcd import`.
 pub(crate) const IMPORT_BREAK: &str = "import/etcd";
 
 /// A slower request may have waited for a recovery, so its check fetches a new timestamp.
 const REQUEST_TIME_MAX: Duration = Duration::from_millis(250);
-/// A check also fetches a new timestamp if the last one is older than this.
+/// A check also fetches a new timestamp if the record is older than this.
 const RECORD_AGE_MAX: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL: Duration = Duration::from_millis(300);
 
 /// A moment at which the data under the prefix were of one history.
 #[derive(Clone, Copy)]
@@ -63,16 +67,39 @@ pub(crate) struct CheckedStore {
     range: ScanOptions,
     /// The record has all breaks that were opened before this time.
     current_at: Mutex<Duration>,
+    /// The last timestamp, and the time at which it has arrived.
+    last_timestamp: Mutex<(u64, Duration)>,
 }
 
 impl CheckedStore {
     pub(crate) fn new(store: Arc<dyn Store>) -> Arc<CheckedStore> {
         let range = ScanOptions::prefix(store.prefix());
-        Arc::new(CheckedStore { store, range, current_at: Mutex::default() })
+        Arc::new(CheckedStore {
+            store,
+            range,
+            current_at: Mutex::default(),
+            last_timestamp: Mutex::default(),
+        })
     }
 
-    pub(crate) async fn has_space(&self) -> Result<bool> {
-        self.store.has_space().await
+    pub(crate) fn prefix(&self) -> Bytes {
+        self.store.prefix()
+    }
+
+    pub(crate) fn cluster_id(&self) -> u64 {
+        self.store.cluster_id()
+    }
+
+    pub(crate) async fn has_space(&self, timestamp: u64) -> Result<bool> {
+        self.store.has_space(timestamp).await
+    }
+
+    pub(crate) async fn registered_gateways(&self) -> Result<Vec<String>> {
+        self.store.registered_gateways().await
+    }
+
+    pub(crate) async fn version_life(&self) -> Duration {
+        self.store.version_life().await
     }
 
     pub(crate) fn now(&self) -> Duration {
@@ -92,6 +119,51 @@ impl CheckedStore {
         self.check(position).await?;
         let position = HistoryPosition { timestamp: txn.timestamp(), ..position };
         Ok(Arc::new(CheckedTransaction { store: Arc::clone(self), txn, position }))
+    }
+
+    pub(crate) async fn reserve_timestamps(&self) -> Result<Range<u64>> {
+        self.with_record(self.store.reserve_timestamps()).await
+    }
+
+    /// About the timestamp that a transaction would get now.
+    pub(crate) fn expected_timestamp(&self) -> u64 {
+        let (timestamp, arrived_at) = *self.last_timestamp.lock();
+        advance(timestamp, self.now() - arrived_at)
+    }
+
+    pub(crate) async fn append(&self, position: HistoryPosition, append: Append) -> Result<u64> {
+        self.commit(position, self.store.append(append)).await
+    }
+
+    pub(crate) async fn get_newest(
+        &self,
+        position: HistoryPosition,
+        keys: Vec<Bytes>,
+    ) -> Result<Vec<Pair>> {
+        self.read(position, self.store.get_newest(keys)).await
+    }
+
+    pub(crate) async fn scan_newest(
+        &self,
+        position: HistoryPosition,
+        options: ScanOptions,
+    ) -> Result<Page> {
+        // During a recovery the stores may not answer.
+        self.check(position).await?;
+        self.read(position, self.store.scan_newest(options)).await
+    }
+
+    /// Keeps the record so young that no check has to wait for it. Never ends.
+    pub(crate) async fn refresh_record(&self) {
+        loop {
+            let age = self.now().saturating_sub(*self.current_at.lock());
+            if age < REFRESH_INTERVAL {
+                self.sleep(REFRESH_INTERVAL - age).await;
+            } else if self.with_record(self.store.refresh_breaks()).await.is_err() {
+                // The checks report a scheduler that does not answer.
+                self.sleep(REFRESH_INTERVAL).await;
+            }
+        }
     }
 
     /// Compares the stored position with the record.
@@ -133,11 +205,43 @@ impl CheckedStore {
     }
 
     async fn begin_unchecked(&self) -> Result<Arc<dyn Transaction>> {
+        let txn = self.with_record(self.store.begin()).await?;
+        *self.last_timestamp.lock() = (txn.timestamp(), self.now());
+        Ok(txn)
+    }
+
+    /// Makes a request with which the record becomes current.
+    async fn with_record<T>(&self, request: BoxFuture<'_, Result<T>>) -> Result<T> {
         let requested_at = self.now();
-        let txn = self.store.begin().await?;
+        let answer = request.await?;
         let mut current_at = self.current_at.lock();
         *current_at = requested_at.max(*current_at);
-        Ok(txn)
+        Ok(answer)
+    }
+
+    async fn read<T>(
+        &self,
+        position: HistoryPosition,
+        read: BoxFuture<'_, Result<T>>,
+    ) -> Result<T> {
+        let sent_at = self.now();
+        let found = read.await?;
+        self.check_answer(position, sent_at).await?;
+        Ok(found)
+    }
+
+    async fn commit<T>(
+        &self,
+        position: HistoryPosition,
+        commit: BoxFuture<'_, Result<T>>,
+    ) -> Result<T> {
+        self.check(position).await?;
+        let sent_at = self.now();
+        let committed = commit.await?;
+        // A repair may or may not find what was committed across a break.
+        let checked = self.check_answer(position, sent_at).await;
+        checked.map_err(|error| client::Error::Undetermined(error.to_string()))?;
+        Ok(committed)
     }
 
     async fn check(&self, position: HistoryPosition) -> Result {
@@ -200,14 +304,9 @@ impl CheckedTransaction {
         &'a self,
         read: BoxFuture<'a, Result<T>>,
     ) -> BoxFuture<'a, Result<T>> {
-        Box::pin(async move {
-            let sent_at = self.store.now();
-            let found = read.await?;
-            // A restore that begins later adds nothing to the snapshot.
-            let position = HistoryPosition { has_log: true, ..self.position };
-            self.store.check_answer(position, sent_at).await?;
-            Ok(found)
-        })
+        // A restore that begins later adds nothing to the snapshot.
+        let position = HistoryPosition { has_log: true, ..self.position };
+        Box::pin(self.store.read(position, read))
     }
 }
 
@@ -225,13 +324,6 @@ impl Transaction for CheckedTransaction {
     }
 
     fn commit(&self, rows: Vec<Row>, space: Space) -> BoxFuture<'_, Result> {
-        Box::pin(async move {
-            self.store.check(self.position).await?;
-            let sent_at = self.store.now();
-            self.txn.commit(rows, space).await?;
-            // A repair may or may not find what was committed across a break.
-            let checked = self.store.check_answer(self.position, sent_at).await;
-            checked.map_err(|error| client::Error::Undetermined(error.to_string()).into())
-        })
+        Box::pin(self.store.commit(self.position, self.txn.commit(rows, space)))
     }
 }

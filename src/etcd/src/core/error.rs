@@ -47,6 +47,9 @@ pub enum Error {
     /// The writer has stopped waiting for a read. No caller of the gateway sees this.
     #[error("a region does not answer")]
     Stalled,
+    /// The request has had no effect, and belongs to another gateway. No client sees this.
+    #[error("another gateway writes the log")]
+    NotWriter,
     /// A result of this size must wait for memory. No caller of the gateway sees this.
     #[error("there is no memory for a result of {needed} bytes")]
     NoMemory { needed: usize },
@@ -102,5 +105,6 @@ impl Error {
 
     pub(crate) fn is_conflict(&self) -> bool {
         matches!(self, Error::Cluster(error) if error.is_conflict())
+            || matches!(self, Error::Cluster(client::Error::AlreadyExists { .. }))
     }
 }

@@ -1,12 +1,13 @@
 //! [`Gateway`]: the calls for keys and leases. None of them has a time limit of its own.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{BoxFuture, join3, try_join};
+use futures::future::{BoxFuture, Either, select, try_join};
 use security::{Rights, Role};
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc};
 
 use super::breaks::CheckedStore;
 use super::error::{Error, Result};
@@ -14,37 +15,41 @@ use super::kv::check::require;
 use super::kv::meter::{CallMemory, ResultMemory, wait_for_more};
 use super::kv::range::RangeReader;
 use super::kv::txn;
-use super::lease;
+use super::lease::clock::Contact;
 use super::limits::Limits;
+use super::link::follow::run_links;
+use super::link::{Links, Network};
 use super::log::record::Head;
 use super::log::tail::{Counters, Tail};
 use super::repair;
 use super::state::view::{Base, View};
 use super::store::Store;
+use super::tasks::Tasks;
 use super::watch::subscriptions::Subscriptions;
 use super::write::draft::Draft;
-use super::write::queue::{Ended, Pending};
+use super::write::queue::Pending;
 use super::write::request::{Reply, Request, rows_of_op};
 use super::write::writer::Writer;
-use crate::api::{Answer, LeasesResponse, Op, RangeRequest, TimeToLiveRequest, TimeToLiveResponse};
+use crate::api::{Answer, Op, RangeRequest};
 
 const LOG_READS_MAX: usize = 8;
-/// Stores limit the use of their reserve within three seconds, so a refusal may not last longer.
-const RESERVE_WAIT_MAX: Duration = Duration::from_secs(4);
-const RESERVE_RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// After this time without a record, a read is likely to find no new one.
+const QUIET_TIME: Duration = Duration::from_millis(100);
 
 /// Clones share their state.
 #[derive(Clone)]
 pub struct Gateway {
     pub(crate) tail: Arc<Tail>,
-    writes: mpsc::UnboundedSender<Pending>,
+    pub(crate) writes: mpsc::UnboundedSender<Pending>,
 }
 
 impl Gateway {
     /// Reads the end of the log. `writer` is a random number. The calls of the gateway wait for the
     /// returned future, which never ends. During a break in history, the gateway opens and refuses.
+    /// Without a network, it writes by itself.
     pub async fn open(
         store: Arc<dyn Store>,
+        network: Option<Arc<dyn Network>>,
         limits: Limits,
         writer: u64,
     ) -> Result<(Gateway, BoxFuture<'static, ()>)> {
@@ -52,22 +57,28 @@ impl Gateway {
         let (view, refusal) = match Box::pin(repair::load(&checked, &limits)).await {
             Err(error) if error.is_break() => {
                 let unused = Base { txn: store.begin().await?, applied: Head::initial() };
-                (View::new(Arc::new(unused), store.now(), &limits), Some(error))
+                (View::new(Arc::new(unused), &limits), Some(error))
             }
             loaded => (loaded?, None),
         };
-        let (syncs, sync_requests) = mpsc::unbounded_channel();
+        let (checks, check_requests) = mpsc::unbounded_channel();
+        let (catch_ups, catch_up_requests) = mpsc::unbounded_channel();
+        let (links, created_links) = mpsc::unbounded_channel();
+        let address = network.as_ref().map(|network| network.address()).unwrap_or_default();
+        let linking = network.map(|network| (network, created_links));
         let (writes, write_requests) = mpsc::unbounded_channel();
         let tail = Arc::new(Tail {
-            read_at: store.now().into(),
+            contact: Contact::new(store.now()).into(),
             store: checked,
             limits,
             writer,
             subscriptions: Subscriptions::new(view.head.revision).into(),
             view: tokio::sync::watch::Sender::new(view),
             refusal: tokio::sync::watch::Sender::new(refusal),
-            committing: Default::default(),
-            syncs,
+            checks,
+            catch_ups,
+            links: Links::new(address, links),
+            stores_renewals: false.into(),
             log_reads: Semaphore::new(LOG_READS_MAX),
             scan_window: Semaphore::new(limits.scan_window_bytes as usize),
             space: Default::default(),
@@ -75,9 +86,15 @@ impl Gateway {
         });
         let gateway = Gateway { tail: Arc::clone(&tail), writes };
         let work = async move {
-            let writing = Box::pin(Writer::new(Arc::clone(&tail)).run(write_requests));
-            let resuming = Box::pin(repair::resume_after_breaks(&tail));
-            join3(writing, resuming, tail.serve_syncs(sync_requests)).await;
+            let mut tasks = Tasks::default();
+            tasks.start(Writer::new(Arc::clone(&tail)).run(write_requests));
+            tasks.start(repair::resume_after_breaks(&tail));
+            tasks.start(tail.serve_checks(check_requests));
+            tasks.start(tail.serve_catch_ups(catch_up_requests));
+            if let Some((network, created)) = linking {
+                tasks.start(run_links(&tail, network, created));
+            }
+            tasks.run_until(std::future::pending()).await
         };
         Ok((gateway, Box::pin(work)))
     }
@@ -111,87 +128,72 @@ impl Gateway {
 
     /// The time since the gateway has last read the end of the log.
     pub fn silence(&self) -> Duration {
-        let read_at = *self.tail.read_at.lock();
-        self.tail.store.now().saturating_sub(read_at)
+        self.tail.contact.lock().silence(self.tail.store.now())
+    }
+
+    /// Whether this gateway has written the last record that it knows.
+    pub fn is_writer(&self) -> bool {
+        self.tail.head().writer == self.tail.writer
+    }
+
+    /// Whether the writer pushes its records to this gateway, or is about to.
+    pub fn is_following(&self) -> bool {
+        self.tail.is_following()
+    }
+
+    /// Makes each renewal pass the log, for gateways that tell the time of a lease by its row.
+    pub fn store_renewals(&self, is_needed: bool) {
+        self.tail.stores_renewals.store(is_needed, Relaxed);
     }
 
     /// Reads the end of the log, which also passes its events on to the watches.
     pub async fn sync(&self) -> Result<Head> {
-        let head = self.tail.sync().await?.view.head;
+        self.tail.sync().await?;
+        let head = self.tail.head();
         require(!head.is_importing(), Error::Importing).map(|()| head)
     }
 
-    /// Executes a request without checking rights. If the future is dropped, the request may or may
-    /// not take effect.
-    pub async fn write(&self, request: Request) -> Result<Reply> {
-        self.write_metered(request, &None).await
-    }
-
-    async fn write_metered(&self, mut request: Request, memory: &CallMemory) -> Result<Reply> {
-        let began = self.tail.store.now();
-        let mut is_rehearsed = false;
-        loop {
-            require(!(self.lacks_space() && request.adds_data()), Error::NoSpace)?;
-            let (reply, replied) = oneshot::channel();
-            self.writes
-                .send(Pending { request, is_rehearsed, memory: memory.clone(), reply })
-                .map_err(|_| Error::Stopped)?;
-            request = match replied.await.map_err(|_| Error::Stopped)? {
-                Ended::Executed(outcome) => return outcome,
-                Ended::Deferred(request) => request,
-                Ended::NoMemory { request: refused, needed } => {
-                    wait_for_more(memory, needed).await;
-                    request = refused;
-                    continue;
-                }
-                Ended::NoSpace(refused) => {
-                    let may_wait = self.tail.store.now() - began < RESERVE_WAIT_MAX;
-                    require(may_wait && !refused.adds_data(), Error::NoSpace)?;
-                    self.tail.store.sleep(RESERVE_RETRY_PAUSE).await;
-                    request = refused;
-                    continue;
-                }
-            };
-            Box::pin(self.rehearse(&request, memory)).await?;
-            is_rehearsed = true;
-        }
-    }
-
-    /// Executes a request on a draft that is dropped. Fails if its reads get no answer.
-    async fn rehearse(&self, request: &Request, memory: &CallMemory) -> Result {
-        let mut view = self.tail.view().metered(memory);
-        let mut rows = Vec::new();
-        request.add_rows(&mut rows);
-        let rehearsal = async {
-            view.prefetch(&rows).await?;
-            request.execute(&mut Draft::new(view, self.tail.limits.change_weight_max)).await
-        };
-        match rehearsal.await {
-            Err(error @ Error::Cluster(_)) if !error.is_too_old() => Err(error),
-            _ => Ok(()),
-        }
-    }
-
-    /// Runs `read` on a view that has all acknowledged writes, with the timestamp of that view.
-    /// `rows` are read while the log is.
-    async fn read<T, F>(&self, rows: &[Bytes], read: impl Fn(View, u64) -> F) -> Result<T>
+    /// Runs `read` on a view that has all acknowledged writes. `rows` are read while the log is.
+    pub(crate) async fn read<T, F>(&self, rows: &[Bytes], read: impl Fn(View) -> F) -> Result<T>
     where
         F: Future<Output = Result<T>>,
     {
         loop {
             let attempt = async {
                 let mut earlier = self.tail.view();
-                let (synced, ()) = try_join(self.tail.sync(), earlier.prefetch(rows)).await?;
-                require(!synced.view.head.is_importing(), Error::Importing)?;
-                let mut view = synced.view.clone();
+                let quiet = self.tail.contact_time().saturating_sub(earlier.stamped_by);
+                if rows.is_empty() && quiet >= QUIET_TIME {
+                    let early = Box::pin(read(earlier.clone().windowed(&self.tail)));
+                    if let Some(found) = self.sync_during(early, earlier.head).await? {
+                        return found;
+                    }
+                } else {
+                    try_join(self.tail.sync(), earlier.prefetch(rows)).await?;
+                }
+                let mut view = self.tail.view();
+                require(!view.head.is_importing(), Error::Importing)?;
                 view.prefetched = earlier.prefetched;
                 view.prefetch(rows).await?;
-                read(view.windowed(&self.tail), synced.timestamp).await
+                read(view.windowed(&self.tail)).await
             };
             match attempt.await {
                 Err(error) => Box::pin(self.tail.recover(error)).await?,
                 done => return done,
             }
+        }
+    }
+
+    /// Syncs during a read of the view at `head`. Gives the read up if that view is not the newest.
+    async fn sync_during<T>(
+        &self,
+        read: impl Future<Output = T> + Unpin,
+        head: Head,
+    ) -> Result<Option<T>> {
+        match select(Box::pin(self.sync()), read).await {
+            Either::Left((newest, read)) => {
+                Ok(if newest? == head { Some(read.await) } else { None })
+            }
+            Either::Right((found, syncing)) => Ok((syncing.await? == head).then_some(found)),
         }
     }
 
@@ -218,12 +220,12 @@ impl Gateway {
     ) -> Result<Answer> {
         op.check(rights)?;
         if op.may_write() {
-            let reply = self.write_metered(Request::Kv(op), memory).await?;
+            let reply = self.write_anywhere(Arc::new(Request::Kv(op)), memory).await?;
             return Ok(reply.answer.expect("it has an answer"));
         }
         let (mut rows, op) = (Vec::new(), &op);
         rows_of_op(op, &mut rows);
-        let read = |view: View, _| async move {
+        let read = |view: View| async move {
             let view = view.metered(memory);
             match op {
                 Op::Range(range) => {
@@ -234,7 +236,7 @@ impl Gateway {
         };
         loop {
             match Box::pin(self.read(&rows, read)).await {
-                Err(Error::NoMemory { needed }) => wait_for_more(memory, needed).await,
+                Err(Error::NoMemory { needed }) => _ = wait_for_more(memory, needed).await,
                 outcome => return outcome,
             }
         }
@@ -246,7 +248,7 @@ impl Gateway {
         let refusal = |what| Error::Unsupported(format!("RangeStream does not support {what}"));
         require(range.is_unsorted(), refusal("custom sort orders"))?;
         require(range.reads_in_order(), refusal("revision filters"))?;
-        self.read(&[], |view, _| async move { RangeReader::open(&view, &[], range).await }).await
+        self.read(&[], |view| async move { RangeReader::open(&view, &[], range).await }).await
     }
 
     /// Returns the newest revision.
@@ -259,20 +261,5 @@ impl Gateway {
     pub async fn change_lease(&self, request: Request, rights: &Rights) -> Result<Reply> {
         require(!rights.read_only, Error::PermissionDenied)?;
         self.write(request).await
-    }
-
-    pub async fn time_to_live(
-        &self,
-        request: TimeToLiveRequest,
-        rights: &Rights,
-    ) -> Result<TimeToLiveResponse> {
-        self.read(&[], |view, timestamp| {
-            lease::time_to_live(view, (timestamp, self.tail.store.now()), request, rights)
-        })
-        .await
-    }
-
-    pub async fn leases(&self) -> Result<LeasesResponse> {
-        self.read(&[], |view, _| lease::list(view)).await
     }
 }

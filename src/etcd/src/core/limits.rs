@@ -42,6 +42,10 @@ pub struct Limits {
     /// One transaction of the trim looks at this many keys.
     pub trim_keys: usize,
     pub trim_interval: Duration,
+    /// Without a compaction, the trim waits until this weight of the log has been applied.
+    pub trim_weight: u64,
+    /// A smaller weight is trimmed after this time.
+    pub trim_delay: Duration,
     /// One transaction of a repair looks at this many keys.
     pub repair_keys: usize,
     /// A repair grants this time to a lease of which only keys are left.
@@ -63,6 +67,8 @@ impl Default for Limits {
             watch_step_weight: 8 << 20,
             trim_keys: 4096,
             trim_interval: Duration::from_secs(10),
+            trim_weight: 1 << 20,
+            trim_delay: Duration::from_secs(600),
             repair_keys: 2048,
             lost_lease_seconds: 60,
         }

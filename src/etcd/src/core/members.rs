@@ -1,22 +1,29 @@
-//! The running gateways, which etcd's clients take for the members of a cluster. Each renews a row
-//! of its own, outside the log.
+//! The running gateways, which etcd's clients take for the members of a cluster.
+//!
+//! The scheduler lists those that have registered, which costs no write. A gateway that is not in
+//! that list, because it or the scheduler is older than version 0.1.2, renews a row instead. It may
+//! know only of rows, so meanwhile all others renew one too, and store each renewal of a lease.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::ScanOptions;
 use client::core::txn::physical_ms;
+use futures::future::try_join;
 use prost::Message;
 use slog::Logger;
 
 use super::error::{Error, Result};
 use super::gateway::Gateway;
 use super::state::keys;
-use super::store::{PAGE_PAIRS_FIRST, Scanner, Transaction, decode};
+use super::store::{PAGE_PAIRS_FIRST, Row, Scanner, Transaction, decode};
 use super::upkeep::Status;
 use crate::api::Member;
 
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
-/// A gateway that has been silent for this long is not listed, and its row is deleted.
+/// While there is no row, a gateway looks for one at this interval.
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// A row that has not been renewed for this long does not count, and is deleted.
 const SILENCE_MS_MAX: u64 = 30_000;
 
 #[derive(Message)]
@@ -28,38 +35,57 @@ struct Announcement {
     /// A restore brings the rows of another cluster's gateways.
     #[prost(uint64, tag = 3)]
     cluster_id: u64,
+    /// The row exists only for the sake of other gateways.
+    #[prost(bool, tag = 4)]
+    is_registered: bool,
+}
+
+/// What the rows say.
+#[derive(Default)]
+struct Announced {
+    /// The other gateways that run, and are not registered.
+    unregistered: Vec<Member>,
+    /// The ids of the rows that do not count, and that of this gateway's own.
+    obsolete: Vec<u64>,
 }
 
 /// One gateway's place among the members.
 pub struct Membership {
-    pub gateway: Gateway,
+    gateway: Gateway,
+    scheme: &'static str,
     pub own: Member,
     pub cluster_id: u64,
 }
 
-impl Membership {
-    /// Returns the other gateways that run, and those that do not.
-    async fn others(&self, txn: &Arc<dyn Transaction>) -> Result<[Vec<Member>; 2]> {
-        let mut scanner = Scanner::new(txn, keys::all('m'), PAGE_PAIRS_FIRST);
-        let mut found = [Vec::new(), Vec::new()];
-        while let Some((key, value)) = scanner.next().await? {
-            // A gateway that runs replaces its unreadable row.
-            let Ok(Announcement { member, unix_ms, cluster_id }) = decode(&key, value) else {
-                continue;
-            };
-            let is_silent = physical_ms(txn.timestamp()).abs_diff(unix_ms) >= SILENCE_MS_MAX;
-            if member.id != self.own.id {
-                found[usize::from(is_silent || cluster_id != self.cluster_id)].push(member);
-            }
+/// The member that has registered under a name: its address, and after a space a random number if
+/// that address stands for all interfaces. Such an address is of no use to a client.
+fn member(registered: &str, scheme: &str) -> Member {
+    const CRC: crc::Crc<u64> = crc::Crc::<u64>::new(&crc::CRC_64_XZ);
+    let id = CRC.checksum(registered.as_bytes());
+    match registered.split_once(' ') {
+        Some((address, _)) => Member { id, name: address.to_owned(), client_urls: Vec::new() },
+        None => {
+            let client_urls = vec![format!("{scheme}://{registered}")];
+            Member { id, name: registered.to_owned(), client_urls }
         }
-        Ok(found)
+    }
+}
+
+impl Membership {
+    pub fn new(gateway: Gateway, registered: &str, scheme: &'static str) -> Membership {
+        let cluster_id = gateway.tail.store.cluster_id();
+        Membership { gateway, scheme, own: member(registered, scheme), cluster_id }
     }
 
     /// The running gateways by their ids, with this one.
     pub async fn list(&self) -> Result<Vec<Member>> {
-        let [mut members, _] = self.others(&self.gateway.tail.begin().await?).await?;
+        let (mut members, has_rows) = try_join(self.registered(), self.has_rows()).await?;
+        if has_rows {
+            members.extend(self.read(&self.gateway.tail.begin().await?).await?.unregistered);
+        }
         members.push(self.own.clone());
         members.sort_by_key(|member| member.id);
+        members.dedup_by_key(|member| member.id);
         Ok(members)
     }
 
@@ -68,26 +94,88 @@ impl Membership {
         let mut status = Status::new("listing this gateway", log);
         loop {
             let uses_reserve = self.gateway.lacks_space();
-            match self.write(true).await {
+            match self.renew().await {
                 Err(Error::NoSpace) if !uses_reserve => continue,
                 Err(error) if error.is_conflict() => continue,
                 outcome => status.report(outcome),
             };
-            self.gateway.tail.store.sleep(RENEW_INTERVAL).await;
+            self.pause().await;
+        }
+    }
+
+    /// Waits until the next renewal, or until the first row appears.
+    async fn pause(&self) {
+        let store = &self.gateway.tail.store;
+        let end = store.now() + RENEW_INTERVAL;
+        if self.has_rows().await != Ok(false) {
+            return store.sleep(RENEW_INTERVAL).await;
+        }
+        while store.now() < end {
+            store.sleep(LOOK_INTERVAL).await;
+            if self.has_rows().await == Ok(true) {
+                return;
+            }
         }
     }
 
     pub async fn leave(&self) -> Result {
-        self.write(false).await
+        if !self.has_rows().await? {
+            return Ok(());
+        }
+        let tail = &self.gateway.tail;
+        let row = (keys::member(self.own.id), None);
+        tail.space.commit_upkeep(&*tail.begin().await?, vec![row]).await
     }
 
-    async fn write(&self, is_running: bool) -> Result {
+    async fn registered(&self) -> Result<Vec<Member>> {
+        let names = self.gateway.tail.store.registered_gateways().await?;
+        Ok(names.iter().map(|name| member(name, self.scheme)).collect())
+    }
+
+    /// Unlike a transaction, this needs no timestamp.
+    async fn has_rows(&self) -> Result<bool> {
+        let (_, position) = self.gateway.tail.position()?;
+        let (start, end) = keys::all('m');
+        let first = ScanOptions { limit: Some(1), ..ScanOptions::range(start, end) };
+        Ok(!self.gateway.tail.store.scan_newest(position, first).await?.pairs.is_empty())
+    }
+
+    async fn read(&self, txn: &Arc<dyn Transaction>) -> Result<Announced> {
+        let mut scanner = Scanner::new(txn, keys::all('m'), PAGE_PAIRS_FIRST);
+        let mut announced = Announced::default();
+        while let Some((key, value)) = scanner.next().await? {
+            // A gateway that runs replaces its unreadable row.
+            let Ok(row) = decode::<Announcement>(&key, value) else { continue };
+            let is_silent = physical_ms(txn.timestamp()).abs_diff(row.unix_ms) >= SILENCE_MS_MAX;
+            if is_silent || row.cluster_id != self.cluster_id || row.member.id == self.own.id {
+                announced.obsolete.push(row.member.id);
+            } else if !row.is_registered {
+                announced.unregistered.push(row.member);
+            }
+        }
+        Ok(announced)
+    }
+
+    async fn renew(&self) -> Result {
+        let (registered, has_rows) = try_join(self.registered(), self.has_rows()).await?;
+        let is_registered = registered.contains(&self.own);
+        if is_registered && !has_rows {
+            self.gateway.store_renewals(false);
+            return Ok(());
+        }
         let txn = self.gateway.tail.begin().await?;
-        let [_, gone] = self.others(&txn).await?;
-        let mut rows: Vec<_> = gone.iter().map(|member| (keys::member(member.id), None)).collect();
-        let (member, unix_ms) = (self.own.clone(), physical_ms(txn.timestamp()));
-        let own = Announcement { member, unix_ms, cluster_id: self.cluster_id };
-        rows.push((keys::member(self.own.id), is_running.then(|| own.encode_to_vec().into())));
+        let Announced { unregistered, obsolete } = self.read(&txn).await?;
+        self.gateway.store_renewals(!unregistered.is_empty());
+        let mut rows: Vec<Row> = obsolete.into_iter().map(|id| (keys::member(id), None)).collect();
+        if !is_registered || !unregistered.is_empty() {
+            let own = Announcement {
+                member: self.own.clone(),
+                unix_ms: physical_ms(txn.timestamp()),
+                cluster_id: self.cluster_id,
+                is_registered,
+            };
+            rows.push((keys::member(self.own.id), Some(own.encode_to_vec().into())));
+        }
         self.gateway.tail.space.commit_upkeep(&*txn, rows).await
     }
 }

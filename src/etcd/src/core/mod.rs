@@ -1,25 +1,24 @@
 //! etcd's semantics, and the protocol by which gateways share one history. Nothing here does IO,
-//! reads a clock or starts a task: all effects pass [`Store`].
+//! reads a clock or starts a task: all effects pass [`Store`] and [`Network`].
 //!
 //! # The log
-//! A gateway executes the waiting writes one after another (`draft`), and commits their effects as
-//! the next `record` of a log (`writer`). Of two gateways that commit the same record, one gets a
-//! conflict, and executes its writes again (`turns`). A record lies in one region, so up to 6 MiB
-//! its commit has one phase, and a gateway that dies leaves no lock. Renewals of leases go first
-//! in the `queue` of writes.
+//! One gateway executes the waiting writes, and commits their effects as the next record of a `log`
+//! (`write`). The others forward their writes to it, and get its records pushed (`link`). If two
+//! gateways commit the same record, one gets a conflict. A record lies in one region, so up to 6
+//! MiB its commit has one phase, and a gateway that dies leaves no lock.
 //!
-//! The state is kept in rows (`keys`), to which the log is applied later and in bulk (`apply`). A
-//! `view` is a snapshot of those rows together with the records after it, which every gateway holds
-//! in memory (`tail`). Old revisions (`range`) and watches (`watch`) are read from the log, until a
-//! compaction lets `trim` delete it. On a full disk only the work that frees `space` goes on.
-//! A `meter` reserves the memory of each result, and large scans wait for the `scan_window`.
+//! The `state` is kept in rows, to which the log is applied later and in bulk. A *view* is a
+//! snapshot of those rows together with the records after it, which every gateway holds in memory.
+//! Requests for keys (`kv`) and leases (`lease`) work on a view. Old revisions and the events of a
+//! `watch` are read from the log, until it is compacted. On a full disk only the work that frees
+//! `space` goes on.
 //!
 //! # Breaks in history
 //! A recovery, or a write that bypasses the log, may violate the first two invariants. Every
 //! transaction is checked for that (`breaks`), and the gateway refuses until a `repair` has ended.
 //!
 //! # Invariants
-//! 1. A record is written once, by a transaction in whose snapshot its predecessor is the last.
+//! 1. A record is written once, after the one that it was drafted on, and at no lower timestamp.
 //! 2. In every snapshot, the rows are the result of exactly the records up to the applied one.
 //! 3. Every answer comes from a view that was the newest at some time during its request.
 //! 4. A write whose commit may have succeeded is never executed again.
@@ -31,12 +30,14 @@ mod gateway;
 mod kv;
 mod lease;
 mod limits;
+mod link;
 mod log;
 mod members;
 mod repair;
 mod space;
 mod state;
 mod store;
+mod tasks;
 mod upkeep;
 mod watch;
 mod write;
@@ -47,13 +48,15 @@ pub use self::gateway::Gateway;
 pub use self::kv::meter::ResultMemory;
 pub use self::kv::range::RangeReader;
 pub use self::limits::{KEY_BYTES_MAX, Limits, REQUEST_BYTES_MAX, WRITE_TIME_MAX};
+pub use self::link::serve::serve_lane;
+pub use self::link::{LaneResponses, Network};
 pub use self::log::record::Head;
 pub use self::members::Membership;
 pub use self::repair::raise_revision;
 pub(crate) use self::state::keys::LOG_END;
 pub use self::state::keys::log_around;
 pub(crate) use self::state::keys::log_of;
-pub use self::store::{Page, Row, Space, Store, Transaction};
+pub use self::store::{Append, Page, Row, Space, Store, Transaction};
 pub use self::upkeep::upkeep;
 pub use self::watch::stream::watch;
 pub use self::write::request::{Import, ImportedLease, Reply, Request};

@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use slog::{Logger, info, warn};
 
-use super::breaks::CheckedStore;
 use super::error::{Error, Result};
+use super::log::tail::Tail;
 use super::store::{Row, Space, Transaction};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -28,33 +28,28 @@ impl SpaceAlarm {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// Commits rows, and raises the alarm if there is no space for them.
-    pub(crate) async fn commit(
-        &self,
-        txn: &dyn Transaction,
-        rows: Vec<Row>,
-        space: Space,
-    ) -> Result {
-        let outcome = txn.commit(rows, space).await;
-        if outcome == Err(Error::NoSpace) {
+    /// Raises the alarm if a commit has found no space.
+    pub(crate) fn note_failure(&self, error: &Error) {
+        if *error == Error::NoSpace {
             self.0.store(true, Ordering::Relaxed);
         }
-        outcome
     }
 
     /// Commits the gateway's own work. It uses the reserve only during the alarm: otherwise puts
     /// would go on while the log has space, and fill the reserve of the stores that have the rows.
     pub(crate) async fn commit_upkeep(&self, txn: &dyn Transaction, rows: Vec<Row>) -> Result {
         let space = if self.is_raised() { Space::LastReserve } else { Space::Free };
-        self.commit(txn, rows, space).await
+        txn.commit(rows, space).await.inspect_err(|error| self.note_failure(error))
     }
 
     /// Keeps the alarm up to date. Never ends.
-    pub(crate) async fn probe(&self, store: &CheckedStore, log: &Logger) {
+    pub(crate) async fn probe(&self, tail: &Tail, log: &Logger) {
+        let store = &tail.store;
         let mut had_space = true;
         loop {
+            let timestamp = tail.view.borrow().base.txn.timestamp();
             // The reads of the log report a cluster that does not answer.
-            if let Ok(has_space) = store.has_space().await {
+            if let Ok(has_space) = store.has_space(timestamp).await {
                 self.0.store(!has_space, Ordering::Relaxed);
                 match (had_space, has_space) {
                     (true, false) => warn!(log, "the stores have no space: puts are refused"),

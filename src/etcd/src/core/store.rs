@@ -2,6 +2,7 @@
 //! breaks in history, and time.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,20 +33,57 @@ pub enum Space {
     LastReserve,
 }
 
+/// The commit of a record.
+#[derive(Debug)]
+pub struct Append {
+    /// The first pair is the primary key, and must not exist.
+    pub pairs: Vec<Pair>,
+    /// No other commit has this start timestamp.
+    pub start_ts: u64,
+    /// The time since that timestamp was asked for.
+    pub age: Duration,
+    /// The commit may have any timestamp from this one on. With `None` it gets a new one.
+    pub commit_ts_min: Option<u64>,
+    pub space: Space,
+}
+
 pub trait Store: Send + Sync {
     /// The transaction sees every commit that was acknowledged or seen before this call.
     fn begin(&self) -> BoxFuture<'_, Result<Arc<dyn Transaction>>>;
 
-    /// The record of breaks, with all that were opened before the last transaction began.
+    /// Allocates consecutive timestamps.
+    fn reserve_timestamps(&self) -> BoxFuture<'_, Result<Range<u64>>>;
+
+    /// Fails like [`Transaction::commit`], or because the first key exists. Returns the commit
+    /// timestamp.
+    fn append(&self, append: Append) -> BoxFuture<'_, Result<u64>>;
+
+    /// Reads the newest committed versions, without a timestamp and past all locks. Of a commit
+    /// with two phases it may see only the primary key.
+    fn get_newest(&self, keys: Vec<Bytes>) -> BoxFuture<'_, Result<Vec<Pair>>>;
+
+    /// Like [`Store::get_newest`], for the first pairs of a range.
+    fn scan_newest(&self, options: ScanOptions) -> BoxFuture<'_, Result<Page>>;
+
+    /// The record of breaks, with all that were opened before the last timestamp or refresh.
     fn breaks(&self) -> BoxFuture<'_, Result<Arc<HistoryBreaks>>>;
+
+    fn refresh_breaks(&self) -> BoxFuture<'_, Result>;
+
+    /// The names under which the running gateways of the prefix have registered.
+    fn registered_gateways(&self) -> BoxFuture<'_, Result<Vec<String>>>;
+
+    /// The time for which the cluster keeps old versions; zero if it is unknown.
+    fn version_life(&self) -> BoxFuture<'_, Duration>;
 
     /// The prefix of the gateway's keys in the cluster.
     fn prefix(&self) -> Bytes;
 
     fn cluster_id(&self) -> u64;
 
-    /// Whether the stores accept new data. It writes nothing.
-    fn has_space(&self) -> BoxFuture<'_, Result<bool>>;
+    /// Whether the stores accept new data. It writes nothing, and takes any timestamp at which
+    /// nothing is committed.
+    fn has_space(&self, timestamp: u64) -> BoxFuture<'_, Result<bool>>;
 
     /// The time by a monotonic clock of this process.
     fn now(&self) -> Duration;

@@ -1,84 +1,83 @@
-//! The work that no request asks for. Every gateway does all of it, and none is elected: a step
-//! that another has taken already changes nothing.
+//! The work that no request asks for. A follower leaves trimming and expiring to the writer, but no
+//! invariant depends on that: a step that another gateway has taken already changes nothing.
+//!
+//! On an idle log, none of this writes or asks for a timestamp more often than in minutes.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{join_all, join4, join5};
 use slog::{Logger, info, warn};
-use tokio::sync::Notify;
 
 use super::error::{Error, Result};
 use super::gateway::Gateway;
+use super::lease::expiry::Expirer;
+use super::link::takeover::take_over_when_nearer;
 use super::log::apply::Applier;
 use super::log::tail::Tail;
 use super::log::trim::Trimmer;
-use super::state::keys;
-use super::store::PAGE_PAIRS_FIRST;
+use super::tasks::Tasks;
 use super::write::request::{Request, is_compaction_due};
 
-/// The interval at which the end of the log is read, and the lease clock advanced.
+/// The interval at which the end of the log is read, and leases are checked.
 const TICK: Duration = Duration::from_millis(400);
-/// Expired leases that wait in the queue of writes at one time.
-const EXPIRIES_MAX: usize = 64;
 
 /// Never ends. History is compacted when it has the age `history`, unless that is zero.
 pub async fn upkeep(gateway: Gateway, history: Duration, log: Logger) {
-    let (tail, ticked) = (&gateway.tail, Notify::new());
-    let following = async {
-        let mut status = Status::new("reading the log", &log);
-        loop {
+    let tail = &gateway.tail;
+    let mut tasks = Tasks::default();
+    tasks.start(follow_log(tail, &log));
+    tasks.start(apply_log(tail, &log));
+    tasks.start(trim_log(&gateway, history, &log));
+    tasks.start(expire_leases(&gateway, &log));
+    tasks.start(take_over_when_nearer(&gateway));
+    tasks.start(tail.space.probe(tail, &log));
+    tasks.start(tail.store.refresh_record());
+    tasks.start(store_positions(tail, &log));
+    tasks.start(log_refusals(tail, &log));
+    tasks.start(log_broken_links(tail, &log));
+    tasks.run_until(std::future::pending()).await
+}
+
+async fn follow_log(tail: &Tail, log: &Logger) {
+    let mut status = Status::new("reading the log", log);
+    loop {
+        tail.store.sleep(TICK).await;
+        status.report(tail.sync().await);
+    }
+}
+
+async fn apply_log(tail: &Arc<Tail>, log: &Logger) {
+    let mut status = Status::new("applying the log", log);
+    let mut applier = Applier::new(Arc::clone(tail));
+    loop {
+        if !status.report(applier.step().await) {
             tail.store.sleep(TICK).await;
-            status.report(tail.sync().await.map(drop));
         }
-    };
-    let applying = async {
-        let mut status = Status::new("applying the log", &log);
-        let mut applier = Applier::new(Arc::clone(tail));
-        loop {
-            if !status.report(applier.step().await) {
-                tail.store.sleep(TICK).await;
-            }
+    }
+}
+
+async fn trim_log(gateway: &Gateway, history: Duration, log: &Logger) {
+    let mut status = Status::new("trimming the log", log);
+    let mut trimmer = Trimmer::new(Arc::clone(&gateway.tail));
+    loop {
+        status.report(trimmer.step().await);
+        status.report(compact_by_age(gateway, history).await);
+    }
+}
+
+async fn expire_leases(gateway: &Gateway, log: &Logger) {
+    let tail = &gateway.tail;
+    let mut status = Status::new("expiring leases", log);
+    let mut expirer = Expirer::default();
+    loop {
+        tail.store.sleep(TICK).await;
+        if !tail.is_following() {
+            status.report(match expirer.round(gateway).await {
+                Err(error) => tail.recover(error).await,
+                done => done,
+            });
         }
-    };
-    let trimming = async {
-        let mut status = Status::new("trimming the log", &log);
-        let mut trimmer = Trimmer::new(Arc::clone(tail));
-        loop {
-            status.report(trimmer.step().await);
-            status.report(compact_by_age(&gateway, history).await);
-        }
-    };
-    let ticking = async {
-        let mut status = Status::new("advancing the lease clock", &log);
-        loop {
-            let sequence = tail.head().sequence;
-            tail.store.sleep(TICK).await;
-            let head = tail.head();
-            if head.leases > 0 && head.sequence == sequence && !head.is_importing() {
-                status.report(gateway.write(Request::Tick { sequence }).await.map(drop));
-            }
-            ticked.notify_one();
-        }
-    };
-    let expiring = async {
-        let mut status = Status::new("expiring leases", &log);
-        let mut checked = Checked::default();
-        loop {
-            ticked.notified().await;
-            if let Err(error) = expire(&gateway, &mut checked).await {
-                status.report(tail.recover(error).await);
-            } else {
-                status.report(Ok(()));
-            }
-        }
-    };
-    let of_log =
-        join5(following, ticking, Box::pin(applying), Box::pin(trimming), Box::pin(expiring));
-    let probing = tail.space.probe(&tail.store, &log);
-    let _: (_, (), (), ()) =
-        join4(of_log, probing, Box::pin(store_positions(tail, &log)), log_refusals(tail, &log))
-            .await;
+    }
 }
 
 /// Stores the position whenever the record of breaks has changed. A gateway that starts then knows
@@ -117,48 +116,25 @@ async fn log_refusals(tail: &Tail, log: &Logger) {
     }
 }
 
+/// Logs each writer that goes on writing out of reach. It is no fault if one has only stopped.
+async fn log_broken_links(tail: &Tail, log: &Logger) {
+    loop {
+        tail.store.sleep(TICK).await;
+        for (address, reason) in tail.links.take_lasting_failures() {
+            warn!(log, "another gateway writes and cannot be reached, which slows all writes; \
+                        check its advertise_addr, and the rights of this gateway there";
+                "address" => address, "reason" => reason);
+        }
+    }
+}
+
 async fn compact_by_age(gateway: &Gateway, age: Duration) -> Result {
-    let (synced, age_ms) = (gateway.tail.sync().await?, age.as_millis() as u64);
-    if age_ms > 0 && is_compaction_due(&synced.view.head, synced.timestamp, age_ms) {
+    let age_ms = age.as_millis() as u64;
+    let now = gateway.tail.store.expected_timestamp();
+    if age_ms > 0 && is_compaction_due(&gateway.tail.head(), now, age_ms) {
         gateway.write(Request::CompactByAge { age_ms }).await?;
     }
     Ok(())
-}
-
-/// No lease has a deadline before this time. Beginning there saves a scan of many deleted rows.
-#[derive(Default)]
-struct Checked {
-    /// Identifies the views for which that holds, because a repair restarts the lease clock.
-    loaded: u64,
-    clock_ms: u64,
-}
-
-/// Revokes expired leases. One whose keys cannot be read does not keep the others.
-async fn expire(gateway: &Gateway, checked: &mut Checked) -> Result {
-    let head = gateway.tail.head();
-    if head.leases == 0 || head.is_importing() {
-        return Ok(());
-    }
-    let view = gateway.tail.view();
-    let clock_ms = view.head.clock_ms;
-    let loaded = view.loaded;
-    let from_ms = if checked.loaded == loaded { checked.clock_ms } else { 0 };
-    let due = (keys::deadline(from_ms, 0), keys::deadline(clock_ms + 1, 0));
-    let mut cursor = view.scan(due, PAGE_PAIRS_FIRST);
-    drop(view);
-    let mut failure = None;
-    loop {
-        let mut expiries = Vec::new();
-        while expiries.len() < EXPIRIES_MAX
-            && let Some((key, _)) = cursor.next().await?
-        {
-            expiries.push(gateway.write(Request::Expire { id: keys::number(&key, 1)? }));
-        }
-        if expiries.is_empty() {
-            return failure.map_or(Ok(()), Err).map(|()| *checked = Checked { loaded, clock_ms });
-        }
-        failure = join_all(expiries).await.into_iter().find_map(Result::err).or(failure);
-    }
 }
 
 /// Logs when some work begins to fail, and when it succeeds again.
@@ -179,7 +155,8 @@ impl Status<'_> {
         if outcome.as_ref().is_err_and(Error::is_break) {
             return false;
         }
-        let error = outcome.err().filter(|error| *error != Error::Importing);
+        let error =
+            outcome.err().filter(|error| !matches!(error, Error::Importing | Error::NotWriter));
         match (&error, self.is_failing) {
             (Some(error), false) => warn!(self.log, "{} fails", self.work; "reason" => %error),
             (None, true) => info!(self.log, "{} works again", self.work),

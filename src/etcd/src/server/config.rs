@@ -12,7 +12,7 @@ settings::declare! {
     pub struct Config {
         /// Address to listen on, host:port; port 0 chooses a free port.
         listen: String = "127.0.0.1:23790".into();
-        /// Address under which the member list names this gateway; empty: that of `listen`.
+        /// Address at which clients and the other gateways reach this one; empty: that of `listen`.
         advertise_addr: String = String::new();
         /// Addresses of the schedulers, host:port; empty: those of --endpoints.
         schedulers: Vec<String> = Vec::new();
@@ -37,6 +37,11 @@ impl Config {
     pub fn validate(&self) -> Result<(), ConfigError> {
         self.check_limits()?;
         check_prefix(&self.prefix).map_err(|reason| ConfigError { field: "prefix", reason })
+    }
+
+    /// Whether the gateway knows only an address that stands for all interfaces.
+    pub(super) fn lacks_address(&self, listening: SocketAddr) -> bool {
+        self.advertise_addr.is_empty() && listening.ip().is_unspecified()
     }
 
     /// The address for clients of a gateway that listens on `address`.

@@ -14,7 +14,7 @@ use crate::api::{
 use crate::cluster::random;
 use crate::core::{self, Error};
 
-/// The renewals of one stream that may be under way, so that they share records of the log.
+/// The renewals of one stream that may be under way, so that they share calls.
 const RENEWALS_MAX: usize = 1024;
 /// A renewal that is under way takes about this much memory.
 const RENEWAL_BYTES: usize = 1 << 10;

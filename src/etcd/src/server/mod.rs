@@ -8,6 +8,7 @@ mod elections;
 mod encoding;
 mod kv;
 mod lease;
+mod link;
 mod memory;
 mod pages;
 mod service;
@@ -22,7 +23,7 @@ use std::time::Duration;
 use admission::{Acceptor, Authorize, Limit, MemoryLimits, OpenFiles, Schema, http_server};
 use client::{Client, Settings, WatchRange};
 use futures::StreamExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join};
 use proto::flotillapb::history_request::GatewayReport;
 use slog::{Logger, info, warn};
 use tokio::net::TcpListener;
@@ -32,12 +33,14 @@ use tonic::service::Routes;
 use tower::ServiceExt;
 
 pub use self::config::Config;
+use self::link::GrpcNetwork;
 use self::memory::Budget;
 use self::service::{Service, Shared};
 use crate::api::cluster_server::ClusterServer;
 use crate::api::election::election_server::ElectionServer;
 use crate::api::kv_server::KvServer;
 use crate::api::lease_server::LeaseServer;
+use crate::api::link::writer_server::WriterServer;
 use crate::api::lock::lock_server::LockServer;
 use crate::api::maintenance_server::MaintenanceServer;
 use crate::api::watch_server::WatchServer;
@@ -60,6 +63,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The shortest time between two reads of the log for the sake of watches.
 const FOLLOW_PAUSE: Duration = Duration::from_millis(2);
+const LINK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Serves until `shutdown` resolves. The boxes keep the server's code in this crate, because that
 /// of the caller is optimized less.
@@ -76,12 +80,13 @@ pub fn serve(
         let memory = MemoryLimits::new(pool_bytes, MESSAGE_BYTES_MAX);
         let acceptor = Acceptor::start_with(address, &config.security, memory, &log);
         let mut listener = acceptor.clone().listen(listener);
-        let opening = Box::pin(open(&config, limits, address, &log));
+        let own = own_report(&config, address);
+        let opening = Box::pin(open(&config, limits, address, &own, &log));
         let Opened { client, registration, gateway, work } = tokio::select! {
             opened = listener.while_starting(opening) => opened?,
             () = &mut shutdown => return Ok(()),
         };
-        let shared = Shared::new(gateway.clone(), client.cluster_id(), &config, address);
+        let shared = Shared::new(gateway.clone(), &config, &own.address);
         let service = Service(Arc::new(shared));
         let mut tasks = JoinSet::new();
         tasks.spawn(work);
@@ -109,8 +114,9 @@ pub fn serve(
                 () = shutdown => {}
                 () = Box::pin(service.membership.announce(&log)) => {}
             }
+            let leaving = join(service.gateway.release_followers(), service.membership.leave());
             // If this fails, the other gateways drop this one when it has been silent.
-            let _ = tokio::time::timeout(CLOSE_TIMEOUT, Box::pin(service.membership.leave())).await;
+            let _ = tokio::time::timeout(CLOSE_TIMEOUT, Box::pin(leaving)).await;
             service.stop();
             tokio::time::sleep(CLOSE_TIMEOUT).await;
         };
@@ -137,7 +143,7 @@ struct Opened {
 fn own_report(config: &Config, at: SocketAddr) -> GatewayReport {
     let mut address = config.advertised(at);
     // An address that stands for all interfaces is not unique.
-    if config.advertise_addr.is_empty() && at.ip().is_unspecified() {
+    if config.lacks_address(at) {
         address = format!("{address} ({:08x})", cluster::random() >> 32);
     }
     GatewayReport { prefix: config.prefix.clone().into(), address, ..Default::default() }
@@ -148,9 +154,9 @@ async fn open(
     config: &Config,
     limits: Limits,
     at: SocketAddr,
+    own: &GatewayReport,
     log: &Logger,
 ) -> Result<Opened, String> {
-    let own = own_report(config, at);
     let mut last_reason = String::new();
     loop {
         let opened = async {
@@ -158,7 +164,8 @@ async fn open(
             let client = Client::connect_with(schedulers, Settings::default(), security).await?;
             // A command that begins later is refused, and the break of an earlier one is seen.
             let registration = Registration::start(&client, own.clone(), log).await?;
-            match cluster::open(&client, prefix, limits).await {
+            let network = Arc::new(GrpcNetwork::new(config, at).await);
+            match cluster::open(&client, Some(network), prefix, limits).await {
                 Ok((gateway, work)) => Ok(Opened { client, registration, gateway, work }),
                 Err(error) => {
                     registration.leave(LEAVE_TIMEOUT).await;
@@ -178,11 +185,15 @@ async fn open(
     }
 }
 
-/// While somebody watches, reads the log as soon as another gateway has written it.
+/// While somebody watches, reads the log as soon as a gateway has written it that pushes nothing.
 async fn follow_for_watches(service: Service, client: Client, prefix: String) {
     let mut signal = client.write_signal(WatchRange::prefix(format!("{prefix}l/")));
     let mut streams = service.watch_streams.subscribe();
     while streams.wait_for(|count| *count > 0).await.is_ok() {
+        if service.gateway.is_following() {
+            tokio::time::sleep(LINK_CHECK_INTERVAL).await;
+            continue;
+        }
         signal.next(FOLLOW_PAUSE).await;
         // The regular reads of the log report a failure, and make up for it.
         let _ = service.gateway.sync().await;
@@ -191,6 +202,7 @@ async fn follow_for_watches(service: Service, client: Client, prefix: String) {
 
 fn routes(service: &Service, acceptor: Arc<Acceptor>) -> Routes {
     let grpc = Routes::new(tonic_health::server::health_reporter().1)
+        .add_service(WriterServer::new(service.clone()))
         .add_service(KvServer::new(service.clone()).accept_compressed(Gzip))
         .add_service(WatchServer::new(service.clone()).accept_compressed(Gzip))
         .add_service(LeaseServer::new(service.clone()).accept_compressed(Gzip))

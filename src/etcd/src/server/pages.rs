@@ -82,6 +82,7 @@ fn metrics(service: &Service, acceptor: &Acceptor) -> Response {
             "Records of the log that the rows lack.",
             head.sequence - applied.sequence,
         ),
+        ("is_writer", "Whether this gateway writes the log.", service.gateway.is_writer().into()),
         ("silence_seconds", "Time since the cluster has last answered.", silence),
     ];
     page.extend(gauges.map(|(name, help, value)| Metric::gauge(name, help, value)));

@@ -1,6 +1,5 @@
 //! What all calls share: the caller, the time limit, headers, errors and counters.
 
-use std::net::SocketAddr;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +12,7 @@ use tonic::{Code, Request, Status};
 
 use super::config::Config;
 use super::memory::UnsentEvents;
-use crate::api::{Header, Member};
+use crate::api::Header;
 use crate::core::{Error, Gateway, Membership, Result, WRITE_TIME_MAX};
 
 /// After this time without contact to the cluster, the gateway is not healthy. etcd waits as long
@@ -46,25 +45,11 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    pub(super) fn new(
-        gateway: Gateway,
-        cluster_id: u64,
-        config: &Config,
-        at: SocketAddr,
-    ) -> Shared {
-        const CRC: crc::Crc<u64> = crc::Crc::<u64>::new(&crc::CRC_64_XZ);
-        let name = config.advertised(at);
+    /// `registered` is the name by which the scheduler knows the gateway.
+    pub(super) fn new(gateway: Gateway, config: &Config, registered: &str) -> Shared {
         let scheme = if config.security.is_enabled() { "https" } else { "http" };
-        // An address that stands for all interfaces is of no use to a client, and is not unique.
-        let is_known = !(config.advertise_addr.is_empty() && at.ip().is_unspecified());
-        let id = if is_known { CRC.checksum(name.as_bytes()) } else { crate::cluster::random() };
-        let client_urls = is_known.then(|| format!("{scheme}://{name}")).into_iter().collect();
         Shared {
-            membership: Membership {
-                gateway: gateway.clone(),
-                own: Member { id, name, client_urls },
-                cluster_id,
-            },
+            membership: Membership::new(gateway.clone(), registered, scheme),
             gateway,
             counters: Counters::default(),
             progress_interval: Duration::from_millis(config.watch_progress_ms),
@@ -131,7 +116,7 @@ fn code(error: &Error) -> Code {
         Error::NoLeader | Error::Timeout | Error::Stalled | Error::Stopped => Code::Unavailable,
         Error::Unsupported(_) => Code::Unimplemented,
         Error::Election(_) => Code::Unknown,
-        Error::Break(_) | Error::Repairing => Code::Unavailable,
+        Error::Break(_) | Error::Repairing | Error::NotWriter => Code::Unavailable,
         Error::Damaged(_) | Error::LaterFormat(_) => Code::DataLoss,
         Error::Cluster(cause) if cause.class() == Class::Refused && !error.is_too_old() => {
             Code::FailedPrecondition

@@ -83,7 +83,7 @@ impl Maintenance for Service {
             // `etcdctl` divides by the size.
             db_size: head.bytes.max(1).cast_signed(),
             db_size_in_use: head.bytes.max(1).cast_signed(),
-            // No gateway leads, but tools expect all to name the same one.
+            // The writer may be gone, and tools expect all to name the same running member.
             leader: members[0].id,
             raft_index: head.sequence,
             raft_applied_index: head.sequence,

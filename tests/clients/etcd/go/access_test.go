@@ -6,6 +6,7 @@ import (
 	"crypto/x509"
 	"net/http"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -29,17 +30,21 @@ prefix = "shop/"
 
 // dialAs connects to the first gateway with the certificate of a name, or with none if the name is empty.
 func (c *cluster) dialAs(t *testing.T, name string) *server {
+	return dial(t, c.Gateways[0], c.tlsAs(name))
+}
+
+func (c *cluster) tlsAs(name string) *tls.Config {
 	config := &tls.Config{RootCAs: x509.NewCertPool()}
 	config.RootCAs.AppendCertsFromPEM(must(os.ReadFile(c.file("ca.pem"))))
 	if name != "" {
 		config.Certificates = []tls.Certificate{must(tls.LoadX509KeyPair(c.file(name+".pem"), c.file(name+".key")))}
 	}
-	return dial(t, c.Gateways[0], config)
+	return config
 }
 
 func TestCertificatesDecideTheRights(t *testing.T) {
 	ctx := begin(t)
-	c := startCluster(t, "--stores=1", "--etcd=1", "--tls")
+	c := startCluster(t, "--stores=1", "--etcd=2", "--tls")
 	c.run(t, "cert", "create", c.Certificates, "--client=reports,shop,unlisted")
 	check(os.WriteFile(c.file("access.new"), []byte(accessRules), 0o600))
 	check(os.Rename(c.file("access.new"), c.file("access.toml")))
@@ -49,6 +54,10 @@ func TestCertificatesDecideTheRights(t *testing.T) {
 		return inside == nil && status.Code(errorOf(probe.list(ctx, 0))) == codes.PermissionDenied
 	})
 	client, reports, shop := c.dialAs(t, "client"), c.dialAs(t, "reports"), c.dialAs(t, "shop")
+	expectLanesNeedAllRights(ctx, t, reports, shop)
+	// The second gateway writes first, so the rights have to hold for forwarded requests.
+	awaitForwarding(ctx, t, dial(t, c.Gateways[1], c.tlsAs("client")), client)
+	must(client.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: []byte("probe")}))
 
 	const ownLease, foreignLease = 1, 2
 	must(shop.LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: ownLease, TTL: 1000}))
@@ -172,7 +181,8 @@ func TestCertificatesDecideTheRights(t *testing.T) {
 	expect(t, "revision", remaining.Header.Revision, revision+3)
 	expect(t, "keys", remaining.Count, 1)
 	expect(t, "health", client.health(), http.StatusOK)
-	expect(t, "URL of the member", must(client.MemberList(ctx, &pb.MemberListRequest{})).Members[0].ClientURLs[0], c.Gateways[0])
+	url := must(client.MemberList(ctx, &pb.MemberListRequest{})).Members[0].ClientURLs[0]
+	expect(t, url+" is the URL of a gateway", slices.Contains(c.Gateways, url), true)
 
 	// The gateway stands in for an etcd that requires TLS.
 	verb := []string{"etcd", "import", "--prefix=copy/", "--from", c.Gateways[0]}

@@ -11,7 +11,8 @@ import (
 )
 
 // countScans starts a gateway that has none of its keys or their history in memory. The function returns how many scans
-// the store has served since its last call. The gateway's own work adds a few in ten seconds.
+// the store has served since its last call, apart from those for the last key of the log. The gateway's own work
+// adds a few in ten seconds.
 func countScans(ctx context.Context, t *testing.T, keys, valueBytes int) (*server, func() int64) {
 	c, prefix := startCluster(t, "--stores=1"), newPrefix(t)
 	writer := c.startGateway(t, prefix)
@@ -23,7 +24,7 @@ func countScans(ctx context.Context, t *testing.T, keys, valueBytes int) (*serve
 	gateway, store, last := c.startGateway(t, prefix), dial(t, "http://"+c.Processes[1].Address, nil), int64(0)
 	scans := func() int64 {
 		before := last
-		last = store.sample(t, `flotilla_request_duration_seconds_count{request="KvScan"}`)
+		last = store.sample(t, `flotilla_request_duration_seconds_count{request="KvScan"}`) - gateway.metric(t, "log_checks")
 		return last - before
 	}
 	scans()

@@ -26,6 +26,21 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
+// theWriter stands for the gateway that writes the log at the time of a fault.
+const theWriter = "writer"
+
+func (c *cluster) writer(t *testing.T) (process string) {
+	eventually(t, "a gateway writes", func() bool {
+		for index, url := range c.Gateways {
+			if dial(t, url, nil).metric(t, "is_writer") == 1 {
+				process = fmt.Sprint("etcd-", index+1)
+			}
+		}
+		return process != ""
+	})
+	return process
+}
+
 // injectFaults stops one process at a time. `advance` waits until the workload has made progress, which it must do
 // while a store or a gateway is down, and after each repair.
 func injectFaults(t *testing.T, c *cluster, advance func(when string)) {
@@ -36,15 +51,18 @@ func injectFaults(t *testing.T, c *cluster, advance func(when string)) {
 	for round := range scaled(1, 4) {
 		// Every store is killed, so a leader of each region is among them.
 		faults = append(faults, fault{"kill", "start", "store-1"}, fault{"kill", "start", "store-2"}, fault{"kill", "start", "store-3"},
-			fault{"kill", "start", one("etcd")}, fault{"pause", "resume", one("etcd")})
+			fault{"kill", "start", theWriter}, fault{"pause", "resume", theWriter})
 		if round > 0 {
-			faults = append(faults, fault{"kill", "start", one("etcd")}, fault{"stop", "start", one("etcd")},
+			faults = append(faults, fault{"kill", "start", one("etcd")}, fault{"stop", "start", theWriter}, fault{"pause", "resume", one("etcd")},
 				fault{"pause", "resume", one("store")}, fault{"kill", "start", "scheduler-1"})
 		}
 	}
 	random.Shuffle(len(faults), func(i, j int) { faults[i], faults[j] = faults[j], faults[i] })
 	advance("before the faults")
 	for _, f := range faults {
+		if f.process == theWriter {
+			f.process = c.writer(t)
+		}
 		began := time.Now()
 		c.run(t, "playground", f.verb, f.process)
 		if f.verb == "pause" {

@@ -11,7 +11,7 @@ use proto::flotillapb::HistoryBreak;
 use proto::flotillapb::history_break::Cause;
 
 use super::{BASE_INTERVAL, Drill};
-use crate::etcd::store::{Connection, PREFIX, Versions};
+use crate::etcd::store::{Connection, Distances, PREFIX, Versions};
 use crate::executor::lock;
 
 /// A gateway trusts its record of breaks for a second. Data change this long after a break opens.
@@ -58,7 +58,7 @@ impl Drill {
     /// Runs `etcd raise-revision`.
     pub(super) async fn raise(&self) -> Result<i64> {
         let world = &self.world;
-        let store = Connection::new(&world.cluster, Duration::from_micros(300));
+        let store = Connection::new(&world.cluster, Distances::equal(Duration::from_micros(300)));
         let by = world.chance(500).then_some(1_000);
         Box::pin(raise_revision(store, world.limits, world.unique(), by)).await
     }
@@ -113,8 +113,8 @@ impl Drill {
             lock(&world.cluster.state).outage_until = world.now() + time;
         }
         let begin = self.open(cause, "operation", keys);
-        self.ledger.borrow_mut().known.open_break = Some(begin);
         world.sleep(NOTICE).await;
+        self.ledger.borrow_mut().known.open_break = Some(begin);
         change();
         world.sleep_ms(0, 300).await;
         self.close();

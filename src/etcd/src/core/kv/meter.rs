@@ -33,9 +33,11 @@ pub trait ResultMemory: Send + Sync {
 pub(crate) type CallMemory = Option<Arc<dyn ResultMemory>>;
 
 /// Waits before the next attempt of a request that has found no room for `needed` bytes. The
-/// doubling limits the work of all failed attempts to about twice that of the last one.
-pub(crate) async fn wait_for_more(memory: &CallMemory, needed: usize) {
+/// doubling limits the work of all failed attempts to about twice that of the last one. Returns the
+/// bytes that are covered now.
+pub(crate) async fn wait_for_more(memory: &CallMemory, needed: usize) -> usize {
     memory.as_ref().expect("it has refused").wait_for(2 * needed).await;
+    2 * needed
 }
 
 /// What one attempt of a request holds.

@@ -20,6 +20,8 @@ use crate::core::store::PAGE_PAIRS_FIRST;
 
 /// A sorted result with a limit is cut to that limit whenever it has doubled, and grown by this.
 const SURPLUS_BYTES: usize = 256 << 10;
+/// A list without a limit begins with a page of about this size.
+const LIST_PAGE_BYTES: u64 = 1 << 20;
 
 /// Reads the keys of a range in their order.
 pub(crate) enum KeyCursor {
@@ -176,7 +178,12 @@ impl RangeReader {
         let (head, range) = (&view.head, request.keys());
         let expected = match request.limit() {
             _ if request.count_only || !request.reads_in_order() => PAGE_PAIRS_FIRST,
-            usize::MAX => PAGE_PAIRS_FIRST,
+            usize::MAX => {
+                let pair_bytes = head.bytes / head.keys.max(1);
+                (LIST_PAGE_BYTES / pair_bytes.max(1))
+                    .min(head.keys.saturating_mul(2))
+                    .max(PAGE_PAIRS_FIRST)
+            }
             limit => limit as u64 + 1,
         };
         let cursor = match request.revision {

@@ -17,11 +17,12 @@ use tokio::sync::mpsc;
 use crate::api::compare::{Relation, Target};
 use crate::api::election::{CampaignResponse, Candidate, LeaderResponse};
 use crate::api::{
-    Answer, Compare, DeleteRequest, Header, KeyValue, Op, PutRequest, RangeRequest, RequestOp,
-    SortOrder, SortTarget, TxnRequest, TxnResponse,
+    Answer, Compare, DeleteRequest, Header, KeyValue, Op, PutRequest, RangeRequest, RangeResponse,
+    RequestOp, SortOrder, SortTarget, TxnRequest, TxnResponse,
 };
 use crate::core::error::{Error, Result};
 use crate::core::gateway::Gateway;
+use crate::core::kv::range::RangeReader;
 use crate::core::limits::WRITE_TIME_MAX;
 use crate::core::state::keys::KeyRange;
 
@@ -33,10 +34,25 @@ fn candidates(name: &[u8]) -> RangeRequest {
     RangeRequest { key, range_end, sort_order, sort_target, limit: 1, ..Default::default() }
 }
 
-fn txn(condition: Compare, then: Option<Op>, otherwise: Option<Op>) -> Op {
-    let [success, failure] =
-        [then, otherwise].map(|op| Vec::from_iter(op.map(|op| RequestOp { op: Some(op) })));
-    Op::Txn(TxnRequest { compare: vec![condition], success, failure })
+fn txn(
+    condition: Compare,
+    then: impl IntoIterator<Item = Op>,
+    otherwise: impl IntoIterator<Item = Op>,
+) -> Op {
+    let wrap = |op| RequestOp { op: Some(op) };
+    Op::Txn(TxnRequest {
+        compare: vec![condition],
+        success: then.into_iter().map(wrap).collect(),
+        failure: otherwise.into_iter().map(wrap).collect(),
+    })
+}
+
+/// The state of a candidate after it has written its key.
+struct Entry {
+    revision: i64,
+    /// Whether the key is new.
+    is_creator: bool,
+    leads: bool,
 }
 
 impl Candidate {
@@ -118,36 +134,67 @@ impl Gateway {
         Ok(done)
     }
 
-    /// Writes the key of a candidate, and sets its revision. Returns whether the key is new.
+    /// Writes the key of a candidate, and sets its revision.
     async fn enter(
         &self,
         own: &mut Candidate,
         value: Option<Bytes>,
         rights: &Rights,
-    ) -> Result<bool> {
+    ) -> Result<Entry> {
         own.create_revision = 0;
-        let (create, share) = (own.put(Some(value.clone().unwrap_or_default())), own.put(value));
-        let done = self.transact(txn(own.is_current(), Some(create), Some(share)), rights).await?;
-        let Some(Answer::Put(put)) = &done.responses[0].answer else {
-            unreachable!("a put has its own answer")
+        let oldest = Op::Range(RangeRequest { keys_only: true, ..candidates(&own.name) });
+        let create = [own.put(Some(value.clone().unwrap_or_default())), oldest.clone()];
+        let share = [own.put(value), oldest];
+        let done = self.transact(txn(own.is_current(), create, share), rights).await?;
+        let answers = Vec::from_iter(done.responses.iter().flat_map(|response| &response.answer));
+        let [Answer::Put(put), Answer::Range(oldest)] = answers[..] else {
+            unreachable!("each operation has its own answer")
         };
         let revision = done.header.unwrap_or_default().revision;
         own.create_revision = put.prev_kv.as_ref().map_or(revision, |kv| kv.create_revision);
-        Ok(done.succeeded)
+        let leads = oldest.kvs.first().is_some_and(|kv| kv.create_revision == own.create_revision);
+        Ok(Entry { revision, is_creator: done.succeeded, leads })
     }
 
     /// Waits until no older candidate is left. Returns the revision at which this one leads, or
     /// `None` if its key is gone.
-    async fn await_lead(&self, own: &Candidate, rights: &Rights) -> Result<Option<i64>> {
-        let (sort_order, max_create_revision) =
-            (SortOrder::Descending.into(), own.create_revision - 1);
-        let older = RangeRequest { sort_order, max_create_revision, ..candidates(&own.name) };
-        while let (Some(last), revision) = self.await_first(&older, rights).await? {
-            self.next_change(KeyRange::new(&last.key, &Bytes::new()), revision).await?;
+    async fn await_lead(&self, own: &Candidate, entry: &Entry) -> Result<Option<i64>> {
+        if entry.leads {
+            return Ok(Some(entry.revision));
         }
-        let key = RangeRequest { key: own.key.clone(), ..Default::default() };
-        let (found, revision) = self.await_first(&key, rights).await?;
-        Ok(found.is_some_and(|kv| kv.create_revision == own.create_revision).then_some(revision))
+        let up_to_own = RangeRequest {
+            sort_order: SortOrder::Descending.into(),
+            max_create_revision: own.create_revision,
+            keys_only: true,
+            limit: 0,
+            ..candidates(&own.name)
+        };
+        loop {
+            let line = match self.read_since(entry.revision, &up_to_own).await {
+                Ok(line) => line,
+                Err(error) => {
+                    self.tail.outlast(error).await?;
+                    continue;
+                }
+            };
+            let revision = line.header.unwrap_or_default().revision;
+            let is_older = |kv: &&KeyValue| kv.create_revision < own.create_revision;
+            let Some(ahead) = line.kvs.iter().find(is_older) else {
+                return Ok(line.kvs.iter().any(|kv| kv.key == own.key).then_some(revision));
+            };
+            let awaited = KeyRange::new(&ahead.key, &Bytes::new());
+            drop(line);
+            self.next_change(awaited, revision).await?;
+        }
+    }
+
+    /// Reads a range at any revision from one on that the call has written. Each of those was the
+    /// newest at some time during the call, so a pushed record hands a lock over without a request.
+    async fn read_since(&self, revision: i64, range: &RangeRequest) -> Result<RangeResponse> {
+        if !self.tail.position().is_ok_and(|(head, _)| head.revision >= revision) {
+            self.sync().await?;
+        }
+        RangeReader::open(&self.tail.view(), &[], range).await?.collect().await
     }
 
     /// Waits until a candidate leads; a lock has no value. If `given_up` ends first, the candidate
@@ -160,25 +207,25 @@ impl Gateway {
         given_up: impl Future<Output = ()>,
     ) -> Result<CampaignResponse> {
         let mut given_up = pin!(given_up);
-        let mut is_creator = self.enter(&mut own, value.clone(), rights).await?;
+        let mut entry = self.enter(&mut own, value.clone(), rights).await?;
         loop {
             let led = tokio::select! {
                 biased;
                 () = &mut given_up => break,
-                led = Box::pin(self.await_lead(&own, rights)) => led?,
+                led = Box::pin(self.await_lead(&own, &entry)) => led?,
             };
             if let Some(revision) = led {
                 return Ok(CampaignResponse { header: Header::at(revision), leader: Some(own) });
             }
             // The lease has ended, or another call has withdrawn the key.
-            is_creator = match self.enter(&mut own, value.clone(), rights).await {
+            entry = match self.enter(&mut own, value.clone(), rights).await {
                 Err(Error::LeaseNotFound) => {
                     return Err(Error::Election("mutex: session is expired"));
                 }
                 entered => entered?,
             };
         }
-        while let Err(error) = self.transact(own.withdrawal(is_creator), rights).await {
+        while let Err(error) = self.transact(own.withdrawal(entry.is_creator), rights).await {
             self.tail.outlast(error).await?;
         }
         Err(Error::Stopped)

@@ -1,7 +1,20 @@
-//! Leases. Their deadlines are stored, and count by the lease clock of the log. So a restart of a
-//! gateway prolongs no lease, and an outage of the cluster counts as two seconds at most.
+//! Leases, and what each request does to their rows.
+//!
+//! A lease is in one of two states:
+//!
+//! - **Kept.** Its row names a *keeper*, the gateway that has granted or last renewed it through
+//!   the log. That gateway renews it in memory (`kept`, `calls`), and alone knows its deadline.
+//! - **Stored.** Its row has a deadline by the lease `clock`, which any gateway can check.
+//!
+//! A new writer cannot know the renewals of another keeper, so it stores each of those leases with
+//! its full time (`expiry`). Only a renewal makes a lease kept again. So an abandoned one is
+//! prolonged once, however often the writer changes.
 
+mod calls;
+pub(super) mod clock;
 mod election;
+pub(super) mod expiry;
+pub(super) mod kept;
 
 use std::time::Duration;
 
@@ -9,7 +22,8 @@ use bytes::Bytes;
 use prost::Message;
 use security::Rights;
 
-use crate::api::{Header, LeaseId, LeasesResponse, TimeToLiveRequest, TimeToLiveResponse};
+use self::clock::CLOCK_STEP_MAX;
+use self::kept::KEPT_TIME_MAX;
 use crate::core::error::{Error, Result};
 use crate::core::kv::check::require;
 use crate::core::state::keys::{self, PRESENT};
@@ -25,16 +39,39 @@ const REVOKE_BYTES: usize = 2 << 20;
 const REVOKE_KEYS_FIRST: usize = 16;
 const REVOKE_KEYS_MAX: usize = 4096;
 
-#[derive(Clone, Copy, Message)]
+/// The deadlines from this one on name keepers. A gateway of an earlier version takes them for a
+/// distant time, so it does not expire such a lease, and stores it with its next renewal.
+const KEPT: u64 = 1 << 63;
+
+fn kept_by(keeper: u64) -> u64 {
+    KEPT | keeper
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct Lease {
     /// The granted seconds. It is 0 while the keys are deleted in several revisions.
     #[prost(int64, tag = 1)]
     pub(crate) ttl: i64,
     #[prost(uint64, tag = 2)]
     pub(crate) deadline_ms: u64,
+    /// The sequence of the record since which the lease is kept.
+    #[prost(uint64, tag = 3)]
+    kept_since: u64,
 }
 
 impl Lease {
+    fn granted(self) -> Duration {
+        Duration::from_secs(self.ttl.clamp(0, TTL_SECONDS_MAX).cast_unsigned())
+    }
+
+    fn is_kept(self) -> bool {
+        self.deadline_ms >= KEPT
+    }
+
+    fn is_kept_by(self, keeper: u64) -> bool {
+        self.deadline_ms == kept_by(keeper)
+    }
+
     pub(crate) async fn read(view: &View, id: i64) -> Result<Option<Lease>> {
         let key = keys::lease(id);
         view.get(key.clone()).await?.map(|value| decode(&key, value)).transpose()
@@ -53,7 +90,27 @@ impl Lease {
     /// A lease that ends `left` seconds after a time of the lease clock.
     pub(crate) fn at(clock_ms: u64, ttl: i64, left: i64) -> Lease {
         let left_ms = left.clamp(0, TTL_SECONDS_MAX).cast_unsigned() * 1_000;
-        Lease { ttl, deadline_ms: clock_ms + left_ms }
+        Lease { ttl, deadline_ms: clock_ms + left_ms, kept_since: 0 }
+    }
+
+    /// Stores a kept lease. Its keeper may renew it until the draft is committed, which is at most
+    /// one step of the lease clock later.
+    fn released(self, draft: &Draft, left: Duration) -> Lease {
+        let left_ms = (left + CLOCK_STEP_MAX).as_millis() as u64;
+        Lease { ttl: self.ttl, deadline_ms: draft.view.head.clock_ms + left_ms, kept_since: 0 }
+    }
+
+    /// The lease with its full time.
+    fn renewed(self, draft: &Draft) -> Lease {
+        let View { loaded, head, .. } = draft.view;
+        if draft.keeps_leases {
+            Lease { ttl: self.ttl, deadline_ms: kept_by(loaded), kept_since: head.sequence }
+        } else if self.is_kept() {
+            self.released(draft, self.granted())
+        } else {
+            let stored = Lease::new(draft, self.ttl, self.ttl);
+            Lease { deadline_ms: stored.deadline_ms.max(self.deadline_ms), ..stored }
+        }
     }
 }
 
@@ -73,24 +130,56 @@ pub(crate) async fn grant(draft: &mut Draft, id: i64, ttl: i64) -> Result<i64> {
     require(ttl <= TTL_SECONDS_MAX, Error::LeaseTooLong)?;
     require(Lease::read(&draft.view, id).await?.is_none(), Error::LeaseExists)?;
     let ttl = ttl.max(TTL_SECONDS_MIN);
-    replace(draft, id, None, Some(Lease::new(draft, ttl, ttl)));
+    let stored = Lease::new(draft, ttl, ttl);
+    // Most long leases are never renewed, such as those of Kubernetes' events.
+    let lease = if stored.granted() > KEPT_TIME_MAX { stored } else { stored.renewed(draft) };
+    replace(draft, id, None, Some(lease));
     Ok(ttl)
 }
 
 /// Returns the granted seconds, or 0 if there is no such lease.
 pub(crate) async fn renew(draft: &mut Draft, id: i64) -> Result<i64> {
     let Some(old) = Lease::live(&draft.view, id).await? else { return Ok(0) };
-    replace(draft, id, Some(old), Some(Lease::new(draft, old.ttl, old.ttl)));
+    replace(draft, id, Some(old), Some(old.renewed(draft)));
     Ok(old.ttl)
 }
 
-/// Revokes a lease if its deadline has passed; it may have been renewed since it was found.
-/// Returns whether nothing is left to do.
-pub(crate) async fn expire(draft: &mut Draft, id: i64) -> Result<bool> {
-    match Lease::read(&draft.view, id).await? {
-        Some(lease) if lease.deadline_ms <= draft.view.head.clock_ms => end(draft, id, lease).await,
-        _ => Ok(true),
+/// What becomes of a lease that was found to be due.
+enum Fate {
+    Stays,
+    /// It is stored with this much time left.
+    Released(Duration),
+    Ends,
+}
+
+/// The lease may have been renewed since it was found.
+fn fate(view: &View, id: i64, lease: Lease) -> Fate {
+    if !lease.is_kept() {
+        let has_passed = lease.ttl == 0 || lease.deadline_ms < view.head.clock_ms;
+        return if has_passed { Fate::Ends } else { Fate::Stays };
     }
+    if !lease.is_kept_by(view.loaded) {
+        return Fate::Released(lease.granted());
+    }
+    let kept = view.kept.lock();
+    // The moment of a draft is rounded down to a millisecond.
+    let now = view.stamped_by + Duration::from_millis(1);
+    match kept.time_left(id, now).filter(|_| kept.is_closed(id, lease)) {
+        None => Fate::Stays,
+        Some(Duration::ZERO) => Fate::Ends,
+        Some(left) => Fate::Released(left),
+    }
+}
+
+/// Revokes or releases a lease that is due. Returns whether nothing is left to do.
+pub(crate) async fn expire(draft: &mut Draft, id: i64) -> Result<bool> {
+    let Some(lease) = Lease::read(&draft.view, id).await? else { return Ok(true) };
+    match fate(&draft.view, id, lease) {
+        Fate::Stays => {}
+        Fate::Released(left) => replace(draft, id, Some(lease), Some(lease.released(draft, left))),
+        Fate::Ends => return end(draft, id, lease).await,
+    }
+    Ok(true)
 }
 
 /// Returns whether the lease is gone. Otherwise it has expired, and [`expire`] does the rest.
@@ -142,33 +231,4 @@ async fn attached_keys(view: &View, id: i64, rights: &Rights) -> Result<Vec<Byte
         found.push(key);
     }
     Ok(found)
-}
-
-pub(crate) async fn time_to_live(
-    view: View,
-    (timestamp, now): (u64, Duration),
-    TimeToLiveRequest { id, keys }: TimeToLiveRequest,
-    rights: &Rights,
-) -> Result<TimeToLiveResponse> {
-    let header = Header::at(view.head.revision);
-    let Some(lease) = Lease::live(&view, id).await? else {
-        return Ok(TimeToLiveResponse { header, id, ttl: -1, ..Default::default() });
-    };
-    // The clock has begun to run, however soon after the grant it is read.
-    let clock_ms = view.head.clock_at(timestamp, now - view.stamped_by) + 1;
-    let left_ms = lease.deadline_ms.saturating_sub(clock_ms);
-    let keys = if keys { attached_keys(&view, id, rights).await? } else { Vec::new() };
-    let (ttl, granted_ttl) = ((left_ms / 1_000).cast_signed(), lease.ttl);
-    Ok(TimeToLiveResponse { header, id, ttl, granted_ttl, keys })
-}
-
-/// Lists the leases as etcd does, by their deadlines.
-pub(crate) async fn list(view: View) -> Result<LeasesResponse> {
-    let (mut cursor, mut found) = (view.scan(keys::all('s'), PAGE_PAIRS_FIRST), Vec::new());
-    while let Some((key, value)) = cursor.next().await? {
-        found.push((decode::<Lease>(&key, value)?.deadline_ms, keys::number(&key, 0)?));
-    }
-    found.sort_unstable();
-    let leases = found.into_iter().map(|(_, id)| LeaseId { id }).collect();
-    Ok(LeasesResponse { header: Header::at(view.head.revision), leases })
 }

@@ -24,7 +24,10 @@ const STEP_FACTOR: u64 = 4;
 const BACKLOG_PAUSE: Duration = Duration::from_millis(30);
 /// On a full disk, `Limits::apply_weight` is at most this.
 const FULL_DISK_WEIGHT: u64 = 256 << 10;
-/// An idle gateway renews its base, so that garbage collection need not wait for it.
+/// A base is renewed within this part of the life time of versions, so that garbage collection need
+/// not wait for it.
+const LIFE_DIVISOR: u32 = 4;
+/// The interval at which an idle gateway checks its base.
 const IDLE_PAUSE: Duration = Duration::from_secs(2);
 /// The gateway that wrote the oldest waiting record applies it. After this time any other does.
 const TAKEOVER_TIME: Duration = Duration::from_millis(1_500);
@@ -38,6 +41,8 @@ pub(crate) struct Applier {
     applied: Head,
     /// When that last changed, or no record was waiting.
     advanced_at: Duration,
+    /// When the last base was read.
+    read_at: Duration,
     /// The gateways whose records this one has taken over, since another has last applied any.
     absent: Vec<u64>,
 }
@@ -45,13 +50,25 @@ pub(crate) struct Applier {
 impl Applier {
     pub(crate) fn new(tail: Arc<Tail>) -> Applier {
         let (applied, advanced_at) = (tail.view().base.applied, tail.store.now());
-        Applier { tail, next_base: None, applied, advanced_at, absent: Vec::new() }
+        Applier {
+            tail,
+            next_base: None,
+            applied,
+            advanced_at,
+            read_at: advanced_at,
+            absent: Vec::new(),
+        }
     }
 
     /// Waits until there is work, and does it.
     pub(crate) async fn step(&mut self) -> Result {
         self.pause().await;
+        if self.may_keep_base().await == Ok(true) {
+            self.advanced_at = self.tail.store.now();
+            return Ok(());
+        }
         let base = self.tail.read_base().await?;
+        self.read_at = self.tail.store.now();
         if let Some(older) = self.next_base.replace(Arc::clone(&base)) {
             self.tail.rebase(older);
         }
@@ -71,6 +88,23 @@ impl Applier {
             Some(_) => {}
         }
         Ok(())
+    }
+
+    /// Whether the gateway is idle, and its base is as good as a new one. This needs no timestamp.
+    async fn may_keep_base(&mut self) -> Result<bool> {
+        let store = &self.tail.store;
+        if self.tail.head() != self.tail.view().base.applied {
+            return Ok(false);
+        }
+        self.next_base.take().into_iter().for_each(|newer| self.tail.rebase(newer));
+        let (_, position) = self.tail.position()?;
+        let is_young = store.now() - self.read_at < store.version_life().await / LIFE_DIVISOR;
+        if !is_young || store.record_revision().await? > position.timestamp {
+            return Ok(false);
+        }
+        // This fails if garbage collection was forced past the base, and differs during a repair.
+        let base = self.tail.view().base;
+        Ok(base.txn.get(vec![APPLIED]).await? == store.get_newest(position, vec![APPLIED]).await?)
     }
 
     fn is_in_charge_of(&self, writer: u64) -> bool {

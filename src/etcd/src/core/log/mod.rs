@@ -2,5 +2,6 @@
 
 pub(super) mod apply;
 pub(super) mod record;
+pub(super) mod sync;
 pub(super) mod tail;
 pub(super) mod trim;

@@ -2,7 +2,6 @@
 //! outlive the rest, and because the stores limit the size of a value.
 
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use bytes::Bytes;
 use client::ScanOptions;
@@ -11,6 +10,7 @@ use prost::Message;
 
 use crate::api::{Event, KeyValue};
 use crate::core::error::{Error, Result};
+use crate::core::lease::clock::Moment;
 use crate::core::limits::{KEY_BYTES_MAX, STORED_NUMBER_MAX};
 use crate::core::state::keys::{
     self, EVENTS, KeyRange, LOG_START, PRESENT, Position, ROWS, SUMMARY,
@@ -24,12 +24,9 @@ const ITEM_WEIGHT: u64 = 256;
 const RECORD_WEIGHT: u64 = 1024;
 /// The first page of a scan of the log, whose values may be large.
 const LOG_PAIRS_FIRST: u64 = 8;
-/// The lease clock advances by at most this much from one record to the next, so an outage takes
-/// little from a lease. A larger step of the timestamps may be a jump, and does not count: each new
-/// leader of the schedulers skips at least 1.5 s.
-const CLOCK_STEP_MS_MAX: u64 = 1_000;
 
-/// The state after a record, apart from the rows.
+/// The state after a record, apart from the rows. It gains no field within a format: a gateway that
+/// does not know one would drop it from the row `applied`, and heads are compared whole.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Head {
     #[prost(uint32, tag = 1)]
@@ -43,7 +40,7 @@ pub struct Head {
     /// The oldest revision that may be read or watched.
     #[prost(int64, tag = 5)]
     pub compacted: i64,
-    /// The start timestamp of the transaction that wrote the record.
+    /// The [`Moment`] of the record.
     #[prost(uint64, tag = 6)]
     pub(crate) timestamp: u64,
     /// The gateway that wrote the record.
@@ -132,22 +129,33 @@ impl Head {
         Position { first_revision: self.revision + 1, sequence: self.sequence + 1 }
     }
 
-    /// The lease clock that a record at this timestamp would have. By the gateway's own clock, at
-    /// least `waited` has passed between the two timestamps.
-    pub(crate) fn clock_at(&self, timestamp: u64, waited: Duration) -> u64 {
-        let step = physical_ms(timestamp).saturating_sub(physical_ms(self.timestamp));
-        let step = if step <= CLOCK_STEP_MS_MAX { step } else { 0 };
-        let passed = step.max(waited.as_millis() as u64);
-        self.clock_ms + if self.is_importing() { 0 } else { passed.min(CLOCK_STEP_MS_MAX) }
-    }
-
     /// The head of the next record, before its first request.
-    pub(crate) fn next(&self, timestamp: u64, waited: Duration, writer: u64, turns: u64) -> Head {
+    pub(crate) fn next(&self, moment: Moment, writer: u64, turns: u64) -> Head {
         let Position { first_revision, sequence } = self.next_position();
-        let clock_ms = self.clock_at(timestamp, waited);
-        let log_weight = self.log_weight + RECORD_WEIGHT;
-        Head { first_revision, sequence, timestamp, writer, turns, clock_ms, log_weight, ..*self }
+        Head {
+            first_revision,
+            sequence,
+            timestamp: moment.timestamp,
+            writer,
+            turns,
+            clock_ms: self.clock_ms + if self.is_importing() { 0 } else { moment.passed_ms },
+            log_weight: self.log_weight + RECORD_WEIGHT,
+            mark_ms: if self.sequence == 0 { physical_ms(moment.timestamp) } else { self.mark_ms },
+            ..*self
+        }
     }
+}
+
+/// The field of a summary that follows those of its head.
+#[derive(Message)]
+struct Signature {
+    #[prost(bytes = "bytes", tag = 100)]
+    writer_address: Bytes,
+}
+
+/// The address in a summary; empty if it has none.
+pub(crate) fn writer_address(summary: &[u8]) -> Bytes {
+    Signature::decode(summary).unwrap_or_default().writer_address
 }
 
 pub(crate) fn not_of_gateway(key: &[u8]) -> Error {
@@ -216,6 +224,7 @@ pub(crate) fn rows_of(event: &Event) -> impl Iterator<Item = Row> {
 /// Returns the keys and values that store a record.
 pub(crate) fn encode(
     head: &Head,
+    writer_address: &Bytes,
     events: &[Event],
     rows: &[Row],
     part_bytes: usize,
@@ -229,7 +238,9 @@ pub(crate) fn encode(
     };
     add(EVENTS, encode_list(1, events, part_bytes));
     add(ROWS, encode_list(2, &rows.collect::<Vec<_>>(), part_bytes));
-    pairs.push((head.position().summary(), head.encode_to_vec().into()));
+    let signature = Signature { writer_address: writer_address.clone() };
+    let summary = [head.encode_to_vec(), signature.encode_to_vec()].concat();
+    pairs.push((head.position().summary(), summary.into()));
     pairs
 }
 
@@ -249,8 +260,10 @@ fn encode_list(tag: u32, items: &[impl Message], part_bytes: usize) -> Vec<Vec<u
 pub(crate) struct Record {
     /// A record that is read long after it was applied has the default.
     pub(crate) head: Head,
+    pub(crate) writer_address: Bytes,
     pub(crate) events: Vec<Event>,
-    rows: Vec<Row>,
+    /// The changes of rows that do not follow from the events.
+    pub(crate) other_rows: Vec<Row>,
     /// The weight of the events.
     pub(crate) events_weight: u64,
     /// The indexes of the events, sorted by key.
@@ -263,6 +276,7 @@ impl Record {
         let value = Bytes::copy_from_slice(value);
         let (position, kind) = Position::of(key)?;
         if kind == SUMMARY {
+            self.writer_address = writer_address(&value);
             self.head = Head::read(key, value)?;
             return Ok(());
         }
@@ -278,7 +292,7 @@ impl Record {
         self.events.extend(events);
         // A row may outlive its record in the cache.
         let copy = |bytes: Bytes| Bytes::copy_from_slice(&bytes);
-        self.rows.extend(rows.into_iter().map(|row| (copy(row.key), row.value.map(copy))));
+        self.other_rows.extend(rows.into_iter().map(|row| (copy(row.key), row.value.map(copy))));
         Ok(())
     }
 
@@ -296,7 +310,7 @@ impl Record {
 
     /// All rows that the record changes. Of two with one key, the later one counts.
     pub(crate) fn rows(&self) -> impl Iterator<Item = Row> {
-        self.events.iter().flat_map(rows_of).chain(self.rows.iter().cloned())
+        self.events.iter().flat_map(rows_of).chain(self.other_rows.iter().cloned())
     }
 
     /// What the key of an event had at the previous revision. A transaction may put a key and then

@@ -2,48 +2,43 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
+use client::Pair;
 use futures::future::select;
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 
 use super::record::{Head, LogReader, Record};
+use super::sync::SyncRequest;
 use crate::core::breaks::{CheckedStore, HistoryPosition};
 use crate::core::error::{Error, Result};
+use crate::core::lease::clock::Contact;
 use crate::core::limits::Limits;
+use crate::core::link::Links;
 use crate::core::space::SpaceAlarm;
 use crate::core::state::keys::LOG_END;
 use crate::core::state::view::{Base, View};
 use crate::core::store::Transaction;
 use crate::core::watch::subscriptions::Subscriptions;
 
-/// Reads go on beside a commit that takes longer, as on a full disk.
-const COMMIT_WAIT_MAX: Duration = Duration::from_millis(20);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// A read of the log waits this long for a repair, so that clients do not notice a short one.
 const REPAIR_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// A view that was the newest at a timestamp, or later.
-#[derive(Clone)]
-pub(crate) struct Synced {
-    pub(crate) view: View,
-    pub(crate) timestamp: u64,
-}
-
 /// What a transaction has found at the end of the log.
 pub(crate) struct End {
     pub(crate) txn: Arc<dyn Transaction>,
-    /// The time at which the transaction had its timestamp.
+    /// The contact time at which the transaction had its timestamp.
     pub(crate) stamped_by: Duration,
     /// If the view has this head afterwards, it is the last one in the transaction's snapshot.
     pub(crate) head: Head,
-    /// The values of the other keys that were asked for.
-    pub(crate) others: Vec<Option<Bytes>>,
+    /// The rows that were found, among them those of the other keys that were asked for.
+    pub(crate) rows: Vec<Pair>,
 }
-
-pub(crate) type SyncRequest = oneshot::Sender<Result<Arc<Synced>>>;
 
 metrics::counters! {
     pub(crate) struct Counters {
@@ -53,6 +48,10 @@ metrics::counters! {
         log_conflicts,
         /// Times that this gateway has asked the others for its turn to write.
         log_turns,
+        /// Calls that have read the last summary of the log.
+        log_checks,
+        /// Writes and renewals that were sent to the gateway that writes the log.
+        forwarded_writes,
         /// Repairs after breaks in history that this gateway has completed.
         repairs,
     }
@@ -68,12 +67,12 @@ pub(crate) struct Tail {
     pub(crate) refusal: watch::Sender<Option<Error>>,
     /// They advance while the view is locked, so they are never seen ahead of it.
     pub(crate) subscriptions: Mutex<Subscriptions>,
-    /// The writer holds this while it commits. A read of the end of the log would meet its lock,
-    /// and need several more requests.
-    pub(crate) committing: tokio::sync::Mutex<()>,
-    pub(crate) syncs: mpsc::UnboundedSender<SyncRequest>,
-    /// The time at which the end of the log was last read.
-    pub(crate) read_at: Mutex<Duration>,
+    pub(crate) checks: mpsc::UnboundedSender<SyncRequest>,
+    pub(crate) catch_ups: mpsc::UnboundedSender<Vec<SyncRequest>>,
+    pub(crate) contact: Mutex<Contact>,
+    pub(crate) links: Links,
+    /// Whether each renewal of a lease passes the log.
+    pub(crate) stores_renewals: AtomicBool,
     /// Limits the watches that read the stored log at one time, and so their memory.
     pub(crate) log_reads: Semaphore,
     /// It has a permit for each byte of `Limits::scan_window_bytes`.
@@ -91,8 +90,28 @@ impl Tail {
         self.view.borrow().head
     }
 
+    pub(crate) fn contact_time(&self) -> Duration {
+        self.contact.lock().time(self.store.now())
+    }
+
+    pub(crate) fn note_contact(&self) {
+        self.contact.lock().note(self.store.now());
+    }
+
+    pub(crate) fn may_keep_leases(&self) -> bool {
+        !self.stores_renewals.load(Relaxed)
+    }
+
+    /// A gateway that cannot move to newer bases would hold all pushed records.
+    pub(crate) fn accepts_pushes(&self) -> bool {
+        let is_refusing = self.refusal.borrow().is_some();
+        let view = self.view.borrow();
+        let backlog = view.head.log_weight - view.base.applied.log_weight;
+        !is_refusing && backlog <= 2 * self.limits.backlog_weight_max
+    }
+
     /// The head and the position of the view, unless the gateway refuses.
-    fn position(&self) -> Result<(Head, HistoryPosition)> {
+    pub(crate) fn position(&self) -> Result<(Head, HistoryPosition)> {
         if let Some(refusal) = self.refusal.borrow().clone() {
             return Err(refusal);
         }
@@ -115,44 +134,21 @@ impl Tail {
 
     /// Serves again. The new view shares neither records nor its cache with the old one.
     pub(crate) fn resume(&self, loaded: View) {
-        self.view.send_modify(|view| {
-            self.subscriptions.lock().advance(loaded.head.revision, None);
-            *view = loaded;
-        });
-        *self.read_at.lock() = self.store.now();
+        self.view.send_modify(|view| self.replace(view, loaded));
+        self.note_contact();
         self.refusal.send_replace(None);
+    }
+
+    fn replace(&self, view: &mut View, loaded: View) {
+        self.subscriptions.lock().advance(loaded.head.revision, None);
+        *view = loaded;
+        view.stamped_by = self.contact_time();
     }
 
     /// Waits while a repair is under way.
     pub(crate) async fn await_repair(&self) {
         let mut refusals = self.refusal.subscribe();
         drop(refusals.wait_for(|refusal| *refusal != Some(Error::Repairing)).await);
-    }
-
-    /// Returns a view with every write that was acknowledged before this call.
-    pub(crate) async fn sync(&self) -> Result<Arc<Synced>> {
-        let (request, synced) = oneshot::channel();
-        self.syncs.send(request).map_err(|_| Error::Stopped)?;
-        synced.await.map_err(|_| Error::Stopped)?
-    }
-
-    /// Serves [`Tail::sync`]. All calls that wait share one read.
-    pub(crate) async fn serve_syncs(&self, mut requests: mpsc::UnboundedReceiver<SyncRequest>) {
-        let mut waiting = Vec::new();
-        while requests.recv_many(&mut waiting, usize::MAX).await > 0 {
-            if self.committing.try_lock().is_err() {
-                select(pin!(self.committing.lock()), self.store.sleep(COMMIT_WAIT_MAX)).await;
-            }
-            waiting.extend(std::iter::from_fn(|| requests.try_recv().ok()));
-            let synced = self
-                .read_end(&[])
-                .await
-                .map(|end| Arc::new(Synced { view: self.view(), timestamp: end.txn.timestamp() }));
-            for request in waiting.drain(..) {
-                // The caller may have stopped waiting.
-                let _ = request.send(synced.clone());
-            }
-        }
     }
 
     /// Begins a transaction, and adds to the view the records of its snapshot.
@@ -179,7 +175,7 @@ impl Tail {
         others: &[Bytes],
     ) -> Result<End> {
         let txn = self.store.begin(position).await?;
-        let stamped_by = self.store.now();
+        let stamped_by = self.contact_time();
         let (own, next) = (known.position().summary(), known.next_position().summary());
         let found = txn.get([&[own.clone(), next.clone()], others].concat()).await?;
         let value = |key: Bytes| found.iter().find(|pair| pair.0 == key).map(|pair| pair.1.clone());
@@ -187,19 +183,14 @@ impl Tail {
         // Summaries are deleted in their order, so one that exists has all its successors.
         let head = match (stored == Some(known), value(next)) {
             (true, None) => known,
-            (true, Some(_)) => self.follow(&txn, stamped_by, known).await?,
+            (true, Some(_)) => self.follow(&txn, known).await?,
             (false, _) => self.reload().await.map(|()| known)?,
         };
-        *self.read_at.lock() = self.store.now();
-        Ok(End { head, others: others.iter().cloned().map(value).collect(), txn, stamped_by })
+        self.note_contact();
+        Ok(End { head, rows: found, txn, stamped_by })
     }
 
-    async fn follow(
-        &self,
-        txn: &Arc<dyn Transaction>,
-        stamped_by: Duration,
-        known: Head,
-    ) -> Result<Head> {
+    async fn follow(&self, txn: &Arc<dyn Transaction>, known: Head) -> Result<Head> {
         let (mut log, mut head) = (LogReader::new(txn, known.next_position(), LOG_END), known);
         while let Some(record) = log.next().await? {
             let is_far_behind = head.log_weight - known.log_weight > self.limits.backlog_weight_max;
@@ -207,7 +198,7 @@ impl Tail {
                 return self.reload().await.map(|()| head);
             }
             let previous = std::mem::replace(&mut head, record.head);
-            self.append(&previous, record, stamped_by);
+            self.append(&previous, record, self.contact_time());
         }
         Ok(head)
     }
@@ -221,8 +212,7 @@ impl Tail {
             let is_replaced = view.head == known && loaded.head != known;
             let is_newer = loaded.head.position() > view.head.position() || is_replaced;
             if is_newer {
-                self.subscriptions.lock().advance(loaded.head.revision, None);
-                *view = loaded;
+                self.replace(view, loaded);
             }
             is_newer
         });
@@ -235,6 +225,10 @@ impl Tail {
             let is_next = view.head == *previous;
             if is_next {
                 self.subscriptions.lock().advance(record.head.revision, Some(&record));
+                view.kept.lock().follow(&record, view.loaded, self.contact_time());
+                if record.head.writer != self.writer {
+                    view.foreign_sequence = record.head.sequence;
+                }
                 view.append(record);
                 view.stamped_by = stamped_by;
             }
@@ -247,8 +241,9 @@ impl Tail {
         let (_, position) = self.position()?;
         let reading = async {
             let base = Base::read(self.store.begin(position).await?).await?;
+            self.sync().await?;
             // The gateway may be at a gap in a log that a repair has ended elsewhere.
-            if self.sync().await?.view.head.position() < base.applied.position() {
+            if self.head().position() < base.applied.position() {
                 self.reload().await?;
             }
             Ok(base)
@@ -267,7 +262,7 @@ impl Tail {
     /// Returns an error, unless a newer base or view mends it.
     pub(crate) async fn recover(&self, error: Error) -> Result {
         if error == Error::Repairing {
-            return self.sync().await.map(drop);
+            return self.sync().await;
         }
         if !error.is_too_old() {
             return Err(error);

@@ -2,11 +2,12 @@
 //! of applied ones. Both proceed in the order of the log, and store how far they have come.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
 
-use super::record::position_of;
+use super::record::{Head, position_of};
 use super::tail::Tail;
 use crate::core::error::Result;
 use crate::core::state::keys::{EVENTS, LOG_START, Position, TRIMMED};
@@ -24,31 +25,45 @@ struct Trimmed {
 
 pub(crate) struct Trimmer {
     tail: Arc<Tail>,
-    /// The applied record and the compacted revision for which nothing is left to do.
-    done: Option<(Position, i64)>,
+    /// The head up to which nothing is left to do.
+    done: Head,
+    done_at: Duration,
 }
 
 impl Trimmer {
     pub(crate) fn new(tail: Arc<Tail>) -> Trimmer {
-        Trimmer { tail, done: None }
+        Trimmer { done_at: tail.store.now(), tail, done: Head::initial() }
     }
 
     /// Waits for one interval, and trims what was applied before it. So the other gateways have
     /// read those records.
     pub(crate) async fn step(&mut self) -> Result {
-        let applied = self.tail.view().base.applied.position();
+        let applied = self.tail.view().base.applied;
         self.tail.store.sleep(self.tail.limits.trim_interval).await;
-        let bounds = (applied, self.tail.head().compacted);
-        while self.done != Some(bounds) {
-            match self.trim_some(bounds).await {
+        let compacted = self.tail.head().compacted;
+        if !self.is_due(&applied, compacted) || self.tail.is_following() {
+            return Ok(());
+        }
+        loop {
+            match self.trim_some((applied.position(), compacted)).await {
                 Ok(true) => {}
-                Ok(false) => self.done = Some(bounds),
+                Ok(false) => break,
                 // Another gateway is at work.
-                Err(error) if error.is_conflict() => break,
+                Err(error) if error.is_conflict() => return Ok(()),
                 Err(error) => return Err(error),
             }
         }
+        self.done = applied;
+        self.done_at = self.tail.store.now();
         Ok(())
+    }
+
+    /// A few records wait, so that rare writes do not each cause another.
+    fn is_due(&self, applied: &Head, compacted: i64) -> bool {
+        let Tail { store, limits, .. } = &*self.tail;
+        compacted != self.done.compacted
+            || applied.log_weight.abs_diff(self.done.log_weight) > limits.trim_weight
+            || (*applied != self.done && store.now() - self.done_at >= limits.trim_delay)
     }
 
     /// Returns whether there was something to do.

@@ -30,7 +30,7 @@ use super::log::tail::Tail;
 use super::state::keys::{self, APPLIED};
 use super::state::view::{View, key_value};
 use super::store::{PAGE_PAIRS_FIRST, Scanner, Space, Store};
-use super::write::turns::SLOTS;
+use super::write::turns::Slots;
 
 /// The interval at which a gateway that does not serve looks at its data.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -202,7 +202,7 @@ impl Repairer {
         let value = Some(head.encode_to_vec().into());
         let mut rows = vec![(APPLIED, value.clone()), (head.position().summary(), value)];
         rows.push(self.store.position_row(timestamp));
-        rows.extend((0..SLOTS).map(|slot| (keys::turn(slot), None)));
+        rows.extend(Slots::keys().into_iter().map(|key| (key, None)));
         txn.commit(rows, Space::LastReserve).await?;
         Ok(head)
     }

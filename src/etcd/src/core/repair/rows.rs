@@ -60,8 +60,7 @@ fn lease_rows(id: i64, ttl: i64) -> [Row; 2] {
 }
 
 fn read_lease(key: &Bytes, value: &[u8]) -> Option<(i64, Lease)> {
-    let id = keys::number(key, 0).ok().filter(|id| keys::lease(*id) == key)?;
-    Some((id, Lease::decode(value).ok()?))
+    Some((keys::lease_id(key)?, Lease::decode(value).ok()?))
 }
 
 async fn restart_leases(session: &mut Session, totals: &mut Totals) -> Result {

@@ -4,14 +4,14 @@
 //! |---|---|
 //! | `applied` | the head of the last record that the rows contain, or the claim of a repair |
 //! | `checked` | the timestamp up to which no break in history needs a repair |
-//! | `d/DEADLINE/LEASE` | a row that finds expired leases |
+//! | `d/DEADLINE/LEASE` | a row that finds the leases that are due, or that have one keeper |
 //! | `k/KEY` | a row with the value and the revisions of a key |
 //! | `l/REVISION/SEQUENCE/eN` | a part of the events of a record |
 //! | `l/REVISION/SEQUENCE/rN` | a part of the other rows that it changes |
-//! | `l/REVISION/SEQUENCE/s` | its summary, which is its head |
+//! | `l/REVISION/SEQUENCE/s` | its summary: its head, and the address of its gateway |
 //! | `l/turn/SLOT` | a request of a gateway for its turn to write |
-//! | `m/MEMBER` | the address of a running gateway |
-//! | `s/LEASE` | a row with the time to live and the deadline of a lease |
+//! | `m/MEMBER` | the address of a running gateway, while some are not registered |
+//! | `s/LEASE` | a row with the time to live of a lease, and its deadline or keeper |
 //! | `t/LEASE/KEY` | a row that attaches a key to a lease |
 //! | `trimmed` | how far the log is deleted |
 //! | `x/KEY` | the value of one of these keys that a repair could not read |
@@ -60,6 +60,11 @@ pub(crate) fn key_of_value(row: &Bytes) -> Bytes {
 
 pub(crate) fn lease(id: i64) -> Bytes {
     format!("s/{id:016x}").into()
+}
+
+/// The id in the key of a lease's row.
+pub(crate) fn lease_id(key: &[u8]) -> Option<i64> {
+    key.starts_with(b"s/").then(|| number(key, 0).ok())?.filter(|id| lease(*id) == key)
 }
 
 pub(crate) fn attachment(id: i64, key: &[u8]) -> Bytes {

@@ -16,8 +16,11 @@ use crate::api::KeyValue;
 use crate::core::breaks::{CheckedStore, HistoryPosition};
 use crate::core::error::{Error, Result};
 use crate::core::kv::meter::Meter;
+use crate::core::lease::kept::KeptLeases;
 use crate::core::limits::Limits;
-use crate::core::log::record::{Head, LogReader, Record, not_of_gateway, position_of};
+use crate::core::log::record::{
+    Head, LogReader, Record, not_of_gateway, position_of, writer_address,
+};
 use crate::core::store::{Row, Transaction, decode};
 
 /// A snapshot of the rows.
@@ -55,9 +58,14 @@ pub(crate) struct Prefetched {
 #[derive(Clone)]
 pub(crate) struct View {
     pub(crate) head: Head,
-    /// The timestamp of the head was allocated before this time of the gateway.
+    /// The address of the gateway that has written the head; empty if it has none.
+    pub(crate) writer_address: Bytes,
+    /// The last record of another gateway since the view was loaded.
+    pub(crate) foreign_sequence: u64,
+    /// The moment of the head was not after this contact time.
     pub(crate) stamped_by: Duration,
-    /// The timestamp of the first base. Views that share it are of one history.
+    /// The timestamp of the first base. Views that share it are of one history, and are one keeper
+    /// of leases.
     pub(crate) loaded: u64,
     /// The head is at least as new as the snapshot of the base.
     pub(crate) base: Arc<Base>,
@@ -67,15 +75,19 @@ pub(crate) struct View {
     records: Map<Position, Arc<Record>>,
     pub(crate) prefetched: Option<Arc<Prefetched>>,
     pub(crate) cache: Arc<Mutex<Cache>>,
+    pub(crate) kept: Arc<Mutex<KeptLeases>>,
     pub(crate) meter: Meter,
 }
 
 impl View {
-    /// The state of a base, whose timestamp was allocated before `stamped_by`.
-    pub(crate) fn new(base: Arc<Base>, stamped_by: Duration, limits: &Limits) -> View {
+    /// The state of a base.
+    pub(crate) fn new(base: Arc<Base>, limits: &Limits) -> View {
         View {
             head: base.applied,
-            stamped_by,
+            writer_address: Bytes::new(),
+            foreign_sequence: 0,
+            stamped_by: Duration::ZERO,
+            kept: Arc::default(),
             loaded: base.txn.timestamp(),
             cache: Arc::new(Mutex::new(Cache::new(base.applied.sequence, limits.cache_weight))),
             base,
@@ -93,12 +105,13 @@ impl View {
         limits: &Limits,
     ) -> Result<View> {
         let txn = &store.begin(position).await?;
-        let stamped_by = store.now();
-        let mut view = View::new(Base::read(Arc::clone(txn)).await?, stamped_by, limits);
+        let mut view = View::new(Base::read(Arc::clone(txn)).await?, limits);
         let head = view.head;
         // The trim keeps this summary, and a restore writes it after the rows of all keys.
-        if head.sequence > 0 && txn.get(vec![head.position().summary()]).await?.is_empty() {
-            return Err(missing_record(head.sequence));
+        if head.sequence > 0 {
+            let found = txn.get(vec![head.position().summary()]).await?.pop();
+            let (_, summary) = found.ok_or_else(|| missing_record(head.sequence))?;
+            view.writer_address = writer_address(&summary);
         }
         let mut log = LogReader::new(txn, head.next_position(), LOG_END);
         while let Some(record) = log.next().await? {
@@ -118,6 +131,7 @@ impl View {
     pub(crate) fn append(&mut self, record: Arc<Record>) {
         assert_eq!(record.head.position(), self.head.next_position(), "the log has no gaps");
         self.head = record.head;
+        self.writer_address = record.writer_address.clone();
         record.rows().for_each(|row| self.set(row));
         self.records.insert_mut(record.head.position(), record);
     }

@@ -13,6 +13,8 @@ pub(crate) struct Draft {
     pub(crate) events: Vec<Event>,
     /// Changes of rows that do not follow from the events.
     pub(crate) rows: Vec<Row>,
+    /// Whether this gateway becomes the keeper of the leases that it grants or renews.
+    pub(crate) keeps_leases: bool,
     change_weight_max: u64,
     /// A request that can work in steps ends one at this weight.
     step_weight: u64,
@@ -31,7 +33,16 @@ impl Draft {
         let (revision_before, weight_before) = (view.head.revision, view.head.log_weight);
         let (events, rows) = Default::default();
         let step_weight = change_weight_max / 2;
-        Draft { view, events, rows, change_weight_max, step_weight, revision_before, weight_before }
+        Draft {
+            view,
+            events,
+            rows,
+            keeps_leases: false,
+            change_weight_max,
+            step_weight,
+            revision_before,
+            weight_before,
+        }
     }
 
     /// Begins a request. All its events have one new revision.

@@ -10,11 +10,13 @@
 //! 3. Either all requests of a batch are rehearsed or none is, because they share their reads.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::request::{Reply, Request};
+use super::request::{Outcome, Request};
+use super::route::IfReplaced;
 use crate::core::error::{Error, Result};
 use crate::core::kv::meter::CallMemory;
 
@@ -24,38 +26,22 @@ const BATCH_RENEWALS: usize = 1024;
 const BATCH_ROWS: usize = 512;
 
 pub(crate) struct Pending {
-    pub(crate) request: Request,
+    pub(crate) request: Arc<Request>,
+    pub(crate) if_replaced: IfReplaced,
     /// Whether it was deferred before. Then its reads have no time limit.
     pub(crate) is_rehearsed: bool,
     pub(crate) memory: CallMemory,
-    pub(crate) reply: oneshot::Sender<Ended>,
-}
-
-pub(crate) enum Ended {
-    Executed(Result<Reply>),
-    Deferred(Request),
-    /// The request has had no effect. Its caller may wait for space, which the writer must not.
-    NoSpace(Request),
-    /// The request has had no effect. Its caller waits for the memory of its result.
-    NoMemory {
-        request: Request,
-        needed: usize,
-    },
+    pub(crate) reply: oneshot::Sender<Result<Outcome>>,
 }
 
 impl Pending {
     /// The caller may have stopped waiting.
-    pub(crate) fn end(self, outcome: Result<Reply>) {
-        drop(self.reply.send(match outcome {
-            Err(Error::Stalled) => Ended::Deferred(self.request),
-            Err(Error::NoSpace) => Ended::NoSpace(self.request),
-            Err(Error::NoMemory { needed }) => Ended::NoMemory { request: self.request, needed },
-            outcome => Ended::Executed(outcome),
-        }));
+    pub(crate) fn end(self, outcome: Result<Outcome>) {
+        drop(self.reply.send(outcome));
     }
 
     fn is_renewal(&self) -> bool {
-        matches!(self.request, Request::Renew { .. })
+        matches!(*self.request, Request::Renew { .. })
     }
 }
 
@@ -116,6 +102,18 @@ impl WriteQueue {
     /// Removes the requests whose callers have stopped waiting.
     pub(crate) fn remove_abandoned(&mut self) {
         self.waiting.retain(|pending| !pending.reply.is_closed());
+    }
+
+    /// Ends the requests that should go to another writer. Returns whether there were any.
+    pub(crate) fn hand_back(&mut self) -> bool {
+        let before = self.waiting.len();
+        for pending in std::mem::take(&mut self.waiting) {
+            match pending.if_replaced {
+                IfReplaced::Return => pending.end(Err(Error::NotWriter)),
+                IfReplaced::Execute => self.waiting.push_back(pending),
+            }
+        }
+        self.waiting.len() < before
     }
 
     /// Moves the requests of the next batch to the front, where they stay until they are popped.
@@ -180,7 +178,14 @@ mod tests {
 
     fn add(queue: &mut WriteQueue, request: Request, is_rehearsed: bool) {
         let (reply, _) = oneshot::channel();
-        queue.push(Pending { request, is_rehearsed, memory: None, reply });
+        let if_replaced = IfReplaced::Return;
+        queue.push(Pending {
+            request: Arc::new(request),
+            if_replaced,
+            is_rehearsed,
+            memory: None,
+            reply,
+        });
     }
 
     /// Serves a batch. Returns `r` for each renewal in it, and `e` for each expiry.

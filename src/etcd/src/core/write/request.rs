@@ -44,10 +44,10 @@ pub enum Request {
     Expire {
         id: i64,
     },
-    /// Advances the lease clock, unless a record has done so since the one of this sequence.
-    Tick {
-        sequence: u64,
-    },
+    /// Writes a record in any case, which stores the lease clock.
+    Tick,
+    /// Writes a record in any case, which makes this gateway the writer.
+    TakeOver,
     Import(Import),
 }
 
@@ -156,9 +156,7 @@ impl Request {
                 }
             }
             // Any change makes the writer commit the record.
-            Request::Tick { sequence } => {
-                head.log_weight += u64::from(head.sequence == sequence + 1)
-            }
+            Request::Tick | Request::TakeOver => head.log_weight += 1,
             Request::Import(ref step) => {
                 if !Box::pin(import(draft, step)).await? {
                     let begin = Import::Begin { run: draft.view.head.import };

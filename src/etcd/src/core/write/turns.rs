@@ -1,28 +1,36 @@
-//! Shares the log fairly among gateways. No invariant depends on this.
+//! Lets a gateway write beside a busy writer. No invariant depends on this.
 //!
-//! Gateways race for each record. One that is far from the cluster, or has long requests, would
-//! always lose against a busy one. So after some losses it asks for a *turn*. While any gateway
-//! waits for one, all others ask too, and the oldest request goes first. A turn ends with a record
-//! of its gateway, or lapses after the time that it has asked for.
+//! Three kinds of gateways need it: one that takes over, one that cannot reach the writer, and one
+//! of version 0.1.0 or 0.1.1, which never forwards. Each would lose every race for the next record.
+//! So after some losses it asks for a *turn*. While any gateway waits for one, all others ask too,
+//! and the oldest request goes first. A turn ends with a record of its gateway, or lapses after the
+//! time that it has asked for.
 //!
 //! Requests are written to several keys, the *slots*, because a race for one key would be as
 //! unfair. The head has a bit for each slot. A request waits while its own bit differs from that.
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use client::Pair;
 use prost::Message;
 
-pub(crate) const SLOTS: usize = 8;
+use crate::core::state::keys;
+use crate::core::store::Row;
+
+const SLOTS: usize = 8;
 /// A gateway asks for a turn when it has lost this often in a row, or once with a long attempt.
 const LOSSES_MAX: u32 = 2;
 const LONG_ATTEMPT: Duration = Duration::from_millis(50);
 /// A turn lasts for this time and for three attempts like the last one.
 const TIME_MIN: Duration = Duration::from_millis(50);
 const TIME_MAX: Duration = Duration::from_secs(10);
+/// For this long after another gateway's request, the slots are read before each record.
+const CONTEST_TIME: Duration = Duration::from_secs(1);
 
 /// The value of a slot.
 #[derive(Clone, Copy, Message)]
-pub(crate) struct Turn {
+struct Turn {
     /// The timestamp of the request.
     #[prost(uint64, tag = 1)]
     id: u64,
@@ -34,27 +42,65 @@ pub(crate) struct Turn {
     bit: bool,
 }
 
-pub(crate) enum Decision {
+/// The slots, and their bits in the head.
+pub(crate) struct Slots {
+    turns: [Turn; SLOTS],
+    bits: u64,
+}
+
+impl Slots {
+    pub(crate) fn keys() -> Vec<Bytes> {
+        (0..SLOTS).map(keys::turn).collect()
+    }
+
+    /// A slot that is missing or unreadable counts as unused.
+    pub(super) fn new(rows: &[Pair], bits: u64) -> Slots {
+        let read = |slot| {
+            let key = keys::turn(slot);
+            let (_, value) = rows.iter().find(|row| row.0 == key)?;
+            Turn::decode(value.clone()).ok()
+        };
+        Slots { turns: std::array::from_fn(|slot| read(slot).unwrap_or_default()), bits }
+    }
+
+    fn is_waiting(&self, slot: usize) -> bool {
+        let bit_of_head = self.bits & (1 << slot) != 0;
+        self.turns[slot].bit != bit_of_head
+    }
+
+    /// The slots whose requests wait, the oldest first.
+    pub(super) fn waiting(&self) -> Vec<usize> {
+        let mut waiting: Vec<usize> = (0..SLOTS).filter(|slot| self.is_waiting(*slot)).collect();
+        waiting.sort_by_key(|slot| self.turns[*slot].id);
+        waiting
+    }
+
+    /// Each gateway keeps to its slot, so that a slow one does not lose the race for it.
+    fn free_for(&self, writer: u64) -> Option<usize> {
+        let free = (0..SLOTS).filter(|slot| !self.is_waiting(*slot));
+        free.min_by_key(|slot| (self.turns[*slot].writer != writer, self.turns[*slot].id))
+    }
+}
+
+pub(super) enum Decision {
     /// The head of the record gets these bits. With `has_turn` others wait for that record.
     Write {
         bits: u64,
         has_turn: bool,
     },
-    /// Write a slot, and decide again.
-    Ask {
-        slot: usize,
-        turn: Turn,
-    },
+    /// Write this slot, and decide again.
+    Ask(Row),
     Wait,
 }
 
 /// The state of one gateway.
 #[derive(Default)]
-pub(crate) struct Turns {
+pub(super) struct Turns {
     /// The attempts in a row that another gateway's record has spoilt.
-    pub(crate) losses: u32,
+    losses: u32,
     /// Whether it may have a turn that it has not taken.
-    pub(crate) has_asked: bool,
+    has_asked: bool,
+    contested_until: Duration,
     /// The time that the next attempt is expected to take.
     attempt_time: Duration,
     /// The part of the last attempt that was not the execution of its requests.
@@ -64,55 +110,81 @@ pub(crate) struct Turns {
 }
 
 impl Turns {
+    pub(super) fn has_asked(&self) -> bool {
+        self.has_asked
+    }
+
+    /// Whether the next record needs a decision.
+    pub(super) fn is_contested(&self, now: Duration) -> bool {
+        self.has_asked || now < self.contested_until
+    }
+
+    pub(super) fn note_loss(&mut self) {
+        self.losses += 1;
+    }
+
+    /// Notes that the requests for which the gateway has competed are gone.
+    pub(super) fn end_race(&mut self) {
+        self.losses = 0;
+        self.has_asked = false;
+    }
+
     /// Takes the times of an attempt that came as far as its commit. One stall of the cluster must
     /// not make the next turn long.
-    pub(crate) fn note_attempt(&mut self, whole: Duration, execution: Duration) {
+    pub(super) fn note_attempt(&mut self, whole: Duration, execution: Duration) {
         let earlier = std::mem::replace(&mut self.overhead, whole - execution);
         self.attempt_time = execution + earlier.min(self.overhead);
     }
 
-    /// `bits` are those of the head, `writer` is this gateway, and `id` is a new timestamp.
-    pub(crate) fn decide(
+    /// `writer` is this gateway, and `id` is a new timestamp.
+    pub(super) fn decide(
         &mut self,
-        slots: &[Turn; SLOTS],
-        mut bits: u64,
-        (writer, id): (u64, u64),
+        slots: &Slots,
+        writer: u64,
+        id: u64,
         now: Duration,
     ) -> Decision {
-        let is_taken = |slot: &usize| slots[*slot].bit != (bits >> slot & 1 == 1);
-        let (mut waiting, free): (Vec<usize>, Vec<usize>) = (0..SLOTS).partition(is_taken);
-        waiting.sort_by_key(|slot| slots[*slot].id);
-        let mut must_wait = false;
+        let waiting = slots.waiting();
+        let mut bits = slots.bits;
         for &slot in &waiting {
-            let turn = &slots[slot];
-            if turn.writer == writer {
-                return Decision::Write { bits: bits ^ 1 << slot, has_turn: true };
-            }
-            if self.first_since[slot].0 != turn.id {
-                self.first_since[slot] = (turn.id, now);
-            }
-            let time = Duration::from_millis(turn.time_ms).min(TIME_MAX);
-            must_wait = now - self.first_since[slot].1 < time;
-            if must_wait {
-                break;
-            }
+            let turn = slots.turns[slot];
             bits ^= 1 << slot;
+            if turn.writer == writer {
+                return Decision::Write { bits, has_turn: true };
+            }
+            self.contested_until = now + CONTEST_TIME;
+            if !self.has_lapsed(slot, turn, now) {
+                let is_in_line = waiting.iter().any(|slot| slots.turns[*slot].writer == writer);
+                let request = if is_in_line { None } else { self.ask(slots, writer, id) };
+                return request.unwrap_or(Decision::Wait);
+            }
         }
-        let has_asked = waiting.iter().any(|slot| slots[*slot].writer == writer);
         let losses_max = if self.attempt_time < LONG_ATTEMPT { LOSSES_MAX } else { 1 };
-        if !must_wait && (self.losses < losses_max || free.is_empty()) {
-            return Decision::Write { bits, has_turn: false };
-        } else if has_asked || free.is_empty() {
-            return Decision::Wait;
+        let request = if self.losses < losses_max { None } else { self.ask(slots, writer, id) };
+        request.unwrap_or(Decision::Write { bits, has_turn: false })
+    }
+
+    /// Whether a request has been the first in line for all of its time.
+    fn has_lapsed(&mut self, slot: usize, turn: Turn, now: Duration) -> bool {
+        let (id, since) = &mut self.first_since[slot];
+        if *id != turn.id {
+            *id = turn.id;
+            *since = now;
         }
-        // Each gateway keeps to its slot, so that a slow one does not lose the race for it.
-        let preference = |slot: &usize| (slots[*slot].writer != writer, slots[*slot].id);
-        let slot = free.into_iter().min_by_key(preference).expect("one is free");
+        now - *since >= Duration::from_millis(turn.time_ms).min(TIME_MAX)
+    }
+
+    /// Returns `None` if no slot is free.
+    fn ask(&mut self, slots: &Slots, writer: u64, id: u64) -> Option<Decision> {
+        let slot = slots.free_for(writer)?;
+        let last = slots.turns[slot];
         let mut time_ms = (TIME_MIN + 3 * self.attempt_time).as_millis() as u64;
-        if std::mem::replace(&mut self.has_asked, true) && slots[slot].writer == writer {
+        if self.has_asked && last.writer == writer {
             // Its last turn has lapsed.
-            time_ms = time_ms.max(slots[slot].time_ms.saturating_mul(2));
+            time_ms = time_ms.max(last.time_ms.saturating_mul(2));
         }
-        Decision::Ask { slot, turn: Turn { id, writer, time_ms, bit: !slots[slot].bit } }
+        self.has_asked = true;
+        let turn = Turn { id, writer, time_ms, bit: !last.bit };
+        Some(Decision::Ask((keys::turn(slot), Some(turn.encode_to_vec().into()))))
     }
 }

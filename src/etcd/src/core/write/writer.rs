@@ -7,21 +7,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::future::try_join;
-use prost::Message;
+use futures::future::{select, try_join};
 use tokio::sync::mpsc;
 
 use super::draft::Draft;
+use super::place::{Committed, Evidence, Place, PlaceFinder};
 use super::queue::{Batch, Pending, Room, WriteQueue};
 use super::request::Outcome;
-use super::turns::{Decision, SLOTS, Turn, Turns};
+use super::timestamps::AGE_MAX;
 use crate::core::error::{Error, Result};
+use crate::core::lease::clock::CLOCK_STEP_MAX;
 use crate::core::log::record::{self, Record};
-use crate::core::log::tail::{End, Tail};
-use crate::core::state::keys;
+use crate::core::log::tail::Tail;
 use crate::core::state::view::{Base, Prefetched, View};
-use crate::core::store::{Impatient, Space, decode};
+use crate::core::store::{Append, Impatient, Space};
 
 /// The first batch after a pause takes this many requests, and each later one about as many as fit.
 /// So the large values that many waiting requests replace are not read all at once.
@@ -30,8 +29,17 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// A batch takes no further request after this time, which only reads of ranges need.
 const BATCH_TIME: Duration = Duration::from_millis(20);
 const READ_TIME_MAX: Duration = Duration::from_millis(300);
-const TURN_POLL_INTERVAL: Duration = Duration::from_millis(1);
 const BACKLOG_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// How an attempt at a batch has ended.
+enum Attempt {
+    /// These are the outcomes of its first requests.
+    Settled(Vec<Result<Outcome>>),
+    /// Another gateway has written the record.
+    Lost,
+    /// Nothing is decided, and the next batch may differ.
+    Postponed,
+}
 
 pub(crate) struct Writer {
     tail: Arc<Tail>,
@@ -44,14 +52,11 @@ pub(crate) struct Writer {
     written: Option<u64>,
     /// The weight of the renewals that were written during the present wait for the backlog.
     excess_weight: u64,
-    turns: Turns,
-    /// The keys of the slots.
-    slots: [Bytes; SLOTS],
+    places: PlaceFinder,
 }
 
 impl Writer {
     pub(crate) fn new(tail: Arc<Tail>) -> Writer {
-        let slots = std::array::from_fn(keys::turn);
         Writer {
             tail,
             waiting: WriteQueue::default(),
@@ -59,40 +64,62 @@ impl Writer {
             room: Room::Shared(BATCH_REQUESTS_FIRST),
             written: None,
             excess_weight: 0,
-            turns: Turns::default(),
-            slots,
+            places: PlaceFinder::default(),
         }
     }
 
-    pub(crate) async fn run(mut self, mut queue: mpsc::UnboundedReceiver<Pending>) {
-        loop {
-            self.waiting.remove_abandoned();
-            // Other gateways would wait for a turn that is not taken.
-            if self.waiting.is_empty() && !self.turns.has_asked {
-                (self.prefetched, self.turns.losses) = (None, 0);
-                let idle_since = self.tail.store.now();
-                let Some(first) = queue.recv().await else { return };
-                if self.tail.store.now() - idle_since >= PAUSE {
-                    self.room = Room::Shared(BATCH_REQUESTS_FIRST);
-                }
-                self.waiting.push(first);
-            }
-            while let Ok(pending) = queue.try_recv() {
-                self.waiting.push(pending);
+    pub(crate) async fn run(self, arrivals: mpsc::UnboundedReceiver<Pending>) {
+        let tail = Arc::clone(&self.tail);
+        let timestamps = Arc::clone(&self.places.timestamps);
+        select(Box::pin(self.write_batches(arrivals)), Box::pin(timestamps.fetch_ahead(&tail)))
+            .await;
+    }
+
+    async fn write_batches(mut self, mut arrivals: mpsc::UnboundedReceiver<Pending>) {
+        while self.collect(&mut arrivals).await {
+            if self.yields_to_writer() {
+                continue;
             }
             let Some(mut batch) = self.next_batch() else {
                 self.tail.store.sleep(BACKLOG_POLL_INTERVAL).await;
                 continue;
             };
-            if let Err(error) = self.attempt(&mut batch).await
-                && let Err(error) = self.tail.recover(error).await
-            {
-                self.turns.has_asked = false;
-                for _ in 0..batch.len() {
-                    self.waiting.pop().end(Err(error.clone()));
+            match self.attempt(&mut batch).await {
+                Ok(Attempt::Settled(outcomes)) => self.answer(outcomes),
+                Ok(Attempt::Lost) => self.places.turns.note_loss(),
+                Ok(Attempt::Postponed) => {}
+                Err(error) => {
+                    if let Err(error) = Box::pin(self.tail.recover(error)).await {
+                        self.answer((0..batch.len()).map(|_| Err(error.clone())).collect());
+                    }
                 }
             }
         }
+    }
+
+    /// Waits until there is work, and queues what has arrived. Returns `false` at the end.
+    async fn collect(&mut self, arrivals: &mut mpsc::UnboundedReceiver<Pending>) -> bool {
+        self.waiting.remove_abandoned();
+        // Other gateways would wait for a turn that is not taken.
+        if self.waiting.is_empty() && !self.places.turns.has_asked() {
+            self.prefetched = None;
+            self.places.turns.end_race();
+            let idle_since = self.tail.store.now();
+            let Some(first) = arrivals.recv().await else { return false };
+            if self.tail.store.now() - idle_since >= PAUSE {
+                self.room = Room::Shared(BATCH_REQUESTS_FIRST);
+            }
+            self.waiting.push(first);
+        }
+        while let Ok(pending) = arrivals.try_recv() {
+            self.waiting.push(pending);
+        }
+        true
+    }
+
+    /// Hands the requests back if another gateway can execute them. Returns whether any has left.
+    fn yields_to_writer(&mut self) -> bool {
+        !self.places.turns.has_asked() && self.tail.is_following() && self.waiting.hand_back()
     }
 
     /// The view for the first waiting requests.
@@ -151,85 +178,81 @@ impl Writer {
         batch.others = others;
     }
 
-    /// Answers some requests of a batch, or leaves all for the next attempt. After an error, the
-    /// batch has the requests that it concerns.
-    async fn attempt(&mut self, batch: &mut Batch) -> Result {
-        let rows = &batch.rows;
-        let (tail, began) = (Arc::clone(&self.tail), self.tail.store.now());
-        let mut earlier = self.view();
-        earlier.prefetched = self.prefetched.take();
-        let (end, ()) = try_join(tail.read_end(&self.slots), earlier.prefetch(rows)).await?;
-        self.prefetched = earlier.prefetched;
-        let Some((bits, has_turn)) = self.await_turn(&end).await? else { return Ok(()) };
-        let mut view = self.view();
-        if view.head != end.head {
-            self.turns.losses += 1;
-            return Ok(());
+    /// After an error, the batch has the requests that it concerns.
+    async fn attempt(&mut self, batch: &mut Batch) -> Result<Attempt> {
+        let began = self.tail.store.now();
+        let Some(place) = self.find_place(batch).await? else { return Ok(Attempt::Postponed) };
+        if self.yields_to_writer() {
+            return Ok(Attempt::Postponed);
         }
-        view.prefetched = self.prefetched.take();
-        view.prefetch(rows).await?;
-        self.prefetched.clone_from(&view.prefetched);
-        let waited = began.saturating_sub(view.stamped_by);
-        let unchanged = end.head.next(end.txn.timestamp(), waited, tail.writer, bits);
-        view.head = unchanged;
-        let mut draft = Draft::new(view, tail.limits.change_weight_max);
-        let executing_since = tail.store.now();
-        let uses_reserve = tail.space.is_raised();
-        if uses_reserve {
-            draft.shorten_steps();
-        }
+        let Some(mut draft) = self.begin_draft(&place, batch).await? else {
+            return Ok(Attempt::Lost);
+        };
+
+        let unchanged = draft.view.head;
+        let executing_since = self.tail.store.now();
+        let uses_reserve = self.tail.space.is_raised();
         let outcomes = self.execute(&mut draft, batch, uses_reserve).await?;
-        let execution_time = tail.store.now() - executing_since;
+        let execution_time = self.tail.store.now() - executing_since;
         self.cut(batch, outcomes.len());
         // A turn ends only with a record.
-        if draft.view.head != unchanged || has_turn {
-            let log_weight = draft.view.head.log_weight;
-            let committed = self.commit(&end, draft, uses_reserve).await;
-            self.turns.note_attempt(tail.store.now() - began, execution_time);
-            match committed {
-                Err(error) if error.is_conflict() => {
-                    tail.counters.log_conflicts.increment();
-                    self.turns.losses += 1;
-                    return Ok(());
-                }
-                // A request must not fail for the size or the kind of the others in its batch.
-                Err(Error::NoSpace) if batch.len() > 1 && batch.others > 0 => {
-                    self.room = Room::Exclusive;
-                    return Ok(());
-                }
-                Err(error) if error.is_undetermined() => return Err(Error::Timeout),
-                committed => committed?,
-            }
-            self.note_record(end.head.log_weight, log_weight);
+        if draft.view.head == unchanged && place.evidence != Evidence::Turn {
+            return self.confirm(&place, outcomes).await;
         }
-        (self.turns.losses, self.turns.has_asked) = (0, false);
-        self.answer(outcomes);
-        Ok(())
+
+        let committed = self.commit(&place, draft, uses_reserve).await;
+        self.places.turns.note_attempt(self.tail.store.now() - began, execution_time);
+        match committed {
+            Ok(()) => Ok(Attempt::Settled(outcomes)),
+            Err(error) if error.is_conflict() => {
+                self.tail.counters.log_conflicts.increment();
+                Ok(Attempt::Lost)
+            }
+            // A request must not fail for the size or the kind of the others in its batch.
+            Err(Error::NoSpace) if batch.len() > 1 && batch.others > 0 => {
+                self.room = Room::Exclusive;
+                Ok(Attempt::Postponed)
+            }
+            Err(error) if error.is_undetermined() => Err(Error::Timeout),
+            Err(error) => Err(error),
+        }
     }
 
-    /// Returns the fields of [`Decision::Write`], or takes a step towards it.
-    async fn await_turn(&mut self, end: &End) -> Result<Option<(u64, bool)>> {
-        let Tail { store, writer, counters, .. } = &*self.tail;
-        let mut slots = [Turn::default(); SLOTS];
-        for (slot, (key, value)) in slots.iter_mut().zip(self.slots.iter().zip(&end.others)) {
-            // No invariant depends on a slot, so an unreadable one counts as unused.
-            *slot = decode(key, value.clone().unwrap_or_default()).unwrap_or_default();
+    /// Finds the place of the record, and meanwhile reads the rows of its requests.
+    async fn find_place(&mut self, batch: &Batch) -> Result<Option<Place>> {
+        let mut view = self.view();
+        view.prefetched = self.prefetched.take();
+        let (place, ()) =
+            try_join(self.places.find(&self.tail), view.prefetch(&batch.rows)).await?;
+        self.prefetched = view.prefetched;
+        Ok(place)
+    }
+
+    /// Returns `None` if the place is known to be taken.
+    async fn begin_draft(&mut self, place: &Place, batch: &Batch) -> Result<Option<Draft>> {
+        let mut view = self.view();
+        if view.head != place.previous {
+            return Ok(None);
         }
-        match self.turns.decide(&slots, end.head.turns, (*writer, end.txn.timestamp()), store.now())
-        {
-            Decision::Write { bits, has_turn } => return Ok(Some((bits, has_turn))),
-            Decision::Wait => store.sleep(TURN_POLL_INTERVAL).await,
-            Decision::Ask { slot, turn } => {
-                counters.log_turns.increment();
-                let row = (self.slots[slot].clone(), Some(turn.encode_to_vec().into()));
-                match self.tail.space.commit_upkeep(&*end.txn, vec![row]).await {
-                    // The next attempt finds out whether it was written.
-                    Err(error) if error.is_conflict() || error.is_undetermined() => {}
-                    committed => committed?,
-                }
+        view.prefetched = self.prefetched.take();
+        view.prefetch(&batch.rows).await?;
+        self.prefetched.clone_from(&view.prefetched);
+        view.head = view.head.next(place.moment, self.tail.writer, place.turn_bits);
+        view.stamped_by = place.moment.stamped_by;
+        let mut draft = Draft::new(view, self.tail.limits.change_weight_max);
+        draft.keeps_leases = self.tail.may_keep_leases();
+        Ok(Some(draft))
+    }
+
+    /// Settles a batch that has changed nothing. No commit shows that its view was the newest.
+    async fn confirm(&self, place: &Place, outcomes: Vec<Result<Outcome>>) -> Result<Attempt> {
+        if place.evidence == Evidence::Written {
+            self.tail.sync().await?;
+            if self.tail.head() != place.previous {
+                return Ok(Attempt::Lost);
             }
         }
-        Ok(None)
+        Ok(Attempt::Settled(outcomes))
     }
 
     /// Executes the renewals of a batch, its first other request, and as many more as fit.
@@ -240,6 +263,9 @@ impl Writer {
         uses_reserve: bool,
     ) -> Result<Vec<Result<Outcome>>> {
         let Tail { store, limits, .. } = &*self.tail;
+        if uses_reserve {
+            draft.shorten_steps();
+        }
         let mut began = store.now();
         let mut weight_before = draft.view.head.log_weight;
         let mut outcomes = Vec::new();
@@ -271,38 +297,45 @@ impl Writer {
         Ok(outcomes)
     }
 
-    async fn commit(&self, end: &End, draft: Draft, uses_reserve: bool) -> Result {
+    async fn commit(&mut self, place: &Place, draft: Draft, uses_reserve: bool) -> Result {
         let space = match uses_reserve {
             false => Space::Free,
             // These are compactions, and renewals, which must succeed while the lease clock ticks.
             true if draft.events.is_empty() => Space::LastReserve,
             true => Space::Reserve,
         };
-        let part_bytes = self.tail.limits.part_bytes;
-        let pairs = record::encode(&draft.view.head, &draft.events, &draft.rows, part_bytes);
+        let tail = &self.tail;
+        let head = draft.view.head;
+        let position = draft.view.history_position();
+        let address = &tail.links.own_address;
+        let mut pairs =
+            record::encode(&head, address, &draft.events, &draft.rows, tail.limits.part_bytes);
         drop(draft);
         // What no gateway could read is not committed.
         let mut record = Record::default();
         for (key, value) in &pairs {
             record.add_part(key, value)?;
         }
-        let _committing = self.tail.committing.lock().await;
-        let rows = pairs.iter().rev().map(|(key, value)| (key.clone(), Some(value.clone())));
-        self.tail.space.commit(&*end.txn, rows.collect(), space).await?;
-        self.tail.append(&end.head, Arc::new(record), end.stamped_by);
+        // The summary becomes the primary key.
+        pairs.reverse();
+
+        let age = tail.store.now() - place.stamp.asked_at;
+        let commit_ts_min = (age < AGE_MAX).then_some(place.commit_ts_min);
+        let append = Append { pairs, start_ts: place.stamp.timestamp, age, commit_ts_min, space };
+        self.places.last = None;
+        let appended = tail.store.append(position, append).await;
+        let commit_ts = appended.inspect_err(|error| tail.space.note_failure(error))?;
+        self.places.last = Some(Committed { head, commit_ts });
+
+        tail.note_contact();
+        let stall_end = tail.contact_time().saturating_sub(CLOCK_STEP_MAX);
+        tail.append(&place.previous, Arc::new(record), place.moment.stamped_by.max(stall_end));
+        self.note_record(place.previous.log_weight, head.log_weight);
         Ok(())
     }
 
     fn answer(&mut self, outcomes: Vec<Result<Outcome>>) {
-        for outcome in outcomes {
-            let pending = self.waiting.pop();
-            match outcome {
-                Ok(Outcome::Continued(request)) => {
-                    self.waiting.push(Pending { request, ..pending })
-                }
-                Ok(Outcome::Done(reply)) => pending.end(Ok(reply)),
-                Err(error) => pending.end(Err(error)),
-            }
-        }
+        self.places.turns.end_race();
+        outcomes.into_iter().for_each(|outcome| self.waiting.pop().end(outcome));
     }
 }

@@ -1,0 +1,86 @@
+//! The two clocks by which leases count. Neither runs faster than real time.
+//!
+//! A gateway's *contact time* runs while it reaches the log, so an outage or a pause takes little
+//! from a lease. The *lease clock* is stored in the head. Each record has a *moment*, between the
+//! arrival of its requests and its commit, and adds the time since the moment of the previous one.
+
+use std::time::Duration;
+
+use client::core::txn::{LOGICAL_BITS, physical_ms};
+
+use crate::core::state::view::View;
+
+/// An outage, or a commit that stalls, counts as this much. A larger step of the timestamps may be
+/// a jump, and does not count: each new leader of the schedulers skips at least 1.5 s.
+pub(crate) const CLOCK_STEP_MAX: Duration = Duration::from_secs(1);
+
+pub(crate) struct Contact {
+    /// When the gateway last knew the end of the log.
+    last: Duration,
+    /// The contact time then.
+    counted: Duration,
+}
+
+impl Contact {
+    pub(crate) fn new(now: Duration) -> Contact {
+        Contact { last: now, counted: Duration::ZERO }
+    }
+
+    pub(crate) fn note(&mut self, now: Duration) {
+        *self = Contact { last: now, counted: self.time(now) };
+    }
+
+    pub(crate) fn silence(&self, now: Duration) -> Duration {
+        now.saturating_sub(self.last)
+    }
+
+    pub(crate) fn time(&self, now: Duration) -> Duration {
+        self.counted + self.silence(now).min(CLOCK_STEP_MAX)
+    }
+}
+
+/// The moment of the next record.
+#[derive(Clone, Copy)]
+pub(crate) struct Moment {
+    /// A timestamp that is not earlier.
+    pub(crate) timestamp: u64,
+    /// A contact time that is not earlier.
+    pub(crate) stamped_by: Duration,
+    /// At least this much has passed since the moment of the previous record.
+    pub(crate) passed_ms: u64,
+}
+
+impl View {
+    /// The lease clock at a contact time.
+    pub(crate) fn clock_ms_at(&self, time: Duration) -> u64 {
+        self.head.clock_ms + self.waited_ms(time)
+    }
+
+    fn waited_ms(&self, time: Duration) -> u64 {
+        time.saturating_sub(self.stamped_by).as_millis() as u64
+    }
+
+    /// The moment at which a timestamp was allocated, between two contact times. Timestamps tell
+    /// how long ago another gateway began its record, which no own clock does.
+    pub(crate) fn moment_of(&self, timestamp: u64, asked: Duration, received: Duration) -> Moment {
+        let step = physical_ms(timestamp).saturating_sub(physical_ms(self.head.timestamp));
+        let step = if Duration::from_millis(step) <= CLOCK_STEP_MAX { step } else { 0 };
+        Moment { timestamp, stamped_by: received, passed_ms: step.max(self.waited_ms(asked)) }
+    }
+
+    /// The moment of the contact time `now`, at which a timestamp has at most the given age. The
+    /// fraction of a millisecond is left for the next record.
+    pub(crate) fn moment_at(&self, now: Duration, timestamp: u64, age: Duration) -> Moment {
+        let passed_ms = self.waited_ms(now);
+        Moment {
+            timestamp: advance(timestamp, age + Duration::from_millis(2)),
+            stamped_by: self.stamped_by + Duration::from_millis(passed_ms),
+            passed_ms,
+        }
+    }
+}
+
+/// The timestamp that is expected some time after another.
+pub(crate) fn advance(timestamp: u64, time: Duration) -> u64 {
+    timestamp.saturating_add((time.as_millis() as u64) << LOGICAL_BITS)
+}

@@ -1,0 +1,212 @@
+//! The writer's end of a lane: executes the calls of a follower, and pushes records to it.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use futures::future::{AbortHandle, BoxFuture, abortable, poll_immediate};
+use futures::stream::FuturesUnordered;
+use futures::{Stream, StreamExt};
+use security::{Rights, Role};
+use tokio::sync::mpsc;
+
+use super::wire;
+use crate::api::link::call_response::Outcome;
+use crate::api::link::to_writer::Kind;
+use crate::api::link::{Call, CallResponse, FromWriter, Standing, ToWriter, call};
+use crate::core::error::{Error, Result};
+use crate::core::gateway::Gateway;
+use crate::core::kv::check::require;
+use crate::core::kv::meter::{CallMemory, ResultMemory};
+use crate::core::log::record::Head;
+use crate::core::write::route::IfReplaced;
+
+/// A writer that has not reached the log for this long tells its followers to try by themselves.
+const SILENCE_MAX: Duration = Duration::from_secs(1);
+/// A follower reads more than this weight of records from the cluster.
+pub(super) const PUSH_WEIGHT_MAX: u64 = 32 << 20;
+/// This many requests are taken before the responses have their turn.
+const REQUESTS_AT_ONCE: usize = 1024;
+
+impl Gateway {
+    /// Asks the followers to go on without this gateway, and waits until they have their responses.
+    pub async fn release_followers(&self) {
+        self.tail.links.is_leaving.store(true, Relaxed);
+        drop(self.tail.links.incoming.subscribe().wait_for(|lanes| *lanes == 0).await);
+    }
+
+    fn standing(&self) -> Standing {
+        if self.tail.links.is_leaving.load(Relaxed) {
+            Standing::Leaving
+        } else if self.tail.position().is_err() || self.silence() > SILENCE_MAX {
+            Standing::Impaired
+        } else {
+            Standing::Serving
+        }
+    }
+
+    async fn execute_call(&self, call: Call) -> Result<Outcome> {
+        let rights = Rights { prefix: call.key_prefix, ..Rights::of(Role::Client) };
+        let memory: CallMemory = call.result_bytes.map(|bytes| Arc::new(Reserved(bytes)) as _);
+        // A follower of a later version executes by itself what this one does not know.
+        Ok(match call.kind.ok_or(Error::NotWriter)? {
+            call::Kind::TimeToLive(request) => {
+                Outcome::TimeToLive(Box::pin(self.time_to_live_here(request, &rights)).await?)
+            }
+            call::Kind::Leases(_) => Outcome::Leases(Box::pin(self.leases_here()).await?),
+            kind => {
+                let request = Arc::new(wire::request_of(kind, rights)?);
+                wire::written(self.write_here(request, &memory, IfReplaced::Return).await?)
+            }
+        })
+    }
+}
+
+/// The bytes that a follower has reserved for a result.
+struct Reserved(u64);
+
+impl ResultMemory for Reserved {
+    fn try_cover(&self, bytes: usize) -> bool {
+        bytes as u64 <= self.0
+    }
+
+    fn wait_for(&self, _: usize) -> BoxFuture<'_, ()> {
+        unreachable!("only the gateway of the client waits for memory")
+    }
+}
+
+/// Serves a lane until its requests end. The follower has checked the rights of its clients, so its
+/// own `rights` must allow it to write all data of the prefix.
+pub async fn serve_lane(
+    gateway: &Gateway,
+    rights: &Rights,
+    requests: impl Stream<Item = ToWriter>,
+    responses: &mpsc::Sender<FromWriter>,
+) -> Result {
+    let may_write_all = !rights.read_only && rights.covers_key(&gateway.tail.store.prefix());
+    require(may_write_all, Error::PermissionDenied)?;
+    let mut requests = pin!(requests.ready_chunks(REQUESTS_AT_ONCE));
+    let mut views = gateway.tail.view.subscribe();
+    let mut lane = ServedLane::new(gateway);
+    loop {
+        tokio::select! {
+            biased;
+            arrived = requests.next() => match arrived {
+                Some(arrived) => arrived.into_iter().try_for_each(|one| lane.on_request(one))?,
+                None => return Ok(()),
+            },
+            Some(response) = lane.calls.next() => lane.on_response(response),
+            _ = views.changed(), if lane.pushed.is_some() => {}
+        }
+        while let Some(response) = poll_immediate(lane.calls.next()).await.flatten() {
+            lane.on_response(response);
+        }
+        views.mark_unchanged();
+        lane.add_records();
+        let message = std::mem::take(&mut lane.unsent);
+        if message != FromWriter::default() {
+            responses.send(message).await.map_err(|_| Error::Stopped)?;
+        }
+    }
+}
+
+struct ServedLane<'a> {
+    gateway: &'a Gateway,
+    is_greeted: bool,
+    calls: FuturesUnordered<BoxFuture<'a, CallResponse>>,
+    cancellations: BTreeMap<u64, AbortHandle>,
+    /// The last head of which the follower was told, if it wants records.
+    pushed: Option<Head>,
+    unsent: FromWriter,
+}
+
+impl<'a> ServedLane<'a> {
+    fn new(gateway: &'a Gateway) -> ServedLane<'a> {
+        gateway.tail.links.incoming.send_modify(|lanes| *lanes += 1);
+        ServedLane {
+            gateway,
+            is_greeted: false,
+            calls: FuturesUnordered::new(),
+            cancellations: BTreeMap::new(),
+            pushed: None,
+            unsent: FromWriter::default(),
+        }
+    }
+
+    fn on_request(&mut self, request: ToWriter) -> Result {
+        let gateway = self.gateway;
+        let tail = &gateway.tail;
+        match request.kind {
+            Some(Kind::Hello(hello)) => {
+                let is_meant = hello.writer == tail.writer
+                    && hello.cluster_id == tail.store.cluster_id()
+                    && hello.prefix == tail.store.prefix();
+                require(is_meant, Error::Limit("another gateway has this address".to_owned()))?;
+                self.is_greeted = true;
+                self.pushed = hello.wants_records.then(|| tail.head());
+                self.unsent.has_gap = hello.wants_records;
+                self.add_standing();
+            }
+            _ if !self.is_greeted => {
+                return Err(Error::Limit("a lane must begin with a hello".to_owned()));
+            }
+            Some(Kind::Ping(_)) => self.add_standing(),
+            Some(Kind::Call(call)) => {
+                let id = call.id;
+                let (executing, cancellation) = abortable(gateway.execute_call(call));
+                self.cancellations.insert(id, cancellation);
+                self.calls.push(Box::pin(async move {
+                    let result = executing.await.unwrap_or(Err(Error::Timeout));
+                    CallResponse { id, outcome: Some(result.unwrap_or_else(wire::failure)) }
+                }));
+            }
+            Some(Kind::Cancel(id)) => {
+                self.cancellations.remove(&id).iter().for_each(AbortHandle::abort)
+            }
+            None => {}
+        }
+        Ok(())
+    }
+
+    fn on_response(&mut self, response: CallResponse) {
+        self.cancellations.remove(&response.id);
+        self.unsent.responses.push(response);
+    }
+
+    fn add_standing(&mut self) {
+        let distance = self.gateway.tail.links.log_calls.lock().fastest().unwrap_or_default();
+        self.unsent.log_distance_us = distance.as_micros() as u64;
+        self.unsent.set_standing(self.gateway.standing());
+    }
+
+    fn add_records(&mut self) {
+        let tail = &self.gateway.tail;
+        let Some(mut previous) = self.pushed.filter(|pushed| *pushed != tail.head()) else {
+            return;
+        };
+        let view = tail.view();
+        self.pushed = Some(view.head);
+        if !view.knows(&previous)
+            || view.head.log_weight.abs_diff(previous.log_weight) > PUSH_WEIGHT_MAX
+        {
+            self.unsent.has_gap = true;
+            return;
+        }
+        let start = previous;
+        for record in view.records_after(&start) {
+            // The first record of a successor tells the follower where to go.
+            if record.head.writer == tail.writer || previous.writer == tail.writer {
+                self.unsent.records.push(wire::pushed(&previous, record));
+            }
+            previous = record.head;
+        }
+    }
+}
+
+impl Drop for ServedLane<'_> {
+    fn drop(&mut self) {
+        self.gateway.tail.links.incoming.send_modify(|lanes| *lanes -= 1);
+    }
+}

@@ -1,0 +1,76 @@
+//! Moves the writer's role to the gateway beside the store that leads the end of the log.
+//!
+//! A follower takes over if it reaches the log in less than half of the writer's time, and of its
+//! own time to the writer. The second condition keeps a writer that is only busy. Load only
+//! lengthens a call, so the fastest calls are compared. That needs no knowledge of machines or
+//! zones.
+
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use super::forward::State;
+use crate::core::gateway::Gateway;
+use crate::core::write::request::Request;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const CALLS_MIN: usize = 3;
+/// A smaller difference may be one of processor time.
+const DISTANCE_MIN: Duration = Duration::from_micros(600);
+/// The pause after a takeover doubles while another gateway keeps taking the role back, as one does
+/// that cannot reach this one.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// The leader of the log moves, and a gateway does not.
+pub(super) type LogCalls = RoundTrips<CALLS_MIN>;
+type Pings = RoundTrips<100>;
+
+/// The times of the last `N` calls.
+#[derive(Default)]
+pub(super) struct RoundTrips<const N: usize>(VecDeque<Duration>);
+
+impl<const N: usize> RoundTrips<N> {
+    pub(super) fn add(&mut self, time: Duration) {
+        self.0.push_front(time);
+        self.0.truncate(N);
+    }
+
+    pub(super) fn fastest(&self) -> Option<Duration> {
+        self.0.iter().min().copied().filter(|_| self.0.len() >= CALLS_MIN)
+    }
+}
+
+/// How far the writer is from a follower, and from the log.
+#[derive(Default)]
+pub(super) struct WriterDistances {
+    pub(super) pings: Pings,
+    pub(super) to_log: Duration,
+}
+
+/// Never ends.
+pub(crate) async fn take_over_when_nearer(gateway: &Gateway) {
+    let tail = &gateway.tail;
+    let mut pause = Duration::ZERO;
+    loop {
+        let began = tail.store.now();
+        while !is_nearer(gateway) {
+            tail.store.sleep(CHECK_INTERVAL).await;
+        }
+        let was_displaced = tail.store.now() - began < PAUSE_MIN;
+        pause = if was_displaced { (2 * pause).clamp(PAUSE_MIN, PAUSE_MAX) } else { PAUSE_MIN };
+        // After a failure the writer stays, and the next round tries again.
+        let _ = gateway.write(Request::TakeOver).await;
+        tail.store.sleep(pause).await;
+    }
+}
+
+fn is_nearer(gateway: &Gateway) -> bool {
+    let link = gateway.tail.current_link().filter(|link| link.state() == State::Up);
+    let own = gateway.tail.links.log_calls.lock().fastest();
+    let Some((link, own)) = link.zip(own) else { return false };
+    let writer = link.distances.lock();
+    let far = (2 * own).max(own + DISTANCE_MIN);
+    let is_far = writer.to_log > far && writer.pings.fastest().is_some_and(|ping| ping > far);
+    is_far && !gateway.tail.links.is_leaving.load(Relaxed)
+}

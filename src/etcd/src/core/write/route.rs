@@ -1,0 +1,154 @@
+//! Takes a write to the gateway that executes it, and repeats it as long as it has had no effect.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::draft::Draft;
+use super::queue::Pending;
+use super::request::{Outcome, Reply, Request};
+use crate::core::error::{Error, Result};
+use crate::core::gateway::Gateway;
+use crate::core::kv::check::require;
+use crate::core::kv::meter::{CallMemory, wait_for_more};
+use crate::core::link::wire;
+
+/// A request that has missed the writer this often is executed where it has arrived.
+const MISSES_MAX: u32 = 3;
+/// A forwarded request reserves this much for its result at first.
+const RESULT_BYTES_FIRST: usize = 60 << 10;
+/// Stores limit the use of their reserve within three seconds, so a refusal may not last longer.
+const RESERVE_WAIT_MAX: Duration = Duration::from_secs(4);
+const RESERVE_RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// What becomes of a queued request when another gateway turns out to be the writer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IfReplaced {
+    /// It ends with [`Error::NotWriter`].
+    Return,
+    Execute,
+}
+
+impl Gateway {
+    /// Executes a request without checking rights. If the future is dropped, the request may or may
+    /// not take effect.
+    pub async fn write(&self, request: Request) -> Result<Reply> {
+        let request = Arc::new(request);
+        match *request {
+            Request::Import(_) | Request::TakeOver => {
+                self.write_here(request, &None, IfReplaced::Execute).await
+            }
+            // Another writer finds this work by itself.
+            Request::CompactByAge { .. } | Request::Expire { .. } | Request::Tick => {
+                self.write_here(request, &None, IfReplaced::Return).await
+            }
+            _ => self.write_anywhere(request, &None).await,
+        }
+    }
+
+    /// Executes a request of a client.
+    pub(crate) async fn write_anywhere(
+        &self,
+        request: Arc<Request>,
+        memory: &CallMemory,
+    ) -> Result<Reply> {
+        let mut misses = 0;
+        let mut covered_bytes = 0;
+        loop {
+            self.check_space(&request)?;
+            let outcome = if misses == MISSES_MAX {
+                self.write_here(Arc::clone(&request), memory, IfReplaced::Execute).await
+            } else if let Some(link) = self.tail.link_to_writer().await {
+                self.tail.counters.forwarded_writes.increment();
+                let call = wire::call_of(&request, result_bytes(memory, covered_bytes));
+                link.call(call).await.and_then(|outcome| wire::reply_to(&request, outcome))
+            } else {
+                self.write_here(Arc::clone(&request), memory, IfReplaced::Return).await
+            };
+            match outcome {
+                Err(Error::NotWriter) => {
+                    misses += 1;
+                    self.tail.sync().await?;
+                }
+                Err(Error::NoMemory { needed }) if memory.is_some() => {
+                    covered_bytes = wait_for_more(memory, needed).await;
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// Has this gateway's writer execute a request. The waits are here, because it must not wait.
+    pub(crate) async fn write_here(
+        &self,
+        mut request: Arc<Request>,
+        memory: &CallMemory,
+        mut if_replaced: IfReplaced,
+    ) -> Result<Reply> {
+        if let Request::Renew { id } = *request
+            && let Some(reply) = self.renew_kept(id).await?
+        {
+            return Ok(reply);
+        }
+        let began = self.tail.store.now();
+        let mut is_rehearsed = false;
+        loop {
+            self.check_space(&request)?;
+            let (reply, replied) = oneshot::channel();
+            let pending = Pending {
+                request: Arc::clone(&request),
+                is_rehearsed,
+                if_replaced,
+                memory: memory.clone(),
+                reply,
+            };
+            self.writes.send(pending).map_err(|_| Error::Stopped)?;
+            match replied.await.map_err(|_| Error::Stopped)? {
+                Ok(Outcome::Done(reply)) => return Ok(reply),
+                Ok(Outcome::Continued(rest)) => {
+                    request = Arc::new(rest);
+                    if_replaced = IfReplaced::Execute;
+                }
+                Err(Error::Stalled) => {
+                    Box::pin(self.rehearse(&request, memory)).await?;
+                    is_rehearsed = true;
+                }
+                Err(Error::NoSpace) if !request.adds_data() => {
+                    require(self.tail.store.now() - began < RESERVE_WAIT_MAX, Error::NoSpace)?;
+                    self.tail.store.sleep(RESERVE_RETRY_PAUSE).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    fn check_space(&self, request: &Request) -> Result {
+        require(!(self.lacks_space() && request.adds_data()), Error::NoSpace)
+    }
+
+    /// Executes a request on a draft that is dropped. Fails if its reads get no answer.
+    async fn rehearse(&self, request: &Request, memory: &CallMemory) -> Result {
+        let mut view = self.tail.view().metered(memory);
+        // An expiry reads its keys only if the time has come.
+        let now = self.tail.contact_time();
+        view.head.clock_ms = view.clock_ms_at(now);
+        view.stamped_by = now;
+        let mut rows = Vec::new();
+        request.add_rows(&mut rows);
+        let rehearsal = async {
+            view.prefetch(&rows).await?;
+            request.execute(&mut Draft::new(view, self.tail.limits.change_weight_max)).await
+        };
+        match rehearsal.await {
+            Err(error @ Error::Cluster(_)) if !error.is_too_old() => Err(error),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The size of the result that the writer may send, of which `covered_bytes` are reserved already.
+fn result_bytes(memory: &CallMemory, covered_bytes: usize) -> Option<usize> {
+    let wanted = covered_bytes.max(RESULT_BYTES_FIRST);
+    Some(if memory.as_ref()?.try_cover(wanted) { wanted } else { covered_bytes })
+}
