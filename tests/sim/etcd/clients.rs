@@ -306,7 +306,10 @@ pub(super) async fn use_leases(world: Rc<World>) {
         if world.chance(400) {
             world.history().guaranteed_until.remove(&id);
             // If it fails, the lease expires.
-            let _ = change(id, Request::Revoke { id, rights: rights() }).await;
+            if change(id, Request::Revoke { id, rights: rights() }).await.is_ok() {
+                let is_renewed = change(id, Request::Renew { id }).await.is_ok_and(|ttl| ttl > 0);
+                world.require(!is_renewed, || format!("the revoked lease {id} is renewed"));
+            }
         }
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd::api::link::{FromWriter, ToWriter};
-use etcd::core::{LaneResponses, Network, serve_lane};
+use etcd::core::{ChannelResponses, Network, serve_channel};
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
 use futures::future::join;
 use futures::{Stream, StreamExt, stream};
@@ -20,7 +20,7 @@ use super::world::World;
 /// For each sender and receiver, the time until which nothing passes.
 pub(super) type Cuts = BTreeMap<(usize, usize), Duration>;
 
-/// A lane that a gateway has asked for.
+/// A channel that a gateway has asked for.
 struct Dial {
     to: usize,
     requests: UnboundedReceiver<ToWriter>,
@@ -38,7 +38,7 @@ impl Network for Port {
         self.number.to_string()
     }
 
-    fn connect(&self, address: &str, requests: UnboundedReceiver<ToWriter>) -> LaneResponses {
+    fn connect(&self, address: &str, requests: UnboundedReceiver<ToWriter>) -> ChannelResponses {
         let (responses, received) = unbounded();
         // A damaged record may have any address.
         let to = address.parse().unwrap_or(usize::MAX);
@@ -53,7 +53,7 @@ impl World {
         let world = Rc::clone(self);
         self.spawn(async move {
             while let Some(dial) = dialed.next().await {
-                world.open_lane(number, dial);
+                world.open_channel(number, dial);
             }
         });
         Arc::new(Port { number, dials })
@@ -65,7 +65,7 @@ impl World {
         *until = (self.now() + time).max(*until);
     }
 
-    fn open_lane(self: &Rc<World>, from: usize, Dial { to, requests, responses }: Dial) {
+    fn open_channel(self: &Rc<World>, from: usize, Dial { to, requests, responses }: Dial) {
         let Some(gateway) = self.gateways.get(to) else { return };
         let (delivered, arriving) = unbounded();
         let (sender, mut sent) = tokio::sync::mpsc::channel(1);
@@ -73,8 +73,8 @@ impl World {
         self.carry(to, from, stream::poll_fn(move |context| sent.poll_recv(context)), responses);
         if let Some(gateway) = gateway.borrow().clone() {
             self.executor.spawn(to, async move {
-                // The follower sees the end of the lane.
-                let _ = serve_lane(&gateway, &rights(), arriving, &sender).await;
+                // The follower sees the end of the channel.
+                let _ = serve_channel(&gateway, &rights(), arriving, &sender).await;
             });
         }
     }

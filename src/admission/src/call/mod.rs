@@ -98,7 +98,7 @@ impl Call {
                 "/readyz"
                     | "/health"
                     | "/etcdserverpb.Lease/LeaseKeepAlive"
-                    | "/gatewaypb.Writer/Lane"
+                    | "/gatewaypb.Writer/Forward"
             )
     }
 

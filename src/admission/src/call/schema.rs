@@ -197,9 +197,9 @@ impl Schema {
                     let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
                     let has_batches = framing == Framing::Batches;
                     let may_pause =
-                        matches!(method.name(), "Watch" | "Observe" | "RangeStream" | "Lane");
+                        matches!(method.name(), "Watch" | "Observe" | "RangeStream" | "Forward");
                     let has_bursts = framing == Framing::Stream
-                        && matches!(method.name(), "LeaseKeepAlive" | "Watch" | "Lane");
+                        && matches!(method.name(), "LeaseKeepAlive" | "Watch" | "Forward");
                     methods.insert(
                         path,
                         Method {

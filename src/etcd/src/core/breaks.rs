@@ -20,9 +20,8 @@ use proto::flotillapb::history_break::Cause;
 use proto::flotillapb::{HistoryBreak, HistoryBreaks};
 
 use super::error::{Error, Result};
-use super::lease::clock::advance;
-use super::state::keys::CHECKED;
-use super::store::{Append, Page, Row, Space, Store, Transaction};
+use super::keys::CHECKED;
+use super::store::{Append, Page, Row, Space, Store, Transaction, advance};
 
 /// The name of the break of `etcd import`.
 pub(crate) const IMPORT_BREAK: &str = "import/etcd";

@@ -3,6 +3,10 @@
 
 pub type Result<T = ()> = std::result::Result<T, Error>;
 
+pub(crate) fn require(holds: bool, otherwise: Error) -> Result {
+    if holds { Ok(()) } else { Err(otherwise) }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     #[error("etcdserver: key is not provided")]

@@ -15,7 +15,7 @@ use slog::Logger;
 
 use super::error::{Error, Result};
 use super::gateway::Gateway;
-use super::state::keys;
+use super::keys;
 use super::store::{PAGE_PAIRS_FIRST, Row, Scanner, Transaction, decode};
 use super::upkeep::Status;
 use crate::api::Member;

@@ -3,15 +3,15 @@
 //!
 //! # The log
 //! One gateway executes the waiting writes, and commits their effects as the next record of a `log`
-//! (`write`). The others forward their writes to it, and get its records pushed (`link`). If two
-//! gateways commit the same record, one gets a conflict. A record lies in one region, so up to 6
-//! MiB its commit has one phase, and a gateway that dies leaves no lock.
+//! (`write`). The others forward their writes to it, and get its records pushed (`link`,
+//! `routing`). If two gateways commit the same record, one gets a conflict. A record lies in one
+//! region, so up to 6 MiB its commit has one phase, and a gateway that dies leaves no lock.
 //!
 //! The `state` is kept in rows, to which the log is applied later and in bulk. A *view* is a
 //! snapshot of those rows together with the records after it, which every gateway holds in memory.
 //! Requests for keys (`kv`) and leases (`lease`) work on a view. Old revisions and the events of a
 //! `watch` are read from the log, until it is compacted. On a full disk only the work that frees
-//! `space` goes on.
+//! space goes on.
 //!
 //! # Breaks in history
 //! A recovery, or a write that bypasses the log, may violate the first two invariants. Every
@@ -27,6 +27,7 @@
 mod breaks;
 mod error;
 mod gateway;
+mod keys;
 mod kv;
 mod lease;
 mod limits;
@@ -34,7 +35,7 @@ mod link;
 mod log;
 mod members;
 mod repair;
-mod space;
+mod routing;
 mod state;
 mod store;
 mod tasks;
@@ -45,18 +46,18 @@ mod write;
 pub(crate) use self::breaks::IMPORT_BREAK;
 pub use self::error::{Error, Result};
 pub use self::gateway::Gateway;
-pub use self::kv::meter::ResultMemory;
+pub(crate) use self::keys::LOG_END;
+pub use self::keys::log_around;
+pub(crate) use self::keys::log_of;
 pub use self::kv::range::RangeReader;
+pub use self::kv::request::{Import, ImportedLease, Reply, Request};
 pub use self::limits::{KEY_BYTES_MAX, Limits, REQUEST_BYTES_MAX, WRITE_TIME_MAX};
-pub use self::link::serve::serve_lane;
-pub use self::link::{LaneResponses, Network};
-pub use self::log::record::Head;
+pub use self::link::{ChannelResponses, Network};
 pub use self::members::Membership;
 pub use self::repair::raise_revision;
-pub(crate) use self::state::keys::LOG_END;
-pub use self::state::keys::log_around;
-pub(crate) use self::state::keys::log_of;
+pub use self::routing::serve::serve_channel;
+pub use self::state::meter::ResultMemory;
+pub use self::state::record::Head;
 pub use self::store::{Append, Page, Row, Space, Store, Transaction};
 pub use self::upkeep::upkeep;
-pub use self::watch::stream::watch;
-pub use self::write::request::{Import, ImportedLease, Reply, Request};
+pub use self::watch::watch;

@@ -7,12 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use client::core::txn::LOGICAL_BITS;
 use client::{Pair, ScanOptions};
 use futures::future::{BoxFuture, Either, select};
 use proto::flotillapb::HistoryBreaks;
 
 use super::error::{Error, Result};
-use super::state::keys::successor;
+use super::keys::successor;
 
 /// A key with its new value; `None` deletes it.
 pub type Row = (Bytes, Option<Bytes>);
@@ -155,6 +156,11 @@ impl Transaction for Impatient {
     fn commit(&self, rows: Vec<Row>, space: Space) -> BoxFuture<'_, Result> {
         self.txn.commit(rows, space)
     }
+}
+
+/// The timestamp that is expected some time after another.
+pub(crate) fn advance(timestamp: u64, time: Duration) -> u64 {
+    timestamp.saturating_add((time.as_millis() as u64) << LOGICAL_BITS)
 }
 
 pub(crate) fn decode<M: prost::Message + Default>(key: &[u8], value: Bytes) -> Result<M> {

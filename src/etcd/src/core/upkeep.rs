@@ -10,13 +10,13 @@ use slog::{Logger, info, warn};
 
 use super::error::{Error, Result};
 use super::gateway::Gateway;
+use super::kv::request::{Request, is_compaction_due};
 use super::lease::expiry::Expirer;
-use super::link::takeover::take_over_when_nearer;
 use super::log::apply::Applier;
 use super::log::tail::Tail;
 use super::log::trim::Trimmer;
+use super::routing::takeover::take_over_when_nearer;
 use super::tasks::Tasks;
-use super::write::request::{Request, is_compaction_due};
 
 /// The interval at which the end of the log is read, and leases are checked.
 const TICK: Duration = Duration::from_millis(400);

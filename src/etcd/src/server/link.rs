@@ -19,25 +19,25 @@ use super::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 use crate::api::link::writer_client::WriterClient;
 use crate::api::link::writer_server::Writer;
 use crate::api::link::{FromWriter, ToWriter};
-use crate::core::{LaneResponses, Network, serve_lane};
+use crate::core::{ChannelResponses, Network, serve_channel};
 
-/// These pings end a broken bulk lane, which the gateways only stop using.
+/// These pings end a broken bulk channel, which the gateways only stop using.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[tonic::async_trait]
 impl Writer for Service {
-    type LaneStream = BoxStream<'static, Result<FromWriter, Status>>;
+    type ForwardStream = BoxStream<'static, Result<FromWriter, Status>>;
 
-    async fn lane(
+    async fn forward(
         &self,
         request: Request<Streaming<ToWriter>>,
-    ) -> Result<Response<Self::LaneStream>, Status> {
-        let (call, requests) = self.admit("Lane", request)?;
-        // The lane ends with its first error.
+    ) -> Result<Response<Self::ForwardStream>, Status> {
+        let (call, requests) = self.admit("Forward", request)?;
+        // The channel ends with its first error.
         let requests = requests.scan((), |(), request| ready(request.ok()));
         let responses = self.stream(call, |service, caller, responses| async move {
-            serve_lane(&service.gateway, caller.rights(), requests, &responses).await
+            serve_channel(&service.gateway, caller.rights(), requests, &responses).await
         });
         Ok(respond(responses.map_ok(|message| Frames::of_message(&message))))
     }
@@ -80,7 +80,7 @@ impl Network for GrpcNetwork {
         self.address.clone()
     }
 
-    fn connect(&self, address: &str, requests: UnboundedReceiver<ToWriter>) -> LaneResponses {
+    fn connect(&self, address: &str, requests: UnboundedReceiver<ToWriter>) -> ChannelResponses {
         let endpoint = Endpoint::from_shared(format!("http://{address}"));
         let security = self.security.clone();
         let opening = async move {
@@ -94,7 +94,7 @@ impl Network for GrpcNetwork {
                 .tcp_nodelay(true);
             let client = WriterClient::new(security.connect_lazy(&endpoint));
             // The follower has reserved the memory of each result before it has sent the call.
-            let opened = client.max_decoding_message_size(usize::MAX).lane(requests).await?;
+            let opened = client.max_decoding_message_size(usize::MAX).forward(requests).await?;
             Ok(opened.into_inner())
         };
         opening.try_flatten_stream().map_err(|status: Status| status.message().to_owned()).boxed()

@@ -54,7 +54,7 @@ func TestCertificatesDecideTheRights(t *testing.T) {
 		return inside == nil && status.Code(errorOf(probe.list(ctx, 0))) == codes.PermissionDenied
 	})
 	client, reports, shop := c.dialAs(t, "client"), c.dialAs(t, "reports"), c.dialAs(t, "shop")
-	expectLanesNeedAllRights(ctx, t, reports, shop)
+	expectChannelsNeedAllRights(ctx, t, reports, shop)
 	// The second gateway writes first, so the rights have to hold for forwarded requests.
 	awaitForwarding(ctx, t, dial(t, c.Gateways[1], c.tlsAs("client")), client)
 	must(client.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: []byte("probe")}))

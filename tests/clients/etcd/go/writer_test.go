@@ -46,9 +46,9 @@ func TestLargeRequestsAndResultsAreForwarded(t *testing.T) {
 // Each advertises an address at which the other finds a gateway of another prefix.
 func TestGatewaysThatCannotReachEachOtherBothWrite(t *testing.T) {
 	ctx := begin(t)
-	stranger := sharedCluster().startGateway(t, newPrefix(t))
+	other := sharedCluster().startGateway(t, newPrefix(t))
 	prefix := newPrefix(t)
-	wrongAddress := "--advertise-addr=" + strings.TrimPrefix(stranger.url, "http://")
+	wrongAddress := "--advertise-addr=" + strings.TrimPrefix(other.url, "http://")
 	load := newWorkers(ctx, t)
 	var puts [2]atomic.Int64
 	for index := range puts {
@@ -61,14 +61,14 @@ func TestGatewaysThatCannotReachEachOtherBothWrite(t *testing.T) {
 	awaitMore(t, "the second gateway writes", &puts[1], 20)
 	awaitMore(t, "the first gateway writes", &puts[0], 20)
 	load.stop()
-	expect(t, "the keys of the other prefix", must(stranger.list(ctx, 0)).Count, 0)
+	expect(t, "the keys of the other prefix", must(other.list(ctx, 0)).Count, 0)
 }
 
-// expectLanesNeedAllRights checks that restricted clients cannot pose as gateways, whose calls are not checked again.
-func expectLanesNeedAllRights(ctx context.Context, t *testing.T, restricted ...*server) {
+// expectChannelsNeedAllRights checks that restricted clients cannot pose as gateways, whose calls are not checked again.
+func expectChannelsNeedAllRights(ctx context.Context, t *testing.T, restricted ...*server) {
 	for _, client := range restricted {
-		lane := must(client.conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, "/gatewaypb.Writer/Lane"))
-		check(lane.CloseSend())
-		expect(t, "the code of a lane", status.Code(lane.RecvMsg(&emptypb.Empty{})), codes.PermissionDenied)
+		channel := must(client.conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, "/gatewaypb.Writer/Forward"))
+		check(channel.CloseSend())
+		expect(t, "the code of a channel", status.Code(channel.RecvMsg(&emptypb.Empty{})), codes.PermissionDenied)
 	}
 }

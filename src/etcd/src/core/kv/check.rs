@@ -6,13 +6,9 @@ use bytes::Bytes;
 use security::Rights;
 
 use crate::api::{DeleteRequest, Op, RequestOp, SortOrder, SortTarget, TxnRequest};
-use crate::core::error::{Error, Result};
+use crate::core::error::{Error, Result, require};
+use crate::core::keys::{KeyRange, successor};
 use crate::core::limits::{KEY_BYTES_MAX, REQUEST_BYTES_MAX, TXN_OPS_MAX};
-use crate::core::state::keys::{KeyRange, successor};
-
-pub(crate) fn require(holds: bool, otherwise: Error) -> Result {
-    if holds { Ok(()) } else { Err(otherwise) }
-}
 
 pub(crate) fn check_key_length(key: &[u8]) -> Result {
     if key.len() <= KEY_BYTES_MAX {

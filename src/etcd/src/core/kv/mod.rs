@@ -1,7 +1,7 @@
-//! The requests of the service `KV`, and the memory of their results.
+//! What each request reads from a view, and does to a draft.
 
 pub(super) mod check;
-pub(super) mod meter;
+pub(super) mod lease;
 pub(super) mod range;
-pub(super) mod scan_window;
+pub(super) mod request;
 pub(super) mod txn;

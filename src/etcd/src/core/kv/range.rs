@@ -8,13 +8,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
 
-use super::meter::Meter;
 use crate::api::{Event, Header, KeyValue, RangeRequest, RangeResponse, SortOrder, SortTarget};
 use crate::core::error::{Error, Result};
-use crate::core::log::record::value_row;
+use crate::core::keys::{self, KeyRange};
 use crate::core::state::cache::Cache;
 use crate::core::state::cursor::Cursor;
-use crate::core::state::keys::{self, KeyRange};
+use crate::core::state::meter::Meter;
+use crate::core::state::record::value_row;
 use crate::core::state::view::{View, key_value};
 use crate::core::store::PAGE_PAIRS_FIRST;
 

@@ -8,18 +8,17 @@ use std::cmp::Ordering;
 use futures::future::BoxFuture;
 use prost::Message;
 
-use super::check::require;
 use super::range::{KeyCursor, RangeReader};
 use crate::api::compare::{Relation, Target};
 use crate::api::{
     Answer, Compare, DeleteRequest, DeleteResponse, Header, KeyValue, Op, PutRequest, PutResponse,
     RangeRequest, ResponseOp, TxnRequest, TxnResponse,
 };
-use crate::core::error::{Error, Result};
-use crate::core::lease::Lease;
-use crate::core::state::keys::KeyRange;
+use crate::core::error::{Error, Result, require};
+use crate::core::keys::KeyRange;
+use crate::core::state::draft::Draft;
+use crate::core::state::lease::Lease;
 use crate::core::state::view::View;
-use crate::core::write::draft::Draft;
 
 /// An operation whose branches are chosen, and which has passed its checks.
 enum Step<'a> {

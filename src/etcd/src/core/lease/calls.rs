@@ -5,17 +5,18 @@ use std::time::Duration;
 
 use security::Rights;
 
-use super::{Lease, attached_keys};
 use crate::api::link::Call;
 use crate::api::link::call::Kind;
 use crate::api::link::call_response::Outcome;
 use crate::api::{Empty, Header, LeaseId, LeasesResponse, TimeToLiveRequest, TimeToLiveResponse};
 use crate::core::error::{Error, Result};
 use crate::core::gateway::Gateway;
-use crate::core::state::keys;
+use crate::core::keys;
+use crate::core::kv::lease::attached_keys;
+use crate::core::kv::request::Reply;
+use crate::core::state::lease::Lease;
 use crate::core::state::view::View;
 use crate::core::store::{PAGE_PAIRS_FIRST, decode};
-use crate::core::write::request::Reply;
 
 impl Gateway {
     /// Renews a lease that this gateway keeps. Returns `None` if the renewal needs a record.

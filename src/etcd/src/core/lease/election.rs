@@ -22,9 +22,9 @@ use crate::api::{
 };
 use crate::core::error::{Error, Result};
 use crate::core::gateway::Gateway;
+use crate::core::keys::KeyRange;
 use crate::core::kv::range::RangeReader;
 use crate::core::limits::WRITE_TIME_MAX;
-use crate::core::state::keys::KeyRange;
 
 /// Finds the oldest candidate.
 fn candidates(name: &[u8]) -> RangeRequest {

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use super::kept::KEPT_TIME_MAX;
-use super::{KEPT, kept_by};
 use crate::core::error::Result;
 use crate::core::gateway::Gateway;
-use crate::core::state::keys;
+use crate::core::keys;
+use crate::core::kv::request::Request;
+use crate::core::state::kept::KEPT_TIME_MAX;
+use crate::core::state::lease::{KEPT, kept_by};
 use crate::core::state::view::View;
 use crate::core::store::PAGE_PAIRS_FIRST;
-use crate::core::write::request::Request;
 
 /// Expiries that wait in the queue of writes at one time.
 const EXPIRIES_MAX: usize = 64;

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
-use super::takeover::WriterDistances;
+use super::distance::WriterDistances;
 use super::wire;
 use crate::api::link::call_response::Outcome;
 use crate::api::link::to_writer::Kind;
@@ -34,34 +34,34 @@ pub(crate) enum State {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Lane {
+pub(crate) enum Channel {
     Vital,
     Bulk,
 }
 
-pub(super) struct Lanes {
-    pub(super) vital: UnboundedSender<ToWriter>,
-    pub(super) bulk: UnboundedSender<ToWriter>,
+pub(crate) struct Channels {
+    pub(crate) vital: UnboundedSender<ToWriter>,
+    pub(crate) bulk: UnboundedSender<ToWriter>,
 }
 
 struct Unanswered {
-    lane: Lane,
+    channel: Channel,
     reply: oneshot::Sender<Result<Outcome>>,
     _room: Option<OwnedSemaphorePermit>,
 }
 
 struct Calls {
     state: State,
-    lanes: Option<Lanes>,
+    channels: Option<Channels>,
     last_id: u64,
     unanswered: BTreeMap<u64, Unanswered>,
 }
 
 impl Calls {
-    fn send(&self, lane: Lane, kind: Kind) {
-        let Some(Lanes { vital, bulk }) = &self.lanes else { return };
-        let sender = if lane == Lane::Vital { vital } else { bulk };
-        // The responses of a lane tell of its end.
+    fn send(&self, channel: Channel, kind: Kind) {
+        let Some(Channels { vital, bulk }) = &self.channels else { return };
+        let sender = if channel == Channel::Vital { vital } else { bulk };
+        // The responses of a channel tell of its end.
         let _ = sender.unbounded_send(ToWriter { kind: Some(kind) });
     }
 }
@@ -82,22 +82,22 @@ struct Failure {
 }
 
 pub(crate) struct Link {
-    pub(super) writer: u64,
-    pub(super) address: String,
+    pub(crate) writer: u64,
+    pub(crate) address: String,
     calls: Mutex<Calls>,
-    pub(super) state_changed: Notify,
+    pub(crate) state_changed: Notify,
     window: Arc<Semaphore>,
     last_use: Mutex<Use>,
-    pub(super) distances: Mutex<WriterDistances>,
+    pub(crate) distances: Mutex<WriterDistances>,
     /// The first failure since the link was last up.
     failure: Mutex<Option<Failure>>,
 }
 
 impl Link {
-    pub(super) fn new(writer: u64, address: String) -> Link {
+    pub(crate) fn new(writer: u64, address: String) -> Link {
         let calls = Calls {
             state: State::Connecting,
-            lanes: None,
+            channels: None,
             last_id: 0,
             unanswered: BTreeMap::new(),
         };
@@ -117,48 +117,48 @@ impl Link {
         self.calls.lock().state
     }
 
-    pub(super) fn note_use(&self, sequence: u64, now: Duration) {
+    pub(crate) fn note_use(&self, sequence: u64, now: Duration) {
         let mut last = self.last_use.lock();
         let written_at = if sequence == last.sequence { last.written_at } else { now };
         *last = Use { at: now, sequence, written_at };
     }
 
-    pub(super) fn note_failure(&self, reason: String, now: Duration) {
+    pub(crate) fn note_failure(&self, reason: String, now: Duration) {
         self.failure.lock().get_or_insert(Failure { at: now, reason: Some(reason) });
     }
 
-    pub(super) fn take_lasting_failure(&self) -> Option<String> {
+    pub(crate) fn take_lasting_failure(&self) -> Option<String> {
         let written_at = self.last_use.lock().written_at;
         let mut failure = self.failure.lock();
         failure.as_mut().filter(|failure| written_at >= failure.at + LASTING_FAILURE)?.reason.take()
     }
 
-    pub(super) fn unused_for(&self, now: Duration) -> Duration {
+    pub(crate) fn unused_for(&self, now: Duration) -> Duration {
         now.saturating_sub(self.last_use.lock().at)
     }
 
-    pub(super) fn has_calls(&self) -> bool {
+    pub(crate) fn has_calls(&self) -> bool {
         !self.calls.lock().unanswered.is_empty()
     }
 
     /// Fails with [`Error::NotWriter`] if the call may be made again elsewhere.
     pub(crate) async fn call(&self, call: Call) -> Result<Outcome> {
-        let lane = match call.kind {
+        let channel = match call.kind {
             Some(call::Kind::Renew(_) | call::Kind::TimeToLive(_) | call::Kind::Leases(_)) => {
-                Lane::Vital
+                Channel::Vital
             }
-            _ => Lane::Bulk,
+            _ => Channel::Bulk,
         };
-        let room = match lane {
-            Lane::Vital => None,
-            Lane::Bulk => Some(self.room_for(&call).await),
+        let room = match channel {
+            Channel::Vital => None,
+            Channel::Bulk => Some(self.room_for(&call).await),
         };
         let (reply, replied) = oneshot::channel();
-        let id = self.start(call, Unanswered { lane, reply, _room: room })?;
+        let id = self.start(call, Unanswered { channel, reply, _room: room })?;
         let _cancellation = Cancellation { link: self, id };
-        replied.await.unwrap_or(Err(match lane {
-            Lane::Vital => Error::NotWriter,
-            Lane::Bulk => Error::Timeout,
+        replied.await.unwrap_or(Err(match channel {
+            Channel::Vital => Error::NotWriter,
+            Channel::Bulk => Error::Timeout,
         }))
     }
 
@@ -175,39 +175,39 @@ impl Link {
         }
         calls.last_id += 1;
         let id = calls.last_id;
-        calls.send(unanswered.lane, Kind::Call(Call { id, ..call }));
+        calls.send(unanswered.channel, Kind::Call(Call { id, ..call }));
         calls.unanswered.insert(id, unanswered);
         Ok(id)
     }
 
-    pub(super) fn send(&self, lane: Lane, kind: Kind) {
-        self.calls.lock().send(lane, kind);
+    pub(crate) fn send(&self, channel: Channel, kind: Kind) {
+        self.calls.lock().send(channel, kind);
     }
 
-    pub(super) fn on_response(&self, CallResponse { id, outcome }: CallResponse) {
+    pub(crate) fn on_response(&self, CallResponse { id, outcome }: CallResponse) {
         if let Some(call) = self.calls.lock().unanswered.remove(&id) {
             // The caller may have stopped waiting.
             let _ = call.reply.send(wire::result_of(outcome));
         }
     }
 
-    pub(super) fn set_state(&self, state: State) {
+    pub(crate) fn set_state(&self, state: State) {
         let mut calls = self.calls.lock();
         if std::mem::replace(&mut calls.state, state) != state {
-            calls.unanswered.retain(|_, call| call.lane == Lane::Bulk);
+            calls.unanswered.retain(|_, call| call.channel == Channel::Bulk);
             *self.failure.lock() = None;
             self.state_changed.notify_waiters();
         }
     }
 
-    pub(super) fn open(&self, lanes: Lanes) {
-        self.calls.lock().lanes = Some(lanes);
+    pub(crate) fn open(&self, channels: Channels) {
+        self.calls.lock().channels = Some(channels);
     }
 
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.set_state(State::Down);
         let mut calls = self.calls.lock();
-        calls.lanes = None;
+        calls.channels = None;
         calls.unanswered.clear();
     }
 }
@@ -222,7 +222,7 @@ impl Drop for Cancellation<'_> {
     fn drop(&mut self) {
         let calls = self.link.calls.lock();
         if let Some(call) = calls.unanswered.get(&self.id) {
-            calls.send(call.lane, Kind::Cancel(self.id));
+            calls.send(call.channel, Kind::Cancel(self.id));
         }
     }
 }

@@ -10,11 +10,10 @@ use crate::api::link::call_response::Outcome;
 use crate::api::link::pushed_record::Part;
 use crate::api::link::{Call, PushedRecord, Written};
 use crate::api::{Answer, Empty, GrantRequest, Op, RequestOp, ResponseOp};
-use crate::core::error::{Error, Result};
-use crate::core::kv::check::require;
-use crate::core::log::record::{self, Head, Record};
+use crate::core::error::{Error, Result, require};
+use crate::core::kv::request::{Reply, Request};
+use crate::core::state::record::{self, Head, Record};
 use crate::core::store::decode;
-use crate::core::write::request::{Reply, Request};
 
 /// The errors that a client gets whichever gateway executes its request. They are sent as their
 /// texts, and any other text is that of an [`Error::Limit`].
@@ -52,7 +51,7 @@ pub(crate) fn call_of(request: &Request, result_bytes: Option<usize>) -> Call {
     Call { id: 0, result_bytes, key_prefix, kind: Some(kind) }
 }
 
-pub(super) fn request_of(kind: Kind, rights: Rights) -> Result<Request> {
+pub(crate) fn request_of(kind: Kind, rights: Rights) -> Result<Request> {
     Ok(match kind {
         Kind::Op(encoded) => {
             let op = decode::<RequestOp>(b"a call", encoded)?.op.ok_or(Error::NotWriter)?;
@@ -67,7 +66,7 @@ pub(super) fn request_of(kind: Kind, rights: Rights) -> Result<Request> {
     })
 }
 
-pub(super) fn written(Reply { revision, answer, ttl }: Reply) -> Outcome {
+pub(crate) fn written(Reply { revision, answer, ttl }: Reply) -> Outcome {
     Outcome::Written(Written { revision, answer: Some(ResponseOp { answer }), ttl })
 }
 
@@ -100,7 +99,7 @@ fn fits(op: Option<&Op>, answer: Option<&Answer>) -> bool {
     }
 }
 
-pub(super) fn failure(error: Error) -> Outcome {
+pub(crate) fn failure(error: Error) -> Outcome {
     match error {
         Error::NoMemory { needed } => Outcome::NeededBytes(needed as u64),
         Error::Limit(text) => Outcome::Error(text),
@@ -111,7 +110,7 @@ pub(super) fn failure(error: Error) -> Outcome {
     }
 }
 
-pub(super) fn result_of(outcome: Option<Outcome>) -> Result<Outcome> {
+pub(crate) fn result_of(outcome: Option<Outcome>) -> Result<Outcome> {
     Err(match outcome.ok_or(Error::Timeout)? {
         Outcome::NeededBytes(bytes) => {
             Error::NoMemory { needed: bytes.min(u32::MAX.into()) as usize }
@@ -125,7 +124,7 @@ pub(super) fn result_of(outcome: Option<Outcome>) -> Result<Outcome> {
     })
 }
 
-pub(super) fn pushed(previous: &Head, record: &Record) -> PushedRecord {
+pub(crate) fn pushed(previous: &Head, record: &Record) -> PushedRecord {
     let Record { head, writer_address, events, other_rows, .. } = record;
     let pairs = record::encode(head, writer_address, events, other_rows, usize::MAX);
     PushedRecord {
@@ -135,7 +134,7 @@ pub(super) fn pushed(previous: &Head, record: &Record) -> PushedRecord {
 }
 
 /// Returns a record, and the head that it follows.
-pub(super) fn record_of(pushed: PushedRecord) -> Result<(Head, Arc<Record>)> {
+pub(crate) fn record_of(pushed: PushedRecord) -> Result<(Head, Arc<Record>)> {
     const NAME: &[u8] = b"a pushed record";
     let previous = Head::read(NAME, pushed.previous)?;
     let mut record = Record::default();

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use prost::Message;
 
-use super::record::Head;
 use super::tail::Tail;
 use crate::core::error::Result;
-use crate::core::state::keys::APPLIED;
+use crate::core::keys::APPLIED;
+use crate::core::state::record::Head;
 use crate::core::state::view::{Base, View};
 
 const PAUSE_MIN: Duration = Duration::from_millis(10);

@@ -1,7 +1,12 @@
-//! The log: its records, how a gateway follows its end, and how it is applied and trimmed.
+//! How a gateway follows the end of the log, and applies and trims it. `tail` has what all its work
+//! shares.
 
 pub(super) mod apply;
-pub(super) mod record;
+pub(super) mod follow;
+pub(super) mod ranges;
+pub(super) mod scan_window;
+pub(super) mod space;
+pub(super) mod subscriptions;
 pub(super) mod sync;
 pub(super) mod tail;
 pub(super) mod trim;

@@ -14,10 +14,10 @@ use client::ScanOptions;
 use futures::future::select;
 use tokio::sync::{mpsc, oneshot};
 
-use super::record::Head;
 use super::tail::Tail;
 use crate::core::error::{Error, Result};
-use crate::core::state::keys::LOG_END;
+use crate::core::keys::LOG_END;
+use crate::core::state::record::Head;
 use crate::core::state::view::View;
 use crate::core::tasks::Tasks;
 

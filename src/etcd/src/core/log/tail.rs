@@ -12,18 +12,18 @@ use futures::future::select;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc, watch};
 
-use super::record::{Head, LogReader, Record};
+use super::space::SpaceAlarm;
+use super::subscriptions::Subscriptions;
 use super::sync::SyncRequest;
 use crate::core::breaks::{CheckedStore, HistoryPosition};
 use crate::core::error::{Error, Result};
-use crate::core::lease::clock::Contact;
+use crate::core::keys::LOG_END;
 use crate::core::limits::Limits;
 use crate::core::link::Links;
-use crate::core::space::SpaceAlarm;
-use crate::core::state::keys::LOG_END;
+use crate::core::state::clock::Contact;
+use crate::core::state::record::{Head, LogReader, Record};
 use crate::core::state::view::{Base, View};
 use crate::core::store::Transaction;
-use crate::core::watch::subscriptions::Subscriptions;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// A read of the log waits this long for a repair, so that clients do not notice a short one.

@@ -7,10 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 
-use super::record::{Head, position_of};
 use super::tail::Tail;
 use crate::core::error::Result;
-use crate::core::state::keys::{EVENTS, LOG_START, Position, TRIMMED};
+use crate::core::keys::{EVENTS, LOG_START, Position, TRIMMED};
+use crate::core::state::record::{Head, position_of};
 use crate::core::state::view::Base;
 use crate::core::store::{Row, Scanner, Transaction, read};
 

@@ -12,11 +12,10 @@ use client::{Pair, ScanOptions};
 use prost::Message;
 
 use crate::core::breaks::{CheckedStore, HistoryPosition};
-use crate::core::error::{Error, Result};
-use crate::core::kv::check::require;
+use crate::core::error::{Error, Result, require};
+use crate::core::keys::{self, APPLIED, CLAIM_TAG, TRIMMED};
 use crate::core::limits::Limits;
-use crate::core::log::record::Head;
-use crate::core::state::keys::{self, APPLIED, CLAIM_TAG, TRIMMED};
+use crate::core::state::record::Head;
 use crate::core::store::{Page, Row, Space, Transaction};
 
 /// A repair that has nothing to write changes its claim at this interval.

@@ -13,8 +13,8 @@ use prost::Message;
 use super::claim::{Session, Unread, readable, set_aside};
 use super::revision::Floor;
 use crate::core::error::Result;
-use crate::core::log::record::{Head, Record, value_row};
-use crate::core::state::keys::{LOG_END, LOG_START, Position};
+use crate::core::keys::{LOG_END, LOG_START, Position};
+use crate::core::state::record::{Head, Record, value_row};
 use crate::core::state::view::key_value;
 use crate::core::store::Row;
 

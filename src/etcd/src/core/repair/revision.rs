@@ -9,9 +9,8 @@
 
 use client::core::txn::physical_ms;
 
-use crate::core::error::{Error, Result};
-use crate::core::kv::check::require;
-use crate::core::log::record::Head;
+use crate::core::error::{Error, Result, require};
+use crate::core::state::record::Head;
 
 /// Raised revisions stay below this, because Lua's JSON keeps 14 digits of a number.
 const REVISION_LIMIT: i64 = 100_000_000_000_000;

@@ -11,9 +11,9 @@ use prost::Message;
 use super::claim::{Session, Unread, set_aside};
 use super::revision::Floor;
 use crate::core::error::Result;
-use crate::core::lease::Lease;
+use crate::core::keys::{self, PRESENT};
 use crate::core::limits::KEY_BYTES_MAX;
-use crate::core::state::keys::{self, PRESENT};
+use crate::core::state::lease::Lease;
 use crate::core::state::view::key_value;
 use crate::core::store::Row;
 

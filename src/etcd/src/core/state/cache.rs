@@ -11,7 +11,7 @@ use bytes::Bytes;
 use lru::LruCache;
 use rpds::RedBlackTreeMapSync as Map;
 
-use crate::core::log::record::row_weight;
+use super::record::row_weight;
 use crate::core::store::Row;
 
 /// Each move to a new base visits all ranges.

@@ -8,9 +8,9 @@ use client::Pair;
 use parking_lot::Mutex;
 
 use super::cache::{Cache, Rows};
+use super::record::row_weight;
 use super::view::View;
 use crate::core::error::Result;
-use crate::core::log::record::row_weight;
 use crate::core::store::{Row, Scanner};
 
 /// The stored rows that a cursor has read, as long as the cache may take them.

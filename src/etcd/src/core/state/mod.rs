@@ -1,6 +1,12 @@
-//! The keys and leases after a record: how they are stored, and how a gateway reads them.
+//! The records of the log, and the keys and leases after one of them: how they are stored, read and
+//! changed.
 
 pub(super) mod cache;
+pub(super) mod clock;
 pub(super) mod cursor;
-pub(super) mod keys;
+pub(super) mod draft;
+pub(super) mod kept;
+pub(super) mod lease;
+pub(super) mod meter;
+pub(super) mod record;
 pub(super) mod view;

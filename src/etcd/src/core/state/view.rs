@@ -11,16 +11,14 @@ use parking_lot::Mutex;
 use rpds::RedBlackTreeMapSync as Map;
 
 use super::cache::{Cache, Rows};
-use super::keys::{self, APPLIED, CLAIM_TAG, LOG_END, Position};
+use super::kept::KeptLeases;
+use super::meter::Meter;
+use super::record::{Head, LogReader, Record, not_of_gateway, position_of, writer_address};
 use crate::api::KeyValue;
 use crate::core::breaks::{CheckedStore, HistoryPosition};
 use crate::core::error::{Error, Result};
-use crate::core::kv::meter::Meter;
-use crate::core::lease::kept::KeptLeases;
+use crate::core::keys::{self, APPLIED, CLAIM_TAG, LOG_END, Position};
 use crate::core::limits::Limits;
-use crate::core::log::record::{
-    Head, LogReader, Record, not_of_gateway, position_of, writer_address,
-};
 use crate::core::store::{Row, Transaction, decode};
 
 /// A snapshot of the rows.

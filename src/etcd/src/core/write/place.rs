@@ -10,9 +10,8 @@ use std::time::Duration;
 use super::timestamps::{Stamp, Timestamps};
 use super::turns::{Decision, Slots, Turns};
 use crate::core::error::Result;
-use crate::core::lease::clock::Moment;
-use crate::core::log::record::Head;
 use crate::core::log::tail::Tail;
+use crate::core::state::record::{Head, Moment};
 
 const TURN_POLL_INTERVAL: Duration = Duration::from_millis(1);
 

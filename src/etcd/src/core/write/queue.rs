@@ -15,15 +15,22 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::request::{Outcome, Request};
-use super::route::IfReplaced;
 use crate::core::error::{Error, Result};
-use crate::core::kv::meter::CallMemory;
+use crate::core::kv::request::{Outcome, Request};
+use crate::core::state::meter::CallMemory;
 
 /// This many renewals go first in one batch.
 const BATCH_RENEWALS: usize = 1024;
 /// A batch takes no further request once those after its renewals read this many rows.
 const BATCH_ROWS: usize = 512;
+
+/// What becomes of a queued request when another gateway turns out to be the writer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IfReplaced {
+    /// It ends with [`Error::NotWriter`].
+    Return,
+    Execute,
+}
 
 pub(crate) struct Pending {
     pub(crate) request: Arc<Request>,

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use client::Pair;
 use prost::Message;
 
-use crate::core::state::keys;
+use crate::core::keys;
 use crate::core::store::Row;
 
 const SLOTS: usize = 8;

@@ -10,15 +10,15 @@ use std::time::Duration;
 use futures::future::{select, try_join};
 use tokio::sync::mpsc;
 
-use super::draft::Draft;
 use super::place::{Committed, Evidence, Place, PlaceFinder};
 use super::queue::{Batch, Pending, Room, WriteQueue};
-use super::request::Outcome;
 use super::timestamps::AGE_MAX;
 use crate::core::error::{Error, Result};
-use crate::core::lease::clock::CLOCK_STEP_MAX;
-use crate::core::log::record::{self, Record};
+use crate::core::kv::request::Outcome;
 use crate::core::log::tail::Tail;
+use crate::core::state::clock::CLOCK_STEP_MAX;
+use crate::core::state::draft::Draft;
+use crate::core::state::record::{self, Record};
 use crate::core::state::view::{Base, Prefetched, View};
 use crate::core::store::{Append, Impatient, Space};
 

@@ -1,4 +1,4 @@
-//! The writer's end of a lane: executes the calls of a follower, and pushes records to it.
+//! The writer's end of a channel: executes the calls of a follower, and pushes records to it.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -12,21 +12,18 @@ use futures::{Stream, StreamExt};
 use security::{Rights, Role};
 use tokio::sync::mpsc;
 
-use super::wire;
 use crate::api::link::call_response::Outcome;
 use crate::api::link::to_writer::Kind;
 use crate::api::link::{Call, CallResponse, FromWriter, Standing, ToWriter, call};
-use crate::core::error::{Error, Result};
+use crate::core::error::{Error, Result, require};
 use crate::core::gateway::Gateway;
-use crate::core::kv::check::require;
-use crate::core::kv::meter::{CallMemory, ResultMemory};
-use crate::core::log::record::Head;
-use crate::core::write::route::IfReplaced;
+use crate::core::link::{PUSH_WEIGHT_MAX, wire};
+use crate::core::state::meter::{CallMemory, ResultMemory};
+use crate::core::state::record::Head;
+use crate::core::write::queue::IfReplaced;
 
 /// A writer that has not reached the log for this long tells its followers to try by themselves.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
-/// A follower reads more than this weight of records from the cluster.
-pub(super) const PUSH_WEIGHT_MAX: u64 = 32 << 20;
 /// This many requests are taken before the responses have their turn.
 const REQUESTS_AT_ONCE: usize = 1024;
 
@@ -34,7 +31,7 @@ impl Gateway {
     /// Asks the followers to go on without this gateway, and waits until they have their responses.
     pub async fn release_followers(&self) {
         self.tail.links.is_leaving.store(true, Relaxed);
-        drop(self.tail.links.incoming.subscribe().wait_for(|lanes| *lanes == 0).await);
+        drop(self.tail.links.incoming.subscribe().wait_for(|channels| *channels == 0).await);
     }
 
     fn standing(&self) -> Standing {
@@ -77,9 +74,9 @@ impl ResultMemory for Reserved {
     }
 }
 
-/// Serves a lane until its requests end. The follower has checked the rights of its clients, so its
-/// own `rights` must allow it to write all data of the prefix.
-pub async fn serve_lane(
+/// Serves a channel until its requests end. The follower has checked the rights of its clients, so
+/// its own `rights` must allow it to write all data of the prefix.
+pub async fn serve_channel(
     gateway: &Gateway,
     rights: &Rights,
     requests: impl Stream<Item = ToWriter>,
@@ -89,30 +86,30 @@ pub async fn serve_lane(
     require(may_write_all, Error::PermissionDenied)?;
     let mut requests = pin!(requests.ready_chunks(REQUESTS_AT_ONCE));
     let mut views = gateway.tail.view.subscribe();
-    let mut lane = ServedLane::new(gateway);
+    let mut channel = ServedChannel::new(gateway);
     loop {
         tokio::select! {
             biased;
             arrived = requests.next() => match arrived {
-                Some(arrived) => arrived.into_iter().try_for_each(|one| lane.on_request(one))?,
+                Some(arrived) => arrived.into_iter().try_for_each(|one| channel.on_request(one))?,
                 None => return Ok(()),
             },
-            Some(response) = lane.calls.next() => lane.on_response(response),
-            _ = views.changed(), if lane.pushed.is_some() => {}
+            Some(response) = channel.calls.next() => channel.on_response(response),
+            _ = views.changed(), if channel.pushed.is_some() => {}
         }
-        while let Some(response) = poll_immediate(lane.calls.next()).await.flatten() {
-            lane.on_response(response);
+        while let Some(response) = poll_immediate(channel.calls.next()).await.flatten() {
+            channel.on_response(response);
         }
         views.mark_unchanged();
-        lane.add_records();
-        let message = std::mem::take(&mut lane.unsent);
+        channel.add_records();
+        let message = std::mem::take(&mut channel.unsent);
         if message != FromWriter::default() {
             responses.send(message).await.map_err(|_| Error::Stopped)?;
         }
     }
 }
 
-struct ServedLane<'a> {
+struct ServedChannel<'a> {
     gateway: &'a Gateway,
     is_greeted: bool,
     calls: FuturesUnordered<BoxFuture<'a, CallResponse>>,
@@ -122,10 +119,10 @@ struct ServedLane<'a> {
     unsent: FromWriter,
 }
 
-impl<'a> ServedLane<'a> {
-    fn new(gateway: &'a Gateway) -> ServedLane<'a> {
-        gateway.tail.links.incoming.send_modify(|lanes| *lanes += 1);
-        ServedLane {
+impl<'a> ServedChannel<'a> {
+    fn new(gateway: &'a Gateway) -> ServedChannel<'a> {
+        gateway.tail.links.incoming.send_modify(|channels| *channels += 1);
+        ServedChannel {
             gateway,
             is_greeted: false,
             calls: FuturesUnordered::new(),
@@ -150,7 +147,7 @@ impl<'a> ServedLane<'a> {
                 self.add_standing();
             }
             _ if !self.is_greeted => {
-                return Err(Error::Limit("a lane must begin with a hello".to_owned()));
+                return Err(Error::Limit("a channel must begin with a hello".to_owned()));
             }
             Some(Kind::Ping(_)) => self.add_standing(),
             Some(Kind::Call(call)) => {
@@ -205,8 +202,8 @@ impl<'a> ServedLane<'a> {
     }
 }
 
-impl Drop for ServedLane<'_> {
+impl Drop for ServedChannel<'_> {
     fn drop(&mut self) {
-        self.gateway.tail.links.incoming.send_modify(|lanes| *lanes -= 1);
+        self.gateway.tail.links.incoming.send_modify(|channels| *channels -= 1);
     }
 }

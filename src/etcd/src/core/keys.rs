@@ -18,8 +18,8 @@
 
 use bytes::Bytes;
 
-use crate::core::error::{Error, Result};
-use crate::core::limits::{KEY_BYTES_MAX, STORED_NUMBER_MAX};
+use super::error::{Error, Result};
+use super::limits::{KEY_BYTES_MAX, STORED_NUMBER_MAX};
 
 pub(crate) const APPLIED: Bytes = Bytes::from_static(b"applied");
 pub(crate) const CHECKED: Bytes = Bytes::from_static(b"checked");

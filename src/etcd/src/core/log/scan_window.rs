@@ -12,8 +12,8 @@ use bytes::Bytes;
 use client::{Pair, ScanOptions};
 use futures::future::{BoxFuture, Either, select};
 
+use super::tail::Tail;
 use crate::core::error::Result;
-use crate::core::log::tail::Tail;
 use crate::core::state::view::{Base, View};
 use crate::core::store::{Page, Row, Space, Transaction};
 

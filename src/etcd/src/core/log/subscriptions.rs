@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::index::Ranges;
-use crate::core::log::record::Record;
+use super::ranges::Ranges;
+use crate::core::state::record::Record;
 
 pub(crate) struct Subscriptions {
     /// The revision of the newest view.

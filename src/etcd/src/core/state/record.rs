@@ -2,6 +2,7 @@
 //! outlive the rest, and because the stores limit the size of a value.
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use client::ScanOptions;
@@ -10,11 +11,8 @@ use prost::Message;
 
 use crate::api::{Event, KeyValue};
 use crate::core::error::{Error, Result};
-use crate::core::lease::clock::Moment;
+use crate::core::keys::{self, EVENTS, KeyRange, LOG_START, PRESENT, Position, ROWS, SUMMARY};
 use crate::core::limits::{KEY_BYTES_MAX, STORED_NUMBER_MAX};
-use crate::core::state::keys::{
-    self, EVENTS, KeyRange, LOG_START, PRESENT, Position, ROWS, SUMMARY,
-};
 use crate::core::store::{Row, Scanner, Transaction, decode};
 
 /// The format of all data under a prefix. A gateway refuses a higher one.
@@ -24,6 +22,17 @@ const ITEM_WEIGHT: u64 = 256;
 const RECORD_WEIGHT: u64 = 1024;
 /// The first page of a scan of the log, whose values may be large.
 const LOG_PAIRS_FIRST: u64 = 8;
+
+/// The moment of the next record; see `clock`.
+#[derive(Clone, Copy)]
+pub(crate) struct Moment {
+    /// A timestamp that is not earlier.
+    pub(crate) timestamp: u64,
+    /// A contact time that is not earlier.
+    pub(crate) stamped_by: Duration,
+    /// At least this much has passed since the moment of the previous record.
+    pub(crate) passed_ms: u64,
+}
 
 /// The state after a record, apart from the rows. It gains no field within a format: a gateway that
 /// does not know one would drop it from the row `applied`, and heads are compared whole.

@@ -4,15 +4,16 @@ use bytes::Bytes;
 use client::core::txn::physical_ms;
 use security::Rights;
 
-use super::draft::Draft;
+use super::check::check_key_length;
+use super::lease;
+use super::txn;
 use crate::api::{Answer, KeyValue, Op};
-use crate::core::error::{Error, Result};
-use crate::core::kv::check::{check_key_length, require};
-use crate::core::kv::txn;
-use crate::core::lease::{self, Lease};
+use crate::core::error::{Error, Result, require};
+use crate::core::keys::{self, KeyRange, PRESENT};
 use crate::core::limits::KEY_BYTES_MAX;
-use crate::core::log::record::{Head, value_row};
-use crate::core::state::keys::{self, KeyRange, PRESENT};
+use crate::core::state::draft::Draft;
+use crate::core::state::lease::Lease;
+use crate::core::state::record::{Head, value_row};
 use crate::core::store::PAGE_PAIRS_FIRST;
 
 /// Revisions stay so far below the largest number that they cannot reach it by counting.

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use rpds::RedBlackTreeMapSync as Map;
 
-use crate::core::log::record::Record;
-use crate::core::state::keys::KeyRange;
+use crate::core::keys::KeyRange;
+use crate::core::state::record::Record;
 
 /// Ranges by the [`stem`] and the id of each. Clones share their map.
 #[derive(Clone, Default)]

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 
+use super::record::{event_weight, row_weight, rows_of};
+use super::view::View;
 use crate::api::{Event, KeyValue};
 use crate::core::error::{Error, Result};
-use crate::core::log::record::{event_weight, row_weight, rows_of};
-use crate::core::state::view::View;
 use crate::core::store::Row;
 
 pub(crate) struct Draft {

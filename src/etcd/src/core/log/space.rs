@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use slog::{Logger, info, warn};
 
-use super::error::{Error, Result};
-use super::log::tail::Tail;
-use super::store::{Row, Space, Transaction};
+use super::tail::Tail;
+use crate::core::error::{Error, Result};
+use crate::core::store::{Row, Space, Transaction};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -16,17 +16,17 @@ use prost::Message;
 use security::Rights;
 use tokio::sync::mpsc;
 
-use super::index::Ranges;
-use super::subscriptions::Subscription;
+use super::error::{Error, Result};
+use super::gateway::Gateway;
+use super::keys::KeyRange;
+use super::kv::check::may_read;
+use super::log::ranges::Ranges;
+use super::log::subscriptions::Subscription;
+use super::log::tail::Tail;
+use super::state::record::{Head, Record};
 use crate::api::watch_create::Filter;
 use crate::api::watch_request::Kind;
 use crate::api::{Event, Header, WatchCreate, WatchRequest, WatchResponse};
-use crate::core::error::{Error, Result};
-use crate::core::gateway::Gateway;
-use crate::core::kv::check::may_read;
-use crate::core::log::record::{Head, Record};
-use crate::core::log::tail::Tail;
-use crate::core::state::keys::KeyRange;
 
 /// The id in a response for all watchers of a stream, or for none.
 const NO_WATCHER: i64 = -1;

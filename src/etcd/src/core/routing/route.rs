@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::draft::Draft;
-use super::queue::Pending;
-use super::request::{Outcome, Reply, Request};
-use crate::core::error::{Error, Result};
+use crate::core::error::{Error, Result, require};
 use crate::core::gateway::Gateway;
-use crate::core::kv::check::require;
-use crate::core::kv::meter::{CallMemory, wait_for_more};
+use crate::core::kv::request::{Outcome, Reply, Request};
 use crate::core::link::wire;
+use crate::core::state::draft::Draft;
+use crate::core::state::meter::{CallMemory, wait_for_more};
+use crate::core::write::queue::{IfReplaced, Pending};
 
 /// A request that has missed the writer this often is executed where it has arrived.
 const MISSES_MAX: u32 = 3;
@@ -21,14 +20,6 @@ const RESULT_BYTES_FIRST: usize = 60 << 10;
 /// Stores limit the use of their reserve within three seconds, so a refusal may not last longer.
 const RESERVE_WAIT_MAX: Duration = Duration::from_secs(4);
 const RESERVE_RETRY_PAUSE: Duration = Duration::from_millis(200);
-
-/// What becomes of a queued request when another gateway turns out to be the writer.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum IfReplaced {
-    /// It ends with [`Error::NotWriter`].
-    Return,
-    Execute,
-}
 
 impl Gateway {
     /// Executes a request without checking rights. If the future is dropped, the request may or may

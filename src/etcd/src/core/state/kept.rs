@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use prost::Message;
 
-use super::Lease;
-use crate::core::log::record::Record;
-use crate::core::state::keys;
+use super::lease::Lease;
+use super::record::Record;
+use crate::core::keys;
 
 /// The deadline of a longer lease is stored when it has not been renewed for this time. So the loss
 /// of its keeper prolongs it by no more than that.

@@ -5,48 +5,20 @@
 //! lengthens a call, so the fastest calls are compared. That needs no knowledge of machines or
 //! zones.
 
-use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use super::forward::State;
 use crate::core::gateway::Gateway;
-use crate::core::write::request::Request;
+use crate::core::kv::request::Request;
+use crate::core::link::forward::State;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-const CALLS_MIN: usize = 3;
 /// A smaller difference may be one of processor time.
 const DISTANCE_MIN: Duration = Duration::from_micros(600);
 /// The pause after a takeover doubles while another gateway keeps taking the role back, as one does
 /// that cannot reach this one.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-
-/// The leader of the log moves, and a gateway does not.
-pub(super) type LogCalls = RoundTrips<CALLS_MIN>;
-type Pings = RoundTrips<100>;
-
-/// The times of the last `N` calls.
-#[derive(Default)]
-pub(super) struct RoundTrips<const N: usize>(VecDeque<Duration>);
-
-impl<const N: usize> RoundTrips<N> {
-    pub(super) fn add(&mut self, time: Duration) {
-        self.0.push_front(time);
-        self.0.truncate(N);
-    }
-
-    pub(super) fn fastest(&self) -> Option<Duration> {
-        self.0.iter().min().copied().filter(|_| self.0.len() >= CALLS_MIN)
-    }
-}
-
-/// How far the writer is from a follower, and from the log.
-#[derive(Default)]
-pub(super) struct WriterDistances {
-    pub(super) pings: Pings,
-    pub(super) to_log: Duration,
-}
 
 /// Never ends.
 pub(crate) async fn take_over_when_nearer(gateway: &Gateway) {

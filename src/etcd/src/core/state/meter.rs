@@ -14,10 +14,9 @@ use client::{Pair, ScanOptions};
 use futures::future::BoxFuture;
 use prost::Message;
 
-use super::check::require;
+use super::view::{Base, View};
 use crate::api::KeyValue;
-use crate::core::error::{Error, Result};
-use crate::core::state::view::{Base, View};
+use crate::core::error::{Error, Result, require};
 use crate::core::store::{Page, Row, Space, Transaction};
 
 /// The memory that one request has for its result.

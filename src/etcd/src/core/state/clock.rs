@@ -6,9 +6,11 @@
 
 use std::time::Duration;
 
-use client::core::txn::{LOGICAL_BITS, physical_ms};
+use client::core::txn::physical_ms;
 
-use crate::core::state::view::View;
+use super::record::Moment;
+use super::view::View;
+use crate::core::store::advance;
 
 /// An outage, or a commit that stalls, counts as this much. A larger step of the timestamps may be
 /// a jump, and does not count: each new leader of the schedulers skips at least 1.5 s.
@@ -39,17 +41,6 @@ impl Contact {
     }
 }
 
-/// The moment of the next record.
-#[derive(Clone, Copy)]
-pub(crate) struct Moment {
-    /// A timestamp that is not earlier.
-    pub(crate) timestamp: u64,
-    /// A contact time that is not earlier.
-    pub(crate) stamped_by: Duration,
-    /// At least this much has passed since the moment of the previous record.
-    pub(crate) passed_ms: u64,
-}
-
 impl View {
     /// The lease clock at a contact time.
     pub(crate) fn clock_ms_at(&self, time: Duration) -> u64 {
@@ -78,9 +69,4 @@ impl View {
             passed_ms,
         }
     }
-}
-
-/// The timestamp that is expected some time after another.
-pub(crate) fn advance(timestamp: u64, time: Duration) -> u64 {
-    timestamp.saturating_add((time.as_millis() as u64) << LOGICAL_BITS)
 }

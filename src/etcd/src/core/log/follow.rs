@@ -10,14 +10,13 @@ use futures::StreamExt;
 use futures::channel::mpsc::unbounded;
 use tokio::sync::mpsc;
 
-use super::forward::{Lane, Lanes, Link, State};
-use super::serve::PUSH_WEIGHT_MAX;
-use super::{Network, wire};
+use super::tail::Tail;
 use crate::api::Empty;
 use crate::api::link::to_writer::Kind;
 use crate::api::link::{FromWriter, Hello, Standing};
-use crate::core::log::record::{Head, Record};
-use crate::core::log::tail::Tail;
+use crate::core::link::forward::{Channel, Channels, Link, State};
+use crate::core::link::{Network, PUSH_WEIGHT_MAX, wire};
+use crate::core::state::record::{Head, Record};
 use crate::core::tasks::Tasks;
 
 const PING_INTERVAL: Duration = Duration::from_millis(100);
@@ -25,13 +24,42 @@ const PING_INTERVAL: Duration = Duration::from_millis(100);
 const CONNECT_WAIT: Duration = Duration::from_millis(600);
 /// After this silence the connections are closed, and the forwarded writes time out.
 const DEAD_AFTER: Duration = Duration::from_secs(3);
-/// The bulk lane is pinged after this silence, and is not used after the second. It stays open,
+/// The bulk channel is pinged after this silence, and is not used after the second. It stays open,
 /// because it may only be slow.
 const BULK_PING_AFTER: Duration = Duration::from_millis(500);
 const BULK_STALLED_AFTER: Duration = Duration::from_secs(3);
 const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
 /// A link ends when its gateway has not been the writer for this long.
 const UNUSED_MAX: Duration = Duration::from_secs(30);
+
+impl Tail {
+    /// The link to the gateway of the last record, in any state.
+    pub(crate) fn current_link(&self) -> Option<Arc<Link>> {
+        let view = self.view.borrow();
+        let writer = Some(view.head.writer).filter(|writer| *writer != self.writer)?;
+        let link = self.links.to(writer, &view.writer_address)?;
+        link.note_use(view.head.sequence, self.store.now());
+        Some(link)
+    }
+
+    /// Whether another gateway is the writer, and is not known to be out of reach.
+    pub(crate) fn is_following(&self) -> bool {
+        self.current_link().is_some_and(|link| link.state() != State::Down)
+    }
+
+    /// Waits while the link connects. Returns `None` if this gateway has to write by itself.
+    pub(crate) async fn link_to_writer(&self) -> Option<Arc<Link>> {
+        loop {
+            let link = self.current_link()?;
+            let changed = link.state_changed.notified();
+            match link.state() {
+                State::Connecting => changed.await,
+                State::Up => return Some(Arc::clone(&link)),
+                State::Down => return None,
+            }
+        }
+    }
+}
 
 /// Runs all links of a gateway.
 pub(crate) async fn run_links(
@@ -59,19 +87,19 @@ pub(crate) async fn run_links(
     }
 }
 
-/// The life of one pair of lanes.
+/// The life of one pair of channels.
 struct Session<'a> {
     tail: &'a Tail,
     link: &'a Link,
-    /// What the writer has last said of itself on the vital lane.
+    /// What the writer has last said of itself on the vital channel.
     standing: Option<Standing>,
-    has_bulk_lane: bool,
+    has_bulk_channel: bool,
     /// When the unanswered ping or hello was sent.
     pinged_at: Option<Duration>,
     /// The whole intervals since then. A pause of this gateway counts as one.
     quiet: Duration,
     silence: Silence,
-    /// The whole intervals since the last message of the bulk lane.
+    /// The whole intervals since the last message of the bulk channel.
     bulk_quiet: Duration,
     /// Pushed records that are ahead of the view, each with the head that it follows.
     early: VecDeque<(Head, Arc<Record>)>,
@@ -83,7 +111,7 @@ impl<'a> Session<'a> {
             tail,
             link,
             standing: None,
-            has_bulk_lane: false,
+            has_bulk_channel: false,
             pinged_at: Some(tail.store.now()),
             quiet: Duration::ZERO,
             silence: Silence::default(),
@@ -98,9 +126,9 @@ impl<'a> Session<'a> {
         let (bulk, bulk_requests) = unbounded();
         let mut vital_responses = network.connect(&self.link.address, vital_requests);
         let mut bulk_responses = network.connect(&self.link.address, bulk_requests);
-        self.link.open(Lanes { vital, bulk });
-        self.greet(Lane::Vital);
-        self.greet(Lane::Bulk);
+        self.link.open(Channels { vital, bulk });
+        self.greet(Channel::Vital);
+        self.greet(Channel::Bulk);
         let mut tick = self.tail.store.sleep(PING_INTERVAL);
         loop {
             tokio::select! {
@@ -109,8 +137,8 @@ impl<'a> Session<'a> {
                     tick = self.tail.store.sleep(PING_INTERVAL);
                     self.on_tick()?;
                 }
-                message = vital_responses.next() => self.on_message(Lane::Vital, message)?,
-                message = bulk_responses.next() => self.on_message(Lane::Bulk, message)?,
+                message = vital_responses.next() => self.on_message(Channel::Vital, message)?,
+                message = bulk_responses.next() => self.on_message(Channel::Bulk, message)?,
             }
             let is_over = self.standing == Some(Standing::Leaving)
                 || self.link.unused_for(self.tail.store.now()) >= UNUSED_MAX;
@@ -121,18 +149,18 @@ impl<'a> Session<'a> {
         }
     }
 
-    fn greet(&self, lane: Lane) {
+    fn greet(&self, channel: Channel) {
         let hello = Hello {
             cluster_id: self.tail.store.cluster_id(),
             prefix: self.tail.store.prefix(),
             writer: self.link.writer,
-            wants_records: lane == Lane::Bulk,
+            wants_records: channel == Channel::Bulk,
         };
-        self.link.send(lane, Kind::Hello(hello));
+        self.link.send(channel, Kind::Hello(hello));
     }
 
     fn is_connected(&self) -> bool {
-        self.standing.is_some() && self.has_bulk_lane
+        self.standing.is_some() && self.has_bulk_channel
     }
 
     fn state(&self) -> State {
@@ -149,13 +177,13 @@ impl<'a> Session<'a> {
         self.take_early_records();
         self.bulk_quiet += PING_INTERVAL;
         if self.bulk_quiet == BULK_PING_AFTER {
-            self.link.send(Lane::Bulk, Kind::Ping(Empty {}));
+            self.link.send(Channel::Bulk, Kind::Ping(Empty {}));
         }
         if self.pinged_at.is_none() {
             let now = self.tail.store.now();
             self.pinged_at = Some(now);
             self.silence.on_request(Instant::default() + now);
-            self.link.send(Lane::Vital, Kind::Ping(Empty {}));
+            self.link.send(Channel::Vital, Kind::Ping(Empty {}));
             return Ok(());
         }
         self.quiet += PING_INTERVAL;
@@ -164,16 +192,16 @@ impl<'a> Session<'a> {
 
     fn on_message(
         &mut self,
-        lane: Lane,
+        channel: Channel,
         message: Option<Result<FromWriter, String>>,
     ) -> Result<(), String> {
         let message = message.ok_or("it has closed the connection")??;
-        if lane == Lane::Bulk {
+        if channel == Channel::Bulk {
             self.bulk_quiet = Duration::ZERO;
         }
         if message.standing.is_some() {
             self.link.distances.lock().to_log = Duration::from_micros(message.log_distance_us);
-            self.on_standing(lane, message.standing());
+            self.on_standing(channel, message.standing());
         } else if self.is_connected() {
             self.quiet = Duration::ZERO;
         }
@@ -188,11 +216,11 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    fn on_standing(&mut self, lane: Lane, standing: Standing) {
-        match lane {
-            Lane::Vital => self.standing = Some(standing),
-            Lane::Bulk if self.has_bulk_lane => return,
-            Lane::Bulk => self.has_bulk_lane = true,
+    fn on_standing(&mut self, channel: Channel, standing: Standing) {
+        match channel {
+            Channel::Vital => self.standing = Some(standing),
+            Channel::Bulk if self.has_bulk_channel => return,
+            Channel::Bulk => self.has_bulk_channel = true,
         }
         if self.is_connected()
             && let Some(pinged_at) = self.pinged_at.take()
