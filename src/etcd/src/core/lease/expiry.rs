@@ -1,7 +1,7 @@
 //! Finds the leases that are due, and stores the lease clock of an idle log.
 //!
 //! This is the work of the writer, and of any gateway that cannot reach it. What is found here is
-//! only a suspicion: [`super::expire`] decides in the batch.
+//! only a suspicion: `kv::lease::expire` decides in the batch.
 
 use std::ops::Range;
 use std::time::Duration;
