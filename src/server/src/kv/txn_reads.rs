@@ -108,7 +108,8 @@ where
 
 /// Whether a scan has ended for neither its limit nor the size of its result.
 fn is_complete_scan(read: &Read, reply: &Reply, bytes_max: usize) -> bool {
-    let (Read::Scan(scan), Reply::Scan(Ok(pairs))) = (read, reply) else { return false };
+    let Read::Scan(scan) = read else { return false };
+    let Reply::Scan(Ok(pairs)) = reply else { return false };
     pairs.len() < scan.limit && rows_within(pairs, bytes_max) == pairs.len()
 }
 
