@@ -241,6 +241,12 @@ func matchEvents(t *testing.T, history []porcupine.Operation, events []*mvccpb.E
 func TestHistoriesUnderFaultsAreLinearizable(t *testing.T) {
 	ctx := begin(t)
 	c := startCluster(t, "--stores=3", "--etcd=3", "--region-max-size=1MiB")
+	checkHistories(ctx, t, c, func(advance func(when string)) { injectFaults(t, c, advance) })
+}
+
+// checkHistories runs clients and watchers on three gateways until `inject` returns. Their history must be
+// linearizable, and each watcher must get every event.
+func checkHistories(ctx context.Context, t *testing.T, c *cluster, inject func(advance func(when string))) {
 	first := dial(t, c.Gateways[0], nil)
 	for n := range registers - 1 {
 		ballast := &pb.TxnRequest{}
@@ -306,7 +312,7 @@ func TestHistoriesUnderFaultsAreLinearizable(t *testing.T) {
 			histories[id] = append(histories[id], op)
 		})
 	}
-	injectFaults(t, c, func(when string) { awaitMore(t, "writes succeed "+when, &writes, scaled[int64](30, 100)) })
+	inject(func(when string) { awaitMore(t, "writes succeed "+when, &writes, scaled[int64](30, 100)) })
 	clients.stop()
 
 	history := slices.Concat(histories...)
@@ -333,6 +339,12 @@ type contest struct {
 	acquire func(ctx context.Context, session *concurrency.Session) error
 	// The candidates include the owner. A handover is a term that ends while another candidate waits.
 	owners, candidates, handovers atomic.Int64
+}
+
+func newLockContest() *contest {
+	return &contest{name: "lock", acquire: func(ctx context.Context, session *concurrency.Session) error {
+		return concurrency.NewMutex(session, "lock").Lock(ctx)
+	}}
 }
 
 // compete takes one turn. Each has a lease of its own, so a delayed write of an earlier turn cannot affect it.
@@ -388,9 +400,7 @@ func TestLocksElectionsAndLeasesUnderFaults(t *testing.T) {
 		expiry <- r
 	}()
 
-	lock := &contest{name: "lock", acquire: func(ctx context.Context, session *concurrency.Session) error {
-		return concurrency.NewMutex(session, "lock").Lock(ctx)
-	}}
+	lock := newLockContest()
 	election := &contest{name: "election", acquire: func(ctx context.Context, session *concurrency.Session) error {
 		e, name := concurrency.NewElection(session, "election"), fmt.Sprint(session.Lease())
 		if err := e.Campaign(ctx, name); err != nil {

@@ -130,19 +130,22 @@ func (c *cluster) report(t *testing.T, args ...string) map[string]string {
 type process struct {
 	log  string
 	kill func()
+	// signal takes a name such as STOP, and does not wait for the delivery.
+	signal func(name string)
 }
 
 func spawn(t *testing.T, line ...string) *process {
 	log := must(os.Create(filepath.Join(t.TempDir(), "log")))
 	defer log.Close()
-	command := exec.Command("sh", append([]string{"-c", `"$@" & read -r _; kill -9 $!; wait`, "sh"}, line...)...)
+	const supervisor = `"$@" & while read -r name; do kill -s "$name" $!; done; kill -9 $!; wait`
+	command := exec.Command("sh", append([]string{"-c", supervisor, "sh"}, line...)...)
 	command.Stdout, command.Stderr = log, log
 	stdin := must(command.StdinPipe())
 	check(command.Start())
 	p := &process{log.Name(), sync.OnceFunc(func() {
 		stdin.Close()
 		command.Wait()
-	})}
+	}), func(name string) { must(fmt.Fprintln(stdin, name)) }}
 	t.Cleanup(func() {
 		p.kill()
 		if line[0] != etcdBin {
@@ -219,9 +222,13 @@ func startServer(t *testing.T, marker string, line ...string) *server {
 	return s
 }
 
-func (c *cluster) startGateway(t *testing.T, prefix string, flags ...string) *server {
+func (c *cluster) gatewayCommand(prefix string, flags ...string) []string {
 	line := []string{flotillaBin, "etcd", "--listen=127.0.0.1:0", "--schedulers", strings.Join(c.Endpoints, ","), "--prefix", prefix}
-	return startServer(t, "gateway listens", append(line, flags...)...)
+	return append(line, flags...)
+}
+
+func (c *cluster) startGateway(t *testing.T, prefix string, flags ...string) *server {
+	return startServer(t, "gateway listens", c.gatewayCommand(prefix, flags...)...)
 }
 
 func startEtcd(t *testing.T) *server {
