@@ -14,6 +14,9 @@ use crate::format::Section;
 
 /// The most requests in flight. With those for large values, their answers have at most 31 MiB.
 const READS_MAX: usize = 16;
+/// The most requests in flight for further pages. Unlike first pages these are usually full, and
+/// each passes several buffers on its way.
+const FURTHER_READS_MAX: usize = 4;
 /// The most requests in flight for one large value each, which has up to 6 MiB.
 const LARGE_READS_MAX: usize = 3;
 /// A store returns a larger value only if it is asked for a single key.
@@ -64,6 +67,16 @@ enum Step {
     LargeValue,
 }
 
+impl Step {
+    fn reads_max(self) -> usize {
+        match self {
+            Step::First => READS_MAX,
+            Step::Further => FURTHER_READS_MAX,
+            Step::LargeValue => LARGE_READS_MAX,
+        }
+    }
+}
+
 #[derive(Debug)]
 struct Read {
     span: Span,
@@ -102,15 +115,15 @@ impl Pass {
 
     /// The next request, if there is one and room for its answer.
     pub(super) fn start_read(&mut self) -> Option<(ReadId, RawChangesRequest)> {
-        let is_large = self.waiting.front()?.step == Step::LargeValue;
-        let large = self.started.values().filter(|read| read.step == Step::LargeValue);
-        if self.started.len() == READS_MAX || (is_large && large.count() == LARGE_READS_MAX) {
+        let step = self.waiting.front()?.step;
+        let alike = self.started.values().filter(|read| read.step == step);
+        if self.started.len() == READS_MAX || alike.count() == step.reads_max() {
             return None;
         }
         let read = self.waiting.pop_front()?;
         let Span { start, end, cursor } = read.span.clone();
         let query = RawChangesQuery { since: cursor, cursor_only: self.wanted == Wanted::Cursors };
-        let limit = if is_large { 1 } else { PAGE_KEYS_MAX };
+        let limit = if step == Step::LargeValue { 1 } else { PAGE_KEYS_MAX };
         let request = RawChangesRequest { cf: read.cf, start, end, limit, query };
         self.last_id += 1;
         self.started.insert(self.last_id, read);
