@@ -90,6 +90,8 @@ pub struct Leadership {
     first_term: Option<Term>,
     phase: Phase,
     clock: FilteredClock,
+    /// The last known time of a leader, which may have been this member.
+    leader_time_ms: u64,
 }
 
 #[derive(Debug)]
@@ -105,7 +107,14 @@ impl Leadership {
     /// none yet.
     pub fn new(config: Config, fresh_cluster_id: u64) -> Leadership {
         let clock = FilteredClock::default();
-        Leadership { config, fresh_cluster_id, first_term: None, phase: Phase::Following, clock }
+        Leadership {
+            config,
+            fresh_cluster_id,
+            first_term: None,
+            phase: Phase::Following,
+            clock,
+            leader_time_ms: 0,
+        }
     }
 
     /// Replaces the default delays of the clock.
@@ -126,7 +135,26 @@ impl Leadership {
         let now_ms = self.clock.time_ms(reading);
         core.note_time_jump(now_ms.wrapping_sub(expected_ms).cast_signed());
         core.set_time_gap(self.clock.gap_ms());
+        if self.knows_cluster_time() {
+            self.leader_time_ms = now_ms;
+        }
         (now_ms, event)
+    }
+
+    /// The time at the last reading, if this member leads and trusts it. The others must be told.
+    pub fn cluster_time_ms(&self) -> Option<u64> {
+        self.knows_cluster_time().then_some(self.leader_time_ms)
+    }
+
+    /// Takes the [`Self::cluster_time_ms`] of another member.
+    pub fn observe_cluster_time(&mut self, time_ms: u64) {
+        if self.serving().is_none() && (1..=core::TIME_MS_MAX).contains(&time_ms) {
+            self.leader_time_ms = time_ms;
+        }
+    }
+
+    fn knows_cluster_time(&self) -> bool {
+        self.core().is_some_and(Scheduler::has_confirmed_records) && self.clock.gap_ms() == 0
     }
 
     /// The time at a reading, without taking it.
@@ -160,20 +188,21 @@ impl Leadership {
     pub fn loaded(
         &mut self,
         term: Term,
-        records: Vec<Record>,
-        now_ms: u64,
+        mut records: Vec<Record>,
+        mut now_ms: u64,
     ) -> Result<Option<Task>, OpenError> {
         if !matches!(self.phase, Phase::Loading { term: ours } if ours == term) {
             return Ok(None);
         }
-        let window_end_ms = records.iter().find_map(|record| match record {
-            Record::TimestampWindow(end_ms) => Some(*end_ms),
-            _ => None,
-        });
-        let now_ms = match window_end_ms {
-            Some(end_ms) if self.clock.begin_term(end_ms) => end_ms,
-            _ => now_ms,
-        };
+        for record in &mut records {
+            if let Record::TimestampWindow(end_ms) = record {
+                // The window of an idle leader stays behind its time.
+                *end_ms = self.leader_time_ms.max(*end_ms);
+                if self.clock.begin_term(*end_ms) {
+                    now_ms = *end_ms;
+                }
+            }
+        }
         let opened = Scheduler::open(self.config.clone(), records, self.fresh_cluster_id, now_ms);
         let (mut core, mut change) = opened?;
         core.begin_term(term.0, self.first_term.get_or_insert(term).0, &mut change);
@@ -282,7 +311,7 @@ impl Leadership {
         }
         let term = *term;
         let (mut change, answer) = decide(core)?;
-        core.add_revisions(&mut change);
+        core.date(&mut change);
         if change.is_empty() {
             return Ok(Decision { term, task: None, answer });
         }

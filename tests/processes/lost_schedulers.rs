@@ -129,9 +129,10 @@ impl Progress {
             PdClient::connect(url(cluster)).await.ok()?.update_gc_safe_point(request).await.ok()
         })
         .await;
-        // A store has saved a checkpoint when it has the next one.
+        // A store has saved a checkpoint when it has the next one, which timestamps bring about.
         let mut seen = vec![None; cluster.stores.len()];
         wait_for_async("saved checkpoints", async || {
+            client.timestamp().await.ok()?;
             let mut are_saved = true;
             for (store, seen) in cluster.stores.iter().zip(&mut seen) {
                 let now =

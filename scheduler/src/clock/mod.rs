@@ -11,6 +11,8 @@
 //!   behind, it takes their time, and its own wall clock counts as having stepped. If they are
 //!   silent, it trusts its clock: its records may be an old copy, whose time would repeat
 //!   timestamps.
+//! - **Idle leaders.** A leader tells the other members its time. For its successor that counts as
+//!   the last timestamp, so an idle time is no gap.
 
 /// Clocks agree if they differ by no more than this.
 const TOLERANCE_MS: u64 = 5000;

@@ -26,6 +26,11 @@ struct Leader {
 
 impl Leader {
     fn start(ahead_ms: i64, stores_ahead_ms: &[i64]) -> Leader {
+        Leader::succeed(None, ahead_ms, stores_ahead_ms)
+    }
+
+    /// Starts after a leader that may have told its time.
+    fn succeed(told_ms: Option<u64>, ahead_ms: i64, stores_ahead_ms: &[i64]) -> Leader {
         let mut records =
             vec![Record::Format(FORMAT), Record::ClusterId(7), Record::TimestampWindow(NOON)];
         for id in 1..=3 {
@@ -39,6 +44,7 @@ impl Leader {
             stores_ahead_ms: stores_ahead_ms.to_vec(),
             events: Vec::new(),
         };
+        leader.leadership.observe_cluster_time(told_ms.unwrap_or(0));
         leader.leadership.observe(Some(TERM));
         let now_ms = leader.now_ms();
         leader.leadership.loaded(TERM, records, now_ms).expect("valid records");
@@ -83,6 +89,7 @@ impl Leader {
             }
             self.change(|core, now_ms| core.maintain(now_ms).expect("a valid time"));
         }
+        self.change(|core, now_ms| core.extend_timestamps(now_ms).expect("a valid time"));
         let timestamp = self.with_core(|core, now_ms| core.timestamp(1, now_ms)).ok()?;
         Some(timestamp.physical_ms.cast_signed() - self.wall_ms(0).cast_signed())
     }
@@ -138,6 +145,27 @@ fn a_cluster_that_was_off_has_the_right_time_from_its_first_timestamp() {
         let mut leader = Leader::start(MONTH, stores);
         assert_eq!(leader.run(seconds - 1), None);
         assert_eq!(leader.run(1), Some(MONTH));
+    }
+}
+
+#[test]
+fn the_successor_of_an_idle_leader_goes_on_at_once_and_not_behind_it() {
+    let mut idle = Leader::start(0, &[0; 3]);
+    idle.run(100);
+    for ahead_ms in [100_000, 60_000] {
+        let mut successor = Leader::succeed(idle.leadership.cluster_time_ms(), ahead_ms, &[]);
+        assert_eq!(successor.run(0), Some(100_000));
+    }
+}
+
+#[test]
+fn a_barrier_that_is_set_during_a_gap_gets_its_whole_time() {
+    let mut leader = Leader::start(MONTH, &[MONTH; 3]);
+    assert_eq!(leader.leadership.cluster_time_ms(), None);
+    leader.change(|core, now_ms| core.set_barrier(b"held", 1, 20, now_ms).unwrap().0);
+    for (seconds, barriers) in [(19, 1), (2, 0)] {
+        leader.run(seconds);
+        assert_eq!(leader.with_core(|core, now_ms| core.barriers(now_ms)).barriers.len(), barriers);
     }
 }
 

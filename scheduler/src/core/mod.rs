@@ -60,6 +60,7 @@ pub use self::ids::ID_WINDOW;
 pub use self::record::{Change, FORMAT, Key, Record, RecordError};
 pub use self::recovery::{RecoveryPlan, plan_recovery};
 pub use self::settings::config::Config;
+pub(crate) use self::tso::TIME_MS_MAX;
 pub use self::tso::{Timestamp, TimestampError};
 
 /// Why a scheduler cannot start from the records it found.
@@ -229,7 +230,10 @@ impl Scheduler {
     pub fn maintain(&mut self, now_ms: u64) -> Result<Change, Error> {
         let mut change = Change::default();
         self.ids.maintain(&mut change);
-        self.timestamps.maintain(now_ms, &mut change)?;
+        // The window also measures the age of unconfirmed records, for the margin of their ids.
+        if self.timestamps.is_in_use(now_ms)? || !self.has_confirmed_records() {
+            self.timestamps.cover_present(&mut change);
+        }
         self.record_flags(&mut change);
         self.check_wait(now_ms, &mut change);
         self.maintain_history(now_ms, &mut change)?;

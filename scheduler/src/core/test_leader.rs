@@ -48,7 +48,7 @@ impl Leader {
         decide: impl FnOnce(&mut Scheduler, u64) -> Result<(Change, R), Error>,
     ) -> R {
         let (mut change, answer) = decide(&mut self.core, self.now_ms).unwrap();
-        self.core.add_revisions(&mut change);
+        self.core.date(&mut change);
         self.records.retain(|key, _| change.removals.iter().all(|id| *key != Key::Region(*id)));
         self.records.extend(change.puts.iter().map(|record| (record.key(), record.clone())));
         self.core.apply(change, self.now_ms);
@@ -93,6 +93,11 @@ impl Leader {
     }
 
     pub(super) fn timestamp(&mut self) -> Result<u64, TimestampError> {
-        Ok(self.core.timestamp(1, self.now_ms)?.get())
+        let mut allocated = self.core.timestamp(1, self.now_ms);
+        if allocated == Err(TimestampError::WindowUsedUp) {
+            self.pass(0);
+            allocated = self.core.timestamp(1, self.now_ms);
+        }
+        Ok(allocated?.get())
     }
 }

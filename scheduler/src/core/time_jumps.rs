@@ -32,8 +32,9 @@ impl Scheduler {
         self.time_jumps.gap_ms = gap_ms;
     }
 
-    /// The latest time that it may be. A break for a directory that was copied back needs this: it
-    /// must lie after all timestamps that the copy does not know.
+    /// The latest time that it may be. What is granted for a while counts from here. So does a
+    /// break for a directory that was copied back: it must lie after all timestamps that the copy
+    /// does not know.
     pub(super) fn latest_time_ms(&self, now_ms: u64) -> u64 {
         now_ms + self.time_jumps.gap_ms
     }

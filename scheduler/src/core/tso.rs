@@ -3,6 +3,8 @@
 //!
 //! - **Window.** The physical part of every timestamp is below a persisted limit. After a restart
 //!   the oracle continues at that limit, so it cannot repeat a timestamp, whatever the clock says.
+//!   The limit is raised ahead of time only while timestamps are in use, so an idle cluster writes
+//!   nothing. The first request after a pause waits for one commit.
 //! - **Clock.** Physical time follows the caller's clock but never goes back: while the clock is
 //!   behind timestamps already handed out, physical time advances at half the clock's speed until
 //!   the clock has caught up. It must not stand still, because the age of locks is measured with
@@ -23,6 +25,8 @@ use super::record::{Change, Record};
 const TIMESTAMP_WINDOW_MS: u64 = 3000;
 /// The window is extended when less than this is left.
 const LOW_MS: u64 = 1500;
+/// Timestamps are in use for this long after a request.
+const IN_USE_MS: u64 = 1500;
 
 const LOGICAL_END: u64 = 1 << LOGICAL_BITS;
 /// How far a request for few timestamps may get ahead of the clock.
@@ -31,6 +35,8 @@ const LEAD_MS_MAX: u64 = 100;
 const STEP_MS_MAX: u64 = 1000;
 /// The end of the time that timestamps can express, in Unix milliseconds (the year 4199).
 const PHYSICAL_END_MS: u64 = 1 << (64 - LOGICAL_BITS);
+/// Reports of later times (the year 2527) are faulty.
+pub(crate) const TIME_MS_MAX: u64 = 1 << 44;
 
 /// A timestamp, or the largest of several that differ only in `logical`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -110,6 +116,8 @@ pub(super) struct TimestampOracle {
     clock: ForwardClock,
     last: Timestamp,
     durable_end_ms: u64,
+    /// The time of the last request, whether or not the window had room for it.
+    asked_ms: u64,
 }
 
 impl TimestampOracle {
@@ -142,6 +150,7 @@ impl TimestampOracle {
             return Err(Error::invalid("count", reason).into());
         }
         let time_ms = self.observe(now_ms)?;
+        self.asked_ms = time_ms;
         let count = u64::from(count);
         let next = if time_ms > self.last.physical_ms {
             Timestamp { physical_ms: time_ms, logical: count - 1 }
@@ -194,7 +203,8 @@ impl TimestampOracle {
 
     /// Sets the limit ahead of the current time.
     pub(super) fn extend(&mut self, now_ms: u64, change: &mut Change) -> Result<(), Error> {
-        let end_ms = self.observe(now_ms)?.max(self.last.physical_ms) + TIMESTAMP_WINDOW_MS;
+        self.observe(now_ms)?;
+        let end_ms = self.present_ms() + TIMESTAMP_WINDOW_MS;
         if end_ms > self.durable_end_ms {
             change.put(Record::TimestampWindow(end_ms));
         }
@@ -203,10 +213,31 @@ impl TimestampOracle {
 
     /// Extends the window if little of it is left.
     pub(super) fn maintain(&mut self, now_ms: u64, change: &mut Change) -> Result<(), Error> {
-        if self.observe(now_ms)?.max(self.last.physical_ms) + LOW_MS > self.durable_end_ms {
-            self.extend(now_ms, change)?;
-        }
+        self.observe(now_ms)?;
+        self.cover_present(change);
         Ok(())
+    }
+
+    /// Whether somebody has asked for timestamps lately.
+    pub(super) fn is_in_use(&mut self, now_ms: u64) -> Result<bool, Error> {
+        Ok(self.observe(now_ms)? < self.asked_ms + IN_USE_MS)
+    }
+
+    /// Does what [`Self::maintain`] does, as of the last reading of the clock. Returns the limit
+    /// that holds after the change.
+    pub(super) fn cover_present(&self, change: &mut Change) -> u64 {
+        if self.present_ms() + LOW_MS <= self.durable_end_ms {
+            return self.durable_end_ms;
+        }
+        let end_ms = self.present_ms() + TIMESTAMP_WINDOW_MS;
+        change.puts.retain(|record| !matches!(record, Record::TimestampWindow(_)));
+        change.put(Record::TimestampWindow(end_ms));
+        end_ms
+    }
+
+    /// The physical time of the next timestamp, as of the last reading of the clock.
+    fn present_ms(&self) -> u64 {
+        (self.clock.time_halves / 2).max(self.last.physical_ms)
     }
 
     fn observe(&mut self, now_ms: u64) -> Result<u64, Error> {

@@ -295,7 +295,7 @@ impl Driver {
     }
 
     /// Locks the leadership, reads the clock, and runs a step with that time.
-    fn with_time<R>(&self, step: impl FnOnce(&mut Leadership, u64) -> R) -> R {
+    pub(super) fn with_time<R>(&self, step: impl FnOnce(&mut Leadership, u64) -> R) -> R {
         let mut leadership = self.leadership.lock();
         let monotonic_ms = self.started.elapsed().as_millis() as u64;
         let (now_ms, event) =

@@ -68,7 +68,7 @@ pub(super) fn log_clock_event(log: &Logger, event: Event) {
             warn!(log, "the cluster's time has followed the clock"; "step_ms" => step_ms);
         }
         Event::GapClosed { gap_ms } => {
-            info!(log, "timestamps skip the time without a leader"; "gap_ms" => gap_ms);
+            info!(log, "the cluster's time has moved from the last timestamps to the present"; "gap_ms" => gap_ms);
         }
     }
 }

@@ -108,7 +108,7 @@ impl Scheduler {
             Action::Pause => {
                 let until_ms = match request.pause_ms {
                     0 => 0,
-                    pause_ms => now_ms.saturating_add(pause_ms),
+                    pause_ms => self.latest_time_ms(now_ms).saturating_add(pause_ms),
                 };
                 pauses.extend(meant.clone().map(|name| (name.to_owned(), until_ms)));
             }

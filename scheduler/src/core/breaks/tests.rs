@@ -271,7 +271,8 @@ fn the_records_survive_a_copy_of_the_schedulers_and_their_loss() {
     let mut old = Leader::with_stores();
     old.open(&operation(Cause::Restore, "restore/1-1/0", "a", "b")).unwrap();
     let copy = old.records.clone();
-    old.pass(2000);
+    old.pass(4000);
+    old.timestamp().unwrap();
     let early = old.report(1);
     old.barrier("restore/1-1/0", 0);
     old.open(&operation(Cause::Restore, "restore/1-2/9", "a", "b")).unwrap();

@@ -193,7 +193,8 @@ impl Scheduler {
             let age_ms = self.timestamps.time_ms(now_ms).saturating_sub(wanted >> LOGICAL_BITS);
             let wait_ms = (2 * age_ms).clamp(COLLECTOR_WAIT_MS_MIN, COLLECTOR_WAIT_MS_MAX);
             let mut barriers = self.barriers.unexpired(now_ms);
-            let target = Barrier { timestamp: wanted, until_ms: now_ms + wait_ms };
+            let until_ms = self.latest_time_ms(now_ms) + wait_ms;
+            let target = Barrier { timestamp: wanted, until_ms };
             barriers.0.insert(COLLECTOR.to_owned(), target);
             change.put(Record::Barriers(barriers.record()));
         }
@@ -244,7 +245,8 @@ impl Scheduler {
                 if name.starts_with(READER_PREFIX) {
                     seconds = seconds.min(RENEWED_TTL_SECONDS);
                 }
-                let until_ms = now_ms.saturating_add(seconds.saturating_mul(1000));
+                let until_ms =
+                    self.latest_time_ms(now_ms).saturating_add(seconds.saturating_mul(1000));
                 barriers.set(name, timestamp, until_ms);
             }
             Some(_) => {}
@@ -306,10 +308,12 @@ impl Scheduler {
             }
         }
         let leader = self.regions.by_key(b"").and_then(|first| first.leader);
+        let limit = self.limit(&barriers, safe_point, now_ms);
         GcResponse {
             header: None,
             safe_point,
-            limit: self.limit(&barriers, safe_point, now_ms),
+            limit,
+            has_later_timestamp: limit < self.timestamps.newest(),
             life_ms: self.settings.gc_life_ms,
             progress: Some(progress),
             barriers: Some(barriers.record()),

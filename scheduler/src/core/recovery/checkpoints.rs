@@ -6,7 +6,8 @@
 //! gets the current one.
 //!
 //! - **Windows.** A reported window beyond the own one proves that the records are old. Allocation
-//!   continues above it, with a margin for what was handed out after the checkpoint.
+//!   continues above it, with a margin for what was handed out after the checkpoint. Every change
+//!   brings the window of timestamps up to the present, so a copy that lacks one is found out too.
 //! - **Stores and settings.** Each record has a *revision*, and the higher one wins, so the order
 //!   of reports does not matter. A tombstone always wins. Earlier versions write no revision: their
 //!   records get one, and are kept unless the windows prove them old.
@@ -30,7 +31,7 @@ use proto::metapb::{self, StoreState};
 use crate::core::cluster::store::StoreInfo;
 use crate::core::ids::USED_MAX;
 use crate::core::record::{Change, Record};
-use crate::core::{Error, Scheduler};
+use crate::core::{Error, Scheduler, TIME_MS_MAX};
 
 /// This margin exceeds the number of ids that are handed out between two checkpoints.
 pub(super) const ID_MARGIN: u64 = 100_000;
@@ -40,8 +41,6 @@ pub(super) const TIMESTAMP_MARGIN_MS: u64 = 10_000;
 /// How long a leader waits for the other stores after a majority has reported.
 const WAIT_AFTER_MAJORITY_MS: u64 = 2000;
 const WAIT_MS_MAX: u64 = 5000;
-/// Reports of later times (the year 2527) are faulty.
-const TIME_MS_MAX: u64 = 1 << 44;
 /// Bounds the set of stores that have reported.
 const STORES_MAX: usize = 1 << 16;
 
@@ -152,7 +151,9 @@ impl Scheduler {
             self.timestamps.skip_to(theirs.timestamp_end_ms + report.age_ms + TIMESTAMP_MARGIN_MS);
         }
         let mut change = Change { has_revisions: true, ..Change::default() };
-        self.timestamps.maintain(now_ms, &mut change)?;
+        if is_ahead || !self.has_confirmed_records() {
+            self.timestamps.maintain(now_ms, &mut change)?;
+        }
         self.ids.maintain(&mut change);
         self.add_missing_revisions(&mut change);
         let adds_stores = theirs.stores.iter().any(|store| self.store(store.id.into()).is_none());
@@ -235,14 +236,19 @@ impl Scheduler {
 
     /// A revision above `last`. Timestamps order it after those that an older copy does not know,
     /// unless the records are unconfirmed.
-    fn next_revision(&self, last: u64) -> u64 {
+    fn next_revision(&self, last: u64, window_end_ms: u64) -> u64 {
         // 1 is the revision of the records that a recovery makes up.
         let next = last.max(1).saturating_add(1);
-        if self.reports.is_unconfirmed { next } else { next.max(self.timestamps.durable_end_ms()) }
+        if self.reports.is_unconfirmed { next } else { next.max(window_end_ms) }
     }
 
-    /// Sets the revisions of the stores and settings that a decision has changed.
-    pub(crate) fn add_revisions(&self, change: &mut Change) {
+    /// Dates the change of a decision: brings the window of timestamps up to the present, and sets
+    /// the revisions of the changed stores and settings.
+    pub(crate) fn date(&self, change: &mut Change) {
+        if change.is_empty() {
+            return;
+        }
+        let end_ms = self.timestamps.cover_present(change);
         if change.has_revisions || self.reports.recorded_term.is_none() {
             return;
         }
@@ -250,10 +256,10 @@ impl Scheduler {
             match record {
                 Record::Store(store) => {
                     let last = self.store(store.id.into()).map_or(0, |own| own.meta.revision);
-                    store.revision = self.next_revision(last);
+                    store.revision = self.next_revision(last, end_ms);
                 }
                 Record::Settings(settings) => {
-                    settings.revision = self.next_revision(self.settings_record.revision);
+                    settings.revision = self.next_revision(self.settings_record.revision, end_ms);
                 }
                 _ => {}
             }
@@ -354,6 +360,34 @@ mod tests {
     }
 
     #[test]
+    fn an_idle_leader_writes_nothing_and_a_busy_one_extends_the_window_ahead() {
+        let mut leader = Leader::with_stores();
+        leader.timestamp().unwrap();
+        leader.pass(2000);
+        let before = leader.records.clone();
+        for _ in 0..600 {
+            leader.pass(100);
+            leader.merge(&leader.report(1));
+        }
+        assert_eq!(leader.records, before);
+
+        assert_eq!(leader.timestamp().unwrap() >> LOGICAL_BITS, leader.now_ms);
+        for _ in 0..20 {
+            (0..10).for_each(|_| leader.pass(100));
+            assert!(leader.core.timestamp(1, leader.now_ms).is_ok());
+        }
+    }
+
+    #[test]
+    fn a_copy_is_found_to_be_old_although_no_timestamp_was_used_since() {
+        let mut old = Leader::with_stores();
+        let mut restored = Leader::start(&old.records, 2, NOW);
+        old.pass(HOUR_MS);
+        old.decide(|core, now_ms| core.set_barrier(b"reader", 1, 60, now_ms));
+        assert!(restored.merge(&old.report(1)));
+    }
+
+    #[test]
     fn current_records_are_not_raised() {
         let old = Leader::with_stores();
         let mut leader = Leader::start(&old.records, 2, NOW + HOUR_MS);
@@ -378,8 +412,9 @@ mod tests {
             }
             assert!(!leader.core.awaits_stores());
             old.pass(HOUR_MS);
+            let timestamp = old.timestamp().unwrap();
             assert!(leader.merge(&old.report(3)));
-            assert!(leader.timestamp().unwrap() > old.timestamp().unwrap());
+            assert!(leader.timestamp().unwrap() > timestamp);
         }
     }
 

@@ -310,8 +310,9 @@ mod tests {
         let mut leader = recovered(&plan);
         assert!(!leader.merge(&old.report(2)), "recovered records are no older copy");
         old.pass(5000);
+        let timestamp = old.timestamp().unwrap();
         assert!(recovered(&plan).merge(&old.report(3)), "a missing store may know more");
-        assert!(leader.timestamp().unwrap() > old.timestamp().unwrap());
+        assert!(leader.timestamp().unwrap() > timestamp);
         assert!(leader.ids(1) > old.ids(50_000));
         let leader = Leader::start(&leader.records, 8, NOW);
         assert_eq!(regions_of(&leader), current);

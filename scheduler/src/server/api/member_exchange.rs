@@ -2,6 +2,8 @@
 //!
 //! Raft alone cannot do that: a member that was down needs the address of a leader that has joined
 //! since before it can answer it, and a removed member gets no more entries.
+//!
+//! The leader also tells its time, which through Raft would cost an idle cluster its syncs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -106,7 +108,15 @@ impl MemberExchange {
         let registered = ids.filter(|id| replica.is_registered((*id).into()) == Ok(true)).collect();
         let cluster_id = self.driver.known_cluster_id();
         let (sender, list) = (Some(members.own()), Some(list));
-        MemberView { cluster_id, sender, list, registered, boundary_format: FORMAT_ANY_BYTES }
+        let time_ms = self.driver.with_time(|leadership, _| leadership.cluster_time_ms());
+        MemberView {
+            cluster_id,
+            sender,
+            list,
+            registered,
+            boundary_format: FORMAT_ANY_BYTES,
+            leader_time_ms: time_ms.unwrap_or(0),
+        }
     }
 
     /// A running scheduler of that other cluster, which has this address in its list.
@@ -139,6 +149,7 @@ impl MemberExchange {
             self.driver.stop(&error.to_string());
             return None;
         }
+        self.driver.with_time(|leadership, _| leadership.observe_cluster_time(view.leader_time_ms));
         self.adopt(list).await;
         let id = sender.id;
         members.note_contact(id);

@@ -63,7 +63,7 @@ impl KvHandlers {
         S: ResponseSink<R::Response>,
     {
         let scheduler_clock = self.txn_runner.scheduler_clock();
-        match check_timestamp(latest, scheduler_clock.estimate()) {
+        match check_timestamp(latest, scheduler_clock.estimate_for(latest.1)) {
             TimestampCheck::Serve => return then(self, sink),
             TimestampCheck::Refuse(refusal) => return self.refuse::<R>(refusal, sink),
             TimestampCheck::AskScheduler => {}

@@ -29,7 +29,8 @@ pub(super) struct Checkpoints {
     /// The reference is weak: connections may outlive the store, and must not keep the engine open.
     engine: Weak<dyn Engine>,
     disk_space: Arc<DiskSpace>,
-    /// The report, and the time when its checkpoint was received or read.
+    /// The report, and the time when its checkpoint was read or first received. The window of an
+    /// idle scheduler stands still, so only with this age does it bound the next timestamps.
     report: Mutex<(CheckpointReport, Instant)>,
     /// This lock is held during an exchange, so that checkpoints are saved in order.
     exchanging: tokio::sync::Mutex<()>,
@@ -74,8 +75,11 @@ impl Checkpoints {
             }
         };
         let has_changed = report.checkpoint.replace(current.clone()).as_ref() != Some(&current);
+        if !has_changed {
+            return Ok(());
+        }
         *self.report.lock() = (report, Instant::now());
-        if has_changed && !self.disk_space.is_low() {
+        if !self.disk_space.is_low() {
             let engine = self.engine.clone();
             let save = move || engine.upgrade().map(|engine| save_checkpoint(&*engine, &current));
             if let Ok(Some(Err(error))) = tokio::task::spawn_blocking(save).await {

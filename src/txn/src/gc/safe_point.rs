@@ -47,6 +47,8 @@ pub struct GcStatus {
     pub life_ms: u64,
     /// Whether any store may have something that a later safe point lets it collect.
     pub has_garbage: bool,
+    /// Whether the limit is known to be below the newest timestamp, for example for a barrier.
+    pub has_later_timestamp: bool,
 }
 
 /// A range of locks to resolve.
@@ -97,13 +99,13 @@ impl SafePointAdvancer {
     /// newest timestamp, so without clients it would stop before the garbage of their last writes.
     pub fn needs_timestamp(&mut self, status: &GcStatus) -> bool {
         let last_limit = std::mem::replace(&mut self.last_limit, status.limit);
-        status.has_garbage && status.limit == last_limit
+        status.has_garbage && !status.has_later_timestamp && status.limit == last_limit
     }
 
     /// Starts a round if one is due. Drops an unfinished one.
     pub fn start_round(&mut self, status: &GcStatus) -> Option<AdvanceStep> {
         self.round = None;
-        let GcStatus { safe_point, resolved, limit, life_ms, has_garbage } = *status;
+        let GcStatus { safe_point, resolved, limit, life_ms, has_garbage, .. } = *status;
         let reached = safe_point.max(self.last_target).physical_ms();
         let has_aged = limit.physical_ms() > reached.saturating_add(life_ms);
         if !(has_garbage && has_aged) && safe_point <= resolved {
@@ -154,7 +156,14 @@ mod tests {
     fn status(safe_ms: u64, resolved_ms: u64, limit_ms: u64) -> GcStatus {
         let (safe_point, resolved) = (at(safe_ms), at(resolved_ms));
         let limit = at(limit_ms);
-        GcStatus { safe_point, resolved, limit, life_ms: LIFE_MS, has_garbage: true }
+        GcStatus {
+            safe_point,
+            resolved,
+            limit,
+            life_ms: LIFE_MS,
+            has_garbage: true,
+            has_later_timestamp: false,
+        }
     }
 
     #[test]
@@ -163,6 +172,8 @@ mod tests {
         let needs = [5, 6, 6, 7].map(|limit_ms| advancer.needs_timestamp(&status(1, 1, limit_ms)));
         assert_eq!(needs, [false, false, true, false]);
         assert!(!advancer.needs_timestamp(&GcStatus { has_garbage: false, ..status(1, 1, 7) }));
+        let held = GcStatus { has_later_timestamp: true, ..status(1, 1, 7) };
+        assert!(!advancer.needs_timestamp(&held));
     }
 
     fn page(step: Option<AdvanceStep>) -> LockPage {

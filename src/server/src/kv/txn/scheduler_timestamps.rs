@@ -88,25 +88,41 @@ pub(crate) struct SchedulerClock {
     offset_ms: AtomicU64,
     /// When the offset was last requested, by `clock`.
     requested_ms: AtomicU64,
+    /// The physical time of the latest timestamp that has passed an estimate.
+    checked_ms: AtomicU64,
 }
 
 impl SchedulerClock {
     /// Fetches the first timestamp.
     pub(crate) fn start(oracle: Arc<dyn TimestampOracle>) -> Arc<SchedulerClock> {
-        let (clock, offset_ms, requested_ms) = (Clock::start(), 0.into(), 0.into());
-        let started = Arc::new(SchedulerClock { oracle, clock, offset_ms, requested_ms });
+        let started = Arc::new(SchedulerClock {
+            oracle,
+            clock: Clock::start(),
+            offset_ms: 0.into(),
+            requested_ms: 0.into(),
+            checked_ms: 0.into(),
+        });
         started.fetch(Box::new(|_| ()));
         started
     }
 
-    /// The scheduler's time, as far as it is known without asking.
-    pub(crate) fn estimate(self: &Arc<Self>) -> SchedulerTime {
-        let now_ms = ms(&self.clock);
-        if now_ms.saturating_sub(self.requested_ms.load(Ordering::Relaxed)) > REFRESH_MS {
-            self.fetch(Box::new(|_| ()));
-        }
+    /// The scheduler's time as far as it is known without asking, to check `timestamp`.
+    pub(crate) fn estimate_for(self: &Arc<Self>, timestamp: TimeStamp) -> SchedulerTime {
+        SchedulerTime::EstimatedMs(self.estimate_ms(timestamp, ms(&self.clock)))
+    }
+
+    /// Only a timestamp later than all before it refreshes the estimate. Otherwise a client that
+    /// polls one snapshot would make an idle scheduler extend its window.
+    fn estimate_ms(self: &Arc<Self>, timestamp: TimeStamp, now_ms: u64) -> u64 {
         // Both clocks are cut to milliseconds.
-        SchedulerTime::EstimatedMs(self.offset_ms.load(Ordering::Relaxed) + now_ms + 1)
+        let estimate_ms = self.offset_ms.load(Ordering::Relaxed) + now_ms + 1;
+        if timestamp.physical_ms() > self.checked_ms.load(Ordering::Relaxed) {
+            self.checked_ms.store(timestamp.physical_ms().min(estimate_ms), Ordering::Relaxed);
+            if now_ms.saturating_sub(self.requested_ms.load(Ordering::Relaxed)) > REFRESH_MS {
+                self.fetch(Box::new(|_| ()));
+            }
+        }
+        estimate_ms
     }
 
     /// Fetches a timestamp and adjusts the estimate.
@@ -159,13 +175,27 @@ mod tests {
     }
 
     #[test]
+    fn only_a_new_timestamp_refreshes_an_old_estimate() {
+        let oracle = Arc::new(FixedOracle(Mutex::new(Some(10 * HOUR_MS))));
+        let clock = SchedulerClock::start(oracle.clone());
+        let polled = TimeStamp::compose(HOUR_MS, 0);
+        clock.estimate_for(polled);
+        *oracle.0.lock() = Some(30 * HOUR_MS);
+        for (timestamp, refreshes) in [(polled, false), (TimeStamp::compose(2 * HOUR_MS, 0), true)]
+        {
+            clock.estimate_ms(timestamp, HOUR_MS);
+            assert_eq!(clock.estimate_ms(polled, HOUR_MS) > 20 * HOUR_MS, refreshes);
+        }
+    }
+
+    #[test]
     fn the_estimate_follows_the_clock_of_the_scheduler() {
         // Its clock is years behind that of this machine, and right by definition.
         let now_ms = 1_000 * HOUR_MS;
         let oracle = Arc::new(FixedOracle(Mutex::new(Some(now_ms))));
         let clock = SchedulerClock::start(oracle.clone());
         let is_about = |expected_ms: u64| {
-            let SchedulerTime::EstimatedMs(estimate_ms) = clock.estimate() else { panic!() };
+            let estimate_ms = clock.estimate_ms(TimeStamp::new(0), ms(&clock.clock));
             assert!((expected_ms..expected_ms + HOUR_MS).contains(&estimate_ms), "{estimate_ms}");
         };
         is_about(now_ms);

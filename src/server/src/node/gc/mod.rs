@@ -145,6 +145,7 @@ fn parse_state(response: &GcResponse) -> GcState {
         limit: TimeStamp::new(response.limit),
         life_ms: response.life_ms,
         has_garbage: response.wanted,
+        has_later_timestamp: response.has_later_timestamp,
     };
     GcState { status, advancing_store: response.store_in_charge.into() }
 }
