@@ -10,6 +10,7 @@ mod moving_regions;
 mod older_stores;
 mod operation_orders;
 mod published_names;
+mod reserved_timestamps;
 mod round_trips;
 #[path = "../../src/test_server.rs"]
 mod test_server;
