@@ -5,6 +5,7 @@
 //! than the connection to the cluster carries in the time of the lease.
 
 use std::cell::Cell;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -59,7 +60,7 @@ pub(super) async fn phases(world: Rc<World>) {
     world.outcome.borrow_mut().get_or_insert(Ok(()));
 }
 
-fn large_put(index: usize) -> Op {
+pub(super) fn large_put(index: usize) -> Op {
     let key = format!("bulk-{index}").into();
     Op::Put(PutRequest { key, value: vec![0; VALUE_BYTES].into(), ..Default::default() })
 }
@@ -71,7 +72,11 @@ async fn renew_during(world: &World, number: usize, burst: Vec<Op>) {
         let gateway = world.gateways[number].borrow().clone().expect("it has started");
         let left = Rc::clone(&left);
         world.executor.spawn(number, async move {
-            if gateway.execute(op, &rights()).await.is_ok() {
+            let rights = rights();
+            let is_write = op.may_write();
+            let executing = pin!(gateway.execute(op, &rights));
+            let outcome = if is_write { gateway.in_time(executing).await } else { executing.await };
+            if outcome.is_ok() {
                 left.update(|count| count - 1);
             }
         });

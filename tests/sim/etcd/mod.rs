@@ -12,6 +12,7 @@
 //!
 //! A second world of each seed has `breaks` in history, and rows with damaged bytes. In a third,
 //! a lease must survive a `burst` of writes, and one of lists. A fourth has `changing_writers`.
+//! Short ones have dead `predecessors`, `members` that come and go, and an `unheard_follower`.
 
 mod breaks;
 mod burst;
@@ -20,10 +21,13 @@ mod clients;
 mod full_disk;
 mod history;
 mod locks;
+mod members;
 mod memory;
 mod network;
+mod predecessors;
 mod round_trips;
 mod store;
+mod unheard_follower;
 mod watchers;
 mod world;
 
@@ -73,9 +77,14 @@ pub struct Counts {
 pub fn run(seed: u64) -> Result<Counts, Failure> {
     let counts = run_world(seed, |_| {}, phases)?;
     let Counts { hash, breaks, cancelled_watches, .. } = run_world(seed, |_| {}, breaks::phases)?;
-    let burst = run_world(seed, burst::prepare, burst::phases)?;
-    let changing = run_world(seed, |_| {}, changing_writers::phases)?;
-    let hash = hash ^ counts.hash ^ burst.hash ^ changing.hash;
+    let others = [
+        run_world(seed, burst::prepare, burst::phases)?,
+        run_world(seed, |_| {}, changing_writers::phases)?,
+        run_world(seed, predecessors::prepare, predecessors::phases)?,
+        run_world(seed, members::prepare, members::phases)?,
+        run_world(seed, unheard_follower::prepare, unheard_follower::phases)?,
+    ];
+    let hash = others.iter().fold(hash ^ counts.hash, |hash, other| hash ^ other.hash);
     Ok(Counts { hash, breaks, cancelled_watches, ..counts })
 }
 

@@ -71,6 +71,7 @@ pub(super) struct State {
     pub(super) byte_time: Duration,
     pub(super) versions: Versions,
     pub(super) breaks: Arc<HistoryBreaks>,
+    pub(super) registered_gateways: Vec<String>,
     pub(super) cluster_id: u64,
     /// How far the scheduler's clock has been set forward.
     pub(super) clock_step: Duration,
@@ -110,6 +111,7 @@ impl Cluster {
             byte_time: Duration::ZERO,
             versions,
             breaks: Arc::default(),
+            registered_gateways: Vec::new(),
             cluster_id: 1,
             clock_step: Duration::ZERO,
             is_steady: false,
@@ -369,7 +371,7 @@ impl Store for Connection {
 
     /// No simulated gateway registers.
     fn registered_gateways(&self) -> BoxFuture<'_, Result<Vec<String>>> {
-        Box::pin(self.ask_scheduler(|_| Vec::new()))
+        Box::pin(self.ask_scheduler(|state| state.registered_gateways.clone()))
     }
 
     fn version_life(&self) -> BoxFuture<'_, Duration> {

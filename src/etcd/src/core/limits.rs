@@ -6,8 +6,6 @@ use std::time::Duration;
 pub const KEY_BYTES_MAX: usize = 8_000;
 /// etcd's default for a request that writes.
 pub const REQUEST_BYTES_MAX: usize = 3 << 19;
-/// etcd's limit for a write, with its default election timeout.
-pub const WRITE_TIME_MAX: Duration = Duration::from_secs(7);
 /// etcd's default for the operations of a transaction.
 pub(crate) const TXN_OPS_MAX: usize = 128;
 /// A stored revision or counter above this is damaged. Counting on from it cannot overflow.

@@ -51,7 +51,7 @@ pub use self::keys::log_around;
 pub(crate) use self::keys::log_of;
 pub use self::kv::range::RangeReader;
 pub use self::kv::request::{Import, ImportedLease, Reply, Request};
-pub use self::limits::{KEY_BYTES_MAX, Limits, REQUEST_BYTES_MAX, WRITE_TIME_MAX};
+pub use self::limits::{KEY_BYTES_MAX, Limits, REQUEST_BYTES_MAX};
 pub use self::link::{ChannelResponses, Network};
 pub use self::members::Membership;
 pub use self::repair::raise_revision;

@@ -1,12 +1,13 @@
 //! The service `KV`.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use futures::stream::BoxStream;
 use tonic::{Request, Response, Status};
 
 use super::memory::PooledResult;
-use super::service::{Service, in_time};
+use super::service::Service;
 use crate::api::kv_server::Kv;
 use crate::api::{
     Acknowledgement, Answer, CompactRequest, DeleteRequest, DeleteResponse, Op, PutRequest,
@@ -29,8 +30,9 @@ impl Service {
         let (call, op) = self.admit(method, request)?;
         let may_write = op.may_write();
         let memory = PooledResult::new(&call.caller);
-        let executing = self.gateway.execute_within(op, call.caller.rights(), memory.clone());
-        let outcome = if may_write { in_time(executing).await } else { executing.await };
+        let executing = pin!(self.gateway.execute_within(op, call.caller.rights(), memory.clone()));
+        let outcome =
+            if may_write { self.gateway.in_time(executing).await } else { executing.await };
         let mut answer = self.finish(&call, outcome)?;
         self.sign(match &mut answer {
             Answer::Range(response) => &mut response.header,
@@ -117,7 +119,8 @@ impl Kv for Service {
         request: Request<CompactRequest>,
     ) -> Result<Response<Acknowledgement>, Status> {
         let (call, CompactRequest { revision }) = self.admit("Compact", request)?;
-        let compacted = in_time(self.gateway.compact(revision, call.caller.rights())).await;
+        let compacting = pin!(self.gateway.compact(revision, call.caller.rights()));
+        let compacted = self.gateway.in_time(compacting).await;
         Ok(Response::new(Acknowledgement { header: self.header(self.finish(&call, compacted)?) }))
     }
 }

@@ -1,11 +1,13 @@
 //! The service `Lease`.
 
+use std::pin::pin;
+
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use security::Rights;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::service::{Service, in_time};
+use super::service::Service;
 use crate::api::lease_server::Lease;
 use crate::api::{
     Acknowledgement, Empty, GrantRequest, LeaseId, LeaseResponse, LeasesResponse,
@@ -36,7 +38,7 @@ impl Service {
         request: core::Request,
         rights: &Rights,
     ) -> core::Result<LeaseResponse> {
-        let reply = in_time(self.gateway.change_lease(request, rights)).await?;
+        let reply = self.gateway.in_time(pin!(self.gateway.change_lease(request, rights))).await?;
         Ok(LeaseResponse { header: self.header(reply.revision), id, ttl: reply.ttl })
     }
 }

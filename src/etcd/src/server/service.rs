@@ -13,7 +13,7 @@ use tonic::{Code, Request, Status};
 use super::config::Config;
 use super::memory::UnsentEvents;
 use crate::api::Header;
-use crate::core::{Error, Gateway, Membership, Result, WRITE_TIME_MAX};
+use crate::core::{Error, Gateway, Membership, Result};
 
 /// After this time without contact to the cluster, the gateway is not healthy. etcd waits as long
 /// before it tells the same.
@@ -241,9 +241,4 @@ impl Service {
         let end = stream::once(task).filter_map(|ended| std::future::ready(ended.ok().flatten()));
         stream::poll_fn(move |context| responses.poll_recv(context)).map(Ok).chain(end).boxed()
     }
-}
-
-/// Limits the time of a write. A read has the limits of its requests to the cluster.
-pub(super) async fn in_time<T>(write: impl Future<Output = Result<T>>) -> Result<T> {
-    tokio::time::timeout(WRITE_TIME_MAX, write).await.unwrap_or(Err(Error::Timeout))
 }

@@ -24,7 +24,6 @@ use crate::core::error::{Error, Result};
 use crate::core::gateway::Gateway;
 use crate::core::keys::KeyRange;
 use crate::core::kv::range::RangeReader;
-use crate::core::limits::WRITE_TIME_MAX;
 
 /// Finds the oldest candidate.
 fn candidates(name: &[u8]) -> RangeRequest {
@@ -125,11 +124,7 @@ impl Gateway {
     }
 
     async fn transact(&self, txn: Op, rights: &Rights) -> Result<TxnResponse> {
-        let answer = tokio::select! {
-            biased;
-            answer = Box::pin(self.execute(txn, rights)) => answer?,
-            () = self.tail.store.sleep(WRITE_TIME_MAX) => return Err(Error::Timeout),
-        };
+        let answer = self.in_time(Box::pin(self.execute(txn, rights)).as_mut()).await?;
         let Answer::Txn(done) = answer else { unreachable!("a transaction has its own answer") };
         Ok(done)
     }

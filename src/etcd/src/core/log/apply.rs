@@ -29,7 +29,7 @@ const FULL_DISK_WEIGHT: u64 = 256 << 10;
 const LIFE_DIVISOR: u32 = 4;
 /// The interval at which an idle gateway checks its base.
 const IDLE_PAUSE: Duration = Duration::from_secs(2);
-/// The gateway that wrote the oldest waiting record applies it. After this time any other does.
+/// If the gateways in charge apply nothing for this long, any other does.
 const TAKEOVER_TIME: Duration = Duration::from_millis(1_500);
 
 pub(crate) struct Applier {
@@ -43,8 +43,8 @@ pub(crate) struct Applier {
     advanced_at: Duration,
     /// When the last base was read.
     read_at: Duration,
-    /// The gateways whose records this one has taken over, since another has last applied any.
-    absent: Vec<u64>,
+    /// Whether this gateway has waited for the others in vain, and none has applied a record since.
+    has_taken_over: bool,
 }
 
 impl Applier {
@@ -56,7 +56,7 @@ impl Applier {
             applied,
             advanced_at,
             read_at: advanced_at,
-            absent: Vec::new(),
+            has_taken_over: false,
         }
     }
 
@@ -75,17 +75,16 @@ impl Applier {
         let (view, now) = (self.tail.view(), self.tail.store.now());
         if std::mem::replace(&mut self.applied, base.applied) != base.applied {
             self.advanced_at = now;
-            self.absent.clear();
+            self.has_taken_over = false;
         }
-        let oldest = view.records_after(&base.applied).next().map(|record| record.head.writer);
-        match oldest.filter(|_| view.knows(&base.applied)) {
-            None => self.advanced_at = now,
-            Some(writer) if self.is_in_charge_of(writer) => self.apply(view).await?,
-            Some(writer) if now - self.advanced_at >= TAKEOVER_TIME => {
-                self.absent.push(writer);
-                self.apply(view).await?;
-            }
-            Some(_) => {}
+        if view.head == base.applied || !view.knows(&base.applied) {
+            self.advanced_at = now;
+            self.has_taken_over = false;
+            return Ok(());
+        }
+        self.has_taken_over |= now - self.advanced_at >= TAKEOVER_TIME;
+        if self.is_in_charge(&view) {
+            self.apply(view).await?;
         }
         Ok(())
     }
@@ -107,8 +106,12 @@ impl Applier {
         Ok(base.txn.get(vec![APPLIED]).await? == store.get_newest(position, vec![APPLIED]).await?)
     }
 
-    fn is_in_charge_of(&self, writer: u64) -> bool {
-        writer == self.tail.writer || self.absent.contains(&writer)
+    /// The writer also applies the records of its predecessors, or a full backlog would stall it
+    /// once for each. Gateways before version 0.1.2 leave the oldest record to the one that wrote
+    /// it.
+    fn is_in_charge(&self, view: &View) -> bool {
+        let Some(oldest) = view.records_after(&self.applied).next() else { return false };
+        self.has_taken_over || [view.head.writer, oldest.head.writer].contains(&self.tail.writer)
     }
 
     /// The reserve of a full disk takes only small transactions, so there are more of them.
@@ -133,9 +136,8 @@ impl Applier {
             store.sleep(BACKLOG_PAUSE).await;
         };
         let is_urgent = |view: &View| {
-            let oldest = view.records_after(&self.applied).next();
-            let is_own = oldest.is_some_and(|record| self.is_in_charge_of(record.head.writer));
-            is_own && view.head.log_weight >= self.applied.log_weight + self.apply_weight()
+            let is_due = view.head.log_weight >= self.applied.log_weight + self.apply_weight();
+            (is_due && self.is_in_charge(view))
                 || view.head.log_weight - view.base.applied.log_weight > limits.backlog_weight_max
         };
         tokio::select! {

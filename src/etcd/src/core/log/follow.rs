@@ -20,6 +20,8 @@ use crate::core::state::record::{Head, Record};
 use crate::core::tasks::Tasks;
 
 const PING_INTERVAL: Duration = Duration::from_millis(100);
+/// This leaves the time to renew the shortest lease without the writer.
+const PING_BEHIND_PUSHES_MAX: Duration = Duration::from_millis(500);
 /// Calls wait this long for a new link. That is enough for TLS over 150 ms.
 const CONNECT_WAIT: Duration = Duration::from_millis(600);
 /// After this silence the connections are closed, and the forwarded writes time out.
@@ -202,7 +204,7 @@ impl<'a> Session<'a> {
         if message.standing.is_some() {
             self.link.distances.lock().to_log = Duration::from_micros(message.log_distance_us);
             self.on_standing(channel, message.standing());
-        } else if self.is_connected() {
+        } else if self.is_connected() && self.excuses_silence(&message) {
             self.quiet = Duration::ZERO;
         }
         for pushed in message.records {
@@ -214,6 +216,14 @@ impl<'a> Session<'a> {
         }
         message.responses.into_iter().for_each(|response| self.link.on_response(response));
         Ok(())
+    }
+
+    /// A response shows that the writer hears this gateway. Pushed records do not, but they may
+    /// hold up the answer to a ping for a while.
+    fn excuses_silence(&self, message: &FromWriter) -> bool {
+        let now = self.tail.store.now();
+        let is_ping_recent = self.pinged_at.is_none_or(|at| now - at < PING_BEHIND_PUSHES_MAX);
+        !message.responses.is_empty() || is_ping_recent
     }
 
     fn on_standing(&mut self, channel: Channel, standing: Standing) {

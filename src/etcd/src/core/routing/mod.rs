@@ -4,3 +4,4 @@
 pub(super) mod route;
 pub(super) mod serve;
 pub(super) mod takeover;
+mod time_limit;

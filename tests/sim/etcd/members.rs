@@ -1,0 +1,77 @@
+//! A world in which a gateway that the scheduler does not list, as one of an earlier version, comes
+//! and goes. While it runs it must be a member, and must find each renewal of a lease in the log.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use etcd::core::{Gateway, Membership, Request};
+
+use super::world::World;
+use crate::executor::lock;
+
+const REGISTERED: usize = 0;
+const UNREGISTERED: usize = 1;
+const LEASE_ID: i64 = 1;
+const START_TIME: Duration = Duration::from_secs(1);
+/// This is less than the shortest time to live of a lease.
+const NOTICE_TIME_MAX: Duration = Duration::from_millis(1_500);
+const FORGET_TIME_MAX: Duration = Duration::from_secs(41);
+
+pub(super) fn prepare(world: &mut World) {
+    world.gateways.resize_with(2, Default::default);
+    world.without_network = Some(UNREGISTERED);
+    world.history_age = Duration::ZERO;
+    lock(&world.cluster.state).registered_gateways = vec![REGISTERED.to_string()];
+}
+
+pub(super) async fn phases(world: Rc<World>) {
+    join(&world, REGISTERED).await;
+    let grant = Request::Grant { id: LEASE_ID, ttl: 60 };
+    let granted = world.call(REGISTERED, async |gateway| gateway.write(grant).await).await;
+    world.require(granted.is_ok(), || format!("a new lease gets {granted:?}"));
+    expect_members(&world, 1).await;
+
+    world.sleep_ms(0, 10_000).await;
+    join(&world, UNREGISTERED).await;
+    world.sleep(NOTICE_TIME_MAX).await;
+    expect_members(&world, 2).await;
+
+    world.stop(UNREGISTERED);
+    world.sleep(FORGET_TIME_MAX).await;
+    expect_members(&world, 1).await;
+    world.outcome.borrow_mut().get_or_insert(Ok(()));
+}
+
+fn membership(gateway: Gateway, number: usize) -> Membership {
+    Membership::new(gateway, &number.to_string(), "http")
+}
+
+async fn join(world: &Rc<World>, number: usize) {
+    world.start(number);
+    world.sleep(START_TIME).await;
+    let gateway = world.gateways[number].borrow().clone().expect("it has started");
+    let log = slog::Logger::root(slog::Discard, slog::o!());
+    world.executor.spawn(number, async move { membership(gateway, number).announce(&log).await });
+}
+
+/// Renewals must be stored exactly if the registered gateway is not the only member.
+async fn expect_members(world: &World, expected: usize) {
+    let list = async |gateway| Ok(membership(gateway, REGISTERED).list().await?.len());
+    let listed = world.call(REGISTERED, list).await;
+    world.require(listed == Ok(expected), || format!("{listed:?} members, not {expected}"));
+
+    let is_stored = world.call(REGISTERED, stores_renewals).await;
+    world.require(is_stored == Ok(expected > 1), || {
+        format!("whether renewals are stored among {expected} members: {is_stored:?}")
+    });
+}
+
+/// One of these renewals may write a record because the lease changes its keeper.
+async fn stores_renewals(gateway: Gateway) -> etcd::core::Result<bool> {
+    const RENEWALS: u64 = 5;
+    let before = gateway.sync().await?;
+    for _ in 0..RENEWALS {
+        gateway.write(Request::Renew { id: LEASE_ID }).await?;
+    }
+    Ok(gateway.sync().await?.sequence - before.sequence >= RENEWALS)
+}
