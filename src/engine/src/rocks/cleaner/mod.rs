@@ -186,9 +186,13 @@ impl Cleaner {
         if is_quiet && int_property(&self.db, Cf::Raft, properties::NUM_RUNNING_COMPACTIONS)? > 0 {
             return Ok(());
         }
-        self.delay_bottommost(!is_quiet)?;
+        let files = Files::list(&self.db)?;
+        // RocksDB syncs a new file of options for each change, which is wasted without data files.
+        if DATA_FAMILIES.iter().any(|cf| files[cf.index()].bytes() > 0) {
+            self.delay_bottommost(!is_quiet)?;
+        }
         (self.last_round, self.is_changed) = (now, !is_quiet);
-        let found = Files::list(&self.db)?.into_iter().zip(self.db.reports.take_deleted());
+        let found = files.into_iter().zip(self.db.reports.take_deleted());
         for (cf, (files, mut deleted)) in Cf::ALL.into_iter().zip(found) {
             let mut ranges = RangeSet::from_iter(files.dense_in_tombstones());
             let earlier = &mut self.deleted_while_busy[cf.index()];

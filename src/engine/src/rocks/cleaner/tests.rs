@@ -305,6 +305,19 @@ fn fresh_data_of_a_busy_engine_and_an_idle_engine_cause_no_work() {
 }
 
 #[test]
+fn a_quiet_engine_changes_its_options_only_once_it_has_data_files() {
+    let mut fixture = Fixture::new();
+    for has_files in [false, true] {
+        fixture.put_large(Cf::Raw, 0..1);
+        if has_files {
+            fixture.compact_all(Cf::Raw);
+        }
+        fixture.pass_checks(4);
+        assert_eq!(fixture.cleaner.is_delaying, !has_files);
+    }
+}
+
+#[test]
 fn files_end_between_prefixes_that_have_much_data() {
     for (rows, expected) in
         [(10, vec![(b'a', b'c')]), (100, vec![(b'a', b'a'), (b'b', b'b'), (b'c', b'c')])]
