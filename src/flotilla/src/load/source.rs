@@ -34,12 +34,15 @@ pub(super) struct Args {
     /// `export` has written]
     #[arg(long, value_enum)]
     escapes: Option<Escapes>,
-    /// The column of csv, or the field of debian-stanzas, that has the key [default: key; Package]
+    /// The column or field that has the key [default: key; for debian-stanzas, Package]
     #[arg(long, value_name = "NAME")]
     key_field: Option<String>,
     /// The column of csv that has the value [default: value]
     #[arg(long, value_name = "NAME")]
     value_field: Option<String>,
+    /// Store each row or object whole, as JSON, under its key field
+    #[arg(long, conflicts_with_all = ["value_field", "generate"])]
+    whole_records: bool,
 }
 
 fn delimiter(typed: &str) -> Result<u8, &'static str> {
@@ -73,6 +76,7 @@ impl Args {
             delimiter: self.delimiter,
             key_field: self.key_field.clone(),
             value_field: self.value_field.clone(),
+            whole_records: self.whole_records,
             null: global.null,
         };
         let (input, length) = open(&self.file)?;

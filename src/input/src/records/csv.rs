@@ -11,6 +11,7 @@ use proto::escape;
 
 use super::lines::{LINE_BYTES_MAX, LineEnd, Lines, is_blank_row, without_mark};
 use super::record::{Notes, excerpt};
+use super::whole_row::FieldNames;
 use super::{Escapes, NOT_UTF8, Options, Record, RecordError, looks_like_header};
 
 const KEY: &str = "key";
@@ -35,6 +36,8 @@ struct Columns {
     names: Row,
     /// The header is the one that `export` writes.
     is_export: bool,
+    /// With these, the value is the whole row.
+    fields: Option<FieldNames>,
 }
 
 /// Whether the first row has the columns `key` and `value`.
@@ -44,7 +47,7 @@ pub(super) fn starts_with_header(start: &[u8]) -> bool {
     [KEY, VALUE].iter().all(|wanted| names().any(|name| is_named(name, wanted)))
 }
 
-fn is_named(cell: &[u8], name: &str) -> bool {
+pub(super) fn is_named(cell: &[u8], name: &str) -> bool {
     cell.trim_ascii().eq_ignore_ascii_case(name.as_bytes())
 }
 
@@ -124,6 +127,9 @@ impl Columns {
             }),
         };
         let (key, value) = (column(&options.key_field, KEY)?, column(&options.value_field, VALUE)?);
+        if options.whole_records {
+            return Columns::of_whole_rows(row, key, notes);
+        }
         if row.len() < 2 {
             return Err(too_few(row, 2, line));
         }
@@ -142,13 +148,53 @@ impl Columns {
         }
         if !is_header {
             let names = Row::new();
-            return Ok(Columns { key: 0, value: 1, ttl: None, count, names, is_export: false });
+            return Ok(Columns {
+                key: 0,
+                value: 1,
+                ttl: None,
+                count,
+                names,
+                is_export: false,
+                fields: None,
+            });
         }
         // A column without its name is the first one that the other does not take.
         let key = key.unwrap_or(usize::from(value == Some(0)));
         let value = value.unwrap_or(usize::from(key == 0));
         let is_export = row.iter().eq([KEY, VALUE, TTL].iter().take(count).map(|n| n.as_bytes()));
-        Ok(Columns { key, value, ttl: find(TTL), count, names: row.clone(), is_export })
+        Ok(Columns {
+            key,
+            value,
+            ttl: find(TTL),
+            count,
+            names: row.clone(),
+            is_export,
+            fields: None,
+        })
+    }
+
+    fn of_whole_rows(
+        header: &Row,
+        key: Option<usize>,
+        notes: &mut Notes,
+    ) -> Result<Self, RecordError> {
+        let fatal = |reason| RecordError::Io { line: notes.line, error: io::Error::other(reason) };
+        let fields = Some(FieldNames::of_header(header).map_err(fatal)?);
+        if key.is_none() {
+            let name = excerpt(&header[0]);
+            notes.once("key", || format!("the key is column {name} (--key-field chooses another)"));
+        }
+        let key = key.unwrap_or(0);
+        let names = header.clone();
+        Ok(Columns {
+            key,
+            value: key,
+            ttl: None,
+            count: names.len(),
+            names,
+            is_export: false,
+            fields,
+        })
     }
 
     fn record(
@@ -169,7 +215,9 @@ impl Columns {
                 self.count
             )));
         }
-        self.note_dropped(row, notes);
+        if self.fields.is_none() {
+            self.note_dropped(row, notes);
+        }
         if looks_like_header(key, value) {
             notes.once("header", || "this looks like a header, but is loaded as a record".into());
         }
@@ -188,7 +236,15 @@ impl Columns {
             }
             decode_backslashes(text, escapes, self.is_export, notes)
         };
-        Ok(Record { line, key: decode(key)?, value: decode(value)?, ttl_seconds })
+        let key = decode(key)?;
+        let value = match &self.fields {
+            None => decode(value)?,
+            Some(fields) => {
+                let cells: Result<Vec<_>, _> = row.iter().map(|cell| decode(cell)).collect();
+                fields.object_of(&cells?).map_err(bad)?
+            }
+        };
+        Ok(Record { line, key, value, ttl_seconds })
     }
 
     fn note_dropped(&self, row: &Row, notes: &mut Notes) {

@@ -51,9 +51,17 @@ pub(super) fn format(start: &[u8], path: &str, options: &Options) -> (InputForma
         "csv" => (InputFormat::Csv, Basis::Name),
         _ if is_json => (InputFormat::Jsonl, Basis::Default),
         _ if start.contains(&b'\t') => (InputFormat::Tsv, Basis::Content),
-        _ if csv::starts_with_header(start) => (InputFormat::Csv, Basis::Content),
+        _ if options.whole_records || csv::starts_with_header(start) => {
+            (InputFormat::Csv, Basis::Content)
+        }
         _ => (InputFormat::Jsonl, Basis::Default),
     }
+}
+
+/// The column of TSV that its first line names like the key field.
+pub(super) fn key_column(start: &[u8], options: &Options) -> Option<usize> {
+    let name = options.key_field.as_ref().filter(|_| options.header != Some(false))?;
+    start.split(|byte| *byte == b'\t').position(|cell| csv::is_named(cell, name))
 }
 
 /// Fails for an input that has no records, or whose records would be taken for a single one.

@@ -1,4 +1,6 @@
-//! Parses JSON records: objects as `export` prints them, one per line or in one array.
+//! Parses JSON records: objects, one per line or in one array.
+//!
+//! JSON that becomes a key or a value is kept as it is written, with all digits of its numbers.
 
 use std::io::{self, BufRead};
 
@@ -7,12 +9,12 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde_json::{Map, Value};
 
-use super::Fields;
 use super::record::{Notes, excerpt};
+use super::{Fields, Options};
 
 const FIELDS: [&str; 5] = ["key", "key_b64", "value", "value_b64", "ttl_seconds"];
 
-pub(super) fn parse(text: &[u8], notes: &mut Notes) -> Result<Fields, String> {
+pub(super) fn parse(text: &[u8], options: &Options, notes: &mut Notes) -> Result<Fields, String> {
     let parsed: Value = serde_json::from_slice(text).map_err(|error| match error.is_eof() {
         true => {
             "the JSON object is incomplete (write each object on one line, as `jq -c` does, or \
@@ -23,15 +25,61 @@ pub(super) fn parse(text: &[u8], notes: &mut Notes) -> Result<Fields, String> {
         false => error.to_string().replace(" at line 1 column ", " at column "),
     })?;
     let Value::Object(object) = parsed else { return Err("not a JSON object".to_owned()) };
-    let key = json_bytes(&object, "key")?.ok_or("missing field \"key\"")?;
-    let value = json_bytes(&object, "value")?.ok_or("missing field \"value\"")?;
-    for name in object.keys().filter(|name| !FIELDS.contains(&name.as_str())) {
+    let key_field = key_field(&object, options, notes);
+    let key = match object.get(key_field) {
+        Some(Value::Number(_)) if options.names_columns() => written_field(text, key_field),
+        _ => json_bytes(&object, key_field)?,
+    };
+    let key = key.ok_or_else(|| format!("missing field {key_field:?}"))?;
+    if options.whole_records {
+        return Ok((key, Bytes::copy_from_slice(text.trim_ascii()), 0));
+    }
+    let is_nested = matches!(object.get("value"), Some(Value::Object(_) | Value::Array(_)));
+    let value = match is_nested && !object.contains_key("value_b64") {
+        true => written_field(text, "value"),
+        false => json_bytes(&object, "value")?,
+    };
+    let value = value.ok_or(match options.key_field {
+        None => "missing field \"value\"",
+        Some(_) => "missing field \"value\" (--whole-records loads the whole object)",
+    })?;
+    let is_used = |name: &str| {
+        name == "ttl_seconds" || [key_field, "value"].contains(&name.trim_end_matches("_b64"))
+    };
+    for name in object.keys().filter(|name| !is_used(name)) {
         let name = excerpt(name.as_bytes());
         notes.once(&name, || {
             format!("dropped: field {name} (the known fields are {})", FIELDS.join(", "))
         });
     }
     Ok((key, value, ttl(&object)?))
+}
+
+/// The records of `export` are loaded even if `--key-field` names a field that they lack.
+fn key_field<'a>(object: &Map<String, Value>, options: &'a Options, notes: &mut Notes) -> &'a str {
+    let Some(named) = &options.key_field else { return "key" };
+    let has = |name: &str| object.contains_key(name) || object.contains_key(&format!("{name}_b64"));
+    if options.whole_records || has(named) || !has("key") {
+        return named;
+    }
+    notes.once("key field", || format!("there is no field {named:?}, so \"key\" has the key"));
+    "key"
+}
+
+/// The text of a field of a valid object. Of several fields with one name, the last one counts.
+fn written_field(object: &[u8], wanted: &str) -> Option<Bytes> {
+    let mut rest = object.trim_ascii().strip_prefix(b"{")?.strip_suffix(b"}")?;
+    let mut found = None;
+    while !rest.is_empty() {
+        // Commas separate the fields of an object as they do the elements of an array.
+        let field = next_element(&mut rest, usize::MAX).ok()?.text;
+        let mut name = serde_json::Deserializer::from_slice(&field).into_iter::<String>();
+        if name.next()?.ok()? == wanted {
+            let content = field[name.byte_offset()..].trim_ascii().strip_prefix(b":")?;
+            found = Some(Bytes::copy_from_slice(content.trim_ascii()));
+        }
+    }
+    found
 }
 
 /// Adds bytes to a JSON object: as text if they are UTF-8, else as base64 with `_b64` appended to
@@ -148,7 +196,8 @@ mod tests {
     fn a_time_to_live_is_optional() {
         let ttl = |ttl: &str| {
             let text = format!("{{\"key\":\"k\",\"value\":\"v\"{ttl}}}");
-            parse(text.as_bytes(), &mut Notes::default()).map(|(_, _, ttl)| ttl)
+            parse(text.as_bytes(), &Options::default(), &mut Notes::default())
+                .map(|(_, _, ttl)| ttl)
         };
         assert_eq!(ttl(""), Ok(0));
         assert_eq!(ttl(",\"ttl_seconds\":null"), Ok(0));

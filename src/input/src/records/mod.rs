@@ -7,6 +7,8 @@
 //! | jsonl | `key` or `key_b64` | `value` or `value_b64` (the output of `export`) |
 //! | tsv | up to the first TAB | the rest of the line (the output of `scan -o plain`) |
 //!
+//! With `--whole-records` the value is a JSON object with all fields or cells of its record.
+//!
 //! Lines may end in CRLF; a carriage return that belongs to a value is written `\r`. Instead of
 //! JSON lines, one JSON array is accepted. Whatever is guessed or dropped is reported in a note.
 
@@ -17,6 +19,7 @@ mod lines;
 mod options;
 mod record;
 mod tsv;
+mod whole_row;
 
 use std::io::{BufRead, Chain, Cursor, Read};
 
@@ -47,7 +50,7 @@ pub struct Records<R> {
     lines: Lines<Chain<Cursor<Vec<u8>>, R>>,
     format: InputFormat,
     basis: Basis,
-    escapes: Option<Escapes>,
+    options: Options,
     /// The next line of TSV is its header.
     skips_header: bool,
     /// The start of the line that has the key of a stanza.
@@ -60,7 +63,7 @@ pub struct Records<R> {
 
 impl<R: BufRead> Records<R> {
     /// Reads the first line, and chooses the format. `path` is the name of the input.
-    pub fn open(mut input: R, path: &str, options: Options) -> Result<Records<R>, OpenError> {
+    pub fn open(mut input: R, path: &str, mut options: Options) -> Result<Records<R>, OpenError> {
         let unreadable = |error| RecordError::Io { line: 1, error };
         let mut start = detect::read_start(&mut input, options.null).map_err(unreadable)?;
         let (mut format, mut basis) = detect::format(&start, path, &options);
@@ -68,10 +71,22 @@ impl<R: BufRead> Records<R> {
         // The first line of JSON lines may be invalid, and have a TAB or the words of a header.
         if basis == Basis::Content && format != InputFormat::Jsonl {
             let second = detect::read_start(&mut input, options.null).map_err(unreadable)?;
-            if json::parse(&second, &mut Notes::default()).is_ok() {
+            if json::parse(&second, &options, &mut Notes::default()).is_ok() {
                 (format, basis) = (InputFormat::Jsonl, Basis::Default);
             }
             start.extend(second);
+        }
+        let mut notes = Notes::default();
+        if format == InputFormat::Tsv {
+            let key_column = detect::key_column(&start[..first_bytes], &options);
+            if options.whole_records || key_column.is_some_and(|column| column > 0) {
+                // Only the reader of CSV knows columns.
+                format = InputFormat::Csv;
+                basis = Basis::Option;
+                options.delimiter.get_or_insert(b'\t');
+            } else if options.key_field.is_some() && key_column.is_none() {
+                notes.pending.push("--key-field has no effect: no header has that name".to_owned());
+            }
         }
         let end = detect::line_end(&start[..first_bytes], format, options.null);
         let end = end.map_err(|reason| unreadable(std::io::Error::other(reason)))?;
@@ -84,12 +99,12 @@ impl<R: BufRead> Records<R> {
             lines: Lines { input: Cursor::new(start).chain(input), end, count: 0 },
             format,
             basis,
-            escapes: options.escapes,
+            options: options.clone(),
             skips_header: format == InputFormat::Tsv && options.header == Some(true),
             key_field: format!("{key_field}:").to_ascii_lowercase().into_bytes(),
             csv: CsvReader::new(options),
             array: None,
-            notes: Notes::default(),
+            notes,
         };
         if basis == Basis::Content {
             records.notes.pending.push(format!("read as {}", records.format_choice()));
@@ -124,9 +139,9 @@ impl<R: BufRead> Records<R> {
             let parsed = match self.format {
                 InputFormat::Tsv if is_blank_row(content) => None,
                 InputFormat::Tsv if std::mem::take(&mut self.skips_header) => None,
-                InputFormat::Tsv => Some(tsv::parse(content, self.escapes, notes)),
+                InputFormat::Tsv => Some(tsv::parse(content, self.options.escapes, notes)),
                 _ if content.trim_ascii().is_empty() => None,
-                _ => Some(json::parse(content, notes)),
+                _ => Some(json::parse(content, &self.options, notes)),
             };
             if let Some(parsed) = parsed {
                 return record(self.lines.count, line.len(), parsed).map(Some);
@@ -165,7 +180,7 @@ impl<R: BufRead> Records<R> {
             // element.
             if !element.text.is_empty() {
                 self.notes.line = line;
-                let parsed = json::parse(&element.text, &mut self.notes);
+                let parsed = json::parse(&element.text, &self.options, &mut self.notes);
                 return record(line, element.text.len(), parsed).map(Some);
             }
         }

@@ -39,10 +39,12 @@ pub struct Options {
     pub escapes: Option<Escapes>,
     /// The character between the cells of CSV.
     pub delimiter: Option<u8>,
-    /// The field of a stanza, or the column of CSV, that has the key.
+    /// The field or column that has the key.
     pub key_field: Option<String>,
     /// The column of CSV that has the value.
     pub value_field: Option<String>,
+    /// The value is the whole record, as a JSON object.
+    pub whole_records: bool,
     /// Records may end in a NUL byte.
     pub null: bool,
 }
@@ -53,7 +55,7 @@ impl Options {
     }
 
     pub(super) fn names_columns(&self) -> bool {
-        self.key_field.is_some() || self.value_field.is_some()
+        self.key_field.is_some() || self.value_field.is_some() || self.whole_records
     }
 
     /// Refuses options that would have no effect on this format.
@@ -63,6 +65,10 @@ impl Options {
             Err(format!("--delimiter and --value-field need --format csv, not {format}"))
         } else if !is_table && (self.header == Some(true) || self.escapes.is_some()) {
             Err(format!("--header and --escapes need --format csv or tsv, not {format}"))
+        } else if self.whole_records && format == InputFormat::DebianStanzas {
+            Err("a stanza is always loaded whole, as text: omit --whole-records".to_owned())
+        } else if self.whole_records && is_table && self.header == Some(false) {
+            Err("--whole-records needs a header, but --no-header is given".to_owned())
         } else if format == InputFormat::Csv && self.names_columns() && self.header == Some(false) {
             Err("--key-field and --value-field need a header, but --no-header is given".to_owned())
         } else {

@@ -239,3 +239,46 @@ fn joined_files_may_each_have_a_byte_order_mark() {
     let expected = [ok("a", "1"), ok("b", "2"), ok("\u{feff}c", "3")];
     assert_eq!(records(InputFormat::Tsv, input.as_bytes()), expected);
 }
+
+fn by_id(whole_records: bool) -> Options {
+    Options { key_field: Some("id".to_owned()), whole_records, ..Options::default() }
+}
+
+#[test]
+fn a_whole_row_is_an_object_with_all_its_cells_as_strings() {
+    let object = r#"{"zip":"007","id":"u1","note":"a \"b\"\nc\\","4":"x"}"#;
+    let table = "zip,id,note,,\n007,u1,\"a \"\"b\"\"\nc\\\",x,\n,u2\n";
+    for (path, delimiter) in [("a.csv", ","), ("a.tsv", "\t"), ("-", ";"), ("-", "\t")] {
+        let (pairs, _) = read(path, table.replace(',', delimiter).as_bytes(), by_id(true));
+        assert_eq!(pairs, [ok("u1", object), ok("u2", r#"{"zip":"","id":"u2"}"#)], "{path}");
+    }
+    let (pairs, _) = read("a.csv", b"id,a,a\n1,2,3\n", by_id(true));
+    assert_eq!(pairs, [bad("line 1: two columns are named \"a\"")]);
+}
+
+#[test]
+fn json_in_keys_and_values_is_kept_as_it_is_written() {
+    let nested = r#"{"z": 1.50, "id": ["},"]}"#;
+    let number = "123456789012345678901234567890";
+    let object = format!(r#"{{"value" : {nested}, "id":{number} }}"#);
+    for input in [format!("{object}\r\n"), format!("[\n {object}\n]")] {
+        assert_eq!(read("-", input.as_bytes(), by_id(true)), (vec![ok(number, &object)], vec![]));
+        assert_eq!(read("-", input.as_bytes(), by_id(false)), (vec![ok(number, nested)], vec![]));
+    }
+    let (pairs, _) = read("-", br#"{"key":"a"}"#, by_id(true));
+    assert_eq!(pairs, [bad("line 1: missing field \"id\"")]);
+}
+
+#[test]
+fn the_key_field_takes_effect_in_every_format_or_says_that_it_has_none() {
+    for (input, key, notes) in [
+        ("city\tid\nOslo\tu1\n", "u1", &[][..]),
+        ("a\tOslo\n", "a", &["has no effect", "read as tsv"]),
+        (r#"{"id":"u1","key":"a","value":"Oslo"}"#, "u1", &["dropped: field \"key\""]),
+        (r#"{"key":"a","value":"Oslo"}"#, "a", &["no field \"id\""]),
+    ] {
+        let (pairs, found_notes) = read("-", input.as_bytes(), by_id(false));
+        assert_eq!(pairs, [ok(key, "Oslo")], "{input}");
+        assert_parts(&found_notes, notes);
+    }
+}

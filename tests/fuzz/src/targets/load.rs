@@ -30,6 +30,16 @@ fn read(input: &[u8], format: InputFormat, read_bytes: usize) -> Vec<Result<Reco
     results
 }
 
+/// The value of each whole record must be a JSON object.
+fn check_whole_records(input: &[u8]) {
+    let options = Options { whole_records: true, ..Options::default() };
+    let results = Records::open(input, "-", options).into_iter().flatten();
+    for record in results.map_while(Result::ok) {
+        let parsed = serde_json::from_slice::<serde_json::Value>(&record.value);
+        assert!(parsed.is_ok_and(|value| value.is_object()), "{record:?}");
+    }
+}
+
 fn json(key: &[u8], value: &[u8]) -> String {
     let mut object = serde_json::Map::new();
     insert_bytes(&mut object, "key", key);
@@ -45,6 +55,7 @@ pub(super) fn check(input: &[u8]) -> bool {
     let (key, value) = input.split_at(input.len() / 2);
     let exported = read(json(key, value).as_bytes(), InputFormat::Jsonl, 64);
     assert!(matches!(&exported[..], [Ok(record)] if record.key == key && record.value == value));
+    check_whole_records(input);
     let mut is_valid = false;
     for format in
         [InputFormat::Csv, InputFormat::Jsonl, InputFormat::Tsv, InputFormat::DebianStanzas]
