@@ -8,8 +8,9 @@ use std::time::{Duration, SystemTime};
 
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose};
-use security::{AccessRules, CertificateInfo, SecurityConfig};
+use security::{AccessRules, CertificateInfo, Rights, SecurityConfig};
 
+use crate::access_file::{self, INITIAL_TEXT};
 use crate::error::{Error, Notify};
 
 /// The holders of a whole set.
@@ -21,19 +22,6 @@ pub const DEFAULT_DAYS: u32 = 365;
 /// How long the certificate of the authority is valid.
 pub const AUTHORITY_DAYS: u32 = 3650;
 const DAY: Duration = Duration::from_secs(86_400);
-
-const ACCESS_RULES: &str = "\
-# Rights by the common name of a certificate. Other names may not connect.
-default = \"none\"
-servers = [\"store\", \"scheduler\"]
-admins = [\"admin\"]
-# They read and write all data, unless they are restricted below. `cert create --client` adds names.
-read_write = [\"client\"]
-
-# [clients.reports]
-# read_only = true
-# prefix = \"shop/\"
-";
 
 impl From<rcgen::Error> for Error {
     fn from(error: rcgen::Error) -> Error {
@@ -77,19 +65,28 @@ pub fn create(
     admit(&dir.join(ACCESS_FILE), holders, notify)
 }
 
+/// Gives rights to names in the access file. This comes before [`create`], so that a certificate
+/// never exists with more rights than were asked for.
+pub fn grant(dir: &Path, names: &[&str], rights: &Rights) -> Result<(), Error> {
+    let path = dir.join(ACCESS_FILE);
+    let refusal = |reason| Error::Invalid(format!("{}: {reason}", path.display()));
+    let mut text = read(&path)?.unwrap_or_else(|| INITIAL_TEXT.to_owned());
+    for name in names {
+        text = access_file::grant(&text, name, rights).map_err(refusal)?;
+    }
+    write(&path, &text, 0o644)
+}
+
 /// Creates the access file, or adds to it the names that it would keep out.
 fn admit(path: &Path, names: &[&str], notify: Notify) -> Result<(), Error> {
-    const LIST: &str = "\nread_write = [";
     let before = read(path)?;
-    let mut text = before.clone().unwrap_or_else(|| ACCESS_RULES.to_owned());
+    let mut text = before.clone().unwrap_or_else(|| INITIAL_TEXT.to_owned());
     // The holders of a whole set are renewed together, also those whose names were removed.
     for name in names.iter().filter(|name| !HOLDERS.contains(name)) {
         if AccessRules::parse(text.as_bytes()).is_ok_and(|rules| !rules.admits(name)) {
-            match text.contains(LIST) {
-                true => text = text.replacen(LIST, &format!("{LIST}{name:?}, "), 1),
-                false => {
-                    notify(&format!("{name} cannot connect until {} lists it", path.display()))
-                }
+            match access_file::add_to_list(&text, "read_write", name) {
+                Some(changed) => text = changed,
+                None => notify(&format!("{name} cannot connect until {} lists it", path.display())),
             }
         }
     }

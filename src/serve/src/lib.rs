@@ -16,6 +16,7 @@
 
 #![warn(missing_docs)]
 
+mod access_file;
 pub mod certificates;
 pub mod dirs;
 mod error;

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use security::CertificateInfo;
+use security::{CertificateInfo, Rights, Role};
 use serde_json::json;
 use serve::certificates::{self, ACCESS_FILE, AUTHORITY_DAYS, DEFAULT_DAYS, HOLDERS};
 
@@ -32,6 +32,8 @@ pub(crate) enum Verb {
         /// --host, and has the rights of a client
         #[arg(long, value_name = "NAME", value_parser = gateway_name, conflicts_with = "client")]
         gateway: Option<String>,
+        #[command(flatten)]
+        access: Access,
         /// Days until the certificates expire
         #[arg(long, default_value_t = DEFAULT_DAYS,
             value_parser = clap::value_parser!(u32).range(1..=i64::from(AUTHORITY_DAYS)))]
@@ -43,6 +45,52 @@ pub(crate) enum Verb {
         #[arg(required = true)]
         paths: Vec<PathBuf>,
     },
+}
+
+/// The rights of the clients whose certificates are created.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Access {
+    /// What these clients may do, which is added to access.toml [default: what that file says, else
+    /// read-write]
+    #[arg(long, value_enum, requires = "client", conflicts_with_all = ["host", "gateway"])]
+    role: Option<ClientRole>,
+    /// Restrict these clients to the keys that begin with this text
+    #[arg(long, requires = "client", conflicts_with_all = ["host", "gateway"])]
+    prefix: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum ClientRole {
+    /// Read data, and see the status page
+    ReadOnly,
+    /// Also write and delete data
+    ReadWrite,
+    /// Also change the cluster
+    Admin,
+}
+
+impl Access {
+    /// Returns `None` if no option asks for any.
+    fn rights(self, context: &Context) -> Result<Option<Rights>, Failure> {
+        let role = match (self.role, &self.prefix) {
+            (None, None) => return Ok(None),
+            (Some(ClientRole::Admin), None) => Role::Admin,
+            (Some(ClientRole::Admin), Some(_)) => {
+                return Err(Failure::Usage("an admin cannot be restricted to a prefix".to_owned()));
+            }
+            (Some(ClientRole::ReadWrite), None) => Role::Client,
+            _ => Role::Restricted,
+        };
+        let prefix = match self.prefix {
+            None => String::new(),
+            Some(typed) => {
+                let text = String::from_utf8(context.key(&typed)?.into());
+                let invalid = Failure::Usage("--prefix must be UTF-8, and not empty".to_owned());
+                text.ok().filter(|text| !text.is_empty()).ok_or(invalid)?
+            }
+        };
+        Ok(Some(Rights { role, read_only: self.role == Some(ClientRole::ReadOnly), prefix }))
+    }
 }
 
 fn host(typed: &str) -> Result<String, &'static str> {
@@ -73,15 +121,23 @@ fn is_name_char(c: char) -> bool {
 }
 
 pub(crate) fn run(context: &mut Context, verb: Verb) -> Result<(), Failure> {
-    let (dir, hosts, mut clients, gateway, days) = match verb {
+    let (dir, hosts, mut clients, gateway, access, days) = match verb {
         Verb::Show { paths } => return show(context, &paths),
-        Verb::Create { dir, host, client, gateway, days } => (dir, host, client, gateway, days),
+        Verb::Create { dir, host, client, gateway, access, days } => {
+            (dir, host, client, gateway, access, days)
+        }
     };
     clients.extend(gateway.clone());
     if !clients.is_empty() && !dir.join("ca.pem").exists() {
         return Err(Failure::NotFound(format!("{}: no authority (ca.pem)", dir.display())));
     }
     let clients: Vec<&str> = clients.iter().map(String::as_str).collect();
+    if let Some(rights) = access.rights(context)? {
+        certificates::grant(&dir, &clients, &rights)?;
+        note(&format!(
+            "The rights are in {ACCESS_FILE}, and hold once the servers have that file."
+        ));
+    }
     let holders = if clients.is_empty() { &HOLDERS[..] } else { &clients };
     certificates::create(&dir, holders, gateway.as_deref().as_slice(), &hosts, days, note)?;
     let created = holders.iter().map(|name| certificates::config(&dir, name).cert_path);
