@@ -53,7 +53,7 @@ def python_libraries(requirements: Path) -> Path:
 
 def python_client() -> Path:
     """The PYTHONPATH of TiKV's client."""
-    require("a Python for which the client has a wheel", sys.version_info < (3, 12))
+    require("a Python for which the client's last release has a wheel", sys.version_info < (3, 12))
     return python_libraries(EXAMPLES / "python/requirements.txt")
 
 
