@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use crate::harness::{Outcome, Playground, ServerProcess, command, free_ports, wait_for};
+use crate::harness::{Outcome, Playground, ServerProcess, binary, command, free_ports, wait_for};
 
 /// Runs a command in the home directory, and returns its stdout and stderr.
 #[track_caller]
@@ -156,4 +156,17 @@ fn a_stopped_playground_is_small_and_can_be_deleted() {
     std::os::unix::fs::symlink(home, default.join("store-2")).unwrap();
     run(home, "playground clean --yes", 0);
     assert_eq!(names(default), ["store-notes.log"]);
+}
+
+#[test]
+fn a_guess_between_two_playgrounds_is_named() {
+    let older = Playground::new(&["--stores", "1"]);
+    let put = format!("'{}' put key value", binary().display());
+    for (script, notes) in [(format!("FLOTILLA_ENDPOINTS= {put}"), 1), (put, 0)] {
+        let mut newer = command(&older.dir);
+        newer.args(["playground", "--ephemeral", "--port=0", "--stores=1", "--exec", &script]);
+        let outcome = Outcome::of(&mut newer);
+        let note = format!("and not the server at {}", older.endpoints[0]);
+        assert_eq!(outcome.ends(0).stderr.matches(&note).count(), notes, "{outcome:?}");
+    }
 }

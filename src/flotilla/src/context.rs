@@ -271,6 +271,8 @@ impl Context {
             let reason = "--endpoints or FLOTILLA_ENDPOINTS is empty: name the cluster to change";
             return Err(Failure::Usage(reason.to_owned()));
         }
+        // A guess between clusters is named before the question.
+        endpoints::discover(endpoints);
         if yes {
             return Ok(());
         }
@@ -283,14 +285,18 @@ impl Context {
             Some(editor) if std::io::stdout().is_terminal() => editor.ask(&question)?,
             _ => ask_on_stdin(&question)?,
         };
-        match answer.trim() {
-            "y" | "Y" | "yes" => Ok(()),
-            _ => Err(Failure::Usage("cancelled, nothing was changed".to_owned())),
-        }
+        require_yes(&answer)
     }
 }
 
-fn ask_on_stdin(question: &str) -> Result<String, Failure> {
+pub(crate) fn require_yes(answer: &str) -> Result<(), Failure> {
+    match answer.trim() {
+        "y" | "Y" | "yes" => Ok(()),
+        _ => Err(Failure::Usage("cancelled, nothing was changed".to_owned())),
+    }
+}
+
+pub(crate) fn ask_on_stdin(question: &str) -> Result<String, Failure> {
     write!(std::io::stderr(), "{question}").map_err(Failure::io("stderr"))?;
     let mut answer = String::new();
     let read = Stdin::open().and_then(|stdin| BufReader::new(stdin).read_line(&mut answer));

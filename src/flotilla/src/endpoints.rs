@@ -1,12 +1,23 @@
 //! Finds the scheduler addresses to connect to, and explains why none can be reached.
 
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
+use std::sync::Once;
+use std::time::Duration;
+
 use admin::is_store;
 use security::{Security, SecurityConfig};
 use serve::certificates;
-use serve::playground::{SCHEDULER_PORT, registry};
+use serve::playground::SCHEDULER_PORT;
+use serve::playground::registry::{self, RunningPlayground};
 
 use crate::failure::Failure;
 use crate::options::GlobalOptions;
+use crate::output::note;
+
+const DEFAULT_ADDRESS: SocketAddr =
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), SCHEDULER_PORT);
+/// On loopback, a connection is made or refused at once, unless a firewall drops it.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The addresses given by the user; else those of the playground started last, if one is running;
 /// else the default port on this machine.
@@ -15,10 +26,35 @@ pub(crate) fn discover(given: &[String]) -> Vec<String> {
     if !given.is_empty() {
         return given;
     }
-    match registry::newest_running() {
+    match choose_playground() {
         Some(playground) => playground.endpoints,
-        None => vec![format!("127.0.0.1:{SCHEDULER_PORT}")],
+        None => vec![DEFAULT_ADDRESS.to_string()],
     }
+}
+
+/// The playground that was started last. If the user may mean another cluster, this says so, once.
+fn choose_playground() -> Option<RunningPlayground> {
+    static NOTED: Once = Once::new();
+    let mut playgrounds = registry::discoverable();
+    let chosen = playgrounds.pop()?;
+    NOTED.call_once(|| {
+        let older = playgrounds.last().map(|older| older.endpoints.join(","));
+        if let Some(other) = older.or_else(|| other_server_at_default_address(&chosen)) {
+            note(&format!(
+                "note: using the newest playground, at {}, and not the server at {other} \
+                 (--endpoints chooses)",
+                chosen.endpoints.join(",")
+            ));
+        }
+    });
+    Some(chosen)
+}
+
+fn other_server_at_default_address(chosen: &RunningPlayground) -> Option<String> {
+    let port = format!(":{SCHEDULER_PORT}");
+    let is_own = chosen.processes.iter().any(|process| process.address.ends_with(&port));
+    let is_other = !is_own && TcpStream::connect_timeout(&DEFAULT_ADDRESS, PROBE_TIMEOUT).is_ok();
+    is_other.then(|| DEFAULT_ADDRESS.to_string())
 }
 
 /// The certificates given by the user. Without any, and without addresses: those of the admin of
@@ -39,7 +75,7 @@ pub(crate) fn security(options: &GlobalOptions) -> Result<Security, Failure> {
 /// Writes the playground that would be found now into the options, so that later connections do
 /// not go to one that is started meanwhile.
 pub(crate) fn pin_playground(options: &mut GlobalOptions) {
-    let found = options.endpoints.is_empty().then(registry::newest_running);
+    let found = options.endpoints.is_empty().then(choose_playground);
     let Some(playground) = found.flatten() else { return };
     options.endpoints = playground.endpoints;
     if let Some(dir) = playground.certificates

@@ -31,7 +31,8 @@ mod write_target;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser};
+use clap::parser::ValueSource;
+use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use input::parse;
 use proto::escape;
 use serve::{dirs, shutdown};
@@ -55,9 +56,10 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 const CLOSE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let matches = Cli::command().get_matches();
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     servers::environment::warn_of_misspelt_names();
-    match run(cli) {
+    match run(cli, &matches) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             if !failure.is_silent() {
@@ -68,7 +70,7 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(cli: Cli) -> Result<(), Failure> {
+fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
     let Cli { options, verb } = cli;
     match verb {
         Some(Verb::Data(verb)) if verb.handles_interrupt() => {
@@ -82,9 +84,12 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Some(Verb::Store(cli::Store { verb: Some(verb), .. })) => {
             run_verb(options, async |context| verbs::store::run(context, verb).await)
         }
-        Some(Verb::Store(cli::Store { verb: None, options })) => {
+        Some(Verb::Store(cli::Store { verb: None, options: own })) => {
+            // The variable is set for commands, and must not make a store join their cluster.
+            let is_flag = matches.value_source("endpoints") == Some(ValueSource::CommandLine);
+            let endpoints = if is_flag { options.endpoints } else { Vec::new() };
             shutdown::abort_on_panic();
-            with_runtime(|runtime| runtime.block_on(servers::store::run(options)))
+            with_runtime(|runtime| runtime.block_on(servers::store::run(own, &endpoints)))
         }
         Some(Verb::Scheduler(cli::Scheduler { verb: Some(verb), .. })) => {
             run_verb(options, async |context| verbs::scheduler::run(context, verb).await)

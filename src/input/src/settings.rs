@@ -101,6 +101,17 @@ impl Given {
         };
     }
 
+    /// Where a setting was given; `None` if it has its default.
+    pub fn origin(&self, name: &str) -> Option<&str> {
+        self.origins.get(name).map(String::as_str)
+    }
+
+    /// Takes the value of a setting from an option of another name.
+    pub fn insert(&mut self, name: &'static str, value: Value, option: &str) {
+        self.table.insert(name.to_owned(), value);
+        self.origins.insert(name, option.to_owned());
+    }
+
     /// Parses and checks the values. An error of `parse` names a setting in backticks; where it was
     /// given is added.
     pub fn parse<T>(

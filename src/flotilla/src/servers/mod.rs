@@ -3,6 +3,7 @@
 pub(crate) mod config;
 pub(crate) mod environment;
 pub(crate) mod gateway;
+mod joining;
 pub(crate) mod logging;
 pub(crate) mod scheduler;
 pub(crate) mod store;

@@ -4,8 +4,8 @@ use serve::{shutdown, store};
 use toml::Table;
 
 use crate::failure::Failure;
-use crate::servers::logging;
 use crate::servers::settings::{Declared, Setting, SettingsArgs, SettingsTable};
+use crate::servers::{joining, logging};
 
 /// The settings of a store.
 #[derive(Clone, Debug)]
@@ -45,11 +45,16 @@ pub(crate) fn split(
     Ok((store::Options::from_table(&table, standalone)?, logging))
 }
 
-/// Runs the store until a signal stops it.
-pub(crate) async fn run(options: Options) -> Result<(), Failure> {
+/// Runs the store until a signal stops it. `endpoints` are those of the flag `--endpoints`.
+pub(crate) async fn run(options: Options, endpoints: &[String]) -> Result<(), Failure> {
     shutdown::ignore_hangup()?;
-    let given = options.settings.resolve()?;
+    let mut given = options.settings.resolve()?;
+    joining::use_endpoints(&mut given, endpoints);
+    let names_cluster = given.origin(joining::SCHEDULERS).is_some();
     let (mut store, logging) = given.parse(|table| split(table, options.standalone))?;
+    if !names_cluster {
+        joining::confirm_default_cluster(&store).await?;
+    }
     store.config.preferred_id = options.preferred_id;
     let (logger, _guard) = logging::start(&logging);
     let stop = shutdown::logged(options.with_parent, logger.clone());

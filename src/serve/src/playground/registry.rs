@@ -96,7 +96,12 @@ pub(super) fn socket_path(pid: i32) -> Option<PathBuf> {
 
 /// The playground that was started last and is still running.
 pub fn newest_running() -> Option<RunningPlayground> {
-    running().into_iter().rfind(|playground| !playground.with_parent)
+    discoverable().pop()
+}
+
+/// The running playgrounds that commands find without an address, the newest last.
+pub fn discoverable() -> Vec<RunningPlayground> {
+    running().into_iter().filter(|playground| !playground.with_parent).collect()
 }
 
 /// The running playgrounds, the newest last.
