@@ -141,6 +141,20 @@ impl ResolveLock {
     }
 }
 
+/// Whether a lock was written after its transaction had committed. That happens if the range of
+/// the key is destroyed with the commit record, and the prewrite is then repeated. Such a lock can
+/// never be committed, and would block its key for ever.
+fn is_repeated_after_destruction(
+    reader: &mut MvccReader<'_>,
+    key: &Key,
+    lock: &Lock,
+    commit_ts: TimeStamp,
+) -> Result<bool, Error> {
+    // A store checks the timestamps of reads, from which `min_commit_ts` comes, to the millisecond.
+    let is_later = lock.min_commit_ts.physical_ms() > commit_ts.physical_ms();
+    Ok(lock.use_async_commit && is_later && reader.version_at(key, commit_ts)?.is_none())
+}
+
 /// Commits the lock, or rolls it back if `commit_ts` is zero.
 fn resolve_lock(
     writer: &mut RollbackWriter<'_, '_>,
@@ -157,6 +171,10 @@ fn resolve_lock(
     if lock.is_pessimistic() {
         // The lock is left over from a retried statement; the transaction committed without it.
         writer.remove_lock(key, lock);
+        return Ok(Ok(()));
+    }
+    if is_repeated_after_destruction(writer.reader, key, lock, commit_ts)? {
+        writer.rollback_lock(key, lock)?;
         return Ok(Ok(()));
     }
     let commit = Commit { keys: Vec::new(), start_ts: lock.start_ts, commit_ts };

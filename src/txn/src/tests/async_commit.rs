@@ -248,3 +248,19 @@ fn a_rollback_at_another_commits_timestamp_marks_that_commit() {
     assert!(is_conflict(&store.prewrite(prewrite(&[("k", put("late"))], 11))));
     assert_eq!(store.status(check("k", 11, TimeStamp::MAX)), Ok(TxnStatus::RolledBack));
 }
+
+/// An empty store stands for one whose range was destroyed with the commit at 11.
+#[test]
+fn a_prewrite_that_is_repeated_after_its_range_was_destroyed_does_not_block_the_key() {
+    let later = TimeStamp::compose(5, 0).get();
+    for is_destroyed in [true, false] {
+        let store = Store::new();
+        if !is_destroyed {
+            store.write(&[("k", put("old"))], 1, 2);
+        }
+        store.get("k", later);
+        store.prewrite(async_prewrite(&["k"], 10)).unwrap();
+        assert_eq!(store.resolve(10, 11).is_ok(), is_destroyed);
+        assert_eq!(matches!(store.try_get("k", later + 2), Ok(None)), is_destroyed);
+    }
+}
