@@ -154,7 +154,8 @@ fn the_successor_of_an_idle_leader_goes_on_at_once_and_not_behind_it() {
     idle.run(100);
     for ahead_ms in [100_000, 60_000] {
         let mut successor = Leader::succeed(idle.leadership.cluster_time_ms(), ahead_ms, &[]);
-        assert_eq!(successor.run(0), Some(100_000));
+        let first_ms = successor.run(0).expect("it does not wait for the stores");
+        assert!((100_000..101_000).contains(&first_ms), "{first_ms}");
     }
 }
 

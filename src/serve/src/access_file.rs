@@ -74,8 +74,8 @@ mod tests {
         assert_eq!(granted, format!("{INITIAL_TEXT}\n[clients.page]\nread_only = true\n"));
         assert_eq!(grant(&granted, "page", &reader("")), Ok(granted));
 
-        let granted = grant("admins = [] # none", "ops", &Rights::of(Role::Admin));
-        assert_eq!(granted.unwrap(), "admins = [\"ops\", ] # none");
+        let granted = grant("admins = []\nservers = []", "ops", &Rights::of(Role::Admin));
+        assert_eq!(granted.unwrap(), "admins = [\"ops\", ]\nservers = []");
     }
 
     #[test]
