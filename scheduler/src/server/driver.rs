@@ -108,9 +108,7 @@ impl Driver {
     /// Tracks the replica's role until the driver stops. An error is final.
     pub(super) async fn track_role(&self) -> Result<(), Error> {
         loop {
-            let Some(status) = self.replica.status().await else {
-                return Err(Error::Stopped("its store has stopped".to_owned()));
-            };
+            let status = self.replica.status().await.map_err(Error::Stopped)?;
             if let Some(term) = status.leader_term {
                 self.leadership.lock().observe_leader(term);
             }

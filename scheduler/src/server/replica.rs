@@ -136,15 +136,15 @@ impl Replica {
         Ok((replica, receiver))
     }
 
-    /// This member's current role; `None` if its store has stopped.
-    pub(super) async fn status(&self) -> Option<ReplicaStatus> {
-        let status = self.send(StoreMsg::Status).await.ok()?;
-        if status.poisoned.is_some() {
-            return None;
+    /// This member's current role, or the reason why its store has stopped.
+    pub(super) async fn status(&self) -> Result<ReplicaStatus, String> {
+        let status = self.send(StoreMsg::Status).await.map_err(|_| "its store has stopped")?;
+        if let Some(reason) = status.poisoned {
+            return Err(reason);
         }
         // A member has no peer at the beginning of its join and at the end of its removal.
-        let Some(region) = status.regions.first() else { return Some(ReplicaStatus::default()) };
-        Some(self.describe(region))
+        let Some(region) = status.regions.first() else { return Ok(ReplicaStatus::default()) };
+        Ok(self.describe(region))
     }
 
     /// The state of this member's peer, if it has one.
