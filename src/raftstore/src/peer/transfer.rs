@@ -124,11 +124,17 @@ impl Peer {
         }
     }
 
-    /// The target of the transfer, if it waits for its disk and is still able to lead.
+    /// The target of the transfer, if it waits for its disk and is still able to lead. A stalled
+    /// one counts too if the others are no majority: serving again would then commit nothing.
     fn slow_transferee(&self, context: &Context<'_>) -> Option<PeerId> {
         let to = self.leadership.last_transferee()?;
         let is_slow = context.waits_for_disk(self.find_peer(to)?.store_id);
-        (is_slow && self.can_store_lead(to, context)).then_some(to)
+        let helps_to_commit = |peer: &metapb::Peer| {
+            let id = PeerId::from(peer.id);
+            id == self.peer_id() || (id != to && self.is_live_and_replicating(id, context))
+        };
+        let is_needed = !has_majority(self.region(), helps_to_commit);
+        (is_slow && (is_needed || self.can_store_lead(to, context))).then_some(to)
     }
 
     /// An administrator's request to transfer leadership to the peer `to`.
