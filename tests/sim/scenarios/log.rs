@@ -136,6 +136,9 @@ fn writes_time_out(run: &mut Run) -> Result {
     run.clients_paused = false;
     run.run_for(ELECTION.times(3))?;
     run.cluster.hold(|message| message.is(MsgAppendResponse));
-    // An attempt times out after a little more than three election timeouts.
+    run.run_for(TICK.times(3))?;
+    // An attempt lasts as long as its leader does. The followers have the entries by now.
+    run.restart(0, Keep::All)?;
+    run.cluster.drop_held();
     run.run_for(ELECTION.times(9))
 }
