@@ -161,3 +161,28 @@ fn a_store_that_reports_being_empty_is_removed_although_a_region_has_no_leader()
     model.alive.remove(&5);
     assert!(!removes(&mut model, 5), "its report is old");
 }
+
+fn single_store() -> Model {
+    let mut model = model(1, &[(3, &[1])]);
+    model.run(2);
+    model.add_store(2, &[]);
+    model.run(50);
+    assert_eq!(model.store_view(2).region_count, 0, "the second store may stop again");
+    model
+}
+
+#[test]
+fn a_second_store_gets_copies_when_it_has_stayed_for_a_minute() {
+    let mut model = single_store();
+    model.run(30);
+    model.assert_replicated(2);
+}
+
+#[test]
+fn the_second_copy_votes_together_with_the_third() {
+    let mut model = single_store();
+    model.add_store(3, &[]);
+    model.run(8);
+    model.assert_replicated(3);
+    assert_eq!(model.finished_operators().len(), 3, "each region needs one change");
+}

@@ -149,7 +149,8 @@ impl ClusterView<'_> {
             let description = format!("remove the learner left behind on store {store}");
             return build_plan(info, "remove-learner", description, &goal, alloc_peer);
         }
-        if is_pending(info, learner.id) || is_down(info, learner.id) {
+        let would_be_pair = info.meta.peers.len() == 2 && self.is_newcomer(store);
+        if would_be_pair || is_pending(info, learner.id) || is_down(info, learner.id) {
             return None;
         }
         let description = format!("promote the learner left behind on store {store}");
@@ -164,8 +165,13 @@ impl ClusterView<'_> {
         let (have, wanted) = (info.meta.peers.len(), self.target_replicas());
         if have < wanted {
             let to = self.best_target(info, &region_stores(&info.meta), Need::Copy)?;
-            let description = format!("add a peer on store {to}: {have} of {wanted}");
-            let goal = Goal::of(info).with(to);
+            let mut description = format!("add a peer on store {to}: {have} of {wanted}");
+            let mut goal = Goal::of(info).with(to);
+            if have == 1 && self.is_newcomer(to) {
+                let third = self.third_store(info, &goal, to)?;
+                description = format!("add peers on stores {to} and {third}: {have} of {wanted}");
+                goal = goal.with(third);
+            }
             return Ok(build_plan(info, "add-replica", description, &goal, alloc_peer));
         }
         if have > wanted {
@@ -175,6 +181,30 @@ impl ClusterView<'_> {
             return Ok(build_plan(info, "remove-replica", description, &goal, alloc_peer));
         }
         Ok(None)
+    }
+
+    /// Whether a store has started so recently that it may be a mistake, and stop again at once.
+    fn is_newcomer(&self, store: StoreId) -> bool {
+        let registered_ms = self.stores.get(store).map_or(0, |store| store.registered_ms);
+        registered_ms != 0 && self.now_ms < registered_ms + self.settings.second_copy_delay_ms
+    }
+
+    /// Two voters stop when either does. So a newcomer gets the second copy of a region only
+    /// together with a third store, and both begin to vote in one change.
+    fn third_store(
+        &self,
+        info: &RegionInfo,
+        pair: &Goal,
+        second: StoreId,
+    ) -> Result<StoreId, Blocked> {
+        match self.best_target(info, &pair.stores, Need::Copy) {
+            Ok(third) if self.target_replicas() > 2 => Ok(third),
+            Err(Blocked::Limits) => Err(Blocked::Limits),
+            _ => Err(Blocked::Reason(format!(
+                "the second copy waits for a third store, or until store {second} has run for {} s",
+                self.settings.second_copy_delay_ms / 1000
+            ))),
+        }
     }
 
     /// Whether any store has a location label or the isolation label.

@@ -277,7 +277,7 @@ impl<'a> ClusterView<'a> {
             Need::Drain(from) => (Some(from), KeepFree::Reserve),
             Need::Spread(from) => (Some(from), KeepFree::ReserveAndHeadroom),
         };
-        let held = region_stores(&info.meta);
+        let held = &region_stores(&info.meta) | others;
         let (influence, capacities) = (self.operators.influence(self.tree), self.capacities());
         let mut best: Option<Rank> = None;
         let mut reasons = Vec::new();

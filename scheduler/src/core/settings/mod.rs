@@ -69,6 +69,8 @@ cluster_settings! { |config|
         "silence after which a store gets nothing new";
     max_store_down_ms: u64 = config.max_store_down_ms, Number { min: 100, max: 30 * DAY_MS },
         "silence after which a store's peers are replaced";
+    second_copy_delay_ms: u64 = 60_000, Number { min: 0, max: DAY_MS },
+        "time that a store must have run to get the second copy of a region without a third";
     low_space_percent: u64 = 5, Number { min: 0, max: 90 },
         "peers leave a store with less free space than this";
     leader_schedule_limit: u64 = 8, Number { min: 0, max: 64 },
