@@ -157,10 +157,10 @@ impl OptionsFactory {
     /// and RocksDB refuses a database without a WAL file.
     pub(super) fn database_options(&self, chain_logs: bool) -> Result<Options> {
         // The C API allows setting these options only by name. The call returns new options, so it
-        // comes first.
+        // comes first. btrfs never frees the rest of a preallocated extent, so files get none.
         let by_name = format!(
             "track_and_verify_wals_in_manifest=true;track_and_verify_wals={chain_logs};\
-             env=FlotillaWalZeros"
+             env=FlotillaWalZeros;allow_fallocate=false"
         );
         let mut options = Options::default()
             .get_options_from_string(by_name)
