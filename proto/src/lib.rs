@@ -41,6 +41,10 @@ pub const UNANSWERED_NOT_EXECUTED_KEY: &str = "flotilla-unanswered-not-executed"
 /// exact view of regions ([`boundary`]).
 pub const USER_AGENT: &str = "flotilla";
 
+/// TiKV's client for Go reads the safe point of garbage collection from this key of etcd's API, at
+/// any member that it has been told of. The value is a decimal number.
+pub const SAFE_POINT_KEY: &[u8] = b"/tidb/store/gcworker/saved_safe_point";
+
 // Generated code calls a package by its protobuf name.
 use flotillapb as flotilla;
 

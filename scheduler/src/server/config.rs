@@ -28,6 +28,9 @@ settings::declare! {
         /// Addresses of running schedulers, host:port, whose group this one joins if its data
         /// directory is empty.
         join: Vec<String> = Vec::new();
+        /// Hosts at which clients use a forwarded port, so that all their calls must pass through
+        /// it; localhost: any loopback address; *: any address but a scheduler's own.
+        forwarded_hosts: Vec<String> = vec!["localhost".into()];
         /// Number of stores that must register before the first regions are created.
         initial_stores: u32 = core::Config::default().initial_stores;
         /// Replicas of the first regions, at most initial_stores; 0: three, or initial_stores if

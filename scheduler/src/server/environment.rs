@@ -1,16 +1,16 @@
-//! What a scheduler runs on: engine, snapshot files, listener, clock, logger, and the source of
+//! What a scheduler runs on: engine, snapshot files, port, clock, logger, and the source of
 //! the findings of its status page.
 
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use admission::Port;
 use engine::Engine;
 use engine::mem::MemEngine;
 use futures::future::BoxFuture;
 use raftstore::snapshot::{MemFiles, SnapshotFiles};
 use security::Role;
 use slog::{Logger, info, warn};
-use tokio::net::TcpListener;
 
 use crate::clock::{Delays, Event};
 
@@ -39,7 +39,7 @@ pub struct Environment {
     /// Temporary files for snapshots received from other members.
     pub files: Arc<dyn SnapshotFiles>,
     /// Serves clients, stores and members.
-    pub listener: TcpListener,
+    pub port: Port,
     /// The source of timestamps, and of the age of heartbeats.
     pub clock: WallClock,
     /// How long a step of the clock must last before the cluster's time follows it.
@@ -75,12 +75,12 @@ pub(super) fn log_clock_event(log: &Logger, event: Event) {
 
 impl Environment {
     /// Keeps all data in memory; they are lost with the process.
-    pub fn in_memory(listener: TcpListener, logger: Logger) -> Environment {
+    pub fn in_memory(port: impl Into<Port>, logger: Logger) -> Environment {
         let (engine, files) = (Arc::new(MemEngine::new()), Arc::new(MemFiles::new()));
         Environment {
             engine,
             files,
-            listener,
+            port: port.into(),
             clock: system_clock(),
             clock_delays: Delays::default(),
             logger,
@@ -95,7 +95,7 @@ impl Environment {
     #[cfg(feature = "rocksdb")]
     pub fn on_disk(
         dir: &std::path::Path,
-        listener: TcpListener,
+        port: impl Into<Port>,
         logger: Logger,
     ) -> Result<Environment, crate::server::error::Error> {
         use engine::rocks::{RocksConfig, RocksEngine};
@@ -112,7 +112,7 @@ impl Environment {
         Ok(Environment {
             engine,
             files,
-            listener,
+            port: port.into(),
             clock: system_clock(),
             clock_delays: Delays::default(),
             logger,

@@ -7,6 +7,7 @@
 //!              to the leader)                ▼
 //!  other members ◀──── transport ◀──── replica: one region
 //! ```
+//! - The [`Relay`] in front of all this takes the calls for data.
 //! - `middleware` checks the caller's rights, and forwards requests to the leader.
 //! - `api` translates requests of gRPC and HTTP; `page` is the status page.
 //! - `driver` runs the leadership ([`crate::leadership`]), and `error_map` maps its refusals to
@@ -42,7 +43,10 @@ use std::future::{Future, ready};
 use std::sync::Arc;
 use std::time::Duration;
 
-use admission::{Acceptor, Authorize, Limit, OpenFiles, Readiness, http_server};
+use admission::{
+    Acceptor, Authorize, Limit, Listener, MemoryLimits, NodeRole, OpenPort, Port, Readiness,
+    http_server,
+};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use proto::etcdserverpb::cluster_server::ClusterServer;
@@ -52,6 +56,7 @@ use proto::flotillapb::members_server::MembersServer;
 use proto::flotillapb::operations_server::OperationsServer;
 use proto::keyspacepb::keyspace_server::KeyspaceServer;
 use proto::pdpb::pd_server::PdServer;
+use relay::Relay;
 use slog::{Logger, info, warn};
 use tonic::service::Routes;
 use tonic_health::pb::health_server::{Health, HealthServer};
@@ -63,6 +68,7 @@ use self::api::{Service, http};
 use self::driver::{Driver, Refusal, Role};
 use self::members::start::identify;
 use self::middleware::forward::{self, Forwarder};
+use self::middleware::forwarded_port::{self, Guess};
 use self::middleware::{access, caller_view, used_address};
 use self::replica::Replica;
 use crate::leadership::Leadership;
@@ -107,17 +113,15 @@ async fn run(
     environment: Environment,
     shutdown: BoxFuture<'_, ()>,
 ) -> Result<(), Error> {
-    let Environment { engine, files, listener, clock, clock_delays, logger, doctor } = environment;
-    let address = listener.local_addr()?;
+    let Environment { engine, files, port, clock, clock_delays, logger, doctor } = environment;
+    let security = &config.security;
+    let OpenPort { address, acceptor, mut port } =
+        port.open(security, MemoryLimits::default(), &logger)?;
     let configured = config.members(&address.to_string())?;
     tokio::pin!(shutdown);
-    let security = &config.security;
-    OpenFiles::raise_limit(&logger);
-    let acceptor = Acceptor::start(address, security, &logger);
-    let mut listener = acceptor.clone().listen(listener);
     let identified = identify(configured, security, engine.as_ref(), &logger);
     let members = tokio::select! {
-        members = listener.while_starting(identified) => Arc::new(members?),
+        members = port.while_starting(Box::pin(identified)) => Arc::new(members?),
         () = &mut shutdown => return Ok(()),
     };
     let mut leadership = Leadership::new(config.core(), config.fresh_cluster_id());
@@ -137,19 +141,10 @@ async fn run(
     let (health, health_service) = tonic_health::server::health_reporter();
     let service = Service::new(Arc::clone(&driver), logger.clone());
     let changes = Arc::clone(&service.member_changes);
-    let routes = routes(service, health_service, receiver, &acceptor, doctor)?;
-    let routes = Limit(Authorize(routes.prepare()), &admission::CLUSTER_SCHEMA);
+    let routes = routes(service, health_service, receiver, &acceptor, doctor, &config)?;
     info!(logger, "scheduler listens"; "name" => &config.name, "members" => members.len(),
         "address" => %address);
-    let server =
-        http_server(STREAMS_PER_CONNECTION_MAX).http2_keepalive_interval(Some(KEEPALIVE_INTERVAL));
-    let probed = Arc::clone(&driver);
-    let readiness: Readiness = Arc::new(move || Box::pin(ready(http::readiness(&probed))));
-    let incoming = listener.start(readiness).map(std::io::Result::Ok).boxed();
-    let end = Arc::clone(&driver);
-    let serving = server.serve_with_incoming_shutdown(routes, incoming, async move {
-        end.stopped().await;
-    });
+    let serving = Box::pin(serve_on(port, routes, &acceptor, &driver));
     let failed = async {
         match failed.await {
             Ok(reason) => reason,
@@ -162,6 +157,39 @@ async fn run(
     outcome
 }
 
+/// Serves the routes until the driver has stopped, and the open calls have ended.
+async fn serve_on(
+    port: Port<Listener>,
+    routes: Routes,
+    acceptor: &Acceptor,
+    driver: &Arc<Driver>,
+) -> Result<(), tonic::transport::Error> {
+    let probed = Arc::clone(driver);
+    let readiness: Readiness = Arc::new(move || Box::pin(ready(http::readiness(&probed))));
+    let stopped = async {
+        driver.stopped().await;
+    };
+    let listener = match port {
+        Port::Own(listener) => listener,
+        // The relay of a node is that of its store.
+        Port::Shared(port) => {
+            let mount = port.mount(NodeRole::Scheduler, routes.prepare(), readiness);
+            stopped.await;
+            mount.close().await;
+            return Ok(());
+        }
+    };
+    let members = Arc::clone(&driver.members);
+    let schedulers = move || members.connectable_addresses();
+    let relay = Relay::new(routes, None, schedulers, &driver.replica.security, acceptor);
+    let service = Limit(Authorize(relay), &admission::CLUSTER_SCHEMA);
+    let incoming = listener.start(readiness).map(std::io::Result::Ok).boxed();
+    http_server(STREAMS_PER_CONNECTION_MAX)
+        .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
+        .serve_with_incoming_shutdown(service, incoming, stopped)
+        .await
+}
+
 /// All routes, behind the middleware that forwards requests to the leader.
 fn routes(
     service: Service,
@@ -169,6 +197,7 @@ fn routes(
     receiver: Receiver,
     acceptor: &Arc<Acceptor>,
     doctor: Option<Doctor>,
+    config: &Config,
 ) -> Result<Routes, Error> {
     let reflection = || {
         tonic_reflection::server::Builder::configure()
@@ -176,6 +205,8 @@ fn routes(
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
     let forwarder = Arc::new(Forwarder::new(Arc::clone(&service.driver)));
+    let members = Arc::clone(&service.driver.members);
+    let guess = Arc::new(Guess { hosts: config.forwarded_hosts.clone(), members });
     let grpc = Routes::new(health)
         .add_service(reflection().build_v1()?)
         .add_service(reflection().build_v1alpha()?)
@@ -191,6 +222,8 @@ fn routes(
     let routes = http::routes(grpc.into_axum_router(), service, acceptor, doctor).layer(layer);
     let routes = routes.layer(axum::middleware::from_fn(caller_view::middleware));
     let routes = routes.layer(axum::middleware::from_fn(access::middleware));
+    let routes =
+        routes.layer(axum::middleware::from_fn_with_state(guess, forwarded_port::middleware));
     let routes = routes.layer(axum::middleware::from_fn(used_address::middleware));
     Ok(Routes::from(routes.layer(axum::middleware::from_fn(middleware::name_unknown_call))))
 }

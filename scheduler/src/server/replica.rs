@@ -317,6 +317,7 @@ fn connect(
     let to = to.clone();
     let parts = transport::TransportOptions {
         identity: members.identity(),
+        role: admission::NodeRole::Scheduler,
         security: security.clone(),
         resolve: members.clone(),
         on_unreachable: Arc::new(move |store| {

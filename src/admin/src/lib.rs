@@ -16,6 +16,7 @@ pub mod barriers;
 mod clock;
 mod connection;
 mod error;
+pub mod nodes;
 pub mod operators;
 pub mod recover;
 pub mod safe_to_stop;

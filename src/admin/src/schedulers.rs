@@ -52,10 +52,11 @@ impl Admin {
     ) -> Result<Admin, Error> {
         // Pings keep the connection of an idle shell alive.
         let configure = |endpoint: Endpoint| endpoint.keep_alive_while_idle(true);
-        let scheduler = Scheduler::new(endpoints, security, configure)?;
-        let members = scheduler.members(CALL_TIMEOUT).await?;
+        let (scheduler, members) =
+            Scheduler::reach(endpoints, security, configure, CALL_TIMEOUT).await?;
+        let security = scheduler.security().clone();
         let cluster_id = members.header.map_or(0, |header| header.cluster_id);
-        Ok(Admin { scheduler: scheduler.into(), cluster_id, timeout, security: security.clone() })
+        Ok(Admin { scheduler: scheduler.into(), cluster_id, timeout, security })
     }
 
     /// The header of every request.

@@ -7,9 +7,11 @@
 //!   its limits.
 //! - `account`: what one caller uses over all its connections. Requests, results and responses all
 //!   count as [`Reservation`]s of one pool of memory.
+//! - `shared_port`: the [`SharedPort`] of a node passes each call to one of the node's roles.
 //!
 //! # Invariants
-//! 1. Servers and clients have separate pools, and servers no limit of rate or calls.
+//! 1. Servers and clients have separate pools, and servers no limit of rate or calls. Relayed calls
+//!    have a third pool, so that no request holds the memory for which its own execution waits.
 //! 2. A message that is refused has not reached its handler, but for earlier fields of one that is
 //!    passed on field by field ([`Extent`]).
 //! 3. Calls never wait for each other's memory in a circle (`account/memory.rs`).
@@ -25,19 +27,26 @@ mod clock_watch;
 mod connection;
 mod open_files;
 mod refusals;
+mod role_port;
+mod shared_port;
 
 pub use self::account::CallerId;
 pub use self::account::memory::{LARGE_BYTES, MemoryLimits, Reservation};
 pub use self::call::authorize::{Authorize, is_grpc};
+pub use self::call::deadline::Deadline;
 pub use self::call::limit::{FORWARD_KEY, Limit};
 pub use self::call::message_body::{BatchMessages, Extent, Message};
 pub use self::call::response::{keep_until_sent, replace_body, with_memory};
 pub use self::call::schema::{CLUSTER_SCHEMA, Schema};
+pub use self::call::unary::UnaryCall;
 pub use self::connection::Connection;
 pub use self::connection::accept::Acceptor;
 pub use self::connection::caller::{Caller, ConnectionKind, LINK_WINDOW_BYTES};
 pub use self::connection::probes::{Listener, Readiness};
+pub use self::connection::tunnel::TunnelTargets;
 pub use self::open_files::OpenFiles;
+pub use self::role_port::{OpenPort, Port};
+pub use self::shared_port::{Mount, NodeRole, SharedPort, is_scheduler_path};
 
 /// Calls that a client may cancel before the server has seen them, without losing its connection.
 /// All calls that time out while a server stalls are such calls; h2's default is 20.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use proto::flotillapb::RawCf;
 use proto::ids::{RegionId, StoreId};
 use proto::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use proto::metapb::{Peer, Region};
@@ -55,6 +56,25 @@ impl Client {
     /// A client with another write mode on the same connections.
     pub fn with_write_mode(&self, write_mode: WriteMode) -> Client {
         self.with_settings(Settings { write_mode, ..self.settings })
+    }
+
+    /// A client of the same cluster, with connections of its own, whose raw calls use a column
+    /// family. That holds for all calls but `append`, and only in the default write mode.
+    #[doc(hidden)]
+    pub fn in_column_family(&self, cf: RawCf) -> Client {
+        let mut driver = Driver::new(Arc::clone(&self.driver.scheduler), self.settings);
+        driver.raw_cf = cf;
+        Client { driver: Arc::new(driver), settings: self.settings }
+    }
+
+    /// The connection to the schedulers, for calls that this type does not offer.
+    pub fn scheduler(&self) -> &Scheduler {
+        &self.driver.scheduler
+    }
+
+    /// Gets the descriptions of all stores that have not been removed.
+    pub async fn stores(&self) -> Result<Vec<proto::metapb::Store>> {
+        self.driver.scheduler.stores().await.map_err(Error::Unreachable)
     }
 
     /// Reads the value of a key.

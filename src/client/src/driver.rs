@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
-use proto::flotillapb::HistoryBreaks;
+use proto::flotillapb::{HistoryBreaks, RawCf};
 use proto::metapb::{Peer, Region};
 
 use crate::attempt::{Inquiries, Sender};
@@ -52,6 +52,8 @@ pub(crate) struct Driver {
     pub(crate) readers: Arc<Readers>,
     /// The latest record of breaks that was fetched. A fetch holds the lock.
     pub(crate) breaks: tokio::sync::Mutex<Arc<HistoryBreaks>>,
+    /// The column family of the raw calls that name none.
+    pub(crate) raw_cf: RawCf,
     core: Mutex<Core>,
     /// How many client ids to allocate next time.
     client_id_count: AtomicU32,
@@ -90,6 +92,7 @@ impl Driver {
             background,
             readers,
             breaks: tokio::sync::Mutex::default(),
+            raw_cf: RawCf::Default,
             core,
             client_id_count,
             clock,
@@ -135,7 +138,8 @@ impl Driver {
         settings: &Settings,
         deadline: Instant,
     ) -> Result<PartOutput> {
-        self.run_call(request, settings, deadline, None).await.0
+        let mut extension = (self.raw_cf != RawCf::Default).then(|| RawExtension::new(self.raw_cf));
+        self.run_call(request, settings, deadline, extension.as_mut()).await.0
     }
 
     /// Runs a raw request to a single region, in the column family of `extension`.

@@ -26,6 +26,18 @@ pub struct Network {
     pub security: Security,
 }
 
+impl Network {
+    /// The network as a client with these endpoints has it, which may be behind a forwarded port.
+    pub async fn reaching(endpoints: &[String], security: Security) -> Network {
+        let limit = client::scheduler::REQUEST_TIMEOUT;
+        match tokio::time::timeout(limit, Admin::connect(endpoints, limit, &security)).await {
+            Ok(Ok(admin)) => Network { security: admin.security },
+            // The examination reports why no scheduler answers.
+            _ => Network { security },
+        }
+    }
+}
+
 impl Servers for Network {
     fn page<'a>(&'a self, address: &'a str, path: &'a str) -> Answer<'a, String, String> {
         Box::pin(async {

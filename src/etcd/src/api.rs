@@ -23,7 +23,7 @@ pub use self::request_op::Op;
 pub use self::response_op::Answer;
 
 /// The encoded `FileDescriptorSet`.
-pub(crate) const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
 impl Header {
     /// The header of a response before the server has added its identity.

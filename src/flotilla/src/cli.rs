@@ -40,6 +40,8 @@ pub(crate) enum Verb {
     Data(verbs::DataVerb),
     #[command(flatten)]
     Cluster(verbs::ClusterVerb),
+    /// Run a scheduler, a store and a gateway in one process; with a subcommand: remove a node
+    Node(Node),
     /// Run a store; with a subcommand: list, drain or remove the stores of the cluster
     Store(Store),
     /// Run a scheduler; with a subcommand: remove one, or recover lost ones
@@ -63,6 +65,16 @@ pub(crate) enum Verb {
     Manual(Manual),
     /// Start the interactive shell
     Shell,
+}
+
+/// Without a verb, `node` runs a node.
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub(crate) struct Node {
+    #[command(subcommand)]
+    pub(crate) verb: Option<verbs::node::Verb>,
+    #[command(flatten)]
+    pub(crate) options: servers::node::Options,
 }
 
 /// Without a verb, `store` runs a store.

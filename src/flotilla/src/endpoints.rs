@@ -93,6 +93,13 @@ pub(crate) fn pin_playground(options: &mut GlobalOptions) {
 pub(crate) async fn advice(given: &[String], security: &Security) -> String {
     for address in discover(given) {
         let metrics = security.get(&address, "/metrics").await.unwrap_or_default();
+        // This comes first, because a node is also a gateway and a store.
+        if metrics.lines().any(|line| line == "flotilla_scheduler_has_leader 0") {
+            return format!(
+                "the scheduler at {address} runs, but has no leader: start a majority of the \
+                 schedulers; `flotilla doctor` names those that are missing"
+            );
+        }
         if metrics.contains("\nflotilla_etcd_") {
             return format!(
                 "{address} is a gateway for etcd's clients, but commands connect to a scheduler \
@@ -104,12 +111,6 @@ pub(crate) async fn advice(given: &[String], security: &Security) -> String {
                 "{address} is a store, but commands connect to a scheduler (--endpoints). A store \
                  started with --standalone has no scheduler and cannot be used by commands: \
                  `flotilla playground --stores 1` runs a single store that can"
-            );
-        }
-        if metrics.lines().any(|line| line == "flotilla_scheduler_has_leader 0") {
-            return format!(
-                "the scheduler at {address} runs, but has no leader: start a majority of the \
-                 schedulers; `flotilla doctor` names those that are missing"
             );
         }
     }

@@ -81,6 +81,13 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
         }
         Some(Verb::Data(verb)) => run_verb(options, async |context| verb.run(context).await),
         Some(Verb::Cluster(verb)) => run_verb(options, async |context| verb.run(context).await),
+        Some(Verb::Node(cli::Node { verb: Some(verb), .. })) => {
+            run_verb(options, async |context| verbs::node::run(context, verb).await)
+        }
+        Some(Verb::Node(cli::Node { verb: None, options })) => {
+            shutdown::abort_on_panic();
+            with_runtime(|runtime| runtime.block_on(servers::node::run(options)))
+        }
         Some(Verb::Store(cli::Store { verb: Some(verb), .. })) => {
             run_verb(options, async |context| verbs::store::run(context, verb).await)
         }

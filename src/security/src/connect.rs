@@ -6,7 +6,7 @@
 
 use std::error::Error as _;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::task::{Context, Poll};
@@ -14,16 +14,18 @@ use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UdpSocket, lookup_host};
 use tokio_rustls::rustls::{self, CertificateError};
 use tonic::Status;
 use tonic::codegen::{BoxFuture, Service};
 use tonic::transport::{Channel, Endpoint, Error, Uri};
 
+use crate::address::Address;
 use crate::counted::Counted;
 use crate::credentials::server_name;
 use crate::names::NAMES;
-use crate::state::Security;
+use crate::preamble::{Preamble, TUNNEL_OPENED};
+use crate::state::{Detour, Security};
 
 /// Time limit of [`Security::get`].
 const GET_TIMEOUT: Duration = Duration::from_secs(1);
@@ -68,7 +70,7 @@ impl Security {
     fn needs_connector(&self, endpoint: &Endpoint) -> bool {
         let address = endpoint.uri().authority().filter(|authority| authority.port().is_some());
         let has_name = address.is_some_and(|one| one.as_str().parse::<SocketAddr>().is_err());
-        has_name || self.connects_with_tls()
+        has_name || self.connects_with_tls() || !self.is_direct()
     }
 
     /// Why TLS, or the lack of it, has made a call to `address` fail. The status of the call
@@ -105,13 +107,74 @@ impl Security {
         }
     }
 
-    async fn open(&self, address: &str) -> io::Result<Box<dyn Stream>> {
-        let stream = TcpStream::connect(&NAMES.resolve(address).await?[..]).await?;
-        stream.set_nodelay(true)?;
+    /// Opens a connection to `host:port` that is ready for its first request.
+    pub async fn open(&self, address: &str) -> io::Result<Box<dyn Stream>> {
+        match self.detour.as_deref() {
+            Some(Detour::Through(entry)) if entry != address => {
+                let tunnel = Box::pin(self.open_tunnel(entry, address)).await?;
+                Box::pin(self.secure(tunnel, address)).await
+            }
+            Some(Detour::OnBehalfOf(principal)) => {
+                let mut stream = self.open_directly(address).await?;
+                stream.write_all(&Preamble::OnBehalfOf(principal.clone()).encode()).await?;
+                Ok(stream)
+            }
+            _ => self.open_directly(address).await,
+        }
+    }
+
+    async fn open_directly(&self, address: &str) -> io::Result<Box<dyn Stream>> {
+        self.secure(connect_tcp(address).await?, address).await
+    }
+
+    async fn open_tunnel(&self, entry: &str, target: &str) -> io::Result<Box<dyn Stream>> {
+        let target = Address::parse(target).map_err(io::Error::other)?;
+        let mut stream = self.open_directly(entry).await?;
+        stream.write_all(&Preamble::TunnelTo(target).encode()).await?;
+        stream.flush().await?;
+        let mut answer = vec![0; TUNNEL_OPENED.len()];
+        stream.read_exact(&mut answer).await?;
+        if answer == TUNNEL_OPENED {
+            return Ok(stream);
+        }
+        stream.take(PAGE_BYTES_MAX).read_to_end(&mut answer).await?;
+        let answer = String::from_utf8_lossy(&answer);
+        let reason = answer.lines().last().unwrap_or_default().replace(char::is_control, "");
+        Err(io::Error::other(format!("through {entry}: {reason}")))
+    }
+
+    /// Makes the TLS handshake with the server at `address`, if the settings ask for one.
+    async fn secure(
+        &self,
+        stream: impl Stream + 'static,
+        address: &str,
+    ) -> io::Result<Box<dyn Stream>> {
         let Some(connector) = self.connector() else { return Ok(Box::new(stream)) };
         let stream = connector.connect(server_name(address)?, stream).await;
         Ok(Box::new(stream.map_err(explain)?))
     }
+}
+
+/// Connects to `host:port` without TLS.
+pub async fn connect_tcp(address: &str) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect(&NAMES.resolve(address).await?[..]).await?;
+    stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
+/// The address from which a socket on `any` reaches one of the servers; no loopback one if possible.
+/// Connecting a datagram socket chooses its interface, and sends nothing.
+pub async fn interface_to(servers: &[String], any: IpAddr) -> Option<IpAddr> {
+    let mut found = Vec::new();
+    for server in servers {
+        for address in lookup_host(host_port(server)).await.into_iter().flatten() {
+            let socket = UdpSocket::bind((any, 0)).await.ok()?;
+            if socket.connect(address).await.is_ok() {
+                found.push(socket.local_addr().ok()?.ip().to_canonical());
+            }
+        }
+    }
+    found.into_iter().min_by_key(IpAddr::is_loopback)
 }
 
 /// `http://host:port/` or `https://host:port/` as host:port.

@@ -4,23 +4,28 @@
 //! - [`access`]: maps a certificate to [`Rights`].
 //! - [`credentials`]: the files as rustls needs them. [`Security`] keeps them up to date.
 //! - [`connect`]: outgoing connections. Incoming ones are in `admission`.
+//! - [`address`]: where a server is. [`preamble`]: how a connection passes through another server.
 //!
 //! Tests: `access.rs`, and `tests/processes/tls.rs` with certificates from `openssl`.
 
 mod access;
+mod address;
 mod certificate;
 mod config;
 mod connect;
 mod counted;
 mod credentials;
 mod names;
+mod preamble;
 mod state;
 
 pub use self::access::{AccessRules, CallerLimits, Opening, Rights, Role};
+pub use self::address::{Address, AddressError, is_unspecified};
 pub use self::certificate::CertificateInfo;
 pub use self::config::{SecurityConfig, SecurityError, TlsMode};
-pub use self::connect::{Stream, host_port};
+pub use self::connect::{Stream, connect_tcp, host_port, interface_to};
 pub use self::names::await_any_name;
+pub use self::preamble::{Preamble, Principal, TUNNEL_OPENED};
 pub use self::state::Security;
 
 /// The advice for a cluster that runs without TLS.

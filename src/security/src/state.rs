@@ -11,10 +11,21 @@ use crate::access::{CallerLimits, Opening, Rights};
 use crate::certificate::CertificateInfo;
 use crate::config::{SecurityConfig, SecurityError, TlsMode};
 use crate::credentials::{Credentials, Files};
+use crate::preamble::Principal;
 
 /// How connections are secured. The default is plaintext. Clones share their state.
 #[derive(Clone, Default)]
-pub struct Security(Option<Arc<Tls>>);
+pub struct Security {
+    tls: Option<Arc<Tls>>,
+    pub(crate) detour: Option<Arc<Detour>>,
+}
+
+/// How outgoing connections differ from a caller's own, direct ones.
+pub(crate) enum Detour {
+    OnBehalfOf(Principal),
+    /// They pass through a tunnel of the server at this address.
+    Through(String),
+}
 
 /// Whose credentials they are.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -77,24 +88,40 @@ impl Security {
 
     fn new(config: SecurityConfig, holder: Holder) -> Result<Security, SecurityError> {
         if !config.is_enabled()? {
-            return Ok(Security(None));
+            return Ok(Security::default());
         }
         let files = Files::read(&config);
         let current = RwLock::new(credentials(files.clone(), &config, holder)?);
-        Ok(Security(Some(Arc::new(Tls { config, holder, current, last_read: files.into() }))))
+        let tls = Tls { config, holder, current, last_read: files.into() };
+        Ok(Security { tls: Some(Arc::new(tls)), detour: None })
+    }
+
+    /// The same credentials, for the connections that a server makes on behalf of a caller.
+    pub fn on_behalf_of(&self, principal: Principal) -> Security {
+        Security { tls: self.tls.clone(), detour: Some(Detour::OnBehalfOf(principal).into()) }
+    }
+
+    /// The same credentials, for a client that reaches all servers through the one at `address`.
+    pub fn through(&self, address: &str) -> Security {
+        Security { tls: self.tls.clone(), detour: Some(Detour::Through(address.to_owned()).into()) }
+    }
+
+    /// Whether connections are made on nobody's behalf, and through no other server.
+    pub fn is_direct(&self) -> bool {
+        self.detour.is_none()
     }
 
     /// Reads the files again, and returns whether they have changed. After an error, as when only
     /// one of certificate and key is replaced yet, the invalid part stays as it was: the
     /// certificates, the access rules, or both.
     pub fn reload(&self) -> Result<bool, SecurityError> {
-        self.0.as_ref().map_or(Ok(false), |tls| tls.update(&Files::read(&tls.config)))
+        self.tls.as_ref().map_or(Ok(false), |tls| tls.update(&Files::read(&tls.config)))
     }
 
     /// Like [`Security::reload`], but `None` if the files differ from those of the previous call:
     /// the first half of a file that is being written can be valid, and grant more than the whole.
     pub fn reload_if_stable(&self) -> Option<Result<bool, SecurityError>> {
-        let tls = self.0.as_ref()?;
+        let tls = self.tls.as_ref()?;
         let files = Files::read(&tls.config);
         let previous = std::mem::replace(&mut *tls.last_read.lock(), files.clone());
         (files == previous).then(|| tls.update(&files))
@@ -102,17 +129,17 @@ impl Security {
 
     /// Checks that servers with the same authorities would accept the own certificate now.
     pub fn verify_own_certificate(&self) -> Result<(), SecurityError> {
-        self.0.as_ref().map_or(Ok(()), |tls| tls.current.read().verify())
+        self.tls.as_ref().map_or(Ok(()), |tls| tls.current.read().verify())
     }
 
     /// Checks that servers with the same settings could connect to this one at `host:port`.
     pub fn check_own_address(&self, address: &str) -> Result<(), SecurityError> {
-        let tls = self.0.as_ref().filter(|_| self.connects_with_tls());
+        let tls = self.tls.as_ref().filter(|_| self.connects_with_tls());
         tls.map_or(Ok(()), |tls| tls.current.read().check_address(address))
     }
 
     pub fn is_enabled(&self) -> bool {
-        self.0.is_some()
+        self.tls.is_some()
     }
 
     pub fn accepts_plaintext(&self) -> bool {
@@ -121,18 +148,18 @@ impl Security {
 
     /// When the first of the own certificate and its authorities expires, in Unix seconds.
     pub fn expires_at(&self) -> Option<i64> {
-        Some(self.0.as_ref()?.current.read().expires_at)
+        Some(self.tls.as_ref()?.current.read().expires_at)
     }
 
     /// Requires and verifies the certificate of the client.
     pub fn acceptor(&self) -> Option<TlsAcceptor> {
-        Some(self.0.as_ref()?.current.read().server.clone().into())
+        Some(self.tls.as_ref()?.current.read().server.clone().into())
     }
 
     /// The rights of a verified certificate, or why its name may not connect.
     pub fn rights(&self, certificate: &CertificateInfo) -> Result<Rights, String> {
         let name = &certificate.name;
-        let tls = self.0.as_ref().filter(|tls| tls.config.allows(name));
+        let tls = self.tls.as_ref().filter(|tls| tls.config.allows(name));
         let tls =
             tls.ok_or_else(|| format!("the name {name:?} is not in the server's cert_allowed_cn"))?;
         let rules = &tls.current.read().rules;
@@ -144,13 +171,13 @@ impl Security {
 
     /// Whether a certificate that a handshake has verified still leads to one of the authorities.
     pub fn trusts(&self, certificate: &CertificateInfo) -> bool {
-        self.0.as_ref().is_some_and(|tls| tls.current.read().trusts(&certificate.chain))
+        self.tls.as_ref().is_some_and(|tls| tls.current.read().trusts(&certificate.chain))
     }
 
     /// What the rules allow to names that they do not list. Without TLS there are no names.
     pub fn openings(&self) -> Vec<Opening> {
         let has = |opening: &Opening| {
-            self.0.as_ref().is_some_and(|tls| tls.current.read().rules.has_opening(*opening))
+            self.tls.as_ref().is_some_and(|tls| tls.current.read().rules.has_opening(*opening))
         };
         Opening::ALL.into_iter().filter(has).collect()
     }
@@ -158,13 +185,13 @@ impl Security {
     /// The limits of the client with this common name.
     pub fn limits(&self, name: &str) -> CallerLimits {
         let own =
-            self.0.as_ref().and_then(|tls| tls.current.read().rules.limits.get(name).copied());
+            self.tls.as_ref().and_then(|tls| tls.current.read().rules.limits.get(name).copied());
         own.unwrap_or_default()
     }
 
     /// Returns the common name and the file of this process's certificate.
     pub fn own_certificate(&self) -> Option<(String, &Path)> {
-        let tls = self.0.as_ref()?;
+        let tls = self.tls.as_ref()?;
         Some((tls.current.read().own.name.clone(), &tls.config.cert_path))
     }
 
@@ -173,7 +200,7 @@ impl Security {
     }
 
     pub(crate) fn connector(&self) -> Option<TlsConnector> {
-        let tls = self.0.as_ref().filter(|_| self.connects_with_tls())?;
+        let tls = self.tls.as_ref().filter(|_| self.connects_with_tls())?;
         if tls.holder == Holder::Client {
             // The earlier credentials stay in use.
             let _ = self.reload();
@@ -182,7 +209,7 @@ impl Security {
     }
 
     fn config(&self) -> Option<&SecurityConfig> {
-        self.0.as_ref().map(|tls| &tls.config)
+        self.tls.as_ref().map(|tls| &tls.config)
     }
 }
 

@@ -35,6 +35,11 @@ pub enum Error {
 }
 
 impl Error {
+    /// Wraps the error of a server.
+    pub(crate) fn failed(error: impl ToString) -> Error {
+        Error::Failed(error.to_string())
+    }
+
     /// Wraps an I/O error.
     pub(crate) fn io(context: impl Into<String>) -> impl FnOnce(io::Error) -> Error {
         let context = context.into();

@@ -4,8 +4,7 @@ use std::num::NonZero;
 
 use etcd::server::Config;
 use futures::future::BoxFuture;
-use security::{Security, SecurityConfig};
-use server::config::is_host_port;
+use security::{Address, Security, SecurityConfig};
 use settings::{Declared, Setting, Table};
 use slog::Logger;
 use tokio::net::TcpListener;
@@ -30,18 +29,14 @@ impl Options {
         let security = Security::load_for_gateway(SecurityConfig::from_table(table)?);
         let security = security.map_err(|error| error.to_string())?;
         let config = Config { security, ..Declared::from_table(table)? };
-        let advertised = Some(&config.advertise_addr).filter(|address| !address.is_empty());
-        let mut addresses = vec![("listen", &config.listen)];
-        addresses.extend(advertised.map(|address| ("advertise_addr", address)));
-        addresses.extend(config.schedulers.iter().map(|address| ("schedulers", address)));
-        for (setting, address) in addresses {
-            let bare =
-                if setting == "schedulers" { &security::host_port(address) } else { address };
-            if !is_host_port(bare) {
-                return Err(format!(
-                    "setting `{setting}` must be host:port, which '{address}' is not"
-                ));
-            }
+        Address::parse_listening(&config.listen)
+            .map_err(|why| format!("setting `listen` {why}"))?;
+        if !config.advertise_addr.is_empty() {
+            Address::parse(&config.advertise_addr)
+                .map_err(|why| format!("setting `advertise_addr` {why}"))?;
+        }
+        for url in &config.schedulers {
+            Address::parse_url(url).map_err(|why| format!("setting `schedulers` {why}"))?;
         }
         config.validate().map_err(|error| error.to_string())?;
         Ok(Options { config })
@@ -69,5 +64,5 @@ pub async fn run(
     let Options { config } = options;
     let listener = TcpListener::bind(&config.listen).await;
     let listener = listener.map_err(Error::io(format!("cannot listen on {}", config.listen)))?;
-    etcd::server::serve(config, listener, logger, stop).await.map_err(Error::Failed)
+    etcd::server::serve(config, listener.into(), logger, stop).await.map_err(Error::Failed)
 }

@@ -3,7 +3,7 @@
 //!
 //! [`store`], [`scheduler`] and [`gateway`] have the same parts: `Options`, which are read from a
 //! table of settings, and `run`, which serves until a future resolves. They handle no signals and
-//! create no logger, so one process can run several of them. [`shutdown`] has what a process needs
+//! create no logger, so a [`node`] can run all three. [`shutdown`] has what a process needs
 //! once.
 //!
 //! A [`playground`] is a whole cluster of child processes, with [`certificates`] if it uses TLS.
@@ -21,6 +21,7 @@ pub mod certificates;
 pub mod dirs;
 mod error;
 pub mod gateway;
+pub mod node;
 pub mod playground;
 pub mod scheduler;
 pub mod shutdown;

@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
+use admission::Port;
 use futures::future::BoxFuture;
 use scheduler::server::{Config, Environment};
-use security::{Security, SecurityConfig};
-use server::config::is_host_port;
+use security::{Address, Security, SecurityConfig};
 use settings::{Declared, Setting, Table, declare};
 use slog::Logger;
 use tokio::net::TcpListener;
@@ -49,12 +49,7 @@ impl Options {
         let security = security.map_err(|error| error.to_string())?;
         let process = ProcessSettings::from_table(table)?;
         let config = Config { security, ..Config::from_table(table)? };
-        if !is_host_port(&process.addr) {
-            return Err(format!(
-                "setting `addr` must be host:port, which '{}' is not",
-                process.addr
-            ));
-        }
+        Address::parse_listening(&process.addr).map_err(|why| format!("setting `addr` {why}"))?;
         config.validate().map_err(|error| error.to_string())?;
         Ok(Options { process, config })
     }
@@ -69,22 +64,30 @@ pub async fn run(
     let Options { process, config } = options;
     let listener = TcpListener::bind(&process.addr).await;
     let listener = listener.map_err(Error::io(format!("cannot listen on {}", process.addr)))?;
+    let environment = environment(&config, &process.data_dir, listener.into(), logger)?;
+    scheduler::server::serve(config, environment, stop).await.map_err(Error::failed)
+}
+
+pub(crate) fn environment(
+    config: &Config,
+    dir: &Path,
+    port: Port,
+    logger: Logger,
+) -> Result<Environment, Error> {
     let doctor = Some(doctor::for_status_page(config.security.clone(), registry::restarts));
-    let environment = Environment { doctor, ..environment(&process.data_dir, listener, logger)? };
-    let outcome = scheduler::server::serve(config, environment, stop).await;
-    outcome.map_err(|error| Error::Failed(error.to_string()))
+    Ok(Environment { doctor, ..open(dir, port, logger)? })
 }
 
 #[cfg(feature = "rocksdb")]
-fn environment(dir: &Path, listener: TcpListener, logger: Logger) -> Result<Environment, Error> {
-    Environment::on_disk(dir, listener, logger)
+fn open(dir: &Path, port: Port, logger: Logger) -> Result<Environment, Error> {
+    Environment::on_disk(dir, port, logger)
         .map_err(|error| Error::Failed(format!("{}: {error}", dir.display())))
 }
 
 /// Without RocksDB, data are kept in memory.
 #[cfg(not(feature = "rocksdb"))]
-fn environment(_: &Path, listener: TcpListener, logger: Logger) -> Result<Environment, Error> {
-    Ok(Environment::in_memory(listener, logger))
+fn open(_: &Path, port: Port, logger: Logger) -> Result<Environment, Error> {
+    Ok(Environment::in_memory(port, logger))
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::time::Duration;
 use proto::ids::StoreId;
 use proto::limits::STORE_LABELS_MAX;
 use proto::metapb;
-use security::Security;
+use security::{Address, AddressError, Security};
 use settings::{Declared, check_max};
 
 pub use settings::ConfigError;
@@ -86,16 +86,12 @@ impl Config {
         let refuse = |field, reason: &str| Err(ConfigError { field, reason: reason.to_owned() });
         self.check_limits()?;
         self.raftstore.validate_settings()?;
-        if !is_host_port(&self.addr) {
-            return refuse("addr", "must be host:port");
-        }
-        if !self.advertise_addr.is_empty()
-            && (!is_host_port(&self.advertise_addr) || self.advertise_addr.ends_with(":0"))
-        {
-            return refuse("advertise_addr", "must be host:port");
-        }
-        if self.advertise_addr.matches(':').count() > 1 && !self.advertise_addr.starts_with('[') {
-            return refuse("advertise_addr", "must have an IPv6 address in brackets: [::1]:20160");
+        Address::parse_listening(&self.addr).map_err(invalid_address("addr"))?;
+        if !self.advertise_addr.is_empty() {
+            let advertised = Address::parse(&self.advertise_addr);
+            if advertised.map_err(invalid_address("advertise_addr"))?.port == 0 {
+                return refuse("advertise_addr", "must be host:port, with a port other than 0");
+            }
         }
         check_max("labels", self.labels.len(), STORE_LABELS_MAX)?;
         for label in &self.labels {
@@ -121,14 +117,10 @@ impl Config {
         if self.schedulers.is_empty() {
             return refuse("must have at least one address".to_owned());
         }
-        let is_address = |url: &&String| {
-            let bare = url.split_once("://").map_or(url.as_str(), |(_, bare)| bare);
-            is_host_port(bare.trim_end_matches('/'))
-        };
-        match self.schedulers.iter().find(|url| !is_address(url)) {
-            Some(url) => refuse(format!("must be host:port each, which `{url}` is not")),
-            None => Ok(()),
+        for url in &self.schedulers {
+            Address::parse(&security::host_port(url)).map_err(invalid_address("schedulers"))?;
         }
+        Ok(())
     }
 
     pub(crate) fn store_labels(&self) -> Vec<metapb::StoreLabel> {
@@ -176,12 +168,8 @@ impl Config {
     }
 }
 
-/// Whether a text is an address with a port. Port 0 is valid.
-pub fn is_host_port(address: &str) -> bool {
-    let port = address
-        .rsplit_once(':')
-        .filter(|(host, _)| !host.is_empty() && !host.contains(['/', ',', ' ']));
-    port.is_some_and(|(_, port)| port.parse::<u16>().is_ok())
+fn invalid_address(field: &'static str) -> impl Fn(AddressError) -> ConfigError {
+    move |error| ConfigError { field, reason: error.to_string() }
 }
 
 /// What a busy store needs whatever its budget is: the program, threads, buffers of connections.

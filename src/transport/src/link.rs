@@ -207,6 +207,7 @@ async fn connect_at(
         .keep_alive_timeout(keepalive_timeout)
         .initial_stream_window_size(LINK_WINDOW_BYTES)
         .initial_connection_window_size(LINK_WINDOW_BYTES);
+    let endpoint = shared.role.mark_link(endpoint);
     let reason =
         match tokio::time::timeout(CONNECT_TIMEOUT, shared.security.connect(&endpoint)).await {
             Ok(Ok(channel)) => return Ok(channel),

@@ -27,6 +27,8 @@ const QUEUED_BYTES_MAX: usize = 32 << 20;
 pub struct TransportOptions {
     /// The identity of the sending store.
     pub identity: Identity,
+    /// Whether the messages are those of a store or of a scheduler.
+    pub role: admission::NodeRole,
     /// How connections are secured.
     pub security: Security,
     /// Finds the addresses of stores.
@@ -52,6 +54,7 @@ impl Transport {
     pub fn new(options: TransportOptions, runtime: Handle, log: slog::Logger) -> Transport {
         let TransportOptions {
             identity,
+            role,
             security,
             resolve,
             on_unreachable,
@@ -62,6 +65,7 @@ impl Transport {
         let rate_limiter = RateLimiter::new(snapshot_bytes_per_second);
         let shared = Shared {
             identity,
+            role,
             incarnations: OnceLock::new(),
             security,
             addresses,

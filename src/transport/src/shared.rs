@@ -59,6 +59,7 @@ pub enum SendError {
 pub(crate) struct Shared {
     pub(crate) identity: Identity,
     pub(crate) incarnations: OnceLock<Arc<dyn IncarnationCheck>>,
+    pub(crate) role: admission::NodeRole,
     pub(crate) security: Security,
     pub(crate) addresses: AddressCache,
     pub(crate) on_unreachable: OnUnreachable,

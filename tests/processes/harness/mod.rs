@@ -7,6 +7,7 @@ pub(crate) mod background;
 pub(crate) mod bank;
 pub(crate) mod certificates;
 pub(crate) mod commands;
+pub(crate) mod forwarded_port;
 pub(crate) mod http2;
 pub(crate) mod invariants;
 pub(crate) mod machine;

@@ -20,11 +20,15 @@ use crate::core::error::{check_length, refused};
 
 /// A gateway counts as running for this long after a report. It reports every two seconds.
 pub(super) const RUNNING_MS: u64 = 6000;
+/// A silent gateway is forgotten after this time. It has no data, and may return at any address.
+const SILENT_MS: u64 = 3_600_000;
+/// The most silent gateways of one prefix.
+const SILENT_MAX: usize = 16;
 pub(super) const PREFIXES_MAX: usize = 256;
 const RUNNING_MAX: usize = 1024;
 const PREFIX_BYTES_MAX: usize = 1024;
 
-/// When each running gateway has last reported, in monotonic time, by prefix and address.
+/// When each gateway has last reported, in monotonic time, by prefix and address.
 #[derive(Debug, Default)]
 pub(in crate::core) struct GatewayContacts(BTreeMap<(Bytes, String), u64>);
 
@@ -35,17 +39,20 @@ impl GatewayContacts {
         }
     }
 
-    /// Removes the addresses of silent gateways. The silence of one that has not reported to this
+    /// Lists silent gateways apart for a while. The silence of one that has not reported to this
     /// leader begins with the first call.
     pub(super) fn drop_silent(&mut self, registrations: &mut Registrations, now_ms: u64) {
         let earlier = std::mem::take(&mut self.0);
-        for GatewayRegistration { prefix, running } in &mut registrations.gateways {
-            running.retain(|address| {
+        for GatewayRegistration { prefix, running, silent } in &mut registrations.gateways {
+            let mut silence_ms = |address: &String| {
                 let gateway = (prefix.clone(), address.clone());
                 let last_ms = earlier.get(&gateway).copied().unwrap_or(now_ms);
                 self.0.insert(gateway, last_ms);
-                now_ms < last_ms + RUNNING_MS
-            });
+                now_ms.saturating_sub(last_ms)
+            };
+            silent.extend(running.extract_if(.., |address| silence_ms(address) >= RUNNING_MS));
+            silent.retain(|address| silence_ms(address) < SILENT_MS);
+            silent.drain(..silent.len().saturating_sub(SILENT_MAX));
         }
     }
 }
@@ -61,6 +68,7 @@ impl Draft {
             self.add_running_gateway(prefix, address)?;
         } else if let Some(known) = gateways.iter_mut().find(|known| known.prefix == prefix) {
             known.running.retain(|running| running != address);
+            known.silent.retain(|silent| silent != address);
         }
         Ok(())
     }
@@ -114,7 +122,8 @@ impl Draft {
             return Err(Error::invalid("gateway.address", "has a control character"));
         }
         let all: usize = self.registrations.gateways.iter().map(|known| known.running.len()).sum();
-        let running = &mut self.register_prefix(prefix)?.running;
+        let GatewayRegistration { running, silent, .. } = self.register_prefix(prefix)?;
+        silent.retain(|silent| silent != address);
         if let Err(at) = running.binary_search_by_key(&address, String::as_str) {
             if all >= RUNNING_MAX {
                 return refused(format!("{RUNNING_MAX} gateways run already"));
@@ -143,7 +152,7 @@ impl Draft {
                 return refused(format!("gateways have {PREFIXES_MAX} prefixes already"));
             }
             let prefix = Bytes::copy_from_slice(prefix);
-            gateways.insert(at, GatewayRegistration { prefix, running: Vec::new() });
+            gateways.insert(at, GatewayRegistration { prefix, ..Default::default() });
         }
         Ok(&mut gateways[at])
     }

@@ -45,6 +45,11 @@ struct Draft {
 }
 
 impl Scheduler {
+    /// The addresses of the gateways that are recorded as running.
+    pub fn running_gateways(&self) -> Vec<String> {
+        self.registrations.gateways.iter().flat_map(|known| known.running.clone()).collect()
+    }
+
     /// Makes the change that the request asks for, and returns the records after it.
     pub fn history(
         &mut self,

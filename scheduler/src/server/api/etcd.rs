@@ -3,6 +3,7 @@
 //! Its etcd client sends each request to another member, and updates its list of members.
 
 use bytes::Bytes;
+use proto::SAFE_POINT_KEY;
 use proto::etcdserverpb::cluster_server::Cluster;
 use proto::etcdserverpb::kv_server::Kv;
 use proto::etcdserverpb::{
@@ -16,8 +17,9 @@ use crate::server::driver::Role;
 use crate::server::error_map::status;
 use crate::server::middleware::used_address::reachable;
 
-/// The only key; its value is the safe point as a decimal number.
-const SAFE_POINT: &[u8] = b"/tidb/store/gcworker/saved_safe_point";
+/// TiKV's clients read only keys with these prefixes. All but the safe point are absent.
+const PREFIXES_OF_TIKV: [&[u8]; 5] =
+    [b"/tidb/", b"/keyspaces/", b"/tiflash/", b"/client/url-mapping", b"/pd/"];
 
 fn contains(range: &RangeRequest, key: &[u8]) -> bool {
     match &range.range_end[..] {
@@ -29,11 +31,11 @@ fn contains(range: &RangeRequest, key: &[u8]) -> bool {
 
 /// The result of a read. The revision changes with the safe point, as a watcher expects.
 fn read(range: &RangeRequest, safe_point: u64, header: ResponseHeader) -> RangeResponse {
-    let found = contains(range, SAFE_POINT);
+    let found = contains(range, SAFE_POINT_KEY);
     let revision = i64::try_from(safe_point).unwrap_or(i64::MAX).max(1);
     let value = if range.keys_only { Bytes::new() } else { safe_point.to_string().into() };
     let pair = KeyValue {
-        key: Bytes::from_static(SAFE_POINT),
+        key: Bytes::from_static(SAFE_POINT_KEY),
         create_revision: 1,
         mod_revision: revision,
         version: 1,
@@ -47,14 +49,19 @@ fn read(range: &RangeRequest, safe_point: u64, header: ResponseHeader) -> RangeR
     }
 }
 
-fn read_only() -> Status {
-    Status::unimplemented(
-        "the scheduler is not an etcd server: it only answers reads of the safe point; \
-         `flotilla etcd` serves etcd's API, by default on port 23790",
-    )
-}
-
 impl Service {
+    /// The answer to a client of etcd, which must not take a scheduler for a healthy, empty etcd.
+    async fn not_etcd(&self) -> Status {
+        let gateways = self.driver.with_core(|core, _| core.running_gateways()).await;
+        let advice = match gateways.unwrap_or_default().first() {
+            Some(address) => format!("the gateway at {address} serves etcd's API"),
+            None => "`flotilla etcd` serves etcd's API, by default on port 23790".to_owned(),
+        };
+        Status::unimplemented(format!(
+            "the scheduler is not an etcd server: it only answers reads of the safe point; {advice}"
+        ))
+    }
+
     fn etcd_header(&self) -> ResponseHeader {
         let raft_term = match *self.driver.role().borrow() {
             Role::Serving(term) | Role::Loading(term) => term.0,
@@ -75,6 +82,9 @@ impl Kv for Service {
         &self,
         request: Request<RangeRequest>,
     ) -> Result<Response<RangeResponse>, Status> {
+        if !PREFIXES_OF_TIKV.iter().any(|prefix| request.get_ref().key.starts_with(prefix)) {
+            return Err(self.not_etcd().await);
+        }
         self.driver.await_stores().await;
         let safe_point =
             self.driver.with_core(|core, _| core.safe_point()).await.map_err(status)?;
@@ -82,11 +92,11 @@ impl Kv for Service {
     }
 
     async fn put(&self, _: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
-        Err(read_only())
+        Err(self.not_etcd().await)
     }
 
     async fn txn(&self, _: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
-        Err(read_only())
+        Err(self.not_etcd().await)
     }
 }
 

@@ -8,6 +8,7 @@ use proto::flotillapb::members_server::Members as MembersService;
 use proto::flotillapb::{JoinRequest, JoinResponse, MemberView};
 use raft::Term;
 use raftstore::command::WriteResult;
+use security::is_unspecified;
 use slog::Logger;
 use tonic::{Request, Response, Status};
 
@@ -17,7 +18,7 @@ use crate::membership::{self, ChangeError, Member, MemberList, ReadError, Step};
 use crate::server::driver::{Driver, Refusal, Role};
 use crate::server::error::Error;
 use crate::server::error_map::status;
-use crate::server::members::configured::{bare, check_member, is_unspecified};
+use crate::server::members::configured::{bare, check_member};
 use crate::server::members::registry;
 
 const STEP_INTERVAL: Duration = Duration::from_millis(100);

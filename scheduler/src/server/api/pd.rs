@@ -17,6 +17,7 @@ use crate::server::driver::Role;
 use crate::server::error_map::pd_error;
 use crate::server::middleware::caller_view::CallerView;
 use crate::server::middleware::forward::LEADER_TIMEOUT;
+use crate::server::middleware::forwarded_port::{is_port_forwarded, relay_address};
 use crate::server::middleware::used_address::reachable;
 
 /// Interval of checking whether the leader and the cluster id are known.
@@ -105,7 +106,10 @@ impl Pd for Service {
         let (header, leader) = self.leader().await?;
         let leader = reachable(leader, &request);
         let mut all: Vec<_> = self.driver.members.all_to_proto().collect();
-        if !CallerView::of(request.metadata()).asks_all_members() {
+        if relay_address(request.metadata(), None).is_some() {
+            all.retain(|member| member.member_id == leader.member_id);
+        } else if !CallerView::of(request.metadata()).is_own_library() {
+            // Other clients try the members in the order of the list, some without a time limit.
             all.sort_by_cached_key(|member| self.driver.members.is_silent(member.member_id));
         }
         Ok(Response::new(pdpb::GetMembersResponse {
@@ -113,6 +117,7 @@ impl Pd for Service {
             members: all.into_iter().map(|member| reachable(member, &request)).collect(),
             etcd_leader: Some(leader.clone()),
             leader: Some(leader),
+            is_port_forwarded: is_port_forwarded(request.metadata()),
             ..Default::default()
         }))
     }
@@ -210,13 +215,14 @@ impl Pd for Service {
         &self,
         request: Request<pdpb::GetStoreRequest>,
     ) -> Result<Response<pdpb::GetStoreResponse>, Status> {
+        let relay = relay_address(request.metadata(), request.get_ref().header);
         let request = request.into_inner();
         let id = StoreId::new(request.store_id);
         let work = async {
             let store = self.driver.with_core(|core, _| core.store(id).cloned()).await?;
             let store = store.ok_or_else(|| store_unknown(id))?;
             let stats = store.stats.clone();
-            let store = Some(client_record(store));
+            let store = Some(client_record(store, relay));
             Ok(pdpb::GetStoreResponse { header: None, store, stats })
         };
         self.respond(request.header.as_ref(), work).await
@@ -226,6 +232,7 @@ impl Pd for Service {
         &self,
         request: Request<pdpb::GetAllStoresRequest>,
     ) -> Result<Response<pdpb::GetAllStoresResponse>, Status> {
+        let relay = relay_address(request.metadata(), request.get_ref().header);
         let request = request.into_inner();
         let tombstone = proto::metapb::StoreState::Tombstone as i32;
         let work = async {
@@ -234,7 +241,11 @@ impl Pd for Service {
             let wanted = |store: &core::StoreInfo| {
                 !request.exclude_tombstone_stores || store.meta.state != tombstone
             };
-            let stores = stores.into_iter().filter(wanted).map(client_record).collect();
+            let stores = stores
+                .into_iter()
+                .filter(wanted)
+                .map(|store| client_record(store, relay.clone()))
+                .collect();
             Ok(pdpb::GetAllStoresResponse { header: None, stores })
         };
         self.respond(request.header.as_ref(), work).await
@@ -466,11 +477,16 @@ const TIKV_VERSION: &str = "8.5.0";
 ///
 /// Java's client compares the version with releases of TiKV. Below 4.0 it resolves locks with calls
 /// that are not served, and below 6.1 it refuses API version 2.
-fn client_record(store: core::StoreInfo) -> proto::metapb::Store {
+fn client_record(store: core::StoreInfo, relay: Option<String>) -> proto::metapb::Store {
     let heartbeat_ns = store.last_heartbeat_ms.saturating_mul(1_000_000);
-    proto::metapb::Store {
+    let mut record = proto::metapb::Store {
         last_heartbeat: i64::try_from(heartbeat_ns).unwrap_or(i64::MAX),
         version: format!("{TIKV_VERSION}-flotilla-{}", store.meta.version),
         ..store.meta.with_valid_address()
+    };
+    if let Some(relay) = relay {
+        record.address.clone_from(&relay);
+        record.status_address = relay;
     }
+    record
 }

@@ -4,7 +4,7 @@
 //! is a digest of the names. So all derive the same region without communication, addresses may
 //! change between starts, and a data directory of another list is rejected by its identity.
 
-use std::net::IpAddr;
+use security::{Address, is_unspecified};
 
 use crate::membership::{Member, MemberList};
 use crate::server::error::MembersError;
@@ -13,8 +13,6 @@ use crate::server::error::MembersError;
 const COUNTS: [usize; 3] = [1, 3, 5];
 /// Longest name of a member, in characters.
 const NAME_CHARS_MAX: usize = 64;
-/// The longest host name with a port.
-const ADDRESS_BYTES_MAX: usize = 260;
 
 #[derive(Clone, Debug)]
 pub(crate) struct ConfiguredMembers {
@@ -137,23 +135,8 @@ fn checked_name(setting: &'static str, name: &str) -> Result<String, MembersErro
 
 /// `host:port` of an address with or without `http://` or `https://`.
 pub(crate) fn bare(address: &str) -> Result<String, String> {
-    let bare = address
-        .strip_prefix("http://")
-        .or(address.strip_prefix("https://"))
-        .unwrap_or(address)
-        .trim_end_matches('/');
-    let port = bare.rsplit_once(':').and_then(|(host, port)| {
-        (!host.is_empty() && !bare.contains("://")).then(|| port.parse::<u16>().ok()).flatten()
-    });
-    match port {
-        Some(_) if bare.len() <= ADDRESS_BYTES_MAX => Ok(bare.to_owned()),
-        _ => Err(format!("`{address}` is not host:port")),
-    }
-}
-
-pub(crate) fn is_unspecified(address: &str) -> bool {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
+    let address = Address::parse_url(address).map_err(|error| format!("an entry {error}"))?;
+    Ok(address.to_string())
 }
 
 #[cfg(test)]

@@ -19,10 +19,11 @@ use proto::ids::StoreId;
 use proto::{metapb, pdpb};
 use raftstore::keys::Key;
 use raftstore::store::read_ident;
+use security::{Address, is_unspecified};
 use tokio::time::Instant;
 use transport::{Identity, Resolve, ResolveError, ResolveFuture};
 
-use self::configured::{ConfiguredMembers, is_unspecified};
+use self::configured::ConfiguredMembers;
 use super::error::Error;
 use crate::journal;
 use crate::membership::{self, Member, MemberList};
@@ -161,6 +162,15 @@ impl Members {
     /// A member as returned by `GetMembers`.
     pub(super) fn to_proto(&self, id: StoreId) -> Option<pdpb::Member> {
         self.get(id).map(to_proto)
+    }
+
+    /// The addresses at which this process reaches the members, its own first.
+    pub(super) fn connectable_addresses(&self) -> Vec<String> {
+        let members = [self.own()].into_iter().chain(self.all());
+        let urls = members.flat_map(|member| [member.peer_address, member.client_url]);
+        urls.flat_map(|url| Address::parse_url(&url))
+            .map(|one| one.connectable().to_string())
+            .collect()
     }
 
     pub(super) fn all_to_proto(&self) -> impl Iterator<Item = pdpb::Member> {

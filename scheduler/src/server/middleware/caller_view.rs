@@ -83,9 +83,7 @@ impl CallerView {
         CallerView { library, asked: asked.unwrap_or_default(), without_leader }
     }
 
-    /// Whether the caller asks all members at once. Others try them in the order of the list, some
-    /// without a time limit.
-    pub(crate) fn asks_all_members(self) -> bool {
+    pub(crate) fn is_own_library(self) -> bool {
         self.library == Library::Flotilla
     }
 

@@ -9,8 +9,9 @@ use axum::http::uri::Authority;
 use axum::middleware::Next;
 use axum::response::Response;
 use proto::pdpb::Member;
+use security::is_unspecified;
 
-use crate::server::members::configured::is_unspecified;
+use super::forwarded_port::relay_address;
 
 /// An extension of every HTTP/2 request.
 #[derive(Clone, Debug)]
@@ -25,9 +26,10 @@ pub(crate) async fn middleware(mut request: Request, next: Next) -> Response {
 
 /// A member with addresses that the sender of the request can connect to.
 pub(crate) fn reachable<T>(member: Member, request: &tonic::Request<T>) -> Member {
-    let member = match request.extensions().get::<UsedAddress>() {
-        Some(UsedAddress(used)) => with_address(member, used.as_str()),
-        None => member,
+    let member = match (relay_address(request.metadata(), None), request.extensions().get()) {
+        (Some(relay), _) => Member { client_urls: vec![format!("http://{relay}")], ..member },
+        (None, Some(UsedAddress(used))) => with_address(member, used.as_str()),
+        (None, None) => member,
     };
     match request.extensions().get::<Caller>() {
         Some(caller) => with_scheme(member, caller.uses_tls()),

@@ -3,7 +3,6 @@
 //!
 //! Tests: `tests/server/pages.rs`; in a browser, `tests/monitoring` of the workspace.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 use admission::Caller;
@@ -17,7 +16,7 @@ use bytes::Bytes;
 use percent_encoding::percent_decode_str;
 use proto::escape;
 use proto::limits::KEY_BYTES_MAX;
-use security::host_port;
+use security::{Address, host_port};
 
 use super::driver::Driver;
 use super::environment::{Doctor, DoctorRequest};
@@ -139,8 +138,7 @@ async fn findings(
     let host = request.headers.get(header::HOST).and_then(|host| host.to_str().ok());
     let used = request.uri.authority().map(|authority| authority.as_str()).or(host);
     // Without a port, the caller came through a proxy, which commands cannot use.
-    let used = used
-        .filter(|used| used.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok()));
+    let used = used.filter(|used| Address::parse(used).is_ok());
     let used_address = used.unwrap_or(&own_address).to_owned();
     let role = caller.rights().role;
     match doctor(DoctorRequest { own_address, used_address, role, is_fresh }).await {
@@ -151,14 +149,5 @@ async fn findings(
 
 /// A URL as host:port, with the loopback address for all interfaces: certificates name that one.
 fn connectable(url: &str) -> String {
-    let address = host_port(url);
-    match address.parse() {
-        Ok(SocketAddr::V4(all)) if all.ip().is_unspecified() => {
-            format!("{}:{}", Ipv4Addr::LOCALHOST, all.port())
-        }
-        Ok(SocketAddr::V6(all)) if all.ip().is_unspecified() => {
-            format!("[{}]:{}", Ipv6Addr::LOCALHOST, all.port())
-        }
-        _ => address,
-    }
+    Address::parse_url(url).map_or_else(|_| host_port(url), |own| own.connectable().to_string())
 }

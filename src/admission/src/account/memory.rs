@@ -45,6 +45,8 @@ pub struct MemoryLimits {
     pub(crate) pool_bytes: usize,
     /// Limits a message that is held whole.
     pub(crate) message_bytes_max: usize,
+    /// Takes the place of that limit in calls for data, which a scheduler relays.
+    pub(crate) data_bytes_max: usize,
     /// Limits a message that is passed on field by field.
     pub(crate) split_bytes_max: usize,
 }
@@ -56,6 +58,7 @@ impl MemoryLimits {
         MemoryLimits {
             pool_bytes,
             message_bytes_max: message_bytes_max.min(fitting),
+            data_bytes_max: message_bytes_max.min(fitting),
             split_bytes_max: message_bytes_max,
         }
     }
@@ -69,7 +72,7 @@ impl MemoryLimits {
 impl Default for MemoryLimits {
     /// The limits of a scheduler.
     fn default() -> MemoryLimits {
-        MemoryLimits::new(192 << 20, 4 << 20)
+        MemoryLimits { message_bytes_max: 4 << 20, ..MemoryLimits::new(192 << 20, 1 << 30) }
     }
 }
 

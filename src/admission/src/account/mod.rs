@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use metrics::Metric;
 use parking_lot::Mutex;
-use security::CallerLimits;
+use security::{CallerLimits, Principal};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -42,6 +42,8 @@ pub enum CallerId {
     Address(IpAddr),
     /// A client whose calls another scheduler forwards on this connection.
     Forwarded(SocketAddr),
+    /// A caller on whose behalf a server calls.
+    Relayed(Principal),
     /// A store or scheduler.
     Server(IpAddr),
 }
@@ -49,7 +51,10 @@ pub enum CallerId {
 impl Display for CallerId {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            CallerId::Name(name) => write!(formatter, "{name:?}"),
+            CallerId::Name(name) | CallerId::Relayed(Principal::Certified { name, .. }) => {
+                write!(formatter, "{name:?}")
+            }
+            CallerId::Relayed(_) => formatter.write_str("relayed clients"),
             CallerId::Address(address) => address.fmt(formatter),
             CallerId::Forwarded(address) => write!(formatter, "a client through {address}"),
             CallerId::Server(address) => write!(formatter, "a server at {address}"),
@@ -75,7 +80,7 @@ impl Shared {
     }
 }
 
-/// The pools of all clients, or of all servers.
+/// The pools of all clients, of all relayed callers, or of all servers.
 struct Pools {
     calls: Arc<Pool>,
     /// This pool is separate, so that the bytes of waiting streams cannot take the memory for which
@@ -88,6 +93,7 @@ struct Pools {
 pub(crate) struct Accounts {
     pub(crate) shared: Arc<Shared>,
     clients: Pools,
+    relayed: Pools,
     servers: Pools,
     open: Mutex<BTreeMap<CallerId, Arc<Account>>>,
 }
@@ -106,7 +112,13 @@ impl Accounts {
             refusals: Refusals::new("limit exceeded", log),
             delays: 0.into(),
         });
-        Accounts { shared, clients: pools(), servers: pools(), open: Mutex::default() }
+        Accounts {
+            shared,
+            clients: pools(),
+            relayed: pools(),
+            servers: pools(),
+            open: Mutex::default(),
+        }
     }
 
     /// Finds or opens an account. One that has other limits is replaced.
@@ -115,7 +127,11 @@ impl Accounts {
         if let Some(account) = open.get(&id).filter(|account| account.limits == limits) {
             return account.clone();
         }
-        let pools = if matches!(id, CallerId::Server(_)) { &self.servers } else { &self.clients };
+        let pools = match id {
+            CallerId::Server(_) => &self.servers,
+            CallerId::Relayed(_) => &self.relayed,
+            CallerId::Name(_) | CallerId::Address(_) | CallerId::Forwarded(_) => &self.clients,
+        };
         let account = Arc::new(Account {
             id: id.clone(),
             limits,
@@ -136,6 +152,7 @@ impl Accounts {
     /// Forgets callers that have gone. Must be called after each check of the connections.
     pub(crate) fn tick(&self) {
         self.clients.calls.tick();
+        self.relayed.calls.tick();
         self.servers.calls.tick();
         let now_ns = self.shared.now_ns();
         let mut open = self.open.lock();
@@ -148,7 +165,7 @@ impl Accounts {
 
     pub(crate) fn memory_bytes(&self) -> usize {
         let used = |pools: &Pools| pools.calls.used() + pools.unread.used() + pools.reserve.used();
-        used(&self.clients) + used(&self.servers)
+        used(&self.clients) + used(&self.relayed) + used(&self.servers)
     }
 
     pub(crate) fn metrics(&self) -> [Metric; 3] {

@@ -95,7 +95,7 @@ fn calls_method_without_grpc<B>(request: &http::Request<B>) -> bool {
     service.is_some_and(|service| service.contains('.')) && required_role(path).is_some()
 }
 
-fn plain_response(status: http::StatusCode, text: &str) -> http::Response<Body> {
+pub(crate) fn plain_response(status: http::StatusCode, text: &str) -> http::Response<Body> {
     let mut response = http::Response::new(Body::new(format!("{text}\n")));
     *response.status_mut() = status;
     response

@@ -27,6 +27,7 @@ use crate::account::retries::{Fingerprint, Place, START_BYTES};
 use crate::account::traffic::CountedBody;
 use crate::refusals::Exceeded;
 
+const ENCODING: &str = "grpc-encoding";
 /// A message needs this much in queues, however small it is.
 const MESSAGE_BYTES: usize = 512;
 /// Limits a message that is not one of `BatchCommands`.
@@ -53,11 +54,16 @@ pub(crate) fn limit_body(request: &mut Request<Body>, call: &Arc<Call>, method: 
         true => RequestBody::ReadAhead(ReadAhead::start(body, call.account.unread.count(0))),
         false => RequestBody::OnDemand(body),
     };
+    let is_gzip = request.headers().get(ENCODING).is_some_and(|name| name == "gzip");
+    if is_gzip {
+        // Services get the expanded messages, so none needs to know gzip.
+        request.headers_mut().remove(ENCODING);
+    }
     let reader = Box::new(Reader {
         body,
         call: call.clone(),
         method,
-        is_gzip: request.headers().get("grpc-encoding").is_some_and(|name| name == "gzip"),
+        is_gzip,
         rest: Bytes::new(),
         delivered_bytes: 0,
         split_length: 0,
@@ -297,7 +303,9 @@ impl Reader {
     }
 
     fn check_size(&self, bytes: usize) -> Result<(), Status> {
-        let of_server = self.call.account.shared.limits.message_bytes_max;
+        let limits = self.call.account.shared.limits;
+        let of_server =
+            if self.method.is_for_data { limits.data_bytes_max } else { limits.message_bytes_max };
         let max = match self.method.framing {
             _ if self.method.is_raft => GRPC_REQUEST_BYTES_MAX,
             Framing::Batches => of_server,

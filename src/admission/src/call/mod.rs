@@ -5,6 +5,7 @@
 //! [`response`] counts until it is written. A Raft link has only the limit of its [`link_body`].
 
 pub(crate) mod authorize;
+pub(crate) mod deadline;
 pub(crate) mod limit;
 mod link_body;
 pub(crate) mod message_body;
@@ -12,6 +13,7 @@ mod messages;
 mod read_ahead;
 pub(crate) mod response;
 pub(crate) mod schema;
+pub(crate) mod unary;
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};

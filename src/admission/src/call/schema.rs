@@ -50,6 +50,8 @@ pub(crate) struct Method {
     pub(crate) framing: Framing,
     /// Whether it carries Raft messages or snapshots.
     pub(crate) is_raft: bool,
+    /// Whether it reads or writes the data of a store.
+    pub(crate) is_for_data: bool,
     /// Whether each message has many requests.
     pub(crate) has_batches: bool,
     /// Whether its caller may leave the responses unread, as etcd allows for its streams.
@@ -71,6 +73,7 @@ impl Method {
             Method {
                 framing,
                 is_raft: false,
+                is_for_data: false,
                 has_batches: false,
                 may_pause: false,
                 has_bursts: false,
@@ -205,6 +208,7 @@ impl Schema {
                         Method {
                             framing,
                             is_raft,
+                            is_for_data: matches!(service.name(), "Tikv" | "Kv"),
                             has_batches,
                             may_pause,
                             has_bursts,

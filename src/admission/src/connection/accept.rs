@@ -13,12 +13,17 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use metrics::Metric;
-use security::{CallerLimits, CertificateInfo, Opening, Rights, Role, Security};
+use parking_lot::Mutex;
+use security::{
+    CallerLimits, CertificateInfo, Opening, Preamble, Principal, Rights, Role, Security,
+};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::caller::{Caller, CallerInfo, ConnectionKind};
+use super::handshake::Start;
 use super::probes::{Listener, Probe, Readiness};
 use super::registry::{PAUSE, Registration, Registry};
+use super::tunnel::{self, TunnelTargets};
 use super::{Connection, handshake};
 use crate::account::memory::MemoryLimits;
 use crate::account::progress::CHECK_INTERVAL;
@@ -46,17 +51,13 @@ pub struct Acceptor {
     registry: Arc<Registry>,
     accounts: Accounts,
     refusals: Arc<Refusals>,
+    tunnel_targets: Mutex<Option<Weak<dyn TunnelTargets>>>,
     log: slog::Logger,
 }
 
 impl Acceptor {
     /// Starts the acceptor of a server that listens on `address`. Must be called within a runtime.
-    pub fn start(address: SocketAddr, security: &Security, log: &slog::Logger) -> Arc<Acceptor> {
-        Acceptor::start_with(address, security, MemoryLimits::default(), log)
-    }
-
-    /// Like [`Acceptor::start`], with other limits of memory than a scheduler's.
-    pub fn start_with(
+    pub fn start(
         address: SocketAddr,
         security: &Security,
         memory: MemoryLimits,
@@ -83,6 +84,7 @@ impl Acceptor {
             registry: Registry::new(OpenFiles::current().connections_max, log.clone()),
             accounts: Accounts::new(memory, log.clone()),
             refusals: Refusals::new("access refused", log.clone()),
+            tunnel_targets: Mutex::default(),
             log: log.clone(),
         });
         tokio::spawn(check_while_alive(Arc::downgrade(&acceptor)));
@@ -90,6 +92,11 @@ impl Acceptor {
             tokio::spawn(reload_while_alive(Arc::downgrade(&acceptor)));
         }
         acceptor
+    }
+
+    /// Lets callers open tunnels, as long as `targets` exists.
+    pub fn open_tunnels_to(&self, targets: Weak<dyn TunnelTargets>) {
+        *self.tunnel_targets.lock() = Some(targets);
     }
 
     /// The memory that is reserved for calls, their requests and their responses.
@@ -147,7 +154,7 @@ impl Acceptor {
 
     /// A client without a connection and a certificate. The fuzzer calls services as one.
     pub fn local_caller(&self) -> Result<Caller, String> {
-        self.identify(([127, 0, 0, 1], 0).into(), None, ConnectionKind::Client, true)
+        self.identify(([127, 0, 0, 1], 0).into(), None, None, ConnectionKind::Client, true)
     }
 
     /// Accepts the connections of `listener`, as long as the result is polled.
@@ -220,7 +227,12 @@ impl Acceptor {
                 return None;
             }
         };
-        let (unread, claimed) = handshake::read_start(&mut socket).await.ok()?;
+        let Start { preamble, kind, unread } = handshake::read_start(&mut socket).await.ok()?;
+        let (relayed, tunnel_target) = match preamble {
+            Some(Preamble::OnBehalfOf(principal)) => (Some(principal), None),
+            Some(Preamble::TunnelTo(target)) => (None, Some(target)),
+            None => (None, None),
+        };
         let is_anonymous = certificate.is_none() && !self.security.accepts_plaintext();
         if let Some(probe) =
             Probe::of(&unread).filter(|_| is_anonymous || readiness.get().is_none())
@@ -230,11 +242,11 @@ impl Acceptor {
             return None;
         }
         let is_http2 = unread.starts_with(handshake::PREFACE);
-        let caller = match self.identify(address, certificate, claimed, is_http2) {
+        let caller = match self.identify(address, certificate, relayed, kind, is_http2) {
             Ok(caller) => registration.identify(caller),
             Err(reason) => {
                 self.refusals.add(&address, "connection", &reason);
-                handshake::answer(socket, &unread, "403 Forbidden", &reason).await;
+                handshake::forbid(socket, &unread, &reason).await;
                 return None;
             }
         };
@@ -252,33 +264,61 @@ impl Acceptor {
             handshake::answer(socket, &unread, &status, &exceeded.to_string()).await;
             return None;
         }
-        Some(Connection { socket, unread, caller, pause: None, registration })
+        let is_tunnel = tunnel_target.is_some();
+        let connection =
+            Connection { socket, unread, caller, pause: None, registration, is_tunnel };
+        let Some(target) = tunnel_target else { return Some(connection) };
+        let targets = self.tunnel_targets.lock().as_ref().and_then(Weak::upgrade);
+        tokio::spawn(tunnel::serve(connection, target, targets));
+        None
     }
 
-    fn identify(
+    /// The rights of a connection with this certificate, which may be made for another caller.
+    fn rights(
         &self,
-        address: SocketAddr,
-        certificate: Option<CertificateInfo>,
-        claimed: ConnectionKind,
-        is_http2: bool,
-    ) -> Result<Caller, String> {
-        let rights = match &certificate {
+        certificate: Option<&CertificateInfo>,
+        relayed: Option<&Principal>,
+    ) -> Result<Rights, String> {
+        let own = match certificate {
             Some(certificate) => self.security.rights(certificate)?,
             None if self.security.accepts_plaintext() => Rights::of(Role::Server),
             None => {
                 return Err("the server requires TLS: set ca_path, cert_path and key_path".into());
             }
         };
-        let may_be_server = rights.role == Role::Server;
+        match relayed.cloned() {
+            None => Ok(own),
+            Some(_) if own.role != Role::Server => {
+                Err("only a store or scheduler may call on behalf of others".into())
+            }
+            Some(Principal::OwnClient) => Ok(Rights::of(Role::Client)),
+            Some(Principal::Certified { name, for_server }) if self.security.is_enabled() => {
+                self.security.rights(&CertificateInfo { name, for_server, ..Default::default() })
+            }
+            Some(Principal::Certified { .. } | Principal::Anonymous) => self.rights(None, None),
+        }
+    }
+
+    fn identify(
+        &self,
+        address: SocketAddr,
+        certificate: Option<CertificateInfo>,
+        relayed: Option<Principal>,
+        claimed: ConnectionKind,
+        is_http2: bool,
+    ) -> Result<Caller, String> {
+        let rights = self.rights(certificate.as_ref(), relayed.as_ref())?;
+        let may_be_server = rights.role == Role::Server && relayed.is_none();
         let kind = match claimed {
             _ if !may_be_server => ConnectionKind::Client,
             ConnectionKind::Client if certificate.is_some() => ConnectionKind::Server,
             claimed => claimed,
         };
         let name = certificate.as_ref().map_or("", |own| &own.name);
-        let traffic = Traffic::new(self.account(kind, name, address));
+        let id = relayed.map_or_else(|| caller_id(kind, name, address), CallerId::Relayed);
+        let traffic = Traffic::new(self.account(id));
         let server_account =
-            may_be_server.then(|| self.account(ConnectionKind::Server, name, address));
+            may_be_server.then(|| self.account(caller_id(ConnectionKind::Server, name, address)));
         let refusals = self.refusals.clone();
         Ok(Caller(Arc::new(CallerInfo {
             address,
@@ -290,17 +330,11 @@ impl Acceptor {
             traffic,
             server_account,
             flags: 0.into(),
+            attachment: OnceLock::new(),
         })))
     }
 
-    fn account(&self, kind: ConnectionKind, name: &str, address: SocketAddr) -> Arc<Account> {
-        let ip = address.ip().to_canonical();
-        let id = match kind {
-            ConnectionKind::Client if name.is_empty() => CallerId::Address(ip),
-            ConnectionKind::Client => CallerId::Name(name.to_owned()),
-            ConnectionKind::Forwarded => CallerId::Forwarded(address),
-            ConnectionKind::Server | ConnectionKind::Link => CallerId::Server(ip),
-        };
+    fn account(&self, id: CallerId) -> Arc<Account> {
         let limits = self.limits(&id);
         self.accounts.get(id, limits)
     }
@@ -309,19 +343,35 @@ impl Acceptor {
         match id {
             CallerId::Name(name) => self.security.limits(name),
             CallerId::Address(_) => CallerLimits::default(),
-            // The scheduler that forwards has applied the limits of the client.
-            CallerId::Forwarded(_) | CallerId::Server(_) => CallerLimits::UNLIMITED,
+            // The number of connections is the relay's choice, not the caller's.
+            CallerId::Relayed(Principal::Certified { name, .. }) => CallerLimits {
+                connections_max: CallerLimits::UNLIMITED.connections_max,
+                ..self.security.limits(name)
+            },
+            // The server that a client has called has applied its limits.
+            CallerId::Forwarded(_) | CallerId::Relayed(_) | CallerId::Server(_) => {
+                CallerLimits::UNLIMITED
+            }
         }
     }
 
     /// Whether the authority, rights or limits of a caller have changed since it has connected.
     fn has_other_rights(&self, caller: &Caller) -> bool {
-        let is_same = |own| {
-            self.security.trusts(own) && self.security.rights(own).as_ref() == Ok(caller.rights())
-        };
+        let certificate = caller.0.certificate.as_ref();
         let account = &caller.0.traffic.account;
-        !caller.0.certificate.as_ref().is_none_or(is_same)
+        certificate.is_some_and(|own| !self.security.trusts(own))
+            || self.rights(certificate, caller.relayed()).as_ref() != Ok(caller.rights())
             || self.limits(&account.id) != account.limits
+    }
+}
+
+fn caller_id(kind: ConnectionKind, name: &str, address: SocketAddr) -> CallerId {
+    let ip = address.ip().to_canonical();
+    match kind {
+        ConnectionKind::Client if name.is_empty() => CallerId::Address(ip),
+        ConnectionKind::Client => CallerId::Name(name.to_owned()),
+        ConnectionKind::Forwarded => CallerId::Forwarded(address),
+        ConnectionKind::Server | ConnectionKind::Link => CallerId::Server(ip),
     }
 }
 

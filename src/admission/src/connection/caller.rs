@@ -4,12 +4,13 @@
 //! numbers that no client library uses. That needs no second port, and earlier versions accept it.
 //! With TLS, the mark counts only with the certificate of a server.
 
+use std::any::Any;
 use std::fmt::{self, Display};
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{Arc, OnceLock};
 
-use security::{CertificateInfo, Rights, Role};
+use security::{CertificateInfo, Principal, Rights, Role};
 use tonic::Status;
 use tonic::transport::Endpoint;
 
@@ -34,6 +35,7 @@ pub(crate) struct CallerInfo {
     /// The account for the calls that only servers make, if the caller may make them.
     pub(crate) server_account: Option<Arc<Account>>,
     pub(crate) flags: AtomicU8,
+    pub(crate) attachment: OnceLock<Box<dyn Any + Send + Sync>>,
 }
 
 impl Caller {
@@ -43,6 +45,36 @@ impl Caller {
 
     pub fn uses_tls(&self) -> bool {
         self.0.certificate.is_some()
+    }
+
+    /// Whether the connection comes from this machine.
+    pub fn is_local(&self) -> bool {
+        self.0.address.ip().to_canonical().is_loopback()
+    }
+
+    /// The caller on whose behalf a server has made the connection, if it is such a one.
+    pub fn relayed(&self) -> Option<&Principal> {
+        match self.client_id() {
+            CallerId::Relayed(principal) => Some(principal),
+            _ => None,
+        }
+    }
+
+    /// Whom this server names when it calls others for this caller.
+    pub fn principal(&self) -> Principal {
+        match (self.relayed(), &self.0.certificate) {
+            (Some(principal), _) => principal.clone(),
+            (None, Some(CertificateInfo { name, for_server, .. })) => {
+                Principal::Certified { name: name.clone(), for_server: *for_server }
+            }
+            (None, None) => Principal::Anonymous,
+        }
+    }
+
+    /// State that lives as long as the connection. A process uses only one type for it.
+    pub fn attachment<T: Any + Default + Send + Sync>(&self) -> &T {
+        let attached = self.0.attachment.get_or_init(|| Box::new(T::default()));
+        attached.downcast_ref().expect("all attachments have one type")
     }
 
     /// Whose limits apply to the calls that any client may make.
@@ -101,6 +133,9 @@ impl Caller {
 
 impl Display for Caller {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.relayed().is_some() {
+            return write!(formatter, "{} through {}", self.client_id(), self.0.address);
+        }
         match &self.0.certificate {
             Some(certificate) => write!(formatter, "{:?} at {}", certificate.name, self.0.address),
             None => self.0.address.fmt(formatter),

@@ -1,13 +1,15 @@
 //! Incoming connections, with or without TLS.
 //!
 //! [`accept`] takes a connection, and [`handshake`] finds out who calls and whether it carries Raft
-//! traffic. [`registry`] limits the number of connections. [`probes`] need no role.
+//! traffic. [`registry`] limits the number of connections. [`probes`] need no role. A [`tunnel`]
+//! leads to another server.
 
 pub(crate) mod accept;
 pub(crate) mod caller;
 mod handshake;
 pub(crate) mod probes;
 mod registry;
+pub(crate) mod tunnel;
 
 use std::io;
 use std::os::fd::AsFd;
@@ -51,6 +53,8 @@ pub struct Connection {
     /// which the data of refused calls are discarded, and delay the calls behind them.
     pause: Option<JoinHandle<()>>,
     registration: Registration,
+    /// The bytes of a tunnel belong to no call of this server.
+    is_tunnel: bool,
 }
 
 impl Connection {
@@ -132,7 +136,7 @@ impl AsyncRead for Connection {
         }
         let read = buffer.filled().len() - before;
         self.registration.count(read);
-        if !self.is_link() {
+        if !self.is_link() && !self.is_tunnel {
             self.caller.0.traffic.count_read(read);
         }
         Poll::Ready(Ok(()))

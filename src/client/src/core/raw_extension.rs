@@ -30,8 +30,7 @@ impl SwapTimes {
     }
 }
 
-/// The additions to one call: a scan, a read of a time to live, a write with a session, or a
-/// compare-and-swap.
+/// The additions to one raw call.
 #[derive(Debug)]
 pub(crate) struct RawExtension {
     cf: RawCf,
@@ -69,17 +68,21 @@ impl RawExtension {
                 scan.with_expiry = true;
                 scan.changes.clone_from(&self.query);
             }
+            RequestCmd::RawGet(get) => get.cf = name.to_owned(),
+            RequestCmd::RawBatchGet(get) => get.cf = name.to_owned(),
             RequestCmd::RawGetKeyTtl(get) => get.cf = name.to_owned(),
             RequestCmd::Write(write) => {
                 for mutation in &mut write.mutations {
                     match &mut mutation.op {
                         Some(Op::Put(put)) => put.cf = self.cf as i32,
+                        Some(Op::Delete(delete)) => delete.cf = self.cf as i32,
                         Some(Op::DeleteRange(range)) => range.cf = self.cf as i32,
                         _ => {}
                     }
                 }
             }
             RequestCmd::CompareAndSwap(swap) => {
+                swap.cf = self.cf as i32;
                 if let Some(times) = self.swap_times {
                     *command = RequestCmd::Write(times.request(std::mem::take(swap)));
                 }

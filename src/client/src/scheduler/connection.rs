@@ -165,7 +165,7 @@ macro_rules! has_header {
 
 has_header! {
     pdpb: AllocIdResponse, AskBatchSplitResponse, GetAllStoresResponse, GetClusterInfoResponse,
-    GetMembersResponse, GetRegionResponse, GetStoreResponse, PutStoreResponse,
+    GetGcSafePointResponse, GetMembersResponse, GetRegionResponse, GetStoreResponse, PutStoreResponse,
     ReportBatchSplitResponse, ScanRegionsResponse, StoreHeartbeatResponse, TsoResponse
 }
 has_header! {

@@ -16,6 +16,7 @@
 
 mod connection;
 mod endpoints;
+mod forwarded_port;
 pub(crate) mod requests;
 mod search;
 

@@ -62,8 +62,8 @@ impl Scheduler {
             CallError::Refused(error) => Error::Refused(error.message),
             error => Error::Unreachable(error.to_string()),
         };
-        let scheduler = Scheduler::new(endpoints, security, |endpoint| endpoint).map_err(failed)?;
-        let members = scheduler.members(REQUEST_TIMEOUT).await.map_err(failed)?;
+        let reached = Scheduler::reach(endpoints, security, |endpoint| endpoint, REQUEST_TIMEOUT);
+        let (scheduler, members) = reached.await.map_err(failed)?;
         match members.header {
             Some(header) => Ok(scheduler.identified(header.cluster_id, 0)),
             None => Err(Error::Malformed("GetMembers without a header".to_owned())),

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use security::Security;
+use security::{Address, Security};
 use settings::{ConfigError, Declared};
 
 use crate::cluster::{DEFAULT_PREFIX, check_prefix};
@@ -49,7 +49,9 @@ impl Config {
         if !self.advertise_addr.is_empty() {
             return self.advertise_addr.clone();
         }
-        let host = self.listen.rsplit_once(':').map_or("", |(host, _)| host);
-        format!("{host}:{}", address.port())
+        match Address::parse_listening(&self.listen) {
+            Ok(listening) => Address { port: address.port(), ..listening }.to_string(),
+            Err(_) => address.to_string(),
+        }
     }
 }

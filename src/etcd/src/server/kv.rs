@@ -7,6 +7,7 @@ use futures::stream::BoxStream;
 use tonic::{Request, Response, Status};
 
 use super::memory::PooledResult;
+use super::safe_point;
 use super::service::Service;
 use crate::api::kv_server::Kv;
 use crate::api::{
@@ -54,6 +55,9 @@ impl Kv for Service {
         &self,
         request: Request<RangeRequest>,
     ) -> Result<Response<RangeResponse>, Status> {
+        if safe_point::is_read_by(request.get_ref()) {
+            return Box::pin(self.read_safe_point()).await;
+        }
         let answered = self.execute("Range", request.map(Op::Range)).await?;
         Ok(answered.map(|answer| match answer {
             Answer::Range(response) => response,

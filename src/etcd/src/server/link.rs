@@ -1,14 +1,13 @@
 //! The links among gateways, over gRPC: the service `Writer`, and the connections to it.
 
 use std::future::ready;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::channel::mpsc::UnboundedReceiver;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryFutureExt, TryStreamExt};
-use security::Security;
-use tokio::net::{UdpSocket, lookup_host};
+use security::{Security, interface_to};
 use tonic::transport::Endpoint;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -59,20 +58,6 @@ impl GrpcNetwork {
         }
         GrpcNetwork { address, security: config.security.clone() }
     }
-}
-
-/// Connecting a datagram socket chooses its interface, and sends nothing.
-async fn interface_to(servers: &[String], any: IpAddr) -> Option<IpAddr> {
-    let mut found = Vec::new();
-    for server in servers {
-        for address in lookup_host(security::host_port(server)).await.into_iter().flatten() {
-            let socket = UdpSocket::bind((any, 0)).await.ok()?;
-            if socket.connect(address).await.is_ok() {
-                found.push(socket.local_addr().ok()?.ip().to_canonical());
-            }
-        }
-    }
-    found.into_iter().min_by_key(IpAddr::is_loopback)
 }
 
 impl Network for GrpcNetwork {

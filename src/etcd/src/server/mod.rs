@@ -11,6 +11,7 @@ mod lease;
 mod link;
 mod memory;
 mod pages;
+mod safe_point;
 mod service;
 mod status;
 mod watch;
@@ -20,15 +21,17 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use admission::{Acceptor, Authorize, Limit, MemoryLimits, OpenFiles, Schema, http_server};
+use admission::{
+    Acceptor, Authorize, Deadline, Limit, Listener, MemoryLimits, NodeRole, OpenPort, Port,
+    Readiness, Schema, http_server,
+};
 use client::{Client, Settings, WatchRange};
 use futures::StreamExt;
 use futures::future::{BoxFuture, join};
 use proto::flotillapb::history_request::GatewayReport;
+use security::{Principal, Security};
 use slog::{Logger, info, warn};
-use tokio::net::TcpListener;
 use tokio::task::JoinSet;
-use tonic::codec::CompressionEncoding::Gzip;
 use tonic::service::Routes;
 use tower::ServiceExt;
 
@@ -69,24 +72,27 @@ const LINK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// of the caller is optimized less.
 pub fn serve(
     config: Config,
-    listener: TcpListener,
+    port: Port,
     log: Logger,
     mut shutdown: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, Result<(), String>> {
     Box::pin(async move {
-        let address = listener.local_addr().map_err(|error| error.to_string())?;
-        OpenFiles::raise_limit(&log);
         let Budget { pool_bytes, limits } = Budget::divide(config.memory_budget_bytes);
         let memory = MemoryLimits::new(pool_bytes, MESSAGE_BYTES_MAX);
-        let acceptor = Acceptor::start_with(address, &config.security, memory, &log);
-        let mut listener = acceptor.clone().listen(listener);
+        let opened = port.open(&config.security, memory, &log);
+        let OpenPort { address, acceptor, mut port } = opened.map_err(|error| error.to_string())?;
+        let as_client = match port {
+            Port::Own(_) => config.security.clone(),
+            // A node has the certificate of a server, and its clients' calls hold its memory.
+            Port::Shared(_) => config.security.on_behalf_of(Principal::OwnClient),
+        };
         let own = own_report(&config, address);
-        let opening = Box::pin(open(&config, limits, address, &own, &log));
+        let opening = Box::pin(open(&config, &as_client, limits, address, &own, &log));
         let Opened { client, registration, gateway, work } = tokio::select! {
-            opened = listener.while_starting(opening) => opened?,
+            opened = port.while_starting(opening) => opened?,
             () = &mut shutdown => return Ok(()),
         };
-        let shared = Shared::new(gateway.clone(), &config, &own.address);
+        let shared = Shared::new(gateway.clone(), client.clone(), &config, &own.address);
         let service = Service(Arc::new(shared));
         let mut tasks = JoinSet::new();
         tasks.spawn(work);
@@ -94,21 +100,7 @@ pub fn serve(
         tasks.spawn(follow_for_watches(service.clone(), client.clone(), config.prefix.clone()));
         info!(log, "gateway listens"; "address" => %address, "prefix" => &config.prefix,
             "revision" => service.gateway.heads().0.revision);
-        let probed = service.clone();
-        let incoming = listener.start(Arc::new(move || Box::pin(ready(probed.readiness()))));
-        let schema = Box::leak(Box::new(Schema::decode(api::DESCRIPTORS)));
-        let serving = http_server(STREAMS_PER_CONNECTION_MAX)
-            .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
-            .initial_stream_window_size(STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .serve_with_incoming_shutdown(
-                Limit(
-                    Authorize(routes(&service, acceptor).map_request(pages::note_deadline)),
-                    schema,
-                ),
-                incoming.map(std::io::Result::Ok).boxed(),
-                service.stopped(),
-            );
+        let serving = serve_on(port, &service, acceptor);
         let stopping = async {
             tokio::select! {
                 () = shutdown => {}
@@ -132,6 +124,35 @@ pub fn serve(
     })
 }
 
+/// Serves until the service has stopped, and the open calls have ended.
+async fn serve_on(
+    port: Port<Listener>,
+    service: &Service,
+    acceptor: Arc<Acceptor>,
+) -> Result<(), tonic::transport::Error> {
+    let routes = routes(service, acceptor);
+    let probed = service.clone();
+    let readiness: Readiness = Arc::new(move || Box::pin(ready(probed.readiness())));
+    let listener = match port {
+        Port::Own(listener) => listener,
+        Port::Shared(port) => {
+            let mount = port.mount(NodeRole::Gateway, routes, readiness);
+            service.stopped().await;
+            mount.close().await;
+            return Ok(());
+        }
+    };
+    let schema = Box::leak(Box::new(Schema::decode(api::DESCRIPTORS)));
+    let limited = Limit(Authorize(routes.map_request(Deadline::note)), schema);
+    let incoming = listener.start(readiness).map(std::io::Result::Ok).boxed();
+    http_server(STREAMS_PER_CONNECTION_MAX)
+        .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .serve_with_incoming_shutdown(limited, incoming, service.stopped())
+        .await
+}
+
 struct Opened {
     client: Client,
     registration: Registration,
@@ -152,6 +173,7 @@ fn own_report(config: &Config, at: SocketAddr) -> GatewayReport {
 /// Waits for the cluster. Fails if the gateway can never use it.
 async fn open(
     config: &Config,
+    as_client: &Security,
     limits: Limits,
     at: SocketAddr,
     own: &GatewayReport,
@@ -160,8 +182,8 @@ async fn open(
     let mut last_reason = String::new();
     loop {
         let opened = async {
-            let Config { schedulers, security, prefix, .. } = config;
-            let client = Client::connect_with(schedulers, Settings::default(), security).await?;
+            let Config { schedulers, prefix, .. } = config;
+            let client = Client::connect_with(schedulers, Settings::default(), as_client).await?;
             // A command that begins later is refused, and the break of an earlier one is seen.
             let registration = Registration::start(&client, own.clone(), log).await?;
             let network = Arc::new(GrpcNetwork::new(config, at).await);
@@ -203,12 +225,12 @@ async fn follow_for_watches(service: Service, client: Client, prefix: String) {
 fn routes(service: &Service, acceptor: Arc<Acceptor>) -> Routes {
     let grpc = Routes::new(tonic_health::server::health_reporter().1)
         .add_service(WriterServer::new(service.clone()))
-        .add_service(KvServer::new(service.clone()).accept_compressed(Gzip))
-        .add_service(WatchServer::new(service.clone()).accept_compressed(Gzip))
-        .add_service(LeaseServer::new(service.clone()).accept_compressed(Gzip))
-        .add_service(LockServer::new(service.clone()).accept_compressed(Gzip))
-        .add_service(ElectionServer::new(service.clone()).accept_compressed(Gzip))
-        .add_service(ClusterServer::new(service.clone()).accept_compressed(Gzip))
-        .add_service(MaintenanceServer::new(service.clone()).accept_compressed(Gzip));
+        .add_service(KvServer::new(service.clone()))
+        .add_service(WatchServer::new(service.clone()))
+        .add_service(LeaseServer::new(service.clone()))
+        .add_service(LockServer::new(service.clone()))
+        .add_service(ElectionServer::new(service.clone()))
+        .add_service(ClusterServer::new(service.clone()))
+        .add_service(MaintenanceServer::new(service.clone()));
     Routes::from(pages::add(grpc.into_axum_router(), service, acceptor)).prepare()
 }

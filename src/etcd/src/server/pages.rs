@@ -1,18 +1,16 @@
 //! The pages of a gateway, and the refusal of everything that it does not serve.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use admission::{Acceptor, is_grpc};
+use admission::{Acceptor, Deadline, is_grpc};
 use axum::Router;
 use axum::extract::Request;
-use axum::http::{HeaderMap, StatusCode, Uri, header};
+use axum::http::{StatusCode, Uri, header};
 use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use metrics::{Exposition, Metric};
 use serde_json::json;
-use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::service::Service;
@@ -90,33 +88,6 @@ fn metrics(service: &Service, acceptor: &Acceptor) -> Response {
     page.extend(service.gateway.counters());
     page.extend(acceptor.metrics());
     ([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], page.finish()).into_response()
-}
-
-/// The end of the time that a client has given its call.
-#[derive(Clone, Copy)]
-struct Deadline(Instant);
-
-/// tonic sets a timer of its own just after this call, and would report the call as cancelled.
-pub(super) fn note_deadline<B>(mut request: Request<B>) -> Request<B> {
-    if let Some(time) = time_left(request.headers()) {
-        request.extensions_mut().insert(Deadline(Instant::now() + time));
-    }
-    request
-}
-
-fn time_left(headers: &HeaderMap) -> Option<Duration> {
-    let text = headers.get("grpc-timeout")?.to_str().ok()?;
-    let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    let unit = match unit {
-        "H" => Duration::from_secs(3_600),
-        "M" => Duration::from_secs(60),
-        "S" => Duration::from_secs(1),
-        "m" => Duration::from_millis(1),
-        "u" => Duration::from_micros(1),
-        "n" => Duration::from_nanos(1),
-        _ => return None,
-    };
-    Some(unit * number.parse::<u32>().ok()?)
 }
 
 /// Gives etcd's answers where tonic has its own: it refuses an unknown method without a word.

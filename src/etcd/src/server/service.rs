@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admission::Caller;
-use client::Class;
+use client::{Class, Client};
 use futures::stream::{self, BoxStream, StreamExt};
 use tokio::sync::{mpsc, watch};
 use tonic::{Code, Request, Status};
@@ -35,6 +35,7 @@ metrics::counters! {
 
 pub(super) struct Shared {
     pub(super) gateway: Gateway,
+    pub(super) client: Client,
     pub(super) membership: Membership,
     pub(super) counters: Counters,
     pub(super) progress_interval: Duration,
@@ -46,11 +47,17 @@ pub(super) struct Shared {
 
 impl Shared {
     /// `registered` is the name by which the scheduler knows the gateway.
-    pub(super) fn new(gateway: Gateway, config: &Config, registered: &str) -> Shared {
+    pub(super) fn new(
+        gateway: Gateway,
+        client: Client,
+        config: &Config,
+        registered: &str,
+    ) -> Shared {
         let scheme = if config.security.is_enabled() { "https" } else { "http" };
         Shared {
             membership: Membership::new(gateway.clone(), registered, scheme),
             gateway,
+            client,
             counters: Counters::default(),
             progress_interval: Duration::from_millis(config.watch_progress_ms),
             watch_streams: watch::Sender::new(0),

@@ -1,6 +1,7 @@
 //! The services `Cluster` and `Maintenance`, as far as they only tell something.
 
 use axum::http::Uri;
+use security::Address;
 use tonic::{Request, Response, Status};
 
 use super::service::{Service, TERM};
@@ -34,6 +35,14 @@ fn dialed_url(uri: &Uri, own: &Member) -> Option<String> {
     Some(format!("{}://{}:{port}", uri.scheme()?, uri.host()?))
 }
 
+/// Whether a client has dialed a port of its own machine that is not the gateway's.
+fn is_forwarded_port(dialed: &str, own: &str) -> bool {
+    match (Address::parse_url(dialed), Address::parse_url(own)) {
+        (Ok(dialed), Ok(own)) => dialed.is_loopback() && !dialed.is_same_port(&own),
+        _ => false,
+    }
+}
+
 #[tonic::async_trait]
 impl Cluster for Service {
     async fn member_list(
@@ -44,10 +53,12 @@ impl Cluster for Service {
             request.extensions().get().and_then(|uri| dialed_url(uri, &self.membership.own));
         let (call, _) = self.admit("MemberList", request)?;
         let (head, mut members) = self.finish(&call, self.state().await)?;
-        // Clients that sync their endpoints take this list even if it has no address.
+        // Clients that sync their endpoints take this list even if they reach none of its addresses.
         let own = members.iter_mut().find(|member| member.id == self.membership.own.id);
-        if let Some(own) = own.filter(|own| own.client_urls.is_empty()) {
-            own.client_urls.extend(dialed);
+        if let (Some(own), Some(dialed)) = (own, dialed)
+            && own.client_urls.iter().all(|url| is_forwarded_port(&dialed, url))
+        {
+            own.client_urls.push(dialed);
         }
         Ok(Response::new(MembersResponse { header: self.header(head.revision), members }))
     }

@@ -9,7 +9,7 @@ use toml::Table;
 use crate::failure::Failure;
 use crate::output::note;
 use crate::servers::settings::{Given, SettingsTable, commented_file, unknown_keys};
-use crate::servers::{gateway, scheduler, store};
+use crate::servers::{gateway, node, scheduler, store};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Verb {
@@ -38,6 +38,8 @@ pub(crate) enum ServerKind {
     Scheduler,
     /// `flotilla etcd`
     Etcd,
+    /// `flotilla node`
+    Node,
 }
 
 impl ServerKind {
@@ -46,6 +48,7 @@ impl ServerKind {
             ServerKind::Store => store::Store::VERB,
             ServerKind::Scheduler => scheduler::Scheduler::VERB,
             ServerKind::Etcd => "gateway",
+            ServerKind::Node => node::Node::VERB,
         }
     }
 
@@ -58,6 +61,8 @@ impl ServerKind {
                 .parse(|table| Ok(scheduler::split(table)?.0.config.security)),
             ServerKind::Etcd => Given::in_file::<gateway::Gateway>(path, text)?
                 .parse(|table| Ok(gateway::split(table)?.0.config.security)),
+            ServerKind::Node => Given::in_file::<node::Node>(path, text)?
+                .parse(|table| Ok(node::split(table)?.0.store.security)),
         }
         .map_err(Failure::from)
     }
@@ -70,6 +75,7 @@ pub(crate) fn run(verb: Verb) -> Result<(), Failure> {
                 ServerKind::Store => commented_file::<store::Store>(),
                 ServerKind::Scheduler => commented_file::<scheduler::Scheduler>(),
                 ServerKind::Etcd => commented_file::<gateway::Gateway>(),
+                ServerKind::Node => commented_file::<node::Node>(),
             };
             std::io::stdout().write_all(text.as_bytes()).map_err(Failure::io("stdout"))
         }
@@ -97,13 +103,21 @@ fn check_file(process: Option<ServerKind>, file: &Path) -> Result<(), Failure> {
 }
 
 /// The processes that know the most settings of the file. Both, if it has only settings that both
-/// know. It is that of a gateway only if it has a setting that neither knows.
+/// know. It is that of a gateway only if it has a setting that neither knows, and that of a node
+/// if no other process knows all its settings, or if its peers have no names.
 fn detect(text: &str) -> Vec<ServerKind> {
     let table: Table = text.trim_start_matches('\u{feff}').parse().unwrap_or_default();
     let store = unknown_keys::<store::Store>(&table);
     let scheduler = unknown_keys::<scheduler::Scheduler>(&table);
+    let gateway = unknown_keys::<gateway::Gateway>(&table);
+    let fits_node = unknown_keys::<node::Node>(&table) == 0;
+    let peers = table.get("peers").map(toml::Value::to_string).unwrap_or_default();
+    let has_unnamed_peers = peers.contains(':') && !peers.contains('=');
     match store.cmp(&scheduler) {
-        _ if unknown_keys::<gateway::Gateway>(&table) < store.min(scheduler) => {
+        _ if fits_node && (store.min(scheduler).min(gateway) > 0 || has_unnamed_peers) => {
+            vec![ServerKind::Node]
+        }
+        _ if gateway < store.min(scheduler) => {
             vec![ServerKind::Etcd]
         }
         std::cmp::Ordering::Less => vec![ServerKind::Store],
@@ -163,6 +177,7 @@ mod tests {
         for (kind, text) in [
             (ServerKind::Store, uncommented_file::<store::Store>()),
             (ServerKind::Scheduler, uncommented_file::<scheduler::Scheduler>()),
+            (ServerKind::Node, uncommented_file::<node::Node>()),
             (ServerKind::Etcd, uncommented_file::<gateway::Gateway>()),
         ] {
             assert_eq!(check(Some(kind), &text), Ok(()), "{kind:?}");

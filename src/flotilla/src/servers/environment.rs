@@ -3,7 +3,7 @@
 
 use crate::output::note;
 use crate::servers::settings::{Setting, SettingsTable, variable};
-use crate::servers::{gateway, scheduler, store};
+use crate::servers::{gateway, node, scheduler, store};
 
 const PREFIX: &str = "FLOTILLA_";
 
@@ -31,9 +31,13 @@ pub(crate) fn warn_of_misspelt_names() {
 fn meant_name(name: &str) -> Option<String> {
     let typed = name.to_ascii_uppercase();
     let suffix = typed.strip_prefix(PREFIX)?;
-    let settings =
-        [store::Store::defaults(), scheduler::Scheduler::defaults(), gateway::Gateway::defaults()]
-            .concat();
+    let settings = [
+        store::Store::defaults(),
+        scheduler::Scheduler::defaults(),
+        gateway::Gateway::defaults(),
+        node::Node::defaults(),
+    ]
+    .concat();
     let of_setting = |setting: &Setting| variable(setting.name);
     let known =
         || OPTIONS.iter().map(|name| (*name).to_owned()).chain(settings.iter().map(of_setting));

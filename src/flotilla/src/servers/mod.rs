@@ -1,10 +1,11 @@
-//! The flags, configuration files and logs of store, scheduler and gateway, which [`serve`] runs.
+//! The flags, configuration files and logs of the servers, which [`serve`] runs.
 
 pub(crate) mod config;
 pub(crate) mod environment;
 pub(crate) mod gateway;
 mod joining;
 pub(crate) mod logging;
+pub(crate) mod node;
 pub(crate) mod scheduler;
 pub(crate) mod store;
 

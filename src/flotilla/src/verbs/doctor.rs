@@ -34,7 +34,8 @@ pub(crate) struct Args {
 /// Prints the findings; exit code 7 if there are any, 4 if no scheduler answers.
 pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure> {
     let options = &context.options;
-    let network = Network { security: endpoints::security(options)? };
+    let security = endpoints::security(options)?;
+    let network = Network::reaching(&endpoints::discover(&options.endpoints), security).await;
     let collector = Collector {
         servers: &network,
         clock: &SystemClock,

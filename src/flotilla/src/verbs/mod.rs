@@ -12,6 +12,7 @@ mod format;
 mod gc;
 mod get;
 mod mvcc;
+pub(crate) mod node;
 mod op;
 mod recover;
 mod region;

@@ -4,6 +4,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use security::is_unspecified;
 use tokio::net::{UdpSocket, lookup_host};
 
 use super::RunError;
@@ -56,11 +57,6 @@ fn choose(unspecified: &str, own: &[IpAddr]) -> Option<SocketAddr> {
     let (_, port) = unspecified.rsplit_once(':')?;
     let ip = own.iter().find(|ip| !ip.is_loopback()).or(own.first())?;
     Some(SocketAddr::new(*ip, port.parse().ok()?))
-}
-
-fn is_unspecified(address: &str) -> bool {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
 }
 
 /// The address of this machine that its packets to `scheduler` have. `None`: the name is unknown,

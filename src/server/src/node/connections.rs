@@ -9,8 +9,8 @@ use raftstore::{LocalReader, StoreMsg};
 use tokio::runtime::Handle;
 use transport::{Identity, Transport};
 
-use super::grpc_server::NetworkListener;
 use super::incarnations::StoreIncarnations;
+use super::port::StorePort;
 use super::region_heartbeats::RegionHeartbeats;
 use super::store_addresses::StoreAddresses;
 use crate::config::Config;
@@ -38,7 +38,7 @@ impl Connections {
         identity: Identity,
         incarnations: Arc<StoreIncarnations>,
         scheduler: &Arc<SchedulerClient>,
-        listener: &NetworkListener,
+        port: &StorePort,
         log: &slog::Logger,
     ) -> Connections {
         let router = Arc::new(OnceLock::<Router>::new());
@@ -52,18 +52,19 @@ impl Connections {
         });
         let parts = transport::TransportOptions {
             identity,
+            role: admission::NodeRole::Store,
             security: config.security.clone(),
             resolve: Arc::new(StoreResolver(scheduler.clone(), Handle::current())),
             on_unreachable,
             snapshot_bytes_per_second: config.snapshot_bytes_per_second,
             counters: counters.clone(),
         };
-        let transport = Transport::new(parts, listener.link_runtime(), log.clone())
+        let transport = Transport::new(parts, port.link_runtime.clone(), log.clone())
             .with_queued_bytes_max(config.memory().raft_messages);
         transport.send_incarnations(incarnations.clone());
         let store_addresses = StoreAddresses::load(&config.data_dir, transport, log);
         Connections {
-            acceptor: listener.acceptor.clone(),
+            acceptor: port.acceptor.clone(),
             store_addresses,
             region_heartbeats: Arc::new(RegionHeartbeats::new()),
             counters,

@@ -80,11 +80,11 @@ impl Forwarder {
     }
 }
 
-/// A service in front of the routes of a store. A standalone store has no forwarder.
+/// A service in front of the routes of a store.
 #[derive(Clone)]
 pub(super) struct Forward<S> {
     pub(super) routes: S,
-    pub(super) forwarder: Option<Arc<Forwarder>>,
+    pub(super) forwarder: Arc<Forwarder>,
 }
 
 impl<S> Service<Request<Body>> for Forward<S>
@@ -104,8 +104,8 @@ where
         if let Some(target) = request.headers_mut().remove(FORWARD_KEY)
             && !target.is_empty()
             && request.uri().path().starts_with("/tikvpb.Tikv/")
-            && let Some(forwarder) = self.forwarder.clone()
         {
+            let forwarder = self.forwarder.clone();
             return Either::Right(Box::pin(async move {
                 Ok(forwarder.forward(request, &target).await.unwrap_or_else(Status::into_http))
             }));

@@ -12,22 +12,24 @@
 //! Excess streams of a connection wait. Calls have no timeout of their own: streams are long-lived,
 //! and unary calls carry the client's deadline.
 
+use std::convert::Infallible;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
-use admission::MemoryLimits;
 use admission::{Acceptor, Authorize, Connection, Limit, Listener, Readiness, http_server};
+use admission::{CLUSTER_SCHEMA, MemoryLimits, Schema};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_stream::wrappers::UnboundedReceiverStream;
-use tonic::service::Routes;
+use tonic::body::Body;
+use tonic::codegen::Service;
+use tonic::codegen::http::{Request, Response};
 
 use super::RunError;
-use super::forward::{Forward, Forwarder};
 use crate::config::Config;
 use crate::kv::Shutdown;
 use crate::limits::REQUEST_BYTES_MAX;
@@ -41,7 +43,7 @@ const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 /// Time in which a store that stops still serves its open calls, and so tells their clients the new
 /// leaders.
-const GRACE_PERIOD: Duration = Duration::from_millis(300);
+pub(super) const GRACE_PERIOD: Duration = Duration::from_millis(300);
 /// The longest wait after that until clients have the last answers of their streams.
 const LAST_ANSWERS_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -70,7 +72,8 @@ pub(crate) struct NetworkListener {
     address: SocketAddr,
     pub(super) acceptor: Arc<Acceptor>,
     links: NetworkThread,
-    forwarder: Option<Arc<Forwarder>>,
+    pub(super) schema: &'static Schema,
+    pub(super) client_keepalive_interval: Duration,
     pub(super) shutdown: Shutdown,
 }
 
@@ -80,9 +83,14 @@ pub(crate) struct NetworkServer {
     shutdown: Shutdown,
     servers: Vec<tokio::task::JoinHandle<()>>,
     threads: Vec<NetworkThread>,
-    /// The runtimes of the threads that serve clients.
-    pub(super) client_runtimes: Vec<Handle>,
-    pub(super) link_runtime: Handle,
+    pub(super) runtimes: Runtimes,
+}
+
+/// The runtimes of a server's threads.
+#[derive(Clone)]
+pub(super) struct Runtimes {
+    pub(super) clients: Vec<Handle>,
+    pub(super) links: Handle,
 }
 
 impl NetworkListener {
@@ -92,17 +100,21 @@ impl NetworkListener {
             listener.set_nonblocking(true)?;
             let address = listener.local_addr()?;
             let memory = MemoryLimits::new(config.memory().calls, REQUEST_BYTES_MAX);
-            let acceptor = Acceptor::start_with(address, &config.security, memory, log);
+            let acceptor = Acceptor::start(address, &config.security, memory, log);
             let listener = acceptor.clone().listen(tokio::net::TcpListener::from_std(listener)?);
             let links = NetworkThread::start("store".to_owned())?;
             let shutdown = Shutdown::default();
-            Ok(NetworkListener { listener, address, acceptor, links, forwarder: None, shutdown })
+            Ok(NetworkListener {
+                listener,
+                address,
+                acceptor,
+                links,
+                schema: &CLUSTER_SCHEMA,
+                client_keepalive_interval: KEEPALIVE_INTERVAL,
+                shutdown,
+            })
         };
         bind().map_err(|error| RunError::Listen { addr: config.addr.clone(), error })
-    }
-
-    pub(super) fn with_forwarder(self, forwarder: Arc<Forwarder>) -> NetworkListener {
-        NetworkListener { forwarder: Some(forwarder), ..self }
     }
 
     pub(crate) fn address(&self) -> SocketAddr {
@@ -115,31 +127,39 @@ impl NetworkListener {
     }
 
     /// Serves `routes` on the current runtime and on `network_threads - 1` further threads.
-    pub(crate) fn serve(
+    pub(crate) fn serve<S>(
         self,
-        routes: &Routes,
+        routes: S,
         readiness: Readiness,
         config: &Config,
         log: &slog::Logger,
-    ) -> io::Result<NetworkServer> {
+    ) -> io::Result<NetworkServer>
+    where
+        S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
+        S: Clone + Send + 'static,
+        S::Future: Send,
+    {
         let (threads, streams_max) =
             (config.network_thread_count(), config.streams_per_connection_max);
         let (stop, stopped) = watch::channel(false);
-        let routes = Forward { routes: routes.clone().prepare(), forwarder: self.forwarder };
-        let server = HttpServer { routes, streams_max, stopped, log: log.clone() };
+        let server =
+            HttpServer { routes, schema: self.schema, streams_max, stopped, log: log.clone() };
+        let client_keepalive = self.client_keepalive_interval;
         let threads = (1..threads).map(|number| NetworkThread::start(format!("network-{number}")));
         let mut threads = threads.collect::<io::Result<Vec<_>>>()?;
         let mut servers = Vec::new();
-        let mut serve_on = |thread: &NetworkThread| {
+        let mut serve_on = |thread: &NetworkThread, keepalive_interval| {
             // Bounded by the limit of connections.
             let (sender, received) = mpsc::unbounded_channel();
             let moved =
                 UnboundedReceiverStream::new(received).map(Connection::move_to_current_runtime);
-            servers.push(thread.runtime.spawn(server.clone().run(moved.boxed())));
+            servers
+                .push(thread.runtime.spawn(server.clone().run(moved.boxed(), keepalive_interval)));
             sender
         };
-        let to_links = serve_on(&self.links);
-        let to_others: Vec<_> = threads.iter().map(serve_on).collect();
+        let to_links = serve_on(&self.links, KEEPALIVE_INTERVAL);
+        let to_others: Vec<_> =
+            threads.iter().map(|thread| serve_on(thread, client_keepalive)).collect();
         let mut turn = to_others.len();
         let assign = move |connection: Connection| {
             let other = if connection.is_link() {
@@ -154,13 +174,13 @@ impl NetworkListener {
             std::future::ready(None)
         };
         let own = self.listener.start(readiness).filter_map(assign);
-        servers.push(tokio::spawn(server.run(own.boxed())));
+        servers.push(tokio::spawn(server.run(own.boxed(), client_keepalive)));
         let others = threads.iter().map(|thread| thread.runtime.clone());
-        let client_runtimes = others.chain([Handle::current()]).collect();
-        let link_runtime = self.links.runtime.clone();
+        let clients = others.chain([Handle::current()]).collect();
+        let runtimes = Runtimes { clients, links: self.links.runtime.clone() };
         threads.push(self.links);
         let shutdown = self.shutdown;
-        Ok(NetworkServer { stop, shutdown, servers, threads, client_runtimes, link_runtime })
+        Ok(NetworkServer { stop, shutdown, servers, threads, runtimes })
     }
 }
 
@@ -173,8 +193,7 @@ impl NetworkServer {
         // Fails only if all servers have ended.
         let _ = stop.send(true);
         futures::future::join_all(servers).await;
-        // After a timeout, the outcome of the remaining requests is unknown to their clients.
-        let _ = tokio::time::timeout(LAST_ANSWERS_TIMEOUT, shutdown.close_streams()).await;
+        close_streams(&shutdown).await;
         let joined = tokio::task::spawn_blocking(move || {
             for NetworkThread { stop, thread, .. } in threads {
                 drop(stop);
@@ -186,28 +205,43 @@ impl NetworkServer {
     }
 }
 
+pub(super) async fn close_streams(shutdown: &Shutdown) {
+    // After a timeout, the outcome of the remaining requests is unknown to their clients.
+    let _ = tokio::time::timeout(LAST_ANSWERS_TIMEOUT, shutdown.close_streams()).await;
+}
+
 /// What each network thread needs to serve connections.
 #[derive(Clone)]
-struct HttpServer {
-    routes: Forward<Routes>,
+struct HttpServer<S> {
+    routes: S,
+    schema: &'static Schema,
     streams_max: u32,
     stopped: watch::Receiver<bool>,
     log: slog::Logger,
 }
 
-impl HttpServer {
-    async fn run(self, connections: BoxStream<'static, io::Result<Connection>>) {
-        let HttpServer { routes, streams_max, stopped, log } = self;
+impl<S> HttpServer<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
+    S: Clone + Send + 'static,
+    S::Future: Send,
+{
+    async fn run(
+        self,
+        connections: BoxStream<'static, io::Result<Connection>>,
+        keepalive_interval: Duration,
+    ) {
+        let HttpServer { routes, schema, streams_max, stopped, log } = self;
         let until_stopped = |mut stopped: watch::Receiver<bool>| async move {
             let _ = stopped.wait_for(|stop| *stop).await;
         };
         let serving = http_server(streams_max)
-            .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
+            .http2_keepalive_interval(Some(keepalive_interval))
             .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .serve_with_incoming_shutdown(
-                Limit(Authorize(routes), &admission::CLUSTER_SCHEMA),
+                Limit(Authorize(routes), schema),
                 connections,
                 until_stopped(stopped.clone()),
             );
@@ -250,8 +284,8 @@ mod tests {
             let thread = format!("{:?}", std::thread::current().id());
             Status::aborted(thread).into_http::<axum::body::Body>()
         };
-        let routes = axum::Router::new().fallback(answer).into();
-        let server = listener.serve(&routes, always_ready(), &config, &log).unwrap();
+        let routes = tonic::service::Routes::from(axum::Router::new().fallback(answer));
+        let server = listener.serve(routes, always_ready(), &config, &log).unwrap();
         let mut served = std::collections::BTreeMap::new();
         for _ in 0..12 {
             let mut client = DiagnosticsClient::connect(address.clone()).await.unwrap();
@@ -270,8 +304,8 @@ mod tests {
         let listener = NetworkListener::bind(&config, &log).unwrap();
         let (address, runtime) = (listener.address(), listener.link_runtime());
         let answer = async || Status::aborted("answered").into_http::<axum::body::Body>();
-        let routes = axum::Router::new().fallback(answer).into();
-        let server = listener.serve(&routes, always_ready(), &config, &log).unwrap();
+        let routes = tonic::service::Routes::from(axum::Router::new().fallback(answer));
+        let server = listener.serve(routes, always_ready(), &config, &log).unwrap();
         let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
         let endpoint = endpoint.initial_stream_window_size(LINK_WINDOW_BYTES);
         let link = runtime.spawn(DiagnosticsClient::connect(endpoint)).await.unwrap();

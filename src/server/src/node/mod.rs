@@ -37,10 +37,11 @@ mod grpc_server;
 mod incarnations;
 mod join;
 mod pace;
+pub(crate) mod port;
 mod recovery;
 mod region_heartbeats;
 mod reserve_inquiries;
-mod scheduler_addresses;
+pub(crate) mod scheduler_addresses;
 mod scheduler_requests;
 pub(crate) mod standalone;
 pub(crate) mod store;
@@ -59,7 +60,6 @@ use proto::flotillapb::diagnostics_server::DiagnosticsServer;
 use proto::flotillapb::kv_server::KvServer;
 use proto::flotillapb::locks_server::LocksServer;
 use proto::tikvpb::tikv_server::TikvServer;
-use tonic::codec::CompressionEncoding;
 use tonic::service::Routes;
 use tonic_health::ServingStatus;
 use tonic_health::server::{HealthReporter, HealthService};
@@ -125,6 +125,7 @@ fn no_thread(error: std::io::Error) -> RunError {
 /// Runs a process on a thread and runtime of its own, whatever runtime the caller has. Dropping the
 /// future shuts the process down in the background.
 async fn on_own_thread(
+    name: &str,
     shutdown: impl Future<Output = ()>,
     log: slog::Logger,
     run: impl FnOnce(Hooks) -> Result<(), RunError> + Send + 'static,
@@ -140,7 +141,7 @@ async fn on_own_thread(
         on_ready: Box::new(|_| {}),
         log,
     };
-    let thread = std::thread::Builder::new().name("network-0".to_owned()).spawn(move || {
+    let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
         let _ = tell_ended.send(run(hooks));
     });
     thread.map_err(no_thread)?;
@@ -204,9 +205,7 @@ fn routes(
     let broken = |error| RunError::Refused(format!("reflection: {error}"));
     let service = Service::new(handlers);
     // Responses are not compressed: a large one would hold up the network thread for seconds.
-    let tikv = TikvServer::new(service.clone())
-        .max_decoding_message_size(REQUEST_BYTES_MAX)
-        .accept_compressed(CompressionEncoding::Gzip);
+    let tikv = TikvServer::new(service.clone()).max_decoding_message_size(REQUEST_BYTES_MAX);
     let kv = KvServer::new(service).max_decoding_message_size(REQUEST_BYTES_MAX);
     let health = HealthService::from_health_reporter(health.0.clone());
     let health = tonic_health::pb::health_server::HealthServer::new(health);

@@ -17,6 +17,11 @@ fn file(data_dir: &Path) -> PathBuf {
     data_dir.join("schedulers")
 }
 
+/// Whether the store with this directory has been a member of a cluster.
+pub fn has_saved_schedulers(data_dir: &Path) -> bool {
+    file(data_dir).exists()
+}
+
 /// The saved addresses of this cluster's schedulers.
 pub(super) fn load(data_dir: &Path, cluster_id: u64) -> Vec<String> {
     let text = std::fs::read_to_string(file(data_dir)).unwrap_or_default();

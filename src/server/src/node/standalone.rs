@@ -29,7 +29,7 @@ pub async fn run_standalone(
 ) -> Result<(), RunError> {
     config.validate()?;
     OpenFiles::raise_limit(&log);
-    super::on_own_thread(shutdown, log, move |hooks| {
+    super::on_own_thread("network-0", shutdown, log, move |hooks| {
         let engine = super::data_dir::open_engine(&config, &hooks.log)?;
         run_standalone_on(&config, engine, hooks)
     })
@@ -85,7 +85,7 @@ async fn serve(config: &Config, engine: Arc<dyn Engine>, hooks: Hooks) -> Result
     let handlers = handlers.with_disk_space(disk_space.clone());
     let routes = routes(handlers, &diagnostics, &health)?;
     let (routes, readiness) = with_http_routes(routes, &diagnostics);
-    let server = listener.serve(&routes, readiness, config, &log).map_err(no_thread)?;
+    let server = listener.serve(routes.prepare(), readiness, config, &log).map_err(no_thread)?;
     health.set(true).await;
     slog::info!(log, "ready, standalone"; "address" => %address);
     on_ready(&Ready { address, cluster_id: 0, store_id: 0 });

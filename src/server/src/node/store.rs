@@ -14,7 +14,9 @@ use proto::metapb;
 use raftstore::snapshot::{ReceiveLimits, Slots, SnapshotFiles};
 use raftstore::worker::{Clock, Router, StoreParts, Worker, WorkerOptions};
 use raftstore::{Store, StoreMsg};
+use relay::{LocalStore, Relay};
 use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
 use tonic::service::Routes;
 use transport::{Identity, RateLimiter, Receiver, SnapshotReceiveOptions};
 
@@ -22,10 +24,11 @@ use super::checkpoints::Checkpoints;
 use super::connections::{Connections, OnFatal};
 use super::data_dir::{open_engine, open_files};
 use super::disk_reserve::DiskReserve;
-use super::forward::Forwarder;
-use super::grpc_server::{NetworkListener, NetworkServer};
+use super::forward::{Forward, Forwarder};
+use super::grpc_server::NetworkListener;
 use super::incarnations::{OwnAddress, StoreIncarnations};
 use super::join::Identified;
+use super::port::{NodePort, Place, ServedPort, StorePort};
 use super::recovery::{self, AcceptedPlans};
 use super::region_heartbeats::RegionHeartbeats;
 use super::store_addresses::StoreAddresses;
@@ -56,9 +59,23 @@ pub async fn run_store(
     config.validate()?;
     config.validate_schedulers()?;
     OpenFiles::raise_limit(&log);
-    super::on_own_thread(shutdown, log, move |hooks| {
+    super::on_own_thread("network-0", shutdown, log, move |hooks| {
         let engine = block_on(open_engine_with_probes(&config, &hooks.log))?;
         run_store_on(&config, engine, open_files(&config)?, hooks)
+    })
+    .await
+}
+
+/// Like [`run_store`], on the port of a node. `config` must be valid.
+pub async fn run_store_in_node(
+    config: Config,
+    port: NodePort,
+    shutdown: impl Future<Output = ()>,
+    log: slog::Logger,
+) -> Result<(), RunError> {
+    super::on_own_thread("store-upkeep", shutdown, log, move |hooks| {
+        let engine = open_engine(&config, &hooks.log)?;
+        run_at(Place::Node(port), &config, engine, open_files(&config)?, hooks, &|_, _| {})
     })
     .await
 }
@@ -95,23 +112,32 @@ pub fn run_store_with_routes(
     config: &Config,
     engine: Arc<dyn Engine>,
     files: Arc<dyn SnapshotFiles>,
+    hooks: Hooks,
+    on_routes: &dyn Fn(Routes, &Acceptor),
+) -> Result<(), RunError> {
+    run_at(Place::Own(config.addr.clone()), config, engine, files, hooks, on_routes)
+}
+
+fn run_at(
+    mut place: Place,
+    config: &Config,
+    engine: Arc<dyn Engine>,
+    files: Arc<dyn SnapshotFiles>,
     mut hooks: Hooks,
     on_routes: &dyn Fn(Routes, &Acceptor),
 ) -> Result<(), RunError> {
-    let mut addr = config.addr.clone();
     while let Some(plan) =
-        block_on(run(config, &mut addr, engine.clone(), files.clone(), &mut hooks, on_routes))?
+        block_on(run(config, &mut place, engine.clone(), files.clone(), &mut hooks, on_routes))?
     {
         recovery::execute(&*engine, &plan, &hooks.log)?;
     }
     Ok(())
 }
 
-/// Returns a plan if the store has stopped only to execute it. Sets `addr` to the bound address, so
-/// that the next run keeps a port that the system has chosen.
+/// Returns a plan if the store has stopped only to execute it.
 async fn run(
     config: &Config,
-    addr: &mut String,
+    place: &mut Place,
     engine: Arc<dyn Engine>,
     files: Arc<dyn SnapshotFiles>,
     hooks: &mut Hooks,
@@ -119,22 +145,20 @@ async fn run(
 ) -> Result<Option<RecoveryPlan>, RunError> {
     let on_ready = std::mem::replace(&mut hooks.on_ready, Box::new(|_| {}));
     let (mut shutdown, log) = (hooks.shutdown.as_mut(), hooks.log.clone());
-    let mut listener =
-        NetworkListener::bind(&Config { addr: addr.clone(), ..config.clone() }, &log)?;
-    let listening = listener.address();
-    *addr = listening.to_string();
+    let mut port = place.open(config, &log)?;
+    let listening = port.address;
     let own = OwnAddress { listening, advertised: config.advertised(listening) };
     advertised_address::check(config, &own.advertised)?;
-    let identifying = listener.listener.while_starting(join::identify(&engine, config, &own, &log));
+    let identifying = port.while_starting(Box::pin(join::identify(&engine, config, &own, &log)));
     let identified = tokio::select! {
         identified = identifying => identified?,
         () = &mut shutdown => return Ok(None),
     };
     let config = &Config { schedulers: identified.scheduler.members.addresses(), ..config.clone() };
-    let config = &advertised_address::resolve(config, listener.address(), &log).await;
+    let config = &advertised_address::resolve(config, listening, &log).await;
     let log = log.new(slog::o!("store_id" => identified.identity.store_id.get()));
-    let acceptor = listener.acceptor.clone();
-    let (mut node, routes) = Node::start(config, listener, engine, files, identified, log.clone())?;
+    let acceptor = port.acceptor.clone();
+    let (mut node, routes) = Node::start(config, port, engine, files, identified, log.clone())?;
     on_routes(routes, &acceptor);
     let failed = node.failed.take();
     let outcome = {
@@ -176,7 +200,8 @@ struct Node {
     gc: gc::GcWorker,
     disk_space: Arc<DiskSpace>,
     health: Health,
-    server: NetworkServer,
+    server: ServedPort,
+    watchdog: JoinHandle<()>,
     /// The host is unspecified until there is a route to a scheduler.
     advertised: Mutex<String>,
     labels: Vec<metapb::StoreLabel>,
@@ -225,7 +250,7 @@ impl Node {
     /// Opens the store and starts its threads and the listener. It is not reported ready yet.
     fn start(
         config: &Config,
-        listener: NetworkListener,
+        port: StorePort,
         engine: Arc<dyn Engine>,
         files: Arc<dyn SnapshotFiles>,
         Identified { identity, scheduler, incarnations }: Identified,
@@ -237,8 +262,7 @@ impl Node {
         let store = Store::open(settings, engine.clone(), &*files)?;
         let has_regions = !store.status().regions.is_empty();
         let incarnations = StoreIncarnations::new(incarnations, &engine);
-        let connections =
-            Connections::new(config, identity, incarnations, &scheduler, &listener, &log);
+        let connections = Connections::new(config, identity, incarnations, &scheduler, &port, &log);
         let (on_fatal, failed) = fatal_error_channel();
         let environment = connections.store_environment(on_fatal, &log);
         let parts = StoreParts { store, engine: engine.clone(), files: files.clone(), clock, tick };
@@ -246,7 +270,8 @@ impl Node {
             Worker::start(parts, environment, worker_options(config)).map_err(no_thread)?;
         connections.store_addresses.transport.spawn_store_loop(store_loop);
         connections.connect(worker.router(), worker.reader());
-        let (address, advertised) = (listener.address(), config.advertised(listener.address()));
+        let address = port.address;
+        let advertised = config.advertised(address);
         let (kv, health) = (Arc::new(Counters::default()), Health::new());
         let info = process_info(identity, &advertised, &engine, &scheduler, &connections, &kv);
         let diagnostics = DiagnosticsService { info: Arc::new(info), store: Some(worker.router()) };
@@ -265,7 +290,7 @@ impl Node {
         let (handlers, deadlocks) =
             handlers(backend, &scheduler, identity, kv.clone()).map_err(no_thread)?;
         let handlers = handlers.with_memory(config.memory()).with_disk_space(disk_space.clone());
-        let handlers = handlers.with_shutdown(listener.shutdown.clone());
+        let handlers = handlers.with_shutdown(port.shutdown.clone());
         let gc = gc::GcWorker::new(config, identity, &scheduler, &diagnostics, &handlers, &log);
         let routes = routes(handlers.with_cluster(gc.cluster_client()), &diagnostics, &health)?
             .add_service(receiver.into_service())
@@ -273,10 +298,11 @@ impl Node {
             .add_service(recovery)
             .add_service(deadlocks);
         let (routes, readiness) = with_http_routes(routes, &diagnostics);
-        let listener = listener.with_forwarder(Forwarder::new(scheduler.clone()));
-        let server = listener.serve(&routes, readiness, config, &log).map_err(no_thread)?;
+        let relayed = behind_relay(routes.clone(), identity, &advertised, &scheduler, &port);
+        let server = port.serve(relayed, readiness, config, &log).map_err(no_thread)?;
         let interval = tick * config.raftstore.election_timeout_ticks;
-        watchdog::start(&server, scheduler.clone(), kv, worker.router(), interval);
+        let watchdog =
+            watchdog::start(server.runtimes(), scheduler.clone(), kv, worker.router(), interval);
         let Connections { store_addresses, region_heartbeats, incarnations, .. } = connections;
         let node = Node {
             identity,
@@ -292,6 +318,7 @@ impl Node {
             disk_space,
             health,
             server,
+            watchdog,
             advertised: Mutex::new(advertised),
             labels: config.store_labels(),
             address,
@@ -433,6 +460,7 @@ impl Node {
             worker
         };
         server.stop().await;
+        self.watchdog.abort();
         store_addresses.transport.close();
         if let Some(record) = registered {
             join::register_stop(&*diagnostics.info.engine, &self.scheduler, record).await;
@@ -440,6 +468,24 @@ impl Node {
         let _ = tokio::task::spawn_blocking(move || worker.stop()).await;
         slog::info!(log, "stopped");
     }
+}
+
+fn behind_relay(
+    routes: Routes,
+    identity: Identity,
+    advertised: &str,
+    scheduler: &Arc<SchedulerClient>,
+    port: &StorePort,
+) -> Forward<Relay> {
+    let local = LocalStore {
+        id: identity.store_id.get(),
+        address: advertised.to_owned(),
+        is_in_node: port.is_of_node(),
+    };
+    let known = scheduler.clone();
+    let schedulers = move || known.members.addresses();
+    let relay = Relay::new(routes, Some(local), schedulers, &scheduler.security, &port.acceptor);
+    Forward { routes: relay, forwarder: Forwarder::new(scheduler.clone()) }
 }
 
 fn process_info(

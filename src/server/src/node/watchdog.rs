@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use raftstore::StoreMsg;
 use raftstore::worker::Router;
+use tokio::task::JoinHandle;
 
-use super::grpc_server::NetworkServer;
+use super::grpc_server::Runtimes;
 use crate::counters::Counters;
 use crate::scheduler_client::SchedulerClient;
 
@@ -21,21 +22,21 @@ const INTERVALS_MAX: u32 = 3;
 /// dozens of slow ones.
 const BUSY_INTERVALS_MAX: u32 = 30;
 
-/// `interval` is an election timeout. The watchdog ends with the server.
+/// `interval` is an election timeout. The watchdog runs until it is aborted.
 pub(super) fn start(
-    server: &NetworkServer,
+    threads: &Runtimes,
     scheduler: Arc<SchedulerClient>,
     counters: Arc<Counters>,
     router: Router,
     interval: Duration,
-) {
+) -> JoinHandle<()> {
     // A slow read may outlast its lease, ask for a permit, and run again.
     let reads = move || {
         let Counters { reads_by_lease, reads_by_quorum, permitted_reads_run, .. } = &*counters;
         reads_by_lease.get() + reads_by_quorum.get() + permitted_reads_run.get()
     };
-    let runtimes = server.client_runtimes.clone();
-    server.link_runtime.spawn(async move {
+    let runtimes = threads.clients.clone();
+    threads.links.spawn(async move {
         let (mut tasks, mut intervals, mut intervals_without_reads) = (Vec::new(), 0, 0);
         let (mut was_blocked, mut was_reachable) = (false, true);
         loop {
@@ -61,5 +62,5 @@ pub(super) fn start(
                 let _ = router.send(StoreMsg::SchedulerReachable(is_reachable));
             }
         }
-    });
+    })
 }

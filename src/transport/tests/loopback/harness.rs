@@ -204,6 +204,7 @@ impl Sender {
         let log = slog::Logger::root(slog::Discard, slog::o!());
         let runtime = tokio::runtime::Handle::current();
         let parts = TransportOptions {
+            role: admission::NodeRole::Store,
             security: security::Security::default(),
             identity,
             resolve: map.clone(),

@@ -2,10 +2,9 @@
 
 mod recover;
 
-use admin::{Deadline, Operations, SystemClock};
+use admin::{Deadline, SystemClock};
 use clap::builder::NonEmptyStringValueParser;
 use client::MemberStatus;
-use proto::flotillapb::RemoveMemberRequest;
 use proto::pdpb::{Member, MemberState};
 use serde_json::{Value, json};
 
@@ -53,20 +52,10 @@ async fn remove(context: &mut Context, args: Remove) -> Result<(), Failure> {
     let question = format!("This ends scheduler {name}; its data directory cannot be used again.");
     context.confirm(yes, &question)?;
     let member_id = member.member_id;
-    let request = RemoveMemberRequest { header: admin.header(), member_id };
-    admin.call(Operations::remove_member, request).await?;
+    admin.remove_member(member_id).await?;
     let mut state = "leaving";
     if let Some(timeout) = wait.timeout() {
-        let deadline = Deadline::after(&SystemClock, timeout);
-        loop {
-            // No member answers while the leadership moves.
-            if let Ok(now) = admin.members().await
-                && now.members.iter().all(|member| member.member_id != member_id)
-            {
-                break;
-            }
-            deadline.next_poll(|| format!("scheduler {name} is still leaving")).await?;
-        }
+        admin.await_member_removal(member_id, &Deadline::after(&SystemClock, timeout)).await?;
         state = "removed";
     }
     if members.len() == 3 {

@@ -6,7 +6,6 @@
 //! several regions by XOR and sums.
 
 use bytes::Bytes;
-use crc::{CRC_64_XZ, Crc};
 use engine::Iter as _;
 use proto::kvrpcpb::{ChecksumAlgorithm, KeyRange, RawChecksumRequest, RawChecksumResponse};
 use raftstore::RequestHeader;
@@ -65,34 +64,11 @@ impl RegionRead for Checksum {
                 };
                 let value = snapshot.alive(iter.value())?.map(|found| found.value);
                 if let (Some(key), Some(value)) = (key, value) {
-                    response.checksum ^= crc64(&[key, value]);
-                    response.total_kvs += 1;
-                    response.total_bytes += (key.len() + value.len()) as u64;
+                    relay::add_to_checksum(&mut response, key, value);
                 }
                 valid = iter.next()?;
             }
         }
         Ok(response)
-    }
-}
-
-/// Returns the CRC-64/XZ of the concatenated parts.
-fn crc64(parts: &[&[u8]]) -> u64 {
-    static CRC64: Crc<u64> = Crc::<u64>::new(&CRC_64_XZ);
-    let mut digest = CRC64.digest();
-    parts.iter().for_each(|part| digest.update(part));
-    digest.finalize()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn crc64_matches_the_published_check_value() {
-        // The check value of CRC-64/XZ in the catalogue of parametrised CRC algorithms.
-        assert_eq!(crc64(&[b"123456789"]), 0x995d_c9bb_df19_39fa);
-        assert_eq!(crc64(&[b"1234", b"56789"]), crc64(&[b"123456789"]));
-        assert_eq!(crc64(&[]), 0);
     }
 }

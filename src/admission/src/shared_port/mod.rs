@@ -1,0 +1,235 @@
+//! The one port of a node, on which its scheduler, store and gateway serve.
+//!
+//! The port outlives the roles. Each role *mounts* its routes when it has started, and [`paths`]
+//! says which calls are its own. The roles call each other through this port too, so a call for a
+//! role that is starting waits briefly, and then fails with `UNAVAILABLE`, while the others serve.
+//!
+//! Tests: `tests/processes/nodes.rs`.
+
+mod pages;
+mod paths;
+
+use std::convert::Infallible;
+use std::fmt::{self, Display};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use proto::SAFE_POINT_KEY;
+use proto::etcdserverpb::RangeRequest;
+use tokio::sync::watch;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::Service;
+use tonic::codegen::http::{Request, Response, StatusCode};
+
+pub use self::paths::{NodeRole, is_scheduler_path};
+use self::paths::{Target, target};
+use crate::call::authorize::{is_grpc, plain_response};
+use crate::call::deadline::Deadline;
+use crate::call::unary::UnaryCall;
+use crate::connection::accept::Acceptor;
+use crate::connection::probes::Readiness;
+
+/// How long a call waits for a scheduler or store that starts. Its caller can ask another node.
+const START_TIMEOUT: Duration = Duration::from_millis(500);
+/// The same for the gateway, which may start only because of the call.
+const GATEWAY_START_TIMEOUT: Duration = Duration::from_secs(7);
+
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+type Handler = dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync;
+
+#[derive(Clone)]
+enum Slot {
+    /// The node does not have this role.
+    Absent,
+    /// The role starts at its first call.
+    OnDemand,
+    Starting,
+    Serving(Arc<Handler>, Readiness),
+}
+
+impl Slot {
+    fn handler(&self) -> Option<Arc<Handler>> {
+        match self {
+            Slot::Serving(handler, _) => Some(handler.clone()),
+            Slot::Absent | Slot::OnDemand | Slot::Starting => None,
+        }
+    }
+}
+
+/// The service that passes each call to its role. Clones share their state.
+#[derive(Clone)]
+pub struct SharedPort {
+    pub address: SocketAddr,
+    pub acceptor: Arc<Acceptor>,
+    slots: Arc<[watch::Sender<Slot>; 3]>,
+}
+
+/// A role serves until this is dropped. Calls that have begun go on.
+pub struct Mount(watch::Sender<Slot>);
+
+impl Mount {
+    /// Takes no more calls, and waits until each open one has begun its response.
+    pub async fn close(self) {
+        // Each open call holds a clone of the handler.
+        let Some(handler) = self.0.borrow().handler() else { return };
+        drop(self);
+        while Arc::strong_count(&handler) > 1 {
+            tokio::time::sleep(CLOSE_POLL_INTERVAL).await;
+        }
+    }
+}
+
+impl Drop for Mount {
+    fn drop(&mut self) {
+        self.0.send_replace(Slot::Starting);
+    }
+}
+
+impl SharedPort {
+    /// All roles count as starting at first.
+    pub fn new(address: SocketAddr, acceptor: Arc<Acceptor>) -> SharedPort {
+        let slots = NodeRole::ALL.map(|_| watch::Sender::new(Slot::Starting));
+        SharedPort { address, acceptor, slots: Arc::new(slots) }
+    }
+
+    fn slot(&self, role: NodeRole) -> &watch::Sender<Slot> {
+        &self.slots[role as usize]
+    }
+
+    /// Says that the node does not have a role, until that is mounted.
+    pub fn go_without(&self, role: NodeRole) {
+        self.slot(role).send_replace(Slot::Absent);
+    }
+
+    /// Waits for the next call for a role that has not started. The node is ready without it.
+    pub async fn await_first_call(&self, role: NodeRole) {
+        let slot = self.slot(role);
+        slot.send_replace(Slot::OnDemand);
+        let mut changes = slot.subscribe();
+        // The sender is a part of `self`, so this does not fail.
+        let _ = changes.wait_for(|slot| !matches!(slot, Slot::OnDemand)).await;
+    }
+
+    /// `routes` must always be ready for a call, as those of tonic are.
+    pub fn mount<S>(&self, role: NodeRole, routes: S, readiness: Readiness) -> Mount
+    where
+        S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
+        S: Clone + Send + Sync + 'static,
+        S::Future: Send,
+    {
+        let handler = move |request| routes.clone().call(request).map(|Ok(done)| done).boxed();
+        self.slot(role).send_replace(Slot::Serving(Arc::new(handler), readiness));
+        Mount(self.slot(role).clone())
+    }
+
+    async fn dispatch(&self, request: Request<Body>) -> Response<Body> {
+        let (role, request) = match target(&request) {
+            Target::Role(role) => (role, request),
+            Target::Liveness => return plain_response(StatusCode::OK, "ok"),
+            Target::Readiness => return Box::pin(self.readiness_page()).await,
+            Target::Metrics => return Box::pin(self.metrics_page(request)).await,
+            Target::EtcdMembers => match *self.slot(NodeRole::Gateway).borrow() {
+                Slot::Absent | Slot::OnDemand => (NodeRole::Scheduler, request),
+                Slot::Starting | Slot::Serving(..) => (NodeRole::Gateway, request),
+            },
+            Target::EtcdRange => match UnaryCall::read(request).await {
+                Ok(call) if reads_safe_point(&call) => (NodeRole::Scheduler, call.into_request()),
+                Ok(call) => (NodeRole::Gateway, call.into_request()),
+                Err(status) => return status.into_http(),
+            },
+        };
+        let mounted = self.slot(role).borrow().handler();
+        match mounted {
+            Some(handler) => handler(request).await,
+            None => Box::pin(self.dispatch_unmounted(role, request)).await,
+        }
+    }
+
+    async fn dispatch_unmounted(&self, role: NodeRole, request: Request<Body>) -> Response<Body> {
+        let mut handler = self.await_start(role).await;
+        if matches!(handler, Err(Unserved::Absent(NodeRole::Scheduler)))
+            && is_scheduler_path(request.uri().path())
+        {
+            // The store's relay passes the call on to another node.
+            handler = self.await_start(NodeRole::Store).await;
+        }
+        match handler {
+            Ok(handler) => handler(request).await,
+            Err(why) if is_grpc(request.headers()) => {
+                Status::unavailable(why.to_string()).into_http()
+            }
+            Err(why) => plain_response(StatusCode::SERVICE_UNAVAILABLE, &why.to_string()),
+        }
+    }
+
+    async fn await_start(&self, role: NodeRole) -> Result<Arc<Handler>, Unserved> {
+        let mut changes = self.slot(role).subscribe();
+        let started = async {
+            loop {
+                let slot = changes.borrow_and_update().clone();
+                match slot {
+                    Slot::Serving(handler, _) => return Ok(handler),
+                    Slot::Absent => return Err(Unserved::Absent(role)),
+                    Slot::OnDemand => self.demand(role),
+                    Slot::Starting => {}
+                }
+                // The sender is a part of `self`, so this does not fail.
+                let _ = changes.changed().await;
+            }
+        };
+        let limit = if role == NodeRole::Gateway { GATEWAY_START_TIMEOUT } else { START_TIMEOUT };
+        tokio::time::timeout(limit, started).await.unwrap_or(Err(Unserved::Starting(role)))
+    }
+
+    fn demand(&self, role: NodeRole) {
+        self.slot(role).send_modify(|slot| {
+            if matches!(slot, Slot::OnDemand) {
+                *slot = Slot::Starting;
+            }
+        });
+    }
+}
+
+fn reads_safe_point(call: &UnaryCall) -> bool {
+    call.decode().is_ok_and(|RangeRequest { key, range_end, .. }| {
+        key == SAFE_POINT_KEY && range_end.is_empty()
+    })
+}
+
+enum Unserved {
+    Absent(NodeRole),
+    Starting(NodeRole),
+}
+
+impl Display for Unserved {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Unserved::Absent(role) => write!(formatter, "this node runs no {}", role.name()),
+            Unserved::Starting(role) => {
+                write!(formatter, "the {} of this node is starting or stopping", role.name())
+            }
+        }
+    }
+}
+
+impl Service<Request<Body>> for SharedPort {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let port = self.clone();
+        let request = Deadline::note(request);
+        Box::pin(async move { Ok(port.dispatch(request).await) })
+    }
+}

@@ -1,0 +1,197 @@
+//! What a relay knows of its cluster: a client for each caller, and the addresses of the servers.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use admission::{Caller, TunnelTargets};
+use client::scheduler::REQUEST_TIMEOUT;
+use client::{Client, RawCf, Settings};
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use security::{Address, Principal, Security, connect_tcp, host_port};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout};
+use tonic::body::Body;
+use tonic::codegen::http::{Request, Response};
+
+use crate::upstream::{Failure, Upstream};
+
+/// A client that has not been used for this long is dropped when the next one is made.
+const UNUSED_TIMEOUT: Duration = Duration::from_secs(60);
+/// The addresses of the stores are read again after this time.
+const ADDRESSES_AGE_MAX: Duration = Duration::from_secs(2);
+
+/// Returns the addresses of the schedulers, the most promising first.
+pub(crate) type Schedulers = Box<dyn Fn() -> Vec<String> + Send + Sync>;
+
+pub(crate) struct Cluster {
+    pub(crate) security: Security,
+    pub(crate) schedulers: Schedulers,
+    /// Each client has the time of its last use.
+    clients: Mutex<BTreeMap<(Principal, RawCf), (Client, Instant)>>,
+    /// It is held while a client connects, so that a burst of first calls makes one connection.
+    connecting: tokio::sync::Mutex<()>,
+    stores: Mutex<KnownStores>,
+}
+
+#[derive(Default)]
+struct KnownStores {
+    addresses: BTreeMap<u64, String>,
+    /// The store whose heartbeat was the latest.
+    liveliest: u64,
+    asked_at: Option<Instant>,
+}
+
+impl KnownStores {
+    fn address(&self, store: Option<u64>) -> Option<String> {
+        self.addresses.get(&store.unwrap_or(self.liveliest)).cloned()
+    }
+}
+
+impl Cluster {
+    pub(crate) fn new(security: Security, schedulers: Schedulers) -> Cluster {
+        Cluster {
+            security,
+            schedulers,
+            clients: Mutex::default(),
+            connecting: tokio::sync::Mutex::default(),
+            stores: Mutex::default(),
+        }
+    }
+
+    /// A client whose calls count as those of `principal`.
+    pub(crate) async fn client(&self, principal: Principal, cf: RawCf) -> client::Result<Client> {
+        let key = (principal, cf);
+        match self.connected_client(&key) {
+            Some(client) => Ok(client),
+            None => Box::pin(self.connect_client(key)).await,
+        }
+    }
+
+    fn connected_client(&self, key: &(Principal, RawCf)) -> Option<Client> {
+        let mut clients = self.clients.lock();
+        let (client, used_at) = clients.get_mut(key)?;
+        *used_at = Instant::now();
+        Some(client.clone())
+    }
+
+    async fn connect_client(&self, key: (Principal, RawCf)) -> client::Result<Client> {
+        // While no scheduler answers, the attempts must not wait for each other in turn.
+        let _turn = timeout(REQUEST_TIMEOUT, self.connecting.lock()).await;
+        if let Some(client) = self.connected_client(&key) {
+            return Ok(client);
+        }
+        let (principal, cf) = key.clone();
+        let security = self.security.on_behalf_of(principal);
+        let schedulers = (self.schedulers)();
+        let client = Client::connect_with(&schedulers, Settings::default(), &security);
+        let client = client.await?.in_column_family(cf);
+        let mut clients = self.clients.lock();
+        clients.retain(|_, (_, used_at)| used_at.elapsed() < UNUSED_TIMEOUT);
+        clients.insert(key, (client.clone(), Instant::now()));
+        Ok(client)
+    }
+
+    /// Drops the clients of another cluster. The id of a scheduler's cluster changes when it is
+    /// recovered. All others stay, because they go on serving while no scheduler answers.
+    pub(crate) async fn drop_outdated_clients(&self) {
+        let security = self.security.on_behalf_of(Principal::OwnClient);
+        let schedulers = (self.schedulers)();
+        if let Ok(new) = Client::connect_with(&schedulers, Settings::default(), &security).await {
+            self.clients.lock().retain(|_, (client, _)| client.cluster_id() == new.cluster_id());
+        }
+    }
+
+    async fn own_client(&self) -> client::Result<Client> {
+        self.client(Principal::OwnClient, RawCf::Default).await
+    }
+
+    /// Passes a call on to a store, or to any that runs.
+    pub(crate) async fn send_to_store(
+        self: &Arc<Cluster>,
+        store: Option<u64>,
+        caller: &Caller,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, Failure> {
+        let address = match self.store_address(store).await {
+            Ok(Some(address)) => address,
+            Ok(None) => return Err(Failure::NotSent("the cluster has no such store".to_owned())),
+            Err(error) => return Err(Failure::NotSent(error.to_string())),
+        };
+        Upstream::to(&address, caller, &self.security).await?.send(request).await
+    }
+
+    /// The address of a store, or of any that runs. `None` if the cluster has no such store.
+    pub(crate) async fn store_address(
+        self: &Arc<Cluster>,
+        store: Option<u64>,
+    ) -> client::Result<Option<String>> {
+        if let Some(address) = self.known_address(store) {
+            return Ok(Some(address));
+        }
+        Box::pin(self.read_stores()).await?;
+        Ok(self.stores.lock().address(store))
+    }
+
+    /// Never waits for the scheduler: old addresses are read again in the background.
+    fn known_address(self: &Arc<Cluster>, store: Option<u64>) -> Option<String> {
+        let mut stores = self.stores.lock();
+        let address = stores.address(store)?;
+        if stores.asked_at.is_none_or(|at| at.elapsed() >= ADDRESSES_AGE_MAX) {
+            stores.asked_at = Some(Instant::now());
+            let cluster = self.clone();
+            tokio::spawn(async move { cluster.read_stores().await });
+        }
+        Some(address)
+    }
+
+    async fn read_stores(&self) -> client::Result<()> {
+        let listed = self.own_client().await?.stores().await;
+        if listed.is_err() {
+            self.drop_outdated_clients().await;
+        }
+        let mut listed = listed?;
+        listed.retain(|store| !store.address.is_empty());
+        let liveliest = listed.iter().max_by_key(|store| store.last_heartbeat);
+        *self.stores.lock() = KnownStores {
+            liveliest: liveliest.map_or(0, |store| store.id),
+            addresses: listed.into_iter().map(|store| (store.id, store.address)).collect(),
+            asked_at: Some(Instant::now()),
+        };
+        Ok(())
+    }
+
+    fn has_store_at(&self, address: &str) -> bool {
+        self.stores.lock().addresses.values().any(|known| known == address)
+    }
+
+    async fn has_server_at(&self, address: &str) -> client::Result<bool> {
+        let mut schedulers = (self.schedulers)();
+        schedulers.extend(self.own_client().await?.scheduler().addresses());
+        if self.has_store_at(address) || schedulers.iter().any(|url| host_port(url) == address) {
+            return Ok(true);
+        }
+        self.read_stores().await?;
+        Ok(self.has_store_at(address))
+    }
+}
+
+impl TunnelTargets for Cluster {
+    fn connect<'a>(&'a self, target: &'a Address) -> BoxFuture<'a, Result<TcpStream, String>> {
+        Box::pin(async move {
+            let target = target.to_string();
+            let foreign = || format!("{target} is no store or scheduler of this cluster");
+            if !self.has_server_at(&target).await.map_err(|error| error.to_string())? {
+                return Err(foreign());
+            }
+            // Without TLS anybody can register a store, which must not open a way to other programs.
+            let metrics = self.security.get(&target, "/metrics").await;
+            if !metrics.map_err(|error| error.to_string())?.contains("\nflotilla_") {
+                return Err(foreign());
+            }
+            let connected = timeout(REQUEST_TIMEOUT, connect_tcp(&target)).await;
+            connected.unwrap_or_else(|late| Err(late.into())).map_err(|error| error.to_string())
+        })
+    }
+}

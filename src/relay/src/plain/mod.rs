@@ -1,0 +1,173 @@
+//! Executes *plain* calls: raw calls that name no region, as programs with generated stubs send them.
+//!
+//! The client library finds the regions, retries, and applies each write at most once. Such callers
+//! overlook the error fields of a response, so every failure is a gRPC status ([`status`]).
+
+pub(crate) mod checksum;
+mod reads;
+mod writes;
+
+use std::sync::Arc;
+
+use admission::{Caller, LARGE_BYTES, Reservation, UnaryCall};
+use client::{Class, Client, RawCf};
+use futures::future::BoxFuture;
+use prost::Message;
+use proto::errorpb::Cause;
+use proto::kvrpcpb::{ApiVersion, Context, KeyError};
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http::Response;
+
+use crate::cluster::Cluster;
+use crate::envelope::unary_response;
+
+/// The bytes of keys and values in one response.
+const RESULT_BYTES_MAX: usize = 64 << 20;
+
+type Method = for<'a> fn(
+    &'a Cluster,
+    &'a Caller,
+    &'a UnaryCall,
+) -> BoxFuture<'a, Result<Response<Body>, Status>>;
+
+/// Makes a [`Method`] of a function that takes an [`Execution`] and a request.
+macro_rules! method {
+    ($function:path) => {
+        |cluster, caller, call| {
+            Box::pin(async move {
+                let mut execution = Execution { cluster, caller, memory: None };
+                loop {
+                    match $function(&mut execution, call.decode()?).await {
+                        Ok(response) => return Ok(execution.respond(&response)),
+                        Err(stop) => execution.prepare_retry(stop).await?,
+                    }
+                }
+            })
+        }
+    };
+}
+
+/// Returns `None` if the method is not one for raw data.
+pub(crate) fn method(name: &str) -> Option<Method> {
+    Some(match name {
+        "RawGet" => method!(reads::get),
+        "RawBatchGet" => method!(reads::batch_get),
+        "RawGetKeyTTL" => method!(reads::get_ttl),
+        "RawScan" => method!(reads::scan),
+        "RawBatchScan" => method!(reads::batch_scan),
+        "RawChecksum" => method!(checksum::of_ranges),
+        "RawPut" => method!(writes::put),
+        "RawBatchPut" => method!(writes::batch_put),
+        "RawDelete" => method!(writes::delete),
+        "RawBatchDelete" => method!(writes::batch_delete),
+        "RawDeleteRange" => method!(writes::delete_range),
+        "RawCompareAndSwap" => method!(writes::compare_and_swap),
+        _ => return None,
+    })
+}
+
+/// Why a function has no response.
+enum Stop {
+    Refused(Status),
+    Failed(client::Error),
+    /// A read has dropped its result. It begins again when there is memory for this many bytes.
+    NeedsMemory(usize),
+}
+
+impl Stop {
+    fn invalid(reason: impl Into<String>) -> Stop {
+        Stop::Refused(Status::invalid_argument(reason))
+    }
+}
+
+impl From<client::Error> for Stop {
+    fn from(error: client::Error) -> Stop {
+        Stop::Failed(error)
+    }
+}
+
+/// One plain call.
+struct Execution<'a> {
+    cluster: &'a Cluster,
+    caller: &'a Caller,
+    /// The memory of a large result.
+    memory: Option<Reservation>,
+}
+
+impl Execution<'_> {
+    async fn client(&self, context: Option<Context>, cf: &str) -> Result<Client, Stop> {
+        let Context { api_version, cluster_id, .. } = context.unwrap_or_default();
+        if !matches!(ApiVersion::try_from(api_version), Ok(ApiVersion::V1 | ApiVersion::V1ttl)) {
+            return Err(Stop::invalid("a request without a region must use API version 1"));
+        }
+        let cf = match cf {
+            "" | "default" => RawCf::Default,
+            "lock" => RawCf::Lock,
+            "write" => RawCf::Write,
+            _ => return Err(Stop::invalid("cf must be empty, or default, lock or write")),
+        };
+        let client = self.cluster.client(self.caller.principal(), cf).await?;
+        if ![0, client.cluster_id()].contains(&cluster_id) {
+            return Err(Stop::invalid(format!("this is not cluster {cluster_id}")));
+        }
+        Ok(client)
+    }
+
+    /// Counts a result that has grown to `bytes` in the caller's memory.
+    fn cover(&mut self, bytes: usize) -> Result<(), Stop> {
+        if bytes > RESULT_BYTES_MAX {
+            return Err(Stop::Refused(Status::out_of_range(format!(
+                "the result exceeds {} MiB: ask for fewer keys, or set a lower limit",
+                RESULT_BYTES_MAX >> 20
+            ))));
+        }
+        let is_covered = bytes < LARGE_BYTES
+            || self.memory.get_or_insert_with(|| self.caller.reservation()).try_grow_result(bytes);
+        if is_covered { Ok(()) } else { Err(Stop::NeedsMemory(RESULT_BYTES_MAX.min(2 * bytes))) }
+    }
+
+    async fn prepare_retry(&mut self, stop: Stop) -> Result<(), Status> {
+        self.memory = None;
+        match stop {
+            Stop::Refused(status) => Err(status),
+            Stop::Failed(error) => {
+                if error.class() == Class::Unreachable {
+                    Box::pin(self.cluster.drop_outdated_clients()).await;
+                }
+                Err(status(&error))
+            }
+            Stop::NeedsMemory(bytes) => {
+                self.memory = Some(self.caller.reserve_result(bytes).await);
+                Ok(())
+            }
+        }
+    }
+
+    fn respond(self, message: &impl Message) -> Response<Body> {
+        let mut response = unary_response(message);
+        if let Some(memory) = self.memory {
+            // Admission keeps this extension until the response is sent.
+            response.extensions_mut().insert(Arc::new(memory));
+        }
+        response
+    }
+}
+
+/// Only `UNKNOWN` means that a write may have been applied.
+fn status(error: &client::Error) -> Status {
+    let text = error.to_string();
+    match (error, error.class()) {
+        (client::Error::Refused(reason), _) if is_denial(reason) => Status::permission_denied(text),
+        (client::Error::Malformed(_), _) | (_, Class::Undetermined) => Status::unknown(text),
+        (_, Class::Refused) => Status::invalid_argument(text),
+        (_, Class::Unreachable | Class::Unavailable) => Status::unavailable(text),
+        (_, Class::Conflict) => Status::aborted(text),
+    }
+}
+
+/// The response to a raw call has no field for a code, so its text is read like an old server's.
+fn is_denial(reason: &str) -> bool {
+    let refusal = KeyError { abort: reason.to_owned(), ..KeyError::default() };
+    Cause::of(&refusal) == Cause::PermissionDenied
+}

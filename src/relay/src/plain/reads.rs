@@ -1,0 +1,100 @@
+//! The plain calls that read. One that spans regions is no snapshot.
+
+use client::{Pair, ScanOptions};
+use proto::kvrpcpb::{
+    KeyRange, KvPair, RawBatchGetRequest, RawBatchGetResponse, RawBatchScanRequest,
+    RawBatchScanResponse, RawGetKeyTtlRequest, RawGetKeyTtlResponse, RawGetRequest, RawGetResponse,
+    RawScanRequest, RawScanResponse,
+};
+
+use super::{Execution, Stop};
+
+/// A batch reads this many keys before it counts their values.
+const KEYS_PER_STEP: usize = 32;
+
+/// The pairs of a response, while they are collected.
+#[derive(Default)]
+struct Pairs {
+    all: Vec<KvPair>,
+    bytes: usize,
+}
+
+impl Pairs {
+    fn add(&mut self, page: Vec<Pair>, execution: &mut Execution<'_>) -> Result<(), Stop> {
+        for (key, value) in page {
+            self.bytes += size_of::<KvPair>() + key.len() + value.len();
+            self.all.push(KvPair { key, value, ..KvPair::default() });
+        }
+        execution.cover(self.bytes)
+    }
+}
+
+pub(super) async fn get(
+    execution: &mut Execution<'_>,
+    RawGetRequest { context, key, cf }: RawGetRequest,
+) -> Result<RawGetResponse, Stop> {
+    let found = execution.client(context, &cf).await?.get(key).await?;
+    let not_found = found.is_none();
+    let value = found.unwrap_or_default();
+    execution.cover(value.len())?;
+    Ok(RawGetResponse { value, not_found, ..Default::default() })
+}
+
+pub(super) async fn get_ttl(
+    execution: &Execution<'_>,
+    RawGetKeyTtlRequest { context, key, cf }: RawGetKeyTtlRequest,
+) -> Result<RawGetKeyTtlResponse, Stop> {
+    let ttl = execution.client(context, &cf).await?.ttl(key).await?;
+    Ok(RawGetKeyTtlResponse {
+        ttl: ttl.unwrap_or(0),
+        not_found: ttl.is_none(),
+        ..Default::default()
+    })
+}
+
+pub(super) async fn batch_get(
+    execution: &mut Execution<'_>,
+    RawBatchGetRequest { context, keys, cf }: RawBatchGetRequest,
+) -> Result<RawBatchGetResponse, Stop> {
+    let client = execution.client(context, &cf).await?;
+    let mut pairs = Pairs::default();
+    for step in keys.chunks(KEYS_PER_STEP) {
+        pairs.add(client.batch_get(step.to_vec()).await?, execution)?;
+    }
+    Ok(RawBatchGetResponse { pairs: pairs.all, region_error: None })
+}
+
+pub(super) async fn scan(
+    execution: &mut Execution<'_>,
+    request: RawScanRequest,
+) -> Result<RawScanResponse, Stop> {
+    if request.with_expiry || request.changes.is_some() {
+        return Err(Stop::invalid("with_expiry and changes need a request that names its region"));
+    }
+    let RawScanRequest { context, start_key, end_key, limit, key_only, cf, reverse, .. } = request;
+    let ranges = vec![KeyRange { start_key, end_key }];
+    let batch = RawBatchScanRequest { context, ranges, each_limit: limit, key_only, cf, reverse };
+    Ok(RawScanResponse { kvs: batch_scan(execution, batch).await?.kvs, ..Default::default() })
+}
+
+pub(super) async fn batch_scan(
+    execution: &mut Execution<'_>,
+    request: RawBatchScanRequest,
+) -> Result<RawBatchScanResponse, Stop> {
+    let RawBatchScanRequest { context, ranges, each_limit, key_only, cf, reverse } = request;
+    let client = execution.client(context, &cf).await?;
+    // A caller that leaves the limit out wants all pairs, and not none.
+    let limit = (each_limit > 0).then_some(each_limit.into());
+    let mut pairs = Pairs::default();
+    for KeyRange { start_key, end_key } in ranges {
+        let range = match reverse {
+            true => ScanOptions::range(end_key, start_key),
+            false => ScanOptions::range(start_key, end_key),
+        };
+        let mut scanner = client.scan(ScanOptions { limit, reverse, keys_only: key_only, ..range });
+        while let Some(page) = scanner.next_page().await? {
+            pairs.add(page, execution)?;
+        }
+    }
+    Ok(RawBatchScanResponse { kvs: pairs.all, region_error: None })
+}

@@ -1,0 +1,210 @@
+//! The service in front of a server's routes, which decides where each call goes.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use admission::{Acceptor, Caller, UnaryCall, is_grpc, is_scheduler_path};
+use futures::FutureExt;
+use futures::future::{BoxFuture, Either};
+use security::{Security, host_port, is_unspecified};
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::Service;
+use tonic::codegen::http::{Extensions, Request, Response, StatusCode};
+use tonic::service::Routes;
+
+use crate::cluster::Cluster;
+use crate::envelope::{AnyRequest, unary_response};
+use crate::upstream::{Failure, RELAYED, Upstream};
+use crate::{batches, plain};
+
+/// The store of the process in which a relay runs.
+pub struct LocalStore {
+    pub id: u64,
+    /// The address that it has registered.
+    pub address: String,
+    /// Whether it is a part of a node, whose address also stands for the schedulers.
+    pub is_in_node: bool,
+}
+
+impl LocalStore {
+    /// Whether a client has used the address that the scheduler names for this store.
+    fn is_called_directly(&self, request: &Request<Body>) -> bool {
+        let used = request.uri().authority();
+        used.is_none_or(|used| *used == self.address) || is_unspecified(&self.address)
+    }
+}
+
+/// The routes of a server, behind its relay.
+#[derive(Clone)]
+pub struct Relay {
+    routes: Routes,
+    cluster: Arc<Cluster>,
+    local: Option<Arc<LocalStore>>,
+}
+
+enum Kind {
+    /// The routes serve the call, whatever its messages are.
+    Own,
+    /// The request of a unary call for data says where it goes.
+    Unary,
+    Batches,
+    ForScheduler,
+}
+
+impl Relay {
+    /// `schedulers` returns their current addresses. The relay connects only when a call needs it.
+    pub fn new(
+        routes: Routes,
+        local: Option<LocalStore>,
+        schedulers: impl Fn() -> Vec<String> + Send + Sync + 'static,
+        security: &Security,
+        acceptor: &Acceptor,
+    ) -> Relay {
+        let cluster = Arc::new(Cluster::new(security.clone(), Box::new(schedulers)));
+        acceptor.open_tunnels_to(Arc::<Cluster>::downgrade(&cluster));
+        Relay { routes: routes.prepare(), cluster, local: local.map(Arc::new) }
+    }
+
+    fn kind(&self, request: &Request<Body>) -> Kind {
+        let path = request.uri().path();
+        let local = self.local.as_deref();
+        let Some(method) = data_method(path) else {
+            let is_in_node = local.is_some_and(|store| store.is_in_node);
+            return if is_in_node && is_scheduler_path(path) {
+                Kind::ForScheduler
+            } else {
+                Kind::Own
+            };
+        };
+        if request.extensions().get().and_then(Caller::relayed).is_some() {
+            return Kind::Own;
+        }
+        match method {
+            // A command for another store then means that its client has an old address.
+            "BatchCommands" if local.is_some_and(|own| own.is_called_directly(request)) => {
+                Kind::Own
+            }
+            "BatchCommands" => Kind::Batches,
+            _ => Kind::Unary,
+        }
+    }
+
+    async fn unary(mut self, request: Request<Body>) -> Result<Response<Body>, Status> {
+        let call = UnaryCall::read(request).await?;
+        // A request without a context is for any store, which also reports a malformed one.
+        let named: AnyRequest = call.decode().unwrap_or_default();
+        let method = data_method(call.parts.uri.path()).unwrap_or_default();
+        if named.region().is_none()
+            && let Some(execute) = plain::method(method)
+        {
+            return execute(&self.cluster, &caller(&call.parts.extensions)?, &call).await;
+        }
+        let is_local = |own: &LocalStore| named.store().is_none_or(|store| store == own.id);
+        if self.local.as_deref().is_some_and(is_local) {
+            return Ok(self.serve_here(call).await);
+        }
+        Box::pin(self.pass_to_store(call, named)).await
+    }
+
+    async fn serve_here(&mut self, call: UnaryCall) -> Response<Body> {
+        let Ok(response) = self.routes.call(call.into_request()).await;
+        response
+    }
+
+    async fn pass_to_store(
+        mut self,
+        call: UnaryCall,
+        named: AnyRequest,
+    ) -> Result<Response<Body>, Status> {
+        let caller = caller(&call.parts.extensions)?;
+        // The client may be one of another cluster, which learns that from the store's own answer.
+        if self.local.is_some() && self.cluster.store_address(named.store()).await == Ok(None) {
+            return Ok(self.serve_here(call).await);
+        }
+        // TiKV's client for Rust takes a region error of a raw scan for an empty range.
+        let is_raw_scan =
+            matches!(data_method(call.parts.uri.path()), Some("RawScan" | "RawBatchScan"));
+        let sent = self.cluster.send_to_store(named.store(), &caller, call.into_request()).await;
+        if let Err(Failure::NotSent(reason)) = &sent
+            && !is_raw_scan
+            && let Some(response) = named.not_executed(reason)
+        {
+            return Ok(unary_response(&response));
+        }
+        Ok(sent?)
+    }
+
+    async fn pass_to_scheduler(self, request: Request<Body>) -> Result<Response<Body>, Status> {
+        let caller = caller(request.extensions())?;
+        let own = self.local.as_deref().expect("only a node passes these calls on");
+        let mut failure = Failure::NotSent("this node runs no scheduler".to_owned());
+        if request.headers().contains_key(RELAYED) {
+            return Err(failure.into());
+        }
+        let addresses = (self.cluster.schedulers)().into_iter().map(|url| host_port(&url));
+        for address in addresses.filter(|address| *address != own.address) {
+            match Upstream::to(&address, &caller, &self.cluster.security).await {
+                Ok(mut upstream) => {
+                    // The scheduler tells a forwarded port by the address that the client has used.
+                    if let Some(used) = request.uri().authority()
+                        && !own.is_called_directly(&request)
+                    {
+                        upstream.authority = used.to_string();
+                    }
+                    return Ok(upstream.send(request).await?);
+                }
+                Err(unreachable) => failure = unreachable,
+            }
+        }
+        Err(failure.into())
+    }
+
+    async fn batches(self, request: Request<Body>) -> Result<Response<Body>, Status> {
+        batches::relay(self.cluster, caller(request.extensions())?, request.into_parts().0)
+    }
+}
+
+fn data_method(path: &str) -> Option<&str> {
+    path.strip_prefix("/tikvpb.Tikv/").or_else(|| path.strip_prefix("/flotilla.Kv/"))
+}
+
+fn caller(extensions: &Extensions) -> Result<Caller, Status> {
+    extensions.get().cloned().ok_or_else(|| Status::unauthenticated("the caller is unknown"))
+}
+
+fn refusal(status: Status, is_grpc: bool) -> Response<Body> {
+    if is_grpc {
+        return status.into_http();
+    }
+    let mut response = Response::new(Body::new(format!("{}\n", status.message())));
+    *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+    response
+}
+
+impl Service<Request<Body>> for Relay {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = Either<
+        <Routes as Service<Request<Body>>>::Future,
+        BoxFuture<'static, Result<Response<Body>, Infallible>>,
+    >;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let is_grpc = is_grpc(request.headers());
+        let finish = move |outcome: Result<Response<Body>, Status>| {
+            Ok(outcome.unwrap_or_else(|status| refusal(status, is_grpc)))
+        };
+        Either::Right(match self.kind(&request) {
+            Kind::Own => return Either::Left(self.routes.call(request)),
+            Kind::Unary => self.clone().unary(request).map(finish).boxed(),
+            Kind::Batches => self.clone().batches(request).map(finish).boxed(),
+            Kind::ForScheduler => self.clone().pass_to_scheduler(request).map(finish).boxed(),
+        })
+    }
+}

@@ -1,0 +1,119 @@
+//! The connections on which calls are passed on.
+//!
+//! They belong to the connection of the caller, and end with it. So a caller that does not read its
+//! responses uses up nobody else's flow control window. They use hyper without tonic's channel,
+//! which does not tell whether a failed call has been sent.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use admission::Caller;
+use futures::FutureExt;
+use futures::future::{BoxFuture, Shared};
+use hyper::client::conn::http2::{Builder, SendRequest};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use parking_lot::Mutex;
+use security::Security;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http::{HeaderName, HeaderValue, Request, Response, Uri, Version, header};
+
+/// Marks a call that has been passed on.
+pub(crate) const RELAYED: HeaderName = HeaderName::from_static("flotilla-relayed");
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// A connection with open calls is pinged after this silence.
+const PING_INTERVAL: Duration = Duration::from_secs(1);
+/// The time for the answer. The caller's own pings reach only the relay, so they notice nothing.
+const PING_TIMEOUT: Duration = Duration::from_secs(4);
+const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
+
+/// Why a call has no response. Each text names the target and the cause.
+pub(crate) enum Failure {
+    NotSent(String),
+    Undetermined(String),
+}
+
+impl From<Failure> for Status {
+    fn from(failure: Failure) -> Status {
+        match failure {
+            Failure::NotSent(reason) => Status::unavailable(reason),
+            Failure::Undetermined(reason) => {
+                Status::unavailable(format!("the request may have been executed: {reason}"))
+            }
+        }
+    }
+}
+
+type Connecting = Shared<BoxFuture<'static, Result<SendRequest<Body>, String>>>;
+
+/// The connections of one caller's connection, by address.
+#[derive(Default)]
+struct Connections(Mutex<BTreeMap<String, Connecting>>);
+
+/// An open connection to a server, on behalf of a caller.
+pub(crate) struct Upstream {
+    /// The address that calls name as the one which their client has used.
+    pub(crate) authority: String,
+    sender: SendRequest<Body>,
+}
+
+impl Upstream {
+    pub(crate) async fn to(
+        address: &str,
+        caller: &Caller,
+        security: &Security,
+    ) -> Result<Upstream, Failure> {
+        let connecting = {
+            let mut connections = caller.attachment::<Connections>().0.lock();
+            connections.retain(|_, connecting| match connecting.peek() {
+                Some(connected) => connected.as_ref().is_ok_and(|sender| !sender.is_closed()),
+                None => true,
+            });
+            let entry = connections.entry(address.to_owned()).or_insert_with(|| {
+                let security = security.on_behalf_of(caller.principal());
+                connect(address.to_owned(), security).boxed().shared()
+            });
+            entry.clone()
+        };
+        match connecting.await {
+            Ok(sender) => Ok(Upstream { authority: address.to_owned(), sender }),
+            Err(reason) => Err(Failure::NotSent(format!("cannot reach {address}: {reason}"))),
+        }
+    }
+
+    pub(crate) async fn send(mut self, request: Request<Body>) -> Result<Response<Body>, Failure> {
+        let (mut parts, body) = request.into_parts();
+        let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
+        let uri = Uri::builder().scheme("http").authority(&*self.authority).path_and_query(path);
+        parts.uri = uri.build().map_err(|error| Failure::NotSent(error.to_string()))?;
+        parts.version = Version::HTTP_2;
+        parts.extensions.clear();
+        parts.headers.remove(header::HOST);
+        parts.headers.remove(header::CONTENT_LENGTH);
+        parts.headers.insert(RELAYED, HeaderValue::from_static("1"));
+        let mut error = match self.sender.try_send_request(Request::from_parts(parts, body)).await {
+            Ok(response) => return Ok(response.map(Body::new)),
+            Err(error) => error,
+        };
+        let unsent = error.take_message();
+        let reason = format!("the call to {} has failed: {}", self.authority, error.into_error());
+        Err(if unsent.is_some() { Failure::NotSent(reason) } else { Failure::Undetermined(reason) })
+    }
+}
+
+async fn connect(address: String, security: Security) -> Result<SendRequest<Body>, String> {
+    let opened = tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(security.open(&address))).await;
+    let stream = opened.unwrap_or_else(|late| Err(late.into())).map_err(|why| why.to_string())?;
+    let handshake = Builder::new(TokioExecutor::new())
+        .timer(TokioTimer::new())
+        .keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(PING_TIMEOUT)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .handshake(TokioIo::new(stream));
+    let (sender, connection) = handshake.await.map_err(|error| error.to_string())?;
+    tokio::spawn(connection);
+    Ok(sender)
+}

@@ -1,0 +1,142 @@
+//! The settings of a node's roles, as they follow from those of the node.
+
+use security::{Address, Security, SecurityConfig, host_port};
+use settings::{Declared, Setting, Table};
+
+use super::identity;
+use super::own_settings::{NodeSettings, Peer};
+use crate::error::Error;
+
+/// The settings of the roles that a node does not offer, because it derives them.
+const DERIVED: [&str; 5] = ["schedulers", "listen", "advertise_url", "name", "initial_stores"];
+
+/// The options of a node.
+#[derive(Clone)]
+pub struct Options {
+    /// Its own settings.
+    pub node: NodeSettings,
+    /// The settings of its store, which has those of the port and of TLS too.
+    pub store: server::Config,
+    pub(super) scheduler: scheduler::server::Config,
+    pub(super) gateway: etcd::server::Config,
+    /// Whether the node has joined, or joins now, and has not run a scheduler so far.
+    pub(super) lacks_scheduler: bool,
+}
+
+impl Options {
+    /// All settings that [`Options::from_table`] reads, with their defaults.
+    pub fn settings() -> Vec<Setting> {
+        let mut all = NodeSettings::default().settings();
+        let of_roles = [
+            crate::store::Options::settings(),
+            crate::scheduler::Options::settings(),
+            crate::gateway::Options::settings(),
+        ];
+        for setting in of_roles.concat() {
+            if !DERIVED.contains(&setting.name) && all.iter().all(|own| own.name != setting.name) {
+                all.push(setting);
+            }
+        }
+        all
+    }
+
+    /// Reads and validates the settings. An error names its setting in backticks.
+    pub fn from_table(table: &Table) -> Result<Options, String> {
+        let node = NodeSettings::from_table(table)?;
+        node.validate()?;
+        let security = Security::load_for_server(SecurityConfig::from_table(table)?);
+        let security = security.map_err(|error| error.to_string())?;
+        // One half is the store's, with the calls of all clients. The other half is for the calls
+        // that the relay and the gateway make, for the gateway's cache and log, and the scheduler.
+        let half_budget = node.memory_budget_bytes / 2;
+        let store = server::Config {
+            addr: node.addr.clone(),
+            data_dir: node.data_dir.join("store"),
+            memory_budget_bytes: half_budget,
+            streams_per_connection_max: node.streams_per_connection_max,
+            raftstore: Declared::from_table(table)?,
+            security: security.clone(),
+            ..Declared::from_table(table)?
+        };
+        store.validate().map_err(|error| error.to_string())?;
+        let scheduler = scheduler::server::Config {
+            peers: Vec::new(),
+            initial_stores: node.peers.len().max(1) as u32,
+            security: security.clone(),
+            ..Declared::from_table(table)?
+        };
+        scheduler.validate().map_err(|error| error.to_string())?;
+        let gateway = etcd::server::Config {
+            memory_budget_bytes: half_budget,
+            security,
+            ..Declared::from_table(table)?
+        };
+        gateway.validate().map_err(|error| error.to_string())?;
+        // A store that has saved the addresses of schedulers must not get a new cluster beside it.
+        let has_joined = !node.join.is_empty() || server::has_saved_schedulers(&store.data_dir);
+        let lacks_scheduler = has_joined && !node.scheduler_dir().exists();
+        Ok(Options { node, store, scheduler, gateway, lacks_scheduler })
+    }
+
+    /// The address of the node, after [`Options::place_at`].
+    pub(super) fn address(&self) -> &str {
+        &self.store.advertise_addr
+    }
+
+    /// Completes the settings of the roles for a node that has this address.
+    pub(super) fn place_at(&mut self, own: &Address) -> Result<(), Error> {
+        let (name, peers) = identity::first_members(&self.node, own)?;
+        self.scheduler.name = name;
+        self.scheduler.peers = peers.iter().map(Peer::to_string).collect();
+        self.scheduler.validate().map_err(|error| Error::Invalid(error.to_string()))?;
+
+        let mut known: Vec<String> = self.node.join.iter().map(|url| host_port(url)).collect();
+        if !known.is_empty() && known.iter().all(|address| *address == own.to_string()) {
+            let reason = "setting `join` names only this node: give it an --addr of its own";
+            return Err(Error::Invalid(reason.to_owned()));
+        }
+        known.extend(peers.iter().map(|peer| peer.address.to_string()));
+        self.store.advertise_addr = own.to_string();
+        self.store.schedulers = known;
+        self.gateway.advertise_addr = own.to_string();
+        // The node's own port leads to a scheduler, whichever nodes have come and gone.
+        self.gateway.schedulers = vec![own.to_string()];
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn placed(settings: &str, own: &str) -> Result<Options, String> {
+        let dir = tempfile::tempdir().unwrap();
+        let table = format!("data_dir = {:?}\n{settings}", dir.path()).parse().unwrap();
+        let mut options = Options::from_table(&table)?;
+        options.place_at(&Address::parse(own).unwrap()).map_err(|error| error.to_string())?;
+        Ok(options)
+    }
+
+    #[test]
+    fn the_settings_of_the_roles_follow_from_the_peers() {
+        let options = placed("peers = ['a:1', '[::1]:2', 'third=c:3']", "[::1]:2").unwrap();
+        assert_eq!(options.scheduler.name, "1-2");
+        assert_eq!(options.scheduler.peers, ["a-1=a:1", "1-2=[::1]:2", "third=c:3"]);
+        assert_eq!(options.scheduler.initial_stores, 3);
+        assert_eq!(options.store.schedulers, ["a:1", "[::1]:2", "c:3"]);
+    }
+
+    #[test]
+    fn settings_that_cannot_work_are_refused_by_name() {
+        for (settings, expected) in [
+            ("peers = ['a:1', 'b:1']", "`peers` must name 1, 3 or 5"),
+            ("peers = ['b:1', 'c:1', 'd:1']", "`peers` lacks this node's address a:1"),
+            ("peers = ['a:1', 'b:1', '::1:2']", "`peers` must have an IPv6 address in brackets"),
+            ("join = ['a:1']", "`join` names only this node"),
+            ("replace = 'b:1'", "`replace` needs --join"),
+        ] {
+            let error = placed(settings, "a:1").err().unwrap();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+}

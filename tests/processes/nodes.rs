@@ -1,0 +1,115 @@
+//! `flotilla node`: all roles on one port, and a cluster of nodes that grows and shrinks.
+
+use std::collections::BTreeSet;
+
+use client::{Client, Security};
+use etcd::api::kv_client::KvClient;
+use etcd::api::{PutRequest, RangeRequest};
+
+use crate::harness::write_load::WriteLoad;
+use crate::harness::{
+    Cluster, Commands, ServerProcess, free_ports, patient, wait_for, wait_for_async,
+};
+
+/// A lone node. The harness lists nodes as its stores.
+fn lone_node() -> Cluster {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut cluster = Cluster { schedulers: vec![], stores: vec![], endpoints: vec![], dir };
+    add_node(&mut cluster, &[]);
+    cluster
+}
+
+fn add_node(cluster: &mut Cluster, flags: &[&str]) -> String {
+    let address = format!("127.0.0.1:{}", free_ports(1)[0]);
+    let name = format!("node-{}", cluster.stores.len());
+    let args = [&["node", "--addr", &address], flags].concat();
+    let mut node = ServerProcess::new(&name, cluster.dir.path(), &args);
+    node.start();
+    cluster.stores.push(node);
+    cluster.endpoints.push(address.clone());
+    address
+}
+
+async fn etcd_client(address: &str) -> KvClient<tonic::transport::Channel> {
+    KvClient::connect(format!("http://{address}")).await.expect("a connection")
+}
+
+/// Waits for this many stores, and for as many voting schedulers and copies as they allow.
+async fn await_size(client: &Client, stores: usize) {
+    wait_for_async(&format!("{stores} nodes"), async || {
+        let status = client.status().await.ok()?;
+        let members = client.scheduler().members(patient().attempt_timeout).await.ok()?.members;
+        let voters = members.iter().filter(|one| one.state() == proto::pdpb::MemberState::Voter);
+        let copies = stores.min(3);
+        let is_settled = status.problems().is_empty()
+            && status.stores.len() == stores
+            && voters.count() >= copies
+            && status.regions.iter().all(|row| row.region.peers.len() == copies)
+            && status.regions.iter().flat_map(|row| &row.region.peers).all(|peer| peer.role == 0);
+        is_settled.then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lone_node_serves_all_roles_and_starts_its_gateway_only_for_etcds_clients() {
+    let mut cluster = lone_node();
+    cluster.client(patient()).await.put("k", "raw").await.unwrap();
+    let address = cluster.endpoints[0].clone();
+    let metrics = async || {
+        wait_for_async("metrics", async || Security::default().get(&address, "/metrics").await.ok())
+            .await
+    };
+    let mut etcd = etcd_client(&address).await;
+    let safe_point = RangeRequest { key: proto::SAFE_POINT_KEY.into(), ..Default::default() };
+    assert_eq!(etcd.range(safe_point).await.unwrap().into_inner().count, 1);
+    assert!(!metrics().await.contains("\nflotilla_etcd_"));
+
+    etcd.put(PutRequest { key: "k".into(), value: "etcd".into(), ..Default::default() })
+        .await
+        .unwrap();
+    let page = metrics().await;
+    for name in ["flotilla_writes_total", "flotilla_scheduler_has_leader", "flotilla_etcd_keys"] {
+        assert!(page.contains(&format!("\n{name} ")), "{name}");
+    }
+    let declared: Vec<_> = page.lines().filter(|line| line.starts_with("# TYPE")).collect();
+    assert_eq!(declared.len(), BTreeSet::from_iter(&declared).len());
+
+    assert_eq!(cluster.stores[0].stop(), Some(0), "{}", cluster.logs());
+    cluster.endpoints[0] = format!("127.0.0.1:{}", free_ports(1)[0]);
+    cluster.stores[0].set_address(&cluster.endpoints[0]);
+    cluster.stores[0].start();
+    assert_eq!(cluster.client(patient()).await.get("k").await.unwrap().unwrap(), "raw");
+    let read = RangeRequest { key: "k".into(), ..Default::default() };
+    let found = etcd_client(&cluster.endpoints[0]).await.range(read).await.unwrap();
+    assert_eq!(found.into_inner().kvs[0].value, "etcd");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_node_grows_to_five_and_shrinks_again_under_load() {
+    let mut cluster = lone_node();
+    let client = cluster.client(patient()).await;
+    let load = WriteLoad::start(&client, 1, 100);
+    let first = cluster.endpoints[0].clone();
+    for size in [3, 5] {
+        add_node(&mut cluster, &["--join", &first]);
+        add_node(&mut cluster, &["--join", &first]);
+        await_size(&client, size).await;
+    }
+    assert_eq!(client.members().await.unwrap().len(), 3);
+    let without_scheduler = cluster.endpoints[4].clone();
+    cluster.ok(&["-e", &without_scheduler, "put", "k", "v"]);
+
+    cluster.stores[0].kill();
+    add_node(&mut cluster, &["--join", &without_scheduler, "--replace", &first]);
+    await_size(&client, 5).await;
+
+    for leaving in 1..5 {
+        cluster.ok(&["node", "remove", &cluster.endpoints[leaving], "--yes"]);
+        wait_for("the end of the node", || (!cluster.stores[leaving].is_running()).then_some(()));
+        await_size(&client, 5 - leaving).await;
+        load.wait_for_writes(20, &cluster, "after a removal").await;
+    }
+    cluster.fails(&["node", "remove", &cluster.endpoints[5], "--yes"], 1, &["no store is left"]);
+    load.stop().await.verify(&client, &cluster).await;
+}

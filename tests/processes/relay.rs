@@ -1,0 +1,188 @@
+//! Any address serves: plain calls, calls for other stores, and tunnels.
+
+use bytes::Bytes;
+use client::{Client, Security};
+use futures::channel::mpsc;
+use nix::sys::signal::{Signal, kill};
+use proto::kvrpcpb::*;
+use proto::pdpb::pd_client::PdClient;
+use proto::pdpb::{GetAllStoresRequest, RequestHeader};
+use proto::tikvpb::batch_commands_request::{Request, request};
+use proto::tikvpb::batch_commands_response::response;
+use proto::tikvpb::tikv_client::TikvClient;
+use proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
+use security::Principal;
+use tonic::codec::CompressionEncoding::Gzip;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Status, Streaming};
+
+use crate::access::only_region;
+use crate::harness::certificates::Certificates;
+use crate::harness::forwarded_port::forward;
+use crate::harness::{Cluster, Commands, Layout, ServerProcess, patient, wait_for_async};
+
+fn channel(address: &str, security: &Security) -> Channel {
+    security.connect_lazy(&Endpoint::from_shared(format!("http://{address}")).expect("an address"))
+}
+
+fn stub(address: &str) -> TikvClient<Channel> {
+    TikvClient::new(channel(address, &Security::default())).max_decoding_message_size(usize::MAX)
+}
+
+fn put(key: &'static str, context: Option<Context>) -> RawPutRequest {
+    RawPutRequest { context, key: key.into(), value: "v".into(), ..Default::default() }
+}
+
+async fn scanned(stub: &mut TikvClient<Channel>, request: RawScanRequest) -> Vec<Bytes> {
+    let pairs = stub.raw_scan(request).await.expect("a scan").into_inner().kvs;
+    pairs.into_iter().map(|pair| pair.key).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn plain_calls_span_regions_at_every_address() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.run("region split m --wait").ends(0);
+    for process in cluster.processes() {
+        let stub = &mut stub(process.address()).send_compressed(Gzip);
+        for key in ["a", "n", "z"] {
+            stub.raw_put(put(key, None)).await.unwrap();
+        }
+        stub.raw_put(RawPutRequest { cf: "lock".into(), ..put("b", None) }).await.unwrap();
+        assert_eq!(scanned(stub, RawScanRequest::default()).await, ["a", "n", "z"]);
+        assert_eq!(
+            scanned(stub, RawScanRequest { cf: "lock".into(), ..Default::default() }).await,
+            ["b"]
+        );
+        let below_z = RawScanRequest { start_key: "z".into(), reverse: true, ..Default::default() };
+        assert_eq!(scanned(stub, below_z).await, ["n", "a"]);
+
+        stub.raw_delete(RawDeleteRequest { key: "n".into(), ..Default::default() }).await.unwrap();
+        let get = RawGetRequest { key: "n".into(), ..Default::default() };
+        assert!(stub.raw_get(get).await.unwrap().into_inner().not_found);
+        let all = RawDeleteRangeRequest { start_key: "a".into(), ..Default::default() };
+        stub.raw_delete_range(all).await.unwrap();
+        assert!(scanned(stub, RawScanRequest::default()).await.is_empty());
+
+        assert_eq!(stub.raw_put(put("", None)).await.unwrap_err().code(), Code::InvalidArgument);
+        let unbounded = stub.raw_delete_range(RawDeleteRangeRequest::default()).await;
+        assert_eq!(unbounded.unwrap_err().code(), Code::InvalidArgument);
+    }
+    let mut at_scheduler = stub(&cluster.endpoints[0]);
+    let value = Bytes::from(vec![7; proto::limits::VALUE_BYTES_MAX]);
+    at_scheduler
+        .raw_put(RawPutRequest { value: value.clone(), ..put("large", None) })
+        .await
+        .unwrap();
+    let read = at_scheduler.raw_get(RawGetRequest { key: "large".into(), ..Default::default() });
+    assert!(read.await.unwrap().into_inner().value == value);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_client_behind_a_forwarded_port_is_sent_to_the_relay() {
+    let cluster = Cluster::start(1).await;
+    let cluster_id = cluster.client(patient()).await.cluster_id();
+    let forwarded = forward(&cluster.endpoints[0]).await;
+    let store = cluster.stores[0].address();
+    for (used, sender_id, expected) in
+        [(&forwarded, 0, &*forwarded), (&forwarded, 1, store), (&cluster.endpoints[0], 0, store)]
+    {
+        let header = Some(RequestHeader { cluster_id, sender_id });
+        let request = GetAllStoresRequest { header, ..Default::default() };
+        let listed =
+            PdClient::new(channel(used, &Security::default())).get_all_stores(request).await;
+        assert_eq!(listed.unwrap().into_inner().stores[0].address, expected);
+    }
+    let own = Client::connect(&[forwarded], patient()).await.unwrap();
+    assert!(own.scheduler().security().is_direct(), "it reaches the true addresses");
+}
+
+/// A `BatchCommands` stream that carries one put at a time.
+struct PutStream(mpsc::UnboundedSender<BatchCommandsRequest>, Streaming<BatchCommandsResponse>);
+
+impl PutStream {
+    async fn open(mut stub: TikvClient<Channel>) -> PutStream {
+        let (sender, requests) = mpsc::unbounded();
+        PutStream(sender, stub.batch_commands(requests).await.expect("a stream").into_inner())
+    }
+
+    async fn put(&mut self, put: RawPutRequest) -> Result<RawPutResponse, Status> {
+        let requests = vec![Request { cmd: Some(request::Cmd::RawPut(put)) }];
+        self.0
+            .unbounded_send(BatchCommandsRequest { requests, request_ids: vec![5] })
+            .expect("open");
+        let mut batch = self.1.message().await?.expect("a response");
+        assert_eq!(batch.request_ids, [5]);
+        match batch.responses.remove(0).cmd {
+            Some(response::Cmd::RawPut(response)) => Ok(response),
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_relayed_write_is_reported_as_not_done_only_if_it_was_not_sent() {
+    let mut cluster = Cluster::start(1).await;
+    let (_, context) = only_region(&cluster.client(patient()).await).await;
+    let named = put("\x01", context);
+    let mut unary = stub(&cluster.endpoints[0]);
+    let mut plain = unary.clone();
+    let mut stream = PutStream::open(unary.clone()).await;
+    assert_eq!(unary.raw_put(named.clone()).await.unwrap().into_inner(), RawPutResponse::default());
+    assert_eq!(stream.put(named.clone()).await.unwrap(), RawPutResponse::default());
+    plain.raw_put(put("k", None)).await.unwrap();
+
+    // The writes reach the socket of a store that could still execute them.
+    kill(cluster.stores[0].pid(), Signal::SIGSTOP).unwrap();
+    let stat = format!("/proc/{}/stat", cluster.stores[0].pid());
+    wait_for_async("the pause", async || std::fs::read_to_string(&stat).ok()?.find(") T ")).await;
+    let (by_call, by_stream, by_plain) = tokio::join!(
+        unary.raw_put(named.clone()),
+        stream.put(named.clone()),
+        plain.raw_put(put("k", None))
+    );
+    for status in [by_call.unwrap_err(), by_stream.unwrap_err()] {
+        assert!(status.message().contains("may have been executed"), "{status}");
+    }
+    assert_eq!(by_plain.unwrap_err().code(), Code::Unknown);
+
+    cluster.stores[0].kill();
+    let by_call = unary.raw_put(named.clone()).await.unwrap().into_inner();
+    let by_stream = PutStream::open(unary).await.put(named).await.unwrap();
+    for response in [by_call, by_stream] {
+        assert_eq!(response.region_error.unwrap().not_leader.unwrap().leader, None);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_rules_of_the_store_hold_on_every_way_through_a_scheduler() {
+    let mut cluster = Cluster::prepare(&Layout { stores: 1, ..Layout::default() });
+    let certs = Certificates::for_cluster(&mut cluster, "clients.client.prefix = 'shop/'");
+    cluster.schedulers[0].set_flag("access-path", "");
+    cluster.processes().for_each(ServerProcess::start);
+    let entry = &cluster.endpoints[0];
+    wait_for_async("a write", async || (certs.run("admin", entry, "put a 1").0 == 0).then_some(()))
+        .await;
+    let (store, context) = only_region(&certs.client("admin", &cluster.endpoints).await).await;
+
+    let mut shop = TikvClient::new(certs.channel("client", entry));
+    shop.raw_put(put("shop/a", None)).await.unwrap();
+    assert_eq!(shop.raw_put(put("a", None)).await.unwrap_err().code(), Code::PermissionDenied);
+    let scan = shop.raw_scan(RawScanRequest::default()).await;
+    assert_eq!(scan.unwrap_err().code(), Code::PermissionDenied);
+    let by_call = shop.raw_put(put("a", context.clone())).await.unwrap().into_inner();
+    let by_stream = PutStream::open(shop).await.put(put("a", context.clone())).await.unwrap();
+    for RawPutResponse { error, .. } in [by_call, by_stream] {
+        assert!(error.contains("permission denied to \"client\""), "{error}");
+    }
+
+    let tunneled = certs.security("client").through(entry);
+    let client = Client::connect_with(&cluster.endpoints, patient(), &tunneled).await.unwrap();
+    assert_eq!(client.get("shop/a").await.unwrap().unwrap(), "v");
+    assert!(client.get("a").await.unwrap_err().to_string().contains("permission denied"));
+    let elsewhere = tunneled.get(&forward(&store).await, "/livez").await.unwrap_err();
+    assert!(elsewhere.to_string().contains("is no store or scheduler"), "{elsewhere}");
+
+    let posing = certs.security("client").on_behalf_of(Principal::OwnClient);
+    TikvClient::new(channel(&store, &posing)).raw_put(put("a", context)).await.unwrap_err();
+    assert_eq!(certs.run("admin", entry, "get a -o raw"), (0, "1".to_owned()));
+}
