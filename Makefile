@@ -32,6 +32,8 @@ STAGE_TEST := cargo test --release $(STAGE_PACKAGES)
 PEER_CARGO := CARGO_TARGET_DIR=$(CACHE)/peers cargo
 # The scripts under tests/ find the binary and their cache through these variables.
 TEST_ENV := FLOTILLA_BIN=$(FLOTILLA) CACHE=$(CACHE)
+# With these in their place, each playground of a test can be reached only through one forwarded port.
+BEHIND_PORT_ENV := FLOTILLA_BIN=$(CURDIR)/tests/support/behind-port BIN_BEHIND_PORT=$(FLOTILLA) CACHE=$(CACHE)
 
 STORES ?= 3
 SCHEDULERS ?= 1
@@ -95,6 +97,7 @@ main-tests:
 remaining-tests: build
 	$(MAKE) $(TWO_JOBS) test-clients-juicefs test-tools peers-build test-interop-protobuf
 	$(MAKE) $(TWO_JOBS) go-and-java test-clients-examples test-clients-rust test-interop-raft-rs
+	$(MAKE) $(TWO_JOBS) forwarded-port-if-possible
 	$(MAKE) $(TWO_JOBS) test-packaging test-monitoring
 	$(MAKE) $(TWO_JOBS) test-backups
 	$(MAKE) $(TWO_JOBS) test-clients-etcd
@@ -121,6 +124,21 @@ go-and-java: build
 	$(TEST_ENV) tests/clients/run
 some-seeds:
 	$(SIM) --seeds 60
+
+.PHONY: forwarded-port-if-possible examples-behind-port access-behind-port
+forwarded-port-if-possible:
+	@if unshare --net ip link set lo up 2>/dev/null; then $(MAKE) $(TWO_JOBS) examples-behind-port access-behind-port; \
+		else echo "SKIPPED: the tests behind a forwarded port need root on Linux, and ip"; fi
+examples-behind-port: rust-examples
+	$(RUST_EXAMPLES_ENV) $(BEHIND_PORT_ENV) tests/clients/examples/run Examples
+access-behind-port: build
+	BIN_BEHIND_PORT=$(FLOTILLA) $(CARGO_TEST) --test processes -- access::
+
+.PHONY: rust-examples
+RUST_EXAMPLES_ENV := RUST_EXAMPLES="$(CARGO_TARGET_DIR)/release/examples/with_flotilla_client $(CACHE)/peers/debug/examples/with_tikv_client"
+rust-examples: build
+	$(CARGO_BUILD) --example with_flotilla_client
+	cd tests/clients/rust && $(PEER_CARGO) build --example with_tikv_client
 
 .PHONY: planted-apply planted-compile
 planted-apply:
@@ -193,11 +211,8 @@ test-clients-go: build ## programs on client-go: their calls, and a bank under s
 	$(TEST_ENV) tests/clients/run go
 test-clients-java: build ## the same on client-java
 	$(TEST_ENV) tests/clients/run java
-test-clients-examples: build ## the programs of docs/use/connect.md in Python, Go, Java and Rust, against a playground
-	$(CARGO_BUILD) --example with_flotilla_client
-	cd tests/clients/rust && $(PEER_CARGO) build --example with_tikv_client
-	RUST_EXAMPLES="$(CARGO_TARGET_DIR)/release/examples/with_flotilla_client $(CACHE)/peers/debug/examples/with_tikv_client" \
-		$(TEST_ENV) tests/clients/examples/run
+test-clients-examples: rust-examples ## the programs of docs/use/connect.md in Python, Go, Java and Rust, against a playground
+	$(RUST_EXAMPLES_ENV) $(TEST_ENV) tests/clients/examples/run
 test-clients-juicefs: build ## JuiceFS, which embeds client-go, mounted on a playground for three minutes
 	$(TEST_ENV) tests/clients/juicefs/run
 test-clients-etcd: build ## etcd's API: etcdctl, etcd's Go client, Kubernetes' storage tests, and its API server under kills
@@ -279,11 +294,14 @@ CUTS ?= 200
 power-cuts: deps ## as root: the file systems of a cluster under load lose power, CUTS=n times
 	FLOTILLA_POWER_CUTS=$(CUTS) $(CARGO_TEST) --test processes -- --nocapture power_cuts
 
-.PHONY: backups-long etcd-long real-input juicefs-aged kubernetes-api cargo-install
+.PHONY: backups-long etcd-long forwarded-port real-input juicefs-aged kubernetes-api cargo-install
 backups-long: build ## the tests of backups in S3 with outages of three minutes
 	$(TEST_ENV) tests/backups/run --long $(CASES)
 etcd-long: build ## the tests of etcd's API with longer histories, and 10 000 objects in Kubernetes
 	$(TEST_ENV) tests/clients/etcd/run --long
+forwarded-port: examples-behind-port access-behind-port ## as root: the tests of TiKV's clients and of access rules, through one forwarded port
+	$(BEHIND_PORT_ENV) tests/clients/run
+	cd tests/clients/rust && $(BEHIND_PORT_ENV) $(PEER_CARGO) test
 real-input: build ## Debian's package index splits and spreads over five stores, beside published clients and a kill
 	cd tests/clients/rust && FLOTILLA_BIN=$(FLOTILLA) $(PEER_CARGO) test --test real_input -- --nocapture
 juicefs-aged: build ## JuiceFS creates files as fast after they were removed and collected: FILES=50000

@@ -1,4 +1,10 @@
 //! What servers, admins, clients and restricted clients may do.
+//!
+//! With `BIN_BEHIND_PORT`, which `make forwarded-port` sets, all calls pass one forwarded port.
+
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
 
 use bytes::Bytes;
 use client::{Client, TxnOptions};
@@ -18,17 +24,69 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 use crate::harness::certificates::Certificates;
+use crate::harness::commands::text;
 use crate::harness::{Playground, command, wait_for_async};
 
 const RULES: &str = "servers = ['store', 'scheduler']\nadmins = ['admin']\n\
                      clients.reader.read_only = true\nclients.shop.prefix = 'shop/'\n";
 
-fn start(dir: &TempDir, schedulers: &str) -> (Playground, Certificates) {
+/// A playground, and how the clients reach it.
+enum Reached {
+    Directly(Box<Playground>),
+    ThroughPort { process: Child, port: String },
+}
+
+impl Reached {
+    fn through_port(dir: &Path, args: &[&str]) -> Reached {
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/support/behind-port");
+        let mut command = Command::new(script);
+        command.args(["playground", "--with-parent", "--port=0", "--print=json", "--data-dir"]);
+        command.arg(dir.join("data")).args(args).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut process = command.spawn().expect("the script starts");
+        let mut line = String::new();
+        BufReader::new(process.stdout.take().expect("a pipe")).read_line(&mut line).expect("text");
+        let report: serde_json::Value = serde_json::from_str(&line).expect("a report");
+        Reached::ThroughPort { process, port: text(&report["endpoints"][0]).to_owned() }
+    }
+
+    fn endpoints(&self) -> &[String] {
+        match self {
+            Reached::Directly(playground) => &playground.endpoints,
+            Reached::ThroughPort { port, .. } => std::slice::from_ref(port),
+        }
+    }
+
+    /// Like [`only_region`], with the address at which TiKV's clients call the store.
+    async fn only_region(&self, client: &Client) -> (String, Option<Context>) {
+        let (store, context) = only_region(client).await;
+        match self {
+            Reached::Directly(_) => (store, context),
+            Reached::ThroughPort { port, .. } => {
+                assert!(!client.scheduler().security().is_direct(), "only tunnels lead there");
+                (port.clone(), context)
+            }
+        }
+    }
+}
+
+impl Drop for Reached {
+    fn drop(&mut self) {
+        if let Reached::ThroughPort { process, .. } = self {
+            // This closes the playground's stdin, which ends it.
+            let _ = process.wait();
+        }
+    }
+}
+
+fn start(dir: &TempDir, schedulers: &str) -> (Reached, Certificates) {
     let certs = Certificates(dir.path().join("data/certs"));
     std::fs::create_dir_all(&certs.0).expect("a directory");
     std::fs::write(certs.0.join("access.toml"), RULES).expect("a file");
-    let playground =
-        Playground::start(dir.path(), &["--tls", "--stores=1", "--schedulers", schedulers]);
+    let args = ["--tls", "--stores=1", "--schedulers", schedulers];
+    let playground = match std::env::var_os("BIN_BEHIND_PORT") {
+        Some(_) => Reached::through_port(dir.path(), &args),
+        None => Reached::Directly(Box::new(Playground::start(dir.path(), &args))),
+    };
     assert_eq!(certs.run("", "", "cert create . --client reader,shop").0, 0);
     (playground, certs)
 }
@@ -89,14 +147,16 @@ fn commands_need_their_rights() {
         ("region split mmmmmmmmmm", "client", "admin"),
     ] {
         for name in refused.split_whitespace() {
-            let (code, text) = certs.run(name, &playground.endpoints[0], args);
+            let (code, text) = certs.run(name, &playground.endpoints()[0], args);
             assert!(code == 1 && text.contains("permission denied"), "{name}: {args}: {text}");
         }
-        let (code, text) = certs.run(allowed, &playground.endpoints[0], args);
+        let (code, text) = certs.run(allowed, &playground.endpoints()[0], args);
         assert_eq!(code, 0, "{allowed}: {args}: {text}");
     }
-    let found = command(dir.path()).args(["get", "other"]).output().unwrap();
-    assert!(found.status.success(), "it finds the playground and its certificates: {found:?}");
+    if let Reached::Directly(_) = playground {
+        let found = command(dir.path()).args(["get", "other"]).output().unwrap();
+        assert!(found.status.success(), "it finds the playground and its certificates: {found:?}");
+    }
 }
 
 /// A restricted client registers and sees only its own gateways, also through a forwarding member.
@@ -127,14 +187,14 @@ async fn check_rights_to_history(certs: &Certificates, schedulers: &[String]) {
 async fn calls_need_their_role_at_every_server_and_changed_rules_apply_to_open_connections() {
     let dir = tempfile::tempdir().unwrap();
     let (playground, certs) = start(&dir, "3");
-    let client = certs.client("client", &playground.endpoints).await;
-    let (store, _) = only_region(&client).await;
+    let client = certs.client("client", playground.endpoints()).await;
+    let (store, _) = playground.only_region(&client).await;
     let mut refusals = Vec::new();
-    for address in playground.endpoints.iter().chain([&store]) {
+    for address in playground.endpoints().iter().chain([&store]) {
         let mut transport = TransportClient::new(certs.channel("admin", address));
         refusals.push(transport.raft(futures::stream::empty()).await.unwrap_err());
     }
-    for address in &playground.endpoints {
+    for address in playground.endpoints() {
         let mut pd = PdClient::new(certs.channel("admin", address));
         refusals.push(pd.put_store(PutStoreRequest::default()).await.unwrap_err());
         let set = ConfigRequest { header: None, set: vec![ConfigItem::default()] };
@@ -146,10 +206,10 @@ async fn calls_need_their_role_at_every_server_and_changed_rules_apply_to_open_c
         .push(tikv.unsafe_destroy_range(UnsafeDestroyRangeRequest::default()).await.unwrap_err());
     assert!(refusals.iter().all(|status| status.code() == Code::PermissionDenied), "{refusals:?}");
 
-    let page = certs.security("admin").get(&playground.endpoints[0], "/flotilla/roll/1").await;
+    let page = certs.security("admin").get(&playground.endpoints()[0], "/flotilla/roll/1").await;
     assert!(page.unwrap_err().to_string().contains("permission denied"));
 
-    check_rights_to_history(&certs, &playground.endpoints).await;
+    check_rights_to_history(&certs, playground.endpoints()).await;
 
     client.put("k", "v").await.unwrap();
     let rules = format!("{RULES}clients.client.read_only = true");
@@ -164,8 +224,8 @@ async fn calls_need_their_role_at_every_server_and_changed_rules_apply_to_open_c
 async fn a_restricted_client_gets_past_locks_but_cannot_undo_a_commit() {
     let dir = tempfile::tempdir().unwrap();
     let (playground, certs) = start(&dir, "1");
-    let reader = certs.client("reader", &playground.endpoints).await;
-    let (store, context) = only_region(&reader).await;
+    let reader = certs.client("reader", playground.endpoints()).await;
+    let (store, context) = playground.only_region(&reader).await;
     let tikv = |name| TikvClient::new(certs.channel(name, &store));
     // Commits the primary key only, as a client does that crashes.
     let half_commit = async |primary: &'static str, secondary: &'static str| {
@@ -217,7 +277,7 @@ async fn a_restricted_client_gets_past_locks_but_cannot_undo_a_commit() {
         assert_eq!(txn.get(key).await.unwrap().unwrap(), "v");
     }
 
-    let shop = certs.client("shop", &playground.endpoints).await;
+    let shop = certs.client("shop", playground.endpoints()).await;
     let mut txn = shop.begin(TxnOptions::pessimistic()).await.unwrap();
     txn.put("shop/d", "w").await.unwrap();
     txn.commit().await.unwrap();
@@ -232,7 +292,7 @@ struct Fixture {
     client: Client,
     store: String,
     context: Option<Context>,
-    playground: Playground,
+    playground: Reached,
     _dir: TempDir,
 }
 
@@ -240,8 +300,8 @@ impl Fixture {
     async fn start() -> Fixture {
         let dir = tempfile::tempdir().expect("a directory");
         let (playground, certs) = start(&dir, "1");
-        let client = certs.client("client", &playground.endpoints).await;
-        let (store, context) = only_region(&client).await;
+        let client = certs.client("client", playground.endpoints()).await;
+        let (store, context) = playground.only_region(&client).await;
         Fixture { certs, client, store, context, playground, _dir: dir }
     }
 
@@ -325,7 +385,7 @@ async fn a_read_only_client_cleans_up_primary_keys_only() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_read_only_client_rolls_back_an_async_commit_only_if_it_fell_back() {
     let f = Fixture::start().await;
-    let reader = f.certs.client("reader", &f.playground.endpoints).await;
+    let reader = f.certs.client("reader", f.playground.endpoints()).await;
     for (primary, secondary, is_committed) in [("a", "b", false), ("c", "d", true)] {
         let mut txn = f.begin(primary, 1).await;
         (txn.use_async_commit, txn.secondaries) = (true, vec![secondary.into()]);
@@ -433,8 +493,9 @@ async fn a_range_of_api_version_2_does_not_reach_the_key_after_the_prefix() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_recovery_does_not_take_a_store_that_refuses_it_for_stopped() {
     let f = Fixture::start().await;
-    for args in ["recover show", &format!("scheduler recover --stores {}", f.store)] {
-        let (_, text) = f.certs.run("client", &f.playground.endpoints[0], args);
+    let (store, _) = only_region(&f.client).await;
+    for args in ["recover show", &format!("scheduler recover --stores {store}")] {
+        let (_, text) = f.certs.run("client", &f.playground.endpoints()[0], args);
         assert!(text.contains("permission denied") && !text.contains("answer"), "{args}: {text}");
     }
 }

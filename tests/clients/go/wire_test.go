@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"errors"
 	"net"
+	"os"
 	"strconv"
 	"testing"
 	"time"
@@ -171,7 +172,7 @@ func TestWireRegionErrorsLeadToTheRightRegion(t *testing.T) {
 			context.RegionEpoch, context.Peer = &epoch, &addressee
 			change(&context)
 			found := must(tikvpb.NewTikvClient(dial(t, peer)).RawGet(ctx, &kvrpcpb.RawGetRequest{Context: &context, Key: key})).RegionError
-			if peer == right.Peer && addressee.Id == peer.Id {
+			if peer == right.Peer && addressee.Id == peer.Id && addressee.StoreId == peer.StoreId {
 				retryAfter(found)
 			}
 			return found
@@ -202,7 +203,12 @@ func TestWireRegionErrorsLeadToTheRightRegion(t *testing.T) {
 		found := ask(right.Peer, inside, func(c *kvrpcpb.Context) { c.RegionId = 1 << 60 })
 		require(found.GetRegionNotFound() != nil, "an unknown region: %v", found)
 		found = ask(right.Peer, inside, func(c *kvrpcpb.Context) { c.Peer.StoreId += 1_000 })
-		require(found.GetStoreNotMatch() != nil, "another store: %v", found)
+		if os.Getenv("BIN_BEHIND_PORT") == "" {
+			require(found.GetStoreNotMatch() != nil, "another store: %v", found)
+		} else {
+			// After StoreNotMatch the client would close the connection that all stores share behind a forwarded port.
+			require(found.GetNotLeader() != nil, "another store: %v", found)
+		}
 		found = ask(right.Peer, inside, func(c *kvrpcpb.Context) { c.Peer.Id += 1_000 })
 		require(found != nil, "a request for another peer is served")
 		found = ask(right.Peer, outside, unchanged)
