@@ -21,3 +21,23 @@ groups:
         annotations:
           summary: A restore, an import or a recovery has been unfinished for an hour.
           description: Watches, backups and gateways of its keys cannot go on. `flotilla status` says what ends it.
+  - name: flotilla-gateways
+    rules:
+      - alert: FlotillaGatewayIsSilent
+        expr: max by (job) (flotilla_scheduler_gateways_silent) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: A gateway of etcd's API has stopped reporting, and was not shut down.
+          description: >-
+            `flotilla status` names it. Start it again. The schedulers forget it after an hour,
+            which also ends this alert.
+      - alert: FlotillaNoGatewayIsLeft
+        expr: max by (job) (flotilla_scheduler_gateways_silent * (flotilla_scheduler_gateways_running == bool 0)) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: All gateways are silent, so etcd's API is not served.
+          description: Start a gateway. The alert also ends when the schedulers forget the silent ones after an hour.

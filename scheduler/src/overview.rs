@@ -40,6 +40,7 @@ pub struct Overview {
     pub notice: String,
     pub schedulers: Vec<Member>,
     pub stores: Vec<Store>,
+    pub gateways: Vec<Gateway>,
     pub regions: RegionTotals,
     /// In key order.
     pub band: Vec<Segment>,
@@ -91,6 +92,15 @@ pub struct Store {
     pub writes: Rate,
     /// Syncs of the Raft log.
     pub syncs: Rate,
+}
+
+/// A gateway of etcd's API. Its prefix is left out, because restricted clients read this too.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Gateway {
+    pub address: String,
+    /// The gateway has stopped reporting, and has not left.
+    pub is_silent: bool,
 }
 
 /// Operations between a store's last two heartbeats.

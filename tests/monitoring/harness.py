@@ -112,6 +112,15 @@ class Playground(Program):
 
         return wait_for(read, lambda: http(url, tls=tls))
 
+    def start_gateway(self):
+        """Returns the process of a gateway, which ends with the playground at the latest."""
+        command = [BINARY, "etcd", "--listen=127.0.0.1:0"]
+        process = self.enter_context(
+            subprocess.Popen(command, env=self.env, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        )
+        self.callback(process.kill)
+        return process
+
     def store_id(self, name):
         return next(s["id"] for s in self.status()["stores"] if s["address"] == self.addresses[name])
 

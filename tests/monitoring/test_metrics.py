@@ -1,5 +1,6 @@
 """The metrics and the dashboard, with Prometheus and promtool."""
 
+import functools
 import json
 import pathlib
 import re
@@ -12,6 +13,14 @@ from harness import Playground, Program, http, require, wait_for
 DASHBOARD = pathlib.Path(__file__).parents[2] / "docs/dashboard.json"
 ALERTS = DASHBOARD.with_name("alerts.yml")
 SYNC_DELAY_MS = 20
+
+
+def is_ready(address):
+    try:
+        http(f"http://{address}/readyz")
+    except OSError:
+        return False
+    return True
 
 
 class Prometheus(Program):
@@ -91,3 +100,17 @@ class Metrics(unittest.TestCase):
         self.expect("flotilla_scheduler_stores_silent == 1")
         self.cluster.run("playground", "start", "store-3")
         self.expect(f"{lag} < 3")
+
+    def test_only_a_killed_gateway_counts_as_silent(self):
+        stopped = self.cluster.start_gateway()
+        killed = self.cluster.start_gateway()
+        self.expect("flotilla_scheduler_gateways_running == 2")
+        for gateway in self.cluster.status()["gateways"]:
+            wait_for(functools.partial(is_ready, gateway["address"]), lambda: "the gateways are ready")
+        stopped.terminate()
+        killed.kill()
+        self.expect("flotilla_scheduler_gateways_running == 0 and flotilla_scheduler_gateways_silent == 1")
+        self.cluster.run("status")
+        status = json.loads(self.cluster.attempt("status", "-o", "json").stdout)
+        self.assertEqual([gateway["state"] for gateway in status["gateways"]], ["silent"])
+        self.assertIn("is silent, which leaves 0 gateways", str(status["warnings"]))

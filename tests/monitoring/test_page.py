@@ -57,6 +57,15 @@ class Page(unittest.TestCase):
                 return
         self.fail("never within two seconds")
 
+    def test_a_killed_gateway_is_shown_and_leaves_the_cluster_healthy(self):
+        cluster, page = self.start()
+        gateway = cluster.start_gateway()
+        address = page.expect("#gateways", r"(\S+)\s+running")[1]
+        gateway.kill()
+        page.expect("#gateways", "silent")
+        page.expect("#findings", f"Note: the gateway at {address} is silent")
+        self.expect_all_well()
+
     def split(self, number):
         before = self.cluster.status()["regions"]["count"]
         started = time.monotonic()

@@ -335,13 +335,14 @@ impl Driver {
     /// The gauges of the cluster, if this member serves. Does not wait for a quorum.
     pub(super) async fn gauges(&self) -> Option<Vec<Metric>> {
         let no_band = Selection { count: Some(0), ..Selection::default() };
-        let Overview { regions, stores, operator_count, .. } =
+        let Overview { regions, stores, gateways, operator_count, .. } =
             self.unconfirmed_overview(no_band).await?.1;
         let registered = self.leadership.lock().core()?.stores().count();
         let backup_ages_ms =
             self.with_time(|leadership, now_ms| Some(leadership.core()?.backup_ages_ms(now_ms)))?;
         let breaks = self.leadership.lock().core()?.breaks().breaks.clone();
         let silent = stores.iter().filter(|store| store.is_silent).count();
+        let silent_gateways = gateways.iter().filter(|gateway| gateway.is_silent).count();
         let gauge = |name, help, value: usize| Metric::gauge(name, help, value as u64);
         Some(vec![
             gauge(
@@ -361,6 +362,12 @@ impl Driver {
             ),
             gauge("stores", "Stores ever registered.", registered),
             gauge("stores_silent", "Stores whose heartbeat is overdue.", silent),
+            gauge("gateways_running", "Gateways that report.", gateways.len() - silent_gateways),
+            gauge(
+                "gateways_silent",
+                "Gateways that have stopped reporting within the last hour, and have not left.",
+                silent_gateways,
+            ),
             gauge("operators", "Operators under way.", operator_count),
             gauge("backups", "Continuous backups that nobody has ended.", backup_ages_ms.len()),
             Metric::gauge(

@@ -14,11 +14,14 @@ use scheduler::overview::STORE_ADDRESSES_PATH;
 use security::host_port;
 
 use crate::facts::{Cluster, Facts, Interval, Metrics, Restarts, Server};
+use crate::gateways::separate_addresses;
 use crate::servers::{Servers, Session};
 use crate::summary::Summary;
 
 /// Time limit for a fact without which the others are still of use.
 const DETAIL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The most gateways that are asked for their metrics. Each request takes a connection.
+const ASKED_GATEWAYS_MAX: usize = 64;
 
 /// Everything through which an examination learns of the cluster and of this machine.
 pub struct Collector<'a> {
@@ -58,14 +61,15 @@ impl Collector<'_> {
     async fn facts(&self) -> Facts {
         let schedulers = self.schedulers().await;
         let led = schedulers.iter().filter(|server| server.metric("has_leader") == Some(1));
-        let cluster = match led.max_by_key(|server| server.metric("leads")) {
+        let mut cluster = match led.max_by_key(|server| server.metric("leads")) {
             Some(server) => self.within(self.settings.budget, self.cluster(server)).await,
             None => Err("the schedulers have no leader".to_owned()),
         };
-        let recorded = match cluster {
-            Ok(_) => Vec::new(),
-            Err(_) => Box::pin(self.recorded_stores(&schedulers)).await,
-        };
+        let mut recorded = Vec::new();
+        match &mut cluster {
+            Ok(cluster) => Box::pin(self.ask_gateways(cluster)).await,
+            Err(_) => recorded = Box::pin(self.recorded_stores(&schedulers)).await,
+        }
         Facts {
             now_ms: self.clock.wall_ms(),
             schedulers,
@@ -74,6 +78,20 @@ impl Collector<'_> {
             restarts: (self.restarts)(),
             certificate_end: self.servers.certificate_end(),
         }
+    }
+
+    async fn ask_gateways(&self, cluster: &mut Cluster) {
+        let mut addresses = separate_addresses(cluster);
+        if addresses.len() > ASKED_GATEWAYS_MAX {
+            addresses.truncate(ASKED_GATEWAYS_MAX);
+            cluster.missing.push("the security of some gateways: there are too many".to_owned());
+        }
+        let ask = async |address: String| {
+            let (page, asked) = self.timed(self.servers.page(&address, "/metrics")).await;
+            let answer = page.map(|page| parse_metrics(&page, "flotilla_etcd_"));
+            Server { name: format!("gateway {address}"), address, answer, asked, silent_ms: None }
+        };
+        cluster.gateways = join_all(addresses.into_iter().map(ask)).await;
     }
 
     /// Asks the stores that the members have in their own records.
@@ -115,10 +133,18 @@ impl Collector<'_> {
             return join_all(given.iter().map(String::as_str).map(unnamed)).await;
         };
         let ask = async |member: &MemberHealth| {
-            // A single member may listen on all interfaces and know no address of its own.
-            let url = member.client_urls.first().filter(|_| members.len() > 1).unwrap_or(&used);
+            let name = format!("scheduler {}", member.name);
             let silent_ms = member.inactive_seconds.map(|seconds| seconds.saturating_mul(1000));
-            self.scheduler(format!("scheduler {}", member.name), url, silent_ms).await
+            let url = member.client_urls.first().unwrap_or(&used);
+            // A single member may listen on all interfaces and know no address of its own. But
+            // `used` may also be a node without a scheduler, which has passed the request on.
+            if members.len() == 1 && host_port(url) != host_port(&used) {
+                let server = self.scheduler(name.clone(), &used, silent_ms).await;
+                if server.answer.is_ok() {
+                    return server;
+                }
+            }
+            self.scheduler(name, url, silent_ms).await
         };
         join_all(members.iter().map(ask)).await
     }
@@ -150,6 +176,7 @@ impl Collector<'_> {
         let store = |row: &StoreRow| store_server(row, asked, Some(summary.view(row).heard_ms_ago));
         Ok(Cluster {
             stores: summary.status.stores.iter().map(store).collect(),
+            gateways: Vec::new(),
             leaderless: summary.leaderless().into_iter().collect(),
             timestamp: known(timestamp, "timestamps and locks", &mut missing).zip(Some(taken)),
             gc: known(gc, "garbage collection", &mut missing),
@@ -211,15 +238,20 @@ impl Collector<'_> {
 /// Reads the metrics of a scheduler, which it serves also without a leader.
 pub(crate) async fn metrics(servers: &dyn Servers, address: &str) -> Result<Metrics, String> {
     let page = servers.page(address, "/metrics").await?;
-    let metric = |line: &str| {
-        let (name, value) = line.strip_prefix("flotilla_scheduler_")?.split_once(' ')?;
-        Some((name.to_owned(), value.parse().ok()?))
-    };
-    let metrics: Metrics = page.lines().filter_map(metric).collect();
+    let metrics = parse_metrics(&page, "flotilla_scheduler_");
     match metrics.contains_key("has_leader") {
         true => Ok(metrics),
         false => Err("it is not a scheduler".to_owned()),
     }
+}
+
+/// The metrics of the role whose names begin with `prefix`. The page of a node has all roles.
+fn parse_metrics(page: &str, prefix: &str) -> Metrics {
+    let metric = |line: &str| {
+        let (name, value) = line.strip_prefix(prefix)?.split_once(' ')?;
+        Some((name.to_owned(), value.parse().ok()?))
+    };
+    page.lines().filter_map(metric).collect()
 }
 
 /// The status of only the schedulers, for a cluster whose regions cannot be listed.

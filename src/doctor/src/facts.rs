@@ -6,6 +6,7 @@ use client::StoreRow;
 use proto::flotillapb::{GcResponse, HistoryResponse, TransactionLocks};
 use proto::limits::LOGICAL_BITS;
 use scheduler::overview::Overview;
+use security::host_port;
 
 use crate::summary::Summary;
 
@@ -29,7 +30,7 @@ pub(crate) struct Facts {
     pub(crate) certificate_end: Option<u64>,
 }
 
-/// A store or a scheduler.
+/// A store, a scheduler or a gateway.
 pub(crate) struct Server {
     /// A name such as `store 1` or `scheduler a`.
     pub(crate) name: String,
@@ -50,6 +51,8 @@ pub(crate) struct Interval {
 pub(crate) struct Cluster {
     pub(crate) summary: Summary,
     pub(crate) stores: Vec<Server>,
+    /// The gateways that were asked for their metrics. `history` lists all gateways.
+    pub(crate) gateways: Vec<Server>,
     /// Regions of which no store claims the leadership; `confirmation.rs` keeps those that last.
     pub(crate) leaderless: BTreeSet<u64>,
     /// A new timestamp, and when it was requested.
@@ -65,6 +68,10 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
+    pub(crate) fn store_at(&self, address: &str) -> Option<&Server> {
+        self.stores.iter().rfind(|store| store.address == address)
+    }
+
     /// The timestamp from which the ages of backups and breaks are measured.
     pub(crate) fn present(&self) -> Option<u64> {
         match self.history.timestamp_ms {
@@ -86,9 +93,36 @@ impl Server {
 }
 
 impl Facts {
-    pub(crate) fn servers(&self) -> impl Iterator<Item = &Server> {
+    pub(crate) fn stores(&self) -> impl Iterator<Item = &Server> {
         let listed = self.cluster.iter().flat_map(|cluster| &cluster.stores);
-        self.schedulers.iter().chain(listed).chain(self.recorded.iter().map(|(_, store)| store))
+        listed.chain(self.recorded.iter().map(|(_, store)| store))
+    }
+
+    /// The processes of schedulers and stores. A node that answers counts once, as its store.
+    pub(crate) fn servers(&self) -> impl Iterator<Item = &Server> {
+        let is_separate = |scheduler: &&Server| {
+            self.store_beside(scheduler).is_none_or(|store| store.answer.is_err())
+        };
+        self.schedulers.iter().filter(is_separate).chain(self.stores())
+    }
+
+    pub(crate) fn gateways(&self) -> impl Iterator<Item = &Server> {
+        self.cluster.iter().flat_map(|cluster| &cluster.gateways)
+    }
+
+    /// The store of the node that runs this scheduler.
+    pub(crate) fn store_beside(&self, scheduler: &Server) -> Option<&Server> {
+        let address = self.advertised_address(scheduler);
+        self.stores().find(|store| !address.is_empty() && store.address == address)
+    }
+
+    /// The address by which the cluster knows a scheduler. A single one may be asked at another.
+    pub(crate) fn advertised_address(&self, scheduler: &Server) -> String {
+        let url = match self.cluster.as_ref().map(|all| &all.summary.scheduler.members[..]) {
+            Ok([only]) => only.client_urls.first(),
+            _ => None,
+        };
+        url.map_or_else(|| scheduler.address.clone(), |url| host_port(url))
     }
 
     /// Removes what the stores refuse to tell a restricted client.
@@ -123,7 +157,11 @@ impl Facts {
             }
             Err(_) => vec!["stores, regions and transactions: no scheduler lists them".to_owned()],
         };
-        missing.into_iter().chain(old).collect()
+        let unreached = self.gateways().filter_map(|gateway| {
+            let reason = gateway.answer.as_ref().err()?;
+            Some(format!("the security of {}: {reason}", gateway.name))
+        });
+        missing.into_iter().chain(old).chain(unreached).collect()
     }
 }
 

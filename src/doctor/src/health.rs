@@ -11,6 +11,7 @@ use crate::backups::{BackupLag, backup_lags};
 use crate::collect::{metrics, status_of_schedulers, store_server};
 use crate::facts::{Cluster, Facts, Interval, Server};
 use crate::finding::Finding;
+use crate::gateways::{Gateway, gateways, silence_notes};
 use crate::rules::{self, STUCK_AFTER_SECONDS};
 use crate::servers::{Servers, Session};
 use crate::summary::Summary;
@@ -21,10 +22,12 @@ pub struct Health {
     pub summary: Summary,
     /// One line for each fault, the most urgent first; none if the cluster is healthy.
     pub problems: Vec<String>,
-    /// Risks to security and to backups, and open breaks. They leave the cluster healthy.
+    /// Risks, open breaks and silent gateways. They leave the cluster healthy.
     pub warnings: Vec<String>,
     /// The continuous backups that nobody has ended.
     pub backups: Vec<BackupLag>,
+    /// The gateways that have not left.
+    pub gateways: Vec<Gateway>,
 }
 
 /// Checks the cluster of an open session.
@@ -45,6 +48,7 @@ pub async fn health(
     let store = |row| store_server(row, Interval::default(), None);
     let cluster = Cluster {
         stores: summary.status.stores.iter().map(store).collect(),
+        gateways: Vec::new(),
         leaderless: summary.leaderless().into_iter().collect(),
         timestamp: None,
         gc,
@@ -66,8 +70,11 @@ pub async fn health(
     let mut warnings = rules::security_warnings(&facts);
     let cluster = facts.cluster.map_err(client::Error::Unreachable)?;
     warnings.extend(rules::history_warnings(&cluster, STUCK_AFTER_SECONDS * 1000));
+    warnings.extend(silence_notes(&cluster));
+    warnings.extend(rules::shared_host_notes(&cluster));
+    let gateways = gateways(&cluster);
     let backups = backup_lags(&cluster);
-    Ok(Health { summary: cluster.summary, problems, warnings, backups })
+    Ok(Health { summary: cluster.summary, problems, warnings, backups, gateways })
 }
 
 async fn summarize(session: &dyn Session) -> Result<Summary, Error> {

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use crate::facts::Facts;
 use crate::finding::{Finding, joined};
+use crate::gateways::gateways;
 use crate::rules::notes;
 
 /// The findings, notes and gaps of one collection of facts.
@@ -28,6 +29,8 @@ pub struct ClusterSize {
     pub schedulers: usize,
     /// The number of stores.
     pub stores: usize,
+    /// The number of running gateways.
+    pub gateways: usize,
     /// The number of regions.
     pub regions: usize,
 }
@@ -36,13 +39,17 @@ pub struct ClusterSize {
 /// change whichever cluster is the default.
 fn commands(finding: &Finding, flags: &str) -> (String, String) {
     let complete = |command: &str| match command.strip_prefix("flotilla ") {
-        Some(verb) if !verb.starts_with("cert ") && !verb.ends_with("--help") => {
+        Some(verb) if is_client_command(verb) => {
             format!("{command}{flags}")
         }
         _ => command.to_owned(),
     };
     let remedy = joined(finding.remedy.split('`').map(complete), "`");
     (remedy, complete(&format!("flotilla {}", finding.next)))
+}
+
+fn is_client_command(verb: &str) -> bool {
+    !verb.starts_with("cert ") && !verb.starts_with("node --") && !verb.ends_with("--help")
 }
 
 impl Report {
@@ -58,6 +65,7 @@ impl Report {
             size: facts.cluster.as_ref().ok().map(|cluster| ClusterSize {
                 schedulers: facts.schedulers.len(),
                 stores: cluster.stores.len(),
+                gateways: gateways(cluster).iter().filter(|gateway| !gateway.is_silent).count(),
                 regions: cluster.summary.status.regions.len(),
             }),
             reaches_no_scheduler: facts.reaches_no_scheduler(),

@@ -14,7 +14,7 @@ pub type Answer<'a, T, E = Error> = LocalBoxFuture<'a, Result<T, E>>;
 
 /// Requests to single servers, which work without a leading scheduler.
 pub trait Servers {
-    /// Reads an HTTP page of a scheduler. It must fail after about a second without an answer.
+    /// Reads an HTTP page of a server. It must fail after about a second without an answer.
     fn page<'a>(&'a self, address: &'a str, path: &'a str) -> Answer<'a, String, String>;
 
     /// Asks a store for its status. It must fail after about a second without an answer.

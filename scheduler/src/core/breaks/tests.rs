@@ -211,6 +211,56 @@ fn a_new_leader_refuses_a_restore_until_the_gateway_could_have_reported() {
     assert_eq!(second.core.registrations.gateways.len(), 2);
 }
 
+/// Whether each gateway of the status page is silent.
+fn gateway_silence(leader: &Leader) -> Vec<bool> {
+    let overview = leader.core.overview(Default::default(), leader.now_ms);
+    overview.gateways.iter().map(|gateway| gateway.is_silent).collect()
+}
+
+/// Lets time pass in steps that do not count as jumps of the clock.
+fn pass_steadily(leader: &mut Leader, ms: u64) {
+    for _ in 0..ms / 1000 {
+        leader.pass(1000);
+    }
+}
+
+fn with_silent_gateway() -> Leader {
+    let mut leader = Leader::with_stores();
+    leader.ask(&running("etcd/")).unwrap();
+    pass_steadily(&mut leader, RUNNING_MS - 1000);
+    assert_eq!(gateway_silence(&leader), [false]);
+    leader.pass(1000);
+    assert_eq!(gateway_silence(&leader), [true]);
+    leader
+}
+
+#[test]
+fn a_gateway_stays_silent_under_a_new_leader_until_it_reports() {
+    let mut leader = with_silent_gateway().successor();
+    leader.pass(1000);
+    assert_eq!(gateway_silence(&leader), [true]);
+    leader.ask(&running("etcd/")).unwrap();
+    assert_eq!(gateway_silence(&leader), [false]);
+}
+
+#[test]
+fn a_silent_gateway_is_forgotten_when_it_leaves() {
+    let mut leader = with_silent_gateway();
+    let mut leaving = running("etcd/");
+    leaving.gateway.as_mut().unwrap().is_leaving = true;
+    leader.ask(&leaving).unwrap();
+    assert!(gateway_silence(&leader).is_empty());
+}
+
+#[test]
+fn a_silent_gateway_is_forgotten_an_hour_after_its_last_report() {
+    let mut leader = with_silent_gateway();
+    pass_steadily(&mut leader, HOUR_MS - RUNNING_MS - 1000);
+    assert_eq!(gateway_silence(&leader), [true]);
+    leader.pass(1000);
+    assert!(gateway_silence(&leader).is_empty());
+}
+
 #[test]
 fn no_part_of_the_data_of_a_running_gateway_is_restored() {
     let mut leader = Leader::with_stores();

@@ -19,7 +19,9 @@ use super::cluster::region_info::{RegionInfo, is_down};
 use super::cluster::store::{StoreCondition, StoreInfo, condition_name};
 use super::operator::step::Step;
 use super::placement::has_majority;
-use crate::overview::{KeyLocation, Operator, Overview, RegionTotals, Segment, Selection, Store};
+use crate::overview::{
+    Gateway, KeyLocation, Operator, Overview, RegionTotals, Segment, Selection, Store,
+};
 
 const REGIONS_PER_STEP: usize = 256;
 const SEGMENTS_MAX: usize = 64;
@@ -73,6 +75,7 @@ impl Scheduler {
             notice: self.recovery_advice().or(waiting).unwrap_or_default(),
             schedulers: Vec::new(),
             stores,
+            gateways: self.gateway_overviews(),
             regions: RegionTotals::default(),
             band: Vec::new(),
             end_of_keys: boundary_text(&sentinel()),
@@ -97,6 +100,17 @@ impl Scheduler {
             damaged_peers: damaged.collect(),
             next_key: Bytes::new(),
         }
+    }
+
+    fn gateway_overviews(&self) -> Vec<Gateway> {
+        let gateway = |address: &String, is_silent| Gateway { address: address.clone(), is_silent };
+        let mut gateways = Vec::new();
+        for registered in &self.registrations.gateways {
+            gateways.extend(registered.running.iter().map(|address| gateway(address, false)));
+            gateways.extend(registered.silent.iter().map(|address| gateway(address, true)));
+        }
+        gateways.sort_by(|one, other| one.address.cmp(&other.address));
+        gateways
     }
 
     fn store_overview(&self, store: &StoreInfo, now_ms: u64) -> Store {

@@ -110,7 +110,7 @@ const age = (ms) => (ms < 100_000 ? `${Math.round(ms / 1000)} s` : scaled(ms / 6
 // When this changes, the findings are outdated.
 const situation = ({ data, failure }) => JSON.stringify(failure ? failure.title : [
   data.notice, data.stores.map((store) => [store.state, store.is_silent, store.is_busy]),
-  data.schedulers.map((member) => member.is_active),
+  data.schedulers.map((member) => member.is_active), data.gateways,
   data.regions.without_leader > 0, data.regions.lacking_copies > 0,
 ]);
 
@@ -371,6 +371,17 @@ function memberItem({ name, address, is_leader, is_active }) {
     el("p", {}, `${name} `, el("span", { class: "muted small" }, address)), badge(...role));
 }
 
+function gatewayItem({ address, is_silent }) {
+  return el("li", { class: "row" },
+    el("p", {}, address), is_silent ? badge("bad", "silent") : badge("good", "running"));
+}
+
+// A leader of an earlier version sends no gateways.
+function showGateways({ gateways = [] }) {
+  byId("gateways-card").hidden = !gateways.length;
+  show("gateways", gateways.map(gatewayItem));
+}
+
 function render() {
   const { data } = state;
   const [level, headline, advice] = health(state);
@@ -400,6 +411,7 @@ function render() {
   const isShown = ({ events }) => !(events[0].region && byId("only-stores").checked);
   show("events", groups.filter(isShown).map(groupItem));
   show("schedulers", data.schedulers.map(memberItem));
+  showGateways(data);
   show("cluster", `Cluster ${data.cluster_id} · version ${data.version}`);
 }
 

@@ -10,6 +10,7 @@ use proto::flotillapb::{DrainBlocker, RegionView, StoreLife, StoreView};
 use proto::metapb::{Impairment, Region};
 use raftstore::recovery::has_majority;
 
+use super::nodes;
 use crate::facts::{Cluster, Facts, Server, longest_uptime_ms};
 use crate::finding::{Finding, Rule, joined, listed};
 use crate::summary::Summary;
@@ -44,9 +45,7 @@ pub(super) fn schedulers(facts: &Facts) -> Option<Finding> {
             what: reasons.join("; "),
             age_ms: silent.iter().filter_map(|server| server.silent_ms).max().or(led_ms),
             why: "transactions stop if a majority of the schedulers fails",
-            remedy: "start it; if it is lost for good, `flotilla scheduler remove NAME` and let a \
-                new one join"
-                .to_owned(),
+            remedy: scheduler_remedy(facts, &silent),
             next: restart.unwrap_or_else(|| "members".to_owned()),
         });
     };
@@ -78,6 +77,20 @@ pub(super) fn schedulers(facts: &Facts) -> Option<Finding> {
             see `flotilla scheduler recover --help`"
                 .to_owned(),
         next,
+    })
+}
+
+fn scheduler_remedy(facts: &Facts, silent: &[&Server]) -> String {
+    let for_node = silent.iter().find_map(|server| nodes::remedy(facts, &server.address));
+    for_node.unwrap_or_else(|| {
+        "start it; if it is lost for good, `flotilla scheduler remove NAME` and let a new one join"
+            .to_owned()
+    })
+}
+
+fn store_remedy(facts: &Facts, row: &StoreRow) -> String {
+    nodes::remedy(facts, &row.store.address).unwrap_or_else(|| {
+        format!("start it; if it is lost for good, `flotilla store remove {} --lost`", row.id())
     })
 }
 
@@ -157,7 +170,9 @@ pub(super) fn no_regions(facts: &Facts, cluster: &Cluster) -> Option<Finding> {
         age_ms: longest_uptime_ms(&facts.schedulers),
         why: "nothing can be read or written",
         remedy: match advice.is_empty() {
-            true => "start as many stores as the scheduler's `initial_stores` says".to_owned(),
+            true => "start as many stores as the scheduler's `initial_stores` says, or all nodes \
+                that `peers` names"
+                .to_owned(),
             false => advice.clone(),
         },
         next: "store ls".to_owned(),
@@ -237,10 +252,7 @@ pub(super) fn silent_store(
                 format!("reached the scheduler {ago} ago, but does not answer here: {reason}");
             (what, "check its `advertise_addr`, its load and the network".to_owned())
         }
-        Err(reason) => (
-            format!("does not answer: {reason}"),
-            format!("start it; if it is lost for good, `flotilla store remove {id} --lost`"),
-        ),
+        Err(reason) => (format!("does not answer: {reason}"), store_remedy(facts, row)),
         Ok(status) if !status.poisoned.is_empty() => {
             (format!("has stopped: {}", status.poisoned), "see its log, and restart it".to_owned())
         }

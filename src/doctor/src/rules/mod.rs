@@ -3,12 +3,15 @@
 mod availability;
 mod clocks;
 mod history;
+mod hosts;
 mod machines;
+mod nodes;
 mod notes;
 mod progress;
 
 pub(crate) use self::availability::time_until_stores_are_down;
 pub(crate) use self::history::history_warnings;
+pub(crate) use self::hosts::shared_host_notes;
 pub use self::notes::certificate_expiry;
 pub(crate) use self::notes::{notes, security_warnings};
 use crate::facts::Facts;

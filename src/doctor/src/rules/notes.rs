@@ -6,9 +6,11 @@ use scheduler::overview::Overview;
 use security::{Opening, PLAINTEXT_REMEDY};
 
 use super::history::open_break_notes;
+use super::hosts::shared_host_notes;
 use crate::backups::backup_lags;
 use crate::facts::{Cluster, Facts, Server};
 use crate::finding::joined;
+use crate::gateways::silence_notes;
 
 const DAY_SECONDS: u64 = 86_400;
 const RECENT_MS: u64 = 3_600_000;
@@ -21,13 +23,17 @@ pub(crate) fn notes(facts: &Facts) -> Vec<String> {
         let answering = cluster.summary.status.stores.iter().filter(|row| row.answer.is_ok());
         notes
             .extend(answering.filter_map(|row| returned(row.store.id, cluster.overview.as_ref()?)));
+        notes.extend(silence_notes(cluster));
+        notes.extend(shared_host_notes(cluster));
         notes.extend(barrier(cluster));
         notes.extend(backup_lags(cluster).iter().map(ToString::to_string));
         notes.extend(open_break_notes(cluster));
     }
+    notes.extend(plaintext(facts.gateways()));
     notes.extend(certificates(facts));
     notes.extend(Opening::ALL.into_iter().filter_map(|opening| {
-        let open = facts.servers().filter(|server| server.metric(opening.metric()) == Some(1));
+        let servers = facts.servers().chain(facts.gateways());
+        let open = servers.filter(|server| server.metric(opening.metric()) == Some(1));
         let names: Vec<&str> = open.map(|server| &*server.name).collect();
         (!names.is_empty()).then(|| format!("at {}, {}", names.join(", "), opening.describe()))
     }));
@@ -36,27 +42,30 @@ pub(crate) fn notes(facts: &Facts) -> Vec<String> {
 
 /// The warnings of `status`: plaintext beyond loopback, and the notes about certificates.
 pub(crate) fn security_warnings(facts: &Facts) -> Vec<String> {
-    let exposed = facts.servers().filter(|server| server.metric("plaintext_exposed") == Some(1));
+    plaintext(facts.servers()).into_iter().chain(certificates(facts)).collect()
+}
+
+fn plaintext<'a>(servers: impl Iterator<Item = &'a Server>) -> Option<String> {
+    let exposed = servers.filter(|server| server.metric("plaintext_exposed") == Some(1));
     let exposed = joined(exposed.map(|server| &server.name), ", ");
-    let plaintext = (!exposed.is_empty()).then(|| {
+    (!exposed.is_empty()).then(|| {
         format!(
             "plaintext beyond loopback at {exposed}: whoever reaches them can read and delete all \
              data. To end it, {PLAINTEXT_REMEDY}"
         )
-    });
-    plaintext.into_iter().chain(certificates(facts)).collect()
+    })
 }
 
 /// Names certificates that expire soon, and servers that cannot use their changed files.
 fn certificates(facts: &Facts) -> impl Iterator<Item = String> {
-    let ends =
-        facts.servers().map(|server| (&*server.name, server.metric("certificate_expiry_seconds")));
+    let servers = || facts.servers().chain(facts.gateways());
+    let ends = servers().map(|server| (&*server.name, server.metric("certificate_expiry_seconds")));
     let expiring =
         ends.chain([("this client", facts.certificate_end)]).filter_map(|(holder, end)| {
             let expiry = certificate_expiry(end?, facts.now_ms / 1000)?;
             Some(format!("the certificate of {holder}, or its authority, {expiry}: renew it"))
         });
-    let failed = facts.servers().filter(|s| s.metric("security_reload_failed") == Some(1));
+    let failed = servers().filter(|s| s.metric("security_reload_failed") == Some(1));
     expiring.chain(failed.map(|Server { name, .. }| {
         format!(
             "{name} cannot use its changed certificates or access rules, and keeps the earlier \

@@ -5,14 +5,16 @@ use std::time::Duration;
 use client::{ClusterStatus, RegionRow, StoreRow};
 use proto::flotillapb::stuck_work::Kind;
 use proto::flotillapb::{
-    BackupRegistration, Damage, DrainBlocker, GcProgress, GcResponse, HistoryBreak, Operator,
-    RegionProblem, RegionStatus, RegionView, StoreLife, StoreView, StuckWork, TransactionLocks,
+    BackupRegistration, Damage, DrainBlocker, GatewayRegistration, GcProgress, GcResponse,
+    HistoryBreak, Operator, RegionProblem, RegionStatus, RegionView, StoreLife, StoreView,
+    StuckWork, TransactionLocks,
 };
-use proto::metapb::{Peer, Region, Store};
+use proto::metapb::{Peer, Region, Store, StoreLabel};
 use scheduler::overview::Overview;
 
 use crate::confirmation::Confirmation;
 use crate::facts::{Cluster, Facts, Interval, Server};
+use crate::report::Report;
 use crate::summary::{SchedulerView, Summary};
 
 const NOW_MS: u64 = 1_800_000_000_000;
@@ -45,6 +47,7 @@ fn facts(change: impl FnOnce(&mut Cluster)) -> Facts {
     let mut cluster = Cluster {
         summary: Summary { status, scheduler },
         stores: [0; 3].map(server).into(),
+        gateways: Vec::new(),
         leaderless: [].into(),
         timestamp: Some((NOW_MS << 18, ASKED)),
         gc: Some(GcResponse { life_ms: 600_000, ..Default::default() }),
@@ -356,4 +359,90 @@ fn an_old_open_break_is_a_finding_unless_it_expires() {
         });
         assert_eq!(found(&facts), Vec::from_iter(is_found.then_some(("open-break", Some(30_000)))));
     }
+}
+
+fn register_gateways(cluster: &mut Cluster, running: &str, silent: &str) {
+    cluster.history.registrations.get_or_insert_default().gateways.push(GatewayRegistration {
+        prefix: "etcd/".into(),
+        running: vec![running.to_owned()],
+        silent: vec![silent.to_owned()],
+    });
+}
+
+#[test]
+fn a_silent_gateway_and_the_security_of_a_running_one_are_only_notes() {
+    let facts = facts(|cluster| {
+        register_gateways(cluster, "g:1", "g:2");
+        let metrics = ["plaintext_exposed", "certificate_expiry_seconds"];
+        let answer = Ok(metrics.map(|name| (name.to_owned(), 1)).into());
+        cluster.gateways.push(Server { name: "gateway g:1".to_owned(), answer, ..server(0) });
+    });
+    assert_eq!(found(&facts), []);
+    let [silent, plaintext, certificate]: [String; 3] = super::notes(&facts).try_into().unwrap();
+    assert!(silent.contains("g:2 is silent, which leaves 1 gateway "), "{silent}");
+    assert!(plaintext.contains("loopback at gateway g:1"), "{plaintext}");
+    assert!(certificate.contains("gateway g:1, or its authority, has expired"), "{certificate}");
+}
+
+/// The nodes `n:1` to `n:3`. Both roles of the third give the answer of `third`.
+fn nodes(third: &Server) -> Facts {
+    let role = |id: u64| {
+        let answer = if id == 3 { third.answer.clone() } else { server(0).answer };
+        Server { address: format!("n:{id}"), answer, ..server(0) }
+    };
+    let mut facts = facts(|cluster| {
+        cluster.stores = (1..=3).map(role).collect();
+        for (row, store) in cluster.summary.status.stores.iter_mut().zip(&cluster.stores) {
+            row.store.address.clone_from(&store.address);
+            row.answer = store.answer.clone().map(|_| Default::default());
+        }
+        cluster.summary.scheduler.stores.entry(3).or_default().heard_ms_ago = 9000;
+        register_gateways(cluster, "n:1", "n:3");
+    });
+    facts.schedulers = (1..=3).map(role).collect();
+    facts
+}
+
+#[test]
+fn a_node_has_one_clock() {
+    assert_eq!(found(&nodes(&server(60))), [("clock", Some(9000))]);
+}
+
+#[test]
+fn every_role_of_a_dead_node_gets_the_commands_for_nodes() {
+    let facts = nodes(&Server { answer: Err("refused".to_owned()), ..server(0) });
+    let report = Report::new(&facts, super::findings(&facts, 30_000));
+    assert_eq!(report.finding_count(), 2);
+    assert!(report.notes.is_empty(), "{:?}", report.notes);
+    for row in report.rows(" -e n:2") {
+        let text = row.concat();
+        assert!(text.contains("--join n:1 --replace n:3`"), "{text}");
+        assert!(text.contains("`flotilla node remove n:3 -e n:2`"), "{text}");
+    }
+}
+
+#[test]
+fn a_node_whose_store_answers_is_not_to_be_removed() {
+    let mut facts = nodes(&server(0));
+    facts.schedulers[2].answer = Err("it is not a scheduler".to_owned());
+    assert!(super::findings(&facts, 30_000)[0].remedy.contains("scheduler remove"));
+    assert!(super::notes(&facts)[0].ends_with("see the log of its node"));
+}
+
+#[test]
+fn a_shared_host_is_named_if_a_majority_depends_on_it() {
+    let notes = |hosts: [&str; 3], copies: u64| {
+        super::notes(&facts(|cluster| {
+            let status = &mut cluster.summary.status;
+            for (row, host) in status.stores.iter_mut().zip(hosts) {
+                row.store.labels.push(StoreLabel { key: "host".into(), value: host.into() });
+            }
+            let peer = |id| Peer { id, store_id: id, ..Peer::default() };
+            status.regions[0].region.peers = (1..=copies).map(peer).collect();
+        }))
+    };
+    assert!(notes(["a", "b", "a"], 3)[0].starts_with("stores 1, 3 share the host a,"));
+    assert!(notes(["a", "b", "c"], 3).is_empty());
+    assert!(notes(["a", "b", "a"], 5).is_empty());
+    assert!(notes(["a", "b", "a"], 1).is_empty());
 }

@@ -48,7 +48,10 @@ fn a_healthy_cluster_is_reported_without_waiting() {
     let report = examine(&cluster);
     assert_eq!(rules(&report), []);
     assert_eq!(report.unchecked, [""; 0]);
-    assert_eq!(report.size, Some(ClusterSize { schedulers: 3, stores: 3, regions: 2 }));
+    assert_eq!(
+        report.size,
+        Some(ClusterSize { schedulers: 3, stores: 3, gateways: 0, regions: 2 })
+    );
     assert_eq!(cluster.clock.elapsed_ms(), 0);
 }
 

@@ -81,8 +81,12 @@ fn print(context: &Context, report: &Report) -> Result<(), Failure> {
     if rows.is_empty()
         && let Some(size) = report.size
     {
+        let gateways = match size.gateways {
+            0 => String::new(),
+            count => format!(", {}", counted(count, "gateway")),
+        };
         note(&format!(
-            "no findings in {}, {} and {}",
+            "no findings in {}, {}{gateways} and {}",
             counted(size.schedulers, "scheduler"),
             counted(size.stores, "store"),
             counted(size.regions, "region")

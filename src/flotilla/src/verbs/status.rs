@@ -4,7 +4,7 @@
 //! those of `doctor`'s findings that are faults. `region ls` and `store status` show details.
 
 use client::StoreRow;
-use doctor::{BackupLag, Health, Summary};
+use doctor::{BackupLag, Gateway, Health, Summary};
 use proto::flotillapb::{RaftRole, RegionView, StoreLife, StoreView};
 use serde_json::{Value, json};
 
@@ -14,18 +14,19 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{counted, note};
 
-/// Prints schedulers, stores and totals over the regions; exit code 7 if there is a problem.
+/// Prints the servers, and totals over the regions; exit code 7 if there is a problem.
 pub(crate) async fn run(context: &mut Context) -> Result<(), Failure> {
     let client = context.client().await?;
     let admin = context.admin().await?;
-    let Health { summary, problems, warnings, backups } = health(client, admin).await?;
+    let Health { summary, problems, warnings, backups, gateways } = health(client, admin).await?;
     if context.output.is_json() {
         let mut json = json(&summary, &problems);
         json["warnings"] = json!(warnings);
         json["backups"] = backups.iter().map(backup_json).collect();
+        json["gateways"] = gateways.iter().map(gateway_json).collect();
         context.output.value(&json, "")?;
     } else {
-        print(&summary, context)?;
+        print(&summary, &gateways, context)?;
         backups.iter().for_each(|backup| note(&format!("note: {backup}")));
     }
     warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
@@ -71,13 +72,17 @@ fn totals(summary: &Summary) -> Vec<Total> {
     ]
 }
 
-fn print(summary: &Summary, context: &Context) -> Result<(), Failure> {
+fn print(summary: &Summary, gateways: &[Gateway], context: &Context) -> Result<(), Failure> {
     let cells = |member| scheduler::member_cells(member, &summary.scheduler.members);
     let schedulers = summary.status.members.iter().map(cells).collect();
     context.output.section("scheduler", &scheduler::MEMBER_COLUMNS, schedulers)?;
     let stores = summary.status.stores.iter().map(|row| store_cells(summary, row)).collect();
     let header = ["store", "address", "state", "leaders", "regions", "size", "free", "up", "notes"];
     context.output.section("store", &header, stores)?;
+    if !gateways.is_empty() {
+        let rows = gateways.iter().map(gateway_cells).collect();
+        context.output.section("gateway", &["gateway", "state", "prefix"], rows)?;
+    }
     let totals = totals(summary).into_iter();
     let totals = totals.map(|total| vec![total.label.to_owned(), total.shown]).collect();
     context.output.section("total", &["total", ""], totals)
@@ -135,6 +140,14 @@ fn json(summary: &Summary, problems: &[String]) -> Value {
         "regions_without_leader": leaderless,
         "totals": totals.collect::<serde_json::Map<String, Value>>(),
     })
+}
+
+fn gateway_cells(gateway: &Gateway) -> Vec<String> {
+    vec![gateway.address.clone(), gateway.state().to_owned(), gateway.prefix.clone()]
+}
+
+fn gateway_json(gateway: &Gateway) -> Value {
+    json!({ "address": gateway.address, "state": gateway.state(), "prefix": gateway.prefix })
 }
 
 fn backup_json(backup: &BackupLag) -> Value {
