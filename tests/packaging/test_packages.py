@@ -6,7 +6,7 @@ from unittest import TestCase
 from harness import CHECKOUT, attempt, eventually, packages, require
 from host import TOOLS, Host, debian
 
-UNITS = ["flotilla-scheduler", "flotilla-store", "flotilla-store@2", "flotilla-store@3"]
+UNITS = ["flotilla-scheduler", "flotilla-store", "flotilla-store@2", "flotilla-store@3", "flotilla-etcd"]
 # The notices of the C and C++ code within crates, and a text that each must contain.
 BUNDLED = {
     "rocksdb/LICENSE.leveldb": "The LevelDB Authors",
@@ -64,14 +64,25 @@ class Checks:
         sh(r"""timeout 90 zsh -c 'zmodload zsh/zpty; zpty terminal zsh -f
             zpty -w terminal "autoload compinit; compinit; PS1=ready%%"; zpty -r -m terminal seen "*ready%[^%]*"
             zpty -w -n terminal "$(printf "flotilla region spl\t")"; zpty -r -m terminal seen "*split*"'""")
-        self.assertEqual(sh(f"systemd-analyze verify {' '.join(f'{unit}.service' for unit in UNITS)}"), "")
+        units = " ".join(f"{unit}.service" for unit in [*UNITS, "flotilla-node"])
+        self.assertEqual(sh(f"systemd-analyze verify {units}"), "")
+
+    def check_node(self, host):
+        """One unit serves with the packaged settings. It is left enabled, but stopped."""
+        host.follow("Run a node")
+        host.sh("systemctl restart flotilla-node && test -d /var/lib/flotilla/node/store")
+        eventually(host.sh, "flotilla get greeting", expect="hello")
+        self.assertIn("true", eventually(host.fetch, "127.0.0.1:2379", "/health"))
+        host.sh("systemctl stop flotilla-node")
 
     def test_under_systemd(self):
         host = Host(self, debian(*TOOLS), systemd=True)
         sh = host.sh
         eventually(sh, "systemctl is-active multi-user.target")
         self.installed_in(host).assert_no_processes()
-        host.follow("Run it with systemd")
+        self.check_node(host)
+        host.follow("Run separate services")
+        eventually(sh, "flotilla status", expect="gateway\t127.0.0.1:23790\trunning")
         for unit in UNITS:
             pid = int(sh(f"systemctl show --value -p MainPID {unit}"))
             sh(f"stat -c %U /proc/{pid}", expect="flotilla")
@@ -83,6 +94,7 @@ class Checks:
             eventually(sh, f"systemctl show -p NRestarts {unit}", expect="NRestarts=1")
         eventually(sh, "flotilla get greeting", expect="hello")
         host.follow("Use TLS")
+        eventually(host.fetch, "127.0.0.1:23790", "/readyz")
 
         sh("echo 'tick_ms = 0' >/etc/flotilla/store-bad.toml; systemctl start --no-block flotilla-store@bad")
         eventually(sh, "systemctl is-failed flotilla-store@bad")
@@ -114,5 +126,5 @@ class Archive(Checks, TestCase):
     prefix = "/usr/local"
 
     def end_services(self, host):
-        host.sh(f"systemctl disable --now {' '.join(UNITS)}")
+        host.sh(f"systemctl disable --now flotilla-node {' '.join(UNITS)}")
         host.follow(self.remove)
