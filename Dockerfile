@@ -6,7 +6,7 @@ FROM ${BASE_IMAGE} AS runtime
 RUN useradd --uid 10001 --user-group --create-home flotilla && install -d -o flotilla -g flotilla /var/lib/flotilla
 USER 10001:10001
 WORKDIR /var/lib/flotilla
-EXPOSE 2379 20160
+EXPOSE 2379 20160 23790
 ENTRYPOINT ["flotilla"]
 
 # A builder without BuildKit runs all stages up to its target. So these two come before `build`, and must succeed without
@@ -22,9 +22,10 @@ FROM ${RUST_IMAGE} AS build
 RUN apt-get update && apt-get install -y --no-install-recommends libclang-dev
 WORKDIR /flotilla
 COPY . .
+RUN scripts/rocksdb /rocksdb
 # For `flotilla --version`; the context holds no repository.
 ARG FLOTILLA_COMMIT
-RUN cargo build --release --locked --package flotilla \
+RUN ROCKSDB_LIB_DIR=/rocksdb ROCKSDB_STATIC=1 cargo build --release --locked --package flotilla \
     && install --strip target/release/flotilla /usr/local/bin/ && rm -r target
 
 FROM runtime AS source

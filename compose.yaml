@@ -1,4 +1,4 @@
-# Three schedulers, three stores and a client: `docker compose up`. See docs/operate/containers.md.
+# Three schedulers, three stores, a gateway and a client: `docker compose up`. See docs/operate/containers.md.
 
 x-flotilla: &flotilla
   build:
@@ -19,7 +19,9 @@ x-server: &server
       - CMD
       - bash
       - -c
-      - exec 3<>/dev/tcp/127.0.0.1/$${FLOTILLA_ADDR##*:} && printf 'GET /readyz HTTP/1.0\r\n\r\n' >&3 && read -r _ code _ <&3 && [ $$code = 200 ]
+      - >-
+        address=$${FLOTILLA_ADDR:-$$FLOTILLA_LISTEN} && exec 3<>/dev/tcp/127.0.0.1/$${address##*:} &&
+        printf 'GET /readyz HTTP/1.0\r\n\r\n' >&3 && read -r _ code _ <&3 && [ $$code = 200 ]
     interval: 5s
     start_period: 2m
 
@@ -41,7 +43,7 @@ services:
     <<: *scheduler
     command: scheduler --name scheduler-1
     volumes: ["scheduler-1:/var/lib/flotilla"]
-    # The status page.
+    # This port serves the status page, the command line and TiKV's clients on the host.
     ports: ["127.0.0.1:${FLOTILLA_PAGE_PORT:-8379}:2379"]
   scheduler-2:
     <<: *scheduler
@@ -65,6 +67,16 @@ services:
     command: store --advertise-addr store-3:20160
     volumes: ["store-3:/var/lib/flotilla"]
 
+  gateway:
+    <<: *server
+    command: etcd --advertise-addr gateway:23790
+    environment:
+      FLOTILLA_LISTEN: 0.0.0.0:23790
+      FLOTILLA_SCHEDULERS: *schedulers
+    depends_on: [store-1, store-2, store-3]
+    # This port serves etcd's clients on the host.
+    ports: ["127.0.0.1:${FLOTILLA_ETCD_PORT:-8380}:23790"]
+
   # For `docker compose exec client flotilla`.
   client:
     <<: *flotilla
@@ -75,6 +87,7 @@ services:
       store-1: {condition: service_healthy}
       store-2: {condition: service_healthy}
       store-3: {condition: service_healthy}
+      gateway: {condition: service_healthy}
 
 volumes:
   scheduler-1:

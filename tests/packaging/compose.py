@@ -1,8 +1,9 @@
 """Two ways to run compose.yaml, with the same methods: in Docker, and on hosts of namespaces."""
 
-import http.client
+import contextlib
 import json
 import os
+import re
 import shlex
 import subprocess
 import uuid
@@ -21,7 +22,8 @@ from harness import (
     temporary_directory,
     yaml_documents,
 )
-from host import Network, debian
+from host import Host, Network, debian
+from published_port import PublishedPort
 
 LOG_LINES_SHOWN = 15
 
@@ -40,6 +42,7 @@ class DockerCompose:
             "FLOTILLA_STAGE": "prebuilt",
             "FLOTILLA_BASE_IMAGE": image,
             "FLOTILLA_PAGE_PORT": "0",
+            "FLOTILLA_ETCD_PORT": "0",
             "COMPOSE_HTTP_TIMEOUT": "600",
         }
         self.compose = lambda *args: run(*program, "-p", project, *args, cwd=directory, env=environment)
@@ -75,14 +78,10 @@ class DockerCompose:
     def connect(self, service):
         run("docker", "network", "connect", "--alias", service, self.network, self.ids[service])
 
-    def page(self, service):
-        """What the published port of a service answers to GET /."""
-        connection = http.client.HTTPConnection(self.compose("port", service, "2379"), timeout=60)
-        try:
-            connection.request("GET", "/")
-            return connection.getresponse().read().decode()
-        finally:
-            connection.close()
+    @contextlib.contextmanager
+    def published(self, service, port):
+        """Yields the address of a published port, and the prefix of a command that runs on the engine's host."""
+        yield self.compose("port", service, str(port)), []
 
     def logs(self):
         return self.compose("logs", "--no-color", f"--tail={LOG_LINES_SHOWN}")
@@ -165,9 +164,15 @@ class NamespaceCompose:
     def connect(self, service):
         self.network.connect(self.hosts[service])
 
-    def page(self, service):
-        [published] = self.services[service]["ports"]
-        return self.hosts["client"].fetch(f"{service}:{published.rpartition(':')[2]}", "/")
+    @contextlib.contextmanager
+    def published(self, service, port):
+        """The engine's host has only a loopback interface here, so it reaches nothing but this port."""
+        [mapping] = self.services[service]["ports"]
+        outer_port = int(re.fullmatch(rf"127\.0\.0\.1:\$\{{\w+:-(\d+)\}}:{port}", mapping)[1])
+        outside = Host(self.test, debian(), "outside")
+        target = (self.network.address(self.hosts[service]), port)
+        with contextlib.closing(PublishedPort(outside, outer_port, self.hosts["client"], target)):
+            yield f"127.0.0.1:{outer_port}", ["nsenter", f"--net={outside.namespace('net')}"]
 
     def logs(self):
         return attempt("tail", f"-n{LOG_LINES_SHOWN}", *sorted(self.log_directory.iterdir())).stdout

@@ -6,11 +6,19 @@ from concurrent.futures import ThreadPoolExecutor
 from unittest import TestCase
 
 from compose import DockerCompose, NamespaceCompose
-from harness import Dialogue, attempt, eventually, run
+from harness import Dialogue, attempt, eventually, packages, run
 
 # Each is in a region of its own.
 KEYS = ["apples", "melons", "tomatoes"]
 ROUNDS_PER_PHASE = 10
+CURL = ["curl", "--silent", "--show-error", "--fail", "--noproxy", "*", "--max-time", "60"]
+
+
+def call_grpc(on_host, url, fields):
+    """Makes a unary call whose request has short texts, by field number. Returns the response as text."""
+    message = "".join(f"{number << 3 | 2:c}{len(text):c}{text}" for number, text in fields.items())
+    options = ["--http2-prior-knowledge", "-H", "content-type: application/grpc", "--data-binary", "@-"]
+    return run(*on_host, *CURL, *options, url, input=f"\0\0\0\0{len(message):c}{message}", errors="replace")
 
 
 class Writer:
@@ -103,10 +111,22 @@ class Faults:
         self.leaders()
         self.wait_for_progress(writers)
 
+    def use_from_the_host(self):
+        with self.cluster.published("scheduler-1", 2379) as (address, on_host):
+            self.assertIn("<html", run(*on_host, *CURL, address))
+            flotilla = [*on_host, packages() / "flotilla", "--timeout=1m", "--endpoints", address]
+            run(*flotilla, "put", "visitor", "from-the-host")
+            self.assertEqual(self.flotilla("get", "visitor"), "from-the-host")
+            self.assertIn("from-the-host", call_grpc(on_host, f"{address}/tikvpb.Tikv/RawGet", {2: "visitor"}))
+            self.assertIn("gateway\tgateway:23790\t", eventually(run, *flotilla, "status"))
+        with self.cluster.published("gateway", 23790) as (address, on_host):
+            call_grpc(on_host, f"{address}/etcdserverpb.KV/Put", {1: "visitor", 2: "by-etcd"})
+            self.assertIn("by-etcd", call_grpc(on_host, f"{address}/etcdserverpb.KV/Range", {1: "visitor"}))
+
     def load_and_break(self):
         self.cluster.up()
         self.flotilla("put", "marker", "end-of-answer")
-        self.assertIn("<html", self.cluster.page("scheduler-1"))
+        self.use_from_the_host()
         for boundary in ["g", "p"]:
             eventually(self.flotilla, "region", "split", boundary)
 

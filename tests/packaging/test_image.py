@@ -1,4 +1,4 @@
-"""The Dockerfile's default stage in a fresh checkout, with stand-ins for apt-get, Cargo, strip and CA certificates."""
+"""The Dockerfile's default stage in a fresh checkout, with stand-ins for apt-get, the build tools and CA certificates."""
 
 import shutil
 from unittest import TestCase
@@ -9,7 +9,11 @@ from harness import CHECKOUT, attempt, base_image, clean_up, run, temporary_dire
 STAND_INS = r"""
 RUN mkdir -p /etc/ssl/certs && echo authorities >/etc/ssl/certs/ca-certificates.crt
 WORKDIR /usr/local/bin
-RUN ln -s /bin/true apt-get && ln -s /bin/true strip && printf '%s\n' '#!/bin/sh -e' \
+RUN for tool in apt-get strip rustc g++ ar; do ln -s /bin/true $tool; done
+RUN mkdir /librocksdb-sys-1 && echo db/c.cc >/librocksdb-sys-1/rocksdb_lib_sources.txt \
+    && printf '"manifest_path":"/%s-sys-1/Cargo.toml"\n' librocksdb lz4 >/metadata
+RUN printf '%s\n' '#!/bin/sh -e' '[ $1 = build ] || exec cat /metadata' \
+    'test -s "$ROCKSDB_LIB_DIR/inputs" -a "$ROCKSDB_STATIC" = 1' \
     'scripts/rustc-wrapper ls .cargo/config.toml Cargo.lock proto scheduler src/flotilla tests/fuzz' \
     'install -D /bin/echo target/release/flotilla' >cargo && chmod +x cargo
 """
