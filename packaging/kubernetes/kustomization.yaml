@@ -1,8 +1,8 @@
-# Three schedulers and three stores with TLS: `kubectl apply -k .`. See docs/operate/kubernetes.md.
+# Three schedulers, three stores and two gateways with TLS: `kubectl apply -k .`. See docs/operate/kubernetes.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: flotilla
-resources: [scheduler.yaml, store.yaml]
+resources: [scheduler.yaml, store.yaml, gateway.yaml]
 images:
   # There is no published image: name the one that you have built and pushed.
   - name: flotilla

@@ -27,7 +27,9 @@ spec:
   replicas: 3
   # The first pod does not become ready alone.
   podManagementPolicy: Parallel
-  # A rolling update gives each pod this long to catch up.
+  # With Parallel, a rolling update would delete a pod while another is down. ./roll does not.
+  updateStrategy: {type: OnDelete, rollingUpdate: null}
+  # An update gives each pod this long to catch up.
   minReadySeconds: 30
   selector:
     matchLabels: &labels {app.kubernetes.io/name: flotilla, app.kubernetes.io/component: store}
@@ -47,6 +49,8 @@ spec:
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
+          # While one of three nodes is drained, its pod waits instead of joining another.
+          minDomains: 3
           whenUnsatisfiable: DoNotSchedule
           nodeTaintsPolicy: Honor
           labelSelector: {matchLabels: *labels}

@@ -28,7 +28,7 @@ class Pod:
         self.name = f"{stateful_set['metadata']['name']}-{ordinal}"
         self.dns_name = f"{self.name}.{stateful_set['spec']['serviceName']}.{cluster.namespace}.svc"
         self.log = cluster.log_directory / self.name
-        claims = stateful_set["spec"]["volumeClaimTemplates"]
+        claims = stateful_set["spec"].get("volumeClaimTemplates", [])
         self.volumes = {claim["metadata"]["name"]: self._directory(0o2775) for claim in claims}
         self.volumes.update({volume["name"]: self._secret(**volume["secret"]) for volume in self.spec["volumes"]})
 

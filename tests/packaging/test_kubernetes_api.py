@@ -33,8 +33,11 @@ class ApiServer(TestCase):
     def check_objects(self):
         roles = ["flotilla-scheduler", "flotilla-store"]
         pods = self.get("pods")
-        self.assertEqual(list(pods), [f"{role}-{ordinal}" for role in roles for ordinal in range(3)])
-        self.assertEqual(list(self.get("pvc")), [f"data-{name}" for name in pods])
+        with_data = [f"{role}-{ordinal}" for role in roles for ordinal in range(3)]
+        self.assertEqual(list(pods), ["flotilla-gateway-0", "flotilla-gateway-1", *with_data])
+        for name in with_data:
+            self.assertEqual(pods[name]["spec"]["topologySpreadConstraints"][0]["minDomains"], 3)
+        self.assertEqual(list(self.get("pvc")), [f"data-{name}" for name in with_data])
         secrets = self.get("secrets")
         version = self.host.sh("flotilla --version").split()[1]
         for pod in pods.values():
@@ -44,7 +47,29 @@ class ApiServer(TestCase):
             self.assertLessEqual({item["key"] for item in secret["items"]}, set(secrets[secret["secretName"]]["data"]))
         budgets = {name: budget["status"] for name, budget in self.get("pdb").items()}
         counts = {name: (status["expectedPods"], status["desiredHealthy"]) for name, status in budgets.items()}
-        self.assertEqual(counts, dict.fromkeys(roles, (3, 2)))
+        self.assertEqual(counts, {"flotilla-gateway": (2, 1), **dict.fromkeys(roles, (3, 2))})
+
+    def report_ready(self, ordinal):
+        """Reports what a kubelet would for a store that has long been ready."""
+        condition = {"type": "Ready", "status": "True", "lastTransitionTime": "2020-01-01T00:00:00Z"}
+        patch = json.dumps({"status": {"phase": "Running", "conditions": [condition]}})
+        self.host.sh(f"kubectl -n flotilla patch pod flotilla-store-{ordinal} --subresource status -p '{patch}'")
+
+    def check_updated(self, count):
+        stores = [pod for name, pod in self.get("pods").items() if "store" in name]
+        is_new = [pod["spec"]["containers"][0]["image"].endswith(":NEW") for pod in stores]
+        self.assertEqual(is_new, [ordinal < count for ordinal in range(3)])
+
+    def update_while_a_store_is_down(self):
+        self.report_ready(1)
+        self.report_ready(2)
+        self.host.sh("kubectl -n flotilla set image statefulset/flotilla-store store=flotilla:NEW")
+        self.host.sh("packaging/kubernetes/roll flotilla-store &>/api/roll.log &")
+        eventually(self.host.sh, "cat /api/roll.log", expect="disruption budget")
+        for ordinal in range(3):
+            eventually(self.check_updated, ordinal + 1)
+            self.report_ready(ordinal)
+        eventually(self.host.sh, "cat /api/roll.log", expect="is up to date")
 
     def test_the_manifests_are_accepted_and_yield_pods(self):
         host = self.host = Host(self, debian(), mounts=[f"{kubernetes_programs()}:/usr/local/sbin:ro"])
@@ -59,9 +84,10 @@ class ApiServer(TestCase):
         host.type(*namespace)
         host.sh("kubectl label namespace flotilla pod-security.kubernetes.io/{enforce,warn}=restricted")
         for command, _ in steps:
-            if "rollout status" not in command:
+            if " wait " not in command:
                 self.assertNotIn("Warning", host.type(command))
         eventually(self.check_objects)
+        self.update_while_a_store_is_down()
 
         host.sh("sed -i s/minReadySeconds/minReadySecs/ packaging/kubernetes/store.yaml")
         host.sh("kubectl apply -k packaging/kubernetes", code=1, expect="minReadySecs")

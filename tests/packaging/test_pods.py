@@ -8,16 +8,17 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from unittest import TestCase
 
-from harness import documented, eventually, packages, run, temporary_directory
+from harness import attempt, documented, eventually, packages, run, temporary_directory
 from pods import Cluster
 
 
 def documented_secrets():
-    """Makes the certificates with the manual's command, and returns the secret that its other command creates."""
+    """Makes the certificates with the manual's commands, and returns the secret that its other command creates."""
     commands = "\n".join(" ".join(step) for step in documented("docs/operate/kubernetes.md", "Start"))
     directory = temporary_directory()
     environment = {**os.environ, "PATH": f"{packages()}:{os.environ['PATH']}"}
-    run("bash", "-c", re.search(r"flotilla cert create.*", commands)[0], cwd=directory, env=environment)
+    for command in re.findall(r"flotilla cert create.*", commands):
+        run("bash", "-c", command, cwd=directory, env=environment)
     name, options = re.search(r"create secret generic (\S+) (.*)", commands).groups()
     files = [option.removeprefix("--from-file=") for option in run("bash", "-c", f"echo {options}").split()]
     return {name: {Path(file).name: directory / file for file in files}}
@@ -44,7 +45,13 @@ class Pods(TestCase):
             self.assertEqual(list(pool.map(lambda pod: pod.passes("readiness"), [stores[0], first])), [False, False])
         for number, pod in enumerate(others, 1):
             pod.create(f"node-{number}.example")
+        gateways = [pod for name, pod in pods.items() if "gateway" in name]
+        for number, pod in enumerate(gateways):
+            pod.create(f"node-{number}.example")
         self.wait_for_probes(pods.values())
+        status = json.loads(eventually(self.flotilla, stores[0], "status", "-o", "json"))
+        self.assertEqual([one["address"] for one in status["gateways"]], [f"{pod.dns_name}:23790" for pod in gateways])
+        self.assertNotIn("share the host", str(status["warnings"]))
         for command, shown in documented("docs/operate/kubernetes.md", "Use it"):
             name, args = re.fullmatch(r"kubectl -n flotilla exec (\S+) -- (.*)", command).groups()
             printed = eventually(run, *pods[name].exec(*shlex.split(args, comments=True)))
@@ -60,17 +67,19 @@ class Pods(TestCase):
 
     def move(self, pods):
         moved = self.leaders(pods)
-        others = [pod for pod in pods.values() if pod not in moved]
+        others = [pod for pod in pods.values() if pod not in moved and "gateway" not in pod.name]
         addresses = [pod.address for pod in moved]
         self.assertEqual([pod.delete() for pod in moved], [0, 0], "SIGTERM ends them cleanly")
         self.wait_for_probes(others)
         self.flotilla(others[-1], "--timeout=1m", "txn", "put moved yes")
+        occupied_node = others[-1].environment["NODE"]
         # Each gets the lowest free address, so they return in the order that exchanges theirs.
         for pod in sorted(moved, key=lambda pod: pod.address, reverse=True):
-            pod.create("node-3.example")
+            pod.create(occupied_node)
         self.assertEqual([pod.address for pod in moved], addresses[::-1])
         self.wait_for_probes(moved)
         self.leaders(pods)
+        self.assertIn(f"share the host {occupied_node}", attempt(*moved[1].exec("flotilla", "doctor")).stderr)
 
         # Now every majority needs the pods that have moved.
         self.assertEqual([pod.delete() for pod in [others[0], others[-1]]], [0, 0])
