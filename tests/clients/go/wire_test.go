@@ -26,6 +26,9 @@ import (
 
 type command = tikvpb.BatchCommandsRequest_Request
 
+// See tests/support/behind-port.
+var isBehindPort = os.Getenv("BIN_BEHIND_PORT") != ""
+
 func backoffer() *tikv.Backoffer {
 	return tikv.NewBackofferWithVars(ctx, 60_000, nil)
 }
@@ -203,7 +206,7 @@ func TestWireRegionErrorsLeadToTheRightRegion(t *testing.T) {
 		found := ask(right.Peer, inside, func(c *kvrpcpb.Context) { c.RegionId = 1 << 60 })
 		require(found.GetRegionNotFound() != nil, "an unknown region: %v", found)
 		found = ask(right.Peer, inside, func(c *kvrpcpb.Context) { c.Peer.StoreId += 1_000 })
-		if os.Getenv("BIN_BEHIND_PORT") == "" {
+		if !isBehindPort {
 			require(found.GetStoreNotMatch() != nil, "another store: %v", found)
 		} else {
 			// After StoreNotMatch the client would close the connection that all stores share behind a forwarded port.
@@ -238,6 +241,10 @@ func TestWireSafePointsAreReadAndHeldBack(t *testing.T) {
 	defer etcd.Close()
 	saved := func() uint64 {
 		return must(strconv.ParseUint("0"+must(etcd.Get("/tidb/store/gcworker/saved_safe_point")), 10, 64))
+	}
+	if isBehindPort {
+		// After 30 seconds, the client replaces its endpoints with those of etcd's list of members.
+		time.Sleep(35 * time.Second)
 	}
 	scheduler, timestamp := store.GetPDClient(), now()
 	require(saved() < timestamp, "the safe point %d would make every read fail", saved())
