@@ -29,7 +29,7 @@ pub struct Args {
     #[arg(long, default_value_t = 5, value_parser = value_parser!(u32).range(1..))]
     pub(crate) rounds: u32,
     /// Seconds per measurement
-    #[arg(long, default_value = "3", value_parser = seconds)]
+    #[arg(long, default_value = "3", value_parser = positive_seconds)]
     pub(crate) seconds: Duration,
     /// Seconds of load before each measurement
     #[arg(long, default_value = "1", value_parser = seconds)]
@@ -111,4 +111,9 @@ fn factor(text: &str) -> Result<f64, String> {
 fn seconds(text: &str) -> Result<Duration, String> {
     let seconds = text.parse::<f64>().map_err(|error| error.to_string())?;
     Duration::try_from_secs_f64(seconds.clamp(0.0, f64::MAX)).map_err(|error| error.to_string())
+}
+
+fn positive_seconds(text: &str) -> Result<Duration, String> {
+    let time = seconds(text)?;
+    if time.is_zero() { Err("expected a number above 0".to_owned()) } else { Ok(time) }
 }

@@ -104,6 +104,10 @@ pub(crate) const GROUPS: &[&[Goal]] = &[
            Rate, SCAN, Some(SCAN.on(Etcd)), [1.2, 2.0, 3.0]),
       goal("scan", "scan of 100, 64 clients / bare echo of 100 rows",
            Rate, SCAN, Some(SCAN.on(EchoUnary)), [0.3, 0.6, 0.7]),
+      goal("put-plain", "put, 64 clients, plain unary at the scheduler / etcd",
+           Rate, Plain.under(Put, 64), Some(Etcd.under(Put, 64)), [1.0, 1.5, 2.0]),
+      goal("get-plain", "get, 64 clients, plain unary at the scheduler / etcd linearizable",
+           Rate, Plain.under(Get, 64), Some(Etcd.under(Get, 64)), [1.0, 1.5, 2.0]),
       goal("put-slow-disk", "put, 256 clients, +2 ms per log sync / without",
            Rate, PUT.on(SlowDisk), Some(PUT), [0.5, 0.85, 0.95]),
       goal("tls", "put, 256 clients, stream, TLS / plaintext",
@@ -303,8 +307,9 @@ fn check_pairable(case: &str) -> Result {
 
 fn excluding_flag(goal: &Goal, args: &Args) -> Option<&'static str> {
     let scenario = goal.flotilla;
-    let needs_own_cluster = !matches!(scenario.system, Stream | Unary) || goal.metric == Cpu;
-    let is_basic = matches!(scenario.system, Stream | Unary | SlowDisk | Tls);
+    let needs_own_cluster =
+        !matches!(scenario.system, Stream | Unary | Plain) || goal.metric == Cpu;
+    let is_basic = matches!(scenario.system, Stream | Unary | Plain | SlowDisk | Tls);
     // The references of the gateways are those of the basic cases.
     let has_own_reference = !matches!(scenario.system, Gateways(_))
         && matches!(scenario.procedure, LeaderKill | LongRun | Aging(_));

@@ -45,7 +45,7 @@ pub(crate) async fn retry<T>(
 pub(crate) struct Cluster {
     /// Writes without a session: like those to etcd, they are not deduplicated.
     pub(crate) client: Client,
-    scheduler: String,
+    pub(crate) scheduler: String,
     security: Security,
 }
 

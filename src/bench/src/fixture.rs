@@ -200,6 +200,8 @@ impl<'a> Fixture<'a> {
             let key = self.keys(scenario).key(0);
             let leader = retry(READY_TIMEOUT, async || cluster.leader(&key).await).await?;
             unary_connections(|| Unary::new(cluster, key.clone(), &leader))
+        } else if scenario.system == System::Plain {
+            unary_connections(|| Unary::plain(cluster))
         } else if let Some(options) = scenario.system.txn_options() {
             let mut drivers: Drivers = vec![Arc::new(Transactions { client, options })];
             if scenario.procedure == Procedure::Delivery {

@@ -16,7 +16,7 @@ use crate::cases::Goal;
 use crate::error::{Result, failed, note};
 use crate::fixture::Fixture;
 use crate::interval::Interval;
-use crate::report::{first_figure, is_quiet, median, table, with_unit};
+use crate::report::{Paired, first_figure, is_quiet, median, table, with_unit};
 use crate::scenario::{Measurement, Metric, Procedure, Scenario};
 
 /// The names of the builds, in the order of the measurements of a [`Pair`].
@@ -32,13 +32,13 @@ struct Comparison {
     metrics: Vec<Metric>,
 }
 
-/// Measures the goals on both builds, and returns the text of the report.
+/// Measures the goals on both builds, and returns the report.
 pub(crate) async fn measure(
     other: &Path,
     args: &Args,
     goals: &[Goal],
     fixture: &mut Fixture<'_>,
-) -> Result<String> {
+) -> Result<Paired> {
     let builds = Build::both(other, args).await?;
     let (comparisons, mut all_rows) = (comparisons(goals, args), Vec::new());
     for (done, comparison) in (1..).zip(&comparisons) {
@@ -64,7 +64,7 @@ pub(crate) async fn measure(
         all_rows.extend(rows);
     }
     let [this, other] = builds.map(|build| build.name);
-    Ok(format!("This build: {this}\nOther build: {other}\n\n{}\n", results(&all_rows)))
+    Ok(Paired { this, other, results: results(&all_rows) })
 }
 
 /// The indexes of [`SIDES`] in the order in which a pair runs them.

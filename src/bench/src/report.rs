@@ -1,4 +1,4 @@
-//! Computes the results, and prints them as Markdown tables.
+//! Computes the results, and prints them as Markdown tables or as JSON.
 //!
 //! The result of a goal is the median over the rounds. A round is *noisy* if other programs used
 //! more than [`OTHER_CORES_MAX`] cores. Noisy rounds are ignored, unless all are noisy.
@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use comfy_table::{CellAlignment, Table, presets};
+use comfy_table::{CellAlignment, Row, Table, presets};
+use serde_json::{Value, json};
 
 use crate::args::Args;
 use crate::cases::{self, Goal};
@@ -30,13 +31,21 @@ pub struct Report {
     /// With `--check`: the goals without a figure for Flotilla, and those that miss their minimum
     /// by more than the tolerance.
     pub missed: Vec<String>,
-    /// With `--against`: the text that is printed instead of the tables.
-    pub(crate) paired: Option<String>,
+    /// With `--against`: what is printed instead of the other tables.
+    pub(crate) paired: Option<Paired>,
     args: Args,
     scenarios: Table,
     series: String,
     aged: Table,
     goals: Table,
+    goals_json: Vec<Value>,
+}
+
+/// The comparison of two builds.
+pub(crate) struct Paired {
+    pub(crate) this: String,
+    pub(crate) other: String,
+    pub(crate) results: Table,
 }
 
 impl Report {
@@ -56,6 +65,7 @@ impl Report {
             series,
             aged,
             goals,
+            goals_json: Vec::new(),
         }
     }
 
@@ -88,15 +98,54 @@ impl Report {
             if self.args.check && (has_no_figure || row.iter().any(|cell| cell == FAILS)) {
                 self.missed.push(format!("{label} ({})", goal.title));
             }
+            self.goals_json.push(goal_json(&self.goals, &Row::from(&row), goal, rounds));
             self.goals.add_row(row);
         }
     }
+
+    /// The tables as lists of objects.
+    pub fn json(&self) -> Value {
+        if let Some(Paired { this, other, results }) = &self.paired {
+            return json!({ "this": this, "other": other, "comparisons": table_json(results) });
+        }
+        json!({
+            "goals": self.goals_json,
+            "measurements": table_json(&self.scenarios),
+            "aged": table_json(&self.aged),
+            "series": self.series,
+            "missed": self.missed,
+        })
+    }
+}
+
+fn table_json(table: &Table) -> Value {
+    table.row_iter().map(|row| row_json(table, row)).collect()
+}
+
+/// The cells of a row by the names of their columns. The column without a name has notes.
+fn row_json(table: &Table, row: &Row) -> Value {
+    let names = table.header().into_iter().flat_map(Row::cell_iter).map(|name| name.content());
+    let names = names.map(|name| if name.is_empty() { "notes".to_owned() } else { name });
+    names.zip(row.cell_iter().map(|cell| cell.content())).collect()
+}
+
+/// The row of a goal, with numbers in place of the rounded figures.
+fn goal_json(table: &Table, row: &Row, goal: &Goal, rounds: &[Round]) -> Value {
+    let quiet = quiet_rounds(goal, rounds);
+    let counted = if quiet.is_empty() { rounds } else { &quiet };
+    let results: Vec<f64> = counted.iter().filter_map(|round| result(goal, round)).collect();
+    let mut object = row_json(table, row);
+    object["ours"] = median(&figures(counted, Some(goal.flotilla), goal.metric)).into();
+    object["reference"] = median(&figures(counted, goal.reference, goal.metric)).into();
+    object["ratio"] = median(&results).into();
+    object["unit"] = with_unit(goal.metric, 0.0).split_once(' ').map(|(_, unit)| unit).into();
+    object
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(text) = &self.paired {
-            return f.write_str(text);
+        if let Some(Paired { this, other, results }) = &self.paired {
+            return writeln!(f, "This build: {this}\nOther build: {other}\n\n{results}");
         }
         f.write_str(&self.series)?;
         if !self.aged.is_empty() {
@@ -129,11 +178,16 @@ fn scenario_row(scenario: Scenario, rounds: &[Round]) -> Vec<String> {
     row
 }
 
-pub(crate) fn goal_row(label: &str, goal: &Goal, rounds: &[Round]) -> Vec<String> {
+fn quiet_rounds(goal: &Goal, rounds: &[Round]) -> Vec<Round> {
     let sides = [Some(goal.flotilla), goal.reference];
     let both_quiet =
         |round: &&Round| sides.iter().flatten().filter_map(|side| round.get(side)).all(is_quiet);
-    let quiet: Vec<Round> = rounds.iter().filter(both_quiet).cloned().collect();
+    rounds.iter().filter(both_quiet).cloned().collect()
+}
+
+pub(crate) fn goal_row(label: &str, goal: &Goal, rounds: &[Round]) -> Vec<String> {
+    let sides = [Some(goal.flotilla), goal.reference];
+    let quiet = quiet_rounds(goal, rounds);
     let counted = if quiet.is_empty() { rounds } else { &quiet };
     let results: Vec<f64> = counted.iter().filter_map(|round| result(goal, round)).collect();
     let middle = median(&results);

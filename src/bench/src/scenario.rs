@@ -18,6 +18,8 @@ pub(crate) enum System {
     Stream,
     /// One gRPC call per request.
     Unary,
+    /// One gRPC call per request, without a region context, to the scheduler's address.
+    Plain,
     /// Every log sync takes 2 ms longer.
     SlowDisk,
     Tls,
@@ -62,7 +64,7 @@ impl System {
     /// The system whose servers this one shares.
     pub(crate) fn host(self) -> Self {
         match self {
-            Self::Unary => Self::Stream,
+            Self::Unary | Self::Plain => Self::Stream,
             Self::EchoUnary => Self::EchoStream,
             Self::AsyncCommit | Self::TwoPhase | Self::Pessimistic | Self::Raw => Self::OnePhase,
             Self::OneStoreTxn => Self::OneStore,

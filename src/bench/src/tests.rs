@@ -56,12 +56,15 @@ fn flags_select_cases() {
         names.dedup();
         names.join(" ")
     };
-    let basic = "g1 g2 g3 g4 g5 g6 g7 g8 g9 g10 g11 g12 tls g19 g20";
+    let basic = "g1 g2 g3 g4 g5 g6 g7 g8 g9 g10 g11 put-plain get-plain g12 tls g19 g20";
     let regions = "g14-many g17 g18 g15 g16 g17-disk moving transfer";
     let transactions = "g13 txn-get txn-regions txn-counters txn-bank txn-scan txn-gc";
     assert_eq!(selected(""), format!("{basic} g14 {regions} {transactions} watch etcd-api"));
     assert_eq!(selected("--reference-only"), format!("{basic} g14"));
-    assert_eq!(selected("--cluster=a:1"), "g1 g2 g3 g4 g5 g6 g7 g8 g9 g10 g11 g19");
+    assert_eq!(
+        selected("--cluster=a:1"),
+        "g1 g2 g3 g4 g5 g6 g7 g8 g9 g10 g11 put-plain get-plain g19"
+    );
     assert_eq!(selected("--cluster=a:1 --cases=g1,g14,txn-gc,load"), "g1");
     assert_eq!(selected("--cases=load,large,g15 --max-regions=1000"), "large load");
     assert_eq!(selected("--cases=aged-hot,aged-queue-txn"), "aged-queue-txn aged-hot");

@@ -140,11 +140,11 @@ impl Driver for Transactions {
     }
 }
 
-/// One gRPC call per request to the leader of one region, with generated stubs as for etcd.
+/// One gRPC call per request with generated stubs, as for etcd.
 pub(crate) struct Unary {
     cluster: Cluster,
-    /// A key of the region.
-    key: Bytes,
+    /// A key of the region whose leader gets the calls; `None` if the server routes them.
+    key: Option<Bytes>,
     route: Mutex<(TikvClient<Channel>, Option<Context>)>,
     is_rerouting: AtomicBool,
 }
@@ -153,7 +153,23 @@ impl Unary {
     pub(crate) fn new(cluster: &Cluster, key: Bytes, leader: &Leader) -> Result<Self> {
         let stub = TikvClient::new(cluster.channel(&leader.address)?);
         let route = Mutex::new((stub, Some(leader.context.clone())));
-        Ok(Self { cluster: cluster.clone(), key, route, is_rerouting: AtomicBool::new(false) })
+        Ok(Self {
+            cluster: cluster.clone(),
+            key: Some(key),
+            route,
+            is_rerouting: AtomicBool::new(false),
+        })
+    }
+
+    /// Sends calls without a context to the scheduler.
+    pub(crate) fn plain(cluster: &Cluster) -> Result<Self> {
+        let route = Mutex::new((TikvClient::new(cluster.channel(&cluster.scheduler)?), None));
+        Ok(Self {
+            cluster: cluster.clone(),
+            key: None,
+            route,
+            is_rerouting: AtomicBool::new(false),
+        })
     }
 
     /// Unwraps a response. After an error, one of the clients looks the leader up again.
@@ -169,10 +185,12 @@ impl Unary {
             },
             Err(status) => status.into(),
         };
-        if !self.is_rerouting.swap(true, Ordering::Relaxed) {
-            let leader = Box::pin(self.cluster.leader(&self.key)).await;
+        if let Some(key) = &self.key
+            && !self.is_rerouting.swap(true, Ordering::Relaxed)
+        {
+            let leader = Box::pin(self.cluster.leader(key)).await;
             self.is_rerouting.store(false, Ordering::Relaxed);
-            let rerouted = Self::new(&self.cluster, self.key.clone(), &leader?)?;
+            let rerouted = Self::new(&self.cluster, key.clone(), &leader?)?;
             *self.route.lock() = rerouted.route.into_inner();
         }
         Err(error)
