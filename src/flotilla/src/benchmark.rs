@@ -7,10 +7,19 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::endpoints;
 use crate::failure::Failure;
-use crate::options::GlobalOptions;
+use crate::options::{GlobalOptions, OutputFormat};
+use crate::output::note;
 use crate::shutdown;
 
-pub(crate) fn run(args: &bench::Args, options: GlobalOptions) -> Result<(), Failure> {
+pub(crate) fn run(
+    args: &bench::Args,
+    options: GlobalOptions,
+    has_output_flag: bool,
+) -> Result<(), Failure> {
+    let is_json = matches!(options.output, Some(OutputFormat::Json | OutputFormat::Jsonl));
+    if has_output_flag && matches!(options.output, Some(OutputFormat::Csv | OutputFormat::Raw)) {
+        note("warning: this --output has no effect on `bench`, which prints tables or JSON");
+    }
     let security = match args.cluster.clone() {
         Some(address) => {
             endpoints::security(&GlobalOptions { endpoints: vec![address], ..options })?
@@ -27,7 +36,8 @@ pub(crate) fn run(args: &bench::Args, options: GlobalOptions) -> Result<(), Fail
         bench::Error::Interrupted => Failure::Interrupted,
         other => Failure::Server(format!("bench: {other}")),
     })?;
-    write!(std::io::stdout().lock(), "{report}").map_err(Failure::io("stdout"))?;
+    let text = if is_json { format!("{}\n", report.json()) } else { report.to_string() };
+    write!(std::io::stdout().lock(), "{text}").map_err(Failure::io("stdout"))?;
     match report.missed.is_empty() {
         true => Ok(()),
         false => Err(Failure::Unhealthy(format!("missed goals: {}", report.missed.join(", ")))),

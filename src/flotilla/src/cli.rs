@@ -32,7 +32,8 @@ const NOTES: &str = "Exit codes: 0 success, 1 error, 2 invalid command line or s
                      x'00ff', or hex digits with --hex. With --literal they are taken as typed.\n\n\
                      Raw data and transactional data are separate: a key can have a value in each. \
                      Commands use raw data, except with --txn or --at, in `txn`, and between \
-                     `begin` and `commit` in the shell.";
+                     `begin` and `commit` in the shell. The keys of etcd's API are a third set, \
+                     which --etcd selects.";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
@@ -64,7 +65,11 @@ pub(crate) enum Verb {
     #[command(flatten)]
     Manual(Manual),
     /// Start the interactive shell
-    Shell,
+    Shell {
+        /// Use the keys of etcd's API instead of raw data
+        #[arg(long)]
+        etcd: bool,
+    },
 }
 
 /// Without a verb, `node` runs a node.

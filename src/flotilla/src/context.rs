@@ -11,11 +11,12 @@ use bytes::Bytes;
 use client::{Client, Error, Security, Settings, Transaction, WriteMode};
 use etcd::Guard;
 
+use crate::etcd_keys::EtcdKeys;
 use crate::failure::Failure;
 use crate::interrupt::Stdin;
 use crate::options::GlobalOptions;
 use crate::output::{Output, note};
-use crate::space::{OtherSpace, Space, Wanted};
+use crate::space::{KeySpace, OtherSpace, Space, Wanted};
 use crate::timestamp_arg::TimestampArg;
 use crate::transaction::{self, OpenTxn, ReadSource, SETTLE_TIMEOUT};
 use crate::write_target::{TxnTarget, WriteTarget};
@@ -113,6 +114,21 @@ impl Context {
         Ok(admin)
     }
 
+    /// A new connection to a gateway, so that a shell outlasts the gateways that it has used.
+    pub(crate) async fn etcd_keys(&mut self) -> Result<EtcdKeys, Failure> {
+        let client = self.client().await?;
+        let nodes = endpoints::discover(&self.options.endpoints);
+        Ok(Box::pin(EtcdKeys::connect(&client, &nodes)).await?)
+    }
+
+    /// Refuses `what` if it is used together with `--etcd`.
+    pub(crate) fn refuse_with_etcd(&self, what: &str, is_used: bool) -> Result<(), Failure> {
+        match self.options.etcd && is_used {
+            true => Err(Failure::Usage(format!("{what} cannot be used with --etcd"))),
+            false => Ok(()),
+        }
+    }
+
     /// Adds to "cluster unreachable" what the user can do.
     async fn with_advice(&self, failure: Failure, security: &Security) -> Failure {
         match failure {
@@ -156,10 +172,25 @@ impl Context {
         }
     }
 
-    /// Says on stderr if what the verb has looked for is in the other key space.
+    fn key_space(&self, at: Option<TimestampArg>) -> KeySpace {
+        if self.options.etcd { KeySpace::Etcd } else { KeySpace::Stored(self.space(at)) }
+    }
+
+    /// Says on stderr if the verb has printed a key that gateways have encoded. Only the default
+    /// prefix is considered, so that other reads cost no further request.
+    pub(crate) async fn note_gateway_data(&self, at: Option<TimestampArg>, key: &[u8]) {
+        if let Some(client) = &self.client
+            && self.space(at) == Space::Transactional
+            && key.starts_with(etcd::DEFAULT_PREFIX.as_bytes())
+        {
+            Box::pin(self.other_space.note_gateway_data(client, key)).await;
+        }
+    }
+
+    /// Says on stderr if what the verb has looked for is in another key space.
     pub(crate) async fn note_other_space(&self, at: Option<TimestampArg>, wanted: Wanted) {
         if let Some(client) = &self.client {
-            self.other_space.note_keys(client, self.space(at), wanted).await;
+            Box::pin(self.other_space.note_keys(client, self.key_space(at), wanted)).await;
         }
     }
 
@@ -171,11 +202,15 @@ impl Context {
     }
 
     /// Where a verb reads: the open transaction if there is one, else a snapshot for `--at` or
-    /// `--txn`, else raw data.
+    /// `--txn`, else a gateway for `--etcd`, else raw data.
     pub(crate) async fn read_source(
         &mut self,
         at: Option<TimestampArg>,
     ) -> Result<ReadSource<'_>, Failure> {
+        self.refuse_with_etcd("--at", at.is_some())?;
+        if self.options.etcd {
+            return Ok(ReadSource::Etcd(self.etcd_keys().await?));
+        }
         if self.txn.is_none() {
             let client = self.client().await?;
             return Ok(match self.space(at) {
@@ -263,16 +298,22 @@ impl Context {
         Ok(value)
     }
 
+    /// Like [`Context::confirm_action`] for a change of the cluster, which is named if it is a
+    /// guess.
+    pub(crate) fn confirm(&self, yes: bool, action: &str) -> Result<(), Failure> {
+        let guess = endpoints::guess(&self.options.endpoints);
+        let cluster = guess.map(|at| format!(" The cluster is the playground at {at}."));
+        self.confirm_action(yes, &format!("{action}{}", cluster.unwrap_or_default()))
+    }
+
     /// Asks the user to confirm `action`, which cannot be undone, unless `yes` is set. Without a
     /// terminal it is refused.
-    pub(crate) fn confirm(&self, yes: bool, action: &str) -> Result<(), Failure> {
+    pub(crate) fn confirm_action(&self, yes: bool, action: &str) -> Result<(), Failure> {
         let endpoints = &self.options.endpoints;
         if !endpoints.is_empty() && endpoints.iter().all(String::is_empty) {
             let reason = "--endpoints or FLOTILLA_ENDPOINTS is empty: name the cluster to change";
             return Err(Failure::Usage(reason.to_owned()));
         }
-        // A guess between clusters is named before the question.
-        endpoints::discover(endpoints);
         if yes {
             return Ok(());
         }

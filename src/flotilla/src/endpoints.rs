@@ -1,7 +1,7 @@
 //! Finds the scheduler addresses to connect to, and explains why none can be reached.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
-use std::sync::Once;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use admin::is_store;
@@ -27,27 +27,46 @@ pub(crate) fn discover(given: &[String]) -> Vec<String> {
         return given;
     }
     match choose_playground() {
-        Some(playground) => playground.endpoints,
+        Some(playground) => playground.endpoints.clone(),
         None => vec![DEFAULT_ADDRESS.to_string()],
     }
 }
 
+/// The addresses from [`discover`], if they are a guess between several clusters.
+pub(crate) fn guess(given: &[String]) -> Option<String> {
+    let used = discover(given);
+    CHOICE.get().is_some_and(|choice| choice.is_guess).then(|| used.join(","))
+}
+
+struct Choice {
+    playground: RunningPlayground,
+    /// The user may mean another cluster.
+    is_guess: bool,
+}
+
+/// A process chooses once, so that it changes the cluster that a confirmation has named.
+static CHOICE: OnceLock<Choice> = OnceLock::new();
+
 /// The playground that was started last. If the user may mean another cluster, this says so, once.
-fn choose_playground() -> Option<RunningPlayground> {
-    static NOTED: Once = Once::new();
+fn choose_playground() -> Option<&'static RunningPlayground> {
+    if let Some(choice) = CHOICE.get() {
+        return Some(&choice.playground);
+    }
     let mut playgrounds = registry::discoverable();
-    let chosen = playgrounds.pop()?;
-    NOTED.call_once(|| {
+    let playground = playgrounds.pop()?;
+    let choice = CHOICE.get_or_init(|| {
         let older = playgrounds.last().map(|older| older.endpoints.join(","));
-        if let Some(other) = older.or_else(|| other_server_at_default_address(&chosen)) {
+        let other = older.or_else(|| other_server_at_default_address(&playground));
+        if let Some(other) = &other {
             note(&format!(
                 "note: using the newest playground, at {}, and not the server at {other} \
                  (--endpoints chooses)",
-                chosen.endpoints.join(",")
+                playground.endpoints.join(",")
             ));
         }
+        Choice { playground, is_guess: other.is_some() }
     });
-    Some(chosen)
+    Some(&choice.playground)
 }
 
 fn other_server_at_default_address(chosen: &RunningPlayground) -> Option<String> {
@@ -65,9 +84,9 @@ pub(crate) fn security(options: &GlobalOptions) -> Result<Security, Failure> {
     let mut config = SecurityConfig::new(ca, cert, key);
     if config == SecurityConfig::default()
         && endpoints.iter().all(String::is_empty)
-        && let Some(dir) = registry::newest_running().and_then(|p| p.certificates)
+        && let Some(dir) = choose_playground().and_then(|chosen| chosen.certificates.as_ref())
     {
-        config = certificates::config(&dir, "admin");
+        config = certificates::config(dir, "admin");
     }
     Ok(Security::load(config)?)
 }
@@ -77,11 +96,11 @@ pub(crate) fn security(options: &GlobalOptions) -> Result<Security, Failure> {
 pub(crate) fn pin_playground(options: &mut GlobalOptions) {
     let found = options.endpoints.is_empty().then(choose_playground);
     let Some(playground) = found.flatten() else { return };
-    options.endpoints = playground.endpoints;
-    if let Some(dir) = playground.certificates
+    options.endpoints.clone_from(&playground.endpoints);
+    if let Some(dir) = &playground.certificates
         && let (None, None, None) = (&options.ca_path, &options.cert_path, &options.key_path)
     {
-        let files = certificates::config(&dir, "admin");
+        let files = certificates::config(dir, "admin");
         [options.ca_path, options.cert_path, options.key_path] =
             [files.ca_path, files.cert_path, files.key_path]
                 .map(|path| Some(path.display().to_string()));

@@ -12,9 +12,11 @@ mod benchmark;
 mod cli;
 mod context;
 mod endpoints;
+mod etcd_keys;
 mod failure;
 mod interrupt;
 mod load;
+mod option_effects;
 mod options;
 mod output;
 mod playground;
@@ -31,7 +33,6 @@ mod write_target;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 
-use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use input::parse;
 use proto::escape;
@@ -59,6 +60,7 @@ fn main() -> ExitCode {
     let matches = Cli::command().get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     servers::environment::warn_of_misspelt_names();
+    option_effects::warn_of_ignored(&matches);
     match run(cli, &matches) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
@@ -72,6 +74,7 @@ fn main() -> ExitCode {
 
 fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
     let Cli { options, verb } = cli;
+    let is_typed = |option| option_effects::is_typed(matches, option);
     match verb {
         Some(Verb::Data(verb)) if verb.handles_interrupt() => {
             with_runtime(|runtime| runtime.block_on(verb.run(&mut Context::new(options))))
@@ -93,8 +96,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
         }
         Some(Verb::Store(cli::Store { verb: None, options: own })) => {
             // The variable is set for commands, and must not make a store join their cluster.
-            let is_flag = matches.value_source("endpoints") == Some(ValueSource::CommandLine);
-            let endpoints = if is_flag { options.endpoints } else { Vec::new() };
+            let endpoints = if is_typed("endpoints") { options.endpoints } else { Vec::new() };
             shutdown::abort_on_panic();
             with_runtime(|runtime| runtime.block_on(servers::store::run(own, &endpoints)))
         }
@@ -110,7 +112,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
         }
         Some(Verb::Etcd(cli::Etcd { verb: None, options: own })) => {
             shutdown::abort_on_panic();
-            servers::gateway::run(&own, &options)
+            servers::gateway::run(&own, &options, is_typed("endpoints"))
         }
         Some(Verb::Config(cli::Config::File(verb))) => servers::config::run(verb),
         Some(Verb::Config(cli::Config::Cluster(verb))) => {
@@ -125,11 +127,9 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
             with_runtime(|runtime| runtime.block_on(playground::run(options)))
         }
         #[cfg(feature = "rocksdb")]
-        Some(Verb::Bench(args)) => benchmark::run(&args, options),
-        Some(Verb::Shell) => with_runtime(|runtime| shell::run(runtime, Context::new(options))),
-        None if std::io::stdin().is_terminal() => {
-            with_runtime(|runtime| shell::run(runtime, Context::new(options)))
-        }
+        Some(Verb::Bench(args)) => benchmark::run(&args, options, is_typed("output")),
+        Some(Verb::Shell { etcd }) => run_shell(options, etcd),
+        None if std::io::stdin().is_terminal() => run_shell(options, false),
         None => {
             let _ = Cli::command().print_help();
             let reason = "a command is required when stdin is not a terminal (`flotilla shell` \
@@ -137,6 +137,13 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
             Err(Failure::Usage(reason.to_owned()))
         }
     }
+}
+
+fn run_shell(mut options: GlobalOptions, has_etcd_flag: bool) -> Result<(), Failure> {
+    options.etcd |= has_etcd_flag;
+    let context = Context::new(options);
+    context.refuse_with_etcd("--txn", context.options.txn)?;
+    with_runtime(|runtime| shell::run(runtime, context))
 }
 
 /// Runs `run`, ends all tasks, and waits until the last of them has closed the database.

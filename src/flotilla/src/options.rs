@@ -38,6 +38,10 @@ pub(crate) struct GlobalOptions {
     /// Use transactional data instead of raw data
     #[arg(long, global = true)]
     pub(crate) txn: bool,
+    /// Use the keys of etcd's API instead of raw data, for get, put, del, scan, rscan and watch
+    // It is not global, because `playground` and `bench` have other options of this name.
+    #[arg(long)]
+    pub(crate) etcd: bool,
     /// Take keys and values as they are typed: no escapes, no x'00ff', no - or @FILE
     #[arg(
         long,
@@ -77,6 +81,16 @@ impl GlobalOptions {
         let is_default = self.timeout == client::Settings::default().budget;
         if is_default { Duration::from_secs(60) } else { self.timeout }
     }
+}
+
+/// The arguments of a verb that also takes `--etcd` after its name.
+#[derive(Args, Debug)]
+pub(crate) struct WithEtcd<A: Args> {
+    #[command(flatten)]
+    pub(crate) args: A,
+    /// Use the keys of etcd's API instead of raw data
+    #[arg(long)]
+    pub(crate) etcd: bool,
 }
 
 /// An item of a list, which may have a space after each comma.

@@ -1,22 +1,27 @@
-//! The two key spaces, and the note that keys which a command has missed are in the other one.
+//! The three key spaces, and the note that keys which a command has missed are in another one.
 //!
 //! A cluster keeps raw data and transactional data apart: a key may have a value in each. Verbs do
 //! not choose between them. They ask their context for a [`ReadSource`] or a
 //! [`WriteTarget`](crate::write_target::WriteTarget), which follows from the open transaction,
-//! `--txn` and `--at`.
+//! `--txn` and `--at`. The third space has the keys of etcd's API: see [`EtcdKeys`].
+//!
+//! The search for a note only reads, and starts no gateway. Without an answer in time, or after any
+//! error, there is no note.
 
 use std::cell::Cell;
 use std::time::Duration;
 
 use bytes::Bytes;
 use client::{Client, ScanOptions};
+use futures::future::join_all;
 use tokio::time::Instant;
 
 use crate::escape::show;
+use crate::etcd_keys::{EtcdKeys, registrations};
 use crate::output::note;
 use crate::transaction::ReadSource;
 
-/// Time limit of the search in the other space, which may meet a lock or get no timestamp.
+/// Time limit of the search in the other spaces, which may meet a lock or get no timestamp.
 const SEARCH_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Beyond one [`SEARCH_TIMEOUT`], searches take at most this part of the time of a shell or script.
@@ -25,19 +30,28 @@ const TIME_DIVISOR: u32 = 10;
 /// Keys that the search reads at most.
 const SEARCH_KEYS_MAX: usize = 16;
 
+/// The spaces that the stores keep apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Space {
     Raw,
     Transactional,
 }
 
+/// The spaces that a command can use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum KeySpace {
+    Stored(Space),
+    Etcd,
+}
+
 /// What a command has looked for.
+#[derive(Clone)]
 pub(crate) enum Wanted {
     Keys(Vec<Bytes>),
     Range(ScanOptions),
 }
 
-/// The searches of one process in the other space.
+/// The searches of one process in the other spaces.
 #[derive(Debug)]
 pub(crate) struct OtherSpace {
     created: Instant,
@@ -49,46 +63,95 @@ impl OtherSpace {
         OtherSpace { created: Instant::now(), spent: Cell::default() }
     }
 
-    /// Says on stderr if the space other than `used` has a wanted key. Without an answer in time,
-    /// or after any error, it says nothing.
-    pub(crate) async fn note_keys(&self, client: &Client, used: Space, wanted: Wanted) {
-        if self.spent.get() >= SEARCH_TIMEOUT + self.created.elapsed() / TIME_DIVISOR {
-            return;
+    /// Says on stderr which spaces other than `used` have a wanted key.
+    pub(crate) async fn note_keys(&self, client: &Client, used: KeySpace, wanted: Wanted) {
+        let others = KeySpace::ALL.into_iter().filter(|space| *space != used);
+        let search = async |space: KeySpace| {
+            let Ok(Some(key)) = space.find(client, wanted.clone()).await else { return };
+            note(&format!(
+                "note: this command used {}, but {} has the key '{}': {}",
+                used.name(),
+                space.name(),
+                show(&key),
+                space.advice(used)
+            ));
+        };
+        self.within_limits(join_all(others.map(search))).await;
+    }
+
+    /// Says on stderr if a transactional key that was printed belongs to the gateways.
+    pub(crate) async fn note_gateway_data(&self, client: &Client, key: &[u8]) {
+        if self.within_limits(is_gateway_data(client, key)).await == Some(true) {
+            note(&format!(
+                "note: '{}' is a part of the encoded data of etcd's API: --etcd shows its keys",
+                show(key)
+            ));
         }
-        let (started, search) = (Instant::now(), Box::pin(used.find_in_other(client, wanted)));
-        let found = tokio::time::timeout(SEARCH_TIMEOUT, search).await;
+    }
+
+    async fn within_limits<T>(&self, search: impl Future<Output = T>) -> Option<T> {
+        if self.spent.get() >= SEARCH_TIMEOUT + self.created.elapsed() / TIME_DIVISOR {
+            return None;
+        }
+        let started = Instant::now();
+        let found = tokio::time::timeout(SEARCH_TIMEOUT, Box::pin(search)).await;
         self.spent.set(self.spent.get() + started.elapsed());
-        let Ok(Ok(Some(key))) = found else { return };
-        let key = show(&key);
-        note(&match used {
-            Space::Raw => format!(
-                "note: this command used raw data, but transactional data has the key '{key}': \
-                 --txn works there"
-            ),
-            Space::Transactional => format!(
-                "note: this command used transactional data, but raw data has the key '{key}': \
-                 commands work there outside of a transaction, without --txn and --at"
-            ),
-        });
+        found.ok()
     }
 }
 
-impl Space {
-    async fn find_in_other(self, client: &Client, wanted: Wanted) -> client::Result<Option<Bytes>> {
-        let other = match self {
-            Space::Raw => ReadSource::Snapshot(client.snapshot(client.timestamp().await?)),
-            Space::Transactional => ReadSource::Raw(client.clone()),
+async fn is_gateway_data(client: &Client, key: &[u8]) -> bool {
+    let gateways = registrations(client).await.unwrap_or_default();
+    gateways.iter().any(|gateway| key.starts_with(&gateway.prefix))
+}
+
+impl KeySpace {
+    const ALL: [KeySpace; 3] =
+        [KeySpace::Stored(Space::Raw), KeySpace::Stored(Space::Transactional), KeySpace::Etcd];
+
+    fn name(self) -> &'static str {
+        match self {
+            KeySpace::Stored(Space::Raw) => "raw data",
+            KeySpace::Stored(Space::Transactional) => "transactional data",
+            KeySpace::Etcd => "etcd's API",
+        }
+    }
+
+    /// How a command that has used another space gets to this one.
+    fn advice(self, used: KeySpace) -> &'static str {
+        match (self, used) {
+            (KeySpace::Stored(Space::Raw), KeySpace::Etcd) => "commands work there without --etcd",
+            (KeySpace::Stored(Space::Raw), _) => {
+                "commands work there outside of a transaction, without --txn and --at"
+            }
+            (KeySpace::Stored(Space::Transactional), _) => "--txn works there",
+            (KeySpace::Etcd, _) => "get, put, del, scan and watch work there with --etcd",
+        }
+    }
+
+    async fn find(self, client: &Client, wanted: Wanted) -> client::Result<Option<Bytes>> {
+        let source = match self {
+            KeySpace::Stored(Space::Raw) => ReadSource::Raw(client.clone()),
+            KeySpace::Stored(Space::Transactional) => {
+                ReadSource::Snapshot(client.snapshot(client.timestamp().await?))
+            }
+            // No node is named, so only gateways that run are called.
+            KeySpace::Etcd => ReadSource::Etcd(EtcdKeys::connect(client, &[]).await?),
         };
         let found = match wanted {
             Wanted::Keys(mut keys) => {
                 keys.truncate(SEARCH_KEYS_MAX);
-                other.batch_get(keys).await?
+                source.batch_get(keys).await?
             }
             Wanted::Range(range) => {
-                let first = ScanOptions { limit: Some(1), keys_only: true, ..range };
-                other.scan(first).next().await?.unwrap_or_default()
+                let first =
+                    ScanOptions { limit: Some(1), keys_only: true, reverse: false, ..range };
+                source.scan(first).next().await?.unwrap_or_default()
             }
         };
-        Ok(found.into_iter().next().map(|(key, _)| key))
+        let Some((key, _)) = found.into_iter().next() else { return Ok(None) };
+        let is_internal =
+            self == KeySpace::Stored(Space::Transactional) && is_gateway_data(client, &key).await;
+        Ok((!is_internal).then_some(key))
     }
 }

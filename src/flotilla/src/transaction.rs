@@ -9,7 +9,9 @@ use bytes::Bytes;
 use client::{
     Client, Pair, ScanOptions, Scanner, Snapshot, Transaction, TransactionScanner, TxnOptions,
 };
+use futures::TryStreamExt;
 
+use crate::etcd_keys::{EtcdKeys, Pages};
 use crate::failure::{Failure, explain};
 use crate::timestamp_arg::{self, TimestampArg};
 
@@ -162,6 +164,7 @@ pub(crate) enum ReadSource<'a> {
     Snapshot(Snapshot),
     /// Transactional data as of the start of the open transaction, with its own writes.
     Transaction(&'a Transaction),
+    Etcd(EtcdKeys),
 }
 
 impl ReadSource<'_> {
@@ -170,6 +173,7 @@ impl ReadSource<'_> {
             ReadSource::Raw(client) => client.get(key).await,
             ReadSource::Snapshot(snapshot) => snapshot.get(key).await,
             ReadSource::Transaction(transaction) => transaction.get(key).await,
+            ReadSource::Etcd(etcd) => Ok(etcd.batch_get(vec![key]).await?.pop().map(|pair| pair.1)),
         }
     }
 
@@ -179,6 +183,7 @@ impl ReadSource<'_> {
             ReadSource::Raw(client) => client.batch_get(keys).await,
             ReadSource::Snapshot(snapshot) => snapshot.batch_get(keys).await,
             ReadSource::Transaction(transaction) => transaction.batch_get(keys).await,
+            ReadSource::Etcd(etcd) => etcd.batch_get(keys).await,
         }
     }
 
@@ -199,6 +204,7 @@ impl ReadSource<'_> {
             ReadSource::Transaction(transaction) => {
                 ScanPages::Transactional(Box::new(transaction.scan(options)))
             }
+            ReadSource::Etcd(etcd) => ScanPages::Etcd(etcd.scan(options)),
         }
     }
 }
@@ -207,6 +213,7 @@ impl ReadSource<'_> {
 pub(crate) enum ScanPages<'a> {
     Raw(Box<Scanner>),
     Transactional(Box<TransactionScanner<'a>>),
+    Etcd(Pages<'a>),
 }
 
 impl ScanPages<'_> {
@@ -215,6 +222,7 @@ impl ScanPages<'_> {
         match self {
             ScanPages::Raw(scanner) => scanner.next_page().await,
             ScanPages::Transactional(scanner) => scanner.next_page().await,
+            ScanPages::Etcd(pages) => pages.try_next().await,
         }
     }
 }

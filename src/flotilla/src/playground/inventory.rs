@@ -64,7 +64,7 @@ pub(super) fn clean(context: &Context, args: &Clean) -> Result<(), Failure> {
         |found: &Inspected| format!("{} ({})", found.path.display(), BinaryBytes(found.bytes));
     let listed: Vec<String> = stopped.iter().map(describe).collect();
     let action = format!("This deletes the playground data in {}.", listed.join(", "));
-    context.confirm(args.yes, &action)?;
+    context.confirm_action(args.yes, &action)?;
     for found in &stopped {
         let has_others = inventory::delete(&found.path)?;
         let others = if has_others { "; its other files are kept" } else { "" };

@@ -6,8 +6,9 @@ use toml::Table;
 use crate::endpoints;
 use crate::failure::Failure;
 use crate::options::GlobalOptions;
-use crate::servers::logging;
+use crate::output::note;
 use crate::servers::settings::{Declared, Setting, SettingsArgs, SettingsTable};
+use crate::servers::{logging, start};
 
 /// The settings of a gateway.
 #[derive(Clone, Debug)]
@@ -37,10 +38,16 @@ pub(crate) fn split(table: Table) -> Result<(gateway::Options, logging::Settings
 }
 
 /// Runs the gateway until a signal stops it.
-pub(crate) fn run(options: &Options, global: &GlobalOptions) -> Result<(), Failure> {
-    let (mut gateway, logging) = options.settings.resolve()?.parse(split)?;
+pub(crate) fn run(
+    options: &Options,
+    global: &GlobalOptions,
+    has_endpoints_flag: bool,
+) -> Result<(), Failure> {
+    let (mut gateway, logging) = start::parse_settings(options.settings.resolve()?, split)?;
     if gateway.config.schedulers.is_empty() {
         gateway.config.schedulers = endpoints::discover(&global.endpoints);
+    } else if has_endpoints_flag {
+        note("warning: --endpoints has no effect beside the setting `schedulers`");
     }
     let (logger, _guard) = logging::start(&logging);
     let stop = shutdown::logged(options.with_parent, logger.clone());

@@ -7,6 +7,7 @@ mod joining;
 pub(crate) mod logging;
 pub(crate) mod node;
 pub(crate) mod scheduler;
+mod start;
 pub(crate) mod store;
 
 pub(crate) use input::settings;

@@ -4,8 +4,8 @@ use serve::{node, shutdown};
 use toml::Table;
 
 use crate::failure::Failure;
-use crate::servers::logging;
 use crate::servers::settings::{Declared, Setting, SettingsArgs, SettingsTable};
+use crate::servers::{logging, start};
 
 /// The settings of a node.
 #[derive(Clone, Debug)]
@@ -37,7 +37,7 @@ pub(crate) fn split(table: Table) -> Result<(node::Options, logging::Settings), 
 /// Runs the node until a signal stops it.
 pub(crate) async fn run(options: Options) -> Result<(), Failure> {
     shutdown::ignore_hangup()?;
-    let (node, logging) = options.settings.resolve()?.parse(split)?;
+    let (node, logging) = start::parse_settings(options.settings.resolve()?, split)?;
     let (logger, _guard) = logging::start(&logging);
     let stop = shutdown::logged(options.with_parent, logger.clone());
     Ok(node::run(node, logger, stop).await?)

@@ -4,8 +4,8 @@ use serve::{scheduler, shutdown};
 use toml::Table;
 
 use crate::failure::Failure;
-use crate::servers::logging;
 use crate::servers::settings::{Declared, Setting, SettingsArgs, SettingsTable};
+use crate::servers::{logging, start};
 
 /// The settings of a scheduler.
 #[derive(Clone, Debug)]
@@ -37,7 +37,7 @@ pub(crate) fn split(table: Table) -> Result<(scheduler::Options, logging::Settin
 /// Runs the scheduler until a signal stops it.
 pub(crate) async fn run(options: Options) -> Result<(), Failure> {
     shutdown::ignore_hangup()?;
-    let (scheduler, logging) = options.settings.resolve()?.parse(split)?;
+    let (scheduler, logging) = start::parse_settings(options.settings.resolve()?, split)?;
     let (logger, _guard) = logging::start(&logging);
     let stop = shutdown::logged(options.with_parent, logger.clone());
     Ok(scheduler::run(scheduler, logger, stop).await?)

@@ -5,7 +5,7 @@ use toml::Table;
 
 use crate::failure::Failure;
 use crate::servers::settings::{Declared, Setting, SettingsArgs, SettingsTable};
-use crate::servers::{joining, logging};
+use crate::servers::{joining, logging, start};
 
 /// The settings of a store.
 #[derive(Clone, Debug)]
@@ -51,7 +51,8 @@ pub(crate) async fn run(options: Options, endpoints: &[String]) -> Result<(), Fa
     let mut given = options.settings.resolve()?;
     joining::use_endpoints(&mut given, endpoints);
     let names_cluster = given.origin(joining::SCHEDULERS).is_some();
-    let (mut store, logging) = given.parse(|table| split(table, options.standalone))?;
+    let (mut store, logging) =
+        start::parse_settings(given, |table| split(table, options.standalone))?;
     if !names_cluster {
         joining::confirm_default_cluster(&store).await?;
     }

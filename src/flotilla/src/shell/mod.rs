@@ -36,7 +36,7 @@ use crate::tokenizer::Words;
 use crate::transaction::OpenTxn;
 use crate::verbs::txn::TxnVerb;
 use crate::verbs::{self, ClusterVerb, DataVerb};
-use crate::{endpoints, tokenizer};
+use crate::{endpoints, option_effects, tokenizer};
 use complete::Completion;
 use input::Input;
 
@@ -337,7 +337,14 @@ impl Shell<'_> {
         }
         let matches = help::shorten(self.grammar.clone()).try_get_matches_from(arguments);
         match matches.and_then(|matches| Ok((Line::from_arg_matches(&matches)?, matches))) {
-            Ok((Line { global, verb }, matches)) => {
+            Ok((Line { mut global, verb }, matches)) => {
+                // A line with `--literal` is parsed twice.
+                if !is_literal {
+                    option_effects::warn_of_ignored(&matches);
+                }
+                if let ShellVerb::Data(verb) = &verb {
+                    global.etcd |= verb.etcd_flag() == Some(true);
+                }
                 let mut defaults = self.context.options.clone();
                 if self.can_read() {
                     defaults.timeout = self.txn_timeout;
@@ -449,14 +456,15 @@ fn inherit(
         }
     }
     Ok(GlobalOptions {
-        txn: line.txn || shell.txn,
+        txn: line.txn || (shell.txn && !line.etcd),
+        etcd: line.etcd || (shell.etcd && !line.txn),
         literal: line.literal || shell.literal,
         output: if is_typed("output") { line.output } else { shell.output },
         timeout: if is_typed("timeout") { line.timeout } else { shell.timeout },
         hex: line.hex || shell.hex,
         no_header: line.no_header || shell.no_header,
         null: line.null || shell.null,
-        plain_writes: line.plain_writes || shell.plain_writes,
+        plain_writes: line.plain_writes || (shell.plain_writes && !line.etcd),
         ..shell.clone()
     })
 }

@@ -32,6 +32,7 @@ pub(crate) async fn get(context: &mut Context, args: Get) -> Result<(), Failure>
     let value = context.read_source(args.at.at).await?.get(key.clone()).await?;
     let Some(value) = value else { return Err(context.not_found(args.at.at, key).await) };
     context.output.pair(&key, &value)?;
+    context.note_gateway_data(args.at.at, &key).await;
     if context.output.is_default_for_pipe() && show(&value).as_bytes() != value {
         note(
             "warning: the value was printed with escapes; -o raw prints its bytes, -o plain the \

@@ -34,21 +34,22 @@ use clap::Subcommand;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::load;
+use crate::options::WithEtcd;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DataVerb {
     /// Print the value of a key
-    Get(get::Get),
+    Get(WithEtcd<get::Get>),
     /// Set the value of a key
     #[command(visible_alias = "set")]
-    Put(write::Put),
+    Put(WithEtcd<write::Put>),
     /// Delete keys
     #[command(visible_alias = "delete")]
-    Del(write::Del),
+    Del(WithEtcd<write::Del>),
     /// Print the keys and values of a range, in ascending order
-    Scan(scan::Scan),
+    Scan(WithEtcd<scan::Scan>),
     /// Print the keys and values of a range, in descending order
-    Rscan(scan::Scan),
+    Rscan(WithEtcd<scan::Scan>),
     /// Print the number of keys in a range
     Count(scan::Count),
     /// Print the values of several keys
@@ -76,7 +77,7 @@ pub(crate) enum DataVerb {
     /// Print the data of a range as JSON lines, which `load` reads
     Export(scan::Export),
     /// Print the changes of a key or a range as they happen, or run a command for each
-    Watch(watch::Args),
+    Watch(WithEtcd<watch::Args>),
     /// Save, verify and restore backups of all data
     #[command(subcommand)]
     Backup(backup::Verb),
@@ -86,6 +87,8 @@ pub(crate) enum DataVerb {
 
 impl DataVerb {
     pub(crate) async fn run(self, context: &mut Context) -> Result<(), Failure> {
+        context.options.etcd |= self.etcd_flag() == Some(true);
+        self.check_etcd(context)?;
         if let (InTransaction::Refused(verb), Some(_)) = (self.in_transaction(), &context.txn) {
             return Err(Failure::Usage(format!(
                 "'{verb}' cannot be used in a transaction: `commit` or `rollback` first. The \
@@ -97,11 +100,11 @@ impl DataVerb {
             return Err(Failure::Usage(reason.to_owned()));
         }
         match self {
-            DataVerb::Get(args) => get::get(context, args).await,
-            DataVerb::Put(args) => write::put(context, args).await,
-            DataVerb::Del(args) => write::del(context, args).await,
-            DataVerb::Scan(args) => scan::scan(context, args, false).await,
-            DataVerb::Rscan(args) => scan::scan(context, args, true).await,
+            DataVerb::Get(verb) => get::get(context, verb.args).await,
+            DataVerb::Put(verb) => write::put(context, verb.args).await,
+            DataVerb::Del(verb) => write::del(context, verb.args).await,
+            DataVerb::Scan(verb) => scan::scan(context, verb.args, false).await,
+            DataVerb::Rscan(verb) => scan::scan(context, verb.args, true).await,
             DataVerb::Count(args) => scan::count(context, args).await,
             DataVerb::Mget(args) => get::mget(context, args).await,
             DataVerb::Mput(args) => write::mput(context, args).await,
@@ -114,11 +117,37 @@ impl DataVerb {
             DataVerb::Txn(args) => txn::script::run(context, args).await,
             DataVerb::Mvcc(args) => mvcc::run(context, args).await,
             DataVerb::Load(args) => load::run(context, args).await,
-            DataVerb::Watch(args) => Box::pin(watch::run(context, args)).await,
+            DataVerb::Watch(verb) => Box::pin(watch::run(context, verb.args)).await,
             DataVerb::Backup(verb) => backup::run(context, verb).await,
             DataVerb::Export(args) => scan::export(context, args).await,
             DataVerb::Status => status::run(context).await,
         }
+    }
+
+    /// Whether `--etcd` follows the verb; `None` if the verb does not take it.
+    pub(crate) fn etcd_flag(&self) -> Option<bool> {
+        match self {
+            DataVerb::Get(verb) => Some(verb.etcd),
+            DataVerb::Put(verb) => Some(verb.etcd),
+            DataVerb::Del(verb) => Some(verb.etcd),
+            DataVerb::Scan(verb) | DataVerb::Rscan(verb) => Some(verb.etcd),
+            DataVerb::Watch(verb) => Some(verb.etcd),
+            _ => None,
+        }
+    }
+
+    /// Keeps a command with `--etcd` from using another key space.
+    fn check_etcd(&self, context: &Context) -> Result<(), Failure> {
+        if !context.options.etcd || matches!(self, DataVerb::Status) {
+            return Ok(());
+        }
+        if self.etcd_flag().is_none() {
+            let reason = "--etcd works only with get, put, del, scan, rscan and watch";
+            return Err(Failure::Usage(reason.to_owned()));
+        }
+        context.refuse_with_etcd("--txn", context.options.txn)?;
+        context.refuse_with_etcd("--plain-writes", context.options.plain_writes)?;
+        context.refuse_with_etcd("a transaction", context.txn.is_some())
     }
 
     /// Whether the verb ends in an orderly way on Ctrl-C, by itself.
@@ -128,7 +157,7 @@ impl DataVerb {
 
     /// Whether the verb starts commands, which must end with it.
     pub(crate) fn runs_commands(&self) -> bool {
-        matches!(self, DataVerb::Watch(args) if !args.command.is_empty())
+        matches!(self, DataVerb::Watch(verb) if !verb.args.command.is_empty())
     }
 
     /// Whether the verb writes to the open transaction.

@@ -73,6 +73,7 @@ pub(crate) async fn scan(context: &mut Context, args: Scan, reverse: bool) -> Re
     let source = context.read_source(args.at.at).await?;
     let mut pages = source.scan(options.clone());
     let mut left = if uses_table_limit { TABLE_LIMIT } else { u64::MAX };
+    let mut gateway_key = None;
     while let Some(page) = pages.next().await? {
         for (key, value) in &page {
             if left == 0 {
@@ -81,10 +82,17 @@ pub(crate) async fn scan(context: &mut Context, args: Scan, reverse: bool) -> Re
             }
             pairs.push(key, value)?;
             left -= 1;
+            if gateway_key.is_none() && key.starts_with(etcd::DEFAULT_PREFIX.as_bytes()) {
+                gateway_key = Some(key.clone());
+            }
         }
     }
+    drop(pages);
     if pairs.finish()? == 0 && args.limit != Some(0) {
         context.note_other_space(args.at.at, Wanted::Range(options)).await;
+    }
+    if let Some(key) = gateway_key {
+        context.note_gateway_data(args.at.at, &key).await;
     }
     Ok(())
 }
@@ -105,6 +113,7 @@ pub(crate) async fn count(context: &mut Context, args: Count) -> Result<(), Fail
     while let Some(page) = pages.next().await? {
         count += page.len();
     }
+    drop(pages);
     context.output.value(&serde_json::json!({ "count": count }), &count.to_string())?;
     if count == 0 {
         context.note_other_space(args.at.at, Wanted::Range(options)).await;
@@ -153,6 +162,7 @@ pub(crate) async fn export(context: &mut Context, args: Export) -> Result<(), Fa
             pairs.push_with_ttl(key, value, ttl_seconds)?;
         }
     }
+    drop(pages);
     let count = pairs.finish()?;
     note(&match (space, args.ttl) {
         (Space::Transactional, _) => format!("{count} pairs of one snapshot, without raw data"),

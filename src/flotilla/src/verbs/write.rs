@@ -13,7 +13,7 @@ use crate::space::Wanted;
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Put {
     /// Key
-    key: String,
+    pub(super) key: String,
     /// Value; `-` reads it from stdin, `@FILE` from a file (type `\-` or `\@` for a value that
     /// begins with - or @). Backslashes begin escapes such as \n, unless --literal is given
     #[arg(allow_negative_numbers = true)]
@@ -25,6 +25,10 @@ pub(crate) struct Put {
 
 pub(crate) async fn put(context: &mut Context, args: Put) -> Result<(), Failure> {
     let (key, value) = (context.key(&args.key)?, context.value(&args.value)?);
+    context.refuse_with_etcd("--ttl", args.ttl.is_some())?;
+    if context.options.etcd {
+        return Ok(context.etcd_keys().await?.put(key, value).await?);
+    }
     context.write_target().await?.put(key, value, ttl::seconds(args.ttl)).await
 }
 
@@ -33,7 +37,7 @@ pub(crate) struct Mput {
     /// Keys and values alternating, values as for `put`. Atomic within each region; atomic as a
     /// whole only in a transaction or with --txn
     #[arg(required = true, value_name = "KEY VALUE", allow_negative_numbers = true)]
-    pairs: Vec<String>,
+    pub(super) pairs: Vec<String>,
 }
 
 pub(crate) async fn mput(context: &mut Context, args: Mput) -> Result<(), Failure> {
@@ -51,13 +55,17 @@ pub(crate) async fn mput(context: &mut Context, args: Mput) -> Result<(), Failur
 pub(crate) struct Del {
     /// Keys; it is no error if one does not exist
     #[arg(required = true)]
-    keys: Vec<String>,
+    pub(super) keys: Vec<String>,
 }
 
 pub(crate) async fn del(context: &mut Context, args: Del) -> Result<(), Failure> {
     let keys = context.keys(&args.keys)?;
-    let deletions = keys.iter().map(|key| Mutation::Delete { key: key.clone() }).collect();
-    context.write_target().await?.write(deletions).await?;
+    if context.options.etcd {
+        context.etcd_keys().await?.delete(&keys).await?;
+    } else {
+        let deletions = keys.iter().map(|key| Mutation::Delete { key: key.clone() }).collect();
+        context.write_target().await?.write(deletions).await?;
+    }
     // A deletion does not tell whether it has missed. In a transaction it costs no request.
     if context.txn.is_none() {
         context.note_other_space(None, Wanted::Keys(keys)).await;
@@ -84,7 +92,7 @@ pub(crate) async fn append(context: &mut Context, args: Append) -> Result<(), Fa
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Incr {
     /// Key; its value is a decimal integer of 64 bits, and 0 if it does not exist
-    key: String,
+    pub(super) key: String,
     /// Number to add; may be negative
     #[arg(default_value_t = 1, allow_negative_numbers = true)]
     step: i64,

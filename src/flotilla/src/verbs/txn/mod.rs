@@ -67,6 +67,7 @@ pub(crate) struct Begin {
 }
 
 pub(crate) async fn begin(context: &mut Context, args: Begin) -> Result<(), Failure> {
+    context.refuse_with_etcd("a transaction", true)?;
     // A transaction whose `begin` has failed is replaced.
     if let Some(txn) = &context.txn
         && !matches!(txn, OpenTxn::Failed { start_ts: 0, .. })

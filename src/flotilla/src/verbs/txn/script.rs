@@ -22,6 +22,7 @@ use crate::failure::{Failure, describe_value};
 use crate::interrupt::Stdin;
 use crate::output::note;
 use crate::space::Wanted;
+use crate::timestamp_arg::TimestampArg;
 use crate::tokenizer;
 use crate::transaction::{OpenTxn, TxnArgs};
 use crate::verbs::{get, scan, write};
@@ -120,6 +121,17 @@ impl Script {
         Ok(())
     }
 
+    /// Looks for the keys of the script in the other spaces. The transaction has ended by now, so
+    /// the search holds no lock.
+    async fn note_other_spaces(&self, context: &Context) {
+        let steps = self.steps.iter().chain(self.otherwise.iter().flatten());
+        let typed = steps.flat_map(|step| step.operation.locked_keys());
+        let keys: Vec<_> = typed.filter_map(|key| context.key(key).ok()).collect();
+        if !keys.is_empty() {
+            context.note_other_space(Some(TimestampArg::Now), Wanted::Keys(keys)).await;
+        }
+    }
+
     /// An error comes with its line.
     async fn run(&self, context: &mut Context) -> Result<(), (usize, Failure)> {
         match (run_steps(context, &self.steps).await, &self.otherwise) {
@@ -145,6 +157,24 @@ async fn run_steps(context: &mut Context, steps: &[Step]) -> Result<(), (usize, 
 }
 
 impl Operation {
+    /// The keys that it writes, locks or tests. A read reports by itself what it has missed.
+    fn locked_keys(&self) -> Vec<&String> {
+        match self {
+            Operation::Put(args) => vec![&args.key],
+            Operation::Insert(args) => vec![&args.key],
+            Operation::Incr(args) => vec![&args.key],
+            Operation::If(args) => vec![&args.key],
+            Operation::Del(args) => args.keys.iter().collect(),
+            Operation::Lock(args) => args.keys.iter().collect(),
+            Operation::Mput(args) => args.pairs.iter().step_by(2).collect(),
+            Operation::Get(_)
+            | Operation::Mget(_)
+            | Operation::Scan(_)
+            | Operation::Rscan(_)
+            | Operation::Else => Vec::new(),
+        }
+    }
+
     async fn run(self, context: &mut Context) -> Result<(), Failure> {
         match self {
             Operation::Get(args) => get::get(context, args).await,
@@ -181,7 +211,10 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
                 tokio::time::sleep(delay).await;
                 delay = (delay * 2).min(RETRY_DELAY_MAX);
             }
-            outcome => return outcome,
+            outcome => {
+                script.note_other_spaces(context).await;
+                return outcome;
+            }
         }
     }
 }
@@ -293,9 +326,6 @@ async fn evaluate(context: &mut Context, args: Condition) -> Result<(), Failure>
         return Ok(());
     }
     let (shown, found) = (show(&key), describe_value(current.as_deref()));
-    if current.is_none() {
-        context.note_other_space(None, Wanted::Keys(vec![key])).await;
-    }
     Err(Failure::ConditionFailed(format!("the condition on '{shown}' does not hold: {found}")))
 }
 

@@ -5,6 +5,7 @@
 //!
 //! Tests: `tests/processes/watch.rs`.
 
+mod etcd;
 mod sink;
 
 use std::ffi::OsString;
@@ -67,7 +68,11 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
         (Some(key), _) => WatchRange::key(context.key(key)?),
         (None, prefix) => WatchRange::prefix(context.key(prefix.as_deref().unwrap_or_default())?),
     };
+    context.refuse_with_etcd("--from", args.from.is_some())?;
     let mut sink = Sink::new(&context.output, args.command, args.limit)?;
+    if context.options.etcd {
+        return etcd::run(context, range, &mut sink).await;
+    }
     let client = context.client().await?;
     let at = args.from.map(|_| TimestampArg::Now);
     if context.space(at) == Space::Raw {

@@ -1,0 +1,96 @@
+//! `--etcd` as the third key space of commands, and the notes about keys in other spaces.
+
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+
+use client::Security;
+
+use crate::harness::certificates::Certificates;
+use crate::harness::forwarded_port::forward;
+use crate::harness::{
+    Cluster, Commands, Outcome, Playground, ServerProcess, free_ports, patient, wait_for,
+};
+
+/// Repeats the command, because on a busy machine the search may reach its time limit.
+fn await_note(servers: &impl Commands, args: &[&str], note: &str) {
+    wait_for(&args.join(" "), || servers.run_args(args).stderr.contains(note).then_some(()));
+}
+
+#[test]
+fn verbs_use_the_keys_of_a_gateway() {
+    let cluster = Playground::new(&["--stores=1", "--etcd"]);
+    cluster.run("put a 1 --etcd").is(0, "");
+    cluster.run("--etcd put b 2").is(0, "");
+    cluster.run("put r raw").is(0, "");
+    cluster.run("get a --etcd").is(0, "1\n");
+    cluster.run("scan --etcd").is(0, "a\t1\nb\t2\n");
+    cluster.run("scan --etcd --limit 1 --keys-only").is(0, "a\n");
+    cluster.run("scan --etcd --limit 0").is(0, "");
+    cluster.run("rscan --etcd --limit 1").is(0, "b\t2\n");
+    cluster.feed("shell", "get a --etcd; get r").is(0, "1\nraw\n");
+    cluster.feed("shell --etcd", "put t 3 --txn; del b b; scan").is(0, "a\t1\n");
+    for (line, refused) in [
+        ("get a --etcd --txn", "--txn"),
+        ("get a --etcd --at now", "--at"),
+        ("put a 2 --etcd --ttl 1h", "--ttl"),
+        ("watch a --etcd --from now", "--from"),
+        ("--etcd incr a", "--etcd works only"),
+    ] {
+        cluster.run(line).is(2, "").says(refused);
+    }
+    cluster.feed("shell", "begin; put a 2 --etcd").ends(2).says("a transaction cannot");
+
+    await_note(&cluster, &["get", "a"], "etcd's API has the key 'a'");
+    await_note(&cluster, &["txn", "lock a"], "etcd's API has the key 'a'");
+    await_note(&cluster, &["get", "r", "--etcd"], "raw data has the key 'r'");
+    await_note(&cluster, &["get", "t", "--etcd"], "transactional data has the key 't'");
+    await_note(&cluster, &["scan", "--txn"], "--etcd shows its keys");
+    for operation in ["if r absent", "insert r 1", "incr r", "put r 1", "mput r 1", "del r"] {
+        await_note(&cluster, &["txn", operation], "raw data has the key 'r'");
+    }
+
+    cluster.run("playground stop etcd-1").ends(0);
+    cluster.run("get a --etcd").is(4, "").says("--etcd needs a gateway");
+}
+
+#[test]
+fn a_watch_outlasts_its_gateway() {
+    let cluster = Playground::new(&["--stores=1", "--etcd"]);
+    let mut command = cluster.command();
+    command.args(["watch", "k", "--etcd", "--limit=2"]);
+    let mut watch = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    BufReader::new(watch.stderr.as_mut().unwrap()).read_line(&mut String::new()).unwrap();
+    cluster.feed("shell --etcd", "put k 1; put other 2").ends(0);
+    cluster.run("playground kill etcd-1").ends(0);
+    cluster.run("playground start etcd-1").ends(0);
+    wait_for("a deletion", || (cluster.run("del k --etcd").code == 0).then_some(()));
+    wait_for("the end of the watch", || watch.try_wait().unwrap());
+    Outcome::from(watch.wait_with_output().unwrap()).is(0, "put\tk\t1\ndelete\tk\t\n");
+}
+
+#[test]
+fn a_gateway_is_called_with_the_certificate_of_the_command() {
+    let cluster = Playground::new(&["--stores=1", "--etcd", "--tls"]);
+    let certificates = Certificates(cluster.dir.join("data/certs"));
+    let run = |line| certificates.run("admin", &cluster.endpoints[0], line);
+    assert_eq!(run("put k 1 --etcd"), (0, String::new()));
+    assert_eq!(run("get k --etcd"), (0, "1\n".to_owned()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_gateway_of_a_node_starts_for_the_option_but_not_for_a_note() {
+    let dir = tempfile::tempdir().unwrap();
+    let address = format!("127.0.0.1:{}", free_ports(1)[0]);
+    let mut node = ServerProcess::new("node", dir.path(), &["node", "--addr", &address]);
+    node.start();
+    let endpoints = vec![forward(&address).await];
+    let cluster = Cluster { schedulers: vec![], stores: vec![node], endpoints, dir };
+    cluster.client(patient()).await.put("r", "raw").await.unwrap();
+    await_note(&cluster, &["get", "r", "--txn"], "raw data has the key 'r'");
+    cluster.run("count --txn").is(0, "0\n");
+    let metrics = Security::default().get(&address, "/metrics").await.unwrap();
+    assert!(!metrics.contains("\nflotilla_etcd_"));
+
+    cluster.run("put k 1 --etcd").is(0, "");
+    cluster.run("get k --etcd").is(0, "1\n");
+}
