@@ -63,6 +63,8 @@ async fn a_lone_node_serves_all_roles_and_starts_its_gateway_only_for_etcds_clie
     let mut etcd = etcd_client(&address).await;
     let safe_point = RangeRequest { key: proto::SAFE_POINT_KEY.into(), ..Default::default() };
     assert_eq!(etcd.range(safe_point).await.unwrap().into_inner().count, 1);
+    wait_for_async("health", async || Security::default().get(&address, "/health").await.ok())
+        .await;
     assert!(!metrics().await.contains("\nflotilla_etcd_"));
 
     etcd.put(PutRequest { key: "k".into(), value: "etcd".into(), ..Default::default() })
@@ -112,4 +114,49 @@ async fn one_node_grows_to_five_and_shrinks_again_under_load() {
     }
     cluster.fails(&["node", "remove", &cluster.endpoints[5], "--yes"], 1, &["no store is left"]);
     load.stop().await.verify(&client, &cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_second_node_that_stops_again_leaves_the_first_serving() {
+    let mut cluster = lone_node();
+    let client = cluster.client(patient()).await;
+    let first = cluster.endpoints[0].clone();
+    add_node(&mut cluster, &["--join", &first]);
+    wait_for("the reason for the single copy", || {
+        cluster.run("region ls --unsettled").stdout.find("waits for a third store")
+    });
+    assert_eq!(cluster.stores[1].stop(), Some(0));
+    client.put("k", "v").await.unwrap();
+    client.timestamp().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_first_node_returns_with_an_empty_disk_and_its_old_command() {
+    let dir = tempfile::tempdir().unwrap();
+    let endpoints: Vec<_> = free_ports(3).iter().map(|port| format!("127.0.0.1:{port}")).collect();
+    let peers = endpoints.join(",");
+    let node = |at: &String| {
+        let args = ["node", "--addr", at, "--peers", &peers, "--store-down-ms=3000"];
+        ServerProcess::new(at, dir.path(), &args)
+    };
+    let stores = endpoints.iter().map(node).collect();
+    let mut cluster = Cluster { schedulers: vec![], stores, endpoints, dir };
+    cluster.restart_all();
+    let client = cluster.client(patient()).await;
+    let is_registered = async |member| {
+        let path = format!("/flotilla/roll/{member}");
+        Security::default().get(&cluster.endpoints[0], &path).await.ok()
+    };
+    for member in 1..=3 {
+        wait_for_async("a registered member", async || is_registered(member).await).await;
+    }
+
+    cluster.stores[2].kill();
+    std::fs::remove_dir_all(&cluster.stores[2].data_dir).unwrap();
+    cluster.stores[2].start();
+    wait_for_async("a new member in place of the old one", async || {
+        let members = client.members().await.ok()?;
+        (members.len() == 3 && members.iter().any(|member| member.id == 4)).then_some(())
+    })
+    .await;
 }

@@ -206,7 +206,7 @@ fn routes(
     };
     let forwarder = Arc::new(Forwarder::new(Arc::clone(&service.driver)));
     let members = Arc::clone(&service.driver.members);
-    let guess = Arc::new(Guess { hosts: config.forwarded_hosts.clone(), members });
+    let guess = Arc::new(Guess::new(config.forwarded_hosts.clone(), members));
     let grpc = Routes::new(health)
         .add_service(reflection().build_v1()?)
         .add_service(reflection().build_v1alpha()?)

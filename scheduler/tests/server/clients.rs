@@ -65,6 +65,8 @@ async fn client_go_reads_the_safe_point_as_from_etcd() {
     assert_eq!(members.members.len(), 1);
     assert_eq!(members.members[0].client_ur_ls, [fixture.url.clone()]);
 
+    let probe = range(channel.clone(), "health", b"").await.unwrap_err();
+    assert!(probe.message().contains("`flotilla etcd` serves"), "{probe}");
     let put = KvClient::new(channel).put(PutRequest::default()).await.unwrap_err();
     assert_eq!(put.code(), Code::Unimplemented);
     assert!(put.message().contains("only answers reads"), "{put}");

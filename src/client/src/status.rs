@@ -215,7 +215,8 @@ async fn store_row(store: Store, cluster_id: u64, security: &Security) -> StoreR
         let answer = client.store_status(StoreStatusRequest {}).await;
         answer.map(|answer| answer.into_inner()).map_err(|status| describe(&status))
     };
-    let answer = match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
+    let limit = security.time_limit(REQUEST_TIMEOUT);
+    let answer = match tokio::time::timeout(limit, request).await {
         Ok(Ok(other)) if (other.cluster_id, other.store_id) != (cluster_id, store.id) => {
             Err(format!(
                 "store {} of cluster {} has this address now",
@@ -223,7 +224,7 @@ async fn store_row(store: Store, cluster_id: u64, security: &Security) -> StoreR
             ))
         }
         Ok(answer) => answer,
-        Err(_) => Err(format!("no answer within {REQUEST_TIMEOUT:?}")),
+        Err(_) => Err(format!("no answer within {limit:?}")),
     };
     StoreRow { store, answer }
 }

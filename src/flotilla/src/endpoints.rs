@@ -119,7 +119,11 @@ pub(crate) async fn advice(given: &[String], security: &Security) -> String {
                  schedulers; `flotilla doctor` names those that are missing"
             );
         }
-        if metrics.contains("\nflotilla_etcd_") {
+        let has = |name: &str| metrics.contains(&format!("\nflotilla_{name}"));
+        if has("writes_total") && (has("scheduler_") || has("etcd_")) {
+            return format!("the node at {address} runs; `flotilla doctor` says what it lacks");
+        }
+        if has("etcd_") {
             return format!(
                 "{address} is a gateway for etcd's clients, but commands connect to a scheduler \
                  (--endpoints)"

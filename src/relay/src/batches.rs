@@ -27,6 +27,8 @@ use crate::upstream::Failure;
 
 /// With this many parts under way, no more requests are read. A store takes twice as many calls.
 const PARTS_MAX: usize = 512;
+/// What a part needs besides its commands: its headers, its stream and the buffer of its decoder.
+const PART_BYTES: usize = 16 << 10;
 /// The relay holds a message of responses whole.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
@@ -148,18 +150,22 @@ struct Part {
     unanswered: BTreeMap<u64, Option<AnyCommand>>,
     /// It is set while the call is open.
     responses: Option<Streaming<Batch>>,
-    _memory: Arc<Reservation>,
+    _message_memory: Arc<Reservation>,
+    _own_memory: Reservation,
 }
 
 impl Part {
     fn new(origin: &Arc<Origin>, store: Option<u64>, memory: &Arc<Reservation>) -> Box<Part> {
+        let mut own_memory = memory.another();
+        own_memory.resize(PART_BYTES);
         Box::new(Part {
             origin: origin.clone(),
             store,
             unsent: Batch::default(),
             unanswered: BTreeMap::new(),
             responses: None,
-            _memory: memory.clone(),
+            _message_memory: memory.clone(),
+            _own_memory: own_memory,
         })
     }
 

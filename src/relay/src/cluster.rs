@@ -107,6 +107,12 @@ impl Cluster {
         self.client(Principal::OwnClient, RawCf::Default).await
     }
 
+    /// The store that leads a region, as far as the scheduler knows.
+    pub(crate) async fn leader_store(&self, region: Option<u64>) -> Option<u64> {
+        let (_, leader) = self.own_client().await.ok()?.region(region?.into()).await.ok()??;
+        Some(leader?.store_id)
+    }
+
     /// Passes a call on to a store, or to any that runs.
     pub(crate) async fn send_to_store(
         self: &Arc<Cluster>,

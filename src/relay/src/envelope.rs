@@ -30,6 +30,8 @@ struct AnyContext {
     region_id: u64,
     #[prost(message, optional, tag = "3")]
     peer: Option<metapb::Peer>,
+    #[prost(bool, tag = "12")]
+    replica_read: bool,
 }
 
 /// Any response that has a region error.
@@ -46,6 +48,12 @@ impl AnyRequest {
 
     pub(crate) fn store(self) -> Option<u64> {
         Some(self.context?.peer?.store_id).filter(|id| *id != 0)
+    }
+
+    /// Whether it asks for a read from a follower. Only the leader serves that, and TiKV's client
+    /// for Java keeps naming the follower when it calls the leader.
+    pub(crate) fn is_replica_read(self) -> bool {
+        self.context.is_some_and(|context| context.replica_read)
     }
 
     /// The response that makes a client try another peer. `StoreNotMatch` would make TiKV's client

@@ -11,7 +11,7 @@ use security::{Security, host_port, is_unspecified};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Service;
-use tonic::codegen::http::{Extensions, Request, Response, StatusCode};
+use tonic::codegen::http::{Extensions, Request, Response, StatusCode, Uri};
 use tonic::service::Routes;
 
 use crate::cluster::Cluster;
@@ -30,8 +30,8 @@ pub struct LocalStore {
 
 impl LocalStore {
     /// Whether a client has used the address that the scheduler names for this store.
-    fn is_called_directly(&self, request: &Request<Body>) -> bool {
-        let used = request.uri().authority();
+    fn is_called_directly(&self, uri: &Uri) -> bool {
+        let used = uri.authority();
         used.is_none_or(|used| *used == self.address) || is_unspecified(&self.address)
     }
 }
@@ -83,7 +83,7 @@ impl Relay {
         }
         match method {
             // A command for another store then means that its client has an old address.
-            "BatchCommands" if local.is_some_and(|own| own.is_called_directly(request)) => {
+            "BatchCommands" if local.is_some_and(|own| own.is_called_directly(request.uri())) => {
                 Kind::Own
             }
             "BatchCommands" => Kind::Batches,
@@ -101,7 +101,10 @@ impl Relay {
         {
             return execute(&self.cluster, &caller(&call.parts.extensions)?, &call).await;
         }
-        let is_local = |own: &LocalStore| named.store().is_none_or(|store| store == own.id);
+        let is_local = |own: &LocalStore| match named.is_replica_read() {
+            true => own.is_called_directly(&call.parts.uri),
+            false => named.store().is_none_or(|store| store == own.id),
+        };
         if self.local.as_deref().is_some_and(is_local) {
             return Ok(self.serve_here(call).await);
         }
@@ -119,14 +122,18 @@ impl Relay {
         named: AnyRequest,
     ) -> Result<Response<Body>, Status> {
         let caller = caller(&call.parts.extensions)?;
+        let mut store = named.store();
+        if named.is_replica_read() {
+            store = self.cluster.leader_store(named.region()).await.or(store);
+        }
         // The client may be one of another cluster, which learns that from the store's own answer.
-        if self.local.is_some() && self.cluster.store_address(named.store()).await == Ok(None) {
+        if self.local.is_some() && self.cluster.store_address(store).await == Ok(None) {
             return Ok(self.serve_here(call).await);
         }
         // TiKV's client for Rust takes a region error of a raw scan for an empty range.
         let is_raw_scan =
             matches!(data_method(call.parts.uri.path()), Some("RawScan" | "RawBatchScan"));
-        let sent = self.cluster.send_to_store(named.store(), &caller, call.into_request()).await;
+        let sent = self.cluster.send_to_store(store, &caller, call.into_request()).await;
         if let Err(Failure::NotSent(reason)) = &sent
             && !is_raw_scan
             && let Some(response) = named.not_executed(reason)
@@ -149,7 +156,7 @@ impl Relay {
                 Ok(mut upstream) => {
                     // The scheduler tells a forwarded port by the address that the client has used.
                     if let Some(used) = request.uri().authority()
-                        && !own.is_called_directly(&request)
+                        && !own.is_called_directly(request.uri())
                     {
                         upstream.authority = used.to_string();
                     }

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use security::Security;
 use tonic::Status;
 use tonic::body::Body;
+use tonic::codegen::StdError;
 use tonic::codegen::http::{HeaderName, HeaderValue, Request, Response, Uri, Version, header};
 
 /// Marks a call that has been passed on.
@@ -104,8 +105,14 @@ impl Upstream {
 }
 
 async fn connect(address: String, security: Security) -> Result<SendRequest<Body>, String> {
-    let opened = tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(security.open(&address))).await;
-    let stream = opened.unwrap_or_else(|late| Err(late.into())).map_err(|why| why.to_string())?;
+    match tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(open(&address, &security))).await {
+        Ok(opened) => opened.map_err(|error| error.to_string()),
+        Err(_) => Err(format!("no answer within {CONNECT_TIMEOUT:?}")),
+    }
+}
+
+async fn open(address: &str, security: &Security) -> Result<SendRequest<Body>, StdError> {
+    let stream = security.open(address).await?;
     let handshake = Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
         .keep_alive_interval(PING_INTERVAL)
@@ -113,7 +120,10 @@ async fn connect(address: String, security: Security) -> Result<SendRequest<Body
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .handshake(TokioIo::new(stream));
-    let (sender, connection) = handshake.await.map_err(|error| error.to_string())?;
+    let (mut sender, connection) = handshake.await?;
     tokio::spawn(connection);
+    // The kernel accepts connections for a paused server too, and a write on one would be in doubt.
+    let probe = Request::get(format!("http://{address}/livez")).body(Body::empty())?;
+    sender.send_request(probe).await?;
     Ok(sender)
 }

@@ -94,7 +94,8 @@ impl Security {
             stream.flush().await?;
             stream.take(PAGE_BYTES_MAX).read_to_end(&mut response).await
         };
-        tokio::time::timeout(GET_TIMEOUT, Box::pin(exchange)).await?.map_err(explain)?;
+        let limit = self.time_limit(GET_TIMEOUT);
+        tokio::time::timeout(limit, Box::pin(exchange)).await?.map_err(explain)?;
         let response = String::from_utf8_lossy(&response);
         let (head, body) = response.split_once("\r\n\r\n").unwrap_or_default();
         match head.split(' ').nth(1) {

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
@@ -104,6 +105,14 @@ impl Security {
     /// The same credentials, for a client that reaches all servers through the one at `address`.
     pub fn through(&self, address: &str) -> Security {
         Security { tls: self.tls.clone(), detour: Some(Detour::Through(address.to_owned()).into()) }
+    }
+
+    /// Extends the time for a call on a new connection by the round trips of a tunnel, if any.
+    pub fn time_limit(&self, direct: Duration) -> Duration {
+        match self.detour.as_deref() {
+            Some(Detour::Through(_)) => 3 * direct,
+            Some(Detour::OnBehalfOf(_)) | None => direct,
+        }
     }
 
     /// Whether connections are made on nobody's behalf, and through no other server.

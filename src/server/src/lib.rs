@@ -36,7 +36,7 @@ mod wall_clock;
 pub use addressee::addressed;
 pub use config::{Config, ConfigError};
 pub use node::port::NodePort;
-pub use node::scheduler_addresses::has_saved_schedulers;
+pub use node::scheduler_addresses::saved_scheduler_count;
 pub use node::standalone::run_standalone_on;
 pub use node::store::{run_store_in_node, run_store_on, run_store_with_routes};
 pub use node::{Hooks, OnReady, Ready, RunError};

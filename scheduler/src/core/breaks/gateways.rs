@@ -101,7 +101,7 @@ impl Draft {
             if let Some(known) = served.find(|known| prefixes_overlap(&known.prefix, prefix)) {
                 return refused(format!(
                     "a gateway runs on the prefix \"{}\", at {}: stop it first. One that was \
-                     killed counts as running for {} s",
+                     killed counts as running for {} s. A node runs none with --serve-etcd false",
                     show(&known.prefix),
                     known.running.join(", "),
                     RUNNING_MS / 1000

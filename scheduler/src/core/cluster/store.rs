@@ -24,6 +24,8 @@ pub struct StoreInfo {
     pub last_heartbeat_ms: u64,
     /// When the store last registered; 0 if not since this scheduler started.
     pub(crate) registered_ms: u64,
+    /// When this leader of the scheduler has first seen the store, or loaded its record.
+    pub(crate) known_since_ms: u64,
     /// Whether the store asked for another address than the registered one and waits for it: it
     /// does not use the registered one any more.
     pub(crate) is_moving: bool,

@@ -43,6 +43,7 @@ impl Stores {
                     stats: None,
                     last_heartbeat_ms: now_ms,
                     registered_ms: 0,
+                    known_since_ms: now_ms,
                     is_moving: false,
                     waiting_copy: None,
                 };

@@ -185,8 +185,10 @@ impl ClusterView<'_> {
 
     /// Whether a store has started so recently that it may be a mistake, and stop again at once.
     fn is_newcomer(&self, store: StoreId) -> bool {
-        let registered_ms = self.stores.get(store).map_or(0, |store| store.registered_ms);
-        registered_ms != 0 && self.now_ms < registered_ms + self.settings.second_copy_delay_ms
+        self.stores.get(store).is_some_and(|store| {
+            let started_ms = store.known_since_ms.max(store.registered_ms);
+            self.now_ms < started_ms + self.settings.second_copy_delay_ms
+        })
     }
 
     /// Two voters stop when either does. So a newcomer gets the second copy of a region only

@@ -4,7 +4,7 @@
 //! is a digest of the names. So all derive the same region without communication, addresses may
 //! change between starts, and a data directory of another list is rejected by its identity.
 
-use security::{Address, is_unspecified};
+use security::{Address, AddressError, is_unspecified};
 
 use crate::membership::{Member, MemberList};
 use crate::server::error::MembersError;
@@ -135,8 +135,11 @@ fn checked_name(setting: &'static str, name: &str) -> Result<String, MembersErro
 
 /// `host:port` of an address with or without `http://` or `https://`.
 pub(crate) fn bare(address: &str) -> Result<String, String> {
-    let address = Address::parse_url(address).map_err(|error| format!("an entry {error}"))?;
-    Ok(address.to_string())
+    match Address::parse_url(address) {
+        Ok(address) => Ok(address.to_string()),
+        Err(AddressError::Malformed(_)) => Err(format!("`{address}` is not host:port")),
+        Err(no_brackets) => Err(format!("it {no_brackets}")),
+    }
 }
 
 #[cfg(test)]
@@ -168,6 +171,7 @@ mod tests {
             (parse("a", &["a=h:1", "a=h:2", "c=h:3"]), "twice"),
             (parse("a", &["a=h:1", "b=h:1", "c=h:3"]), "twice"),
             (parse("a", &["a"]), "`a` is not name=host:port"),
+            (parse("a", &["a=::1:2379"]), "in brackets"),
             (parse("a", &["a=h"]), "`h` is not host:port"),
             (parse("a", &["a=ftp://h:1"]), "is not host:port"),
             (parse("a", &["a b=h:1"]), "is not a name"),

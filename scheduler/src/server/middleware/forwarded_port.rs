@@ -8,6 +8,7 @@
 //! container engines listen. Any other name may be an alias whose clients do reach the stores.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use admission::Caller;
 use axum::extract::{Request, State};
@@ -15,6 +16,7 @@ use axum::middleware::Next;
 use axum::response::Response;
 use proto::pdpb::RequestHeader;
 use security::Address;
+use tonic::Status;
 use tonic::metadata::MetadataMap;
 
 use super::caller_view::CallerView;
@@ -24,20 +26,33 @@ use crate::server::members::Members;
 /// The member that holds the connection makes the guess, and this header takes it to the leader.
 const FORWARDED_PORT: &str = "flotilla-forwarded-port";
 /// The calls whose responses have addresses.
-const PATHS: [&str; 4] = [
-    "/pdpb.PD/GetMembers",
-    "/pdpb.PD/GetStore",
-    "/pdpb.PD/GetAllStores",
-    "/etcdserverpb.Cluster/MemberList",
-];
+const PATHS: [&str; 4] =
+    ["/pdpb.PD/GetMembers", "/pdpb.PD/GetStore", "/pdpb.PD/GetAllStores", MEMBER_LIST];
+const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
 
 pub(in crate::server) struct Guess {
     /// The setting `forwarded_hosts`.
-    pub(in crate::server) hosts: Vec<String>,
-    pub(in crate::server) members: Arc<Members>,
+    hosts: Vec<String>,
+    members: Arc<Members>,
+    has_seen_forwarded_port: AtomicBool,
 }
 
 impl Guess {
+    pub(in crate::server) fn new(hosts: Vec<String>, members: Arc<Members>) -> Guess {
+        Guess { hosts, members, has_seen_forwarded_port: false.into() }
+    }
+
+    /// The etcd client within client-go 2.0.7 does not name the port that it uses. Any list of
+    /// members would replace its only working address, but after an error it keeps that.
+    fn must_withhold_members(&self, request: &Request) -> bool {
+        let uri = request.uri();
+        let Some(host) = uri.host().filter(|_| uri.path() == MEMBER_LIST) else { return false };
+        let used = Address { host: host.trim_matches(['[', ']']).to_owned(), port: 0 };
+        uri.port().is_none()
+            && is_listed(&used, &self.hosts)
+            && self.has_seen_forwarded_port.load(Ordering::Relaxed)
+    }
+
     fn forwarded_port(&self, request: &Request) -> Option<Address> {
         let used = Address::parse(request.uri().authority()?.as_str()).ok()?;
         let is_local = request.extensions().get().is_some_and(Caller::is_local);
@@ -66,11 +81,16 @@ pub(in crate::server) async fn middleware(
     mut request: Request,
     next: Next,
 ) -> Response {
+    if guess.must_withhold_members(&request) {
+        let reason = "the members are not listed behind a forwarded port of unknown number";
+        return Status::failed_precondition(reason).into_http();
+    }
     if PATHS.contains(&request.uri().path())
         && !is_forwarded(request.headers())
         && let Some(used) = guess.forwarded_port(&request)
         && let Ok(value) = used.to_string().try_into()
     {
+        guess.has_seen_forwarded_port.store(true, Ordering::Relaxed);
         request.headers_mut().insert(FORWARDED_PORT, value);
     }
     next.run(request).await

@@ -82,6 +82,7 @@ where
         let is_grpc = is_grpc(headers);
         let account = caller.account(uri.path()).clone();
         let mut call = Call::new(account, caller.0.traffic.clone(), uri.clone());
+        call.is_relayed_part = method.has_batches && caller.relayed().is_some();
         if let Err(exceeded) = call.admit(headers) {
             call.refuse(exceeded);
             caller.0.traffic.forget_unclaimed();

@@ -47,6 +47,8 @@ pub(crate) struct Call {
     pub(crate) account: Arc<Account>,
     pub(crate) traffic: Arc<Traffic>,
     uri: Uri,
+    /// Whether it carries a part of a stream, which the relay has counted as one call.
+    pub(crate) is_relayed_part: bool,
     memory: Reservation,
     /// tonic keeps a copy of the request, or of the largest one of a stream, as long as the call.
     request: Mutex<Reservation>,
@@ -60,13 +62,13 @@ impl Call {
         account.calls.fetch_add(1, Relaxed);
         let memory = account.memory.count(0);
         let (request, (refusal, discarded)) = (Mutex::new(memory.another()), Default::default());
-        Call { account, traffic, uri, memory, request, refusal, discarded }
+        Call { account, traffic, uri, is_relayed_part: false, memory, request, refusal, discarded }
     }
 
     /// Checks the number of calls, and reserves their memory.
     pub(crate) fn admit(&mut self, headers: &HeaderMap) -> Result<(), Exceeded> {
         let max = self.account.limits.calls_max.get();
-        if self.account.calls.load(Relaxed) > max && !self.is_health_check() {
+        if self.account.calls.load(Relaxed) > max && self.is_counted() {
             return Err(Exceeded::Calls { max });
         }
         let headers = headers.iter().map(|(name, value)| name.as_str().len() + value.len());
@@ -106,7 +108,11 @@ impl Call {
 
     /// Waits until the rate of the caller allows the call.
     pub(crate) async fn pace(&self) -> Result<(), Exceeded> {
-        if self.is_health_check() { Ok(()) } else { self.account.pace(1, DELAY_MAX).await }
+        if self.is_counted() { self.account.pace(1, DELAY_MAX).await } else { Ok(()) }
+    }
+
+    fn is_counted(&self) -> bool {
+        !self.is_relayed_part && !self.is_health_check()
     }
 
     /// client-go and client-java take a store for dead if the check is refused or slow, and

@@ -330,6 +330,7 @@ impl Acceptor {
             traffic,
             server_account,
             flags: 0.into(),
+            reads_safe_point: false.into(),
             attachment: OnceLock::new(),
         })))
     }

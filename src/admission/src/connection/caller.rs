@@ -7,7 +7,7 @@
 use std::any::Any;
 use std::fmt::{self, Display};
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use security::{CertificateInfo, Principal, Rights, Role};
@@ -35,6 +35,8 @@ pub(crate) struct CallerInfo {
     /// The account for the calls that only servers make, if the caller may make them.
     pub(crate) server_account: Option<Arc<Account>>,
     pub(crate) flags: AtomicU8,
+    /// Whether the connection has read the safe point at a node, as TiKV's client for Go does.
+    pub(crate) reads_safe_point: AtomicBool,
     pub(crate) attachment: OnceLock<Box<dyn Any + Send + Sync>>,
 }
 

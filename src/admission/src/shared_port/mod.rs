@@ -13,6 +13,7 @@ use std::convert::Infallible;
 use std::fmt::{self, Display};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -32,6 +33,7 @@ use crate::call::authorize::{is_grpc, plain_response};
 use crate::call::deadline::Deadline;
 use crate::call::unary::UnaryCall;
 use crate::connection::accept::Acceptor;
+use crate::connection::caller::Caller;
 use crate::connection::probes::Readiness;
 
 /// How long a call waits for a scheduler or store that starts. Its caller can ask another node.
@@ -134,12 +136,24 @@ impl SharedPort {
             Target::Liveness => return plain_response(StatusCode::OK, "ok"),
             Target::Readiness => return Box::pin(self.readiness_page()).await,
             Target::Metrics => return Box::pin(self.metrics_page(request)).await,
+            Target::EtcdHealth
+                if matches!(*self.slot(NodeRole::Gateway).borrow(), Slot::OnDemand) =>
+            {
+                return Box::pin(self.health_page()).await;
+            }
+            Target::EtcdHealth => (NodeRole::Gateway, request),
+            Target::EtcdMembers if is_from_tikv_client(&request) => (NodeRole::Scheduler, request),
             Target::EtcdMembers => match *self.slot(NodeRole::Gateway).borrow() {
                 Slot::Absent | Slot::OnDemand => (NodeRole::Scheduler, request),
                 Slot::Starting | Slot::Serving(..) => (NodeRole::Gateway, request),
             },
             Target::EtcdRange => match UnaryCall::read(request).await {
-                Ok(call) if reads_safe_point(&call) => (NodeRole::Scheduler, call.into_request()),
+                Ok(call) if reads_safe_point(&call) => {
+                    if let Some(Caller(caller)) = call.parts.extensions.get() {
+                        caller.reads_safe_point.store(true, Relaxed);
+                    }
+                    (NodeRole::Scheduler, call.into_request())
+                }
                 Ok(call) => (NodeRole::Gateway, call.into_request()),
                 Err(status) => return status.into_http(),
             },
@@ -194,6 +208,10 @@ impl SharedPort {
             }
         });
     }
+}
+
+fn is_from_tikv_client(request: &Request<Body>) -> bool {
+    request.extensions().get().is_some_and(|Caller(caller)| caller.reads_safe_point.load(Relaxed))
 }
 
 fn reads_safe_point(call: &UnaryCall) -> bool {

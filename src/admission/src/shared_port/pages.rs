@@ -42,6 +42,21 @@ impl SharedPort {
         }
     }
 
+    /// Stands in for etcd's `/health` until the gateway starts.
+    pub(super) async fn health_page(&self) -> Response<Body> {
+        let (status, json) = match self.check_roles().await {
+            Ok(()) => (StatusCode::OK, r#"{"health":"true","reason":""}"#),
+            Err(_) => {
+                (StatusCode::SERVICE_UNAVAILABLE, r#"{"health":"false","reason":"see /readyz"}"#)
+            }
+        };
+        let mut response = plain_response(status, json);
+        response
+            .headers_mut()
+            .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        response
+    }
+
     pub(super) async fn metrics_page(&self, request: Request<Body>) -> Response<Body> {
         let (parts, _) = request.into_parts();
         let mut of_roles = String::new();

@@ -43,6 +43,8 @@ pub(super) enum Target {
     EtcdMembers,
     /// The same holds for its read of the safe point.
     EtcdRange,
+    /// It also holds for the probe of a load balancer.
+    EtcdHealth,
 }
 
 pub(super) fn target<B>(request: &Request<B>) -> Target {
@@ -55,7 +57,7 @@ pub(super) fn target<B>(request: &Request<B>) -> Target {
 
 fn target_of_path(path: &str) -> Target {
     match path {
-        "/readyz" => return Target::Readiness,
+        "/health" => return Target::EtcdHealth,
         "/metrics" => return Target::Metrics,
         "/etcdserverpb.Cluster/MemberList" => return Target::EtcdMembers,
         "/etcdserverpb.KV/Range" => return Target::EtcdRange,
@@ -63,7 +65,8 @@ fn target_of_path(path: &str) -> Target {
     }
     Target::Role(match path.split('/').nth(1).unwrap_or_default() {
         "livez" => return Target::Liveness,
-        "health" | "version" | "readyz" | "gatewaypb.Writer" => NodeRole::Gateway,
+        "readyz" => return Target::Readiness,
+        "version" | "gatewaypb.Writer" => NodeRole::Gateway,
         first if first.starts_with("etcdserverpb.") || first.starts_with("v3") => NodeRole::Gateway,
         "flotilla.Operations" | "flotilla.Bootstrap" | "flotilla.Members" => NodeRole::Scheduler,
         "tikvpb.Tikv" | "import_sstpb.ImportSST" | "config" => NodeRole::Store,

@@ -61,5 +61,6 @@ async fn reaches_a_member(entry: &Connection, response: &GetMembersResponse) -> 
             });
         }
     }
-    probes.any(ready).await
+    // The limit of a call does not cover its connection.
+    tokio::time::timeout(PROBE_TIMEOUT, probes.any(ready)).await.unwrap_or(false)
 }

@@ -10,16 +10,22 @@ use proto::kvrpcpb::{
 use super::{Execution, Stop};
 
 /// A batch reads this many keys before it counts their values.
-const KEYS_PER_STEP: usize = 32;
+const KEYS_PER_STEP: usize = 16;
+/// What is reserved before a page is asked for. This bounds the pages that a caller has under way.
+const PAGE_BYTES: usize = 2 << 20;
 
 /// The pairs of a response, while they are collected.
-#[derive(Default)]
 struct Pairs {
     all: Vec<KvPair>,
     bytes: usize,
 }
 
 impl Pairs {
+    fn new(execution: &mut Execution<'_>) -> Result<Pairs, Stop> {
+        execution.cover(PAGE_BYTES)?;
+        Ok(Pairs { all: Vec::new(), bytes: 0 })
+    }
+
     fn add(&mut self, page: Vec<Pair>, execution: &mut Execution<'_>) -> Result<(), Stop> {
         for (key, value) in page {
             self.bytes += size_of::<KvPair>() + key.len() + value.len();
@@ -57,7 +63,7 @@ pub(super) async fn batch_get(
     RawBatchGetRequest { context, keys, cf }: RawBatchGetRequest,
 ) -> Result<RawBatchGetResponse, Stop> {
     let client = execution.client(context, &cf).await?;
-    let mut pairs = Pairs::default();
+    let mut pairs = Pairs::new(execution)?;
     for step in keys.chunks(KEYS_PER_STEP) {
         pairs.add(client.batch_get(step.to_vec()).await?, execution)?;
     }
@@ -85,7 +91,7 @@ pub(super) async fn batch_scan(
     let client = execution.client(context, &cf).await?;
     // A caller that leaves the limit out wants all pairs, and not none.
     let limit = (each_limit > 0).then_some(each_limit.into());
-    let mut pairs = Pairs::default();
+    let mut pairs = Pairs::new(execution)?;
     for KeyRange { start_key, end_key } in ranges {
         let range = match reverse {
             true => ScanOptions::range(end_key, start_key),

@@ -3,7 +3,7 @@
 //!
 //! It only composes the roles. Each keeps its threads and the format of its directory, and calls
 //! the others by gRPC, through the [shared port](admission::SharedPort). They start together, since
-//! each waits for those that it needs. They stop in order: gateway, store, scheduler, port.
+//! each waits for those that it needs.
 //!
 //! - `options` derives the settings of the roles from the node's `own_settings`.
 //! - `identity` finds the node's address, and the name of its scheduler.
@@ -16,12 +16,13 @@ mod options;
 mod own_settings;
 mod roles;
 
+use std::pin::Pin;
 use std::sync::LazyLock;
 
 use admission::Schema;
 use futures::FutureExt;
-use futures::future::{BoxFuture, select_all};
-use server::NodePort;
+use futures::future::{BoxFuture, MaybeDone, maybe_done};
+use server::{NodePort, RunError, SchedulerError};
 use slog::{Logger, info, o};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -35,10 +36,13 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
     Schema::decode(&[proto::FILE_DESCRIPTOR_SET, etcd::api::DESCRIPTORS].concat())
 });
 
+/// With this many schedulers, the cluster goes on without this node.
+const SURVIVING_SCHEDULERS_MIN: usize = 3;
+
 /// A part of the node that runs until it is told to stop, or fails.
 struct Part {
     stop: oneshot::Sender<()>,
-    task: JoinHandle<Result<(), Error>>,
+    task: MaybeDone<JoinHandle<Result<(), Error>>>,
 }
 
 impl Part {
@@ -47,12 +51,13 @@ impl Part {
         F: Future<Output = Result<(), Error>> + Send + 'static,
     {
         let (stop, stopped) = oneshot::channel();
-        Part { stop, task: tokio::spawn(run(stopped.map(drop).boxed())) }
+        Part { stop, task: maybe_done(tokio::spawn(run(stopped.map(drop).boxed()))) }
     }
 
-    async fn stop(self) -> Result<(), Error> {
+    async fn stop(mut self) -> Result<(), Error> {
         drop(self.stop);
-        self.task.await.map_err(Error::failed)?
+        (&mut self.task).await;
+        Pin::new(&mut self.task).take_output().expect("it has ended").map_err(Error::failed)?
     }
 }
 
@@ -81,31 +86,61 @@ pub async fn run(
     let store = Part::start(|stop| {
         let store =
             server::run_store_in_node(options.store.clone(), port.clone(), stop, log_of("store"));
-        async { store.await.map_err(Error::failed) }
+        async { store.await.map_err(store_error) }
     });
     let gateway = Part::start(|stop| {
         roles::gateway(options.clone(), port.shared.clone(), log_of("gateway"), stop)
     });
     // Later, another node may have the address of the replaced one.
     if is_new {
-        tokio::spawn(roles::replace(options, logger));
+        tokio::spawn(roles::replace(options.clone(), logger));
     }
-    stop_in_order(vec![gateway, store, scheduler, listening], stop).await
+    let mut parts = Parts { listening, scheduler, store, gateway };
+    tokio::select! {
+        () = stop => {}
+        () = parts.until_one_ends() => {}
+    }
+    let schedulers = server::saved_scheduler_count(&options.store.data_dir);
+    parts.stop(schedulers >= SURVIVING_SCHEDULERS_MIN).await
 }
 
-/// Waits for `stop` or for the end of a part, and then stops all. Returns the first error.
-async fn stop_in_order(mut parts: Vec<Part>, stop: BoxFuture<'static, ()>) -> Result<(), Error> {
-    let ended = tokio::select! {
-        () = stop => None,
-        (ended, at, _) = select_all(parts.iter_mut().map(|part| &mut part.task)) => Some((ended, at)),
-    };
-    let mut outcome = Ok(());
-    if let Some((ended, at)) = ended {
-        parts.remove(at);
-        outcome = ended.map_err(Error::failed).flatten();
+/// A node that its cluster refuses, as after its removal, must not be restarted by a supervisor.
+fn store_error(error: RunError) -> Error {
+    match error {
+        RunError::Scheduler(SchedulerError::Refused(_)) => Error::Invalid(error.to_string()),
+        _ => Error::failed(error),
     }
-    for part in parts {
-        outcome = outcome.and(part.stop().await);
+}
+
+struct Parts {
+    listening: Part,
+    scheduler: Part,
+    store: Part,
+    gateway: Part,
+}
+
+impl Parts {
+    async fn until_one_ends(&mut self) {
+        tokio::select! {
+            () = &mut self.listening.task => {}
+            () = &mut self.scheduler.task => {}
+            () = &mut self.store.task => {}
+            () = &mut self.gateway.task => {}
+        }
     }
-    outcome
+
+    /// etcd's clients repeat no write that a gateway refuses, but they leave a port that closes.
+    /// So the gateway ends together with the port, unless it needs the other roles to sign off.
+    async fn stop(self, cluster_goes_on: bool) -> Result<(), Error> {
+        let Parts { listening, scheduler, store, gateway } = self;
+        let mut gateway = Box::pin(maybe_done(gateway.stop()));
+        if !cluster_goes_on {
+            gateway.as_mut().await;
+        }
+        let of_store = store.stop().await;
+        let of_scheduler = scheduler.stop().await;
+        let (of_port, ()) = tokio::join!(listening.stop(), gateway.as_mut());
+        let of_gateway = gateway.as_mut().take_output().expect("it has ended");
+        of_store.and(of_scheduler).and(of_port).and(of_gateway)
+    }
 }

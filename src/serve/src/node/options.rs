@@ -73,7 +73,8 @@ impl Options {
         };
         gateway.validate().map_err(|error| error.to_string())?;
         // A store that has saved the addresses of schedulers must not get a new cluster beside it.
-        let has_joined = !node.join.is_empty() || server::has_saved_schedulers(&store.data_dir);
+        let has_joined =
+            !node.join.is_empty() || server::saved_scheduler_count(&store.data_dir) > 0;
         let lacks_scheduler = has_joined && !node.scheduler_dir().exists();
         Ok(Options { node, store, scheduler, gateway, lacks_scheduler })
     }

@@ -12,7 +12,7 @@ use admission::{NodeRole, Port, SharedPort};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use proto::flotillapb::HistoryRequest;
-use scheduler::server::Error::Removed;
+use scheduler::server::Error::{Foreign, Removed};
 use slog::{Logger, error, info, warn};
 use tokio::time::{Instant, sleep};
 
@@ -64,25 +64,33 @@ pub(super) async fn scheduler(
 ) -> Result<(), Error> {
     let stop = stop.shared();
     let dir = options.node.scheduler_dir();
-    if options.lacks_scheduler {
-        port.go_without(NodeRole::Scheduler);
-        options.scheduler.join = tokio::select! {
-            members = await_vacancy(&options, &log) => members,
-            () = stop.clone() => return Ok(()),
-        };
-    }
-    let config = options.scheduler;
-    let shared = Port::Shared(port.clone());
-    let environment = crate::scheduler::environment(&config, &dir, shared, log.clone())?;
-    match scheduler::server::serve(config, environment, stop.clone()).await {
-        Err(Removed(_)) => {
-            info!(log, "the scheduler was removed from its group, and the node goes on without it");
+    loop {
+        let is_new = !dir.exists();
+        if options.lacks_scheduler {
             port.go_without(NodeRole::Scheduler);
-            stop.await;
-            Ok(())
+            options.scheduler.join = tokio::select! {
+                members = await_vacancy(&options, &log) => members,
+                () = stop.clone() => return Ok(()),
+            };
         }
-        outcome => outcome.map_err(Error::failed),
+        let config = options.scheduler.clone();
+        let shared = Port::Shared(port.clone());
+        let environment = crate::scheduler::environment(&config, &dir, shared, log.clone())?;
+        match scheduler::server::serve(config, environment, stop.clone()).await {
+            // A new directory is refused only if the others know that this member has had data.
+            Err(Foreign(_)) if is_new && !options.lacks_scheduler => {
+                warn!(log, "this node has lost its data, and joins its cluster anew");
+                std::fs::remove_dir_all(&dir).map_err(Error::file(&dir))?;
+                options.lacks_scheduler = true;
+            }
+            Err(Removed(_)) => break,
+            outcome => return outcome.map_err(Error::failed),
+        }
     }
+    info!(log, "the scheduler was removed from its group, and the node goes on without it");
+    port.go_without(NodeRole::Scheduler);
+    stop.await;
+    Ok(())
 }
 
 /// Returns the addresses of the members when it is this node's turn to join them.

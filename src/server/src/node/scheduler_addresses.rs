@@ -17,9 +17,9 @@ fn file(data_dir: &Path) -> PathBuf {
     data_dir.join("schedulers")
 }
 
-/// Whether the store with this directory has been a member of a cluster.
-pub fn has_saved_schedulers(data_dir: &Path) -> bool {
-    file(data_dir).exists()
+/// The number of schedulers that the store with this directory has last known.
+pub fn saved_scheduler_count(data_dir: &Path) -> usize {
+    std::fs::read_to_string(file(data_dir)).unwrap_or_default().lines().count()
 }
 
 /// The saved addresses of this cluster's schedulers.
