@@ -191,7 +191,7 @@ impl TunnelTargets for Cluster {
             if !self.has_server_at(&target).await.map_err(|error| error.to_string())? {
                 return Err(foreign());
             }
-            // Without TLS anybody can register a store, which must not open a way to other programs.
+            // Without TLS anybody can register a store, which must not lead to other programs.
             let metrics = self.security.get(&target, "/metrics").await;
             if !metrics.map_err(|error| error.to_string())?.contains("\nflotilla_") {
                 return Err(foreign());

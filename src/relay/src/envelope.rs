@@ -14,7 +14,7 @@ use tonic::codegen::http::{HeaderMap, HeaderValue, Response, header};
 
 /// A message of gRPC begins with a flag for compression, and its length.
 const PREFIX_BYTES: usize = 5;
-/// The number of `Coprocessor` in a batch, the only command whose region error is not its first field.
+/// The number of `Coprocessor` in a batch. Only its region error is not the first field.
 const COPROCESSOR: u32 = 22;
 
 /// Any request that has a `kvrpcpb.Context`.

@@ -163,7 +163,7 @@ pub async fn connect_tcp(address: &str) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// The address from which a socket on `any` reaches one of the servers; no loopback one if possible.
+/// The address from which a socket on `any` reaches one of the servers; not loopback if possible.
 /// Connecting a datagram socket chooses its interface, and sends nothing.
 pub async fn interface_to(servers: &[String], any: IpAddr) -> Option<IpAddr> {
     let mut found = Vec::new();

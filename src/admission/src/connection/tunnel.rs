@@ -1,4 +1,4 @@
-//! Passes a connection on to another server of the cluster, for a caller that reaches only this one.
+//! Passes a connection on to another server of the cluster, for a caller that reaches no other.
 //!
 //! The caller has been admitted here like any other. Within the tunnel it makes its own TLS
 //! handshake with the target, which therefore applies the caller's rights and limits.

@@ -53,7 +53,7 @@ impl Cluster for Service {
             request.extensions().get().and_then(|uri| dialed_url(uri, &self.membership.own));
         let (call, _) = self.admit("MemberList", request)?;
         let (head, mut members) = self.finish(&call, self.state().await)?;
-        // Clients that sync their endpoints take this list even if they reach none of its addresses.
+        // Clients that sync their endpoints take this list even if they reach nothing in it.
         let own = members.iter_mut().find(|member| member.id == self.membership.own.id);
         if let (Some(own), Some(dialed)) = (own, dialed)
             && own.client_urls.iter().all(|url| is_forwarded_port(&dialed, url))

@@ -1,4 +1,4 @@
-//! Executes *plain* calls: raw calls that name no region, as programs with generated stubs send them.
+//! Executes *plain* calls: raw calls that name no region, as generated stubs send them.
 //!
 //! The client library finds the regions, retries, and applies each write at most once. Such callers
 //! overlook the error fields of a response, so every failure is a gRPC status ([`status`]).

@@ -17,8 +17,8 @@ declare! {
     pub struct NodeSettings {
         /// Address to listen on, host:port, for all clients and the other nodes.
         addr: String = "127.0.0.1:2379".into();
-        /// Address that clients and other nodes connect to; empty: the address it listens on, or for
-        /// 0.0.0.0 that of this machine.
+        /// Address that clients and other nodes connect to; empty: the address it listens on, or
+        /// for 0.0.0.0 that of this machine.
         advertise_addr: String = String::new();
         /// The first nodes of a new cluster, with this one: 3 or 5 times host:port or
         /// name=host:port; empty: this node alone.

@@ -1,8 +1,8 @@
 //! When the scheduler and the gateway of a node run. Its store always does.
 //!
 //! The first nodes run a scheduler from their start, and one that joins fills a vacancy in their
-//! group. The gateway writes keys of its own into the cluster, and a restore of etcd's data needs it
-//! stopped. So it starts only when the cluster has a client of etcd's API.
+//! group. The gateway writes keys of its own into the cluster, and a restore of etcd's data needs
+//! it stopped. So it starts only when the cluster has a client of etcd's API.
 
 use std::time::Duration;
 

@@ -287,8 +287,7 @@ impl Node {
         let receiver =
             Receiver::new(identity, deliver, snapshots, connections.counters.clone(), log.clone())
                 .with_incarnation_check(connections.incarnations.clone());
-        let (handlers, deadlocks) =
-            handlers(backend, &scheduler, identity, kv.clone()).map_err(no_thread)?;
+        let (handlers, deadlocks) = handlers(backend, &scheduler, identity, kv.clone())?;
         let handlers = handlers.with_memory(config.memory()).with_disk_space(disk_space.clone());
         let handlers = handlers.with_shutdown(port.shutdown.clone());
         let gc = gc::GcWorker::new(config, identity, &scheduler, &diagnostics, &handlers, &log);
@@ -303,15 +302,14 @@ impl Node {
         let interval = tick * config.raftstore.election_timeout_ticks;
         let watchdog =
             watchdog::start(server.runtimes(), scheduler.clone(), kv, worker.router(), interval);
-        let Connections { store_addresses, region_heartbeats, incarnations, .. } = connections;
         let node = Node {
             identity,
-            incarnations,
+            incarnations: connections.incarnations,
             scheduler,
             checkpoints,
             worker,
-            store_addresses,
-            region_heartbeats,
+            store_addresses: connections.store_addresses,
+            region_heartbeats: connections.region_heartbeats,
             stats,
             diagnostics,
             gc,
@@ -518,14 +516,16 @@ fn handlers(
     scheduler: &Arc<SchedulerClient>,
     identity: Identity,
     counters: Arc<Counters>,
-) -> std::io::Result<(KvHandlers, DeadlockServer<DeadlockService>)> {
+) -> Result<(KvHandlers, DeadlockServer<DeadlockService>), RunError> {
     let Identity { cluster_id, store_id } = identity;
     let detector = SharedDetector::new();
     let oracle = SchedulerOracle::new(scheduler.clone());
     let detection =
         ClusterDeadlockDetection::new(scheduler.clone(), store_id, cluster_id, detector.clone());
     let cluster = (Arc::new(oracle) as _, Arc::new(detection) as _);
-    let handlers = KvHandlers::start(Arc::new(backend), cluster, counters)?.with_identity(identity);
+    let handlers = KvHandlers::start(Arc::new(backend), cluster, counters)
+        .map_err(no_thread)?
+        .with_identity(identity);
     Ok((handlers, DeadlockServer::new(DeadlockService { detector, cluster_id })))
 }
 
