@@ -15,8 +15,9 @@ from pathlib import Path
 from typing import Any
 
 from flotilla_cluster import Cluster
-from relay import Relay
 from seaweed import BUCKET, SECRET_KEY, Seaweed, clean_environment
+
+from relay import Relay
 
 FLOTILLA = os.environ.get("FLOTILLA_BIN", "flotilla")
 # The short outage is longer than all time limits of small calls, and than the time for taking over a lease.
