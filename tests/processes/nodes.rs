@@ -131,7 +131,7 @@ async fn a_second_node_that_stops_again_leaves_the_first_serving() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_first_node_returns_with_an_empty_disk_and_its_old_command() {
+async fn a_new_node_replaces_the_scheduler_at_its_address_only_if_that_is_gone() {
     let dir = tempfile::tempdir().unwrap();
     let endpoints: Vec<_> = free_ports(3).iter().map(|port| format!("127.0.0.1:{port}")).collect();
     let peers = endpoints.join(",");
@@ -150,6 +150,15 @@ async fn a_first_node_returns_with_an_empty_disk_and_its_old_command() {
     for member in 1..=3 {
         wait_for_async("a registered member", async || is_registered(member).await).await;
     }
+
+    let taken = cluster.endpoints[2].clone();
+    add_node(&mut cluster, &["--join", &peers, "--advertise-addr", &taken]);
+    let decided = wait_for("the decision of a node with another's address", || {
+        let log = cluster.stores[3].log();
+        (log.contains("removing the earlier") || log.contains("in another process")).then_some(log)
+    });
+    assert!(!decided.contains("removing the earlier"), "{decided}");
+    cluster.stores[3].kill();
 
     cluster.stores[2].kill();
     std::fs::remove_dir_all(&cluster.stores[2].data_dir).unwrap();

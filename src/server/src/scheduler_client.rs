@@ -49,6 +49,9 @@ pub enum SchedulerError {
     Unreachable { endpoint: String, reason: String },
     #[error("the scheduler refuses: {0}")]
     Refused(String),
+    /// The answer to a heartbeat says that this store is no member any more.
+    #[error("the scheduler refuses: {0}")]
+    Removed(String),
     /// Another store is registered under this store's address.
     #[error("the scheduler refuses: {0}")]
     AddressTaken(String),

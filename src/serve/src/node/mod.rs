@@ -104,10 +104,10 @@ pub async fn run(
     parts.stop(schedulers >= SURVIVING_SCHEDULERS_MIN).await
 }
 
-/// A node that its cluster refuses, as after its removal, must not be restarted by a supervisor.
+/// A node that was removed while it ran must not be restarted by a supervisor.
 fn store_error(error: RunError) -> Error {
     match error {
-        RunError::Scheduler(SchedulerError::Refused(_)) => Error::Invalid(error.to_string()),
+        RunError::Scheduler(SchedulerError::Removed(_)) => Error::Invalid(error.to_string()),
         _ => Error::failed(error),
     }
 }

@@ -110,15 +110,26 @@ async fn await_vacancy(options: &Options, log: &Logger) -> Vec<String> {
             Vacancy::FillAfter(delay) if vacant_since.elapsed() >= delay => {
                 return group.members.into_iter().flat_map(|member| member.peer_urls).collect();
             }
-            Vacancy::Predecessor(member_id) => match admin.remove_member(member_id).await {
-                Ok(()) => info!(log, "removing the earlier scheduler at this address"),
-                Err(error) => {
-                    warn!(log, "the earlier scheduler at this address stays"; "reason" => %error);
+            Vacancy::Predecessor(member_id) => {
+                match remove_predecessor(&admin, options.address(), member_id).await {
+                    Ok(()) => info!(log, "removing the earlier scheduler at this address"),
+                    Err(error) => {
+                        warn!(log, "the earlier scheduler at this address stays"; "reason" => %error);
+                    }
                 }
-            },
+            }
             Vacancy::FillAfter(_) | Vacancy::None => {}
         }
     }
+}
+
+/// A node may advertise the address of another by mistake, whose scheduler must then stay.
+async fn remove_predecessor(admin: &Admin, address: &str, member_id: u64) -> Result<(), String> {
+    let metrics = admin.security.get(address, "/metrics").await.map_err(|why| why.to_string())?;
+    if metrics.contains("\nflotilla_scheduler_has_leader ") {
+        return Err(format!("it runs in another process at {address}: check advertise_addr"));
+    }
+    admin.remove_member(member_id).await.map_err(|why| why.to_string())
 }
 
 pub(super) async fn gateway(

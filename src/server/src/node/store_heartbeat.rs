@@ -82,7 +82,7 @@ pub(super) async fn heartbeats(
             Ok(response) if response.state() == NodeState::Removed => {
                 let reason = "this store was removed from the cluster permanently; to join again, \
                     it needs an empty data directory";
-                return SchedulerError::Refused(reason.to_owned());
+                return SchedulerError::Removed(reason.to_owned());
             }
             Ok(_) => {
                 last_sent = now;
