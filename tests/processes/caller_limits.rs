@@ -351,8 +351,9 @@ async fn half_sent_requests_take_bounded_memory_and_are_ended() {
         let is_full = async || (metric(process, "limit_delayed").await > 0).then_some(());
         wait_for_async("streams that wait", is_full).await;
         let other = Http2::connect(process.address(), 3, WINDOW).await;
-        // One unknown field of 2 MiB.
-        let large = framed(&[&[0x7a, 0x80, 0x80, 0x80, 1][..], &vec![0; 2 * MIB]].concat());
+        // A key, and one unknown field of 2 MiB.
+        let large =
+            framed(&[&[0x12, 1, b'k', 0x7a, 0x80, 0x80, 0x80, 1][..], &vec![0; 2 * MIB]].concat());
         let status = other.call(paths[0], large).await;
         assert_eq!(status.code(), Code::Ok, "{status}");
         client.put("k", "v").await.unwrap();
