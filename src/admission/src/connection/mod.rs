@@ -2,10 +2,11 @@
 //!
 //! [`accept`] takes a connection, and [`handshake`] finds out who calls and whether it carries Raft
 //! traffic. [`registry`] limits the number of connections. [`probes`] need no role. A [`tunnel`]
-//! leads to another server.
+//! leads to another server. [`gathered_frames`] saves system calls.
 
 pub(crate) mod accept;
 pub(crate) mod caller;
+mod gathered_frames;
 mod handshake;
 pub(crate) mod probes;
 mod registry;
@@ -25,6 +26,7 @@ use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
 
 use self::caller::{Caller, ConnectionKind};
+use self::gathered_frames::GatheredFrames;
 use self::handshake::http_refusal;
 use self::registry::Registration;
 use crate::account::traffic::{UNREAD_BYTES_FREE, Unread};
@@ -48,6 +50,7 @@ pub struct Connection {
     socket: Socket,
     /// What the handshake has read of the first request.
     unread: Bytes,
+    frames: GatheredFrames,
     caller: Caller,
     /// Lets the tasks of new calls start, and take their data. A timer would limit the speed at
     /// which the data of refused calls are discarded, and delay the calls behind them.
@@ -101,10 +104,10 @@ impl Connection {
     }
 
     /// Fails if the connection is to be closed, so that it does not wait for the client to read.
-    fn writer(&mut self) -> io::Result<Pin<&mut dyn Stream>> {
+    fn writer(&mut self) -> io::Result<(Pin<&mut dyn Stream>, &mut GatheredFrames)> {
         match self.registration.activity.is_closing() {
             true => Err(io::ErrorKind::BrokenPipe.into()),
-            false => Ok(self.socket.stream()),
+            false => Ok((self.socket.stream(), &mut self.frames)),
         }
     }
 }
@@ -157,7 +160,12 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let written = ready!(self.writer()?.poll_write_vectored(context, slices))?;
+        let is_http2 = self.caller.0.is_http2 && !self.is_tunnel;
+        let (socket, frames) = self.writer()?;
+        let written = match is_http2 {
+            true => ready!(frames.poll_write(socket, context, slices))?,
+            false => ready!(socket.poll_write_vectored(context, slices))?,
+        };
         self.registration.count(written);
         self.caller.0.traffic.count_written(written);
         Poll::Ready(Ok(written))
@@ -168,10 +176,13 @@ impl AsyncWrite for Connection {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.writer()?.poll_flush(context)
+        let (socket, frames) = self.writer()?;
+        frames.poll_flush(socket, context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.writer()?.poll_shutdown(context)
+        let (mut socket, frames) = self.writer()?;
+        ready!(frames.poll_send(socket.as_mut(), context))?;
+        socket.poll_shutdown(context)
     }
 }
