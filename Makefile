@@ -82,25 +82,29 @@ test: planted-apply deps ## units, stages, real processes and simulator seeds
 
 .PHONY: verify
 verify: ## what must pass before a change lands: `lint`, `test`, and the other tests by folder
-	$(MAKE) --no-print-directory lint
-	$(MAKE) --no-print-directory planted-compile test-releases
+	cargo fmt --all --check
 	$(MAKE) --no-print-directory test
 	$(MAKE) --no-print-directory remaining-tests
 
-.PHONY: main-tests remaining-tests
+.PHONY: main-tests remaining-tests tests-without-cargo checks-in-background
 # Downloads run beside the compiler.
 main-tests:
 	$(MAKE) $(TWO_JOBS) workspace-tests-build system-tools
 	$(MAKE) $(TWO_JOBS) workspace-tests test-bench
 	$(MAKE) $(TWO_JOBS) some-seeds
-# JuiceFS mostly waits. The tests of etcd's API run many clusters side by side, and leave no processor for others.
+# The tests of etcd's API run many clusters side by side, and leave no processor for others.
 remaining-tests: build
-	$(MAKE) $(TWO_JOBS) test-clients-juicefs test-tools peers-build test-interop-protobuf
+	$(MAKE) $(TWO_JOBS) test-tools peers-build test-interop-protobuf
 	$(MAKE) $(TWO_JOBS) go-and-java test-clients-examples test-clients-rust test-interop-raft-rs
 	$(MAKE) $(TWO_JOBS) forwarded-port-if-possible
-	$(MAKE) $(TWO_JOBS) test-packaging test-monitoring
-	$(MAKE) $(TWO_JOBS) test-backups
+	$(MAKE) $(TWO_JOBS) tests-without-cargo checks-in-background
 	$(MAKE) $(TWO_JOBS) test-clients-etcd
+tests-without-cargo:
+	MAKEFLAGS= $(MAKE) $(TWO_JOBS) test-packaging test-monitoring test-clients-juicefs
+	MAKEFLAGS= $(MAKE) $(TWO_JOBS) test-backups
+# The checks take the processor time that those tests leave, and hold Cargo's lock meanwhile.
+checks-in-background:
+	MAKEFLAGS= nice -n 19 $(MAKE) --no-print-directory lint planted-compile test-releases
 
 .PHONY: workspace-tests-build workspace-tests system-tools test-tools peers-build published-client-build go-and-java some-seeds
 # Without MAKEFLAGS, cargo uses all cores and not only the two jobs of make.
@@ -314,11 +318,13 @@ cargo-install: ## as root, on a clean host: `cargo install --git` of the last co
 ##@ Benchmarks
 
 SIZE ?= 1GB
-.PHONY: bench bench-backup bench-programs bench-zones bench-raft idle
+.PHONY: bench bench-backup bench-nodes bench-programs bench-zones bench-raft idle
 bench: build ## beside etcd 3.7 and this machine's limits, interleaved in one run; prints ratios: OPTIONS="--cases put-stream"
 	CACHE=$(CACHE) tests/bench/with-etcd $(FLOTILLA) bench $(OPTIONS)
 bench-backup: build ## puts beside a follower, a restore beside a load, and their memory: SIZE=1GB OPTIONS="--parts restore --stores 1"
 	@$(TEST_ENV) tests/bench/backup --size $(SIZE) $(OPTIONS)
+bench-nodes: build ## a lone node beside etcd, and three nodes beside nine processes: OPTIONS="--pairs 3"
+	@$(TEST_ENV) tests/bench/nodes $(OPTIONS)
 bench-programs: build ## go-ycsb and JuiceFS beside etcd, about ten minutes: OPTIONS="--rows a,c --rounds 1"
 	@$(TEST_ENV) tests/bench/run $(OPTIONS)
 bench-zones: build ## as root: three machines with a round-trip time and power-offs, beside etcd: OPTIONS="--rows put,get" or "--parts clients"
