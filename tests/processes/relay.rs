@@ -2,6 +2,9 @@
 
 use bytes::Bytes;
 use client::{Client, Security};
+use etcd::api::kv_client::KvClient;
+use etcd::api::watch_client::WatchClient;
+use etcd::api::{PutRequest, RangeRequest, WatchCreate, WatchRequest, watch_request};
 use futures::channel::mpsc;
 use nix::sys::signal::{Signal, kill};
 use proto::kvrpcpb::*;
@@ -19,7 +22,9 @@ use tonic::{Code, Status, Streaming};
 use crate::access::only_region;
 use crate::harness::certificates::Certificates;
 use crate::harness::forwarded_port::forward;
-use crate::harness::{Cluster, Commands, Layout, ServerProcess, patient, wait_for_async};
+use crate::harness::{
+    Cluster, Commands, Layout, Playground, ServerProcess, patient, wait_for_async,
+};
 
 fn channel(address: &str, security: &Security) -> Channel {
     security.connect_lazy(&Endpoint::from_shared(format!("http://{address}")).expect("an address"))
@@ -94,6 +99,32 @@ async fn only_a_client_behind_a_forwarded_port_is_sent_to_the_relay() {
     }
     let own = Client::connect(&[forwarded], patient()).await.unwrap();
     assert!(own.scheduler().security().is_direct(), "it reaches the true addresses");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_of_etcd_is_relayed_behind_a_forwarded_port_and_else_told_of_the_gateway() {
+    let cluster = Playground::new(&["--stores=1", "--etcd"]);
+    let put = PutRequest { key: "k".into(), value: vec![7; 1 << 20].into(), ..Default::default() };
+    let read = |key: &'static [u8]| RangeRequest { key: key.into(), ..Default::default() };
+    let mut direct = KvClient::new(channel(&cluster.endpoints[0], &Security::default()));
+    let refusal = direct.range(read(b"k")).await.unwrap_err();
+    assert!(refusal.message().contains("the gateway at"), "{refusal}");
+
+    let forwarded = channel(&forward(&cluster.endpoints[0]).await, &Security::default());
+    let (requests, sent) = mpsc::unbounded();
+    let create = watch_request::Kind::Create(WatchCreate { key: "k".into(), ..Default::default() });
+    requests.unbounded_send(WatchRequest { kind: Some(create) }).unwrap();
+    let mut watch = WatchClient::new(forwarded.clone()).watch(sent).await.unwrap().into_inner();
+    assert!(watch.message().await.unwrap().unwrap().created);
+    let mut kv = KvClient::new(forwarded);
+    kv.put(put.clone()).await.unwrap();
+    assert_eq!(watch.message().await.unwrap().unwrap().events.len(), 1);
+    assert!(kv.range(read(b"k")).await.unwrap().into_inner().kvs[0].value == put.value);
+
+    cluster.run("playground kill etcd-1").ends(0);
+    assert_eq!(watch.message().await.unwrap_err().code(), Code::Unavailable);
+    assert_eq!(kv.range(read(b"k")).await.unwrap_err().code(), Code::Unavailable);
+    assert_eq!(kv.range(read(proto::SAFE_POINT_KEY)).await.unwrap().into_inner().count, 1);
 }
 
 /// A `BatchCommands` stream that carries one put at a time.
@@ -180,7 +211,7 @@ async fn the_rules_of_the_store_hold_on_every_way_through_a_scheduler() {
     assert_eq!(client.get("shop/a").await.unwrap().unwrap(), "v");
     assert!(client.get("a").await.unwrap_err().to_string().contains("permission denied"));
     let elsewhere = tunneled.get(&forward(&store).await, "/livez").await.unwrap_err();
-    assert!(elsewhere.to_string().contains("is no store or scheduler"), "{elsewhere}");
+    assert!(elsewhere.to_string().contains("is no server of"), "{elsewhere}");
 
     let posing = certs.security("client").on_behalf_of(Principal::OwnClient);
     TikvClient::new(channel(&store, &posing)).raw_put(put("a", context)).await.unwrap_err();

@@ -42,8 +42,6 @@ pub enum Error {
     Listen(#[from] std::io::Error),
     #[error("the scheduler's server failed: {0}")]
     Transport(#[from] tonic::transport::Error),
-    #[error("reflection: {0}")]
-    Reflection(#[from] tonic_reflection::server::Error),
 }
 
 /// An invalid setting of the member list.

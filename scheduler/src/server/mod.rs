@@ -141,10 +141,11 @@ async fn run(
     let (health, health_service) = tonic_health::server::health_reporter();
     let service = Service::new(Arc::clone(&driver), logger.clone());
     let changes = Arc::clone(&service.member_changes);
-    let routes = routes(service, health_service, receiver, &acceptor, doctor, &config)?;
+    let guess = Arc::new(Guess::new(config.forwarded_hosts.clone(), Arc::clone(&members)));
+    let routes = routes(service, health_service, receiver, &acceptor, doctor, Arc::clone(&guess));
     info!(logger, "scheduler listens"; "name" => &config.name, "members" => members.len(),
         "address" => %address);
-    let serving = Box::pin(serve_on(port, routes, &acceptor, &driver));
+    let serving = Box::pin(serve_on(port, routes, guess, &acceptor, &driver));
     let failed = async {
         match failed.await {
             Ok(reason) => reason,
@@ -161,6 +162,7 @@ async fn run(
 async fn serve_on(
     port: Port<Listener>,
     routes: Routes,
+    guess: Arc<Guess>,
     acceptor: &Acceptor,
     driver: &Arc<Driver>,
 ) -> Result<(), tonic::transport::Error> {
@@ -181,7 +183,8 @@ async fn serve_on(
     };
     let members = Arc::clone(&driver.members);
     let schedulers = move || members.connectable_addresses();
-    let relay = Relay::new(routes, None, schedulers, &driver.replica.security, acceptor);
+    let relay = Relay::new(routes, None, schedulers, &driver.replica.security, acceptor)
+        .with_gateways_for(move |uri, caller| guess.needs_relay_to_gateway(uri, caller));
     let service = Limit(Authorize(relay), &admission::CLUSTER_SCHEMA);
     let incoming = listener.start(readiness).map(std::io::Result::Ok).boxed();
     http_server(STREAMS_PER_CONNECTION_MAX)
@@ -197,19 +200,10 @@ fn routes(
     receiver: Receiver,
     acceptor: &Arc<Acceptor>,
     doctor: Option<Doctor>,
-    config: &Config,
-) -> Result<Routes, Error> {
-    let reflection = || {
-        tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(proto::FILE_DESCRIPTOR_SET)
-            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-    };
+    guess: Arc<Guess>,
+) -> Routes {
     let forwarder = Arc::new(Forwarder::new(Arc::clone(&service.driver)));
-    let members = Arc::clone(&service.driver.members);
-    let guess = Arc::new(Guess::new(config.forwarded_hosts.clone(), members));
-    let grpc = Routes::new(health)
-        .add_service(reflection().build_v1()?)
-        .add_service(reflection().build_v1alpha()?)
+    let grpc = admission::with_reflection(Routes::new(health))
         .add_service(receiver.into_service())
         .add_service(MembersServer::from_arc(Arc::clone(&service.member_changes)))
         .add_service(PdServer::new(service.clone()))
@@ -225,7 +219,7 @@ fn routes(
     let routes =
         routes.layer(axum::middleware::from_fn_with_state(guess, forwarded_port::middleware));
     let routes = routes.layer(axum::middleware::from_fn(used_address::middleware));
-    Ok(Routes::from(routes.layer(axum::middleware::from_fn(middleware::name_unknown_call))))
+    Routes::from(routes.layer(axum::middleware::from_fn(middleware::name_unknown_call)))
 }
 
 /// Runs the server, the leadership and its periodic tasks; ends them all when one ends.

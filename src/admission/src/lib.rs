@@ -26,6 +26,7 @@ mod call;
 mod clock_watch;
 mod connection;
 mod open_files;
+mod reflection;
 mod refusals;
 mod role_port;
 mod shared_port;
@@ -34,10 +35,10 @@ pub use self::account::CallerId;
 pub use self::account::memory::{LARGE_BYTES, MemoryLimits, Reservation};
 pub use self::call::authorize::{Authorize, is_grpc};
 pub use self::call::deadline::Deadline;
-pub use self::call::limit::{FORWARD_KEY, Limit};
+pub use self::call::limit::{FORWARD_KEY, Limit, is_unimplemented};
 pub use self::call::message_body::{BatchMessages, Extent, Message};
 pub use self::call::response::{keep_until_sent, replace_body, with_memory};
-pub use self::call::schema::{CLUSTER_SCHEMA, Schema};
+pub use self::call::schema::{CLUSTER_SCHEMA, Schema, is_etcd_path};
 pub use self::call::unary::UnaryCall;
 pub use self::connection::Connection;
 pub use self::connection::accept::Acceptor;
@@ -45,8 +46,9 @@ pub use self::connection::caller::{Caller, ConnectionKind, LINK_WINDOW_BYTES};
 pub use self::connection::probes::{Listener, Readiness};
 pub use self::connection::tunnel::TunnelTargets;
 pub use self::open_files::OpenFiles;
+pub use self::reflection::with_reflection;
 pub use self::role_port::{OpenPort, Port};
-pub use self::shared_port::{Mount, NodeRole, SharedPort, is_scheduler_path};
+pub use self::shared_port::{Mount, NodeRole, SharedPort, is_scheduler_path, reads_safe_point};
 
 /// Calls that a client may cancel before the server has seen them, without losing its connection.
 /// All calls that time out while a server stalls are such calls; h2's default is 20.

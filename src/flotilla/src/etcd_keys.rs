@@ -61,9 +61,6 @@ impl EtcdKeys {
                 Err(status) => reasons.push(format!("{address}: {}", status.message())),
             }
         }
-        if !client.scheduler().security().is_direct() {
-            reasons.push("a forwarded port leads only to the gateways of nodes".to_owned());
-        }
         Err(Error::Unreachable(reasons.join("\n  ")))
     }
 

@@ -9,6 +9,7 @@ use client::scheduler::REQUEST_TIMEOUT;
 use client::{Client, RawCf, Settings};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use proto::flotillapb::{GatewayRegistration, HistoryRequest};
 use security::{Address, Principal, Security, connect_tcp, host_port};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
@@ -19,7 +20,7 @@ use crate::upstream::{Failure, Upstream};
 
 /// A client that has not been used for this long is dropped when the next one is made.
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(60);
-/// The addresses of the stores are read again after this time.
+/// The addresses of the stores and gateways are read again after this time.
 const ADDRESSES_AGE_MAX: Duration = Duration::from_secs(2);
 
 /// Returns the addresses of the schedulers, the most promising first.
@@ -33,6 +34,8 @@ pub(crate) struct Cluster {
     /// It is held while a client connects, so that a burst of first calls makes one connection.
     connecting: tokio::sync::Mutex<()>,
     stores: Mutex<KnownStores>,
+    /// The registrations, and when they were read.
+    gateways: Mutex<Option<(Vec<GatewayRegistration>, Instant)>>,
 }
 
 #[derive(Default)]
@@ -57,6 +60,7 @@ impl Cluster {
             clients: Mutex::default(),
             connecting: tokio::sync::Mutex::default(),
             stores: Mutex::default(),
+            gateways: Mutex::default(),
         }
     }
 
@@ -168,6 +172,26 @@ impl Cluster {
         Ok(())
     }
 
+    pub(crate) async fn gateways(&self) -> client::Result<Vec<GatewayRegistration>> {
+        let known = self.gateways.lock().clone();
+        match known {
+            Some((gateways, read_at)) if read_at.elapsed() < ADDRESSES_AGE_MAX => Ok(gateways),
+            _ => Box::pin(self.read_gateways()).await,
+        }
+    }
+
+    async fn read_gateways(&self) -> client::Result<Vec<GatewayRegistration>> {
+        let history = self.own_client().await?.history(HistoryRequest::default()).await;
+        if history.is_err() {
+            self.drop_outdated_clients().await;
+        }
+        let gateways = history?.registrations.unwrap_or_default().gateways;
+        // The first gateway that starts must be found at once.
+        let any_runs = gateways.iter().any(|of_prefix| !of_prefix.running.is_empty());
+        *self.gateways.lock() = any_runs.then(|| (gateways.clone(), Instant::now()));
+        Ok(gateways)
+    }
+
     fn has_store_at(&self, address: &str) -> bool {
         self.stores.lock().addresses.values().any(|known| known == address)
     }
@@ -179,15 +203,26 @@ impl Cluster {
             return Ok(true);
         }
         self.read_stores().await?;
-        Ok(self.has_store_at(address))
+        if self.has_store_at(address) {
+            return Ok(true);
+        }
+        let gateways = self.read_gateways().await?;
+        Ok(gateways.iter().flat_map(gateway_addresses).any(|known| known == address))
     }
+}
+
+/// The addresses of the gateways that run.
+pub(crate) fn gateway_addresses(of_prefix: &GatewayRegistration) -> Vec<String> {
+    // A gateway that listens on all interfaces registers with a number after its address.
+    let addresses = of_prefix.running.iter().filter_map(|name| name.split(' ').next());
+    addresses.map(host_port).collect()
 }
 
 impl TunnelTargets for Cluster {
     fn connect<'a>(&'a self, target: &'a Address) -> BoxFuture<'a, Result<TcpStream, String>> {
         Box::pin(async move {
             let target = target.to_string();
-            let foreign = || format!("{target} is no store or scheduler of this cluster");
+            let foreign = || format!("{target} is no server of this cluster");
             if !self.has_server_at(&target).await.map_err(|error| error.to_string())? {
                 return Err(foreign());
             }

@@ -6,6 +6,7 @@
 //! | a call that names another store | it is passed on to that store | `service` |
 //! | `BatchCommands` through a forwarded port | each command goes to its store | `batches` |
 //! | a call for the scheduler, at a node without one | it is passed on to a scheduler | `service` |
+//! | etcd's API through a scheduler's forwarded port | it is passed on to a gateway | `gateways` |
 //! | a tunnel, for this project's own clients | the connection is passed on | `cluster` |
 //!
 //! `envelope` reads and writes the few fields that all messages have in common, and `upstream` has
@@ -23,6 +24,7 @@
 mod batches;
 mod cluster;
 mod envelope;
+mod gateways;
 mod plain;
 mod service;
 mod upstream;

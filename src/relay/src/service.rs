@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use admission::{Acceptor, Caller, UnaryCall, is_grpc, is_scheduler_path};
+use admission::{Acceptor, Caller, UnaryCall, is_etcd_path, is_grpc, is_scheduler_path};
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either};
 use security::{Security, host_port, is_unspecified};
@@ -17,7 +17,7 @@ use tonic::service::Routes;
 use crate::cluster::Cluster;
 use crate::envelope::{AnyRequest, unary_response};
 use crate::upstream::{Failure, RELAYED, Upstream};
-use crate::{batches, plain};
+use crate::{batches, gateways, plain};
 
 /// The store of the process in which a relay runs.
 pub struct LocalStore {
@@ -36,12 +36,15 @@ impl LocalStore {
     }
 }
 
+type CallFilter = dyn Fn(&Uri, &Caller) -> bool + Send + Sync;
+
 /// The routes of a server, behind its relay.
 #[derive(Clone)]
 pub struct Relay {
     routes: Routes,
     cluster: Arc<Cluster>,
     local: Option<Arc<LocalStore>>,
+    needs_gateway: Option<Arc<CallFilter>>,
 }
 
 enum Kind {
@@ -51,6 +54,7 @@ enum Kind {
     Unary,
     Batches,
     ForScheduler,
+    ForGateway,
 }
 
 impl Relay {
@@ -64,7 +68,22 @@ impl Relay {
     ) -> Relay {
         let cluster = Arc::new(Cluster::new(security.clone(), Box::new(schedulers)));
         acceptor.open_tunnels_to(Arc::<Cluster>::downgrade(&cluster));
-        Relay { routes: routes.prepare(), cluster, local: local.map(Arc::new) }
+        Relay { routes: routes.prepare(), cluster, local: local.map(Arc::new), needs_gateway: None }
+    }
+
+    /// Passes those calls of etcd's API on to a gateway which `filter` selects.
+    pub fn with_gateways_for(
+        self,
+        filter: impl Fn(&Uri, &Caller) -> bool + Send + Sync + 'static,
+    ) -> Relay {
+        Relay { needs_gateway: Some(Arc::new(filter)), ..self }
+    }
+
+    fn is_for_gateway(&self, request: &Request<Body>) -> bool {
+        let Some(needs_gateway) = &self.needs_gateway else { return false };
+        is_etcd_path(request.uri().path())
+            && !request.headers().contains_key(RELAYED)
+            && request.extensions().get().is_some_and(|caller| needs_gateway(request.uri(), caller))
     }
 
     fn kind(&self, request: &Request<Body>) -> Kind {
@@ -74,6 +93,8 @@ impl Relay {
             let is_in_node = local.is_some_and(|store| store.is_in_node);
             return if is_in_node && is_scheduler_path(path) {
                 Kind::ForScheduler
+            } else if self.is_for_gateway(request) {
+                Kind::ForGateway
             } else {
                 Kind::Own
             };
@@ -168,6 +189,11 @@ impl Relay {
         Err(failure.into())
     }
 
+    async fn pass_to_gateway(self, request: Request<Body>) -> Result<Response<Body>, Status> {
+        let caller = caller(request.extensions())?;
+        gateways::relay(&self.cluster, &caller, request, self.routes).await
+    }
+
     async fn batches(self, request: Request<Body>) -> Result<Response<Body>, Status> {
         batches::relay(self.cluster, caller(request.extensions())?, request.into_parts().0)
     }
@@ -211,6 +237,7 @@ impl Service<Request<Body>> for Relay {
             Kind::Own => return Either::Left(self.routes.call(request)),
             Kind::Unary => self.clone().unary(request).map(finish).boxed(),
             Kind::Batches => self.clone().batches(request).map(finish).boxed(),
+            Kind::ForGateway => self.clone().pass_to_gateway(request).map(finish).boxed(),
             Kind::ForScheduler => self.clone().pass_to_scheduler(request).map(finish).boxed(),
         })
     }

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use admission::Caller;
 use axum::extract::{Request, State};
+use axum::http::Uri;
 use axum::middleware::Next;
 use axum::response::Response;
 use proto::pdpb::RequestHeader;
@@ -45,17 +46,27 @@ impl Guess {
     /// The etcd client within client-go 2.0.7 does not name the port that it uses. Any list of
     /// members would replace its only working address, but after an error it keeps that.
     fn must_withhold_members(&self, request: &Request) -> bool {
-        let uri = request.uri();
-        let Some(host) = uri.host().filter(|_| uri.path() == MEMBER_LIST) else { return false };
-        let used = Address { host: host.trim_matches(['[', ']']).to_owned(), port: 0 };
-        uri.port().is_none()
-            && is_listed(&used, &self.hosts)
+        request.uri().path() == MEMBER_LIST
+            && self.is_listed_without_port(request.uri())
             && self.has_seen_forwarded_port.load(Ordering::Relaxed)
     }
 
-    fn forwarded_port(&self, request: &Request) -> Option<Address> {
-        let used = Address::parse(request.uri().authority()?.as_str()).ok()?;
-        let is_local = request.extensions().get().is_some_and(Caller::is_local);
+    /// Takes a call of etcd's API. The scheduler lists the members itself, so that a client which
+    /// updates its addresses keeps the forwarded one.
+    pub(in crate::server) fn needs_relay_to_gateway(&self, uri: &Uri, caller: &Caller) -> bool {
+        uri.path() != MEMBER_LIST
+            && (self.is_listed_without_port(uri) || self.forwarded_port(uri, caller).is_some())
+    }
+
+    fn is_listed_without_port(&self, uri: &Uri) -> bool {
+        let Some(host) = uri.host().filter(|_| uri.port().is_none()) else { return false };
+        let used = Address { host: host.trim_matches(['[', ']']).to_owned(), port: 0 };
+        is_listed(&used, &self.hosts)
+    }
+
+    fn forwarded_port(&self, uri: &Uri, caller: &Caller) -> Option<Address> {
+        let used = Address::parse(uri.authority()?.as_str()).ok()?;
+        let is_local = caller.is_local();
         let members = self.members.all();
         let urls = members.iter().flat_map(|member| [&member.client_url, &member.peer_address]);
         let mut addresses = urls.filter_map(|url| Address::parse_url(url).ok());
@@ -87,7 +98,8 @@ pub(in crate::server) async fn middleware(
     }
     if PATHS.contains(&request.uri().path())
         && !is_forwarded(request.headers())
-        && let Some(used) = guess.forwarded_port(&request)
+        && let Some(caller) = request.extensions().get()
+        && let Some(used) = guess.forwarded_port(request.uri(), caller)
         && let Ok(value) = used.to_string().try_into()
     {
         guess.has_seen_forwarded_port.store(true, Ordering::Relaxed);

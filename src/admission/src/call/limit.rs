@@ -35,7 +35,7 @@ impl Caller {
 }
 
 /// gRPC answers an unknown path with the HTTP status 200, which other callers take for success.
-fn is_unimplemented(response: &Response<Body>) -> bool {
+pub fn is_unimplemented(response: &Response<Body>) -> bool {
     let code = response.headers().get("grpc-status");
     code.is_some_and(|code| Code::from_bytes(code.as_bytes()) == Code::Unimplemented)
 }

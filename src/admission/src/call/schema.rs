@@ -64,21 +64,37 @@ pub(crate) struct Method {
     types: &'static [Vec<Field>],
 }
 
+/// Whether a path belongs to a service of etcd's API.
+pub fn is_etcd_path(path: &str) -> bool {
+    ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb."].iter().any(|start| path.starts_with(start))
+}
+
 impl Method {
+    /// A method whose service and type of request are unknown.
+    fn named(name: &str, framing: Framing) -> Method {
+        Method {
+            framing,
+            is_raft: false,
+            is_for_data: false,
+            has_batches: framing == Framing::Batches,
+            may_pause: matches!(name, "Watch" | "Observe" | "RangeStream" | "Forward"),
+            has_bursts: framing == Framing::Stream
+                && matches!(name, "LeaseKeepAlive" | "Watch" | "Forward"),
+            input: None,
+            types: &[],
+        }
+    }
+
     pub(crate) fn of(schema: &'static Schema, path: &str) -> Method {
         let method = schema.methods.get(path).copied().unwrap_or_else(|| {
-            // The requests for health and reflection have no lists.
-            let framing =
-                if path.starts_with("/grpc.") { Framing::Stream } else { Framing::Opaque };
-            Method {
-                framing,
-                is_raft: false,
-                is_for_data: false,
-                has_batches: false,
-                may_pause: false,
-                has_bursts: false,
-                input: None,
-                types: &[],
+            if is_etcd_path(path) {
+                // A server that lacks the method passes its requests on without decoding them.
+                Method::named(path.rsplit('/').next().unwrap_or_default(), Framing::Stream)
+            } else if path.starts_with("/grpc.") {
+                // The requests for health and reflection have no lists.
+                Method::named("", Framing::Stream)
+            } else {
+                Method::named("", Framing::Opaque)
             }
         });
         Method { types: &schema.types, ..method }
@@ -195,27 +211,14 @@ impl Schema {
                         _ if method.client_streaming() => Framing::Stream,
                         _ => Framing::Unary,
                     };
-                    let is_raft = service.name() == "Transport";
-                    let input = descriptors.index(method.input_type());
                     let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
-                    let has_batches = framing == Framing::Batches;
-                    let may_pause =
-                        matches!(method.name(), "Watch" | "Observe" | "RangeStream" | "Forward");
-                    let has_bursts = framing == Framing::Stream
-                        && matches!(method.name(), "LeaseKeepAlive" | "Watch" | "Forward");
-                    methods.insert(
-                        path,
-                        Method {
-                            framing,
-                            is_raft,
-                            is_for_data: matches!(service.name(), "Tikv" | "Kv"),
-                            has_batches,
-                            may_pause,
-                            has_bursts,
-                            input,
-                            types: &[],
-                        },
-                    );
+                    let described = Method {
+                        is_raft: service.name() == "Transport",
+                        is_for_data: matches!(service.name(), "Tikv" | "Kv"),
+                        input: descriptors.index(method.input_type()),
+                        ..Method::named(method.name(), framing)
+                    };
+                    methods.insert(path, described);
                 }
             }
         }

@@ -214,7 +214,8 @@ fn is_from_tikv_client(request: &Request<Body>) -> bool {
     request.extensions().get().is_some_and(|Caller(caller)| caller.reads_safe_point.load(Relaxed))
 }
 
-fn reads_safe_point(call: &UnaryCall) -> bool {
+/// Whether a call of etcd's `KV/Range` is that by which TiKV's clients read the safe point.
+pub fn reads_safe_point(call: &UnaryCall) -> bool {
     call.decode().is_ok_and(|RangeRequest { key, range_end, .. }| {
         key == SAFE_POINT_KEY && range_end.is_empty()
     })

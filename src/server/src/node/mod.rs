@@ -192,17 +192,7 @@ fn with_http_routes(routes: Routes, diagnostics: &DiagnosticsService) -> (Routes
 }
 
 /// The gRPC services of both modes.
-fn routes(
-    handlers: KvHandlers,
-    diagnostics: &DiagnosticsService,
-    health: &Health,
-) -> Result<Routes, RunError> {
-    let reflection = || {
-        tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(proto::FILE_DESCRIPTOR_SET)
-            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-    };
-    let broken = |error| RunError::Refused(format!("reflection: {error}"));
+fn routes(handlers: KvHandlers, diagnostics: &DiagnosticsService, health: &Health) -> Routes {
     let service = Service::new(handlers);
     // Responses are not compressed: a large one would hold up the network thread for seconds.
     let tikv = TikvServer::new(service.clone()).max_decoding_message_size(REQUEST_BYTES_MAX);
@@ -214,8 +204,6 @@ fn routes(
         .add_service(health)
         .add_service(CompactionServer::new(diagnostics.clone()))
         .add_service(LocksServer::new(diagnostics.clone()))
-        .add_service(DiagnosticsServer::new(diagnostics.clone()))
-        .add_service(reflection().build_v1().map_err(broken)?)
-        .add_service(reflection().build_v1alpha().map_err(broken)?);
-    Ok(routes)
+        .add_service(DiagnosticsServer::new(diagnostics.clone()));
+    admission::with_reflection(routes)
 }

@@ -83,7 +83,7 @@ async fn serve(config: &Config, engine: Arc<dyn Engine>, hooks: Hooks) -> Result
     let disk_reserve = DiskReserve::new(config);
     disk_reserve.measure_now(&disk_space, &log);
     let handlers = handlers.with_disk_space(disk_space.clone());
-    let routes = routes(handlers, &diagnostics, &health)?;
+    let routes = routes(handlers, &diagnostics, &health);
     let (routes, readiness) = with_http_routes(routes, &diagnostics);
     let server = listener.serve(routes.prepare(), readiness, config, &log).map_err(no_thread)?;
     health.set(true).await;

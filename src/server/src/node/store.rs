@@ -291,7 +291,7 @@ impl Node {
         let handlers = handlers.with_memory(config.memory()).with_disk_space(disk_space.clone());
         let handlers = handlers.with_shutdown(port.shutdown.clone());
         let gc = gc::GcWorker::new(config, identity, &scheduler, &diagnostics, &handlers, &log);
-        let routes = routes(handlers.with_cluster(gc.cluster_client()), &diagnostics, &health)?
+        let routes = routes(handlers.with_cluster(gc.cluster_client()), &diagnostics, &health)
             .add_service(receiver.into_service())
             .add_service(StoreInventoryServer::from_arc(checkpoints.clone()))
             .add_service(recovery)
