@@ -1,5 +1,7 @@
 //! Any address serves: plain calls, calls for other stores, and tunnels.
 
+use std::time::{Duration, Instant};
+
 use bytes::Bytes;
 use client::{Client, Security};
 use etcd::api::kv_client::KvClient;
@@ -123,7 +125,12 @@ async fn a_client_of_etcd_is_relayed_behind_a_forwarded_port_and_else_told_of_th
 
     cluster.run("playground kill etcd-1").ends(0);
     assert_eq!(watch.message().await.unwrap_err().code(), Code::Unavailable);
-    assert_eq!(kv.range(read(b"k")).await.unwrap_err().code(), Code::Unavailable);
+    // The first call may still meet the broken connection.
+    let began = Instant::now();
+    for _ in 0..2 {
+        assert_eq!(kv.range(read(b"k")).await.unwrap_err().code(), Code::Unavailable);
+    }
+    assert!(began.elapsed() >= Duration::from_secs(1), "a call waits for a gateway");
     assert_eq!(kv.range(read(proto::SAFE_POINT_KEY)).await.unwrap().into_inner().count, 1);
 }
 

@@ -36,6 +36,8 @@ pub(crate) struct Cluster {
     stores: Mutex<KnownStores>,
     /// The registrations, and when they were read.
     gateways: Mutex<Option<(Vec<GatewayRegistration>, Instant)>>,
+    /// The address of the gateway that was reached last, which is tried first.
+    pub(crate) last_gateway: Mutex<String>,
 }
 
 #[derive(Default)]
@@ -61,6 +63,7 @@ impl Cluster {
             connecting: tokio::sync::Mutex::default(),
             stores: Mutex::default(),
             gateways: Mutex::default(),
+            last_gateway: Mutex::default(),
         }
     }
 
@@ -178,6 +181,10 @@ impl Cluster {
             Some((gateways, read_at)) if read_at.elapsed() < ADDRESSES_AGE_MAX => Ok(gateways),
             _ => Box::pin(self.read_gateways()).await,
         }
+    }
+
+    pub(crate) fn forget_gateways(&self) {
+        *self.gateways.lock() = None;
     }
 
     async fn read_gateways(&self) -> client::Result<Vec<GatewayRegistration>> {

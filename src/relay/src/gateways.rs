@@ -3,19 +3,27 @@
 //! Only clients behind a forwarded port need that. The scheduler tells all others the gateway's
 //! address.
 
+use std::time::Duration;
+
 use admission::{Caller, UnaryCall, is_unimplemented, reads_safe_point};
 use futures::StreamExt;
 use http_body::Frame;
 use http_body_util::{BodyStream, StreamBody};
 use proto::flotillapb::GatewayRegistration;
-use tonic::Status;
+use tokio::time::{Instant, sleep};
 use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::codegen::http::{HeaderMap, Request, Response};
 use tonic::service::Routes;
+use tonic::{Code, Status};
 
 use crate::cluster::{Cluster, gateway_addresses};
 use crate::upstream::{Failure, Upstream};
+
+/// How long a call waits for a gateway. etcd's clients repeat no write that fails here, and open a
+/// failed stream again without a pause.
+const GATEWAY_WAIT: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// `scheduler` answers the reads of TiKV's clients: that of the safe point always, and the others
 /// while no gateway does.
@@ -56,12 +64,31 @@ fn unavailable_if_broken(body: Body) -> Body {
 }
 
 async fn connect(cluster: &Cluster, caller: &Caller) -> Result<Upstream, Status> {
+    let deadline = Instant::now() + GATEWAY_WAIT;
+    loop {
+        match connect_once(cluster, caller).await {
+            Err(status) if status.code() == Code::Unavailable && Instant::now() < deadline => {
+                cluster.forget_gateways();
+                sleep(RETRY_PAUSE).await;
+            }
+            outcome => return outcome,
+        }
+    }
+}
+
+async fn connect_once(cluster: &Cluster, caller: &Caller) -> Result<Upstream, Status> {
     let registrations = cluster.gateways().await;
     let registrations = registrations.map_err(|error| Status::unavailable(error.to_string()))?;
     let mut failure = Failure::NotSent("no gateway runs: `flotilla etcd` starts one".to_owned());
-    for address in gateway_addresses(only_prefix(&registrations)?) {
+    let mut addresses = gateway_addresses(only_prefix(&registrations)?);
+    let last = cluster.last_gateway.lock().clone();
+    addresses.sort_by_key(|address| *address != last);
+    for address in addresses {
         match Upstream::to(&address, caller, &cluster.security).await {
-            Ok(gateway) => return Ok(gateway),
+            Ok(gateway) => {
+                *cluster.last_gateway.lock() = address;
+                return Ok(gateway);
+            }
             Err(unreachable) => failure = unreachable,
         }
     }
