@@ -65,6 +65,10 @@ async fn client_go_reads_the_safe_point_as_from_etcd() {
     assert_eq!(members.members.len(), 1);
     assert_eq!(members.members[0].client_ur_ls, [fixture.url.clone()]);
 
+    // A client that names no port may be behind a forwarded one, so the relay answers it.
+    let relayed = range(channel, "health", b"").await.unwrap_err();
+    assert!(relayed.message().contains("has no gateway"), "{relayed}");
+    let channel = Channel::from_shared(fixture.url.clone()).unwrap().connect_lazy();
     let probe = range(channel.clone(), "health", b"").await.unwrap_err();
     assert!(probe.message().contains("`flotilla etcd` serves"), "{probe}");
     let put = KvClient::new(channel).put(PutRequest::default()).await.unwrap_err();

@@ -176,6 +176,8 @@ fn a_single_store_grows_to_three_replicas_as_stores_join() {
     model.run_until_idle(100);
     model.assert_replicated(1);
     model.add_store(2, &[]);
+    // The second copy waits for a minute.
+    model.run(60);
     model.run_until_idle(200);
     model.assert_replicated(2);
     model.add_store(3, &[]);
