@@ -131,6 +131,7 @@ async fn a_client_of_etcd_is_relayed_behind_a_forwarded_port_and_else_told_of_th
         assert_eq!(kv.range(read(b"k")).await.unwrap_err().code(), Code::Unavailable);
     }
     assert!(began.elapsed() >= Duration::from_secs(1), "a call waits for a gateway");
+    assert_eq!(kv.range(read(b"/pd/k")).await.unwrap_err().code(), Code::Unavailable);
     assert_eq!(kv.range(read(proto::SAFE_POINT_KEY)).await.unwrap().into_inner().count, 1);
 }
 

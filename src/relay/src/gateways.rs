@@ -26,14 +26,15 @@ const GATEWAY_WAIT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// `scheduler` answers the reads of TiKV's clients: that of the safe point always, and the others
-/// while no gateway does.
+/// unless a gateway has the keys.
 pub(crate) async fn relay(
     cluster: &Cluster,
     caller: &Caller,
     mut request: Request<Body>,
     mut scheduler: Routes,
 ) -> Result<Response<Body>, Status> {
-    if request.uri().path() == "/etcdserverpb.KV/Range" {
+    let reads_keys = request.uri().path() == "/etcdserverpb.KV/Range";
+    if reads_keys {
         let call = UnaryCall::read(request).await?;
         if reads_safe_point(&call) {
             let Ok(response) = scheduler.call(call.into_request()).await;
@@ -43,6 +44,8 @@ pub(crate) async fn relay(
     }
     match connect(cluster, caller).await {
         Ok(gateway) => Ok(gateway.send(request).await?.map(unavailable_if_broken)),
+        // The scheduler would say that a key does not exist.
+        Err(reason) if reads_keys && reason.code() == Code::Unavailable => Err(reason),
         Err(reason) => {
             let Ok(response) = scheduler.call(request).await;
             if is_unimplemented(&response) { Err(reason) } else { Ok(response) }
