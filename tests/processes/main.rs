@@ -5,6 +5,7 @@
 
 mod access;
 mod admin;
+mod as_etcd;
 mod backup;
 mod bank;
 mod benchmark;

@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use proto::flotillapb::change_store_request::{Change, Drain, Remove};
 use proto::flotillapb::history_request::GatewayReport;
-use proto::flotillapb::{HistoryRequest, RemoveMemberRequest, StoreLife, StoreView};
+use proto::flotillapb::{
+    HistoryRequest, ListRegionsRequest, RemoveMemberRequest, StoreLife, StoreView,
+};
+use proto::metapb::{PeerRole, Region};
 use proto::pdpb::{Member, MemberState};
 use security::host_port;
 
@@ -15,6 +18,8 @@ use crate::schedulers::{Admin, Operations};
 
 /// Nodes add their schedulers until the group has this many.
 const SCHEDULERS: usize = 3;
+/// A group with this many voters outlives the loss of one.
+const VOTERS_MIN: usize = 3;
 /// Two schedulers stop when either does. So the second waits for a third node, or for this long.
 const SECOND_SCHEDULER_DELAY: Duration = Duration::from_secs(60);
 /// The time that each store before a node has to fill a vacancy. It may be no node at all.
@@ -97,6 +102,26 @@ impl Node {
         })
     }
 
+    /// Whether there are enough nodes to outlive the loss of one, but the schedulers or a region
+    /// still lack the voters for that.
+    pub async fn is_catching_up(&self, admin: &Admin) -> Result<bool, Error> {
+        if self.others_up + 1 < VOTERS_MIN {
+            return Ok(false);
+        }
+        let mut views = admin.regions(ListRegionsRequest::default()).await?;
+        views.retain(|view| !view.placement.is_empty() || view.operator.is_some());
+        let lacks_voters = |region: &Region| {
+            region.peers.iter().filter(|peer| peer.role() == PeerRole::Voter).count() < VOTERS_MIN
+        };
+        let mut regions = views.iter().flat_map(|view| &view.region);
+        Ok(voting_schedulers(admin).await?.len() < VOTERS_MIN || regions.any(lacks_voters))
+    }
+
+    /// Whether no other scheduler votes, so that this one cannot be removed.
+    pub async fn is_only_voter(&self, admin: &Admin) -> Result<bool, Error> {
+        Ok(voting_schedulers(admin).await? == self.scheduler.as_slice())
+    }
+
     /// Moves the node's data away and removes its roles, whether it runs or not. Its process then
     /// ends. After an interruption, a new call goes on where this one has stopped.
     pub async fn remove(&self, admin: &Admin, deadline: &Deadline<'_>) -> Result<(), Error> {
@@ -123,12 +148,18 @@ impl Node {
                 prefix: registered.prefix,
                 address: self.address.clone(),
                 is_leaving: true,
-                is_deleted: false,
+                ..GatewayReport::default()
             });
             admin.history(HistoryRequest { gateway, ..Default::default() }).await?;
         }
         Ok(())
     }
+}
+
+async fn voting_schedulers(admin: &Admin) -> Result<Vec<u64>, Error> {
+    let mut members = admin.members().await?.members;
+    members.retain(|member| member.state() == MemberState::Voter);
+    Ok(members.iter().map(|member| member.member_id).collect())
 }
 
 async fn is_given_up(admin: &Admin, store: u64) -> Result<bool, Error> {

@@ -19,11 +19,23 @@ pub mod lock {
     include!(concat!(env!("OUT_DIR"), "/v3lockpb.rs"));
 }
 
+pub use self::range_request::{SortOrder, SortTarget};
 pub use self::request_op::Op;
 pub use self::response_op::Answer;
 
 /// The encoded `FileDescriptorSet`.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+
+/// The release whose API is served. Kubernetes decides by it whether to use progress requests.
+pub const ETCD_VERSION: &str = "3.7.0";
+
+impl RangeRequest {
+    /// Reads all keys at a revision, or with 0 at the newest.
+    pub fn of_all_keys(revision: i64) -> RangeRequest {
+        let zero = bytes::Bytes::from_static(b"\0");
+        RangeRequest { key: zero.clone(), range_end: zero, revision, ..RangeRequest::default() }
+    }
+}
 
 impl Header {
     /// The header of a response before the server has added its identity.

@@ -42,6 +42,11 @@ pub(crate) fn random() -> u64 {
     getrandom::u64().expect("the operating system has random numbers")
 }
 
+/// A new key with which tokens are signed.
+pub(crate) fn secret() -> Bytes {
+    (0..4).flat_map(|_| random().to_ne_bytes()).collect()
+}
+
 /// Opens a gateway; see [`Gateway::open`].
 pub(crate) async fn open(
     client: &Client,

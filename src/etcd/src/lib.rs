@@ -5,7 +5,7 @@
 //!   other gateways and the clock only through traits, so the simulator runs all of it.
 //! - `cluster` implements those of the cluster with the client library.
 //! - [`server`] is the gRPC and HTTP server, and [`admin`] has the import and the raise of the
-//!   revision.
+//!   revision. Both use etcd's file format, which is in [`snapshot`].
 //! - `registration` tells the scheduler where gateways run, and the [`Guard`] keeps commands from
 //!   writing there.
 //!
@@ -20,6 +20,7 @@ pub mod core;
 mod guard;
 mod registration;
 pub mod server;
+pub mod snapshot;
 
 pub use self::cluster::{DEFAULT_PREFIX, check_prefix};
 pub use self::guard::Guard;

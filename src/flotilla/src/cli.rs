@@ -1,6 +1,7 @@
 //! The command line, `flotilla [options] <verb>`, and the completion scripts and man pages that are
 //! generated from it. Without a verb, a terminal gets the interactive shell.
 
+use std::ffi::OsString;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
@@ -47,9 +48,16 @@ pub(crate) enum Verb {
     Store(Store),
     /// Run a scheduler; with a subcommand: remove one, or recover lost ones
     Scheduler(Scheduler),
-    /// Run a gateway that serves etcd's API; with a subcommand: import from etcd, or raise the
-    /// revision
+    /// Run a gateway that serves etcd's API; with a subcommand: import from etcd, raise the
+    /// revision, or disable authentication
     Etcd(Etcd),
+    /// Run a node with the flags, variables or configuration file of etcd; under the name `etcd`,
+    /// the binary does the same
+    AsEtcd {
+        /// Flags of etcd
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        flags: Vec<OsString>,
+    },
     /// Print or check configuration files; show or change settings of the running cluster
     #[command(subcommand)]
     Config(Config),

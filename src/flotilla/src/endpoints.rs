@@ -112,7 +112,13 @@ pub(crate) fn pin_playground(options: &mut GlobalOptions) {
 pub(crate) async fn advice(given: &[String], security: &Security) -> String {
     for address in discover(given) {
         let metrics = security.get(&address, "/metrics").await.unwrap_or_default();
-        // This comes first, because a node is also a gateway and a store.
+        // Only the further ports of a node have this series.
+        if metrics.contains("\netcd_disk_wal_fsync") {
+            return format!(
+                "{address} serves only etcd's clients: give the node's peer URL as --endpoints"
+            );
+        }
+        // This comes before the other roles, because a node is also a gateway and a store.
         if metrics.lines().any(|line| line == "flotilla_scheduler_has_leader 0") {
             return format!(
                 "the scheduler at {address} runs, but has no leader: start a majority of the \

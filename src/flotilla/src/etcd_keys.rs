@@ -17,6 +17,7 @@ use etcd::api::{
     AlarmRequest, DeleteRequest, Op, PutRequest, RangeRequest, RangeResponse, RequestOp, SortOrder,
     TxnRequest, WatchCreate, WatchRequest, WatchResponse,
 };
+use etcd::core::AuthError;
 use futures::stream::{self, BoxStream, FuturesUnordered};
 use futures::{StreamExt, TryStreamExt};
 use proto::flotillapb::{GatewayRegistration, HistoryRequest};
@@ -58,6 +59,10 @@ impl EtcdKeys {
         while let Some((address, outcome)) = attempts.next().await {
             match outcome {
                 Ok(keys) => return Ok(keys),
+                Err(status) if status.message() == AuthError::NoUser.to_string() => {
+                    let reason = "etcd's API asks for a password: use `etcdctl --user`";
+                    return Err(Error::Refused(reason.to_owned()));
+                }
                 Err(status) => reasons.push(format!("{address}: {}", status.message())),
             }
         }
@@ -125,7 +130,7 @@ impl EtcdKeys {
             ..Default::default()
         };
         if options.reverse {
-            request.set_sort_order(SortOrder::Descending);
+            request.set_sort_order(SortOrder::Descend);
             return stream::once(self.range(request)).boxed();
         }
         let opening = async move {

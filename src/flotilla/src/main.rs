@@ -30,6 +30,7 @@ mod transaction;
 mod verbs;
 mod write_target;
 
+use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 
@@ -57,11 +58,12 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 const CLOSE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 fn main() -> ExitCode {
-    let matches = Cli::command().get_matches();
-    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     servers::environment::warn_of_misspelt_names();
-    option_effects::warn_of_ignored(&matches);
-    match run(cli, &matches) {
+    let outcome = match servers::as_etcd::own_arguments() {
+        Some(flags) => run_as_etcd(flags),
+        None => run(&Cli::command().get_matches()),
+    };
+    match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             if !failure.is_silent() {
@@ -72,8 +74,9 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
-    let Cli { options, verb } = cli;
+fn run(matches: &ArgMatches) -> Result<(), Failure> {
+    let Cli { options, verb } = Cli::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
+    option_effects::warn_of_ignored(matches);
     let is_typed = |option| option_effects::is_typed(matches, option);
     match verb {
         Some(Verb::Data(verb)) if verb.handles_interrupt() => {
@@ -114,6 +117,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
             shutdown::abort_on_panic();
             servers::gateway::run(&own, &options, is_typed("endpoints"))
         }
+        Some(Verb::AsEtcd { flags }) => run_as_etcd(flags),
         Some(Verb::Config(cli::Config::File(verb))) => servers::config::run(verb),
         Some(Verb::Config(cli::Config::Cluster(verb))) => {
             run_verb(options, async |context| verbs::cluster_config::run(context, verb).await)
@@ -137,6 +141,11 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
             Err(Failure::Usage(reason.to_owned()))
         }
     }
+}
+
+fn run_as_etcd(flags: Vec<OsString>) -> Result<(), Failure> {
+    shutdown::abort_on_panic();
+    with_runtime(|runtime| runtime.block_on(servers::as_etcd::run(flags)))
 }
 
 fn run_shell(mut options: GlobalOptions, has_etcd_flag: bool) -> Result<(), Failure> {

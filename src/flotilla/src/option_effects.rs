@@ -48,6 +48,7 @@ const USED: &[(&[&str], &[Options])] = &[
        "node remove", "scheduler recover", "scheduler remove",
        "etcd import", "etcd raise-revision", "config get", "config set"],
      &[CLUSTER, RECORDS]),
+    (&["etcd disable-auth"], &[CLUSTER]),
     (&["node", "scheduler"], &[TLS]),
     (&["store", "etcd"], &[TLS, &["endpoints"]]),
     (&["bench"], &[TLS, &["output"]]),
@@ -58,7 +59,7 @@ const USED: &[(&[&str], &[Options])] = &[
      &[&["endpoints", "timeout"]]),
     (&["echo"], &[&["literal"]]),
     (&["playground", "playground clean", "config default", "config check", "completion", "man",
-       "timing", "clear", "exit"],
+       "as-etcd", "timing", "clear", "exit"],
      &[]),
 ];
 

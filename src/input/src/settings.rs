@@ -133,6 +133,11 @@ impl Given {
 }
 
 impl<S: SettingsTable> SettingsArgs<S> {
+    /// No flags and no file, which leaves the defaults and the environment.
+    pub fn none() -> SettingsArgs<S> {
+        SettingsArgs { file: None, flags: BTreeMap::new(), table: std::marker::PhantomData }
+    }
+
     /// Combines defaults, file, environment and flags.
     pub fn resolve(&self) -> Result<Given, SettingsError> {
         let mut given = Given::defaults::<S>();

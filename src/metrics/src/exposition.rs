@@ -58,6 +58,17 @@ impl Exposition {
         }
     }
 
+    /// The metrics that follow have this prefix.
+    pub fn set_prefix(&mut self, prefix: &'static str) {
+        self.prefix = prefix;
+    }
+
+    /// Adds a series of a counter whose name ends in `_total`.
+    pub fn labelled_counter(&mut self, name: &str, help: &str, labels: &[Label<'_>], value: u64) {
+        self.declare(name, "counter", help);
+        self.sample("", labels, value);
+    }
+
     pub fn gauge(&mut self, name: &str, help: &str, value: u64) {
         self.labelled_gauge(name, help, None, value);
     }
@@ -81,6 +92,17 @@ impl Exposition {
 
     /// If the name ends in `_seconds`, the recorded values are microseconds.
     pub fn histogram(&mut self, name: &str, help: &str, label: Label<'_>, histogram: &Histogram) {
+        self.labelled_histogram(name, help, &[label], histogram);
+    }
+
+    /// Like [`Exposition::histogram`], with any number of labels.
+    pub fn labelled_histogram(
+        &mut self,
+        name: &str,
+        help: &str,
+        labels: &[Label<'_>],
+        histogram: &Histogram,
+    ) {
         let (unit, lowest) = if name.ends_with("_seconds") { (1e6, 10) } else { (1.0, 0) };
         let (values, mut below) = (histogram.distribution(), 0);
         self.declare(name, "histogram", help);
@@ -88,12 +110,12 @@ impl Exposition {
             below += count;
             if bound >= lowest {
                 let bound = (bound as f64 / unit).to_string();
-                self.sample("_bucket", &[label, Some(("le", &bound))], below);
+                self.sample("_bucket", &[labels, &[Some(("le", &bound))]].concat(), below);
             }
         }
-        self.sample("_bucket", &[label, Some(("le", "+Inf"))], values.count());
-        self.sample("_sum", &[label], values.sum as f64 / unit);
-        self.sample("_count", &[label], values.count());
+        self.sample("_bucket", &[labels, &[Some(("le", "+Inf"))]].concat(), values.count());
+        self.sample("_sum", labels, values.sum as f64 / unit);
+        self.sample("_count", labels, values.count());
     }
 
     /// Adds the metrics of the process, under their customary names.

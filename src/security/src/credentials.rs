@@ -7,19 +7,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio_rustls::rustls::client::verify_server_name;
-use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::client::{WantsClientCert, verify_server_name};
+use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::server::{
     NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier,
 };
-use tokio_rustls::rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
+use tokio_rustls::rustls::{
+    CertificateError, ClientConfig, ConfigBuilder, Error, RootCertStore, ServerConfig,
+};
 
 use crate::access::{AccessRules, Role};
+use crate::any_server::AnyServer;
 use crate::certificate::{CertificateInfo, parse_pem, without_mark};
 use crate::config::{SecurityConfig, SecurityError, is_unset};
+
+type Verifier = Arc<dyn ClientCertVerifier>;
 
 #[derive(Clone, PartialEq, Eq)]
 struct File {
@@ -40,6 +45,14 @@ impl File {
         parse(content).map_err(|reason| self.error(reason))
     }
 
+    fn authorities(&self) -> Result<Arc<RootCertStore>, SecurityError> {
+        let mut roots = RootCertStore::empty();
+        for root in self.parse(parse_pem)? {
+            roots.add(root).map_err(|error| self.error(error))?;
+        }
+        Ok(Arc::new(roots))
+    }
+
     fn error(&self, reason: impl Display) -> SecurityError {
         SecurityError {
             setting: self.setting,
@@ -51,7 +64,8 @@ impl File {
 /// The content of all files at one time.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Files {
-    ca: File,
+    /// Without authorities, no certificate of the other end is verified.
+    ca: Option<File>,
     cert: File,
     key: File,
     access: Option<File>,
@@ -60,8 +74,9 @@ pub(crate) struct Files {
 impl Files {
     pub(crate) fn read(config: &SecurityConfig) -> Files {
         let access = Some(&config.access_path).filter(|path| !is_unset(path));
+        let ca = Some(&config.ca_path).filter(|path| !is_unset(path));
         Files {
-            ca: File::read("ca_path", &config.ca_path),
+            ca: ca.map(|path| File::read("ca_path", path)),
             cert: File::read("cert_path", &config.cert_path),
             key: File::read("key_path", &config.key_path),
             access: access.map(|path| File::read("access_path", path)),
@@ -77,7 +92,7 @@ pub(crate) struct Credentials {
     pub(crate) files: Files,
     pub(crate) client: Arc<ClientConfig>,
     pub(crate) server: Arc<ServerConfig>,
-    verifier: Arc<dyn ClientCertVerifier>,
+    verifier: Option<Verifier>,
     /// The certificates of callers that `trusts` has verified. Many connections share one.
     trusted: Mutex<BTreeSet<Vec<u8>>>,
     pub(crate) own: CertificateInfo,
@@ -89,16 +104,13 @@ pub(crate) struct Credentials {
 impl Credentials {
     pub(crate) fn new(files: Files) -> Result<Credentials, SecurityError> {
         let Files { ca, cert, key, access } = &files;
-        let mut roots = RootCertStore::empty();
-        for root in ca.parse(parse_pem)? {
-            roots.add(root).map_err(|error| ca.error(error))?;
-        }
+        let roots = ca.as_ref().map(File::authorities).transpose()?;
         let certificates = cert.parse(parse_pem)?;
         let private = key.parse(|pem| {
             PrivateKeyDer::from_pem_slice(pem)
                 .map_err(|_| "it has no private key in PEM format without a passphrase".to_owned())
         })?;
-        let configs = rustls_configs(Arc::new(roots), certificates, private);
+        let configs = rustls_configs(roots, certificates, private);
         let (client, server, verifier) = configs.map_err(|error| match error {
             Error::InconsistentKeys(_) => {
                 key.error(format!("it is not the key of {}", cert.path.display()))
@@ -111,7 +123,7 @@ impl Credentials {
         })?;
         let chain = cert.parse(CertificateInfo::from_pem)?;
         let (own, top) = (chain[0].clone(), &chain[chain.len() - 1]);
-        let roots = ca.parse(CertificateInfo::from_pem)?;
+        let roots = ca.as_ref().map_or(Ok(Vec::new()), |ca| ca.parse(CertificateInfo::from_pem))?;
         let root = roots.iter().filter(|root| root.name == top.issuer).max_by_key(|r| r.not_after);
         let expires_at = chain.iter().chain(root).fold(i64::MAX, |end, c| end.min(c.not_after));
         let rules = access.as_ref().map(|file| file.parse(AccessRules::parse)).transpose()?;
@@ -123,8 +135,9 @@ impl Credentials {
     /// Checks that servers with the same authorities would accept the own certificate now.
     pub(crate) fn verify(&self) -> Result<(), SecurityError> {
         let Files { ca, cert, .. } = &self.files;
+        let (Some(ca), Some(verifier)) = (ca, &self.verifier) else { return Ok(()) };
         let chain = cert.parse(parse_pem)?;
-        match self.verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()) {
+        match verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()) {
             Ok(_) => Ok(()),
             Err(Error::InvalidCertificate(error)) => Err(cert.error(match error {
                 CertificateError::UnknownIssuer | CertificateError::BadSignature => format!(
@@ -145,6 +158,7 @@ impl Credentials {
     /// Whether a chain leads to one of the authorities. One that has expired since its handshake
     /// is checked as of its last second, because expiry ends no connection.
     pub(crate) fn trusts(&self, chain: &[CertificateDer<'_>]) -> bool {
+        let Some(verifier) = &self.verifier else { return true };
         let Some((own, intermediates)) = chain.split_first() else { return false };
         if self.trusted.lock().contains(&own[..]) {
             return true;
@@ -152,7 +166,7 @@ impl Credentials {
         let ends = chain.iter().filter_map(|der| CertificateInfo::from_der(der).ok());
         let ends = ends.filter_map(|info| u64::try_from(info.not_after).ok());
         let at = Duration::from_secs(ends.fold(UnixTime::now().as_secs(), u64::min));
-        let verify = |at| self.verifier.verify_client_cert(own, intermediates, at).is_ok();
+        let verify = |at| verifier.verify_client_cert(own, intermediates, at).is_ok();
         let is_trusted = verify(UnixTime::now()) || verify(UnixTime::since_unix_epoch(at));
         if is_trusted {
             self.trusted.lock().insert(own.to_vec());
@@ -208,11 +222,7 @@ pub(crate) fn server_name(address: &str) -> std::io::Result<ServerName<'static>>
     ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(std::io::Error::other)
 }
 
-fn rustls_configs(
-    roots: Arc<RootCertStore>,
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
-) -> Result<(ClientConfig, ServerConfig, Arc<dyn ClientCertVerifier>), Error> {
+fn provider() -> Arc<CryptoProvider> {
     #[allow(
         deprecated,
         reason = "no post-quantum key exchange; aws-lc has, but builds for minutes"
@@ -220,17 +230,49 @@ fn rustls_configs(
     let mut provider = ring::default_provider();
     // AES-128 is the fastest cipher where the processor supports AES.
     provider.cipher_suites.sort_by_key(|s| *s != ring::cipher_suite::TLS13_AES_128_GCM_SHA256);
-    let provider = Arc::new(provider);
-    let mut client = ClientConfig::builder_with_provider(provider.clone())
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots.clone())
-        .with_client_auth_cert(chain.clone(), key.clone_key())?;
+    Arc::new(provider)
+}
+
+/// The configuration of a client that verifies its server, and has no certificate.
+pub(crate) fn anonymous_client(ca_path: &Path) -> Result<ClientConfig, SecurityError> {
+    let ca = File::read("ca_path", ca_path);
+    let client = client_builder(Some(ca.authorities()?)).map_err(|error| ca.error(error))?;
+    Ok(offering_http2(client.with_no_client_auth()))
+}
+
+fn client_builder(
+    roots: Option<Arc<RootCertStore>>,
+) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, Error> {
+    let builder =
+        ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
+    Ok(match roots {
+        Some(roots) => builder.with_root_certificates(roots),
+        None => {
+            let verifier = AnyServer(provider().signature_verification_algorithms);
+            builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier))
+        }
+    })
+}
+
+fn offering_http2(mut client: ClientConfig) -> ClientConfig {
     client.alpn_protocols = vec![b"h2".to_vec()];
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).build();
-    let verifier = verifier.map_err(|error| Error::General(error.to_string()))?;
-    let mut server = ServerConfig::builder_with_provider(provider)
+    client
+}
+
+fn rustls_configs(
+    roots: Option<Arc<RootCertStore>>,
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> Result<(ClientConfig, ServerConfig, Option<Verifier>), Error> {
+    let client = client_builder(roots.clone())?;
+    let client = offering_http2(client.with_client_auth_cert(chain.clone(), key.clone_key())?);
+    let verifier =
+        roots.map(|roots| WebPkiClientVerifier::builder_with_provider(roots, provider()).build());
+    let verifier = verifier.transpose().map_err(|error| Error::General(error.to_string()))?;
+    let of_clients = verifier.clone().unwrap_or_else(WebPkiClientVerifier::no_client_auth);
+    let mut server = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
-        .with_client_cert_verifier(verifier.clone())
+        .with_client_cert_verifier(of_clients)
         .with_single_cert(chain, key)?;
     server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()];
     // A resumed session is not verified again, so it would outlast its certificate.

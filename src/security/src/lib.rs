@@ -10,6 +10,7 @@
 
 mod access;
 mod address;
+mod any_server;
 mod certificate;
 mod config;
 mod connect;

@@ -6,18 +6,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
+use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use crate::access::{CallerLimits, Opening, Rights};
+use crate::access::{CallerLimits, Opening, Rights, Role};
 use crate::certificate::CertificateInfo;
 use crate::config::{SecurityConfig, SecurityError, TlsMode};
-use crate::credentials::{Credentials, Files};
+use crate::credentials::{Credentials, Files, anonymous_client};
 use crate::preamble::Principal;
 
 /// How connections are secured. The default is plaintext. Clones share their state.
 #[derive(Clone, Default)]
 pub struct Security {
     tls: Option<Arc<Tls>>,
+    /// Takes the place of `tls` in a client that has no certificate.
+    anonymous: Option<Arc<ClientConfig>>,
     pub(crate) detour: Option<Arc<Detour>>,
 }
 
@@ -35,6 +38,26 @@ enum Holder {
     /// It accepts connections, and is a client of the cluster.
     Gateway,
     Server,
+    /// A server whose connections are encrypted, but have no verified certificates.
+    UnverifiedServer,
+    /// A port that serves only etcd's API, whose users decide the rights.
+    EtcdPort,
+}
+
+impl Holder {
+    /// Whether its own certificate is also one of a caller, from the authorities that it trusts.
+    fn calls_its_kind(self) -> bool {
+        matches!(self, Holder::Gateway | Holder::Server)
+    }
+
+    /// The role of every caller, if no access rules apply.
+    fn role_of_all(self) -> Option<Role> {
+        match self {
+            Holder::UnverifiedServer => Some(Role::Server),
+            Holder::EtcdPort => Some(Role::Admin),
+            Holder::Client | Holder::Gateway | Holder::Server => None,
+        }
+    }
 }
 
 struct Tls {
@@ -63,7 +86,7 @@ impl Tls {
 
     fn replace(&self, files: Files) -> Result<(), SecurityError> {
         let new = credentials(files, &self.config, self.holder)?;
-        if self.holder != Holder::Client && self.current.read().verify().is_ok() {
+        if self.holder.calls_its_kind() && self.current.read().verify().is_ok() {
             new.verify()?;
         }
         *self.current.write() = new;
@@ -87,24 +110,44 @@ impl Security {
         Security::new(config, Holder::Gateway)
     }
 
-    fn new(config: SecurityConfig, holder: Holder) -> Result<Security, SecurityError> {
-        if !config.is_enabled()? {
-            return Ok(Security::default());
+    /// Reads the files of a server that encrypts its connections, and takes everybody for a server.
+    pub fn load_unverified(config: SecurityConfig) -> Result<Security, SecurityError> {
+        if config != SecurityConfig::new("", &config.cert_path, &config.key_path) {
+            let reason = "without it, TLS takes only cert_path and key_path".to_owned();
+            return Err(SecurityError { setting: "verify_peers", reason });
         }
+        Security::read(config, Holder::UnverifiedServer)
+    }
+
+    /// Reads the files of a port for etcd's clients. They need certificates if `ca_path` is set.
+    pub fn load_for_etcd_port(config: SecurityConfig) -> Result<Security, SecurityError> {
+        Security::read(config, Holder::EtcdPort)
+    }
+
+    /// Reads the authorities of a client that has no certificate. No store or scheduler admits it.
+    pub fn load_anonymous(ca_path: &Path) -> Result<Security, SecurityError> {
+        Ok(Security { anonymous: Some(anonymous_client(ca_path)?.into()), ..Security::default() })
+    }
+
+    fn new(config: SecurityConfig, holder: Holder) -> Result<Security, SecurityError> {
+        if config.is_enabled()? { Security::read(config, holder) } else { Ok(Security::default()) }
+    }
+
+    fn read(config: SecurityConfig, holder: Holder) -> Result<Security, SecurityError> {
         let files = Files::read(&config);
         let current = RwLock::new(credentials(files.clone(), &config, holder)?);
         let tls = Tls { config, holder, current, last_read: files.into() };
-        Ok(Security { tls: Some(Arc::new(tls)), detour: None })
+        Ok(Security { tls: Some(Arc::new(tls)), ..Security::default() })
     }
 
     /// The same credentials, for the connections that a server makes on behalf of a caller.
     pub fn on_behalf_of(&self, principal: Principal) -> Security {
-        Security { tls: self.tls.clone(), detour: Some(Detour::OnBehalfOf(principal).into()) }
+        Security { detour: Some(Detour::OnBehalfOf(principal).into()), ..self.clone() }
     }
 
     /// The same credentials, for a client that reaches all servers through the one at `address`.
     pub fn through(&self, address: &str) -> Security {
-        Security { tls: self.tls.clone(), detour: Some(Detour::Through(address.to_owned()).into()) }
+        Security { detour: Some(Detour::Through(address.to_owned()).into()), ..self.clone() }
     }
 
     /// Extends the time for a call on a new connection by the round trips of a tunnel, if any.
@@ -138,7 +181,8 @@ impl Security {
 
     /// Checks that servers with the same authorities would accept the own certificate now.
     pub fn verify_own_certificate(&self) -> Result<(), SecurityError> {
-        self.tls.as_ref().map_or(Ok(()), |tls| tls.current.read().verify())
+        let tls = self.tls.as_ref().filter(|tls| tls.holder != Holder::EtcdPort);
+        tls.map_or(Ok(()), |tls| tls.current.read().verify())
     }
 
     /// Checks that servers with the same settings could connect to this one at `host:port`.
@@ -160,7 +204,7 @@ impl Security {
         Some(self.tls.as_ref()?.current.read().expires_at)
     }
 
-    /// Requires and verifies the certificate of the client.
+    /// Requires and verifies the certificate of the client, if there are authorities.
     pub fn acceptor(&self) -> Option<TlsAcceptor> {
         Some(self.tls.as_ref()?.current.read().server.clone().into())
     }
@@ -171,6 +215,9 @@ impl Security {
         let tls = self.tls.as_ref().filter(|tls| tls.config.allows(name));
         let tls =
             tls.ok_or_else(|| format!("the name {name:?} is not in the server's cert_allowed_cn"))?;
+        if let Some(role) = tls.holder.role_of_all() {
+            return Ok(Rights::of(role));
+        }
         let rules = &tls.current.read().rules;
         match rules.admits(name) {
             true => Ok(rules.rights(certificate)),
@@ -185,8 +232,9 @@ impl Security {
 
     /// What the rules allow to names that they do not list. Without TLS there are no names.
     pub fn openings(&self) -> Vec<Opening> {
+        let tls = self.tls.as_ref().filter(|tls| tls.holder != Holder::EtcdPort);
         let has = |opening: &Opening| {
-            self.tls.as_ref().is_some_and(|tls| tls.current.read().rules.has_opening(*opening))
+            tls.is_some_and(|tls| tls.current.read().rules.has_opening(*opening))
         };
         Opening::ALL.into_iter().filter(has).collect()
     }
@@ -205,10 +253,14 @@ impl Security {
     }
 
     pub(crate) fn connects_with_tls(&self) -> bool {
-        self.config().is_some_and(|config| config.tls_mode.unwrap_or_default() != TlsMode::Allow)
+        let mode = self.config().map(|config| config.tls_mode.unwrap_or_default());
+        self.anonymous.is_some() || mode.is_some_and(|mode| mode != TlsMode::Allow)
     }
 
     pub(crate) fn connector(&self) -> Option<TlsConnector> {
+        if let Some(anonymous) = &self.anonymous {
+            return Some(anonymous.clone().into());
+        }
         let tls = self.tls.as_ref().filter(|_| self.connects_with_tls())?;
         if tls.holder == Holder::Client {
             // The earlier credentials stay in use.
@@ -228,7 +280,7 @@ fn credentials(
     holder: Holder,
 ) -> Result<Credentials, SecurityError> {
     let credentials = Credentials::new(files)?;
-    if holder != Holder::Client {
+    if holder.calls_its_kind() {
         credentials.check_usage()?;
     }
     if holder == Holder::Server {

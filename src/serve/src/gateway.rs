@@ -38,7 +38,7 @@ impl Options {
         for url in &config.schedulers {
             Address::parse_url(url).map_err(|why| format!("setting `schedulers` {why}"))?;
         }
-        config.validate().map_err(|error| error.to_string())?;
+        config.validate()?;
         Ok(Options { config })
     }
 }

@@ -4,13 +4,13 @@
 //! [`store`], [`scheduler`] and [`gateway`] have the same parts: `Options`, which are read from a
 //! table of settings, and `run`, which serves until a future resolves. They handle no signals and
 //! create no logger, so a [`node`] can run all three. [`shutdown`] has what a process needs
-//! once.
+//! once. [`etcd_flags`] lets a node stand in for etcd.
 //!
 //! A [`playground`] is a whole cluster of child processes, with [`certificates`] if it uses TLS.
 //!
-//! Nothing here prints, or parses a command line. This crate is optimized less than the servers, so
-//! it must not instantiate generic or `async` code through which their requests pass: a server's
-//! entry point hands over to a plain function or a boxed future of its own crate.
+//! Nothing here prints. This crate is optimized less than the servers, so it must not instantiate
+//! generic or `async` code through which their requests pass: a server's entry point hands over to
+//! a plain function or a boxed future of its own crate.
 //!
 //! The tests with real processes are in `tests/processes`.
 
@@ -20,6 +20,7 @@ mod access_file;
 pub mod certificates;
 pub mod dirs;
 mod error;
+pub mod etcd_flags;
 pub mod gateway;
 pub mod node;
 pub mod playground;

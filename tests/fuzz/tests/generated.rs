@@ -38,7 +38,7 @@ macro_rules! target_tests {
 }
 
 mod parsers {
-    target_tests!(commands config keys load raft records snapshot);
+    target_tests!(commands config etcd_file keys load raft records snapshot);
 }
 
 #[test]

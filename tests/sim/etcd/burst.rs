@@ -12,7 +12,7 @@ use std::time::Duration;
 use etcd::api::{Op, PutRequest, RangeRequest};
 use etcd::core::{Limits, Request};
 
-use super::clients::{ALL_KEYS, rights};
+use super::clients::{ALL_KEYS, anonymous};
 use super::world::World;
 use crate::executor::lock;
 
@@ -72,9 +72,9 @@ async fn renew_during(world: &World, number: usize, burst: Vec<Op>) {
         let gateway = world.gateways[number].borrow().clone().expect("it has started");
         let left = Rc::clone(&left);
         world.executor.spawn(number, async move {
-            let rights = rights();
+            let caller = anonymous();
             let is_write = op.may_write();
-            let executing = pin!(gateway.execute(op, &rights));
+            let executing = pin!(gateway.execute(op, &caller));
             let outcome = if is_write { gateway.in_time(executing).await } else { executing.await };
             if outcome.is_ok() {
                 left.update(|count| count - 1);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use etcd::api::TimeToLiveRequest;
 use etcd::core::{Gateway, Request};
 
-use super::clients::rights;
+use super::clients::anonymous;
 use super::world::World;
 
 const RENEWED: i64 = 1;
@@ -52,6 +52,6 @@ async fn renew(world: Rc<World>) {
 
 async fn has_ended(world: &World, id: i64) -> bool {
     let request = TimeToLiveRequest { id, keys: false };
-    let ask = async move |gateway: Gateway| gateway.time_to_live(request, &rights()).await;
+    let ask = async move |gateway: Gateway| gateway.time_to_live(request, &anonymous()).await;
     world.call(world.any_gateway(), ask).await.is_ok_and(|found| found.ttl < 0)
 }

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use etcd::api::compare::Target;
+use etcd::api::link::Login;
 use etcd::api::{
     Answer, Compare, DeleteRequest, DeleteResponse, Event, Header, KeyValue, Op, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseOp, TxnRequest, TxnResponse,
 };
-use etcd::core::{Error, Gateway, Request, Result};
+use etcd::core::{Error, Gateway, Identity, Request, Result};
 use security::{Rights, Role};
 
 use super::history::{History, Verdict};
@@ -26,16 +27,16 @@ pub(super) fn key(number: u64) -> Bytes {
     format!("key-{number:02}").into()
 }
 
-pub(super) fn rights() -> Rights {
-    Rights::of(Role::Client)
+pub(super) fn anonymous() -> Identity {
+    Identity { rights: Rights::of(Role::Client), login: Login::default() }
 }
 
-fn put(world: &World, key: Bytes, lease: i64) -> Op {
+pub(super) fn put(world: &World, key: Bytes, lease: i64) -> Op {
     let value = format!("value {}", world.unique()).into();
     Op::Put(PutRequest { key, value, lease, prev_kv: true, ..Default::default() })
 }
 
-fn range((key, range_end): (Bytes, Bytes), limit: u64, revision: i64) -> Op {
+pub(super) fn range((key, range_end): (Bytes, Bytes), limit: u64, revision: i64) -> Op {
     Op::Range(RangeRequest {
         key,
         range_end,
@@ -58,7 +59,7 @@ fn random_op(world: &World) -> Op {
         6 => range(if world.chance(500) { ALL_KEYS } else { bounds }, 0, old),
         _ => {
             let mod_revision = world.history().get(&bounds.0, seen).map_or(0, |kv| kv.mod_revision);
-            let target = Target::ModRevision.into();
+            let target = Target::Mod.into();
             let compare = Compare { target, key: key(first), mod_revision, ..Default::default() };
             let other = (key((first + 1) % KEYS), Bytes::new());
             let ops = |ops: Vec<Op>| ops.into_iter().map(|op| RequestOp { op: Some(op) }).collect();
@@ -129,6 +130,7 @@ impl Model<'_> {
                     self.events.push(Event { is_delete: true, kv, prev_kv: Some(old.clone()) });
                 }
                 let deleted = prev_kvs.len() as i64;
+                let prev_kvs = if delete.prev_kv { prev_kvs } else { Vec::new() };
                 Answer::Delete(DeleteResponse { header: self.header(), deleted, prev_kvs })
             }
             Op::Txn(txn) => {
@@ -184,7 +186,7 @@ pub(super) async fn execute(world: &World, number: usize, op: Op) -> bool {
     let sent = op.clone();
     let memory = ScarceMemory::new(if world.chance(200) { 300 } else { usize::MAX });
     let given = Arc::clone(&memory);
-    let call = async |gateway: Gateway| gateway.execute_within(sent, &rights(), given).await;
+    let call = async |gateway: Gateway| gateway.execute_within(sent, &anonymous(), given).await;
     let outcome = world.call(number, call).await;
     let (mut history, mut counts) = (world.history(), world.counts.borrow_mut());
     let old = parts(&op).into_iter().find_map(|part| match part {
@@ -243,7 +245,7 @@ pub(super) async fn use_keys(world: Rc<World>) {
         let revision = world.history().seen - world.between(0, 40).cast_signed();
         let at_most = world.history().compacted_at_most.max(revision);
         world.history().compacted_at_most = at_most;
-        let compact = async move |gateway: Gateway| gateway.compact(revision, &rights()).await;
+        let compact = async move |gateway: Gateway| gateway.compact(revision, &anonymous()).await;
         if world.call(world.any_gateway(), compact).await.is_ok() {
             let mut history = world.history();
             history.compacted_at_least = history.compacted_at_least.max(revision);
@@ -306,7 +308,7 @@ pub(super) async fn use_leases(world: Rc<World>) {
         if world.chance(400) {
             world.history().guaranteed_until.remove(&id);
             // If it fails, the lease expires.
-            if change(id, Request::Revoke { id, rights: rights() }).await.is_ok() {
+            if change(id, Request::Revoke { id }).await.is_ok() {
                 let is_renewed = change(id, Request::Renew { id }).await.is_ok_and(|ttl| ttl > 0);
                 world.require(!is_renewed, || format!("the revoked lease {id} is renewed"));
             }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use etcd::api::{DeleteRequest, Op, PutRequest};
 use etcd::core::{Error, Gateway, Request, Space};
 
-use super::clients::{execute, key, rights};
+use super::clients::{anonymous, execute, key};
 use super::world::World;
 use crate::executor::lock;
 
@@ -67,7 +67,7 @@ async fn put_is_refused_at_once(world: &World) {
     let began = world.now();
     let value = Bytes::from_static(b"refused");
     let put = Op::Put(PutRequest { key: key(0), value, ..Default::default() });
-    let outcome = world.call(0, async |gateway| gateway.execute(put, &rights()).await).await;
+    let outcome = world.call(0, async |gateway| gateway.execute(put, &anonymous()).await).await;
     let is_right = outcome == Err(Error::NoSpace) && world.now() == began;
     world.require(is_right, || format!("a put at {began:?} on a full disk gets {outcome:?}"));
 }

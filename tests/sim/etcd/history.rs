@@ -20,6 +20,10 @@ pub(super) struct History {
     claimed: BTreeSet<i64>,
     /// The highest revision that a client has seen in an answer.
     pub(super) seen: i64,
+    /// The highest revision up to which a watcher has been sent all events.
+    pub(super) watched: i64,
+    /// A revision that got further events after somebody had seen it.
+    torn: Option<i64>,
     /// The highest revision whose compaction was acknowledged, and the highest requested one.
     pub(super) compacted_at_least: i64,
     pub(super) compacted_at_most: i64,
@@ -50,6 +54,9 @@ impl History {
     pub(super) fn append(&mut self, events: Vec<Event>, now: Duration) {
         for event in events {
             let (revision, kv) = (event.revision(), event.kv.clone().expect("it has a key"));
+            if revision <= self.seen.max(self.watched) {
+                self.torn = Some(revision);
+            }
             let versions = self.versions.entry(kv.key.clone()).or_default();
             versions.insert(revision, (!event.is_delete).then_some(kv));
             self.events.entry(revision).or_insert((Vec::new(), now)).0.push(event);
@@ -86,6 +93,9 @@ impl History {
     /// Checks that revisions have no gaps and build on each other, that no write took effect twice
     /// or after a refusal, and that no lease ended early.
     pub(super) fn check_end(&self) -> Verdict {
+        if let Some(revision) = self.torn {
+            return Err(format!("the revision {revision} was seen before it had all its events"));
+        }
         let (mut values, first) = (self.refused.clone(), self.imported.max(1) + 1);
         for (expected, (&revision, (events, time))) in (first..).zip(&self.events) {
             for event in events {

@@ -11,7 +11,7 @@ use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::{Either, select};
 
-use super::clients::rights;
+use super::clients::anonymous;
 use super::world::World;
 
 /// The keys of the candidates sort after those of all other clients.
@@ -26,8 +26,8 @@ async fn lock(world: &World, lease: i64) -> Option<Candidate> {
     let given_up = clock.sleep(timeout + Duration::from_millis(1 << world.between(0, 8)));
     let (answer, answered) = oneshot::channel();
     world.executor.spawn(number, async move {
-        let (own, rights) = (Candidate::new(NAME.into(), lease), rights());
-        drop(answer.send(gateway.campaign(own, None, &rights, given_up).boxed_local().await));
+        let (own, caller) = (Candidate::new(NAME.into(), lease), anonymous());
+        drop(answer.send(gateway.campaign(own, None, &caller, given_up).boxed_local().await));
     });
     match select(answered, clock.sleep(timeout)).await {
         Either::Left((Ok(Ok(won)), _)) => won.leader,
@@ -63,6 +63,6 @@ pub(super) async fn compete_until(world: Rc<World>, end: Duration) {
             }
         }
         // If it fails, the lease expires.
-        write(Request::Revoke { id, rights: rights() }).await;
+        write(Request::Revoke { id }).await;
     }
 }

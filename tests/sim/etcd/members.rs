@@ -25,40 +25,38 @@ pub(super) fn prepare(world: &mut World) {
 }
 
 pub(super) async fn phases(world: Rc<World>) {
-    join(&world, REGISTERED).await;
+    let registered = join(&world, REGISTERED).await;
     let grant = Request::Grant { id: LEASE_ID, ttl: 60 };
     let granted = world.call(REGISTERED, async |gateway| gateway.write(grant).await).await;
     world.require(granted.is_ok(), || format!("a new lease gets {granted:?}"));
-    expect_members(&world, 1).await;
+    expect_members(&world, &registered, 1).await;
 
     world.sleep_ms(0, 10_000).await;
     join(&world, UNREGISTERED).await;
     world.sleep(NOTICE_TIME_MAX).await;
-    expect_members(&world, 2).await;
+    expect_members(&world, &registered, 2).await;
 
     world.stop(UNREGISTERED);
     world.sleep(FORGET_TIME_MAX).await;
-    expect_members(&world, 1).await;
+    expect_members(&world, &registered, 1).await;
     world.outcome.borrow_mut().get_or_insert(Ok(()));
 }
 
-fn membership(gateway: Gateway, number: usize) -> Membership {
-    Membership::new(gateway, &number.to_string(), "http")
-}
-
-async fn join(world: &Rc<World>, number: usize) {
+async fn join(world: &Rc<World>, number: usize) -> Rc<Membership> {
     world.start(number);
     world.sleep(START_TIME).await;
     let gateway = world.gateways[number].borrow().clone().expect("it has started");
     let log = slog::Logger::root(slog::Discard, slog::o!());
-    world.executor.spawn(number, async move { membership(gateway, number).announce(&log).await });
+    let membership = Rc::new(Membership::new(gateway, &number.to_string(), "http"));
+    let announcing = Rc::clone(&membership);
+    world.executor.spawn(number, async move { announcing.announce(&log).await });
+    membership
 }
 
 /// Renewals must be stored exactly if the registered gateway is not the only member.
-async fn expect_members(world: &World, expected: usize) {
-    let list = async |gateway| Ok(membership(gateway, REGISTERED).list().await?.len());
-    let listed = world.call(REGISTERED, list).await;
-    world.require(listed == Ok(expected), || format!("{listed:?} members, not {expected}"));
+async fn expect_members(world: &World, registered: &Membership, expected: usize) {
+    let listed = registered.running(&[]).len();
+    world.require(listed == expected, || format!("{listed} members, not {expected}"));
 
     let is_stored = world.call(REGISTERED, stores_renewals).await;
     world.require(is_stored == Ok(expected > 1), || {

@@ -12,7 +12,8 @@
 //!
 //! A second world of each seed has `breaks` in history, and rows with damaged bytes. In a third,
 //! a lease must survive a `burst` of writes, and one of lists. A fourth has `changing_writers`.
-//! Short ones have dead `predecessors`, `members` that come and go, and an `unheard_follower`.
+//! Short ones have dead `predecessors`, `members` that come and go, an `unheard_follower`,
+//! `large_deletions`, and `users`.
 
 mod breaks;
 mod burst;
@@ -20,6 +21,7 @@ mod changing_writers;
 mod clients;
 mod full_disk;
 mod history;
+mod large_deletions;
 mod locks;
 mod members;
 mod memory;
@@ -28,6 +30,7 @@ mod predecessors;
 mod round_trips;
 mod store;
 mod unheard_follower;
+mod users;
 mod watchers;
 mod world;
 
@@ -83,6 +86,8 @@ pub fn run(seed: u64) -> Result<Counts, Failure> {
         run_world(seed, predecessors::prepare, predecessors::phases)?,
         run_world(seed, members::prepare, members::phases)?,
         run_world(seed, unheard_follower::prepare, unheard_follower::phases)?,
+        run_world(seed, |_| {}, large_deletions::phases)?,
+        run_world(seed, users::prepare, users::phases)?,
     ];
     let hash = others.iter().fold(hash ^ counts.hash, |hash, other| hash ^ other.hash);
     Ok(Counts { hash, breaks, cancelled_watches, ..counts })

@@ -14,7 +14,7 @@ use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
 use futures::future::join;
 use futures::{Stream, StreamExt, stream};
 
-use super::clients::rights;
+use super::clients::anonymous;
 use super::world::World;
 
 /// For each sender and receiver, the time until which nothing passes.
@@ -74,7 +74,7 @@ impl World {
         if let Some(gateway) = gateway.borrow().clone() {
             self.executor.spawn(to, async move {
                 // The follower sees the end of the channel.
-                let _ = serve_channel(&gateway, &rights(), arriving, &sender).await;
+                let _ = serve_channel(&gateway, &anonymous().rights, arriving, &sender).await;
             });
         }
     }

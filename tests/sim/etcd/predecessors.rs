@@ -7,7 +7,7 @@ use std::time::Duration;
 use etcd::core::Limits;
 
 use super::burst::large_put;
-use super::clients::rights;
+use super::clients::anonymous;
 use super::world::World;
 use crate::executor::lock;
 
@@ -27,7 +27,7 @@ pub(super) async fn phases(world: Rc<World>) {
         world.kill(0);
         world.sleep(START_TIME).await;
         let put = large_put(index);
-        let written = world.call(0, async |gateway| gateway.execute(put, &rights()).await).await;
+        let written = world.call(0, async |gateway| gateway.execute(put, &anonymous()).await).await;
         world.require(written.is_ok(), || format!("the put of a new writer gets {written:?}"));
     }
     world.sleep(APPLY_STALL.saturating_sub(world.now()) + APPLY_TIME_MAX).await;

@@ -12,7 +12,7 @@ use etcd::api::election::Candidate;
 use etcd::api::{Op, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use etcd::core::{Gateway, Limits, Request, Result};
 
-use super::clients::rights;
+use super::clients::anonymous;
 use super::store::Distances;
 use super::world::World;
 use crate::executor::lock;
@@ -103,7 +103,7 @@ fn put(key: impl Into<Bytes>) -> Op {
 }
 
 async fn execute(gateway: &Gateway, op: Op) -> Result {
-    gateway.execute(op, &rights()).await.map(drop)
+    gateway.execute(op, &anonymous()).await.map(drop)
 }
 
 async fn read(gateway: &Gateway, key: &'static str, end: &'static str) -> Result {
@@ -125,6 +125,6 @@ async fn renew(gateway: Gateway) -> Result {
 
 async fn lock_and_unlock(gateway: Gateway) -> Result {
     let own = Candidate::new("lock".into(), LEASE_ID);
-    let won = Box::pin(gateway.campaign(own, None, &rights(), std::future::pending())).await?;
-    gateway.resign(&won.leader.unwrap_or_default(), &rights()).await.map(drop)
+    let won = Box::pin(gateway.campaign(own, None, &anonymous(), std::future::pending())).await?;
+    gateway.resign(&won.leader.unwrap_or_default(), &anonymous()).await.map(drop)
 }

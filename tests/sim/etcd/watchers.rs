@@ -10,7 +10,7 @@ use etcd::api::{Empty, Event, WatchCreate, WatchRequest, WatchResponse};
 use futures::StreamExt;
 use futures::future::{Either, select};
 
-use super::clients::{ALL_KEYS, KEYS, key, rights};
+use super::clients::{ALL_KEYS, KEYS, anonymous, key};
 use super::history::Verdict;
 use super::world::World;
 
@@ -53,7 +53,8 @@ impl Watched {
     }
 
     fn on_response(&mut self, world: &World, response: WatchResponse) -> Verdict {
-        let (history, revision) = (world.history(), response.header.unwrap_or_default().revision);
+        let mut history = world.history();
+        let revision = response.header.unwrap_or_default().revision;
         if response.created {
             self.next = if self.next == 0 { revision + 1 } else { self.next };
             return Ok(());
@@ -86,6 +87,7 @@ impl Watched {
             ));
         }
         world.counts.borrow_mut().watched_events += found.len() as u64;
+        history.watched = history.watched.max(revision);
         self.next = revision + 1;
         Ok(())
     }
@@ -105,7 +107,7 @@ pub(super) async fn watch(world: Rc<World>) {
         world.executor.spawn(number, async move {
             // The client notices the end of the stream.
             let interval = Duration::from_millis(300);
-            let _ = etcd::core::watch(&gateway, &rights(), interval, received, &sender).await;
+            let _ = etcd::core::watch(&gateway, &anonymous(), interval, received, &sender).await;
         });
         let mut end = world.executor.clock.sleep(Duration::from_millis(world.between(100, 4_000)));
         while let Either::Left((Some(response), _)) =
@@ -139,8 +141,8 @@ pub(super) fn watch_in_vain(world: &World, wakeups: Rc<Cell<i64>>) {
         std::task::Poll::Pending
     });
     world.executor.spawn(0, async move {
-        let ((sender, _responses), rights) = (tokio::sync::mpsc::channel(1), rights());
+        let ((sender, _responses), caller) = (tokio::sync::mpsc::channel(1), anonymous());
         let (never, requests) = (Duration::from_secs(3_600), requests.chain(counting));
-        drop(etcd::core::watch(&gateway, &rights, never, requests, &sender).await);
+        drop(etcd::core::watch(&gateway, &caller, never, requests, &sender).await);
     });
 }

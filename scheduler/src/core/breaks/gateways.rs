@@ -10,7 +10,7 @@ use bytes::Bytes;
 use proto::escape::show;
 use proto::flotillapb::history_break::Cause;
 use proto::flotillapb::history_request::GatewayReport;
-use proto::flotillapb::{GatewayRegistration, HistoryBreak, Registrations};
+use proto::flotillapb::{GatewayRegistration, GatewayRoster, HistoryBreak, Registrations};
 use proto::limits::ADDRESS_BYTES_MAX;
 
 use super::Draft;
@@ -27,6 +27,9 @@ const SILENT_MAX: usize = 16;
 pub(super) const PREFIXES_MAX: usize = 256;
 const RUNNING_MAX: usize = 1024;
 const PREFIX_BYTES_MAX: usize = 1024;
+/// The size of one roster, and of all together. Each report is answered with all of them.
+const ROSTER_BYTES_MAX: usize = 32 << 10;
+const ROSTERS_BYTES_MAX: usize = 256 << 10;
 
 /// When each gateway has last reported, in monotonic time, by prefix and address.
 #[derive(Debug, Default)]
@@ -43,7 +46,7 @@ impl GatewayContacts {
     /// leader begins with the first call.
     pub(super) fn drop_silent(&mut self, registrations: &mut Registrations, now_ms: u64) {
         let earlier = std::mem::take(&mut self.0);
-        for GatewayRegistration { prefix, running, silent } in &mut registrations.gateways {
+        for GatewayRegistration { prefix, running, silent, .. } in &mut registrations.gateways {
             let mut silence_ms = |address: &String| {
                 let gateway = (prefix.clone(), address.clone());
                 let last_ms = earlier.get(&gateway).copied().unwrap_or(now_ms);
@@ -59,16 +62,36 @@ impl GatewayContacts {
 
 impl Draft {
     pub(super) fn report_gateway(&mut self, report: &GatewayReport) -> Result<(), Error> {
-        let GatewayReport { prefix, address, is_leaving, is_deleted } = report;
+        let GatewayReport { prefix, address, is_leaving, is_deleted, roster } = report;
         check_length("gateway.prefix", prefix, 1..=PREFIX_BYTES_MAX)?;
         let gateways = &mut self.registrations.gateways;
         if *is_deleted {
             gateways.retain(|known| known.prefix != prefix);
         } else if !is_leaving {
             self.add_running_gateway(prefix, address)?;
+            if let Some(roster) = roster {
+                self.replace_roster(prefix, roster)?;
+            }
         } else if let Some(known) = gateways.iter_mut().find(|known| known.prefix == prefix) {
             known.running.retain(|running| running != address);
             known.silent.retain(|silent| silent != address);
+        }
+        Ok(())
+    }
+
+    fn replace_roster(&mut self, prefix: &[u8], roster: &GatewayRoster) -> Result<(), Error> {
+        check_length("gateway.roster", &roster.members, 0..=ROSTER_BYTES_MAX)?;
+        let others = self.registrations.gateways.iter().filter(|known| known.prefix != prefix);
+        let used_bytes: usize =
+            others.flat_map(|known| &known.roster).map(|other| other.members.len()).sum();
+        if used_bytes + roster.members.len() > ROSTERS_BYTES_MAX {
+            return refused(format!(
+                "the members of all prefixes exceed {ROSTERS_BYTES_MAX} bytes"
+            ));
+        }
+        let stored = &mut self.register_prefix(prefix)?.roster;
+        if roster.version == stored.as_ref().map_or(0, |stored| stored.version) + 1 {
+            *stored = Some(roster.clone());
         }
         Ok(())
     }

@@ -367,6 +367,22 @@ fn a_restricted_client_sees_only_what_concerns_its_prefix() {
 }
 
 #[test]
+fn of_two_changes_to_one_version_of_a_roster_the_first_wins() {
+    let mut leader = Leader::with_stores();
+    for (version, members, expected) in [(1, "a", "a"), (1, "b", "a"), (3, "c", "a"), (2, "d", "d")]
+    {
+        let mut request = running("etcd/");
+        let roster = request.gateway.as_mut().unwrap().roster.insert(Default::default());
+        roster.version = version;
+        roster.members = members.into();
+        leader.ask(&request).unwrap();
+        let (_, response) = leader.core.history(&running("etcd/"), NOW).unwrap();
+        let stored = response.registrations.unwrap().gateways.remove(0).roster;
+        assert_eq!(stored.unwrap().members, expected);
+    }
+}
+
+#[test]
 fn requests_are_checked_and_bounded() {
     let mut leader = Leader::with_stores();
     for invalid in [

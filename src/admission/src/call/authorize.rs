@@ -12,6 +12,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
 
+use super::schema::is_etcd_path;
 use crate::connection::caller::Caller;
 
 /// The lowest role that may call a path. `None`: no server has such a method or page.
@@ -24,8 +25,8 @@ fn required_role(path: &str) -> Option<Role> {
         ("/" | "/page.css" | "/page.js" | "/icon.svg" | "api", _) => Role::Restricted,
         ("pdpb.PD", _) => return pd_role(method),
         // A scheduler refuses all writes, and a gateway checks their keys.
-        _ if service.starts_with("etcdserverpb.") => Role::Restricted,
-        ("v3lockpb.Lock" | "v3electionpb.Election" | "gatewaypb.Writer", _) => Role::Restricted,
+        _ if is_etcd_path(path) => Role::Restricted,
+        ("gatewaypb.Writer", _) => Role::Restricted,
         ("flotilla.Diagnostics", "StoreStatus")
         | ("flotilla.Operations", "ListRegions" | "ListStores" | "ListOperators")
         | ("flotilla.Operations", "Balance" | "Config" | "Gc" | "History") => Role::Restricted,

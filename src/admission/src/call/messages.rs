@@ -108,8 +108,8 @@ impl Reader {
         }
         (self.progress, self.next_check) = Default::default();
         while self.rest.is_empty() {
-            // Only a stream may be idle.
-            let Some(data) = self.receive(usize::from(!self.is_stream())).await? else {
+            let may_idle = self.is_stream() || (self.method.is_json && self.method.may_pause);
+            let Some(data) = self.receive(usize::from(!may_idle)).await? else {
                 return Ok(None);
             };
             self.rest = data;
@@ -310,6 +310,7 @@ impl Reader {
             _ if self.method.is_raft => GRPC_REQUEST_BYTES_MAX,
             Framing::Batches => of_server,
             Framing::Unary | Framing::Stream => of_server.min(SINGLE_BYTES_MAX),
+            Framing::Opaque if self.method.is_json => of_server.min(SINGLE_BYTES_MAX),
             Framing::Opaque => OPAQUE_BYTES_MAX,
         };
         if bytes > max { Err(self.call.refuse(Exceeded::Size { bytes, max })) } else { Ok(()) }

@@ -102,6 +102,7 @@ impl Call {
                 "/readyz"
                     | "/health"
                     | "/etcdserverpb.Lease/LeaseKeepAlive"
+                    | "/v3/lease/keepalive"
                     | "/gatewaypb.Writer/Forward"
             )
     }

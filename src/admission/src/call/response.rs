@@ -32,6 +32,15 @@ pub fn replace_body<R>(response: &mut tonic::Response<R>, body: Body) {
     response.extensions_mut().insert(Arc::new(Mutex::new(body)));
 }
 
+/// Changes the body that a response is going to send, also if [`replace_body`] has set it.
+pub fn map_sent_body(response: &mut http::Response<Body>, change: impl FnOnce(Body) -> Body) {
+    let replace = |body: &mut Body| *body = change(std::mem::take(body));
+    match response.extensions().get::<Arc<Mutex<Body>>>() {
+        Some(replacement) => replace(&mut replacement.lock()),
+        None => replace(response.body_mut()),
+    }
+}
+
 /// Keeps `memory` as long as any part of `data`.
 pub fn with_memory(data: Bytes, memory: Reservation) -> Bytes {
     Bytes::from_owner(Unsent { data, call: None, _memory: memory })

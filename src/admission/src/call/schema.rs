@@ -58,6 +58,8 @@ pub(crate) struct Method {
     pub(crate) may_pause: bool,
     /// Whether its caller may send a burst of small requests, each in a frame of its own.
     pub(crate) has_bursts: bool,
+    /// Whether it is a call of etcd's API in JSON.
+    pub(crate) is_json: bool,
     /// Index of the request's type.
     input: Option<usize>,
     /// The types of the method's schema.
@@ -67,6 +69,11 @@ pub(crate) struct Method {
 /// Whether a path belongs to a service of etcd's API.
 pub fn is_etcd_path(path: &str) -> bool {
     ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb."].iter().any(|start| path.starts_with(start))
+}
+
+/// If a path belongs to etcd's API in JSON, returns what follows its version.
+pub fn etcd_json_route(path: &str) -> Option<&str> {
+    path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))
 }
 
 impl Method {
@@ -80,6 +87,7 @@ impl Method {
             may_pause: matches!(name, "Watch" | "Observe" | "RangeStream" | "Forward"),
             has_bursts: framing == Framing::Stream
                 && matches!(name, "LeaseKeepAlive" | "Watch" | "Forward"),
+            is_json: false,
             input: None,
             types: &[],
         }
@@ -93,6 +101,10 @@ impl Method {
             } else if path.starts_with("/grpc.") {
                 // The requests for health and reflection have no lists.
                 Method::named("", Framing::Stream)
+            } else if let Some(route) = etcd_json_route(path) {
+                let may_pause =
+                    matches!(route, "watch" | "election/observe" | "maintenance/snapshot");
+                Method { is_json: true, may_pause, ..Method::named("", Framing::Opaque) }
             } else {
                 Method::named("", Framing::Opaque)
             }
@@ -212,11 +224,13 @@ impl Schema {
                         _ => Framing::Unary,
                     };
                     let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
+                    let named = Method::named(method.name(), framing);
                     let described = Method {
+                        may_pause: named.may_pause || path == "/etcdserverpb.Maintenance/Snapshot",
                         is_raft: service.name() == "Transport",
                         is_for_data: matches!(service.name(), "Tikv" | "Kv"),
                         input: descriptors.index(method.input_type()),
-                        ..Method::named(method.name(), framing)
+                        ..named
                     };
                     methods.insert(path, described);
                 }

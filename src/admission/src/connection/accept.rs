@@ -265,15 +265,7 @@ impl Acceptor {
             return None;
         }
         let is_tunnel = tunnel_target.is_some();
-        let connection = Connection {
-            socket,
-            unread,
-            frames: Default::default(),
-            caller,
-            pause: None,
-            registration,
-            is_tunnel,
-        };
+        let connection = Connection::new(socket, unread, caller, registration, is_tunnel);
         let Some(target) = tunnel_target else { return Some(connection) };
         let targets = self.tunnel_targets.lock().as_ref().and_then(Weak::upgrade);
         tokio::spawn(tunnel::serve(connection, target, targets));

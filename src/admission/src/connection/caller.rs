@@ -6,7 +6,7 @@
 
 use std::any::Any;
 use std::fmt::{self, Display};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -49,9 +49,19 @@ impl Caller {
         self.0.certificate.is_some()
     }
 
+    /// The common name in the certificate that this very connection has shown.
+    pub fn certified_name(&self) -> Option<&str> {
+        let name = &self.0.certificate.as_ref()?.name;
+        (!name.is_empty() && self.relayed().is_none()).then_some(name)
+    }
+
+    pub fn ip(&self) -> IpAddr {
+        self.0.address.ip().to_canonical()
+    }
+
     /// Whether the connection comes from this machine.
     pub fn is_local(&self) -> bool {
-        self.0.address.ip().to_canonical().is_loopback()
+        self.ip().is_loopback()
     }
 
     /// The caller on whose behalf a server has made the connection, if it is such a one.

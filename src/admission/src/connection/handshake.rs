@@ -13,8 +13,8 @@ use super::caller::ConnectionKind;
 
 const TLS_HANDSHAKE: u8 = 22;
 pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-const FRAME_HEADER_BYTES: usize = 9;
-const HEADERS: u8 = 1;
+pub(super) const FRAME_HEADER_BYTES: usize = 9;
+pub(super) const HEADERS: u8 = 1;
 const SETTINGS: u8 = 4;
 const GOAWAY: u8 = 7;
 const INITIAL_WINDOW_SIZE: [u8; 2] = [0, 4];
@@ -45,7 +45,9 @@ pub(super) async fn secure(
         }
     };
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
-    let certificate = CertificateInfo::from_der(chain.first().map_or(&[], |der| der))
+    // A server without authorities asks for no certificate, and its callers have an empty one.
+    let certificate = (chain.first())
+        .map_or(Ok(CertificateInfo::default()), |der| CertificateInfo::from_der(der))
         .map_err(|reason| io::Error::new(io::ErrorKind::InvalidData, reason))?;
     Ok((Socket::Tls(Box::new(stream)), Some(CertificateInfo { chain, ..certificate })))
 }

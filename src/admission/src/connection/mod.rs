@@ -2,9 +2,11 @@
 //!
 //! [`accept`] takes a connection, and [`handshake`] finds out who calls and whether it carries Raft
 //! traffic. [`registry`] limits the number of connections. [`probes`] need no role. A [`tunnel`]
-//! leads to another server. [`gathered_frames`] saves system calls.
+//! leads to another server. [`gathered_frames`] saves system calls, and [`authority`] lets older
+//! clients pass h2.
 
 pub(crate) mod accept;
+mod authority;
 pub(crate) mod caller;
 mod gathered_frames;
 mod handshake;
@@ -25,6 +27,7 @@ use tokio::task::JoinHandle;
 use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
 
+use self::authority::AuthorityRepair;
 use self::caller::{Caller, ConnectionKind};
 use self::gathered_frames::GatheredFrames;
 use self::handshake::http_refusal;
@@ -48,8 +51,10 @@ impl Socket {
 
 pub struct Connection {
     socket: Socket,
-    /// What the handshake has read of the first request.
+    /// What the handshake or the repair has read, and the server has not.
     unread: Bytes,
+    /// It is gone once the client has sent a valid `:authority`.
+    repair: Option<AuthorityRepair>,
     frames: GatheredFrames,
     caller: Caller,
     /// Lets the tasks of new calls start, and take their data. A timer would limit the speed at
@@ -61,6 +66,49 @@ pub struct Connection {
 }
 
 impl Connection {
+    fn new(
+        socket: Socket,
+        start: Bytes,
+        caller: Caller,
+        registration: Registration,
+        is_tunnel: bool,
+    ) -> Connection {
+        let mut connection = Connection {
+            socket,
+            unread: Bytes::new(),
+            repair: (caller.0.is_http2 && !is_tunnel).then(AuthorityRepair::new),
+            frames: GatheredFrames::default(),
+            caller,
+            pause: None,
+            registration,
+            is_tunnel,
+        };
+        connection.set_unread(&start);
+        connection
+    }
+
+    fn set_unread(&mut self, received: &[u8]) {
+        self.unread = match &mut self.repair {
+            Some(repair) => repair.pass(received).into(),
+            None => Bytes::copy_from_slice(received),
+        };
+        self.repair.take_if(|repair| repair.is_needless());
+    }
+
+    /// Reads from the socket until the repair lets some bytes pass.
+    fn poll_repair(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while self.repair.is_some() && self.unread.is_empty() {
+            let mut memory = [0; 16 << 10];
+            let mut received = ReadBuf::new(&mut memory);
+            ready!(self.socket.stream().poll_read(context, &mut received))?;
+            if received.filled().is_empty() {
+                self.repair = None;
+            }
+            self.set_unread(received.filled());
+        }
+        Poll::Ready(Ok(()))
+    }
+
     /// Whether another server has opened it for Raft messages or a snapshot.
     pub fn is_link(&self) -> bool {
         self.caller.0.kind == ConnectionKind::Link
@@ -132,6 +180,9 @@ impl AsyncRead for Connection {
             return Poll::Ready(Ok(()));
         }
         ready!(self.poll_may_read(context))?;
+        if self.repair.is_some() {
+            ready!(self.poll_repair(context))?;
+        }
         let before = buffer.filled().len();
         match self.unread.len().min(buffer.remaining()) {
             0 => ready!(self.socket.stream().poll_read(context, buffer))?,

@@ -57,7 +57,8 @@ impl SharedPort {
         response
     }
 
-    pub(super) async fn metrics_page(&self, request: Request<Body>) -> Response<Body> {
+    /// The metrics of all roles.
+    pub async fn metrics_page(&self, request: Request<Body>) -> Response<Body> {
         let (parts, _) = request.into_parts();
         let mut of_roles = String::new();
         let mut of_process = String::new();

@@ -2,6 +2,7 @@
 
 use admin::text;
 use proto::barriers::COLLECTOR;
+use proto::escape::show;
 use scheduler::overview::Overview;
 use security::{Opening, PLAINTEXT_REMEDY};
 
@@ -28,6 +29,7 @@ pub(crate) fn notes(facts: &Facts) -> Vec<String> {
         notes.extend(barrier(cluster));
         notes.extend(backup_lags(cluster).iter().map(ToString::to_string));
         notes.extend(open_break_notes(cluster));
+        notes.extend(bypassed_passwords(facts, cluster));
     }
     notes.extend(plaintext(facts.gateways()));
     notes.extend(certificates(facts));
@@ -52,6 +54,26 @@ fn plaintext<'a>(servers: impl Iterator<Item = &'a Server>) -> Option<String> {
         format!(
             "plaintext beyond loopback at {exposed}: whoever reaches them can read and delete all \
              data. To end it, {PLAINTEXT_REMEDY}"
+        )
+    })
+}
+
+/// Only gateways know etcd's users. Stores and schedulers must keep those out by certificates.
+fn bypassed_passwords(facts: &Facts, cluster: &Cluster) -> Option<String> {
+    let registered = cluster.history.registrations.iter().flat_map(|record| &record.gateways);
+    let protected = registered.filter(|own| own.roster.iter().any(|roster| roster.requires_login));
+    let prefixes = joined(protected.map(|own| format!("\"{}\"", show(&own.prefix))), ", ");
+    let is_closed = |server: &Server| {
+        server.metric(Opening::Data.metric()) == Some(0)
+            && server.metric("plaintext_exposed") != Some(1)
+    };
+    let open = facts.servers().filter(|server| server.answer.is_ok() && !is_closed(server));
+    let addresses = joined(open.map(|server| &server.address), ", ");
+    (!prefixes.is_empty() && !addresses.is_empty()).then(|| {
+        format!(
+            "etcd's API asks for passwords under {prefixes}, but whoever may connect to \
+             {addresses} reads and changes the same data without one: keep etcd's clients from \
+             these ports, or require TLS with an access file that has `default = \"none\"`"
         )
     })
 }

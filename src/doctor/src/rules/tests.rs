@@ -366,6 +366,7 @@ fn register_gateways(cluster: &mut Cluster, running: &str, silent: &str) {
         prefix: "etcd/".into(),
         running: vec![running.to_owned()],
         silent: vec![silent.to_owned()],
+        roster: None,
     });
 }
 

@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, Either, select, try_join};
-use security::{Rights, Role};
+use security::Role;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::breaks::CheckedStore;
 use super::error::{Error, Result, require};
+use super::identity::Identity;
+use super::kv::access::authorize;
 use super::kv::range::RangeReader;
 use super::kv::request::{Reply, Request, rows_of_op};
 use super::kv::txn;
@@ -34,6 +36,9 @@ use crate::api::{Answer, Op, RangeRequest};
 const LOG_READS_MAX: usize = 8;
 /// After this time without a record, a read is likely to find no new one.
 const QUIET_TIME: Duration = Duration::from_millis(100);
+/// After this time without contact to the cluster, the gateway is cut off. etcd waits as long
+/// before it tells the same.
+const SILENCE_MAX: Duration = Duration::from_secs(3);
 
 /// Clones share their state.
 #[derive(Clone)]
@@ -80,6 +85,7 @@ impl Gateway {
             stores_renewals: false.into(),
             log_reads: Semaphore::new(LOG_READS_MAX),
             scan_window: Semaphore::new(limits.scan_window_bytes as usize),
+            over_quota_at: Default::default(),
             space: Default::default(),
             counters: Counters::default(),
         });
@@ -116,7 +122,20 @@ impl Gateway {
         self.tail.await_repair().await;
     }
 
-    /// Whether the alarm NOSPACE is raised.
+    /// Whether the alarm NOSPACE is raised, by the stores or by the quota.
+    pub fn has_alarm(&self) -> bool {
+        let bytes = self.tail.head().bytes;
+        let mut over_quota_at = self.tail.over_quota_at.lock();
+        over_quota_at.take_if(|at| bytes < *at);
+        over_quota_at.is_some() || self.lacks_space()
+    }
+
+    /// Returns whether the quota had raised the alarm. That of the stores ends only by itself.
+    pub fn disarm(&self) -> bool {
+        self.tail.over_quota_at.lock().take().is_some()
+    }
+
+    /// Whether the stores have no space for new data.
     pub fn lacks_space(&self) -> bool {
         self.tail.space.is_raised()
     }
@@ -128,6 +147,25 @@ impl Gateway {
     /// The time since the gateway has last read the end of the log.
     pub fn silence(&self) -> Duration {
         self.tail.contact.lock().silence(self.tail.store.now())
+    }
+
+    pub fn is_cut_off(&self) -> bool {
+        self.silence() >= SILENCE_MAX
+    }
+
+    pub async fn until_cut_off(&self) {
+        while !self.is_cut_off() {
+            self.tail.store.sleep(SILENCE_MAX.saturating_sub(self.silence())).await;
+        }
+    }
+
+    /// The address of the gateway that has written the last record; empty if it has none.
+    pub fn writer_address(&self) -> String {
+        String::from_utf8_lossy(&self.tail.view.borrow().writer_address).into_owned()
+    }
+
+    pub fn writer_changes(&self) -> u64 {
+        self.tail.counters.writer_changes.get()
     }
 
     /// Whether this gateway has written the last record that it knows.
@@ -150,6 +188,16 @@ impl Gateway {
         self.tail.sync().await?;
         let head = self.tail.head();
         require(!head.is_importing(), Error::Importing).map(|()| head)
+    }
+
+    /// Syncs, unless the cluster does not answer. Then the last view that is known has to do.
+    pub async fn sync_unless_cut_off(&self) -> Result<Head> {
+        match select(Box::pin(self.until_cut_off()), Box::pin(self.sync())).await {
+            Either::Left(_) | Either::Right((Err(Error::Cluster(_)), _)) => {
+                self.refusal().map_or(Ok(self.tail.head()), Err)
+            }
+            Either::Right((synced, _)) => synced,
+        }
     }
 
     /// Runs `read` on a view that has all acknowledged writes. `rows` are read while the log is.
@@ -182,6 +230,28 @@ impl Gateway {
         }
     }
 
+    /// Like [`Gateway::read`], but without a cluster it reads the last view that it knows.
+    async fn read_even_if_cut_off<T, F>(
+        &self,
+        rows: &[Bytes],
+        read: impl Fn(View) -> F,
+    ) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        let newest = Box::pin(self.read(rows, &read));
+        if let Either::Right((outcome, _)) = select(Box::pin(self.until_cut_off()), newest).await {
+            return outcome;
+        }
+        if let Some(refusal) = self.refusal() {
+            return Err(refusal);
+        }
+        match read(self.tail.view().impatient(&self.tail.store)).await {
+            Err(Error::Stalled) => Err(Error::NoLeader),
+            outcome => outcome,
+        }
+    }
+
     /// Syncs during a read of the view at `head`. Gives the read up if that view is not the newest.
     async fn sync_during<T>(
         &self,
@@ -197,34 +267,35 @@ impl Gateway {
     }
 
     /// Executes a request of the service `KV` whose result is known to be small.
-    pub async fn execute(&self, op: Op, rights: &Rights) -> Result<Answer> {
-        self.execute_metered(op, rights, &None).await
+    pub async fn execute(&self, op: Op, caller: &Identity) -> Result<Answer> {
+        self.execute_metered(op, caller, &None).await
     }
 
     /// Executes a request of the service `KV`. Afterwards `memory` covers its result.
     pub async fn execute_within(
         &self,
         op: Op,
-        rights: &Rights,
+        caller: &Identity,
         memory: Arc<dyn ResultMemory>,
     ) -> Result<Answer> {
-        self.execute_metered(op, rights, &Some(memory)).await
+        self.execute_metered(op, caller, &Some(memory)).await
     }
 
     async fn execute_metered(
         &self,
         op: Op,
-        rights: &Rights,
+        caller: &Identity,
         memory: &CallMemory,
     ) -> Result<Answer> {
-        op.check(rights)?;
+        op.check(&caller.rights, &self.tail.limits)?;
         if op.may_write() {
-            let reply = self.write_anywhere(Arc::new(Request::Kv(op)), memory).await?;
+            let reply = self.write_anywhere(Arc::new(Request::Kv(op)), caller, memory).await?;
             return Ok(reply.answer.expect("it has an answer"));
         }
         let (mut rows, op) = (Vec::new(), &op);
         rows_of_op(op, &mut rows);
         let read = |view: View| async move {
+            authorize(&view, &caller.login, op).await?;
             let view = view.metered(memory);
             match op {
                 Op::Range(range) => {
@@ -234,7 +305,11 @@ impl Gateway {
             }
         };
         loop {
-            match Box::pin(self.read(&rows, read)).await {
+            let outcome = match op.is_serializable() {
+                true => Box::pin(self.read_even_if_cut_off(&rows, read)).await,
+                false => Box::pin(self.read(&rows, read)).await,
+            };
+            match outcome {
                 Err(Error::NoMemory { needed }) => _ = wait_for_more(memory, needed).await,
                 outcome => return outcome,
             }
@@ -242,23 +317,29 @@ impl Gateway {
     }
 
     /// Begins a range request whose result is read in chunks.
-    pub async fn stream(&self, range: &RangeRequest, rights: &Rights) -> Result<RangeReader> {
-        Op::Range(range.clone()).check(rights)?;
+    pub async fn stream(&self, range: &RangeRequest, caller: &Identity) -> Result<RangeReader> {
+        let op = &Op::Range(range.clone());
+        op.check(&caller.rights, &self.tail.limits)?;
         let refusal = |what| Error::Unsupported(format!("RangeStream does not support {what}"));
         require(range.is_unsorted(), refusal("custom sort orders"))?;
         require(range.reads_in_order(), refusal("revision filters"))?;
-        self.read(&[], |view| async move { RangeReader::open(&view, &[], range).await }).await
+        let open = |view: View| async move {
+            authorize(&view, &caller.login, op).await?;
+            RangeReader::open(&view, &[], range).await
+        };
+        self.read(&[], open).await
     }
 
     /// Returns the newest revision.
-    pub async fn compact(&self, revision: i64, rights: &Rights) -> Result<i64> {
-        require(rights.role >= Role::Client, Error::PermissionDenied)?;
-        Ok(self.write(Request::Compact { revision }).await?.revision)
+    pub async fn compact(&self, revision: i64, caller: &Identity) -> Result<i64> {
+        require(caller.rights.role >= Role::Client, Error::PermissionDenied)?;
+        let request = Arc::new(Request::Compact { revision });
+        Ok(self.write_anywhere(request, caller, &None).await?.revision)
     }
 
     /// Grants, renews or revokes a lease.
-    pub async fn change_lease(&self, request: Request, rights: &Rights) -> Result<Reply> {
-        require(!rights.read_only, Error::PermissionDenied)?;
-        self.write(request).await
+    pub async fn change_lease(&self, request: Request, caller: &Identity) -> Result<Reply> {
+        require(!caller.rights.read_only, Error::PermissionDenied)?;
+        self.write_anywhere(Arc::new(request), caller, &None).await
     }
 }

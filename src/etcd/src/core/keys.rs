@@ -2,9 +2,11 @@
 //!
 //! | key | value |
 //! |---|---|
+//! | `accounts` | a row with all users and roles |
 //! | `applied` | the head of the last record that the rows contain, or the claim of a repair |
 //! | `checked` | the timestamp up to which no break in history needs a repair |
 //! | `d/DEADLINE/LEASE` | a row that finds the leases that are due, or that have one keeper |
+//! | `deletion` | a row with the progress of the last deletion that has needed several records |
 //! | `k/KEY` | a row with the value and the revisions of a key |
 //! | `l/REVISION/SEQUENCE/eN` | a part of the events of a record |
 //! | `l/REVISION/SEQUENCE/rN` | a part of the other rows that it changes |
@@ -21,6 +23,8 @@ use bytes::Bytes;
 use super::error::{Error, Result};
 use super::limits::{KEY_BYTES_MAX, STORED_NUMBER_MAX};
 
+pub(crate) const ACCOUNTS: Bytes = Bytes::from_static(b"accounts");
+pub(crate) const DELETION: Bytes = Bytes::from_static(b"deletion");
 pub(crate) const APPLIED: Bytes = Bytes::from_static(b"applied");
 pub(crate) const CHECKED: Bytes = Bytes::from_static(b"checked");
 pub(crate) const TRIMMED: Bytes = Bytes::from_static(b"trimmed");
@@ -28,7 +32,7 @@ pub(crate) const LOG_START: Bytes = Bytes::from_static(b"l/");
 /// It follows all records, so it lies in the region of the next one.
 pub(crate) const LOG_END: Bytes = Bytes::from_static(b"l/g");
 
-/// The kinds of the rows that records change.
+/// The kinds of the rows that keys and leases have.
 pub(crate) const ROW_KINDS: [char; 4] = ['d', 'k', 's', 't'];
 
 /// The claim of a repair begins with this, as no protobuf message does.
@@ -76,7 +80,7 @@ pub(crate) fn attachments(id: i64) -> (Bytes, Bytes) {
 }
 
 pub(crate) fn key_of_attachment(row: &Bytes) -> Bytes {
-    row.slice(FIRST_NUMBER_END..)
+    row.slice(FIRST_NUMBER_END.min(row.len())..)
 }
 
 pub(crate) fn deadline(deadline_ms: u64, id: i64) -> Bytes {
@@ -99,7 +103,9 @@ pub(crate) fn unreadable(key: &[u8]) -> Bytes {
 /// Whether a record may change this key.
 pub(crate) fn is_row(key: &[u8]) -> bool {
     let has_kind = matches!(key, [kind, b'/', ..] if ROW_KINDS.contains(&char::from(*kind)));
-    has_kind && key.len() <= FIRST_NUMBER_END + KEY_BYTES_MAX
+    (has_kind && key.len() <= FIRST_NUMBER_END + KEY_BYTES_MAX)
+        || key == ACCOUNTS
+        || key == DELETION
 }
 
 fn foreign(key: &[u8]) -> Error {
@@ -183,6 +189,14 @@ pub(crate) struct KeyRange {
 impl KeyRange {
     pub(crate) fn new(key: &Bytes, range_end: &Bytes) -> KeyRange {
         KeyRange { start: key.clone(), range_end: range_end.clone() }
+    }
+
+    pub(crate) fn of_key(key: &Bytes) -> KeyRange {
+        KeyRange::new(key, &Bytes::new())
+    }
+
+    pub(crate) fn overlaps(&self, other: &KeyRange) -> bool {
+        self.contains(&other.start) || other.contains(&self.start)
     }
 
     pub(crate) fn is_one_key(&self) -> bool {

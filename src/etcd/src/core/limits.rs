@@ -4,10 +4,8 @@ use std::time::Duration;
 
 /// With the prefix and a lease's id, a key still fits the limit of the stores.
 pub const KEY_BYTES_MAX: usize = 8_000;
-/// etcd's default for a request that writes.
-pub const REQUEST_BYTES_MAX: usize = 3 << 19;
-/// etcd's default for the operations of a transaction.
-pub(crate) const TXN_OPS_MAX: usize = 128;
+/// An event may have a key and its value twice, and is one value of a store.
+pub(crate) const VALUE_BYTES_MAX: usize = proto::limits::VALUE_BYTES_MAX / 2 - 2 * KEY_BYTES_MAX;
 /// A stored revision or counter above this is damaged. Counting on from it cannot overflow.
 pub(crate) const STORED_NUMBER_MAX: i64 = 3 << 61;
 
@@ -15,6 +13,12 @@ pub(crate) const STORED_NUMBER_MAX: i64 = 3 << 61;
 /// amount for the memory of each event, row and record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
+    /// The size of a request that writes.
+    pub request_bytes_max: usize,
+    /// The operations of a transaction.
+    pub txn_ops_max: usize,
+    /// No put may take the newest keys and values beyond this size.
+    pub quota_bytes: Option<u64>,
     /// The weight of the changes of one request. With that of a batch, it keeps a record and its
     /// rows below the limits of a transaction.
     pub change_weight_max: u64,
@@ -37,6 +41,8 @@ pub struct Limits {
     pub scan_window_bytes: u32,
     /// One step of a watch reads about this weight of the log, and keeps an eighth at most.
     pub watch_step_weight: u64,
+    /// A watch is cancelled as compacted if it would hold more than this of one large deletion.
+    pub watched_revision_weight_max: u64,
     /// One transaction of the trim looks at this many keys.
     pub trim_keys: usize,
     pub trim_interval: Duration,
@@ -53,6 +59,9 @@ pub struct Limits {
 impl Default for Limits {
     fn default() -> Limits {
         Limits {
+            request_bytes_max: 3 << 19,
+            txn_ops_max: 128,
+            quota_bytes: None,
             change_weight_max: 56 << 20,
             batch_weight: 1 << 20,
             part_bytes: 1 << 20,
@@ -63,6 +72,7 @@ impl Default for Limits {
             result_bytes_max: 512 << 20,
             scan_window_bytes: 32 << 20,
             watch_step_weight: 8 << 20,
+            watched_revision_weight_max: 128 << 20,
             trim_keys: 4096,
             trim_interval: Duration::from_secs(10),
             trim_weight: 1 << 20,

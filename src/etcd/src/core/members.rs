@@ -1,4 +1,4 @@
-//! The running gateways, which etcd's clients take for the members of a cluster.
+//! The running gateways, which are members of etcd's cluster also if the `roster` lacks them.
 //!
 //! The scheduler lists those that have registered, which costs no write. A gateway that is not in
 //! that list, because it or the scheduler is older than version 0.1.2, renews a row instead. It may
@@ -10,6 +10,7 @@ use std::time::Duration;
 use client::ScanOptions;
 use client::core::txn::physical_ms;
 use futures::future::try_join;
+use parking_lot::Mutex;
 use prost::Message;
 use slog::Logger;
 
@@ -53,6 +54,7 @@ struct Announced {
 pub struct Membership {
     gateway: Gateway,
     scheme: &'static str,
+    unregistered: Mutex<Vec<Member>>,
     pub own: Member,
     pub cluster_id: u64,
 }
@@ -60,33 +62,39 @@ pub struct Membership {
 /// The member that has registered under a name: its address, and after a space a random number if
 /// that address stands for all interfaces. Such an address is of no use to a client.
 fn member(registered: &str, scheme: &str) -> Member {
+    let (name, client_urls) = match registered.split_once(' ') {
+        Some((address, _)) => (address, Vec::new()),
+        None => (registered, vec![format!("{scheme}://{registered}")]),
+    };
+    Member { id: id_of(registered), name: name.to_owned(), client_urls, ..Member::default() }
+}
+
+pub(crate) fn id_of(registered: &str) -> u64 {
     const CRC: crc::Crc<u64> = crc::Crc::<u64>::new(&crc::CRC_64_XZ);
-    let id = CRC.checksum(registered.as_bytes());
-    match registered.split_once(' ') {
-        Some((address, _)) => Member { id, name: address.to_owned(), client_urls: Vec::new() },
-        None => {
-            let client_urls = vec![format!("{scheme}://{registered}")];
-            Member { id, name: registered.to_owned(), client_urls }
-        }
-    }
+    CRC.checksum(registered.as_bytes())
 }
 
 impl Membership {
     pub fn new(gateway: Gateway, registered: &str, scheme: &'static str) -> Membership {
         let cluster_id = gateway.tail.store.cluster_id();
-        Membership { gateway, scheme, own: member(registered, scheme), cluster_id }
+        Membership {
+            gateway,
+            scheme,
+            own: member(registered, scheme),
+            cluster_id,
+            unregistered: Mutex::default(),
+        }
     }
 
-    /// The running gateways by their ids, with this one.
-    pub async fn list(&self) -> Result<Vec<Member>> {
-        let (mut members, has_rows) = try_join(self.registered(), self.has_rows()).await?;
-        if has_rows {
-            members.extend(self.read(&self.gateway.tail.begin().await?).await?.unregistered);
-        }
+    /// The running gateways by their ids: this one, the registered ones, and those whose rows
+    /// [`Membership::announce`] has last seen.
+    pub fn running(&self, registered: &[String]) -> Vec<Member> {
+        let mut members = self.unregistered.lock().clone();
+        members.extend(registered.iter().map(|name| member(name, self.scheme)));
         members.push(self.own.clone());
         members.sort_by_key(|member| member.id);
         members.dedup_by_key(|member| member.id);
-        Ok(members)
+        members
     }
 
     /// Keeps the gateway among the members. Never ends.
@@ -156,16 +164,21 @@ impl Membership {
         Ok(announced)
     }
 
+    fn note_unregistered(&self, members: &[Member]) {
+        self.gateway.store_renewals(!members.is_empty());
+        *self.unregistered.lock() = members.to_vec();
+    }
+
     async fn renew(&self) -> Result {
         let (registered, has_rows) = try_join(self.registered(), self.has_rows()).await?;
         let is_registered = registered.contains(&self.own);
         if is_registered && !has_rows {
-            self.gateway.store_renewals(false);
+            self.note_unregistered(&[]);
             return Ok(());
         }
         let txn = self.gateway.tail.begin().await?;
         let Announced { unregistered, obsolete } = self.read(&txn).await?;
-        self.gateway.store_renewals(!unregistered.is_empty());
+        self.note_unregistered(&unregistered);
         let mut rows: Vec<Row> = obsolete.into_iter().map(|id| (keys::member(id), None)).collect();
         if !is_registered || !unregistered.is_empty() {
             let own = Announcement {

@@ -11,7 +11,7 @@
 //! snapshot of those rows together with the records after it, which every gateway holds in memory.
 //! Requests for keys (`kv`) and leases (`lease`) work on a view. Old revisions and the events of a
 //! `watch` are read from the log, until it is compacted. On a full disk only the work that frees
-//! space goes on.
+//! space goes on. Users and roles are a part of the state, and pass the log like keys (`auth`).
 //!
 //! # Breaks in history
 //! A recovery, or a write that bypasses the log, may violate the first two invariants. Every
@@ -24,9 +24,12 @@
 //! 4. A write whose commit may have succeeded is never executed again.
 //! 5. Stored numbers are checked when they are decoded, so no arithmetic on them overflows.
 
+mod auth;
 mod breaks;
 mod error;
+mod export;
 mod gateway;
+mod identity;
 mod keys;
 mod kv;
 mod lease;
@@ -35,6 +38,7 @@ mod link;
 mod log;
 mod members;
 mod repair;
+mod roster;
 mod routing;
 mod state;
 mod store;
@@ -43,21 +47,27 @@ mod upkeep;
 mod watch;
 mod write;
 
+pub use self::auth::tokens::{Challenge, Tokens};
 pub(crate) use self::breaks::IMPORT_BREAK;
-pub use self::error::{Error, Result};
+pub use self::error::{AuthError, Error, MemberError, Result};
+pub use self::export::Export;
 pub use self::gateway::Gateway;
+pub use self::identity::Identity;
 pub(crate) use self::keys::LOG_END;
 pub use self::keys::log_around;
 pub(crate) use self::keys::log_of;
 pub use self::kv::range::RangeReader;
+pub(crate) use self::kv::request::check_imported;
 pub use self::kv::request::{Import, ImportedLease, Reply, Request};
-pub use self::limits::{KEY_BYTES_MAX, Limits, REQUEST_BYTES_MAX};
+pub use self::limits::{KEY_BYTES_MAX, Limits};
 pub use self::link::{ChannelResponses, Network};
 pub use self::members::Membership;
 pub use self::repair::raise_revision;
+pub(crate) use self::roster::{Presence, Roster, RosterEntry};
 pub use self::routing::serve::serve_channel;
+pub use self::state::accounts::StoredAccounts;
 pub use self::state::meter::ResultMemory;
 pub use self::state::record::Head;
 pub use self::store::{Append, Page, Row, Space, Store, Transaction};
-pub use self::upkeep::upkeep;
+pub use self::upkeep::{keep_revisions, upkeep};
 pub use self::watch::watch;

@@ -29,6 +29,7 @@ pub async fn upkeep(gateway: Gateway, history: Duration, log: Logger) {
     tasks.start(apply_log(tail, &log));
     tasks.start(trim_log(&gateway, history, &log));
     tasks.start(expire_leases(&gateway, &log));
+    tasks.start(finish_deletions(&gateway, &log));
     tasks.start(take_over_when_nearer(&gateway));
     tasks.start(tail.space.probe(tail, &log));
     tasks.start(tail.store.refresh_record());
@@ -76,6 +77,35 @@ async fn expire_leases(gateway: &Gateway, log: &Logger) {
                 Err(error) => tail.recover(error).await,
                 done => done,
             });
+        }
+    }
+}
+
+async fn finish_deletions(gateway: &Gateway, log: &Logger) {
+    let tail = &gateway.tail;
+    let mut status = Status::new("continuing a large deletion", log);
+    loop {
+        let is_due = tail.head().is_deleting && !tail.is_following();
+        if !is_due || !status.report(gateway.write(Request::ContinueDeletion).await.map(drop)) {
+            tail.store.sleep(TICK).await;
+        }
+    }
+}
+
+/// Regularly compacts all but the newest revisions. Never ends.
+pub async fn keep_revisions(gateway: Gateway, revisions: i64, log: Logger) {
+    /// This is etcd's interval.
+    const INTERVAL: Duration = Duration::from_secs(300);
+    let mut status = Status::new("compacting by the number of revisions", &log);
+    loop {
+        gateway.tail.store.sleep(INTERVAL).await;
+        let head = gateway.tail.head();
+        let revision = head.revision - revisions;
+        if revision > head.compacted.max(0) && !gateway.is_following() {
+            match gateway.write(Request::Compact { revision }).await {
+                Err(Error::Compacted) => {}
+                outcome => _ = status.report(outcome.map(drop)),
+            }
         }
     }
 }

@@ -13,17 +13,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use prost::Message;
-use security::Rights;
 use tokio::sync::mpsc;
 
-use super::error::{Error, Result};
+use super::error::{Error, Result, require};
 use super::gateway::Gateway;
+use super::identity::Identity;
 use super::keys::KeyRange;
 use super::kv::check::may_read;
 use super::log::ranges::Ranges;
 use super::log::subscriptions::Subscription;
 use super::log::tail::Tail;
 use super::state::record::{Head, Record};
+use crate::api::permission::Access;
 use crate::api::watch_create::Filter;
 use crate::api::watch_request::Kind;
 use crate::api::{Event, Header, WatchCreate, WatchRequest, WatchResponse};
@@ -55,7 +56,7 @@ impl Watcher {
             .iter()
             .flat_map(|record| record.events_in(&self.range).zip(repeat(record)));
         for (event, record) in events {
-            let filter = if event.is_delete { Filter::NoDelete } else { Filter::NoPut };
+            let filter = if event.is_delete { Filter::Nodelete } else { Filter::Noput };
             if event.revision() < next || self.request.filters.contains(&filter.into()) {
                 continue;
             }
@@ -91,8 +92,14 @@ impl Gateway {
     }
 
     /// Reads the log from `revision` on, at most up to `newest`, and keeps the records that have
-    /// events for the groups.
-    async fn read_step(&self, revision: i64, newest: i64, groups: &[&Ranges]) -> Result<Step> {
+    /// events for the groups. `wants_values` is asked whether a large deletion needs its values.
+    async fn read_step(
+        &self,
+        revision: i64,
+        newest: i64,
+        groups: &[&Ranges],
+        wants_values: &(dyn Fn() -> bool + Sync),
+    ) -> Result<Step> {
         let Tail { log_reads, limits, .. } = &*self.tail;
         let is_stored = self.is_only_stored(revision);
         let _permit = if is_stored { log_reads.acquire().await.ok() } else { None };
@@ -113,9 +120,17 @@ impl Gateway {
                 break;
             }
             read_weight += record.events_weight;
+            let is_continued = record.is_continued;
             if groups.iter().any(|group| group.is_changed_by(&record)) {
+                let drops_values = is_continued && !wants_values();
+                let record = if drops_values { Arc::new(record.without_values()) } else { record };
                 kept_weight += record.events_weight;
                 records.push(record);
+            }
+            // A revision is sent whole or not at all, because clients resume after their last one.
+            if is_continued {
+                require(kept_weight <= limits.watched_revision_weight_max, Error::Compacted)?;
+                continue;
             }
             // A client that reads slowly keeps the step alive.
             if read_weight.max(8 * kept_weight) >= limits.watch_step_weight {
@@ -139,14 +154,15 @@ impl Gateway {
             if newest <= after {
                 return Ok(newest);
             }
-            let step = match Box::pin(self.read_step(after + 1, newest, &[&ranges])).await {
-                Ok(step) => step,
-                Err(Error::Compacted) => return Ok(newest),
-                Err(error) => {
-                    self.tail.outlast(error).await?;
-                    continue;
-                }
-            };
+            let step =
+                match Box::pin(self.read_step(after + 1, newest, &[&ranges], &|| false)).await {
+                    Ok(step) => step,
+                    Err(Error::Compacted) => return Ok(newest),
+                    Err(error) => {
+                        self.tail.outlast(error).await?;
+                        continue;
+                    }
+                };
             let events = step.records.iter().flat_map(|record| record.events_in(&range));
             match events.map(Event::revision).find(|revision| *revision > after) {
                 Some(revision) => return Ok(revision),
@@ -158,7 +174,7 @@ impl Gateway {
 
 struct WatchStream<'a> {
     gateway: &'a Gateway,
-    rights: &'a Rights,
+    caller: &'a Identity,
     responses: &'a mpsc::Sender<WatchResponse>,
     watchers: BTreeMap<i64, Watcher>,
     /// The watchers by their next revision. No group is empty, and usually there is only one.
@@ -176,7 +192,7 @@ struct WatchStream<'a> {
 /// gets one in each `progress_interval`.
 pub async fn watch(
     gateway: &Gateway,
-    rights: &Rights,
+    caller: &Identity,
     progress_interval: Duration,
     requests: impl Stream<Item = Result<WatchRequest>> + Unpin,
     responses: &mpsc::Sender<WatchResponse>,
@@ -184,7 +200,7 @@ pub async fn watch(
     let (watchers, compacted, store) = (BTreeMap::new(), BTreeSet::new(), &gateway.tail.store);
     let mut stream = WatchStream {
         gateway,
-        rights,
+        caller,
         responses,
         watchers,
         groups: BTreeMap::new(),
@@ -309,12 +325,18 @@ impl WatchStream<'_> {
         Ok(())
     }
 
+    /// As in etcd, a watcher outlives the permission with which it was created.
+    fn authorize(&self, range: &KeyRange) -> Result {
+        require(may_read(&self.caller.rights, range), Error::PermissionDenied)?;
+        self.gateway.tail.accounts().admit(&self.caller.login)?.require(Access::Read, range)
+    }
+
     /// Why a watcher is not created, in etcd's words where it has them.
     fn refusal(&self, request: &WatchCreate, range: &KeyRange) -> Option<String> {
         Some(if request.start_revision < 0 {
             Error::Compacted.to_string()
-        } else if !may_read(self.rights, range) {
-            format!("rpc error: code = PermissionDenied desc = {}", Error::PermissionDenied)
+        } else if let Err(error) = self.authorize(range) {
+            format!("rpc error: code = {:?} desc = {error}", error.code())
         } else if !range.contains(&range.start) {
             "mvcc: watcher range is empty".to_owned()
         } else if request.watch_id != 0 && self.is_in_use(request.watch_id) {
@@ -369,10 +391,12 @@ impl WatchStream<'_> {
     async fn step(&mut self, revisions: &[i64], newest: i64) -> Result<i64> {
         let (Some(&first), tail) = (revisions.first(), &self.gateway.tail) else { return Ok(0) };
         let groups: Vec<&Ranges> = revisions.iter().map(|next| &self.groups[next]).collect();
-        let step = match Box::pin(self.gateway.read_step(first, newest, &groups)).await {
+        let wants_values = || self.watchers.values().any(|watcher| watcher.request.prev_kv);
+        let reading = Box::pin(self.gateway.read_step(first, newest, &groups, &wants_values));
+        let step = match reading.await {
             Err(Error::Compacted) => {
                 for id in Vec::from_iter(groups[0].ids()) {
-                    self.cancel(id, tail.head().compacted).await?;
+                    self.cancel(id, tail.head().compacted.max(first + 1)).await?;
                 }
                 return Ok(0);
             }

@@ -28,12 +28,13 @@ impl Service {
         (name, mut lease): (Bytes, i64),
         value: Option<Bytes>,
     ) -> Result<CampaignResponse, Status> {
-        let (open, rights) = (self.count_watch(), call.caller.rights().clone());
+        let open = self.count_watch();
+        let caller = call.identity.clone();
         let (_waiting, has_left) = oneshot::channel::<()>();
         let campaign = tokio::spawn(async move {
             let OpenWatch(service) = &open;
             if lease == 0 {
-                lease = service.grant(0, LEASE_SECONDS, &rights).await?.id;
+                lease = service.grant(0, LEASE_SECONDS, &caller).await?.id;
             }
             let given_up = async {
                 tokio::select! {
@@ -41,7 +42,7 @@ impl Service {
                     () = service.stopped() => {}
                 }
             };
-            service.gateway.campaign(Candidate::new(name, lease), value, &rights, given_up).await
+            service.gateway.campaign(Candidate::new(name, lease), value, &caller, given_up).await
         });
         let mut won = self.finish(call, campaign.await.unwrap_or(Err(Error::Stopped)))?;
         self.sign(&mut won.header);
@@ -56,7 +57,7 @@ fn given(leader: Option<Candidate>) -> Result<Candidate, Status> {
 #[tonic::async_trait]
 impl Lock for Service {
     async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
-        let (call, LockRequest { name, lease }) = self.admit("Lock", request)?;
+        let (call, LockRequest { name, lease }) = self.admit("Lock", request).await?;
         let CampaignResponse { header, leader } =
             self.run_campaign(&call, (name, lease), None).await?;
         Ok(Response::new(LockResponse { header, key: leader.unwrap_or_default().key }))
@@ -80,7 +81,8 @@ impl Election for Service {
         &self,
         request: Request<CampaignRequest>,
     ) -> Result<Response<CampaignResponse>, Status> {
-        let (call, CampaignRequest { name, lease, value }) = self.admit("Campaign", request)?;
+        let (call, CampaignRequest { name, lease, value }) =
+            self.admit("Campaign", request).await?;
         self.run_campaign(&call, (name, lease), Some(value)).await.map(Response::new)
     }
 
@@ -88,8 +90,8 @@ impl Election for Service {
         &self,
         request: Request<LeaderChange>,
     ) -> Result<Response<Acknowledgement>, Status> {
-        let (call, LeaderChange { leader, value }) = self.admit("Proclaim", request)?;
-        let written = self.gateway.proclaim(&given(leader)?, value, call.caller.rights()).await;
+        let (call, LeaderChange { leader, value }) = self.admit("Proclaim", request).await?;
+        let written = self.gateway.proclaim(&given(leader)?, value, &call.identity).await;
         Ok(Response::new(Acknowledgement { header: self.header(self.finish(&call, written)?) }))
     }
 
@@ -97,8 +99,8 @@ impl Election for Service {
         &self,
         request: Request<LeaderChange>,
     ) -> Result<Response<Acknowledgement>, Status> {
-        let (call, LeaderChange { leader, .. }) = self.admit("Resign", request)?;
-        let deleted = self.gateway.resign(&given(leader)?, call.caller.rights()).await;
+        let (call, LeaderChange { leader, .. }) = self.admit("Resign", request).await?;
+        let deleted = self.gateway.resign(&given(leader)?, &call.identity).await;
         Ok(Response::new(Acknowledgement { header: self.header(self.finish(&call, deleted)?) }))
     }
 
@@ -106,9 +108,8 @@ impl Election for Service {
         &self,
         request: Request<ElectionName>,
     ) -> Result<Response<LeaderResponse>, Status> {
-        let (call, ElectionName { name }) = self.admit("Leader", request)?;
-        let mut found =
-            self.finish(&call, self.gateway.leader(&name, call.caller.rights()).await)?;
+        let (call, ElectionName { name }) = self.admit("Leader", request).await?;
+        let mut found = self.finish(&call, self.gateway.leader(&name, &call.identity).await)?;
         self.sign(&mut found.header);
         Ok(Response::new(found))
     }
@@ -117,9 +118,9 @@ impl Election for Service {
         &self,
         request: Request<ElectionName>,
     ) -> Result<Response<Self::ObserveStream>, Status> {
-        let (call, ElectionName { name }) = self.admit("Observe", request)?;
-        let responses = self.stream(call, |service, caller, responses| async move {
-            service.gateway.observe(&name, caller.rights(), &responses).await
+        let (call, ElectionName { name }) = self.admit("Observe", request).await?;
+        let responses = self.stream(call, |service, call, responses| async move {
+            service.gateway.observe(&name, &call.identity, &responses).await
         });
         let open = self.count_watch();
         let encode = move |mut response: LeaderResponse| {

@@ -96,7 +96,7 @@ impl Iterator for Frames {
 }
 
 /// The prefix of a message of `length` bytes, and its first fields.
-fn message_start(length: usize, fields: &impl Message) -> Bytes {
+pub(super) fn message_start(length: usize, fields: &impl Message) -> Bytes {
     let mut data = Vec::with_capacity(PREFIX_BYTES + fields.encoded_len());
     data.put_u8(0);
     data.put_u32(u32::try_from(length).expect("the changes of a revision are limited"));

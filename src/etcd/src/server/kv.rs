@@ -28,12 +28,11 @@ impl Service {
         method: &'static str,
         request: Request<Op>,
     ) -> Result<Response<Answer>, Status> {
-        let (call, op) = self.admit(method, request)?;
+        let (call, op) = self.admit(method, request).await?;
         let may_write = op.may_write();
         let memory = PooledResult::new(&call.caller);
-        let executing = pin!(self.gateway.execute_within(op, call.caller.rights(), memory.clone()));
-        let outcome =
-            if may_write { self.gateway.in_time(executing).await } else { executing.await };
+        let executing = pin!(self.gateway.execute_within(op, &call.identity, memory.clone()));
+        let outcome = if may_write { self.propose(executing).await } else { executing.await };
         let mut answer = self.finish(&call, outcome)?;
         self.sign(match &mut answer {
             Answer::Range(response) => &mut response.header,
@@ -96,10 +95,10 @@ impl Kv for Service {
         &self,
         request: Request<RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        let (call, range) = self.admit("RangeStream", request)?;
+        let (call, range) = self.admit("RangeStream", request).await?;
         // The reader holds one page of a scan. Its chunks count when they are encoded.
         let memory = call.caller.reserve_streamed_result(PAGE_BYTES).await;
-        let opened = self.gateway.stream(&range, call.caller.rights()).await;
+        let opened = self.gateway.stream(&range, &call.identity).await;
         let mut reader = self.finish(&call, opened)?;
         Ok(Response::new(self.stream(call, |service, _, chunks| async move {
             let _memory = memory;
@@ -122,9 +121,9 @@ impl Kv for Service {
         &self,
         request: Request<CompactRequest>,
     ) -> Result<Response<Acknowledgement>, Status> {
-        let (call, CompactRequest { revision }) = self.admit("Compact", request)?;
-        let compacting = pin!(self.gateway.compact(revision, call.caller.rights()));
-        let compacted = self.gateway.in_time(compacting).await;
+        let (call, CompactRequest { revision }) = self.admit("Compact", request).await?;
+        let compacting = pin!(self.gateway.compact(revision, &call.identity));
+        let compacted = self.propose(compacting).await;
         Ok(Response::new(Acknowledgement { header: self.header(self.finish(&call, compacted)?) }))
     }
 }

@@ -4,7 +4,6 @@ use std::pin::pin;
 
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use security::Rights;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::service::Service;
@@ -14,7 +13,7 @@ use crate::api::{
     TimeToLiveRequest, TimeToLiveResponse,
 };
 use crate::cluster::random;
-use crate::core::{self, Error};
+use crate::core::{self, Error, Identity};
 
 /// The renewals of one stream that may be under way, so that they share calls.
 const RENEWALS_MAX: usize = 1024;
@@ -26,19 +25,19 @@ impl Service {
         &self,
         id: i64,
         ttl: i64,
-        rights: &Rights,
+        caller: &Identity,
     ) -> core::Result<LeaseResponse> {
         let id = if id == 0 { (random() >> 1).max(1).cast_signed() } else { id };
-        self.change_lease(id, core::Request::Grant { id, ttl }, rights).await
+        self.change_lease(id, core::Request::Grant { id, ttl }, caller).await
     }
 
     async fn change_lease(
         &self,
         id: i64,
         request: core::Request,
-        rights: &Rights,
+        caller: &Identity,
     ) -> core::Result<LeaseResponse> {
-        let reply = self.gateway.in_time(pin!(self.gateway.change_lease(request, rights))).await?;
+        let reply = self.propose(pin!(self.gateway.change_lease(request, caller))).await?;
         Ok(LeaseResponse { header: self.header(reply.revision), id, ttl: reply.ttl })
     }
 }
@@ -51,18 +50,18 @@ impl Lease for Service {
         &self,
         request: Request<GrantRequest>,
     ) -> Result<Response<LeaseResponse>, Status> {
-        let (call, GrantRequest { ttl, id }) = self.admit("LeaseGrant", request)?;
-        self.finish(&call, self.grant(id, ttl, call.caller.rights()).await).map(Response::new)
+        let (call, GrantRequest { ttl, id }) = self.admit("LeaseGrant", request).await?;
+        self.finish(&call, self.grant(id, ttl, &call.identity).await).map(Response::new)
     }
 
     async fn lease_revoke(
         &self,
         request: Request<LeaseId>,
     ) -> Result<Response<Acknowledgement>, Status> {
-        let (call, LeaseId { id }) = self.admit("LeaseRevoke", request)?;
-        let rights = call.caller.rights();
-        let revoke = core::Request::Revoke { id, rights: rights.clone() };
-        let header = self.finish(&call, self.change_lease(id, revoke, rights).await)?.header;
+        let (call, LeaseId { id }) = self.admit("LeaseRevoke", request).await?;
+        let caller = &call.identity;
+        let revoke = core::Request::Revoke { id };
+        let header = self.finish(&call, self.change_lease(id, revoke, caller).await)?.header;
         Ok(Response::new(Acknowledgement { header }))
     }
 
@@ -70,15 +69,15 @@ impl Lease for Service {
         &self,
         request: Request<Streaming<LeaseId>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let (call, requests) = self.admit("LeaseKeepAlive", request)?;
-        Ok(Response::new(self.stream(call, |service, caller, responses| async move {
+        let (call, requests) = self.admit("LeaseKeepAlive", request).await?;
+        Ok(Response::new(self.stream(call, |service, call, responses| async move {
             let service = &service;
-            let caller = &caller;
+            let call = &call;
             let renew = |request: Result<LeaseId, Status>| async move {
                 let id = request.map_err(|status| Error::Limit(status.message().to_owned()))?.id;
-                let mut memory = caller.reservation();
+                let mut memory = call.caller.reservation();
                 memory.resize(RENEWAL_BYTES);
-                service.change_lease(id, core::Request::Renew { id }, caller.rights()).await
+                service.change_lease(id, core::Request::Renew { id }, &call.identity).await
             };
             let mut renewals = requests.map(renew).buffered(RENEWALS_MAX);
             while let Some(renewal) = renewals.next().await {
@@ -92,8 +91,8 @@ impl Lease for Service {
         &self,
         request: Request<TimeToLiveRequest>,
     ) -> Result<Response<TimeToLiveResponse>, Status> {
-        let (call, request) = self.admit("LeaseTimeToLive", request)?;
-        let found = self.gateway.time_to_live(request, call.caller.rights()).await;
+        let (call, request) = self.admit("LeaseTimeToLive", request).await?;
+        let found = self.gateway.time_to_live(request, &call.identity).await;
         let mut response = self.finish(&call, found)?;
         self.sign(&mut response.header);
         Ok(Response::new(response))
@@ -103,8 +102,8 @@ impl Lease for Service {
         &self,
         request: Request<Empty>,
     ) -> Result<Response<LeasesResponse>, Status> {
-        let (call, _) = self.admit("LeaseLeases", request)?;
-        let mut response = self.finish(&call, self.gateway.leases().await)?;
+        let (call, _) = self.admit("LeaseLeases", request).await?;
+        let mut response = self.finish(&call, self.gateway.leases(&call.identity).await)?;
         self.sign(&mut response.header);
         Ok(Response::new(response))
     }

@@ -1,39 +1,65 @@
-//! The pages of a gateway, and the refusal of everything that it does not serve.
+//! The pages of a gateway: probes, the version, and metrics.
 
 use std::sync::Arc;
 
-use admission::{Acceptor, Deadline, is_grpc};
+use admission::{Acceptor, SharedPort};
 use axum::Router;
 use axum::extract::Request;
 use axum::http::{StatusCode, Uri, header};
-use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use http_body_util::BodyExt;
 use metrics::{Exposition, Metric};
 use serde_json::json;
-use tonic::{Code, Status};
+use tonic::body::Body;
 
 use super::service::Service;
-use super::status::ETCD_VERSION;
+use crate::api::ETCD_VERSION;
 
-/// Characters of a path that a refusal repeats.
-const PATH_CHARS_MAX: usize = 100;
+/// etcd's probes, with the names of their checks.
+const PROBES: [(&str, &[&str]); 2] = [
+    ("/livez", &["serializable_read"]),
+    ("/readyz", &["data_corruption", "serializable_read", "linearizable_read", "non_learner"]),
+];
+/// A store's histogram, and etcd's name for the same.
+const LOG_SYNCS: (&str, &str) =
+    ("flotilla_log_sync_duration_seconds", "etcd_disk_wal_fsync_duration_seconds");
 
-pub(super) fn add(mut grpc: Router, service: &Service, acceptor: Arc<Acceptor>) -> Router {
-    let [for_health, for_readiness, for_metrics] = [(); 3].map(|()| service.clone());
+/// What `/metrics` shows on a port.
+#[derive(Clone)]
+pub(super) enum MetricsSource {
+    Gateway(Arc<Acceptor>),
+    /// All roles of the node.
+    Node(SharedPort),
+}
+
+pub(super) fn add(mut router: Router, service: &Service, source: MetricsSource) -> Router {
+    for (path, checks) in PROBES {
+        let singles = checks.chunks(1).map(|one| (format!("{path}/{}", one[0]), one));
+        for (path, checks) in singles.chain([(path.to_owned(), checks)]) {
+            let service = service.clone();
+            router = router.route(&path, get(async move |uri: Uri| probe(&service, checks, &uri)));
+        }
+    }
+    let for_health = service.clone();
+    let for_metrics = service.clone();
     let version =
         json!({ "etcdserver": ETCD_VERSION, "etcdcluster": ETCD_VERSION, "storage": ETCD_VERSION });
-    for check in ["", "/serializable_read"] {
-        grpc = grpc.route(&format!("/livez{check}"), get(async || "ok\n"));
-    }
-    let ready = get(async move || readiness(&for_readiness));
-    for check in ["", "/serializable_read", "/linearizable_read", "/data_corruption"] {
-        grpc = grpc.route(&format!("/readyz{check}"), ready.clone());
-    }
-    grpc.route("/health", get(async move |uri: Uri| health(&for_health, &uri)))
+    let metrics = async move |request: Request| {
+        let page = match &source {
+            MetricsSource::Gateway(acceptor) => gateway_metrics(&for_metrics, acceptor),
+            MetricsSource::Node(node) => node_metrics(node, request).await,
+        };
+        ([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], page)
+    };
+    router
+        .route("/health", get(async move |uri: Uri| health(&for_health, &uri)))
         .route("/version", get(async move || as_json(StatusCode::OK, &version)))
-        .route("/metrics", get(async move || metrics(&for_metrics, &acceptor)))
-        .layer(from_fn(answer_as_etcd))
+        .route("/metrics", get(metrics))
+}
+
+fn parameters(uri: &Uri) -> impl Iterator<Item = &str> {
+    uri.query().unwrap_or_default().split('&')
 }
 
 fn as_json(status: StatusCode, value: &serde_json::Value) -> Response {
@@ -43,9 +69,9 @@ fn as_json(status: StatusCode, value: &serde_json::Value) -> Response {
 /// Liveness probes for etcd ask with `serializable=true`, which succeeds without a cluster, and
 /// with `exclude=NOSPACE`, which succeeds on a full disk.
 fn health(service: &Service, uri: &Uri) -> Response {
-    let has = |parameter| uri.query().unwrap_or_default().split('&').any(|own| own == parameter);
+    let has = |parameter| parameters(uri).any(|own| own == parameter);
     let is_local = has("serializable=true");
-    let shows_alarm = service.gateway.lacks_space() && !has("exclude=NOSPACE");
+    let shows_alarm = service.gateway.has_alarm() && !has("exclude=NOSPACE");
     let (status, reason) = match service.readiness() {
         _ if shows_alarm => (StatusCode::SERVICE_UNAVAILABLE, "ALARM NOSPACE".to_owned()),
         Err(reason) if !is_local => (StatusCode::SERVICE_UNAVAILABLE, reason),
@@ -54,15 +80,50 @@ fn health(service: &Service, uri: &Uri) -> Response {
     as_json(status, &json!({ "health": status.is_success().to_string(), "reason": reason }))
 }
 
-fn readiness(service: &Service) -> Response {
-    match service.readiness() {
-        Ok(()) => "ok\n".into_response(),
-        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response(),
+/// The response has a line for each check if one fails, or with the parameter `verbose`.
+fn probe(service: &Service, checks: &[&str], uri: &Uri) -> Response {
+    let excluded: Vec<&str> =
+        parameters(uri).filter_map(|own| own.strip_prefix("exclude=")).collect();
+    let mut lines = String::new();
+    let mut has_failed = false;
+    for name in checks.iter().filter(|name| !excluded.contains(name)) {
+        let outcome = if uri.path().starts_with("/livez") { Ok(()) } else { check(service, name) };
+        has_failed |= outcome.is_err();
+        lines += &match outcome {
+            Ok(()) => format!("[+]{name} ok\n"),
+            Err(reason) => format!("[-]{name} failed: {reason}\n"),
+        };
+    }
+    if has_failed {
+        return (StatusCode::SERVICE_UNAVAILABLE, lines).into_response();
+    }
+    let is_verbose = parameters(uri).any(|own| own.starts_with("verbose"));
+    if is_verbose { lines + "ok\n" } else { "ok\n".to_owned() }.into_response()
+}
+
+fn check(service: &Service, name: &str) -> Result<(), String> {
+    match name {
+        "linearizable_read" => service.readiness(),
+        "non_learner" => match service.members.known().roster.get(service.members.own_id()) {
+            Ok(own) if own.member.is_learner => Err("the member is a learner".to_owned()),
+            _ => Ok(()),
+        },
+        _ => service.gateway.refusal().map_or(Ok(()), |refusal| Err(refusal.to_string())),
     }
 }
 
-fn metrics(service: &Service, acceptor: &Acceptor) -> Response {
-    let (mut page, (head, applied)) = (Exposition::new("flotilla_etcd_"), service.gateway.heads());
+async fn node_metrics(node: &SharedPort, request: Request) -> String {
+    let response = node.metrics_page(request.map(Body::new)).await;
+    let page = response.into_body().collect().await.unwrap_or_default().to_bytes();
+    let page = String::from_utf8_lossy(&page);
+    let (own_name, etcd_name) = LOG_SYNCS;
+    let syncs: String = page.split_inclusive('\n').filter(|line| line.contains(own_name)).collect();
+    syncs.replace(own_name, etcd_name) + &page
+}
+
+fn gateway_metrics(service: &Service, acceptor: &Acceptor) -> String {
+    let mut page = Exposition::new("flotilla_etcd_");
+    let (head, applied) = service.gateway.heads();
     let silence = service.gateway.silence().as_secs();
     let gauges = [
         ("revision", "The newest revision.", head.revision.unsigned_abs()),
@@ -87,45 +148,36 @@ fn metrics(service: &Service, acceptor: &Acceptor) -> Response {
     page.extend(service.counters.list());
     page.extend(service.gateway.counters());
     page.extend(acceptor.metrics());
-    ([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], page.finish()).into_response()
+    add_series_of_etcd(service, &mut page);
+    service.calls.write(&mut page);
+    page.finish()
 }
 
-/// Gives etcd's answers where tonic has its own: it refuses an unknown method without a word.
-async fn answer_as_etcd(mut request: Request, next: Next) -> Response {
-    let (uri, is_grpc) = (request.uri().clone(), is_grpc(request.headers()));
-    if !is_grpc && uri.path().starts_with("/v3") {
-        let reason = "flotilla etcd does not serve etcd's JSON gateway: use gRPC";
-        let code = i32::from(Code::Unimplemented);
-        let refusal = json!({ "error": reason, "message": reason, "code": code });
-        return as_json(StatusCode::NOT_IMPLEMENTED, &refusal);
+/// Adds those of etcd's series that have a meaning here.
+fn add_series_of_etcd(service: &Service, page: &mut Exposition) {
+    let (head, _) = service.gateway.heads();
+    let is_leader = service.members.leader(&service.members.known()) == service.members.own_id();
+    page.set_prefix("etcd_server_");
+    page.gauge(
+        "has_leader",
+        "1 if the gateway can use its cluster.",
+        service.readiness().is_ok().into(),
+    );
+    page.gauge("is_leader", "1 if the status names this member as the leader.", is_leader.into());
+    let changes = service.gateway.writer_changes();
+    page.labelled_counter("leader_changes_seen_total", "Changes of the writer.", &[], changes);
+    let failed = service.counters.writes_unavailable.get();
+    page.labelled_counter(
+        "proposals_failed_total",
+        "Writes that the cluster has failed.",
+        &[],
+        failed,
+    );
+    if service.config.quota_bytes > 0 {
+        page.gauge("quota_backend_bytes", "The setting quota_bytes.", service.config.quota_bytes);
     }
-    // A client that has a password goes on without it after exactly this answer.
-    if is_grpc && uri.path() == "/etcdserverpb.Auth/Authenticate" {
-        return Status::failed_precondition("etcdserver: authentication is not enabled")
-            .into_http();
+    page.set_prefix("etcd_mvcc_db_total_size_");
+    for name in ["in_bytes", "in_use_in_bytes"] {
+        page.gauge(name, "Size of the newest keys and values.", head.bytes);
     }
-    // tonic does not pass the URI to a service.
-    if uri.path() == "/etcdserverpb.Cluster/MemberList" {
-        request.extensions_mut().insert(uri.clone());
-    }
-    let response = match request.extensions().get().copied() {
-        None => next.run(request).await,
-        Some(Deadline(end)) => tokio::time::timeout_at(end, next.run(request))
-            .await
-            .unwrap_or_else(|_| Status::deadline_exceeded("context deadline exceeded").into_http()),
-    };
-    let headers = response.headers();
-    let code = headers.get("grpc-status").map(|code| Code::from_bytes(code.as_bytes()));
-    if code != Some(Code::Unimplemented) || headers.contains_key("grpc-message") {
-        return response;
-    }
-    let path: String = uri.path().chars().skip(1).take(PATH_CHARS_MAX).collect();
-    let advice = match path.split_once('/').unwrap_or_default() {
-        ("etcdserverpb.Auth", _) => ": rights come from certificates and the access file",
-        ("etcdserverpb.Cluster", _) => ": a gateway is a member while it runs",
-        (_, "Snapshot") => ": use `flotilla backup`",
-        (_, "Defragment") => ": the stores free space by themselves",
-        _ => "",
-    };
-    Status::unimplemented(format!("flotilla etcd does not serve {path}{advice}")).into_http()
 }

@@ -28,7 +28,7 @@ impl Service {
             value: safe_point.to_string().into(),
             ..KeyValue::default()
         };
-        let header = self.header(self.gateway.heads().0.revision);
+        let header = self.known_header();
         Ok(Response::new(RangeResponse { header, kvs: vec![pair], count: 1, more: false }))
     }
 }

@@ -1,24 +1,33 @@
 //! What all calls share: the caller, the time limit, headers, errors and counters.
 
 use std::ops::Deref;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use admission::Caller;
-use client::{Class, Client};
+use client::Client;
 use futures::stream::{self, BoxStream, StreamExt};
-use tokio::sync::{mpsc, watch};
+use security::Role;
+use slog::Logger;
+use tokio::sync::{Semaphore, mpsc, watch};
+use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Status};
 
+use super::auth::passwords::Passwords;
+use super::auth::web_tokens::WebTokens;
+use super::call_metrics::CallMetrics;
 use super::config::Config;
+use super::json::FromJson;
+use super::members::{Known, Members};
 use super::memory::UnsentEvents;
-use crate::api::Header;
-use crate::core::{Error, Gateway, Membership, Result};
+use crate::api::link::Login;
+use crate::api::link::login::Proof;
+use crate::api::{Empty, Header};
+use crate::core::{Error, Gateway, Identity, Result, Tokens};
 
-/// After this time without contact to the cluster, the gateway is not healthy. etcd waits as long
-/// before it tells the same.
-const SILENCE_MAX: Duration = Duration::from_secs(3);
-const SILENCE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Each snapshot takes 32 MiB, and a temporary file of its size.
+const SNAPSHOTS_MAX: usize = 2;
 /// etcd's clients do not decide anything by the term.
 pub(super) const TERM: u64 = 1;
 
@@ -28,6 +37,8 @@ metrics::counters! {
         requests,
         /// Calls that have failed because the cluster did not answer in time.
         requests_unavailable,
+        /// Writes among those calls.
+        writes_unavailable,
         /// Events that were sent to watchers.
         watch_events,
     }
@@ -36,7 +47,15 @@ metrics::counters! {
 pub(super) struct Shared {
     pub(super) gateway: Gateway,
     pub(super) client: Client,
-    pub(super) membership: Membership,
+    pub(super) config: Config,
+    pub(super) log: Logger,
+    pub(super) members: Members,
+    pub(super) passwords: Passwords,
+    pub(super) tokens: Tokens,
+    /// They take the place of the other tokens.
+    pub(super) web_tokens: Option<WebTokens>,
+    pub(super) snapshots: Semaphore,
+    pub(super) calls: CallMetrics,
     pub(super) counters: Counters,
     pub(super) progress_interval: Duration,
     /// The number of open streams of watches.
@@ -46,16 +65,22 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    /// `registered` is the name by which the scheduler knows the gateway.
     pub(super) fn new(
         gateway: Gateway,
         client: Client,
+        members: Members,
         config: &Config,
-        registered: &str,
-    ) -> Shared {
-        let scheme = if config.security.is_enabled() { "https" } else { "http" };
-        Shared {
-            membership: Membership::new(gateway.clone(), registered, scheme),
+        log: &Logger,
+    ) -> std::result::Result<Shared, String> {
+        Ok(Shared {
+            config: config.clone(),
+            log: log.clone(),
+            members,
+            passwords: Passwords::new(config.bcrypt_cost),
+            tokens: Tokens::new(gateway.clone(), config.token_time_to_live()),
+            web_tokens: config.web_tokens().map_err(|error| error.to_string())?,
+            snapshots: Semaphore::new(SNAPSHOTS_MAX),
+            calls: CallMetrics::new(),
             gateway,
             client,
             counters: Counters::default(),
@@ -63,18 +88,35 @@ impl Shared {
             watch_streams: watch::Sender::new(0),
             unsent_events: UnsentEvents::default(),
             is_stopping: watch::Sender::new(false),
-        }
+        })
     }
 }
 
+/// What a port serves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PortKind {
+    /// All roles of a node.
+    Node,
+    /// etcd's API, and the links of other gateways.
+    Gateway,
+    /// Only etcd's API.
+    Clients,
+    /// Only metrics and probes.
+    Metrics,
+}
+
+/// The gateway, as it serves on one port.
 #[derive(Clone)]
-pub(super) struct Service(pub(super) Arc<Shared>);
+pub(super) struct Service {
+    pub(super) shared: Arc<Shared>,
+    pub(super) port: PortKind,
+}
 
 impl Deref for Service {
     type Target = Shared;
 
     fn deref(&self) -> &Shared {
-        &self.0
+        &self.shared
     }
 }
 
@@ -88,8 +130,10 @@ impl Drop for OpenWatch {
 }
 
 /// A call whose request has been taken.
+#[derive(Clone)]
 pub(super) struct Call {
     pub(super) caller: Caller,
+    pub(super) identity: Identity,
     method: &'static str,
     /// The client wants an error, instead of silence, from a gateway that is cut off.
     requires_leader: bool,
@@ -98,41 +142,26 @@ pub(super) struct Call {
 impl Call {
     pub(super) fn status(&self, error: &Error) -> Status {
         if *error == Error::PermissionDenied {
-            self.caller.refuse(self.method, "the access file does not allow the request");
+            let reason = match self.identity.rights.role {
+                Role::Restricted => "the access file does not allow the request",
+                _ => "its roles do not allow the request",
+            };
+            self.caller.refuse(self.method, reason);
         }
-        Status::new(code(error), error.to_string())
+        Status::new(error.code(), error.to_string())
     }
 }
 
-fn code(error: &Error) -> Code {
-    match error {
-        Error::EmptyKey
-        | Error::KeyNotFound
-        | Error::ValueProvided
-        | Error::LeaseProvided
-        | Error::TooManyOps
-        | Error::DuplicateKey
-        | Error::InvalidSort
-        | Error::RequestTooLarge
-        | Error::Limit(_) => Code::InvalidArgument,
-        Error::Compacted | Error::FutureRevision | Error::LeaseTooLong => Code::OutOfRange,
-        Error::NoSpace | Error::NoMemory { .. } => Code::ResourceExhausted,
-        Error::LeaseNotFound => Code::NotFound,
-        Error::LeaseExists | Error::Importing | Error::NotEmpty => Code::FailedPrecondition,
-        Error::PermissionDenied => Code::PermissionDenied,
-        Error::NoLeader | Error::Timeout | Error::Stalled | Error::Stopped => Code::Unavailable,
-        Error::Unsupported(_) => Code::Unimplemented,
-        Error::Election(_) => Code::Unknown,
-        Error::Break(_) | Error::Repairing | Error::NotWriter => Code::Unavailable,
-        Error::Damaged(_) | Error::LaterFormat(_) => Code::DataLoss,
-        Error::Cluster(cause) if cause.class() == Class::Refused && !error.is_too_old() => {
-            Code::FailedPrecondition
-        }
-        Error::Cluster(_) => Code::Unavailable,
-    }
+fn token_in(metadata: &MetadataMap) -> Option<&str> {
+    let value = metadata.get("token").or_else(|| metadata.get("authorization"))?.to_str().ok()?;
+    Some(value.strip_prefix("Bearer ").unwrap_or(value)).filter(|token| !token.is_empty())
 }
 
 impl Service {
+    pub(super) fn on(&self, port: PortKind) -> Service {
+        Service { shared: Arc::clone(&self.shared), port }
+    }
+
     pub(super) fn stop(&self) {
         self.is_stopping.send_replace(true);
     }
@@ -142,16 +171,13 @@ impl Service {
         let _ = self.is_stopping.subscribe().wait_for(|is_stopping| *is_stopping).await;
     }
 
-    fn is_cut_off(&self) -> bool {
-        self.gateway.silence() > SILENCE_MAX
-    }
-
     pub(super) fn readiness(&self) -> std::result::Result<(), String> {
         match self.gateway.refusal() {
             Some(refusal) => Err(refusal.to_string()),
-            None if self.is_cut_off() => {
-                Err(format!("the cluster has not answered for {SILENCE_MAX:?}"))
-            }
+            None if self.gateway.is_cut_off() => Err(format!(
+                "the cluster has not answered for {}s",
+                self.gateway.silence().as_secs()
+            )),
             None => Ok(()),
         }
     }
@@ -159,7 +185,8 @@ impl Service {
     /// Adds the identity of this gateway.
     pub(super) fn sign(&self, header: &mut Option<Header>) {
         let Header { revision, .. } = header.unwrap_or_default();
-        let (cluster_id, member_id) = (self.membership.cluster_id, self.membership.own.id);
+        let cluster_id = self.members.membership.cluster_id;
+        let member_id = self.members.own_id();
         *header = Some(Header { cluster_id, member_id, revision, raft_term: TERM });
     }
 
@@ -169,7 +196,12 @@ impl Service {
         header
     }
 
-    pub(super) fn admit<R>(
+    /// The header with the newest revision that this gateway knows.
+    pub(super) fn known_header(&self) -> Option<Header> {
+        self.header(self.gateway.heads().0.revision)
+    }
+
+    pub(super) async fn admit<R>(
         &self,
         method: &'static str,
         request: Request<R>,
@@ -178,11 +210,53 @@ impl Service {
         let caller = extensions.remove::<Caller>();
         let caller = caller.ok_or_else(|| Status::unauthenticated("the caller is unknown"))?;
         let requires_leader = metadata.get("hasleader").is_some_and(|value| value == "true");
-        let call = Call { caller, method, requires_leader };
-        match requires_leader && self.is_cut_off() {
-            true => Err(call.status(&Error::NoLeader)),
-            false => Ok((call, message)),
+        let identity = Identity { rights: caller.rights().clone(), login: Login::default() };
+        let mut call = Call { caller, identity, method, requires_leader };
+        if requires_leader && self.gateway.is_cut_off() {
+            return Err(call.status(&Error::NoLeader));
         }
+        let login = self.identify(&call.caller, &metadata, extensions.remove()).await;
+        call.identity.login = login.map_err(|error| call.status(&error))?;
+        Ok((call, message))
+    }
+
+    async fn identify(
+        &self,
+        caller: &Caller,
+        metadata: &MetadataMap,
+        json: Option<FromJson>,
+    ) -> Result<Login> {
+        // As in etcd, a certificate is no login for JSON, where it may be that of a proxy.
+        let takes_name = self.config.client_cert_auth && json.is_none();
+        match (token_in(metadata), &self.web_tokens, caller.certified_name()) {
+            (Some(token), Some(web_tokens), _) => Ok(web_tokens.identify(token)),
+            (Some(token), None, _) => self.tokens.identify(token).await,
+            (None, _, Some(name)) if takes_name => {
+                Ok(Login::of(name, Proof::Certificate(Empty {})))
+            }
+            (None, _, _) => Ok(Login::default()),
+        }
+    }
+
+    /// Brings view and roster up to date if the cluster answers. Operators look during outages.
+    pub(super) async fn observe_cluster(&self, call: &Call) -> Result<Known> {
+        let (synced, known) =
+            tokio::join!(self.gateway.sync_unless_cut_off(), self.members.newest_or_known());
+        synced?;
+        self.gateway.require_known_user(&call.identity)?;
+        Ok(known)
+    }
+
+    /// Limits the time of a write, and counts it if the cluster makes it fail.
+    pub(super) async fn propose<T>(
+        &self,
+        write: Pin<&mut impl Future<Output = Result<T>>>,
+    ) -> Result<T> {
+        let outcome = self.gateway.in_time(write).await;
+        if outcome.as_ref().is_err_and(|error| error.code() == Code::Unavailable) {
+            self.counters.writes_unavailable.increment();
+        }
+        outcome
     }
 
     /// Counts a call, and translates its error.
@@ -210,16 +284,11 @@ impl Service {
         call: &Call,
         work: impl Future<Output = Result<T>>,
     ) -> Result<T> {
-        let cut_off = async {
-            while !self.is_cut_off() {
-                tokio::time::sleep(SILENCE_CHECK_INTERVAL).await;
-            }
-        };
         tokio::select! {
             biased;
             outcome = Box::pin(work) => outcome,
             () = self.stopped() => Err(Error::Stopped),
-            () = cut_off, if call.requires_leader => Err(Error::NoLeader),
+            () = self.gateway.until_cut_off(), if call.requires_leader => Err(Error::NoLeader),
         }
     }
 
@@ -228,14 +297,14 @@ impl Service {
     pub(super) fn stream<T, F>(
         &self,
         call: Call,
-        produce: impl FnOnce(Service, Caller, mpsc::Sender<T>) -> F,
+        produce: impl FnOnce(Service, Call, mpsc::Sender<T>) -> F,
     ) -> BoxStream<'static, std::result::Result<T, Status>>
     where
         T: Send + 'static,
         F: Future<Output = Result> + Send + 'static,
     {
         let (sender, mut responses) = mpsc::channel(1);
-        let producing = produce(self.clone(), call.caller.clone(), sender.clone());
+        let producing = produce(self.clone(), call.clone(), sender.clone());
         let service = self.clone();
         let task = tokio::spawn(async move {
             let outcome = tokio::select! {

@@ -18,12 +18,12 @@ impl Watch for Service {
         &self,
         request: Request<Streaming<WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let (call, requests) = self.admit("Watch", request)?;
+        let (call, requests) = self.admit("Watch", request).await?;
         let requests = requests.map_err(|status| Error::Limit(status.message().to_owned()));
         let caller = call.caller.clone();
-        let responses = self.stream(call, |service, caller, responses| async move {
+        let responses = self.stream(call, |service, call, responses| async move {
             let (gateway, interval) = (&service.gateway, service.progress_interval);
-            core::watch(gateway, caller.rights(), interval, requests, &responses).await
+            core::watch(gateway, &call.identity, interval, requests, &responses).await
         });
         let open = self.count_watch();
         let encode = move |mut response: WatchResponse| {

@@ -1,5 +1,6 @@
 //! The flags, configuration files and logs of the servers, which [`serve`] runs.
 
+pub(crate) mod as_etcd;
 pub(crate) mod config;
 pub(crate) mod environment;
 pub(crate) mod gateway;

@@ -28,7 +28,9 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 pub use self::options::Options;
+pub(crate) use self::options::has_cluster;
 pub use self::own_settings::NodeSettings;
+pub(crate) use self::own_settings::{PEER_COUNTS, Peer};
 use crate::error::Error;
 
 /// The gateway's whole `etcdserverpb` comes last, and so replaces the scheduler's part of it.

@@ -1,5 +1,7 @@
 //! The settings of a node's roles, as they follow from those of the node.
 
+use std::path::Path;
+
 use security::{Address, Security, SecurityConfig, host_port};
 use settings::{Declared, Setting, Table};
 
@@ -10,6 +12,13 @@ use crate::error::Error;
 /// The settings of the roles that a node does not offer, because it derives them.
 const DERIVED: [&str; 5] = ["schedulers", "listen", "advertise_url", "name", "initial_stores"];
 
+const STORE_DIR: &str = "store";
+
+/// Whether the node with this directory has founded or joined a cluster.
+pub(crate) fn has_cluster(data_dir: &Path) -> bool {
+    server::saved_scheduler_count(&data_dir.join(STORE_DIR)) > 0
+}
+
 /// The options of a node.
 #[derive(Clone)]
 pub struct Options {
@@ -18,7 +27,7 @@ pub struct Options {
     /// The settings of its store, which has those of the port and of TLS too.
     pub store: server::Config,
     pub(super) scheduler: scheduler::server::Config,
-    pub(super) gateway: etcd::server::Config,
+    pub(crate) gateway: etcd::server::Config,
     /// Whether the node has joined, or joins now, and has not run a scheduler so far.
     pub(super) lacks_scheduler: bool,
 }
@@ -44,14 +53,18 @@ impl Options {
     pub fn from_table(table: &Table) -> Result<Options, String> {
         let node = NodeSettings::from_table(table)?;
         node.validate()?;
-        let security = Security::load_for_server(SecurityConfig::from_table(table)?);
+        let files = SecurityConfig::from_table(table)?;
+        let security = match node.verify_peers {
+            true => Security::load_for_server(files),
+            false => Security::load_unverified(files),
+        };
         let security = security.map_err(|error| error.to_string())?;
         // One half is the store's, with the calls of all clients. The other half is for the calls
         // that the relay and the gateway make, for the gateway's cache and log, and the scheduler.
         let half_budget = node.memory_budget_bytes / 2;
         let store = server::Config {
             addr: node.addr.clone(),
-            data_dir: node.data_dir.join("store"),
+            data_dir: node.data_dir.join(STORE_DIR),
             memory_budget_bytes: half_budget,
             streams_per_connection_max: node.streams_per_connection_max,
             raftstore: Declared::from_table(table)?,
@@ -69,12 +82,15 @@ impl Options {
         let gateway = etcd::server::Config {
             memory_budget_bytes: half_budget,
             security,
+            temporary_dir: node.data_dir.clone(),
             ..Declared::from_table(table)?
         };
-        gateway.validate().map_err(|error| error.to_string())?;
+        gateway.validate()?;
+        if gateway.has_only_client_port() {
+            return Err("setting `cert_file` needs listen_client_urls in a node".to_owned());
+        }
         // A store that has saved the addresses of schedulers must not get a new cluster beside it.
-        let has_joined =
-            !node.join.is_empty() || server::saved_scheduler_count(&store.data_dir) > 0;
+        let has_joined = !node.join.is_empty() || has_cluster(&node.data_dir);
         let lacks_scheduler = has_joined && !node.scheduler_dir().exists();
         Ok(Options { node, store, scheduler, gateway, lacks_scheduler })
     }

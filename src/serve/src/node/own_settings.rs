@@ -9,7 +9,7 @@ use settings::{Declared, declare};
 /// The longest name that a scheduler accepts.
 const NAME_CHARS_MAX: usize = 64;
 /// The numbers of members with which a group of schedulers can begin.
-const PEER_COUNTS: [usize; 3] = [1, 3, 5];
+pub(crate) const PEER_COUNTS: [usize; 3] = [1, 3, 5];
 
 declare! {
     /// The settings of a node itself. They take the place of its roles' settings of the same names.
@@ -34,6 +34,9 @@ declare! {
         memory_budget_bytes: usize = 1 << 30, min = 32 << 20;
         /// Whether the node serves etcd's API.
         serve_etcd: bool = true;
+        /// Whether TLS checks certificates; false: it only encrypts, with cert_path and key_path,
+        /// and admits everybody.
+        verify_peers: bool = true;
         /// Maximum concurrent calls on one connection; further calls wait.
         streams_per_connection_max: u32 = 8192, min = 1;
     }
@@ -69,9 +72,9 @@ impl NodeSettings {
 }
 
 /// An entry of the setting `peers`.
-pub(super) struct Peer {
-    pub(super) name: String,
-    pub(super) address: Address,
+pub(crate) struct Peer {
+    pub(crate) name: String,
+    pub(crate) address: Address,
 }
 
 impl Peer {
@@ -81,6 +84,15 @@ impl Peer {
                 Ok(Peer { name: name.to_owned(), address: Address::parse_url(url)? })
             }
             None => Address::parse_url(entry).map(Peer::at),
+        }
+    }
+
+    /// Takes the name if a scheduler accepts it, and otherwise derives one.
+    pub(crate) fn named(name: &str, address: Address) -> Peer {
+        let is_usual = |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
+        match (1..=NAME_CHARS_MAX).contains(&name.len()) && name.chars().all(is_usual) {
+            true => Peer { name: name.to_owned(), address },
+            false => Peer::at(address),
         }
     }
 

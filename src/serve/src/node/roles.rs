@@ -2,7 +2,8 @@
 //!
 //! The first nodes run a scheduler from their start, and one that joins fills a vacancy in their
 //! group. The gateway writes keys of its own into the cluster, and a restore of etcd's data needs
-//! it stopped. So it starts only when the cluster has a client of etcd's API.
+//! it stopped. So it starts only when the cluster has a client of etcd's API, or if it has ports of
+//! its own.
 
 use std::time::Duration;
 
@@ -140,17 +141,23 @@ pub(super) async fn gateway(
 ) -> Result<(), Error> {
     let stop = stop.shared();
     if options.node.serve_etcd {
-        tokio::select! {
-            () = port.await_first_call(NodeRole::Gateway) => {}
-            () = await_other_gateway(&options) => {}
-            () = stop.clone() => return Ok(()),
+        let is_on_demand = !options.gateway.has_further_ports();
+        if is_on_demand {
+            tokio::select! {
+                () = port.await_first_call(NodeRole::Gateway) => {}
+                () = await_other_gateway(&options) => {}
+                () = stop.clone() => return Ok(()),
+            }
         }
         let shared = Port::Shared(port.clone());
         let serving =
             etcd::server::serve(options.gateway, shared, log.clone(), stop.clone().boxed());
         let on_own_threads = move || crate::gateway::runtime().map(|own| own.block_on(serving));
         let ended = tokio::task::spawn_blocking(on_own_threads).await.map_err(Error::failed)??;
-        // Any client can start the gateway, so its failure must not end the store.
+        if !is_on_demand {
+            return ended.map_err(Error::Failed);
+        }
+        // Any client can start this gateway, so its failure must not end the store.
         if let Err(reason) = ended {
             error!(log, "the gateway has failed, and the node goes on without it"; "reason" => reason);
         }

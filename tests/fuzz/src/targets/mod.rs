@@ -3,6 +3,7 @@
 
 mod commands;
 mod config;
+mod etcd_file;
 mod fixture;
 mod keys;
 mod load;
@@ -25,9 +26,10 @@ pub struct Target {
     generate: fn(&mut Random) -> Vec<u8>,
 }
 
-static TARGETS: [Target; 7] = [
+static TARGETS: [Target; 8] = [
     Target { name: "commands", check: commands::check, generate: commands::generate },
     Target { name: "config", check: config::check, generate: config::generate },
+    Target { name: "etcd_file", check: etcd_file::check, generate: etcd_file::generate },
     Target { name: "keys", check: keys::check, generate: keys::generate },
     Target { name: "load", check: load::check, generate: load::generate },
     Target { name: "raft", check: raft_batches::check, generate: raft_batches::generate },

@@ -14,7 +14,7 @@ use futures::future::{Either, select};
 use tokio::sync::mpsc;
 
 use super::Drill;
-use crate::etcd::clients::{KEYS, key, rights};
+use crate::etcd::clients::{KEYS, anonymous, key};
 use crate::etcd::history::Verdict;
 
 /// As the start and the end of a range, this names all keys.
@@ -110,7 +110,7 @@ impl Drill {
     pub(super) async fn execute(&self, number: usize, op: Op) -> Result<Answer> {
         let world = &self.world;
         let outcome =
-            world.call(number, async |gateway| gateway.execute(op, &rights()).await).await;
+            world.call(number, async |gateway| gateway.execute(op, &anonymous()).await).await;
         let is_unreadable = matches!(outcome, Err(Error::Damaged(_)));
         world.require(!is_unreadable || world.is_damaged.get(), || format!("{outcome:?}"));
         outcome
@@ -195,7 +195,7 @@ impl Drill {
         self.world.executor.spawn(number, async move {
             let interval = Duration::from_millis(300);
             // The client notices the end of the stream.
-            let _ = etcd::core::watch(&gateway, &rights(), interval, requests, &sender).await;
+            let _ = etcd::core::watch(&gateway, &anonymous(), interval, requests, &sender).await;
         });
         responses
     }

@@ -10,7 +10,7 @@ use prost::encoding::{bytes as bytes_field, uint64};
 
 use super::clients::all_keys;
 use super::{BASE_INTERVAL, Drill};
-use crate::etcd::clients::rights;
+use crate::etcd::clients::anonymous;
 use crate::executor::lock;
 use crate::rng::Rng;
 
@@ -51,10 +51,10 @@ fn mutate(rng: &mut Rng, key: &[u8], value: &[u8]) -> (Bytes, Option<Bytes>) {
 
 /// Reads and revokes all leases, whatever time the damage has given them.
 async fn revoke_leases(gateway: Gateway) -> Result {
-    for lease in gateway.leases().await?.leases {
+    for lease in gateway.leases(&anonymous()).await?.leases {
         let id = lease.id;
-        gateway.time_to_live(TimeToLiveRequest { id, keys: true }, &rights()).await?;
-        match gateway.write(Request::Revoke { id, rights: rights() }).await {
+        gateway.time_to_live(TimeToLiveRequest { id, keys: true }, &anonymous()).await?;
+        match gateway.write(Request::Revoke { id }).await {
             Ok(_) | Err(Error::LeaseNotFound) => {}
             Err(error) => return Err(error),
         }

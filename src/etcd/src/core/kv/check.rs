@@ -8,14 +8,19 @@ use security::Rights;
 use crate::api::{DeleteRequest, Op, RequestOp, SortOrder, SortTarget, TxnRequest};
 use crate::core::error::{Error, Result, require};
 use crate::core::keys::{KeyRange, successor};
-use crate::core::limits::{KEY_BYTES_MAX, REQUEST_BYTES_MAX, TXN_OPS_MAX};
+use crate::core::limits::{KEY_BYTES_MAX, Limits, VALUE_BYTES_MAX};
 
-pub(crate) fn check_key_length(key: &[u8]) -> Result {
-    if key.len() <= KEY_BYTES_MAX {
+pub(crate) fn check_lengths(key: &[u8], value: &[u8]) -> Result {
+    let reason = if key.len() > KEY_BYTES_MAX {
+        let start = key[..40].escape_ascii();
+        format!("the key {start}… has {} bytes; the limit is {KEY_BYTES_MAX}", key.len())
+    } else if value.len() > VALUE_BYTES_MAX {
+        let key = key.escape_ascii();
+        format!("the value of {key} has {} bytes; the limit is {VALUE_BYTES_MAX}", value.len())
+    } else {
         return Ok(());
-    }
-    let (start, bytes) = (key[..40].escape_ascii(), key.len());
-    Err(Error::Limit(format!("the key {start}… has {bytes} bytes; the limit is {KEY_BYTES_MAX}")))
+    };
+    Err(Error::Limit(reason))
 }
 
 pub(crate) fn may_read(rights: &Rights, range: &KeyRange) -> bool {
@@ -24,16 +29,16 @@ pub(crate) fn may_read(rights: &Rights, range: &KeyRange) -> bool {
 }
 
 impl TxnRequest {
-    fn ops(&self) -> impl Iterator<Item = &Op> {
+    pub(crate) fn ops(&self) -> impl Iterator<Item = &Op> {
         self.success.iter().chain(&self.failure).flat_map(|own| &own.op)
     }
 }
 
 impl Op {
-    pub(crate) fn check(&self, rights: &Rights) -> Result {
-        self.check_form(TXN_OPS_MAX)?;
-        let fits = !self.may_write() || self.encoded_len() <= REQUEST_BYTES_MAX;
+    pub(crate) fn check(&self, rights: &Rights, limits: &Limits) -> Result {
+        let fits = !self.may_write() || self.encoded_len() <= limits.request_bytes_max;
         require(fits, Error::RequestTooLarge)?;
+        self.check_form(limits.txn_ops_max)?;
         let mut is_allowed = !(rights.read_only && self.may_write());
         if !rights.prefix.is_empty() {
             self.visit(&mut |range, _| is_allowed &= may_read(rights, &range));
@@ -57,7 +62,7 @@ impl Op {
                 require(!put.key.is_empty(), Error::EmptyKey)?;
                 require(!put.ignore_value || put.value.is_empty(), Error::ValueProvided)?;
                 require(!put.ignore_lease || put.lease == 0, Error::LeaseProvided)?;
-                check_key_length(&put.key)
+                check_lengths(&put.key, &put.value)
             }
             Op::Delete(delete) => require(!delete.key.is_empty(), Error::EmptyKey),
             Op::Txn(txn) => {
@@ -76,6 +81,15 @@ impl Op {
             Op::Range(_) | Op::Delete(_) => false,
             Op::Put(_) => true,
             Op::Txn(txn) => txn.ops().any(Op::may_put),
+        }
+    }
+
+    /// Whether the request only reads, and each of its ranges allows old data.
+    pub(crate) fn is_serializable(&self) -> bool {
+        match self {
+            Op::Range(range) => range.serializable,
+            Op::Put(_) | Op::Delete(_) => false,
+            Op::Txn(txn) => txn.ops().next().is_some() && txn.ops().all(Op::is_serializable),
         }
     }
 

@@ -1,6 +1,9 @@
 //! What each request reads from a view, and does to a draft.
 
+pub(super) mod access;
+pub(super) mod accounts;
 pub(super) mod check;
+pub(super) mod deletion;
 pub(super) mod lease;
 pub(super) mod range;
 pub(super) mod request;

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use prost::Message;
 
 use crate::api::{Event, Header, KeyValue, RangeRequest, RangeResponse, SortOrder, SortTarget};
-use crate::core::error::{Error, Result};
+use crate::core::error::{Error, Result, require};
 use crate::core::keys::{self, KeyRange};
 use crate::core::state::cache::Cache;
 use crate::core::state::cursor::Cursor;
@@ -35,6 +35,10 @@ impl KeyCursor {
     }
 
     async fn new(view: &View, range: &KeyRange, expected: u64) -> Result<KeyCursor> {
+        if view.head.is_deleting {
+            let deletion = Box::pin(view.last_deletion()).await?;
+            require(deletion.is_none_or(|own| !own.keys().overlaps(range)), Error::Deleting)?;
+        }
         Ok(match range.is_one_key() {
             true => KeyCursor::One(view.key_value(&range.start).await?),
             false => KeyCursor::Many(Box::new(view.scan_cached(range.rows(), expected))),
@@ -107,7 +111,7 @@ impl RangeRequest {
     /// etcd counts a target without an order among these requests, and sorts only what it has read.
     pub(crate) fn is_unsorted(&self) -> bool {
         let sort = (self.sort_order(), self.sort_target());
-        matches!(sort, (SortOrder::Unsorted, _) | (SortOrder::Ascending, SortTarget::ByKey))
+        matches!(sort, (SortOrder::None, _) | (SortOrder::Ascend, SortTarget::Key))
     }
 
     /// Whether the limit applies in the order of the keys.
@@ -125,7 +129,7 @@ impl RangeRequest {
     fn values_max(&self) -> usize {
         match self.sort_target() {
             _ if self.count_only => 0,
-            target if self.keys_only && target != SortTarget::ByValue => 0,
+            target if self.keys_only && target != SortTarget::Value => 0,
             _ if self.reads_in_order() => self.limit().saturating_add(1),
             _ => usize::MAX,
         }
@@ -139,13 +143,13 @@ impl RangeRequest {
 
     fn order(&self, a: &KeyValue, b: &KeyValue) -> Ordering {
         let ascending = match self.sort_target() {
-            SortTarget::ByKey => a.key.cmp(&b.key),
-            SortTarget::ByVersion => a.version.cmp(&b.version),
-            SortTarget::ByCreateRevision => a.create_revision.cmp(&b.create_revision),
-            SortTarget::ByModRevision => a.mod_revision.cmp(&b.mod_revision),
-            SortTarget::ByValue => a.value.cmp(&b.value),
+            SortTarget::Key => a.key.cmp(&b.key),
+            SortTarget::Version => a.version.cmp(&b.version),
+            SortTarget::Create => a.create_revision.cmp(&b.create_revision),
+            SortTarget::Mod => a.mod_revision.cmp(&b.mod_revision),
+            SortTarget::Value => a.value.cmp(&b.value),
         };
-        if self.sort_order() == SortOrder::Descending { ascending.reverse() } else { ascending }
+        if self.sort_order() == SortOrder::Descend { ascending.reverse() } else { ascending }
     }
 }
 
@@ -217,7 +221,7 @@ impl RangeReader {
             keys.get_or_insert_with(|| (kv.key.clone(), Bytes::new())).1 = kv.key.clone();
         }
         // etcd takes these from its index, which has neither values nor leases.
-        if self.request.keys_only && self.request.sort_target() != SortTarget::ByValue {
+        if self.request.keys_only && self.request.sort_target() != SortTarget::Value {
             let key = kv.key.to_vec().into();
             kv = KeyValue { key, value: Bytes::new(), lease: 0, ..kv };
         }
@@ -278,10 +282,12 @@ impl RangeReader {
     }
 
     /// Returns about `bytes` of a result in the order of the keys. The last chunk has a header.
+    /// As in etcd, a target without an order sorts each chunk by itself.
     pub async fn next_chunk(&mut self, bytes: usize) -> Result<RangeResponse> {
         let (mut kvs, mut size) = (Vec::new(), 0);
         while size < bytes {
             let Some(kv) = self.next(self.request.limit()).await? else {
+                kvs.sort_by(|a, b| self.request.order(a, b));
                 let last = self.response(kvs, false).await?;
                 let more = !self.request.count_only && last.count > self.count as i64;
                 return Ok(RangeResponse { more, ..last });
@@ -289,6 +295,7 @@ impl RangeReader {
             size += kv.encoded_len();
             kvs.push(kv);
         }
+        kvs.sort_by(|a, b| self.request.order(a, b));
         if self.request.keys_only {
             kvs.iter_mut().for_each(|kv| kv.value.clear());
         }

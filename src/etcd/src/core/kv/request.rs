@@ -2,28 +2,32 @@
 
 use bytes::Bytes;
 use client::core::txn::physical_ms;
-use security::Rights;
 
-use super::check::check_key_length;
-use super::lease;
-use super::txn;
-use crate::api::{Answer, KeyValue, Op};
+use super::check::check_lengths;
+use super::{access, accounts, deletion, lease, txn};
+use crate::api::link::Login;
+use crate::api::link::account_change::Kind as AccountChange;
+use crate::api::{Answer, DeleteRequest, KeyValue, Op};
 use crate::core::error::{Error, Result, require};
+use crate::core::identity::Identity;
 use crate::core::keys::{self, KeyRange, PRESENT};
-use crate::core::limits::KEY_BYTES_MAX;
+use crate::core::state::accounts::StoredAccounts;
 use crate::core::state::draft::Draft;
 use crate::core::state::lease::Lease;
 use crate::core::state::record::{Head, value_row};
+use crate::core::state::view::View;
 use crate::core::store::PAGE_PAIRS_FIRST;
 
 /// Revisions stay so far below the largest number that they cannot reach it by counting.
 const RAISED_REVISION_MAX: i64 = 1 << 62;
-/// An event may have a key and its value twice, and is one value of a store.
-const IMPORTED_VALUE_BYTES_MAX: usize = proto::limits::VALUE_BYTES_MAX / 2 - 2 * KEY_BYTES_MAX;
 
 #[derive(Debug)]
 pub enum Request {
     Kv(Op),
+    /// Begins a deletion that has turned out too large for one record.
+    BeginDeletion(DeleteRequest),
+    ContinueDeletion,
+    ChangeAccounts(AccountChange),
     Compact {
         revision: i64,
     },
@@ -40,7 +44,6 @@ pub enum Request {
     },
     Revoke {
         id: i64,
-        rights: Rights,
     },
     Expire {
         id: i64,
@@ -68,6 +71,10 @@ pub enum Import {
         run: u64,
         leases: Vec<ImportedLease>,
     },
+    Accounts {
+        run: u64,
+        accounts: StoredAccounts,
+    },
     /// No history is imported, so the new revision is also the compacted one.
     Finish {
         run: u64,
@@ -75,7 +82,7 @@ pub enum Import {
     },
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ImportedLease {
     pub id: i64,
     pub granted_seconds: i64,
@@ -95,6 +102,8 @@ pub(crate) enum Outcome {
     Done(Reply),
     /// The request was too large for one record, and this one does the rest.
     Continued(Request),
+    /// A large deletion has begun with the record of this sequence.
+    DeletionBegun(u64),
 }
 
 /// Adds the rows that the single keys and the leases of an operation have.
@@ -111,6 +120,8 @@ impl Request {
         match self {
             Request::Kv(op) => op.may_put(),
             Request::Grant { .. } | Request::Import(_) => true,
+            // It could not end within the reserve, and would keep all other deletions waiting.
+            Request::BeginDeletion(_) => true,
             _ => false,
         }
     }
@@ -121,19 +132,54 @@ impl Request {
             Request::Kv(op) => rows_of_op(op, rows),
             Request::Grant { id, .. }
             | Request::Renew { id }
-            | Request::Revoke { id, .. }
+            | Request::Revoke { id }
             | Request::Expire { id } => rows.push(keys::lease(*id)),
             _ => {}
         }
     }
 
+    /// Whether the request may have events, apart from the steps of a large deletion.
+    fn may_change_keys(&self) -> bool {
+        matches!(
+            self,
+            Request::Kv(_)
+                | Request::BeginDeletion(_)
+                | Request::Revoke { .. }
+                | Request::Expire { .. }
+        )
+    }
+
+    async fn authorize(&self, view: &View, login: &Login) -> Result {
+        match self {
+            Request::Kv(op) => access::authorize(view, login, op).await,
+            Request::BeginDeletion(delete) => {
+                access::authorize(view, login, &Op::Delete(delete.clone())).await
+            }
+            Request::Grant { .. } => view.accounts.admit(login).map(drop),
+            Request::Renew { id } | Request::Revoke { id } => {
+                access::authorize_lease(view, login, *id).await
+            }
+            _ => view.accounts.admit(login)?.require_root(),
+        }
+    }
+
     /// After an error the draft has to be rolled back.
-    pub(crate) async fn execute(&self, draft: &mut Draft) -> Result<Outcome> {
+    pub(crate) async fn execute(&self, draft: &mut Draft, caller: &Identity) -> Result<Outcome> {
+        let is_import = matches!(self, Request::Import(_));
+        require(!draft.view.head.is_importing() || is_import, Error::Importing)?;
+        require(!(draft.has_deletion && self.may_change_keys()), Error::Deleting)?;
+        self.authorize(&draft.view, &caller.login).await?;
+
         let mut reply = Reply::default();
         let head = &mut draft.view.head;
-        require(!head.is_importing() || matches!(self, Request::Import(_)), Error::Importing)?;
         match *self {
             Request::Kv(ref op) => reply.answer = Some(txn::execute(draft, op).await?),
+            Request::BeginDeletion(ref delete) => {
+                deletion::begin(draft, delete);
+                return Ok(Outcome::DeletionBegun(draft.view.head.sequence));
+            }
+            Request::ContinueDeletion => Box::pin(deletion::step(draft)).await?,
+            Request::ChangeAccounts(ref change) => accounts::change(draft, change)?,
             Request::Compact { revision } => {
                 require(revision > head.compacted, Error::Compacted)?;
                 require(revision <= head.revision, Error::FutureRevision)?;
@@ -146,8 +192,8 @@ impl Request {
             }
             Request::Grant { id, ttl } => reply.ttl = lease::grant(draft, id, ttl).await?,
             Request::Renew { id } => reply.ttl = lease::renew(draft, id).await?,
-            Request::Revoke { id, ref rights } => {
-                if !Box::pin(lease::revoke(draft, id, rights)).await? {
+            Request::Revoke { id } => {
+                if !Box::pin(lease::revoke(draft, id, &caller.rights)).await? {
                     return Ok(Outcome::Continued(Request::Expire { id }));
                 }
             }
@@ -187,10 +233,23 @@ fn raise(head: &mut Head, revision: i64) -> Result {
     Ok(())
 }
 
+/// Fails if a gateway cannot store a key of etcd.
+pub(crate) fn check_imported(kv: &KeyValue) -> Result {
+    check_lengths(&kv.key, &kv.value)?;
+    if kv.key.is_empty() || !kv.is_valid() {
+        let key = kv.key.escape_ascii();
+        return Err(Error::Limit(format!("{key} has no valid revisions or version")));
+    }
+    Ok(())
+}
+
 /// Returns whether the step is complete.
 async fn import(draft: &mut Draft, step: &Import) -> Result<bool> {
     let head = &mut draft.view.head;
-    if let Import::Keys { run, .. } | Import::Leases { run, .. } | Import::Finish { run, .. } = step
+    if let Import::Keys { run, .. }
+    | Import::Leases { run, .. }
+    | Import::Accounts { run, .. }
+    | Import::Finish { run, .. } = step
     {
         let reason = "another import has begun, or a break in history has interrupted this one";
         require(head.import == *run, Error::Unsupported(reason.to_owned()))?;
@@ -198,10 +257,7 @@ async fn import(draft: &mut Draft, step: &Import) -> Result<bool> {
     match step {
         Import::Begin { run } => {
             let is_repeated = head.is_importing();
-            // A repair raises the revision of an empty prefix too.
-            let has_history = head.revision > head.compacted.max(1);
-            let is_unused = !has_history && head.keys == 0;
-            require(is_repeated || is_unused, Error::NotEmpty)?;
+            require(is_repeated || head.is_unused(), Error::NotEmpty)?;
             (head.import, head.leases, head.keys, head.bytes) = (*run, 0, 0, 0);
             let rows_before = draft.rows.len();
             let is_clear = clear(draft).await?;
@@ -211,18 +267,7 @@ async fn import(draft: &mut Draft, step: &Import) -> Result<bool> {
         }
         Import::Keys { kvs, .. } => {
             for kv in kvs {
-                check_key_length(&kv.key)?;
-                if !kv.is_valid() {
-                    let key = kv.key.escape_ascii();
-                    return Err(Error::Limit(format!("{key} has no valid revisions or version")));
-                }
-                if kv.value.len() > IMPORTED_VALUE_BYTES_MAX {
-                    let (key, bytes) = (kv.key.escape_ascii(), kv.value.len());
-                    return Err(Error::Limit(format!(
-                        "the value of {key} has {bytes} bytes; the limit is \
-                         {IMPORTED_VALUE_BYTES_MAX}"
-                    )));
-                }
+                check_imported(kv)?;
                 draft.count(kv, 1);
                 draft.set(value_row(&kv.key, Some(kv)));
                 if kv.lease != 0 {
@@ -236,6 +281,7 @@ async fn import(draft: &mut Draft, step: &Import) -> Result<bool> {
                 lease::replace(draft, own.id, None, Some(lease));
             }
         }
+        Import::Accounts { accounts, .. } => accounts::import(draft, accounts)?,
         Import::Finish { revision, .. } => {
             raise(head, (*revision).max(head.revision + 1))?;
             head.import = 0;

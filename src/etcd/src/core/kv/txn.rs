@@ -95,8 +95,8 @@ impl Compare {
     fn holds_for(&self, kv: &KeyValue) -> bool {
         let order = match Target::try_from(self.target) {
             Ok(Target::Version) => kv.version.cmp(&self.version),
-            Ok(Target::CreateRevision) => kv.create_revision.cmp(&self.create_revision),
-            Ok(Target::ModRevision) => kv.mod_revision.cmp(&self.mod_revision),
+            Ok(Target::Create) => kv.create_revision.cmp(&self.create_revision),
+            Ok(Target::Mod) => kv.mod_revision.cmp(&self.mod_revision),
             Ok(Target::Value) => kv.value.cmp(&self.value),
             Ok(Target::Lease) => kv.lease.cmp(&self.lease),
             Err(_) => Ordering::Equal,

@@ -11,7 +11,6 @@ use std::pin::pin;
 
 use bytes::Bytes;
 use client::WatchRange;
-use security::Rights;
 use tokio::sync::mpsc;
 
 use crate::api::compare::{Relation, Target};
@@ -22,14 +21,14 @@ use crate::api::{
 };
 use crate::core::error::{Error, Result};
 use crate::core::gateway::Gateway;
+use crate::core::identity::Identity;
 use crate::core::keys::KeyRange;
 use crate::core::kv::range::RangeReader;
 
 /// Finds the oldest candidate.
 fn candidates(name: &[u8]) -> RangeRequest {
     let WatchRange { start: key, end: range_end } = WatchRange::prefix([name, b"/"].concat());
-    let (sort_order, sort_target) =
-        (SortOrder::Ascending.into(), SortTarget::ByCreateRevision.into());
+    let (sort_order, sort_target) = (SortOrder::Ascend.into(), SortTarget::Create.into());
     RangeRequest { key, range_end, sort_order, sort_target, limit: 1, ..Default::default() }
 }
 
@@ -81,19 +80,14 @@ impl Candidate {
     /// Holds if the key was created at the candidate's revision, or with 0 does not exist.
     fn is_current(&self) -> Compare {
         let (key, create_revision) = (self.key.clone(), self.create_revision);
-        Compare {
-            target: Target::CreateRevision.into(),
-            key,
-            create_revision,
-            ..Default::default()
-        }
+        Compare { target: Target::Create.into(), key, create_revision, ..Default::default() }
     }
 
     fn withdrawal(&self, is_creator: bool) -> Op {
         let RangeRequest { key, range_end, .. } = candidates(&self.name);
         let (relation, create_revision) = (Relation::Greater.into(), self.create_revision - 1);
         let leads = Compare { relation, key, range_end, create_revision, ..self.is_current() };
-        let (target, mod_revision) = (Target::ModRevision.into(), self.create_revision);
+        let (target, mod_revision) = (Target::Mod.into(), self.create_revision);
         let is_unshared = Compare { target, mod_revision, create_revision: 0, ..self.is_current() };
         let delete_if = |condition| txn(condition, Some(self.delete()), None);
         txn(leads, is_creator.then(|| delete_if(is_unshared)), Some(delete_if(self.is_current())))
@@ -102,8 +96,12 @@ impl Candidate {
 
 impl Gateway {
     /// Returns the first key of a range, and the newest revision.
-    async fn first(&self, range: RangeRequest, rights: &Rights) -> Result<(Option<KeyValue>, i64)> {
-        let Answer::Range(found) = self.execute(Op::Range(range), rights).await? else {
+    async fn first(
+        &self,
+        range: RangeRequest,
+        caller: &Identity,
+    ) -> Result<(Option<KeyValue>, i64)> {
+        let Answer::Range(found) = self.execute(Op::Range(range), caller).await? else {
             unreachable!("a range has its own answer")
         };
         Ok((found.kvs.into_iter().next(), found.header.unwrap_or_default().revision))
@@ -113,18 +111,18 @@ impl Gateway {
     async fn await_first(
         &self,
         range: &RangeRequest,
-        rights: &Rights,
+        caller: &Identity,
     ) -> Result<(Option<KeyValue>, i64)> {
         loop {
-            match self.first(range.clone(), rights).await {
+            match self.first(range.clone(), caller).await {
                 Err(error) => self.tail.outlast(error).await?,
                 found => return found,
             }
         }
     }
 
-    async fn transact(&self, txn: Op, rights: &Rights) -> Result<TxnResponse> {
-        let answer = self.in_time(Box::pin(self.execute(txn, rights)).as_mut()).await?;
+    async fn transact(&self, txn: Op, caller: &Identity) -> Result<TxnResponse> {
+        let answer = self.in_time(Box::pin(self.execute(txn, caller)).as_mut()).await?;
         let Answer::Txn(done) = answer else { unreachable!("a transaction has its own answer") };
         Ok(done)
     }
@@ -134,13 +132,13 @@ impl Gateway {
         &self,
         own: &mut Candidate,
         value: Option<Bytes>,
-        rights: &Rights,
+        caller: &Identity,
     ) -> Result<Entry> {
         own.create_revision = 0;
         let oldest = Op::Range(RangeRequest { keys_only: true, ..candidates(&own.name) });
         let create = [own.put(Some(value.clone().unwrap_or_default())), oldest.clone()];
         let share = [own.put(value), oldest];
-        let done = self.transact(txn(own.is_current(), create, share), rights).await?;
+        let done = self.transact(txn(own.is_current(), create, share), caller).await?;
         let answers = Vec::from_iter(done.responses.iter().flat_map(|response| &response.answer));
         let [Answer::Put(put), Answer::Range(oldest)] = answers[..] else {
             unreachable!("each operation has its own answer")
@@ -158,7 +156,7 @@ impl Gateway {
             return Ok(Some(entry.revision));
         }
         let up_to_own = RangeRequest {
-            sort_order: SortOrder::Descending.into(),
+            sort_order: SortOrder::Descend.into(),
             max_create_revision: own.create_revision,
             keys_only: true,
             limit: 0,
@@ -198,11 +196,11 @@ impl Gateway {
         &self,
         mut own: Candidate,
         value: Option<Bytes>,
-        rights: &Rights,
+        caller: &Identity,
         given_up: impl Future<Output = ()>,
     ) -> Result<CampaignResponse> {
         let mut given_up = pin!(given_up);
-        let mut entry = self.enter(&mut own, value.clone(), rights).await?;
+        let mut entry = self.enter(&mut own, value.clone(), caller).await?;
         loop {
             let led = tokio::select! {
                 biased;
@@ -213,35 +211,35 @@ impl Gateway {
                 return Ok(CampaignResponse { header: Header::at(revision), leader: Some(own) });
             }
             // The lease has ended, or another call has withdrawn the key.
-            entry = match self.enter(&mut own, value.clone(), rights).await {
+            entry = match self.enter(&mut own, value.clone(), caller).await {
                 Err(Error::LeaseNotFound) => {
                     return Err(Error::Election("mutex: session is expired"));
                 }
                 entered => entered?,
             };
         }
-        while let Err(error) = self.transact(own.withdrawal(entry.is_creator), rights).await {
+        while let Err(error) = self.transact(own.withdrawal(entry.is_creator), caller).await {
             self.tail.outlast(error).await?;
         }
         Err(Error::Stopped)
     }
 
     /// Gives the leader another value. Returns the newest revision.
-    pub async fn proclaim(&self, own: &Candidate, value: Bytes, rights: &Rights) -> Result<i64> {
+    pub async fn proclaim(&self, own: &Candidate, value: Bytes, caller: &Identity) -> Result<i64> {
         let put = txn(own.is_current(), Some(own.put(Some(value))), None);
-        let done = self.transact(put, rights).await?;
+        let done = self.transact(put, caller).await?;
         let revision = done.succeeded.then(|| done.header.unwrap_or_default().revision);
         revision.ok_or(Error::Election("election: not leader"))
     }
 
     /// Returns the newest revision.
-    pub async fn resign(&self, own: &Candidate, rights: &Rights) -> Result<i64> {
-        let done = self.transact(txn(own.is_current(), Some(own.delete()), None), rights).await?;
+    pub async fn resign(&self, own: &Candidate, caller: &Identity) -> Result<i64> {
+        let done = self.transact(txn(own.is_current(), Some(own.delete()), None), caller).await?;
         Ok(done.header.unwrap_or_default().revision)
     }
 
-    pub async fn leader(&self, name: &[u8], rights: &Rights) -> Result<LeaderResponse> {
-        match self.first(candidates(name), rights).await? {
+    pub async fn leader(&self, name: &[u8], caller: &Identity) -> Result<LeaderResponse> {
+        match self.first(candidates(name), caller).await? {
             (None, _) => Err(Error::Election("election: no leader")),
             (kv, revision) => Ok(LeaderResponse { header: Header::at(revision), kv }),
         }
@@ -251,12 +249,12 @@ impl Gateway {
     pub async fn observe(
         &self,
         name: &[u8],
-        rights: &Rights,
+        caller: &Identity,
         responses: &mpsc::Sender<LeaderResponse>,
     ) -> Result {
         let (mut range, mut last) = (candidates(name), None);
         loop {
-            let (kv, newest) = match self.await_first(&range, rights).await {
+            let (kv, newest) = match self.await_first(&range, caller).await {
                 Err(Error::Compacted) => {
                     range.revision = 0;
                     continue;

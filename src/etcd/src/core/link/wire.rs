@@ -8,10 +8,12 @@ use security::{Rights, Role};
 use crate::api::link::call::Kind;
 use crate::api::link::call_response::Outcome;
 use crate::api::link::pushed_record::Part;
-use crate::api::link::{Call, PushedRecord, Written};
+use crate::api::link::{AccountChange, Call, PushedRecord, Written};
 use crate::api::{Answer, Empty, GrantRequest, Op, RequestOp, ResponseOp};
-use crate::core::error::{Error, Result, require};
+use crate::core::error::{AuthError, Error, Result, require};
+use crate::core::identity::Identity;
 use crate::core::kv::request::{Reply, Request};
+use crate::core::limits::Limits;
 use crate::core::state::record::{self, Head, Record};
 use crate::core::store::decode;
 
@@ -30,8 +32,20 @@ const CLIENT_ERRORS: [Error; 10] = [
     Error::Importing,
 ];
 
-pub(crate) fn call_of(request: &Request, result_bytes: Option<usize>) -> Call {
-    let mut key_prefix = String::new();
+fn client_errors() -> impl Iterator<Item = Error> {
+    CLIENT_ERRORS.into_iter().chain(AuthError::ALL.map(Error::Auth))
+}
+
+pub(crate) fn call_by(caller: &Identity, kind: Kind) -> Call {
+    Call {
+        key_prefix: caller.rights.prefix.clone(),
+        login: Some(caller.login.clone()),
+        kind: Some(kind),
+        ..Call::default()
+    }
+}
+
+pub(crate) fn call_of(request: &Request, caller: &Identity, result_bytes: Option<usize>) -> Call {
     let kind = match *request {
         Request::Kv(ref op) => {
             let mut encoded = Vec::with_capacity(op.encoded_len());
@@ -41,27 +55,30 @@ pub(crate) fn call_of(request: &Request, result_bytes: Option<usize>) -> Call {
         Request::Compact { revision } => Kind::Compact(revision),
         Request::Grant { id, ttl } => Kind::Grant(GrantRequest { ttl, id }),
         Request::Renew { id } => Kind::Renew(id),
-        Request::Revoke { id, ref rights } => {
-            key_prefix.clone_from(&rights.prefix);
-            Kind::Revoke(id)
+        Request::Revoke { id } => Kind::Revoke(id),
+        Request::ChangeAccounts(ref change) => {
+            Kind::ChangeAccounts(AccountChange { kind: Some(change.clone()) })
         }
         _ => unreachable!("only the requests of clients are forwarded"),
     };
     let result_bytes = result_bytes.map(|bytes| bytes as u64);
-    Call { id: 0, result_bytes, key_prefix, kind: Some(kind) }
+    Call { result_bytes, ..call_by(caller, kind) }
 }
 
-pub(crate) fn request_of(kind: Kind, rights: Rights) -> Result<Request> {
+pub(crate) fn request_of(kind: Kind, limits: &Limits) -> Result<Request> {
     Ok(match kind {
         Kind::Op(encoded) => {
             let op = decode::<RequestOp>(b"a call", encoded)?.op.ok_or(Error::NotWriter)?;
-            op.check(&Rights::of(Role::Client))?;
+            op.check(&Rights::of(Role::Client), limits)?;
             Request::Kv(op)
         }
         Kind::Compact(revision) => Request::Compact { revision },
         Kind::Grant(GrantRequest { ttl, id }) => Request::Grant { id, ttl },
         Kind::Renew(id) => Request::Renew { id },
-        Kind::Revoke(id) => Request::Revoke { id, rights },
+        Kind::Revoke(id) => Request::Revoke { id },
+        Kind::ChangeAccounts(change) => {
+            Request::ChangeAccounts(change.kind.ok_or(Error::NotWriter)?)
+        }
         Kind::TimeToLive(_) | Kind::Leases(_) => unreachable!("these calls do not write"),
     })
 }
@@ -102,9 +119,9 @@ fn fits(op: Option<&Op>, answer: Option<&Answer>) -> bool {
 pub(crate) fn failure(error: Error) -> Outcome {
     match error {
         Error::NoMemory { needed } => Outcome::NeededBytes(needed as u64),
-        Error::Limit(text) => Outcome::Error(text),
+        Error::Limit(_) | Error::TooManyChanges { .. } => Outcome::Error(error.to_string()),
         Error::Stopped => Outcome::Error(Error::Timeout.to_string()),
-        error if CLIENT_ERRORS.contains(&error) => Outcome::Error(error.to_string()),
+        error if client_errors().any(|known| known == error) => Outcome::Error(error.to_string()),
         // The request has had no effect, and the follower may not share the writer's trouble.
         _ => Outcome::Declined(Empty {}),
     }
@@ -116,7 +133,7 @@ pub(crate) fn result_of(outcome: Option<Outcome>) -> Result<Outcome> {
             Error::NoMemory { needed: bytes.min(u32::MAX.into()) as usize }
         }
         Outcome::Error(text) => {
-            let known = CLIENT_ERRORS.into_iter().find(|error| error.to_string() == text);
+            let known = client_errors().find(|error| error.to_string() == text);
             known.unwrap_or(Error::Limit(text))
         }
         Outcome::Declined(_) => Error::NotWriter,

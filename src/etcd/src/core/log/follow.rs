@@ -35,6 +35,15 @@ const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
 const UNUSED_MAX: Duration = Duration::from_secs(30);
 
 impl Tail {
+    pub(crate) fn hello_to(&self, writer: u64, wants_records: bool) -> Hello {
+        Hello {
+            cluster_id: self.store.cluster_id(),
+            prefix: self.store.prefix(),
+            writer,
+            wants_records,
+        }
+    }
+
     /// The link to the gateway of the last record, in any state.
     pub(crate) fn current_link(&self) -> Option<Arc<Link>> {
         let view = self.view.borrow();
@@ -152,12 +161,7 @@ impl<'a> Session<'a> {
     }
 
     fn greet(&self, channel: Channel) {
-        let hello = Hello {
-            cluster_id: self.tail.store.cluster_id(),
-            prefix: self.tail.store.prefix(),
-            writer: self.link.writer,
-            wants_records: channel == Channel::Bulk,
-        };
+        let hello = self.tail.hello_to(self.link.writer, channel == Channel::Bulk);
         self.link.send(channel, Kind::Hello(hello));
     }
 

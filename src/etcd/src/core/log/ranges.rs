@@ -86,6 +86,10 @@ impl Ranges {
         Some(ids)
     }
 
+    pub(crate) fn overlaps(&self, other: &KeyRange) -> bool {
+        self.0.values().any(|range| range.overlaps(other))
+    }
+
     pub(crate) fn is_changed_by(&self, record: &Record) -> bool {
         !self.changed_by(record).is_empty()
     }

@@ -24,9 +24,17 @@ impl Subscriptions {
 
     /// Moves to the revision of a new view. Without a record, any key may have changed.
     pub(crate) fn advance(&mut self, revision: i64, record: Option<&Record>) {
+        // The events of a large deletion count from its last record on.
+        if record.is_some_and(|own| own.is_continued) {
+            return;
+        }
+        let deleted = record.and_then(Record::ended_deletion);
         let before = std::mem::replace(&mut self.revision, revision);
         let record = record.filter(|own| !own.skips_revisions());
-        let has_changed = |ranges: &Ranges| record.is_none_or(|own| ranges.is_changed_by(own));
+        let has_changed = |ranges: &Ranges| match &deleted {
+            Some(deleted) => ranges.overlaps(deleted),
+            None => record.is_none_or(|own| ranges.is_changed_by(own)),
+        };
         let woken = self.waiting.iter().filter(|(_, (ranges, _))| ranges.iter().any(has_changed));
         for id in Vec::from_iter(woken.map(|(id, _)| *id)) {
             self.end(id, before);

@@ -20,6 +20,7 @@ use crate::core::error::{Error, Result};
 use crate::core::keys::LOG_END;
 use crate::core::limits::Limits;
 use crate::core::link::Links;
+use crate::core::state::accounts::Accounts;
 use crate::core::state::clock::Contact;
 use crate::core::state::record::{Head, LogReader, Record};
 use crate::core::state::view::{Base, View};
@@ -52,6 +53,8 @@ metrics::counters! {
         log_checks,
         /// Writes and renewals that were sent to the gateway that writes the log.
         forwarded_writes,
+        /// Records of another gateway than that of the record before.
+        writer_changes,
         /// Repairs after breaks in history that this gateway has completed.
         repairs,
     }
@@ -78,6 +81,8 @@ pub(crate) struct Tail {
     /// It has a permit for each byte of `Limits::scan_window_bytes`.
     pub(crate) scan_window: Semaphore,
     pub(crate) space: SpaceAlarm,
+    /// The size of the data when the quota has last refused a put, unless that alarm was disarmed.
+    pub(crate) over_quota_at: Mutex<Option<u64>>,
     pub(crate) counters: Counters,
 }
 
@@ -88,6 +93,15 @@ impl Tail {
 
     pub(crate) fn head(&self) -> Head {
         self.view.borrow().head
+    }
+
+    pub(crate) fn accounts(&self) -> Arc<Accounts> {
+        Arc::clone(&self.view.borrow().accounts)
+    }
+
+    /// Waits while a large deletion is under way.
+    pub(crate) async fn await_deletion(&self) {
+        drop(self.view.subscribe().wait_for(|view| !view.head.is_deleting).await);
     }
 
     pub(crate) fn contact_time(&self) -> Duration {
@@ -229,6 +243,9 @@ impl Tail {
                 if record.head.writer != self.writer {
                     view.foreign_sequence = record.head.sequence;
                 }
+                if record.head.writer != previous.writer {
+                    self.counters.writer_changes.increment();
+                }
                 view.append(record);
                 view.stamped_by = stamped_by;
             }
@@ -263,6 +280,10 @@ impl Tail {
     pub(crate) async fn recover(&self, error: Error) -> Result {
         if error == Error::Repairing {
             return self.sync().await;
+        }
+        if error == Error::Deleting {
+            self.await_deletion().await;
+            return Ok(());
         }
         if !error.is_too_old() {
             return Err(error);

@@ -5,10 +5,11 @@
 //!
 //! 1. It claims the data, which stops all gateways and all other repairs (`claim`).
 //! 2. It ends the log, and writes to the rows what the readable records still give (`log`).
-//! 3. It counts the keys, and rebuilds the leases (`rows`).
+//! 3. It counts the keys, and rebuilds the leases (`rows`). It keeps the newest `accounts`.
 //! 4. It writes a head with a higher revision (`revision`), which is also the compacted one. So
 //!    watches are cancelled, and the trim deletes the old log.
 
+mod accounts;
 mod claim;
 mod log;
 mod revision;
@@ -26,6 +27,7 @@ use super::error::{Error, Result, require};
 use super::keys::{self, APPLIED};
 use super::limits::Limits;
 use super::log::tail::Tail;
+use super::state::accounts::Accounts;
 use super::state::record::Head;
 use super::state::view::{View, key_value};
 use super::store::{PAGE_PAIRS_FIRST, Scanner, Space, Store};
@@ -53,6 +55,7 @@ pub(super) async fn resume_after_breaks(tail: &Tail) {
             }
             Err(Error::Repairing) => {
                 tail.refusal.send_replace(Some(Error::Repairing));
+                repairer.accounts = tail.accounts();
                 repairer.attempt(tail.head(), Occasion::Break).await
             }
             Err(error) => Err(error),
@@ -133,11 +136,13 @@ struct Repairer {
     owner: u64,
     /// The last claim of another process, and the time at which it was first seen.
     observed: (Claim, Duration),
+    /// The users and roles that the process has seen last.
+    accounts: Arc<Accounts>,
 }
 
 impl Repairer {
     fn new(store: Arc<CheckedStore>, limits: Limits, owner: u64) -> Repairer {
-        Repairer { store, limits, owner, observed: Default::default() }
+        Repairer { store, limits, owner, observed: Default::default(), accounts: Arc::default() }
     }
 
     /// Returns the new head, or `None` if another process does the work or has done it. `known` is
@@ -196,11 +201,13 @@ impl Repairer {
         head.keys = totals.keys;
         head.bytes = totals.bytes;
         head.leases = totals.leases;
+        let accounts = accounts::salvage(&*txn, &self.accounts.stored, &mut head).await?;
         require(head.is_valid(), Error::Limit("the revision cannot rise further".to_owned()))?;
 
         let value = Some(head.encode_to_vec().into());
         let mut rows = vec![(APPLIED, value.clone()), (head.position().summary(), value)];
         rows.push(self.store.position_row(timestamp));
+        rows.extend(accounts);
         rows.extend(Slots::keys().into_iter().map(|key| (key, None)));
         txn.commit(rows, Space::LastReserve).await?;
         Ok(head)

@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
+use crate::api::{Answer, DeleteResponse, Header, Op};
 use crate::core::error::{Error, Result, require};
 use crate::core::gateway::Gateway;
+use crate::core::identity::Identity;
 use crate::core::kv::request::{Outcome, Reply, Request};
 use crate::core::link::wire;
 use crate::core::state::draft::Draft;
@@ -26,15 +28,19 @@ impl Gateway {
     /// not take effect.
     pub async fn write(&self, request: Request) -> Result<Reply> {
         let request = Arc::new(request);
+        let caller = &Identity::trusted();
         match *request {
             Request::Import(_) | Request::TakeOver => {
-                self.write_here(request, &None, IfReplaced::Execute).await
+                self.write_here(request, caller, &None, IfReplaced::Execute).await
             }
             // Another writer finds this work by itself.
-            Request::CompactByAge { .. } | Request::Expire { .. } | Request::Tick => {
-                self.write_here(request, &None, IfReplaced::Return).await
+            Request::CompactByAge { .. }
+            | Request::Expire { .. }
+            | Request::Tick
+            | Request::ContinueDeletion => {
+                self.write_here(request, caller, &None, IfReplaced::Return).await
             }
-            _ => self.write_anywhere(request, &None).await,
+            _ => self.write_anywhere(request, caller, &None).await,
         }
     }
 
@@ -42,20 +48,22 @@ impl Gateway {
     pub(crate) async fn write_anywhere(
         &self,
         request: Arc<Request>,
+        caller: &Identity,
         memory: &CallMemory,
     ) -> Result<Reply> {
+        self.check_quota(&request)?;
         let mut misses = 0;
         let mut covered_bytes = 0;
         loop {
             self.check_space(&request)?;
             let outcome = if misses == MISSES_MAX {
-                self.write_here(Arc::clone(&request), memory, IfReplaced::Execute).await
+                self.write_here(Arc::clone(&request), caller, memory, IfReplaced::Execute).await
             } else if let Some(link) = self.tail.link_to_writer().await {
                 self.tail.counters.forwarded_writes.increment();
-                let call = wire::call_of(&request, result_bytes(memory, covered_bytes));
+                let call = wire::call_of(&request, caller, result_bytes(memory, covered_bytes));
                 link.call(call).await.and_then(|outcome| wire::reply_to(&request, outcome))
             } else {
-                self.write_here(Arc::clone(&request), memory, IfReplaced::Return).await
+                self.write_here(Arc::clone(&request), caller, memory, IfReplaced::Return).await
             };
             match outcome {
                 Err(Error::NotWriter) => {
@@ -74,21 +82,24 @@ impl Gateway {
     pub(crate) async fn write_here(
         &self,
         mut request: Arc<Request>,
+        caller: &Identity,
         memory: &CallMemory,
         mut if_replaced: IfReplaced,
     ) -> Result<Reply> {
         if let Request::Renew { id } = *request
-            && let Some(reply) = self.renew_kept(id).await?
+            && let Some(reply) = self.renew_kept(id, &caller.login).await?
         {
             return Ok(reply);
         }
         let began = self.tail.store.now();
+        let mut caller = caller.clone();
         let mut is_rehearsed = false;
         loop {
             self.check_space(&request)?;
             let (reply, replied) = oneshot::channel();
             let pending = Pending {
                 request: Arc::clone(&request),
+                caller: caller.clone(),
                 is_rehearsed,
                 if_replaced,
                 memory: memory.clone(),
@@ -99,10 +110,21 @@ impl Gateway {
                 Ok(Outcome::Done(reply)) => return Ok(reply),
                 Ok(Outcome::Continued(rest)) => {
                     request = Arc::new(rest);
+                    caller = Identity::trusted();
                     if_replaced = IfReplaced::Execute;
                 }
+                Ok(Outcome::DeletionBegun(sequence)) => {
+                    return Box::pin(self.result_of_deletion(sequence)).await.ok_or(Error::Timeout);
+                }
+                Err(Error::Deleting) => self.tail.await_deletion().await,
+                Err(error @ Error::TooManyChanges { .. }) => match &*request {
+                    Request::Kv(Op::Delete(delete)) if !delete.prev_kv => {
+                        request = Arc::new(Request::BeginDeletion(delete.clone()));
+                    }
+                    _ => return Err(error),
+                },
                 Err(Error::Stalled) => {
-                    Box::pin(self.rehearse(&request, memory)).await?;
+                    Box::pin(self.rehearse(&request, &caller, memory)).await?;
                     is_rehearsed = true;
                 }
                 Err(Error::NoSpace) if !request.adds_data() => {
@@ -114,12 +136,36 @@ impl Gateway {
         }
     }
 
+    /// Waits for the end of a large deletion. Returns `None` if its result cannot be read.
+    async fn result_of_deletion(&self, sequence: u64) -> Option<Reply> {
+        self.tail.await_deletion().await;
+        let last = self.tail.view().last_deletion().await.ok()?;
+        let deletion = last.filter(|last| last.sequence == sequence)?;
+        let revision = deletion.revision_before.checked_add((deletion.deleted > 0).into())?;
+        let header = Header::at(revision);
+        let response = DeleteResponse { header, deleted: deletion.deleted, prev_kvs: Vec::new() };
+        Some(Reply { revision, answer: Some(Answer::Delete(response)), ttl: 0 })
+    }
+
+    /// Puts that are under way do not count, so together they may exceed the quota.
+    fn check_quota(&self, request: &Request) -> Result {
+        let (Request::Kv(op), Some(quota_bytes)) = (request, self.tail.limits.quota_bytes) else {
+            return Ok(());
+        };
+        let bytes = self.tail.head().bytes;
+        if op.may_put() && bytes.saturating_add(op.encoded_len() as u64) > quota_bytes {
+            *self.tail.over_quota_at.lock() = Some(bytes);
+            return Err(Error::NoSpace);
+        }
+        Ok(())
+    }
+
     fn check_space(&self, request: &Request) -> Result {
         require(!(self.lacks_space() && request.adds_data()), Error::NoSpace)
     }
 
     /// Executes a request on a draft that is dropped. Fails if its reads get no answer.
-    async fn rehearse(&self, request: &Request, memory: &CallMemory) -> Result {
+    async fn rehearse(&self, request: &Request, caller: &Identity, memory: &CallMemory) -> Result {
         let mut view = self.tail.view().metered(memory);
         // An expiry reads its keys only if the time has come.
         let now = self.tail.contact_time();
@@ -129,7 +175,7 @@ impl Gateway {
         request.add_rows(&mut rows);
         let rehearsal = async {
             view.prefetch(&rows).await?;
-            request.execute(&mut Draft::new(view, self.tail.limits.change_weight_max)).await
+            request.execute(&mut Draft::new(view, self.tail.limits.change_weight_max), caller).await
         };
         match rehearsal.await {
             Err(error @ Error::Cluster(_)) if !error.is_too_old() => Err(error),

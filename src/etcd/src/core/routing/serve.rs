@@ -14,9 +14,10 @@ use tokio::sync::mpsc;
 
 use crate::api::link::call_response::Outcome;
 use crate::api::link::to_writer::Kind;
-use crate::api::link::{Call, CallResponse, FromWriter, Standing, ToWriter, call};
+use crate::api::link::{Call, CallResponse, FromWriter, Hello, Standing, ToWriter, call};
 use crate::core::error::{Error, Result, require};
 use crate::core::gateway::Gateway;
+use crate::core::identity::Identity;
 use crate::core::link::{PUSH_WEIGHT_MAX, wire};
 use crate::core::state::meter::{CallMemory, ResultMemory};
 use crate::core::state::record::Head;
@@ -34,6 +35,22 @@ impl Gateway {
         drop(self.tail.links.incoming.subscribe().wait_for(|channels| *channels == 0).await);
     }
 
+    /// The request with which another gateway is asked to become the writer.
+    pub async fn handover(&self) -> Result<Hello> {
+        Ok(self.tail.hello_to(self.sync().await?.writer, false))
+    }
+
+    /// Fails unless the request is the [`Gateway::handover`] of another gateway.
+    pub async fn check_handover(&self, rights: &Rights, request: &Hello) -> Result {
+        self.require_rights_of_gateway(rights)?;
+        require(*request == self.handover().await?, Error::NotWriter)
+    }
+
+    fn require_rights_of_gateway(&self, rights: &Rights) -> Result {
+        let may_write_all = !rights.read_only && rights.covers_key(&self.tail.store.prefix());
+        require(may_write_all, Error::PermissionDenied)
+    }
+
     fn standing(&self) -> Standing {
         if self.tail.links.is_leaving.load(Relaxed) {
             Standing::Leaving
@@ -46,16 +63,17 @@ impl Gateway {
 
     async fn execute_call(&self, call: Call) -> Result<Outcome> {
         let rights = Rights { prefix: call.key_prefix, ..Rights::of(Role::Client) };
+        let caller = &Identity { rights, login: call.login.unwrap_or_default() };
         let memory: CallMemory = call.result_bytes.map(|bytes| Arc::new(Reserved(bytes)) as _);
         // A follower of a later version executes by itself what this one does not know.
         Ok(match call.kind.ok_or(Error::NotWriter)? {
             call::Kind::TimeToLive(request) => {
-                Outcome::TimeToLive(Box::pin(self.time_to_live_here(request, &rights)).await?)
+                Outcome::TimeToLive(Box::pin(self.time_to_live_here(request, caller)).await?)
             }
-            call::Kind::Leases(_) => Outcome::Leases(Box::pin(self.leases_here()).await?),
+            call::Kind::Leases(_) => Outcome::Leases(Box::pin(self.leases_here(caller)).await?),
             kind => {
-                let request = Arc::new(wire::request_of(kind, rights)?);
-                wire::written(self.write_here(request, &memory, IfReplaced::Return).await?)
+                let request = Arc::new(wire::request_of(kind, &self.tail.limits)?);
+                wire::written(self.write_here(request, caller, &memory, IfReplaced::Return).await?)
             }
         })
     }
@@ -82,8 +100,7 @@ pub async fn serve_channel(
     requests: impl Stream<Item = ToWriter>,
     responses: &mpsc::Sender<FromWriter>,
 ) -> Result {
-    let may_write_all = !rights.read_only && rights.covers_key(&gateway.tail.store.prefix());
-    require(may_write_all, Error::PermissionDenied)?;
+    gateway.require_rights_of_gateway(rights)?;
     let mut requests = pin!(requests.ready_chunks(REQUESTS_AT_ONCE));
     let mut views = gateway.tail.view.subscribe();
     let mut channel = ServedChannel::new(gateway);
@@ -137,9 +154,7 @@ impl<'a> ServedChannel<'a> {
         let tail = &gateway.tail;
         match request.kind {
             Some(Kind::Hello(hello)) => {
-                let is_meant = hello.writer == tail.writer
-                    && hello.cluster_id == tail.store.cluster_id()
-                    && hello.prefix == tail.store.prefix();
+                let is_meant = hello == tail.hello_to(tail.writer, hello.wants_records);
                 require(is_meant, Error::Limit("another gateway has this address".to_owned()))?;
                 self.is_greeted = true;
                 self.pushed = hello.wants_records.then(|| tail.head());

@@ -16,6 +16,12 @@ const STANDSTILL_MAX: Duration = Duration::from_secs(7);
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Gateway {
+    /// The steps of a large deletion change only the number of keys.
+    fn progress(&self) -> (i64, u64) {
+        let head = self.tail.head();
+        (head.revision, head.keys)
+    }
+
     /// Ends a write with [`Error::Timeout`] when no key has changed for seven seconds of its wait.
     pub async fn in_time<T>(
         &self,
@@ -23,12 +29,12 @@ impl Gateway {
     ) -> Result<T> {
         let mut standstill = Duration::ZERO;
         loop {
-            let revision = self.tail.head().revision;
+            let before = self.progress();
             let next_check = self.tail.store.sleep(CHECK_INTERVAL);
             if let Either::Left((outcome, _)) = select(write.as_mut(), next_check).await {
                 return outcome;
             }
-            let has_advanced = self.tail.head().revision != revision;
+            let has_advanced = self.progress() != before;
             standstill = if has_advanced { Duration::ZERO } else { standstill + CHECK_INTERVAL };
             require(standstill < STANDSTILL_MAX, Error::Timeout)?;
         }

@@ -15,6 +15,8 @@ pub(crate) struct Draft {
     pub(crate) rows: Vec<Row>,
     /// Whether this gateway becomes the keeper of the leases that it grants or renews.
     pub(crate) keeps_leases: bool,
+    /// Whether the record belongs to a large deletion, and so takes no other events.
+    pub(crate) has_deletion: bool,
     change_weight_max: u64,
     /// A request that can work in steps ends one at this weight.
     step_weight: u64,
@@ -34,6 +36,7 @@ impl Draft {
         let (events, rows) = Default::default();
         let step_weight = change_weight_max / 2;
         Draft {
+            has_deletion: view.head.is_deleting,
             view,
             events,
             rows,
@@ -61,7 +64,11 @@ impl Draft {
     /// Makes the steps small enough for the reserve of a full disk.
     pub(crate) fn shorten_steps(&mut self) {
         const RESERVE_STEP_WEIGHT: u64 = 512 << 10;
-        self.step_weight = self.step_weight.min(RESERVE_STEP_WEIGHT);
+        self.limit_steps(RESERVE_STEP_WEIGHT);
+    }
+
+    pub(crate) fn limit_steps(&mut self, weight: u64) {
+        self.step_weight = self.step_weight.min(weight);
     }
 
     /// Whether the running request has used the weight of one step.
@@ -105,11 +112,7 @@ impl Draft {
         if self.view.head.log_weight - self.weight_before <= self.change_weight_max {
             return Ok(());
         }
-        Err(Error::Limit(format!(
-            "the request changes more than {} MiB of keys and values, counting each key twice \
-             and about 300 bytes more: delete or overwrite them in parts",
-            self.change_weight_max >> 20
-        )))
+        Err(Error::TooManyChanges { mib: self.change_weight_max >> 20 })
     }
 
     pub(crate) fn set(&mut self, row: Row) {

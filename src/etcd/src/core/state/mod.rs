@@ -1,9 +1,11 @@
 //! The records of the log, and the keys and leases after one of them: how they are stored, read and
 //! changed.
 
+pub(super) mod accounts;
 pub(super) mod cache;
 pub(super) mod clock;
 pub(super) mod cursor;
+pub(super) mod deletion;
 pub(super) mod draft;
 pub(super) mod kept;
 pub(super) mod lease;

@@ -9,14 +9,18 @@ use client::ScanOptions;
 use client::core::txn::physical_ms;
 use prost::Message;
 
+use super::deletion::Deletion;
 use crate::api::{Event, KeyValue};
 use crate::core::error::{Error, Result};
 use crate::core::keys::{self, EVENTS, KeyRange, LOG_START, PRESENT, Position, ROWS, SUMMARY};
 use crate::core::limits::{KEY_BYTES_MAX, STORED_NUMBER_MAX};
 use crate::core::store::{Row, Scanner, Transaction, decode};
 
-/// The format of all data under a prefix. A gateway refuses a higher one.
-const FORMAT: u32 = 1;
+/// The data under a prefix begin in this format, which gateways of all versions share.
+const FIRST_FORMAT: u32 = 1;
+/// They get this one with their first user, role or large deletion. A gateway refuses a format that
+/// it does not know, so none serves data whose passwords it would not ask for.
+const FORMAT: u32 = 2;
 /// What a row weighs beyond its bytes. An event counts once for each row that it may change.
 const ITEM_WEIGHT: u64 = 256;
 const RECORD_WEIGHT: u64 = 1024;
@@ -80,12 +84,24 @@ pub struct Head {
     /// The random number of an import that has not finished, or 0.
     #[prost(uint64, tag = 16)]
     pub(crate) import: u64,
+    /// Whether the row with users and roles was ever written; since format 2.
+    #[prost(bool, tag = 17)]
+    pub(crate) has_accounts: bool,
+    /// Whether a large deletion has begun and not ended; since format 2.
+    #[prost(bool, tag = 18)]
+    pub is_deleting: bool,
 }
 
 impl Head {
     /// The state before the first record, with the numbers of a new etcd.
     pub(crate) fn initial() -> Head {
-        Head { format: FORMAT, revision: 1, compacted: -1, mark_revision: -1, ..Head::default() }
+        Head {
+            format: FIRST_FORMAT,
+            revision: 1,
+            compacted: -1,
+            mark_revision: -1,
+            ..Head::default()
+        }
     }
 
     pub(crate) fn read(key: &[u8], value: Bytes) -> Result<Head> {
@@ -102,7 +118,7 @@ impl Head {
 
     pub(crate) fn is_valid(&self) -> bool {
         let counters = [self.sequence, self.log_weight, self.clock_ms, self.leases];
-        self.format == FORMAT
+        (FIRST_FORMAT..=FORMAT).contains(&self.format)
             && (1..=STORED_NUMBER_MAX).contains(&self.revision)
             && (0..=self.revision + 1).contains(&self.first_revision)
             && self.compacted.max(self.mark_revision) <= self.revision
@@ -122,8 +138,26 @@ impl Head {
             mark_ms: physical_ms(timestamp),
             // An import may have lost keys. With another number, it has to begin again.
             import: if self.is_importing() { timestamp } else { 0 },
+            format: self.format,
+            has_accounts: self.has_accounts,
+            is_deleting: self.is_deleting,
             ..Head::initial()
         }
+    }
+
+    pub(crate) fn mark_accounts(&mut self) {
+        self.format = FORMAT;
+        self.has_accounts = true;
+    }
+
+    pub(crate) fn begin_deletion(&mut self) {
+        self.format = FORMAT;
+        self.is_deleting = true;
+    }
+
+    /// Whether there are neither keys nor history. A repair raises the revision of such data too.
+    pub(crate) fn is_unused(&self) -> bool {
+        self.keys == 0 && self.revision <= self.compacted.max(1)
     }
 
     pub fn is_importing(&self) -> bool {
@@ -195,6 +229,9 @@ struct Part {
     events: Vec<Event>,
     #[prost(message, repeated, tag = 2)]
     rows: Vec<StoredRow>,
+    /// Later records have further events of the same revision.
+    #[prost(bool, tag = 3)]
+    is_continued: bool,
 }
 
 #[derive(Message)]
@@ -245,7 +282,11 @@ pub(crate) fn encode(
         pairs
             .extend(parts.into_iter().enumerate().map(|(number, part)| (key(number), part.into())));
     };
-    add(EVENTS, encode_list(1, events, part_bytes));
+    let mut event_parts = encode_list(1, events, part_bytes);
+    if events.last().is_some_and(|last| last.revision() > head.revision) {
+        event_parts[0].extend(Part { is_continued: true, ..Part::default() }.encode_to_vec());
+    }
+    add(EVENTS, event_parts);
     add(ROWS, encode_list(2, &rows.collect::<Vec<_>>(), part_bytes));
     let signature = Signature { writer_address: writer_address.clone() };
     let summary = [head.encode_to_vec(), signature.encode_to_vec()].concat();
@@ -275,6 +316,8 @@ pub(crate) struct Record {
     pub(crate) other_rows: Vec<Row>,
     /// The weight of the events.
     pub(crate) events_weight: u64,
+    /// Whether later records have further events of its revision.
+    pub(crate) is_continued: bool,
     /// The indexes of the events, sorted by key.
     by_key: OnceLock<Vec<usize>>,
 }
@@ -290,7 +333,8 @@ impl Record {
             return Ok(());
         }
         let bytes = value.len() as u64;
-        let Part { events, rows } = decode(key, value)?;
+        let Part { events, rows, is_continued } = decode(key, value)?;
+        self.is_continued |= is_continued;
         let has_valid_events = events.iter().all(|event| event.is_valid(position));
         if !has_valid_events || !rows.iter().all(|row| keys::is_row(&row.key)) {
             return Err(not_of_gateway(key));
@@ -307,9 +351,37 @@ impl Record {
 
     /// Whether this is the record after a head.
     pub(crate) fn follows(&self, previous: &Head) -> bool {
+        let revision_max = self.head.revision + i64::from(self.head.is_deleting);
         self.head.position() == previous.next_position()
             && self.head.log_weight >= previous.log_weight
-            && self.events.iter().all(|event| event.revision() <= self.head.revision)
+            && self.events.iter().all(|event| event.revision() <= revision_max)
+    }
+
+    /// The value that the record gives to a row that does not follow from events.
+    pub(crate) fn other_row(&self, key: &[u8]) -> Option<Bytes> {
+        self.other_rows.iter().rfind(|row| row.0 == key)?.1.clone()
+    }
+
+    /// The keys of the large deletion that ends with this record.
+    pub(crate) fn ended_deletion(&self) -> Option<KeyRange> {
+        let row = self.other_row(&keys::DELETION).filter(|_| !self.head.is_deleting)?;
+        Some(Deletion::decode(row).ok()?.keys())
+    }
+
+    /// Whether earlier records may have events of its first revision.
+    pub(crate) fn may_continue_earlier(&self) -> bool {
+        self.head.is_deleting || self.ended_deletion().is_some()
+    }
+
+    /// A copy of the events of a deletion that does not keep the deleted values in memory.
+    pub(crate) fn without_values(&self) -> Record {
+        let bare = |event: &Event| {
+            let key = Bytes::copy_from_slice(event.key());
+            let kv = KeyValue { key, mod_revision: event.revision(), ..KeyValue::default() };
+            Event { is_delete: true, kv: Some(kv), prev_kv: None }
+        };
+        let events: Vec<Event> = self.events.iter().map(bare).collect();
+        Record { events_weight: events.iter().map(event_weight).sum(), events, ..Record::default() }
     }
 
     /// Whether the record raises the revision without events, as the end of an import does.

@@ -8,18 +8,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use prost::Message;
 use rpds::RedBlackTreeMapSync as Map;
 
+use super::accounts::Accounts;
 use super::cache::{Cache, Rows};
+use super::deletion::Deletion;
 use super::kept::KeptLeases;
 use super::meter::Meter;
 use super::record::{Head, LogReader, Record, not_of_gateway, position_of, writer_address};
 use crate::api::KeyValue;
 use crate::core::breaks::{CheckedStore, HistoryPosition};
 use crate::core::error::{Error, Result};
-use crate::core::keys::{self, APPLIED, CLAIM_TAG, LOG_END, Position};
+use crate::core::keys::{self, ACCOUNTS, APPLIED, CLAIM_TAG, DELETION, LOG_END, Position};
 use crate::core::limits::Limits;
-use crate::core::store::{Row, Transaction, decode};
+use crate::core::store::{Impatient, Row, Transaction, decode};
+
+const IMPATIENT_READ_TIME: Duration = Duration::from_millis(300);
 
 /// A snapshot of the rows.
 pub(crate) struct Base {
@@ -74,6 +79,7 @@ pub(crate) struct View {
     pub(crate) prefetched: Option<Arc<Prefetched>>,
     pub(crate) cache: Arc<Mutex<Cache>>,
     pub(crate) kept: Arc<Mutex<KeptLeases>>,
+    pub(crate) accounts: Arc<Accounts>,
     pub(crate) meter: Meter,
 }
 
@@ -86,6 +92,7 @@ impl View {
             foreign_sequence: 0,
             stamped_by: Duration::ZERO,
             kept: Arc::default(),
+            accounts: Arc::default(),
             loaded: base.txn.timestamp(),
             cache: Arc::new(Mutex::new(Cache::new(base.applied.sequence, limits.cache_weight))),
             base,
@@ -111,6 +118,9 @@ impl View {
             let (_, summary) = found.ok_or_else(|| missing_record(head.sequence))?;
             view.writer_address = writer_address(&summary);
         }
+        if head.has_accounts {
+            view.accounts = Arc::new(Accounts::of_row(view.get(ACCOUNTS).await?));
+        }
         let mut log = LogReader::new(txn, head.next_position(), LOG_END);
         while let Some(record) = log.next().await? {
             if !record.follows(&view.head) {
@@ -119,6 +129,15 @@ impl View {
             view.append(record);
         }
         Ok(view)
+    }
+
+    /// Makes each read of the base end with [`Error::Stalled`] unless the stores answer soon.
+    pub(crate) fn impatient(mut self, store: &Arc<CheckedStore>) -> View {
+        let store = Arc::clone(store);
+        let timer = Box::new(move || store.sleep(IMPATIENT_READ_TIME));
+        let txn = Arc::new(Impatient { txn: Arc::clone(&self.base.txn), timer });
+        self.base = Arc::new(Base { txn, applied: self.base.applied });
+        self
     }
 
     pub(crate) fn history_position(&self) -> HistoryPosition {
@@ -130,6 +149,9 @@ impl View {
         assert_eq!(record.head.position(), self.head.next_position(), "the log has no gaps");
         self.head = record.head;
         self.writer_address = record.writer_address.clone();
+        if let Some(row) = record.other_row(&ACCOUNTS) {
+            self.accounts = Arc::new(Accounts::of_row(Some(row)));
+        }
         record.rows().for_each(|row| self.set(row));
         self.records.insert_mut(record.head.position(), record);
     }
@@ -233,9 +255,16 @@ impl View {
         value.map(|value| key_value(key.clone(), value)).transpose()
     }
 
+    /// The large deletion that is under way, or that has ended last.
+    pub(crate) async fn last_deletion(&self) -> Result<Option<Deletion>> {
+        Ok(self.get(DELETION).await?.and_then(|row| Deletion::decode(row).ok()))
+    }
+
     /// Whether the events of this revision and of all later ones are in memory.
     pub(crate) fn remembers(&self, revision: i64) -> bool {
-        revision >= self.oldest_remembered().first_revision
+        let oldest = self.records.first().map(|(_, record)| record);
+        let has_part = oldest.map_or(self.head.is_deleting, |oldest| oldest.may_continue_earlier());
+        revision >= self.oldest_remembered().first_revision + i64::from(has_part)
     }
 
     fn oldest_remembered(&self) -> Position {
@@ -248,8 +277,11 @@ impl View {
         let mut history =
             History { stored: None, records: self.records.clone(), next: self.oldest_remembered() };
         if self.remembers(revision) {
-            let last = self.records.range(..Position::before(revision + 1)).next_back();
-            history.next = last.map_or(history.next, |(position, _)| *position);
+            let mut earlier = self.records.range(..Position::before(revision + 1));
+            let first = earlier.rfind(|(position, record)| {
+                position.first_revision < revision || !record.may_continue_earlier()
+            });
+            history.next = first.map_or(history.next, |(position, _)| *position);
         } else {
             let from = position_of(&*self.base.txn, revision).await?;
             history.stored = Some(LogReader::new(&self.base.txn, from, history.next.start()));

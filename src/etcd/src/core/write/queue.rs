@@ -16,6 +16,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use crate::core::error::{Error, Result};
+use crate::core::identity::Identity;
 use crate::core::kv::request::{Outcome, Request};
 use crate::core::state::meter::CallMemory;
 
@@ -34,6 +35,7 @@ pub(crate) enum IfReplaced {
 
 pub(crate) struct Pending {
     pub(crate) request: Arc<Request>,
+    pub(crate) caller: Identity,
     pub(crate) if_replaced: IfReplaced,
     /// Whether it was deferred before. Then its reads have no time limit.
     pub(crate) is_rehearsed: bool,
@@ -188,6 +190,7 @@ mod tests {
         let if_replaced = IfReplaced::Return;
         queue.push(Pending {
             request: Arc::new(request),
+            caller: Identity::trusted(),
             if_replaced,
             is_rehearsed,
             memory: None,

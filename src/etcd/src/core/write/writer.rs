@@ -19,8 +19,8 @@ use crate::core::log::tail::Tail;
 use crate::core::state::clock::CLOCK_STEP_MAX;
 use crate::core::state::draft::Draft;
 use crate::core::state::record::{self, Record};
-use crate::core::state::view::{Base, Prefetched, View};
-use crate::core::store::{Append, Impatient, Space};
+use crate::core::state::view::{Prefetched, View};
+use crate::core::store::{Append, Space};
 
 /// The first batch after a pause takes this many requests, and each later one about as many as fit.
 /// So the large values that many waiting requests replace are not read all at once.
@@ -28,7 +28,6 @@ const BATCH_REQUESTS_FIRST: usize = 16;
 const PAUSE: Duration = Duration::from_millis(100);
 /// A batch takes no further request after this time, which only reads of ranges need.
 const BATCH_TIME: Duration = Duration::from_millis(20);
-const READ_TIME_MAX: Duration = Duration::from_millis(300);
 const BACKLOG_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How an attempt at a batch has ended.
@@ -124,12 +123,9 @@ impl Writer {
 
     /// The view for the first waiting requests.
     fn view(&self) -> View {
-        let mut view = self.tail.view();
+        let view = self.tail.view();
         if self.waiting.iter().next().is_some_and(|first| !first.is_rehearsed) {
-            let store = Arc::clone(&self.tail.store);
-            let timer = Box::new(move || store.sleep(READ_TIME_MAX));
-            let txn = Arc::new(Impatient { txn: Arc::clone(&view.base.txn), timer });
-            view.base = Arc::new(Base { txn, applied: view.base.applied });
+            return view.impatient(&self.tail.store);
         }
         view
     }
@@ -276,7 +272,7 @@ impl Writer {
             }
             draft.view.meter.start(&pending.memory);
             let savepoint = draft.begin();
-            let outcome = pending.request.execute(draft).await;
+            let outcome = pending.request.execute(draft, &pending.caller).await;
             match &outcome {
                 Err(error) if error.is_too_old() || error.is_break() => return Err(error.clone()),
                 Err(_) => draft.roll_back(savepoint),

@@ -1,0 +1,41 @@
+//! What an administrator does to the data under a prefix, with the rights to write them directly.
+//!
+//! Each command runs a gateway of its own, which serves nobody (`own_gateway`). So an `import`
+//! passes the log, and running gateways refuse until it has finished. Its `source` is a file, or a
+//! `live` etcd.
+
+mod error;
+mod import;
+mod live;
+mod own_gateway;
+mod source;
+
+use client::Client;
+
+pub use self::error::Error;
+pub use self::import::{Check, ImportReport, check_source, check_target, import};
+pub use self::live::Password;
+use self::own_gateway::with_gateway;
+pub use self::source::{Source, Users};
+use crate::api::Empty;
+use crate::api::link::account_change::Kind;
+use crate::cluster;
+use crate::core::{Gateway, Identity, Limits};
+
+/// Repairs the data, skips `by` revisions and compacts all earlier ones. Returns the new revision.
+/// By default it is above all that gateways can have handed out, also before a restore.
+pub async fn raise_revision(client: &Client, prefix: &str, by: Option<i64>) -> Result<i64, Error> {
+    let store = cluster::store(client, prefix);
+    let raising = crate::core::raise_revision(store, Limits::default(), cluster::random(), by);
+    Ok(Box::pin(raising).await?)
+}
+
+/// Disables authentication without the password of root. Returns whether it was enabled.
+pub async fn disable_auth(client: &Client, prefix: &str) -> Result<bool, Error> {
+    let disabling = async |gateway: &Gateway| {
+        let was_enabled = gateway.auth_status().await?.enabled;
+        gateway.change_accounts(Kind::Disable(Empty {}), &Identity::trusted()).await?;
+        Ok(was_enabled)
+    };
+    with_gateway(client, prefix, disabling).await
+}

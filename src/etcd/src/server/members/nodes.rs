@@ -1,0 +1,70 @@
+//! What the gateway of a node does to its cluster, with the rights of that node.
+
+use std::time::Duration;
+
+use admin::nodes::Node;
+use admin::{Admin, CALL_TIMEOUT, Deadline, SystemClock};
+use proto::flotillapb::add_operator_request::{TransferLeader, Wish};
+use security::Security;
+
+use crate::core::{Error, LOG_END, Result};
+
+/// After this time, a new request goes on with a removal.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(3_600);
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(120);
+
+pub(crate) struct Nodes {
+    /// The address of this node.
+    pub(crate) address: String,
+    pub(crate) security: Security,
+}
+
+impl From<admin::Error> for Error {
+    fn from(error: admin::Error) -> Error {
+        Error::Refused(error.to_string())
+    }
+}
+
+impl Nodes {
+    /// Returns `None` if no store or scheduler has the address.
+    async fn find(&self, address: &str) -> Result<Option<(Admin, Node)>> {
+        let own = std::slice::from_ref(&self.address);
+        let admin = Box::pin(Admin::connect(own, CALL_TIMEOUT, &self.security)).await?;
+        match Box::pin(Node::find(&admin, address)).await {
+            Err(admin::Error::NotFound(_)) => Ok(None),
+            found => Ok(Some((admin, found?))),
+        }
+    }
+
+    pub(super) async fn exists(&self, address: &str) -> Result<bool> {
+        Ok(self.find(address).await?.is_some())
+    }
+
+    pub(super) async fn is_catching_up(&self, address: &str) -> Result<bool> {
+        let Some((admin, node)) = self.find(address).await? else { return Ok(false) };
+        Ok(Box::pin(node.is_catching_up(&admin)).await?)
+    }
+
+    /// Ends when the cluster no longer needs the node.
+    pub(super) async fn remove(&self, address: &str) -> Result {
+        let Some((admin, node)) = self.find(address).await? else { return Ok(()) };
+        // A second node starts its scheduler only after a minute.
+        let deadline = Deadline::after(&SystemClock, SUCCESSOR_TIMEOUT);
+        while node.others_up > 0 && Box::pin(node.is_only_voter(&admin)).await? {
+            deadline.next_poll(|| "no other node runs a scheduler".to_owned()).await?;
+        }
+        Ok(Box::pin(node.remove(&admin, &Deadline::after(&SystemClock, REMOVAL_TIMEOUT))).await?)
+    }
+
+    /// Asks for this node to lead the end of the log, because the writer follows that leader.
+    pub(crate) async fn attract_log(&self, prefix: &str) -> Result {
+        let Some((admin, node)) = self.find(&self.address).await? else { return Ok(()) };
+        let key = proto::codec::encode(&[prefix.as_bytes(), &LOG_END].concat());
+        let region = admin.region_by_key(key).await?.region.unwrap_or_default();
+        if let Some(own) = region.peers.iter().find(|peer| node.stores.contains(&peer.store_id)) {
+            let transfer = TransferLeader { region_id: region.id, to_store_id: own.store_id };
+            admin.add_operator(Wish::TransferLeader(transfer)).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,21 @@
+//! etcd's database file, which is the way in from etcd and back.
+//!
+//! The file is a database of bbolt (`bolt`, `bolt_reader`, `bolt_writer`) with etcd's `buckets`. A
+//! snapshot is such a file, followed by its SHA-256. It has the keys in the order of their
+//! revisions, and a gateway in that of their names, so both `save` and `load` pass a `sorter`.
+//! `wal` finds out whether the file in a member's directory has all its writes.
+//!
+//! All of this blocks its thread. Tests: in the modules, the fuzz target `etcd_file`, and with etcd
+//! itself in `tests/clients/etcd`.
+
+mod bolt;
+mod bolt_reader;
+mod bolt_writer;
+mod buckets;
+mod load;
+mod save;
+mod sorter;
+mod wal;
+
+pub use self::load::EtcdFile;
+pub use self::save::{Snapshot, SnapshotBuilder};

@@ -1,0 +1,146 @@
+//! Writes the state of one revision as a snapshot, from which etcd can start.
+//!
+//! The snapshot has no history, so its revision counts as compacted. It names no version of its
+//! format either, which each etcd then takes for that of 3.5.
+
+use std::io::{self, Write};
+use std::path::PathBuf;
+
+use bytes::Buf;
+use prost::Message;
+use ring::digest::{Context, SHA256};
+
+use super::bolt::Meta;
+use super::bolt_writer::BoltWriter;
+use super::buckets::{self, StoredLease, revision_key};
+use super::sorter::{Pair, Sorted, Sorter};
+use crate::api::KeyValue;
+use crate::core::{ImportedLease, StoredAccounts};
+
+/// Collects the keys of a snapshot, in any order.
+pub struct SnapshotBuilder {
+    keys: Sorter,
+    other_buckets: Vec<(&'static str, Vec<Pair>)>,
+}
+
+impl SnapshotBuilder {
+    /// More than 32 MiB of keys need a temporary file of their size in `dir`.
+    pub fn new(
+        revision: i64,
+        leases: &[ImportedLease],
+        accounts: &StoredAccounts,
+        dir: PathBuf,
+    ) -> SnapshotBuilder {
+        let compactions = buckets::COMPACTIONS.map(|name| (name.into(), revision_key(revision, 0)));
+        let switches = vec![
+            (buckets::AUTH_ENABLED.into(), vec![accounts.is_enabled.into()]),
+            (buckets::AUTH_REVISION.into(), accounts.revision().to_be_bytes().into()),
+        ];
+        let mut other_buckets = vec![
+            (buckets::META, compactions.into()),
+            (buckets::LEASES, leases.iter().map(lease_pair).collect()),
+            (buckets::AUTH, switches),
+            (buckets::USERS, accounts.users.iter().map(named_pair).collect()),
+            (buckets::ROLES, accounts.roles.iter().map(named_pair).collect()),
+        ];
+        other_buckets.extend(buckets::OF_CLUSTER.map(|name| (name, Vec::new())));
+        other_buckets.iter_mut().for_each(|(_, pairs)| pairs.sort());
+        SnapshotBuilder { keys: Sorter::new(dir), other_buckets }
+    }
+
+    pub fn add(&mut self, kvs: &[KeyValue]) -> io::Result<()> {
+        kvs.iter().try_for_each(|kv| {
+            self.keys.push(kv.mod_revision.to_be_bytes().into(), kv.encode_to_vec())
+        })
+    }
+
+    pub fn finish(self) -> io::Result<Snapshot> {
+        let content = Content { keys: self.keys.finish(), other_buckets: self.other_buckets };
+        Ok(Snapshot { meta: content.write(&mut io::sink(), None)?, content })
+    }
+}
+
+fn named_pair((name, message): (&String, &impl Message)) -> Pair {
+    (name.clone().into(), message.encode_to_vec())
+}
+
+fn lease_pair(&ImportedLease { id, granted_seconds, left_seconds }: &ImportedLease) -> Pair {
+    let left_seconds = if left_seconds < granted_seconds { left_seconds.max(1) } else { 0 };
+    (id.to_be_bytes().into(), StoredLease { id, granted_seconds, left_seconds }.encode_to_vec())
+}
+
+struct Content {
+    keys: Sorted,
+    other_buckets: Vec<(&'static str, Vec<Pair>)>,
+}
+
+impl Content {
+    fn write(&self, out: &mut dyn Write, meta: Option<Meta>) -> io::Result<Meta> {
+        let mut writer = BoltWriter::start(out, meta)?;
+        let mut last_revision = 0;
+        let mut index = 0;
+        let mut versions = self.keys.merge()?.map(|pair| {
+            let (revision, kv) = pair?;
+            let revision = (&revision[..]).get_i64();
+            index = if revision == last_revision { index + 1 } else { 0 };
+            last_revision = revision;
+            Ok((revision_key(revision, index), kv))
+        });
+        writer.add_bucket(buckets::KEYS, &mut versions)?;
+        for (name, pairs) in &self.other_buckets {
+            writer.add_bucket(name, &mut pairs.iter().cloned().map(Ok))?;
+        }
+        writer.finish()
+    }
+}
+
+/// A snapshot that is ready to be written.
+pub struct Snapshot {
+    content: Content,
+    meta: Meta,
+}
+
+impl Snapshot {
+    /// The size of the file without its checksum.
+    pub fn database_bytes(&self) -> u64 {
+        self.meta.pages * u64::from(self.meta.page_bytes)
+    }
+
+    pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
+        let mut hashing = Hashing::new(&mut *out);
+        self.content.write(&mut hashing, Some(self.meta))?;
+        let checksum = hashing.finish();
+        // etcd sends the checksum in a message of its own.
+        out.flush()?;
+        out.write_all(&checksum)?;
+        out.flush()
+    }
+}
+
+/// Computes the checksum of what is written.
+pub(super) struct Hashing<W> {
+    out: W,
+    context: Context,
+}
+
+impl<W> Hashing<W> {
+    pub(super) fn new(out: W) -> Hashing<W> {
+        Hashing { out, context: Context::new(&SHA256) }
+    }
+
+    pub(super) fn finish(self) -> Vec<u8> {
+        self.context.finish().as_ref().to_vec()
+    }
+}
+
+impl<W: Write> Write for Hashing<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.out.write(bytes)?;
+        self.context.update(&bytes[..written]);
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
+}

@@ -1,0 +1,136 @@
+//! Translates the two sets of flags for TLS: that of clients, and that of peers.
+
+use std::path::{Path, PathBuf};
+
+use super::addresses::Url;
+use super::sources::Flags;
+use super::translation::Translation;
+use crate::certificates::{self, DEFAULT_DAYS};
+use crate::error::Error;
+
+/// The suites of TLS 1.2 that rustls accepts. etcd's flag does not apply to TLS 1.3.
+const CIPHER_SUITES: [&str; 6] = [
+    "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
+    "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
+    "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305",
+    "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
+    "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384",
+    "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305",
+];
+const HOLDER: &str = "node";
+const VALIDITY_YEARS_MAX: i64 = 100;
+
+/// The certificate that a node issues to itself at each start, if a flag asks for that.
+pub(super) struct AutomaticCertificate {
+    dir: PathBuf,
+    hosts: Vec<String>,
+    days: u32,
+    is_needed: bool,
+}
+
+impl AutomaticCertificate {
+    fn assign(
+        &mut self,
+        translation: &mut Translation<'_>,
+        [certificate, key]: [&'static str; 2],
+        flag: &str,
+    ) {
+        let files = certificates::config(&self.dir, HOLDER);
+        translation.set(certificate, files.cert_path.display().to_string(), flag);
+        translation.set(key, files.key_path.display().to_string(), flag);
+        self.is_needed = true;
+    }
+
+    pub(super) fn issue(&self) -> Result<(), Error> {
+        if !self.is_needed {
+            return Ok(());
+        }
+        certificates::create(&self.dir, &[HOLDER], &[HOLDER], &self.hosts, self.days, |_| {})
+    }
+}
+
+/// As in etcd, the scheme of a URL decides whether the flags count.
+pub(super) fn translate(
+    translation: &mut Translation<'_>,
+    client_urls: &[Url],
+    peer_url: &Url,
+    data_dir: &Path,
+) -> Result<AutomaticCertificate, String> {
+    let flags = translation.flags;
+    check_cipher_suites(flags)?;
+    let years = flags.number("self-signed-cert-validity")?.unwrap_or(1);
+    let mut automatic = AutomaticCertificate {
+        dir: data_dir.join("certificates"),
+        hosts: client_urls.iter().map(|url| url.address.host.clone()).collect(),
+        days: years.clamp(1, VALIDITY_YEARS_MAX) as u32 * DEFAULT_DAYS,
+        is_needed: false,
+    };
+    translation.set("client_cert_auth", flags.is_on("client-cert-auth")?, "client-cert-auth");
+    if client_urls.iter().any(|url| url.has_tls) {
+        translate_clients(translation, &mut automatic)?;
+    } else if flags.text("cert-file")?.is_some() || flags.is_on("client-cert-auth")? {
+        translation.warn("listen-client-urls", "no URL has https, so clients use no TLS");
+    }
+    let verifies_peers = peer_url.has_tls && translate_peers(translation, &mut automatic)?;
+    if !verifies_peers && !peer_url.address.is_loopback() {
+        let warning = "whoever reaches this port can read and change all data, without a password \
+                       or certificate: use https and --peer-trusted-ca-file, or a firewall";
+        translation.warn("listen-peer-urls", warning);
+    }
+    Ok(automatic)
+}
+
+fn translate_clients(
+    translation: &mut Translation<'_>,
+    automatic: &mut AutomaticCertificate,
+) -> Result<(), String> {
+    let flags = translation.flags;
+    if flags.is_on("client-cert-auth")? && flags.text("trusted-ca-file")?.is_none() {
+        return Err(flags.error("client-cert-auth", "it needs --trusted-ca-file"));
+    }
+    if flags.is_on("auto-tls")? && flags.text("cert-file")?.is_none() {
+        automatic.assign(translation, ["cert_file", "key_file"], "auto-tls");
+    }
+    translation.copy("cert_file", "cert-file")?;
+    translation.copy("key_file", "key-file")?;
+    translation.copy("trusted_ca_file", "trusted-ca-file")
+}
+
+/// Returns whether peers need a certificate of an authority.
+fn translate_peers(
+    translation: &mut Translation<'_>,
+    automatic: &mut AutomaticCertificate,
+) -> Result<bool, String> {
+    let flags = translation.flags;
+    let has_certificate = flags.text("peer-cert-file")?.is_some();
+    let has_authority = flags.text("peer-trusted-ca-file")?.is_some();
+    let allowed_names = flags.list("peer-cert-allowed-cn")?;
+    if has_certificate && has_authority {
+        translation.copy("cert_path", "peer-cert-file")?;
+        translation.copy("key_path", "peer-key-file")?;
+        translation.copy("ca_path", "peer-trusted-ca-file")?;
+        translation.set("cert_allowed_cn", allowed_names, "peer-cert-allowed-cn");
+        return Ok(true);
+    }
+    let asks_for_checks = flags.is_on("peer-client-cert-auth")? || !allowed_names.is_empty();
+    if has_certificate || has_authority || asks_for_checks || !flags.is_on("peer-auto-tls")? {
+        let reason = "https needs --peer-cert-file, --peer-key-file and --peer-trusted-ca-file, or \
+                      else --peer-auto-tls alone, which verifies nobody";
+        return Err(flags.error("listen-peer-urls", reason));
+    }
+    automatic.assign(translation, ["cert_path", "key_path"], "peer-auto-tls");
+    translation.set("verify_peers", false, "peer-auto-tls");
+    Ok(false)
+}
+
+/// A list is accepted if it forbids nothing that a client could choose.
+fn check_cipher_suites(flags: &Flags) -> Result<(), String> {
+    let allowed = flags.list("cipher-suites")?;
+    // Go has two names for the suites with ChaCha20, of which one adds the hash.
+    let is_forbidden = |suite: &&str| !allowed.iter().any(|name| name.starts_with(suite));
+    let forbidden: Vec<_> = CIPHER_SUITES.into_iter().filter(is_forbidden).collect();
+    if allowed.is_empty() || forbidden.is_empty() {
+        return Ok(());
+    }
+    Err(flags.error("cipher-suites", format!("Flotilla cannot turn off {}", forbidden.join(","))))
+}
