@@ -298,11 +298,13 @@ CUTS ?= 200
 power-cuts: deps ## as root: the file systems of a cluster under load lose power, CUTS=n times
 	FLOTILLA_POWER_CUTS=$(CUTS) $(CARGO_TEST) --test processes -- --nocapture power_cuts
 
-.PHONY: backups-long etcd-long forwarded-port real-input juicefs-aged kubernetes-api cargo-install
+.PHONY: backups-long etcd-long etcd-suite forwarded-port real-input juicefs-aged kubernetes-api cargo-install
 backups-long: build ## the tests of backups in S3 with outages of three minutes
 	$(TEST_ENV) tests/backups/run --long $(CASES)
-etcd-long: build ## the tests of etcd's API with longer histories, and 10 000 objects in Kubernetes
-	$(TEST_ENV) tests/clients/etcd/run --long
+etcd-long: build ## the tests of etcd's API with longer histories, 1 GB to etcd and back, Patroni, and 10 000 objects in Kubernetes
+	$(TEST_ENV) tests/clients/etcd/run --long Etcdctl Storage ApiServer GoClient Kubeadm Patroni
+etcd-suite: build ## as root: etcd's own tests, with the binary in the place of etcd
+	$(TEST_ENV) tests/clients/etcd/run --long Suite
 forwarded-port: examples-behind-port access-behind-port ## as root: the tests of TiKV's clients and of access rules, through one forwarded port
 	$(BEHIND_PORT_ENV) tests/clients/run
 	cd tests/clients/rust && $(BEHIND_PORT_ENV) $(PEER_CARGO) test
@@ -318,11 +320,13 @@ cargo-install: ## as root, on a clean host: `cargo install --git` of the last co
 ##@ Benchmarks
 
 SIZE ?= 1GB
-.PHONY: bench bench-backup bench-nodes bench-programs bench-zones bench-raft idle
+.PHONY: bench bench-backup bench-logins bench-nodes bench-programs bench-zones bench-raft idle
 bench: build ## beside etcd 3.7 and this machine's limits, interleaved in one run; prints ratios: OPTIONS="--cases put-stream"
 	CACHE=$(CACHE) tests/bench/with-etcd $(FLOTILLA) bench $(OPTIONS)
 bench-backup: build ## puts beside a follower, a restore beside a load, and their memory: SIZE=1GB OPTIONS="--parts restore --stores 1"
 	@$(TEST_ENV) tests/bench/backup --size $(SIZE) $(OPTIONS)
+bench-logins: build ## etcd's API with a login beside without, and in JSON beside etcd
+	@$(TEST_ENV) tests/clients/etcd/run --rates
 bench-nodes: build ## a lone node beside etcd, and three nodes beside nine processes: OPTIONS="--pairs 3"
 	@$(TEST_ENV) tests/bench/nodes $(OPTIONS)
 bench-programs: build ## go-ycsb and JuiceFS beside etcd, about ten minutes: OPTIONS="--rows a,c --rounds 1"

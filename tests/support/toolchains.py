@@ -68,7 +68,7 @@ def go(*arguments: str | Path, cwd: Path) -> None:
     require("Go", shutil.which("go"))
     # Without optimization, client-go and its libraries compile in about half the time. scripts/lint uses the same flags.
     flags = ["-gcflags=all=-N -l -dwarf=false", "-buildvcs=false", "-ldflags=-w"]
-    run("env", "CGO_ENABLED=0", "go", *arguments, *flags, cwd=cwd)
+    run("env", "CGO_ENABLED=0", "go", arguments[0], *flags, *arguments[1:], cwd=cwd)
 
 
 def java_libraries() -> Path:

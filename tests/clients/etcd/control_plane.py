@@ -33,7 +33,7 @@ class ControlPlane(contextlib.ExitStack):
         with socket.create_server(("127.0.0.1", 0)) as listener:
             self.port = listener.getsockname()[1]
 
-    def start(self):
+    def start(self, *etcd_flags):
         files = self.files = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="flotilla-test-")))
         self.callback(lambda: [connection.close() for connection in self.connections])
         self.push(self.print_logs)
@@ -43,6 +43,7 @@ class ControlPlane(contextlib.ExitStack):
         self.spawn(
             "kube-apiserver",
             f"--etcd-servers={','.join(self.cluster.etcd_endpoints)}",
+            *etcd_flags,
             f"--etcd-compaction-interval={COMPACTION_SECONDS}s",
             # Without a cache, every list and watch of Secrets is one of a gateway.
             "--watch-cache-sizes=secrets#0",

@@ -23,8 +23,8 @@ class Etcdctl(unittest.TestCase):
 
     def command(self, line, via):
         timeouts = [f"--{kind}-timeout={STEP_SECONDS_MAX}s" for kind in ["dial", "command"]]
-        # With a scheme, `endpoint status` of etcdctl 3.4 sends an authority that the HTTP/2 server rejects.
-        address = self.cluster.etcd_endpoints[via].removeprefix("http://")
+        # With a scheme, `endpoint status` of etcdctl 3.4 sends an invalid authority.
+        address = self.cluster.etcd_endpoints[via]
         return [self.program, f"--endpoints={address}", *timeouts, *line.split()]
 
     def etcdctl(self, line, via=0, stdin="", fails=False):
@@ -152,5 +152,6 @@ class Etcdctl(unittest.TestCase):
         health = {entry["endpoint"]: entry["health"] for entry in self.json("endpoint health --cluster")}
         self.assertEqual(health, dict.fromkeys(ids, True))
 
-    def test_other_calls_are_refused_by_name(self):
-        self.assertIn("does not serve etcdserverpb.Auth/UserList", self.etcdctl("user list", fails=True))
+    def test_users(self):
+        self.etcdctl("user add app:secret")
+        self.expect("user list", "app", via=1)

@@ -5,6 +5,7 @@ import re
 import shutil
 import subprocess
 import unittest
+from collections import namedtuple
 from pathlib import Path
 
 import binaries
@@ -20,6 +21,8 @@ STORAGE_PACKAGE = "k8s.io/apiserver/pkg/storage/etcd3"
 STORAGE_FUNCTIONS_MIN = 59
 # Only tests that hang run this long. Go then prints all stacks.
 SECONDS_MAX = 3600 if IS_LONG else 900
+
+Tools = namedtuple("Tools", "etcdctl etcdutl")
 
 
 def require_go():
@@ -44,12 +47,34 @@ def client_tests():
     return compile_tests("go", ".")
 
 
+@functools.cache
+def etcd_tools():
+    require_go()
+    tools = Tools(CACHE / "etcdctl", CACHE / "etcdutl")
+    for tool in tools:
+        toolchains.go("build", "-o", tool, f"go.etcd.io/etcd/{tool.name}/v3", cwd=HERE / "suite")
+    return tools
+
+
 def real_etcd():
     require_go()
     try:
         return binaries.etcd()
     except Failure as failure:
         raise AssertionError(failure) from failure
+
+
+def programs_of_etcd():
+    return {"ETCD_BIN": str(real_etcd()), "ETCDUTL_BIN": str(etcd_tools().etcdutl)}
+
+
+def measure_rates():
+    """Prints the cost of a login, and the speed of JSON beside etcd's. Returns the exit code."""
+    require_go()
+    # Unlike the tests, this client is optimized.
+    command = ["go", "test", "-count=1", "-vet=off", "-run=TestRates", "-pairs=21"]
+    variables = environment(CGO_ENABLED="0", **programs_of_etcd())
+    return subprocess.run(command, cwd=HERE / "go", env=variables, check=False).returncode
 
 
 def run_tests(binary, *flags, **variables):
@@ -86,7 +111,9 @@ class Storage(unittest.TestCase):
 
 class GoClient(unittest.TestCase):
     def test_the_go_client_beside_a_real_etcd(self):
-        passed, skipped = run_tests(client_tests(), f"-test.short={not IS_LONG}", ETCD_BIN=str(real_etcd()))
+        passed, skipped = run_tests(
+            client_tests(), f"-test.short={not IS_LONG}", "-test.skip=TestRates", **programs_of_etcd()
+        )
         self.assertTrue(passed)
         if IS_LONG:
             self.assertEqual(skipped, set())

@@ -1,5 +1,6 @@
 // Tests of `flotilla etcd` through etcd's Go client. They start their own clusters from the program in FLOTILLA_BIN,
-// and a real etcd from that in ETCD_BIN. -short makes the random tests shorter, and -seed changes their choices.
+// and a real etcd from that in ETCD_BIN, whose tool is in ETCDUTL_BIN.
+// -short makes the random tests shorter, and -seed changes their choices.
 package etcd
 
 import (
@@ -21,6 +22,7 @@ const patience = 60 * time.Second
 var (
 	flotillaBin = os.Getenv("FLOTILLA_BIN")
 	etcdBin     = os.Getenv("ETCD_BIN")
+	etcdutlBin  = os.Getenv("ETCDUTL_BIN")
 	seed        = flag.Uint64("seed", 1, "seed of the random requests and faults")
 )
 

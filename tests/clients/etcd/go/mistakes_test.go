@@ -57,14 +57,18 @@ func TestCompressedRequestsAreServed(t *testing.T) {
 	expect(t, "the error", err, nil)
 }
 
-func TestStoppedGatewayIsNoMember(t *testing.T) {
+func TestStoppedGatewayIsAMemberUntilItIsRemoved(t *testing.T) {
 	ctx, c := begin(t), startCluster(t, "--stores=1", "--etcd=2")
 	gateway := dial(t, c.Gateways[0], nil)
 	members := func(ctx context.Context) int {
 		return len(must(gateway.MemberList(ctx, &pb.MemberListRequest{})).Members)
 	}
 	eventually(t, "both are members", func() bool { return members(ctx) == 2 })
+	second := &pb.MemberRemoveRequest{ID: must(dial(t, c.Gateways[1], nil).Status(ctx, &pb.StatusRequest{})).Header.MemberId}
+	expectFailure(t, errorOf(gateway.MemberRemove(ctx, second)), "stop it first")
 	c.run(t, "playground", "stop", "etcd-2")
+	expect(t, "members", members(ctx), 2)
+	eventually(t, "it is removed", func() bool { return errorOf(gateway.MemberRemove(ctx, second)) == nil })
 	expect(t, "members", members(ctx), 1)
 	expectFailure(t, errorOf((&cluster{Endpoints: []string{gateway.url}}).try("get", "key")), fmt.Sprint(gateway.url, " is a gateway"))
 }

@@ -24,6 +24,8 @@ type generator struct {
 	*rand.Rand
 	// The newest and the compacted revision, by etcd's answers.
 	revision, compacted int64
+	// Whether etcd permits an empty range to a user depends on the shape of its tree of permissions.
+	avoidsEmptyRanges bool
 }
 
 func pick[T any](random *rand.Rand, choices ...T) T {
@@ -48,7 +50,7 @@ func (g *generator) span(keysMax int) (key, end []byte) {
 	switch after := first + 1 + g.IntN(keysMax); {
 	case g.percent(25):
 		return g.key(), nil
-	case g.percent(6):
+	case g.percent(6) && !g.avoidsEmptyRanges:
 		// This range is empty, unless its end is the zero byte.
 		if end = []byte(keySpace[g.IntN(first+1)]); string(end) != "\x00" {
 			return key, end

@@ -12,26 +12,15 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
-	"google.golang.org/protobuf/types/known/emptypb"
 )
 
 func TestUnservedCallsAreRefusedByName(t *testing.T) {
 	ctx := begin(t)
 	gateway := sharedCluster().startGateway(t, newPrefix(t))
-	for _, method := range []string{
-		"Auth/AuthEnable", "Auth/UserAdd", "Cluster/MemberAdd", "Cluster/MemberRemove",
-		"Maintenance/Defragment", "Maintenance/HashKV", "Maintenance/MoveLeader",
-	} {
-		err := gateway.conn.Invoke(ctx, "/etcdserverpb."+method, &emptypb.Empty{}, &emptypb.Empty{})
-		expectRefusal(t, method, err, codes.Unimplemented, "does not serve etcdserverpb."+method)
-	}
-	_, err := must(gateway.Snapshot(ctx, &pb.SnapshotRequest{})).Recv()
-	expectRefusal(t, "Snapshot", err, codes.Unimplemented, "Snapshot: use `flotilla backup`")
+	_, err := gateway.Downgrade(ctx, &pb.DowngradeRequest{})
+	expectRefusal(t, "Downgrade", err, codes.Unimplemented, "does not serve etcdserverpb.Maintenance/Downgrade")
 	_, err = gateway.Alarm(ctx, &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE})
 	expectRefusal(t, "Alarm", err, codes.Unimplemented, "alarms")
-	if code, body := gateway.page("POST", "/v3/kv/range"); code != http.StatusNotImplemented || !strings.Contains(body, "JSON gateway") {
-		t.Errorf("the JSON gateway answers %d %s", code, body)
-	}
 	gateway.put(ctx, strings.Repeat("k", 8000), "", must(gateway.LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: 1000})).ID)
 	gateway.awaitApplied(ctx, t)
 	_, err = gateway.Put(ctx, &pb.PutRequest{Key: make([]byte, 8001)})

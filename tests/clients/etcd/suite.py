@@ -1,0 +1,78 @@
+"""etcd's own tests, go.etcd.io/etcd/tests/v3/common, run unmodified with our binary under the name `etcd`.
+
+They use fixed ports, so each test gets a network namespace. SUITE_ETCD names another binary, such as a real etcd.
+"""
+
+import functools
+import os
+import re
+import subprocess
+import tempfile
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import toolchains
+from go_tests import HERE, etcd_tools, require_go
+from harness import IS_LONG, environment
+from toolchains import CACHE, require, run
+
+MODULE = "go.etcd.io/etcd/tests/v3"
+# docs/use/etcd.md says why these cannot pass.
+EXCLUDED = ["TestAlarm", "TestAuthority"]
+SHORT = ["TestAuthTxn", "TestAuthPrefixPerm", "TestAuthLeaseRevoke", "TestAuthJWTOnly", "TestKVPut", "TestWatch"]
+TESTS_AT_ONCE = 3
+IN_NAMESPACE = [
+    "unshare",
+    "--net",
+    "--pid",
+    "--kill-child",
+    "--mount-proc",
+    "sh",
+    "-c",
+    'ip link set lo up && "$@"',
+    "sh",
+]
+
+
+@functools.cache
+def suite_tests():
+    require_go()
+    binary = CACHE / "etcd-suite"
+    toolchains.go("test", "-c", "-vet=off", "-tags=e2e", "-o", binary, f"{MODULE}/common", cwd=HERE / "suite")
+    return binary
+
+
+def cases(output, verdict):
+    """The tests and subtests with this verdict that have no subtests themselves."""
+    names = re.findall(rf"^ *--- {verdict}: (\S+)", output, re.MULTILINE)
+    return [name for name in names if f": {name}/" not in output]
+
+
+class Suite(unittest.TestCase):
+    def test_the_tests_of_etcd_pass(self):
+        require("root on Linux", subprocess.run(["env", *IN_NAMESPACE, "true"], check=False).returncode == 0)
+        programs = Path(self.enterContext(tempfile.TemporaryDirectory(prefix="flotilla-test-")))
+        (programs / "etcd").symlink_to(Path(os.environ.get("SUITE_ETCD") or os.environ["FLOTILLA_BIN"]).resolve())
+        for tool in etcd_tools():
+            (programs / tool.name).symlink_to(tool)
+        command = [*IN_NAMESPACE, suite_tests(), f"-bin-dir={programs}", "-test.v", "-test.timeout=30m"]
+        # The tests find their certificates from the directory of their source.
+        source = Path(run("go", "list", "-m", "-f", "{{.Dir}}", MODULE, cwd=HERE / "suite").strip(), "common")
+        options = {"cwd": source, "env": environment()}
+        names = re.findall(r"^Test\w+", run(*command, "-test.list=.", **options), re.MULTILINE)
+        self.assertLessEqual({*SHORT, *EXCLUDED}, set(names))
+
+        def run_one(name):
+            pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "errors": "replace"}
+            done = subprocess.run([*command, f"-test.run=^{name}$"], check=False, **pipes, **options)
+            if done.returncode:
+                print(done.stdout, flush=True)
+            return done
+
+        chosen = [name for name in names if name not in EXCLUDED] if IS_LONG else SHORT
+        with ThreadPoolExecutor(TESTS_AT_ONCE) as pool:
+            runs = dict(zip(chosen, pool.map(run_one, chosen)))
+        output = "".join(done.stdout for done in runs.values())
+        print(f"{len(cases(output, 'PASS'))} cases pass, {len(cases(output, 'SKIP'))} skip themselves")
+        self.assertEqual([name for name, done in runs.items() if done.returncode], [], cases(output, "FAIL"))
