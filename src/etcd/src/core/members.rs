@@ -5,6 +5,8 @@
 //! know only of rows, so meanwhile all others renew one too, and store each renewal of a lease.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use client::ScanOptions;
@@ -55,6 +57,7 @@ pub struct Membership {
     gateway: Gateway,
     scheme: &'static str,
     unregistered: Mutex<Vec<Member>>,
+    may_have_row: AtomicBool,
     pub own: Member,
     pub cluster_id: u64,
 }
@@ -83,6 +86,7 @@ impl Membership {
             own: member(registered, scheme),
             cluster_id,
             unregistered: Mutex::default(),
+            may_have_row: AtomicBool::new(false),
         }
     }
 
@@ -126,8 +130,9 @@ impl Membership {
         }
     }
 
+    /// Without a row it needs no cluster, so the last gateways of one stop at once.
     pub async fn leave(&self) -> Result {
-        if !self.has_rows().await? {
+        if !self.may_have_row.load(Relaxed) || !self.has_rows().await? {
             return Ok(());
         }
         let tail = &self.gateway.tail;
@@ -181,6 +186,7 @@ impl Membership {
         self.note_unregistered(&unregistered);
         let mut rows: Vec<Row> = obsolete.into_iter().map(|id| (keys::member(id), None)).collect();
         if !is_registered || !unregistered.is_empty() {
+            self.may_have_row.store(true, Relaxed);
             let own = Announcement {
                 member: self.own.clone(),
                 unix_ms: physical_ms(txn.timestamp()),

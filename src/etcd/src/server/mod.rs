@@ -52,6 +52,8 @@ const CONNECT_PAUSE: Duration = Duration::from_millis(200);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a gateway that ends tries to tell the scheduler.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same if the stores have not answered for some time, so that the scheduler may be gone too.
+const CUT_OFF_LEAVE_TIMEOUT: Duration = Duration::from_millis(300);
 /// The shortest time between two reads of the log for the sake of watches.
 const FOLLOW_PAUSE: Duration = Duration::from_millis(2);
 const LINK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -97,7 +99,8 @@ pub fn serve(
         tasks.shutdown().await;
         // An interrupted commit is completed, and leaves no lock.
         client.wait_for_background_tasks(CLOSE_TIMEOUT).await;
-        registration.leave(LEAVE_TIMEOUT).await;
+        let is_cut_off = service.gateway.is_cut_off();
+        registration.leave(if is_cut_off { CUT_OFF_LEAVE_TIMEOUT } else { LEAVE_TIMEOUT }).await;
         Ok(())
     })
 }
