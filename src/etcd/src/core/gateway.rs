@@ -246,7 +246,8 @@ impl Gateway {
         if let Some(refusal) = self.refusal() {
             return Err(refusal);
         }
-        match read(self.tail.view().impatient(&self.tail.store)).await {
+        let view = self.tail.view();
+        match read(view.offline().unwrap_or_else(|| view.impatient(&self.tail.store))).await {
             Err(Error::Stalled) => Err(Error::NoLeader),
             outcome => outcome,
         }

@@ -219,6 +219,7 @@ func TestMembersAnswerWithoutAMajorityAndReturn(t *testing.T) {
 		})
 	}
 	read := &pb.RangeRequest{Key: []byte("key"), Serializable: true}
+	last.awaitApplied(ctx, t)
 	must(last.Range(ctx, read))
 	expect(t, "has a leader", last.sample(t, "etcd_server_has_leader"), 1)
 
@@ -228,8 +229,12 @@ func TestMembersAnswerWithoutAMajorityAndReturn(t *testing.T) {
 	expect(t, "members", len(must(last.MemberList(ctx, &pb.MemberListRequest{})).Members), 3)
 	expect(t, "leader", statusOf(last).Leader, 0)
 	expect(t, "keys from memory", must(last.Range(ctx, read)).Count, 1)
+	read.RangeEnd = everything
+	expect(t, "a list from memory", must(last.Range(ctx, read)).Count, 1)
 
 	// As in etcd, the initial cluster no longer counts.
 	members[1].start(flotillaBin, "--name=m1", "--initial-cluster", strings.Join(entries, ","), "--initial-cluster-state=existing")
 	expect(t, "keys after a restart", must(members[2].start(flotillaBin).list(ctx, 0)).Count, 1)
+	last.awaitHealth(t)
+	expect(t, "the same list afterwards", must(last.Range(ctx, read)).Count, 1)
 }

@@ -69,6 +69,15 @@ impl Cache {
         self.rows.get(key).filter(|_| applied == self.applied).cloned()
     }
 
+    /// The cached rows with a prefix that exist in a base.
+    pub(super) fn existing_rows(&self, applied: u64, prefix: &[u8]) -> Rows {
+        if applied != self.applied {
+            return Rows::default();
+        }
+        let existing = self.rows.iter().filter(|row| row.1.is_some() && row.0.starts_with(prefix));
+        existing.map(|(key, value)| (key.clone(), value.clone())).collect()
+    }
+
     /// Adds a row that was read from a base.
     pub(crate) fn add(&mut self, applied: u64, key: &[u8], value: Option<&Bytes>) {
         if applied == self.applied {

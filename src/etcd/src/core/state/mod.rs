@@ -10,5 +10,6 @@ pub(super) mod draft;
 pub(super) mod kept;
 pub(super) mod lease;
 pub(super) mod meter;
+mod offline;
 pub(super) mod record;
 pub(super) mod view;

@@ -168,6 +168,10 @@ impl View {
         self.layers.push(Layer::default());
     }
 
+    pub(super) fn add_oldest_layer(&mut self, rows: Rows) {
+        self.layers.insert(0, Layer { last_sequence: self.base.applied.sequence, rows });
+    }
+
     /// Whether a head is that of the base or of a record in memory.
     pub(crate) fn knows(&self, head: &Head) -> bool {
         let record = self.records.get(&head.position());
