@@ -3,28 +3,38 @@
 import json
 import os
 import shutil
+import sys
 import tempfile
 import time
 import unittest
 from pathlib import Path
 
-from go_tests import etcd_tools
+from go_tests import HERE, etcd_tools
 from harness import IS_LONG, eventually
 from machines import LabError, running_lab
-from toolchains import require
+from toolchains import cached, require, run
 
 # Patroni requires that `ttl` covers one loop and two timeouts.
 TIMES = {"ttl": 24, "loop_wait": 2, "retry_timeout": 10}
+# PostgreSQL does not run as root, and another user may be unable to read the caller's Python.
+PYTHON = "/usr/bin/python3"
 LOGIN = {"username": "patroni", "password": "secret"}
+
+
+def install_patroni():
+    requirements = HERE / "patroni/requirements.txt"
+    install = [sys.executable, "-m", "pip", f"--python={PYTHON}", "install", "-r", requirements, "--target"]
+    return cached(requirements, lambda path: run(*install, path), run(PYTHON, "--version"))
 
 
 class Patroni(unittest.TestCase):
     def setUp(self):
         require("--long", IS_LONG)
-        require("root, and Debian's patroni and postgresql", os.geteuid() == 0 and Path("/usr/bin/patroni").exists())
-        self.postgres = max(Path("/usr/lib/postgresql").glob("*/bin"))
+        self.postgres = max(Path("/usr/lib/postgresql").glob("*/bin"), default=None)
+        require("root, and Debian's postgresql", os.geteuid() == 0 and self.postgres)
         self.files = Path(self.enterContext(tempfile.TemporaryDirectory(prefix="flotilla-test-")))
         shutil.chown(self.files, "nobody")
+        shutil.copytree(install_patroni(), self.files / "libraries")
         self.lab = self.enterContext(running_lab(["a", "b", "c", "first", "second"], self.files))
         self.lab.set_round_trip(milliseconds=2)
         *self.nodes, self.first, self.second = self.lab.machines
@@ -79,7 +89,8 @@ class Patroni(unittest.TestCase):
         # PostgreSQL leaves the process group, but it ends with its namespace.
         contained = ["unshare", "--pid", "--ipc", "--kill-child", "--mount-proc", f"--wd={self.files}"]
         as_nobody = ["sh", "-c", 'setpriv --reuid=nobody --regid=nogroup --clear-groups "$@"; exit', "sh"]
-        return server.start("patroni", [*contained, *as_nobody, "/usr/bin/patroni", file])
+        patroni = ["env", f"PYTHONPATH={self.files}/libraries", PYTHON, "-m", "patroni", file]
+        return server.start("patroni", [*contained, *as_nobody, *patroni])
 
     def test_only_the_loss_of_the_primary_causes_a_failover(self):
         for node in self.nodes:

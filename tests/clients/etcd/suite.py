@@ -20,8 +20,11 @@ from toolchains import CACHE, require, run
 MODULE = "go.etcd.io/etcd/tests/v3"
 # docs/use/etcd.md says why these cannot pass.
 EXCLUDED = ["TestAlarm", "TestAuthority"]
-SHORT = ["TestAuthTxn", "TestAuthPrefixPerm", "TestAuthLeaseRevoke", "TestAuthJWTOnly", "TestKVPut", "TestWatch"]
-TESTS_AT_ONCE = 3
+SHORT = ["TestAuthTxn", "TestAuthPrefixPerm", "TestAuthLeaseRevoke", "TestAuthJWTOnly", "TestWatch"]
+# The tests have deadlines of some seconds, but most of their time is the wait for the last members to stop.
+TESTS_AT_ONCE = 3 if IS_LONG else 1
+# These need most of their deadlines, and so all processors.
+ALONE = ("TestVerifyHashKV", "TestDefragOnline", "TestKV")
 IN_NAMESPACE = [
     "unshare",
     "--net",
@@ -71,8 +74,10 @@ class Suite(unittest.TestCase):
             return done
 
         chosen = [name for name in names if name not in EXCLUDED] if IS_LONG else SHORT
+        runs = {name: run_one(name) for name in chosen if name.startswith(ALONE)}
+        others = [name for name in chosen if name not in runs]
         with ThreadPoolExecutor(TESTS_AT_ONCE) as pool:
-            runs = dict(zip(chosen, pool.map(run_one, chosen)))
+            runs.update(zip(others, pool.map(run_one, others)))
         output = "".join(done.stdout for done in runs.values())
         print(f"{len(cases(output, 'PASS'))} cases pass, {len(cases(output, 'SKIP'))} skip themselves")
         self.assertEqual([name for name, done in runs.items() if done.returncode], [], cases(output, "FAIL"))

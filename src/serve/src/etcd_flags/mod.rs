@@ -1,5 +1,5 @@
 //! Translates etcd's flags, variables and configuration file into the settings of a
-//! [node](crate::node).
+//! [`node`].
 //!
 //! `known` says what becomes of each flag, and `sources` reads them. `addresses`, `tls` and
 //! `behaviour` each add some settings to the `translation`. The node validates those as always, and
