@@ -213,6 +213,15 @@ impl Peer for FlotillaPeer {
         self.node.propose_conf_change(Bytes::new(), &change).is_ok()
     }
 
+    fn has_applied(&self, change: Change) -> bool {
+        let members = &self.disk.conf_state;
+        match change {
+            Change::AddVoter(id) => members.voters.contains(&NodeId(id)),
+            Change::AddLearner(id) => members.learners.contains(&NodeId(id)),
+            Change::Remove(id) => !members.voters.contains(&NodeId(id)),
+        }
+    }
+
     fn transfer_leader(&mut self, to: u64) {
         self.node.transfer_leader(NodeId(to));
     }

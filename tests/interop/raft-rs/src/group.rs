@@ -110,18 +110,24 @@ impl Group {
         self.leader().is_some_and(|id| self.member(id).propose(data))
     }
 
-    /// Proposes a membership change until a leader accepts it.
+    /// Proposes a membership change, among commands, until a leader has applied it. A change that
+    /// was only accepted may still be lost with its leader.
     ///
     /// # Panics
-    /// If no leader accepts it for a long time.
+    /// If no leader applies it for a long time.
     pub fn change(&mut self, changes: &[Change]) {
         for _ in 0..2_000 {
-            if self.leader().is_some_and(|id| self.member(id).propose_change(changes)) {
-                return;
+            if let Some(id) = self.leader() {
+                let leader = self.member(id);
+                if changes.iter().all(|change| leader.has_applied(*change)) {
+                    return;
+                }
+                leader.propose_change(changes);
+                leader.propose(b"during a change");
             }
             self.step();
         }
-        panic!("no leader accepts the change {changes:?}");
+        panic!("no leader applies the change {changes:?}");
     }
 
     pub fn random(&mut self, bound: u64) -> u64 {

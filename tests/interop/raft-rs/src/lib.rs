@@ -44,6 +44,8 @@ pub trait Peer {
     /// Proposes a membership change; returns whether it was accepted. Several changes use a joint
     /// membership.
     fn propose_change(&mut self, changes: &[Change]) -> bool;
+    /// Whether its membership has the result of a change. A joint one counts by its new half.
+    fn has_applied(&self, change: Change) -> bool;
     fn transfer_leader(&mut self, to: u64);
     /// Reports whether a snapshot that this member sent has arrived.
     fn report_snapshot(&mut self, to: u64, arrived: bool);

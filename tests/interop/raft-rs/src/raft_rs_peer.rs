@@ -10,9 +10,13 @@ use raft_rs::prelude::{
     EntryType, HardState, Message, MessageType, RaftState, RawNode, Snapshot, Storage,
 };
 use raft_rs::{GetEntriesContext, SnapshotStatus, StateRole, StorageError};
+use rand_chacha::ChaCha8Rng;
+use rand_core::{RngCore, SeedableRng};
 
 use crate::machine::Machine;
 use crate::{Change, Packet, Peer};
+
+const ELECTION_TICKS: usize = 10;
 
 /// The durable state. All writes are durable at once, so a restart loses nothing.
 #[derive(Default)]
@@ -117,6 +121,9 @@ pub struct RaftRsPeer {
     /// The member has applied its own removal. A raft-rs node must not be used after that: as a
     /// leader it would panic at the next acknowledgement.
     removed: bool,
+    /// raft-rs draws its election timeouts from the system. These replace them, so that a seed
+    /// always gives the same run.
+    timeouts: ChaCha8Rng,
 }
 
 impl RaftRsPeer {
@@ -135,14 +142,15 @@ impl RaftRsPeer {
         let machine = disk.machine.clone();
         let disk = SharedDisk(Rc::new(RefCell::new(disk)));
         let node = Self::open(id, &disk);
-        Self { id, disk, node, machine, snapshots_installed: 0, removed: false }
+        let timeouts = ChaCha8Rng::seed_from_u64(id);
+        Self { id, disk, node, machine, snapshots_installed: 0, removed: false, timeouts }
     }
 
     fn open(id: u64, disk: &SharedDisk) -> RawNode<SharedDisk> {
         let config = Config {
             id,
             applied: disk.0.borrow().machine.applied,
-            election_tick: 10,
+            election_tick: ELECTION_TICKS,
             heartbeat_tick: 2,
             pre_vote: true,
             check_quorum: true,
@@ -216,6 +224,8 @@ impl Peer for RaftRsPeer {
 
     fn tick(&mut self) {
         if !self.removed {
+            let jitter = self.timeouts.next_u32() as usize % ELECTION_TICKS;
+            self.node.raft.set_randomized_election_timeout(ELECTION_TICKS + jitter);
             self.node.tick();
         }
     }
@@ -252,6 +262,15 @@ impl Peer for RaftRsPeer {
             change.mut_changes().push(one);
         }
         self.node.propose_conf_change(Vec::new(), change).is_ok()
+    }
+
+    fn has_applied(&self, change: Change) -> bool {
+        let members = &self.disk.0.borrow().conf_state;
+        match change {
+            Change::AddVoter(id) => members.voters.contains(&id),
+            Change::AddLearner(id) => members.learners.contains(&id),
+            Change::Remove(id) => !members.voters.contains(&id),
+        }
     }
 
     fn transfer_leader(&mut self, to: u64) {

@@ -115,3 +115,27 @@ fn membership_changes_simple_and_joint() {
         group.converge(&[4, 5, 6]);
     }
 }
+
+#[test]
+fn a_change_that_is_lost_with_its_leader_is_proposed_again() {
+    let mut group = Group::new("frf", 0);
+    group.run(100);
+    let leader = group.leader().expect("a group without faults elects a leader");
+    group.cut(&[leader]);
+    group.add(4, 'r', &[]);
+    group.change(&[Change::AddLearner(4)]);
+    group.run(100);
+    group.converge(&[1, 2, 3, 4]);
+}
+
+#[test]
+fn a_seed_always_gives_the_same_history() {
+    let history = || {
+        let mut group = Group::new("rfr", 3);
+        group.set_faults(ROUGH);
+        work(&mut group, 500, "x");
+        group.converge(&[1, 2, 3]);
+        group.member(1).machine().hash
+    };
+    assert_eq!(history(), history());
+}
