@@ -44,7 +44,8 @@ impl View {
         if self == View::Exact {
             return Some(region.clone());
         }
-        let (start_key, end_key) = (round_up(&region.start_key), round_up(&region.end_key));
+        let start_key = round_up(&region.start_key);
+        let end_key = round_up(&region.end_key);
         // The least encoding decodes to the empty key, which as an end would mean "unbounded".
         if !end_key.is_empty() && (end_key == start_key || end_key == codec::encode(b"")) {
             return None;

@@ -411,7 +411,8 @@ mod tests {
 
     #[test]
     fn the_next_leader_skips_the_windows_of_the_last_one() {
-        let (mut first, mut second) = (leadership(), leadership());
+        let mut first = leadership();
+        let mut second = leadership();
         let mut journal = Journal::default();
         journal.serve(&mut first, 6, 1_000_000);
         let (_, before) = first.with_core(|core| core.timestamp(5, 1_000_001).unwrap()).unwrap();

@@ -251,7 +251,8 @@ mod tests {
     use super::*;
 
     fn member(name: &str, host: &str, join_token: u64) -> Member {
-        let (peer_address, client_url) = (format!("{host}:1"), format!("http://{host}:1"));
+        let peer_address = format!("{host}:1");
+        let client_url = format!("http://{host}:1");
         Member { name: name.to_owned(), peer_address, client_url, join_token, ..Member::default() }
     }
 

@@ -31,7 +31,8 @@ struct Run {
 
 fn member(id: u64, join_token: u64) -> Member {
     let name = id.to_string();
-    let (peer_address, client_url) = (name.clone(), name.clone());
+    let peer_address = name.clone();
+    let client_url = name.clone();
     Member { id, name, peer_address, client_url, join_token, ..Member::default() }
 }
 
@@ -91,7 +92,8 @@ impl Run {
         self.cluster.blocked_links.clear();
         for Member { id, .. } in self.latest().members {
             let node = self.cluster.node(id);
-            (node.stall_apply, node.stall_log) = (false, false);
+            node.stall_apply = false;
+            node.stall_log = false;
             if node.down {
                 self.cluster.restart(id);
             }
@@ -100,7 +102,8 @@ impl Run {
 
     /// Requests do not wait for earlier ones, and take all members for running.
     fn request(&mut self, leader: &RegionStatus) {
-        let (id, header) = (leader.peer.id, journal::header(leader.raft.term));
+        let id = leader.peer.id;
+        let header = journal::header(leader.raft.term);
         let list = self.list_at(id);
         let running: Vec<u64> = self.cluster.stores().collect();
         let decision = match self.below(20) {
@@ -176,7 +179,8 @@ impl Run {
     }
 
     fn check_settled(&mut self) {
-        let (seed, list) = (self.seed, self.latest());
+        let seed = self.seed;
+        let list = self.latest();
         let [leader] = &self.leaders()[..] else { panic!("seed {seed}: no leader of {list:?}") };
         let is_settled = |member: &Member| member.state() == MemberState::Voter;
         assert!(list.members.iter().all(is_settled), "seed {seed}: {list:?} {leader:?}");

@@ -95,7 +95,9 @@ fn start(dir: &TempDir, schedulers: &str) -> (Reached, Certificates) {
 pub(crate) async fn only_region(client: &Client) -> (String, Option<Context>) {
     let (region, _) = client.regions().await.expect("regions").remove(0);
     let store = client.store(region.peers[0].store_id.into()).await.expect("an answer");
-    let (region_id, region_epoch, peer) = (region.id, region.region_epoch, Some(region.peers[0]));
+    let region_id = region.id;
+    let region_epoch = region.region_epoch;
+    let peer = Some(region.peers[0]);
     let context = Context { region_id, region_epoch, peer, ..Context::default() };
     (store.expect("a store").address, Some(context))
 }
@@ -231,7 +233,8 @@ async fn a_restricted_client_gets_past_locks_but_cannot_undo_a_commit() {
     let half_commit = async |primary: &'static str, secondary: &'static str| {
         let start_version = reader.timestamp().await.unwrap();
         let put = |key| Mutation { key: Bytes::from(key), value: "v".into(), ..Default::default() };
-        let (mutations, primary_lock) = (vec![put(primary), put(secondary)], primary.into());
+        let mutations = vec![put(primary), put(secondary)];
+        let primary_lock = primary.into();
         let prewrite = PrewriteRequest {
             context: context.clone(),
             mutations,
@@ -244,7 +247,8 @@ async fn a_restricted_client_gets_past_locks_but_cannot_undo_a_commit() {
             []
         );
         assert_eq!(tikv("shop").kv_prewrite(prewrite).await.unwrap().get_ref().errors, []);
-        let (keys, commit_version) = (vec![primary.into()], reader.timestamp().await.unwrap());
+        let keys = vec![primary.into()];
+        let commit_version = reader.timestamp().await.unwrap();
         let commit = CommitRequest {
             context: context.clone(),
             keys,
@@ -256,7 +260,8 @@ async fn a_restricted_client_gets_past_locks_but_cannot_undo_a_commit() {
         start_version
     };
     let lock_ts = half_commit("shop/a", "shop/b").await;
-    let (primary_key, current_ts) = ("shop/b".into(), u64::MAX);
+    let primary_key = "shop/b".into();
+    let current_ts = u64::MAX;
     let expire = CheckTxnStatusRequest {
         context: context.clone(),
         primary_key,
@@ -323,7 +328,8 @@ impl Fixture {
 
     /// Prewrites `keys`; `txn` has the other fields.
     async fn prewrite(&self, keys: &[&str], txn: &PrewriteRequest) {
-        let (context, mutations) = (self.context.clone(), mutations(Op::Put, keys));
+        let context = self.context.clone();
+        let mutations = mutations(Op::Put, keys);
         let request = PrewriteRequest { context, mutations, ..txn.clone() };
         let response = self.tikv("client").kv_prewrite(request).await.expect("a response");
         assert_eq!(
@@ -333,12 +339,14 @@ impl Fixture {
     }
 
     async fn begin(&self, primary: &'static str, lock_ttl: u64) -> PrewriteRequest {
-        let (primary_lock, start_version) = (primary.into(), self.now().await);
+        let primary_lock = primary.into();
+        let start_version = self.now().await;
         PrewriteRequest { primary_lock, start_version, lock_ttl, ..Default::default() }
     }
 
     async fn locked_keys(&self) -> Vec<Bytes> {
-        let (context, max_version) = (self.context.clone(), u64::MAX);
+        let context = self.context.clone();
+        let max_version = u64::MAX;
         let scan = ScanLockRequest { context, max_version, ..Default::default() };
         let found = self.tikv("client").kv_scan_lock(scan).await.expect("a response");
         found.into_inner().locks.into_iter().map(|lock| lock.key).collect()
@@ -365,10 +373,12 @@ async fn a_read_only_client_cleans_up_primary_keys_only() {
         current_ts,
     };
     let cleanup = async |request| f.tikv("reader").kv_cleanup(request).await.unwrap().into_inner();
-    let (start_version, commit_version) = (txn.start_version, f.now().await);
+    let start_version = txn.start_version;
+    let commit_version = f.now().await;
     let alive = cleanup(request("a", start_version, commit_version)).await;
     assert!(alive.error.unwrap().locked.is_some());
-    let (context, keys) = (f.context.clone(), vec!["a".into()]);
+    let context = f.context.clone();
+    let keys = vec!["a".into()];
     let commit =
         CommitRequest { context, keys, start_version, commit_version, ..Default::default() };
     f.batch("client", Cmd::Commit(commit)).await;
@@ -388,9 +398,11 @@ async fn a_read_only_client_rolls_back_an_async_commit_only_if_it_fell_back() {
     let reader = f.certs.client("reader", f.playground.endpoints()).await;
     for (primary, secondary, is_committed) in [("a", "b", false), ("c", "d", true)] {
         let mut txn = f.begin(primary, 1).await;
-        (txn.use_async_commit, txn.secondaries) = (true, vec![secondary.into()]);
+        txn.use_async_commit = true;
+        txn.secondaries = vec![secondary.into()];
         f.prewrite(&[primary], &txn).await;
-        (txn.use_async_commit, txn.secondaries) = (is_committed, Vec::new());
+        txn.use_async_commit = is_committed;
+        txn.secondaries = Vec::new();
         f.prewrite(&[secondary], &txn).await;
         if is_committed {
             let forced = CheckTxnStatusRequest {
@@ -420,7 +432,8 @@ async fn a_restricted_client_resolves_a_lock_behind_many_others() {
     }
     let abandoned = f.begin("b", 0).await;
     f.prewrite(&["b"], &abandoned).await;
-    let (context, start_version) = (f.context.clone(), abandoned.start_version);
+    let context = f.context.clone();
+    let start_version = abandoned.start_version;
     let resolve = ResolveLockRequest { context, start_version, ..Default::default() };
     f.batch("reader", Cmd::ResolveLock(resolve)).await;
     assert_eq!(f.locked_keys().await.len(), keys.len());
@@ -430,7 +443,8 @@ async fn a_restricted_client_resolves_a_lock_behind_many_others() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rollback_without_keys_releases_the_locks_within_the_prefix() {
     let f = Fixture::start().await;
-    let (start_version, for_update_ts) = (f.now().await, f.now().await);
+    let start_version = f.now().await;
+    let for_update_ts = f.now().await;
     for on_stream in [true, false] {
         let lock = PessimisticLockRequest {
             context: f.context.clone(),
@@ -443,7 +457,8 @@ async fn a_rollback_without_keys_releases_the_locks_within_the_prefix() {
         };
         f.batch("client", Cmd::PessimisticLock(lock)).await;
         assert_eq!(f.locked_keys().await.len(), 4);
-        let (context, keys) = (f.context.clone(), Vec::new());
+        let context = f.context.clone();
+        let keys = Vec::new();
         let all = PessimisticRollbackRequest { context, start_version, for_update_ts, keys };
         match on_stream {
             true => f.batch("shop", Cmd::PessimisticRollback(all)).await,
@@ -465,7 +480,8 @@ async fn a_scan_without_an_end_stops_at_the_end_of_the_prefix() {
     txn.commit().await.unwrap();
     let keys = |pairs: Vec<KvPair>| pairs.into_iter().map(|pair| pair.key).collect::<Vec<_>>();
     let raw = async |start: &'static str, reverse| {
-        let (context, start_key) = (f.context.clone(), start.into());
+        let context = f.context.clone();
+        let start_key = start.into();
         let scan = RawScanRequest { context, start_key, reverse, limit: 9, ..Default::default() };
         f.tikv("shop").raw_scan(scan).await.unwrap().into_inner()
     };
@@ -473,7 +489,9 @@ async fn a_scan_without_an_end_stops_at_the_end_of_the_prefix() {
     for (start, reverse) in [("", false), ("shop", false), ("shop0", false), ("shop/z", true)] {
         assert!(raw(start, reverse).await.region_error.is_some(), "{start}");
     }
-    let (context, start_key, version) = (f.context.clone(), "shop/".into(), f.now().await);
+    let context = f.context.clone();
+    let start_key = "shop/".into();
+    let version = f.now().await;
     let scan = ScanRequest { context, start_key, version, limit: 9, ..Default::default() };
     assert_eq!(keys(f.tikv("shop").kv_scan(scan).await.unwrap().into_inner().pairs), ["shop/a"]);
 }
@@ -484,7 +502,8 @@ async fn a_range_of_api_version_2_does_not_reach_the_key_after_the_prefix() {
     f.client.put("shop0", "v").await.unwrap();
     let api_version = ApiVersion::V2.into();
     let context = f.context.clone().map(|context| Context { api_version, ..context });
-    let (start_key, end_key) = ("shop/".into(), "shop0".into());
+    let start_key = "shop/".into();
+    let end_key = "shop0".into();
     let delete = RawDeleteRangeRequest { context, start_key, end_key, ..Default::default() };
     f.tikv("shop").raw_delete_range(delete).await.unwrap();
     assert!(f.client.get("shop0").await.unwrap().is_some());

@@ -79,7 +79,8 @@ fn regions_are_split_merged_and_led_manually() {
     });
 
     // Merge. The left region absorbs the right one, in whichever order they are given.
-    let (source, target) = (id(&region_of(&playground, "user0035")), id(&region));
+    let source = id(&region_of(&playground, "user0035"));
+    let target = id(&region);
     playground.ok(&["region", "merge", &target, &source]);
     wait_for("one region again", || {
         let merged = region_of(&playground, "user0035");
@@ -232,7 +233,8 @@ fn a_region_is_moved_and_a_store_is_drained_and_removed() {
     let all = playground.json(&["store", "ls"]);
     let all: Vec<String> = all.as_array().unwrap().iter().map(id).collect();
     let to = all.iter().find(|store| !here.contains(store)).expect("three of four");
-    let (region, from) = (id(&region), here[0].clone());
+    let region = id(&region);
+    let from = here[0].clone();
     playground.ok(&["region", "move", &region, "--from", &from, "--to", to]);
     let moved: BTreeSet<String> = stores_of(&region_of(&playground, "8")).into_iter().collect();
     assert!(moved.contains(to) && !moved.contains(&from), "{moved:?}");

@@ -76,7 +76,8 @@ async fn data_in_several_regions_stay_as_they_are_over_tls() {
 async fn a_new_cluster_is_measured_and_left_empty_even_after_an_interrupt() {
     let mut cluster = Cluster::prepare(&Layout::default());
     cluster.schedulers[0].start();
-    let (home, scheduler) = (cluster.dir.path().to_owned(), cluster.endpoints[0].clone());
+    let home = cluster.dir.path().to_owned();
+    let scheduler = cluster.endpoints[0].clone();
     let flotilla = |args: String| {
         let mut flotilla = command(&home);
         flotilla.args(args.split(' ')).stdout(Stdio::piped()).stderr(Stdio::piped());

@@ -39,7 +39,8 @@ async fn the_result_of_a_command_has_the_limit_of_a_read() {
     let mut txn = client.begin(TxnOptions::optimistic()).await.unwrap();
     txn.put("k", vec![7; 5 * MIB]).await.unwrap();
     txn.commit().await.unwrap();
-    let (mut store, start_version) = (connect(&cluster).await, client.timestamp().await.unwrap());
+    let mut store = connect(&cluster).await;
+    let start_version = client.timestamp().await.unwrap();
     let lock = |count| PessimisticLockRequest {
         context: context.clone(),
         mutations: mutations(Op::PessimisticLock, count, "k"),
@@ -245,10 +246,8 @@ async fn a_reader_has_hardly_any_rollback_records_written_on_a_full_disk() {
     let cluster = Restricted::start(Some(&disk)).await;
     let mut reader = TikvClient::new(cluster.certs.channel("reader", &cluster.store));
     disk.fill(80 << 20);
-    let (writer, write) = (
-        TikvClient::new(cluster.certs.channel("client", &cluster.store)),
-        put(&cluster.context, 1),
-    );
+    let writer = TikvClient::new(cluster.certs.channel("client", &cluster.store));
+    let write = put(&cluster.context, 1);
     let refusal = async || {
         writer.clone().raw_put(write.clone()).await.ok()?.into_inner().region_error?.disk_full
     };

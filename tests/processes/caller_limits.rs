@@ -92,7 +92,8 @@ pub(crate) fn batch(commands: Vec<Cmd>) -> Bytes {
 }
 
 pub(crate) fn put(context: &Option<Context>, bytes: usize) -> RawPutRequest {
-    let (context, value) = (context.clone(), vec![7; bytes].into());
+    let context = context.clone();
+    let value = vec![7; bytes].into();
     RawPutRequest { context, key: "k".into(), value, ..Default::default() }
 }
 
@@ -113,8 +114,10 @@ fn gzip(content: &[u8], length: usize) -> Bytes {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_that_are_too_large_or_too_deep_are_refused_before_they_take_memory() {
     let (mut cluster, client, _) = start(1).await;
-    let (store, scheduler) = (&cluster.stores[0], &cluster.schedulers[0]);
-    let (commands, nested) = ([0x0a, 0].repeat(MIB), framed(&[0x7b; 40]));
+    let store = &cluster.stores[0];
+    let scheduler = &cluster.schedulers[0];
+    let commands = [0x0a, 0].repeat(MIB);
+    let nested = framed(&[0x7b; 40]);
     let huge_command = [&prefix(false, 1 << 30), &b"\x0a\xff\xff\xff\x7f"[..], &[0; 99]].concat();
     for (process, path, data, reason) in [
         (store, BATCH, prefix(false, 1025 * MIB).into(), "the limit is 1073741824"),
@@ -189,8 +192,10 @@ async fn a_read_that_repeats_a_key_has_a_bounded_result() {
     let mut txn = client.begin(client::TxnOptions::optimistic()).await.unwrap();
     txn.put("k", vec![7; MIB]).await.unwrap();
     txn.commit().await.unwrap();
-    let (keys, context) = (|| vec![Bytes::from("k"); 500], || context.clone());
-    let (ranges, version) = (vec![KeyRange::default(); 500], client.timestamp().await.unwrap());
+    let keys = || vec![Bytes::from("k"); 500];
+    let context = || context.clone();
+    let ranges = vec![KeyRange::default(); 500];
+    let version = client.timestamp().await.unwrap();
     let get = RawBatchGetRequest { context: context(), keys: keys(), cf: String::new() };
     let scan =
         RawBatchScanRequest { context: context(), ranges, each_limit: 1, ..Default::default() };
@@ -216,9 +221,10 @@ async fn a_read_that_repeats_a_key_has_a_bounded_result() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_writes_wait_on_streams_and_are_repeated_as_unary_calls() {
     let (cluster, _, context) = start(1).await;
-    let (store, request) = (&cluster.stores[0], put(&context, 5 * MIB));
-    let (data, unary) =
-        (batch(vec![Cmd::RawPut(request.clone())]), framed(&request.encode_to_vec()));
+    let store = &cluster.stores[0];
+    let request = put(&context, 5 * MIB);
+    let data = batch(vec![Cmd::RawPut(request.clone())]);
+    let unary = framed(&request.encode_to_vec());
     let streams = (0..120).map(async |_| {
         Http2::connect(store.address(), 2, WINDOW).await.call(BATCH, data.clone()).await
     });
@@ -249,7 +255,8 @@ async fn a_batch_that_exceeds_the_memory_for_calls_is_served() {
         BatchCommandsRequest { requests, request_ids: ids.collect() }
     });
     let call = store.batch_commands(futures::stream::iter(messages)).await;
-    let (mut responses, mut answered) = (call.unwrap().into_inner(), Vec::new());
+    let mut responses = call.unwrap().into_inner();
+    let mut answered = Vec::new();
     while let Some(message) = responses.message().await.unwrap() {
         for (id, response) in message.request_ids.into_iter().zip(message.responses) {
             match (id % 2, response.cmd) {
@@ -294,7 +301,8 @@ async fn unary_writers_that_do_not_fit_at_once_take_turns() {
     const WRITERS: usize = 64;
     let (cluster, _, context) = start(1).await;
     let connection = Http2::connect(cluster.stores[0].address(), 2, WINDOW).await;
-    let (request, served) = (put(&context, 5 * MIB), AtomicUsize::new(0));
+    let request = put(&context, 5 * MIB);
+    let served = AtomicUsize::new(0);
     let write = async |data: &Bytes| {
         for attempt in 0..11 {
             let status = connection.call(PUT, data.clone()).await;
@@ -389,7 +397,8 @@ async fn callers_that_do_not_read_take_bounded_memory_and_are_disconnected() {
         loads.push((scheduler, TSO, timestamp.repeat(20_000).into(), 3));
         loads.push((scheduler, "/pdpb.PD/RegionHeartbeat", framed(&[]).repeat(20_000).into(), 3));
     }
-    let (mut connections, mut calls) = (Vec::new(), Vec::new());
+    let mut connections = Vec::new();
+    let mut calls = Vec::new();
     for (process, path, data, count) in loads {
         let connection = Http2::connect(process.address(), 10 + connections.len() as u8, 0).await;
         calls.extend(
@@ -422,7 +431,8 @@ async fn a_store_starts_beside_a_client_on_its_host_that_has_used_up_its_streams
     let (mut cluster, client, _) = start(1).await;
     drop(client);
     cluster.stores[0].kill();
-    let (scheduler, mut held) = (&cluster.schedulers[0], Vec::new());
+    let scheduler = &cluster.schedulers[0];
+    let mut held = Vec::new();
     for _ in 0..3 {
         let connection = Http2::connect(scheduler.address(), 1, WINDOW).await;
         let calls = join_all((0..3000).map(|_| connection.open(TSO, Bytes::new(), false))).await;
@@ -494,8 +504,8 @@ async fn rate_and_connections_are_limited_by_the_name_in_the_certificate() {
         let (limited, other) =
             tokio::join!(refusals("client", address), refusals("admin", address));
         assert!((1..=460).contains(&limited) && other == 0, "{limited}, {other}");
-        let (admin, held) =
-            (certs.security("admin"), [(); 2].map(|()| certs.channel("admin", address)));
+        let admin = certs.security("admin");
+        let held = [(); 2].map(|()| certs.channel("admin", address));
         wait_for_async("a refused connection", async || {
             for channel in &held {
                 let _ =

@@ -113,7 +113,8 @@ fn a_miss_names_a_key_of_the_other_space() {
     let cluster = Playground::new(&["--stores=1"]);
     cluster.run_args(&["txn", "put t 1"]).is(0, "");
     cluster.run("put r 1").is(0, "");
-    let (txn, raw) = ("transactional data has the key 't'", "raw data has the key 'r'");
+    let txn = "transactional data has the key 't'";
+    let raw = "raw data has the key 'r'";
     for (line, code, stdout, note) in [
         ("get t", 3, "", txn),
         ("mget r t", 3, "r\t1\n", txn),
@@ -202,10 +203,13 @@ async fn counters_expiry_and_conditional_deletion() {
 fn concurrent_increments_are_all_counted_and_keep_the_expiry() {
     let cluster = Playground::new(&["--stores=1"]);
     for (shell, middle) in [("shell", "expire n 1h\n"), ("shell --txn", "")] {
-        let (shell, half) = (format!("{shell} --timeout 2m"), "incr n\n".repeat(20));
+        let shell = format!("{shell} --timeout 2m");
+        let half = "incr n\n".repeat(20);
         let printed: BTreeSet<u32> = std::thread::scope(|scope| {
             let start = |middle: &str| {
-                let (cluster, shell, script) = (&cluster, &shell, [&half, middle, &half].concat());
+                let cluster = &cluster;
+                let shell = &shell;
+                let script = [&half, middle, &half].concat();
                 scope.spawn(move || cluster.feed(shell, &script).omits("error").stdout.clone())
             };
             let stdout = [middle, "", "", ""].map(start).map(|shell| shell.join().unwrap());

@@ -175,7 +175,8 @@ fn failures_of_a_playground_with_tls_are_found_and_repaired() {
 async fn a_low_file_limit_plaintext_and_a_slow_disk_are_found() {
     let store_args = &["--store-heartbeat-ms=200", "--log-sync-delay-ms=150"];
     let mut cluster = Cluster::prepare(&Layout { stores: 1, store_args, ..Layout::default() });
-    let (user, loopback) = (User::of(&cluster), cluster.stores[0].address().to_owned());
+    let user = User::of(&cluster);
+    let loopback = cluster.stores[0].address().to_owned();
     cluster.stores[0].set_address(&loopback.replace("127.0.0.1", "0.0.0.0"));
     cluster.stores[0].launcher = machine::after("ulimit -n 512");
     cluster.processes().for_each(ServerProcess::start);
@@ -260,7 +261,8 @@ async fn a_disk_that_fills_up_or_hangs_is_found() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_long_transaction_and_its_locks_are_found_and_explained() {
     let cluster = Cluster::start(3).await;
-    let (mut user, client) = (User::of(&cluster), cluster.client(patient()).await);
+    let mut user = User::of(&cluster);
+    let client = cluster.client(patient()).await;
     user.ok("region split key/0600");
     let key = "-a 'b' $(c)\x1b";
     for version in 0..7 {
@@ -298,7 +300,8 @@ async fn a_long_transaction_and_its_locks_are_found_and_explained() {
 async fn a_busy_or_hibernated_cluster_is_healthy_and_shown_by_top_and_why() {
     let store_args = &["--region-heartbeat-ticks=20", "--region-max-bytes=262144"];
     let cluster = Cluster::start_with(Layout { store_args, ..Layout::default() }).await;
-    let (user, client) = (User::of(&cluster), cluster.client(patient()).await);
+    let user = User::of(&cluster);
+    let client = cluster.client(patient()).await;
     let load = WriteLoad::start(&client, 2, 500);
     let top = user.json_when("top --limit 3", |top| {
         user.assert_healthy();
@@ -400,7 +403,8 @@ fn stores_are_checked_while_the_schedulers_have_no_leader() {
 async fn a_region_that_one_row_fills_is_found_until_the_row_is_deleted() {
     let store_args = &["--region-heartbeat-ticks=20", "--region-max-bytes=262144"];
     let cluster = Cluster::start_with(Layout { stores: 1, store_args, ..Layout::default() }).await;
-    let (mut user, client) = (User::of(&cluster), cluster.client(patient()).await);
+    let mut user = User::of(&cluster);
+    let client = cluster.client(patient()).await;
     user.doctor = "doctor --stuck-after 1s";
     client.put("row", vec![b'v'; 1 << 20]).await.unwrap();
     let report = user.finds(&[("stuck-work", "the limit is 262144; its leader finds no key")]);

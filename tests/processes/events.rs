@@ -21,7 +21,8 @@ async fn a_new_scheduler_does_not_report_old_changes_of_leader_as_elections() {
     let first = wait_for_async("an overview", async || overview(&cluster).await).await;
     // The regions swap their leaders: whichever store reports first has a stale heartbeat.
     for (at, store) in [(0, 0), (1, 1), (0, 1), (1, 0)] {
-        let (region, store) = (first.band[at].id, first.stores[store].id);
+        let region = first.band[at].id;
+        let store = first.stores[store].id;
         wait_for_async("a transfer", async || {
             cluster.run(&format!("region transfer-leader {region} {store}"));
             overview(&cluster).await?.band[at].leaders.contains_key(&store).then_some(())

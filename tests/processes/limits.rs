@@ -20,7 +20,8 @@ use crate::harness::random::env_number;
 use crate::harness::{Cluster, Layout, ServerProcess, patient, wait_for, wait_for_async};
 
 async fn count(client: &Client, prefix: &'static str) -> usize {
-    let (mut scanner, mut rows) = (client.scan(ScanOptions::prefix(prefix)), 0);
+    let mut scanner = client.scan(ScanOptions::prefix(prefix));
+    let mut rows = 0;
     while let Some(page) = scanner.next_page().await.expect("scans work") {
         rows += page.len();
     }

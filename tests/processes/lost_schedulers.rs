@@ -110,7 +110,8 @@ impl Progress {
         // Moves the timestamps an hour ahead, so that the clock of the next scheduler is behind.
         let mut report = report_of(&cluster.stores[0]).await;
         report.checkpoint.as_mut().expect("it has joined").timestamp_end_ms += 3_600_000;
-        let (header, store) = (header(client), report.store_id);
+        let header = header(client);
+        let store = report.store_id;
         let request = ExchangeCheckpointRequest { header, report: Some(report) };
         wait_for_async("an exchange", async || {
             let mut scheduler = BootstrapClient::connect(url(cluster)).await.ok()?;
@@ -120,8 +121,8 @@ impl Progress {
         let mut txn = client.begin(TxnOptions::default()).await.expect("it serves");
         txn.put("t", "committed").await.expect("it serves");
         txn.commit().await.expect("it serves");
-        let (id, timestamp) =
-            (new_id(cluster, client).await, client.timestamp().await.expect("one"));
+        let id = new_id(cluster, client).await;
+        let timestamp = client.timestamp().await.expect("one");
         run(cluster, "config set gc_life_ms=7654321", 0);
         run(cluster, &format!("store label {store} rack=r7"), 0);
         let request = UpdateGcSafePointRequest { header, safe_point: timestamp };

@@ -33,8 +33,8 @@ fn package_index() -> BTreeMap<String, String> {
         return real;
     }
     let generated = (0..60_000_u32).map(|i| {
-        let (name, text) =
-            (format!("package-{:05x}", i.wrapping_mul(40_503) % 99_991), "x".repeat(700));
+        let name = format!("package-{:05x}", i.wrapping_mul(40_503) % 99_991);
+        let text = "x".repeat(700);
         format!("Package: {name}\nVersion: {i}\nDescription: {text}\n .\n more of it")
     });
     stanzas(&generated.collect::<Vec<_>>().join("\n\n"))

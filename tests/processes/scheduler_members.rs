@@ -19,16 +19,19 @@ fn wait_for_voters(cluster: &Cluster, names: &[&str]) {
 async fn all_schedulers_are_replaced_under_load() {
     let layout = Layout { stores: 1, schedulers: 3, ..Layout::default() };
     let mut cluster = Cluster::start_with(layout).await;
-    let (client, idle) = (cluster.client(patient()).await, cluster.client(patient()).await);
+    let client = cluster.client(patient()).await;
+    let idle = cluster.client(patient()).await;
     let before = idle.timestamp().await.expect("it serves");
     let bank = Bank::create(&cluster, &client).await;
     let _load = bank.start_client(0);
     bank.check_continuously(&client);
     bank.wait_for_transfers(5, &cluster, "before the changes").await;
 
-    let (old, new) = (["scheduler-1", "scheduler-2", "scheduler-3"], ["d", "e", "f"]);
+    let old = ["scheduler-1", "scheduler-2", "scheduler-3"];
+    let new = ["d", "e", "f"];
     for (at, port) in free_ports(3).into_iter().enumerate() {
-        let (address, via) = (format!("127.0.0.1:{port}"), &cluster.endpoints[at]);
+        let address = format!("127.0.0.1:{port}");
+        let via = &cluster.endpoints[at];
         let args = ["scheduler", "--name", new[at], "--addr", &address, "--join", via];
         let mut scheduler = ServerProcess::new(new[at], cluster.dir.path(), &args);
         scheduler.start();

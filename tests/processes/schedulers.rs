@@ -67,7 +67,8 @@ impl Cluster {
 async fn timestamps_and_ids_stay_unique_when_leaders_end() {
     let mut cluster = start().await;
     let client = cluster.client(patient()).await;
-    let (mut last, mut ids) = (0, BTreeSet::new());
+    let mut last = 0;
+    let mut ids = BTreeSet::new();
     for round in 0..FAILOVERS {
         for _ in 0..3 {
             let (timestamp, id) = cluster.timestamp_and_id().await;

@@ -59,7 +59,8 @@ async fn every_member_tells_a_caller_what_doctor_finds_with_its_certificate() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn doctor_finds_a_leader_that_has_just_hung_through_one_follower() {
     let layout = Layout { stores: 1, schedulers: 3, ..Layout::default() };
-    let (cluster, security) = (Cluster::start_with(layout).await, Security::default());
+    let cluster = Cluster::start_with(layout).await;
+    let security = Security::default();
     let leader = wait_for_async("a leader", async || {
         let page = security.get(&cluster.endpoints[0], "/pd/api/v1/members").await.ok()?;
         let members: Value = serde_json::from_str(&page).ok()?;
@@ -67,7 +68,8 @@ async fn doctor_finds_a_leader_that_has_just_hung_through_one_follower() {
         cluster.endpoints.iter().position(|address| url.ends_with(address))
     })
     .await;
-    let (home, follower) = (tempfile::tempdir().unwrap(), &cluster.endpoints[(leader + 1) % 3]);
+    let home = tempfile::tempdir().unwrap();
+    let follower = &cluster.endpoints[(leader + 1) % 3];
     kill(cluster.schedulers[leader].pid(), Signal::SIGSTOP).unwrap();
     let output = command(home.path()).args(["doctor", "--endpoints", follower]).output().unwrap();
     kill(cluster.schedulers[leader].pid(), Signal::SIGCONT).unwrap();

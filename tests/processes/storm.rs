@@ -93,8 +93,8 @@ async fn changing_regions_survive_sigkill() {
     let mut rng = SeededRng::new(env_number("FLOTILLA_CRASH_SEED", 1));
     let mut counters = CounterTotals::default();
     let wanted = ["splits", "merges", "conf_changes", "peers_destroyed", "snapshots_received"];
-    let (cycles, deadline) =
-        (env_number("FLOTILLA_STORM_CYCLES", CYCLES), Instant::now() + CHANGES_TIMEOUT);
+    let cycles = env_number("FLOTILLA_STORM_CYCLES", CYCLES);
+    let deadline = Instant::now() + CHANGES_TIMEOUT;
     let is_incomplete =
         |counters: &CounterTotals| wanted.iter().any(|what| counters.count(what) == 0);
     let mut cycle = 0;

@@ -19,7 +19,8 @@ impl Terminal {
         }
         let terminal = Terminal(Cluster::start(1).await);
         let script = r#"trap : INT; "$0" -e "$1" -o plain --timeout 10m; echo "code $?"; read end"#;
-        let (binary, endpoint) = (binary().display().to_string(), &terminal.0.endpoints[0]);
+        let binary = binary().display().to_string();
+        let endpoint = &terminal.0.endpoints[0];
         terminal.tmux(&[
             "new-session",
             "-d",
@@ -36,7 +37,8 @@ impl Terminal {
     }
 
     fn tmux(&self, args: &[&str]) -> String {
-        let (dir, mut tmux) = (self.0.dir.path(), Command::new("tmux"));
+        let dir = self.0.dir.path();
+        let mut tmux = Command::new("tmux");
         let clean = command(dir);
         tmux.env_clear().envs(clean.get_envs().filter_map(|(name, value)| Some((name, value?))));
         tmux.args(["-u", "-f", "/dev/null", "-S"]).arg(dir.join("tmux")).current_dir(dir);

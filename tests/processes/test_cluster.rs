@@ -154,7 +154,8 @@ fn a_process_starts_again_after_the_binary_was_replaced() {
 #[test]
 fn processes_that_have_the_ids_of_a_killed_playground_get_no_signal() {
     let home = tempfile::tempdir().unwrap();
-    let (dir, pid) = (home.path().join("flotilla/playgrounds"), std::process::id());
+    let dir = home.path().join("flotilla/playgrounds");
+    let pid = std::process::id();
     std::fs::create_dir_all(&dir).unwrap();
     let store = serde_json::json!({"name": "store-1", "pid": pid, "address": "", "log": ""});
     let left =

@@ -102,7 +102,8 @@ async fn certificates_are_renewed_without_a_restart_and_connections_stay() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removing_an_authority_ends_the_connections_of_its_certificates() {
     let (mut cluster, certs) = secured_cluster();
-    let (endpoint, path) = (cluster.endpoints[0].clone(), certs.0.join("ca.pem"));
+    let endpoint = cluster.endpoints[0].clone();
+    let path = certs.0.join("ca.pem");
     let own = std::fs::read(&path).unwrap();
     certs.create_authority("other");
     certs.issue("foreign", "other", 90, CLIENT);

@@ -49,7 +49,8 @@ impl Shell {
 
     /// Waits for the end of all entered lines, and returns their output.
     fn output(&mut self) -> String {
-        let (mark, mut output) = (format!("mark-{}", self.marks), String::new());
+        let mark = format!("mark-{}", self.marks);
+        let mut output = String::new();
         loop {
             let line = self.lines.recv_timeout(DEADLINE).expect("the shell is running");
             if line == mark {
@@ -101,7 +102,8 @@ fn transactions_in_shells_and_scripts() {
 }
 
 fn transactions_are_isolated_and_conflict(playground: &Playground) {
-    let (mut a, mut b) = (Shell::start(playground), Shell::start(playground));
+    let mut a = Shell::start(playground);
+    let mut b = Shell::start(playground);
     a.run("begin; put k old; put other 1; commit");
     a.run("begin");
     b.run("begin");
@@ -129,7 +131,8 @@ fn transactions_are_isolated_and_conflict(playground: &Playground) {
 }
 
 fn pessimistic_transactions_wait_for_locks(playground: &Playground) {
-    let (mut a, mut b) = (Shell::start(playground), Shell::start(playground));
+    let mut a = Shell::start(playground);
+    let mut b = Shell::start(playground);
     a.run("begin; put seats 1; commit");
     b.run("begin --pessimistic");
     a.run("begin --pessimistic");
@@ -155,12 +158,14 @@ fn pessimistic_transactions_wait_for_locks(playground: &Playground) {
 }
 
 fn a_deadlock_ends_one_transaction(playground: &Playground) {
-    let (mut a, mut b) = (Shell::start(playground), Shell::start(playground));
+    let mut a = Shell::start(playground);
+    let mut b = Shell::start(playground);
     a.run("begin --pessimistic; put left a");
     b.run("begin --pessimistic; put right b");
     a.enter("put right a");
     b.enter("put left b");
-    let (output_a, output_b) = (a.output(), b.output());
+    let output_a = a.output();
+    let output_b = b.output();
     let (mut failed, output, mut other) = match output_a.is_empty() {
         true => (b, output_b, a),
         false => (a, output_a, b),
@@ -370,7 +375,8 @@ fn the_locks_of_a_killed_shell_expire() {
 fn a_shell_does_not_commit_without_a_write_that_has_failed() {
     let dir = tempfile::tempdir().unwrap();
     let playground = Playground::start(dir.path(), &["--stores", "1"]);
-    let (mut holder, mut shell) = (Shell::start(&playground), Shell::start(&playground));
+    let mut holder = Shell::start(&playground);
+    let mut shell = Shell::start(&playground);
     holder.run("begin --pessimistic; lock to");
     let output = shell.run("begin --pessimistic --timeout 1s\nput from 0\nput to 1\ncommit");
     assert_contains(&output, &["was not repeated"]);

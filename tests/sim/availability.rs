@@ -164,8 +164,8 @@ impl Run {
     fn begin_outage(&mut self, outage: Outage, store: usize) -> Result<(), Failure> {
         let cluster = &mut self.cluster;
         let slow = cluster.config().election_timeout().times(SLOW_ELECTIONS);
-        let (stores, nodes) =
-            (0..cluster.store_count, cluster.store_count..cluster.processes.len());
+        let stores = 0..cluster.store_count;
+        let nodes = cluster.store_count..cluster.processes.len();
         let others = stores.clone().filter(|other| *other != store);
         let nodes: Vec<usize> = nodes.collect();
         let now = cluster.now();

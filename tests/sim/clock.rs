@@ -23,7 +23,8 @@ impl Clock {
 
     pub fn read(&self, now: Nanos) -> Instant {
         // The time is split so that the products do not overflow within days of virtual time.
-        let (millions, rest) = (now.0 / PPM, now.0 % PPM);
+        let millions = now.0 / PPM;
+        let rest = now.0 % PPM;
         let shown = millions * self.rate_ppm + rest * self.rate_ppm / PPM;
         Instant::from_ns(self.origin.0 + shown)
     }

@@ -33,7 +33,9 @@ impl Clock {
     }
 
     pub(crate) fn sleep(&self, time: Duration) -> BoxFuture<'static, ()> {
-        let (clock, end, mut is_set) = (self.clone(), self.now() + time, false);
+        let clock = self.clone();
+        let end = self.now() + time;
+        let mut is_set = false;
         Box::pin(std::future::poll_fn(move |context| {
             let mut schedule = lock(&clock.0);
             if schedule.now >= end {

@@ -91,7 +91,8 @@ impl Layout {
     pub fn single(stores: usize) -> Layout {
         let members = 0..stores;
         let region = region(2, (Bytes::new(), Bytes::new()), members, |store| store as u64 + 1);
-        let (keys, transactional) = (Vec::new(), Vec::new());
+        let keys = Vec::new();
+        let transactional = Vec::new();
         Layout { regions: vec![region], keys, groups: 0, transactional, common_part: "" }
     }
 

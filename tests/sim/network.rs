@@ -73,7 +73,8 @@ impl Network {
     pub fn new(stores: usize, config: NetworkConfig, rng: Rng) -> Network {
         let links = vec![Link::default(); stores * stores];
         let reliable_from = usize::MAX;
-        let (bulk_delay, counts) = (Nanos::ZERO, NetworkCounts::default());
+        let bulk_delay = Nanos::ZERO;
+        let counts = NetworkCounts::default();
         Network {
             stores,
             links,
@@ -131,7 +132,8 @@ impl Network {
             link.clogged_until = Nanos::ZERO;
         }
         self.loses_bulk_of = None;
-        (self.config, self.bulk_delay) = (NetworkConfig::HEALTHY, Nanos::ZERO);
+        self.config = NetworkConfig::HEALTHY;
+        self.bulk_delay = Nanos::ZERO;
     }
 
     pub fn is_cut(&self, from: usize, to: usize) -> bool {

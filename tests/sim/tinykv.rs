@@ -109,7 +109,8 @@ pub trait BlockingClient {
 
 impl BlockingClient for Cluster {
     fn must_put(&mut self, key: &str, value: &str) -> Result<(), Failure> {
-        let (key, value) = (bytes(key), bytes(value));
+        let key = bytes(key);
+        let value = bytes(value);
         must_write(self, Call::Put { key, value })
     }
 

@@ -139,7 +139,8 @@ fn non_repeatable_read_is_forbidden() {
 #[test]
 fn lost_update_is_forbidden() {
     let mut store = Store::with(&[("x", "old")]);
-    let (one, two) = (store.time(), store.time());
+    let one = store.time();
+    let two = store.time();
     assert_eq!(
         (store.read(one, "x"), store.read(two, "x")),
         (Seen::Value("old"), Seen::Value("old"))
@@ -154,7 +155,8 @@ fn lost_update_is_forbidden() {
 #[test]
 fn fractured_read_is_forbidden() {
     let mut store = Store::with(&[("x", "old"), ("y", "old")]);
-    let (writer, before) = (store.time(), store.time());
+    let writer = store.time();
+    let before = store.time();
     store.prewrite(writer, &[("x", "new"), ("y", "new")]).expect("nobody else writes");
     let commit_ts = store.commit(writer, &["x"]);
     let after = store.time();
@@ -173,7 +175,8 @@ fn fractured_read_is_forbidden() {
 #[test]
 fn long_fork_is_forbidden() {
     let mut store = Store::default();
-    let (one, two) = (store.time(), store.time());
+    let one = store.time();
+    let two = store.time();
     let x = store.write(one, &[("x", "one")]).expect("no conflict");
     let y = store.write(two, &[("y", "two")]).expect("no conflict");
     assert!(x < y);
@@ -193,7 +196,8 @@ fn long_fork_is_forbidden() {
 #[test]
 fn write_skew_is_allowed() {
     let mut store = Store::with(&[("alice", "on"), ("bob", "on")]);
-    let (alice, bob) = (store.time(), store.time());
+    let alice = store.time();
+    let bob = store.time();
     // Each leaves because the other one is on duty.
     assert_eq!(store.read(alice, "bob"), Seen::Value("on"));
     assert_eq!(store.read(bob, "alice"), Seen::Value("on"));
@@ -210,7 +214,8 @@ fn write_skew_is_allowed() {
 #[test]
 fn write_skew_is_prevented_by_locking_what_was_read() {
     let mut store = Store::with(&[("alice", "on"), ("bob", "on")]);
-    let (alice, bob) = (store.time(), store.time());
+    let alice = store.time();
+    let bob = store.time();
     store.write(alice, &[("alice", "off"), ("bob", "")]).expect("the first committer wins");
     assert!(is_conflict(&store.write(bob, &[("bob", "off"), ("alice", "")])));
     let later = store.time();

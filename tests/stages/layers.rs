@@ -34,7 +34,8 @@ struct Module {
 
 /// A source file without unit tests, comments and the contents of strings.
 fn code_of(text: &str) -> String {
-    let (mut code, mut lines) = (String::new(), text.lines());
+    let mut code = String::new();
+    let mut lines = text.lines();
     while let Some(line) = lines.next() {
         if line.starts_with("#[cfg(test)]") {
             // `mod tests;` is one line; a module with a body ends the file.
@@ -60,7 +61,8 @@ fn expand(tree: &str, prefix: &[String], found: &mut Vec<(ModulePath, String)>) 
     if let Some(open) = tree.find('{') {
         let mut base = prefix.to_vec();
         base.extend(segments(&tree[..open]));
-        let (mut depth, mut start) = (0, open + 1);
+        let mut depth = 0;
+        let mut start = open + 1;
         for (at, sign) in tree.char_indices().skip_while(|(at, _)| *at <= open) {
             match sign {
                 '{' => depth += 1,
@@ -233,7 +235,8 @@ fn imports(src: &Path) -> Graph {
 }
 
 fn reachable(graph: &Graph, from: &str) -> BTreeSet<String> {
-    let (mut seen, mut open) = (BTreeSet::new(), vec![from.to_owned()]);
+    let mut seen = BTreeSet::new();
+    let mut open = vec![from.to_owned()];
     while let Some(at) = open.pop() {
         for next in graph.get(&at).into_iter().flatten() {
             if seen.insert(next.clone()) {

@@ -62,14 +62,17 @@ impl Server {
     }
 
     async fn put(&mut self, cf: &str, key: &'static [u8], value: &'static [u8]) {
-        let (key, value, cf) = (Bytes::from_static(key), Bytes::from_static(value), cf.to_owned());
+        let key = Bytes::from_static(key);
+        let value = Bytes::from_static(value);
+        let cf = cf.to_owned();
         let request = RawPutRequest { key, value, cf, ..Default::default() };
         let response = self.client.raw_put(request).await.unwrap().into_inner();
         assert_eq!((response.region_error, response.error.as_str()), (None, ""));
     }
 
     async fn get(&mut self, cf: &str, key: &'static [u8]) -> RawGetResponse {
-        let (key, cf) = (Bytes::from_static(key), cf.to_owned());
+        let key = Bytes::from_static(key);
+        let cf = cf.to_owned();
         let request = RawGetRequest { key, cf, ..Default::default() };
         let response = self.client.raw_get(request).await.unwrap().into_inner();
         assert_eq!((&response.region_error, response.error.as_str()), (&None, ""));
@@ -77,7 +80,8 @@ impl Server {
     }
 
     async fn delete(&mut self, cf: &str, key: &'static [u8]) {
-        let (key, cf) = (Bytes::from_static(key), cf.to_owned());
+        let key = Bytes::from_static(key);
+        let cf = cf.to_owned();
         let request = RawDeleteRequest { key, cf, ..Default::default() };
         let response = self.client.raw_delete(request).await.unwrap().into_inner();
         assert_eq!((response.region_error, response.error.as_str()), (None, ""));
@@ -85,7 +89,8 @@ impl Server {
 
     /// Scans up to `limit` pairs from `start`.
     async fn scan(&mut self, cf: &str, start: &'static [u8], limit: u32) -> Vec<(u8, u8)> {
-        let (start_key, cf) = (Bytes::from_static(start), cf.to_owned());
+        let start_key = Bytes::from_static(start);
+        let cf = cf.to_owned();
         let request = RawScanRequest { start_key, limit, cf, ..Default::default() };
         let response = self.client.raw_scan(request).await.unwrap().into_inner();
         assert_eq!(response.region_error, None);

@@ -180,7 +180,8 @@ fn one_split(cluster: &mut Cluster) -> Result<(), Failure> {
         cluster.must_put(&key(number), &format!("v{number}"))?;
     }
     cluster.sleep(ELECTION_TIMEOUT.times(2))?;
-    let (first, last) = (key(0), key(99));
+    let first = key(0);
+    let last = key(99);
     let holds = |cluster: &Cluster, key: &str| cluster.model().region_of(key.as_bytes());
     let left = holds(cluster, &first).expect("the regions cover every key");
     let right = holds(cluster, &last).expect("the regions cover every key");

@@ -30,7 +30,9 @@ fn TestPutLock4A() {
     let mut modifies = Modifies::new();
     modifies.put_lock(&key(), &a_lock());
     // TinyKV stores a lock under the plain key; TiKV and Flotilla use the encoded one.
-    let (cf, key, value) = (Cf::Lock, key().encoded().clone(), a_lock().encode());
+    let cf = Cf::Lock;
+    let key = key().encoded().clone();
+    let value = a_lock().encode();
     assert_eq!(only(modifies), Op::Put { cf, key, value });
 }
 
@@ -39,7 +41,9 @@ fn TestPutWrite4A() {
     let write = Write::new(WriteKind::Put, 100.into(), None);
     let mut modifies = Modifies::new();
     modifies.put_write(&key(), 110.into(), &write);
-    let (cf, key, value) = (Cf::Write, key().at(110.into()), write.encode());
+    let cf = Cf::Write;
+    let key = key().at(110.into());
+    let value = write.encode();
     assert_eq!(only(modifies), Op::Put { cf, key, value });
 }
 
@@ -48,7 +52,8 @@ fn TestPutValue4A() {
     let value = Bytes::from_static(&[1, 1, 2, 3, 5, 8, 13]);
     let mut modifies = Modifies::new();
     modifies.put_value(&key(), 453_325_345.into(), value.clone());
-    let (cf, key) = (Cf::Default, key().at(453_325_345.into()));
+    let cf = Cf::Default;
+    let key = key().at(453_325_345.into());
     assert_eq!(only(modifies), Op::Put { cf, key, value });
 }
 

@@ -8,7 +8,8 @@ use simulator::{backups, run, run_with};
 #[test]
 fn a_seed_runs_the_same_way_twice() {
     for seed in [1, 2, 3] {
-        let (first, second) = (run(seed), run_with(seed, Timeline::last(50)));
+        let first = run(seed);
+        let second = run_with(seed, Timeline::last(50));
         assert_eq!(first.hash, second.hash, "seed {seed}");
         assert_eq!(first.events, second.events, "seed {seed}");
     }

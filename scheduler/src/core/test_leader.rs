@@ -79,7 +79,8 @@ impl Leader {
 
     /// The report of a store that has just got a checkpoint from this leader.
     pub(super) fn report(&self, store_id: u64) -> CheckpointReport {
-        let (cluster_id, checkpoint) = (self.core.cluster_id(), Some(self.core.checkpoint()));
+        let cluster_id = self.core.cluster_id();
+        let checkpoint = Some(self.core.checkpoint());
         CheckpointReport { cluster_id, store_id, checkpoint, ..Default::default() }
     }
 

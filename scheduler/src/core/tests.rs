@@ -18,7 +18,8 @@ struct Fixture {
 impl Fixture {
     fn open(engine: &Arc<MemEngine>, now_ms: u64) -> Self {
         let snapshot = engine.snapshot();
-        let (mut rows, mut records) = (snapshot.iter(Cf::Default, KeyRange::all()), Vec::new());
+        let mut rows = snapshot.iter(Cf::Default, KeyRange::all());
+        let mut records = Vec::new();
         let mut valid = rows.seek_to_first().unwrap();
         while valid {
             records.push(Record::decode(rows.key(), rows.value()).unwrap());
@@ -159,7 +160,8 @@ fn a_crash_between_the_reports_of_two_halves_leaves_no_hole() {
 #[test]
 fn ids_and_timestamps_are_never_repeated_by_a_crash_that_loses_what_was_not_synced() {
     let mut engine = Arc::new(MemEngine::new());
-    let (mut last_id, mut last_timestamp) = (0, 0);
+    let mut last_id = 0;
+    let mut last_timestamp = 0;
     for life in 0..20u64 {
         // Every second time the clock is an hour behind.
         let now_ms = NOW - (life % 2) * 3_600_000;

@@ -244,7 +244,8 @@ impl Driver {
     }
 
     pub(super) fn no_leader_text(&self) -> String {
-        let (active, all) = (self.active().len(), self.members.len());
+        let active = self.active().len();
+        let all = self.members.len();
         format!("no member leads the scheduler: this one hears {active} of {all} members")
     }
 
@@ -500,7 +501,8 @@ impl Driver {
         self: &Arc<Self>,
         count: u32,
     ) -> Result<(Timestamp, u64), Refusal> {
-        let (mut tries, mut turn) = (0, None);
+        let mut tries = 0;
+        let mut turn = None;
         while tries < TIMESTAMP_TRIES {
             let allocate = |core: &mut Scheduler, now_ms| {
                 core.timestamp(count, now_ms).map(|largest| (largest, core.breaks().revision))

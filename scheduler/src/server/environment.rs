@@ -76,7 +76,8 @@ pub(super) fn log_clock_event(log: &Logger, event: Event) {
 impl Environment {
     /// Keeps all data in memory; they are lost with the process.
     pub fn in_memory(port: impl Into<Port>, logger: Logger) -> Environment {
-        let (engine, files) = (Arc::new(MemEngine::new()), Arc::new(MemFiles::new()));
+        let engine = Arc::new(MemEngine::new());
+        let files = Arc::new(MemFiles::new());
         Environment {
             engine,
             files,

@@ -92,8 +92,8 @@ impl Replica {
         let tick = config.tick();
         let store = Store::open(config, engine.clone(), files.as_ref())?;
         let counters = Arc::new(transport::Counters::default());
-        let (router_cell, role_changed) =
-            (Arc::new(OnceLock::<Router>::new()), Arc::new(Notify::new()));
+        let router_cell = Arc::new(OnceLock::<Router>::new());
+        let role_changed = Arc::new(Notify::new());
         let transport = connect(members, security, &router_cell, &counters, log);
         let tokens = Arc::new(registry::TokenCheck(Arc::downgrade(&engine)));
         transport.send_incarnations(tokens.clone());
@@ -103,14 +103,16 @@ impl Replica {
             on_fatal: Box::new(on_fatal),
             log: log.clone(),
         };
-        let (clock, reader) = (Clock::start(), store.local_reader());
+        let clock = Clock::start();
+        let reader = store.local_reader();
         let parts = StoreParts { store, engine: engine.clone(), files: files.clone(), clock, tick };
         let (worker, store_loop) = Worker::start(parts, environment, WorkerOptions::default())?;
         // The links share their runtime with the calls, and `stop` may block that runtime.
         store_loop.spawn()?;
         let router = worker.router();
         assert!(router_cell.set(router.clone()).is_ok(), "connected once");
-        let (slots, rate_limiter) = (Slots::new(1), RateLimiter::new(0));
+        let slots = Slots::new(1);
+        let rate_limiter = RateLimiter::new(0);
         let space =
             SnapshotReceiveOptions { files, limits: ReceiveLimits::default(), slots, rate_limiter };
         let deliver = Arc::new(router.clone());

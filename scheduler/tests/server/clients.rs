@@ -26,7 +26,8 @@ async fn etcd_channel(url: &str) -> Channel {
 
 /// Reads a key, or a range, with clientv3's metadata.
 async fn range(channel: Channel, key: &str, end: &[u8]) -> Result<RangeResponse, Status> {
-    let (key, range_end) = (Bytes::copy_from_slice(key.as_bytes()), Bytes::copy_from_slice(end));
+    let key = Bytes::copy_from_slice(key.as_bytes());
+    let range_end = Bytes::copy_from_slice(end);
     let mut request = Request::new(RangeRequest { key, range_end, ..Default::default() });
     request.metadata_mut().insert("client-api-version", "3.5.2".parse().unwrap());
     Ok(KvClient::new(channel).range(request).await?.into_inner())
@@ -149,7 +150,8 @@ async fn regions_are_found_in_batches_and_over_a_stream() {
         start_key: start.clone(),
         end_key: end.clone(),
     };
-    let (boundary, open) = (first.end_key.clone(), Bytes::new());
+    let boundary = first.end_key.clone();
+    let open = Bytes::new();
     let mut request = pdpb::BatchScanRegionsRequest {
         header,
         need_buckets: true,
@@ -217,7 +219,8 @@ async fn the_least_timestamp_of_all_sources_is_a_new_one() {
     let mut fixture = Fixture::start(&Arc::new(MemEngine::new())).await;
     let request = pdpb::GetMinTsRequest { header: fixture.header() };
     let mut get = async || fixture.pd.get_min_ts(request).await.unwrap().into_inner();
-    let (first, second) = (get().await.timestamp.unwrap(), get().await.timestamp.unwrap());
+    let first = get().await.timestamp.unwrap();
+    let second = get().await.timestamp.unwrap();
     assert!((first.physical, first.logical) < (second.physical, second.logical));
     fixture.stop().await;
 }

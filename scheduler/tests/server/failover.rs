@@ -50,7 +50,8 @@ async fn ids_are_unique_over_concurrent_clients_and_failovers() {
         .map(|asker| {
             let clients: Vec<_> = (0..group.count()).map(|at| group.pd(at)).collect();
             tokio::spawn(async move {
-                let (mut ids, start) = (Vec::new(), Instant::now());
+                let mut ids = Vec::new();
+                let start = Instant::now();
                 let mut turn = asker;
                 while ids.len() < IDS_EACH {
                     turn += 1;
@@ -92,7 +93,8 @@ async fn ids_are_unique_over_concurrent_clients_and_failovers() {
 #[tokio::test]
 async fn a_deposed_leader_ends_its_timestamp_streams_with_an_error() {
     let group = Group::start(3).await;
-    let (header, leader) = (group.header().await, group.leader().await);
+    let header = group.header().await;
+    let leader = group.leader().await;
     let (sender, requests) = tokio::sync::mpsc::channel(4);
     let request = pdpb::TsoRequest { header, count: 1, ..Default::default() };
     sender.send(request).await.unwrap();

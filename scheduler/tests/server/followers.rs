@@ -69,7 +69,8 @@ async fn a_follower_forwards_all_requests_to_the_leader() {
 async fn a_stream_through_a_follower_works_and_ends_with_the_leader() {
     let mut group = Group::start(3).await;
     let header = group.header().await;
-    let (leader, follower) = (group.leader().await, group.followers().await[0]);
+    let leader = group.leader().await;
+    let follower = group.followers().await[0];
     let (sender, requests) = tokio::sync::mpsc::channel(4);
     let request = pdpb::TsoRequest { header, count: 1, ..Default::default() };
     sender.send(request.clone()).await.unwrap();
@@ -89,7 +90,8 @@ async fn a_stream_through_a_follower_works_and_ends_with_the_leader() {
 async fn calls_to_a_follower_survive_a_failover() {
     let mut group = Group::start(3).await;
     let header = group.header().await;
-    let (leader, follower) = (group.leader().await, group.followers().await[0]);
+    let leader = group.leader().await;
+    let follower = group.followers().await[0];
     group.kill(leader);
     // The call is sent while the follower still regards the killed member as leader. The follower
     // waits rather than refuse it.

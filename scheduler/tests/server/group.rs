@@ -122,7 +122,8 @@ impl Group {
 
     /// Prepares a member that will join through member `via`; returns its number.
     pub(crate) fn add(&mut self, via: usize) -> usize {
-        let (at, join) = (self.count(), vec![self.address(via)]);
+        let at = self.count();
+        let join = vec![self.address(via)];
         self.members.push(Member { has_peers: false, join, ..Member::new(at) });
         at
     }
@@ -159,7 +160,8 @@ impl Group {
 
     /// A backup of a stopped member.
     pub(crate) fn copy_disk(&self, at: usize) -> Arc<MemEngine> {
-        let (snapshot, mut batch) = (self.engine(at).snapshot(), engine::WriteBatch::new());
+        let snapshot = self.engine(at).snapshot();
+        let mut batch = engine::WriteBatch::new();
         for cf in Cf::ALL {
             let mut rows = snapshot.iter(cf, engine::KeyRange::all());
             let mut is_valid = rows.seek_to_first().unwrap();
@@ -194,7 +196,8 @@ impl Group {
         };
         let member = &mut self.members[at];
         let listener = bind(member.listen_host, member.port).await;
-        let (engine, files) = (member.engine.clone(), member.files.clone());
+        let engine = member.engine.clone();
+        let files = member.files.clone();
         let off = member.clock_off_ms.clone();
         let clock = Arc::new(move || {
             let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
@@ -220,7 +223,9 @@ impl Group {
             };
             let _ = ended.send(serve(config, environment, shutdown).await);
         });
-        let (runtime, stop, served) = (Some(runtime), Some(stop), Some(served));
+        let runtime = Some(runtime);
+        let stop = Some(stop);
+        let served = Some(served);
         member.running = Some(Running { runtime, stop, served });
     }
 
@@ -234,7 +239,8 @@ impl Group {
     pub(crate) fn empty(&mut self, at: usize) {
         let member = &mut self.members[at];
         assert!(member.running.is_none(), "member {at} runs");
-        (member.engine, member.files) = (Arc::new(MemEngine::new()), MemFiles::new());
+        member.engine = Arc::new(MemEngine::new());
+        member.files = MemFiles::new();
     }
 
     /// Waits for a member that ends by itself; returns its result.

@@ -128,7 +128,8 @@ async fn a_member_that_starts_late_receives_a_snapshot() {
         let batch = (0..100).map(|_| {
             version += 1;
             let record = metapb::Store { version: version.to_string(), ..store(1).unwrap() };
-            let (mut pd, store) = (pd.clone(), Some(record));
+            let mut pd = pd.clone();
+            let store = Some(record);
             async move { pd.put_store(pdpb::PutStoreRequest { header, store }).await }
         });
         for put in futures::future::join_all(batch.collect::<Vec<_>>()).await {

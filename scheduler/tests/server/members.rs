@@ -42,7 +42,8 @@ async fn join(group: &mut Group, via: usize) {
 
 /// Returns the reason of a refusal.
 async fn request_removal(group: &Group, member_id: u64) -> Option<String> {
-    let (start, header) = (Instant::now(), group.header().await);
+    let start = Instant::now();
+    let header = group.header().await;
     loop {
         let mut client = OperationsClient::new(group.channel(group.leader().await));
         match client.remove_member(RemoveMemberRequest { header, member_id }).await {
@@ -159,7 +160,8 @@ async fn a_member_that_was_down_while_all_others_were_replaced_finds_the_group()
 }
 
 fn join_request(name: &str, address: &str, join_token: u64) -> JoinRequest {
-    let (name, peer_address) = (name.to_owned(), address.to_owned());
+    let name = name.to_owned();
+    let peer_address = address.to_owned();
     let client_url = format!("http://{address}");
     let member = SchedulerMember { name, peer_address, client_url, join_token, id: 0, state: 0 };
     JoinRequest { member: Some(member), used_address: address.to_owned() }
@@ -268,7 +270,8 @@ async fn a_cluster_is_not_recovered_beside_its_running_members() {
 
 /// Asks member 0 to recover without a checkpoint, until the answer contains `reason`.
 async fn wait_for_recovery_refusal(group: &Group, cluster_id: u64, reason: &str) {
-    let (start, mut client) = (Instant::now(), OperationsClient::new(group.channel(0)));
+    let start = Instant::now();
+    let mut client = OperationsClient::new(group.channel(0));
     loop {
         let request = RecoverSchedulerRequest { cluster_id, ..Default::default() };
         let answer = format!("{:?}", client.recover_scheduler(request).await);

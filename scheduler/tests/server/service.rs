@@ -162,7 +162,8 @@ async fn ids_are_unique_over_concurrency_and_restarts() {
     for _life in 0..3 {
         let fixture = Fixture::start(&engine).await;
         let clients = (0..8).map(|_| {
-            let (mut pd, header) = (fixture.pd.clone(), fixture.header());
+            let mut pd = fixture.pd.clone();
+            let header = fixture.header();
             tokio::spawn(async move {
                 let mut ids = Vec::new();
                 for _ in 0..200 {
@@ -269,7 +270,8 @@ async fn a_lookup_waits_for_the_first_regions() {
     for id in 1..=2 {
         fixture.put_store(id).await;
     }
-    let (mut pd, header) = (fixture.pd.clone(), fixture.header());
+    let mut pd = fixture.pd.clone();
+    let header = fixture.header();
     let lookup = tokio::spawn(async move {
         let request = pdpb::GetRegionRequest { header, ..Default::default() };
         pd.get_region(request).await.unwrap().into_inner()
@@ -442,7 +444,8 @@ async fn a_barrier_holds_the_safe_point_back() {
 async fn timestamps_are_unique_over_concurrent_streams() {
     let fixture = Fixture::start(&Arc::new(MemEngine::new())).await;
     let clients = (0..10).map(|_| {
-        let (mut pd, request) = (fixture.pd.clone(), fixture.tso_request(10));
+        let mut pd = fixture.pd.clone();
+        let request = fixture.tso_request(10);
         tokio::spawn(async move {
             let requests = tokio_stream::iter(vec![request; 100]);
             let mut stream = pd.tso(requests).await.unwrap().into_inner();

@@ -64,22 +64,26 @@ async fn run(
     let clients = AgedClient::all(&*driver, workload, clients as u64, args);
     try_join_all(clients.iter().map(AgedClient::prepare)).await?;
     let bystander = Bystander::start(server.access.clone(), system).await;
-    let (name, started) = (format!("{system:?} {workload:?}"), Instant::now());
+    let name = format!("{system:?} {workload:?}");
+    let started = Instant::now();
     let too_slow = |_| failed(format!("the load took longer than {:?}", args.aged_timeout));
     let tenths =
         timeout(args.aged_timeout, run_tenths(&name, &clients)).await.map_err(too_slow)??;
-    let (first, last) = (&tenths[0], &tenths[9]);
+    let first = &tenths[0];
+    let last = &tenths[9];
     let [fresh, aged] = split_reads(&bystander.stop().await?, first.end);
 
     // Nothing is read during the wait, because a read may cause a compaction.
     let live = clients.iter().map(AgedClient::live_bytes).sum::<u64>() as f64;
-    let (allowed, wait) = (1.5 * live + 64.0 * MIB, DISK_WAIT.mul_f64(args.aged_scale.min(1.0)));
+    let allowed = 1.5 * live + 64.0 * MIB;
+    let wait = DISK_WAIT.mul_f64(args.aged_scale.min(1.0));
     let mut disk = server.disk_bytes()? as f64;
     while disk > allowed && last.end.elapsed() < wait {
         sleep(Duration::from_millis(250)).await;
         disk = server.disk_bytes()? as f64;
     }
-    let (waited, peak) = (last.end.elapsed(), server.peak_memory_bytes());
+    let waited = last.end.elapsed();
+    let peak = server.peak_memory_bytes();
     // etcd returns expired keys until it has deleted them.
     let patience = if workload == Workload::Cache { TTL + CALL_TIMEOUT } else { Duration::ZERO };
     for client in &clients {
@@ -113,11 +117,14 @@ async fn run_tenths(name: &str, clients: &[AgedClient<'_>]) -> Result<Vec<Tenth>
     let rows = clients.iter().map(AgedClient::rows_per_tenth).sum::<u64>() as f64;
     let mut tenths = Vec::new();
     for tenth in 0..10 {
-        let (began, mut steps) = (Instant::now(), Latencies::new());
+        let began = Instant::now();
+        let mut steps = Latencies::new();
         let durations = try_join_all(clients.iter().map(|client| client.run_tenth(tenth))).await?;
-        let (end, rows_per_second) = (Instant::now(), rows / began.elapsed().as_secs_f64());
+        let end = Instant::now();
+        let rows_per_second = rows / began.elapsed().as_secs_f64();
         durations.iter().flatten().for_each(|step| steps.record(*step, Duration::ZERO));
-        let (rate, p99) = (short(rows_per_second), short(steps.ms(0.99)));
+        let rate = short(rows_per_second);
+        let p99 = short(steps.ms(0.99));
         note(&format!("{name}: tenth {}: {rate} rows/s, p99 {p99} ms", tenth + 1));
         tenths.push(Tenth { end, rows_per_second, steps });
     }
@@ -165,7 +172,8 @@ impl Bystander {
     /// Returns once it has written its key.
     async fn start(access: Access, system: System) -> Self {
         let (running, is_running) = mpsc::channel();
-        let ((ready, is_ready), (done, reads)) = (oneshot::channel(), oneshot::channel());
+        let (ready, is_ready) = oneshot::channel();
+        let (done, reads) = oneshot::channel();
         std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let read = Box::pin(Self::read(access, system, ready, is_running));
@@ -182,11 +190,13 @@ impl Bystander {
         ready: oneshot::Sender<()>,
         is_running: mpsc::Receiver<()>,
     ) -> Result<Reads> {
-        let (key, value) = (Bytes::from("unrelated"), Bytes::from("value"));
+        let key = Bytes::from("unrelated");
+        let value = Bytes::from("value");
         let driver = access.connect(system).await?;
         driver.put(key.clone(), value.clone()).await?;
         let _ = ready.send(());
-        let (mut reads, mut ticks) = (Reads::new(), tokio::time::interval(READ_INTERVAL));
+        let mut reads = Reads::new();
+        let mut ticks = tokio::time::interval(READ_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         while is_running.try_recv() == Err(TryRecvError::Empty) {
             ticks.tick().await;
@@ -212,7 +222,8 @@ mod tests {
 
     #[test]
     fn one_long_stall_among_many_fast_reads_raises_the_p99() {
-        let (zero, fast) = (Instant::now(), Duration::from_micros(100));
+        let zero = Instant::now();
+        let fast = Duration::from_micros(100);
         let mut reads: Reads = (0..5_000).map(|n| (zero + n * READ_INTERVAL, fast)).collect();
         // The stall begins in the first tenth, but must not raise the p99 of that tenth.
         reads.push((zero + Duration::from_millis(999), Duration::from_secs(1)));

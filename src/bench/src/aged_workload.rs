@@ -128,7 +128,8 @@ impl<'a> AgedClient<'a> {
         let steps = self.batches * if self.workload == Workload::Table { 2 } else { 1 };
         let mut durations = Vec::new();
         for step in 0..steps {
-            let (began, batch) = (Instant::now(), tenth * steps + step);
+            let began = Instant::now();
+            let batch = tenth * steps + step;
             match self.workload {
                 Workload::Queue | Workload::QueueByRange => self.queue(batch).await?,
                 Workload::Table if step < self.batches => self.fill(step, tenth).await?,
@@ -173,7 +174,8 @@ impl<'a> AgedClient<'a> {
     }
 
     async fn cache(&self, batch: u64) -> Result {
-        let (began, rows) = (Instant::now(), self.batch(batch));
+        let began = Instant::now();
+        let rows = self.batch(batch);
         self.driver.write_expiring(self.pairs(rows.clone(), 0), TTL.as_secs()).await?;
         match self.driver.get(self.key(rows.start)).await? {
             None if began.elapsed() >= TTL => Ok(()),
@@ -188,7 +190,8 @@ impl<'a> AgedClient<'a> {
     }
 
     async fn append(&self, batch: u64) -> Result {
-        let (rows, mut rng) = (self.batch(batch), SeededRng::new(batch));
+        let rows = self.batch(batch);
+        let mut rng = SeededRng::new(batch);
         self.driver.write(self.pairs(rows.clone(), 0)).await?;
         for _ in 0..TINY_READS {
             let row = rng.next_u64() % rows.end;
@@ -205,7 +208,9 @@ impl<'a> AgedClient<'a> {
             return Ok(());
         }
         let same = found.iter().zip(&expected).take_while(|(found, expected)| found == expected);
-        let (same, found, expected) = (same.count(), found.len(), expected.len());
+        let same = same.count();
+        let found = found.len();
+        let expected = expected.len();
         Err(WrongData(format!(
             "a scan from {:?} returned {found} rows for {expected}; the first {same} are right",
             self.key(from)

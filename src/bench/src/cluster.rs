@@ -77,7 +77,8 @@ impl Cluster {
         let row = status.regions.iter().rfind(|row| row.region.start_key <= key);
         let Some(RegionRow { region, leader: Some(peer), .. }) = row else { return Err(missing()) };
         let store = status.stores.iter().find(|row| row.store.id == peer.store_id);
-        let (region_id, region_epoch) = (region.id, region.region_epoch);
+        let region_id = region.id;
+        let region_epoch = region.region_epoch;
         let context = Context { region_id, region_epoch, peer: Some(*peer), ..Default::default() };
         Ok(Leader { address: store.ok_or_else(missing)?.store.address.clone(), context })
     }
@@ -102,7 +103,8 @@ impl Cluster {
     }
 
     pub(crate) async fn configure(&self, name: &str, value: u64) -> Result {
-        let (name, value) = (name.to_owned(), value.to_string());
+        let name = name.to_owned();
+        let value = value.to_string();
         let set = vec![pb::ConfigItem { name, value, ..Default::default() }];
         let request = pb::ConfigRequest { header: self.header(), set };
         accepted(self.operations()?.config(request).await?.into_inner().header)
@@ -114,7 +116,8 @@ impl Cluster {
     }
 
     pub(crate) async fn balance(&self, action: Action) -> Result {
-        let (header, action) = (self.header(), action.into());
+        let header = self.header();
+        let action = action.into();
         let request = pb::BalanceRequest { header, action, ..Default::default() };
         accepted(self.operations()?.balance(request).await?.into_inner().header)
     }

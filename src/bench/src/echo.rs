@@ -61,7 +61,8 @@ fn batch_of_gets(batch: BatchCommandsRequest) -> BatchCommandsResponse {
 async fn scheduler(call: http::Request<Body>, address: SocketAddr) -> http::Response<Body> {
     let header = Some(pdpb::ResponseHeader { cluster_id: 1, error: None });
     let leader = Some(Peer { id: 1, store_id: 1, ..Default::default() });
-    let (peers, region_epoch) = (Vec::from_iter(leader), Some(RegionEpoch::default()));
+    let peers = Vec::from_iter(leader);
+    let region_epoch = Some(RegionEpoch::default());
     let region = Some(Region { id: 1, region_epoch, peers, ..Default::default() });
     match call.uri().path() {
         "/pdpb.PD/GetMembers" => {

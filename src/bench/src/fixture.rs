@@ -47,7 +47,8 @@ pub(crate) struct Fixture<'a> {
 
 impl<'a> Fixture<'a> {
     pub(crate) async fn connect(args: &'a Args, security: Security) -> Result<Self> {
-        let (mut given, mut prefix) = (None, "bench-".to_owned());
+        let mut given = None;
+        let mut prefix = "bench-".to_owned();
         if let Some(scheduler) = &args.cluster {
             let cluster = Cluster::connect(scheduler, security).await?;
             prefix = format!("bench-{:x}-", cluster.client.timestamp().await?);
@@ -94,7 +95,8 @@ impl<'a> Fixture<'a> {
     }
 
     async fn prepare(&mut self, scenario: Scenario) -> Result {
-        let (host, keys) = (scenario.system.host(), self.keys(scenario));
+        let host = scenario.system.host();
+        let keys = self.keys(scenario);
         let is_new = !self.servers.contains_key(&host);
         if is_new {
             let server = match self.given.clone().filter(|_| host == System::Stream) {
@@ -124,7 +126,8 @@ impl<'a> Fixture<'a> {
         }
         if let Some(regions) = host.regions().filter(|_| is_new) {
             note(&format!("{host:?}: splitting into {regions} regions"));
-            let (cluster, parts) = (self.servers[&host].cluster()?, Keys::spread(regions));
+            let cluster = self.servers[&host].cluster()?;
+            let parts = Keys::spread(regions);
             cluster.split((1..regions).map(|part| parts.key(part))).await?;
             // Fills the region cache of the client.
             let keys = Keys::spread(2 * regions).one_per_part(regions);
@@ -228,7 +231,8 @@ impl<'a> Fixture<'a> {
         if scenario.needs_own_servers() {
             self.prepare(scenario).await?;
         }
-        let (keys, drivers) = (self.keys(scenario), self.drivers(scenario).await?);
+        let keys = self.keys(scenario);
+        let drivers = self.drivers(scenario).await?;
         let all_pids = self.servers.values().flat_map(Server::pids).collect();
         let server = &self.servers[&host];
         let run = Run { args: self.args, scenario, round, server, all_pids, keys, drivers };

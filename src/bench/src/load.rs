@@ -82,7 +82,8 @@ impl Recorder {
     pub(crate) fn end_window(&mut self, now: Instant) -> Figures {
         let figures = self.figures(now);
         self.latencies_ns.reset();
-        (self.window_start, self.longest_gap) = (now, Duration::ZERO);
+        self.window_start = now;
+        self.longest_gap = Duration::ZERO;
         figures
     }
 

@@ -40,13 +40,15 @@ pub(crate) async fn measure(
     fixture: &mut Fixture<'_>,
 ) -> Result<Paired> {
     let builds = Build::both(other, args).await?;
-    let (comparisons, mut all_rows) = (comparisons(goals, args), Vec::new());
+    let comparisons = comparisons(goals, args);
+    let mut all_rows = Vec::new();
     for (done, comparison) in (1..).zip(&comparisons) {
         let mut pairs = Vec::new();
         for number in 1..=args.pairs {
             let mut pair = Pair::default();
             for side in order(number) {
-                let (count, load) = (args.pairs, comparison.load());
+                let count = args.pairs;
+                let load = comparison.load();
                 let run = format!("pair {number} of {count}: {load}, {} build", SIDES[side]);
                 pair[side] = fixture
                     .measure_build(&builds[side].binary, comparison.scenario, number)
@@ -290,7 +292,8 @@ mod tests {
             "100 /s|100 /s|||not measured|no ratio in 1 of 2 pairs"
         );
         pairs[1][0].figures.insert(Metric::OtherCores, 1.0);
-        (pairs[2][1].failures, pairs[2][1].last_failure) = (3, "busy".to_owned());
+        pairs[2][1].failures = 3;
+        pairs[2][1].last_failure = "busy".to_owned();
         assert_eq!(
             cells(Metric::Rate, &pairs).unwrap(),
             "200 /s|100 /s|2.000|2.000–2.000|faster|no ratio in 1 of 3 pairs; \

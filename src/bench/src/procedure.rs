@@ -102,20 +102,24 @@ impl Run<'_> {
             let others = machine_cpu_seconds() - clients - cpu_seconds(&self.all_pids);
             [cpu_seconds(&self.server.pids()), clients, others]
         };
-        let (before, started) = (read(), Instant::now());
+        let before = read();
+        let started = Instant::now();
         sleep(time).await;
-        let (after, seconds) = (read(), started.elapsed().as_secs_f64());
+        let after = read();
+        let seconds = started.elapsed().as_secs_f64();
         std::array::from_fn(|at| (after[at] - before[at]).max(0.0) / seconds)
     }
 
     pub(crate) async fn steady(&self) -> Result<Measurement> {
-        let (syncs_before, sum_before) = (self.log_syncs().await, self.sum_of_counters().await?);
+        let syncs_before = self.log_syncs().await;
+        let sum_before = self.sum_of_counters().await?;
         // The counts are read outside the load, because reading them would delay the clients.
         let switches_before = TaskSwitches::read(&self.server.pids());
         let load = self.warm_up(self.args.warmup).await?;
         let [servers, clients, others] = self.cores_during(self.args.seconds).await;
         let (mut figures, totals) = load.stop_with_figures().await?;
-        let (rate, successes) = (figures[&Metric::Rate], totals.successes);
+        let rate = figures[&Metric::Rate];
+        let successes = totals.successes;
         let switches = TaskSwitches::read(&self.server.pids()).since(&switches_before);
         figures.insert(Metric::Switches, switches / successes as f64);
         // The processes of a given cluster would count as other programs.
@@ -195,7 +199,9 @@ impl Run<'_> {
         join_all(keys.iter().map(put)).await;
         let [.., leader] = self.server.by_leaders().await?;
         kill(leader, Signal::SIGKILL).map_err(failed)?;
-        let (killed, mut gap, mut interruptions) = (Instant::now(), Duration::ZERO, 0);
+        let killed = Instant::now();
+        let mut gap = Duration::ZERO;
+        let mut interruptions = 0;
         while killed.elapsed() < FAILOVER_WATCH {
             let began = Instant::now();
             // A round that times out is as long as the limit.
@@ -291,7 +297,8 @@ impl Run<'_> {
             sleep(self.args.large_seconds / WINDOWS).await;
             note(&format!("{system:?}: window {window} of {WINDOWS}"));
             for (op, load) in &loads {
-                let (figures, until) = (load.end_window(), short(started.elapsed().as_secs_f64()));
+                let figures = load.end_window();
+                let until = short(started.elapsed().as_secs_f64());
                 let cells = metrics.map(|metric| cell(figures.get(&metric).copied()));
                 series.add_row(
                     [&[format!("{system:?}"), until, format!("{op:?}")][..], &cells].concat(),
@@ -310,9 +317,11 @@ impl Run<'_> {
         let steps = records.div_ceil(1_000_000).max(2);
         let mib = |field| maximum(&self.server.store_memory_kib(field)) / 1024.0;
         let mut series = table("records,rate/s,resident MiB,peak MiB");
-        let (started, mut rates) = (Instant::now(), Vec::new());
+        let started = Instant::now();
+        let mut rates = Vec::new();
         for step in 0..steps {
-            let (from, to) = (records * step / steps, records * (step + 1) / steps);
+            let from = records * step / steps;
+            let to = records * (step + 1) / steps;
             let began = Instant::now();
             self.keys.fill(&*self.drivers[0], from..to, self.scenario.clients).await?;
             let rate = (to - from) as f64 / began.elapsed().as_secs_f64();

@@ -56,7 +56,8 @@ impl Report {
         for column in goals.column_iter_mut().skip(2).take(4) {
             column.set_cell_alignment(CellAlignment::Right);
         }
-        let (series, aged) = (String::new(), table(AGED_COLUMNS));
+        let series = String::new();
+        let aged = table(AGED_COLUMNS);
         Self {
             missed: Vec::new(),
             paired: None,

@@ -242,7 +242,8 @@ fn playground_flags(system: System, args: &Args) -> Vec<String> {
 }
 
 async fn start_playground(binary: &Path, flags: &[String], directory: &Path) -> Result<Server> {
-    let (ready_file, log) = (directory.join("ready.json"), directory.join("playground.log"));
+    let ready_file = directory.join("ready.json");
+    let log = directory.join("playground.log");
     let mut command = Command::new(binary);
     command.args(["playground", "--port=0"]).args(flags).stderr(fs::File::create(&log)?);
     command.arg("--ready-file").arg(&ready_file).arg("--data-dir").arg(directory);
@@ -297,7 +298,8 @@ async fn start_etcd(system: System, binary: &Path, directory: &Path) -> Result<S
     let initial = initial.collect::<Vec<_>>().join(",");
     let mut children = Vec::new();
     for (number, (address, peer)) in addresses.iter().zip(&peers).enumerate() {
-        let (client_url, peer_url) = (format!("http://{address}"), format!("http://{peer}"));
+        let client_url = format!("http://{address}");
+        let peer_url = format!("http://{peer}");
         let mut command = Command::new(binary);
         command
             .args(["--name", &format!("m{number}"), "--log-level", "error"])

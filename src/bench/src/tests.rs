@@ -104,7 +104,8 @@ fn the_targets_of_aged_data_have_no_tolerance_and_do_not_depend_on_etcd() {
 
 #[test]
 fn every_scenario_is_measured_once_per_round() {
-    let (stream, unary) = (goal("put-stream"), goal("put-unary"));
+    let stream = goal("put-stream");
+    let unary = goal("put-unary");
     let expected = [stream.flotilla, stream.reference.unwrap(), unary.flotilla];
     assert_eq!(cases::scenarios(&[stream, unary, goal("log-syncs")]), expected);
 }
@@ -244,7 +245,8 @@ async fn reads_fail_until_every_key_is_loaded() {
 
 #[test]
 fn one_key_per_part_is_one_key_per_region() {
-    let (keys, parts) = (Keys::spread(40_000).one_per_part(10_000), Keys::spread(10_000));
+    let keys = Keys::spread(40_000).one_per_part(10_000);
+    let parts = Keys::spread(10_000);
     for (part, pair) in (1..).zip(keys.windows(2)) {
         let boundary = proto::codec::encode(&parts.key(part)[..8]);
         assert!(pair[0] < boundary && boundary < pair[1], "{part}");

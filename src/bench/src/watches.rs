@@ -24,10 +24,12 @@ const IDLE_TIME: Duration = Duration::from_secs(20);
 impl Run<'_> {
     /// The time from the start of a write until a watch on another connection has delivered it.
     pub(crate) async fn delivery(&self) -> Result<Measurement> {
-        let (writer, key) = (&self.drivers[0], self.keys.key(0));
+        let writer = &self.drivers[0];
+        let key = self.keys.key(0);
         let range = WatchRange::prefix(key.slice(..key.len() - 1));
         let mut changes = self.drivers[self.drivers.len() - 1].watch(range).await?;
-        let (started, mut recorder) = (Instant::now(), Recorder::new(Instant::now()));
+        let started = Instant::now();
+        let mut recorder = Recorder::new(Instant::now());
         while started.elapsed() < self.args.warmup + self.args.seconds {
             if started.elapsed() < self.args.warmup {
                 recorder.end_window(Instant::now());
@@ -98,9 +100,10 @@ impl Run<'_> {
     /// Rows per second of a scan of all keys.
     pub(crate) async fn full_scan(&self) -> Result<Measurement> {
         let client = &self.server.cluster()?.client;
-        let (snapshot, started) = (client.snapshot(client.timestamp().await?), Instant::now());
-        let (mut scanner, mut count) =
-            (snapshot.scan(ScanOptions::range(Bytes::new(), Bytes::new())), 0);
+        let snapshot = client.snapshot(client.timestamp().await?);
+        let started = Instant::now();
+        let mut scanner = snapshot.scan(ScanOptions::range(Bytes::new(), Bytes::new()));
+        let mut count = 0;
         while let Some(page) = scanner.next_page().await? {
             count += page.len();
         }

@@ -122,7 +122,8 @@ pub(crate) enum Op {
 
 impl Op {
     pub(crate) async fn run(self, driver: &dyn Driver, keys: &Keys, rng: &mut SeededRng) -> Result {
-        let (number, random) = (rng.next_u64() % keys.count, rng.next_u64());
+        let number = rng.next_u64() % keys.count;
+        let random = rng.next_u64();
         let key = |offset: u64| keys.key((number + offset) % keys.count);
         match self {
             Self::Put => driver.put(key(0), keys.value(random)).await,

@@ -89,7 +89,8 @@ impl Client {
 
     /// Sets the value of a key.
     pub async fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<()> {
-        let (key, value) = (key.into(), value.into());
+        let key = key.into();
+        let value = value.into();
         self.write_one(Mutation::Put { key, value }).await.map(drop)
     }
 
@@ -101,7 +102,8 @@ impl Client {
         value: impl Into<Bytes>,
         ttl_seconds: u64,
     ) -> Result<()> {
-        let (key, value) = (key.into(), value.into());
+        let key = key.into();
+        let value = value.into();
         self.write_one(Mutation::PutFor { key, value, ttl_seconds }).await.map(drop)
     }
 
@@ -126,7 +128,8 @@ impl Client {
         value: impl Into<Bytes>,
         ttl_seconds: u64,
     ) -> Result<(bool, Option<Bytes>)> {
-        let (key, value) = (key.into(), value.into());
+        let key = key.into();
+        let value = value.into();
         let swap = Mutation::CompareAndSwap { key, expected, value, ttl_seconds };
         match self.write_one(swap).await? {
             Reply::Swapped { swapped, previous } => Ok((swapped, previous)),
@@ -142,7 +145,8 @@ impl Client {
     /// Appends bytes to a value; a missing key counts as empty. Returns the new length in bytes.
     /// Applied exactly once in any write mode.
     pub async fn append(&self, key: impl Into<Bytes>, suffix: impl Into<Bytes>) -> Result<u64> {
-        let (key, suffix) = (key.into(), suffix.into());
+        let key = key.into();
+        let suffix = suffix.into();
         match self.write_one(Mutation::Append { key, suffix }).await? {
             Reply::Appended { length_bytes } => Ok(length_bytes),
             other => Err(other.unexpected()),
@@ -199,7 +203,8 @@ impl Client {
 
     /// Removes all keys in [start, end); an empty `end` is +inf. Atomic per region.
     pub async fn delete_range(&self, start: impl Into<Bytes>, end: impl Into<Bytes>) -> Result<()> {
-        let (start, end) = (start.into(), end.into());
+        let start = start.into();
+        let end = end.into();
         if !end.is_empty() && start >= end {
             return Ok(());
         }

@@ -248,7 +248,8 @@ impl Driver {
         let wanted = self.client_id_count.load(Ordering::Relaxed);
         let answers = join_all((0..wanted).map(|_| self.scheduler.alloc_id())).await;
         self.client_id_count.store((wanted * 2).min(CLIENT_IDS_MAX), Ordering::Relaxed);
-        let (mut ids, mut failure) = (Vec::new(), None);
+        let mut ids = Vec::new();
+        let mut failure = None;
         for answer in answers {
             match answer {
                 // A scheduler that was restored from a backup hands its ids out again. A region

@@ -35,7 +35,8 @@ impl Entry {
     /// The put that writes this entry at `now_ms`; `None` if it has expired.
     fn put(&self, now_ms: u64) -> Option<Mutation> {
         let ttl_seconds = self.expires_at_ms.saturating_sub(now_ms).div_ceil(1000);
-        let (key, value) = (self.key.clone(), self.value.clone());
+        let key = self.key.clone();
+        let value = self.value.clone();
         let is_alive = self.expires_at_ms == 0 || ttl_seconds > 0;
         is_alive.then_some(Mutation::PutFor { key, value, ttl_seconds })
     }
@@ -147,7 +148,8 @@ impl Client {
             Mutation::CompareAndSwap { key, expected: Some(expected), value, ttl_seconds: 0 };
         let Client { driver, settings } = self;
         let request = Arc::new(Request::Write(vec![swap]));
-        let (mut extension, deadline) = (RawExtension::for_swap(times), driver.deadline(settings));
+        let mut extension = RawExtension::for_swap(times);
+        let deadline = driver.deadline(settings);
         match driver.run_extended(request, settings, deadline, &mut extension).await? {
             PartOutput::Reply(Reply::Swapped { swapped, previous }) => Ok((swapped, previous)),
             PartOutput::Reply(other) => Err(other.unexpected()),

@@ -37,7 +37,8 @@ impl<M: Machine> MachineRun<M> {
         settings: &Settings,
         deadline: impl Into<Option<Instant>>,
     ) -> MachineRun<M> {
-        let (driver, running) = (Arc::clone(driver), FuturesUnordered::new());
+        let driver = Arc::clone(driver);
+        let running = FuturesUnordered::new();
         let deadline = deadline.into();
         MachineRun { driver, settings: *settings, deadline, machine, running }
     }
@@ -77,7 +78,8 @@ impl<M: Machine> MachineRun<M> {
     fn start(&self, id: TaskId, task: Task) {
         let MachineRun { driver, settings, deadline, .. } = self;
         let deadline = deadline.unwrap_or_else(|| driver.deadline(settings));
-        let (driver, settings) = (Arc::clone(driver), *settings);
+        let driver = Arc::clone(driver);
+        let settings = *settings;
         self.running
             .push(Box::pin(async move { (id, driver.task(task, &settings, deadline).await) }));
     }

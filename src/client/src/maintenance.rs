@@ -80,7 +80,8 @@ impl Client {
         end: impl Into<Bytes>,
     ) -> Result<()> {
         let Client { driver, settings } = self;
-        let (mut start_key, end_key) = (start.into(), end.into());
+        let mut start_key = start.into();
+        let end_key = end.into();
         check_bound(&start_key)?;
         check_bound(&end_key)?;
         while end_key.is_empty() || start_key < end_key {

@@ -114,7 +114,9 @@ impl Readers {
     /// Must be called within a tokio runtime.
     pub(crate) fn new(scheduler: Arc<Scheduler>, random: u64) -> Arc<Readers> {
         let barrier_name = format!("{READER_PREFIX}{}-{random:016x}", std::process::id());
-        let (runtime, list, held) = (Handle::current(), Default::default(), Default::default());
+        let runtime = Handle::current();
+        let list = Default::default();
+        let held = Default::default();
         Arc::new(Readers { scheduler, runtime, barrier_name, list, held })
     }
 
@@ -163,7 +165,8 @@ impl Readers {
         let is_round = held.next_round.is_none_or(|next| Instant::now() >= next);
         if is_round && self.oldest_long(GcState { life: Duration::ZERO, ..held.gc }).is_some() {
             if let Ok(state) = gc(&self.scheduler, None, RENEW_INTERVAL).await {
-                let (safe_point, life) = (state.safe_point, Duration::from_millis(state.life_ms));
+                let safe_point = state.safe_point;
+                let life = Duration::from_millis(state.life_ms);
                 held.gc = GcState { safe_point, life };
             }
             held.next_round = Some(Instant::now() + RENEW_INTERVAL);
@@ -177,7 +180,8 @@ impl Readers {
 
     /// After a failure the barrier stays where it was, and the next round tries again.
     async fn move_barrier(&self, held: &mut Held, wanted: Option<u64>) {
-        (held.asked, held.has_failed) = (wanted, false);
+        held.asked = wanted;
+        held.has_failed = false;
         if let Some(timestamp) = wanted {
             let name = self.barrier_name.clone();
             match Barrier::set(&self.scheduler, name, timestamp, RENEW_INTERVAL).await {
@@ -225,7 +229,8 @@ impl Barrier {
         let ttl_seconds = RENEWED_TTL_SECONDS;
         let set = Change::Barrier(SetBarrier { name: name.clone(), timestamp, ttl_seconds });
         gc(scheduler, Some(set.clone()), budget).await?;
-        let (mut renewal, renewing) = (JoinSet::new(), Arc::clone(scheduler));
+        let mut renewal = JoinSet::new();
+        let renewing = Arc::clone(scheduler);
         renewal.spawn(async move {
             loop {
                 tokio::time::sleep(RENEW_INTERVAL).await;
@@ -271,7 +276,8 @@ mod tests {
 
     #[test]
     fn the_barrier_is_for_the_oldest_long_reader_that_can_still_read() {
-        let (began, mut list) = (Instant::now(), ReaderList::default());
+        let began = Instant::now();
+        let mut list = ReaderList::default();
         list.live.insert((5, 1), (ReaderKind::Snapshot, began));
         list.live.insert((10, 2), (ReaderKind::Transaction, began));
         list.live.insert((20, 3), (ReaderKind::Snapshot, began));

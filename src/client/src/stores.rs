@@ -143,7 +143,8 @@ impl Stores {
         let mut last = self.last_refresh.lock();
         let running = last.as_ref().and_then(WeakShared::upgrade).filter(|r| r.peek().is_none());
         running.unwrap_or_else(|| {
-            let (scheduler, known) = (Arc::clone(&self.scheduler), Arc::clone(&self.known));
+            let scheduler = Arc::clone(&self.scheduler);
+            let known = Arc::clone(&self.known);
             let refresh = async move { get_addresses(&scheduler, &known).await }.boxed().shared();
             // The request outlives its callers, who wait too briefly to pass over a frozen member.
             tokio::spawn(refresh.clone());
@@ -159,7 +160,8 @@ async fn get_addresses(scheduler: &Scheduler, known: &Entries) -> Result<(), Str
     let mut all = known.lock();
     let mut old = std::mem::take(&mut *all);
     for store in stores {
-        let (id, address) = (StoreId::from(store.id), store.address);
+        let id = StoreId::from(store.id);
+        let address = store.address;
         let link = old.remove(&id).and_then(|known| known.into_link_to(&address));
         if !address.is_empty() {
             all.insert(id, StoreEntry { address, link });

@@ -125,7 +125,8 @@ mod tests {
 
     #[test]
     fn append_moves_everything_and_keeps_the_order() {
-        let (mut first, mut second) = (WriteBatch::new(), WriteBatch::new());
+        let mut first = WriteBatch::new();
+        let mut second = WriteBatch::new();
         first.put(Cf::Raw, "a", "1");
         second.delete(Cf::Raw, "a");
         second.delete_range(Cf::Raft, "b", "c");

@@ -70,7 +70,8 @@ impl Context {
         let client = self.client.as_ref().map(|client| client.with_settings(settings(&options)));
         let mut txn = self.txn.take();
         txn.iter_mut().for_each(|txn| txn.set_timeout(options.timeout));
-        let (editor, admin) = (self.editor.clone(), self.admin.clone());
+        let editor = self.editor.clone();
+        let admin = self.admin.clone();
         let other_space = self.other_space.clone();
         let guard = self.guard.clone();
         Context { txn, editor, guard, other_space, client, admin, ..Context::new(options) }

@@ -214,7 +214,8 @@ mod tests {
     fn the_last_reader_closes_the_database_before_the_process_ends() {
         let dir = tempfile::tempdir().unwrap();
         let engine = RocksEngine::open(dir.path(), &RocksConfig::default()).unwrap();
-        let (snapshot, has_read) = (engine.snapshot(), Arc::new(AtomicBool::new(false)));
+        let snapshot = engine.snapshot();
+        let has_read = Arc::new(AtomicBool::new(false));
         let reading = has_read.clone();
         with_runtime(|runtime| {
             runtime.spawn_blocking(move || {

@@ -135,7 +135,8 @@ pub(crate) fn split(line: &str) -> Result<Vec<Words>, String> {
             '#' if word.is_none() && words.is_comment(chars.as_str()) => {
                 let (comment, rest) =
                     chars.as_str().split_once('\n').unwrap_or((chars.as_str(), ""));
-                (words.1, chars) = (Some(comment.to_owned()), rest.chars());
+                words.1 = Some(comment.to_owned());
+                chars = rest.chars();
                 commands.push(std::mem::take(&mut words));
             }
             '\\' => match chars.next().ok_or("'\\' at the end of the line")? {

@@ -104,7 +104,8 @@ impl Exposition {
         histogram: &Histogram,
     ) {
         let (unit, lowest) = if name.ends_with("_seconds") { (1e6, 10) } else { (1.0, 0) };
-        let (values, mut below) = (histogram.distribution(), 0);
+        let values = histogram.distribution();
+        let mut below = 0;
         self.declare(name, "histogram", help);
         for (bound, count) in BOUNDS.into_iter().zip(values.counts) {
             below += count;

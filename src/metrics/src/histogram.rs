@@ -62,12 +62,14 @@ impl Distribution {
 
     /// Interpolates within a bucket. The result is at most the highest bound, and 0 without values.
     pub fn quantile(&self, share: f64) -> u64 {
-        let (mut rank, mut lower) = (share * self.count() as f64, 0);
+        let mut rank = share * self.count() as f64;
+        let mut lower = 0;
         for (upper, count) in BOUNDS.into_iter().zip(self.counts) {
             if rank <= count as f64 {
                 return lower + ((upper - lower) as f64 * rank / count.max(1) as f64).ceil() as u64;
             }
-            (rank, lower) = (rank - count as f64, upper);
+            rank = rank - count as f64;
+            lower = upper;
         }
         lower
     }

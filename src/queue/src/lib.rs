@@ -113,13 +113,15 @@ impl<T> Queue<T> {
         items_max: usize,
     ) -> Poll<Option<impl ExactSizeIterator<Item = T> + use<'a, T>>> {
         ready!(self.poll_ready(cx));
-        let (mut count, mut taken) = (0, 0_usize);
+        let mut count = 0;
+        let mut taken = 0_usize;
         for (_, bytes) in self.items.iter().take(items_max) {
             let sum = taken.saturating_add(*bytes);
             if count > 0 && sum > self.limits.batch_bytes_max {
                 break;
             }
-            (count, taken) = (count + 1, sum);
+            count = count + 1;
+            taken = sum;
         }
         self.bytes -= taken;
         Poll::Ready((count > 0).then_some(self.items.drain(..count).map(|(item, _)| item)))

@@ -138,12 +138,14 @@ impl CompactMessage {
     /// The compact form of a message; `None` if it has none.
     pub fn from_message(message: &Message) -> Option<CompactMessage> {
         let wire = message_to_compact(message)?;
-        let (round, index) = (wire.round, LogIndex(wire.index));
+        let round = wire.round;
+        let index = LogIndex(wire.index);
         let body = match wire.kind() {
             BriefKind::Heartbeat => CompactBody::Heartbeat { round },
             BriefKind::HeartbeatResponse => CompactBody::HeartbeatResponse { round },
             BriefKind::Append => {
-                let (prev_term, commands) = (Term(wire.log_term), wire.commands);
+                let prev_term = Term(wire.log_term);
+                let commands = wire.commands;
                 CompactBody::Append { prev_index: index, prev_term, commands }
             }
             BriefKind::Accepted => CompactBody::AppendAccepted { index },
@@ -156,7 +158,10 @@ impl CompactMessage {
     pub fn into_message(self) -> Message {
         let CompactMessage { from, to, term, commit, body } = self;
         let with = |kind: BriefKind| {
-            let (from, to, term, commit) = (from.0, to.0, term.0, commit.0);
+            let from = from.0;
+            let to = to.0;
+            let term = term.0;
+            let commit = commit.0;
             WireBrief { from, to, term, commit, kind: kind.into(), ..WireBrief::default() }
         };
         let wire = match body {
@@ -165,7 +170,8 @@ impl CompactMessage {
                 WireBrief { round, ..with(BriefKind::HeartbeatResponse) }
             }
             CompactBody::Append { prev_index, prev_term, commands } => {
-                let (index, log_term) = (prev_index.0, prev_term.0);
+                let index = prev_index.0;
+                let log_term = prev_term.0;
                 WireBrief { index, log_term, commands, ..with(BriefKind::Append) }
             }
             CompactBody::AppendAccepted { index } => {
@@ -290,7 +296,8 @@ mod tests {
 
     #[test]
     fn conversion_loses_nothing() {
-        let (prev_index, prev_term) = (LogIndex(9), Term(5));
+        let prev_index = LogIndex(9);
+        let prev_term = Term(5);
         let bodies = [0, 1, u64::MAX].into_iter().flat_map(|round| {
             [CompactBody::Heartbeat { round }, CompactBody::HeartbeatResponse { round }]
         });
@@ -302,7 +309,8 @@ mod tests {
         });
         let accepted = CompactBody::AppendAccepted { index: LogIndex(11) };
         for body in bodies.chain(appends).chain([accepted]) {
-            let (from, to) = (NodeId(1), NodeId(2));
+            let from = NodeId(1);
+            let to = NodeId(2);
             let compact = CompactMessage { from, to, term: Term(7), commit: LogIndex(9), body };
             assert_eq!(
                 CompactMessage::from_message(&compact.clone().into_message()),

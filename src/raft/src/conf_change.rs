@@ -179,7 +179,8 @@ impl Membership {
         }
         let mut next = self.clone();
         next.apply(changes)?;
-        let (before, after) = (&self.voters.incoming, &next.voters.incoming);
+        let before = &self.voters.incoming;
+        let after = &next.voters.incoming;
         let left = before.as_slice().iter().filter(|id| !after.contains(**id)).count();
         let joined = after.as_slice().iter().filter(|id| !before.contains(**id)).count();
         if left + joined > 1 { Err(ConfChangeError::NotSimple) } else { Ok(next) }

@@ -101,7 +101,8 @@ impl Majority {
         if self.voters.is_empty() {
             return VoteResult::Won;
         }
-        let (mut granted, mut missing) = (0, 0);
+        let mut granted = 0;
+        let mut missing = 0;
         for id in &self.voters {
             match vote_of(*id) {
                 Some(true) => granted += 1,
@@ -254,8 +255,8 @@ mod tests {
         ) {
             let joint = JointMajority { incoming: majority(&incoming), outgoing: majority(&outgoing) };
             let reached = joint.quorum_value(|id| values.get(&id.0).copied().unwrap_or(0));
-            let (left, right) =
-                (reached_by_definition(&incoming, &values), reached_by_definition(&outgoing, &values));
+            let left = reached_by_definition(&incoming, &values);
+            let right = reached_by_definition(&outgoing, &values);
             prop_assert_eq!(reached, left.min(right));
 
             let halves =

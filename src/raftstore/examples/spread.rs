@@ -46,7 +46,8 @@ fn leaders(cluster: &Cluster, count: u64) -> Vec<u64> {
 
 /// Runs `TICKS` ticks with `writes` in each, to pseudo-random regions. Returns the processor time.
 fn run(cluster: &mut Cluster, leaders: &[u64], writes: u64) -> Duration {
-    let (count, mut random) = (leaders.len() as u64 - 1, 1_u64);
+    let count = leaders.len() as u64 - 1;
+    let mut random = 1_u64;
     let start = processor_time();
     for _ in 0..TICKS {
         let mut slots = Vec::new();
@@ -72,7 +73,8 @@ fn run(cluster: &mut Cluster, leaders: &[u64], writes: u64) -> Duration {
 
 fn main() {
     let mut args = std::env::args().skip(1).map(|arg| arg.parse::<u64>().unwrap());
-    let (count, writes) = (args.next().unwrap_or(1000), args.next().unwrap_or(400));
+    let count = args.next().unwrap_or(1000);
+    let writes = args.next().unwrap_or(400);
     let mut cluster = Cluster::of(3, &[], |config| config.hibernate_ticks = 0);
     for store in 1..=3 {
         for id in 1..=count {

@@ -99,7 +99,8 @@ impl RegionError {
     /// The error for a key outside `region`. Some clients decode its boundaries and none routes by
     /// them, so they are rounded.
     pub fn key_not_in_region(key: Bytes, region: &metapb::Region) -> RegionError {
-        let (start_key, end_key) = (round_up(&region.start_key), round_up(&region.end_key));
+        let start_key = round_up(&region.start_key);
+        let end_key = round_up(&region.end_key);
         if (&region.end_key..&end_key).contains(&&key) {
             // A raw client has routed by the rounded view. TiKV's client for Java retries only
             // after this error.
@@ -170,7 +171,8 @@ impl From<RegionError> for errorpb::Error {
                     Some(errorpb::ProposalInMergingMode { region_id: region.get() });
             }
             RegionError::DiskFull { store } => {
-                let (store_id, reason) = (vec![store.get()], wire.message.clone());
+                let store_id = vec![store.get()];
+                let reason = wire.message.clone();
                 wire.disk_full = Some(errorpb::DiskFull { store_id, reason });
             }
             RegionError::ServerIsBusy => wire.server_is_busy = Some(Default::default()),
@@ -242,7 +244,8 @@ mod tests {
     #[test]
     fn a_caller_with_the_rounded_view_gets_all_regions_or_none() {
         let ending = |end_key| metapb::Region { end_key, ..Default::default() };
-        let (encoded, exact) = (ending(proto::codec::encode(b"a")), ending("b".into()));
+        let encoded = ending(proto::codec::encode(b"a"));
+        let exact = ending("b".into());
         let error = |current| RegionError::EpochNotMatch { current };
         let whole = error(vec![encoded.clone()]);
         assert_eq!(whole.clone().in_view(View::Rounded), whole);

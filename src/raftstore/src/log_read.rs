@@ -35,7 +35,8 @@ impl LogRead {
     }
 
     fn entries(&self, engine: &dyn Engine) -> Result<Vec<Entry>, String> {
-        let (mut found, mut size_bytes) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut size_bytes = 0;
         for index in self.from.0..self.to.0 {
             let entry = read_entry(engine, self.region, LogIndex(index))?;
             size_bytes += entry.size_bytes();

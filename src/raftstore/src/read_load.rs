@@ -108,7 +108,9 @@ impl ReadCounters {
         }
         let take = |counter: &AtomicU64| counter.swap(0, Ordering::Relaxed);
         let sample = std::mem::take(&mut *self.sample.lock()).into_keys();
-        let (reads, keys, bytes) = (take(&self.reads), take(&self.keys), take(&self.bytes));
+        let reads = take(&self.reads);
+        let keys = take(&self.keys);
+        let bytes = take(&self.bytes);
         Some(ReadLoad { reads, keys, bytes, sample })
     }
 }

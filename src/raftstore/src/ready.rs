@@ -316,7 +316,8 @@ mod tests {
 
     #[test]
     fn appended_messages_stay_behind_earlier_ones() {
-        let (mut outbox, mut later) = (Outbox::default(), Outbox::default());
+        let mut outbox = Outbox::default();
+        let mut later = Outbox::default();
         push_heartbeat(&mut outbox, TWO, 1);
         push_heartbeat(&mut outbox, THREE, 2);
         later.push(between_stores(ME, THREE));

@@ -237,7 +237,8 @@ impl RegionRecord {
         }
         let removed_at = (LogIndex(record.removed_index), Term(record.removed_term));
         let removed_at = (removed_at.0 != LogIndex(0)).then_some(removed_at);
-        let (peer, snapshot_epoch) = (record.peer, record.snapshot_epoch);
+        let peer = record.peer;
+        let snapshot_epoch = record.snapshot_epoch;
         let damage = record.damage.map(Damage::from);
         Ok(RegionRecord { region: found, state, peer, merging, removed_at, snapshot_epoch, damage })
     }

@@ -29,7 +29,8 @@ pub struct RequestHeader {
 impl RequestHeader {
     /// A header with only a region and its epoch.
     pub fn new(region: RegionId, epoch: metapb::RegionEpoch) -> RequestHeader {
-        let (view, raw_range) = (View::Exact, None);
+        let view = View::Exact;
+        let raw_range = None;
         RequestHeader { region, epoch, peer: None, store: None, term: None, view, raw_range }
     }
 

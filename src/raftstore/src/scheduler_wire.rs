@@ -128,7 +128,8 @@ mod tests {
             Instruction::parse(merge),
             Some(Instruction::Admin(AdminCommand::Merge { target }))
         );
-        let (m, z) = (Bytes::from_static(b"m"), Bytes::from_static(b"z"));
+        let m = Bytes::from_static(b"m");
+        let z = Bytes::from_static(b"z");
         let split = SplitRegion { keys: vec![z.clone(), m.clone()], ..SplitRegion::default() };
         let split = RegionHeartbeatResponse { split_region: Some(split), ..response() };
         assert_eq!(

@@ -75,7 +75,8 @@ impl RegionStatus {
     /// Describes this peer for the scheduler, if its data are known to be wrong or it has lost
     /// entries.
     pub fn damaged_peer(&self) -> Option<pdpb::DamagedPeer> {
-        let (region_id, peer) = (self.region.id, Some(self.peer));
+        let region_id = self.region.id;
+        let peer = Some(self.peer);
         let named = pdpb::DamagedPeer { region_id, peer, ..Default::default() };
         if let Some(index) = self.lost_entries {
             return Some(pdpb::DamagedPeer { index: index.0, has_lost_entries: true, ..named });

@@ -50,7 +50,9 @@ pub struct SecurityError {
 impl SecurityConfig {
     /// The settings of a client.
     pub fn new(ca: impl Into<PathBuf>, cert: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
-        let (ca_path, cert_path, key_path) = (ca.into(), cert.into(), key.into());
+        let ca_path = ca.into();
+        let cert_path = cert.into();
+        let key_path = key.into();
         SecurityConfig { ca_path, cert_path, key_path, ..SecurityConfig::default() }
     }
 

@@ -122,12 +122,15 @@ impl Credentials {
             )),
         })?;
         let chain = cert.parse(CertificateInfo::from_pem)?;
-        let (own, top) = (chain[0].clone(), &chain[chain.len() - 1]);
+        let own = chain[0].clone();
+        let top = &chain[chain.len() - 1];
         let roots = ca.as_ref().map_or(Ok(Vec::new()), |ca| ca.parse(CertificateInfo::from_pem))?;
         let root = roots.iter().filter(|root| root.name == top.issuer).max_by_key(|r| r.not_after);
         let expires_at = chain.iter().chain(root).fold(i64::MAX, |end, c| end.min(c.not_after));
         let rules = access.as_ref().map(|file| file.parse(AccessRules::parse)).transpose()?;
-        let (client, server, rules) = (client.into(), server.into(), rules.unwrap_or_default());
+        let client = client.into();
+        let server = server.into();
+        let rules = rules.unwrap_or_default();
         let trusted = Mutex::default();
         Ok(Credentials { files, client, server, verifier, trusted, own, expires_at, rules })
     }
@@ -202,7 +205,8 @@ impl Credentials {
     /// Checks that servers with the same settings would take this process for a server.
     pub(crate) fn check_server(&self, config: &SecurityConfig) -> Result<(), SecurityError> {
         let Credentials { own, files, rules, .. } = self;
-        let (name, path) = (&own.name, files.cert.path.display());
+        let name = &own.name;
+        let path = files.cert.path.display();
         let reason = format!(
             "the own common name {name:?} is not among the servers (`cert_path` is {path})"
         );

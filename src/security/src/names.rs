@@ -97,7 +97,8 @@ impl Names {
         name.look_up
             .take_if(|look_up| look_up.has_changed().is_err() || look_up.borrow().is_some());
         let look_up = name.look_up.get_or_insert_with(|| {
-            let ((sender, look_up), address) = (watch::channel(None), address.to_owned());
+            let (sender, look_up) = watch::channel(None);
+            let address = address.to_owned();
             tokio::task::spawn_blocking(move || {
                 let answer = ask(&address).map_err(|error| error.to_string());
                 if let Ok(found) = &answer {

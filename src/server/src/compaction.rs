@@ -28,7 +28,8 @@ impl Compaction for DiagnosticsService {
             return Err(Status::failed_precondition(reason));
         }
         let ranges = remaining_ranges(&request)?;
-        let (permit, engine) = (COMPACTING.acquire().await, self.info.engine.clone());
+        let permit = COMPACTING.acquire().await;
+        let engine = self.info.engine.clone();
         let compacted = tokio::task::spawn_blocking(move || {
             let _permit = permit;
             compact_part(&*engine, ranges, request.resume.is_none())

@@ -135,7 +135,8 @@ impl DiagnosticsService {
 
     async fn metrics(&self) -> String {
         let store = self.store_status().await;
-        let (mut page, kv) = (Exposition::new("flotilla_"), &self.info.kv);
+        let mut page = Exposition::new("flotilla_");
+        let kv = &self.info.kv;
         page.extend(self.counters(store.as_ref()));
         kv.request_times.expose(METHODS, &mut page);
         if let Some(router) = &self.store {
@@ -190,8 +191,10 @@ pub(crate) async fn store_status(router: &Router) -> Option<StoreStatus> {
 }
 
 fn store_loop_counters(store: &StoreStatus) -> Vec<Metric> {
-    let (counters, mut all) = (&store.counters, Vec::new());
-    let (sent, received) = (counters.messages_sent, counters.messages_received);
+    let counters = &store.counters;
+    let mut all = Vec::new();
+    let sent = counters.messages_sent;
+    let received = counters.messages_received;
     let dropped = counters.messages_dropped.values().sum();
     let mut add = |name: &str, help, value| all.push(Metric::counter(name, help, value));
     add("ticks", "Raft ticks.", counters.ticks);
@@ -285,7 +288,8 @@ fn expose_follower_lag(store: &StoreStatus, lags: &Histogram, page: &mut Exposit
 
 fn region_status(status: raftstore::RegionStatus) -> RegionStatus {
     let raftstore::RegionStatus { region, peer, raft, applied_index, state_hash, .. } = status;
-    let (approximate_bytes, approximate_keys) = (status.approximate_bytes, status.approximate_keys);
+    let approximate_bytes = status.approximate_bytes;
+    let approximate_keys = status.approximate_keys;
     let hibernating = status.hibernating;
     let state = match (status.installing, status.merging) {
         (true, _) => PeerState::Applying,

@@ -31,7 +31,8 @@ impl GcFailures {
             GcJob::ResolveLocks => 0,
             GcJob::Collect(region) => region.get(),
         };
-        let (kind, age_ms) = (Kind::GarbageCollection.into(), since.elapsed().as_millis() as u64);
+        let kind = Kind::GarbageCollection.into();
+        let age_ms = since.elapsed().as_millis() as u64;
         *work = StuckWork { kind, region_id, key, reason, age_ms };
     }
 

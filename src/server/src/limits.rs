@@ -66,7 +66,8 @@ pub(crate) enum InvalidRequest {
 
 impl InvalidRequest {
     pub(crate) fn reply_too_large(rpc: &'static str) -> InvalidRequest {
-        let (limit, max) = ("REPLY_BYTES_MAX", REPLY_BYTES_MAX as u64);
+        let limit = "REPLY_BYTES_MAX";
+        let max = REPLY_BYTES_MAX as u64;
         InvalidRequest::ReplyTooLarge { rpc, limit, max }
     }
 

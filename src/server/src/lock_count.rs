@@ -50,7 +50,8 @@ fn count(
     ranges: impl Iterator<Item = KeyRange>,
 ) -> engine::Result<CountLocksResponse> {
     let mut found: BTreeMap<u64, TransactionLocks> = BTreeMap::new();
-    let (mut locks, mut key_bytes) = (0, 0);
+    let mut locks = 0;
+    let mut key_bytes = 0;
     for range in ranges {
         let mut cursor = snapshot.iter(Cf::Lock, range);
         let mut valid = cursor.seek_to_first()?;

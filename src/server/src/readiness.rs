@@ -26,12 +26,14 @@ const SCHEDULER_TIMEOUT: Duration = Duration::from_secs(1);
 type LastAnswer = Mutex<Option<(Instant, Result<(), String>)>>;
 
 pub(crate) fn readiness(diagnostics: &DiagnosticsService) -> Readiness {
-    let (diagnostics, last) = (diagnostics.clone(), Arc::new(LastAnswer::default()));
+    let diagnostics = diagnostics.clone();
+    let last = Arc::new(LastAnswer::default());
     Arc::new(move || Box::pin(check(diagnostics.clone(), last.clone())))
 }
 
 async fn check(diagnostics: DiagnosticsService, last: Arc<LastAnswer>) -> Result<(), String> {
-    let (info, impairment) = (&diagnostics.info, diagnostics.impairment());
+    let info = &diagnostics.info;
+    let impairment = diagnostics.impairment();
     if !impairment.can_lead() {
         return Err(format!("the store {}", impairment.describe()));
     }

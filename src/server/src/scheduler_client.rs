@@ -166,7 +166,8 @@ impl SchedulerClient {
         &self,
         incarnations: Vec<u64>,
     ) -> Result<CheckDirectoryResponse, SchedulerError> {
-        let (header, store_id) = (self.header(), self.store_id.get());
+        let header = self.header();
+        let store_id = self.store_id.get();
         let request = CheckDirectoryRequest { header, store_id, incarnations };
         let rpc =
             |channel| async move { BootstrapClient::new(channel).check_directory(request).await };

@@ -91,7 +91,8 @@ impl Link {
 
     async fn run(self) {
         let Mailboxes { control, bulk } = &*self.mailboxes;
-        let (mut backoff, mut warn_at) = (BACKOFF_MIN, Some(Instant::now() + WARN_AFTER));
+        let mut backoff = BACKOFF_MIN;
+        let mut warn_at = Some(Instant::now() + WARN_AFTER);
         loop {
             tokio::select! {
                 biased;
@@ -107,7 +108,8 @@ impl Link {
                 return;
             }
             if connected_at.is_some_and(|at| at.elapsed() >= STABLE_AFTER) {
-                (backoff, warn_at) = (BACKOFF_MIN, Some(Instant::now() + WARN_AFTER));
+                backoff = BACKOFF_MIN;
+                warn_at = Some(Instant::now() + WARN_AFTER);
             }
             if warn_at.take_if(|at| *at <= Instant::now()).is_some() {
                 slog::warn!(self.shared.log, "a store cannot be reached";
@@ -151,7 +153,8 @@ impl Link {
         &self,
         mailbox: &Arc<Mailbox<RaftMessage>>,
     ) -> impl Stream<Item = RaftBatch> + Send + use<> {
-        let (identity, to) = (self.shared.identity, self.to.get());
+        let identity = self.shared.identity;
+        let to = self.to.get();
         let shared = self.shared.clone();
         let mut check = shared.incarnations.get().cloned();
         mailbox.batches().map(move |messages| {

@@ -91,7 +91,8 @@ impl<T> Mailbox<T> {
     pub fn batches(self: &Arc<Self>) -> Batches<T> {
         let mut state = self.state.lock();
         state.generation += 1;
-        let (generation, wakeup) = (state.generation, state.queue.take_wakeup());
+        let generation = state.generation;
+        let wakeup = state.queue.take_wakeup();
         drop(state);
         wakeup.wake();
         Batches { mailbox: self.clone(), generation }

@@ -126,7 +126,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_reconnection_does_not_wait_for_the_scheduler() {
-        let (cache, store) = (AddressCache::new(Arc::new(Hanging)), StoreId::from(2));
+        let cache = AddressCache::new(Arc::new(Hanging));
+        let store = StoreId::from(2);
         cache.learn(store, "store-2:20160".to_owned());
         cache.refresh(store);
         assert_eq!(cache.find(store).now_or_never(), Some(Ok("store-2:20160".to_owned())));

@@ -136,7 +136,8 @@ impl raftstore::worker::Transport for Transport {
         let mut by_mailbox: Vec<((StoreId, bool), Vec<_>, Wakeup)> = Vec::new();
         for message in messages {
             let to = StoreId::from(message.to_peer.map_or(0, |peer| peer.store_id));
-            let (key, bytes) = ((to, is_bulk(&message)), estimated_bytes(&message));
+            let key = (to, is_bulk(&message));
+            let bytes = estimated_bytes(&message);
             match by_mailbox.iter_mut().find(|(other, ..)| *other == key) {
                 Some((_, queue, _)) => queue.push((message, bytes)),
                 None => by_mailbox.push((key, vec![(message, bytes)], Wakeup::default())),

@@ -70,7 +70,8 @@ impl Receiver {
         mut chunks: Streaming<SnapshotChunk>,
     ) -> Result<UnclaimedSnapshot, Status> {
         let (parts, mut queue) = mpsc::channel(CHUNKS_QUEUED_MAX);
-        let (files, limits) = (self.snapshots.files.clone(), self.snapshots.limits);
+        let files = self.snapshots.files.clone();
+        let limits = self.snapshots.limits;
         let message = message.clone();
         let writer = tokio::task::spawn_blocking(move || {
             let mut receiver = SnapshotReceiver::begin(files, limits, &message)?;

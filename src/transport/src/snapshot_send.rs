@@ -36,7 +36,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Sends one snapshot and returns whether the receiver has confirmed it.
 pub(crate) async fn send(shared: Arc<Shared>, snapshot: SnapshotSend) -> bool {
-    let (region, to) = (snapshot.region, StoreId::from(snapshot.to.store_id));
+    let region = snapshot.region;
+    let to = StoreId::from(snapshot.to.store_id);
     let outcome = send_chunks(&shared, snapshot, to).await;
     let log = &shared.log;
     match &outcome {
@@ -69,7 +70,8 @@ async fn send_chunks(
     };
     let (chunks, queue) = mpsc::channel(CHUNKS_QUEUED_MAX);
     let mut reader = {
-        let (shared, source) = (shared.clone(), SnapshotSource::new(source));
+        let shared = shared.clone();
+        let source = SnapshotSource::new(source);
         shared.runtime.clone().spawn_blocking(move || read_chunks(&shared, header, source, &chunks))
     };
     let mut client = TransportClient::new(channel);

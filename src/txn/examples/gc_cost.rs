@@ -60,7 +60,10 @@ fn fill(path: &Path, keys: u64, versions: u64) -> RocksEngine {
 
 /// The work of one replica: finding garbage, the GC command, its log entry and its application.
 fn by_command(engine: &RocksEngine, safe_point: TimeStamp) -> (usize, usize) {
-    let (mut from, mut index, mut removed, mut log_bytes) = (Bytes::new(), 0_u64, 0, 0);
+    let mut from = Bytes::new();
+    let mut index = 0_u64;
+    let mut removed = 0;
+    let mut log_bytes = 0;
     let concurrency = ConcurrencyManager::new();
     let snapshot = || RegionSnapshot::new(engine.snapshot(), KeyRange::all(), TimeStamp::ZERO);
     loop {
@@ -114,9 +117,11 @@ fn compact(path: &Path, safe_point: Option<TimeStamp>) {
 }
 
 fn measured<T>(what: &str, versions: u64, work: impl FnOnce() -> T) -> T {
-    let (began, before) = (Instant::now(), cpu());
+    let began = Instant::now();
+    let before = cpu();
     let done = work();
-    let (took, cpu) = (began.elapsed(), cpu() - before);
+    let took = began.elapsed();
+    let cpu = cpu() - before;
     let each = cpu.as_secs_f64() * 1e6 / versions as f64;
     println!("{what:<44} {took:>8.2?}  cpu {cpu:>8.2?}  {each:.2} µs per old version");
     done
@@ -124,8 +129,10 @@ fn measured<T>(what: &str, versions: u64, work: impl FnOnce() -> T) -> T {
 
 fn main() {
     let mut args = std::env::args().skip(1).map(|arg| arg.parse::<u64>().unwrap());
-    let (keys, versions) = (args.next().unwrap_or(50_000), args.next().unwrap_or(10));
-    let (old, safe_point) = (keys * (versions - 1), version(versions));
+    let keys = args.next().unwrap_or(50_000);
+    let versions = args.next().unwrap_or(10);
+    let old = keys * (versions - 1);
+    let safe_point = version(versions);
     let dir = std::env::temp_dir().join(format!("gc-cost-{}", std::process::id()));
     let [ours, filtered, plain] = ["ours", "filtered", "plain"].map(|name| dir.join(name));
     let engine = fill(&ours, keys, versions);

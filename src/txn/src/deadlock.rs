@@ -141,7 +141,8 @@ impl Detector {
                 for (&holder, keys) in of_waiter {
                     let Some((key, (_, tag))) = keys.first_key_value() else { continue };
                     if seen.insert(holder) {
-                        let (key, tag) = (key.clone(), tag.clone());
+                        let key = key.clone();
+                        let tag = tag.clone();
                         reached_by.insert(holder, WaitForEdge { waiter, holder, key, tag });
                         next.push(holder);
                     }
@@ -172,7 +173,8 @@ mod tests {
 
     fn wait(waiter: u64, holder: u64, key: &'static str) -> WaitForEdge {
         let tag = format!("tag {waiter}").into();
-        let (waiter, holder) = (TimeStamp::new(waiter), TimeStamp::new(holder));
+        let waiter = TimeStamp::new(waiter);
+        let holder = TimeStamp::new(holder);
         WaitForEdge { waiter, holder, key: Bytes::from_static(key.as_bytes()), tag }
     }
 

@@ -118,7 +118,8 @@ mod tests {
     #[test]
     fn versions_sort_newest_first_within_their_key() {
         let key = Key::from_user(b"k");
-        let (old, new) = (key.at(TimeStamp::new(5)), key.at(TimeStamp::new(9)));
+        let old = key.at(TimeStamp::new(5));
+        let new = key.at(TimeStamp::new(9));
         assert!(key.encoded() < &new && new < old && old < key.successor());
         assert!(key.at(TimeStamp::ZERO) < key.successor());
         assert_eq!(key.version_of(&new), Some(TimeStamp::new(9)));
@@ -148,7 +149,8 @@ mod tests {
             a in proptest::collection::vec(0u8..3, 0..20),
             b in proptest::collection::vec(0u8..3, 0..20),
         ) {
-            let (a, b) = (Key::from_user(&a), Key::from_user(&b));
+            let a = Key::from_user(&a);
+            let b = Key::from_user(&b);
             if a < b {
                 prop_assert!(a.successor() < *b.encoded());
             }

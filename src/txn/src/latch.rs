@@ -252,12 +252,14 @@ mod tests {
     proptest! {
         #[test]
         fn latches_agree_with_the_model(steps in prop::collection::vec(step(), 1..80)) {
-            let (mut latches, mut model) = (Latches::default(), Model::default());
+            let mut latches = Latches::default();
+            let mut model = Model::default();
             let mut running = BTreeSet::new();
             for (number, step) in steps.into_iter().enumerate() {
                 match step {
                     Step::Acquire(names) => {
-                        let (id, keys) = (id(number as u64), keys(&names));
+                        let id = id(number as u64);
+                        let keys = keys(&names);
                         if latches.acquire(id, &keys) {
                             running.insert(id);
                         }

@@ -233,10 +233,12 @@ impl TrackedRegion {
             let before = self.covered.range::<Bytes, _>((Bound::Unbounded, last)).next_back();
             let touches = |(_, end): &(_, &Option<Bytes>)| end.as_ref().is_none_or(|e| *e >= lower);
             let Some((start, end)) = before.filter(touches) else { break };
-            let (start, end) = (start.clone(), end.clone());
+            let start = start.clone();
+            let end = end.clone();
             self.covered.remove(&start);
             self.bytes -= bytes(&start, &end);
-            (lower, upper) = (lower.min(start), upper.zip(end).map(|(a, b)| a.max(b)));
+            lower = lower.min(start);
+            upper = upper.zip(end).map(|(a, b)| a.max(b));
         }
         self.bytes += bytes(&lower, &upper);
         self.covered.insert(lower, upper);

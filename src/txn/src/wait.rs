@@ -59,7 +59,9 @@ pub struct WaitQueue {
 
 impl WaitQueue {
     pub fn push(&mut self, waiter: Waiter) {
-        let (id, key, deadline) = (waiter.id, waiter.key.clone(), waiter.deadline);
+        let id = waiter.id;
+        let key = waiter.key.clone();
+        let deadline = waiter.deadline;
         self.by_key.entry(key).or_default().insert((waiter.start_ts, id));
         self.deadlines.insert((deadline, id));
         let twice = self.waiters.insert(id, waiter);

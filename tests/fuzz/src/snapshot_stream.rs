@@ -63,7 +63,8 @@ impl SnapshotStream {
         for family in Family::ALL {
             let key = [&of.region.start_key[..], &random.odd_bytes()].concat().into();
             if random.one_in(2) {
-                let (key, value) = (family.engine_key(&key), random.odd_bytes());
+                let key = family.engine_key(&key);
+                let value = random.odd_bytes();
                 put_record(&mut stream.records, family.cf(), &key, &value);
             }
         }
@@ -115,7 +116,8 @@ impl SnapshotStream {
         };
         let chunk_bytes = (self.chunk_bytes as usize).max(content.len() / 16 + 1);
         let mut parts: Vec<Part> = content.chunks(chunk_bytes).zip(0..).map(chunk).collect();
-        let (chunks, bytes) = (parts.len() as u64, content.len() as u64);
+        let chunks = parts.len() as u64;
+        let bytes = content.len() as u64;
         parts.push(Part::Footer(Footer { chunks, bytes, crc32: crc32fast::hash(&content) }));
         parts
     }

@@ -19,8 +19,10 @@ fn check_target(name: &str) {
     for file in std::fs::read_dir(seeds).expect("a folder of seeds") {
         run(&std::fs::read(file.expect("a seed").path()).expect("a seed"));
     }
-    let (first, count) = (setting("SEED", 1) << 32, setting("INPUTS", 2000));
-    let (mut input, mut valid) = (Vec::new(), 0);
+    let first = setting("SEED", 1) << 32;
+    let count = setting("INPUTS", 2000);
+    let mut input = Vec::new();
+    let mut valid = 0;
     for seed in first..first + count {
         input = target.extend(&input, seed);
         valid += u64::from(run(&input));

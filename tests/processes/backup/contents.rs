@@ -28,12 +28,14 @@ fn unusual_pairs(name: &'static str) -> Vec<Pair> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_kind_of_key_and_value_is_restored() {
     let (source, target) = tokio::join!(Cluster::start(1), Cluster::start(1));
-    let (dir, client) = (source.dir.path(), source.client(patient()).await);
+    let dir = source.dir.path();
+    let client = source.client(patient()).await;
     let families = [("default", 10_000), ("lock", 20_000), ("write", 30_000)];
     for (cf, ttl) in families {
         for (key, value) in unusual_pairs(cf) {
             let (mut store, context) = leader_of(&client, &key).await.unwrap();
-            let (cf, ttl) = (cf.to_owned(), ttl * u64::from(key == "expires"));
+            let cf = cf.to_owned();
+            let ttl = ttl * u64::from(key == "expires");
             let put = store.raw_put(RawPutRequest { context, key, value, cf, ttl, for_cas: false });
             assert_eq!(put.await.unwrap().into_inner(), Default::default());
         }
@@ -79,10 +81,12 @@ fn documented_file(cluster_id: u64, timestamp: u64, entries: &[(u8, &str, u64)])
     let mut frames = vec![(b'H', [&[0, 0, 0, 1], &header[..]].concat())];
     let mut end = Vec::new();
     for section in 0..4 {
-        let (mut keys, mut pairs) = (0_u64, Vec::new());
+        let mut keys = 0_u64;
+        let mut pairs = Vec::new();
         for (_, key, expiry) in entries.iter().filter(|entry| entry.0 == section) {
             let pair = [&[0, 0, 0, key.len() as u8], key.as_bytes(), b"\0\0\0\x01v"].concat();
-            let (plain, mut block) = ([&pair[..], &expiry.to_be_bytes()].concat(), Vec::new());
+            let plain = [&pair[..], &expiry.to_be_bytes()].concat();
+            let mut block = Vec::new();
             let mut encoder = flate2::read::ZlibEncoder::new(&plain[..], Default::default());
             std::io::copy(&mut encoder, &mut block).expect("in memory");
             frames.push((section, block));
@@ -93,7 +97,8 @@ fn documented_file(cluster_id: u64, timestamp: u64, entries: &[(u8, &str, u64)])
         end.extend(crc32fast::hash(&pairs).to_be_bytes());
     }
     frames.push((b'E', end));
-    let (mut file, mut summed) = (b"FLOTILLA BACKUP\n".to_vec(), Vec::new());
+    let mut file = b"FLOTILLA BACKUP\n".to_vec();
+    let mut summed = Vec::new();
     for (kind, payload) in frames {
         let frame = [&[kind][..], &(payload.len() as u32).to_be_bytes(), &payload].concat();
         summed.extend(&frame);
@@ -105,7 +110,8 @@ fn documented_file(cluster_id: u64, timestamp: u64, entries: &[(u8, &str, u64)])
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_in_the_documented_format_from_a_cluster_whose_clock_is_ahead_is_restored() {
     let target = Cluster::start(1).await;
-    let (dir, client) = (target.dir.path(), target.client(patient()).await);
+    let dir = target.dir.path();
+    let client = target.client(patient()).await;
     let tomorrow_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64 + 86_400_000;
     let entries = [(0, "t", 0), (1, "expired", 1_000), (1, "expires", tomorrow_ms)];
     std::fs::write(dir.join("b"), documented_file(7, tomorrow_ms << 18, &entries)).unwrap();

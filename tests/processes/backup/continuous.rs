@@ -73,13 +73,15 @@ fn directory(cluster: &Cluster) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_moment_equals_a_save_while_processes_are_killed_and_regions_change() {
     let mut cluster = Cluster::start(3).await;
-    let (client, dir) = (cluster.client(patient()).await, &directory(&cluster));
+    let client = cluster.client(patient()).await;
+    let dir = &directory(&cluster);
     let operations = Operations::new(&client, &cluster.endpoints);
     operations.split_until(4).await;
     let bank = Bank::create(&cluster, &client).await;
     bank.check_continuously(&client);
     let mut follower = Followed { cluster: &cluster, dir }.follow(&[]);
-    let (mut rng, mut moments) = (SeededRng::new(1), Vec::new());
+    let mut rng = SeededRng::new(1);
+    let mut moments = Vec::new();
     for cycle in 0..4 {
         // The client is killed in the middle of its transfers.
         let _writer = bank.start_client(cycle);
@@ -112,7 +114,8 @@ async fn every_moment_equals_a_save_while_processes_are_killed_and_regions_chang
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn neither_a_destroyed_range_nor_a_stop_needs_a_new_base() {
     let cluster = Cluster::start(1).await;
-    let (client, dir) = (cluster.client(patient()).await, &directory(&cluster));
+    let client = cluster.client(patient()).await;
+    let dir = &directory(&cluster);
     let followed = Followed { cluster: &cluster, dir };
     cluster.run("mput k/a 1 k/b 2 other 3 --txn").ends(0);
     let follower = followed.follow(&["--prefix", "k/"]);
@@ -152,7 +155,8 @@ async fn neither_a_destroyed_range_nor_a_stop_needs_a_new_base() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn old_files_are_folded_into_a_new_base() {
     let cluster = Cluster::start(1).await;
-    let (client, dir) = (cluster.client(patient()).await, &directory(&cluster));
+    let client = cluster.client(patient()).await;
+    let dir = &directory(&cluster);
     let followed = Followed { cluster: &cluster, dir };
     cluster.run("put raw 0").ends(0);
     cluster.run("backup follow - --keep 7").ends(2).says("the unit is missing");
@@ -176,7 +180,8 @@ async fn old_files_are_folded_into_a_new_base() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_replaces_a_base_that_was_removed() {
     let cluster = Cluster::start(1).await;
-    let (client, dir) = (cluster.client(patient()).await, &directory(&cluster));
+    let client = cluster.client(patient()).await;
+    let dir = &directory(&cluster);
     let followed = Followed { cluster: &cluster, dir };
     let mut follower = followed.follow(&["--keep", "8s"]);
     fs::remove_file(followed.files("base").remove(0)).unwrap();
@@ -187,7 +192,8 @@ async fn a_follower_replaces_a_base_that_was_removed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_follower_of_a_copy_leaves_the_chain_of_the_original_alone() {
     let cluster = Cluster::start(1).await;
-    let (client, dir) = (cluster.client(patient()).await, &directory(&cluster));
+    let client = cluster.client(patient()).await;
+    let dir = &directory(&cluster);
     let original = Followed { cluster: &cluster, dir };
     let copy = Followed { cluster: &cluster, dir: &format!("{dir}.copy") };
     original.follow(&[]).stop(Signal::SIGTERM).ends(0);
@@ -205,7 +211,8 @@ async fn the_follower_of_a_copy_leaves_the_chain_of_the_original_alone() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_a_loss_the_earlier_backups_stay_and_a_restore_asks_which_is_meant() {
     let mut cluster = Cluster::start(1).await;
-    let (client, dir) = (cluster.client(patient()).await, &directory(&cluster));
+    let client = cluster.client(patient()).await;
+    let dir = &directory(&cluster);
     let store = cluster.store_ids(&client).await[0];
     cluster.run("put k before").ends(0);
     let [to_file, to_directory] =

@@ -12,9 +12,10 @@ use crate::harness::{Cluster, Commands, patient};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bad_files_and_wrong_clusters_are_refused_before_anything_is_written() {
     let (source, target) = tokio::join!(Cluster::start(1), Cluster::start(1));
-    let (dir, client) = (source.dir.path(), target.client(patient()).await);
-    let (on_source, on_target) =
-        (|line| start(&source, dir, line), |line| start(&target, dir, line));
+    let dir = source.dir.path();
+    let client = target.client(patient()).await;
+    let on_source = |line| start(&source, dir, line);
+    let on_target = |line| start(&target, dir, line);
     source.load("k", 800);
     on_source("put a saved").ok();
     let saved = on_source("backup save b").ok();
@@ -98,7 +99,8 @@ async fn a_backup_passes_through_pipes_and_a_prefix_is_restored_out_of_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_survives_a_loss_of_power_and_a_save_that_fills_the_disk() {
     let Some(disk) = Disk::new() else { return };
-    let (source, dir) = (Cluster::start(1).await, &disk.data_dir());
+    let source = Cluster::start(1).await;
+    let dir = &disk.data_dir();
     fs::create_dir(dir).unwrap();
     source.load("k", 2000);
     let saved = start(&source, dir, "backup save b").ok();

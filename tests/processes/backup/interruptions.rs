@@ -48,7 +48,8 @@ async fn fill(client: &Client, count: u64, seed: u64) {
 async fn checksums(client: &Client, at: Option<u64>) -> [(usize, u64); 2] {
     let snapshot = client.snapshot(at.unwrap_or(client.timestamp().await.expect("a timestamp")));
     let checksum = |pairs: client::Result<Vec<Pair>>| {
-        let (pairs, mut hasher) = (pairs.expect("read"), DefaultHasher::new());
+        let pairs = pairs.expect("read");
+        let mut hasher = DefaultHasher::new();
         pairs.hash(&mut hasher);
         (pairs.len(), hasher.finish())
     };
@@ -63,12 +64,14 @@ fn barriers(cluster: &Cluster) -> Vec<Value> {
 
 /// Leaves a lock for which readers must wait. Returns its commit, with a timestamp from now.
 async fn prewrite(client: &Client, key: &str, lock_ttl: u64) -> CommitRequest {
-    let (key, value) = (key.to_owned().into(), "prewritten".into());
+    let key = key.to_owned().into();
+    let value = "prewritten".into();
     let put = Mutation { key, value, ..Mutation::default() };
     let start_version = client.timestamp().await.expect("a timestamp");
     wait_for_async("a prewrite", async || {
         let (mut store, context) = leader_of(client, &put.key).await?;
-        let (mutations, primary_lock) = (vec![put.clone()], put.key.clone());
+        let mutations = vec![put.clone()];
+        let primary_lock = put.key.clone();
         let request = PrewriteRequest {
             context,
             mutations,
@@ -127,18 +130,21 @@ async fn split_and_kill(cluster: &mut Cluster, client: &Client, key: String) {
 async fn many_keys_move_into_another_shape_while_clients_write_and_stores_are_killed() {
     let half = env_number("FLOTILLA_BACKUP_KEYS", 12_000) / 2;
     let mut source = Cluster::start(3).await;
-    let (dir, client) = (&source.dir.path().to_owned(), source.client(patient()).await);
+    let dir = &source.dir.path().to_owned();
+    let client = source.client(patient()).await;
     start(&source, dir, "balance pause").ok();
     fill(&client, half, 1).await;
     let bank = Bank::create(&source, &client).await;
     start(&source, dir, "region split 80000000").ok();
-    let (transfers, writes) = (bank.start_client(0), WriteLoad::start(&client, 2, 100));
+    let transfers = bank.start_client(0);
+    let writes = WriteLoad::start(&client, 2, 100);
     wait_for("transfers", || (bank.counts()[0] > 20).then_some(()));
     let open = lock(&client, key(1)).await;
     let _abandoned = prewrite(&client, "z-abandoned", 1).await;
     let slow = prewrite(&client, &key(half / 2), 600_000).await;
 
-    let (started, save) = (Instant::now(), start(&source, dir, "backup save b"));
+    let started = Instant::now();
+    let save = start(&source, dir, "backup save b");
     wait_for_saved_keys(&source);
     open.rollback().await.unwrap();
     let mut later = client.begin(TxnOptions::optimistic()).await.unwrap();
@@ -160,7 +166,8 @@ async fn many_keys_move_into_another_shape_while_clients_write_and_stores_are_ki
     start(&target, dir, &format!("region split {}", key(half / 3))).ok();
     Operations::new(&client, &target.endpoints).split_until(4).await;
     let open = lock(&client, key(half / 2)).await;
-    let (started, restore) = (Instant::now(), start(&target, dir, "backup restore b"));
+    let started = Instant::now();
+    let restore = start(&target, dir, "backup restore b");
     wait_for_restored_keys(&target);
     split_and_kill(&mut target, &client, key(half * 2 / 3)).await;
     open.rollback().await.unwrap();
@@ -172,7 +179,8 @@ async fn many_keys_move_into_another_shape_while_clients_write_and_stores_are_ki
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_save_keeps_the_old_backup_and_is_continued_as_of_its_time() {
     let source = Cluster::start(1).await;
-    let (dir, client) = (source.dir.path(), source.client(patient()).await);
+    let dir = source.dir.path();
+    let client = source.client(patient()).await;
     let run = |line| start(&source, dir, line);
     let old = run("backup save b").ok();
     fill(&client, 3000, 1).await;
@@ -208,12 +216,14 @@ async fn a_killed_save_keeps_the_old_backup_and_is_continued_as_of_its_time() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_restore_is_reported_until_it_is_continued_or_repeated() {
     let (source, target) = tokio::join!(Cluster::start(1), Cluster::start(1));
-    let (dir, client) = (source.dir.path(), source.client(patient()).await);
+    let dir = source.dir.path();
+    let client = source.client(patient()).await;
     fill(&client, 2000, 1).await;
     start(&source, dir, "backup save b").ok();
     start(&source, dir, "backup save other").ok();
     let expected = checksums(&client, None).await;
-    let (client, run) = (target.client(patient()).await, |line| start(&target, dir, line));
+    let client = target.client(patient()).await;
+    let run = |line| start(&target, dir, line);
     for (again, skips) in [("backup restore b --resume", true), ("backup restore b", false)] {
         let open = lock(&client, key(1999)).await;
         let restore = run("backup restore b");
@@ -323,7 +333,8 @@ async fn a_save_during_which_a_restore_begins_keeps_the_old_backup() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn abandoned_async_commits_are_saved_whole_or_not_at_all() {
     let source = Cluster::start(1).await;
-    let (dir, client) = (source.dir.path(), source.client(patient()).await);
+    let dir = source.dir.path();
+    let client = source.client(patient()).await;
     for (keys, prewritten) in [(["a1", "a2"], 2), (["b1", "b2"], 1)] {
         let (mut store, context) = leader_of(&client, b"a").await.unwrap();
         let puts = keys.map(|key| Mutation { key: key.into(), ..Mutation::default() });
@@ -357,7 +368,8 @@ fn follow(source: &Cluster) -> Background {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_restore_of_a_continuous_backup_is_continued_at_its_moment() {
     let (source, target) = tokio::join!(Cluster::start(1), Cluster::start(1));
-    let (dir, client) = (source.dir.path(), source.client(patient()).await);
+    let dir = source.dir.path();
+    let client = source.client(patient()).await;
     fill(&client, 2000, 1).await;
     let expected = checksums(&client, None).await;
     let follower = follow(&source);
@@ -392,7 +404,8 @@ async fn a_lock_wakes_those_who_wait_for_a_write() {
     let address = format!("http://{}", source.stores[0].address());
     let mut store = KvClient::connect(address).await.unwrap();
     let mut wait = async |mark, end_key: &'static str| {
-        let (start_key, end_key) = ("k".into(), end_key.into());
+        let start_key = "k".into();
+        let end_key = end_key.into();
         let request = WaitForWriteRequest { start_key, end_key, mark, ..Default::default() };
         store.wait_for_write(request).await.unwrap().into_inner()
     };

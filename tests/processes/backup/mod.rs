@@ -60,12 +60,14 @@ impl Drop for Running {
 
 /// A connection to the presumed leader of the region of a key, and the context for requests.
 async fn leader_of(client: &Client, key: &[u8]) -> Option<(TikvClient<Channel>, Option<Context>)> {
-    let (regions, key) = (client.regions().await.ok()?, proto::codec::encode(key));
+    let regions = client.regions().await.ok()?;
+    let key = proto::codec::encode(key);
     let (region, leader) = regions.into_iter().rfind(|(region, _)| region.start_key <= key)?;
     let peer = leader.unwrap_or(region.peers[0]);
     let address = client.store(peer.store_id.into()).await.ok()??.address;
     let store = TikvClient::connect(format!("http://{address}")).await.ok()?;
-    let (region_id, region_epoch) = (region.id, region.region_epoch);
+    let region_id = region.id;
+    let region_epoch = region.region_epoch;
     let context = Context { region_id, region_epoch, peer: Some(peer), ..Context::default() };
     Some((store.max_decoding_message_size(64 << 20), Some(context)))
 }
@@ -74,7 +76,8 @@ async fn leader_of(client: &Client, key: &[u8]) -> Option<(TikvClient<Channel>, 
 async fn mark_restore(cluster: &Cluster, name: &str) {
     let cluster_id = cluster.client(patient()).await.cluster_id();
     let header = Some(RequestHeader { cluster_id, sender_id: 0 });
-    let (name, timestamp) = (format!("restore/{name}"), i64::MAX as u64);
+    let name = format!("restore/{name}");
+    let timestamp = i64::MAX as u64;
     let change = Some(Change::Barrier(SetBarrier { name, timestamp, ttl_seconds: 3600 }));
     let scheduler = OperationsClient::connect(format!("http://{}", cluster.endpoints[0])).await;
     scheduler.expect("connected").gc(GcRequest { header, change, idle: false }).await.expect("set");

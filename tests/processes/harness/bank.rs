@@ -148,7 +148,8 @@ impl Bank {
 
     /// Checks the sum of all balances in the background, until the test ends.
     pub(crate) fn check_continuously(&self, client: &Client) {
-        let (bank, client) = (self.clone(), client.clone());
+        let bank = self.clone();
+        let client = client.clone();
         tokio::spawn(async move {
             while bank.outcomes().violation.is_none() {
                 let balances = async {
@@ -219,7 +220,8 @@ impl Bank {
     /// The numbers of committed, failed and undetermined transfers, and of checked snapshots.
     pub(crate) fn counts(&self) -> [u64; 4] {
         let outcomes = self.outcomes();
-        let (committed, failed) = (outcomes.committed.len() as u64, outcomes.failed.len() as u64);
+        let committed = outcomes.committed.len() as u64;
+        let failed = outcomes.failed.len() as u64;
         [committed, failed, outcomes.undetermined, outcomes.checked_snapshots]
     }
 }

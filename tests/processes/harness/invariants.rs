@@ -230,7 +230,9 @@ pub(crate) async fn list_locks(client: &Client) -> Result<Vec<LockInfo>, String>
     for row in &status.regions {
         let (url, context) = leader_of(&status, row)?;
         let mut store = TikvClient::connect(url).await.map_err(|error| error.to_string())?;
-        let (context, max_version, limit) = (Some(context), u64::MAX, SCAN_LIMIT_MAX);
+        let context = Some(context);
+        let max_version = u64::MAX;
+        let limit = SCAN_LIMIT_MAX;
         let request = ScanLockRequest { context, max_version, limit, ..ScanLockRequest::default() };
         let answer = store.kv_scan_lock(request).await.map_err(|status| status.to_string())?;
         let answer = answer.into_inner();

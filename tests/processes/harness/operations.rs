@@ -93,7 +93,8 @@ impl Operations {
 
     /// Pauses or resumes all balancers.
     pub(crate) async fn balance(&self, action: balance_request::Action) -> Answer<()> {
-        let (header, action) = (self.header(), action.into());
+        let header = self.header();
+        let action = action.into();
         let request = BalanceRequest { header, action, ..BalanceRequest::default() };
         self.call(OperationsClient::balance, request).await.map(drop)
     }
@@ -155,7 +156,8 @@ impl Operations {
                 OperatorRequest::Merge(request::Merge { region_id, neighbour_region_id })
             }
             5 | 6 => {
-                let (from_store_id, to_store_id) = (store_with_peer, random_store);
+                let from_store_id = store_with_peer;
+                let to_store_id = random_store;
                 OperatorRequest::MovePeer(request::MovePeer {
                     region_id,
                     from_store_id,

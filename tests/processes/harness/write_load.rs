@@ -38,7 +38,8 @@ struct WriterLog {
 impl std::fmt::Debug for WriterLog {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let WriterLog { written, counter, appended, errors } = self;
-        let (written, errors) = (written.len(), errors.len());
+        let written = written.len();
+        let errors = errors.len();
         write!(f, "{written} written, counter {counter:?}, appended {appended:?}, {errors} errors")
     }
 }
@@ -63,7 +64,8 @@ impl WriteLoad {
     pub(crate) fn start(client: &Client, writers: u64, value_bytes: usize) -> WriteLoad {
         let shared = Arc::new(Shared::default());
         let writer = |number| {
-            let (client, shared) = (client.clone(), Arc::clone(&shared));
+            let client = client.clone();
+            let shared = Arc::clone(&shared);
             tokio::spawn(write(number, value_bytes, client, shared))
         };
         let writers = (0..writers).map(writer).collect();
@@ -98,7 +100,8 @@ impl WriteLoad {
 async fn write(writer: u64, value_bytes: usize, client: Client, shared: Arc<Shared>) -> WriterLog {
     let mut log = WriterLog::default();
     let client = if is_plain(writer) { client.with_write_mode(WriteMode::Plain) } else { client };
-    let (counter, appended) = (spread(&format!("c{writer}")), spread(&format!("a{writer}")));
+    let counter = spread(&format!("c{writer}"));
+    let appended = spread(&format!("a{writer}"));
     let acknowledge = || shared.acknowledged.fetch_add(1, Ordering::Relaxed);
     for round in 1.. {
         if shared.stop.load(Ordering::Relaxed) {

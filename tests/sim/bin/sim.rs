@@ -160,7 +160,8 @@ fn search(scenario: Option<&Scenario>, args: &Args) -> bool {
 }
 
 fn run_scenarios(args: &Args) -> bool {
-    let (from, count) = (args.from.unwrap_or(0), args.seeds.unwrap_or(100));
+    let from = args.from.unwrap_or(0);
+    let count = args.seeds.unwrap_or(100);
     let mut passed = true;
     for scenario in &args.scenarios {
         let name = scenario.name;
@@ -246,7 +247,8 @@ impl Totals {
         self.unknown += report.calls.unknown;
         self.snapshots += report.counts.snapshots;
         self.crashes += report.counts.crashes;
-        let (counts, changes) = (&report.counts, &report.counts.changes);
+        let counts = &report.counts;
+        let changes = &report.counts.changes;
         let seen = [
             changes.splits,
             changes.merges,

@@ -105,7 +105,8 @@ mod tests {
 
     /// A committed transaction from one moment to another.
     fn committed(process: u64, (began, ended): (u64, u64), steps: Vec<Step>) -> Transaction {
-        let (began, ended) = (Moment(began), Moment(ended));
+        let began = Moment(began);
+        let ended = Moment(ended);
         Transaction { process, began, ended, end: End::Committed, steps }
     }
 

@@ -67,7 +67,8 @@ fn bound_unknown_puts(
         }
     }
     let mut writers = BTreeMap::<u64, usize>::new();
-    let (mut bounded, mut indices) = (Vec::with_capacity(history.len()), Vec::new());
+    let mut bounded = Vec::with_capacity(history.len());
+    let mut indices = Vec::new();
     for (index, op) in history.iter().enumerate() {
         let mut op = op.clone();
         if let Register::Put(value) = op.action {

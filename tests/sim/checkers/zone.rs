@@ -109,10 +109,12 @@ fn groups(history: &[Operation<Register>]) -> Result<Vec<Group>, Violation> {
             return Err(Violation::new(what, vec![index, *writer]));
         }
         if op.responded < group.first_response {
-            (group.first_response, group.first_response_of) = (op.responded, Some(index));
+            group.first_response = op.responded;
+            group.first_response_of = Some(index);
         }
         if op.invoked > group.last_invocation {
-            (group.last_invocation, group.last_invocation_of) = (op.invoked, Some(index));
+            group.last_invocation = op.invoked;
+            group.last_invocation_of = Some(index);
         }
     }
     let known = |group: &Group| group.first_response != Moment::NEVER;

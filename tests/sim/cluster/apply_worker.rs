@@ -26,7 +26,9 @@ impl Cluster {
             if let ApplyTask::Committed { region, entries, .. } = task {
                 self.check_durable(store, region.get(), entries)?;
                 for entry in entries {
-                    let (region, index, term) = (region.get(), entry.index.0, entry.term.0);
+                    let region = region.get();
+                    let index = entry.index.0;
+                    let term = entry.term.0;
                     self.invariants.commit_rule.committed(region, index);
                     self.invariants.state_machine.committed(store, region, entry)?;
                     self.advance_model(region, entry)?;

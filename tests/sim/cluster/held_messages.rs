@@ -90,7 +90,8 @@ impl Cluster {
         else {
             return self.deliver_at(at, to, event);
         };
-        let (envelope, parts) = (Envelope::of(to, message), raftstore::store::unpack(message));
+        let envelope = Envelope::of(to, message);
+        let parts = raftstore::store::unpack(message);
         if parts.iter().any(|part| filter(Envelope::of(to, part))) {
             for part in parts {
                 self.deliver_or_hold(at, to, StoreEvent::Raft(Box::new(part)));

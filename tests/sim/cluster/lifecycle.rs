@@ -251,7 +251,8 @@ impl Cluster {
         let Some(to) = Cluster::peer_on(&region, to) else { return };
         let header = self.header(&region);
         if !self.processes[leader].paused {
-            let (to, reply) = (to.id.into(), Reply::ignored());
+            let to = to.id.into();
+            let reply = Reply::ignored();
             self.handle_msg(leader, StoreMsg::TransferLeader { header, to, reply });
         }
     }

@@ -217,9 +217,10 @@ impl Cluster {
         let network = Network::new(process_count, config.network, Rng::new(seed, Stream::Network));
         let node_places: Vec<usize> = (store_count..process_count).collect();
         let nodes = scheduler::region(&node_places);
-        let (faults, operations) =
-            (Rng::new(seed, Stream::Faults), Rng::new(seed, Stream::Operations));
-        let (kinds, interval) = (config.operations.clone(), config.operation_interval);
+        let faults = Rng::new(seed, Stream::Faults);
+        let operations = Rng::new(seed, Stream::Operations);
+        let kinds = config.operations.clone();
+        let interval = config.operation_interval;
         let mut cluster = Cluster {
             queue: Queue::default(),
             network,

@@ -106,7 +106,8 @@ impl Cluster {
     }
 
     fn run_sequence_step(&mut self, region: u64, step: SequenceStep) {
-        let (now, regions) = (self.now(), self.regions());
+        let now = self.now();
+        let regions = self.regions();
         self.trace.event(now, 0x501, step as u64);
         self.trace.line(now, |line| line.push_str(&format!("OPERATION {step:?} r{region}")));
         let Some(region) = regions.iter().find(|known| known.id == region).cloned() else { return };
@@ -253,7 +254,8 @@ impl Cluster {
         let of = |role: PeerRole| {
             region.peers.iter().filter(move |peer| peer.role() == role).copied().collect::<Vec<_>>()
         };
-        let (voters, learners) = (of(PeerRole::Voter), of(PeerRole::Learner));
+        let voters = of(PeerRole::Voter);
+        let learners = of(PeerRole::Learner);
         let mut changes = Vec::new();
         if let Some(learner) = learners.first() {
             changes.push(change(*learner, ConfChangeType::AddNode));
@@ -271,7 +273,8 @@ impl Cluster {
     pub fn request_move(&mut self, region: &metapb::Region) {
         let Some(to) = self.free_store(region) else { return };
         let from = self.operation_driver.rng.pick(&region.peers).store_id;
-        let (region_id, to_store_id) = (region.id, store_id(to).get());
+        let region_id = region.id;
+        let to_store_id = store_id(to).get();
         self.request_operator(OperatorRequest::MovePeer(operator::MovePeer {
             region_id,
             from_store_id: from,
@@ -321,7 +324,8 @@ impl Cluster {
         batch.put(Cf::Raft, key, record.encode_to_vec());
         if self.processes[store].engine.write(&batch).is_ok() {
             self.counts.damaged += 1;
-            let (now, id) = (self.now(), region.id);
+            let now = self.now();
+            let id = region.id;
             self.trace.line(now, |line| line.push_str(&format!("s{} DAMAGED: r{id}", store + 1)));
         }
     }

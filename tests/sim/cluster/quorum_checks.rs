@@ -27,7 +27,8 @@ impl Cluster {
     /// A leader that has heard from no majority for four election timeouts must have stepped down
     /// (Raft thesis §6.2), unless its region is hibernated.
     pub fn check_quorums(&mut self) -> Result<(), Failure> {
-        let (now, timeout) = (self.now(), self.config.election_timeout().times(4));
+        let now = self.now();
+        let timeout = self.config.election_timeout().times(4);
         for store in 0..self.processes.len() {
             let process = &self.processes[store];
             let rests = process.paused || now.saturating_sub(process.state_since) <= timeout;

@@ -112,7 +112,8 @@ impl Cluster {
             |node| !self.network.is_cut(store, node) && !self.network.is_cut(node, store);
         let is_reachable = self.leader_of(SCHEDULER_REGION).is_some_and(is_connected);
         self.handle_msg(store, StoreMsg::SchedulerReachable(is_reachable));
-        let (now, timeout) = (self.now(), self.config.election_timeout().times(8));
+        let now = self.now();
+        let timeout = self.config.election_timeout().times(8);
         let process = &mut self.processes[store];
         let waits = process.asked_to_register.is_some_and(|at| now.saturating_sub(at) < timeout);
         if !process.registered && !waits {

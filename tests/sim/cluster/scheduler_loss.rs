@@ -105,7 +105,8 @@ impl Cluster {
         let deletes = current.into_iter().map(|(cf, key, _)| Mutation::Delete { cf, key });
         let puts = records.iter().cloned().map(|(cf, key, value)| Mutation::Put { cf, key, value });
         let request = Request::Mutate { mutations: deletes.chain(puts).collect(), session: None };
-        let (header, reply) = (journal::header(status.raft.term), Reply::ignored());
+        let header = journal::header(status.raft.term);
+        let reply = Reply::ignored();
         self.handle_msg(node, StoreMsg::Write(WriteRequest { header, request, reply }));
         false
     }

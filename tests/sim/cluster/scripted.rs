@@ -101,7 +101,8 @@ impl Cluster {
 
     /// Sends a transactional request. Its reply goes to `scripted_request`.
     pub fn send_scripted(&mut self, store: usize, region: &metapb::Region, body: RequestBody) {
-        let (attempt, header) = (self.begin_scripted(), self.header(region));
+        let attempt = self.begin_scripted();
+        let header = self.header(region);
         let request = TxnRequest { attempt, header, position: 0, body };
         let event = StoreEvent::Txn(Box::new(TxnEvent::Request(request)));
         let delay = self.client_delay();

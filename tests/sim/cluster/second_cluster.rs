@@ -53,14 +53,16 @@ impl Cluster {
         cluster.sleep(self.config.election_timeout().times(START_ELECTIONS))?;
         cluster.ignore_instructions = true;
         cluster.sleep(self.config.election_timeout().times(2))?;
-        let (ran_until, leaders) = (self.now(), cluster.counts.leaders);
+        let ran_until = self.now();
+        let leaders = cluster.counts.leaders;
         self.second = Some(Box::new(SecondCluster { cluster, store, ran_until, leaders }));
         Ok(())
     }
 
     /// Handles an event for a store that is down.
     pub(super) fn reach_address(&mut self, store: usize, event: StoreEvent) -> Result<(), Failure> {
-        let (own_id, now) = (self.store_config.cluster_id, self.now());
+        let own_id = self.store_config.cluster_id;
+        let now = self.now();
         let Some(second) = self.second.as_mut().filter(|second| second.store == store) else {
             self.on_undeliverable(event);
             return Ok(());

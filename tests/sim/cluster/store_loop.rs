@@ -393,7 +393,8 @@ impl Cluster {
     ) -> Result<ClientReply, ReadMiss> {
         let process = &self.processes[store];
         let Some(running) = &process.running else { return Err(ReadMiss::NoLease) };
-        let (clock, now) = (process.clock, self.queue.now());
+        let clock = process.clock;
+        let now = self.queue.now();
         let answer = running.reader.read(
             &req.header,
             || clock.read(now),

@@ -118,7 +118,8 @@ impl Cluster {
 
     /// Whether the store would serve a lease read of the region now.
     pub(super) fn has_lease(&self, store: usize, status: &RegionStatus) -> bool {
-        let (process, now) = (&self.processes[store], self.now());
+        let process = &self.processes[store];
+        let now = self.now();
         let header = self.header(&status.region);
         process.running.as_ref().is_some_and(|running| {
             running.reader.read(&header, || process.clock.read(now), |_| ()).is_ok()
@@ -205,7 +206,8 @@ impl Cluster {
             let leader = leader.map_or("nobody".to_owned(), |at| format!("s{}", at + 1));
             let applied = self.model.region(region.id).map_or(0, |model| model.applied);
             let epoch = region.region_epoch.unwrap_or_default();
-            let (conf_ver, version) = (epoch.conf_ver, epoch.version);
+            let conf_ver = epoch.conf_ver;
+            let version = epoch.version;
             let _ = write!(text, "r{} ({conf_ver},{version}) ", region.id);
             let _ = write!(text, "at {applied} led by {leader}:");
             for peer in &region.peers {
@@ -226,7 +228,8 @@ impl Cluster {
             }
         }
         for (store, state) in self.unexpected_peers() {
-            let (region, peer) = (state.region.unwrap_or_default(), state.peer.map(|peer| peer.id));
+            let region = state.region.unwrap_or_default();
+            let peer = state.peer.map(|peer| peer.id);
             let epoch = region.region_epoch.unwrap_or_default();
             let _ = write!(
                 text,

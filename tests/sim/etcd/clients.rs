@@ -49,7 +49,8 @@ pub(super) fn range((key, range_end): (Bytes, Bytes), limit: u64, revision: i64)
 fn random_op(world: &World) -> Op {
     let first = world.between(0, KEYS - 1);
     let end = if world.chance(500) { Bytes::new() } else { key(world.between(first, KEYS)) };
-    let (bounds, seen) = ((key(first), end), world.history().seen);
+    let bounds = (key(first), end);
+    let seen = world.history().seen;
     let old = (seen - world.between(0, 60).cast_signed()).max(1);
     let delete = |(key, range_end)| Op::Delete(DeleteRequest { key, range_end, prev_kv: true });
     match world.between(0, 9) {
@@ -116,7 +117,9 @@ impl Model<'_> {
                 let create_revision =
                     prev_kv.as_ref().map_or(mod_revision, |kv| kv.create_revision);
                 let version = prev_kv.as_ref().map_or(0, |kv| kv.version) + 1;
-                let (key, value, lease) = (key.clone(), value.clone(), *lease);
+                let key = key.clone();
+                let value = value.clone();
+                let lease = *lease;
                 let kv =
                     Some(KeyValue { key, create_revision, mod_revision, version, value, lease });
                 self.events.push(Event { is_delete: false, kv, prev_kv: prev_kv.clone() });
@@ -161,7 +164,8 @@ fn check_answer(history: &mut History, op: &Op, seen: i64, answer: &Answer) -> V
         return Err(format!("{op:?} saw the revision {before}, after another answer had {seen}"));
     }
     let mut model = Model { history, before, events: Vec::new() };
-    let (expected, events) = (model.execute(op), model.events);
+    let expected = model.execute(op);
+    let events = model.events;
     if expected != *answer {
         return Err(format!("{op:?} got {answer:?} in place of {expected:?}"));
     }
@@ -188,7 +192,8 @@ pub(super) async fn execute(world: &World, number: usize, op: Op) -> bool {
     let given = Arc::clone(&memory);
     let call = async |gateway: Gateway| gateway.execute_within(sent, &anonymous(), given).await;
     let outcome = world.call(number, call).await;
-    let (mut history, mut counts) = (world.history(), world.counts.borrow_mut());
+    let mut history = world.history();
+    let mut counts = world.counts.borrow_mut();
     let old = parts(&op).into_iter().find_map(|part| match part {
         Op::Range(range) if range.revision > 0 => Some(range.revision),
         _ => None,
@@ -222,8 +227,10 @@ pub(super) async fn execute(world: &World, number: usize, op: Op) -> bool {
 }
 
 async fn list_in_pages(world: &World) {
-    let (number, limit) = (world.any_gateway(), world.between(1, 4));
-    let (revision, end) = (world.history().seen, key(world.between(KEYS - 2, KEYS)));
+    let number = world.any_gateway();
+    let limit = world.between(1, 4);
+    let revision = world.history().seen;
+    let end = key(world.between(KEYS - 2, KEYS));
     let all = world.history().range(&key(0), &end, revision);
     for page in all.chunks(limit as usize) {
         let revision = if world.chance(300) { 0 } else { revision };
@@ -279,7 +286,8 @@ pub(super) async fn read_all(world: &World, number: usize) -> bool {
 /// Grants a lease, attaches keys and renews it for a while. Then revokes or abandons it.
 pub(super) async fn use_leases(world: Rc<World>) {
     let change = async |id, request: Request| -> Result<i64> {
-        let (began, call) = (world.now(), async |gateway: Gateway| gateway.write(request).await);
+        let began = world.now();
+        let call = async |gateway: Gateway| gateway.write(request).await;
         let ttl = world.call(world.any_gateway(), call).await?.ttl;
         if ttl > 0 {
             let until = began + Duration::from_secs(ttl.unsigned_abs()) - Duration::from_millis(1);

@@ -44,8 +44,9 @@ impl History {
     }
 
     pub(super) fn import(&mut self, kvs: Vec<KeyValue>, revision: i64) {
-        (self.imported, self.compacted_at_least, self.compacted_at_most) =
-            (revision, revision, revision);
+        self.imported = revision;
+        self.compacted_at_least = revision;
+        self.compacted_at_most = revision;
         for kv in kvs {
             self.versions.entry(kv.key.clone()).or_default().insert(revision, Some(kv));
         }
@@ -53,7 +54,8 @@ impl History {
 
     pub(super) fn append(&mut self, events: Vec<Event>, now: Duration) {
         for event in events {
-            let (revision, kv) = (event.revision(), event.kv.clone().expect("it has a key"));
+            let revision = event.revision();
+            let kv = event.kv.clone().expect("it has a key");
             if revision <= self.seen.max(self.watched) {
                 self.torn = Some(revision);
             }
@@ -96,7 +98,8 @@ impl History {
         if let Some(revision) = self.torn {
             return Err(format!("the revision {revision} was seen before it had all its events"));
         }
-        let (mut values, first) = (self.refused.clone(), self.imported.max(1) + 1);
+        let mut values = self.refused.clone();
+        let first = self.imported.max(1) + 1;
         for (expected, (&revision, (events, time))) in (first..).zip(&self.events) {
             for event in events {
                 let kv = event.kv.as_ref().expect("it has a key");

@@ -20,13 +20,15 @@ const LEASE: Duration = Duration::from_secs(6);
 
 /// Makes one call. The gateway may learn late that it is given up.
 async fn lock(world: &World, lease: i64) -> Option<Candidate> {
-    let (number, clock) = (world.any_gateway(), world.executor.clock.clone());
+    let number = world.any_gateway();
+    let clock = world.executor.clock.clone();
     let gateway = world.gateways[number].borrow().clone()?;
     let timeout = Duration::from_millis(1 << world.between(0, 10));
     let given_up = clock.sleep(timeout + Duration::from_millis(1 << world.between(0, 8)));
     let (answer, answered) = oneshot::channel();
     world.executor.spawn(number, async move {
-        let (own, caller) = (Candidate::new(NAME.into(), lease), anonymous());
+        let own = Candidate::new(NAME.into(), lease);
+        let caller = anonymous();
         drop(answer.send(gateway.campaign(own, None, &caller, given_up).boxed_local().await));
     });
     match select(answered, clock.sleep(timeout)).await {
@@ -37,7 +39,8 @@ async fn lock(world: &World, lease: i64) -> Option<Candidate> {
 
 /// Whether the candidate has the oldest key.
 fn leads(world: &World, own: &Candidate) -> bool {
-    let (history, bound) = (world.history(), |last| Bytes::from(format!("{NAME}{last}")));
+    let history = world.history();
+    let bound = |last| Bytes::from(format!("{NAME}{last}"));
     let all = history.range(&bound('/'), &bound('0'), history.newest());
     all.iter().map(|kv| kv.create_revision).min() == Some(own.create_revision)
 }
@@ -49,7 +52,8 @@ pub(super) async fn compete_until(world: Rc<World>, end: Duration) {
     };
     while world.now() < end {
         world.sleep_ms(1, 300).await;
-        let (id, expiry) = (world.unique().cast_signed(), world.now() + LEASE);
+        let id = world.unique().cast_signed();
+        let expiry = world.now() + LEASE;
         let mut is_waiting = write(Request::Grant { id, ttl: LEASE.as_secs().cast_signed() }).await;
         while is_waiting && world.now() < expiry.min(end) {
             world.sleep_ms(1, 10).await;

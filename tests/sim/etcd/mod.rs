@@ -140,14 +140,16 @@ async fn phases(world: Rc<World>) {
         lock(&world.cluster.state).unreadable_until = end;
         world.spawn(clients::put_once(Rc::clone(&world), UNREADABLE[2..].into()));
     }
-    let (wakeups, before) = (Rc::new(Cell::new(0)), world.history().newest());
+    let wakeups = Rc::new(Cell::new(0));
+    let before = world.history().newest();
     watchers::watch_in_vain(&world, Rc::clone(&wakeups));
     let busy = (0..world.gateways.len()).map(|number| clients::write_until(&world, number, end));
     let slowest = futures::future::join_all(busy).await.into_iter().max().unwrap_or_default();
     let time_max = WRITE_TIME_MAX + QUEUE_TIME_MAX * u32::from(world.limits.batch_weight == 1);
     world.require(slowest <= time_max, || format!("a write took {slowest:?} without faults"));
     // A gateway wakes all streams only when it has fallen too far behind the log.
-    let (wakeups, writes) = (wakeups.get(), world.history().newest() - before);
+    let wakeups = wakeups.get();
+    let writes = world.history().newest() - before;
     world.require(4 * wakeups <= writes, || format!("an idle watch was woken {wakeups} times"));
     if world.chance(300) {
         full_disk::fill_and_empty(&world).await;
@@ -162,8 +164,10 @@ async fn import(world: &Rc<World>) {
     let revision = world.between(100, 10_000).cast_signed();
     for run in 1.. {
         let kv = |number: u64| {
-            let (create_revision, mod_revision) = (2 + number.cast_signed(), revision - 1);
-            let (key, value) = (key(number), format!("imported {run}").into());
+            let create_revision = 2 + number.cast_signed();
+            let mod_revision = revision - 1;
+            let key = key(number);
+            let value = format!("imported {run}").into();
             KeyValue { key, create_revision, mod_revision, version: 7, value, lease: 0 }
         };
         let kvs: Vec<KeyValue> = (0..KEYS).filter(|_| world.chance(600)).map(kv).collect();

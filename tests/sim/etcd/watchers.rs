@@ -38,8 +38,11 @@ impl Watched {
             // This is the oldest revision whose events are kept.
             self.next = world.history().compacted_at_least;
         }
-        let ((key, range_end), start_revision) = (self.bounds.clone(), self.next);
-        let (prev_kv, progress_notify, fragment) = (true, true, world.chance(500));
+        let (key, range_end) = self.bounds.clone();
+        let start_revision = self.next;
+        let prev_kv = true;
+        let progress_notify = true;
+        let fragment = world.chance(500);
         WatchCreate {
             watch_id,
             key,
@@ -71,7 +74,8 @@ impl Watched {
         if response.fragment {
             return Ok(());
         }
-        let (found, (start, end)) = (std::mem::take(&mut self.fragments), &self.bounds);
+        let found = std::mem::take(&mut self.fragments);
+        let (start, end) = &self.bounds;
         let inside = |event: &&Event| (&start[..]..&end[..]).contains(&event.key());
         let mut expected: Vec<Event> =
             history.events(self.next, revision).filter(inside).cloned().collect();
@@ -141,8 +145,10 @@ pub(super) fn watch_in_vain(world: &World, wakeups: Rc<Cell<i64>>) {
         std::task::Poll::Pending
     });
     world.executor.spawn(0, async move {
-        let ((sender, _responses), caller) = (tokio::sync::mpsc::channel(1), anonymous());
-        let (never, requests) = (Duration::from_secs(3_600), requests.chain(counting));
+        let (sender, _responses) = tokio::sync::mpsc::channel(1);
+        let caller = anonymous();
+        let never = Duration::from_secs(3_600);
+        let requests = requests.chain(counting);
         drop(etcd::core::watch(&gateway, &caller, never, requests, &sender).await);
     });
 }

@@ -77,10 +77,12 @@ impl World {
         let (commits, mut arriving) = mpsc::unbounded();
         let cluster = Arc::new(Cluster::new(rng, executor.clock.clone(), commits));
         lock(&cluster.history).compacts_by_age = !history_age.is_zero();
-        let (spawner, own) = (executor.clone(), Arc::clone(&cluster));
+        let spawner = executor.clone();
+        let own = Arc::clone(&cluster);
         executor.spawn(WORLD, async move {
             while let Some(commit) = arriving.next().await {
-                let (cluster, arrival) = (Arc::clone(&own), spawner.clock.sleep(commit.delay));
+                let cluster = Arc::clone(&own);
+                let arrival = spawner.clock.sleep(commit.delay);
                 spawner.spawn(WORLD, async move {
                     arrival.await;
                     cluster.apply(commit);
@@ -217,7 +219,8 @@ impl World {
     }
 
     pub(super) fn inject_fault(self: &Rc<World>) {
-        let (number, time) = (self.any_gateway(), Duration::from_millis(self.between(10, 3_000)));
+        let number = self.any_gateway();
+        let time = Duration::from_millis(self.between(10, 3_000));
         let rate = [0, 0, 10, 100][self.between(0, 3) as usize];
         let needed_space = if self.chance(100) { Space::Reserve } else { Space::Free };
         lock(&self.cluster.state).needed_space = needed_space;

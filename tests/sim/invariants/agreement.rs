@@ -108,7 +108,8 @@ mod tests {
         view.region(region(2, b"", b"m"), Some(1));
         view.region(region(4, b"m", b""), Some(2));
         for store in [1, 2] {
-            let (regions, life) = (view.count_on(store), StoreLife::Up);
+            let regions = view.count_on(store);
+            let life = StoreLife::Up;
             view.stores.insert(store, StoreSummary { life, regions, own_count: regions });
         }
         view

@@ -18,7 +18,9 @@ impl OneLeader {
         if !is_of_leader(sent.kind()) {
             return Ok(());
         }
-        let (region, term, from) = (sent.region, sent.message.term, sent.message.from);
+        let region = sent.region;
+        let term = sent.message.term;
+        let from = sent.message.from;
         let leader = *self.leaders.entry((region, term)).or_insert(from);
         if leader == from {
             return Ok(());

@@ -38,7 +38,8 @@ pub fn check<T>(
 
 /// The cost of reading all write records of a key once.
 fn history(engine: &MemEngine, key: &Key) -> ReadCost {
-    let (before, snapshot) = (engine.read_cost(), engine.snapshot());
+    let before = engine.read_cost();
+    let snapshot = engine.snapshot();
     let mut records =
         snapshot.iter(Cf::Write, KeyRange::new(key.encoded().clone(), key.successor()));
     let mut is_valid = records.seek_to_first();

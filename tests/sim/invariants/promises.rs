@@ -28,7 +28,9 @@ impl Promises {
     pub fn sent(&mut self, sent: Sent<'_>) -> Result<(), Failure> {
         use MessageType as T;
         let message = sent.message;
-        let (region, peer, term) = (sent.region, message.from, message.term);
+        let region = sent.region;
+        let peer = message.from;
+        let term = message.term;
         match sent.kind() {
             // These messages carry no term, or that of a future election.
             T::MsgRequestPreVote | T::MsgRequestPreVoteResponse => return Ok(()),

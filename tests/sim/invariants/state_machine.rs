@@ -17,7 +17,8 @@ pub struct StateMachine {
 impl StateMachine {
     /// Checks an entry that a store is about to apply.
     pub fn committed(&mut self, store: usize, region: u64, entry: &Entry) -> Result<(), Failure> {
-        let (index, term) = (entry.index.0, entry.term.0);
+        let index = entry.index.0;
+        let term = entry.term.0;
         let content = content_hash(entry);
         let first = *self.entries.entry((region, index)).or_insert((term, content, store));
         if (first.0, first.1) == (term, content) {

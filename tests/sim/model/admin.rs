@@ -143,7 +143,8 @@ impl ClusterModel {
         let model = self.model(id);
         let mut region = (*model.region).clone();
         if region.end_key != source.region.start_key || region.end_key.is_empty() {
-            let (id, source) = (region.id, &source.region);
+            let id = region.id;
+            let source = &source.region;
             return fail(format!(
                 "region {id} merges {source:?}, which is not its right neighbour"
             ));

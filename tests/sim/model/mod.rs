@@ -206,7 +206,8 @@ impl ClusterModel {
                 if self.model(id).write(epoch, command.requests)? {
                     self.writes += 1;
                     let region = self.model(id);
-                    let (bounds, data) = (region.region.clone(), &region.data);
+                    let bounds = region.region.clone();
+                    let data = &region.data;
                     versions::check_values(&records, data)?;
                     for range in deleted {
                         self.removals.push(self.versions.delete_range(range, bounds.clone()));

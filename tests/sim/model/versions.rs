@@ -110,7 +110,8 @@ impl Versions {
     pub(super) fn add(&mut self, cf: Cf, key: &Bytes, value: Bytes) -> Result<(), Failure> {
         let fail = |what: String| Failure::new("I12 versions are immutable", what);
         let (key, timestamp) = Key::split(key).map_err(|fault| fault.to_string()).map_err(fail)?;
-        let (key, timestamp) = (key.to_user(), timestamp.get());
+        let key = key.to_user();
+        let timestamp = timestamp.get();
         if cf == Cf::Default {
             self.values.insert((key, timestamp), value);
             return Ok(());
@@ -163,7 +164,8 @@ mod tests {
 
     #[test]
     fn only_a_rollback_may_take_the_place_of_a_collected_version() {
-        let (mut versions, empty) = (Versions::default(), BTreeMap::new());
+        let mut versions = Versions::default();
+        let empty = BTreeMap::new();
         let key = Key::from_user(b"x").at(TimeStamp::new(9));
         let put = Write::new(WriteKind::Put, 5.into(), None).encode();
         let rollback = (Cf::Write, key.clone(), Write::rollback(9.into(), true).encode());

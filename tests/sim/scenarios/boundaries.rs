@@ -49,8 +49,11 @@ pub(super) const ALL: &[Scenario] = &[
     Scenario {
         name: "frozen-source-sends-snapshot",
         configure: |config| {
-            (config.stores, config.replicas, config.regions) = (5, 5, 2);
-            (config.log_gc_entries, config.merge_timeout_ticks) = (10, 400);
+            config.stores = 5;
+            config.replicas = 5;
+            config.regions = 2;
+            config.log_gc_entries = 10;
+            config.merge_timeout_ticks = 400;
         },
         script: frozen_source_sends_snapshot,
     },
@@ -67,13 +70,15 @@ fn split(run: &mut Run) -> Result<u64> {
 }
 
 fn request_split(run: &mut Run) -> Result {
-    let (region, keys) = (run.region_of(LEFT), vec![proto::codec::encode(BOUNDARY)]);
+    let region = run.region_of(LEFT);
+    let keys = vec![proto::codec::encode(BOUNDARY)];
     run.cluster.send_admin(&region, AdminCommand::Split { keys });
     Ok(())
 }
 
 fn request_merge(run: &mut Run) -> Result {
-    let (source, target) = (run.region_of(RIGHT), (*run.region_of(LEFT)).clone());
+    let source = run.region_of(RIGHT);
+    let target = (*run.region_of(LEFT)).clone();
     run.cluster.send_admin(&source, AdminCommand::Merge { target });
     Ok(())
 }

@@ -121,7 +121,8 @@ fn late_snapshot(run: &mut Run) -> Result {
     run.cluster.hold(is_snapshot);
     run.until("a snapshot is sent", |cluster| cluster.is_holding(is_snapshot))?;
     run.cluster.stop_holding();
-    let (peer, sent) = (run.region_of(LEFT).peers[2].id, last_index(&run.cluster, 0));
+    let peer = run.region_of(LEFT).peers[2].id;
+    let sent = last_index(&run.cluster, 0);
     let timeout = StoreEvent::SnapshotSent(REGION.into(), peer.into(), false);
     run.cluster.schedule(0, Nanos::ZERO, timeout);
     run.until("the follower's log begins later", |cluster| {

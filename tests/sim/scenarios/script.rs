@@ -73,7 +73,8 @@ impl Scenario {
         run.cluster.begin_transactions();
         (self.script)(run)?;
         run.cluster.drop_held();
-        (run.cluster.ignore_instructions, run.clients_paused) = (false, false);
+        run.cluster.ignore_instructions = false;
+        run.clients_paused = false;
         Ok(())
     }
 }
@@ -102,7 +103,8 @@ impl Run {
         holds: impl Fn(&Cluster) -> bool,
         mut request: impl FnMut(&mut Run) -> Result,
     ) -> Result {
-        let (mut due, end) = (self.cluster.now(), self.cluster.now() + WAIT_MAX);
+        let mut due = self.cluster.now();
+        let end = self.cluster.now() + WAIT_MAX;
         while !holds(&self.cluster) {
             if self.cluster.now() >= due {
                 request(self)?;
@@ -181,7 +183,8 @@ impl Run {
 
     /// The region that holds a group of keys now.
     pub(super) fn region_of(&self, group: usize) -> Rc<metapb::Region> {
-        let (key, regions) = (self.key(group), self.cluster.regions());
+        let key = self.key(group);
+        let regions = self.cluster.regions();
         regions.into_iter().rfind(|region| region.start_key <= key).expect("regions cover all keys")
     }
 

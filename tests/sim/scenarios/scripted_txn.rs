@@ -82,8 +82,8 @@ pub(super) struct Txn {
 impl Txn {
     /// Begins a transaction that is going to write `value`, or to delete the key.
     pub(super) fn begin(run: &mut Run, value: Option<&str>) -> Result<Txn> {
-        let (began, value) =
-            (run.cluster.recorder.moment(), value.map(|value| Bytes::from(value.to_owned())));
+        let began = run.cluster.recorder.moment();
+        let value = value.map(|value| Bytes::from(value.to_owned()));
         let record = Transaction {
             start_ts: run.timestamp()?,
             began,
@@ -140,7 +140,8 @@ impl Txn {
 
     /// Locks and reads the key. Returns whether the lock was granted.
     pub(super) fn lock(&mut self, run: &mut Run) -> Result<bool> {
-        let (at, op) = (run.timestamp()?, Op::PessimisticLock as i32);
+        let at = run.timestamp()?;
+        let op = Op::PessimisticLock as i32;
         let answer = run.command(Command::PessimisticLock(PessimisticLockRequest {
             mutations: vec![Mutation { op, key: key(), ..Default::default() }],
             primary_lock: key(),
@@ -163,7 +164,8 @@ impl Txn {
 
     /// Removes the pessimistic lock, as another client does when it has expired.
     pub(super) fn unlock(&self, run: &mut Run) -> Result {
-        let (start_ts, at) = (self.record.start_ts, self.for_update_ts());
+        let start_ts = self.record.start_ts;
+        let at = self.for_update_ts();
         run.command(Command::pessimistic_rollback(vec![key()], start_ts, at)).map(drop)
     }
 

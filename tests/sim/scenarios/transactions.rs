@@ -160,7 +160,8 @@ fn read_after_collection(run: &mut Run) -> Result {
 fn commit_during_range_deletion(run: &mut Run) -> Result {
     let mut txn = Txn::begin(run, Some(&"long".repeat(100)))?;
     txn.prewrite(run)?;
-    let (commit_ts, before) = (run.timestamp()?, last_index(&run.cluster, 0));
+    let commit_ts = run.timestamp()?;
+    let before = last_index(&run.cluster, 0);
     run.destroy_range();
     run.until("the deletion is proposed", |cluster| last_index(cluster, 0) > before)?;
     let end = txn.commit(run, commit_ts)?;

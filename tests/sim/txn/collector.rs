@@ -71,7 +71,8 @@ impl Collector {
 
     /// Drops the round.
     pub fn rest(&mut self) {
-        (self.stage, self.status) = (Stage::Rest, GcStatus::default());
+        self.stage = Stage::Rest;
+        self.status = GcStatus::default();
     }
 
     /// Starts to resolve locks, or to collect the region that has not answered. If that one has

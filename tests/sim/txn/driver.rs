@@ -138,7 +138,8 @@ pub struct MachineDriver {
 impl MachineDriver {
     /// Creates a driver, which starts when [`MachineDriver::on_event`] gets [`IoEvent::Time`].
     pub fn new(work: AnyMachine, settings: &Settings, deadline: Instant) -> MachineDriver {
-        let (tasks, settings) = (BTreeMap::new(), *settings);
+        let tasks = BTreeMap::new();
+        let settings = *settings;
         MachineDriver { work, tasks, settings, deadline, alarm: None, over: false }
     }
 

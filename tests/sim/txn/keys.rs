@@ -40,7 +40,8 @@ pub struct Keys {
 impl Keys {
     /// `count` keys of each kind under each letter of the layout.
     pub fn new(layout: &Layout, count: u64) -> Keys {
-        let (letters, common) = (layout.letters(), layout.common_part);
+        let letters = layout.letters();
+        let common = layout.common_part;
         let family = |kind: char| -> Vec<Bytes> {
             let key = |letter: &char, n: u64| Bytes::from(format!("{letter}{kind}{common}{n}"));
             letters.iter().flat_map(|letter| (0..count).map(move |n| key(letter, n))).collect()
@@ -73,7 +74,8 @@ impl Keys {
             let key = |letter: char, n: usize| Bytes::from(format!("{letter}{kind}{n}"));
             letters.iter().map(|letter| [0, 1].map(|n| key(*letter, n))).collect()
         };
-        let (destroyed, faulty) = (two('d'), two('x'));
+        let destroyed = two('d');
+        let faulty = two('x');
         Keys { accounts, lists: family('l'), pairs, rows, destroyed, faulty, entries }
     }
 

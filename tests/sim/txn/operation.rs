@@ -108,7 +108,8 @@ impl TxnOp {
 
     /// An operation on the table that is emptied by key, or on one in a range that is destroyed.
     fn draw_for_table(rng: &mut Rng, keys: &Keys) -> TxnOp {
-        let (table, range) = (keys.table(), rng.pick(&keys.destroyed));
+        let table = keys.table();
+        let range = rng.pick(&keys.destroyed);
         match rng.below(10) {
             0..2 => TxnOp::Load(some_rows(rng, &table)),
             2..4 => TxnOp::Empty(some_rows(rng, &table)),

@@ -85,7 +85,8 @@ impl Watcher {
 
     /// Ends the current round or pause.
     pub fn interrupt(&mut self) {
-        (self.step, self.round) = (self.step + 1, None);
+        self.step = self.step + 1;
+        self.round = None;
     }
 
     /// Handles an event of the current step. Without a round, any event begins one.
@@ -104,8 +105,8 @@ impl Watcher {
         }
         if self.round.is_none() {
             let round = Round::new(self.feed(context), self.settings.budget);
-            let (work, deadline) =
-                (AnyMachine::Round(Box::new(round)), context.now + self.settings.budget);
+            let work = AnyMachine::Round(Box::new(round));
+            let deadline = context.now + self.settings.budget;
             self.round = Some(MachineDriver::new(work, &self.settings, deadline));
         }
         let driver = self.round.as_mut().expect("a round has begun");
@@ -127,8 +128,8 @@ impl Watcher {
         changes: Result<Vec<Change>>,
         context: &mut WatchContext<'_>,
     ) -> std::result::Result<(), String> {
-        let (current, cursor) =
-            (self.deliveries.last_mut().expect("it has started"), feed.cursor());
+        let current = self.deliveries.last_mut().expect("it has started");
+        let cursor = feed.cursor();
         self.feed = Some(feed);
         let (start, end) = &current.range;
         let checked = check_watch(context.breaks, current.cursor, start, end);
@@ -205,7 +206,8 @@ impl Watcher {
                         replay::Change::Delete => None,
                         replay::Change::Lock => continue,
                     };
-                    let (start_ts, key) = (version.start_ts, key.clone());
+                    let start_ts = version.start_ts;
+                    let key = key.clone();
                     expected.push(Change { commit_ts, start_ts, key, value });
                 }
             }
@@ -214,7 +216,8 @@ impl Watcher {
                 changes.iter().filter(|change| !is_destroyed(&change.key)).collect();
             let differs = |at: &usize| expected.get(*at) != found.get(*at).copied();
             if let Some(at) = (0..expected.len().max(found.len())).find(differs) {
-                let (expected, found) = (expected.get(at), found.get(at));
+                let expected = expected.get(at);
+                let found = found.get(at);
                 return Err(format!(
                     "the watch of {range:?} from {after} to {cursor} has {found:?} in place of \
                      {expected:?}"

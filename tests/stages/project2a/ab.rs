@@ -19,7 +19,8 @@ fn accept(index: u64) -> MessageBody {
 
 /// Acknowledges the leader's whole log on behalf of these members.
 fn acknowledge(leader: &mut Node, ids: impl IntoIterator<Item = u64>) -> Vec<Message> {
-    let (term, last) = (leader.term(), leader.raw.last_index().get());
+    let term = leader.term();
+    let last = leader.raw.last_index().get();
     let answers = ids.into_iter().map(|id| message(id, 1, term, accept(last)));
     answers.collect::<Vec<_>>().into_iter().flat_map(|m| leader.step(m)).collect()
 }

@@ -6,7 +6,8 @@ use scheduler::core::RegionInfo;
 
 /// A region of 10 MiB that can be balanced, with a key range before all others.
 fn subject(id: u64, stores: &[u64]) -> RegionInfo {
-    let (from, to) = (format!("0{id}"), format!("0{}", id + 1));
+    let from = format!("0{id}");
+    let to = format!("0{}", id + 1);
     let info = region(id, (&from, &to), (1, 1), stores);
     RegionInfo { approximate_size: 10 * MIB, ..info }
 }

@@ -135,7 +135,8 @@ impl Cluster {
         }
         for _ in 0..count {
             self.next_filler += 1;
-            let (start, end) = (self.next_filler.to_string(), (self.next_filler + 1).to_string());
+            let start = self.next_filler.to_string();
+            let end = (self.next_filler + 1).to_string();
             let mut filler = region(self.next_filler, (&start, &end), (1, 1), &[id, 101, 102]);
             filler.pending_peers = vec![filler.meta.peers[1]];
             filler.approximate_size = 10 * MIB;

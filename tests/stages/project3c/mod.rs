@@ -234,7 +234,8 @@ fn region_split_and_merge_3c() {
     };
     let mut parts = vec![(1, 0, 128)];
     cluster.heartbeat(part(1, 0, 128, 1)).unwrap();
-    let (mut version, mut next_id) = (1, 2);
+    let mut version = 1;
+    let mut next_id = 2;
     let check = |cluster: &Cluster, parts: &[(u64, u64, u64)]| {
         assert_eq!(cluster.core.region_count(), parts.len());
         for at in 0..128 {
@@ -279,7 +280,8 @@ fn region_split_and_merge_3c() {
     for round in 0..7 {
         version += 1;
         let cut = 16 + round * 13;
-        let (left, right) = (parts[0].0, next_id);
+        let left = parts[0].0;
+        let right = next_id;
         next_id += 1;
         parts = vec![(left, 0, cut), (right, cut, 128)];
         for &(id, from, to) in parts.iter().rev() {

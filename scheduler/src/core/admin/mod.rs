@@ -81,7 +81,8 @@ impl Scheduler {
         &self,
         request: &ListOperatorsRequest,
     ) -> Result<ListOperatorsResponse, Error> {
-        let (limit, now_ms) = (limit(request.limit), self.time.now_ms());
+        let limit = limit(request.limit);
+        let now_ms = self.time.now_ms();
         let operators = self.schedule.operators.to_proto(request.history, limit, now_ms);
         Ok(ListOperatorsResponse { header: None, operators, stuck_work: self.stuck_work(now_ms) })
     }
@@ -195,7 +196,8 @@ impl Scheduler {
         view.problem = self.store_problem(store, now_ms);
         let cluster = self.cluster_view(now_ms);
         if cluster.is_disconnected(id) {
-            (view.leader_count, view.leader_bytes) = (0, 0);
+            view.leader_count = 0;
+            view.leader_bytes = 0;
         }
         let wanted = cluster.target_replicas();
         let regions = load.regions.iter().filter_map(|&region| self.regions.by_id(region));
@@ -261,7 +263,8 @@ impl Scheduler {
 
 /// What is wrong with a region's peers, and what the repair waits for; empty if nothing is.
 fn describe_placement(cluster: ClusterView<'_>, info: &RegionInfo) -> String {
-    let (copies, wanted) = (cluster.live_copies(info), cluster.target_replicas());
+    let copies = cluster.live_copies(info);
+    let wanted = cluster.target_replicas();
     let lacking = (copies < wanted).then(|| format!("{copies} of {wanted} copies"));
     let reason = if let Some(reason) = cluster.why_unreachable(info) {
         Some(reason.to_owned())

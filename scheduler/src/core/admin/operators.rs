@@ -60,7 +60,8 @@ impl Scheduler {
     /// keys, and returns the regions that do already. A region that is busy is left to a later
     /// call.
     pub fn split_at_keys(&mut self, keys: &[Bytes], now_ms: u64) -> Vec<u64> {
-        let (mut done, mut splits) = (Vec::new(), Vec::<Split>::new());
+        let mut done = Vec::new();
+        let mut splits = Vec::<Split>::new();
         for key in keys {
             let Some(info) = self.reported_region_by_key(key) else { continue };
             match splits.last_mut().filter(|split| split.region_id == info.meta.id) {
@@ -150,11 +151,13 @@ impl Scheduler {
 
     /// The left region is the merge target, in whatever order the two are named.
     fn merge(&mut self, request: Merge, now_ms: u64) -> Result<OperatorPlan, Error> {
-        let (one, other) = (request.region_id, request.neighbour_region_id);
+        let one = request.region_id;
+        let other = request.neighbour_region_id;
         if one == other {
             return refused(format!("region {one} cannot be merged with itself"));
         }
-        let (one, other) = (self.schedulable_region(one)?, self.schedulable_region(other)?);
+        let one = self.schedulable_region(one)?;
+        let other = self.schedulable_region(other)?;
         let (target, source) = merge_direction(one, other).map_err(Error::Refused)?;
         let view = self.cluster_view(now_ms);
         for info in [source, target] {
@@ -164,12 +167,14 @@ impl Scheduler {
                     "region {id} has a peer that is down, behind or a learner"
                 ));
             }
-            let (have, wanted) = (info.meta.peers.len(), view.target_replicas());
+            let have = info.meta.peers.len();
+            let wanted = view.target_replicas();
             if have < wanted {
                 return refused(format!("region {id} has {have} peers, {wanted} are wanted"));
             }
         }
-        let (target, source) = (target.clone(), source.clone());
+        let target = target.clone();
+        let source = source.clone();
         let plan = self.plan(now_ms, |view, alloc_peer| {
             view.merge_plan(&source, &target, OperatorKind::Admin, "admin", alloc_peer)
         });
@@ -178,8 +183,9 @@ impl Scheduler {
 
     fn move_peer(&mut self, request: MovePeer, now_ms: u64) -> Result<OperatorPlan, Error> {
         let info = self.schedulable_region(request.region_id)?.clone();
-        let (id, from, to) =
-            (info.id(), StoreId::new(request.from_store_id), StoreId::new(request.to_store_id));
+        let id = info.id();
+        let from = StoreId::new(request.from_store_id);
+        let to = StoreId::new(request.to_store_id);
         for store in [from, to] {
             self.stores.get(store).ok_or(Error::StoreUnknown(store))?;
         }
@@ -212,7 +218,8 @@ impl Scheduler {
 
     fn transfer_leader(&self, request: TransferLeader) -> Result<OperatorPlan, Error> {
         let info = self.schedulable_region(request.region_id)?;
-        let (id, to) = (info.id(), StoreId::new(request.to_store_id));
+        let id = info.id();
+        let to = StoreId::new(request.to_store_id);
         self.stores.get(to).ok_or(Error::StoreUnknown(to))?;
         let Some(peer) = info.meta.peers.iter().find(|peer| peer.store_id == to.get()) else {
             return refused(format!("region {id} has no peer on store {to}"));

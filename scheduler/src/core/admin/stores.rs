@@ -159,7 +159,8 @@ impl Scheduler {
     }
 
     fn check_disconnected(&self, store: &StoreInfo, now_ms: u64) -> Result<(), Error> {
-        let (id, heartbeat_age_ms) = (store.id(), store.heartbeat_age_ms(now_ms));
+        let id = store.id();
+        let heartbeat_age_ms = store.heartbeat_age_ms(now_ms);
         let wanted_ms = self.settings.store_disconnect_ms;
         if heartbeat_age_ms < wanted_ms {
             return refused(format!(

@@ -73,7 +73,8 @@ impl Scheduler {
         let Some(store) = self.stores.get_mut(id) else { return Ok(Default::default()) };
         // After a recovery a removed store has peers, which must not be opened.
         if store.is_tombstone() {
-            let (verdict, reason) = (Verdict::End.into(), Error::StoreTombstone(id).to_string());
+            let verdict = Verdict::End.into();
+            let reason = Error::StoreTombstone(id).to_string();
             return Ok((change, CheckDirectoryResponse { header: None, verdict, reason }));
         }
         if store.has_started_from(&request.incarnations) {

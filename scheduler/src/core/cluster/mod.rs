@@ -38,7 +38,8 @@ impl Scheduler {
         let disconnect_ms = self.settings.store_disconnect_ms;
         let mut serving: Vec<_> = self.stores.serving().collect();
         for record in self.stores.register(store, now_ms, disconnect_ms)? {
-            let (other, up) = (record.id.into(), record.state == metapb::StoreState::Up as i32);
+            let other = record.id.into();
+            let up = record.state == metapb::StoreState::Up as i32;
             serving.retain(|&known| known != other);
             if up {
                 serving.push(other);
@@ -172,7 +173,8 @@ impl Scheduler {
         change: &mut Change,
         now_ms: u64,
     ) -> Result<(), Error> {
-        let (id, meta) = (report.id(), report.meta.clone());
+        let id = report.id();
+        let meta = report.meta.clone();
         let events = self.events_of(&report);
         let accepted = self.regions.report(report, now_ms)?;
         self.record_events(id, &events, &accepted.displaced);

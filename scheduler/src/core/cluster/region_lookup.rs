@@ -125,7 +125,8 @@ impl RegionLookup<'_> {
 
     /// The regions that overlap `[start, end)`, in order; an empty `end` is unbounded.
     pub fn scan(&self, start: &[u8], end: &[u8], limit: usize) -> Vec<RegionInfo> {
-        let (mut found, mut from) = (Vec::new(), self.first_from(start));
+        let mut found = Vec::new();
+        let mut from = self.first_from(start);
         while found.len() < limit
             && let Some(&info) = self.regions.scan(&from, end, 1).first()
         {
@@ -301,8 +302,10 @@ mod tests {
     #[test]
     fn the_view_follows_the_keys_that_a_connection_asks_for() {
         use Library::{Flotilla, GoOrJava, Other, Tonic};
-        let (raw, encoded) = (AskedKeys::key(b"k"), AskedKeys::key(&codec::encode(b"k")));
-        let (none, last) = (AskedKeys::start(b""), AskedKeys::key(&[0xff; 64]));
+        let raw = AskedKeys::key(b"k");
+        let encoded = AskedKeys::key(&codec::encode(b"k"));
+        let none = AskedKeys::start(b"");
+        let last = AskedKeys::key(&[0xff; 64]);
         let cases = [
             (Flotilla, none, encoded, View::Exact),
             (Tonic, none, encoded, View::Rounded),

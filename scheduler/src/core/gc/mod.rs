@@ -297,7 +297,8 @@ impl Scheduler {
 
     /// The state after `change` is applied.
     fn response_after(&self, change: &Change, now_ms: u64) -> GcResponse {
-        let (mut safe_point, mut progress) = (self.safe_point, self.gc_progress);
+        let mut safe_point = self.safe_point;
+        let mut progress = self.gc_progress;
         let mut barriers = self.barriers.unexpired(now_ms);
         for record in &change.puts {
             match record {

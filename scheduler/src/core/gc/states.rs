@@ -115,7 +115,8 @@ impl Scheduler {
         request: &pdpb::AdvanceGcSafePointRequest,
     ) -> Result<pdpb::AdvanceGcSafePointResponse, Error> {
         check_keyspace(request.keyspace_scope)?;
-        let (target, safe_point) = (request.target, self.safe_point);
+        let target = request.target;
+        let safe_point = self.safe_point;
         if target > safe_point {
             let reason = format!("{target} exceeds the transaction safe point, {safe_point}");
             return Err(Error::invalid("target", reason));

@@ -86,7 +86,8 @@ fn a_safe_point_in_the_future_is_refused() {
 #[test]
 fn a_barrier_holds_until_it_expires_or_is_taken_back() {
     let mut core = core();
-    let (early, late) = (at(NOW - 900_000), at(NOW - LIFE_MS));
+    let early = at(NOW - 900_000);
+    let late = at(NOW - LIFE_MS);
     assert!(barrier(&mut core, "dump", early, 60));
     assert!(barrier(&mut core, "other", late, i64::MAX));
     assert_eq!(core.safe_point_limit(NOW), early);
@@ -293,7 +294,8 @@ const COLLECTIONS: [fn(&mut Scheduler, u64) -> Change; 3] = [
         core.advance_txn_safe_point(&request, NOW).unwrap().0
     },
     |core, safe_point| {
-        let (service_id, ttl) = (COLLECTOR.into(), i64::MAX);
+        let service_id = COLLECTOR.into();
+        let ttl = i64::MAX;
         let request =
             pdpb::UpdateServiceGcSafePointRequest { header: None, service_id, ttl, safe_point };
         core.update_service_safe_point(request, NOW).unwrap().0
@@ -303,7 +305,8 @@ const COLLECTIONS: [fn(&mut Scheduler, u64) -> Change; 3] = [
 #[test]
 fn a_collector_is_awaited_for_twice_the_age_of_its_target() {
     for collect in COLLECTIONS {
-        let (mut core, target) = (core(), at(NOW - 3 * HOUR_MS));
+        let mut core = core();
+        let target = at(NOW - 3 * HOUR_MS);
         let change = collect(&mut core, 0);
         assert!(change.is_empty(), "a client that asks for the safe point is no collector");
         let change = collect(&mut core, target);

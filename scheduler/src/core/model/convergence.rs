@@ -79,7 +79,8 @@ fn store_sizes_differ_by_at_most_a_fifth() {
         model.run_until_idle(900);
         let bytes: Vec<u64> =
             (1..=stores).map(|store| model.store_view(store).region_bytes).collect();
-        let (most, least) = (*bytes.iter().max().unwrap(), *bytes.iter().min().unwrap());
+        let most = *bytes.iter().max().unwrap();
+        let least = *bytes.iter().min().unwrap();
         assert!(most - least <= most / 5, "seed {seed}: {bytes:?}");
         let made = model.operator_count();
         model.run(60);

@@ -131,7 +131,8 @@ fn an_older_copy_is_kept_while_another_peer_lacks_the_data() {
     model.alive.remove(&2);
     let region = model.regions.get_mut(&7).unwrap();
     let peer_on = |store| region.meta.peers.iter().find(|peer| peer.store_id == store).unwrap().id;
-    let (leader, pending) = (peer_on(1), peer_on(3));
+    let leader = peer_on(1);
+    let pending = peer_on(3);
     (region.leader, region.term) = (leader, region.term + 1);
     region.pending.insert(pending, u64::MAX);
     let answer = model.wait_with_copies(&[2], 60).remove(0);
@@ -238,7 +239,8 @@ fn a_restore_learns_the_regions_from_before_a_split() {
     let left = model.regions.get_mut(&30).unwrap();
     left.meta.region_epoch.as_mut().unwrap().version += 1;
     let mut right = left.clone();
-    (right.meta.id, right.meta.start_key) = (900, codec::encode(b"z"));
+    right.meta.id = 900;
+    right.meta.start_key = codec::encode(b"z");
     left.meta.end_key = right.meta.start_key.clone();
     model.regions.insert(900, right);
     model.run(2);

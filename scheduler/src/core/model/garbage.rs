@@ -22,10 +22,16 @@ fn earlier(timestamp: u64, ms: u64) -> u64 {
 #[test]
 fn the_safe_point_passes_nobody_who_is_there_and_waits_for_nobody_who_has_gone() {
     for seed in 0..2 {
-        let (mut rng, mut leader, mut term) = (SeededRng::new(seed), Leader::with_stores(), 1);
+        let mut rng = SeededRng::new(seed);
+        let mut leader = Leader::with_stores();
+        let mut term = 1;
         // The timestamps that must stay readable, and when the collector has last called.
-        let (mut reader, mut target, mut called_ms) = (None, None, 0);
-        let (mut limit, mut held, mut free) = (0, 0, 0);
+        let mut reader = None;
+        let mut target = None;
+        let mut called_ms = 0;
+        let mut limit = 0;
+        let mut held = 0;
+        let mut free = 0;
         for _ in 0..72 * HOUR_MS / STEP_MS {
             leader.pass(STEP_MS);
             if rng.below(100) == 0 {

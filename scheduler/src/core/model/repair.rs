@@ -38,7 +38,8 @@ fn regions_without_a_majority_get_no_operator_and_block_nothing() {
 
 #[test]
 fn regions_with_the_fewest_live_peers_are_repaired_first() {
-    let (one_lost, two_lost) = (&[3, 4, 5, 6, 1][..], &[3, 4, 5, 1, 2][..]);
+    let one_lost = &[3, 4, 5, 6, 1][..];
+    let two_lost = &[3, 4, 5, 1, 2][..];
     let mut model = model(8, &[(100, one_lost), (10, two_lost), (100, one_lost)]);
     model.set("max_replicas", "5");
     model.set("replica_schedule_limit", "2");

@@ -22,7 +22,8 @@ fn with_disks(disks_mib: &[u64], regions: usize, bytes: u64) -> Model {
 /// Updates existing records, so that estimates are off by up to 8 MiB. Returns the number of moves,
 /// splits and merges.
 fn overwrite(model: &mut Model, seconds: u64) -> u64 {
-    let (before, mut rng) = (model.changes, SeededRng::new(model.steps));
+    let before = model.changes;
+    let mut rng = SeededRng::new(model.steps);
     for _ in 0..seconds {
         for region in model.regions.values_mut().filter(|region| region.bytes > 0) {
             region.flow = rng.below(MIB);
@@ -37,7 +38,8 @@ fn overwrite(model: &mut Model, seconds: u64) -> u64 {
 fn assert_equally_full(model: &Model) {
     let share = |(&store, &(size, _)): (&u64, &(u64, u64))| model.used_bytes(store) * 1000 / size;
     let shares: Vec<u64> = model.disks.iter().map(share).collect();
-    let (least, most) = (shares.iter().min().unwrap(), shares.iter().max().unwrap());
+    let least = shares.iter().min().unwrap();
+    let most = shares.iter().max().unwrap();
     assert!(most - least <= most / 10, "per mille: {shares:?}");
 }
 

@@ -213,7 +213,8 @@ fn a_restart_with_fewer_initial_stores_plans_the_first_regions() {
     let records = model.backup();
     model.restore(records.clone());
     assert!(!model.core.is_bootstrapped());
-    (model.core.config.initial_stores, model.core.config.replicas) = (1, 1);
+    model.core.config.initial_stores = 1;
+    model.core.config.replicas = 1;
     model.restore(records);
     assert!(!model.core.initial_regions(1.into()).unwrap().expect("planned").is_empty());
 }

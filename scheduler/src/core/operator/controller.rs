@@ -149,7 +149,8 @@ impl OperatorController {
         for region in operator.regions() {
             self.by_region.remove(&region);
         }
-        (operator.state, operator.reason) = (state, reason);
+        operator.state = state;
+        operator.reason = reason;
         if self.ended.len() == HISTORY_MAX {
             self.ended.pop_front();
         }

@@ -169,7 +169,8 @@ impl Operator {
             && step.is_finished(info)
         {
             self.at += 1;
-            (self.step_started_ms, self.instructed_ms) = (now_ms, None);
+            self.step_started_ms = now_ms;
+            self.instructed_ms = None;
         }
         let merging = matches!(self.step(), Some(Step::MergeRegion { .. }));
         if merging && self.was_merge_rolled_back(info.epoch().version) {
@@ -242,7 +243,8 @@ impl Operator {
     }
 
     fn overtaken_by(&self, info: &RegionInfo, tree: &RegionTree) -> Option<String> {
-        let (before, now) = (self.origin.epoch(), info.epoch());
+        let before = self.origin.epoch();
+        let now = info.epoch();
         let step = self.step()?;
         if let Step::MergeRegion { target } = step {
             // The merge itself changes the region's epoch.

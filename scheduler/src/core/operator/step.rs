@@ -94,7 +94,8 @@ impl fmt::Display for Step {
                 write!(out, "promote peer {} on store {}", location.peer, location.store)
             }
             Self::EnterJoint { promote, demote } => {
-                let (promote, demote) = (stores(promote), stores(demote));
+                let promote = stores(promote);
+                let demote = stores(demote);
                 write!(out, "enter joint membership: promote on {promote}; demote on {demote}")
             }
             Self::LeaveJoint => write!(out, "leave joint membership"),
@@ -283,7 +284,8 @@ impl Step {
 /// Whether a peer has the data and responds, as reported by the leader. Nothing is known about a
 /// new region of a split before its first heartbeat.
 fn is_caught_up(info: &RegionInfo, location: PeerLocation) -> bool {
-    let (peer, known) = (location.peer.get(), info.last_heartbeat_ms > 0);
+    let peer = location.peer.get();
+    let known = info.last_heartbeat_ms > 0;
     known && !is_pending(info, peer) && !is_down(info, peer)
 }
 

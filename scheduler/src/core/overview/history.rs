@@ -33,7 +33,8 @@ struct Entry {
 impl Entry {
     fn describe(&self) -> Event {
         let Entry { unix_ms: time_ms, region, event, .. } = *self;
-        let ((store, what), kind) = (event.describe(), event.kind().to_owned());
+        let (store, what) = event.describe();
+        let kind = event.kind().to_owned();
         Event {
             time_ms,
             kind,
@@ -78,7 +79,8 @@ fn push<T>(list: &mut VecDeque<T>, item: T, most: usize) {
 impl History {
     /// Begins a leadership with the stores in the records.
     pub(crate) fn begin(&mut self, stores: &Stores, settings: &Settings, now_ms: u64) {
-        (self.since_ms, self.tick_ms) = (now_ms, now_ms);
+        self.since_ms = now_ms;
+        self.tick_ms = now_ms;
         self.stores = stores.iter().map(|s| (s.id(), self.observe(s, settings, now_ms))).collect();
         let event = Event {
             time_ms: now_ms,
@@ -136,7 +138,8 @@ impl History {
     pub(crate) fn tick(&mut self, stores: &Stores, settings: &Settings, time_ms: u64, now_ms: u64) {
         let mut sample = Sample { time_ms, ..Sample::default() };
         for store in stores.iter() {
-            let (id, now) = (store.id(), self.observe(store, settings, now_ms));
+            let id = store.id();
+            let now = self.observe(store, settings, now_ms);
             // A store is back with its first heartbeat, which follows its registration.
             let was_silent = self.stores.get(&id).is_some_and(|before| before.is_silent);
             if was_silent && !now.is_silent && store.last_heartbeat_ms == store.registered_ms {
@@ -146,7 +149,8 @@ impl History {
                 store.add_to(&mut sample);
             }
             if let Some((kind, what)) = now.change_from(self.stores.insert(id, now)) {
-                let (kind, text) = (kind.to_owned(), format!("store {id} {what}"));
+                let kind = kind.to_owned();
+                let text = format!("store {id} {what}");
                 // A loss is dated at the last heartbeat: before the elections that it causes.
                 let age_ms = if kind == "store_lost" { store.heartbeat_age_ms(now_ms) } else { 0 };
                 let time_ms = time_ms.saturating_sub(age_ms);
@@ -253,7 +257,9 @@ impl<'a> EventGroups<'a> {
         self.open.retain(|(_, _, oldest_ms)| oldest_ms.abs_diff(monotonic_ms) <= PAUSE_MS_MAX);
         if let Some((_, at, oldest_ms)) = self.open.iter_mut().find(|(open, ..)| *open == kind) {
             let group = &mut self.groups[*at];
-            (group.count, group.since_ms, *oldest_ms) = (group.count + 1, unix_ms, monotonic_ms);
+            group.count = group.count + 1;
+            group.since_ms = unix_ms;
+            *oldest_ms = monotonic_ms;
             group.events.extend((group.count <= EVENTS_LISTED).then(describe));
         } else if self.groups.len() < GROUPS_MAX {
             self.open.push((kind, self.groups.len(), monotonic_ms));
@@ -351,13 +357,15 @@ pub(super) fn events_between(
     if let Some((old, new)) = before.leader.zip(now.leader)
         && (1..now.term).contains(&before.term)
     {
-        let (from, to) = (old.store_id, new.store_id);
+        let from = old.store_id;
+        let to = new.store_id;
         events.push(match transfers && from != to {
             true => RegionEvent::Transfer { from, to },
             false => RegionEvent::Election { from, to, term: now.term },
         });
     }
-    let (mut removed, mut added) = (voters_only_in(before, now), voters_only_in(now, before));
+    let mut removed = voters_only_in(before, now);
+    let mut added = voters_only_in(now, before);
     loop {
         events.push(match (removed.next(), added.next()) {
             (Some(from), Some(to)) => RegionEvent::Move { from, to },

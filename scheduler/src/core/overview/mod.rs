@@ -197,7 +197,8 @@ impl OverviewBuilder {
         let voters = info.meta.peers.iter().filter(|peer| peer.role() != PeerRole::Learner);
         let copies = voters
             .filter(|p| is_live(p) && !is_down(info, p.id) && !self.damaged_peers.contains(&p.id));
-        let (at, lacks_copies) = (totals.count, copies.count() < self.replicas);
+        let at = totals.count;
+        let lacks_copies = copies.count() < self.replicas;
         add(totals, info, leader.is_some(), lacks_copies);
 
         for (key, location) in [(&self.selection.key, raw_key), (&self.encoded_key, txn_key)] {
@@ -243,7 +244,8 @@ fn add(totals: &mut RegionTotals, info: &RegionInfo, has_leader: bool, lacks_cop
 
 fn operator(operator: flotillapb::Operator) -> Operator {
     let flotillapb::Operator { origin, description, steps, step, age_ms, .. } = operator;
-    let (id, region) = (operator.operator_id, operator.region_id);
+    let id = operator.operator_id;
+    let region = operator.region_id;
     Operator { id, region, origin, description, steps, step, age_ms }
 }
 

@@ -210,7 +210,8 @@ impl<'a> ClusterView<'a> {
                 let Some(info) = movable.iter().find(fits) else { continue };
                 let goal = Goal::of(info).without(from).with(to);
                 let Some(steps) = builder::steps(info, &goal, alloc_peer) else { return round };
-                let (kind, origin) = (OperatorKind::Region, "balance-region");
+                let kind = OperatorKind::Region;
+                let origin = "balance-region";
                 let description = format!("move peer from store {from} to store {to}");
                 round.plans.push(OperatorPlan::new(info.id(), kind, origin, description, steps));
                 return round;

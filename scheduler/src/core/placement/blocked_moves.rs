@@ -155,7 +155,9 @@ impl ClusterView<'_> {
     fn describe_space(&self, store: StoreId, keep: KeepFree) -> Option<String> {
         let free = i128::from(self.stores.get(store)?.disk()?.available);
         let kept = free - self.spare_bytes(store, keep)?;
-        let (free, kept, percent) = (free >> 20, kept >> 20, self.settings.low_space_percent);
+        let free = free >> 20;
+        let kept = kept >> 20;
+        let percent = self.settings.low_space_percent;
         Some(format!(
             "store {store} has {free} MiB free, and low_space_percent={percent} keeps {kept} MiB free"
         ))

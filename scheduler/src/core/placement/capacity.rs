@@ -28,7 +28,8 @@ pub(crate) enum KeepFree {
 impl StoreInfo {
     /// Free bytes beyond those to keep, negative if less is free; `None` if not reported.
     pub(super) fn spare_bytes(&self, settings: &Settings, keep: KeepFree) -> Option<i128> {
-        let (disk, percent) = (self.disk()?, settings.low_space_percent);
+        let disk = self.disk()?;
+        let percent = settings.low_space_percent;
         let of_disk = |percent: u64| i128::from(disk.capacity) * i128::from(percent) / 100;
         let headroom = match keep {
             KeepFree::Reserve => 0,

@@ -29,8 +29,8 @@ impl ClusterView<'_> {
             return Err(Blocked::Reason(reason.into()));
         }
         if is_joint(info) {
-            let (description, steps) =
-                ("leave the joint membership".into(), vec![Step::LeaveJoint]);
+            let description = "leave the joint membership".into();
+            let steps = vec![Step::LeaveJoint];
             let kind = OperatorKind::Replica;
             return Ok(Some(OperatorPlan::new(info.id(), kind, "leave-joint", description, steps)));
         }
@@ -162,7 +162,8 @@ impl ClusterView<'_> {
         info: &RegionInfo,
         alloc_peer: AllocPeerId<'_>,
     ) -> Result<Option<OperatorPlan>, Blocked> {
-        let (have, wanted) = (info.meta.peers.len(), self.target_replicas());
+        let have = info.meta.peers.len();
+        let wanted = self.target_replicas();
         if have < wanted {
             let to = self.best_target(info, &region_stores(&info.meta), Need::Copy)?;
             let mut description = format!("add a peer on store {to}: {have} of {wanted}");
@@ -218,7 +219,8 @@ impl ClusterView<'_> {
     /// The store of the peer to remove: one that is down or pending, else the one whose removal
     /// keeps the best isolation, else not the leader, else the one on the fullest store.
     fn peer_to_remove(&self, info: &RegionInfo) -> Option<StoreId> {
-        let (influence, capacities) = (self.operators.influence(self.tree), self.capacities());
+        let influence = self.operators.influence(self.tree);
+        let capacities = self.capacities();
         let held = region_stores(&info.meta);
         let leader = info.leader.map(|leader| leader.id);
         let rank = |peer: &&metapb::Peer| {

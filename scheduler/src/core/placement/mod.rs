@@ -278,7 +278,8 @@ impl<'a> ClusterView<'a> {
             Need::Spread(from) => (Some(from), KeepFree::ReserveAndHeadroom),
         };
         let held = &region_stores(&info.meta) | others;
-        let (influence, capacities) = (self.operators.influence(self.tree), self.capacities());
+        let influence = self.operators.influence(self.tree);
+        let capacities = self.capacities();
         let mut best: Option<Rank> = None;
         let mut reasons = Vec::new();
         for store in self.stores.iter().filter(|store| !held.contains(&store.id())) {
@@ -292,7 +293,8 @@ impl<'a> ClusterView<'a> {
                 let mut with = others.clone();
                 with.insert(id);
                 let score = self.region_score(id, &influence) + info.score() as i64;
-                let (isolation, share) = (self.isolation_score(&with), capacities.share(id, score));
+                let isolation = self.isolation_score(&with);
+                let share = capacities.share(id, score);
                 best =
                     best.max(Some((isolation, !self.is_at_limit(id), Reverse(share), Reverse(id))));
             }

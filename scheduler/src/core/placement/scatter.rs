@@ -66,7 +66,8 @@ impl ClusterView<'_> {
         let settled =
             !is_joint(info) && info.meta.peers.iter().all(|peer| peer.role() == PeerRole::Voter);
         if settled {
-            let (capacities, bytes) = (self.capacities(), i128::from(info.approximate_size));
+            let capacities = self.capacities();
+            let bytes = i128::from(info.approximate_size);
             // In quarters of a peer: equal stores must differ by two peers.
             let share = |store, quarters| capacities.share(store, 4 * peers[&store] + quarters);
             let most = goal.stores.iter().copied().max_by_key(|&store| (share(store, -3), store));

@@ -195,7 +195,8 @@ impl Scheduler {
         if self.awaits_stores() {
             return false;
         }
-        let (led, all) = (self.regions.led_count(), self.regions.len());
+        let led = self.regions.led_count();
+        let all = self.regions.len();
         let heard = all > 0 && led * 5 >= all * 4;
         let waited_ms = now_ms.saturating_sub(self.schedule.opened_ms);
         let schedule = &mut self.schedule;
@@ -272,7 +273,8 @@ impl Scheduler {
     /// Gives the free repair slots to the regions with the fewest live copies.
     fn start_queued_repairs(&mut self, unix_ms: u64, now_ms: u64) {
         self.refresh_repairs(now_ms);
-        let (mut last, mut deferred) = (None, 0);
+        let mut last = None;
+        let mut deferred = 0;
         while deferred < DEFERRED_REPAIRS_MAX
             && self.has_repair_slot()
             && let Some(entry) = self.schedule.repairs.take_after(last)
@@ -302,8 +304,9 @@ impl Scheduler {
         let yields = between_ticks && self.schedule.repairs.has_more_urgent(entry);
         let has_slot = !yields && self.has_repair_slot();
         let paused = |name| self.is_paused(name, unix_ms);
-        let (spread, merge, split) =
-            (has_slot && !paused("spread"), !paused("merge-small"), !paused("split-large"));
+        let spread = has_slot && !paused("spread");
+        let merge = !paused("merge-small");
+        let split = !paused("split-large");
         let plan = self.plan(now_ms, |view, alloc_peer| {
             let repair = match has_slot {
                 true => view.check_peers(&info, alloc_peer)?,
@@ -334,7 +337,8 @@ impl Scheduler {
             return;
         };
         if self.cluster_view(now_ms).has_lost_peer(info) {
-            let (id, region) = (operator.id, info.id());
+            let id = operator.id;
+            let region = info.id();
             let reason = format!("region {region} has lost a peer: its repair comes first");
             self.schedule.operators.end(id, OperatorState::Cancelled, reason, now_ms);
         }
@@ -343,7 +347,8 @@ impl Scheduler {
     fn balance_all(&mut self, unix_ms: u64, now_ms: u64) {
         for name in ["balance-leader", "balance-region", "balance-hot"] {
             let balancer = self.schedule.balancers.entry(name).or_default();
-            let (due, round_number) = (balancer.is_due(now_ms), balancer.count);
+            let due = balancer.is_due(now_ms);
+            let round_number = balancer.count;
             if !due || self.is_paused(name, unix_ms) {
                 continue;
             }

@@ -234,7 +234,8 @@ pub(super) struct DueSplit {
 impl DueSplits {
     /// Returns the entry of a region, which is reset if the region has another version.
     pub(crate) fn entry(&mut self, info: &RegionInfo) -> &mut DueSplit {
-        let (due, version) = (self.0.entry(info.id()).or_default(), info.epoch().version);
+        let due = self.0.entry(info.id()).or_default();
+        let version = info.epoch().version;
         if due.version != version {
             *due = DueSplit { version, ..DueSplit::default() };
         }

@@ -118,7 +118,8 @@ impl Scheduler {
             }
         }
         failures.into_iter().filter_map(move |(region, failures)| {
-            let ((first_ms, _), (last_ms, last)) = (*failures.first()?, *failures.last()?);
+            let (first_ms, _) = *failures.first()?;
+            let (last_ms, last) = *failures.last()?;
             let is_retried = operators.of_region(region).is_some()
                 || now_ms.saturating_sub(last_ms) < RETRY_MS_MAX;
             let count = failures.len();
@@ -127,7 +128,8 @@ impl Scheduler {
                 OperatorKind::Merge => Kind::Merge,
                 _ => Kind::Move,
             };
-            let (description, reason) = (&last.plan.description, &last.reason);
+            let description = &last.plan.description;
+            let reason = &last.reason;
             let work = StuckWork {
                 kind: kind.into(),
                 region_id: region.get(),

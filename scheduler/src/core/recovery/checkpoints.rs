@@ -347,7 +347,8 @@ mod tests {
         // The stores are cut off for a minute.
         let reports = [1, 2, 3].map(|id| CheckpointReport { age_ms: 55_000, ..old.report(id) });
         old.pass(60_000);
-        let (id, timestamp) = (old.ids(50_000), old.timestamp().unwrap());
+        let id = old.ids(50_000);
+        let timestamp = old.timestamp().unwrap();
 
         let mut restored = Leader::start(&copy, 2, NOW - HOUR_MS);
         for report in &reports {

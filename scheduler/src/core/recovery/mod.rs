@@ -78,7 +78,8 @@ pub fn plan_recovery(inventories: &[InventoryResponse]) -> Result<RecoveryPlan, 
     };
     let missing_stores: Vec<_> =
         checkpoint.stores.iter().filter(is_missing).map(|store| store.id).collect();
-    let (regions, unknown_ranges) = (found.len(), gaps(&found).len());
+    let regions = found.len();
+    let unknown_ranges = gaps(&found).len();
     let store_id = missing_stores.first().copied().unwrap_or(first.store_id);
     let request = RecoverSchedulerRequest {
         cluster_id: first.cluster_id,

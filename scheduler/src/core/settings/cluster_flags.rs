@@ -65,10 +65,12 @@ impl Scheduler {
 
     /// A warning for each flag of a process that is not the default, and has no effect.
     pub fn ignored_flags(&self, process: &Config) -> Vec<String> {
-        let (defaults, kept) = (flags(&Config::default()), flags(&self.config));
+        let defaults = flags(&Config::default());
+        let kept = flags(&self.config);
         let mut warnings = Vec::new();
         for (at, (flag, given, setting)) in flags(process).into_iter().enumerate() {
-            let (default, kept) = (defaults[at].1, kept[at].1);
+            let default = defaults[at].1;
+            let kept = kept[at].1;
             // Fewer replicas than the default apply only to the first regions.
             let is_set = if flag == "replicas" { given > default } else { given != default };
             let in_force = self.settings.value_of(setting);
@@ -108,7 +110,8 @@ mod tests {
         assert!(warning.contains("`flotilla config set store_disconnect_ms=77000`"), "{warning}");
 
         // This is the default of the new leader's process.
-        let (name, value) = ("max_store_down_ms".into(), "600000".into());
+        let name = "max_store_down_ms".into();
+        let value = "600000".into();
         let set = vec![ConfigItem { name, value, ..ConfigItem::default() }];
         new.decide(|core, _| core.configure(&ConfigRequest { set, ..ConfigRequest::default() }));
         let back = Leader::start_with(first, &new.records, 3, NOW + 400);

@@ -108,10 +108,12 @@ impl Cluster for Service {
     ) -> Result<Response<MemberListResponse>, Status> {
         let members = self.driver.members.all_to_proto().map(|member| {
             let member = reachable(member, &request);
-            let (peer_ur_ls, client_ur_ls) = (member.peer_urls, member.client_urls);
+            let peer_ur_ls = member.peer_urls;
+            let client_ur_ls = member.client_urls;
             Member { id: member.member_id, name: member.name, peer_ur_ls, client_ur_ls }
         });
-        let (header, members) = (Some(self.etcd_header()), members.collect());
+        let header = Some(self.etcd_header());
+        let members = members.collect();
         Ok(Response::new(MemberListResponse { header, members }))
     }
 }
@@ -121,7 +123,8 @@ mod tests {
     use super::*;
 
     fn count(key: &'static str, range_end: &'static [u8]) -> i64 {
-        let (key, range_end) = (key.into(), Bytes::from_static(range_end));
+        let key = key.into();
+        let range_end = Bytes::from_static(range_end);
         let range = RangeRequest { key, range_end, ..Default::default() };
         let response = read(&range, 7, ResponseHeader::default());
         assert!(response.kvs.iter().all(|pair| pair.value == "7"));

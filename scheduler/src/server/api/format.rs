@@ -34,7 +34,9 @@ pub(crate) fn time(ms: u64) -> String {
 
 /// Milliseconds as `26h3m7.5s`.
 pub(crate) fn duration(ms: u64) -> String {
-    let (hours, minutes, rest) = (ms / 3_600_000, ms / 60_000 % 60, ms % 60_000);
+    let hours = ms / 3_600_000;
+    let minutes = ms / 60_000 % 60;
+    let rest = ms % 60_000;
     let seconds = format!("{}.{:03}", rest / 1000, rest % 1000);
     let seconds = seconds.trim_end_matches('0').trim_end_matches('.');
     match (hours, minutes) {

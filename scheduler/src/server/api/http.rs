@@ -155,7 +155,8 @@ pub(crate) fn readiness(driver: &Driver) -> Result<(), String> {
     if matches!(&*driver.role().borrow(), Role::Serving(_) | Role::Follower(_)) {
         return Ok(());
     }
-    let (active, all) = (driver.active().len(), driver.members.len());
+    let active = driver.active().len();
+    let all = driver.members.len();
     Err(format!("no leader; this member hears {active} of {all} members"))
 }
 
@@ -178,7 +179,8 @@ async fn metrics(
     page.extend(acceptor.metrics());
     let role = driver.role().borrow().clone();
     let has_leader = matches!(role, Role::Serving(_) | Role::Follower(_));
-    let (leaderless, active) = (driver.leaderless_for().as_secs(), driver.active().len() as u64);
+    let leaderless = driver.leaderless_for().as_secs();
+    let active = driver.active().len() as u64;
     page.gauge("leads", "1 if this member leads.", matches!(role, Role::Serving(_)).into());
     page.gauge("has_leader", "1 if this member knows a leader.", has_leader.into());
     page.gauge("leaderless_seconds", "Time since this member last knew a leader.", leaderless);
@@ -280,7 +282,8 @@ fn region_totals(core: &Scheduler, store: u64) -> RegionTotals {
 }
 
 fn store(core: &Scheduler, info: &StoreInfo, now_ms: u64) -> Value {
-    let (meta, stats) = (&info.meta, info.stats.clone().unwrap_or_default());
+    let meta = &info.meta;
+    let stats = info.stats.clone().unwrap_or_default();
     let totals = region_totals(core, meta.id);
     let labels = meta.labels.iter().map(|l| json!({ "key": l.key, "value": l.value }));
     let started_ms = u64::from(stats.start_time) * 1000;

@@ -191,7 +191,8 @@ impl MembersService for MemberChanges {
             if let [Member { peer_address, client_url, .. }] = &mut list.members[..]
                 && is_unspecified(&self.driver.members.own().peer_address)
             {
-                (*client_url, *peer_address) = (format!("http://{used}"), used);
+                *client_url = format!("http://{used}");
+                *peer_address = used;
             }
             membership::join(&list, &new, running)
         };

@@ -107,7 +107,8 @@ impl MemberExchange {
         let ids = list.members.iter().map(|member| member.id);
         let registered = ids.filter(|id| replica.is_registered((*id).into()) == Ok(true)).collect();
         let cluster_id = self.driver.known_cluster_id();
-        let (sender, list) = (Some(members.own()), Some(list));
+        let sender = Some(members.own());
+        let list = Some(list);
         let time_ms = self.driver.with_time(|leadership, _| leadership.cluster_time_ms());
         MemberView {
             cluster_id,
@@ -128,10 +129,12 @@ impl MemberExchange {
     /// Takes the view of another member and returns its id; `None` if the view is invalid or from
     /// another group.
     pub(super) async fn receive(&self, view: MemberView) -> Option<u64> {
-        let (sender, list) = (view.sender?, view.list?);
+        let sender = view.sender?;
+        let list = view.list?;
         let members = &self.driver.members;
-        let (me, known, ours) =
-            (members.me().get(), members.list(), self.driver.known_cluster_id());
+        let me = members.me().get();
+        let known = members.list();
+        let ours = self.driver.known_cluster_id();
         // Groups whose first members have the same names have the same id.
         let is_foreign = list.group_id != known.group_id
             || (ours != 0 && view.cluster_id != 0 && ours != view.cluster_id);
@@ -165,7 +168,8 @@ impl MemberExchange {
         }
         let describe = |member: &Member| format!("{} ({:?})", member.name, member.state());
         let text = list.members.iter().map(describe).collect::<Vec<_>>().join(", ");
-        let (driver, log) = (Arc::clone(&self.driver), self.log.clone());
+        let driver = Arc::clone(&self.driver);
+        let log = self.log.clone();
         let save = move || match driver.members.adopt(driver.replica.engine(), list) {
             Ok(true) => info!(log, "members changed"; "members" => text),
             Ok(false) => {}

@@ -40,7 +40,8 @@ impl Operations for Service {
         request: Request<RecoverSchedulerRequest>,
     ) -> Result<Response<RecoverSchedulerResponse>, Status> {
         let request = request.into_inner();
-        let (cluster_id, dry_run) = (request.cluster_id, request.dry_run);
+        let cluster_id = request.cluster_id;
+        let dry_run = request.dry_run;
         let recover = move |core: &mut Scheduler, now_ms| core.recover(request, now_ms);
         let outcome = match self.member_changes.check_no_other_group(cluster_id) {
             Ok(()) => self.driver.change(recover).await,

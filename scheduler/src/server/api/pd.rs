@@ -77,7 +77,8 @@ impl Service {
     ) -> Result<pdpb::PutStoreResponse, ResponseError> {
         let missing = || core::Error::Invalid { field: "store", reason: "must be set".into() };
         let store = request.store.ok_or_else(missing)?;
-        let (id, address) = (store.id, store.address.clone());
+        let id = store.id;
+        let address = store.address.clone();
         let put = self.driver.change(move |core, now_ms| {
             let planned_before = core.is_bootstrapped();
             let change = core.put_store(store, now_ms)?;
@@ -316,7 +317,8 @@ impl Pd for Service {
     ) -> Result<Response<pdpb::ScanRegionsResponse>, Status> {
         let mut caller = CallerView::of(request.metadata());
         let request = request.into_inner();
-        let (header, view) = (request.header, caller.ask([AskedKeys::start(&request.start_key)]));
+        let header = request.header;
+        let view = caller.ask([AskedKeys::start(&request.start_key)]);
         Ok(caller.remember(self.respond(header.as_ref(), self.scan_regions(request, view)).await?))
     }
 

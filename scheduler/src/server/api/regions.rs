@@ -96,7 +96,8 @@ impl Service {
         view: View,
     ) -> Result<pdpb::ScanRegionsResponse, ResponseError> {
         let find = |core: &Scheduler| {
-            let (start, end) = (&request.start_key, &request.end_key);
+            let start = &request.start_key;
+            let end = &request.end_key;
             let found = core.lookup(view).scan(start, end, limit(request.limit));
             (!found.is_empty()).then_some(found)
         };
@@ -111,7 +112,8 @@ impl Service {
         if request.ranges.is_empty() {
             return Ok(Default::default());
         }
-        let (limit, covered) = (limit(request.limit), request.contain_all_key_range);
+        let limit = limit(request.limit);
+        let covered = request.contain_all_key_range;
         let find = |core: &Scheduler| match core.lookup(view).batch_scan(
             &request.ranges,
             limit,
@@ -155,7 +157,8 @@ impl Service {
         let region = region.unwrap_or_default();
         if any_boundary && let Err(refusal) = self.allow_any_boundary().await {
             if let ResponseError::Header(error) = &refusal {
-                let (id, reason) = (region.id.into(), error.message.clone());
+                let id = region.id.into();
+                let reason = error.message.clone();
                 self.driver.with_core(|core, _| core.note_split_ids(id, Err(reason))).await?;
             }
             return Err(refusal);

@@ -76,7 +76,8 @@ async fn create(
     // A single member can ask nobody whether it had a disk before. With a random id, the group that
     // has grown from an earlier one does not take it for its member.
     let group_id = if is_alone { random() } else { configured.digest() };
-    let (me, list) = (configured.own().id, configured.first_list(group_id));
+    let me = configured.own().id;
+    let list = configured.first_list(group_id);
     let members = Members::new(configured, me, list);
     if is_alone {
         members.save(engine, members.list())?;

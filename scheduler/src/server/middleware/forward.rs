@@ -150,8 +150,8 @@ impl Forwarder {
     ) -> Option<Response> {
         self.driver.metrics.forwarded.increment();
         let caller = parts.extensions.get::<Caller>()?.id(parts.uri.path());
-        let (mut channel, request) =
-            (self.channel(leader, caller)?, forwarded_request(parts, body));
+        let mut channel = self.channel(leader, caller)?;
+        let request = forwarded_request(parts, body);
         std::future::poll_fn(|context| channel.poll_ready(context)).await.ok()?;
         let response = channel.call(request.map(tonic::body::Body::new)).await.ok()?;
         let response = response.map(Body::new);

@@ -184,7 +184,8 @@ pub(crate) struct Share {
 impl Share {
     /// Counts memory that is allocated already, whatever is free.
     pub(crate) fn count(self: &Arc<Share>, bytes: usize) -> Reservation {
-        let (share, kind) = (self.clone(), Kind::Request);
+        let share = self.clone();
+        let kind = Kind::Request;
         let mut reservation = Reservation { share, bytes: 0, kind, overdraws: false };
         reservation.resize(bytes);
         reservation
@@ -347,7 +348,8 @@ impl Reservation {
         if bytes <= self.bytes || self.overdraws {
             return true;
         }
-        let (share, more) = (&self.share, bytes - self.bytes);
+        let share = &self.share;
+        let more = bytes - self.bytes;
         if share.fits(more, is_large(bytes))
             && (self.kind == Kind::Request || !is_large(bytes) || share.fits_as_result(more))
         {
@@ -390,7 +392,8 @@ mod tests {
     #[test]
     fn bulk_loads_of_two_callers_do_not_stop_the_small_calls_of_the_first() {
         let pool = Pool::new(64 * MIB);
-        let (mut first, mut second) = (pool.share().count(0), pool.share().count(0));
+        let mut first = pool.share().count(0);
+        let mut second = pool.share().count(0);
         assert!(first.try_reserve(48 * MIB) && second.try_reserve(12 * MIB));
         let mut small: Vec<_> = (0..32).map(|_| first.another()).collect();
         assert!(small.iter_mut().all(|small| small.try_reserve(LARGE_BYTES)));
@@ -402,7 +405,8 @@ mod tests {
     #[test]
     fn a_full_pool_admits_small_calls_of_another_caller() {
         let pool = Pool::new(MIB);
-        let (_first, mut second) = (pool.share().count(2 * MIB), pool.share().count(0));
+        let _first = pool.share().count(2 * MIB);
+        let mut second = pool.share().count(0);
         assert!(second.try_reserve(GUARANTEED_BYTES - 1));
         assert!(!second.another().try_reserve(2) && pool.is_short());
     }
@@ -441,7 +445,8 @@ mod tests {
         let share = pool.share();
         let [mut first, mut second] = [(); 2].map(|()| share.count(24 * MIB));
         assert!(first.try_grow_request(40 * MIB) && !second.try_grow_request(40 * MIB));
-        let (mut result, mut next) = (first.another(), first.another());
+        let mut result = first.another();
+        let mut next = first.another();
         assert!(result.try_grow_result(99 * MIB) && !next.try_grow_result(MIB));
         assert!(pool.share().count(0).try_reserve(12 * MIB), "another caller has its share");
         next.merge(result);

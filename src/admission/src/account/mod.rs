@@ -254,7 +254,8 @@ impl Account {
 
     /// Counts requests, and waits until the rate allows them.
     pub(crate) async fn pace(&self, requests: usize, delay_max: Duration) -> Result<(), Exceeded> {
-        let (now_ns, max) = (self.shared.now_ns(), self.limits.requests_per_second.get());
+        let now_ns = self.shared.now_ns();
+        let max = self.limits.requests_per_second.get();
         let delay = self.rate.delay(now_ns);
         if delay > delay_max {
             return Err(Exceeded::Rate { max });
@@ -301,7 +302,8 @@ mod tests {
 
     #[test]
     fn requests_beyond_those_of_one_second_wait() {
-        let (rate, now) = (Rate::default(), 60 * SECOND_NS);
+        let rate = Rate::default();
+        let now = 60 * SECOND_NS;
         rate.take(100, 100, now);
         assert_eq!(rate.delay(now), Duration::ZERO);
         rate.take(50, 100, now);

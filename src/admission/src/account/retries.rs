@@ -64,7 +64,8 @@ pub(crate) struct Retries(Mutex<Vec<Kept>>);
 
 impl Retries {
     pub(crate) fn keep(&self, request: Fingerprint, place: Place, traffic: &Arc<Traffic>) {
-        let (connection, read_bytes) = (Arc::downgrade(traffic), traffic.read_bytes());
+        let connection = Arc::downgrade(traffic);
+        let read_bytes = traffic.read_bytes();
         let mut kept = self.0.lock();
         if kept.len() < KEPT_MAX {
             kept.push(Kept { request, place, connection, read_bytes, ticks: 0, quiet_ticks: 0 });
@@ -104,7 +105,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_place_is_kept_for_the_same_request_in_any_region_until_its_connection_is_quiet() {
-        let (pool, retries, traffic) = (Pool::new(1 << 20), Retries::default(), traffic());
+        let pool = Pool::new(1 << 20);
+        let retries = Retries::default();
+        let traffic = traffic();
         let of = |message: &[u8]| Fingerprint::of(message, message.len());
         let (grant, granted) = oneshot::channel();
         retries.keep(of(b"\x0a\x01Rfirst"), Place::Granted(pool.share().count(1)), &traffic);

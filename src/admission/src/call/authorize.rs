@@ -158,7 +158,8 @@ mod tests {
         let files = concat!(env!("CARGO_MANIFEST_DIR"), "/../../proto/proto");
         for file in std::fs::read_dir(files).unwrap() {
             let text = std::fs::read_to_string(file.unwrap().path()).unwrap();
-            let (mut package, mut service) = ("", "");
+            let mut package = "";
+            let mut service = "";
             for line in text.lines() {
                 match line.trim().split([' ', ';', '(']).collect::<Vec<_>>()[..] {
                     ["package", name, ..] => package = name,

@@ -68,7 +68,8 @@ where
             let refusal = Status::unauthenticated("the caller is unknown");
             return Box::pin(async { Ok(refusal.into_http()) });
         };
-        let (uri, headers) = (request.uri(), request.headers());
+        let uri = request.uri();
+        let headers = request.headers();
         let mut method = Method::of(self.1, uri.path());
         if method.has_batches && headers.get(FORWARD_KEY).is_some_and(|to| !to.is_empty()) {
             method.framing = Framing::Stream;

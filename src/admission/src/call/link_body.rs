@@ -42,7 +42,8 @@ impl Current {
     fn check(&mut self, method: Method, mut data: &[u8]) -> Result<(), Rejected> {
         while let [byte, after @ ..] = data {
             if let Some(place) = self.prefix.get_mut(self.received) {
-                (*place, data) = (*byte, after);
+                *place = *byte;
+                data = after;
                 self.received += 1;
                 continue;
             }

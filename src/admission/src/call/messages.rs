@@ -80,7 +80,8 @@ pub(crate) fn limit_body(request: &mut Request<Body>, call: &Arc<Call>, method: 
         let batches = BatchMessages { messages, postponed };
         request.extensions_mut().insert(Arc::new(Mutex::new(Some(batches))));
     } else {
-        let (messages, call) = (messages.peekable(), call.clone());
+        let messages = messages.peekable();
+        let call = call.clone();
         *request.body_mut() = Body::new(MessageBody { messages, call, framing: method.framing });
     }
 }
@@ -144,7 +145,8 @@ impl Reader {
             return Err(self.call.refuse(Exceeded::Size { bytes, max }));
         }
         self.rest.advance(PREFIX_BYTES);
-        (self.split_length, self.split_left) = (bytes, bytes);
+        self.split_length = bytes;
+        self.split_left = bytes;
         Ok(())
     }
 
@@ -238,7 +240,8 @@ impl Reader {
         memory: &mut Reservation,
         length: usize,
     ) -> Result<Bytes, Status> {
-        let (bytes, need) = (PREFIX_BYTES + length, self.need(length, 0)?);
+        let bytes = PREFIX_BYTES + length;
+        let need = self.need(length, 0)?;
         if self.is_stream() || !is_large(need) {
             self.reserve(memory, need).await?;
         } else {

@@ -61,7 +61,8 @@ impl Call {
     pub(crate) fn new(account: Arc<Account>, traffic: Arc<Traffic>, uri: Uri) -> Call {
         account.calls.fetch_add(1, Relaxed);
         let memory = account.memory.count(0);
-        let (request, (refusal, discarded)) = (Mutex::new(memory.another()), Default::default());
+        let request = Mutex::new(memory.another());
+        let (refusal, discarded) = Default::default();
         Call { account, traffic, uri, is_relayed_part: false, memory, request, refusal, discarded }
     }
 
@@ -169,7 +170,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_caller_beyond_its_limits_can_still_check_the_health() {
-        let (requests_per_second, calls_max) = (NonZero::<u64>::MIN, NonZero::<usize>::MIN);
+        let requests_per_second = NonZero::<u64>::MIN;
+        let calls_max = NonZero::<usize>::MIN;
         let limits = CallerLimits { requests_per_second, calls_max, ..CallerLimits::default() };
         let log = slog::Logger::root(slog::Discard, slog::o!());
         let account =

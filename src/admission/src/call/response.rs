@@ -75,7 +75,8 @@ impl ResponseBody {
     }
 
     fn count(&mut self, data: Bytes) -> Bytes {
-        let (empty, mut bytes) = (|| self.call.account.memory.count(0), data.len());
+        let empty = || self.call.account.memory.count(0);
+        let mut bytes = data.len();
         let mut memory = self.memory.take().unwrap_or_else(empty);
         match self.framing {
             Framing::Stream => {

@@ -166,7 +166,8 @@ impl<'a> Descriptors<'a> {
             Type::Bytes | Type::String => return HANDLE_BYTES,
             _ => return NUMBER_BYTES,
         };
-        let (mut bytes, mut oneofs) = (NUMBER_BYTES, vec![0; message.oneof_decl.len()]);
+        let mut bytes = NUMBER_BYTES;
+        let mut oneofs = vec![0; message.oneof_decl.len()];
         for field in &message.field {
             let own =
                 if is_on_heap(message, field) { HANDLE_BYTES } else { self.value_bytes(field) };
@@ -211,7 +212,8 @@ impl Schema {
     /// Takes an encoded `FileDescriptorSet`.
     pub fn decode(descriptors: &[u8]) -> Schema {
         let files = FileDescriptorSet::decode(descriptors).expect("the build has written them");
-        let (mut descriptors, mut methods) = (Descriptors::default(), BTreeMap::new());
+        let mut descriptors = Descriptors::default();
+        let mut methods = BTreeMap::new();
         for file in &files.file {
             descriptors.add(&format!(".{}", file.package()), &file.message_type);
         }

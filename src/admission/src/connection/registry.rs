@@ -92,7 +92,9 @@ impl Activity {
 
 impl Registry {
     pub(super) fn new(max: usize, log: slog::Logger) -> Arc<Registry> {
-        let (start, state, closed) = (Instant::now(), Mutex::default(), Notify::new());
+        let start = Instant::now();
+        let state = Mutex::default();
+        let closed = Notify::new();
         Arc::new(Registry { max, start, state, closed, log })
     }
 
@@ -278,7 +280,8 @@ mod tests {
     #[tokio::test]
     async fn a_caller_with_all_places_gives_one_up_to_another() {
         let (registry, mut clients) = full().await;
-        let (new, other) = (registry.register().await, CallerId::Name("other".to_owned()));
+        let new = registry.register().await;
+        let other = CallerId::Name("other".to_owned());
         assert_eq!(new.admit_client(&CALLER, 7).await, Err(Exceeded::Connections { max: 7 }));
         assert_eq!(new.admit_client(&other, 7).now_or_never(), None);
         assert!(clients.pop().unwrap().activity.is_closing());

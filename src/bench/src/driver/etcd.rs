@@ -122,8 +122,8 @@ impl Etcd {
         path: &'static str,
         request: impl prost::Message + 'static,
     ) -> Result<R> {
-        let (mut grpc, path) =
-            (tonic::client::Grpc::new(self.channel()), PathAndQuery::from_static(path));
+        let mut grpc = tonic::client::Grpc::new(self.channel());
+        let path = PathAndQuery::from_static(path);
         grpc.ready().await?;
         let codec = tonic_prost::ProstCodec::default();
         Ok(grpc.unary(tonic::Request::new(request), path, codec).await?.into_inner())
@@ -255,7 +255,8 @@ impl Driver for Etcd {
     async fn update(&self, keys: Vec<Bytes>, change: Change) -> Result {
         loop {
             let found = self.read_revisions(&keys).await?;
-            let (mut unchanged, mut puts) = (Vec::new(), Vec::new());
+            let mut unchanged = Vec::new();
+            let mut puts = Vec::new();
             for key in &keys {
                 let old = found.iter().find(|old| old.key == *key);
                 let revision = old.map_or(0, |old| old.mod_revision);

@@ -59,7 +59,8 @@ mod tests {
 
     #[test]
     fn delays_double_up_to_the_maximum() {
-        let (min, max) = (Duration::from_millis(4), Duration::from_millis(64));
+        let min = Duration::from_millis(4);
+        let max = Duration::from_millis(64);
         let mut backoff = Backoff::new(min, max);
         let mut jitter = Jitter::new(7);
         let mut step = min;

@@ -94,7 +94,8 @@ impl Scan {
                 RouteKey::Before(end) => Missing::Below(end),
             });
         };
-        let (region_start, region_end) = (&route.region.start_key, &route.region.end_key);
+        let region_start = &route.region.start_key;
+        let region_end = &route.region.end_key;
         let beyond = !region_end.is_empty() && (self.end.is_empty() || *region_end < self.end);
         let remaining = u32::try_from(self.remaining.unwrap_or(u64::MAX)).unwrap_or(u32::MAX);
         Next::Page(Page {

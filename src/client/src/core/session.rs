@@ -306,9 +306,11 @@ mod tests {
     #[test]
     fn sessions_stay_open_in_all_parts_after_a_split() {
         let mut pool = pool();
-        let (idle, busy) = (open(&mut pool, 1), open(&mut pool, 1));
+        let idle = open(&mut pool, 1);
+        let busy = open(&mut pool, 1);
         let other = open(&mut pool, 9);
-        let (idle_id, busy_id) = (idle.client_id, busy.client_id);
+        let idle_id = idle.client_id;
+        let busy_id = busy.client_id;
         pool.put_back(idle, Some(id(1)));
         pool.inherit(id(1), id(2));
         assert!(pool.is_open_in(idle_id, id(2)) && pool.is_open_in(busy_id, id(2)));
@@ -351,7 +353,8 @@ mod tests {
         check(&pool);
         assert!(pool.sessions.len() <= SESSIONS_MAX);
         assert!(pool.by_region.len() <= SESSIONS_MAX * REGIONS_MAX);
-        let (known, newest) = (id(300_000), id(300_001));
+        let known = id(300_000);
+        let newest = id(300_001);
         for successor in 0..1_000 {
             pool.inherit(known, id(2_000_000 + successor));
         }

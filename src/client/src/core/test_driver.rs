@@ -34,7 +34,8 @@ impl TestDriver {
     pub(super) fn new(boundaries: &[&str]) -> TestDriver {
         let mut core = Core::new(Settings::default(), 1);
         core.regions = regions(boundaries.iter().map(|key| encode(key.as_bytes())));
-        let (now, timestamp) = (Instant(0), 1_000 << 18);
+        let now = Instant(0);
+        let timestamp = 1_000 << 18;
         TestDriver { core, now, commands: Vec::new(), timestamp, after_split: None }
     }
 
@@ -83,7 +84,8 @@ impl TestDriver {
 
 /// The regions 1, 2, … that cover all keys and are split at `boundaries`, which must ascend.
 pub(super) fn regions(boundaries: impl IntoIterator<Item = Bytes>) -> RegionCache {
-    let (mut cache, mut start_key) = (RegionCache::default(), Bytes::new());
+    let mut cache = RegionCache::default();
+    let mut start_key = Bytes::new();
     for (id, end_key) in (1..).zip(boundaries.into_iter().chain([Bytes::new()])) {
         assert!(cache.insert(region(id, start_key, end_key.clone(), 1), None));
         start_key = end_key;

@@ -159,7 +159,8 @@ fn encode_plain_write(context: Option<Context>, mutations: &[Mutation]) -> Reque
 }
 
 fn raw_put(context: Option<Context>, key: &Bytes, value: &Bytes, ttl: u64) -> RequestCmd {
-    let (key, value) = (key.clone(), value.clone());
+    let key = key.clone();
+    let value = value.clone();
     RequestCmd::RawPut(kvrpcpb::RawPutRequest { context, key, value, ttl, ..Default::default() })
 }
 
@@ -184,7 +185,8 @@ fn encode_mutation(mutation: &Mutation) -> flotillapb::Mutation {
         }
         Mutation::Delete { key } => mutation::Op::Delete(mutation::Delete { cf, key: key.clone() }),
         Mutation::Append { key, suffix } => {
-            let (key, value) = (key.clone(), suffix.clone());
+            let key = key.clone();
+            let value = suffix.clone();
             mutation::Op::Append(mutation::Append { cf, key, value, now_ms: 0 })
         }
         // Stores refuse it among other mutations; alone it is sent as a `CompareAndSwap` message.
@@ -416,7 +418,8 @@ mod tests {
         };
         assert_eq!(wire.session, Some(flotillapb::Session { client_id: 7, sequence: 8 }));
         assert_eq!((wire.expected, &wire.value[..]), (None, &b"v"[..]));
-        let (swapped, previous) = (false, Some(Bytes::from("old")));
+        let swapped = false;
+        let previous = Some(Bytes::from("old"));
         let result = write_result::Result::Swapped(write_result::Swapped {
             swapped,
             previous: previous.clone(),

@@ -140,7 +140,8 @@ impl Link {
             silence: Silence::default(),
         })));
         let task = shared.clone();
-        let (address, security) = (address.to_owned(), security.clone());
+        let address = address.to_owned();
+        let security = security.clone();
         tokio::spawn(async move {
             let reason = task.run(&address, &security).await;
             task.fail_all(&reason);

@@ -41,7 +41,8 @@ fn echo_batch(batch: BatchCommandsRequest) -> BatchCommandsResponse {
 /// Starts a server that runs as long as the runtime. Returns its address and the number of
 /// stream messages it has read.
 async fn serve(behavior: Behavior) -> (String, Arc<AtomicUsize>) {
-    let (messages, (listener, address)) = (Arc::new(AtomicUsize::new(0)), listen().await);
+    let messages = Arc::new(AtomicUsize::new(0));
+    let (listener, address) = listen().await;
     let counted = Arc::clone(&messages);
     let respond = move |batch: Result<BatchCommandsRequest, Status>| {
         counted.fetch_add(1, Ordering::SeqCst);

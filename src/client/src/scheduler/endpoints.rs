@@ -143,7 +143,8 @@ mod tests {
 
     #[test]
     fn removed_members_make_room_for_new_ones() {
-        let (mut replaced, mut added) = (endpoints(), endpoints());
+        let mut replaced = endpoints();
+        let mut added = endpoints();
         for port in 2..2 * LEARNED_MAX {
             let members = [format!("a:{port}")];
             let in_use = replaced.in_use();

@@ -88,7 +88,8 @@ impl Member {
         let mut state = self.lead()?;
         state.clock += u64::from(count);
         state.timestamp_messages += 1;
-        let (physical, logical) = (state.clock as i64 >> 18, state.clock as i64 % (1 << 18));
+        let physical = state.clock as i64 >> 18;
+        let logical = state.clock as i64 % (1 << 18);
         let timestamp = Some(Timestamp { physical, logical, ..Default::default() });
         Ok(TsoResponse { header: header(), count, timestamp, breaks_revision: 0 })
     }
@@ -210,7 +211,8 @@ async fn after_a_failure_one_search_finds_a_leader_that_was_not_configured() {
 
 #[tokio::test]
 async fn a_hedged_call_does_not_wait_for_a_leader_that_hangs() {
-    let (members, (_never_accepting, hanging)) = (Members::start(2).await, listen().await);
+    let members = Members::start(2).await;
+    let (_never_accepting, hanging) = listen().await;
     let scheduler = lazy(&[hanging.clone(), members.address(1)], CLUSTER);
     scheduler.endpoints.lock().switch_to(&hanging);
     assert_eq!(scheduler.call_hedged(TIMEOUT, alloc_id).await.unwrap().id, 1);

@@ -58,7 +58,8 @@ impl LockAttempt {
         if request.keys.is_empty() {
             return;
         }
-        let (client, release) = (self.client.clone(), Command::PessimisticRollback(request));
+        let client = self.client.clone();
+        let release = Command::PessimisticRollback(request);
         self.client.driver.background.start(async move {
             // On an error other clients release the locks when they have expired.
             let _ = client.execute(vec![release.clone()]).await;
@@ -124,7 +125,8 @@ impl LockHeartbeat {
         start_ts: u64,
         ttl: Duration,
     ) -> LockHeartbeat {
-        let (client, primary) = (client.clone(), primary.clone());
+        let client = client.clone();
+        let primary = primary.clone();
         let heartbeats = async move {
             let began = tokio::time::Instant::now();
             let mut pause = first;
@@ -132,7 +134,8 @@ impl LockHeartbeat {
                 tokio::time::sleep(pause).await;
                 let Client { driver, settings } = &client;
                 let deadline = driver.deadline(settings);
-                let (primary, ttl_ms) = (primary.clone(), LOCK_TTL.as_millis() as u64);
+                let primary = primary.clone();
+                let ttl_ms = LOCK_TTL.as_millis() as u64;
                 let beat = HeartBeat::new(primary, start_ts, ttl_ms, settings, deadline);
                 match driver.drive(beat, settings, deadline).await {
                     Ok(()) => pause = LOCK_TTL / 2,

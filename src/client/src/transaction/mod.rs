@@ -316,7 +316,8 @@ impl Transaction {
 
     /// Sets the value of a key.
     pub async fn put(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<()> {
-        let (key, value) = (key.into(), value.into());
+        let key = key.into();
+        let value = value.into();
         check_key(&key).and_then(|()| check_value(&value))?;
         self.lock_if_pessimistic(std::slice::from_ref(&key)).await?;
         self.buffer.put(key, value)
@@ -326,7 +327,8 @@ impl Transaction {
     /// [`Error::AlreadyExists`]: returned here in a pessimistic transaction, and by the commit in
     /// an optimistic one.
     pub async fn insert(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<()> {
-        let (key, value) = (key.into(), value.into());
+        let key = key.into();
+        let value = value.into();
         check_key(&key).and_then(|()| check_value(&value))?;
         if self.options.mode == Mode::Optimistic {
             return self.buffer.insert(key, value);
@@ -382,7 +384,8 @@ impl Transaction {
             lock_ttl_ms: self.ttl_ms(LOCK_TTL),
             first: self.primary.is_none(),
         };
-        let (client, primary) = (self.snapshot.client(), request.primary.clone());
+        let client = self.snapshot.client();
+        let primary = request.primary.clone();
         let start_heartbeat = || LockHeartbeat::start(client, &primary, self.start_ts(), LOCK_TTL);
         let heartbeat = self.primary.is_none().then(start_heartbeat);
         match LockAttempt::new(client, request, &self.locked).acquire().await {
@@ -458,7 +461,8 @@ impl Transaction {
         let mut mutations = self.buffer.mutations();
         let written: BTreeSet<Bytes> = mutations.iter().map(|m| m.key.clone()).collect();
         for key in self.locked.difference(&written) {
-            let (op, key) = (Op::Lock as i32, key.clone());
+            let op = Op::Lock as i32;
+            let key = key.clone();
             mutations.push(Mutation { op, key, ..Mutation::default() });
         }
         mutations
@@ -510,7 +514,8 @@ async fn commit(
     heartbeat: Option<LockHeartbeat>,
 ) -> Result<u64> {
     let Client { driver, settings } = &client;
-    let (primary, start_ts) = (plan.primary.clone(), plan.start_ts);
+    let primary = plan.primary.clone();
+    let start_ts = plan.start_ts;
     let deadline = driver.deadline(settings);
     let mut machine = Commit::with_disk_full_opt(plan, disk_full_opt, settings, deadline);
     if let Some(bound) = bound {
@@ -530,7 +535,8 @@ impl Drop for Transaction {
         if self.ended || (self.buffer.is_empty() && self.locked.is_empty()) {
             return;
         }
-        let (start_ts, keys) = (self.start_ts(), self.buffer.len().max(self.locked.len()));
+        let start_ts = self.start_ts();
+        let keys = self.buffer.len().max(self.locked.len());
         let message = format!(
             "the transaction {start_ts} was dropped with {keys} keys written or locked; it is rolled back"
         );

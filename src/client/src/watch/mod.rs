@@ -215,7 +215,8 @@ impl Watch {
 
     /// Fails once in each time budget for which a lock holds the cursor.
     fn report_hold(&mut self) -> Result<()> {
-        let (now, budget) = (self.client.driver.now(), self.client.settings.budget);
+        let now = self.client.driver.now();
+        let budget = self.client.settings.budget;
         match self.feed.held(now) {
             Some((time, reason)) if time.min(now.since(self.reported_at)) >= budget => {
                 self.reported_at = now;

@@ -27,7 +27,8 @@ const EXPIRY_WAIT_MIN: Duration = Duration::from_millis(500);
 impl Client {
     /// Watches the newest state of up to 10,000 raw keys with up to 64 MiB.
     pub fn watch_raw(&self, range: WatchRange) -> RawWatch {
-        let (wakeups, now) = (Wakeups::new(self, &range, true), self.driver.now());
+        let wakeups = Wakeups::new(self, &range, true);
+        let now = self.driver.now();
         RawWatch { client: self.clone(), range, wakeups, state: None, next_scan: Some((now, now)) }
     }
 }
@@ -80,9 +81,12 @@ impl RawWatch {
 
     /// Reads the range, and plans the next scan.
     async fn scan(&mut self) -> Result<BTreeMap<Bytes, Bytes>> {
-        let (began, WatchRange { start, end }) = (self.client.driver.now(), self.range.clone());
+        let began = self.client.driver.now();
+        let WatchRange { start, end } = self.range.clone();
         let mut pages = self.client.scan_entries(RawCf::Default, ScanOptions::range(start, end));
-        let (mut pairs, mut bytes, mut first_expiry_ms) = (BTreeMap::new(), 0, u64::MAX);
+        let mut pairs = BTreeMap::new();
+        let mut bytes = 0;
+        let mut first_expiry_ms = u64::MAX;
         while let Some(page) = pages.next_page().await? {
             for entry in page {
                 bytes += entry.key.len() + entry.value.len();

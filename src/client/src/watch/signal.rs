@@ -14,7 +14,8 @@ impl Client {
     /// Tells when transactional data of a range may have been written, for a program that knows
     /// best how to read them.
     pub fn write_signal(&self, range: WatchRange) -> WriteSignal {
-        let (wakeups, last) = (Wakeups::new(self, &range, false), self.driver.now());
+        let wakeups = Wakeups::new(self, &range, false);
+        let last = self.driver.now();
         WriteSignal { client: self.clone(), wakeups, last }
     }
 }

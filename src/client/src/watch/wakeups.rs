@@ -49,7 +49,8 @@ pub(super) struct Wakeups {
 impl Wakeups {
     pub(super) fn new(client: &Client, range: &WatchRange, raw: bool) -> Wakeups {
         let context = Some(Context { cluster_id: client.cluster_id(), ..Context::default() });
-        let (start_key, end_key) = (range.start.clone(), range.end.clone());
+        let start_key = range.start.clone();
+        let end_key = range.end.clone();
         let request = WaitForWriteRequest { context, start_key, end_key, raw, mark: NO_MARK };
         let (marks, running, answered) = Default::default();
         let driver = Arc::clone(&client.driver);
@@ -115,7 +116,8 @@ impl Wakeups {
     }
 
     fn ask(&mut self, store: StoreId) {
-        let (driver, mark) = (Arc::clone(&self.driver), self.marks[&store]);
+        let driver = Arc::clone(&self.driver);
+        let mark = self.marks[&store];
         if !driver.waiting_links.contains(store) {
             self.marks.remove(&store);
             return;

@@ -170,10 +170,12 @@ async fn an_undetermined_commit_is_not_repeated_after_a_handled_deadlock() {
     let client = cluster.client(settings()).await;
     let mut rival = client.begin(TxnOptions::pessimistic()).await.expect("it begins");
     rival.put("a", "rival").await.expect("nobody else locks the key");
-    let (rival, runs) = (Arc::new(Mutex::new(Some(rival))), AtomicU32::new(0));
+    let rival = Arc::new(Mutex::new(Some(rival)));
+    let runs = AtomicU32::new(0);
     let outcome = client.run(TxnOptions::pessimistic(), |txn| {
         runs.fetch_add(1, Ordering::SeqCst);
-        let (cluster, rival) = (cluster.clone(), rival.lock().take());
+        let cluster = cluster.clone();
+        let rival = rival.lock().take();
         Box::pin(async move {
             txn.put("b", "body").await?;
             if let Some(mut rival) = rival {

@@ -162,7 +162,8 @@ impl Shared {
         tokio::spawn(async move {
             while let Some(Ok(batch)) = batches.next().await {
                 for (id, request) in batch.request_ids.into_iter().zip(batch.requests) {
-                    let (shared, sender) = (Arc::clone(&self), sender.clone());
+                    let shared = Arc::clone(&self);
+                    let sender = sender.clone();
                     tokio::spawn(async move {
                         let cmd = request.cmd.expect("a command");
                         let Some(cmd) = shared.respond(cmd).await else {
@@ -185,7 +186,8 @@ impl Shared {
     fn members(&self, _: GetMembersRequest) -> GetMembersResponse {
         let url = format!("http://{}", self.address);
         let member = Member { member_id: 1, client_urls: vec![url], ..Default::default() };
-        let (members, leader) = (vec![member.clone()], Some(member));
+        let members = vec![member.clone()];
+        let leader = Some(member);
         GetMembersResponse { header: header(), members, leader, ..Default::default() }
     }
 
@@ -214,7 +216,8 @@ impl Shared {
         let mut cluster = self.cluster.lock();
         let last = (0..count).map(|_| cluster.timestamp()).last();
         let last = last.expect("at least one was requested");
-        let (physical, logical) = ((last >> 18) as i64, (last & ((1 << 18) - 1)) as i64);
+        let physical = (last >> 18) as i64;
+        let logical = (last & ((1 << 18) - 1)) as i64;
         let timestamp = Some(Timestamp { physical, logical, ..Default::default() });
         TsoResponse { header: header(), count, timestamp, breaks_revision: 0 }
     }
@@ -297,7 +300,8 @@ fn process(cluster: &mut Cluster, cmd: RequestCmd) -> ResponseCmd {
         RequestCmd::RawGetKeyTtl(r) => {
             let found = RAW_KEYS.iter().find(|(key, _)| r.cf == "write" && r.key == key.as_bytes());
             let ttl = found.and_then(|(_, ttl)| *ttl);
-            let (not_found, ttl) = (ttl.is_none(), ttl.unwrap_or(0));
+            let not_found = ttl.is_none();
+            let ttl = ttl.unwrap_or(0);
             ResponseCmd::RawGetKeyTtl(RawGetKeyTtlResponse { ttl, not_found, ..Default::default() })
         }
         command => cluster.serve_command(command),

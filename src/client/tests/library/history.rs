@@ -67,7 +67,8 @@ impl History {
             let (key, commit_ts) = Key::split(cursor.key()).expect("written by the stores");
             let write = Write::decode(cursor.value()).expect("written by the stores");
             if write.kind == WriteKind::Put {
-                let (key, start_ts) = (key.to_user(), write.start_ts.get());
+                let key = key.to_user();
+                let start_ts = write.start_ts.get();
                 let value = write.short_value.expect("balances are short");
                 let commits = history.commits.entry(start_ts).or_default();
                 commits.insert(key.clone(), commit_ts.get());

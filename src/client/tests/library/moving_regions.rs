@@ -235,7 +235,8 @@ impl Run {
                     if caller.uncertain.is_empty() {
                         assert_eq!(seen, wanted);
                     } else {
-                        let (seen, wanted) = (sure(seen), sure(wanted));
+                        let seen = sure(seen);
+                        let wanted = sure(wanted);
                         let both = seen.len().min(wanted.len());
                         assert_eq!(seen[..both], wanted[..both]);
                     }

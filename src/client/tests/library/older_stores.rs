@@ -10,7 +10,8 @@ use crate::grpc_cluster::GrpcCluster;
 async fn expiries_that_a_scan_lacks_are_read_key_by_key() {
     let client = GrpcCluster::start().await.client(Settings::default()).await;
     let in_500_seconds = || SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64 + 500_000;
-    let (earliest, mut found) = (in_500_seconds(), Vec::new());
+    let earliest = in_500_seconds();
+    let mut found = Vec::new();
     let mut scanner = client.scan_entries(RawCf::Write, ScanOptions::default());
     while let Some(page) = scanner.next_page().await.unwrap() {
         found.extend(page);

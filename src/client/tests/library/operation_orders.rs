@@ -97,7 +97,8 @@ fn cases() -> Vec<Case> {
 async fn run_operations(case: &Case, txn: &mut Transaction) -> Model {
     let mut model = Model::default();
     for (at, operation) in case.operations.iter().enumerate() {
-        let (key, value) = (case.key.clone(), Bytes::from(format!("written {at}")));
+        let key = case.key.clone();
+        let value = Bytes::from(format!("written {at}"));
         match operation {
             Operation::Get => assert_eq!(txn.get(key).await, Ok(model.visible(case)), "{case:?}"),
             Operation::Put => {

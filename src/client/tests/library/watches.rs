@@ -67,7 +67,8 @@ impl Watched {
         let started = keys.map(|key| (self.prewrite(&key, 3000), key));
         let commit_ts = self.cluster.timestamp();
         started.map(|(start_ts, key)| {
-            let (context, keys) = (self.context(&key), vec![key.clone()]);
+            let context = self.context(&key);
+            let keys = vec![key.clone()];
             let request = CommitRequest {
                 context,
                 keys,
@@ -94,7 +95,8 @@ fn a_backlog_is_delivered_in_order_within_the_memory_and_in_whole_timestamps() {
     let mut watched = Watched::new();
     let committed: Vec<Change> = (0..300).flat_map(|number| watched.commit_pair(number)).collect();
     watched.feed.bytes_max = 50 * committed[0].size_bytes();
-    let (mut delivered, mut rounds) = (Vec::new(), 0);
+    let mut delivered = Vec::new();
+    let mut rounds = 0;
     while rounds == 0 || watched.feed.is_behind() {
         let changes = watched.round();
         assert!(changes.len() <= 64 && changes.len().is_multiple_of(2), "{}", changes.len());
@@ -144,7 +146,8 @@ fn slow_pages_are_read_one_at_a_time() {
     let mut watched = Watched::new();
     let mut most_in_flight = |step_ms| {
         let round = |_: &_, _| Round::new(watched.feed.clone(), settings().budget);
-        let (mut driver, mut most) = (MachineDriver::start(&watched.cluster, round), 0);
+        let mut driver = MachineDriver::start(&watched.cluster, round);
+        let mut most = 0;
         while !driver.step(&mut watched.cluster, &mut watched.core) {
             watched.cluster.clock_ms += step_ms;
             most = most.max(driver.task_count());

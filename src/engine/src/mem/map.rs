@@ -114,7 +114,8 @@ impl CowMap {
 
     /// Removes the keys in `[start, end)`.
     pub(super) fn remove_range(&mut self, start: &[u8], end: &[u8]) {
-        let (from, to) = (self.lower_bound(start), self.lower_bound(end));
+        let from = self.lower_bound(start);
+        let to = self.lower_bound(end);
         if from < to {
             self.remove_between(from, to);
         }
@@ -235,7 +236,8 @@ mod tests {
         fn equals_a_btree_map_and_never_changes_a_clone(
             changes in prop::collection::vec(change(), 0..1500),
         ) {
-            let (mut map, mut model) = (CowMap::default(), BTreeMap::new());
+            let mut map = CowMap::default();
+            let mut model = BTreeMap::new();
             let mut forks = Vec::new();
             for change in changes {
                 match change {

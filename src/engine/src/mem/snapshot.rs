@@ -164,12 +164,14 @@ impl Iter for MemIter<'_> {
     }
 
     fn next(&mut self) -> Result<bool> {
-        let (map, position) = (self.map, self.position());
+        let map = self.map;
+        let position = self.position();
         self.forward(map.at(position).0, map.after(position))
     }
 
     fn prev(&mut self) -> Result<bool> {
-        let (map, position) = (self.map, self.position());
+        let map = self.map;
+        let position = self.position();
         self.backward(Some(map.at(position).0), map.before(position))
     }
 

@@ -120,8 +120,8 @@ fn a_failed_write_is_invisible_but_may_be_on_the_disk() {
 #[test]
 fn a_failed_sync_of_an_overlapping_pair_fails_the_other_too() {
     let engine = with_one_synced_and_two_unsynced_writes();
-    let (first, second) =
-        (engine.begin_sync().expect("begin"), engine.begin_sync().expect("begin"));
+    let first = engine.begin_sync().expect("begin");
+    let second = engine.begin_sync().expect("begin");
     engine.fail_next_sync("lost");
     assert!(matches!(engine.finish_sync(first), Err(Error::Io { .. })));
     assert!(matches!(engine.finish_sync(second), Err(Error::Poisoned(_))));
@@ -288,7 +288,8 @@ mod crashes {
         fn leave_a_prefix_with_all_synced_batches(
             steps in prop::collection::vec(step(), 1..80),
         ) {
-            let (mut engine, mut model) = (MemEngine::new(), Model::default());
+            let mut engine = MemEngine::new();
+            let mut model = Model::default();
             let mut begun: Vec<(SyncToken, usize)> = Vec::new();
             for (value, step) in steps.into_iter().enumerate() {
                 match step {

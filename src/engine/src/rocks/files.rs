@@ -152,8 +152,10 @@ mod tests {
 
     /// A file with the keys `[start, end)`, of which each takes 1 KiB unless it is a tombstone.
     fn file(level: i32, (start, end): (u8, u8), values: u64, tombstones: u64) -> File {
-        let (start, end) = (vec![start].into(), vec![end].into());
-        let (bytes, entries) = (values * 1024 + tombstones * 10, values + tombstones);
+        let start = vec![start].into();
+        let end = vec![end].into();
+        let bytes = values * 1024 + tombstones * 10;
+        let entries = values + tombstones;
         File { level, start, end, bytes, entries, tombstones }
     }
 
@@ -165,7 +167,8 @@ mod tests {
 
     #[test]
     fn tombstones_count_against_the_data_that_they_overlap() {
-        let (narrow, wide) = (file(0, (7, 9), 0, 20_000), file(0, (0, 100), 0, 20_000));
+        let narrow = file(0, (7, 9), 0, 20_000);
+        let wide = file(0, (0, 100), 0, 20_000);
         let files = above_100_files(&[wide, narrow.clone(), file(5, (50, 51), 0, 900)]);
         assert_eq!(files.dense_in_tombstones(), [bounds(&narrow)]);
     }

@@ -56,7 +56,8 @@ impl RocksEngine {
         let disk = |error| IngestError::Disk(classify("write a file to ingest", error));
         let options = self.options.family_options(cf);
         let mut writer = SstFileWriter::create(&options);
-        let (mut pairs, mut last) = (0, Bytes::new());
+        let mut pairs = 0;
+        let mut last = Bytes::new();
         for pair in sorted {
             let (key, value) = pair.map_err(IngestError::Source)?;
             if pairs == 0 {
@@ -65,7 +66,8 @@ impl RocksEngine {
                 return Err(IngestError::Source(Error::Unsorted { position: pairs }));
             }
             writer.put(&key, &value).map_err(disk)?;
-            (pairs, last) = (pairs + 1, key);
+            pairs = pairs + 1;
+            last = key;
         }
         if pairs > 0 {
             writer.finish().map_err(disk)?;

@@ -100,7 +100,8 @@ fn list_keys(db: &Database, cf: Cf, range: KeyRange, keys: &mut Vec<Bytes>) -> R
     let mut options = ReadOptions::default();
     options.set_max_skippable_internal_keys(SKIPPED_MAX);
     let mut iter = RocksIter::new(db, cf, range, Scope::AllKeys, options);
-    let (mut valid, mut bytes) = (iter.seek_to_first()?, 0);
+    let mut valid = iter.seek_to_first()?;
+    let mut bytes = 0;
     while valid {
         keys.push(Bytes::copy_from_slice(iter.key()));
         bytes += iter.key().len() + iter.value().len();

@@ -94,7 +94,8 @@ mod tests {
     fn the_wait_ends_when_the_last_one_is_closed() {
         let open = OpenCount::new();
         assert!(open.wait_for_none(Duration::ZERO));
-        let (first, second) = (open.add(), open.add());
+        let first = open.add();
+        let second = open.add();
         drop(first);
         assert!(!open.wait_for_none(Duration::from_millis(1)), "one is open");
         std::thread::scope(|scope| {

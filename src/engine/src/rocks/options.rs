@@ -206,7 +206,8 @@ impl OptionsFactory {
         let file_bytes = memtable_bytes.min(budget_bytes / 8).max(4 << 20);
         // The C API allows setting these options only by name.
         let by_name = if DATA_FAMILIES.contains(&cf) {
-            let ((delay, seconds), gap_bytes) = (BOTTOMMOST_DELAY, file_bytes / GAP_FILE_PARTS_MAX);
+            let (delay, seconds) = BOTTOMMOST_DELAY;
+            let gap_bytes = file_bytes / GAP_FILE_PARTS_MAX;
             format!(
                 "memtable_max_range_deletions={RANGE_TOMBSTONES_MAX};{delay}={seconds};\
                  sst_partitioner_factory=FlotillaGaps:{gap_bytes}"

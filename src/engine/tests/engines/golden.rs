@@ -123,15 +123,20 @@ impl goldenscript::Runner for Runner {
                 writeln!(output, "{} operations", batch.len())?;
             }
             Command::Put { cf, key, value } => {
-                let (cf, key, value) = (parse_cf(cf)?, parse_bytes(key)?, parse_bytes(value)?);
+                let cf = parse_cf(cf)?;
+                let key = parse_bytes(key)?;
+                let value = parse_bytes(value)?;
                 self.change(|batch| batch.put(cf, key, value))?;
             }
             Command::Delete { cf, key } => {
-                let (cf, key) = (parse_cf(cf)?, parse_bytes(key)?);
+                let cf = parse_cf(cf)?;
+                let key = parse_bytes(key)?;
                 self.change(|batch| batch.delete(cf, key))?;
             }
             Command::DeleteRange { cf, start, end } => {
-                let (cf, start, end) = (parse_cf(cf)?, parse_bytes(start)?, parse_bytes(end)?);
+                let cf = parse_cf(cf)?;
+                let start = parse_bytes(start)?;
+                let end = parse_bytes(end)?;
                 self.change(|batch| batch.delete_range(cf, start, end))?;
             }
             Command::Ingest { cf, pairs } => {

@@ -117,7 +117,8 @@ fn record() -> Recording {
         synced_writes: 0,
         last_syncs: vec![last_sync(&base)],
     };
-    let (mut moments, mut rng) = (Vec::new(), Rng(1));
+    let mut moments = Vec::new();
+    let mut rng = Rng(1);
     for number in 0..WRITES {
         write(&engine, number);
         if rng.below(20) == 0 {
@@ -171,7 +172,8 @@ impl Recording {
 #[test]
 fn a_loss_of_power_leaves_a_prefix_with_everything_synced() {
     let recording = record();
-    let (mut lost, mut kept) = (0, 0);
+    let mut lost = 0;
+    let mut kept = 0;
     for seed in 0..CUTS {
         let mut rng = Rng(seed);
         let at = rng.below(recording.moments.len());
@@ -265,7 +267,8 @@ fn damage_to_what_was_synced_is_refused() {
 
 /// A closed database with `writes` synced writes, and the size of its log before the last one.
 fn synced_database(writes: u32) -> (TempDir, Sizes) {
-    let (directory, mut sizes) = (directory(), Sizes::new());
+    let directory = directory();
+    let mut sizes = Sizes::new();
     let engine = open(directory.path()).expect("opens");
     for number in 0..writes {
         sizes = log_sizes(directory.path());
@@ -335,8 +338,10 @@ fn only_a_log_that_is_often_synced_is_written_over_zeros() {
 fn zeros_ahead_of_the_log_hide_no_write() {
     let running = directory();
     let engine = open(running.path()).expect("opens");
-    let (base, mut synced) = (read_files(running.path()), read_logs(running.path()));
-    let (mut rng, mut with_zeros) = (Rng(1), BTreeSet::new());
+    let base = read_files(running.path());
+    let mut synced = read_logs(running.path());
+    let mut rng = Rng(1);
+    let mut with_zeros = BTreeSet::new();
     for number in 0..WRITES {
         write(&engine, number);
         let logs = read_logs(running.path());

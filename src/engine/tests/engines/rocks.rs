@@ -33,8 +33,8 @@ fn count_prefix(engine: &RocksEngine) -> engine::Result<u32> {
     let mut count = 0;
     for number in 0..1_000 {
         let key = format!("key-{number:05}");
-        let (data, log) =
-            (engine.get(Cf::Raw, key.as_bytes())?, engine.get(Cf::Raft, key.as_bytes())?);
+        let data = engine.get(Cf::Raw, key.as_bytes())?;
+        let log = engine.get(Cf::Raft, key.as_bytes())?;
         assert_eq!(data.is_some(), log.is_some(), "a batch is atomic");
         let Some(data) = data else { continue };
         assert_eq!(data, format!("value of {key}"));
@@ -137,7 +137,8 @@ fn the_log_of_a_running_process_is_not_changed() {
     fs::write(&log, &content).expect("written");
     let lock_file = fs::OpenOptions::new().write(true).open(directory.path().join("LOCK"));
     let lock_file = lock_file.expect("RocksDB's lock file");
-    let (l_type, l_whence) = (libc::F_WRLCK as _, libc::SEEK_SET as _);
+    let l_type = libc::F_WRLCK as _;
+    let l_whence = libc::SEEK_SET as _;
     let lock = libc::flock { l_type, l_whence, l_start: 0, l_len: 0, l_pid: 0 };
     // Such a lock also excludes the process that holds it.
     fcntl(&lock_file, FcntlArg::F_OFD_SETLK(&lock)).expect("locked");

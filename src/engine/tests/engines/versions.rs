@@ -24,7 +24,8 @@ fn open(directory: &TempDir) -> RocksEngine {
 }
 
 fn versions_from(iter: &mut dyn Iter, number: u32, first: u64) -> Vec<Vec<u8>> {
-    let (mut found, mut is_valid) = (Vec::new(), iter.seek(&version(number, first)).expect("seek"));
+    let mut found = Vec::new();
+    let mut is_valid = iter.seek(&version(number, first)).expect("seek");
     while is_valid && iter.key().starts_with(&key(number)) {
         found.push(iter.key().to_vec());
         is_valid = iter.next().expect("next");
@@ -75,9 +76,11 @@ proptest! {
         let directory = TempDir::new().unwrap();
         let engine = open(&directory);
         for (step, a, b, stride, own) in steps {
-            let (first, end) = (a.min(b), a.max(b) + 1);
+            let first = a.min(b);
+            let end = a.max(b) + 1;
             let versions = (first..end).step_by(stride).map(|number| version(number, own));
-            let (before, mut batch) = (engine.snapshot(), WriteBatch::new());
+            let before = engine.snapshot();
+            let mut batch = WriteBatch::new();
             match step {
                 Step::Put => versions.for_each(|key| batch.put(Cf::Write, key, "put")),
                 Step::Delete => versions.for_each(|key| batch.delete(Cf::Write, key)),
@@ -103,7 +106,8 @@ fn a_file_that_lacks_the_key_is_not_read() {
     // Each value fills a block.
     let pair = |half: u32| Ok((version(2 * half, 1), vec![0; VALUE_BYTES].into()));
     engine.ingest(Cf::Write, &mut (0..500).map(pair)).unwrap();
-    let (snapshot, mut counters) = (engine.snapshot(), PerfContext::default());
+    let snapshot = engine.snapshot();
+    let mut counters = PerfContext::default();
     let mut iter = snapshot.iter_versions(KeyRange::all(), 0);
     counters.reset();
     for half in 0..500 {
@@ -117,8 +121,8 @@ fn a_file_that_lacks_the_key_is_not_read() {
 #[test]
 fn files_of_earlier_releases_hide_no_version() {
     let directory = TempDir::new().unwrap();
-    let (mut options, mut table) =
-        (rocksdb::Options::default(), rocksdb::BlockBasedOptions::default());
+    let mut options = rocksdb::Options::default();
+    let mut table = rocksdb::BlockBasedOptions::default();
     table.set_bloom_filter(10.0, false);
     options.set_block_based_table_factory(&table);
     options.create_if_missing(true);

@@ -293,7 +293,8 @@ impl Gateway {
             let reply = self.write_anywhere(Arc::new(Request::Kv(op)), caller, memory).await?;
             return Ok(reply.answer.expect("it has an answer"));
         }
-        let (mut rows, op) = (Vec::new(), &op);
+        let mut rows = Vec::new();
+        let op = &op;
         rows_of_op(op, &mut rows);
         let read = |view: View| async move {
             authorize(&view, &caller.login, op).await?;

@@ -141,7 +141,8 @@ impl Position {
 
     /// Returns the position and the kind of a part.
     pub(crate) fn of(key: &[u8]) -> Result<(Position, u8)> {
-        let (first_revision, sequence) = (number(key, 0)?, number(key, 1)?.cast_unsigned());
+        let first_revision = number(key, 0)?;
+        let sequence = number(key, 1)?.cast_unsigned();
         let kind = key.get(FIRST_NUMBER_END + 17).copied().unwrap_or_default();
         let position = Position { first_revision, sequence };
         let is_valid =

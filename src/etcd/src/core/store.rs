@@ -198,7 +198,8 @@ impl Scanner {
     /// From now on the values may be empty.
     pub(crate) fn omit_values(&mut self) {
         if let Some(rest) = &mut self.rest {
-            (rest.keys_only, rest.limit) = (true, Some(PAGE_PAIRS_MAX));
+            rest.keys_only = true;
+            rest.limit = Some(PAGE_PAIRS_MAX);
         }
     }
 

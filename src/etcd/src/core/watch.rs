@@ -50,7 +50,8 @@ impl Watcher {
     /// Takes the events from the revision `next` on. They are cut into responses between revisions,
     /// and also within one if the client joins fragments.
     fn take(&mut self, id: i64, next: i64, step: &Step, part_bytes: usize) -> Vec<WatchResponse> {
-        let (mut responses, mut bytes) = (Vec::<WatchResponse>::new(), part_bytes);
+        let mut responses = Vec::<WatchResponse>::new();
+        let mut bytes = part_bytes;
         let events = step
             .records
             .iter()
@@ -108,8 +109,10 @@ impl Gateway {
         if revision < view.head.compacted && !view.remembers(revision) {
             return Err(Error::Compacted);
         }
-        let (mut history, mut records) = (view.history(revision).await?, Vec::new());
-        let (mut read_weight, mut kept_weight) = (0, 0);
+        let mut history = view.history(revision).await?;
+        let mut records = Vec::new();
+        let mut read_weight = 0;
+        let mut kept_weight = 0;
         while let Some(record) = history.next().await? {
             if record.skips_revisions() && revision < record.head.revision {
                 return Err(Error::Compacted);
@@ -197,7 +200,9 @@ pub async fn watch(
     requests: impl Stream<Item = Result<WatchRequest>> + Unpin,
     responses: &mpsc::Sender<WatchResponse>,
 ) -> Result {
-    let (watchers, compacted, store) = (BTreeMap::new(), BTreeSet::new(), &gateway.tail.store);
+    let watchers = BTreeMap::new();
+    let compacted = BTreeSet::new();
+    let store = &gateway.tail.store;
     let mut stream = WatchStream {
         gateway,
         caller,
@@ -209,7 +214,8 @@ pub async fn watch(
         swept: 0,
         requested_progress: None,
     };
-    let (mut requests, mut timer) = (requests.fuse(), store.sleep(progress_interval));
+    let mut requests = requests.fuse();
+    let mut timer = store.sleep(progress_interval);
     loop {
         let sent = stream.send_events().await?;
         stream.send_requested_progress().await?;
@@ -403,7 +409,8 @@ impl WatchStream<'_> {
             step => step?,
         };
         for &next in revisions.iter().take_while(|next| **next <= step.last_revision) {
-            let (group, mut changed) = (&self.groups[&next], BTreeSet::new());
+            let group = &self.groups[&next];
+            let mut changed = BTreeSet::new();
             changed.extend(step.records.iter().flat_map(|record| group.changed_by(record)));
             self.advance(next, step.last_revision);
             for id in changed {

@@ -22,7 +22,8 @@ impl Watch for Service {
         let requests = requests.map_err(|status| Error::Limit(status.message().to_owned()));
         let caller = call.caller.clone();
         let responses = self.stream(call, |service, call, responses| async move {
-            let (gateway, interval) = (&service.gateway, service.progress_interval);
+            let gateway = &service.gateway;
+            let interval = service.progress_interval;
             core::watch(gateway, &call.identity, interval, requests, &responses).await
         });
         let open = self.count_watch();

@@ -13,7 +13,8 @@ pub(super) fn records(
     value_bytes: u32,
 ) -> impl Iterator<Item = Result<Record, RecordError>> + Send {
     (0..count).map(move |number| {
-        let (key, value) = (key(mix(number)), value(number, value_bytes));
+        let key = key(mix(number));
+        let value = value(number, value_bytes);
         Ok(Record { line: number + 1, key, value, ttl_seconds: 0 })
     })
 }

@@ -67,7 +67,8 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
         },
         None => args.input.open(&context.options).await?,
     };
-    let (writers, batch_records) = (args.concurrency.into(), args.batch as usize);
+    let writers = args.concurrency.into();
+    let batch_records = args.batch as usize;
     let limits = writer::Limits { budget, writers, batch_records };
     let writers =
         writer::Writers::start(&client, context.space(None), &context.guard, &limits, &progress);

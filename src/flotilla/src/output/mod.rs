@@ -329,7 +329,8 @@ impl<W: Write> Pairs<W> {
                 if self.count == 0 && self.output.header {
                     self.write_csv_header()?;
                 }
-                let (key, value) = (csv_cell(&show(key)), csv_cell(&show(value)));
+                let key = csv_cell(&show(key));
+                let value = csv_cell(&show(value));
                 let line = match self.columns {
                     Columns::Key => key,
                     Columns::Pair | Columns::Value => format!("{key},{value}"),

@@ -41,7 +41,8 @@ pub(super) struct ClusterPrompt {
 impl ClusterPrompt {
     /// Without `is_connected`, the first prompt does not wait for a cluster that is away.
     pub(super) fn start(is_connected: bool) -> ClusterPrompt {
-        let ((requests, requested), (answer, results)) = (channel(), channel());
+        let (requests, requested) = channel();
+        let (answer, results) = channel();
         std::thread::spawn(move || {
             for options in requested {
                 let _ = answer.send(describe(&options).unwrap_or(State::NotConnected));
@@ -85,8 +86,8 @@ impl ClusterPrompt {
 fn describe(options: &GlobalOptions) -> Result<State, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(Failure::io("cannot start a runtime"))?.block_on(async {
-        let (at, security) =
-            (endpoints::discover(&options.endpoints), endpoints::security(options)?);
+        let at = endpoints::discover(&options.endpoints);
+        let security = endpoints::security(options)?;
         let client = Client::connect_with(&at, settings(options), &security).await?;
         let admin = Admin::connect(&at, options.timeout, &security).await?;
         let doctor::Health { summary, problems, .. } = health(client, admin).await?;

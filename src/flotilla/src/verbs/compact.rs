@@ -48,7 +48,9 @@ pub(super) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
     let views =
         admin.stores(0).await?.into_iter().filter(|view| view.life() != StoreLife::Tombstone);
     let stores: Vec<Store> = views.filter_map(|view| view.store).collect();
-    let (cluster_id, start_key, end_key) = (admin.cluster_id, range.start, range.end);
+    let cluster_id = admin.cluster_id;
+    let start_key = range.start;
+    let end_key = range.end;
     let request = CompactRequest { cluster_id, start_key, end_key, resume: None };
     let bar = progress::steps(STEPS * stores.len() as u64).with_message("compacting");
     let all = stores.iter().map(|store| compact(store, &admin.security, request.clone(), &bar));
@@ -79,7 +81,9 @@ async fn compact(
 ) -> Result<Sizes, Status> {
     let channel = connect_lazily(&store.address, security).map_err(Status::unavailable)?;
     let mut client = CompactionClient::new(channel);
-    let (mut before, mut total_bytes, mut shown) = (None, 0, 0);
+    let mut before = None;
+    let mut total_bytes = 0;
+    let mut shown = 0;
     loop {
         let addressed = server::addressed(request.clone(), request.cluster_id, store.id);
         let part = tokio::time::timeout(PART_TIMEOUT, client.compact(addressed)).await;

@@ -148,7 +148,8 @@ fn held_back_by(gc: &GcResponse) -> String {
     let barriers = barriers.filter(|one| one.name != COLLECTOR || one.until_ms < u64::MAX);
     let lowest = barriers.min_by_key(|barrier| barrier.timestamp);
     if let Some(barrier) = lowest.filter(|barrier| barrier.timestamp <= gc.limit) {
-        let (name, until) = (&barrier.name, time(barrier.until_ms << LOGICAL_BITS));
+        let name = &barrier.name;
+        let until = time(barrier.until_ms << LOGICAL_BITS);
         return match name == COLLECTOR {
             true => format!(
                 "a client that collects by itself and keeps {} readable, until its next call or \

@@ -188,7 +188,8 @@ mod tests {
     fn a_lock_shows_whether_it_has_expired() {
         let lock = MvccLock { start_ts: AT, ttl: 3_000, primary: "p".into(), ..Default::default() };
         let shown_after = |ms: u64| lock_record(&lock, &[], AT + (ms << 18));
-        let (alive, expired) = (shown_after(2_000), shown_after(3_001));
+        let alive = shown_after(2_000);
+        let expired = shown_after(3_001);
         let until = "2026-12-17T20:03:21.123Z";
         let remark = format!("expires {until} unless its owner renews it; primary 'p'");
         assert_eq!(alive.cells[5], remark);

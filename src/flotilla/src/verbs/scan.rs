@@ -109,7 +109,8 @@ pub(crate) struct Count {
 pub(crate) async fn count(context: &mut Context, args: Count) -> Result<(), Failure> {
     let options = ScanOptions { keys_only: true, ..args.range.options(context)? };
     let source = context.read_source(args.at.at).await?;
-    let (mut pages, mut count) = (source.scan(options.clone()), 0);
+    let mut pages = source.scan(options.clone());
+    let mut count = 0;
     while let Some(page) = pages.next().await? {
         count += page.len();
     }

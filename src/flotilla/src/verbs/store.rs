@@ -147,7 +147,8 @@ pub(super) fn notes(view: &StoreView) -> Vec<String> {
         notes.push(view.problem.clone());
     }
     if matches!(view.life(), StoreLife::Draining | StoreLife::Offline) {
-        let (left, total) = (view.drain_peers_left, view.drain_peers_total);
+        let left = view.drain_peers_left;
+        let total = view.drain_peers_total;
         notes.push(match left {
             0 => "empty".to_owned(),
             _ => format!("{left} of {total} peers left"),

@@ -19,7 +19,8 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
         Some(timestamp) => timestamp,
         None => context.client().await?.timestamp().await?,
     };
-    let (physical_ms, logical) = (physical_ms(timestamp), timestamp & ((1 << LOGICAL_BITS) - 1));
+    let physical_ms = physical_ms(timestamp);
+    let logical = timestamp & ((1 << LOGICAL_BITS) - 1);
     let fields = [
         ("timestamp", timestamp.to_string()),
         ("time", show(timestamp)),

@@ -24,7 +24,8 @@ pub(crate) struct Put {
 }
 
 pub(crate) async fn put(context: &mut Context, args: Put) -> Result<(), Failure> {
-    let (key, value) = (context.key(&args.key)?, context.value(&args.value)?);
+    let key = context.key(&args.key)?;
+    let value = context.value(&args.value)?;
     context.refuse_with_etcd("--ttl", args.ttl.is_some())?;
     if context.options.etcd {
         return Ok(context.etcd_keys().await?.put(key, value).await?);
@@ -84,7 +85,8 @@ pub(crate) struct Append {
 
 /// Appends, and prints the new length of the value.
 pub(crate) async fn append(context: &mut Context, args: Append) -> Result<(), Failure> {
-    let (key, suffix) = (context.key(&args.key)?, context.value(&args.suffix)?);
+    let key = context.key(&args.key)?;
+    let suffix = context.value(&args.suffix)?;
     let length = context.write_target().await?.append(key, suffix).await?.to_string();
     context.output.value(&serde_json::json!({ "length": length }), &length)
 }

@@ -64,7 +64,8 @@ pub(super) async fn expire(client: &Client, key: Bytes, ttl_seconds: u64) -> Res
     let started = Instant::now();
     while started.elapsed() < client.settings().budget {
         let Some(old) = client.get_entry(key.clone()).await? else { return Ok(false) };
-        let (expected, value) = (Some(old.value.clone()), old.value.clone());
+        let expected = Some(old.value.clone());
+        let value = old.value.clone();
         let (swapped, _) =
             client.compare_and_swap(key.clone(), expected, value, ttl_seconds).await?;
         if swapped && !is_undone(client, &old).await {

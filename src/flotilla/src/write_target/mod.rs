@@ -148,7 +148,8 @@ pub(crate) async fn delete_range(
     Box::pin(guard.admit_deletion(client, &range)).await?;
     let snapshot = client.snapshot(client.timestamp().await?);
     let mut scanner = snapshot.scan(ScanOptions { keys_only: true, ..range.clone() });
-    let (mut waiting, mut report) = (Vec::new(), DeletionReport::default());
+    let mut waiting = Vec::new();
+    let mut report = DeletionReport::default();
     loop {
         while waiting.len() < DELETED_KEYS_MAX
             && let Some(page) = scanner.next_page().await?
@@ -237,7 +238,8 @@ impl<'a> TxnTarget<'a> {
         change: impl Fn(Option<Bytes>) -> Result<Option<Bytes>, Failure> + Clone + Send + 'static,
     ) -> Result<Option<Bytes>, Failure> {
         self.run(vec![key.clone()], TxnOptions::pessimistic(), move |transaction| {
-            let (key, change) = (key.clone(), change.clone());
+            let key = key.clone();
+            let change = change.clone();
             Box::pin(async move {
                 let old = transaction.get_for_update(key.clone()).await?;
                 let new = change(old)?;

@@ -126,7 +126,8 @@ impl Columns {
                 RecordError::Io { line, error: io::Error::other(reason) }
             }),
         };
-        let (key, value) = (column(&options.key_field, KEY)?, column(&options.value_field, VALUE)?);
+        let key = column(&options.key_field, KEY)?;
+        let value = column(&options.value_field, VALUE)?;
         if options.whole_records {
             return Columns::of_whole_rows(row, key, notes);
         }
@@ -306,8 +307,12 @@ impl RowParser {
         // These errors cannot be skipped, because the start of the next row is unknown.
         let fatal = |reason: &str| RecordError::Io { line, error: io::Error::other(reason) };
         self.parser.reset();
-        let (mut row, mut cell, mut output) = (Row::new(), Vec::new(), [0; 1024]);
-        let (mut cell_start, mut parsed, mut has_stray_quote) = (0, 0, false);
+        let mut row = Row::new();
+        let mut cell = Vec::new();
+        let mut output = [0; 1024];
+        let mut cell_start = 0;
+        let mut parsed = 0;
+        let mut has_stray_quote = false;
         loop {
             if text.len() >= LINE_BYTES_MAX || row.len() > usize::from(u16::MAX) {
                 return Err(fatal("the row is too long, or a quote is not closed"));
@@ -374,7 +379,8 @@ fn decode_backslashes(
     if *escapes == Some(Escapes::Off) || !cell.contains('\\') {
         return Ok(Bytes::copy_from_slice(cell.as_bytes()));
     }
-    let (line, shown) = (notes.line, || excerpt(cell.as_bytes()));
+    let line = notes.line;
+    let shown = || excerpt(cell.as_bytes());
     let decoded = has_only_exported_escapes(cell).then(|| escape::parse(cell).ok()).flatten();
     match (*escapes, decoded) {
         (Some(_), Some(decoded)) => Ok(decoded),

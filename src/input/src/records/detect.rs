@@ -21,7 +21,8 @@ pub(super) enum Basis {
 /// Reads up to the end of the first line that is not blank.
 pub(super) fn read_start(input: &mut impl BufRead, null: bool) -> io::Result<Vec<u8>> {
     let (end, limit) = if null { (0, LINE_BYTES_MAX as u64) } else { (b'\n', START_BYTES) };
-    let (mut start, mut input) = (Vec::new(), input.take(limit));
+    let mut start = Vec::new();
+    let mut input = input.take(limit);
     loop {
         let before = start.len();
         if input.read_until(end, &mut start)? == 0 || !start[before..].trim_ascii().is_empty() {

@@ -141,7 +141,9 @@ pub(super) struct Element {
 pub(super) fn next_element(input: &mut impl BufRead, bytes_max: usize) -> io::Result<Element> {
     let mut element =
         Element { text: Vec::new(), lines_before: 0, lines: 0, next: ArrayState::Inside };
-    let (mut depth, mut in_string, mut escaped) = (0_u32, false, false);
+    let mut depth = 0_u32;
+    let mut in_string = false;
+    let mut escaped = false;
     while let Some(byte) = next_byte(input)? {
         match byte {
             _ if escaped => escaped = false,

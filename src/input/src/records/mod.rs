@@ -72,7 +72,8 @@ impl<R: BufRead> Records<R> {
         if basis == Basis::Content && format != InputFormat::Jsonl {
             let second = detect::read_start(&mut input, options.null).map_err(unreadable)?;
             if json::parse(&second, &options, &mut Notes::default()).is_ok() {
-                (format, basis) = (InputFormat::Jsonl, Basis::Default);
+                format = InputFormat::Jsonl;
+                basis = Basis::Default;
             }
             start.extend(second);
         }
@@ -134,7 +135,8 @@ impl<R: BufRead> Records<R> {
     fn next_line_record(&mut self) -> Result<Option<Record>, RecordError> {
         let mut line = Vec::new();
         while self.lines.read(&mut line)? {
-            let (content, notes) = (without_mark(self.lines.content(&line)), &mut self.notes);
+            let content = without_mark(self.lines.content(&line));
+            let notes = &mut self.notes;
             notes.line = self.lines.count;
             let parsed = match self.format {
                 InputFormat::Tsv if is_blank_row(content) => None,

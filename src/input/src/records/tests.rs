@@ -207,7 +207,8 @@ fn every_value_survives_a_round_trip() {
 #[test]
 fn keys_and_values_beyond_the_limits_are_bad_records() {
     let check = |key: usize, value: usize| {
-        let (key, value) = (vec![b'k'; key].into(), vec![b'v'; value].into());
+        let key = vec![b'k'; key].into();
+        let value = vec![b'v'; value].into();
         let record = Record { line: 7, key, value, ttl_seconds: 0 };
         record.check().map_err(|error| error.to_string())
     };

@@ -15,7 +15,8 @@ pub(super) fn parse(
     notes: &mut Notes,
 ) -> Result<Fields, String> {
     let tab = memchr::memchr(b'\t', line).ok_or("missing TAB between key and value")?;
-    let (key, value) = (&line[..tab], &line[tab + 1..]);
+    let key = &line[..tab];
+    let value = &line[tab + 1..];
     if let Some(last_tab) = memchr::memrchr(b'\t', value) {
         if value[..last_tab].contains(&b'\r') {
             return Err("the lines end in a carriage return: end them in a newline".to_owned());

@@ -50,7 +50,8 @@ impl<S: Storage> Raft<S> {
         // After a restart the commit index may lag behind. But a leader proposes a change only
         // after it has applied the previous one, so all changes in the log except the last are
         // committed.
-        let (committed, last) = (self.log.committed, self.log.last_index());
+        let committed = self.log.committed;
+        let last = self.log.last_index();
         let Ok(changes) = self.conf_change_indexes(committed.next(), last) else { return true };
         if let [.., before, _] = changes[..] {
             self.log.commit_to(before);
@@ -70,7 +71,8 @@ impl<S: Storage> Raft<S> {
         from: LogIndex,
         to: LogIndex,
     ) -> Result<Vec<LogIndex>, StorageError> {
-        let (mut from, mut found) = (from.max(self.log.first_index()), Vec::new());
+        let mut from = from.max(self.log.first_index());
+        let mut found = Vec::new();
         while from <= to {
             let entries = self.log.entries(from, to.next(), SCAN_BYTES_MAX)?;
             let changes = entries.iter().filter(|entry: &&Entry| entry.kind.is_conf_change());

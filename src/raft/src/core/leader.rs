@@ -57,7 +57,8 @@ impl<S: Storage> Raft<S> {
         if let Some(transferee) = self.transferee() {
             return Err(Error::TransferInProgress { transferee });
         }
-        let (bytes, bytes_max) = (self.uncommitted_bytes, self.config.uncommitted_bytes_max);
+        let bytes = self.uncommitted_bytes;
+        let bytes_max = self.config.uncommitted_bytes_max;
         // One proposal is always allowed, whatever its size; empty proposals are not counted.
         if payload_bytes > 0 && bytes > 0 && bytes + payload_bytes > bytes_max {
             return Err(Error::UncommittedFull { bytes, bytes_max });
@@ -140,7 +141,8 @@ impl<S: Storage> Raft<S> {
     }
 
     fn handle_append_accepted(&mut self, from: NodeId, index: LogIndex) {
-        let (first_index, last_index) = (self.log.first_index(), self.log.last_index());
+        let first_index = self.log.first_index();
+        let last_index = self.log.last_index();
         let progress = self.tracker.get_mut(from).expect("a member");
         let advanced = progress.acknowledge(index);
         match progress.state {
@@ -155,7 +157,8 @@ impl<S: Storage> Raft<S> {
             }
             ProgressState::Snapshot => {}
         }
-        let (matched, next) = (progress.matched, progress.next);
+        let matched = progress.matched;
+        let next = progress.next;
         // While the member was probed, it may have missed entries and the commit index.
         let commit_unsent =
             self.config.commit_broadcast && progress.commit_sent < self.log.committed.min(matched);

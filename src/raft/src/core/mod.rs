@@ -343,7 +343,8 @@ fn load_positions<S: Storage>(
     hard_state: HardState,
     config: &Config,
 ) -> Result<(), Error> {
-    let (start, last_index) = (log.first_index().prev(), log.last_index());
+    let start = log.first_index().prev();
+    let last_index = log.last_index();
     let applied = config.applied.max(start);
     if applied > last_index {
         return Err(ConfigError::AppliedBeyondLog { applied, last_index }.into());
@@ -355,10 +356,13 @@ fn load_positions<S: Storage>(
         return Err(StorageError::Corrupt(text).into());
     }
     if log.last_term() > hard_state.term {
-        let (last, term) = (log.last_term(), hard_state.term);
+        let last = log.last_term();
+        let term = hard_state.term;
         let text = format!("last entry has term {last}, the hard state {term}");
         return Err(StorageError::Corrupt(text).into());
     }
-    (log.committed, log.applying, log.applied) = (commit, applied, applied);
+    log.committed = commit;
+    log.applying = applied;
+    log.applied = applied;
     Ok(())
 }

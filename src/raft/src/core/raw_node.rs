@@ -33,7 +33,8 @@ impl<S: Storage> RawNode<S> {
     /// Creates a node from its stored state, as a follower without a known leader.
     pub fn new(config: &Config, storage: S) -> Result<RawNode<S>, Error> {
         let raft = Raft::new(config, storage)?;
-        let (soft_state, hard_state) = (raft.soft_state(), raft.hard_state());
+        let soft_state = raft.soft_state();
+        let hard_state = raft.hard_state();
         Ok(RawNode { raft, number: 0, soft_state, hard_state, apply_deferred: false })
     }
 

@@ -167,7 +167,8 @@ impl<S: Storage> Raft<S> {
         } else if self.is_only_voter() || self.holds_lease() {
             self.respond_to_read(from, self.log.committed, context);
         } else {
-            let (round, index) = (self.reads.round + 1, self.log.committed);
+            let round = self.reads.round + 1;
+            let index = self.log.committed;
             self.reads.waiting.push_back(Read { round, index, from, context });
         }
     }

@@ -41,7 +41,8 @@ impl<S: Storage> Raft<S> {
         if full && (progress.state != ProgressState::Replicate || !even_empty) {
             return false;
         }
-        let (next, commit_sent) = (progress.next, progress.commit_sent);
+        let next = progress.next;
+        let commit_sent = progress.commit_sent;
         let last = self.log.last_index();
         let commit_unsent =
             self.config.commit_broadcast && commit_sent < self.log.committed.min(next.prev());

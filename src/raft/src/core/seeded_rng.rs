@@ -34,7 +34,8 @@ mod tests {
 
     #[test]
     fn numbers_equal_the_stream_of_the_seed() {
-        let (mut rng, mut stream) = (SeededRng::new(7), ChaCha8Rng::seed_from_u64(7));
+        let mut rng = SeededRng::new(7);
+        let mut stream = ChaCha8Rng::seed_from_u64(7);
         assert!((0..200).all(|_| rng.next_u64() == stream.next_u64()));
     }
 }

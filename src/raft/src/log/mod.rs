@@ -49,7 +49,8 @@ pub(crate) enum AppendOutcome {
 
 impl<S: Storage> RaftLog<S> {
     pub(crate) fn new(storage: S) -> Result<RaftLog<S>, StorageError> {
-        let (first, last) = (storage.first_index(), storage.last_index());
+        let first = storage.first_index();
+        let last = storage.last_index();
         if first == LogIndex(0) || last.next() < first {
             return Err(StorageError::Corrupt(format!("log starts at {first}, ends at {last}")));
         }
@@ -266,8 +267,10 @@ impl<S: Storage> RaftLog<S> {
             self.last.0 == LogIndex(0) && self.unstable.snapshot.is_none(),
             "the log has begun"
         );
-        (self.committed, self.persisted, self.applying, self.applied) =
-            (index, index, index, index);
+        self.committed = index;
+        self.persisted = index;
+        self.applying = index;
+        self.applied = index;
         self.last = (index, term);
         self.unstable = Unstable::new(index.next());
     }

@@ -36,7 +36,8 @@ pub fn message_to_compact(message: &Message) -> Option<Brief> {
                 (is_plain && entry.term == term).then(|| entry.data.clone())
             };
             let commands = entries.iter().map(command).collect::<Option<_>>()?;
-            let (index, log_term) = (prev_index.0, prev_term.0);
+            let index = prev_index.0;
+            let log_term = prev_term.0;
             Brief { index, log_term, commands, ..with(BriefKind::Append, *commit) }
         }
         MessageBody::AppendResponse(AppendResponse {
@@ -52,7 +53,8 @@ pub fn message_to_compact(message: &Message) -> Option<Brief> {
 /// The message that a compact form stands for; `None` if its kind is unknown.
 pub fn message_from_compact(compact: Brief) -> Option<Message> {
     let Brief { from, to, round, kind, index, log_term, commands, .. } = compact;
-    let (term, commit) = (Term(compact.term), LogIndex(compact.commit));
+    let term = Term(compact.term);
+    let commit = LogIndex(compact.commit);
     let context = if round == 0 { Bytes::new() } else { round_context(term, round) };
     let body = match BriefKind::try_from(kind).ok()? {
         BriefKind::Heartbeat => MessageBody::Heartbeat { commit, context },
@@ -63,7 +65,8 @@ pub fn message_from_compact(compact: Brief) -> Option<Message> {
             let indexes = (1..).map(|after| LogIndex(index.saturating_add(after)));
             let entry = |(index, data)| Entry { index, term, data, ..Entry::default() };
             let entries = indexes.zip(commands).map(entry).collect();
-            let (prev_index, prev_term) = (LogIndex(index), Term(log_term));
+            let prev_index = LogIndex(index);
+            let prev_term = Term(log_term);
             MessageBody::Append(Append { prev_index, prev_term, entries, commit })
         }
         BriefKind::Accepted => {
@@ -97,7 +100,9 @@ mod tests {
     }
 
     fn append(entry: Entry) -> Message {
-        let (prev_index, prev_term, commit) = (LogIndex(9), Term(5), LogIndex(8));
+        let prev_index = LogIndex(9);
+        let prev_term = Term(5);
+        let commit = LogIndex(8);
         let entries = vec![entry];
         message(MessageBody::Append(Append { prev_index, prev_term, entries, commit }))
     }
@@ -108,7 +113,8 @@ mod tests {
 
     #[test]
     fn conversion_loses_nothing() {
-        let (commit, context) = (LogIndex(9), round_context(Term(7), u64::MAX));
+        let commit = LogIndex(9);
+        let context = round_context(Term(7), u64::MAX);
         let accepted = AppendResponse { index: LogIndex(11), commit, ..Default::default() };
         let messages = [
             heartbeat(Bytes::new()),

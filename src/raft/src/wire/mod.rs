@@ -98,11 +98,13 @@ pub fn message_to_proto(message: Message) -> eraftpb::Message {
             Type::MsgSnapshot
         }
         MessageBody::Heartbeat { commit, context } => {
-            (wire.commit, wire.context) = (commit.0, context);
+            wire.commit = commit.0;
+            wire.context = context;
             Type::MsgHeartbeat
         }
         MessageBody::HeartbeatResponse { commit, context } => {
-            (wire.commit, wire.context) = (commit.0, context);
+            wire.commit = commit.0;
+            wire.context = context;
             Type::MsgHeartbeatResponse
         }
         MessageBody::TransferLeader => Type::MsgTransferLeader,
@@ -125,7 +127,9 @@ pub fn message_to_proto(message: Message) -> eraftpb::Message {
 pub fn message_from_proto(mut wire: eraftpb::Message) -> Result<Message, WireError> {
     use eraftpb::MessageType as Type;
     let kind = Type::try_from(wire.msg_type).map_err(|_| WireError::MessageType(wire.msg_type))?;
-    let (to, from, term) = (NodeId(wire.to), NodeId(wire.from), Term(wire.term));
+    let to = NodeId(wire.to);
+    let from = NodeId(wire.from);
+    let term = Term(wire.term);
     let body = match kind {
         Type::MsgPropose => MessageBody::Propose(take_entries(&mut wire)?),
         Type::MsgAppend => MessageBody::Append(Append {

@@ -110,7 +110,8 @@ fn committed_entries_cannot_be_overwritten() {
 #[test]
 fn a_leader_refuses_impossible_responses() {
     let mut raw = node(Role::Leader);
-    let (term, last_index) = (raw.term().0, raw.last_index());
+    let term = raw.term().0;
+    let last_index = raw.last_index();
     let index = last_index.next();
     let body = MessageBody::AppendResponse(AppendResponse { index, ..Default::default() });
     let expected = MessageError::AcknowledgesUnknown { index, last_index };

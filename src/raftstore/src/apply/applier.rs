@@ -69,7 +69,8 @@ impl Applier {
     /// All fatal: the applier must not be used again, and nothing of the call may be answered.
     pub fn handle(&mut self, tasks: Vec<ApplyTask>) -> Result<ApplyOutput, ApplyError> {
         let mut output = ApplyOutput::default();
-        let (mut advanced, mut lifecycle) = (BTreeSet::new(), Vec::new());
+        let mut advanced = BTreeSet::new();
+        let mut lifecycle = Vec::new();
         for task in tasks {
             match task {
                 ApplyTask::Register { region, peer, state } => {
@@ -265,7 +266,8 @@ impl Applier {
     fn freeze(&mut self, region: RegionId) -> Result<HashTask, ApplyError> {
         self.flush()?;
         let apply = &self.regions[&region];
-        let (region, index) = (apply.region().clone(), apply.state.applied_index);
+        let region = apply.region().clone();
+        let index = apply.state.applied_index;
         Ok(HashTask { region, index, engine: self.engine.snapshot() })
     }
 

@@ -88,7 +88,8 @@ impl Applier {
         let stored = self.stored_record(id)?;
         if let Some(found) = stored.filter(|found| found.state == PeerState::Tombstone) {
             // The region was merged away, or destroyed by an earlier task.
-            let (peer, removed_at) = (found.peer.unwrap_or(peer), found.removed_at);
+            let peer = found.peer.unwrap_or(peer);
+            let removed_at = found.removed_at;
             return Ok(ApplyResult::of_lifecycle(id, Effect::Destroyed { peer, removed_at }));
         }
         let (region, removed_at) = match applied {

@@ -126,7 +126,8 @@ impl RegionApply {
 
     /// Replaces the records of a merged source by a tombstone.
     fn end(&self, context: &mut Context<'_>) {
-        let (id, region) = (self.id(), self.region().clone());
+        let id = self.id();
+        let region = self.region().clone();
         let peer = region.peers.iter().find(|peer| peer.id == self.peer.get()).copied();
         let mut record = RegionRecord::tombstone(region, peer, None);
         record.snapshot_epoch = self.snapshot_epoch;

@@ -21,7 +21,8 @@ impl RegionApply {
         context: &mut Context<'_>,
     ) -> Result<WriteResult, ApplyError> {
         let mut staging = Staging::new(self.region(), context.batch, context.engine);
-        let (staged, safe_point) = (staging.stage(mutations), staging.safe_point);
+        let staged = staging.stage(mutations);
+        let safe_point = staging.safe_point;
         let result = match staged {
             Ok(Ok(result)) => result,
             Ok(Err(refusal)) => {
@@ -47,7 +48,8 @@ pub fn mutate_unreplicated(
     engine: &dyn Engine,
     mutations: Vec<Mutation>,
 ) -> Result<WriteResult, MutateError> {
-    let (all_keys, mut batch) = (metapb::Region::default(), ApplyBatch::default());
+    let all_keys = metapb::Region::default();
+    let mut batch = ApplyBatch::default();
     let result = match Staging::new(&all_keys, &mut batch, engine).stage(mutations)? {
         Ok(result) => result,
         Err(refusal) => return Ok(refusal),

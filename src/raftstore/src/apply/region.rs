@@ -174,12 +174,14 @@ impl RegionApply {
         replies: Vec<Reply<WriteResult>>,
         context: &mut Context<'_>,
     ) -> Result<Vec<RegionApply>, ApplyError> {
-        let (index, term) = (entry.index, entry.term);
+        let index = entry.index;
+        let term = entry.term;
         assert_eq!(index, self.state.applied_index.next(), "entries are applied once, in order");
         assert!(term >= self.state.applied_term, "terms never decrease along the log");
         let mut hash = StateHash(self.state.state_hash);
         hash.entry(index, term);
-        let (mut created, frozen) = (Vec::new(), self.merging.is_some());
+        let mut created = Vec::new();
+        let frozen = self.merging.is_some();
         match content {
             Content::Nothing => {}
             Content::Command(Command::Write { epoch, requests }) => {

@@ -55,8 +55,10 @@ impl<'a> Replay<'a> {
         let peer = record.peer.unwrap_or_default().id.into();
         let mut apply = RegionApply::new(record.region.clone(), peer, state, sessions);
         apply.merging.clone_from(&record.merging);
-        let (mut later, mut version) = (Vec::new(), apply.epoch().version);
-        let (engine, batch) = (self.engine, &mut self.batch);
+        let mut later = Vec::new();
+        let mut version = apply.epoch().version;
+        let engine = self.engine;
+        let batch = &mut self.batch;
         let context = &mut Context { engine, batch, replies: &mut Vec::new(), source: None };
         for entry in entries {
             let content = match Content::decode(id, &entry)? {

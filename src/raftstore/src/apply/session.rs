@@ -122,7 +122,8 @@ impl Sessions {
     }
 
     fn empty(region: RegionId, records_max: usize) -> Sessions {
-        let (cached, oldest) = (BTreeMap::new(), Vec::new());
+        let cached = BTreeMap::new();
+        let oldest = Vec::new();
         Sessions { region, records_max, count: 0, cached, oldest, next_report: LogIndex(0) }
     }
 
@@ -399,7 +400,8 @@ mod tests {
 
     #[test]
     fn only_the_latest_sessions_stay_in_memory() {
-        let (engine, mut batch) = (MemEngine::new(), ApplyBatch::default());
+        let engine = MemEngine::new();
+        let mut batch = ApplyBatch::default();
         let mut table = sessions(&engine, SESSIONS_MAX);
         for client in 1..=SESSIONS_MAX as u64 {
             table.open(ClientId(client), LogIndex(client), &engine, &mut batch).unwrap();
@@ -425,8 +427,10 @@ mod tests {
         fn evictions_do_not_depend_on_what_is_in_memory(
             steps in proptest::collection::vec((0..12_u8, 0..12_u64, 0..2_u64), 0..200),
         ) {
-            let (engine, mut batch) = (MemEngine::new(), ApplyBatch::default());
-            let (mut table, mut index) = (sessions(&engine, 6), LogIndex(5));
+            let engine = MemEngine::new();
+            let mut batch = ApplyBatch::default();
+            let mut table = sessions(&engine, 6);
+            let mut index = LogIndex(5);
             let mut model = BTreeMap::new();
             for (action, client, entries) in steps {
                 index += entries;
@@ -461,7 +465,8 @@ mod tests {
 
     #[test]
     fn a_request_is_new_once_then_repeated_then_stale() {
-        let (engine, mut batch) = (MemEngine::new(), ApplyBatch::default());
+        let engine = MemEngine::new();
+        let mut batch = ApplyBatch::default();
         let mut table = sessions(&engine, 4);
         let expired = WriteResult::SessionExpired { client: ClientId(1) };
         assert_eq!(table.check(session(1, 1), &engine).unwrap(), RequestCheck::Refused(expired));
@@ -485,7 +490,8 @@ mod tests {
 
     #[test]
     fn the_least_recently_used_goes_first_and_ties_go_by_client() {
-        let (engine, mut batch) = (MemEngine::new(), ApplyBatch::default());
+        let engine = MemEngine::new();
+        let mut batch = ApplyBatch::default();
         let mut table = sessions(&engine, 2);
         table.open(ClientId(9), LogIndex(10), &engine, &mut batch).unwrap();
         table.open(ClientId(3), LogIndex(10), &engine, &mut batch).unwrap();
@@ -498,7 +504,8 @@ mod tests {
 
     #[test]
     fn merged_sessions_keep_the_later_request_of_each_client() {
-        let (engine, mut batch) = (MemEngine::new(), ApplyBatch::default());
+        let engine = MemEngine::new();
+        let mut batch = ApplyBatch::default();
         let mut ours = sessions(&engine, 3);
         let mut theirs = Sessions { region: 3.into(), ..sessions(&engine, 3) };
         let other = WriteResult::Appended { value_bytes: 9 };
@@ -530,7 +537,8 @@ mod tests {
 
     #[test]
     fn the_stored_sessions_equal_those_in_memory() {
-        let (engine, mut batch) = (MemEngine::new(), ApplyBatch::default());
+        let engine = MemEngine::new();
+        let mut batch = ApplyBatch::default();
         let mut table = sessions(&engine, 2);
         for client in 1..=5 {
             table.open(ClientId(client), LogIndex(client), &engine, &mut batch).unwrap();

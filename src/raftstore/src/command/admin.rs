@@ -26,7 +26,8 @@ pub(super) fn to_wire(command: Command) -> flotillapb::Command {
             (epoch, admin::Cmd::PrepareMerge(admin::PrepareMerge { target: Some(target) }))
         }
         Command::CommitMerge { epoch, source, index, term } => {
-            let (index, term) = (index.0, term.0);
+            let index = index.0;
+            let term = term.0;
             let commit = admin::CommitMerge { source: Some(source), index, term };
             (epoch, admin::Cmd::CommitMerge(commit))
         }

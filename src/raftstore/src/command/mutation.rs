@@ -159,7 +159,8 @@ impl From<Mutation> for flotillapb::Mutation {
                 pb::Op::Append(pb::Append { cf, key, value, now_ms: now.0 })
             }
             Mutation::PutExpiring { cf, key, value, expires_at } => {
-                let (cf, expires_at_ms) = (number(cf.into()), expires_at.0);
+                let cf = number(cf.into());
+                let expires_at_ms = expires_at.0;
                 pb::Op::PutExpiring(pb::PutExpiring { cf, key, value, expires_at_ms })
             }
             Mutation::CompareAndSwap { cf, key, expected, value, expires_at, now } => {

@@ -77,7 +77,8 @@ proptest! {
     fn a_regions_ranges_hold_its_own_records_only(
         region in any::<u64>(), other in any::<u64>(), number in any::<u64>(),
     ) {
-        let (region, other) = (RegionId::from(region), RegionId::from(other));
+        let region = RegionId::from(region);
+        let other = RegionId::from(other);
         let entry = Key::LogEntry(other, LogIndex(number)).encode();
         prop_assert_eq!(contains(&log_range_all(region), &entry), region == other);
         let session = Key::Session(other, ClientId(number)).encode();
@@ -89,7 +90,8 @@ proptest! {
         users in any::<[Vec<u8>; 3]>(), families in (any_family(), any_family()), ts in any::<u64>(),
     ) {
         let boundary = |user: &[u8]| if user.is_empty() { Bytes::new() } else { codec::encode(user) };
-        let (start, end) = (boundary(&users[0]), boundary(&users[1]));
+        let start = boundary(&users[0]);
+        let end = boundary(&users[1]);
         let key = form(families.1, &users[2], ts);
         let inside = key >= start && (end.is_empty() || key < end);
         let range = families.0.range(&start, &end);

@@ -273,7 +273,8 @@ impl Peer {
             }
             self.outgoing.messages.push(message);
         }
-        let (me, deadline_tick) = (self.peer_id(), context.tick + HASHES_WAIT_TICKS);
+        let me = self.peer_id();
+        let deadline_tick = context.tick + HASHES_WAIT_TICKS;
         let checks = self.consistency.get_or_insert_default();
         let compared = checks.on_own_hash(me, own, deadline_tick);
         self.decide_checks(context);
@@ -379,14 +380,16 @@ impl Peer {
             return;
         }
         let checks = self.consistency.get_or_insert_default();
-        (checks.damage, checks.recording) = (Some(damage), true);
+        checks.damage = Some(damage);
+        checks.recording = true;
         let region = self.region.id();
         self.apply.tasks.push(crate::apply::ApplyTask::MarkDamaged { region, damage });
         self.on_damage_found(damage, context);
     }
 
     fn on_damage_found(&mut self, damage: Damage, context: &Context<'_>) {
-        let (region, peer) = (self.region.id(), self.peer_id());
+        let region = self.region.id();
+        let peer = self.peer_id();
         let Damage { index, hash, majority_hash, .. } = damage;
         let checks = self.consistency.get_or_insert_default();
         checks.alarms.push(format!(
@@ -457,7 +460,8 @@ mod tests {
     #[test]
     fn the_later_hash_compares() {
         let mut checks = ConsistencyChecks::default();
-        let (later, me) = (LogIndex(9), PeerId::from(1));
+        let later = LogIndex(9);
+        let me = PeerId::from(1);
         assert_eq!(checks.on_own_hash(me, own(AT, 1), 0), Ok(()));
         assert_eq!(checks.on_majority_hash(later, 2, &[]), Ok(()));
         assert_eq!(checks.on_majority_hash(AT, 1, &[]), Ok(()));

@@ -44,7 +44,8 @@ impl EntryCache {
         if from < first || to > first + self.entries.len() as u64 || from >= to {
             return None;
         }
-        let (start, count) = ((from - first) as usize, (to - from) as usize);
+        let start = (from - first) as usize;
+        let count = (to - from) as usize;
         let mut found = Vec::with_capacity(count.min(1024));
         let mut size_bytes = 0;
         for entry in self.entries.range(start..start + count) {

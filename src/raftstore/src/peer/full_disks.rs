@@ -22,7 +22,8 @@ use crate::store_reports::DiskUsage;
 impl Peer {
     /// Decides which followers get entries.
     pub(super) fn suspend_full_followers(&mut self, context: &Context<'_>) {
-        let (mut suspended, mut needed) = (Vec::new(), None);
+        let mut suspended = Vec::new();
+        let mut needed = None;
         if context.reports.is_any_full() {
             let status = self.raft.status();
             let is_in_log = |peer: &metapb::Peer| {

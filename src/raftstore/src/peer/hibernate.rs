@@ -300,7 +300,8 @@ impl Peer {
 
     /// Whether nothing is under way in this peer, whatever its role.
     fn is_at_rest(&self) -> bool {
-        let (commit, last) = (self.raft.commit_index(), self.raft.last_index());
+        let commit = self.raft.commit_index();
+        let last = self.raft.last_index();
         commit == last
             && self.raft.persisted_index() == last
             && self.apply.applied_index() == last
@@ -485,7 +486,8 @@ mod tests {
     #[test]
     fn all_followers_must_agree_to_the_same_index() {
         let mut hibernation = Hibernation::default();
-        let (one, two) = (PeerId::from(1), PeerId::from(2));
+        let one = PeerId::from(1);
+        let two = PeerId::from(2);
         hibernation.ask(LogIndex(9), vec![one, two]);
         assert!(!hibernation.on_response(one, LogIndex(9)));
         assert!(!hibernation.on_response(two, LogIndex(8)), "an answer to an earlier request");

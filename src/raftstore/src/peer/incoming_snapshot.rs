@@ -314,7 +314,8 @@ impl Peer {
         self.restore_history(meta.merging, meta.region.region_epoch, context.tick);
         self.on_data_replaced(meta.index);
         self.raise_safe_point(meta.gc_safe_point);
-        let (region, peer) = (meta.region.clone(), self.peer_id());
+        let region = meta.region.clone();
+        let peer = self.peer_id();
         self.apply.tasks.push(ApplyTask::Register { region, peer, state });
         if !held.is_empty() {
             let region = self.region.id();
@@ -347,7 +348,9 @@ mod tests {
     /// A snapshot at index 20 of region 7, into which region 8 was merged.
     fn install() -> SnapshotInstall {
         let region = |id| metapb::Region { id, ..Default::default() };
-        let (peer, index, term) = (metapb::Peer::default(), LogIndex(20), Term(6));
+        let peer = metapb::Peer::default();
+        let index = LogIndex(20);
+        let term = Term(6);
         let meta = SnapshotMeta {
             index,
             term,

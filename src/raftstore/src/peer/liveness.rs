@@ -206,7 +206,9 @@ mod tests {
     #[test]
     fn silence_counts_from_the_last_message_and_for_new_members_from_their_addition() {
         let mut heartbeats = PeerHeartbeats::default();
-        let (one, two, three) = (PeerId::from(1), PeerId::from(2), PeerId::from(3));
+        let one = PeerId::from(1);
+        let two = PeerId::from(2);
+        let three = PeerId::from(3);
         heartbeats.reset(100, &region(&[1, 2]));
         heartbeats.record(one, 110);
         heartbeats.record(three, 110);

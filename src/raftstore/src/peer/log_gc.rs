@@ -162,7 +162,8 @@ impl Peer {
 
     /// The highest applied index that every member has, live or not.
     fn index_on_all_members(&self) -> LogIndex {
-        let (me, applied) = (self.me().id, self.apply.applied_index());
+        let me = self.me().id;
+        let applied = self.apply.applied_index();
         let progress = self.raft.status().progress;
         let others = progress.iter().filter(|p| p.id.0 != me).map(|p| p.matched);
         others.min().unwrap_or(applied).min(applied)

@@ -76,7 +76,8 @@ impl Peer {
     /// If the log cannot be read.
     pub(crate) fn merge_target(&self) -> Result<Option<metapb::Region>, StorageError> {
         let mut last = self.merging().map(|merging| merging.target.clone());
-        let (mut from, to) = (self.apply.applied_index().next(), self.raft.last_index().next());
+        let mut from = self.apply.applied_index().next();
+        let to = self.raft.last_index().next();
         while from < to {
             let entries = self.raft.log().entries(from, to, SCAN_BYTES_MAX)?;
             for entry in &entries {
@@ -227,7 +228,8 @@ fn check_direction(source: &metapb::Region, target: &metapb::Region) -> Result<(
     let meets = |left: &metapb::Region, right: &metapb::Region| {
         !left.end_key.is_empty() && left.end_key == right.start_key
     };
-    let (from, into) = (source.id, target.id);
+    let from = source.id;
+    let into = target.id;
     if meets(target, source) {
         Ok(())
     } else if meets(source, target) {

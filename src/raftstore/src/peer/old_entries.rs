@@ -58,7 +58,9 @@ impl LogReads {
     /// Ends the first request, and keeps its entries for Raft.
     pub(super) fn on_read(&mut self, previous_term: Option<Term>, entries: Vec<Entry>) {
         self.wanted.pop_front();
-        (self.requested, self.previous_term, self.entries) = (false, previous_term, entries);
+        self.requested = false;
+        self.previous_term = previous_term;
+        self.entries = entries;
     }
 
     /// Drops the entries. Returns whether no others are wanted.
@@ -124,7 +126,8 @@ mod tests {
 
     #[test]
     fn two_followers_take_turns_with_one_read_at_a_time() {
-        let (mut reads, end) = (LogReads::default(), LogIndex(99));
+        let mut reads = LogReads::default();
+        let end = LogIndex(99);
         for from in [7, 50, 7] {
             assert_eq!(reads.entries(LogIndex(from), end), None);
         }

@@ -80,8 +80,10 @@ impl Peer {
         engine: Arc<dyn Engine>,
         config: &Config,
     ) -> Result<Peer, PeerOpenError> {
-        let (id, state) = (RegionId::from(region.id), ApplyState::default());
-        let (members, start) = (ConfState::default(), log_start(&state));
+        let id = RegionId::from(region.id);
+        let state = ApplyState::default();
+        let members = ConfState::default();
+        let start = log_start(&state);
         let storage = PeerStorage::load(engine.clone(), id, members, start, state.applied_index)?;
         let mut peer = Peer::build(region, me, storage, ApplyProgress::registered(&state), config)?;
         peer.load_lost_entries(engine.as_ref())?;
@@ -166,13 +168,15 @@ fn initial_storage(
     state: &ApplyState,
     engine: Arc<dyn Engine>,
 ) -> PeerStorage {
-    let (id, members) = (RegionId::from(region.id), conf_state(region));
+    let id = RegionId::from(region.id);
+    let members = conf_state(region);
     PeerStorage::initial(engine, id, members, log_start(state), INITIAL_HARD_STATE)
 }
 
 /// This store's peer of a region that lists it.
 fn member_here(region: &metapb::Region, config: &Config) -> Result<metapb::Peer, PeerOpenError> {
-    let (id, store) = (RegionId::from(region.id), config.store_id);
+    let id = RegionId::from(region.id);
+    let store = config.store_id;
     let here = region.peers.iter().find(|peer| peer.store_id == store.get());
     here.copied().ok_or(PeerOpenError::NotAMember { region: id, store })
 }

@@ -93,7 +93,8 @@ impl ReadQueue {
     /// before.
     fn confirm_round(&mut self, context: &[u8], index: LogIndex) -> Option<Instant> {
         let number = round_number(context)?;
-        let (mut reads, mut started) = (Vec::new(), None);
+        let mut reads = Vec::new();
+        let mut started = None;
         while self.rounds.front().is_some_and(|round| round.number <= number) {
             if let Some(round) = self.rounds.pop_front() {
                 started = (round.number == number).then_some(round.started);
@@ -254,7 +255,8 @@ mod tests {
 
     #[test]
     fn a_confirmed_round_confirms_the_earlier_ones() {
-        let (mut queue, term) = (ReadQueue::default(), Term(6));
+        let mut queue = ReadQueue::default();
+        let term = Term(6);
         push(&mut queue);
         let first = queue.start_round(term, Instant::from_ms(10));
         push(&mut queue);
@@ -269,7 +271,8 @@ mod tests {
 
     #[test]
     fn no_read_waits_longer_than_its_deadline() {
-        let (mut queue, term) = (ReadQueue::default(), Term(6));
+        let mut queue = ReadQueue::default();
+        let term = Term(6);
         push(&mut queue);
         let round = queue.start_round(term, Instant::ZERO);
         queue.drop_round(&round);

@@ -82,7 +82,8 @@ pub(super) struct StaleCheck {
 
 impl StaleCheck {
     pub(super) fn on_leader_message(&mut self) {
-        (self.silent_ticks, self.asked) = (0, 0);
+        self.silent_ticks = 0;
+        self.asked = 0;
         self.leadership_lost = false;
     }
 
@@ -217,7 +218,8 @@ impl Peer {
         match self.stale_check.tick(context.config.stale_check_ticks) {
             Some(Ask::Peers) => self.outgoing.messages.extend(self.stale_questions()),
             Some(Ask::Scheduler) => {
-                let (region, peer) = (Arc::clone(self.region.meta()), self.me());
+                let region = Arc::clone(self.region.meta());
+                let peer = self.me();
                 self.outgoing.questions.push(RegionQuery { region, peer });
             }
             None => {}

@@ -121,7 +121,8 @@ impl Peer {
 
     /// For how many whole seconds a peer has been silent or stalled; `None` if it follows.
     fn down_seconds(&self, progress: &ProgressStatus, context: &Context<'_>) -> Option<u64> {
-        let (id, heartbeats) = (PeerId::from(progress.id.0), &self.heartbeats);
+        let id = PeerId::from(progress.id.0);
+        let heartbeats = &self.heartbeats;
         let seconds = |ticks: u64| ticks.saturating_mul(context.config.tick_ms) / 1000;
         if !self.is_live(id, context) {
             return Some(heartbeats.silent_ticks(id, context.tick).map_or(0, seconds));

@@ -104,7 +104,8 @@ impl RegionSize {
     pub(super) fn approximate(&self) -> Amount {
         let Amount { bytes, keys } = self.measured.unwrap_or_default();
         let Growth { written_bytes, written_keys, deleted_keys, .. } = self.growth;
-        let (bytes, keys) = (bytes + written_bytes, keys + written_keys);
+        let bytes = bytes + written_bytes;
+        let keys = keys + written_keys;
         let deleted_bytes = deleted_keys.saturating_mul(bytes / keys.max(1));
         Amount {
             bytes: bytes.saturating_sub(deleted_bytes),
@@ -139,7 +140,8 @@ impl RegionSize {
     /// since the last check. One that the check has not measured, or has found too large, counts as
     /// an equal share and is checked.
     fn divide(&self, parts: &[metapb::Region], leads: bool, config: &Config) -> Vec<RegionSize> {
-        let (whole, count) = (self.approximate(), parts.len().max(1) as u64);
+        let whole = self.approximate();
+        let count = parts.len().max(1) as u64;
         let unmeasured = || RegionSize {
             measured: Some(Amount { bytes: whole.bytes / count, keys: whole.keys / count }),
             // A deleted range makes the size outdated.
@@ -155,7 +157,8 @@ impl RegionSize {
             None => self.measured,
         };
         let measured = |at: usize| {
-            let (start, end) = (before(at)?, before(at + 1)?);
+            let start = before(at)?;
+            let end = before(at + 1)?;
             let amount = Amount { bytes: end.bytes - start.bytes, keys: end.keys - start.keys };
             (!is_too_large(amount, config)).then(|| RegionSize {
                 measured: Some(amount),
@@ -249,7 +252,8 @@ impl RegionSize {
         } else if self.deleted_rows() > 0 {
             self.confirmations = (self.confirmations + 1).min(CONFIRMATIONS_MAX);
         }
-        (self.measured, self.marks) = (Some(measured), None);
+        self.measured = Some(measured);
+        self.marks = None;
         self.row_bytes_max = u32::try_from(row_bytes_max).unwrap_or(u32::MAX);
         self.is_current = true;
         let (_, before) = *self.checking.take().unwrap_or_default();
@@ -391,7 +395,8 @@ mod tests {
 
     /// Deletes rows one by one until a check is due, and returns their number.
     fn deletions_until_check(size: &mut RegionSize) -> u64 {
-        let (config, mut deleted) = (Config::new(1, StoreId::from(1)), 0);
+        let config = Config::new(1, StoreId::from(1));
+        let mut deleted = 0;
         while !size.is_outdated(&config) {
             size.grow(Growth { deleted_keys: 1, ..Growth::default() });
             deleted += 1;
@@ -410,7 +415,8 @@ mod tests {
 
     #[test]
     fn deletions_among_large_rows_cause_fewer_checks_while_they_hit_small_ones() {
-        let (mut size, large) = (RegionSize::default(), 1 << 20);
+        let mut size = RegionSize::default();
+        let large = 1 << 20;
         let whole = Amount { bytes: 32 << 20, keys: 100_000 };
         let mut check = |measured| {
             size.on_checked(measured, large);
@@ -445,7 +451,8 @@ mod tests {
     #[test]
     fn split_ids_are_requested_again_until_the_data_have_changed() {
         let config = Config::new(1, StoreId::from(1));
-        let (mut size, region) = (RegionSize::default(), Arc::default());
+        let mut size = RegionSize::default();
+        let region = Arc::default();
         size.on_checked(Amount { bytes: 900, keys: 9 }, 100);
         size.request_split(vec!["m".into()], 0);
         let request = size.take_request(&region).expect("a request");

@@ -50,7 +50,8 @@ impl Peer {
         self.check_split(&request.keys)?;
         let parts = split::parts(self.region(), &request.keys, &ids);
         parts.map_err(|refusal| refused(refusal.to_string()))?;
-        let (epoch, keys) = (self.epoch(), request.keys.clone());
+        let epoch = self.epoch();
+        let keys = request.keys.clone();
         self.propose_boundary_change(Command::Split { epoch, keys, regions: ids }, context)
     }
 

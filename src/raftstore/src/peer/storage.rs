@@ -488,7 +488,8 @@ mod tests {
 
     #[test]
     fn the_terms_of_appended_entries_are_known_without_the_engine() {
-        let ((mut storage, _empty), mut unwritten) = (fresh(), WriteBatch::new());
+        let (mut storage, _empty) = fresh();
+        let mut unwritten = WriteBatch::new();
         for (from, to, term) in [(6, 10, 6), (10, 12, 7), (9, 11, 8), (11, 13, 8)] {
             storage.append(&entries(from, to, term), &mut unwritten);
         }

@@ -161,8 +161,8 @@ impl Peer {
         let is_turn = |period: u32| {
             context.tick.wrapping_add(self.region.id().get()).is_multiple_of(u64::from(period))
         };
-        let (checks_split, reports) =
-            (is_turn(config.split_check_ticks), is_turn(config.region_heartbeat_ticks));
+        let checks_split = is_turn(config.split_check_ticks);
+        let reports = is_turn(config.region_heartbeat_ticks);
         self.tick_transfer(context);
         self.suspend_full_followers(context);
         self.leave_low_disk(context);
@@ -274,7 +274,8 @@ mod tests {
 
     #[test]
     fn only_plain_writes_are_deferred() {
-        let (mut rate, config) = (TickRate::default(), Config::new(1, 1.into()));
+        let mut rate = TickRate::default();
+        let config = Config::new(1, 1.into());
         let epoch = Epoch { conf_ver: 1, version: 1 };
         let write = Command::Write { epoch, requests: Vec::new() }.encode();
         rate.on_appended(&[entry(6, write.clone())]);

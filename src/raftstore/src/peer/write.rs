@@ -96,7 +96,9 @@ impl WriteQueue {
             Some(merged) => stale.extend(merged.replies),
             None => {}
         }
-        let (mut requests, mut replies, mut size_bytes) = (Vec::new(), Vec::new(), 0);
+        let mut requests = Vec::new();
+        let mut replies = Vec::new();
+        let mut size_bytes = 0;
         while let Some(queued) = self.waiting.front() {
             let full = size_bytes + queued.size_bytes > MERGED_BYTES_MAX
                 || requests.len() == MERGED_REQUESTS_MAX;
@@ -147,7 +149,8 @@ impl Peer {
             && let encoded = request.encoded_len()
             && encoded > ENTRY_BYTES_MAX
         {
-            let (region, entry_bytes) = (self.region.id(), encoded as u64);
+            let region = self.region.id();
+            let entry_bytes = encoded as u64;
             return reply.fail(RegionError::RaftEntryTooLarge { region, entry_bytes });
         }
         if !self.requests.writes.has_room() {
@@ -167,7 +170,8 @@ impl Peer {
         for &client in clients {
             let session = Some(Session { client, sequence: 0 });
             let request = Request::Mutate { mutations: Vec::new(), session };
-            let (version, size_bytes) = (self.epoch().version, entry_bytes(&request));
+            let version = self.epoch().version;
+            let size_bytes = entry_bytes(&request);
             self.requests.writes.push(version, request, size_bytes, Reply::ignored());
         }
     }
@@ -257,7 +261,8 @@ mod tests {
 
     #[test]
     fn requests_are_merged_up_to_the_limits_and_stale_ones_left_out() {
-        let (mut queue, mut stale) = (WriteQueue::default(), Vec::new());
+        let mut queue = WriteQueue::default();
+        let mut stale = Vec::new();
         for version in [2, 1, 2] {
             push(&mut queue, version, 10);
         }
@@ -272,7 +277,8 @@ mod tests {
 
     #[test]
     fn a_refused_entry_is_stale_once_the_region_has_another_version() {
-        let (mut queue, mut stale) = (WriteQueue::default(), Vec::new());
+        let mut queue = WriteQueue::default();
+        let mut stale = Vec::new();
         push(&mut queue, 2, 10);
         let merged = queue.next_entry(EPOCH, &mut stale).expect("an entry");
         queue.put_back(merged);

@@ -66,9 +66,11 @@ fn changes(
     records.retain(|record| record.state != PeerState::Tombstone);
 
     let listed = PeerSet::of(&plan.discarded);
-    let (mut discarded, mut versions) = (Vec::new(), BTreeMap::new());
+    let mut discarded = Vec::new();
+    let mut versions = BTreeMap::new();
     for record in records {
-        let (id, peer) = (RegionId::from(record.region.id), record.peer.unwrap_or_default().id);
+        let id = RegionId::from(record.region.id);
+        let peer = record.peer.unwrap_or_default().id;
         if !listed.contains(id.get(), peer) {
             let is_apart = record.is_uninitialized() || within(&kept, &record.region).is_empty();
             require(is_apart, || format!("region {id} has keys of a new region"))?;
@@ -120,7 +122,8 @@ fn check_new_regions(
     require((1..u64::MAX / 2).contains(&version), || format!("version {version} is invalid"))?;
     let mut used: BTreeSet<u64> = records.iter().map(|record| record.region.id).collect();
     for (at, range) in kept.iter().enumerate() {
-        let (start, end) = (&range.start_key, &range.end_key);
+        let start = &range.start_key;
+        let end = &range.end_key;
         let new = range.created.unwrap_or_default();
         let is_valid = is_before(start, end)
             && kept.get(at + 1).is_none_or(|next| !is_before(&next.start_key, end))
@@ -194,7 +197,8 @@ fn create(range: &RecoveredRange, version: u64, state: &ApplyState, batch: &mut 
         region_epoch: Some(RegionEpoch { conf_ver: 1, version }),
         peers: vec![peer],
     };
-    let (id, record) = (new.region_id.into(), RegionRecord::normal(region, Some(peer)));
+    let id = new.region_id.into();
+    let record = RegionRecord::normal(region, Some(peer));
     batch.put(Cf::Raft, Key::RegionState(id).encode(), record.encode());
     batch.put(Cf::Raft, Key::ApplyState(id).encode(), state.encode());
 }

@@ -47,7 +47,8 @@ pub(crate) struct Fence {
 
 impl Fence {
     pub(crate) fn load(disk: &dyn Snapshot) -> Result<Fence, ReadError> {
-        let (fence, executed) = (stored::fence(disk)?, stored::executed_plans(disk)?);
+        let fence = stored::fence(disk)?;
+        let executed = stored::executed_plans(disk)?;
         Ok(Fence {
             lost_stores: fence.lost_store_ids.into_iter().collect(),
             suspended: PeerSet::of(&fence.suspended),
@@ -79,7 +80,8 @@ impl Fence {
     }
 
     pub(crate) fn drops(&self, message: &RaftMessage) -> bool {
-        let (region, to) = (message.region_id, message.to_peer.map_or(0, |to| to.id));
+        let region = message.region_id;
+        let to = message.to_peer.map_or(0, |to| to.id);
         message.from_peer.is_some_and(|from| self.lost_stores.contains(&from.store_id))
             || region != 0
                 && (self.suspended.contains(region, to) || self.discarded.contains(region, to))

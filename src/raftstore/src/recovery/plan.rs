@@ -157,7 +157,8 @@ impl<'a> Planner<'a> {
     /// Decides the regions from left to right, so that a merge target is decided before its source.
     fn find_live_regions(&mut self) {
         for Survivor { region, peer, .. } in self.survivors.newest() {
-            let (id, own) = (region.id, version(region));
+            let id = region.id;
+            let own = version(region);
             // A region never loses its start key while it lives.
             let mut copies = self.first_segment(region).copies.iter();
             let is_merged = copies.any(|(version, copy)| *version > own && copy.region.id != id);
@@ -311,7 +312,8 @@ mod tests {
     }
 
     fn on(store: u64, region: &Region, (last_term, last_index): (u64, u64)) -> SurvivingPeer {
-        let (peer_id, region) = (10 * region.id + store, Some(region.clone()));
+        let peer_id = 10 * region.id + store;
+        let region = Some(region.clone());
         SurvivingPeer { peer_id, region, last_term, last_index, ..SurvivingPeer::default() }
     }
 
@@ -331,7 +333,8 @@ mod tests {
     /// Each range with the id of the kept peer and the loss.
     fn rows(peers: &[SurvivingPeer], known: &[Region]) -> Vec<String> {
         let row = |range: &RecoveredRange| {
-            let (start, end) = (range.start_key.escape_ascii(), range.end_key.escape_ascii());
+            let start = range.start_key.escape_ascii();
+            let end = range.end_key.escape_ascii();
             format!(
                 "{start}-{end} {} {:?}",
                 range.survivor.unwrap_or_default().peer_id,
@@ -386,7 +389,8 @@ mod tests {
     #[test]
     fn a_stale_peer_gives_only_the_keys_that_no_newer_one_has() {
         let stale = on(1, &region(1, "-", 1, "1 7 8"), (9, 99));
-        let (live, newer) = (region(2, "d-h", 3, "2 3 7"), region(3, "h-m", 3, "2 7 8"));
+        let live = region(2, "d-h", 3, "2 3 7");
+        let newer = region(3, "h-m", 3, "2 7 8");
         let known = [region(4, "m-", 5000, "7 8 9")];
         let peers = [stale, on(2, &live, LOG), on(2, &newer, LOG)];
         assert_eq!(
@@ -407,7 +411,8 @@ mod tests {
         {
             let target = region(1, "-m", 2, members);
             let mut source = on(1, &region(2, "m-", 1002, "1 2 7"), LOG);
-            (source.merge_target, source.applied_index) = (Some(target.clone()), LOG.1);
+            source.merge_target = Some(target.clone());
+            source.applied_index = LOG.1;
             let other = on(2, &region(2, "m-", 2, "1 2 7"), other_log);
             assert_eq!(rows(&[on(1, &target, LOG), source, other], &[]).len(), ranges);
         }
@@ -429,7 +434,8 @@ mod tests {
     #[test]
     fn the_id_changes_with_a_kept_log_but_not_with_live_regions() {
         let id = |kept, live| {
-            let (left, right) = (region(1, "-m", 2, "1 7 8"), region(2, "m-", live, "1 2 7"));
+            let left = region(1, "-m", 2, "1 7 8");
+            let right = region(2, "m-", live, "1 2 7");
             planned(&[on(1, &left, (6, kept)), on(1, &right, (6, live))], &[]).id
         };
         assert_eq!(id(10, 10), id(10, 11));

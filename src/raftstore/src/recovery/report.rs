@@ -24,7 +24,8 @@ pub fn report(engine: &dyn Engine) -> Result<SurvivorReport, ApplyError> {
     };
     let mut replay = Replay::without_data(engine);
     for record in stored::regions(disk)? {
-        let (id, peer_id) = (RegionId::from(record.region.id), record.peer.unwrap_or_default().id);
+        let id = RegionId::from(record.region.id);
+        let peer_id = record.peer.unwrap_or_default().id;
         if record.state == PeerState::Tombstone {
             report.tombstones.push(RegionPeer { region_id: id.get(), peer_id });
             continue;
@@ -38,9 +39,11 @@ pub fn report(engine: &dyn Engine) -> Result<SurvivorReport, ApplyError> {
         let pending: Option<PendingSnapshot> =
             stored::message(disk, "pending snapshot", &Key::PendingSnapshot(id))?;
         if let Some(meta) = pending.and_then(|pending| pending.meta) {
-            (peer.region, peer.is_installing) = (meta.region, true);
-            (peer.applied_index, peer.last_index, peer.last_term) =
-                (meta.index, meta.index, meta.term);
+            peer.region = meta.region;
+            peer.is_installing = true;
+            peer.applied_index = meta.index;
+            peer.last_index = meta.index;
+            peer.last_term = meta.term;
         } else if !record.is_uninitialized() {
             let (state, entries) = stored::unapplied(disk, id)?;
             peer.applied_index = state.applied_index.0;

@@ -12,7 +12,8 @@ use crate::keys::{self, Key};
 use crate::records::{self, Corruption, ReadError, RegionRecord};
 
 fn values(disk: &dyn Snapshot, range: KeyRange) -> Result<Vec<Bytes>, ReadError> {
-    let (mut iter, mut found) = (disk.iter(Cf::Raft, range), Vec::new());
+    let mut iter = disk.iter(Cf::Raft, range);
+    let mut found = Vec::new();
     let mut more = iter.seek_to_first()?;
     while more {
         found.push(Bytes::copy_from_slice(iter.value()));
@@ -63,7 +64,8 @@ pub(super) fn unapplied(
     let state = disk.get(Cf::Raft, &Key::ApplyState(region).encode())?;
     let state = state.as_deref().and_then(ApplyState::decode);
     let state = state.ok_or_else(|| damaged("apply state", "it cannot be read".to_owned()))?;
-    let (mut next, mut entries) = (state.applied_index.next(), Vec::new());
+    let mut next = state.applied_index.next();
+    let mut entries = Vec::new();
     for bytes in values(disk, keys::log_range(region, next, LogIndex(u64::MAX)))? {
         let entry = records::decode_entry(bytes).map_err(|detail| damaged("Raft log", detail))?;
         if entry.index != next {

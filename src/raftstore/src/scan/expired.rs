@@ -65,7 +65,8 @@ pub fn find_expired(
     let mut bytes = 0;
     let mut more = iter.seek_to_first()?;
     while more {
-        let (key, stored) = (keys::raw_user_key(iter.key()), iter.value());
+        let key = keys::raw_user_key(iter.key());
+        let stored = iter.value();
         if batch.rows == BATCH_ROWS
             || bytes >= BATCH_BYTES
             || batch.expired.len() == EXPIRED_KEYS_MAX

@@ -25,7 +25,8 @@ fn region(start: &[u8], end: &[u8]) -> metapb::Region {
 }
 
 fn engine_with<'a>(pairs: impl IntoIterator<Item = (RawCf, &'a [u8], usize)>) -> MemEngine {
-    let (engine, mut batch) = (MemEngine::new(), WriteBatch::new());
+    let engine = MemEngine::new();
+    let mut batch = WriteBatch::new();
     for (cf, key, value_bytes) in pairs {
         batch.put(Cf::Raw, keys::raw(cf, key), vec![7; value_bytes]);
     }
@@ -58,7 +59,8 @@ fn transactional_keys_are_split_between_user_keys() {
         key.extend_from_slice(&(!timestamp).to_be_bytes());
         keys::position(Cf::Write, &key).to_vec()
     };
-    let (a, b) = (key("account-0001", 9), key("account-0002", 9));
+    let a = key("account-0001", 9);
+    let b = key("account-0002", 9);
     assert_eq!(boundary_between(&a, &b), Some(codec::encode(b"account-0002")));
     assert_eq!(boundary_between(&key("account-0001", 9), &key("account-0001", 8)), None);
 }
@@ -135,7 +137,8 @@ fn a_sample_is_halved_at_a_valid_split_key() {
 #[test]
 fn the_data_hash_covers_every_byte_and_every_session() {
     let pairs = [(RawCf::Default, &b"a"[..], 3), (RawCf::Lock, &b"b"[..], 4)];
-    let (region, engine) = (region(b"", b"x"), engine_with(pairs));
+    let region = region(b"", b"x");
+    let engine = engine_with(pairs);
     let hash = |engine: &MemEngine| data_hash(&region, engine.snapshot().as_ref()).expect("hash");
     let before = hash(&engine);
     assert_eq!(before, hash(&engine_with(pairs)));
@@ -154,7 +157,8 @@ fn the_data_hash_covers_every_byte_and_every_session() {
 
 #[test]
 fn the_data_hash_distinguishes_families() {
-    let (region, engine) = (region(b"", b""), MemEngine::new());
+    let region = region(b"", b"");
+    let engine = MemEngine::new();
     let hash = || data_hash(&region, engine.snapshot().as_ref()).expect("hash");
     let key = [&codec::encode(b"k")[..], &[0xff; 8]].concat();
     let mut seen = vec![hash()];
@@ -173,7 +177,8 @@ fn the_data_hash_distinguishes_families() {
 
 #[test]
 fn expired_values_are_found_in_batches_inside_the_region() {
-    let (engine, mut batch) = (MemEngine::new(), WriteBatch::new());
+    let engine = MemEngine::new();
+    let mut batch = WriteBatch::new();
     let mut put = |cf, key: &str, expires_at: Option<u64>| {
         let value = raw_value::encode(Bytes::from(vec![7; 500]), expires_at.map(UnixMs));
         batch.put(Cf::Raw, keys::raw(cf, key.as_bytes()), value);
@@ -188,7 +193,10 @@ fn expired_values_are_found_in_batches_inside_the_region() {
     put(RawCf::Default, "z", Some(1));
     engine.write(&batch).expect("write");
     let region = region(b"m", b"y");
-    let (mut found, mut earliest, mut pieces, mut from) = (Vec::new(), None, 0, None);
+    let mut found = Vec::new();
+    let mut earliest = None;
+    let mut pieces = 0;
+    let mut from = None;
     loop {
         let piece = find_expired(&region, from, UnixMs(100), engine.snapshot().as_ref());
         let piece = piece.expect("engine");
@@ -215,7 +223,8 @@ fn key() -> impl Strategy<Value = Vec<u8>> {
 proptest! {
     #[test]
     fn any_two_keys_have_a_boundary_between_them(a in key(), b in key()) {
-        let (previous, next) = (a.clone().min(b.clone()), a.max(b));
+        let previous = a.clone().min(b.clone());
+        let next = a.max(b);
         let boundary = boundary_between(&previous, &next);
         prop_assert_eq!(boundary.is_some(), previous != next);
         prop_assert!(boundary.is_none_or(|found| previous[..] < found[..] && found[..] <= next[..]));
@@ -223,7 +232,8 @@ proptest! {
 
     #[test]
     fn keys_that_differ_early_have_an_encoding_between_them(a in key(), b in key()) {
-        let (previous, next) = (a.clone().min(b.clone()), a.max(b));
+        let previous = a.clone().min(b.clone());
+        let next = a.max(b);
         let differ = previous.len() >= 8 && next.len() >= 8 && previous[..8] != next[..8];
         if differ && previous.get(8) != Some(&0xff) {
             prop_assert!(codec::is_boundary(&boundary_between(&previous, &next).expect("they differ")));
@@ -236,7 +246,8 @@ proptest! {
         users in prop::collection::btree_map(key(), 1_u64..20, 1..20),
         part_bytes in 0_u64..400,
     ) {
-        let (engine, mut batch) = (MemEngine::new(), WriteBatch::new());
+        let engine = MemEngine::new();
+        let mut batch = WriteBatch::new();
         for key in &raw {
             batch.put(Cf::Raw, keys::raw(RawCf::Default, key), "v");
         }

@@ -403,7 +403,8 @@ mod tests {
     fn several_files_of_one_snapshot_get_different_names() {
         let files = MemFiles::new();
         let create = || files.create(2.into(), Term(5), LogIndex(7)).expect("create").0;
-        let (first, second) = (create(), create());
+        let first = create();
+        let second = create();
         assert_eq!(files.list().expect("list"), [first, second]);
     }
 }

@@ -136,7 +136,8 @@ pub fn install(
     let mut record = RegionRecord::normal(meta.region.clone(), Some(install.peer));
     record.snapshot_epoch = meta.region.region_epoch;
     if meta.merging.is_some() {
-        (record.state, record.merging) = (PeerState::Merging, meta.merging.clone());
+        record.state = PeerState::Merging;
+        record.merging = meta.merging.clone();
     }
     batch.put(Cf::Raft, Key::RegionState(region).encode(), record.encode());
     batch.put(Cf::Raft, Key::ApplyState(region).encode(), state.encode());
@@ -186,12 +187,15 @@ fn decode_marker(region: RegionId, bytes: &[u8]) -> Option<SnapshotInstall> {
     let marker = flotillapb::PendingSnapshot::decode(bytes).ok()?;
     let id: SnapshotFileId = marker.file_name.parse().ok()?;
     let wire = marker.meta?;
-    let (pairs, content_bytes, crc32) = (wire.pairs, wire.bytes, wire.crc32);
+    let pairs = wire.pairs;
+    let content_bytes = wire.bytes;
+    let crc32 = wire.crc32;
     let meta = from_wire(wire).ok()?;
     let file = ReceivedSnapshot { id, pairs, content_bytes, crc32 };
     let peer = marker.peer?;
     let merged = marker.merged.into_iter().map(|record| {
-        let (region, peer) = (record.region?, record.peer?);
+        let region = record.region?;
+        let peer = record.peer?;
         Some(MergedAway { region, peer })
     });
     let merged = merged.collect::<Option<Vec<_>>>()?;

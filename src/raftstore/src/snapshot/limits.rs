@@ -27,7 +27,8 @@ impl Slots {
     /// Takes a slot, if one is free.
     pub fn take(&self) -> Option<Slot> {
         let free = |taken| (taken < self.max).then_some(taken + 1);
-        let (set, fetch) = (Ordering::AcqRel, Ordering::Acquire);
+        let set = Ordering::AcqRel;
+        let fetch = Ordering::Acquire;
         self.taken.fetch_update(set, fetch, free).ok()?;
         Some(Slot { taken: self.taken.clone() })
     }
@@ -86,7 +87,8 @@ mod tests {
     #[test]
     fn slots_are_limited_and_freed_again() {
         let slots = Slots::new(2);
-        let (first, second) = (slots.take(), slots.clone().take());
+        let first = slots.take();
+        let second = slots.clone().take();
         assert!(first.is_some() && second.is_some() && slots.take().is_none());
         drop(first);
         assert_eq!(slots.taken(), 1);

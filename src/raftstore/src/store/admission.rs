@@ -63,7 +63,8 @@ impl Store {
         if matches!(message.body, MessageBody::Snapshot(_)) {
             return Err(DropReason::WrongKind);
         }
-        let (from, term) = (message.from, message.term);
+        let from = message.from;
+        let term = message.term;
         let by_leader = |peer: &Peer| peer.follows(from, term);
         let pre_vote =
             matches!(message.body, MessageBody::RequestPreVote(_)).then(|| message.clone());
@@ -323,7 +324,8 @@ impl Store {
                 self.on_hibernate_response(region, from, index);
             }
             ExtraMessageType::MsgDataHash => {
-                let (from, hash) = (PeerId::from(from.id), extra.hash);
+                let from = PeerId::from(from.id);
+                let hash = extra.hash;
                 self.with_peer(region, |peer, context| {
                     peer.on_data_hash(from, index, hash, context);
                 });

@@ -182,7 +182,8 @@ impl Store {
         };
         for region in self.destroy_queue.take_scheduled(can_be_destroyed) {
             let Some(peer) = self.remove_peer(region) else { continue };
-            let (region, peer) = (peer.region().clone(), peer.me());
+            let region = peer.region().clone();
+            let peer = peer.me();
             let removed_at = self.destroy_queue.begin(region.clone());
             out.ready.apply.push(ApplyTask::Destroy { region, peer, removed_at });
         }
@@ -308,7 +309,8 @@ mod tests {
 
     #[test]
     fn the_range_is_free_before_the_region_may_return() {
-        let (mut queue, id) = (DestroyQueue::default(), RegionId::from(7));
+        let mut queue = DestroyQueue::default();
+        let id = RegionId::from(7);
         queue.scheduled.insert(id);
         assert_eq!(queue.take_scheduled(|_| false).len(), 0);
         assert_eq!(queue.take_scheduled(|_| true).len(), 1);

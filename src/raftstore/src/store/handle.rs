@@ -220,7 +220,8 @@ impl Store {
         if id.is_none() || self.is_occupied(id) || self.overlapping(&region).next().is_some() {
             return reply.fail(RegionError::RegionNotFound { region: id });
         }
-        let (engine, batch) = (self.engine.clone(), &mut self.output.records);
+        let engine = self.engine.clone();
+        let batch = &mut self.output.records;
         match Peer::create(region, engine, &self.env.config, batch) {
             Ok((peer, register)) => {
                 let held = self.log_writes.held_by_next();

@@ -425,7 +425,8 @@ mod tests {
     #[test]
     fn hibernated_peers_are_indexed_by_store_until_they_wake() {
         let mut activity = PeerActivity::default();
-        let (one, two) = (RegionId::from(1), RegionId::from(2));
+        let one = RegionId::from(1);
+        let two = RegionId::from(2);
         activity.wake(one);
         activity.hibernate(one, info(Some(2), &[]), 60);
         activity.hibernate(two, info(None, &[3]), 50);

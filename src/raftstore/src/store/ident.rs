@@ -114,7 +114,8 @@ pub fn erase(engine: &dyn Engine) -> Result<(), IdentError> {
 /// Refuses data that does not belong to this store.
 pub(super) fn check(engine: &dyn Engine, cluster: u64, store: StoreId) -> Result<(), IdentError> {
     let found = read_ident(engine)?.ok_or(IdentError::Missing)?;
-    let (found_cluster, found_store) = (found.cluster_id, StoreId::from(found.store_id));
+    let found_cluster = found.cluster_id;
+    let found_store = StoreId::from(found.store_id);
     if (found_cluster, found_store) == (cluster, store) {
         return Ok(());
     }
@@ -135,7 +136,8 @@ pub fn format(engine: &dyn Engine, cluster: u64, store: StoreId) -> Result<(), I
             return Err(IdentError::Lost);
         }
     }
-    let (cluster_id, store_id) = (cluster, store.get());
+    let cluster_id = cluster;
+    let store_id = store.get();
     write_ident(engine, &StoreIdent { cluster_id, store_id, ..StoreIdent::default() })?;
     Ok(engine.sync()?)
 }
@@ -179,7 +181,8 @@ mod tests {
     #[test]
     fn a_directory_belongs_to_one_store_forever() {
         let engine = MemEngine::new();
-        let (one, two) = (StoreId::from(1), StoreId::from(2));
+        let one = StoreId::from(1);
+        let two = StoreId::from(2);
         assert_eq!(check(&engine, 7, one), Err(IdentError::Missing));
         assert_eq!(format(&engine, 7, one), Ok(()));
         assert_eq!(format(&engine, 7, one), Ok(()));

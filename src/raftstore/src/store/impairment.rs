@@ -83,7 +83,8 @@ impl Store {
             self.apply_awaited_since = None;
         }
         let (log, apply) = self.stalled_timeouts();
-        (self.env.log_stalled, self.env.apply_stalled) = (log > 0, apply > 0);
+        self.env.log_stalled = log > 0;
+        self.env.apply_stalled = apply > 0;
         if log.max(apply) > 0 {
             self.env.last_stalled_tick = Some(self.env.clock.count());
         }
@@ -113,7 +114,8 @@ impl Store {
             Impairment::Stopping => Some(all),
             Impairment::Stalled | Impairment::BlockedThread => {
                 let (log, apply) = self.stalled_timeouts();
-                let (is_blocked, longest) = (self.env.has_blocked_thread, log.max(apply));
+                let is_blocked = self.env.has_blocked_thread;
+                let longest = log.max(apply);
                 (is_blocked || log > 0 || apply >= APPLIER_TIMEOUTS).then_some(Departure {
                     all: is_blocked || longest >= STALL_TIMEOUTS,
                     recovered_timeouts: STALL_TIMEOUTS * u64::from(longest < LONG_STALL_TIMEOUTS),
@@ -182,7 +184,8 @@ impl Store {
     /// elected again, because a commit may really need that time.
     fn check_commits(&mut self) {
         let context = self.env.context();
-        let (waits, mut resigning) = (&mut self.commit_waits, Vec::new());
+        let waits = &mut self.commit_waits;
+        let mut resigning = Vec::new();
         waits.retain(|region, wait| {
             self.peers.get(*region).is_some_and(|peer| peer.commit_index() == wait.commit)
         });

@@ -26,7 +26,8 @@ pub fn save_checkpoint(
 pub fn read_inventory(engine: &dyn Engine) -> Result<InventoryResponse, IdentError> {
     let ident = read_ident(engine)?.ok_or(IdentError::Missing)?;
     let checkpoint = engine.get(Cf::Raft, &Key::SchedulerCheckpoint.encode())?;
-    let (mut regions, mut id_max) = (Vec::new(), ident.store_id);
+    let mut regions = Vec::new();
+    let mut id_max = ident.store_id;
     let snapshot = engine.snapshot();
     let mut iter = snapshot.iter(Cf::Raft, keys::region_state_range());
     let mut more = iter.seek_to_first()?;

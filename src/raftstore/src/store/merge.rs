@@ -232,7 +232,8 @@ impl Store {
         if message.region_epoch != peer.region().region_epoch {
             return Err(DropReason::OldNews);
         }
-        let (epoch, source) = (peer.epoch(), RegionId::from(extra.region_id));
+        let epoch = peer.epoch();
+        let source = RegionId::from(extra.region_id);
         let command = Command::AbandonMerge { epoch, source };
         // If it cannot be proposed now, the source's leader asks again.
         self.with_peer(target, |peer, context| {

@@ -68,7 +68,8 @@ const REGIONS_PER_TICK_MAX: usize = 4;
 
 impl Store {
     pub(super) fn expire_sessions(&mut self) {
-        let (tick, config) = (self.env.clock.count(), &self.env.config);
+        let tick = self.env.clock.count();
+        let config = &self.env.config;
         let began = tick.saturating_sub(config.session_life_ms.div_ceil(config.tick_ms));
         for _ in 0..REGIONS_PER_TICK_MAX {
             let Some(region) = self.session_rounds.pop_before(began) else { return };

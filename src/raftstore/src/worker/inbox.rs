@@ -89,7 +89,8 @@ impl Inbox {
         if !state.inputs.is_empty() || state.writes.len() >= writes {
             return Poll::Ready(());
         }
-        (state.waker, state.writes_awaited) = (Some(cx.waker().clone()), writes);
+        state.waker = Some(cx.waker().clone());
+        state.writes_awaited = writes;
         Poll::Pending
     }
 

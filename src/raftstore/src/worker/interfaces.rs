@@ -56,7 +56,8 @@ pub struct StoreEnvironment {
 
 impl SnapshotDone {
     pub(super) fn new(router: Router, snapshot: &SnapshotSend) -> SnapshotDone {
-        let (region, to) = (snapshot.region, snapshot.to.id.into());
+        let region = snapshot.region;
+        let to = snapshot.to.id.into();
         SnapshotDone { router, region, to, ok: false }
     }
 

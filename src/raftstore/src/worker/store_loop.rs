@@ -231,7 +231,8 @@ impl StoreLoop {
     /// Passes the store the waiting writes, unless they wait for more.
     fn take_writes(&mut self) {
         let Progress { group_commit, cpu, writes, .. } = &mut self.progress;
-        let ((waiting, _), now) = (self.router.inbox.lengths(), self.clock.now());
+        let (waiting, _) = self.router.inbox.lengths();
+        let now = self.clock.now();
         if waiting == 0 || group_commit.missed_goal(waiting, now).is_some() {
             return;
         }
@@ -326,7 +327,8 @@ mod tests {
 
     #[test]
     fn ticks_keep_their_rhythm_and_missed_ones_are_skipped() {
-        let (at, tick) = (Instant::from_ms, Duration::from_millis(50));
+        let at = Instant::from_ms;
+        let tick = Duration::from_millis(50);
         assert_eq!(next_tick(at(100), tick, at(103)), at(150));
         assert_eq!(next_tick(at(100), tick, at(5000)), at(5050));
     }

@@ -208,7 +208,8 @@ fn writes_are_answered_durable_and_share_syncs() {
     let router = one.worker.router();
     put_somewhere(std::slice::from_ref(&router), "first", "v");
     let counters = router.counters();
-    let (replies, log_syncs) = (counters.replies.get(), counters.log_syncs.get());
+    let replies = counters.replies.get();
+    let log_syncs = counters.log_syncs.get();
     let answers: Vec<_> = (0..500).map(|n| put(&router, &format!("k{n}"), "v")).collect();
     for answer in answers {
         let outcome = answer.recv_timeout(TIMEOUT).expect("an answer");

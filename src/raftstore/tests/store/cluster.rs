@@ -145,15 +145,15 @@ pub(crate) fn header() -> RequestHeader {
 }
 
 pub(crate) fn put(key: &str, value: &str) -> Request {
-    let (key, value) =
-        (Bytes::copy_from_slice(key.as_bytes()), Bytes::copy_from_slice(value.as_bytes()));
+    let key = Bytes::copy_from_slice(key.as_bytes());
+    let value = Bytes::copy_from_slice(value.as_bytes());
     let mutations = vec![Mutation::Put { cf: RawCf::Default.into(), key, value }];
     Request::Mutate { mutations, session: None }
 }
 
 pub(crate) fn append(key: &str, value: &str, client: u64, sequence: u64) -> Request {
-    let (key, value) =
-        (Bytes::copy_from_slice(key.as_bytes()), Bytes::copy_from_slice(value.as_bytes()));
+    let key = Bytes::copy_from_slice(key.as_bytes());
+    let value = Bytes::copy_from_slice(value.as_bytes());
     let mutations = vec![Mutation::Append { cf: RawCf::Default, key, value, now: UnixMs(0) }];
     Request::Mutate { mutations, session: Some(Session { client: ClientId(client), sequence }) }
 }
@@ -409,7 +409,8 @@ impl Cluster {
         let moved = !messages.is_empty();
         for (from, mut message) in messages {
             if self.earlier_version == Some(from.get()) {
-                (message.log_format, message.lease_ms) = (0, 0);
+                message.log_format = 0;
+                message.lease_ms = 0;
             }
             let to = message.to_peer.as_ref().unwrap().store_id;
             let exists = self.stores().contains(&to);
@@ -519,7 +520,8 @@ impl Cluster {
     }
 
     fn stream(&mut self, from: u64, send: SnapshotSend) {
-        let (region, to) = (send.region, PeerId::from(send.to.id));
+        let region = send.region;
+        let to = PeerId::from(send.to.id);
         let target = send.to.store_id;
         let lost = self.blocked_links.contains(&(from, target)) || self.node(target).down;
         if !lost {
@@ -531,7 +533,8 @@ impl Cluster {
             while let Some(part) = source.next_part().unwrap() {
                 file = receiver.take(part).unwrap();
             }
-            let (message, file) = (send.message, file.expect("the footer ends it").claim());
+            let message = send.message;
+            let file = file.expect("the footer ends it").claim();
             self.send(target, StoreMsg::SnapshotReceived { message, file });
         }
         self.send(from, StoreMsg::SnapshotSent { region, to, ok: !lost });

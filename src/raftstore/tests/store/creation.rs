@@ -16,7 +16,8 @@ fn a_peer_is_created_despite_a_crash_at_any_step() {
         let mut cluster = Cluster::with_members(4, &[1, 2, 3]);
         cluster.put_anywhere("k", "v");
         cluster.tick(3);
-        let (leader, header) = (cluster.leader_of(ID).unwrap(), cluster.header_of(ID));
+        let leader = cluster.leader_of(ID).unwrap();
+        let header = cluster.header_of(ID);
         let order = raftstore::AdminCommand::ChangePeers(vec![learner(40, 4)]);
         assert_eq!(cluster.send_admin(leader, header, order).take(), Some(Ok(())));
         // The first heartbeat is sent in the second tick.
@@ -151,8 +152,10 @@ fn a_vote_before_the_first_snapshot_survives_a_crash() {
     let mut cluster = Cluster::with_members(4, &[1, 2, 3]);
     let mut request = first_heartbeat(1, 4, ["a", "c"]);
     let inner = request.message.as_mut().unwrap();
-    (inner.msg_type, inner.term) = (MessageType::MsgRequestVote.into(), 8);
-    (inner.index, inner.log_term) = (6, 6);
+    inner.msg_type = MessageType::MsgRequestVote.into();
+    inner.term = 8;
+    inner.index = 6;
+    inner.log_term = 6;
     assert!(creates(&mut cluster, request.clone()));
     let voted = |cluster: &Cluster| {
         let raft = cluster.region(4, 9).unwrap().raft;

@@ -14,7 +14,8 @@ const PROMISE_TICKS: usize = 8;
 /// Store 1 leads and has just renewed its lease. The followers have long sent each other nothing.
 fn serving() -> Cluster {
     let mut cluster = Cluster::led_by_with(1, |config| {
-        (config.election_timeout_ticks, config.lease_ms) = (ELECTION_TICKS as u32, 300);
+        config.election_timeout_ticks = ELECTION_TICKS as u32;
+        config.lease_ms = 300;
     });
     cluster.tick(ELECTION_TICKS);
     cluster.put(1, "k", "v");
@@ -51,7 +52,8 @@ fn ticks_to_new_leader(cluster: &mut Cluster) -> usize {
 /// Restarts store 1 with other settings, and makes it the leader again.
 fn reconfigure_first(cluster: &mut Cluster, election_ticks: u32, lease_ms: u64) {
     cluster.move_lead(2);
-    (cluster.config.election_timeout_ticks, cluster.config.lease_ms) = (election_ticks, lease_ms);
+    cluster.config.election_timeout_ticks = election_ticks;
+    cluster.config.lease_ms = lease_ms;
     cluster.crash_and_restart(&[1]);
     cluster.tick(4);
     cluster.move_lead(1);
@@ -164,7 +166,8 @@ fn the_voters_of_a_joint_membership_campaign_one_after_the_other() {
     // The order depends on the ids.
     for incoming in 40..48 {
         let mut cluster = Cluster::of(4, &[1, 2, 3], |config| {
-            (config.election_timeout_ticks, config.lease_ms) = (ELECTION_TICKS as u32, 300);
+            config.election_timeout_ticks = ELECTION_TICKS as u32;
+            config.lease_ms = 300;
         });
         cluster.until_led();
         cluster.transfer_leader(ID, 1);

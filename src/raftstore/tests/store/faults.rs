@@ -30,7 +30,8 @@ fn the_first_failed_sync_stops_the_store() {
 #[test]
 fn the_data_directory_of_another_store_is_refused() {
     let mut cluster = Cluster::led_by(1);
-    let (engine, files) = (cluster.node(1).engine.clone(), cluster.node(1).files.clone());
+    let engine = cluster.node(1).engine.clone();
+    let files = cluster.node(1).files.clone();
     let config = Config::new(super::cluster::CLUSTER, 2.into());
     let error = Store::open(config, engine, &files).unwrap_err();
     assert!(matches!(error, OpenError::Ident(IdentError::Mismatch { .. })));
@@ -44,7 +45,8 @@ fn a_store_without_its_committed_entries_does_not_open() {
     cluster.put(1, "k", "v");
     cluster.tick(3);
     let last = cluster.status(1).raft.last_index;
-    let (engine, files) = (cluster.node(1).engine.clone(), cluster.node(1).files.clone());
+    let engine = cluster.node(1).engine.clone();
+    let files = cluster.node(1).files.clone();
     let mut batch = WriteBatch::new();
     let key = raftstore::keys::Key::LogEntry(super::cluster::REGION, last);
     batch.delete(Cf::Raft, key.encode());

@@ -222,7 +222,8 @@ fn a_restarted_store_finds_its_hibernated_leader() {
 #[test]
 fn the_messages_of_a_restarted_store_do_not_stand_in_for_its_lost_leader() {
     let mut cluster = Cluster::led_by_with(1, |config| {
-        (config.many_regions_min, config.hibernate_ticks) = (1, 0);
+        config.many_regions_min = 1;
+        config.hibernate_ticks = 0;
     });
     cluster.put(1, "k", "v");
     cluster.tick(HIBERNATE_TICKS);

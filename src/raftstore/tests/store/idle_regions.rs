@@ -39,7 +39,8 @@ fn many_hibernated_regions_cost_as_much_as_one() {
     let before: Vec<_> = (1..=3).map(|store| status(&cluster, store).counters).collect();
     cluster.tick(60);
     for store in 1..=3 {
-        let (now, before) = (status(&cluster, store).counters, &before[store as usize - 1]);
+        let now = status(&cluster, store).counters;
+        let before = &before[store as usize - 1];
         assert_eq!(now.messages_sent - before.messages_sent, 60, "pings to two stores");
         assert_eq!(now.log_writes - before.log_writes, 0);
         assert_eq!(now.wakes, before.wakes);
@@ -74,7 +75,8 @@ fn regions_of_a_lost_store_get_new_leaders_and_the_others_stay_hibernated() {
 fn the_elections_of_a_killed_store_share_one_tick_and_a_few_log_writes() {
     let mut cluster = all_hibernated(REGIONS);
     let led = |cluster: &Cluster| leads(cluster, 2) + leads(cluster, 3);
-    let (before, log_writes) = (led(&cluster), status(&cluster, 2).counters.log_writes);
+    let before = led(&cluster);
+    let log_writes = status(&cluster, 2).counters.log_writes;
     kill_first(&mut cluster);
     let ticks = (1..cluster.config.election_timeout_ticks).find(|_| {
         cluster.tick(1);
@@ -128,16 +130,15 @@ fn sent_in(cluster: &mut Cluster, ticks: usize) -> u64 {
 fn with_many_regions_heartbeats_are_rare_and_cause_no_elections() {
     let with_many_regions_min = |many_regions_min, rest: usize| {
         let mut cluster = Cluster::led_by_with(1, |config| {
-            (config.many_regions_min, config.hibernate_ticks) = (many_regions_min, 0);
+            config.many_regions_min = many_regions_min;
+            config.hibernate_ticks = 0;
         });
         cluster.put(1, "k", "v");
         cluster.tick(40 + rest);
         cluster
     };
-    let (alone, many) = (
-        sent_in(&mut with_many_regions_min(64, 0), 80),
-        sent_in(&mut with_many_regions_min(1, 0), 80),
-    );
+    let alone = sent_in(&mut with_many_regions_min(64, 0), 80);
+    let many = sent_in(&mut with_many_regions_min(1, 0), 80);
     assert_eq!(alone, 80, "two followers, a heartbeat every 2 ticks");
     assert_eq!(many, 80 + 14, "two stores, a ping every 2 ticks and all heartbeats every 12");
     // The leader is cut off at every phase of the followers' visits.

@@ -121,7 +121,8 @@ fn step_down_with_an_awaited_write() -> (Cluster, Slot<WriteResult>) {
     cluster.isolate(1);
     cluster.isolate(2);
     let (awaited, reply) = Slot::new();
-    let (request, reply) = (put("k", "v"), reply.awaiting_outcome(true));
+    let request = put("k", "v");
+    let reply = reply.awaiting_outcome(true);
     cluster.send(1, StoreMsg::Write(raftstore::WriteRequest { header: header(), request, reply }));
     let repeatable = cluster.write(1, put("other", "v"));
     cluster.tick(4 * cluster.config.election_timeout_ticks as usize);

@@ -168,7 +168,8 @@ fn a_joint_membership_survives_a_restart_and_a_new_leader_leaves_it() {
     let mut cluster = Cluster::with_members(4, &[1, 2, 3]);
     cluster.change_peers(&[learner(40, 4)]).unwrap();
     cluster.until("the snapshot", |cluster| cluster.follows(4));
-    let (header, leader) = (cluster.header_of(ID), cluster.leader_of(ID).unwrap());
+    let header = cluster.header_of(ID);
+    let leader = cluster.leader_of(ID).unwrap();
     let order = AdminCommand::ChangePeers(vec![voter(40, 4), learner(30, 3)]);
     let _slot = cluster.send_admin(leader, header, order);
     let joint = |cluster: &Cluster| {

@@ -33,7 +33,8 @@ fn three_regions() -> (Cluster, u64, u64) {
     cluster.split(ID, &["g", "t"]);
     cluster.until_led();
     cluster.until_equal();
-    let (middle, right) = (cluster.region_with("m").id, cluster.region_with("z").id);
+    let middle = cluster.region_with("m").id;
+    let right = cluster.region_with("z").id;
     cluster.isolate(3);
     (cluster, middle, right)
 }
@@ -83,7 +84,8 @@ fn receive_snapshot(cluster: &mut Cluster, end: Bytes, version: u64) {
         message: Some(Box::new(raft::wire::message_to_proto(inner))),
         ..Default::default()
     };
-    let (to, engine) = (PeerId::from(here.peer.id), engine.snapshot());
+    let to = PeerId::from(here.peer.id);
+    let engine = engine.snapshot();
     let mut source = SnapshotSource::new(SnapshotReady { region: ID.into(), to, meta, engine });
     let files: Arc<dyn SnapshotFiles> = Arc::new(cluster.node(3).files.clone());
     let mut receiver = SnapshotReceiver::begin(files, ReceiveLimits::default(), &message).unwrap();

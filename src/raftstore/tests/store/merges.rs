@@ -260,7 +260,8 @@ fn check_serves_without_store_2(mut cluster: Cluster, source: u64) {
 fn a_source_is_not_frozen_while_a_peer_needs_compacted_entries() {
     for is_compaction_applied in [true, false] {
         let (mut cluster, right) = source_with_lagging_peer();
-        let (header, target) = (cluster.header_of(right), target(&cluster, LEFT));
+        let header = cluster.header_of(right);
+        let target = target(&cluster, LEFT);
         cluster.node(1).stall_apply = !is_compaction_applied;
         cluster.tick(2);
         let outcome = cluster.send_admin(1, header, AdminCommand::Merge { target }).take();
@@ -339,7 +340,8 @@ fn a_target_that_has_changed_meanwhile_is_not_merged_into() {
 
 #[test]
 fn a_crash_of_any_store_at_any_step_ends_in_commit_or_rollback() {
-    let (mut merged, mut rolled_back) = (0, 0);
+    let mut merged = 0;
+    let mut rolled_back = 0;
     for rounds in 0..14 {
         for victim in 1..=3 {
             for keep_all in [false, true] {

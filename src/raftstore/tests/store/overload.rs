@@ -54,7 +54,8 @@ fn a_transfer_that_fails_is_followed_by_one_to_another_store() {
 #[test]
 fn a_transfer_to_a_slow_disk_takes_one_election_under_writes() {
     let mut cluster = Cluster::led_by(1);
-    let (term, sync_ticks) = (cluster.status(1).raft.term, election_timeout(&cluster) * 3 / 4);
+    let term = cluster.status(1).raft.term;
+    let sync_ticks = election_timeout(&cluster) * 3 / 4;
     for sync in 0..8 {
         cluster.node(3).stall_log = false;
         cluster.turn_only(3);
@@ -140,7 +141,8 @@ fn a_store_whose_disk_hangs_does_not_campaign() {
 #[test]
 fn a_store_whose_applier_hangs_gives_its_leadership_up_and_takes_none() {
     let mut cluster = Cluster::led_by(1);
-    (cluster.node(1).stall_apply, cluster.node(3).stall_apply) = (true, true);
+    cluster.node(1).stall_apply = true;
+    cluster.node(3).stall_apply = true;
     let _waiting = cluster.write(1, put("k", "v"));
     cluster.tick(2 * election_timeout(&cluster) - 1);
     assert_eq!(cluster.leader(), 1, "slow is not hanging");
@@ -277,7 +279,8 @@ fn a_follower_that_applies_slowly_receives_a_limited_number_of_entries() {
         config.unapplied_bytes_max = 1000;
         config.append_inflight_max = 4;
     });
-    let (term, before) = (cluster.status(1).raft.term, cluster.status(3).raft.last_index);
+    let term = cluster.status(1).raft.term;
+    let before = cluster.status(3).raft.last_index;
     cluster.node(3).stall_apply = true;
     for i in 0..200 {
         cluster.put(1, &format!("k{i}"), "v");
@@ -300,8 +303,10 @@ fn a_follower_that_applies_slowly_receives_a_limited_number_of_entries() {
 fn a_slow_follower_drops_entries_for_which_it_has_no_memory() {
     for (stall_log, stall_apply) in [(true, false), (false, true)] {
         let mut cluster = Cluster::led_by_with(1, |config| config.unapplied_bytes_max = 5000);
-        let (term, before) = (cluster.status(1).raft.term, cluster.status(3).raft.last_index);
-        (cluster.node(3).stall_log, cluster.node(3).stall_apply) = (stall_log, stall_apply);
+        let term = cluster.status(1).raft.term;
+        let before = cluster.status(3).raft.last_index;
+        cluster.node(3).stall_log = stall_log;
+        cluster.node(3).stall_apply = stall_apply;
         let value = "v".repeat(1000);
         for i in 0..100 {
             cluster.put(1, &format!("k{i}"), &value);
@@ -314,7 +319,8 @@ fn a_slow_follower_drops_entries_for_which_it_has_no_memory() {
             progress.iter().all(|p| p.state != raft::ProgressState::Probe),
             "nothing is repeated"
         );
-        (cluster.node(3).stall_log, cluster.node(3).stall_apply) = (false, false);
+        cluster.node(3).stall_log = false;
+        cluster.node(3).stall_apply = false;
         cluster.tick(election_timeout(&cluster));
         assert_eq!(cluster.stored(3, "k99"), Some(value));
         assert_eq!((cluster.leader(), cluster.status(1).raft.term), (1, term));

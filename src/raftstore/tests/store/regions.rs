@@ -22,7 +22,8 @@ impl Cluster {
     pub(crate) fn bootstrap_regions(&mut self, count: u64) {
         for store in 1..=3 {
             for id in 1..=count {
-                let (region, reply) = (super::key_space::region(id, count), Reply::ignored());
+                let region = super::key_space::region(id, count);
+                let reply = Reply::ignored();
                 self.send(store, StoreMsg::Bootstrap { region, reply });
             }
         }
@@ -139,7 +140,8 @@ impl Cluster {
         request: Request,
     ) -> Option<Result<WriteResult, RegionError>> {
         let id = self.region_with(key).id;
-        let (header, leader) = (self.header_of(id), self.leader_of(id).expect("led"));
+        let header = self.header_of(id);
+        let leader = self.leader_of(id).expect("led");
         let slot = self.write_with(leader, header, request);
         self.settle();
         slot.take()
@@ -158,7 +160,8 @@ impl Cluster {
 
     /// Sends an admin command to a region's leader.
     pub(crate) fn run_admin(&mut self, id: u64, command: AdminCommand) -> Result<(), RegionError> {
-        let (header, leader) = (self.header_of(id), self.leader_of(id).expect("led"));
+        let header = self.header_of(id);
+        let leader = self.leader_of(id).expect("led");
         self.send_admin(leader, header, command)
             .take()
             .expect("admin commands are answered at once")

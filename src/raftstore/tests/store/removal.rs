@@ -293,7 +293,8 @@ fn a_crash_at_any_step_of_a_removal_ends_in_a_tombstone() {
         let mut cluster = Cluster::with_members(3, &[1, 2, 3]);
         cluster.put_anywhere("k", "v");
         cluster.tick(3);
-        let (leader, header) = (cluster.leader_of(ID).unwrap(), cluster.header_of(ID));
+        let leader = cluster.leader_of(ID).unwrap();
+        let header = cluster.header_of(ID);
         let order = AdminCommand::ChangePeers(vec![gone(30, 3)]);
         assert_eq!(cluster.send_admin(leader, header, order).take(), Some(Ok(())));
         cluster
@@ -352,7 +353,8 @@ fn the_tombstone_of_a_removed_leader_unblocks_the_last_peer() {
 /// A group of two. One peer has led its own removal and is destroyed; the other does not know it.
 pub(crate) fn removed_leader_of_two() -> Cluster {
     let mut cluster = Cluster::with_members(2, &[2, 1]);
-    let (header, order) = (cluster.header_of(ID), AdminCommand::ChangePeers(vec![gone(10, 1)]));
+    let header = cluster.header_of(ID);
+    let order = AdminCommand::ChangePeers(vec![gone(10, 1)]);
     // The removal of peer 10 reaches the other peer, but its response does not arrive.
     cluster.blocked_links.insert((1, 2));
     assert_eq!(cluster.send_admin(2, header, order).take(), Some(Ok(())));

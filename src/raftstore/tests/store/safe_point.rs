@@ -14,7 +14,8 @@ fn raise(safe_point: u64) -> Request {
 }
 
 fn send(cluster: &mut Cluster, id: u64, safe_point: u64) -> Slot<WriteResult> {
-    let (leader, header) = (cluster.leader_of(id).unwrap(), cluster.header_of(id));
+    let leader = cluster.leader_of(id).unwrap();
+    let header = cluster.header_of(id);
     let slot = cluster.write_with(leader, header, raise(safe_point));
     cluster.settle();
     slot
@@ -40,7 +41,8 @@ fn seen(cluster: &Cluster, store: u64, id: u64) -> Result<u64, ReadMiss> {
 
 /// The safe point that a reader by permit gets.
 fn permitted(cluster: &mut Cluster, id: u64) -> u64 {
-    let (leader, header) = (cluster.leader_of(id).unwrap(), cluster.header_of(id));
+    let leader = cluster.leader_of(id).unwrap();
+    let header = cluster.header_of(id);
     let (slot, reply) = Slot::new();
     cluster.send(leader, StoreMsg::Read(ReadRequest { header, reply }));
     cluster.settle();

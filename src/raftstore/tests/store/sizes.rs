@@ -90,7 +90,9 @@ fn the_expiry_of_one_large_value_is_noticed_by_a_size_check() {
     };
     fill(&mut cluster, 0, 20);
     assert_eq!(cluster.status(1).expiring_writes, 0);
-    let (cf, value, now) = (RawCf::Default, vec![0; 5000].into(), UnixMs(1));
+    let cf = RawCf::Default;
+    let value = vec![0; 5000].into();
+    let now = UnixMs(1);
     mutate(&mut cluster, Mutation::PutExpiring { cf, key: "large".into(), value, expires_at: now });
     assert_eq!(cluster.status(1).expiring_writes, 1);
     assert!(cluster.status(1).approximate_bytes > 7000);

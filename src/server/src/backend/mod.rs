@@ -96,7 +96,8 @@ enum Source<'a> {
 
 impl<'a> RegionReader<'a> {
     pub(crate) fn new(engine: &'a dyn Engine, region: &'a metapb::Region) -> RegionReader<'a> {
-        let (now, reply_bytes_max) = (UnixMs(0), usize::MAX);
+        let now = UnixMs(0);
+        let reply_bytes_max = usize::MAX;
         let source = Source::Engine { engine, slice: Duration::MAX };
         RegionReader { source, region, term: 0, grant: None, now, reply_bytes_max }
     }
@@ -104,7 +105,8 @@ impl<'a> RegionReader<'a> {
     /// Reads under a lease or a permit, and counts what is read.
     pub(crate) fn granted(engine: &'a dyn Engine, grant: Grant<'a>) -> RegionReader<'a> {
         let mut reader = RegionReader::new(engine, grant.region);
-        (reader.term, reader.grant) = (grant.term.0, Some(grant));
+        reader.term = grant.term.0;
+        reader.grant = Some(grant);
         reader
     }
 

@@ -49,7 +49,8 @@ impl RunQueue {
     /// Waits for a turn.
     pub(crate) fn begin(self: &Arc<Self>) -> RunPermit {
         self.wait();
-        let (run_queue, started) = (self.clone(), Mutex::new(Instant::now()));
+        let run_queue = self.clone();
+        let started = Mutex::new(Instant::now());
         RunPermit { run_queue, started, is_abandoned: Box::new(|| false) }
     }
 
@@ -121,7 +122,8 @@ mod tests {
         let long = run_queue.begin();
         order.lock().push("piece 1");
         let short = {
-            let (run_queue, order) = (run_queue.clone(), order.clone());
+            let run_queue = run_queue.clone();
+            let order = order.clone();
             thread::Builder::new().spawn(move || {
                 let _turn = run_queue.begin();
                 order.lock().push("other");

@@ -52,7 +52,8 @@ impl StandaloneBackend {
         let (sender, receiver) = WorkQueue::unbounded();
         let failure = Arc::new(Mutex::new(None));
         let syncer = {
-            let (engine, failure) = (engine.clone(), failure.clone());
+            let engine = engine.clone();
+            let failure = failure.clone();
             std::thread::Builder::new()
                 .name("sync".to_owned())
                 .spawn(move || sync_loop(&*engine, &receiver, &failure))?

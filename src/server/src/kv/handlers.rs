@@ -252,7 +252,8 @@ impl KvHandlers {
         if expiry_work > 0 {
             self.counters.future_expiries.add(expiry_work);
         }
-        let (handlers, view) = (self.clone(), header.view);
+        let handlers = self.clone();
+        let view = header.view;
         let range_deletion = deleted_cf(&request).map(|cf| (cf, Box::new(header.clone())));
         let awaits_outcome = !H::IS_REPEATABLE && !sink.client().knows_undetermined();
         let written = self.txn_runner.watched_ranges().written_by(&request);
@@ -295,7 +296,8 @@ impl KvHandlers {
         if bytes < COUNTED_RESULT_BYTES_MIN {
             return sink.send(H::respond(result));
         }
-        let (client, memory) = (sink.client(), self.try_reserve(sink.origin(), bytes));
+        let client = sink.client();
+        let memory = self.try_reserve(sink.origin(), bytes);
         match memory {
             Some(_) => sink.send_counted(H::respond(result), memory),
             None => sink.send(self.unavailable(Unavailable::Overloaded, client)),
@@ -342,7 +344,8 @@ impl KvHandlers {
             return R::from_invalid_request(invalid);
         };
         // The request may be right, and only this store the wrong one: the client tries others.
-        let (message, store_not_match) = (invalid.to_string(), Some(Default::default()));
+        let message = invalid.to_string();
+        let store_not_match = Some(Default::default());
         R::from_region_error(errorpb::Error { message, store_not_match, ..Default::default() })
     }
 

@@ -70,7 +70,8 @@ impl KvHandlers {
         sink: impl ResponseSink<H::Response>,
     ) {
         self.counters.reads_by_quorum.increment();
-        let (handlers, asked) = (self.clone(), header.clone());
+        let handlers = self.clone();
+        let asked = header.clone();
         let reply = Reply::new(move |permit: Result<ReadPermit, RegionError>| match permit {
             Ok(permit) => sink.defer(move |sink| {
                 let mut started = None;
@@ -161,7 +162,8 @@ impl KvHandlers {
     ) -> ControlFlow<()> {
         // Clients retry after a timeout. Reads that nobody waits for would delay the others until
         // these time out too.
-        let (client, sink) = (pending.origin.client, pending.sink.clone());
+        let client = pending.origin.client;
+        let sink = pending.sink.clone();
         let is_abandoned = move || sink.lock().as_ref().is_none_or(ResponseSink::is_abandoned);
         let (response, memory) = match self.try_reserve(&pending.origin, pending.wanted_bytes) {
             _ if is_abandoned() => return ControlFlow::Break(()),

@@ -58,7 +58,8 @@ impl KvHandlers {
         let scan = Read::ScanLock(ScanLock { range: range.clone(), max_ts, limit: usize::MAX });
         let read = TxnRead::new(scan, self.counters.clone());
         let find = FindLocks { read, start_version, for_update_ts };
-        let (handlers, runtime) = (self.clone(), Handle::current());
+        let handlers = self.clone();
+        let runtime = Handle::current();
         let origin = sink.origin().clone();
         let then = {
             let runtime = runtime.clone();
@@ -86,7 +87,9 @@ impl KvHandlers {
         if is_last {
             return self.handle_txn(release, sink);
         }
-        let (handlers, origin, later) = (self.clone(), sink.origin().clone(), runtime.clone());
+        let handlers = self.clone();
+        let origin = sink.origin().clone();
+        let later = runtime.clone();
         let then = move |response: PessimisticRollbackResponse| {
             if response.region_error.is_some() || !response.errors.is_empty() {
                 return sink.send(response);

@@ -38,7 +38,8 @@ impl KvHandlers {
             end_key: rights.prefix_end().into(),
             limit: SCAN_LIMIT_MAX,
         };
-        let (handlers, origin) = (self.clone(), sink.origin().clone());
+        let handlers = self.clone();
+        let origin = sink.origin().clone();
         tokio::spawn(async move {
             let response = handlers.resolve_from_first_lock(&origin, scan, &txns).await;
             sink.send(response);
@@ -63,7 +64,8 @@ impl KvHandlers {
             end_key: successor(&request.primary_key),
             limit: SCAN_LIMIT_MAX,
         };
-        let (handlers, origin) = (self.clone(), sink.origin().clone());
+        let handlers = self.clone();
+        let origin = sink.origin().clone();
         tokio::spawn(async move {
             match handlers.resolve_from_first_lock(&origin, scan, &[request.lock_ts]).await {
                 ResolveLockResponse { region_error: None, error: None } => {
@@ -93,7 +95,8 @@ impl KvHandlers {
             verify_is_primary: true,
             ..Default::default()
         };
-        let (handlers, origin) = (self.clone(), sink.origin().clone());
+        let handlers = self.clone();
+        let origin = sink.origin().clone();
         tokio::spawn(async move {
             let CheckTxnStatusResponse { region_error, error, commit_version, lock_info, .. } =
                 handlers.response_to(&origin, check).await;

@@ -85,7 +85,8 @@ impl KvHandlers {
             // ids.
             let epoch = region.region_epoch.unwrap_or_default();
             if requested_in != Some(epoch) {
-                let (header, keys) = (RequestHeader { epoch, ..header.clone() }, keys.to_vec());
+                let header = RequestHeader { epoch, ..header.clone() };
+                let keys = keys.to_vec();
                 answer(|reply| self.backend.split(header, keys, reply)).await?;
                 requested_in = Some(epoch);
             }

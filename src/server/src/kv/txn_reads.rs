@@ -129,7 +129,8 @@ fn read_pages(
     let (Reply::Scan(Ok(rows)) | Reply::BatchGet(Ok(rows))) = &mut reply else {
         return Ok(reply);
     };
-    let (mut page_start, mut bytes) = (0, 0);
+    let mut page_start = 0;
+    let mut bytes = 0;
     loop {
         let page = &rows[page_start..];
         bytes += page.iter().map(row_bytes).sum::<usize>();

@@ -68,7 +68,8 @@ impl KvHandlers {
             TimestampCheck::Refuse(refusal) => return self.refuse::<R>(refusal, sink),
             TimestampCheck::AskScheduler => {}
         }
-        let (handlers, client) = (self.clone(), sink.client());
+        let handlers = self.clone();
+        let client = sink.client();
         scheduler_clock.fetch(Box::new(move |fetched| {
             let checked =
                 fetched.map(|newest| check_timestamp(latest, SchedulerTime::Allocated(newest)));
@@ -112,13 +113,15 @@ impl KvHandlers {
         if let Some(space) = space.as_ref().filter(|space| space.refuses_at_once(&command)) {
             return sink.send(self.region_error(space.refusal()));
         }
-        let (origin, name) = (sink.origin(), command.name());
+        let origin = sink.origin();
+        let name = command.name();
         let reader = origin.restricted().filter(|caller| caller.rights().read_only).cloned();
         let reply = ResultMemory::new(self.memory_for(origin), self.batch_bytes_max);
         let may_commit = command.may_commit();
         let awaits_outcome = may_commit && !origin.client.knows_undetermined();
         let allowance = Arc::new(Allowance { reply, reader, space, awaits_outcome });
-        let (handlers, used) = (self.clone(), allowance.clone());
+        let handlers = self.clone();
+        let used = allowance.clone();
         let on_result = move |answer: CommandResult<RegionError>| match answer {
             CommandResult::Reply(mut reply) => {
                 if let Some(caller) = sink.origin().restricted() {

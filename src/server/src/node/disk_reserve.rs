@@ -125,7 +125,8 @@ impl DiskReserve {
             return;
         }
         disk_space.set_usage(usage);
-        let (low_water_bytes, data_dir) = (self.low_water_bytes, self.data_dir.display());
+        let low_water_bytes = self.low_water_bytes;
+        let data_dir = self.data_dir.display();
         if let Some(problem) = disk_problem(usage) {
             slog::error!(log, "{}", problem; "available_bytes" => available_bytes,
                 "low_water_bytes" => low_water_bytes, "data_dir" => data_dir);

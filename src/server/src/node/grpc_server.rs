@@ -58,7 +58,8 @@ impl NetworkThread {
     fn start(name: String) -> io::Result<NetworkThread> {
         let mut builder = tokio::runtime::Builder::new_current_thread();
         let runtime = builder.enable_all().thread_name("blocking").build()?;
-        let (handle, (stop, stopped)) = (runtime.handle().clone(), oneshot::channel());
+        let handle = runtime.handle().clone();
+        let (stop, stopped) = oneshot::channel();
         let thread = std::thread::Builder::new().name(name).spawn(move || {
             let _ = runtime.block_on(stopped);
             runtime.shutdown_background();
@@ -139,8 +140,8 @@ impl NetworkListener {
         S: Clone + Send + 'static,
         S::Future: Send,
     {
-        let (threads, streams_max) =
-            (config.network_thread_count(), config.streams_per_connection_max);
+        let threads = config.network_thread_count();
+        let streams_max = config.streams_per_connection_max;
         let (stop, stopped) = watch::channel(false);
         let server =
             HttpServer { routes, schema: self.schema, streams_max, stopped, log: log.clone() };
@@ -302,7 +303,8 @@ mod tests {
         let log = slog::Logger::root(slog::Discard, slog::o!());
         let config = Config { addr: "127.0.0.1:0".to_owned(), ..Config::default() };
         let listener = NetworkListener::bind(&config, &log).unwrap();
-        let (address, runtime) = (listener.address(), listener.link_runtime());
+        let address = listener.address();
+        let runtime = listener.link_runtime();
         let answer = async || Status::aborted("answered").into_http::<axum::body::Body>();
         let routes = tonic::service::Routes::from(axum::Router::new().fallback(answer));
         let server = listener.serve(routes, always_ready(), &config, &log).unwrap();

@@ -89,7 +89,8 @@ async fn other_store_at(address: &str, own: &OwnAddress, security: &Security) ->
         return None;
     }
     let stream = TcpStream::connect(address).await.ok()?;
-    let (from, to) = (stream.local_addr().ok()?, stream.peer_addr().ok()?);
+    let from = stream.local_addr().ok()?;
+    let to = stream.peer_addr().ok()?;
     let own_ip = if own.listening.ip().is_unspecified() { from.ip() } else { own.listening.ip() };
     if (to.ip(), to.port()) == (own_ip, own.listening.port()) {
         return None;

@@ -175,7 +175,8 @@ async fn may_start(
     let known = raftstore::store::read_ident(engine).map_err(unusable)?;
     let id = StoreId::new(known.as_ref().map_or(0, |ident| ident.store_id));
     let known = known.map(|ident| ident.incarnations).unwrap_or_default();
-    let (mut attempts, mut logged) = (0_u32, String::new());
+    let mut attempts = 0_u32;
+    let mut logged = String::new();
     loop {
         let reason = match scheduler.check_directory(known.clone()).await {
             Ok(checked) => match checked.verdict() {
@@ -232,13 +233,15 @@ pub(super) async fn join(
     retry(log, || checkpoints.exchange(scheduler)).await?;
     register(scheduler, &store, log).await?;
     slog::info!(log, "registered at the scheduler"; "address" => &store.address);
-    let (mut attempts, mut logged) = (0_u32, None);
+    let mut attempts = 0_u32;
+    let mut logged = None;
     let regions = loop {
         let response = retry(log, || scheduler.initial_regions()).await?;
         if response.planned {
             break response.regions;
         }
-        let (registered, wanted) = (response.stores_registered, response.stores_wanted);
+        let registered = response.stores_registered;
+        let wanted = response.stores_wanted;
         if logged.replace((registered, wanted)) != Some((registered, wanted)) {
             slog::info!(log, "waiting for more stores: see the scheduler's --initial-stores";
                 "registered" => registered, "wanted" => wanted);

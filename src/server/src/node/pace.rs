@@ -84,7 +84,8 @@ pub(super) struct Pace<'a> {
 
 impl<'a> Pace<'a> {
     pub(super) fn new(written: &'a Counter) -> Pace<'a> {
-        let (deletions, pause) = (Vec::new(), Duration::ZERO);
+        let deletions = Vec::new();
+        let pause = Duration::ZERO;
         let written_before = written.get();
         Pace { written, written_before, window: WINDOW_MIN, deletions, pause, totals: (0, 0) }
     }
@@ -142,7 +143,8 @@ mod tests {
     /// Proposes full batches until the pace waits. Then clients write, and all deletions end with
     /// `outcome`. Returns the number of batches.
     fn window(pace: &mut Pace<'_>, written: u64, outcome: &Result<(), String>) -> u64 {
-        let (counter, mut applied) = (pace.written, Vec::new());
+        let counter = pace.written;
+        let mut applied = Vec::new();
         loop {
             let (sender, deletion) = oneshot::channel();
             applied.push(sender);

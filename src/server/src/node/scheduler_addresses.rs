@@ -39,7 +39,8 @@ pub(super) async fn refresh(
     let mut saved = load(data_dir, cluster_id);
     loop {
         if let Some(addresses) = scheduler.refresh_members().await.filter(|now| *now != saved) {
-            let (dir, copy) = (data_dir.to_owned(), addresses.clone());
+            let dir = data_dir.to_owned();
+            let copy = addresses.clone();
             let outcome = tokio::task::spawn_blocking(move || save(&dir, cluster_id, &copy)).await;
             match outcome.unwrap_or_else(|error| Err(error.into())) {
                 Ok(()) => saved = addresses,

@@ -70,7 +70,9 @@ impl SchedulerRequests {
         let Some(waiting) = self.waiting.lock().take() else { return };
         let running =
             ReceiverStream::new(waiting).for_each_concurrent(CONCURRENT_REQUESTS, |request| {
-                let (scheduler, router, log) = (scheduler.clone(), router.clone(), log.clone());
+                let scheduler = scheduler.clone();
+                let router = router.clone();
+                let log = log.clone();
                 async move {
                     let response = match request {
                         SchedulerRequest::AskSplit(request) => {
@@ -99,7 +101,8 @@ async fn ask_split(
     request: SplitRequest,
     log: &slog::Logger,
 ) -> StoreMsg {
-    let (region, parts) = (&request.region, request.keys.len());
+    let region = &request.region;
+    let parts = request.keys.len();
     let call = scheduler.ask_split((**region).clone(), &request.keys);
     let ids = match call.await {
         Ok(ids) => check_split_ids(ids, parts, region.peers.len()),

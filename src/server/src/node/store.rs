@@ -87,7 +87,8 @@ async fn open_engine_with_probes(
 ) -> Result<Arc<dyn Engine>, RunError> {
     // The start that follows binds the port again, and reports what is wrong with it.
     let bound = NetworkListener::bind(config, &slog::Logger::root(slog::Discard, slog::o!()));
-    let (config, log) = (config.clone(), log.clone());
+    let config = config.clone();
+    let log = log.clone();
     let opening = tokio::task::spawn_blocking(move || open_engine(&config, &log));
     let opened = match bound {
         Ok(mut bound) => bound.listener.while_starting(opening).await,
@@ -144,7 +145,8 @@ async fn run(
     on_routes: &dyn Fn(Routes, &Acceptor),
 ) -> Result<Option<RecoveryPlan>, RunError> {
     let on_ready = std::mem::replace(&mut hooks.on_ready, Box::new(|_| {}));
-    let (mut shutdown, log) = (hooks.shutdown.as_mut(), hooks.log.clone());
+    let mut shutdown = hooks.shutdown.as_mut();
+    let log = hooks.log.clone();
     let mut port = place.open(config, &log)?;
     let listening = port.address;
     let own = OwnAddress { listening, advertised: config.advertised(listening) };
@@ -258,7 +260,8 @@ impl Node {
     ) -> Result<(Node, Routes), RunError> {
         let scheduler = Arc::new(scheduler);
         let settings = config.raftstore_config(identity.cluster_id, identity.store_id);
-        let (tick, clock) = (settings.tick(), Clock::start());
+        let tick = settings.tick();
+        let clock = Clock::start();
         let store = Store::open(settings, engine.clone(), &*files)?;
         let has_regions = !store.status().regions.is_empty();
         let incarnations = StoreIncarnations::new(incarnations, &engine);
@@ -272,7 +275,8 @@ impl Node {
         connections.connect(worker.router(), worker.reader());
         let address = port.address;
         let advertised = config.advertised(address);
-        let (kv, health) = (Arc::new(Counters::default()), Health::new());
+        let kv = Arc::new(Counters::default());
+        let health = Health::new();
         let info = process_info(identity, &advertised, &engine, &scheduler, &connections, &kv);
         let diagnostics = DiagnosticsService { info: Arc::new(info), store: Some(worker.router()) };
         let disk_space = connections.disk_space.clone();
@@ -361,7 +365,8 @@ impl Node {
             }
         };
         let disk_reserve = DiskReserve::new(config);
-        let (data_dir, cluster_id) = (&config.data_dir, self.identity.cluster_id);
+        let data_dir = &config.data_dir;
+        let cluster_id = self.identity.cluster_id;
         let cluster = self.gc.cluster_client();
         let info = &self.diagnostics.info;
         tokio::select! {

@@ -66,7 +66,8 @@ impl StoreAddresses {
 
     /// Writes the file without a sync: losing it in a machine crash does no harm.
     async fn write(&self, addresses: &Addresses) -> std::io::Result<()> {
-        let (file, text) = (self.file.clone(), render(addresses));
+        let file = self.file.clone();
+        let text = render(addresses);
         let write = move || {
             let temporary = file.with_extension("draft");
             std::fs::write(&temporary, text)?;

@@ -53,11 +53,13 @@ pub(super) async fn heartbeats(
     let StatsSource { store_id, incarnation, .. } = *source;
     let mut stats = StoreStats { store_id, incarnation, start_time, ..StoreStats::default() };
     stats.boundary_format = proto::boundary::FORMAT_ANY_BYTES;
-    let (mut disk_read, mut status_read): (Option<Instant>, Option<Instant>) = (None, None);
+    let mut disk_read: Option<Instant> = None;
+    let mut status_read: Option<Instant> = None;
     let is_old = |read: Option<Instant>, age| read.is_none_or(|at| at.elapsed() >= age);
     let mut last_sent = unix_seconds();
     let mut unreachable_since: Option<Instant> = None;
-    let (mut disk, started) = (DiskHistory::default(), Instant::now());
+    let mut disk = DiskHistory::default();
+    let started = Instant::now();
     let mut reported = std::collections::BTreeSet::new();
     let mut reading = Reading::take(&source.diagnostics);
     let mut interval = tokio::time::interval(period);
@@ -295,7 +297,8 @@ mod tests {
 
     /// The result after one heartbeat per second with these medians; 0 stands for no sync.
     fn slow_ms(medians_ms: &[u64]) -> Option<u64> {
-        let (mut history, mut slow_ms) = (DiskHistory::default(), None);
+        let mut history = DiskHistory::default();
+        let mut slow_ms = None;
         for (second, &ms) in (0..).zip(medians_ms) {
             let syncs = Some(Timings { count: ms.min(1), p50_us: ms * 1000, p99_us: 900_000 });
             let activity = Some(Box::new(StoreActivity { syncs, ..Default::default() }));

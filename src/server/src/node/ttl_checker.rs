@@ -107,7 +107,8 @@ impl TtlChecker {
         status: &RegionStatus,
         pace: &mut Pace<'_>,
     ) -> Result<ScanResult, String> {
-        let (mut from, mut next_expiry) = (None, None);
+        let mut from = None;
+        let mut next_expiry = None;
         loop {
             let now = unix_now();
             let (batch, took) = self.find_expired_batch(status.region.clone(), from, now).await?;

@@ -37,8 +37,11 @@ pub(super) fn start(
     };
     let runtimes = threads.clients.clone();
     threads.links.spawn(async move {
-        let (mut tasks, mut intervals, mut intervals_without_reads) = (Vec::new(), 0, 0);
-        let (mut was_blocked, mut was_reachable) = (false, true);
+        let mut tasks = Vec::new();
+        let mut intervals = 0;
+        let mut intervals_without_reads = 0;
+        let mut was_blocked = false;
+        let mut was_reachable = true;
         loop {
             if tasks.is_empty() {
                 tasks = runtimes.iter().map(|one| one.spawn(async {})).collect();
@@ -49,7 +52,9 @@ pub(super) fn start(
             intervals_without_reads =
                 if reads() == reads_before { intervals_without_reads + 1 } else { 0 };
             if tasks.iter().all(|task| task.is_finished()) {
-                (tasks, intervals, intervals_without_reads) = (Vec::new(), 0, 0);
+                tasks = Vec::new();
+                intervals = 0;
+                intervals_without_reads = 0;
             }
             let is_blocked =
                 intervals_without_reads >= INTERVALS_MAX || intervals >= BUSY_INTERVALS_MAX;

@@ -24,7 +24,9 @@ async fn split_cluster() -> Cluster {
     let cluster = Cluster::start(1).await;
     for number in 0..10 {
         for cf in ["default", "lock"] {
-            let (key, value, cf) = (format!("customers/{number}").into(), "v".into(), cf.into());
+            let key = format!("customers/{number}").into();
+            let value = "v".into();
+            let cf = cf.into();
             cluster.put(RawPutRequest { key, value, cf, ..Default::default() }).await;
         }
     }
@@ -96,7 +98,8 @@ async fn a_raw_client_with_the_rounded_view_misses_no_rows() {
     let ranges = [["customers/2", "customers/4"], ["customers/5", ""]];
     let ranges =
         ranges.map(|[start, end]| KeyRange { start_key: start.into(), end_key: end.into() });
-    let (ranges, each_limit) = (ranges.to_vec(), 3);
+    let ranges = ranges.to_vec();
+    let each_limit = 3;
     let batch =
         RawBatchScanRequest { context: context.clone(), ranges, each_limit, ..Default::default() };
     let batch = client.clone().raw_batch_scan(batch).await.unwrap().into_inner();
@@ -104,7 +107,8 @@ async fn a_raw_client_with_the_rounded_view_misses_no_rows() {
 
     for cf in ["lock", ""] {
         assert_eq!(scan(cf, ["", "d"]).await, ("0123456".to_owned(), None), "{cf}");
-        let (start_key, end_key) = ("customers/1".into(), "customers/8".into());
+        let start_key = "customers/1".into();
+        let end_key = "customers/8".into();
         let delete =
             RawDeleteRangeRequest { context: context.clone(), start_key, end_key, cf: cf.into() };
         let deleted = client.clone().raw_delete_range(delete).await.unwrap().into_inner();
@@ -123,7 +127,8 @@ async fn a_connection_keeps_the_view_of_the_keys_that_it_has_asked_for() {
     let cluster = split_cluster().await;
     let header = cluster.header();
     let ends_after = async |keys: &[Bytes]| {
-        let (mut pd, mut region) = (scheduler(&cluster).await, Region::default());
+        let mut pd = scheduler(&cluster).await;
+        let mut region = Region::default();
         for region_key in keys.iter().cloned() {
             let request = GetRegionRequest { header, region_key, need_buckets: false };
             region = pd.get_region(request).await.unwrap().into_inner().region.unwrap();

@@ -39,14 +39,15 @@ async fn open_accounts(client: &Client) {
 /// Moves money between accounts, retrying each transaction until it commits.
 async fn transfers(client: Client, seed: u64, options: TxnOptions) {
     for round in 0..15 {
-        let (from, to) =
-            (account((seed + round) % ACCOUNTS), account((seed * 3 + round * 7 + 1) % ACCOUNTS));
+        let from = account((seed + round) % ACCOUNTS);
+        let to = account((seed * 3 + round * 7 + 1) % ACCOUNTS);
         if from == to {
             continue;
         }
         let moved: Result<(), Error> = client
             .run(options, |txn| {
-                let (from, to) = (from.clone(), to.clone());
+                let from = from.clone();
+                let to = to.clone();
                 Box::pin(async move {
                     let source = txn.get_for_update(from.clone()).await?.expect("it was opened");
                     let target = txn.get_for_update(to.clone()).await?.expect("it was opened");

@@ -23,7 +23,8 @@ async fn impatient_cluster() -> Cluster {
 }
 
 async fn put(cluster: &Cluster, value: &'static str) {
-    let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(value.as_bytes()));
+    let key = Bytes::from_static(b"k");
+    let value = Bytes::from_static(value.as_bytes());
     cluster.put(RawPutRequest { key, value, ..Default::default() }).await;
 }
 
@@ -138,7 +139,8 @@ async fn without_a_scheduler_the_other_stores_refuse_an_older_copy() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_a_restore_lets_peers_with_lost_entries_take_part_again() {
     let mut cluster = Cluster::start(1).await;
-    let (store_id, key) = (cluster.ids()[0], Key::LostEntries(999.into()).encode());
+    let store_id = cluster.ids()[0];
+    let key = Key::LostEntries(999.into()).encode();
     let mut batch = WriteBatch::new();
     batch.put(Cf::Raft, key.clone(), "");
     cluster.engine(store_id).write(&batch).unwrap();

@@ -12,7 +12,8 @@ use proto::ids::StoreId;
 use server::{Config, RunError, run_standalone, run_store};
 
 fn config(data_dir: &Path) -> Config {
-    let (addr, data_dir) = ("127.0.0.1:0".to_owned(), data_dir.to_owned());
+    let addr = "127.0.0.1:0".to_owned();
+    let data_dir = data_dir.to_owned();
     // Nothing listens there, so a store that needs the scheduler waits forever.
     let schedulers = vec!["127.0.0.1:1".to_owned()];
     Config { addr, data_dir, schedulers, ..Config::default() }

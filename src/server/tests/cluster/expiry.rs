@@ -12,7 +12,8 @@ use super::harness::{Cluster, eventually};
 fn stored(cluster: &Cluster, store: u64) -> usize {
     let snapshot = cluster.engine(store).snapshot();
     let mut iter = snapshot.iter(Cf::Raw, KeyRange::all());
-    let (mut count, mut more) = (0, iter.seek_to_first().unwrap());
+    let mut count = 0;
+    let mut more = iter.seek_to_first().unwrap();
     while more {
         count += 1;
         more = iter.next().unwrap();
@@ -26,7 +27,8 @@ async fn expired_values_are_deleted_on_every_store() {
     let cluster = Cluster::start_with(3, settings).await;
     for number in 0..30_u64 {
         let key = Bytes::from(format!("key{number:02}"));
-        let (value, ttl) = (Bytes::from_static(b"v"), [0, 1, 3600][(number % 3) as usize]);
+        let value = Bytes::from_static(b"v");
+        let ttl = [0, 1, 3600][(number % 3) as usize];
         cluster.put(RawPutRequest { key, value, ttl, ..Default::default() }).await;
     }
     for store in cluster.ids() {
@@ -52,7 +54,8 @@ async fn expired_values_are_deleted_on_every_store() {
             })
             .await
     };
-    let (first, second) = (swap().await, swap().await);
+    let first = swap().await;
+    let second = swap().await;
     assert_eq!((first.succeed, &first.previous_value[..]), (true, &b"v"[..]));
     assert_eq!((second.succeed, &second.previous_value[..]), (false, &b"w"[..]));
 }

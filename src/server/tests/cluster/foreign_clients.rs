@@ -28,7 +28,8 @@ fn forwarded<T>(message: T, target: &str) -> tonic::Request<T> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_forwards_calls_to_stores_of_its_cluster_only() {
-    let (cluster, other) = (Cluster::start(3).await, Cluster::start(1).await);
+    let cluster = Cluster::start(3).await;
+    let other = Cluster::start(1).await;
     cluster.put(put("k")).await;
     let value = eventually("the leader answers through a follower", async || {
         let context = cluster.context(b"k").await?;
@@ -42,7 +43,8 @@ async fn a_follower_forwards_calls_to_stores_of_its_cluster_only() {
     });
     assert_eq!(value.await, "v");
 
-    let (from, to) = (cluster.ids()[0], cluster.ids()[1]);
+    let from = cluster.ids()[0];
+    let to = cluster.ids()[1];
     let requests = vec![Request { cmd: Some(Cmd::GetHealthFeedback(Default::default())) }];
     let batches = stream::iter([BatchCommandsRequest { requests, request_ids: vec![1] }]);
     let call = forwarded(batches, &cluster.address(to).to_string());
@@ -101,7 +103,8 @@ async fn a_store_states_its_api_version() {
 async fn a_commit_of_unknown_outcome_gets_no_region_error() {
     for is_streamed in [false, true] {
         let cluster = Cluster::start(1).await;
-        let (id, client) = (cluster.ids()[0], connect(&cluster).await);
+        let id = cluster.ids()[0];
+        let client = connect(&cluster).await;
         let start_version = client.current_timestamp().await.unwrap();
         let key = codec::encode(b"k");
         let context = cluster.at_leader(&key, async |mut store, context| {

@@ -118,7 +118,8 @@ impl Store {
     }
 
     async fn delete(&self, keys: std::ops::Range<usize>) {
-        let (start_key, end_key) = (key(keys.start), key(keys.end));
+        let start_key = key(keys.start);
+        let end_key = key(keys.end);
         let delete = RawDeleteRangeRequest { start_key, end_key, ..Default::default() };
         let response = self.client.clone().raw_delete_range(delete).await.unwrap().into_inner();
         assert_eq!((response.region_error, &*response.error), (None, ""));

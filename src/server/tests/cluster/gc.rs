@@ -78,7 +78,8 @@ fn stored(cluster: &Cluster, cf: Cf) -> BTreeMap<u64, BTreeMap<Bytes, Bytes>> {
         let mut records = BTreeMap::new();
         let mut on = iter.seek_to_first().unwrap();
         while on {
-            let (key, value) = (iter.key(), iter.value());
+            let key = iter.key();
+            let value = iter.value();
             records.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
             on = iter.next().unwrap();
         }
@@ -102,7 +103,8 @@ async fn wait_for_records(cluster: &Cluster, cf: Cf, expected: usize) {
 /// so far.
 async fn wait_for_gc(cluster: &Cluster, safe_point: u64) -> u64 {
     eventually("all regions are collected", async || {
-        let (mut led, mut pieces) = (0, 0);
+        let mut led = 0;
+        let mut pieces = 0;
         for store in cluster.ids() {
             let status = cluster.status(store).await;
             let leads = status.regions.iter().filter(|region| region.role() == RaftRole::Leader);
@@ -162,11 +164,13 @@ async fn an_unchanged_region_is_not_scanned_again() {
 
 /// Prewrites two keys and commits only the primary.
 async fn commit_only_the_primary(cluster: &Cluster, start_version: u64, commit_version: u64) {
-    let (primary, secondary) = (key(0), key(KEYS - 1));
+    let primary = key(0);
+    let secondary = key(KEYS - 1);
     for locked in [&primary, &secondary] {
         cluster
             .at_leader(&encode(locked), async |mut client, context| {
-                let (key, value) = (locked.clone(), Bytes::from_static(b"late"));
+                let key = locked.clone();
+                let value = Bytes::from_static(b"late");
                 let request = PrewriteRequest {
                     context,
                     mutations: vec![Mutation { key, value, ..Default::default() }],
@@ -224,7 +228,8 @@ async fn locks_of_a_crashed_client_are_resolved_first() {
 async fn any_store_destroys_a_range_in_all_regions() {
     let (cluster, client) = start(2).await;
     client.put("key07", "raw").await.unwrap();
-    let (start_key, end_key) = (key(5), key(KEYS - 5));
+    let start_key = key(5);
+    let end_key = key(KEYS - 5);
     for store in cluster.ids() {
         let range = UnsafeDestroyRangeRequest {
             context: None,
@@ -306,10 +311,12 @@ async fn the_barrier_of_a_client_follows_its_oldest_reader() {
 async fn a_region_whose_locks_cannot_be_read_is_in_the_status_until_they_can() {
     let settings = Config { gc_round_ms: 20, ..Config::default() };
     let cluster = Cluster::start_with(1, settings).await;
-    let (client, store) = (connect(&cluster).await, cluster.ids()[0]);
+    let client = connect(&cluster).await;
+    let store = cluster.ids()[0];
     write(&client, 2).await;
     let mut damage = WriteBatch::new();
-    let (unencoded, lock) = (key(0), Lock::new(LockKind::Lock, key(0), 1.into(), 0));
+    let unencoded = key(0);
+    let lock = Lock::new(LockKind::Lock, key(0), 1.into(), 0);
     damage.put(Cf::Lock, unencoded.clone(), lock.encode());
     cluster.engine(store).write(&damage).unwrap();
     gc(&cluster, Some(Change::SafePoint(client.timestamp().await.unwrap()))).await;

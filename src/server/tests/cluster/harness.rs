@@ -73,7 +73,8 @@ impl Cluster {
         };
         let mut environment = scheduler::server::Environment::in_memory(listener, log());
         let clock_ahead_ms = Arc::new(AtomicU64::new(0));
-        let (clock, ahead_ms) = (environment.clock.clone(), clock_ahead_ms.clone());
+        let clock = environment.clock.clone();
+        let ahead_ms = clock_ahead_ms.clone();
         environment.clock = Arc::new(move || clock() + ahead_ms.load(Ordering::Relaxed));
         environment.clock_delays.step_ms = 0;
         tokio::spawn(async move {
@@ -110,7 +111,8 @@ impl Cluster {
     async fn pause_balancing(&self) {
         let url = format!("http://{}", self.scheduler);
         let mut operations = OperationsClient::connect(url).await.unwrap();
-        let (header, action) = (self.header(), Action::Pause as i32);
+        let header = self.header();
+        let action = Action::Pause as i32;
         let pause = BalanceRequest { header, action, ..Default::default() };
         let answer = operations.balance(pause).await.unwrap().into_inner();
         assert_eq!(answer.header.unwrap().error, None);
@@ -206,7 +208,8 @@ impl Cluster {
 
     pub(crate) async fn context(&self, key: &[u8]) -> Option<Context> {
         let (region, leader) = self.region(key).await;
-        let (region_id, region_epoch) = (region.id, region.region_epoch);
+        let region_id = region.id;
+        let region_epoch = region.region_epoch;
         Some(Context { region_id, region_epoch, peer: Some(leader), ..Context::default() })
     }
 
@@ -326,7 +329,9 @@ async fn launch(
     tokio::select! {
         // The channel closes if the store fails; the other branch has the error.
         Ok(ready) = ready => {
-            let (address, ended, stop) = (ready.address, Some(ended), Some(stop));
+            let address = ready.address;
+            let ended = Some(ended);
+            let stop = Some(stop);
             Ok((ready, Store { engine, address, stop, ended }))
         }
         outcome = &mut ended => Err(outcome.unwrap().expect_err("it failed to start")),

@@ -22,7 +22,8 @@ async fn large_cluster() -> Cluster {
     settings.raftstore.region_max_bytes = 1 << 30;
     let cluster = Cluster::start_with(1, settings).await;
     for number in 0..VALUES {
-        let (key, value) = (Bytes::from(format!("key{number}")), vec![b'x'; 1 << 20].into());
+        let key = Bytes::from(format!("key{number}"));
+        let value = vec![b'x'; 1 << 20].into();
         cluster.put(RawPutRequest { key, value, ..Default::default() }).await;
     }
     cluster
@@ -68,7 +69,8 @@ async fn a_stream_from_tonic_gets_every_row_up_to_60_mib() {
     let cluster = large_cluster().await;
     assert_eq!(rows_on_a_stream(&cluster).await, VALUES);
     for number in 0..12 {
-        let (key, value) = (Bytes::from(format!("large{number}")), vec![b'x'; 5 << 20].into());
+        let key = Bytes::from(format!("large{number}"));
+        let value = vec![b'x'; 5 << 20].into();
         cluster.put(RawPutRequest { key, value, ..Default::default() }).await;
     }
     assert_eq!(rows_on_a_stream(&cluster).await, VALUES + 10);

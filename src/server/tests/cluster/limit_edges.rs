@@ -22,7 +22,8 @@ use crate::scheduling::add_operator;
 const MUTATIONS_MAX: usize = 131_072;
 
 fn rows(prefix: char, count: usize, key_bytes: usize, value_bytes: usize) -> Vec<(Bytes, Bytes)> {
-    let (value, digits) = (Bytes::from(vec![b'v'; value_bytes]), key_bytes - 1);
+    let value = Bytes::from(vec![b'v'; value_bytes]);
+    let digits = key_bytes - 1;
     (0..count).map(|n| (format!("{prefix}{n:0digits$}").into(), value.clone())).collect()
 }
 
@@ -49,7 +50,8 @@ async fn batch_put(cluster: &Cluster, rows: &[(Bytes, Bytes)], version: ApiVersi
 /// Prewrites and commits with one unary call each. Returns the error.
 async fn transact(cluster: &Cluster, rows: &[(Bytes, Bytes)]) -> String {
     let client = connect(cluster).await;
-    let (primary, start_version) = (&rows[0].0, client.timestamp().await.unwrap());
+    let primary = &rows[0].0;
+    let start_version = client.timestamp().await.unwrap();
     let route = encode(primary);
     let mutation = |(key, value)| Mutation { key, value, ..Mutation::default() };
     let error = cluster.at_leader(&route, async |mut store, context| {
@@ -118,7 +120,8 @@ async fn huge_rows_at_the_limits_are_replicated_by_the_log_and_by_snapshots() {
     let error = batch_put(&cluster, &rows('r', 1, 7280, 1), ApiVersion::V2).await;
     assert!(error.contains("7280 bytes, the limit is 7279"), "{error}");
     committed_on(&cluster, &cluster.ids(), 1026).await;
-    let (region_id, from_store_id) = (cluster.region(b"a").await.0.id, cluster.ids()[0]);
+    let region_id = cluster.region(b"a").await.0.id;
+    let from_store_id = cluster.ids()[0];
     let to_store_id = cluster.start_copy(MemEngine::new()).await.unwrap();
     let moved = MovePeer { region_id, from_store_id, to_store_id };
     add_operator(&cluster, OperatorRequest::MovePeer(moved)).await;

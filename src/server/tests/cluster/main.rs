@@ -40,7 +40,8 @@ fn key(number: usize) -> Bytes {
 async fn three_stores_serve_through_the_leader() {
     let cluster = Cluster::start(3).await;
     for number in 0..50 {
-        let (key, value) = (key(number), Bytes::from_static(b"value"));
+        let key = key(number);
+        let value = Bytes::from_static(b"value");
         cluster.put(RawPutRequest { key, value, ..Default::default() }).await;
     }
     assert_eq!(&cluster.get(&key(49)).await.value[..], b"value");
@@ -116,13 +117,15 @@ async fn region_errors_tell_clients_how_to_continue() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stopped_leader_transfers_leadership_and_catches_up_after_a_restart() {
     let mut cluster = Cluster::start(3).await;
-    let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"1"));
+    let key = Bytes::from_static(b"k");
+    let value = Bytes::from_static(b"1");
     cluster.put(RawPutRequest { key, value, ..Default::default() }).await;
     let old = cluster.leader(b"k").await;
     cluster.stop(old).await;
     assert_eq!(&cluster.get(b"k").await.value[..], b"1");
     assert_ne!(cluster.leader(b"k").await, old, "another store leads");
-    let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"2"));
+    let key = Bytes::from_static(b"k");
+    let value = Bytes::from_static(b"2");
     cluster.put(RawPutRequest { key, value, ..Default::default() }).await;
 
     cluster.restart(old).await;
@@ -149,15 +152,18 @@ async fn a_store_starts_beside_the_scheduler_of_another_cluster() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_does_not_use_the_store_of_another_cluster_at_a_known_address() {
-    let (mut ours, other) = (Cluster::start(1).await, Cluster::start(1).await);
-    let (key, value) = (Bytes::from("owner"), Bytes::from("other"));
+    let mut ours = Cluster::start(1).await;
+    let other = Cluster::start(1).await;
+    let key = Bytes::from("owner");
+    let value = Bytes::from("other");
     other.put(RawPutRequest { key, value, ..Default::default() }).await;
     let endpoints = [ours.scheduler().to_string()];
     let client = client::Client::connect(&endpoints, client::Settings::default()).await.unwrap();
     client.put("owner", "ours").await.unwrap();
 
     let id = ours.ids()[0];
-    let (address, foreign) = (ours.address(id), other.address(id));
+    let address = ours.address(id);
+    let foreign = other.address(id);
     ours.stop(id).await;
     let listener = eventually("the port is free", async || TcpListener::bind(address).await.ok());
     let listener = listener.await;
@@ -184,7 +190,8 @@ async fn a_failed_sync_stops_the_store_with_the_reason() {
     let id = cluster.ids()[0];
     let context = cluster.context(b"k").await;
     cluster.engine(id).fail_next_sync("disk on fire");
-    let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"1"));
+    let key = Bytes::from_static(b"k");
+    let value = Bytes::from_static(b"1");
     let put = RawPutRequest { context, key, value, ..Default::default() };
     let mut client = cluster.client(id).await;
     let answer = tokio::time::timeout(Duration::from_secs(120), client.raw_put(put)).await;
@@ -215,7 +222,8 @@ async fn a_store_that_missed_compacted_entries_gets_a_snapshot() {
     let stopped = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
     cluster.stop(stopped).await;
     for number in 0..200 {
-        let (key, value) = (key(number), Bytes::from_static(b"while it was stopped"));
+        let key = key(number);
+        let value = Bytes::from_static(b"while it was stopped");
         cluster.put(RawPutRequest { key, value, ..Default::default() }).await;
     }
     let leader = cluster.leader(b"key").await;

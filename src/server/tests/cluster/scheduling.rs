@@ -46,9 +46,11 @@ pub(crate) async fn transfer_leader(cluster: &Cluster, key: &[u8], to_store_id: 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn split_and_leader_transfer_operators_are_carried_out() {
     let cluster = Cluster::start(3).await;
-    let (left, right) = (Bytes::from_static(b"apple"), Bytes::from_static(b"zebra"));
+    let left = Bytes::from_static(b"apple");
+    let right = Bytes::from_static(b"zebra");
     for key in [&left, &right] {
-        let (key, value) = (key.clone(), Bytes::from_static(b"1"));
+        let key = key.clone();
+        let value = Bytes::from_static(b"1");
         cluster.put(RawPutRequest { key, value, ..Default::default() }).await;
     }
     let old = cluster.context(&left).await;
@@ -101,7 +103,8 @@ async fn stores_serve_and_report_an_unreachable_scheduler() {
     })
     .await;
     let mut client = cluster.client(store).await;
-    let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"1"));
+    let key = Bytes::from_static(b"k");
+    let value = Bytes::from_static(b"1");
     let put = RawPutRequest { context: context.clone(), key, value, ..Default::default() };
     assert_eq!(client.raw_put(put).await.unwrap().into_inner().region_error, None);
     let get = RawGetRequest { context, key: Bytes::from_static(b"k"), ..Default::default() };

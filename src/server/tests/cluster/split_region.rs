@@ -35,7 +35,8 @@ async fn a_client_splits_a_region_at_several_keys() {
     let bounds: Vec<_> =
         three.regions.iter().map(|part| (&part.start_key, &part.end_key)).collect();
     let [m, t] = [&b"m"[..], b"t"].map(proto::codec::encode);
-    let (first, last) = (&three.regions[0].start_key, &three.regions[2].end_key);
+    let first = &three.regions[0].start_key;
+    let last = &three.regions[2].end_key;
     assert_eq!(bounds, [(first, &m), (&m, &t), (&t, last)]);
 
     // The new regions serve at once.

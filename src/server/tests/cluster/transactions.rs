@@ -140,7 +140,8 @@ async fn a_new_leader_commits_above_the_reads_of_the_old_one() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deadlock_across_two_stores_is_detected() {
     let cluster = Cluster::start(3).await;
-    let (left, right): (&'static [u8], &'static [u8]) = (b"apple", b"zebra");
+    let left: &'static [u8] = b"apple";
+    let right: &'static [u8] = b"zebra";
     let left_key = encode(left);
     let region_id = cluster.context(&left_key).await.unwrap().region_id;
     add_operator(&cluster, OperatorRequest::Split(Split { region_id, keys: vec![encode(b"m")] }))

@@ -148,9 +148,11 @@ impl Server {
         let listener = std::net::TcpListener::bind(address).unwrap();
         listener.set_nonblocking(true).unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let (inbox, counters) = (Arc::new(Inbox::default()), Arc::new(Counters::default()));
+        let inbox = Arc::new(Inbox::default());
+        let counters = Arc::new(Counters::default());
         let log = slog::Logger::root(slog::Discard, slog::o!());
-        let (files, slots) = (Arc::new(Files::default()), Slots::new(1));
+        let files = Arc::new(Files::default());
+        let slots = Slots::new(1);
         let space = SnapshotReceiveOptions {
             files: files.clone(),
             limits: ReceiveLimits::default(),
@@ -194,7 +196,8 @@ impl Sender {
 
     /// Creates a sender that sends snapshots at this rate at most.
     pub(crate) fn with_rate_limit(identity: Identity, snapshot_bytes_per_second: u64) -> Sender {
-        let (map, counters) = (Arc::new(TestResolver::default()), Arc::new(Counters::default()));
+        let map = Arc::new(TestResolver::default());
+        let counters = Arc::new(Counters::default());
         let unreachable = Arc::new(AtomicU64::new(0));
         let calls = unreachable.clone();
         let on_unreachable = Arc::new(move |store: StoreId| {

@@ -73,8 +73,8 @@ async fn a_store_with_a_new_address_is_found() {
 #[tokio::test]
 async fn a_store_is_found_if_its_old_address_accepts_and_stays_silent() {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let (server, sender) =
-        (Server::start(identity(7, RECEIVER)), Sender::start(identity(7, SENDER)));
+    let server = Server::start(identity(7, RECEIVER));
+    let sender = Sender::start(identity(7, SENDER));
     let old = silent.local_addr().unwrap().to_string();
     sender.transport.learn_addresses([(StoreId::from(RECEIVER), old)]);
     sender.resolve_to(&server);

@@ -40,7 +40,8 @@ impl CheckSecondaryLocks {
         let mut reader = MvccReader::for_keys(snapshot, self.keys.len());
         let mut changes = Changes::default();
         let mut writer = changes.writer(&mut reader);
-        let (mut locks, mut reply_bytes) = (Vec::new(), 0);
+        let mut locks = Vec::new();
+        let mut reply_bytes = 0;
         let mut decided = None;
         for key in &self.keys {
             match self.check(&mut writer, key)? {

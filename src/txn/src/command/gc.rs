@@ -64,7 +64,8 @@ impl Gc {
         let next = match left {
             [] => Next::Reply(Reply::Gc),
             left => {
-                let (safe_point, keys) = (self.safe_point, left.to_vec());
+                let safe_point = self.safe_point;
+                let keys = left.to_vec();
                 Next::Continue(NextBatch::Gc(Self { safe_point, keys, progress }))
             }
         };
@@ -96,7 +97,8 @@ impl Gc {
             match write.kind {
                 WriteKind::Put if !is_hidden => is_hidden = true,
                 WriteKind::Delete if !is_hidden => {
-                    (is_hidden, delete_ts) = (true, Some(ts));
+                    is_hidden = true;
+                    delete_ts = Some(ts);
                 }
                 WriteKind::Put | WriteKind::Delete | WriteKind::Lock | WriteKind::Rollback => {
                     batch.remove(key, ts, &write);

@@ -22,7 +22,8 @@ impl TxnHeartBeat {
     pub(super) fn process(&self, snapshot: &RegionSnapshot) -> Result<Outcome, Error> {
         let lock = MvccReader::new(snapshot).lock(&self.primary)?;
         let Some(mut lock) = lock.filter(|lock| lock.start_ts == self.start_ts) else {
-            let (start_ts, primary) = (self.start_ts, self.primary.to_user());
+            let start_ts = self.start_ts;
+            let primary = self.primary.to_user();
             return Ok(Reply::TxnHeartBeat(Err(KeyError::TxnNotFound { start_ts, primary })).into());
         };
         let mut modifies = Modifies::new();

@@ -79,7 +79,8 @@ impl PessimisticLock {
         }
         let mut reader = MvccReader::for_keys(snapshot, self.keys.len());
         let mut modifies = Modifies::new();
-        let (mut values, mut reply_bytes) = (Vec::with_capacity(self.keys.len()), 0);
+        let mut values = Vec::with_capacity(self.keys.len());
+        let mut reply_bytes = 0;
         let is_read = self.report != Report::Nothing || self.keys.iter().any(|(_, new)| *new);
         if is_read {
             // Replying whether a key has a value is a read at `for_update_ts`, so later commits

@@ -67,7 +67,8 @@ impl RollbackWriter<'_, '_> {
     /// Removes a lock without writing a record.
     pub(super) fn remove_lock(&mut self, key: &Key, lock: &Lock) {
         self.modifies.delete_lock(key);
-        let (key, start_ts) = (key.clone(), lock.start_ts);
+        let key = key.clone();
+        let start_ts = lock.start_ts;
         self.released.push(ReleasedLock { key, start_ts, commit_ts: TimeStamp::ZERO });
     }
 

@@ -350,7 +350,8 @@ impl<T, E, H> Executor<T, E, H> {
     /// Removes the command's memory locks and returns its keys.
     fn remove_memory_locks(&mut self, id: CommandId) -> Vec<Key> {
         let task = self.task(id);
-        let (keys, has_memory_locks) = (task.keys.clone(), task.command.needs_synced_max_ts());
+        let keys = task.keys.clone();
+        let has_memory_locks = task.command.needs_synced_max_ts();
         if has_memory_locks {
             keys.iter().for_each(|key| self.concurrency.remove_memory_lock(key));
         }

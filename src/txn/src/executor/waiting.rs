@@ -89,7 +89,8 @@ impl<T, E, H> Executor<T, E, H> {
             self.finish(id, CommandResult::Reply(locked_reply), LockChanges::default());
         } else {
             task.stage = Stage::Waiting(locked_reply);
-            let (keys, bytes) = (task.keys.clone(), task.bytes);
+            let keys = task.keys.clone();
+            let bytes = task.bytes;
             self.bytes -= bytes;
             let waiter =
                 Waiter { id, start_ts, key: key.clone(), holder, tag, leadership, deadline };

@@ -154,7 +154,8 @@ mod tests {
     }
 
     fn status(safe_ms: u64, resolved_ms: u64, limit_ms: u64) -> GcStatus {
-        let (safe_point, resolved) = (at(safe_ms), at(resolved_ms));
+        let safe_point = at(safe_ms);
+        let resolved = at(resolved_ms);
         let limit = at(limit_ms);
         GcStatus {
             safe_point,

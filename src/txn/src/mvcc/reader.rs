@@ -124,7 +124,8 @@ impl<'a> MvccReader<'a> {
     fn cursor(&mut self, key: &Key) -> &mut (dyn Iter + 'a) {
         let snapshot = self.snapshot;
         if !self.is_shared && self.bound.as_ref() != Some(key) {
-            (self.writes, self.bound) = (None, Some(key.clone()));
+            self.writes = None;
+            self.bound = Some(key.clone());
         }
         &mut **self.writes.get_or_insert_with(|| {
             if self.is_shared {

@@ -126,7 +126,8 @@ impl<'a> ValueScanner<'a> {
         if self.current_ts(key).is_some_and(|newer| newer > ts) {
             self.writes.seek(&key.at(ts))?;
         }
-        let (mut found, mut steps) = (None, 0);
+        let mut found = None;
+        let mut steps = 0;
         while self.current_ts(key).is_some() {
             let write = Write::decode(self.writes.value())?;
             if write.kind.is_version() {

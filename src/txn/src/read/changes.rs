@@ -70,7 +70,8 @@ impl Changes {
             self.add_lock(&mut locks, key, lock);
             false
         });
-        (self.memory_locks, self.generation) = (locks, concurrency.recent_commits().generation());
+        self.memory_locks = locks;
+        self.generation = concurrency.recent_commits().generation();
     }
 
     fn add_lock(&self, OldestLocks(locks): &mut OldestLocks, key: &Key, lock: &Lock) {
@@ -127,7 +128,8 @@ impl Changes {
             let mut locks = self.memory_locks.clone();
             region.locks(range).for_each(|(key, lock)| self.add_lock(&mut locks, key, lock));
             let mut page = self.page_below(locks);
-            let (mut bytes, mut without_value) = (0, Vec::new());
+            let mut bytes = 0;
+            let mut without_value = Vec::new();
             for commit in region.commits(range, self.after, page.resolved) {
                 if bytes > PAGE_BYTES {
                     // If a single timestamp fills the page, only a scan can divide it.
@@ -172,7 +174,8 @@ impl Changes {
         let scanned = KeyRange { lower: range.lower.clone(), upper };
 
         let recent = snapshot.recent_commits();
-        let (mut locks, mut are_locks_cached) = (self.memory_locks.clone(), true);
+        let mut locks = self.memory_locks.clone();
+        let mut are_locks_cached = true;
         let mut cursor = snapshot.iter_within(Cf::Lock, &scanned);
         let mut is_valid = cursor.seek_to_first()?;
         while is_valid {
@@ -217,7 +220,8 @@ impl VersionScan<'_> {
     /// Returns the first key behind the page, if there is one.
     fn run(&mut self) -> Result<Option<Key>, Error> {
         // Most keys have no change, so a key is copied into this buffer, and not decoded.
-        let (mut key, mut keys) = (Vec::new(), 0);
+        let mut key = Vec::new();
+        let mut keys = 0;
         self.writes.seek_to_first()?;
         while self.writes.valid() {
             if self.bytes > PAGE_BYTES || keys == PAGE_KEYS {
@@ -225,7 +229,8 @@ impl VersionScan<'_> {
             }
             let (encoded, newest) = Key::split_borrowed(self.writes.key())?;
             encoded.clone_into(&mut key);
-            (keys, self.newest) = (keys + 1, self.newest.max(newest));
+            keys = keys + 1;
+            self.newest = self.newest.max(newest);
             if self.skip_above(&key, self.page.resolved)?.is_some_and(|ts| ts > self.after) {
                 self.add_versions(&Key::from_encoded(Bytes::copy_from_slice(&key))?)?;
             }
@@ -257,7 +262,8 @@ impl VersionScan<'_> {
     /// Adds the current record, which is the newest of its key within the period, and the older
     /// ones within it. Ends at or behind the records of the key.
     fn add_versions(&mut self, key: &Key) -> Result<(), Error> {
-        let (user_key, bytes_before) = (key.to_user(), self.bytes);
+        let user_key = key.to_user();
+        let bytes_before = self.bytes;
         let newest = self.current(key.encoded()).expect("the caller has found the record");
         let write = Write::decode(self.writes.value())?;
         self.writes.next()?;

@@ -71,7 +71,8 @@ impl Scan {
         range: &KeyRange,
         rows: &Rows,
     ) -> Result<(Vec<Row>, bool), Error> {
-        let (wanted, mut bytes) = (self.limit.min(ROWS_MAX) - rows.pairs.len(), rows.bytes);
+        let wanted = self.limit.min(ROWS_MAX) - rows.pairs.len();
+        let mut bytes = rows.bytes;
         let mut scanner =
             ValueScanner::new(snapshot, range, self.view.ts, self.key_only, self.reverse)?;
         let mut values = Vec::new();
@@ -179,7 +180,8 @@ impl ScanLock {
 
     pub(super) fn read(&self, snapshot: &RegionSnapshot) -> Result<Reply, Error> {
         let mut cursor = snapshot.iter_within(Cf::Lock, &self.range);
-        let (mut locks, mut reply_bytes) = (Vec::new(), 0);
+        let mut locks = Vec::new();
+        let mut reply_bytes = 0;
         let mut valid = cursor.seek_to_first()?;
         while valid && locks.len() < self.limit {
             if let Ok(lock) = Lock::decode(cursor.value())

@@ -49,7 +49,8 @@ fn read_while_memory_locks_are_inserted(one_pc: bool) {
     let view = ReadView::at(100.into());
     let read = Read::Get(Get { key: k("k"), view, need_commit_ts: false });
     let met = std::rc::Rc::new(Cell::new(false));
-    let (reader, saw) = (read.clone(), met.clone());
+    let reader = read.clone();
+    let saw = met.clone();
     *store.concurrency.on_memory_lock.borrow_mut() =
         Some(Box::new(move |concurrency| saw.set(reader.clone().prepare(concurrency).is_err())));
     let reply =

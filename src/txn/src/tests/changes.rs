@@ -22,11 +22,13 @@ fn page(store: &Store, start: &[u8], (after, up_to): (u64, u64)) -> Result<Chang
 
 /// Reads all pages as a client does. Returns the changes and the resolved timestamp.
 fn round(store: &Store, after: u64, mut up_to: u64) -> (Vec<Change>, u64) {
-    let (mut changes, mut key) = (Vec::new(), Some(Bytes::new()));
+    let mut changes = Vec::new();
+    let mut key = Some(Bytes::new());
     while let Some(start) = key {
         let page = page(store, &start, (after, up_to)).unwrap();
         changes.extend(page.changes);
-        (up_to, key) = (page.resolved.get(), page.next_key);
+        up_to = page.resolved.get();
+        key = page.next_key;
     }
     changes.retain(|change| change.commit_ts.get() <= up_to);
     changes.sort();
@@ -34,7 +36,8 @@ fn round(store: &Store, after: u64, mut up_to: u64) -> (Vec<Change>, u64) {
 }
 
 fn change(key: &str, value: Option<&str>, start_ts: u64, commit_ts: u64) -> Change {
-    let (start_ts, commit_ts) = (start_ts.into(), commit_ts.into());
+    let start_ts = start_ts.into();
+    let commit_ts = commit_ts.into();
     Change { commit_ts, start_ts, key: bytes(key), value: value.map(bytes) }
 }
 
@@ -104,8 +107,12 @@ proptest! {
         steps in prop::collection::vec((0..10_u8, 0..60_u64, 1..12_u64, 0..5_usize), 1..200),
         keys in prop::sample::select(vec![2_u64, 60]),
     ) {
-        let (store, mut open, mut committed) = (Store::new(), Vec::new(), Vec::new());
-        let (mut delivered, mut cursor, mut now) = (Vec::new(), 0, 0);
+        let store = Store::new();
+        let mut open = Vec::new();
+        let mut committed = Vec::new();
+        let mut delivered = Vec::new();
+        let mut cursor = 0;
+        let mut now = 0;
         for (kind, first, count, size) in steps {
             now += 2;
             if kind < 4 {

@@ -29,7 +29,8 @@ impl Store {
 
     /// The keys of the first rows of the region; a locked one ends with `!`.
     fn first_rows(&self, limit: usize, reverse: bool) -> Vec<String> {
-        let (range, view) = (KeyRange::all(), ReadView::at(1_000_000.into()));
+        let range = KeyRange::all();
+        let view = ReadView::at(1_000_000.into());
         let scan = Read::Scan(Scan { range, limit, key_only: false, reverse, view });
         let Reply::Scan(Ok(pairs)) = self.read(scan) else { panic!("the scan has failed") };
         let name = |(key, value): crate::reply::Pair| text(&key) + value.map_or("!", |_| "");
@@ -70,7 +71,8 @@ fn use_keys(store: &Store, keys: &[&str]) {
 
 #[test]
 fn requests_for_one_key_pass_no_tombstones_of_others() {
-    let (fresh, aged) = (Store::new(), emptied());
+    let fresh = Store::new();
+    let aged = emptied();
     assert_eq!(aged.cost(|| use_keys(&aged, &["a"])), fresh.cost(|| use_keys(&fresh, &["a"])));
     assert_eq!(aged.cost(|| assert_eq!(aged.get("m0000", 80), None)).tombstones, 2, "its own");
 }
@@ -79,7 +81,8 @@ fn requests_for_one_key_pass_no_tombstones_of_others() {
 fn requests_for_many_keys_pass_few_tombstones_of_others() {
     let names = names("a", 50);
     let keys: Vec<&str> = names.iter().map(String::as_str).collect();
-    let (fresh, aged) = (Store::new(), emptied());
+    let fresh = Store::new();
+    let aged = emptied();
     let fresh = fresh.cost(|| use_keys(&fresh, &keys));
     let aged = aged.cost(|| use_keys(&aged, &keys));
     // Each of the 14 requests gives up its shared iterator once, and repeats one seek.

@@ -8,7 +8,8 @@ use crate::gc::find_garbage;
 /// again.
 pub(super) fn gc(store: &Store, safe_point: u64) -> Option<TimeStamp> {
     let safe_point = TimeStamp::new(safe_point);
-    let (mut from, mut next) = (Bytes::new(), None);
+    let mut from = Bytes::new();
+    let mut next = None;
     loop {
         let found = find_garbage(&store.snapshot(), &from, safe_point).unwrap();
         next = [next, found.next].into_iter().flatten().min();

@@ -66,12 +66,15 @@ fn a_long_history_is_split_into_bounded_replies() {
     }
     let huge = "v".repeat(2 * HISTORY_BYTES_MAX);
     store.write(&[("k", put(&huge))], 80, 85);
-    let (mut below, mut seen, mut answers) = (0, Vec::new(), 0);
+    let mut below = 0;
+    let mut seen = Vec::new();
+    let mut answers = 0;
     loop {
         let history = store.history("k", below);
         let Some((last, _)) = history.records.last() else { break };
         assert!(history.records.len() <= 2, "each is a third, and what counts beside it");
-        (below, answers) = (last.get(), answers + 1);
+        below = last.get();
+        answers = answers + 1;
         seen.extend(kinds(&history).into_iter().map(|(ts, _)| ts));
     }
     assert_eq!(seen, [85, 75, 65, 55, 45, 35, 25, 15]);

@@ -8,7 +8,8 @@ use super::*;
 /// one is the primary.
 fn locked() -> (Store, Vec<Key>) {
     let names = (0..WRITE_BYTES_MAX / KEY_BYTES_MAX).map(|n| format!("{n:0KEY_BYTES_MAX$}"));
-    let (store, names) = (Store::new(), names.collect::<Vec<_>>());
+    let store = Store::new();
+    let names = names.collect::<Vec<_>>();
     for part in names.chunks(256) {
         let changes: Vec<_> = part.iter().map(|name| (&**name, put(&"v".repeat(256)))).collect();
         store.prewrite(prewrite_of(&names[names.len() - 1], &changes, 10)).unwrap();
@@ -28,7 +29,8 @@ fn locks_end_in_batches_and_the_primary_is_committed_in_the_first() {
     ];
     for command in commands {
         let (store, keys) = locked();
-        let (mut next, mut batches) = (Some(command(keys.clone())), 0);
+        let mut next = Some(command(keys.clone()));
+        let mut batches = 0;
         while let Some(command) = next.take() {
             let Outcome::Done(done) = store.decide(&command) else { panic!("it waits") };
             assert!(done.modifies.payload_bytes() < WRITE_BYTES_MAX + 8 * KEY_BYTES_MAX);
@@ -83,11 +85,13 @@ impl crate::ReplyMemory for Granted {
 
 #[test]
 fn a_reply_that_is_larger_than_its_request_needs_memory() {
-    let (store, long) = (Store::new(), "x".repeat(1000));
+    let store = Store::new();
+    let long = "x".repeat(1000);
     store.prewrite(prewrite_of("v", &[("v", put(&long))], 1)).unwrap();
     store.commit(&["v"], 1, 2).unwrap();
     store.prewrite(prewrite_of(&long, &[("a", put("")), ("b", put(""))], 10)).unwrap();
-    let (keys, report) = (vec![(k("v"), false); 2], Report::Values);
+    let keys = vec![(k("v"), false); 2];
+    let report = Report::Values;
     for command in [
         Command::PessimisticLock(PessimisticLock { keys, report, ..pessimistic_lock("v", 20, 20) }),
         Command::Prewrite(prewrite_of("a", &[("a", put("")), ("b", put(""))], 20)),

@@ -201,7 +201,8 @@ impl Store {
     }
 
     fn scan(&self, ts: u64, reverse: bool) -> Vec<(String, Result<String, KeyError>)> {
-        let (range, view) = (KeyRange::all(), ReadView::at(ts.into()));
+        let range = KeyRange::all();
+        let view = ReadView::at(ts.into());
         match self.read(Read::Scan(Scan { range, limit: 1000, key_only: false, reverse, view })) {
             Reply::Scan(Ok(pairs)) => rows(pairs),
             other => panic!("{other:?}"),
@@ -283,7 +284,8 @@ impl Store {
 
     fn release_pessimistic(&self, keys: &[&str], start_ts: u64, for_update_ts: u64) {
         let keys = keys.iter().map(|key| k(key)).collect();
-        let (start_ts, for_update_ts) = (start_ts.into(), for_update_ts.into());
+        let start_ts = start_ts.into();
+        let for_update_ts = for_update_ts.into();
         let command = PessimisticRollback { keys, start_ts, for_update_ts };
         assert_eq!(self.run(Command::PessimisticRollback(command)), Reply::PessimisticRollback);
     }

@@ -124,7 +124,8 @@ impl World {
         }
         let turn = usize::from(kind) % keys.len();
         keys.rotate_left(turn);
-        let (count, start_ts) = (keys.len(), self.next_ts());
+        let count = keys.len();
+        let start_ts = self.next_ts();
         self.txns.push(Txn {
             kind: kinds[usize::from(kind) % kinds.len()],
             start_ts,

@@ -142,7 +142,8 @@ fn a_lock_in_bypass_locks_does_not_block() {
 
 #[test]
 fn a_reader_sees_through_locks_that_it_knows_to_be_committed_or_ignores() {
-    let (store, long) = (Store::new(), "l".repeat(1000));
+    let store = Store::new();
+    let long = "l".repeat(1000);
     store.write(&[("a", put("1")), ("b", put("1")), ("d", put("1"))], 10, 20);
     let changes = [("a", put("2")), ("b", MutationOp::Delete), ("c", put(&long))];
     store.prewrite(prewrite(&changes, 30)).unwrap();
@@ -157,7 +158,8 @@ fn a_reader_sees_through_locks_that_it_knows_to_be_committed_or_ignores() {
         let gets = BatchGet { keys, view: view.clone(), need_commit_ts: false };
         assert_eq!(store.read(Read::BatchGet(gets)), Reply::BatchGet(Ok(rows.clone())));
         for reverse in [false, true] {
-            let (range, view) = (KeyRange::starting_at(Bytes::new()), view.clone());
+            let range = KeyRange::starting_at(Bytes::new());
+            let view = view.clone();
             let scan = Scan { range, limit: 3, key_only: false, reverse, view };
             assert_eq!(store.read(Read::Scan(scan)), Reply::Scan(Ok(rows.clone())));
             rows.reverse();

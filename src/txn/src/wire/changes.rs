@@ -19,7 +19,8 @@ impl Rpc for ChangesRequest {
     type Response = ChangesResponse;
 
     fn parse(self) -> Result<ParsedRequest, InvalidRequest> {
-        let (after, up_to) = (optional_ts("after", self.after)?, optional_ts("up_to", self.up_to)?);
+        let after = optional_ts("after", self.after)?;
+        let up_to = optional_ts("up_to", self.up_to)?;
         if after > up_to {
             return Err(InvalidRequest::new("after", format!("{after} is above up_to {up_to}")));
         }

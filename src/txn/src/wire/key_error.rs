@@ -123,7 +123,8 @@ fn deadlock(lock_ts: TimeStamp, lock_key: Bytes, chain: &[WaitForEdge]) -> kvrpc
     let held = chain.iter().find(|wait| Some(wait.holder) == requester);
     let deadlock_key = held.map(|wait| wait.key.clone()).unwrap_or_default();
     let deadlock_key_hash = key_hash(&deadlock_key);
-    let (lock_ts, wait_chain) = (lock_ts.get(), chain.iter().map(entry).collect());
+    let lock_ts = lock_ts.get();
+    let wait_chain = chain.iter().map(entry).collect();
     kvrpcpb::Deadlock { lock_ts, lock_key, deadlock_key_hash, wait_chain, deadlock_key }
 }
 

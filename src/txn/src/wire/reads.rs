@@ -24,7 +24,8 @@ impl Rpc for GetRequest {
 
     fn parse(self) -> Result<ParsedRequest, InvalidRequest> {
         let view = view(self.context.as_ref(), self.version)?;
-        let (key, need_commit_ts) = (Key::from_user(&self.key), self.need_commit_ts);
+        let key = Key::from_user(&self.key);
+        let need_commit_ts = self.need_commit_ts;
         Ok(Read::Get(Get { key, view, need_commit_ts }).into())
     }
 
@@ -79,7 +80,8 @@ impl Rpc for ScanRequest {
     fn parse(self) -> Result<ParsedRequest, InvalidRequest> {
         let view = view(self.context.as_ref(), self.version)?;
         unset("sample_step", self.sample_step != 0)?;
-        let (start, end) = (&self.start_key, &self.end_key);
+        let start = &self.start_key;
+        let end = &self.end_key;
         let range = if self.reverse { range(end, start) } else { range(start, end) };
         let limit = self.limit as usize;
         Ok(Read::Scan(Scan { range, limit, key_only: self.key_only, reverse: self.reverse, view })

@@ -82,7 +82,8 @@ impl Rpc for CleanupRequest {
 
     fn parse(self) -> Result<ParsedRequest, InvalidRequest> {
         let start_ts = start_ts("start_version", self.start_version)?;
-        let (key, current_ts) = (Key::from_user(&self.key), self.current_ts.into());
+        let key = Key::from_user(&self.key);
+        let current_ts = self.current_ts.into();
         Ok(Command::Cleanup(Cleanup { key, start_ts, current_ts }).into())
     }
 

@@ -59,7 +59,8 @@ fn an_invalid_prewrite_names_the_field() {
         ("mutations.op: PessimisticLock", &|r| r.mutations[0].op = Op::PessimisticLock.into()),
         ("mutations.op: unknown: 77", &|r| r.mutations[0].op = 77),
         ("mutations.op: CheckNotExists", &|r| {
-            (r.mutations[0].op, r.for_update_ts) = (Op::CheckNotExists.into(), 11);
+            r.mutations[0].op = Op::CheckNotExists.into();
+            r.for_update_ts = 11;
         }),
         ("mutations.assertion: unknown: 9", &|r| r.mutations[0].assertion = 9),
         ("assertion_level: unknown: 9", &|r| r.assertion_level = 9),
@@ -101,7 +102,8 @@ fn requests_of_the_published_client_are_accepted() {
     request.secondaries = vec![Bytes::from_static(b"s")];
     request.pessimistic_actions =
         vec![prewrite_request::PessimisticAction::DoPessimisticCheck.into(); 5];
-    (request.for_update_ts, request.txn_size) = (12, u64::MAX);
+    request.for_update_ts = 12;
+    request.txn_size = u64::MAX;
     let Ok(ParsedRequest::Command(Command::Prewrite(command))) = request.parse() else {
         panic!("admitted")
     };
@@ -188,7 +190,8 @@ fn pessimistic_locks_are_refused_by_name() {
 #[test]
 fn shared_locks_are_refused_by_name() {
     let mutations = |op| vec![Mutation { op, key: key(), ..Default::default() }];
-    let (primary_lock, start_version) = (key(), 10);
+    let primary_lock = key();
+    let start_version = 10;
     let lock = PessimisticLockRequest { for_update_ts: 10, start_version, ..Default::default() };
     let lock = PessimisticLockRequest { mutations: mutations(8), primary_lock: key(), ..lock };
     assert_refused(lock, "mutations.op SharedPessimisticLock: not served");
@@ -235,13 +238,15 @@ fn an_invalid_request_becomes_a_visible_key_error() {
 #[test]
 fn a_reverse_scan_turns_its_bounds() {
     let range_of = |reverse, start: &'static str, end: &'static str| {
-        let (start_key, end_key) = (Bytes::from(start), Bytes::from(end));
+        let start_key = Bytes::from(start);
+        let end_key = Bytes::from(end);
         let request =
             ScanRequest { start_key, end_key, limit: 1, reverse, ..ScanRequest::default() };
         let Ok(ParsedRequest::Read(Read::Scan(scan))) = request.parse() else { panic!("admitted") };
         scan.range
     };
-    let (a, b) = (Key::from_user(b"a"), Key::from_user(b"b"));
+    let a = Key::from_user(b"a");
+    let b = Key::from_user(b"b");
     assert_eq!(range_of(true, "b", "a"), range_of(false, "a", "b"));
     assert_eq!(
         range_of(false, "a", "b"),

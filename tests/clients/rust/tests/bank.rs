@@ -227,8 +227,10 @@ async fn run(
     let (balances, receipts) = books;
     check_receipts(&tallies, balances, receipts);
     let count = |of: fn(&Tally) -> usize| tallies.iter().map(of).sum::<usize>();
-    let (done, refused) = (count(|t| t.acknowledged.len()), count(|t| t.refused.len()));
-    let (unknown, snapshots) = (count(|t| t.unknown.len()), snapshots.load(Ordering::Relaxed));
+    let done = count(|t| t.acknowledged.len());
+    let refused = count(|t| t.refused.len());
+    let unknown = count(|t| t.unknown.len());
+    let snapshots = snapshots.load(Ordering::Relaxed);
     println!("{done} transfers, {refused} refused, {unknown} unknown, {snapshots} snapshots read");
     tallies.iter().flat_map(|t| &t.unknown).for_each(|error| println!("{error:.300}"));
     assert!(unknown <= done / 4, "{unknown} of unknown outcome beside {done}");

@@ -86,7 +86,8 @@ struct Worker {
 
 impl Worker {
     fn key(&mut self) -> String {
-        let (group, n) = (below(&mut self.seed, GROUPS), below(&mut self.seed, 3));
+        let group = below(&mut self.seed, GROUPS);
+        let n = below(&mut self.seed, 3);
         key(self.number, group, n)
     }
 
@@ -135,7 +136,8 @@ impl Worker {
     }
 
     async fn put(&mut self) {
-        let (key, value) = (self.key(), self.value());
+        let key = self.key();
+        let value = self.value();
         while let Err(error) = self.client.put(key.clone(), value.clone()).await {
             self.failed("put", &error);
         }
@@ -224,7 +226,8 @@ impl Worker {
     /// Within one group, which is always in one region.
     async fn scan_reverse(&mut self) {
         let group = below(&mut self.seed, GROUPS);
-        let (start, end) = (key(self.number, group, 0), key(self.number, group, 9));
+        let start = key(self.number, group, 0);
+        let end = key(self.number, group, 9);
         match self.client.scan_reverse(start.clone()..end.clone(), 100).await {
             Ok(found) => {
                 let want = owned(self.model.range(start.clone()..end.clone()).rev());
@@ -319,11 +322,13 @@ async fn every_result_is_right_while_regions_split_merge_and_move() {
     let seconds = seconds.and_then(|text| text.parse().ok()).unwrap_or(SECONDS);
     let until = Instant::now() + Duration::from_secs(seconds);
     let client = RawClient::new(playground.endpoints()).await.expect("the client connects");
-    let (stop, has_changed) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
+    let stop = Arc::new(AtomicBool::new(false));
+    let has_changed = Arc::new(AtomicBool::new(false));
     let worker = |n| tokio::spawn(work(n, client.clone(), until, has_changed.clone()));
     let workers: Vec<_> = (0..WORKERS).map(worker).collect();
     let changer = {
-        let (playground, stop) = (Arc::clone(&playground), Arc::clone(&stop));
+        let playground = Arc::clone(&playground);
+        let stop = Arc::clone(&stop);
         std::thread::spawn(move || change_regions(&playground, &stop, &has_changed))
     };
     let mut total = Results::default();

@@ -184,7 +184,8 @@ async fn transfers_under_locks(client: &TransactionClient) {
         tokio::spawn(async move {
             let mut moved = 0_u32;
             for turn in 0..60_usize {
-                let (from, to) = ((worker + turn) % 4, (worker + turn * 3 + 1) % 4);
+                let from = (worker + turn) % 4;
+                let to = (worker + turn * 3 + 1) % 4;
                 if from == to {
                     continue;
                 }
@@ -199,7 +200,8 @@ async fn transfers_under_locks(client: &TransactionClient) {
                 };
                 let found = table(found);
                 let amount = |key: &str| -> i64 { found[key].parse().expect("a number") };
-                let (less, more) = (amount(ACCOUNTS[from]) - 1, amount(ACCOUNTS[to]) + 1);
+                let less = amount(ACCOUNTS[from]) - 1;
+                let more = amount(ACCOUNTS[to]) + 1;
                 txn.put(ACCOUNTS[from].to_owned(), less.to_string()).await.expect("put");
                 txn.put(ACCOUNTS[to].to_owned(), more.to_string()).await.expect("put");
                 txn.commit().await.expect("what is locked can be committed");

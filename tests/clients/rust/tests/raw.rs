@@ -96,16 +96,21 @@ const WRITES: usize = 300;
 async fn no_acknowledged_write_is_lost_when_a_leader_is_killed() {
     let playground = Playground::start();
     let client = connect(&playground).await;
-    let (written, killed) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
+    let written = Arc::new(AtomicUsize::new(0));
+    let killed = Arc::new(AtomicBool::new(false));
     let writer = |worker: usize| {
-        let (client, written, killed) = (client.clone(), written.clone(), killed.clone());
+        let client = client.clone();
+        let written = written.clone();
+        let killed = killed.clone();
         tokio::spawn(async move {
             let mut acknowledged = Vec::new();
             let mut refused = 0_u32;
-            let (mut i, mut after_kill) = (0, 0);
+            let mut i = 0;
+            let mut after_kill = 0;
             while after_kill < WRITES {
                 let is_killed = killed.load(Ordering::Relaxed);
-                let (key, value) = (format!("w{worker}/{i:06}"), format!("{worker}:{i}"));
+                let key = format!("w{worker}/{i:06}");
+                let value = format!("{worker}:{i}");
                 match client.put(key.clone(), value.clone()).await {
                     Ok(()) => {
                         acknowledged.push((key, value));

@@ -171,8 +171,10 @@ async fn raw_scan(shared: &Shared, client: &RawClient, start: &str, limit: u32) 
 /// Writes a new row after that of a package, and reads both and their neighbours.
 async fn use_raw(shared: &Shared, client: &RawClient) {
     for round in (0..).take_while(|_| shared.stage() != Stage::Done) {
-        let (stage, (package, stanza)) = (shared.stage(), shared.package(round));
-        let (key, value) = (format!("{package}/download-{round}"), round.to_string());
+        let stage = shared.stage();
+        let (package, stanza) = shared.package(round);
+        let key = format!("{package}/download-{round}");
+        let value = round.to_string();
         shared.retry(async || client.put(key.clone(), value.clone()).await).await;
         let (is_loaded, expected) = {
             let mut model = shared.raw_rows.lock().expect("a lock");
@@ -256,8 +258,8 @@ fn load_half(playground: &Playground, shared: &Shared, first: usize) {
 fn check_split(playground: &Playground, shared: &Shared, divisor: usize) -> Result<(), String> {
     let bytes: usize = shared.index.iter().map(|(key, value)| key.len() + value.len()).sum();
     // The last region of a cluster is above all keys.
-    let (found, needed) =
-        (playground.regions().len() - 1, (bytes / divisor).div_ceil(REGION_BYTES));
+    let found = playground.regions().len() - 1;
+    let needed = (bytes / divisor).div_ceil(REGION_BYTES);
     require(found >= needed, format!("{found} regions, but the data need {needed}"))
 }
 
@@ -322,8 +324,10 @@ fn the_package_index_splits_and_spreads_under_both_clients_and_a_killed_store() 
         check_all(&raw_rows, async |start| raw_scan(shared, &raw, start, PAGE_ROWS).await).await;
         check_all(&txn_rows, async |start| txn_scan(shared, &txn, start, PAGE_ROWS).await).await;
     });
-    let (packages, regions) = (shared.index.len(), playground.regions().len());
-    let (raw_count, txn_count) = (raw_rows.len(), txn_rows.len());
+    let packages = shared.index.len();
+    let regions = playground.regions().len();
+    let raw_count = raw_rows.len();
+    let txn_count = txn_rows.len();
     println!("{packages} packages in {regions} regions");
     println!("{raw_count} raw and {txn_count} transactional rows are right");
     assert_eq!(*shared.errors.lock().expect("a lock"), Vec::<String>::new());

@@ -35,7 +35,8 @@ fn number(value: Option<Vec<u8>>) -> i64 {
 /// Tries a transfer once. Returns whether it is done.
 async fn transfer(client: &TransactionClient, worker: usize, n: usize) -> Result<bool, Error> {
     let receipt = format!("rcpt{worker:04}/{n:04}");
-    let (from, to) = ((worker + n) % ACCOUNTS, (worker + n * 5 + 1) % ACCOUNTS);
+    let from = (worker + n) % ACCOUNTS;
+    let to = (worker + n * 5 + 1) % ACCOUNTS;
     let mut txn = client.begin_with_options(options(n)).await?;
     let prepared = async {
         if txn.get(receipt.clone()).await?.is_some() {
@@ -86,7 +87,8 @@ async fn the_sum_holds_with_one_phase_and_async_commits() {
 
     let stop = Arc::new(AtomicBool::new(false));
     let watcher = {
-        let (client, stop) = (client.clone(), stop.clone());
+        let client = client.clone();
+        let stop = stop.clone();
         tokio::spawn(async move {
             let mut snapshots = 0;
             while !stop.load(Ordering::Relaxed) {
@@ -121,7 +123,8 @@ async fn the_sum_holds_with_one_phase_and_async_commits() {
 
     let mut want = [100_i64; ACCOUNTS];
     for (worker, n) in (0..WORKERS).flat_map(|w| (0..TRANSFERS).map(move |n| (w, n))) {
-        let (from, to) = ((worker + n) % ACCOUNTS, (worker + n * 5 + 1) % ACCOUNTS);
+        let from = (worker + n) % ACCOUNTS;
+        let to = (worker + n * 5 + 1) % ACCOUNTS;
         want[from.min(to)] -= 1;
         want[from.max(to)] += 1;
     }

@@ -397,7 +397,8 @@ async fn counters(client: &TransactionClient) {
         })
     };
     let workers: Vec<_> = (0..4).map(work).collect();
-    let (mut all, mut one) = (0, 0);
+    let mut all = 0;
+    let mut one = 0;
     for worker in workers {
         let counted = worker.await.expect("the worker ends");
         all += counted.0;

@@ -111,7 +111,8 @@ impl<'a> Generator<'a> {
             (Meaning::Sender, _) => self.region.sender().encode_to_vec(),
             (Meaning::Region, "metapb.Region") => self.region.region.encode_to_vec(),
             (Meaning::LockMutation, _) => {
-                let (op, key) = (Op::PessimisticLock.into(), self.bytes(Meaning::Key).into());
+                let op = Op::PessimisticLock.into();
+                let key = self.bytes(Meaning::Key).into();
                 Mutation { op, key, ..Mutation::default() }.encode_to_vec()
             }
             _ => return self.message(message, depth + 1),

@@ -53,7 +53,8 @@ pub(crate) struct Method {
 impl Schema {
     fn load() -> Schema {
         let files = FileDescriptorSet::decode(proto::FILE_DESCRIPTOR_SET).expect("descriptors");
-        let (mut types, mut methods) = (Types::default(), Vec::new());
+        let mut types = Types::default();
+        let mut methods = Vec::new();
         for file in &files.file {
             types.add(file.package(), &file.message_type, &file.enum_type);
             for service in &file.service {

@@ -51,7 +51,8 @@ impl RegionState {
 
     /// Adds region and peers to a Raft message.
     pub(crate) fn envelope(&self, message: Message) -> RaftMessage {
-        let (from, to) = (self.sender(), self.region.peers[0]);
+        let from = self.sender();
+        let to = self.region.peers[0];
         RaftMessage {
             region_id: self.region.id,
             from_peer: Some(from),

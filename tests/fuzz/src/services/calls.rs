@@ -54,7 +54,8 @@ impl Calls {
     /// A batch of commands that are valid protobuf: each must get exactly one response.
     pub(super) async fn batch(&mut self, commands: Vec<Bytes>, ids: Vec<u64>) {
         let mut batch = Batch { commands, ids };
-        let (messages, requests) = (vec![batch.encode_to_vec()], batch.ids.len());
+        let messages = vec![batch.encode_to_vec()];
+        let requests = batch.ids.len();
         let served = move |answer: Result<Vec<Bytes>, Status>| {
             let responses = Bytes::from(answer.expect("a batch is answered").concat());
             let mut responses = Batch::decode(responses).expect("a response");

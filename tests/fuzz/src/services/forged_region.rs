@@ -41,7 +41,8 @@ impl ForgedRegion {
     }
 
     pub(super) fn batch(&self, messages: Vec<RaftMessage>) -> Vec<Vec<u8>> {
-        let (cluster_id, to_store_id) = (self.state.cluster_id, self.state.store_id);
+        let cluster_id = self.state.cluster_id;
+        let to_store_id = self.state.store_id;
         let from_store_id = self.region().sender().store_id;
         let batch =
             RaftBatch { cluster_id, from_store_id, to_store_id, messages, incarnations: None };

@@ -19,7 +19,8 @@ const SERVICES: [&str; 5] =
 const CALLS_PER_SCHEDULER: u64 = 2000;
 
 pub(super) async fn run(seed: u64, messages: u64) -> Report {
-    let (mut random, mut report) = (Random::new(seed), Report::default());
+    let mut random = Random::new(seed);
+    let mut report = Report::default();
     // Reports count several times: they are the input of scheduling.
     let reports = methods(&["/pdpb.PD/RegionHeartbeat", "/pdpb.PD/StoreHeartbeat"]).repeat(5);
     let methods = [methods(&SERVICES), reports].concat();
@@ -72,7 +73,8 @@ async fn register(scheduler: &Scheduler, socket: &TcpListener) -> Store {
 
 /// The state for the messages of one store.
 async fn state(scheduler: &Scheduler, store: &Store) -> ReceiverState {
-    let (connection, header) = (&scheduler.connection, scheduler.header());
+    let connection = &scheduler.connection;
+    let header = scheduler.header();
     let request = ConfigRequest { header, ..Default::default() };
     let config: ConfigResponse =
         connection.until("/flotilla.Operations/Config", request, Some).await;

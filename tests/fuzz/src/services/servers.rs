@@ -101,7 +101,8 @@ impl Scheduler {
         let running = Running::start(move |stopped| {
             let on_ready = Box::new(|ready: &Ready| drop(tell_ready.send(ready.clone())));
             let hooks = Hooks { shutdown: Box::pin(stopped.map(drop)), on_ready, log: log() };
-            let (engine, files) = (Arc::new(MemEngine::new()), Arc::new(MemFiles::new()));
+            let engine = Arc::new(MemEngine::new());
+            let files = Arc::new(MemFiles::new());
             let on_routes = |routes: Routes, acceptor: &admission::Acceptor| {
                 let caller = acceptor.local_caller().expect("the store has no TLS");
                 drop(tell_routes.send(Some(Connection::InProcess(routes.prepare(), caller))));

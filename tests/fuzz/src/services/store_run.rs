@@ -58,7 +58,8 @@ pub(super) async fn run(seed: u64, messages: u64, on_the_wire: bool) -> Report {
         true => (wire.clone(), 8, 80),
         false => (in_process, 64, 1000),
     };
-    let (cluster_id, store_id) = (ready.cluster_id, ready.store_id);
+    let cluster_id = ready.cluster_id;
+    let store_id = ready.store_id;
     let mut run = StoreRun {
         random: Random::new(seed),
         calls: Calls::new(connection),
@@ -127,7 +128,8 @@ impl StoreRun {
             while let region = region_of(store, &boundary).await
                 && region.start_key != boundary
             {
-                let (context, split_keys) = (context(&region), vec![Bytes::from_static(key)]);
+                let context = context(&region);
+                let split_keys = vec![Bytes::from_static(key)];
                 let request = SplitRegionRequest { context, split_keys, ..Default::default() };
                 store.until(SPLIT, request, |()| Some(())).await;
             }
@@ -143,7 +145,8 @@ impl StoreRun {
     /// Reads the state of the store, removes earlier forged regions, and creates this one.
     async fn refresh(&mut self, forged: &mut ForgedRegion) {
         let status: StoreStatusResponse = self.calls.connection.until(STATUS, (), Some).await;
-        let (mut messages, mut is_empty) = (Vec::new(), false);
+        let mut messages = Vec::new();
+        let mut is_empty = false;
         let mut of_clients = Vec::new();
         for found in status.regions.into_iter().map(region_state) {
             if found.region.id == forged.region().region.id {
@@ -199,7 +202,8 @@ impl StoreRun {
     }
 
     async fn send_batch(&mut self) {
-        let (mut commands, mut ids) = (Vec::new(), Vec::new());
+        let mut commands = Vec::new();
+        let mut ids = Vec::new();
         for _ in 0..=self.random.below(self.batch_max) {
             let mut generator = Generator::new(&mut self.random, &self.state);
             let mut command = generator.encoded("tikvpb.BatchCommandsRequest.Request");
@@ -229,7 +233,8 @@ impl StoreRun {
 
 /// A raw value and a transaction are written and read.
 async fn assert_serves(store: &Connection, scheduler: &Scheduler) {
-    let (key, value) = (|| Bytes::from("last key"), || Bytes::from("last value"));
+    let key = || Bytes::from("last key");
+    let value = || Bytes::from("last value");
     let region = region_of(store, &key()).await;
     let put = RawPutRequest {
         context: context(&region),

@@ -17,7 +17,8 @@ pub(super) fn check(input: &[u8]) -> bool {
     if entries.is_empty() {
         return false;
     }
-    let (mut fixture, regions) = (Fixture::new(), fixture::state().regions);
+    let mut fixture = Fixture::new();
+    let regions = fixture::state().regions;
     for entry in entries.into_iter().take(16) {
         if let Ok(command) = Command::decode(entry.data.clone()) {
             assert_eq!(Command::decode(command.clone().encode()).ok(), Some(command));
@@ -39,7 +40,8 @@ fn entry(random: &mut Random) -> Entry {
     let mut entry = Entry { index: random.below(2) as u64, ..Entry::default() };
     let data = match random.below(5) {
         0 => {
-            let (kind, n) = (random.below(3) as i32, random.below(4) as u64);
+            let kind = random.below(3) as i32;
+            let n = random.below(4) as u64;
             let node_id = state.regions[entry.index as usize].region.peers[0].id + n;
             let peer = Some(Peer { id: node_id, store_id: 1 + n, ..Peer::default() });
             let changes = vec![ChangePeer { peer, change_type: kind }];

@@ -38,7 +38,8 @@ pub(super) struct Fixture {
 
 impl Fixture {
     pub(super) fn new() -> Fixture {
-        let (engine, files) = (Arc::new(MemEngine::new()), MemFiles::new());
+        let engine = Arc::new(MemEngine::new());
+        let files = MemFiles::new();
         format(&*engine, 1, 1.into()).expect("an empty engine");
         let mut fixture = Fixture {
             store: Store::open(config(), engine.clone(), &files).expect("an empty store"),
@@ -62,7 +63,8 @@ impl Fixture {
     /// Appends and commits an entry, as the leader of the region.
     pub(super) fn commit(&mut self, to: &RegionState, entry: Entry) {
         let Some(status) = self.status(to) else { return };
-        let (index, log_term) = (status.raft.last_index.0, status.raft.last_term.0);
+        let index = status.raft.last_index.0;
+        let log_term = status.raft.last_term.0;
         let entries = vec![Entry { index: index + 1, term: to.term, ..entry }];
         let append = to.message(MessageType::MsgAppend);
         let append = Message { index, log_term, commit: index + 1, entries, ..append };

@@ -75,7 +75,8 @@ pub(super) fn check(input: &[u8]) -> bool {
 }
 
 pub(super) fn generate(random: &mut Random) -> Vec<u8> {
-    let (key, value) = (random.odd_bytes(), random.odd_bytes());
+    let key = random.odd_bytes();
+    let value = random.odd_bytes();
     let text = match random.below(6) {
         0 => json(&key, &value),
         1 => format!("[\n{0},\n{0}]", json(&key, &value)),

@@ -19,7 +19,8 @@ pub(super) fn check(input: &[u8]) -> bool {
         return false;
     }
     messages.truncate(32);
-    let (mut fixture, count) = (leader_and_follower(), messages.len() as u64);
+    let mut fixture = leader_and_follower();
+    let count = messages.len() as u64;
     for message in messages {
         check_round_trips(&message);
         let ticks = message.log_format as usize % 16;
@@ -31,7 +32,8 @@ pub(super) fn check(input: &[u8]) -> bool {
 }
 
 fn leader_and_follower() -> Fixture {
-    let (mut fixture, regions) = (Fixture::new(), fixture::state().regions);
+    let mut fixture = Fixture::new();
+    let regions = fixture::state().regions;
     let led = &regions[0];
     fixture.send(StoreMsg::Campaign { region: led.region.id.into() });
     for vote in [MessageType::MsgRequestPreVoteResponse, MessageType::MsgRequestVoteResponse] {

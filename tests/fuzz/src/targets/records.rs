@@ -53,7 +53,8 @@ pub(super) fn check(input: &[u8]) -> bool {
             .filter_map(|at| record.split_at_checked(at))
             .any(|(key, value)| scheduler::core::Record::decode(key, value).is_ok()),
         kind => store_records().get(usize::from(kind - STORE_RECORD)).is_some_and(|(key, _)| {
-            let (fixture, mut batch) = (Fixture::new(), WriteBatch::default());
+            let fixture = Fixture::new();
+            let mut batch = WriteBatch::default();
             batch.put(Cf::Raft, key.encode(), owned);
             fixture.engine.write(&batch).expect("a write");
             fixture.reopen().is_ok()
@@ -63,7 +64,8 @@ pub(super) fn check(input: &[u8]) -> bool {
 
 pub(super) fn generate(random: &mut Random) -> Vec<u8> {
     let kind = random.below(usize::from(STORE_RECORD) + store_records().len()) as u8;
-    let (bytes, number) = (Bytes::from(random.odd_bytes()), random.odd_number());
+    let bytes = Bytes::from(random.odd_bytes());
+    let number = random.odd_number();
     let timestamp = TimeStamp::new(number);
     let mut message = |name| Bytes::from(Generator::new(random, &fixture::state()).encoded(name));
     let record = match kind {

@@ -23,7 +23,9 @@ pub(super) fn check(input: &[u8]) -> bool {
         assert_eq!(decode_meta(encode_meta(&meta)), Ok(meta));
     }
     let to = &fixture::state().regions[1];
-    let (message, parts, files) = (stream.message(to), stream.parts(), MemFiles::new());
+    let message = stream.message(to);
+    let parts = stream.parts();
+    let files = MemFiles::new();
     if receive(&files, &message, parts.clone()).is_none() {
         assert_eq!(files.list().expect("a list"), []);
         return false;

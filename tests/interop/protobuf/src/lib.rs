@@ -38,7 +38,8 @@ where
 {
     let first = A::decode(wire).expect("the product's type reads the message");
     let second = B::decode(wire).expect("the second type reads the message");
-    let (from_first, from_second) = (first.encode_to_vec(), second.encode_to_vec());
+    let from_first = first.encode_to_vec();
+    let from_second = second.encode_to_vec();
     assert_eq!(from_first.len(), wire.len(), "the product's type lost a field: {first:?}");
     assert_eq!(from_second.len(), wire.len(), "the second type lost a field: {second:?}");
     assert_eq!(B::decode(&from_first[..]).expect("readable"), second);

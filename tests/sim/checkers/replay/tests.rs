@@ -68,18 +68,24 @@ fn violations_are_found() {
         ("read nothing", |all, _| all[1].reads[1].value = None),
         // This is a lost update.
         ("overlaps", |all, versions| {
-            (all[1].locked, all[1].reads) = (BTreeMap::new(), vec![]);
-            (all[1].start_ts, all[1].began) = (15, Moment(1));
+            all[1].locked = BTreeMap::new();
+            all[1].reads = vec![];
+            all[1].start_ts = 15;
+            all[1].began = Moment(1);
             at(versions, "x", 40).start_ts = 15;
         }),
         ("starts at 19", |all, versions| {
-            (all[1].start_ts, all[1].reads) = (19, vec![]);
+            all[1].start_ts = 19;
+            all[1].reads = vec![];
             at(versions, "x", 40).start_ts = 19;
         }),
         ("commits at 12", |all, versions| {
             let mut late = all[0].clone();
-            (late.start_ts, late.reads) = (5, vec![]);
-            (late.committing, late.ended, late.end) = (Moment(4), Moment(7), End::Committed(12));
+            late.start_ts = 5;
+            late.reads = vec![];
+            late.committing = Moment(4);
+            late.ended = Moment(7);
+            late.end = End::Committed(12);
             late.writes = BTreeMap::from([(bytes("z"), None)]);
             let version = Version { start_ts: 5, change: Change::Delete };
             versions.insert(bytes("z"), BTreeMap::from([(12, version)]));
@@ -87,7 +93,9 @@ fn violations_are_found() {
         }),
         ("is lost", |all, _| {
             let mut lost = all[1].clone();
-            (lost.start_ts, lost.end, lost.reads) = (50, End::Committed(60), vec![]);
+            lost.start_ts = 50;
+            lost.end = End::Committed(60);
+            lost.reads = vec![];
             all.push(lost);
         }),
         ("has failed, but was applied", |all, _| all[1].end = End::Failed),

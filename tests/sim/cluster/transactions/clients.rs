@@ -40,7 +40,8 @@ impl Cluster {
 
     /// One client repeatedly reads all keys; the others stay idle.
     pub fn begin_surveys(&mut self) {
-        (self.txns.working, self.txns.config.survey_per_mille) = (true, 1000);
+        self.txns.working = true;
+        self.txns.config.survey_per_mille = 1000;
         let at = self.txns.clients[0].rested();
         self.await_time(Requester::Client(0, at), Nanos::ZERO);
     }

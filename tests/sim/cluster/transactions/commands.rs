@@ -194,9 +194,12 @@ impl Cluster {
 
     /// Takes a snapshot of the command's region and processes it.
     fn process(&mut self, store: usize, id: CommandId, to: &RequestHeader, command: &Arc<Command>) {
-        let (process, now) = (&self.processes[store], self.queue.now());
+        let process = &self.processes[store];
+        let now = self.queue.now();
         let Some(running) = &process.running else { return };
-        let (header, clock, engine) = (to.clone(), process.clock, process.engine());
+        let header = to.clone();
+        let clock = process.clock;
+        let engine = process.engine();
         let taken = running.reader.read_granted(
             &header,
             || clock.read(now),
@@ -206,7 +209,8 @@ impl Cluster {
             Ok((leadership, view)) => self.process_on(store, id, command, leadership, &view),
             Err(ReadMiss::Refused(error)) => self.failed(store, id, error),
             Err(ReadMiss::NoLease) => {
-                let (reply_sender, command) = (process.reply_sender(), command.clone());
+                let reply_sender = process.reply_sender();
+                let command = command.clone();
                 let reply = Reply::new(move |permit| {
                     let _ = reply_sender
                         .send(StoreReply::Txn(TxnStoreReply::MayRun(id, command, permit)));

@@ -63,7 +63,8 @@ impl Cluster {
         if *round != self.txns.round {
             return Ok(());
         }
-        let (now, regions) = (self.client_now(), self.regions());
+        let now = self.client_now();
+        let regions = self.regions();
         let step = match answer {
             None => {
                 if self.txns.collector.status == GcStatus::default() {
@@ -152,7 +153,8 @@ impl Cluster {
     }
 
     fn take_step(&mut self, step: Step) -> Result<(), Failure> {
-        let (round, resolved) = (self.txns.round, self.txns.collector.resolved);
+        let round = self.txns.round;
+        let resolved = self.txns.collector.resolved;
         self.trace.line(self.queue.now(), |line| {
             line.push_str(&format!("collector {round} up to {resolved}: {step:?}"));
         });

@@ -25,14 +25,16 @@ impl Cluster {
         (mut read, respond): (Read, Respond),
     ) -> Result<(), Failure> {
         let TxnRequest { attempt, header, position, .. } = ask;
-        let (process, now) = (&self.processes[store], self.queue.now());
+        let process = &self.processes[store];
+        let now = self.queue.now();
         let Some(running) = &process.running else { return Ok(()) };
         if let Err(reply) = read.prepare(&*running.txn.concurrency) {
             self.reply_to(attempt, ClientReply::Transacted(respond(reply)));
             return Ok(());
         }
         let read = TxnRead { attempt, region: header.region, position, read, respond };
-        let (clock, engine) = (process.clock, process.engine());
+        let clock = process.clock;
+        let engine = process.engine();
         let taken = running.reader.read_granted(
             &header,
             || clock.read(now),
@@ -89,7 +91,8 @@ impl Cluster {
             Read::BatchGet(get) => &get.keys,
             Read::Scan(_) | Read::ScanLock(_) | Read::Changes(_) => &[],
         };
-        let (engine, request) = (&self.processes[store].engine, (read.read.name(), keys));
+        let engine = &self.processes[store].engine;
+        let request = (read.read.name(), keys);
         let (mut reply, cost) = point_cost::check(engine, request, || read.read.read(&view));
         cost?;
         if let (Read::Changes(_), Ok(scanned), Some(running)) =

@@ -65,7 +65,9 @@ impl Cluster {
         self.trace.line(self.queue.now(), |line| {
             line.push_str(&format!("watcher {watcher} receives {event:?}"));
         });
-        let (now, latest_ts, txns) = (self.client_now(), self.latest_timestamp(), &mut self.txns);
+        let now = self.client_now();
+        let latest_ts = self.latest_timestamp();
+        let txns = &mut self.txns;
         let mut context = WatchContext {
             now,
             rng: &mut txns.rng,

@@ -20,7 +20,8 @@ impl Client {
         current.record.committing = context.recorder.moment();
         let mut buffer = Buffer::default();
         for (key, change) in current.changes.iter().flatten() {
-            let (key, writes) = (key.clone(), &mut current.record.writes);
+            let key = key.clone();
+            let writes = &mut current.record.writes;
             let buffered = match change {
                 Change::Put(value) => {
                     writes.insert(key.clone(), Some(value.clone()));
@@ -88,7 +89,8 @@ impl Client {
         let current = self.current();
         let held: Vec<Bytes> = current.record.locked.keys().cloned().collect();
         if !held.is_empty() {
-            let (start_ts, at) = (current.record.start_ts, current.for_update_ts);
+            let start_ts = current.record.start_ts;
+            let at = current.for_update_ts;
             let release = Command::pessimistic_rollback(held, start_ts, at);
             background.push(self.execution(vec![release], 0, context.now));
         }

@@ -82,7 +82,8 @@ impl Client {
             let [(Command::DeleteRange(done), _)] = &answers[..] else {
                 return Err(format!("{answers:?} is no answer to a range deletion"));
             };
-            let (start_key, end_key) = (done.end_key.clone(), range[1].clone());
+            let start_key = done.end_key.clone();
+            let end_key = range[1].clone();
             if start_key <= end_key {
                 let rest = DeleteRangeRequest { start_key, ..TxnOp::destroyed_range(range) };
                 self.stage = Stage::Maintain;

@@ -114,7 +114,8 @@ impl Client {
         if !cursor.is_finished() {
             return Ok(Some(self.next_page(cursor, context)));
         }
-        let (seen, start_ts) = (std::mem::take(&mut current.seen), current.record.start_ts);
+        let seen = std::mem::take(&mut current.seen);
+        let start_ts = current.record.start_ts;
         let judged = operation::check_snapshot(&seen, context.keys);
         let skews = judged.map_err(|what| format!("at {start_ts} {what}: {seen:?}"))?;
         context.history.counts.surveys += 1;
@@ -195,7 +196,8 @@ impl Client {
             current.saw(keys, &acquired.values, at, true);
         }
         if context.rng.chance(context.config.pause_per_mille) {
-            let (start_ts, primary) = (current.record.start_ts, current.primary.clone());
+            let start_ts = current.record.start_ts;
+            let primary = current.primary.clone();
             let age = context.now.since(current.began);
             let ttl = ttl_ms(age, context.config);
             let deadline = self.deadline(context.now);

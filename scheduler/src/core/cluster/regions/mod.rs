@@ -209,7 +209,8 @@ impl RegionTree {
     }
 
     fn check_stale(&self, report: &RegionInfo) -> Result<(), Error> {
-        let (id, epoch) = (report.id(), report.epoch());
+        let id = report.id();
+        let epoch = report.epoch();
         let stale = |reason: String| Err(Error::RegionStale { region: id, reason });
         let known = self.by_id(id);
         if let Some(known) = known {
@@ -230,7 +231,8 @@ impl RegionTree {
                     && epoch.version == have.version
                     && epoch.conf_ver < have.conf_ver;
             if other.id() != id && older {
-                let (epoch, have) = (show(epoch), show(have));
+                let epoch = show(epoch);
+                let have = show(have);
                 return stale(format!("epoch {epoch} overlaps region {} at {have}", other.id()));
             }
         }
@@ -240,7 +242,8 @@ impl RegionTree {
     /// Inserts a region in place of all it overlaps; returns the other regions that were replaced.
     fn replace(&mut self, report: RegionInfo) -> Vec<RegionId> {
         let id = report.id();
-        let (start, end) = (report.meta.start_key.clone(), report.meta.end_key.clone());
+        let start = report.meta.start_key.clone();
+        let end = report.meta.end_key.clone();
         // Ranges that the region covered before and no longer does have no known owner: they become
         // remnants.
         let before = self.starts.remove(&id).and_then(|start| self.remove_entry(&start));

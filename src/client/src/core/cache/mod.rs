@@ -152,7 +152,8 @@ impl RegionCache {
 
     /// Other cached regions that `region` would take keys from if it were inserted.
     pub fn predecessors(&self, region: &Region) -> Vec<RegionId> {
-        let (id, epoch) = (RegionId::from(region.id), region.region_epoch.unwrap_or_default());
+        let id = RegionId::from(region.id);
+        let epoch = region.region_epoch.unwrap_or_default();
         let shared = self.overlapping(&region.start_key, &region.end_key);
         let routes = shared.iter().map(|start| &self.by_start[start]);
         routes.filter(|old| old.id() != id && is_newer(id, epoch, old)).map(Route::id).collect()

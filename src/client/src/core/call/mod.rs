@@ -204,7 +204,8 @@ impl Call {
     fn send_to_region(&mut self, core: &mut Core, route_key: RouteKey, now: Instant) -> Step {
         let Core { regions, unresponsive, .. } = core;
         let route = route_key.locate(regions).expect("located by the caller");
-        let (region, epoch) = (route.id(), route.epoch);
+        let region = route.id();
+        let epoch = route.epoch;
         let peer = unresponsive.choose_peer(&route.region.peers, route.leader, self.backoffs, now);
         self.asked_leader = route.leader == Some(peer);
         let payload = if !self.request.is_write() || self.mode == WriteMode::Plain {
@@ -243,12 +244,14 @@ impl Call {
 
     fn session_payload(&mut self, core: &Core, region: RegionId) -> Payload {
         let session = self.session.as_ref().expect("picked by the caller");
-        let (client_id, sequence) = (session.client_id, session.next_sequence);
+        let client_id = session.client_id;
+        let sequence = session.next_sequence;
         // If the write is ambiguous, the region that holds the keys now either knows the session or
         // has forgotten it; in neither case may it be opened again.
         if self.ambiguous.is_some() || core.sessions.is_open_in(client_id, region) {
             // This also cancels an opening that failed in another region.
-            (self.opening, self.written_to) = (None, Some(region));
+            self.opening = None;
+            self.written_to = Some(region);
             let request = Arc::clone(&self.request);
             return Payload::Request { request, session: Some((client_id, sequence)) };
         }
@@ -577,7 +580,8 @@ impl Call {
     }
 
     fn retire_session(&mut self, core: &mut Core) {
-        (self.opening, self.written_to) = (None, None);
+        self.opening = None;
+        self.written_to = None;
         if let Some(session) = self.session.take() {
             core.sessions.retire(session.client_id);
         }

@@ -191,7 +191,8 @@ fn values(
             panic!("only locks were requested");
         };
         if answer.values.len() != request.mutations.len() {
-            let (came, asked) = (answer.values.len(), request.mutations.len());
+            let came = answer.values.len();
+            let asked = request.mutations.len();
             return Err(Error::Malformed(format!("{came} values for {asked} locked keys")));
         }
         let absent = |at: usize, value: &Bytes| match answer.not_founds.get(at) {

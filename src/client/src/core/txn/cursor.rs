@@ -28,7 +28,9 @@ impl Cursor {
     /// A scan of [lower, upper) at the timestamp `version`.
     pub fn new(lower: Bytes, upper: Bytes, version: u64) -> Cursor {
         let finished = !upper.is_empty() && lower >= upper;
-        let (reverse, keys_only, page_pairs) = (false, false, PAGE_PAIRS_FIRST);
+        let reverse = false;
+        let keys_only = false;
+        let page_pairs = PAGE_PAIRS_FIRST;
         Cursor { lower, upper, reverse, keys_only, version, page_pairs, finished }
     }
 

@@ -179,7 +179,8 @@ impl RegionFanout {
 pub(super) fn split_in_half(command: &Command) -> Vec<Command> {
     let Command::BatchGet(whole) = command else { return Vec::new() };
     if let [key] = &whole.keys[..] {
-        let (context, key) = (whole.context.clone(), key.clone());
+        let context = whole.context.clone();
+        let key = key.clone();
         return vec![Command::Get(GetRequest {
             context,
             key,
@@ -398,7 +399,8 @@ mod tests {
     #[test]
     fn each_part_has_its_own_keys_and_all_other_fields() {
         let commit = |keys: &[Bytes]| {
-            let (keys, rest) = (keys.to_vec(), CommitRequest::default());
+            let keys = keys.to_vec();
+            let rest = CommitRequest::default();
             Command::Commit(CommitRequest { keys, start_version: 7, commit_version: 9, ..rest })
         };
         let keys = keys(KEYS_MAX + 5);

@@ -171,7 +171,8 @@ impl ResolveLocks {
     }
 
     fn keep_stuck(&mut self, lock: &LockInfo, error: Error) {
-        let (start_ts, key) = (lock.lock_version, lock.key.clone());
+        let start_ts = lock.lock_version;
+        let key = lock.key.clone();
         // The reason may be temporary: until `end_alive`, the record with the outcome is kept.
         let kept = (start_ts > self.end_alive).then_some(start_ts);
         self.report.alive = [self.report.alive, kept].into_iter().flatten().min();

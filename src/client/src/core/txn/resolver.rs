@@ -347,7 +347,8 @@ impl TxnLocks {
             }
             let region = core.regions.locate(&encode(&lock.key)).map(|route| route.id());
             if region.is_none_or(|region| regions.insert(region)) {
-                let (at, request) = (lock.key.clone(), request.clone());
+                let at = lock.key.clone();
+                let request = request.clone();
                 self.fanout.push(Command::ResolveLock { at, request });
             }
         }

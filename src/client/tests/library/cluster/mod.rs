@@ -256,7 +256,8 @@ impl Cluster {
     fn move_peer(&mut self) {
         let at = self.below(self.regions.len() as u64) as usize;
         self.archive(at);
-        let (store, id) = (self.below(STORES) + 1, self.id());
+        let store = self.below(STORES) + 1;
+        let id = self.id();
         let state = &mut self.regions[at];
         if state.region.peers.iter().any(|peer| peer.store_id == store) {
             return;

@@ -83,7 +83,8 @@ impl Cluster {
             used,
         });
         if !opened {
-            (session.sequence, session.reply) = (sequence, reply);
+            session.sequence = sequence;
+            session.reply = reply;
         }
         session.used = used;
         self.forget(at);

@@ -42,8 +42,8 @@ impl Cluster {
     pub(crate) fn locked_keys(&self) -> Vec<Bytes> {
         let everything = self.engine.snapshot();
         let mut cursor = everything.iter(Cf::Lock, KeyRange::all());
-        let (mut keys, mut on) =
-            (Vec::new(), cursor.seek_to_first().expect("memory does not fail"));
+        let mut keys = Vec::new();
+        let mut on = cursor.seek_to_first().expect("memory does not fail");
         while on {
             keys.push(Bytes::copy_from_slice(cursor.key()));
             on = cursor.next().expect("memory does not fail");
@@ -153,7 +153,8 @@ impl Cluster {
         match (locked_reply, found) {
             (txn::command::Reply::PessimisticLock(_), Some(found)) => {
                 self.locking.end_waits(start_ts);
-                let (lock_ts, lock_key) = (wait.holder, wait.key);
+                let lock_ts = wait.holder;
+                let lock_key = wait.key;
                 let wait_chain = found.chain;
                 let error = txn::KeyError::Deadlock { lock_ts, lock_key, wait_chain };
                 txn::command::Reply::PessimisticLock(Err(vec![error]))

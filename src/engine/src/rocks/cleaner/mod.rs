@@ -191,7 +191,8 @@ impl Cleaner {
         if DATA_FAMILIES.iter().any(|cf| files[cf.index()].bytes() > 0) {
             self.delay_bottommost(!is_quiet)?;
         }
-        (self.last_round, self.is_changed) = (now, !is_quiet);
+        self.last_round = now;
+        self.is_changed = !is_quiet;
         let found = files.into_iter().zip(self.db.reports.take_deleted());
         for (cf, (files, mut deleted)) in Cf::ALL.into_iter().zip(found) {
             let mut ranges = RangeSet::from_iter(files.dense_in_tombstones());

@@ -299,7 +299,8 @@ fn fresh_data_of_a_busy_engine_and_an_idle_engine_cause_no_work() {
     }
     assert_eq!(fixture.file_names(), [""; 0]);
     fixture.pass_checks(4);
-    let (files, last_round) = (fixture.file_names(), fixture.cleaner.last_round);
+    let files = fixture.file_names();
+    let last_round = fixture.cleaner.last_round;
     fixture.pass_checks(100);
     assert_eq!((fixture.file_names(), fixture.cleaner.last_round), (files, last_round));
 }
@@ -382,6 +383,7 @@ fn a_get_among_tiny_rows_reads_a_small_part_of_the_filter() {
     let bytes = read_bytes() - before;
     assert!(bytes < 64 << 10, "{bytes} bytes were read");
     // Empty memtables take memory too, for their own filters.
-    let (used, empty) = (engine.memory_bytes(), Fixture::new().engine.memory_bytes());
+    let used = engine.memory_bytes();
+    let empty = Fixture::new().engine.memory_bytes();
     assert!(used < empty + (128 << 10), "{used} bytes of memory, and {empty} without rows");
 }

@@ -57,7 +57,8 @@ pub(super) fn drop_torn_end(directory: &Path, synced: u64) -> Result<()> {
     if is_in_use(directory).map_err(|error| io_error("read the database lock", &error))? {
         return Err(Error::Locked { path: directory.to_owned() });
     }
-    let (torn, later) = (&logs[tear.log], &logs[tear.log + 1..]);
+    let torn = &logs[tear.log];
+    let later = &logs[tear.log + 1..];
     let readable = later.iter().filter_map(|log| log.first_sequence).chain(torn.after_damage);
     if tear.first_missing.into_iter().chain(readable).any(|sequence| sequence <= synced) {
         let detail = format!(
@@ -114,7 +115,8 @@ fn find_tear(logs: &[LogFile]) -> Option<Tear> {
         if tear.is_none() {
             next_sequence = log.next_sequence.or(next_sequence);
             if log.intact_bytes < log.bytes {
-                let (intact_bytes, first_missing) = (log.intact_bytes, next_sequence);
+                let intact_bytes = log.intact_bytes;
+                let first_missing = next_sequence;
                 tear = Some(Tear { log: index, intact_bytes, first_missing });
             }
         }
@@ -129,7 +131,8 @@ fn is_in_use(directory: &Path) -> std::io::Result<bool> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(false),
         file => file?,
     };
-    let (l_type, l_whence) = (libc::F_WRLCK as _, libc::SEEK_SET as _);
+    let l_type = libc::F_WRLCK as _;
+    let l_whence = libc::SEEK_SET as _;
     let mut lock = libc::flock { l_type, l_whence, l_start: 0, l_len: 0, l_pid: 0 };
     fcntl(&file, FcntlArg::F_GETLK(&mut lock))?;
     Ok(i64::from(lock.l_type) != i64::from(libc::F_UNLCK))

@@ -129,7 +129,8 @@ impl<'a> Writes<'a> {
     /// Fails if a key may be put twice, or put and deleted. As in etcd, a deletion without an end
     /// does not count, nor does one of a nested transaction for the puts of earlier ones.
     fn of(ops: &'a [RequestOp]) -> Result<Writes<'a>> {
-        let (mut writes, ops) = (Writes::default(), ops.iter().flat_map(|own| &own.op));
+        let mut writes = Writes::default();
+        let ops = ops.iter().flat_map(|own| &own.op);
         for op in ops.clone() {
             if let Op::Delete(delete) = op
                 && delete.range_end != b"\0"[..]
@@ -141,7 +142,8 @@ impl<'a> Writes<'a> {
         }
         for op in ops.clone() {
             if let Op::Txn(txn) = op {
-                let (success, failure) = (Writes::of(&txn.success)?, Writes::of(&txn.failure)?);
+                let success = Writes::of(&txn.success)?;
+                let failure = Writes::of(&txn.failure)?;
                 success.puts.union(&failure.puts).try_for_each(|key| writes.put(key))?;
                 success
                     .deletes

@@ -139,7 +139,8 @@ pub(crate) async fn revoke(draft: &mut Draft, id: i64, rights: &Rights) -> Resul
 /// Deletes a lease with its keys, or as many of them as one request may change.
 async fn end(draft: &mut Draft, id: i64, lease: Lease) -> Result<bool> {
     let mut attachments = draft.view.scan(keys::attachments(id), PAGE_PAIRS_FIRST);
-    let (mut reader, mut group) = (draft.view.clone(), REVOKE_KEYS_FIRST);
+    let mut reader = draft.view.clone();
+    let mut group = REVOKE_KEYS_FIRST;
     loop {
         let mut attached = Vec::new();
         while attached.len() < group
@@ -169,7 +170,8 @@ async fn end(draft: &mut Draft, id: i64, lease: Lease) -> Result<bool> {
 
 /// Fails if the caller may not see one of the keys.
 pub(crate) async fn attached_keys(view: &View, id: i64, rights: &Rights) -> Result<Vec<Bytes>> {
-    let (mut cursor, mut found) = (view.scan(keys::attachments(id), PAGE_PAIRS_FIRST), Vec::new());
+    let mut cursor = view.scan(keys::attachments(id), PAGE_PAIRS_FIRST);
+    let mut found = Vec::new();
     while let Some((row, _)) = cursor.next().await? {
         let key = keys::key_of_attachment(&row);
         require(rights.covers_key(&key), Error::PermissionDenied)?;

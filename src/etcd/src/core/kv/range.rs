@@ -72,10 +72,13 @@ impl KeyCursor {
 /// The view of a range at an older revision: each key has what the first later event replaced.
 /// `unlogged` are the events of the view that are in no record yet.
 async fn undo(view: &View, unlogged: &[Event], request: &RangeRequest) -> Result<View> {
-    let (mut old, range, mut undone) = (view.clone(), request.keys(), BTreeSet::new());
+    let mut old = view.clone();
+    let range = request.keys();
+    let mut undone = BTreeSet::new();
     old.add_layer();
     // Only the first keys keep their values in memory: as many as the request can read.
-    let (mut whole, mut bytes) = (BTreeMap::new(), 0);
+    let mut whole = BTreeMap::new();
+    let mut bytes = 0;
     let mut take = |event: &Event| {
         if event.revision() <= request.revision || !undone.insert(event.key().to_vec()) {
             return Ok(());
@@ -179,7 +182,8 @@ impl RangeReader {
         unlogged: &[Event],
         request: &RangeRequest,
     ) -> Result<RangeReader> {
-        let (head, range) = (&view.head, request.keys());
+        let head = &view.head;
+        let range = request.keys();
         let expected = match request.limit() {
             _ if request.count_only || !request.reads_in_order() => PAGE_PAIRS_FIRST,
             usize::MAX => {
@@ -206,7 +210,8 @@ impl RangeReader {
             let revision = if request.revision > 0 { request.revision } else { head.revision };
             Paging { cache: Arc::clone(&view.cache), revision, keys: None }
         });
-        let (request, revision) = (request.clone(), head.revision);
+        let request = request.clone();
+        let revision = head.revision;
         Ok(RangeReader { request, revision, cursor, count: 0, paging, meter: view.meter.clone() })
     }
 
@@ -258,7 +263,10 @@ impl RangeReader {
     pub(crate) async fn collect(mut self) -> Result<RangeResponse> {
         let limit = self.request.limit();
         let keys_max = if self.request.reads_in_order() { limit } else { usize::MAX };
-        let (mut kvs, mut admitted, mut bytes, mut kept_bytes) = (Vec::new(), 0, 0, 0);
+        let mut kvs = Vec::new();
+        let mut admitted = 0;
+        let mut bytes = 0;
+        let mut kept_bytes = 0;
         while let Some(kv) = self.next(keys_max.saturating_add(1)).await? {
             if !self.request.admits(&kv) {
                 continue;
@@ -284,7 +292,8 @@ impl RangeReader {
     /// Returns about `bytes` of a result in the order of the keys. The last chunk has a header.
     /// As in etcd, a target without an order sorts each chunk by itself.
     pub async fn next_chunk(&mut self, bytes: usize) -> Result<RangeResponse> {
-        let (mut kvs, mut size) = (Vec::new(), 0);
+        let mut kvs = Vec::new();
+        let mut size = 0;
         while size < bytes {
             let Some(kv) = self.next(self.request.limit()).await? else {
                 kvs.sort_by(|a, b| self.request.order(a, b));

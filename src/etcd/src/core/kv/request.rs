@@ -258,7 +258,10 @@ async fn import(draft: &mut Draft, step: &Import) -> Result<bool> {
         Import::Begin { run } => {
             let is_repeated = head.is_importing();
             require(is_repeated || head.is_unused(), Error::NotEmpty)?;
-            (head.import, head.leases, head.keys, head.bytes) = (*run, 0, 0, 0);
+            head.import = *run;
+            head.leases = 0;
+            head.keys = 0;
+            head.bytes = 0;
             let rows_before = draft.rows.len();
             let is_clear = clear(draft).await?;
             // Only an earlier import's rows may be deleted; others may belong to another program.

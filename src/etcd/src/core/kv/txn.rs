@@ -66,7 +66,8 @@ fn choose_branch<'a: 'v, 'v>(
     txn: &'a TxnRequest,
 ) -> BoxFuture<'v, Result<Step<'a>>> {
     Box::pin(async move {
-        let (mut succeeded, mut steps) = (true, Vec::new());
+        let mut succeeded = true;
+        let mut steps = Vec::new();
         for compare in &txn.compare {
             succeeded = succeeded && holds(view, compare).await?;
         }
@@ -158,7 +159,8 @@ async fn put(draft: &mut Draft, request: &PutRequest) -> Result<PutResponse> {
 async fn delete(draft: &mut Draft, request: &DeleteRequest) -> Result<DeleteResponse> {
     let range = KeyRange::new(&request.key, &request.range_end);
     let mut cursor = KeyCursor::all(&draft.view, &range).await?;
-    let (mut deleted, mut prev_kvs) = (0, Vec::new());
+    let mut deleted = 0;
+    let mut prev_kvs = Vec::new();
     while let Some(kv) = cursor.next().await? {
         deleted += 1;
         if request.prev_kv {

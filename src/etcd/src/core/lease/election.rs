@@ -28,7 +28,8 @@ use crate::core::kv::range::RangeReader;
 /// Finds the oldest candidate.
 fn candidates(name: &[u8]) -> RangeRequest {
     let WatchRange { start: key, end: range_end } = WatchRange::prefix([name, b"/"].concat());
-    let (sort_order, sort_target) = (SortOrder::Ascend.into(), SortTarget::Create.into());
+    let sort_order = SortOrder::Ascend.into();
+    let sort_target = SortTarget::Create.into();
     RangeRequest { key, range_end, sort_order, sort_target, limit: 1, ..Default::default() }
 }
 
@@ -56,7 +57,8 @@ struct Entry {
 impl Candidate {
     /// A candidate that has not entered yet.
     pub fn new(name: Bytes, lease: i64) -> Candidate {
-        let (sign, number) = (if lease < 0 { "-" } else { "" }, lease.unsigned_abs());
+        let sign = if lease < 0 { "-" } else { "" };
+        let number = lease.unsigned_abs();
         let key = [&name, format!("/{sign}{number:x}").as_bytes()].concat().into();
         Candidate { name, key, create_revision: 0, lease }
     }
@@ -79,15 +81,18 @@ impl Candidate {
 
     /// Holds if the key was created at the candidate's revision, or with 0 does not exist.
     fn is_current(&self) -> Compare {
-        let (key, create_revision) = (self.key.clone(), self.create_revision);
+        let key = self.key.clone();
+        let create_revision = self.create_revision;
         Compare { target: Target::Create.into(), key, create_revision, ..Default::default() }
     }
 
     fn withdrawal(&self, is_creator: bool) -> Op {
         let RangeRequest { key, range_end, .. } = candidates(&self.name);
-        let (relation, create_revision) = (Relation::Greater.into(), self.create_revision - 1);
+        let relation = Relation::Greater.into();
+        let create_revision = self.create_revision - 1;
         let leads = Compare { relation, key, range_end, create_revision, ..self.is_current() };
-        let (target, mod_revision) = (Target::Mod.into(), self.create_revision);
+        let target = Target::Mod.into();
+        let mod_revision = self.create_revision;
         let is_unshared = Compare { target, mod_revision, create_revision: 0, ..self.is_current() };
         let delete_if = |condition| txn(condition, Some(self.delete()), None);
         txn(leads, is_creator.then(|| delete_if(is_unshared)), Some(delete_if(self.is_current())))
@@ -252,7 +257,8 @@ impl Gateway {
         caller: &Identity,
         responses: &mpsc::Sender<LeaderResponse>,
     ) -> Result {
-        let (mut range, mut last) = (candidates(name), None);
+        let mut range = candidates(name);
+        let mut last = None;
         loop {
             let (kv, newest) = match self.await_first(&range, caller).await {
                 Err(Error::Compacted) => {

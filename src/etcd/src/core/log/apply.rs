@@ -49,7 +49,8 @@ pub(crate) struct Applier {
 
 impl Applier {
     pub(crate) fn new(tail: Arc<Tail>) -> Applier {
-        let (applied, advanced_at) = (tail.view().base.applied, tail.store.now());
+        let applied = tail.view().base.applied;
+        let advanced_at = tail.store.now();
         Applier {
             tail,
             next_base: None,
@@ -72,7 +73,8 @@ impl Applier {
         if let Some(older) = self.next_base.replace(Arc::clone(&base)) {
             self.tail.rebase(older);
         }
-        let (view, now) = (self.tail.view(), self.tail.store.now());
+        let view = self.tail.view();
+        let now = self.tail.store.now();
         if std::mem::replace(&mut self.applied, base.applied) != base.applied {
             self.advanced_at = now;
             self.has_taken_over = false;
@@ -155,7 +157,8 @@ impl Applier {
             return Ok(());
         }
         let weight_max = base.applied.log_weight + STEP_FACTOR * self.apply_weight();
-        let (mut rows, mut last) = (BTreeMap::new(), base.applied);
+        let mut rows = BTreeMap::new();
+        let mut last = base.applied;
         for record in view.records_after(&base.applied) {
             if record.head.log_weight > weight_max && last != base.applied {
                 break;

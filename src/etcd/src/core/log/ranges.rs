@@ -16,7 +16,8 @@ fn shared_bytes(a: &[u8], b: &[u8]) -> usize {
 
 /// A prefix of all keys of a range.
 fn stem(range: &KeyRange) -> Bytes {
-    let (start, end) = (&range.start, range.end());
+    let start = &range.start;
+    let end = range.end();
     let shared = shared_bytes(start, end);
     match (&start[shared..], &end[shared..]) {
         _ if range.is_one_key() => start.clone(),
@@ -75,8 +76,8 @@ impl Ranges {
 
     /// Uses the index, unless that takes more steps than there are ranges.
     fn look_up(&self, record: &Record) -> Option<Vec<i64>> {
-        let (mut steps_left, mut ids) =
-            (self.0.size().checked_sub(record.events.len())?, Vec::new());
+        let mut steps_left = self.0.size().checked_sub(record.events.len())?;
+        let mut ids = Vec::new();
         for kv in record.events.iter().flat_map(|event| &event.kv) {
             for (id, range) in self.near(&kv.key) {
                 steps_left = steps_left.checked_sub(1)?;
@@ -123,7 +124,8 @@ mod tests {
     #[test]
     fn other_keys_and_prefixes_are_not_looked_at() {
         let both = |n| {
-            let (key, end) = (format!("/{n:04}").into(), format!("/{n:04}0").into());
+            let key = format!("/{n:04}").into();
+            let end = format!("/{n:04}0").into();
             [KeyRange::new(&key, &Bytes::new()), KeyRange::new(&format!("/{n:04}/").into(), &end)]
         };
         let ranges = indexed(&(0..1_000).flat_map(both).collect::<Vec<_>>());

@@ -61,7 +61,8 @@ impl Subscription<'_> {
         after: i64,
         ranges: Vec<Ranges>,
     ) -> Subscription<'_> {
-        let ((sender, unchanged_up_to), mut locked) = (watch::channel(after), all.lock());
+        let (sender, unchanged_up_to) = watch::channel(after);
+        let mut locked = all.lock();
         locked.last_id += 1;
         let id = locked.last_id;
         if locked.revision == after {

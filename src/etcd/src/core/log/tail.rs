@@ -190,7 +190,8 @@ impl Tail {
     ) -> Result<End> {
         let txn = self.store.begin(position).await?;
         let stamped_by = self.contact_time();
-        let (own, next) = (known.position().summary(), known.next_position().summary());
+        let own = known.position().summary();
+        let next = known.next_position().summary();
         let found = txn.get([&[own.clone(), next.clone()], others].concat()).await?;
         let value = |key: Bytes| found.iter().find(|pair| pair.0 == key).map(|pair| pair.1.clone());
         let stored = value(own.clone()).map(|value| Head::read(&own, value)).transpose()?;
@@ -205,7 +206,8 @@ impl Tail {
     }
 
     async fn follow(&self, txn: &Arc<dyn Transaction>, known: Head) -> Result<Head> {
-        let (mut log, mut head) = (LogReader::new(txn, known.next_position(), LOG_END), known);
+        let mut log = LogReader::new(txn, known.next_position(), LOG_END);
+        let mut head = known;
         while let Some(record) = log.next().await? {
             let is_far_behind = head.log_weight - known.log_weight > self.limits.backlog_weight_max;
             if is_far_behind || !record.follows(&head) {

@@ -71,9 +71,11 @@ impl Trimmer {
         let txn = self.tail.begin().await?;
         // The data may have been replaced since the bounds were noted.
         let stored = Base::read(Arc::clone(&txn)).await?.applied;
-        let (applied, compacted) = (applied.min(stored.position()), compacted.min(stored.revision));
+        let applied = applied.min(stored.position());
+        let compacted = compacted.min(stored.revision);
         let before: Trimmed = read(&*txn, TRIMMED).await?;
-        let (mut after, mut rows) = (before.clone(), Vec::new());
+        let mut after = before.clone();
+        let mut rows = Vec::new();
         let end = position_of(&*txn, compacted.max(0)).await?.min(applied).start();
         after.compacted = self.delete(&txn, (after.compacted, end), None, &mut rows).await?;
         let range = (after.applied.max(after.compacted.clone()), applied.start());
@@ -93,7 +95,8 @@ impl Trimmer {
         kept: Option<u8>,
         rows: &mut Vec<Row>,
     ) -> Result<Bytes> {
-        let (start, keys_max) = (start.max(LOG_START), self.tail.limits.trim_keys);
+        let start = start.max(LOG_START);
+        let keys_max = self.tail.limits.trim_keys;
         let mut scanner = Scanner::new(txn, (start.clone(), end.clone()), keys_max as u64);
         scanner.omit_values();
         for _ in 0..keys_max {

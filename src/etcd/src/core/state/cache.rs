@@ -61,7 +61,8 @@ fn copy(key: &[u8], value: Option<&Bytes>) -> Row {
 
 impl Cache {
     pub(crate) fn new(applied: u64, weight_max: u64) -> Cache {
-        let (rows, ranges) = (LruCache::unbounded(), LruCache::unbounded());
+        let rows = LruCache::unbounded();
+        let ranges = LruCache::unbounded();
         Cache { applied, rows, weight: 0, weight_max, ranges, counts: LruCache::new(COUNTS_MAX) }
     }
 
@@ -111,7 +112,8 @@ impl Cache {
             changed.extend((!self.ranges.is_empty()).then(|| row.clone()));
             self.set(row);
         }
-        let (weight_max, mut grown) = (self.range_weight_max(), Vec::new());
+        let weight_max = self.range_weight_max();
+        let mut grown = Vec::new();
         for (bounds, range) in &mut self.ranges {
             let outgrows = changed.range::<Bytes, _>(&bounds.0..&bounds.1).any(|(key, value)| {
                 range.set((key.clone(), value.clone()));

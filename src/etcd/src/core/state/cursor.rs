@@ -50,7 +50,8 @@ impl View {
             cursor.layers.push(rows);
             cursor.seek(Bound::Included(&bounds.0));
         } else {
-            let (weight_left, cache) = (cache.range_weight_max(), Arc::clone(&self.cache));
+            let weight_left = cache.range_weight_max();
+            let cache = Arc::clone(&self.cache);
             let rows = Vec::new();
             cursor.collected = Some(Collected { cache, applied, bounds, rows, weight_left });
         }

@@ -32,7 +32,8 @@ pub(crate) struct Savepoint(View, usize, usize);
 impl Draft {
     pub(crate) fn new(mut view: View, change_weight_max: u64) -> Draft {
         view.add_layer();
-        let (revision_before, weight_before) = (view.head.revision, view.head.log_weight);
+        let revision_before = view.head.revision;
+        let weight_before = view.head.log_weight;
         let (events, rows) = Default::default();
         let step_weight = change_weight_max / 2;
         Draft {
@@ -91,14 +92,16 @@ impl Draft {
     }
 
     pub(crate) fn delete(&mut self, previous: KeyValue) -> Result {
-        let (key, mod_revision) = (previous.key.clone(), self.revision_before + 1);
+        let key = previous.key.clone();
+        let mod_revision = self.revision_before + 1;
         let kv = KeyValue { key, mod_revision, ..KeyValue::default() };
         self.add_event(Event { is_delete: true, kv: Some(kv), prev_kv: Some(previous) })
     }
 
     /// Adds a key to the totals of the head, or with the `sign` -1 takes it from them.
     pub(crate) fn count(&mut self, kv: &KeyValue, sign: i64) {
-        let (head, bytes) = (&mut self.view.head, (kv.key.len() + kv.value.len()) as i64);
+        let head = &mut self.view.head;
+        let bytes = (kv.key.len() + kv.value.len()) as i64;
         head.keys = head.keys.saturating_add_signed(sign);
         head.bytes = head.bytes.saturating_add_signed(sign * bytes);
     }

@@ -260,7 +260,8 @@ pub(crate) fn value_row(key: &[u8], kv: Option<&KeyValue>) -> Row {
 
 /// The rows that an event changes.
 pub(crate) fn rows_of(event: &Event) -> impl Iterator<Item = Row> {
-    let (key, kv) = (event.key(), event.kv.as_ref().filter(|_| !event.is_delete));
+    let key = event.key();
+    let kv = event.kv.as_ref().filter(|_| !event.is_delete);
     let [old, new] = [event.prev_kv.as_ref(), kv].map(|kv| kv.map_or(0, |kv| kv.lease));
     let attachments = [(old, None), (new, Some(PRESENT))].into_iter();
     let changed = attachments.filter(move |(lease, _)| *lease != 0 && old != new);
@@ -397,7 +398,8 @@ impl Record {
     /// What the key of an event had at the previous revision. A transaction may put a key and then
     /// delete it.
     pub(crate) fn value_before(&self, event: &Event) -> Option<KeyValue> {
-        let (previous, revision) = (event.prev_kv.as_ref()?, event.revision());
+        let previous = event.prev_kv.as_ref()?;
+        let revision = event.revision();
         if previous.mod_revision < revision {
             return Some(previous.clone());
         }
@@ -437,7 +439,8 @@ impl LogReader {
     }
 
     pub(crate) async fn next(&mut self) -> Result<Option<Arc<Record>>> {
-        let (mut record, mut own) = (Record::default(), None);
+        let mut record = Record::default();
+        let mut own = None;
         while let Some((key, value)) = self.0.peek().await? {
             let (position, kind) = Position::of(key)?;
             if *own.get_or_insert(position) != position {

@@ -70,7 +70,9 @@ fn loss(range: &RecoveredRange) -> (&'static str, &'static str) {
 
 fn cells(range: &RecoveredRange) -> Vec<String> {
     let kept = range.survivor.map_or("nothing".to_owned(), |survivor| {
-        let (peer, last, unapplied) = (survivor.peer_id, range.last_index, range.unapplied_entries);
+        let peer = survivor.peer_id;
+        let last = range.last_index;
+        let unapplied = range.unapplied_entries;
         format!("peer {peer}, log up to {last}, {unapplied} unapplied")
     });
     vec![

@@ -50,7 +50,8 @@ pub(super) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
     };
     let bar = progress::steps(ids.len() as u64);
     let checks = stream::iter(ids).map(|id| {
-        let (admin, bar) = (admin.clone(), bar.clone());
+        let admin = admin.clone();
+        let bar = bar.clone();
         async move {
             let outcome = check(&admin, id).await;
             bar.inc(1);
@@ -153,7 +154,9 @@ async fn check(
 }
 
 fn silent_peer((peer, seconds): (Peer, u64)) -> String {
-    let (id, store, since) = (peer.id, peer.store_id, format::duration(seconds * 1000));
+    let id = peer.id;
+    let store = peer.store_id;
+    let since = format::duration(seconds * 1000);
     format!("not compared: peer {id} on store {store} has not followed for {since}")
 }
 

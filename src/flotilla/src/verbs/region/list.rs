@@ -102,7 +102,8 @@ pub(super) fn notes(view: &RegionView) -> Vec<String> {
         notes.push(format!("store {} is catching up", pending.store_id));
     }
     for damaged in &view.damaged_peers {
-        let (store, since) = (damaged.peer.map_or(0, |peer| peer.store_id), damaged.since_ms);
+        let store = damaged.peer.map_or(0, |peer| peer.store_id);
+        let since = damaged.since_ms;
         notes.push(match damaged.has_lost_entries {
             true => format!("store {store} has lost entries up to {}", damaged.index),
             false => format!("store {store} has wrong data since {}", format::time(since)),

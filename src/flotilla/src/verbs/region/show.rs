@@ -45,7 +45,8 @@ pub(super) async fn peers(admin: &Admin, view: &RegionView) -> Result<Vec<PeerSt
     let status_of = |peer: &proto::metapb::Peer| {
         let store = stores.iter().filter_map(|view| view.store.as_ref());
         let address = store.filter(|s| s.id == peer.store_id).map(|s| s.address.clone()).next();
-        let (peer, id) = (*peer, region.id);
+        let peer = *peer;
+        let id = region.id;
         async move { PeerStatus { peer, answer: region_status(admin, address, id).await } }
     };
     Ok(join_all(region.peers.iter().map(status_of)).await)
@@ -129,7 +130,8 @@ impl PeerStatus {
     }
 
     pub(super) fn json(&self) -> Value {
-        let (peer, store) = (self.peer.id.to_string(), self.peer.store_id.to_string());
+        let peer = self.peer.id.to_string();
+        let store = self.peer.store_id.to_string();
         match &self.answer {
             Ok(status) => json!({
                 "peer": peer,

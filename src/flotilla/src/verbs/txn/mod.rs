@@ -78,7 +78,8 @@ pub(crate) async fn begin(context: &mut Context, args: Begin) -> Result<(), Fail
     }
     let client = context.client().await?;
     let txn = OpenTxn::begin(&client, &args.txn).await?;
-    let (timestamp, time) = (txn.timestamp(), timestamp_arg::show(txn.timestamp()));
+    let timestamp = txn.timestamp();
+    let time = timestamp_arg::show(txn.timestamp());
     note(&match txn {
         OpenTxn::ReadWrite(_) => format!("transaction {timestamp}, started at {time}"),
         OpenTxn::ReadOnly(_) | OpenTxn::Failed { .. } => {
@@ -135,7 +136,8 @@ pub(crate) struct Insert {
 /// Inserts. Whether the key exists is checked at once in a pessimistic transaction, at commit in an
 /// optimistic one.
 pub(crate) async fn insert(context: &mut Context, args: Insert) -> Result<(), Failure> {
-    let (key, value) = (context.key(&args.key)?, context.value(&args.value)?);
+    let key = context.key(&args.key)?;
+    let value = context.value(&args.value)?;
     context.open_txn_target()?.insert(key, value).await
 }
 
@@ -146,7 +148,8 @@ pub(crate) async fn commit(context: &mut Context) -> Result<(), Failure> {
         Some(OpenTxn::ReadOnly(_)) => Ok(()),
         Some(OpenTxn::Failed { reason, .. }) => Err(Failure::TransactionFailed(reason)),
         Some(OpenTxn::ReadWrite(transaction)) => {
-            let (keys, start_ts) = (transaction.len(), transaction.start_ts());
+            let keys = transaction.len();
+            let start_ts = transaction.start_ts();
             let commit_ts = transaction.commit().await?;
             // The two timestamps are equal if nothing was written.
             if commit_ts != start_ts {

@@ -238,7 +238,8 @@ impl Args {
 
 /// Parses the script, with or without `--literal`.
 fn parse(lines: &[String], is_literal: bool) -> Result<Script, Failure> {
-    let (mut script, grammar) = (Script::default(), Line::command());
+    let mut script = Script::default();
+    let grammar = Line::command();
     for (line, text) in (1..).zip(lines) {
         let error = |what: &str| Failure::Usage(format!("line {line}: {what}"));
         for words in tokenizer::split(text).map_err(|reason| error(&reason))? {
@@ -325,7 +326,8 @@ async fn evaluate(context: &mut Context, args: Condition) -> Result<(), Failure>
     if (current == compared) == matches!(args.test, Test::Equal | Test::Absent) {
         return Ok(());
     }
-    let (shown, found) = (show(&key), describe_value(current.as_deref()));
+    let shown = show(&key);
+    let found = describe_value(current.as_deref());
     Err(Failure::ConditionFailed(format!("the condition on '{shown}' does not hold: {found}")))
 }
 

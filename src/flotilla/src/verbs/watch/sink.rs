@@ -75,7 +75,8 @@ impl Sink {
                 "-o raw cannot tell changes apart: use -o jsonl, or `-- cat` for the values";
             return Err(Failure::Usage(reason.to_owned()));
         }
-        let (left, mut out) = (limit.map_or(u64::MAX, NonZero::get), BufWriter::new(io::stdout()));
+        let left = limit.map_or(u64::MAX, NonZero::get);
+        let mut out = BufWriter::new(io::stdout());
         if command.is_empty() {
             output.header_to(&mut out, &["op", "key", "value", "timestamp"]).map_err(stdout)?;
         }
@@ -97,7 +98,8 @@ impl Sink {
 
     /// All changes up to `cursor` were sent. It is printed for programs if `is_shown`.
     pub(super) fn reach(&mut self, cursor: Cursor, is_shown: bool) -> Result<(), Failure> {
-        let (text, is_table) = (cursor.to_string(), self.output.format == OutputFormat::Table);
+        let text = cursor.to_string();
+        let is_table = self.output.format == OutputFormat::Table;
         if is_shown && self.command.is_empty() && !is_table {
             let printed = match self.output.is_json() {
                 true => {

@@ -75,7 +75,8 @@ impl Group {
 
     /// Whether the network carries the message.
     pub(crate) fn carries(&self, message: &Message) -> bool {
-        let (from, to) = (message.from.0, message.to.0);
+        let from = message.from.0;
+        let to = message.to.0;
         !(self.disconnected.contains(&(from, to))
             || self.isolated.contains(&from)
             || self.isolated.contains(&to)

@@ -105,8 +105,8 @@ impl Node {
             self.raw.advance_apply_to(snapshot.index);
         }
         self.raw.on_persist(ready.number);
-        let (messages, must_sync) =
-            (std::mem::take(&mut ready.persisted_messages), ready.must_sync);
+        let messages = std::mem::take(&mut ready.persisted_messages);
+        let must_sync = ready.must_sync;
         self.unsynced.push(ready);
         if must_sync {
             self.unsynced.drain(..).for_each(|ready| write(&mut self.durable, &ready));

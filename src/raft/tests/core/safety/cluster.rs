@@ -49,7 +49,8 @@ impl Cluster {
     pub(crate) fn new(seed: u64) -> Cluster {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let mut draw = |n: u64| rng.next_u64() % n;
-        let (pre_vote, check_quorum) = (draw(3) > 0, draw(3) > 0);
+        let pre_vote = draw(3) > 0;
+        let check_quorum = draw(3) > 0;
         let tiny = draw(2) == 0;
         let template = Config {
             election_timeout_ticks: 6,
@@ -63,7 +64,9 @@ impl Cluster {
             ready_committed_bytes_max: if tiny { 1 } else { 1_000 },
             ..Config::default()
         };
-        let (loss_percent, crash_weight, conf_change_weight) = (draw(20), draw(8), draw(30));
+        let loss_percent = draw(20);
+        let crash_weight = draw(8);
+        let conf_change_weight = draw(30);
         let node = |id: u64| {
             let seed = next_seed(seed * 100 + id, 0);
             let voters = INITIAL_VOTERS.into_iter().filter(|_| INITIAL_VOTERS.contains(&id));
@@ -172,7 +175,8 @@ impl Cluster {
             return;
         }
         let at = self.draw(self.group.queue.len() as u64) as usize;
-        let (duplicate, queue) = (self.draw(20) == 0, &mut self.group.queue);
+        let duplicate = self.draw(20) == 0;
+        let queue = &mut self.group.queue;
         let message = if duplicate { queue[at].clone() } else { queue.swap_remove(at) };
         self.deliver(&message);
     }
@@ -218,7 +222,8 @@ impl Cluster {
 
     /// Drops the log up to a few entries before the applied one, as far as it is durable.
     fn compact(&mut self, id: u64) {
-        let (lag, node) = (self.draw(4), self.group.at(id));
+        let lag = self.draw(4);
+        let node = self.group.at(id);
         if node.is_up {
             let index = LogIndex(node.raw.applied_index().0.saturating_sub(lag));
             node.compact(index.min(node.durable_commit()));
@@ -283,7 +288,8 @@ impl Cluster {
 
     fn crash_or_restart(&mut self, id: u64) {
         let id = self.first_down().filter(|_| self.draw(8) > 0).unwrap_or(id);
-        let (kept, lag) = (self.draw(4) as usize, self.draw(4));
+        let kept = self.draw(4) as usize;
+        let lag = self.draw(4);
         match self.group.at(id) {
             node if node.is_up => node.crash(kept),
             _ => self.restart(id, lag),

@@ -55,7 +55,8 @@ impl Oracle {
     /// Checks a node after an event.
     pub(crate) fn check_node(&mut self, raw: &RawNode<MemStorage>) {
         let id = raw.id().0;
-        let (term, commit) = (raw.term(), raw.commit_index());
+        let term = raw.term();
+        let commit = raw.commit_index();
         if raw.role() == Role::Leader {
             let known = *self.leaders.entry(term).or_insert(id);
             assert_eq!(known, id, "two leaders in term {term}");
@@ -105,7 +106,8 @@ impl Oracle {
             let get = |raw: &RawNode<MemStorage>| {
                 raw.log().entries(index, index.next(), 0).expect("in the log").remove(0)
             };
-            let (a, b) = (get(left), get(right));
+            let a = get(left);
+            let b = get(right);
             if a.term == b.term || agreed {
                 assert_eq!(a, b, "logs of {} and {} differ at {index}", left.id(), right.id());
                 agreed = true;

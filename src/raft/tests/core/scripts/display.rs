@@ -111,7 +111,9 @@ pub(crate) fn message(message: &Message) -> String {
             format!("{index}{}", context(bytes))
         }
     };
-    let (from, to, term) = (message.from, message.to, message.term);
+    let from = message.from;
+    let to = message.to;
+    let term = message.term;
     format!("{from}→{to} t{term} {name} {what}").trim_end().to_string()
 }
 
@@ -199,7 +201,8 @@ pub(crate) fn progress(status: &Status) -> String {
         write!(out, "n{} {state} match {} next {}", member.id, member.matched, member.next)
             .unwrap();
         if member.inflight_messages > 0 {
-            let (messages, bytes) = (member.inflight_messages, member.inflight_bytes);
+            let messages = member.inflight_messages;
+            let bytes = member.inflight_bytes;
             write!(out, " in flight {messages} ({bytes} bytes)").unwrap();
         }
         if member.pending_snapshot.0 > 0 {

@@ -158,7 +158,8 @@ impl goldenscript::Runner for Runner {
                 *group = new_group(*count, voters, learners, &settings(with)?);
             }
             Command::Log { id, terms, term, vote, commit } => {
-                let (node, term) = (group.at(*id), term.or(terms.last().copied()).unwrap_or(0));
+                let node = group.at(*id);
+                let term = term.or(terms.last().copied()).unwrap_or(0);
                 let conf_state = node.raw.storage().conf_state.clone();
                 let log = with_state(log_of(0, terms), term, *vote, *commit);
                 *node = Node::new(&node.config, MemStorage { conf_state, ..log });

@@ -120,11 +120,13 @@ fn a_tombstone_contains_the_entry_that_removed_the_peer() {
     fixture.one(open_session(7));
     fixture.one(once(7, 1, put("k", "v")));
     let remove = entry(&mut fixture, EPOCH, vec![change(ConfChangeType::RemoveNode, 1)]);
-    let (index, term) = (remove.index, remove.term);
+    let index = remove.index;
+    let term = remove.term;
     assert!(apply(&mut fixture, remove).is_some());
     let half = record(&fixture, REGION).expect("recorded");
     assert_eq!(half.peer.map(|peer| peer.id), Some(1), "so that opening knows who was here");
-    let (known, peer) = (region(REGION, "a", ""), metapb::Peer { id: 1, ..Default::default() });
+    let known = region(REGION, "a", "");
+    let peer = metapb::Peer { id: 1, ..Default::default() };
     fixture.put_raw("a", "left neighbour's");
     fixture.put_raw("z", "right neighbour's");
     let destroy = || ApplyTask::Destroy { region: known.clone(), peer, removed_at: None };
@@ -205,7 +207,8 @@ fn a_peer_is_created_once_and_never_again_after_its_tombstone() {
 #[test]
 fn a_split_is_reported_before_the_new_region_ends() {
     let mut fixture = Fixture::new();
-    let (part, peers) = (RegionId::from(9), [11, 12, 13].map(PeerId::from).to_vec());
+    let part = RegionId::from(9);
+    let peers = [11, 12, 13].map(PeerId::from).to_vec();
     let keys = vec![proto::codec::encode(b"k")];
     let regions = vec![NewRegion { region: part, peers }];
     let split = fixture.entry(Command::Split { epoch: EPOCH, keys, regions }.encode());

@@ -441,7 +441,8 @@ fn a_snapshot_is_the_state_at_its_index() {
         let entry = fixture.entry(Command::Write { epoch: EPOCH, requests }.encode());
         ApplyTask::Committed { region: region_id, entries: vec![entry], proposals: Vec::new() }
     };
-    let (before, after) = (committed("k"), committed("l"));
+    let before = committed("k");
+    let after = committed("l");
     let ask = ApplyTask::Snapshot { region: region_id, to: PeerId::from(3) };
     let output = fixture.applier.handle(vec![before, ask, after]).expect("apply");
     let [ready] = output.snapshots.as_slice() else { panic!("one snapshot") };
@@ -518,7 +519,8 @@ fn an_entry_is_never_applied_twice() {
 
 #[test]
 fn the_state_hash_does_not_depend_on_how_the_log_is_divided_into_calls() {
-    let (mut single, mut bulk) = (Fixture::new(), Fixture::new());
+    let mut single = Fixture::new();
+    let mut bulk = Fixture::new();
     let mut log = Vec::new();
     for at in 0..40 {
         let mutation = if at % 3 == 0 { append("k", "x") } else { put("l", "y") };

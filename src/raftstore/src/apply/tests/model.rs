@@ -248,7 +248,8 @@ pub(super) fn move_elsewhere(fixture: &mut Fixture) -> Fixture {
         }
     };
     let engine = Arc::new(MemEngine::new());
-    let (peer, merged) = (meta.region.peers[0], Vec::new());
+    let peer = meta.region.peers[0];
+    let merged = Vec::new();
     let what = SnapshotInstall { region: REGION.into(), peer, meta, file, merged };
     let mut marker = WriteBatch::new();
     put_marker(&what, &mut marker);
@@ -301,7 +302,8 @@ proptest! {
         let from = (elsewhere.next - START - 1) as usize;
         apply_and_check(&mut elsewhere, &entries[from..], &expected[from..])?;
         prop_assert_eq!(data(elsewhere.engine.as_ref()), model.data);
-        let (here, there) = (fixture.state(), elsewhere.state());
+        let here = fixture.state();
+        let there = elsewhere.state();
         prop_assert_eq!(
             (here.applied_index, here.applied_term, here.state_hash),
             (there.applied_index, there.applied_term, there.state_hash)

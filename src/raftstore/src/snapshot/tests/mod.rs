@@ -155,7 +155,8 @@ fn follower(file: ReceivedSnapshot) -> (MemEngine, SnapshotInstall) {
     }
     batch.put(Cf::Raft, Key::Session(REGION.into(), ClientId(9)).encode(), "old session");
     batch.put(Cf::Raft, Key::Session((REGION + 1).into(), ClientId(9)).encode(), "neighbour's");
-    let (peer, merged) = (meta().region.peers[0], Vec::new());
+    let peer = meta().region.peers[0];
+    let merged = Vec::new();
     let install = SnapshotInstall { region: REGION.into(), peer, meta: meta(), file, merged };
     put_marker(&install, &mut batch);
     engine.write(&batch).expect("write");
@@ -244,7 +245,8 @@ fn an_invalid_stream_is_refused_and_leaves_no_file() {
     let good = parts(&sender(200, &[b'v'; 9000]));
     assert!(good.len() > 4);
     let edit = |change: &dyn Fn(&mut Vec<Part>)| {
-        let (files, mut parts) = (MemFiles::new(), good.clone());
+        let files = MemFiles::new();
+        let mut parts = good.clone();
         change(&mut parts);
         let error = receive(&files, parts).expect_err("must be refused");
         assert_eq!(files.list().expect("list"), [], "{error}");
@@ -416,7 +418,8 @@ fn a_disk_error_ends_the_stream_and_leaves_no_file() {
         let files = MemFiles::new();
         let shared: Arc<dyn SnapshotFiles> = Arc::new(files.clone());
         let mut stream = parts(&sender(5, b"new")).into_iter();
-        let (chunk, footer) = (stream.next().expect("chunk"), stream.next().expect("footer"));
+        let chunk = stream.next().expect("chunk");
+        let footer = stream.next().expect("footer");
         let fail = |step| {
             if step == at {
                 files.fail_next(ErrorKind::StorageFull);
@@ -440,7 +443,8 @@ fn a_disk_error_ends_the_stream_and_leaves_no_file() {
 fn a_damaged_file_is_never_installed() {
     let files = MemFiles::new();
     let received = receive(&files, parts(&sender(5, b"new"))).expect("received");
-    let (size, id) = (files.size_bytes(received.id).expect("a file"), received.id);
+    let size = files.size_bytes(received.id).expect("a file");
+    let id = received.id;
     let (engine, install) = follower(received);
     let before = dump(&engine);
     for offset in 0..size {

@@ -59,7 +59,8 @@ impl Simulation {
                 self.cluster.restart(store);
             }
             let node = self.cluster.node(store);
-            (node.stall_apply, node.stall_log) = (false, false);
+            node.stall_apply = false;
+            node.stall_log = false;
         }
         disks
     }
@@ -213,8 +214,10 @@ fn run(seed: u64) -> RecoveryPlan {
 #[test]
 fn after_stores_are_lost_a_recovery_keeps_every_write_that_a_survivor_has() {
     let number = |name| std::env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
-    let (first, count) = (number("FLOTILLA_SEED").unwrap_or(1), number("FLOTILLA_SEEDS"));
-    let (mut ranges, mut failed) = (Vec::new(), Vec::new());
+    let first = number("FLOTILLA_SEED").unwrap_or(1);
+    let count = number("FLOTILLA_SEEDS");
+    let mut ranges = Vec::new();
+    let mut failed = Vec::new();
     for seed in first..first + count.unwrap_or(120) {
         match std::panic::catch_unwind(|| run(seed)) {
             Ok(plan) => ranges.extend(plan.ranges),

@@ -149,7 +149,8 @@ impl Simulation {
             self.cluster.check_disjoint(store);
             let regions = self.cluster.regions(store);
             for status in &regions {
-                let (id, raft) = (status.region.id, &status.raft);
+                let id = status.region.id;
+                let raft = &status.raft;
                 if raft.role == raft::Role::Leader {
                     let first = *self.leaders.entry((id, raft.term.0)).or_insert(store);
                     assert_eq!(first, store, "region {id}, term {}\n{}", raft.term, self.history());
@@ -228,7 +229,8 @@ impl Simulation {
             8..=10 | 12 => self.request_merge(),
             13 => self.transfer(),
             14 => {
-                let (from, to) = (1 + self.rng.below(STORES), 1 + self.rng.below(STORES));
+                let from = 1 + self.rng.below(STORES);
+                let to = 1 + self.rng.below(STORES);
                 self.cluster.blocked_links.insert((from, to));
                 self.log(format!("block link {from} to {to}"));
             }
@@ -264,7 +266,8 @@ impl Simulation {
             _ => {
                 for store in self.cluster.stores() {
                     let node = self.cluster.node(store);
-                    (node.stall_apply, node.stall_log) = (false, false);
+                    node.stall_apply = false;
+                    node.stall_log = false;
                 }
             }
         }
@@ -315,11 +318,13 @@ impl Simulation {
         let of = |role: PeerRole| -> Vec<metapb::Peer> {
             region.peers.iter().filter(|peer| peer.role() == role).copied().collect()
         };
-        let (voters, learners) = (of(PeerRole::Voter), of(PeerRole::Learner));
+        let voters = of(PeerRole::Voter);
+        let learners = of(PeerRole::Learner);
         let free: Vec<u64> = (1..=STORES)
             .filter(|store| region.peers.iter().all(|peer| peer.store_id != *store))
             .collect();
-        let (one, another) = (self.rng.pick(&voters), self.rng.pick(&learners));
+        let one = self.rng.pick(&voters);
+        let another = self.rng.pick(&learners);
         let changes = match (self.rng.below(5), one, another) {
             (0, ..) | (_, None, _) => match self.rng.pick(&free) {
                 Some(store) => {
@@ -379,7 +384,8 @@ impl Simulation {
                 self.cluster.restart(store);
             }
             let node = self.cluster.node(store);
-            (node.stall_apply, node.stall_log) = (false, false);
+            node.stall_apply = false;
+            node.stall_log = false;
         }
     }
 
@@ -431,7 +437,8 @@ impl Simulation {
         for led in &regions {
             for peer in self.running_peers(&led.region) {
                 if self.cluster.region(peer.store_id, led.region.id).is_none() {
-                    let (id, store) = (led.region.id, peer.store_id);
+                    let id = led.region.id;
+                    let store = peer.store_id;
                     return Some(format!("region {id} has no peer on store {store}"));
                 }
             }
@@ -526,7 +533,8 @@ fn run(seed: u64, changes_members: bool) -> EventCounts {
 #[expect(clippy::print_stdout, clippy::print_stderr, reason = "a failed test shows the output")]
 fn run_seeds(changes_members: bool) -> Option<EventCounts> {
     let number = |name| std::env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
-    let (first, count) = (number("FLOTILLA_SEED"), number("FLOTILLA_SEEDS"));
+    let first = number("FLOTILLA_SEED");
+    let count = number("FLOTILLA_SEEDS");
     let first = first.unwrap_or(1);
     let mut counts = EventCounts::default();
     for seed in first..first + count.unwrap_or(40) {

@@ -78,7 +78,9 @@ impl WriteHandler for BatchPut {
         check_write_bytes("pairs", pairs.iter().map(|p| p.key.len() + p.value.len()).sum())?;
         // A single entry applies to all pairs, and so does the older field `ttl`.
         if ttls.len() > 1 && ttls.len() != pairs.len() {
-            let (field, got, expected) = ("ttls", ttls.len(), pairs.len());
+            let field = "ttls";
+            let got = ttls.len();
+            let expected = pairs.len();
             return Err(InvalidRequest::LengthMismatch { field, got, expected });
         }
         let one_ttl = if ttls.len() == 1 { ttls[0] } else { ttl };
@@ -137,7 +139,8 @@ impl WriteHandler for DeleteRange {
     ) -> Result<(RequestHeader, Request), InvalidRequest> {
         let RawDeleteRangeRequest { context, start_key, end_key, cf } = request;
         let (header, encoding) = parse_context(context)?;
-        let ((start, end), cf) = (check_range(encoding, start_key, end_key)?, check_cf(&cf)?);
+        let (start, end) = check_range(encoding, start_key, end_key)?;
+        let cf = check_cf(&cf)?;
         let header = header.with_raw_ranges([(&start, &end)]);
         let range = Mutation::DeleteRange { cf: cf.into(), start, end };
         Ok((header, Request::Mutate { mutations: vec![range], session: None }))

@@ -25,7 +25,8 @@ fn expected_range(header: &RequestHeader, error: &RegionError) -> Option<(Bytes,
     if is_encoded(region) || header.epoch.version != rounded_version(region) {
         return None;
     }
-    let ((lower, upper), shown) = (header.raw_range.as_deref()?, View::Rounded.show(region)?);
+    let (lower, upper) = header.raw_range.as_deref()?;
+    let shown = View::Rounded.show(region)?;
     Some((lower.max(&shown.start_key).clone(), lesser_end(upper, &shown.end_key)))
 }
 
@@ -71,7 +72,8 @@ pub(super) async fn scan(
     scans: impl IntoIterator<Item = ScanOptions>,
     page_bytes: usize,
 ) -> Option<Vec<Entry>> {
-    let (mut rows, mut bytes) = (Vec::new(), 0);
+    let mut rows = Vec::new();
+    let mut bytes = 0;
     for options in scans {
         let mut scanner = client.scan_entries(client_cf(cf), options);
         while bytes < page_bytes

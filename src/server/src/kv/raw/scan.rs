@@ -51,7 +51,9 @@ impl ScanOptions {
 
     /// Converts the options for a scan by the store's own client.
     fn for_client(&self, start: Bytes, end: Bytes) -> client::ScanOptions {
-        let (limit, reverse, keys_only) = (Some(self.limit.into()), self.reverse, self.key_only);
+        let limit = Some(self.limit.into());
+        let reverse = self.reverse;
+        let keys_only = self.key_only;
         client::ScanOptions { start, end, limit, reverse, keys_only }
     }
 
@@ -68,7 +70,8 @@ impl ScanOptions {
         }
         let mut valid = if self.reverse { iter.seek_to_last()? } else { iter.seek_to_first()? };
         while valid {
-            let (key, stored) = (raw_user_key(iter.key()), iter.value());
+            let key = raw_user_key(iter.key());
+            let stored = iter.value();
             let Some(RawValue { value, expires_at }) = snapshot.alive(stored)? else {
                 valid = if self.reverse { iter.prev()? } else { iter.next()? };
                 continue;

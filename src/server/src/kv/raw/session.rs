@@ -50,7 +50,9 @@ impl WriteHandler for Write {
         let (header, encoding) = parse_context(context)?;
         check_not_empty("mutations", mutations.len())?;
         if !ttls.is_empty() && ttls.len() != mutations.len() {
-            let (field, got, expected) = ("ttls", ttls.len(), mutations.len());
+            let field = "ttls";
+            let got = ttls.len();
+            let expected = mutations.len();
             return Err(InvalidRequest::LengthMismatch { field, got, expected });
         }
         let session = session.map(check_session).transpose()?;
@@ -235,7 +237,8 @@ impl KvHandlers {
 
     /// A new session may evict others. A request with an outdated epoch is left to the region.
     fn check_region(&self, caller: &Caller, header: &RequestHeader) -> Result<(), InvalidRequest> {
-        let (prefix, end) = (caller.rights().prefix.as_bytes(), caller.rights().prefix_end());
+        let prefix = caller.rights().prefix.as_bytes();
+        let end = caller.rights().prefix_end();
         let is_foreign = |region: &metapb::Region| {
             region.region_epoch.unwrap_or_default().version == header.epoch.version
                 && !overlaps(region, prefix, &end)

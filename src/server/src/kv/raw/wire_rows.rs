@@ -45,7 +45,8 @@ pub(crate) struct WireRows {
 impl WireRows {
     /// Creates the response to a scan of up to `limit` rows.
     pub(super) fn new(limit: u32) -> WireRows {
-        let (buffer, rest) = (vec![0; PREFIX_BYTES], RawScanResponse::default());
+        let buffer = vec![0; PREFIX_BYTES];
+        let rest = RawScanResponse::default();
         WireRows { buffer, rows: Vec::new(), limit: limit as usize, rest }
     }
 

@@ -77,7 +77,8 @@ impl Stream for BatchRequests {
             return Poll::Ready(None);
         }
         Poll::Ready(ready!(body.messages.poll_next_unpin(cx)?).map(|message| {
-            let (mut batch, is_last) = (message.decode()?, message.extent == Extent::LastField);
+            let mut batch = message.decode()?;
+            let is_last = message.extent == Extent::LastField;
             if message.extent != Extent::Whole {
                 batch = split.add(batch, is_last)?;
             }
@@ -144,7 +145,8 @@ impl SplitBatches {
             }
         }
         if is_last {
-            let (order, postponed) = (take(&mut self.order), take(&mut self.postponed));
+            let order = take(&mut self.order);
+            let postponed = take(&mut self.postponed);
             if order.len() != postponed.request_ids.len() {
                 return Err(Status::invalid_argument("request_ids and requests differ in length"));
             }
@@ -169,7 +171,8 @@ impl SplitBatches {
         }
         let mut earlier = Vec::new();
         if take(&mut self.has_new_ids) {
-            (earlier, self.held_bytes) = (take(&mut self.held), 0);
+            earlier = take(&mut self.held);
+            self.held_bytes = 0;
         }
         let new = take(&mut message.request_ids).into_iter().zip(take(&mut message.responses));
         for (id, response) in earlier.into_iter().chain(new) {

@@ -132,7 +132,8 @@ impl<I> BatchStream<I> {
     }
 
     fn receive(&mut self, Received(message, memory): Received) -> Result<(), Status> {
-        let (ids, requests) = (message.request_ids, message.requests);
+        let ids = message.request_ids;
+        let requests = message.requests;
         if requests.len() != ids.len() {
             return Err(Status::invalid_argument(format!(
                 "request_ids has {} entries for {} requests",

@@ -4,7 +4,8 @@ use super::*;
 
 impl Store {
     async fn put_for(&self, key: &str, value: &str, ttl: u64) {
-        let (key, value) = (bytes(key), bytes(value));
+        let key = bytes(key);
+        let value = bytes(value);
         let request = RawPutRequest { key, value, ttl, ..Default::default() };
         let response = self.service.raw_put(Request::new(request)).await.unwrap().into_inner();
         assert_eq!(response, RawPutResponse::default());
@@ -116,7 +117,8 @@ async fn scans_skip_expired_values_and_do_not_count_them() {
 async fn a_value_that_looks_like_an_encoded_one_is_returned_unchanged() {
     let store = Store::new();
     let stored = raftstore::raw_value::encode(bytes("v"), Some(UnixMs(1)));
-    let (key, value) = (bytes("k"), stored);
+    let key = bytes("k");
+    let value = stored;
     let request = RawPutRequest { key, value: value.clone(), ..Default::default() };
     store.service.raw_put(Request::new(request)).await.unwrap();
     let request = RawGetRequest { key: bytes("k"), ..Default::default() };
@@ -160,7 +162,8 @@ async fn checksums_do_not_depend_on_how_ranges_are_split() {
     }
     let whole = store.checksum(&[("", "")]).await;
     assert_eq!((whole.1, whole.2), (3, 9));
-    let (left, right) = (store.checksum(&[("", "b")]).await, store.checksum(&[("b", "z")]).await);
+    let left = store.checksum(&[("", "b")]).await;
+    let right = store.checksum(&[("b", "z")]).await;
     assert_eq!((left.0 ^ right.0, left.1 + right.1), (whole.0, 3));
     assert_eq!(store.checksum(&[("", "b"), ("b", "")]).await, whole);
     store.put_for("d", "4", 5).await;

@@ -50,7 +50,8 @@ async fn oversized_puts_are_rejected_with_field_and_limit() {
         assert_eq!(put_error(request).await, expected);
     }
     let store = Store::new();
-    let (key, value) = (zeros(KEY_BYTES_MAX), zeros(VALUE_BYTES_MAX));
+    let key = zeros(KEY_BYTES_MAX);
+    let value = zeros(VALUE_BYTES_MAX);
     let largest = RawPutRequest { key, value, ..good };
     let response = store.service.raw_put(Request::new(largest)).await.unwrap().into_inner();
     assert_eq!(response.error, "", "sizes equal to the limits are valid");
@@ -100,7 +101,8 @@ async fn reads_have_no_limits() {
     let scan = RawBatchScanRequest { ranges, each_limit: 1, ..Default::default() };
     let response = store.service.raw_batch_scan(Request::new(scan)).await.unwrap().into_inner();
     assert_eq!((response.region_error, response.kvs.len()), (None, 2_000));
-    let (start_key, end_key) = (bytes("a"), vec![0xff; KEY_BYTES_MAX + 1].into());
+    let start_key = bytes("a");
+    let end_key = vec![0xff; KEY_BYTES_MAX + 1].into();
     let range = RawDeleteRangeRequest { start_key, end_key, ..Default::default() };
     let response = store.service.raw_delete_range(Request::new(range)).await.unwrap();
     assert_eq!(response.into_inner(), RawDeleteRangeResponse::default());
@@ -155,7 +157,8 @@ async fn requests_for_another_cluster_are_rejected() {
 #[tokio::test]
 async fn inverted_ranges_and_coprocessor_requests_are_rejected() {
     let store = Store::new();
-    let (start_key, end_key) = (bytes("b"), bytes("a"));
+    let start_key = bytes("b");
+    let end_key = bytes("a");
     let range = RawDeleteRangeRequest { start_key, end_key, ..Default::default() };
     let response = store.service.raw_delete_range(Request::new(range)).await.unwrap();
     assert_eq!(response.into_inner().error, "end_key: the range ends before it starts");

@@ -13,7 +13,9 @@ use crate::kv::long_reads::{Limits, LongReads};
 use crate::kv::service::response_queue::ResponseCmd;
 
 fn long_reads() -> Arc<LongReads> {
-    let (slice, turn, memory_wait) = (Duration::ZERO, Duration::ZERO, Duration::ZERO);
+    let slice = Duration::ZERO;
+    let turn = Duration::ZERO;
+    let memory_wait = Duration::ZERO;
     Arc::new(LongReads::new(Limits { slice, turn, running_max: 1, memory_wait }).unwrap())
 }
 
@@ -49,7 +51,8 @@ fn scan_all() -> RawScanRequest {
 
 #[tokio::test]
 async fn long_reads_return_what_short_ones_do() {
-    let (long, short) = (store_with_rows(&long_reads(), 50).await, Store::new());
+    let long = store_with_rows(&long_reads(), 50).await;
+    let short = Store::new();
     for (key, value) in long.scan(scan_all()).await {
         short.put(&key, &value).await;
     }
@@ -114,7 +117,8 @@ async fn a_long_read_whose_client_has_gone_does_not_run() {
 async fn a_long_read_ends_when_its_client_goes() {
     let long_reads = long_reads();
     let store = store_with_rows(&long_reads, 100).await;
-    let (queue, first) = (long_reads.run_queue(), long_reads.run_queue().begin());
+    let queue = long_reads.run_queue();
+    let first = long_reads.run_queue().begin();
     let sums = RawChecksumRequest { ranges: vec![KeyRange::default(); 100], ..Default::default() };
     let mut call = store.service.raw_checksum(Request::new(sums));
     assert!((&mut call).now_or_never().is_none());

@@ -76,7 +76,8 @@ impl Store {
     }
 
     async fn put(&self, key: &str, value: &str) {
-        let (key, value) = (bytes(key), bytes(value));
+        let key = bytes(key);
+        let value = bytes(value);
         let request = RawPutRequest { key, value, ..Default::default() };
         let response = self.service.raw_put(Request::new(request)).await.unwrap().into_inner();
         assert_eq!(response, RawPutResponse::default());

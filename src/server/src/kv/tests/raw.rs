@@ -27,7 +27,9 @@ async fn put_get_and_delete() {
 async fn column_families_are_separate() {
     let store = Store::new();
     for cf in ["", "lock", "write"] {
-        let (key, value, cf) = (bytes("k"), bytes(cf), cf.to_owned());
+        let key = bytes("k");
+        let value = bytes(cf);
+        let cf = cf.to_owned();
         let request = RawPutRequest { key, value, cf, ..Default::default() };
         store.service.raw_put(Request::new(request)).await.unwrap();
     }
@@ -99,7 +101,8 @@ async fn delete_range_excludes_the_end() {
     for key in ["a", "b", "c"] {
         store.put(key, key).await;
     }
-    let (start_key, end_key) = (bytes("a"), bytes("c"));
+    let start_key = bytes("a");
+    let end_key = bytes("c");
     let request = RawDeleteRangeRequest { start_key, end_key, ..Default::default() };
     store.service.raw_delete_range(Request::new(request)).await.unwrap();
     let left = store.scan(RawScanRequest { limit: 9, ..Default::default() }).await;

@@ -226,7 +226,8 @@ impl Inner {
             // `read_now` succeeded without running the closure.
             (Ok(()), None) => self.failed(id, RegionError::StaleCommand),
             (Err(ReadMiss::NoLease), _) => {
-                let (inner, header) = (self.clone(), target.0.clone());
+                let inner = self.clone();
+                let header = target.0.clone();
                 let reply = Reply::new(move |permit| match permit {
                     Ok(permit) => {
                         inner.run_on_worker(Job::Permitted { id, target, permit, command })

@@ -36,7 +36,8 @@ impl SchedulerOracle {
 
 impl TimestampOracle for SchedulerOracle {
     fn timestamp(&self, then: OnTimestamp) {
-        let (scheduler, then) = (self.scheduler.clone(), AlwaysCalled(Some(then)));
+        let scheduler = self.scheduler.clone();
+        let then = AlwaysCalled(Some(then));
         self.runtime.spawn(async move { then.call(scheduler.timestamp().await.ok()) });
     }
 }
@@ -127,7 +128,8 @@ impl SchedulerClock {
 
     /// Fetches a timestamp and adjusts the estimate.
     pub(crate) fn fetch(self: &Arc<Self>, then: OnTimestamp) {
-        let (clock, sent_ms) = (self.clone(), ms(&self.clock));
+        let clock = self.clone();
+        let sent_ms = ms(&self.clock);
         self.requested_ms.store(sent_ms, Ordering::Relaxed);
         self.oracle.timestamp(Box::new(move |fetched| {
             if let Some(ts) = fetched {

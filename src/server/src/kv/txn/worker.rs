@@ -159,7 +159,8 @@ mod tests {
         let primary = Key::from_user(b"k");
         let command = TxnHeartBeat { primary, start_ts: 1.into(), advise_ttl_ms: 1 };
         let header = RequestHeader::new(1.into(), Default::default());
-        let (id, target) = (CommandId(id), Arc::new((header, None)));
+        let id = CommandId(id);
+        let target = Arc::new((header, None));
         let command = Arc::new(Command::TxnHeartBeat(command));
         match is_large {
             true => Job::RunLarge { id, target, command },

@@ -49,7 +49,8 @@ impl Collector {
     /// Returns only if the store has stopped.
     pub(super) async fn run(&self, mut state: watch::Receiver<GcState>, log: &slog::Logger) {
         let gc_regions = &self.diagnostics.info.gc_regions;
-        let (mut collected_up_to, mut rounds) = (TimeStamp::ZERO, 0_u32);
+        let mut collected_up_to = TimeStamp::ZERO;
+        let mut rounds = 0_u32;
         while state.changed().await.is_ok() {
             let safe_point = state.borrow_and_update().status.resolved;
             rounds = rounds.wrapping_add(1);
@@ -96,7 +97,8 @@ impl Collector {
         safe_point: TimeStamp,
         pace: &mut Pace<'_>,
     ) -> Result<Option<TimeStamp>, String> {
-        let (mut rest, mut next) = (Some(Bytes::new()), None);
+        let mut rest = Some(Bytes::new());
+        let mut next = None;
         while let Some(from) = rest {
             let (found, took) = self.find_garbage(status.region.clone(), from, safe_point).await?;
             self.counters().gc_pieces.increment();

@@ -78,7 +78,8 @@ impl GcWorker {
         (held_by, stuck): (Option<TimeStamp>, Option<u64>),
     ) -> Result<(), String> {
         let held_by = held_by.map_or(0, TimeStamp::get);
-        let (resolved, stuck) = (resolved.get(), stuck.unwrap_or_default());
+        let resolved = resolved.get();
+        let stuck = stuck.unwrap_or_default();
         let progress = GcProgress { resolved, held_by, at_ms: 0, stuck };
         let response = scheduler.gc(Some(Change::Progress(progress)), false).await;
         let response = response.map_err(|error| error.to_string())?;
@@ -111,7 +112,8 @@ impl ClusterClient {
     }
 
     async fn connect(&self) -> client::Result<Client> {
-        let (addresses, security) = (self.scheduler.members.addresses(), &self.scheduler.security);
+        let addresses = self.scheduler.members.addresses();
+        let security = &self.scheduler.security;
         let client = Client::connect_with(&addresses, Settings::default(), security).await?;
         if client.cluster_id() != self.cluster_id {
             let reason = "the scheduler serves another cluster";

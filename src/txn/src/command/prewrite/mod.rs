@@ -139,7 +139,8 @@ impl Prewrite {
         let mut new_locks = Vec::new();
         let mut own_min_commit_ts = Some(TimeStamp::ZERO);
         let mut has_own_lock = false;
-        let (mut locked, mut reply_bytes) = (Vec::new(), 0);
+        let mut locked = Vec::new();
+        let mut reply_bytes = 0;
         let mut committed = None;
         let mut failed_check = None;
         let now = self.for_update_ts.max(concurrency.max_ts());

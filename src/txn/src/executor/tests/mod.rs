@@ -164,8 +164,11 @@ impl Lab {
             for (key, _) in keys {
                 let holder = self.locks.get(key).copied().filter(|holder| holder != start_ts);
                 if let (Some(holder), Some(timeout)) = (holder, *wait) {
-                    let (key, lock, start_ts) = (key.clone(), lock(holder), *start_ts);
-                    let (tag, locked_reply) = (command.tag.clone(), locked_reply());
+                    let key = key.clone();
+                    let lock = lock(holder);
+                    let start_ts = *start_ts;
+                    let tag = command.tag.clone();
+                    let locked_reply = locked_reply();
                     return Outcome::Wait(LockWait {
                         key,
                         lock,
@@ -187,7 +190,8 @@ impl Lab {
             }
             _ => unreachable!("not used here"),
         };
-        let (start_ts, commit_ts) = (*start_ts, *commit_ts);
+        let start_ts = *start_ts;
+        let commit_ts = *commit_ts;
         let held = keys.iter().filter(|key| self.locks.get(key) == Some(&start_ts));
         let gone: Vec<_> =
             held.map(|key| ReleasedLock { key: key.clone(), start_ts, commit_ts }).collect();

@@ -4,7 +4,8 @@ use super::*;
 
 #[test]
 fn an_ambiguous_write_is_not_retried_until_its_session_expires() {
-    let (mut core, mut now) = (core(WriteMode::ExactlyOnce), Instant(0));
+    let mut core = core(WriteMode::ExactlyOnce);
+    let mut now = Instant(0);
     core.settings.budget = Duration::from_secs(86_400);
     known_session(&mut core);
     let mut call = Call::new(put(), &core.settings, now);
@@ -18,7 +19,8 @@ fn an_ambiguous_write_is_not_retried_until_its_session_expires() {
 
 #[test]
 fn expired_sessions_are_not_tried_one_by_one() {
-    let (mut core, mut now) = (core(WriteMode::ExactlyOnce), Instant(0));
+    let mut core = core(WriteMode::ExactlyOnce);
+    let mut now = Instant(0);
     let sessions: Vec<_> = (0..50).filter_map(|_| core.sessions.take_for_opening()).collect();
     for session in sessions {
         core.sessions.mark_open(session.client_id, RegionId::from(1));

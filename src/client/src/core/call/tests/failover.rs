@@ -25,7 +25,8 @@ fn asks_the_named_follower(mut core: Core, mut now: Instant) {
 
 #[test]
 fn an_expired_suspicion_does_not_affect_a_later_one() {
-    let (mut core, mut now) = (core(WriteMode::Plain), Instant(0));
+    let mut core = core(WriteMode::Plain);
+    let mut now = Instant(0);
     for id in 2..=3 {
         let mut earlier = Call::new(get(), &core.settings, now);
         core.regions.insert(region(1, "", "", 1), Some(peer(id)));
@@ -39,7 +40,8 @@ fn an_expired_suspicion_does_not_affect_a_later_one() {
 
 #[test]
 fn the_scheduler_is_asked_only_after_a_follower_has_failed_too() {
-    let (mut core, now) = (core(WriteMode::Plain), Instant(0));
+    let mut core = core(WriteMode::Plain);
+    let now = Instant(0);
     // Each call ends after one attempt, as one with a short budget does.
     for is_leader in [true, false] {
         let mut call = Call::new(get(), &core.settings, now);
@@ -52,7 +54,8 @@ fn the_scheduler_is_asked_only_after_a_follower_has_failed_too() {
 
 #[test]
 fn the_scheduler_is_asked_at_once_if_the_lost_leader_has_no_follower() {
-    let (mut core, now) = (core(WriteMode::Plain), Instant(0));
+    let mut core = core(WriteMode::Plain);
+    let now = Instant(0);
     core.regions.insert(Region { peers: vec![peer(1)], ..region(1, "", "", 1) }, Some(peer(1)));
     let mut call = Call::new(get(), &core.settings, now);
     sent(call.poll(&mut core, now));

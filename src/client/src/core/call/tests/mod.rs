@@ -510,7 +510,8 @@ fn run(seed: u64, write_mode: WriteMode) -> (Result<Reply>, u32) {
     let mut rng = Jitter::new(seed);
     let mut core = core(write_mode);
     let mut model = Model { leader: rng.next_u64() % 3 + 1, ..Model::default() };
-    let (mut now, mut ids) = (Instant(0), 200);
+    let mut now = Instant(0);
+    let mut ids = 200;
     let mut call = Call::new(put(), &core.settings, now);
     let outcome = loop {
         match call.poll(&mut core, now) {

@@ -141,7 +141,8 @@ impl Commit {
         // no lock, so other clients could not see that it has failed.
         plan.async_commit &= plan.mutations.iter().all(writes_lock);
         if writes_nothing {
-            (plan.async_commit, plan.one_pc) = (false, false);
+            plan.async_commit = false;
+            plan.one_pc = false;
         }
         let mut commit = Commit {
             plan,

@@ -270,7 +270,8 @@ fn a_lock_after_a_lost_one_phase_commit_is_undetermined() {
             Ok(TaskOutput::Answer { answer: Box::new(answer), lost: true })
         }
         Command::CheckTxnStatus(_) => {
-            let (lock_ttl, lock_info) = (live.lock_ttl, Some(live.clone()));
+            let lock_ttl = live.lock_ttl;
+            let lock_info = Some(live.clone());
             answered(Answer::CheckTxnStatus(proto::kvrpcpb::CheckTxnStatusResponse {
                 lock_ttl,
                 lock_info,
@@ -327,8 +328,8 @@ fn a_primary_that_another_client_rolled_back_is_a_definite_failure() {
 fn megabytes_in_one_region_commit_in_one_phase() {
     for (keys, mib_each, prewrites) in [(["a", "b"], 2, 1), (["a", "x"], 2, 2), (["a", "b"], 4, 2)]
     {
-        let (mut driver, mut plan) =
-            (TestDriver::new(&["m"]), Plan { one_pc: true, ..plan(&keys) });
+        let mut driver = TestDriver::new(&["m"]);
+        let mut plan = Plan { one_pc: true, ..plan(&keys) };
         plan.mutations.iter_mut().for_each(|own| own.value = vec![0; mib_each << 20].into());
         let mut tries_one_pc = Vec::new();
         let outcome = commit(&mut driver, plan, |command, _| {

@@ -312,7 +312,8 @@ impl Machine for Execution {
     }
 
     fn finish(self) -> Outcome {
-        let (started, too_early) = (self.fanout.started(), self.too_early);
+        let started = self.fanout.started();
+        let too_early = self.too_early;
         let result = match self.failure.or(self.undetermined) {
             Some(error) => Err(error),
             None => Ok(self.done),
@@ -363,7 +364,8 @@ fn classify_answer(command: Command, mut answer: Answer) -> CommandResult {
 
 /// The error of a prewrite that already holds locks and met a lock of another transaction.
 fn aborted_to_avoid_deadlock(lock: &LockInfo) -> Error {
-    let (key, holder) = (lock.key.escape_ascii(), lock.lock_version);
+    let key = lock.key.escape_ascii();
+    let holder = lock.lock_version;
     Error::RolledBack(format!(
         "the key \"{key}\" is locked by the transaction {holder}, which may be waiting for this one"
     ))

@@ -74,7 +74,8 @@ fn committed(commit_version: u64) -> CheckTxnStatusResponse {
 }
 
 fn alive(lock: LockInfo) -> CheckTxnStatusResponse {
-    let (lock_ttl, lock_info) = (lock.lock_ttl, Some(lock));
+    let lock_ttl = lock.lock_ttl;
+    let lock_info = Some(lock);
     CheckTxnStatusResponse { lock_ttl, lock_info, ..CheckTxnStatusResponse::default() }
 }
 
@@ -104,8 +105,8 @@ fn a_lock_of_a_committed_transaction_is_resolved_and_its_status_cached() {
 fn the_outdated_primary_of_a_pessimistic_lock_decides_nothing() {
     let mut driver = TestDriver::new(&[]);
     let lock_type = proto::kvrpcpb::Op::PessimisticLock as i32;
-    let (left, written) =
-        (LockInfo { lock_type, ..lock("a", "old", 5, 10) }, lock("k", "p", 5, 10));
+    let left = LockInfo { lock_type, ..lock("a", "old", 5, 10) };
+    let written = lock("k", "p", 5, 10);
     let resolver = Resolver::rollback_all(vec![left, written.clone()], Duration::MAX);
     let store =
         store(written, |r| committed(if r.primary_key == "p" { 70 } else { 0 }), no_secondaries);

@@ -170,7 +170,8 @@ impl Feed {
                 .map_or(now + HOLD_MAX, |old| old.check_at),
             reason,
         });
-        (self.cursor, self.present) = (resolved, Some((present, now)));
+        self.cursor = resolved;
+        self.present = Some((present, now));
         if !changes.is_empty() {
             self.changed_at = now;
         }

@@ -105,12 +105,14 @@ impl Round {
 
     /// The next request for a page, or for its region.
     fn next_page(&mut self, core: &mut Core, now: Instant) -> Option<(TaskId, Task)> {
-        let (pages, after) = (&mut self.pages, self.feed.cursor);
+        let pages = &mut self.pages;
+        let after = self.feed.cursor;
         let is_busy = pages.lookup.is_some() || pages.running.len() >= self.feed.pages_max;
         if is_busy || pages.resolved == after {
             return None;
         }
-        let ((start_key, end), id) = (pages.unread.pop()?, core.task_id());
+        let (start_key, end) = pages.unread.pop()?;
+        let id = core.task_id();
         let end_key = match end_within(&start_key, &end, &mut core.regions) {
             Ok(end_key) => end_key,
             Err(MissingRegions(lookup)) => {
@@ -182,7 +184,8 @@ impl Round {
             pages.unread.push((page.next_key, request.end_key));
         }
         if page.resolved < pages.resolved {
-            (pages.resolved, pages.locks) = (page.resolved, page.locks);
+            pages.resolved = page.resolved;
+            pages.locks = page.locks;
         }
         for KeyChange { key, value, start_ts, commit_ts } in page.changes {
             let change = Change { commit_ts, start_ts, key, value };
@@ -214,7 +217,8 @@ impl Round {
                 &format!("{}{}", still_locked(lock), why.unwrap_or_default()),
             )
         });
-        let (present, has_checked_locks) = (self.present, self.checks > 0);
+        let present = self.present;
+        let has_checked_locks = self.checks > 0;
         self.feed.on_round(Found { present, resolved, held_by, has_checked_locks }, &changes, now);
         self.stage = Stage::Done(Ok(changes));
     }
@@ -240,9 +244,11 @@ impl Pages {
         let last_kept = (self.changes.len() - 1) * bytes / self.bytes;
         let (_, &mut last, _) = timestamps.select_nth_unstable(last_kept);
         if last < self.resolved {
-            (self.resolved, self.locks) = (last, Vec::new());
+            self.resolved = last;
+            self.locks = Vec::new();
         }
-        let (resolved, mut at) = (self.resolved, 0);
+        let resolved = self.resolved;
+        let mut at = 0;
         self.changes.retain_mut(|change| {
             at += 1;
             let stays = change.commit_ts <= resolved;

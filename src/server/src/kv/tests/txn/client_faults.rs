@@ -185,7 +185,8 @@ async fn locks_of_a_crashed_client_are_resolved_from_the_primary() {
         let status = store.service.kv_check_txn_status(Request::new(request)).await.unwrap();
         let status = status.into_inner();
         assert_eq!((status.lock_ttl, status.lock_info), (0, None), "the transaction has ended");
-        let (start_version, commit_version) = (lock.lock_version, status.commit_version);
+        let start_version = lock.lock_version;
+        let commit_version = status.commit_version;
         let request = ResolveLockRequest { start_version, commit_version, ..Default::default() };
         let resolved = store.service.kv_resolve_lock(Request::new(request)).await.unwrap();
         assert_eq!(resolved.into_inner(), ResolveLockResponse::default());

@@ -8,7 +8,8 @@ use crate::backend::DELETED_MAX;
 
 /// A store in which more versions of the key `m` were collected than a network thread steps over.
 fn store_with_tombstones() -> Store {
-    let (store, mut batch) = (Store::new(), WriteBatch::new());
+    let store = Store::new();
+    let mut batch = WriteBatch::new();
     for ts in 0..=DELETED_MAX {
         batch.delete(Cf::Write, Key::from_user(b"m").at((ts + 1).into()));
     }

@@ -19,7 +19,8 @@ async fn start_waiting(
     store: &Store,
     request: PessimisticLockRequest,
 ) -> tokio::task::JoinHandle<PessimisticLockResponse> {
-    let (service, before) = (store.service.clone(), store.handlers.txn_runner.waiting_len());
+    let service = store.service.clone();
+    let before = store.handlers.txn_runner.waiting_len();
     let call = tokio::spawn(async move {
         service.kv_pessimistic_lock(Request::new(request)).await.unwrap().into_inner()
     });
@@ -97,7 +98,8 @@ async fn a_deadlock_names_the_held_key_and_the_tags_that_are_not_too_long() {
         let context = Some(Context { resource_group_tag: bytes(tag), ..Context::default() });
         PessimisticLockRequest { context, ..lock_request(at(start_ts), name, 0) }
     };
-    let (longest, too_long) = ("t".repeat(256), "t".repeat(257));
+    let longest = "t".repeat(256);
+    let too_long = "t".repeat(257);
     let store = Store::new();
     for (start_ts, name) in [(5, "a"), (6, "b"), (7, "c")] {
         store.lock(tagged(start_ts, name, "granted")).await;

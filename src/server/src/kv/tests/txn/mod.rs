@@ -22,7 +22,8 @@ fn at(ms: u64) -> u64 {
 }
 
 fn put(key: &str, value: &str) -> Mutation {
-    let (key, value) = (bytes(key), bytes(value));
+    let key = bytes(key);
+    let value = bytes(value);
     Mutation { op: Op::Put as i32, key, value, assertion: 0 }
 }
 

@@ -20,7 +20,9 @@ async fn ask(store: &Store, cmd: Cmd) -> ResponseCmd {
 #[tokio::test]
 async fn every_transactional_command_is_served() {
     let store = Store::new();
-    let (start_version, version, max_version) = (at(5), at(9), at(9));
+    let start_version = at(5);
+    let version = at(9);
+    let max_version = at(9);
     let key = bytes("a");
     let history = MvccGetByKeyRequest { key: key.clone(), ..Default::default() };
     let batch_get = BatchGetRequest { keys: keys(&["a"]), version, ..Default::default() };

@@ -220,12 +220,14 @@ async fn gets_return_the_commit_timestamp_if_the_request_needs_it() {
     store.commit(commit(at(3), at(4), &["a"])).await;
     for (need_commit_ts, commit_ts) in [(true, at(2)), (false, 0)] {
         for (name, commit_ts) in [("a", commit_ts), ("b", commit_ts), ("absent", 0)] {
-            let (key, version) = (bytes(name), at(9));
+            let key = bytes(name);
+            let version = at(9);
             let get = GetRequest { key, version, need_commit_ts, ..Default::default() };
             let found = store.service.kv_get(Request::new(get)).await.unwrap().into_inner();
             assert_eq!((found.error, found.commit_ts), (None, commit_ts), "{name}");
         }
-        let (keys, version) = (keys(&["a", "absent", "b"]), at(9));
+        let keys = keys(&["a", "absent", "b"]);
+        let version = at(9);
         let get = BatchGetRequest { keys, version, need_commit_ts, ..Default::default() };
         let found = store.service.kv_batch_get(Request::new(get)).await.unwrap().into_inner();
         let found: Vec<_> = found.pairs.iter().map(|pair| pair.commit_ts).collect();

@@ -15,7 +15,8 @@ impl TimestampOracle for NoScheduler {
 async fn each_client_gets_the_error_after_which_it_waits() {
     let store = Store::with_oracle(NoScheduler);
     let call = |agent: &'static str| {
-        let (key, version) = (bytes("a"), u64::MAX - 1);
+        let key = bytes("a");
+        let version = u64::MAX - 1;
         let mut call = Request::new(GetRequest { key, version, ..Default::default() });
         call.metadata_mut().insert("user-agent", agent.parse().unwrap());
         call
