@@ -21,6 +21,10 @@
 //! memtable keeps an insert hint per region ([`INSERT_HINTS`]). The other column families contain
 //! data. The sizes of their levels follow their memtables. Twice as large ones save a sixth of the
 //! compactions, but make each put 6 % more expensive.
+//!
+//! **Options that stay off.** The row cache cannot be used together with range deletions. Universal
+//! compaction loads data faster than leveled compaction, but may need twice the disk space. Direct
+//! reads bypass the page cache, and make point reads slower.
 
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, LogLevel,

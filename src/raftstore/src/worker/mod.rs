@@ -16,6 +16,10 @@
 //! its own: a store runs it beside its links ([`StoreLoop`]). While processors are scarce, the loop
 //! lets clients' writes wait for a fuller round (`group_commit`).
 //!
+//! The threads keep the default scheduling policy. Linux's `SCHED_BATCH` would save task switches,
+//! because a thread that wakes up would not preempt a running one. For the same reason, the store
+//! would starve beside busy programs.
+//!
 //! # Invariants
 //! 1. If too many Raft messages wait, they are dropped and counted. Nothing else is ever dropped:
 //!    Raft resends messages, but no other sender does. Only the threads here wait for a queue.

@@ -19,6 +19,9 @@ pub use write::{Write, WriteKind};
 use crate::time_stamp::TimeStamp;
 
 /// Longer values are stored in the column family Default instead of the lock and write records.
+///
+/// A higher limit would save more transactions that separate write and read. But counting keys and
+/// collecting garbage scan the write records, and would read all the values in them.
 pub const SHORT_VALUE_BYTES_MAX: usize = 255;
 
 const FORMAT: u8 = 1;
